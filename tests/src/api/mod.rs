@@ -24,6 +24,7 @@ pub mod permissions;
 mod python;
 mod requests;
 mod responses;
+mod scopes;
 pub mod session;
 pub mod shell;
 mod surface;
@@ -98,6 +99,7 @@ const CHECKS: &[Check] = &[
         files: &[],
         run: |stack| Box::pin(lists::run(stack)),
     },
+    plain("scopes", Store::Corten, |stack| Box::pin(scopes::run(stack))),
     plain("history", Store::Corten, |stack| Box::pin(history::run(stack))),
     plain("golden", Store::Corten, |stack| Box::pin(golden::run(stack))),
     plain("golden-etcd", Store::Etcd, |stack| Box::pin(golden::run(stack))),

@@ -7,6 +7,7 @@ use super::{Aggregator, ApiService, Server};
 use crate::change_queue::ChangeQueue;
 use crate::config::Config;
 use crate::storage::Storage;
+use crate::storage::scope::Scope;
 use api_resources::discovery::{Priority, Registration};
 use api_resources::errors::ApiError;
 use api_resources::resource::Resource;
@@ -36,7 +37,7 @@ pub async fn run(aggregator: Arc<Aggregator>, storage: Storage, flags: Config) {
     let mut controller = Controller { aggregator, storage: storage.clone(), flags, monitored: Monitored::new() };
     loop {
         queue.next().await;
-        let (stored, ..) = cache.snapshot_and_cursor("");
+        let (stored, ..) = cache.snapshot_and_cursor(&Scope::All);
         let objects: Vec<Value> = stored.iter().map(|stored| stored.object()).collect();
         controller.adopt(&objects);
         let marked = controller.mark_local(&objects).await;

@@ -4,6 +4,7 @@
 //! these deletions do not pass admission.
 
 use super::Definitions;
+use crate::storage::scope::Scope;
 use crate::storage::{Storage, Stored};
 use api_resources::custom::{Outline, status};
 use api_resources::errors::ApiError;
@@ -49,7 +50,7 @@ impl Finalizer {
         let mut reported = false;
         loop {
             cacher.wait_until_fresh().await?;
-            let (mut objects, _, cursor) = cacher.snapshot_and_cursor("");
+            let (mut objects, _, cursor) = cacher.snapshot_and_cursor(&Scope::All);
             if objects.is_empty() {
                 return self.report(status::DELETION_COMPLETED).await;
             }

@@ -12,6 +12,7 @@ mod finalizer;
 pub use controller::run;
 
 use crate::request_info::Attributes;
+use crate::storage::scope::Scope;
 use crate::storage::{Cacher, Storage, Stored};
 use api_resources::custom::status::{self, Claim};
 use api_resources::custom::{Definition, Outline};
@@ -121,7 +122,7 @@ impl Definitions {
         if is_current() {
             return;
         }
-        let (objects, _, cursor) = cacher.snapshot_and_cursor("");
+        let (objects, _, cursor) = cacher.snapshot_and_cursor(&Scope::All);
         let entry = |stored: Arc<Stored>| match entries.get(&stored.name) {
             Some(same) if same.stored.revision == stored.revision => (stored.name.clone(), same.clone()),
             previous => (stored.name.clone(), Arc::new(self.entry(stored, previous.and_then(|e| e.served.as_ref())))),

@@ -13,7 +13,8 @@ mod review_validation;
 pub mod reviews;
 
 use crate::request_info::Attributes;
-use crate::storage::{Cacher, Storage};
+use crate::storage::scope::Scope;
+use crate::storage::{Cacher, Storage, Stored};
 use crate::user::UserInfo;
 use api_resources::errors::ApiError;
 use arc_swap::ArcSwap;
@@ -163,18 +164,19 @@ impl Authorizer {
 impl node::Cluster for Authorizer {
     fn is_used_on(&self, node: &str, plural: &str, namespace: &str, name: &str) -> bool {
         let Some(pods) = self.storage.builtin("", "v1", "pods") else { return false };
-        let on_node = |(field, value): &(&str, String)| *field == "spec.nodeName" && value == node;
-        let (items, _) = self.storage.cache(pods).snapshot(&format!("{namespace}/"));
+        let (bound, ..) = self.storage.cache(pods).snapshot_and_cursor(&Scope::Node(node.to_owned()));
         let edge = format!("{plural}/{name}");
-        let mut pods = items.iter().filter(|pod| pod.fields.iter().any(on_node));
+        let mut pods = bound.iter().filter(|pod| pod.namespace == namespace);
         pods.any(|pod| pod.edges.get_or_init(|| node::edges(&pod.object())).binary_search(&edge).is_ok())
     }
 
     fn volumes_with_secret(&self, namespace: &str, name: &str) -> Vec<String> {
         let Some(volumes) = self.storage.builtin("", "v1", "persistentvolumes") else { return Vec::new() };
         let (items, _) = self.storage.cache(volumes).snapshot("");
-        let needing = items.iter().map(|v| v.object()).filter(|v| node::needs_secret(v, namespace, name));
-        needing.filter_map(|v| v["metadata"]["name"].as_str().map(str::to_owned)).collect()
+        let edge = format!("{namespace}/{name}");
+        let needs =
+            |volume: &&Arc<Stored>| volume.edges.get_or_init(|| node::secrets_of(&volume.object())).contains(&edge);
+        items.iter().filter(needs).map(|volume| volume.name.clone()).collect()
     }
 
     fn object(&self, group: &str, plural: &str, namespace: &str, name: &str) -> Option<Value> {

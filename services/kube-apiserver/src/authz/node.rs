@@ -240,12 +240,12 @@ fn is_volume_secret(node: &str, a: &Attributes, cluster: &impl Cluster) -> bool 
     cluster.volumes_with_secret(&a.namespace, &a.name).iter().any(|volume| mounts(node, volume, cluster))
 }
 
-/// Returns true if the PersistentVolume passes the secret to a CSI node operation or an iSCSI login.
-pub fn needs_secret(volume: &Value, namespace: &str, name: &str) -> bool {
+/// Lists the secrets that a PersistentVolume passes to a CSI node operation or an iSCSI login, as `namespace/name`.
+pub fn secrets_of(volume: &Value) -> Box<[String]> {
     let csi = &volume["spec"]["csi"];
     let fields = ["nodeStageSecretRef", "nodePublishSecretRef", "nodeExpandSecretRef"];
-    let mut references = fields.iter().map(|field| &csi[*field]).chain([&volume["spec"]["iscsi"]["secretRef"]]);
-    references.any(|reference| reference["name"] == name && reference["namespace"] == namespace)
+    let references = fields.iter().map(|field| &csi[*field]).chain([&volume["spec"]["iscsi"]["secretRef"]]);
+    references.filter_map(|it| Some(format!("{}/{}", it["namespace"].as_str()?, it["name"].as_str()?))).collect()
 }
 
 /// Returns the names that a pod spec references. `kind` is secrets, configmaps, persistentvolumeclaims or
@@ -311,7 +311,7 @@ mod tests {
             let volume = json!({"spec": {"csi": {"nodeStageSecretRef": {"namespace": "s", "name": "stage"}}}});
             let other = json!({"spec": {"csi": {"nodePublishSecretRef": {"namespace": "s", "name": "else"}}}});
             let all = [("pv-data", volume), ("pv-else", other)];
-            let found = all.iter().filter(|(_, v)| needs_secret(v, namespace, name));
+            let found = all.iter().filter(|(_, v)| secrets_of(v).contains(&format!("{namespace}/{name}")));
             found.map(|(n, _)| (*n).to_owned()).collect()
         }
 

@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use super::{Writer, write_all};
 use crate::state::{Shared, State};
 use crate::storage::Preconditions;
+use crate::storage::scope::Scope;
 
 /// The aggregator's own group, which needs no APIService.
 const GROUP: &str = "apiregistration.k8s.io";
@@ -46,7 +47,7 @@ pub async fn run(state: Shared) {
     let mut registry_changes = state.storage.registry_changes();
     let mut backoff = Backoff::default();
     loop {
-        let (stored, _, cursor) = cache.snapshot_and_cursor("");
+        let (stored, _, cursor) = cache.snapshot_and_cursor(&Scope::All);
         let existing: Vec<Value> = stored.iter().map(|stored| stored.object()).collect();
         let actions = plan(desired(state.storage.registry().custom().iter()), existing);
         let outcome = write_all(actions, |action| perform(&state, res, action)).await;

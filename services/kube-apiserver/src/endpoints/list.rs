@@ -1,11 +1,12 @@
-//! GET of a collection: from the watch cache at the newest version, or from the store at an exact one.
+//! GET of a collection: from the watch cache, or from the store at a version that the cache's history does not cover.
 
 use super::encode::{self, ListMeta};
 use super::pagination::{self, ContinueToken, LATEST, Page};
 use super::{Target, read};
 use crate::context::Call;
+use crate::storage::scope::Scope;
 use crate::storage::selection::Selection;
-use crate::storage::{self, StoreError, Stored};
+use crate::storage::{self, Cacher, StoreError, Stored};
 use crate::transport::body::Response;
 use crate::transport::query::Query;
 use api_resources::errors::{ApiError, FieldError};
@@ -113,7 +114,7 @@ pub async fn read(
     match (&options.token, options.at) {
         (Some(token), _) => {
             let revision = if token.rv == LATEST { 0 } else { token.rv };
-            let page = from_store(call, target, options, &token.start, revision).await;
+            let page = at_revision(call, target, options, &token.start, revision).await;
             page.map_err(|e| if e.code() == 410 { pagination::expired(token) } else { e })
         }
         // As upstream, only paginated lists without selectors bypass an unready cache. Their error names the unreadable
@@ -125,7 +126,7 @@ pub async fn read(
         {
             from_store(call, target, options, "", 0).await
         }
-        (None, VersionMatch::Exact(revision)) => from_store(call, target, options, "", revision).await,
+        (None, VersionMatch::Exact(revision)) => at_revision(call, target, options, "", revision).await,
         (None, at) => match from_cache(call, target, options, at).await {
             // The store's answer has the webhook's error, or the objects as soon as the webhook works again.
             Err(error) if error.code() == 429 && target.res.has_conversion_webhook() => {
@@ -154,36 +155,58 @@ async fn from_cache(
         VersionMatch::NotOlderThan(revision) => cacher.wait_for_revision(revision).await?,
         _ => drop(cacher.wait_until_fresh().await?),
     }
-    let prefix = namespace_prefix(target);
-    if let Some(name) =
-        options.selection.single_name().filter(|_| !target.namespace.is_empty() || !target.res.namespaced)
-    {
-        // A single name needs a lookup, not a scan.
-        let (found, revision) = cacher.get_at(&format!("{prefix}{name}"));
-        let items = found.into_iter().filter(|o| options.selection.matches(o)).collect();
-        return Ok((items, ListMeta { revision, ..ListMeta::default() }));
-    }
-    let (all, revision) = cacher.snapshot(&prefix);
-    let total = all.len();
     // As upstream, ignore the limit for resourceVersion=0. Informers then start their watch from the most recent
     // revision possible.
     let limit = if at == VersionMatch::NotOlderThan(0) { 0 } else { options.limit };
-    if limit == 0 || (total <= limit && options.selection.is_everything()) {
-        let items = if options.selection.is_everything() {
-            all
-        } else {
-            all.into_iter().filter(|o| options.selection.matches(o)).collect()
-        };
-        return Ok((items, ListMeta { revision, ..ListMeta::default() }));
+    cached_page(&cacher, target, options, ("", None), limit).ok_or_else(|| ApiError::internal("the cache has no list"))
+}
+
+/// Reads from the key `start` on, as of `revision` (0: newest).
+async fn at_revision(
+    call: &Call,
+    target: &Target,
+    options: &ListOptions,
+    start: &str,
+    revision: i64,
+) -> Result<(Vec<Arc<Stored>>, ListMeta), ApiError> {
+    let cacher = call.state.storage.cache(&target.res);
+    if revision > 0
+        && cacher.is_ready()
+        && let Some(page) = cached_page(&cacher, target, options, (start, Some(revision)), options.limit)
+    {
+        // An idle resource's history outlasts compaction, but whether a version has expired must not depend on that.
+        call.state.storage.store().check_revision(revision).await?;
+        return Ok(page);
+    }
+    from_store(call, target, options, start, revision).await
+}
+
+/// Fills a page from a key on, at a revision or the newest. `None` if the cache's history does not cover that.
+fn cached_page(
+    cacher: &Cacher,
+    target: &Target,
+    options: &ListOptions,
+    (start, revision): (&str, Option<i64>),
+    limit: usize,
+) -> Option<(Vec<Arc<Stored>>, ListMeta)> {
+    let selection = &options.selection;
+    let scope = Scope::of(&target.res, &target.namespace, selection);
+    // One more shows whether another page follows. Selectors can be costly, and must not run under the cache's lock.
+    let wanted = if limit > 0 && selection.is_everything() { limit.saturating_add(1) } else { usize::MAX };
+    let mut listing = cacher.list(&scope, &format!("{}{start}", namespace_prefix(target)), revision, wanted)?;
+    if limit == 0 || listing.objects.len() <= limit {
+        if !selection.is_everything() {
+            listing.objects.retain(|object| selection.matches(object));
+        }
+        return Some((listing.objects, ListMeta { revision: listing.revision, ..ListMeta::default() }));
     }
     let mut page = Page::new(limit);
-    for object in all {
-        let matches = options.selection.matches(&object);
-        if !page.offer(|| relative(target, &object), object.clone(), matches) {
+    for object in listing.objects {
+        if !page.offer(|| relative(target, &object), object.clone(), selection.matches(&object)) {
             break;
         }
     }
-    Ok(finish(page, options, revision, i64::try_from(total).unwrap_or(i64::MAX)))
+    Some(finish(page, options, listing.revision, i64::try_from(listing.total).unwrap_or(i64::MAX)))
 }
 
 /// The key of an object below its collection's prefix.

@@ -1,5 +1,5 @@
 //! Watches, served from the watch cache's history. A watcher has no queue or task of its own, only a cursor into the
-//! history.
+//! history, and is woken only by events in its [`Scope`].
 
 use super::encode::{self, ListMeta};
 use super::list::ListOptions;
@@ -9,6 +9,8 @@ use crate::flowcontrol::watchers::WatchGuard;
 use crate::metrics;
 use crate::metrics::{EventSizes, Labels, LongRunningGuard};
 use crate::storage::cache::{Event, EventKind, Frame, TooOld, frame};
+use crate::storage::cacher::Subscription;
+use crate::storage::scope::Scope;
 use crate::storage::selection::Selection;
 use crate::storage::{Cacher, Stored};
 use crate::transport::body::{Request, Response, StreamError};
@@ -56,7 +58,11 @@ struct Options {
 impl Options {
     fn parse(call: &Call, target: &Target) -> Result<Self, ApiError> {
         let query = &call.query;
-        let selection = ListOptions::parse_selection(&target.res, query)?;
+        let mut selection = ListOptions::parse_selection(&target.res, query)?;
+        if !target.name.is_empty() {
+            // The request was authorized for the name in its path alone.
+            selection.restrict_to_name(&target.name);
+        }
         let version = query.get("resourceVersion");
         let matching = query.get("resourceVersionMatch");
         let initial = query.has("sendInitialEvents").then(|| query.flag("sendInitialEvents"));
@@ -124,9 +130,8 @@ pub async fn watch(call: Call, target: Target, request: Request) -> Result<Respo
     let options = Options::parse(&call, &target)?;
     let cacher = call.state.storage.cache(&target.res);
     cacher.check_watchable()?;
-    let changed = cacher.subscribe();
-    let prefix = if target.namespace.is_empty() { String::new() } else { format!("{}/", target.namespace) };
-    let (initial, reached, start, failure) = match begin(&cacher, &prefix, options.from).await {
+    let subscription = cacher.subscribe_to(Scope::of(&target.res, &target.namespace, &options.selection));
+    let (initial, reached, start, failure) = match begin(&cacher, subscription.scope(), options.from).await {
         Ok((initial, reached, start)) => (initial, reached, start, None),
         // Clients expect these errors as an ERROR event, not as an HTTP status.
         Err(error)
@@ -139,9 +144,9 @@ pub async fn watch(call: Call, target: Target, request: Request) -> Result<Respo
     let now = Instant::now();
     // As upstream, kubelets' per-node pod watches do not add to the cost of writes.
     let counted = options.selection.exact("spec.nodeName").is_none();
-    let name = if target.name.is_empty() { options.selection.single_name().unwrap_or_default() } else { &target.name };
+    let name = options.selection.single_name().unwrap_or_default();
     let watching = counted.then(|| call.state.watchers.register(&target.res.gvr, &target.namespace, name));
-    let mut watcher = Watcher {
+    let watcher = Watcher {
         _watching: watching,
         _running: LongRunningGuard::begin(
             &call.state.metrics,
@@ -163,11 +168,10 @@ pub async fn watch(call: Call, target: Target, request: Request) -> Result<Respo
         call,
         target,
         cacher,
-        changed,
+        subscription,
         cursor: start,
         reached,
     };
-    watcher.select_by_name();
     let stream = futures_util::stream::unfold(watcher, |mut watcher| async move {
         watcher.next().await.map(|chunk| (chunk, watcher))
     });
@@ -181,14 +185,14 @@ pub async fn watch(call: Call, target: Target, request: Request) -> Result<Respo
 }
 
 /// Returns the initial objects, their revision, and the cursor to continue from.
-async fn begin(cacher: &Cacher, prefix: &str, from: WatchStart) -> Result<(Vec<Arc<Stored>>, i64, u64), ApiError> {
+async fn begin(cacher: &Cacher, scope: &Scope, from: WatchStart) -> Result<(Vec<Arc<Stored>>, i64, u64), ApiError> {
     match from {
         WatchStart::State(revision) => {
             match revision {
                 None => drop(cacher.wait_until_fresh().await?),
                 Some(revision) => cacher.wait_for_revision(revision).await?,
             }
-            Ok(cacher.snapshot_and_cursor(prefix))
+            Ok(cacher.snapshot_and_cursor(scope))
         }
         WatchStart::After(0) => {
             cacher.wait_until_fresh().await?;
@@ -220,7 +224,7 @@ struct Watcher {
     call: Call,
     target: Target,
     cacher: Arc<Cacher>,
-    changed: tokio::sync::watch::Receiver<i64>,
+    subscription: Subscription,
     selection: Selection,
     form: Form,
     /// Pods are sent as [`network_view`] shows them.
@@ -243,14 +247,6 @@ struct Watcher {
 }
 
 impl Watcher {
-    /// Turns an object name in the path into a selector. The request was authorized for that name alone.
-    fn select_by_name(&mut self) {
-        let name = std::mem::take(&mut self.target.name);
-        if !name.is_empty() {
-            self.selection.restrict_to_name(&name);
-        }
-    }
-
     fn matches(&self, object: &Stored) -> bool {
         (self.target.namespace.is_empty() || object.namespace == self.target.namespace)
             && self.selection.matches(object)
@@ -270,12 +266,12 @@ impl Watcher {
                 return None;
             }
             // Mark as seen before reading the history, so that no wakeup is lost.
-            self.changed.borrow_and_update();
+            self.subscription.changed.borrow_and_update();
             if self.cacher.is_cut_off() {
                 return None;
             }
             let exhausted = self.cacher.has_ended();
-            let batch = match self.cacher.events(self.cursor, BATCH) {
+            let batch = match self.cacher.events(self.subscription.scope(), self.cursor, BATCH) {
                 Ok(batch) => batch,
                 Err(TooOld) => {
                     self.ended = true;
@@ -294,32 +290,28 @@ impl Watcher {
             if exhausted && !more {
                 return None;
             }
-            if !more && let Some(chunks) = self.wait().await? {
-                return Some(chunks);
+            if more {
+                continue;
             }
+            // Only now is `reached` the cache's revision: events of other scopes have not woken this watcher.
+            if self.bookmark_at.is_some_and(|at| at <= Instant::now()) {
+                self.bookmark_at = Some(next_bookmark(Instant::now(), self.deadline));
+                self.cacher.request_progress_for_bookmarks();
+                return Some(coalesce(self.bookmark(false)));
+            }
+            self.wait().await?;
         }
     }
 
-    /// Waits for a change (`Some(None)`), a due bookmark (`Some(Some(_))`) or the end of the watch (`None`).
-    async fn wait(&mut self) -> Option<Option<Vec<Bytes>>> {
-        let bookmark_at = self.bookmark_at;
-        let bookmark = async {
-            match bookmark_at {
-                Some(at) => tokio::time::sleep_until(at).await,
-                None => std::future::pending().await,
-            }
-        };
+    /// Waits for a change, a due bookmark or the timeout. Returns `None` if the server closes.
+    async fn wait(&mut self) -> Option<()> {
+        let until = self.bookmark_at.map_or(self.deadline, |at| at.min(self.deadline));
         tokio::select! {
-            // Check for the end first, or a busy resource could starve the timeout.
+            // Check for the end first, or a busy resource could keep the server open.
             biased;
             () = self.call.state.closing.wait() => None,
-            () = tokio::time::sleep_until(self.deadline) => None,
-            () = bookmark => {
-                self.bookmark_at = Some(next_bookmark(Instant::now(), self.deadline));
-                self.cacher.request_progress();
-                Some(Some(coalesce(self.bookmark(false))))
-            }
-            changed = self.changed.changed() => changed.ok().map(|()| None),
+            () = tokio::time::sleep_until(until) => Some(()),
+            changed = self.subscription.changed.changed() => changed.ok(),
         }
     }
 

@@ -5,12 +5,14 @@
 //! coalesced. Nothing else may retain events: a watcher has a cursor into the history, not a queue.
 
 use super::codec::Stored;
+use super::dispatch::Dispatcher;
 use super::etcd::RangeSummary;
+use super::scope::{Scope, key_of, node_of};
 use super::weight::Weights;
 use api_resources::protobuf;
 use api_resources::resource::Resource;
 use bytes::Bytes;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::ops::Bound;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -171,10 +173,45 @@ pub fn frame(kind: &str, json: Bytes) -> Frame {
 #[derive(Debug, PartialEq, Eq)]
 pub struct TooOld;
 
+/// The beginning of a scope's objects, in key order.
+#[derive(Debug)]
+pub struct Listing {
+    pub objects: Vec<Arc<Stored>>,
+    /// Their number without a limit.
+    pub total: usize,
+    pub revision: i64,
+}
+
+/// Orders objects by their keys, without a copy of those.
+#[derive(Debug)]
+struct ByKey(Arc<Stored>);
+
+impl Ord for ByKey {
+    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
+        key_of(&self.0).cmp(key_of(&other.0))
+    }
+}
+
+impl PartialOrd for ByKey {
+    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for ByKey {
+    fn eq(&self, other: &Self) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl Eq for ByKey {}
+
 /// Objects and recent events of one resource. A cursor is the sequence number of an event.
 #[derive(Debug, Default)]
 pub struct Cache {
     items: BTreeMap<String, Arc<Stored>>,
+    by_node: HashMap<String, BTreeSet<ByKey>>,
+    pub(super) dispatcher: Dispatcher,
     /// Total size of the objects' JSON.
     bytes: u64,
     weights: Weights,
@@ -192,10 +229,12 @@ pub struct Cache {
 impl Cache {
     /// Replaces the contents after a relist and invalidates all cursors.
     pub fn reset(&mut self, items: impl IntoIterator<Item = (String, Arc<Stored>)>, revision: i64) {
-        self.items = items.into_iter().collect();
-        self.bytes = self.items.values().map(|object| object.json.len() as u64).sum();
+        let items: BTreeMap<_, _> = items.into_iter().collect();
+        self.bytes = 0;
         self.weights = Weights::default();
-        self.items.values().for_each(|object| self.weights.add(object));
+        self.by_node.clear();
+        items.values().for_each(|object| self.index(object));
+        self.items = items;
         self.revision = revision;
         self.clear_history();
     }
@@ -206,28 +245,55 @@ impl Cache {
         self.first += self.history.len() as u64 + 1;
         self.history.clear();
         self.floor = self.revision;
+        self.dispatcher.restart_at(self.first);
     }
 
     /// Records a create or update.
     pub fn put(&mut self, key: String, object: Arc<Stored>, now: Instant) {
-        let revision = object.revision;
-        self.bytes += object.json.len() as u64;
-        let previous = self.items.insert(key, object.clone());
-        self.bytes -= previous.as_ref().map_or(0, |old| old.json.len() as u64);
-        self.weights.add(&object);
+        self.dispatch(&key, &object);
+        let previous = self.items.get(&key).cloned();
         if let Some(old) = &previous {
-            self.weights.remove(old);
+            self.dispatch(&key, old);
+            self.unindex(old);
         }
-        self.push(Event::new(revision, Some(object), previous, now, self.held.clone()));
+        self.index(&object);
+        self.items.insert(key, object.clone());
+        self.push(Event::new(object.revision, Some(object), previous, now, self.held.clone()));
     }
 
     pub fn remove(&mut self, key: &str, revision: i64, now: Instant) {
         if let Some(previous) = self.items.remove(key) {
-            self.bytes -= previous.json.len() as u64;
-            self.weights.remove(&previous);
+            self.dispatch(key, &previous);
+            self.unindex(&previous);
             self.push(Event::new(revision, None, Some(previous), now, self.held.clone()));
         }
         self.advance(revision);
+    }
+
+    /// Tells the watchers of an object's state about the event that is pushed next.
+    fn dispatch(&mut self, key: &str, state: &Stored) {
+        self.dispatcher.dispatch(key, state, self.end_cursor(), self.first);
+    }
+
+    fn index(&mut self, object: &Arc<Stored>) {
+        self.bytes += object.json.len() as u64;
+        self.weights.add(object);
+        if let Some(node) = node_of(object) {
+            self.by_node.entry(node.to_owned()).or_default().insert(ByKey(object.clone()));
+        }
+    }
+
+    fn unindex(&mut self, object: &Arc<Stored>) {
+        self.bytes -= object.json.len() as u64;
+        self.weights.remove(object);
+        if let Some(node) = node_of(object)
+            && let Some(bound) = self.by_node.get_mut(node)
+        {
+            bound.remove(&ByKey(object.clone()));
+            if bound.is_empty() {
+                self.by_node.remove(node);
+            }
+        }
     }
 
     fn push(&mut self, event: Arc<Event>) {
@@ -293,12 +359,57 @@ impl Cache {
     }
 
     /// The objects whose key starts with `prefix`, in key order. It is empty, or a namespace and a slash.
-    pub fn range(&self, prefix: &str) -> impl Iterator<Item = &Arc<Stored>> {
+    pub fn range(&self, prefix: &str) -> impl Iterator<Item = &Arc<Stored>> + use<'_> {
+        self.range_from(prefix, "")
+    }
+
+    /// Like [`Self::range`], without the keys before `start`.
+    fn range_from(&self, prefix: &str, start: &str) -> impl Iterator<Item = &Arc<Stored>> + use<'_> {
         // '0' follows '/'. With both ends known, the keys between them need not be read.
         let end = prefix.strip_suffix('/').map(|namespace| format!("{namespace}0"));
         debug_assert!(end.is_some() || prefix.is_empty(), "{prefix:?}");
+        let start = prefix.max(start);
+        let start = end.as_deref().map_or(start, |end| start.min(end));
         let end = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-        self.items.range::<str, _>((Bound::Included(prefix), end)).map(|(_, object)| object)
+        self.items.range::<str, _>((Bound::Included(start), end)).map(|(_, object)| object)
+    }
+
+    /// The objects of a scope from the key `start` on, in key order.
+    pub fn objects<'a>(&'a self, scope: &Scope, start: &'a str) -> Box<dyn Iterator<Item = &'a Arc<Stored>> + 'a> {
+        let is_late = move |object: &&Arc<Stored>| key_of(object).ge(start.bytes());
+        match scope {
+            Scope::All => Box::new(self.range_from("", start)),
+            Scope::Namespace(namespace) => Box::new(self.range_from(&format!("{namespace}/"), start)),
+            Scope::Node(node) => Box::new(self.by_node.get(node).into_iter().flatten().map(|it| &it.0).filter(is_late)),
+            Scope::Key(key) => Box::new(self.items.get(key).into_iter().filter(is_late)),
+        }
+    }
+
+    /// Returns up to `limit` of [`Self::objects`] as they were at `revision`, or are now.
+    ///
+    /// The history gives what upstream keeps snapshots for: an object is either unchanged since then, or its state is
+    /// the `previous` of a later event. `None` if the history does not cover the revision.
+    pub fn list(&self, scope: &Scope, start: &str, revision: Option<i64>, limit: usize) -> Option<Listing> {
+        let revision = revision.unwrap_or(self.revision);
+        if !(self.floor..=self.revision).contains(&revision) {
+            return None;
+        }
+        let is_listed = |object: &&Arc<Stored>| scope.contains(object) && key_of(object).ge(start.bytes());
+        let later = self.history.range(self.history.partition_point(|event| event.revision <= revision)..);
+        let added = later.clone().filter_map(|event| event.object.as_ref()).filter(is_listed).count();
+        let replaced: Vec<_> = later.filter_map(|event| event.previous.as_ref()).filter(is_listed).collect();
+        let existed = |object: &&Arc<Stored>| object.revision <= revision;
+        let mut objects: Vec<_> = self.objects(scope, start).filter(existed).take(limit).cloned().collect();
+        let total = match objects.len() < limit {
+            true => objects.len() + replaced.iter().copied().filter(existed).count(),
+            false => self.objects(scope, start).count() + replaced.len() - added,
+        };
+        if !replaced.is_empty() {
+            objects.extend(replaced.into_iter().filter(existed).cloned());
+            objects.sort_by(|a, b| key_of(a).cmp(key_of(b)));
+            objects.truncate(limit);
+        }
+        Some(Listing { objects, total, revision })
     }
 
     /// Returns the cursor after the newest event.
@@ -319,19 +430,29 @@ impl Cache {
         Ok(self.first + self.history.partition_point(|e| e.revision <= revision) as u64)
     }
 
-    /// Returns up to `limit` events, fewer if they are large, and the next cursor.
-    pub fn events(&self, cursor: u64, limit: usize) -> Result<(Vec<Arc<Event>>, u64), TooOld> {
-        let skip = usize::try_from(cursor.checked_sub(self.first).ok_or(TooOld)?).map_err(|_| TooOld)?;
+    /// Returns up to `limit` events, fewer if they are large, and the next cursor. Those that do not touch the scope
+    /// are left out, and may have expired, unless they precede its first subscription.
+    pub fn events(&self, scope: &Scope, cursor: u64, limit: usize) -> Result<(Vec<Arc<Event>>, u64), TooOld> {
+        match self.dispatcher.cursors(scope, cursor) {
+            Some(cursors) => self.batch(cursors, limit),
+            None if cursor < self.first => Err(TooOld),
+            None => self.batch(cursor..self.end_cursor(), limit),
+        }
+    }
+
+    fn batch(&self, cursors: impl Iterator<Item = u64>, limit: usize) -> Result<(Vec<Arc<Event>>, u64), TooOld> {
+        let mut events = Vec::new();
         let mut size = 0;
-        let has_room = |event: &&Arc<Event>| {
-            let latest = event.object.as_ref().or(event.previous.as_ref());
-            let before = size;
-            size += latest.map_or(0, |object| object.json.len());
-            before < BATCH
-        };
-        let events: Vec<_> = self.history.iter().skip(skip).take(limit).take_while(has_room).cloned().collect();
-        let next = cursor + events.len() as u64;
-        Ok((events, next))
+        for cursor in cursors {
+            if events.len() == limit || size >= BATCH {
+                return Ok((events, cursor));
+            }
+            let index = cursor.checked_sub(self.first).and_then(|index| usize::try_from(index).ok());
+            let event = index.and_then(|index| self.history.get(index)).ok_or(TooOld)?;
+            size += event.object.as_ref().or(event.previous.as_ref()).map_or(0, |object| object.json.len());
+            events.push(event.clone());
+        }
+        Ok((events, self.end_cursor()))
     }
 }
 
@@ -363,7 +484,7 @@ mod tests {
         cache.put("a".into(), object("a", 11, "blue"), now);
         cache.remove("a", 12, now);
         let cursor = cache.cursor_after(7).expect("in the history");
-        let (events, next) = cache.events(cursor, 100).expect("in the history");
+        let (events, next) = cache.events(&Scope::All, cursor, 100).expect("in the history");
         let kinds: Vec<_> = events.iter().map(|e| e.kind_for(is_red)).collect();
         assert_eq!(kinds, [Some(EventKind::Added), Some(EventKind::Modified), Some(EventKind::Deleted), None, None]);
         assert_eq!(next, cache.end_cursor());
@@ -400,11 +521,11 @@ mod tests {
         cache.put("a".into(), object("a", 10_000, "red"), now);
         let end = cache.end_cursor();
         cache.reset([], 10_001);
-        assert!(cache.events(end, 1).is_err(), "a reset loses what happened in between");
-        assert_eq!(cache.events(cache.end_cursor(), 1).map(|(e, _)| e.len()), Ok(0));
+        assert!(cache.events(&Scope::All, end, 1).is_err(), "a reset loses what happened in between");
+        assert_eq!(cache.events(&Scope::All, cache.end_cursor(), 1).map(|(e, _)| e.len()), Ok(0));
         let end = cache.end_cursor();
         cache.clear_history();
-        assert!(cache.events(end, 1).is_err(), "watchers must not resume across the gap");
+        assert!(cache.events(&Scope::All, end, 1).is_err(), "watchers must not resume across the gap");
     }
 
     #[test]
@@ -451,7 +572,7 @@ mod tests {
         let held = |cache: &Cache| cache.held.load(Ordering::Relaxed);
         let before = held(&cache);
         assert!((2 * 10_000..3 * 10_000).contains(&before), "two superseded versions are retained: {before}");
-        let (events, _) = cache.events(0, 100).expect("in the history");
+        let (events, _) = cache.events(&Scope::All, 0, 100).expect("in the history");
         for event in events.iter().chain(&events) {
             assert!(event.frame(EventKind::Modified)[1].is_empty(), "the frame is contiguous");
         }
@@ -464,7 +585,7 @@ mod tests {
     #[test]
     fn large_objects_are_not_copied() {
         let cache = written(3, 2 * BATCH, Instant::now());
-        let (events, next) = cache.events(1, 100).expect("in the history");
+        let (events, next) = cache.events(&Scope::All, 1, 100).expect("in the history");
         assert_eq!((events.len(), next), (1, 2), "one at a time");
         let before = cache.held.load(Ordering::Relaxed);
         let [head, text, tail] = events[0].frame(EventKind::Modified);
@@ -527,6 +648,100 @@ mod tests {
                     );
                 }
             }
+        }
+    }
+
+    fn pod(key: &str, node: &str, revision: i64) -> Arc<Stored> {
+        let (namespace, name) = key.split_once('/').expect("a key");
+        let pod = json!({"metadata": {"namespace": namespace, "name": name}, "spec": {"nodeName": node}});
+        Arc::new(codec::encode(crate::testing::lookup("", "v1", "pods").expect("a built-in resource"), pod, revision))
+    }
+
+    /// Writes a pod, or removes it if there is no node.
+    fn change(cache: &mut Cache, key: &str, node: Option<&str>) {
+        let revision = cache.revision() + 1;
+        match node {
+            Some(node) => cache.put(key.into(), pod(key, node, revision), Instant::now()),
+            None => cache.remove(key, revision, Instant::now()),
+        }
+    }
+
+    #[test]
+    fn a_change_wakes_as_few_watchers_in_a_large_cluster_as_in_a_small_one() {
+        for size in [3, 3000] {
+            let mut cache = Cache::default();
+            let scopes =
+                |n| [Scope::Node(format!("n{n}")), Scope::Namespace(format!("s{n}")), Scope::Key(format!("s{n}/p"))];
+            let scopes: Vec<Scope> = (0..size).flat_map(scopes).chain([Scope::All]).collect();
+            scopes.iter().for_each(|scope| drop(cache.dispatcher.subscribe(scope, 0)));
+            change(&mut cache, "s1/p", Some(""));
+            assert_eq!(cache.dispatcher.take_due().len(), 3, "no node has it yet");
+            change(&mut cache, "s1/p", Some("n2"));
+            change(&mut cache, "s1/p", None);
+            assert_eq!(cache.dispatcher.take_due().len(), 2 * 4);
+            let read = |scope| cache.events(scope, 0, 100).expect("in the history").0.len();
+            assert_eq!(scopes.iter().map(read).sum::<usize>(), 3 + 2 * 4);
+
+            scopes.iter().for_each(|scope| cache.dispatcher.unsubscribe(scope));
+            cache.dispatcher.make_all_due();
+            assert!(cache.dispatcher.take_due().is_empty() && cache.by_node.is_empty(), "nothing is left behind");
+        }
+    }
+
+    #[test]
+    fn a_watcher_expires_only_with_an_event_of_its_scope() {
+        let mut cache = Cache::default();
+        let [quiet, late] = ["quiet", "late"].map(|node| Scope::Node(node.into()));
+        change(&mut cache, "a/early", Some("quiet"));
+        let _receivers = [&quiet, &late].map(|scope| cache.dispatcher.subscribe(scope, 1));
+        assert_eq!(cache.events(&quiet, 0, 100).map(|(events, _)| events.len()), Ok(1), "it precedes the subscription");
+        change(&mut cache, "a/missed", Some("late"));
+        (0..=CAPACITY).for_each(|_| change(&mut cache, "a/busy", Some("busy")));
+        let read = |cache: &Cache, scope, cursor| cache.events(scope, cursor, 100).map(|(events, _)| events.len());
+        assert_eq!([read(&cache, &quiet, 1), read(&cache, &quiet, 0)], [Ok(0), Err(TooOld)]);
+        assert_eq!(read(&cache, &late, 1), Err(TooOld));
+        change(&mut cache, "a/missed", None);
+        assert_eq!([read(&cache, &late, 1), read(&cache, &late, 2)], [Err(TooOld), Ok(1)]);
+        let end = cache.end_cursor();
+        cache.clear_history();
+        assert_eq!(read(&cache, &quiet, end), Err(TooOld), "the gap may hide any event");
+    }
+
+    /// Checks sequences of four changes, at every revision, against a copy of that time.
+    #[test]
+    fn lists_of_earlier_revisions_show_that_state() {
+        let keys = ["a-b/x", "a/x", "a/y"];
+        let changes: Vec<_> =
+            keys.iter().flat_map(|key| [(*key, Some("m")), (*key, Some("n")), (*key, None)]).collect();
+        let pods: Vec<Vec<_>> =
+            (2..6).map(|at| changes.iter().map(|(key, node)| node.map(|node| pod(key, node, at))).collect()).collect();
+        let scopes = [Scope::All, Scope::Namespace("a".into()), Scope::Node("n".into()), Scope::Key("a/x".into())];
+        let pages = [("", usize::MAX), ("", 1), ("a-b/x\0", 2), ("a/x\0", 1), ("b", 1)];
+        let first = pod("a/x", "n", 1);
+        // The step is coprime with the number of changes.
+        for history in (0..changes.len().pow(4)).step_by(7) {
+            let mut cache = Cache::default();
+            cache.reset([("a/x".to_owned(), first.clone())], 1);
+            let mut states = vec![vec![first.clone()]];
+            for (step, pods) in (0..).zip(&pods) {
+                let chosen = history / changes.len().pow(step) % changes.len();
+                match &pods[chosen] {
+                    Some(pod) => cache.put(changes[chosen].0.into(), pod.clone(), Instant::now()),
+                    None => cache.remove(changes[chosen].0, i64::from(step) + 2, Instant::now()),
+                }
+                states.push(cache.range("").cloned().collect());
+            }
+            for ((revision, state), scope) in (1..).zip(&states).flat_map(|at| scopes.iter().map(move |it| (at, it))) {
+                for (start, limit) in pages {
+                    let is_listed = |pod: &&Arc<Stored>| scope.contains(pod) && key_of(pod).ge(start.bytes());
+                    let all: Vec<_> = state.iter().filter(is_listed).map(Arc::as_ptr).collect();
+                    let listing = cache.list(scope, start, Some(revision), limit).expect("in the history");
+                    let found: Vec<_> = listing.objects.iter().map(Arc::as_ptr).collect();
+                    let expected = (&all[..limit.min(all.len())], all.len());
+                    assert_eq!((&*found, listing.total), expected, "{history} at {revision}: {scope:?} {start:?}");
+                }
+            }
+            assert!([0, 6].iter().all(|at| cache.list(&Scope::All, "", Some(*at), 1).is_none()));
         }
     }
 }

@@ -1,17 +1,18 @@
 //! A watch cache with the task that keeps it in sync with the store.
 
-use super::cache::{Cache, Event, TooOld};
+use super::cache::{Cache, Event, Listing, TooOld};
 use super::codec::Stored;
 use super::encryption::Encryption;
 use super::etcd::{Entry, Store, StoreError, next_chunk};
 use super::pending_writes::PendingWrites;
+use super::scope::Scope;
 use super::{Stats, keys};
 use api_resources::errors::ApiError;
 use api_resources::resource::Resource;
 use daemon::backoff::Backoff;
 use daemon::task;
 use futures_util::future::try_join_all;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -28,6 +29,8 @@ const CONVERSIONS: usize = 16;
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 /// Retry interval of progress requests, which are lost if the stream breaks.
 const PROGRESS_RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// Bookmarks ask for progress this often at most, since a large cluster has thousands of them in a second.
+const BOOKMARK_PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// Delays between attempts to watch an unavailable store. They are short, since the cache is stale meanwhile.
 const RECONNECT: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_millis(400));
 
@@ -42,6 +45,26 @@ pub struct Batch {
     pub more: bool,
     /// The watcher's revision after this batch.
     pub reached: i64,
+}
+
+/// A watcher's interest in a scope, until it is dropped.
+pub struct Subscription {
+    cacher: Arc<Cacher>,
+    scope: Scope,
+    /// Changes with an event in the scope, and when the cache is reset, cut off or ended.
+    pub changed: watch::Receiver<()>,
+}
+
+impl Subscription {
+    pub fn scope(&self) -> &Scope {
+        &self.scope
+    }
+}
+
+impl Drop for Subscription {
+    fn drop(&mut self) {
+        self.cacher.cache.write().dispatcher.unsubscribe(&self.scope);
+    }
 }
 
 /// One resource's watch cache.
@@ -64,6 +87,7 @@ pub struct Cacher {
     ended: AtomicBool,
     /// Sends progress requests on the watch stream; `None` if the store's responses are unreliable.
     progress: RwLock<Option<mpsc::Sender<pb::WatchRequest>>>,
+    bookmark_progress_at: Mutex<Option<Instant>>,
 }
 
 impl Cacher {
@@ -81,6 +105,7 @@ impl Cacher {
             cut_off: AtomicBool::new(false),
             ended: AtomicBool::new(false),
             progress: RwLock::default(),
+            bookmark_progress_at: Mutex::default(),
         });
         let weak = Arc::downgrade(&cacher);
         let stopped = cacher.stopped.clone();
@@ -91,7 +116,7 @@ impl Cacher {
             if let Some(cacher) = weak.upgrade() {
                 cacher.broken.store(true, Ordering::Release);
                 cacher.ended.store(true, Ordering::Release);
-                cacher.revision.send_modify(|_| {});
+                cacher.wake_all();
             }
         }));
         cacher
@@ -138,7 +163,7 @@ impl Cacher {
 
     fn set_cut_off(&self, cut_off: bool) {
         if self.cut_off.swap(cut_off, Ordering::AcqRel) != cut_off {
-            self.revision.send_modify(|_| {});
+            self.wake_all();
         }
     }
 
@@ -154,6 +179,14 @@ impl Cacher {
     /// A receiver that changes with every change of the cache.
     pub fn subscribe(&self) -> watch::Receiver<i64> {
         self.revision.subscribe()
+    }
+
+    /// Like [`Self::subscribe`], for the changes in one scope.
+    pub fn subscribe_to(self: &Arc<Self>, scope: Scope) -> Subscription {
+        let mut cache = self.cache.write();
+        let end = cache.end_cursor();
+        let changed = cache.dispatcher.subscribe(&scope, end);
+        Subscription { cacher: self.clone(), scope, changed }
     }
 
     pub fn resource(&self) -> &Arc<Resource> {
@@ -189,12 +222,6 @@ impl Cacher {
         self.cache.read().get(key)
     }
 
-    /// One object and the revision it was seen at.
-    pub fn get_at(&self, key: &str) -> (Option<Arc<Stored>>, i64) {
-        let cache = self.cache.read();
-        (cache.get(key), cache.revision())
-    }
-
     /// Requests a progress notification, so that an idle cache advances its revision. Returns false if unavailable.
     pub fn request_progress(&self) -> bool {
         let progress = self.progress.read();
@@ -203,6 +230,20 @@ impl Cacher {
             let _ = progress.try_send(progress_request());
         }
         progress.is_some()
+    }
+
+    /// Requests progress for the next bookmarks, unless another watcher has just done so.
+    pub fn request_progress_for_bookmarks(&self) {
+        let mut last = self.bookmark_progress_at.lock();
+        if last.is_none_or(|at| at.elapsed() >= BOOKMARK_PROGRESS_INTERVAL) {
+            *last = Some(Instant::now());
+            self.request_progress();
+        }
+    }
+
+    /// See [`Cache::list`].
+    pub fn list(&self, scope: &Scope, start: &str, revision: Option<i64>, limit: usize) -> Option<Listing> {
+        self.cache.read().list(scope, start, revision, limit)
     }
 
     /// The objects below a key prefix and the revision they were seen at.
@@ -216,10 +257,10 @@ impl Cacher {
         (items, cache.revision())
     }
 
-    /// Like [`Self::snapshot`], with the cursor of the next event.
-    pub fn snapshot_and_cursor(&self, prefix: &str) -> (Vec<Arc<Stored>>, i64, u64) {
+    /// The objects of a scope, the revision they were seen at, and the cursor of the next event.
+    pub fn snapshot_and_cursor(&self, scope: &Scope) -> (Vec<Arc<Stored>>, i64, u64) {
         let cache = self.cache.read();
-        (cache.range(prefix).cloned().collect(), cache.revision(), cache.end_cursor())
+        (cache.objects(scope, "").cloned().collect(), cache.revision(), cache.end_cursor())
     }
 
     /// Returns the cursor of the next event. Unlike the revision, it ignores progress notifications.
@@ -238,10 +279,10 @@ impl Cacher {
         self.cache.read().cursor_after(revision)
     }
 
-    /// Returns up to `limit` events from `cursor` on, fewer if they are large.
-    pub fn events(&self, cursor: u64, limit: usize) -> Result<Batch, TooOld> {
+    /// Returns up to `limit` events of a scope from `cursor` on; see [`Cache::events`].
+    pub fn events(&self, scope: &Scope, cursor: u64, limit: usize) -> Result<Batch, TooOld> {
         let cache = self.cache.read();
-        let (events, cursor) = cache.events(cursor, limit)?;
+        let (events, cursor) = cache.events(scope, cursor, limit)?;
         let more = cursor != cache.end_cursor();
         let reached = if more { events.last().map_or(0, |e| e.revision) } else { cache.revision() };
         Ok(Batch { events, cursor, more, reached })
@@ -299,8 +340,20 @@ impl Cacher {
 
     fn publish(&self) {
         let revision = self.cache.read().revision();
-        // Every event wakes the watchers, also when several share a revision.
+        // Every event wakes the subscribers, also when several share a revision.
         self.revision.send_replace(revision);
+        self.wake_due();
+    }
+
+    fn wake_all(&self) {
+        self.revision.send_modify(|_| {});
+        self.cache.write().dispatcher.make_all_due();
+        self.wake_due();
+    }
+
+    fn wake_due(&self) {
+        let due = self.cache.write().dispatcher.take_due();
+        due.iter().for_each(|watchers| watchers.send_replace(()));
     }
 
     /// Reads all objects in one call, and returns them with their revision.
@@ -382,7 +435,7 @@ impl Cacher {
     fn stop_serving(&self) {
         self.broken.store(true, Ordering::Release);
         self.cache.write().clear_history();
-        self.revision.send_modify(|_| {});
+        self.wake_all();
     }
 
     async fn apply(&self, prefix: &str, reply: &pb::WatchResponse) -> Result<(), StoreError> {

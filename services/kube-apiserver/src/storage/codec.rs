@@ -39,7 +39,7 @@ pub struct Stored {
     pub message: OnceLock<Option<Bytes>>,
     /// Lazily encoded fields of a pod that nodes read for NetworkPolicies.
     pub network_view: OnceLock<Box<str>>,
-    /// Lazily listed objects that a pod lets its node read.
+    /// Lazily listed objects that a pod or a PersistentVolume lets its node read.
     pub edges: OnceLock<Box<[String]>>,
     /// Lazily computed share of its namespace's budget in the gateway.
     pub gateway_weight: OnceLock<usize>,

@@ -3,6 +3,7 @@
 //! They are read from the watch cache, which first has to catch up with this server's own writes. So a change holds
 //! for the next request after it was answered. Other servers follow as soon as their watch delivers it.
 
+use super::scope::Scope;
 use super::{Cacher, Storage};
 use api_resources::errors::ApiError;
 use api_resources::resource::{Name, Resource};
@@ -131,7 +132,7 @@ impl<T: Configuration> Compiled<T> {
     fn items(&self) -> Arc<[Arc<T>]> {
         let mut current = self.current.lock();
         if current.cursor != Some(self.cacher.end_cursor()) {
-            let (objects, _, cursor) = self.cacher.snapshot_and_cursor("");
+            let (objects, _, cursor) = self.cacher.snapshot_and_cursor(&Scope::All);
             let sources: Vec<_> = objects.iter().map(|object| (object.name.clone(), object.revision)).collect();
             let items =
                 objects.iter().zip(&sources).map(|(object, source)| match current.sources.binary_search(source) {

@@ -187,6 +187,12 @@ impl Store {
         Ok(self.revisions.get(self.root.as_bytes().to_vec()).await?.store)
     }
 
+    /// Fails if a revision has been compacted.
+    pub async fn check_revision(&self, revision: i64) -> Result<(), StoreError> {
+        let request = pb::RangeRequest { key: self.root.as_bytes().to_vec().into(), revision, ..Default::default() };
+        self.range_with_retry(request).await.map(drop)
+    }
+
     /// Summarizes the keys under `prefix`, to check a cache's freshness without progress notifications.
     pub async fn summary(&self, prefix: &str) -> Result<RangeSummary, StoreError> {
         let request = pb::RangeRequest {

@@ -4,7 +4,7 @@
 //! Values may be encrypted in upstream's format, which no code outside this module sees.
 //!
 //! [`Storage`] is the entry point. [`etcd`] is the client, [`codec`] serializes, [`encryption`] encrypts, [`cache`] is
-//! the watch cache and [`cacher`] keeps it up to date.
+//! the watch cache and [`cacher`] keeps it up to date. [`scope`] names its indexes.
 
 pub mod cache;
 pub mod cacher;
@@ -13,6 +13,7 @@ pub mod codec;
 pub mod compactor;
 pub mod configurations;
 pub mod connector;
+mod dispatch;
 pub mod encryption;
 pub mod etcd;
 pub mod keys;
@@ -21,6 +22,7 @@ mod metrics;
 mod pending_writes;
 mod resources;
 mod revisions;
+pub mod scope;
 pub mod selection;
 pub mod weight;
 

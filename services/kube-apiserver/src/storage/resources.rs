@@ -60,6 +60,7 @@ mod tests {
     use crate::config::Config;
     use crate::storage::Store;
     use crate::storage::encryption::Encryption;
+    use crate::storage::scope::Scope;
     use api_resources::custom::Definition;
     use api_resources::registry::custom_resources;
     use clap::Parser;
@@ -86,20 +87,20 @@ mod tests {
         let widgets = lookup().expect("served");
         let cacher = storage.cache(&widgets);
         assert!(Arc::ptr_eq(&cacher, &storage.cache(&widgets)));
-        let mut watch = cacher.subscribe();
+        let mut watch = cacher.subscribe_to(Scope::All);
         let position = cacher.end_cursor();
         tokio::task::yield_now().await;
-        assert!(cacher.events(position, 1).is_ok());
+        assert!(cacher.events(&Scope::All, position, 1).is_ok());
 
         storage.serve_custom(Vec::new());
         assert!(lookup().is_none());
-        watch.wait_for(|_| cacher.has_ended()).await.expect("watchers are woken");
-        assert!(cacher.events(position, 1).is_ok(), "watchers get what they have not read");
+        watch.changed.wait_for(|()| cacher.has_ended()).await.expect("watchers are woken");
+        assert!(cacher.events(&Scope::All, position, 1).is_ok(), "watchers get what they have not read");
 
         storage.cache(&widgets);
         assert!(storage.0.caches.lock().is_empty(), "a late request must not restart the cache");
         let weak = Arc::downgrade(&widgets);
-        drop((widgets, cacher));
+        drop((widgets, cacher, watch));
         assert!(weak.upgrade().is_none(), "the resource is freed");
     }
 }
