@@ -9,7 +9,7 @@ use std::sync::Arc;
 use client::{Client, Informer, InformerParams, Resource};
 use parking_lot::Mutex;
 
-use crate::trim;
+use crate::{index, trim};
 
 /// Starts each informer once, on first use.
 #[derive(Clone)]
@@ -29,6 +29,7 @@ impl Informers {
         let params = InformerParams {
             trim: trim::of(resource),
             compact: trim::COMPACT.contains(&resource),
+            index: index::of(resource),
             ..InformerParams::default()
         };
         let start = || Informer::start(self.client.clone(), resource, params);

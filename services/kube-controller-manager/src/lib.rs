@@ -3,7 +3,7 @@
 //! Owns the controllers in [`controllers::TABLE`]. Each is a directory with a pure `plan`, which maps observed state to
 //! actions, and a thin `mod`, which watches and writes. It must never depend on state that is not in the API, poll with
 //! lists, or bypass the API server. Start reading at [`controllers`], then any controller's `plan`. Shared code is in
-//! [`context`], [`worker`], [`pods`] and [`owners`].
+//! [`context`], [`worker`], [`pods`], [`owners`] and [`index`].
 
 mod attach_detach;
 mod bootstrap_signer;
@@ -32,6 +32,7 @@ mod expectations;
 mod garbage_collector;
 mod hash;
 mod horizontal_pod_autoscaler;
+mod index;
 mod informers;
 mod job;
 mod legacy_token_cleaner;

@@ -55,6 +55,7 @@ pub fn render() -> String {
     let mut page = Page::default();
     let queues: BTreeMap<&str, Metrics> = QUEUES.lock().iter().map(|(name, read)| (*name, read())).collect();
     client::metrics::work_queues(&mut page, &queues);
+    client::metrics::informer_reads(&mut page);
     client::metrics::finish(page)
 }
 

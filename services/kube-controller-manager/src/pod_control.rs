@@ -1,6 +1,5 @@
 //! Creates, deletes and claims pods on behalf of the workload controllers.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -8,14 +7,13 @@ use apimachinery::{meta, tree};
 use client::resource::PODS;
 use client::{Change, Client, DeleteParams, Informer, WorkQueue};
 use futures_util::future::join_all;
-use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::context::Context;
 use crate::error::{Error, ignore_not_found};
 use crate::events::Events;
 use crate::expectations::Expectations;
-use crate::worker;
+use crate::{index, worker};
 
 /// Maximum number of pods that one sync creates or deletes.
 pub const BURST: usize = 500;
@@ -28,8 +26,6 @@ pub struct PodControl {
     events: Events,
     pods: Informer,
     expectations: Expectations,
-    /// Pods without a controller, by namespace: the only ones that can be adopted.
-    orphans: Mutex<BTreeMap<String, BTreeSet<String>>>,
 }
 
 impl PodControl {
@@ -39,7 +35,6 @@ impl PodControl {
             events: context.events.clone(),
             pods: context.informers.get(PODS),
             expectations: Expectations::default(),
-            orphans: Mutex::default(),
         })
     }
 
@@ -67,7 +62,7 @@ impl PodControl {
                 }
                 Some(_) => {}
                 None => {
-                    let adopters = owners.list_namespace(namespace).into_iter().filter(|owner| selects(owner, pod));
+                    let adopters = index::selecting(&owners, pod).into_iter().filter(|owner| selects(owner, pod));
                     adopters.for_each(|owner| to.add(meta::key(&owner)));
                 }
             }
@@ -88,29 +83,11 @@ impl PodControl {
             Change::Deleted(pod) => self.expectations.remove(meta::uid(pod)),
             Change::Applied { new, .. } => self.expectations.observe(new),
         }
-        let pod = change.object();
-        let orphan = matches!(change, Change::Applied { .. }) && meta::controller_of(pod).is_none();
-        let mut orphans = self.orphans.lock();
-        let names = orphans.entry(meta::namespace(pod).to_owned()).or_default();
-        if orphan {
-            names.insert(meta::name(pod).to_owned());
-        } else {
-            names.remove(meta::name(pod));
-        }
-        if names.is_empty() {
-            orphans.remove(meta::namespace(pod));
-        }
     }
 
     /// Returns the owner's pods and the orphans of its namespace, sorted by name.
     pub fn candidates(&self, owner: &Value) -> Vec<Arc<Value>> {
-        let namespace = meta::namespace(owner);
-        let mut pods = self.pods.by_owner_uid(meta::uid(owner));
-        let orphans: Vec<String> = self.orphans.lock().get(namespace).into_iter().flatten().cloned().collect();
-        pods.extend(orphans.iter().filter_map(|name| self.pods.get(namespace, name)));
-        pods.sort_by(|a, b| meta::name(a).cmp(meta::name(b)));
-        pods.dedup_by(|a, b| meta::name(a) == meta::name(b));
-        pods
+        index::candidates(&self.pods, owner)
     }
 
     /// Returns the time until the owner's expectations expire, or `None` if they are satisfied.

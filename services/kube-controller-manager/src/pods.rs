@@ -8,6 +8,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use crate::clock;
+use crate::index::{self, Key};
 
 /// Tells whether the phase is Succeeded or Failed.
 pub fn is_finished(pod: &Value) -> bool {
@@ -16,7 +17,7 @@ pub fn is_finished(pod: &Value) -> bool {
 
 /// Iterates over the pods bound to a node, without decoding the others.
 pub fn on_node(pods: &Informer, node: &str) -> impl Iterator<Item = Arc<Value>> {
-    pods.iter_with_field("nodeName", node).filter(move |pod| tree::str_at(pod, &["spec", "nodeName"]) == node)
+    index::find(pods, Key::Node(node))
 }
 
 /// Tells whether the pod has a deletion timestamp.

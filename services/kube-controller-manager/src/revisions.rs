@@ -11,6 +11,7 @@ use client::{Client, DeleteParams, Informer, Patch, Resource};
 use serde_json::{Value, json};
 
 use crate::error::{Error, ignore_not_found};
+use crate::index;
 use crate::resource::CONTROLLERREVISIONS;
 use crate::{hash, owners};
 
@@ -115,9 +116,7 @@ pub struct History {
 impl History {
     /// Returns the owner's revisions, oldest first, after adopting matching orphans.
     pub async fn of(&self, owner: &Value, selector: &LabelSelector) -> Result<Vec<Arc<Value>>, Error> {
-        let uid = meta::uid(owner);
-        let mut candidates = self.revisions.list_namespace(meta::namespace(owner));
-        candidates.retain(|r| meta::controller_of(r).is_none_or(|c| c["uid"] == uid));
+        let candidates = index::candidates(&self.revisions, owner);
         let claim = owners::claim(owner, candidates, |r| selector.matches(meta::labels(r)));
         let mut revisions = owners::apply(&self.client, owner, self.owner, CONTROLLERREVISIONS, claim).await?;
         sort(&mut revisions);

@@ -7,7 +7,7 @@ use apimachinery::{meta, tree};
 use client::{Change, Informer, WorkQueue};
 use serde_json::{Value, json};
 
-use crate::{pods, worker};
+use crate::{index, pods, worker};
 
 /// The label on the Endpoints and EndpointSlices of a headless Service.
 pub const HEADLESS_LABEL: &str = "service.kubernetes.io/headless";
@@ -28,17 +28,19 @@ pub fn publishes_unready(service: &Value) -> bool {
     service["spec"]["publishNotReadyAddresses"] == true
 }
 
+fn selector(service: &Value) -> Option<LabelSelector> {
+    tree::map_at(service, &["spec", "selector"]).filter(|labels| !labels.is_empty()).map(LabelSelector::from_map)
+}
+
 fn selects(service: &Value, pod: &Value) -> bool {
-    let Some(selector) = tree::map_at(service, &["spec", "selector"]).filter(|s| !s.is_empty()) else { return false };
-    LabelSelector::from_map(selector).matches(meta::labels(pod))
+    selector(service).is_some_and(|selector| selector.matches(meta::labels(pod)))
 }
 
 /// Returns the selected pods that have an IP and have not terminated, sorted by name.
 pub fn pods_of(service: &Value, all: &Informer) -> Vec<Arc<Value>> {
-    let serves = |pod: &Arc<Value>| {
-        selects(service, pod) && !pods::is_finished(pod) && !tree::str_at(pod, &["status", "podIP"]).is_empty()
-    };
-    let mut chosen: Vec<Arc<Value>> = all.iter_namespace(meta::namespace(service)).filter(serves).collect();
+    let Some(selector) = selector(service) else { return Vec::new() };
+    let mut chosen = index::selected(all, meta::namespace(service), &selector);
+    chosen.retain(|pod| !pods::is_finished(pod) && !tree::str_at(pod, &["status", "podIP"]).is_empty());
     chosen.sort_by(|a, b| meta::name(a).cmp(meta::name(b)));
     chosen
 }
@@ -64,10 +66,9 @@ pub fn watch(services: &Informer, pods: &Informer, queue: &WorkQueue<String>) {
         if old.is_some_and(|old| is_endpoint_unchanged(old, new)) {
             return;
         }
-        for service in services.list_namespace(meta::namespace(new)) {
-            if selects(&service, new) || old.is_some_and(|old| selects(&service, old)) {
-                to.add(meta::key(&service));
-            }
+        for pod in std::iter::once(new).chain(old.filter(|old| meta::labels(old) != meta::labels(new))) {
+            let selecting = index::selecting(&services, pod).into_iter().filter(|service| selects(service, pod));
+            selecting.for_each(|service| to.add(meta::key(&service)));
         }
     });
 }

@@ -3,8 +3,8 @@
 //! Cached Pods, Nodes, ConfigMaps, Secrets, custom resources and their definitions keep only the fields that
 //! controllers read. They must never be written back in an update: patch them, or read them from the server first.
 //!
-//! The resources in [`COMPACT`] are cached as JSON text, and every read decodes a tree. Search them with
-//! `Informer::iter` or `iter_namespace`, so that only the matches are in memory as trees at once.
+//! The resources in [`COMPACT`] are cached as JSON text, and every read decodes a tree. Search them through
+//! [`crate::index`], or else with `Informer::iter` or `iter_namespace`, so that only the matches are trees at once.
 
 use apimachinery::tree;
 use client::Resource;

@@ -4,6 +4,7 @@
 mod bad_input;
 mod controllers;
 mod faults;
+mod growth;
 mod idle;
 mod placement;
 mod proxy;
@@ -34,6 +35,7 @@ const CHECKS: &[Check] = &[
     Check { name: "swapped", run: |_| Box::pin(swapped::run()) },
     Check { name: "volumes", run: |_| Box::pin(volumes::run()) },
     Check { name: "wire", run: |_| Box::pin(wire::run()) },
+    Check { name: "growth", run: |_| Box::pin(growth::run()) },
     Check { name: "idle", run: |_| Box::pin(idle::run()) },
 ];
 

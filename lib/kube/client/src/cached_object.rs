@@ -1,8 +1,12 @@
 //! The representation of an object in an informer's cache.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use serde_json::Value;
+
+/// How often the process has read a cached object. It shows a controller whose work grows with the cluster.
+pub(crate) static READS: AtomicU64 = AtomicU64::new(0);
 
 /// An immutable object that is cheap to clone.
 #[derive(Clone, Debug)]
@@ -20,6 +24,7 @@ impl CachedObject {
 
     /// Returns the tree, decoding it if necessary.
     pub(crate) fn object(&self) -> Arc<Value> {
+        READS.fetch_add(1, Ordering::Relaxed);
         match self {
             CachedObject::Tree(tree) => Arc::clone(tree),
             CachedObject::Text(text) => Arc::new(tree(text)),

@@ -27,7 +27,11 @@ pub struct InformerParams {
     /// Stores JSON text instead of trees, for numerous objects that are rarely read. Each read then takes a few
     /// microseconds.
     pub compact: bool,
+    /// Names the keys under which [`Informer::by_index`] finds an object, like upstream's `IndexFunc`.
+    pub index: Option<IndexFunc>,
 }
+
+pub type IndexFunc = fn(&Value) -> Vec<String>;
 
 /// A change of an informer's cache.
 #[derive(Clone, Debug)]
@@ -74,10 +78,39 @@ type ByName = HashMap<Box<str>, CachedObject>;
 struct Cache {
     /// Keyed by namespace, then by name.
     objects: HashMap<Box<str>, ByName>,
-    /// Index by owner UID, then by [`CachedObject::address`].
-    by_owner: HashMap<Box<str>, HashMap<usize, CachedObject>>,
+    /// By owner UID.
+    by_owner: Index,
+    /// By the keys of `index`.
+    by_index: Index,
+    index: Option<IndexFunc>,
     compact: bool,
     subscribers: Vec<mpsc::UnboundedSender<Notification>>,
+}
+
+/// Objects by a key that they can share, then by [`CachedObject::address`].
+#[derive(Debug, Default)]
+struct Index(HashMap<Box<str>, HashMap<usize, CachedObject>>);
+
+impl Index {
+    fn insert(&mut self, key: &str, cached: &CachedObject) {
+        self.0.entry(key.into()).or_default().insert(cached.address(), cached.clone());
+    }
+
+    fn remove(&mut self, key: &str, cached: &CachedObject) {
+        let Some(objects) = self.0.get_mut(key) else { return };
+        objects.remove(&cached.address());
+        if objects.is_empty() {
+            self.0.remove(key);
+        }
+    }
+
+    fn get(&self, key: &str) -> Vec<CachedObject> {
+        self.0.get(key).map(|objects| objects.values().cloned().collect()).unwrap_or_default()
+    }
+
+    fn count(&self, key: &str) -> usize {
+        self.0.get(key).map_or(0, HashMap::len)
+    }
 }
 
 /// An entry in a subscriber's queue.
@@ -120,8 +153,8 @@ impl Notification {
 impl Informer {
     /// Spawns a task that lists and watches the resource.
     pub fn start(client: Client, resource: Resource<'static>, params: InformerParams) -> Informer {
-        let InformerParams { namespace, label_selector, field_selector, trim, compact } = params;
-        let shared = Arc::new(Shared(RwLock::new(Cache { compact, ..Cache::default() })));
+        let InformerParams { namespace, label_selector, field_selector, trim, compact, index } = params;
+        let shared = Arc::new(Shared(RwLock::new(Cache { compact, index, ..Cache::default() })));
         let (sender, synced) = watch::channel(false);
         let selection = Selection { namespace, label_selector, field_selector };
         let mut reflector =
@@ -184,10 +217,24 @@ impl Informer {
 
     /// Returns the objects with an owner reference to this UID, in arbitrary order.
     pub fn by_owner_uid(&self, uid: &str) -> Vec<Arc<Value>> {
-        let cache = self.shared.0.read();
-        let now: Vec<CachedObject> = cache.by_owner.get(uid).into_iter().flat_map(HashMap::values).cloned().collect();
-        drop(cache);
+        let now = self.shared.0.read().by_owner.get(uid);
         now.into_iter().map(|cached| cached.object()).collect()
+    }
+
+    /// Like [`Informer::iter`], for the objects to which [`InformerParams::index`] gives this key.
+    pub fn by_index(&self, key: &str) -> impl Iterator<Item = Arc<Value>> + use<> {
+        let now = self.shared.0.read().by_index.get(key);
+        now.into_iter().map(|cached| cached.object())
+    }
+
+    /// Counts the objects of [`Informer::by_index`] without reading them.
+    pub fn count_by_index(&self, key: &str) -> usize {
+        self.shared.0.read().by_index.count(key)
+    }
+
+    /// Counts all objects without reading them.
+    pub fn count(&self) -> usize {
+        self.shared.0.read().objects.values().map(HashMap::len).sum()
     }
 
     /// Subscribes to changes. The current content arrives first, as [`Change::Applied`].
@@ -287,6 +334,10 @@ impl Shared {
         let mut cache = self.0.write();
         let mut vanished = cache.keys();
         for cached in &items {
+            if vanished.is_empty() {
+                // Spares a first list the decoding.
+                break;
+            }
             let object = cached.object();
             let (namespace, name) = key(&object);
             vanished.remove(&(namespace.into(), name.into()));
@@ -330,9 +381,8 @@ impl Cache {
     fn put(&mut self, new: &Value, cached: CachedObject) -> Option<Arc<Value>> {
         let (namespace, name) = key(new);
         let old = self.take(namespace, name);
-        for uid in owner_uids(new) {
-            self.by_owner.entry(uid.into()).or_default().insert(cached.address(), cached.clone());
-        }
+        owner_uids(new).for_each(|uid| self.by_owner.insert(uid, &cached));
+        self.index.into_iter().flat_map(|index| index(new)).for_each(|key| self.by_index.insert(&key, &cached));
         if !self.objects.contains_key(namespace) {
             self.objects.insert(namespace.into(), HashMap::new());
         }
@@ -365,14 +415,8 @@ impl Cache {
             self.objects.remove(namespace);
         }
         let old = cached.object();
-        for uid in owner_uids(&old) {
-            if let Some(owned) = self.by_owner.get_mut(uid) {
-                owned.remove(&cached.address());
-                if owned.is_empty() {
-                    self.by_owner.remove(uid);
-                }
-            }
-        }
+        owner_uids(&old).for_each(|uid| self.by_owner.remove(uid, &cached));
+        self.index.into_iter().flat_map(|index| index(&old)).for_each(|key| self.by_index.remove(&key, &cached));
         Some(old)
     }
 
@@ -410,7 +454,8 @@ mod tests {
     }
 
     fn copy(compact: bool) -> Shared {
-        Shared(RwLock::new(Cache { compact, ..Cache::default() }))
+        let index: IndexFunc = |object| vec![version(object).to_owned()];
+        Shared(RwLock::new(Cache { compact, index: Some(index), ..Cache::default() }))
     }
 
     fn listed(shared: &Shared, items: Vec<Value>) {
@@ -425,7 +470,7 @@ mod tests {
     }
 
     #[test]
-    fn a_relist_publishes_only_differences_and_keeps_the_owner_index() {
+    fn a_relist_publishes_only_differences_and_keeps_the_indexes() {
         for compact in [false, true] {
             let shared = copy(compact);
             listed(&shared, vec![object("a", "1", "x"), object("b", "2", "x")]);
@@ -436,8 +481,8 @@ mod tests {
             assert!(matches!(came, Ok(Change::Applied { old: None, new }) if *new == object("c", "3", "y")));
             assert!(changes.try_recv().is_err());
             let cache = shared.0.read();
-            assert_eq!(cache.by_owner["x"].len(), 1);
-            assert_eq!(cache.by_owner["y"].len(), 1);
+            assert_eq!(["x", "y"].map(|uid| cache.by_owner.count(uid)), [1, 1]);
+            assert_eq!(["1", "2", "3"].map(|key| cache.by_index.count(key)), [0, 1, 1]);
         }
     }
 
@@ -459,7 +504,8 @@ mod tests {
             assert!(matches!(changes.try_recv(), Ok(Change::Deleted(o)) if o["metadata"]["uid"] == "first"));
             let came = changes.try_recv();
             assert!(matches!(came, Ok(Change::Applied { old: None, new }) if new["metadata"]["uid"] == "second"));
-            assert_eq!(shared.0.read().by_owner["x"].len(), 1);
+            assert_eq!(shared.0.read().by_owner.count("x"), 1);
+            assert_eq!(shared.0.read().by_index.0.len(), 1, "earlier keys are gone");
         }
     }
 

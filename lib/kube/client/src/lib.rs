@@ -28,7 +28,7 @@ pub mod zpages;
 
 pub use error::{Error, Status};
 pub use events::{EventQueue, EventRecorder};
-pub use informer::{Change, Changes, Informer, InformerParams};
+pub use informer::{Change, Changes, IndexFunc, Informer, InformerParams};
 pub use kubeconfig::KubeconfigError;
 pub use params::{DeleteParams, List, ListParams, Patch, WatchEvent, WatchKind, WatchParams, query_string};
 pub use requests::Client;

@@ -1,13 +1,14 @@
 //! The metrics that all Kubernetes components share: those of client-go and of upstream's `component-base`.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use daemon::metrics::{Histogram, Kind, Page};
 use http::{Method, StatusCode};
 use parking_lot::Mutex;
 
-use crate::workqueue;
+use crate::{cached_object, workqueue};
 
 /// The Kubernetes version that the components implement, as `/version` shows it.
 pub const GIT_VERSION: &str = concat!("v", apimachinery::level!(), ".0+corten");
@@ -65,6 +66,13 @@ fn requests(page: &mut Page) {
     for ((host, method), requests) in all.iter() {
         page.histogram(name, &[("host", host), ("verb", method)], &requests.durations);
     }
+}
+
+/// Writes the number of objects that the process has read from its informers.
+pub fn informer_reads(page: &mut Page) {
+    let name = "corten_informer_reads_total";
+    page.family(name, Kind::Counter, "Objects read from the caches of informers.");
+    page.sample(name, &[], cached_object::READS.load(Ordering::Relaxed));
 }
 
 /// Writes the `workqueue_*` families for queues by name.

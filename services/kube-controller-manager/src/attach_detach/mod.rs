@@ -27,6 +27,7 @@ use self::plan::{Action, User};
 use crate::context::Context;
 use crate::error::{Error, ignore_not_found};
 use crate::events::Events;
+use crate::index::{self, Key};
 use crate::pods;
 use crate::resource::{CSIDRIVERS, VOLUMEATTACHMENTS};
 use crate::worker::{self, Next};
@@ -145,8 +146,8 @@ fn watch_attachments(controller: &Arc<Controller>, queue: &WorkQueue<String>) {
         }
         let name = meta::name(change.object());
         to.add(format!("{NODE}{name}"));
-        for attachment in this.attachments.list().iter().filter(|a| tree::str_at(a, &["spec", "nodeName"]) == name) {
-            to.add(format!("{VOLUME}{}", plan::volume_of(attachment)));
+        for attachment in index::find(&this.attachments, Key::Node(name)) {
+            to.add(format!("{VOLUME}{}", plan::volume_of(&attachment)));
         }
     });
 }
@@ -164,8 +165,7 @@ impl Controller {
         let Some(volume) = self.volumes.get("", name).filter(|volume| plan::is_attachable(volume)) else {
             return Ok(Next::Done);
         };
-        let attachments: Vec<Arc<Value>> =
-            self.attachments.list().into_iter().filter(|a| plan::volume_of(a) == name).collect();
+        let attachments: Vec<Arc<Value>> = index::find(&self.attachments, Key::Volume(name)).collect();
         let driver = self.drivers.get("", tree::str_at(&volume, &["spec", "csi", "driver"]));
         let requires_attach = !driver.is_some_and(|driver| driver["spec"]["attachRequired"] == false);
         if !requires_attach && attachments.is_empty() {
@@ -210,8 +210,8 @@ impl Controller {
         if bound.is_none() {
             return Vec::new();
         }
-        let uses = |pod: &Arc<Value>| plan::needs_volumes(pod) && pods::claims(pod).any(|claim| claim == name);
-        let mut users: Vec<Arc<Value>> = self.pods.iter_namespace(namespace).filter(uses).collect();
+        let users = index::find(&self.pods, Key::VolumeClaim(namespace, name));
+        let mut users: Vec<Arc<Value>> = users.filter(|pod| plan::needs_volumes(pod)).collect();
         users.sort_by_cached_key(|pod| (meta::creation_timestamp(pod).to_owned(), meta::name(pod).to_owned()));
         users
     }
@@ -269,12 +269,10 @@ impl Controller {
     /// Writes a node's list of attached volumes.
     async fn update_node_status(&self, name: &str) -> Result<(), Error> {
         let Some(node) = self.nodes.get("", name) else { return Ok(()) };
-        let attachments = self.attachments.list();
+        let attachments: Vec<Arc<Value>> = index::find(&self.attachments, Key::Node(name)).collect();
         let desired = {
             let state = self.state.lock();
-            let here = attachments
-                .iter()
-                .filter(|a| tree::str_at(a, &["spec", "nodeName"]) == name && !state.detaching.contains(meta::uid(a)));
+            let here = attachments.iter().filter(|a| !state.detaching.contains(meta::uid(a)));
             plan::attached(here, |volume| self.volumes.get("", volume))
         };
         if tree::items(&node, &["status", "volumesAttached"]) == desired {

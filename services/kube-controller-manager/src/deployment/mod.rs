@@ -22,6 +22,7 @@ use serde_json::Value;
 use crate::context::Context;
 use crate::error::{Error, ignore_not_found};
 use crate::events::Events;
+use crate::index;
 use crate::owners;
 use crate::worker::{self, Next};
 
@@ -89,20 +90,13 @@ impl Controller {
             }
             Some(_) => {}
             None => {
-                for deployment in self.deployments.list_namespace(namespace) {
+                for deployment in index::selecting(&self.deployments, set) {
                     if selector(&deployment).is_ok_and(|s| s.matches(meta::labels(set))) {
                         queue.add(meta::key(&deployment));
                     }
                 }
             }
         }
-    }
-
-    fn candidates(&self, deployment: &Value) -> Vec<Arc<Value>> {
-        let uid = meta::uid(deployment);
-        let mut sets = self.sets.list_namespace(meta::namespace(deployment));
-        sets.retain(|set| meta::controller_of(set).is_none_or(|owner| owner["uid"] == uid));
-        sets
     }
 }
 
@@ -115,8 +109,9 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
     let (namespace, name) = meta::split_key(&key);
     let Some(deployment) = controller.deployments.get(namespace, name) else { return Ok(Next::Done) };
     let selector = selector(&deployment)?;
-    let claim =
-        owners::claim(&deployment, controller.candidates(&deployment), |set| selector.matches(meta::labels(set)));
+    let claim = owners::claim(&deployment, index::candidates(&controller.sets, &deployment), |set| {
+        selector.matches(meta::labels(set))
+    });
     let sets = owners::apply(&controller.client, &deployment, DEPLOYMENTS, REPLICASETS, claim).await?;
     // Only the Recreate strategy needs the pods, and there can be thousands.
     let recreates = tree::str_at(&deployment, &["spec", "strategy", "type"]) == "Recreate";

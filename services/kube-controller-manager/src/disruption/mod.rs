@@ -18,6 +18,7 @@ use serde_json::{Value, json};
 use crate::context::Context;
 use crate::error::{Error, ignore_not_found};
 use crate::events::Events;
+use crate::index;
 use crate::pods;
 use crate::resource::{PODDISRUPTIONBUDGETS, REPLICATIONCONTROLLERS, STATEFULSETS};
 use crate::resources::Resources;
@@ -133,8 +134,8 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
         return Ok(Next::Done);
     }
     let selector = selector(&budget)?;
-    let selected = |pod: &Arc<Value>| selector.matches(meta::labels(pod)) && !pods::is_finished(pod);
-    let pods: Vec<Arc<Value>> = controller.pods.iter_namespace(namespace).filter(selected).collect();
+    let mut pods = index::selected(&controller.pods, namespace, &selector);
+    pods.retain(|pod| !pods::is_finished(pod));
     if pods.is_empty() {
         controller.events.record(&budget, "Normal", "NoPods", "No matching pods found".to_owned());
     }
@@ -167,7 +168,7 @@ fn selector(budget: &Value) -> Result<LabelSelector, Error> {
 
 impl Controller {
     fn enqueue_budgets_of(&self, pod: &Value, queue: &WorkQueue<String>) {
-        for budget in self.budgets.list_namespace(meta::namespace(pod)) {
+        for budget in index::selecting(&self.budgets, pod) {
             if selector(&budget).is_ok_and(|s| s.matches(meta::labels(pod))) {
                 queue.add(meta::key(&budget));
             }

@@ -10,6 +10,7 @@ use client::{Client, DeleteParams, Informer, WorkQueue};
 
 use crate::context::Context;
 use crate::error::{Error, ignore_not_found};
+use crate::index::{self, Key};
 use crate::worker::{self, Next};
 
 use plan::Change;
@@ -47,7 +48,8 @@ pub async fn run(context: Context) {
 
 async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
     let (namespace, name) = meta::split_key(&key);
-    let mut existing = controller.slices.list_namespace(namespace);
+    let mut existing: Vec<_> =
+        index::find(&controller.slices, Key::Label(namespace, plan::SERVICE_NAME, name)).collect();
     existing.retain(|slice| plan::service_of(slice).as_deref() == Some(key.as_str()));
     let endpoints = controller.endpoints.get(namespace, name);
     let service = controller.services.get(namespace, name);

@@ -25,6 +25,7 @@ use crate::config::HpaConfig;
 use crate::context::Context;
 use crate::error::Error;
 use crate::events::Events;
+use crate::index;
 use crate::resource::HORIZONTALPODAUTOSCALERS;
 use crate::resources::Resources;
 use crate::worker::{self, Next};
@@ -229,7 +230,7 @@ impl Controller {
     }
 
     fn pods_of(&self, hpa: &Value, selector: &LabelSelector) -> Vec<Arc<Value>> {
-        self.pods.iter_namespace(meta::namespace(hpa)).filter(|pod| selector.matches(meta::labels(pod))).collect()
+        index::selected(&self.pods, meta::namespace(hpa), selector)
     }
 
     async fn custom(

@@ -9,11 +9,13 @@ use crate::config::ClusterCidr;
 /// Finds the lowest node-sized subnet that overlaps none of `taken`.
 fn lowest_free(cidr: &ClusterCidr, taken: &[IpNet]) -> Option<IpNet> {
     let mut subnets = cidr.network.subnets(cidr.node_mask_size).ok()?;
-    let taken: Vec<_> = taken.iter().map(|cidr| (cidr.network(), cidr.broadcast())).collect();
+    let mut taken: Vec<_> = taken.iter().map(|cidr| (cidr.network(), cidr.broadcast())).collect();
+    taken.sort_unstable();
+    let mut taken = taken.into_iter().peekable();
+    // Both ascend, so each range is passed once.
     subnets.find(|subnet| {
-        let first = subnet.network();
-        let last = subnet.broadcast();
-        taken.iter().all(|(start, end)| *end < first || last < *start)
+        while taken.next_if(|(_, end)| *end < subnet.network()).is_some() {}
+        taken.peek().is_none_or(|(start, _)| subnet.broadcast() < *start)
     })
 }
 
@@ -41,6 +43,11 @@ mod tests {
             ("10.244.0.0/23", &["10.244.0.0/24", "10.244.1.0/24"], None),
             ("10.244.8.0/24", &[], Some("10.244.8.0/24")),
             ("10.244.3.7/16", &["10.244.0.128/25", "::/0"], Some("10.244.1.0/24")),
+            (
+                "10.244.0.0/16",
+                &["10.244.2.0/24", "10.244.0.0/22", "10.244.0.0/24", "10.0.0.0/16"],
+                Some("10.244.4.0/24"),
+            ),
             ("fd00::/48", &["fd00::/64"], Some("fd00:0:0:1::/64")),
         ];
         for (network, taken, expected) in cases {

@@ -26,7 +26,7 @@ pub async fn run(context: Context) {
     let to = queue.clone();
     let now = Arc::clone(&step);
     worker::on_change(&nodes, move |change| {
-        if now.lock().follow(all.list().len()) {
+        if now.lock().follow(all.count()) {
             all.list().iter().for_each(|node| to.add(meta::name(node).to_owned()));
         }
         if matches!(change, Change::Applied { .. }) {

@@ -17,6 +17,7 @@ use tracing::info;
 
 use crate::context::Context;
 use crate::error::{Error, ignore_not_found};
+use crate::index::{self, Key};
 use crate::pods;
 use crate::worker::{self, Next};
 
@@ -76,7 +77,10 @@ pub async fn run(context: Context) {
 
 async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
     if key == FINISHED {
-        for pod in plan::surplus(controller.pods.iter(), controller.threshold) {
+        if index::count(&controller.pods, Key::Finished) <= controller.threshold {
+            return Ok(Next::Done);
+        }
+        for pod in plan::surplus(index::find(&controller.pods, Key::Finished), controller.threshold) {
             controller.remove(&pod).await?;
         }
         return Ok(Next::Done);

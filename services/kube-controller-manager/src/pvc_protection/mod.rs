@@ -12,6 +12,7 @@ use serde_json::Value;
 
 use crate::context::Context;
 use crate::error::{Error, ignore_not_found};
+use crate::index::{self, Key};
 use crate::worker::{self, Next};
 use crate::{pods, protection};
 
@@ -47,7 +48,7 @@ pub async fn run(context: Context) {
         let Some(claim) = claims.get(namespace, name) else { return Ok(Next::Done) };
         let mut in_use = false;
         if meta::deletion_timestamp(&claim).is_some() && meta::finalizers(&claim).contains(&FINALIZER) {
-            in_use = all.iter_namespace(namespace).any(|pod| uses(&pod, &claim));
+            in_use = index::find(&all, Key::VolumeClaim(namespace, name)).any(|pod| uses(&pod, &claim));
             if !in_use {
                 // The cache may not show yet that a pod has got a node.
                 let listed = context.client.list(PODS, Some(namespace), &ListParams::default()).await?;

@@ -19,6 +19,7 @@ use crate::context::Context;
 use crate::error::{Error, ignore_not_found};
 use crate::events::Events;
 use crate::expectations::Expectations;
+use crate::index::{self, Key};
 use crate::resource::{RESOURCECLAIMS, RESOURCECLAIMTEMPLATES};
 use crate::worker::{self, Next};
 
@@ -74,7 +75,7 @@ pub async fn run(context: Context) {
     let to = queue.clone();
     worker::on_change(&controller.templates, move |change| {
         let template = change.object();
-        for pod in this.pods.iter_namespace(meta::namespace(template)) {
+        for pod in index::find(&this.pods, Key::ResourceClaims(meta::namespace(template))) {
             if plan::templates_of(&pod).any(|name| name == meta::name(template)) {
                 to.add(format!("{POD}{}", meta::key(&pod)));
             }
@@ -150,7 +151,8 @@ impl Controller {
     async fn claim(&self, key: &str) -> Result<(), Error> {
         let (namespace, name) = meta::split_key(key);
         let Some(claim) = self.claims.get(namespace, name) else { return Ok(()) };
-        let users = self.pods.iter_namespace(namespace).filter(|pod| plan::claims_of(pod).next().is_some());
+        let users =
+            index::find(&self.pods, Key::ResourceClaims(namespace)).filter(|pod| plan::claims_of(pod).next().is_some());
         match plan::step(&claim, |name| self.pods.get(namespace, name), &users.collect::<Vec<_>>()) {
             None => {}
             Some(Step::Status(status)) => {

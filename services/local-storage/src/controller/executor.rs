@@ -37,6 +37,7 @@ impl Informers {
                 field_selector,
                 trim: watch.trim,
                 compact: true,
+                index: None,
             };
             (watch, Informer::start(client.clone(), watch.resource, params))
         };

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use client::Resource;
-use client::resource::{ENDPOINTS, ENDPOINTSLICES, SERVICES};
+use client::resource::{ENDPOINTS, ENDPOINTSLICES, PODS, SERVICES};
 use serde_json::{Value, json};
 
 use super::{Fixture, PROPAGATION_TIMEOUT};
@@ -48,4 +48,33 @@ pub(super) async fn address_ranges(fixture: &Fixture) -> Result<()> {
     fixture.condition(SERVICE_CIDRS, "more", ["Ready", "False", "Terminating"]).await?;
     fixture.delete(SERVICES, "web", "Background").await?;
     fixture.until_gone(SERVICE_CIDRS, "more").await
+}
+
+/// A pod's change reaches the Services that select it, whichever of its labels they name and however many it has.
+pub(super) async fn selector_shapes(fixture: &Fixture) -> Result<()> {
+    let labels =
+        |keys: &str| keys.split(' ').map(|key| (key.to_owned(), json!("x"))).collect::<serde_json::Map<_, _>>();
+    let selectors = ["a", "f", "a b", "a f", "b d f", "a b c d e f", "a b c d z", "a z"];
+    let name = |keys: &str| keys.replace(' ', "-");
+    for keys in selectors {
+        let spec = json!({"clusterIP": "None", "selector": labels(keys)});
+        fixture.create(SERVICES, json!({"metadata": {"name": name(keys)}, "spec": spec})).await?;
+        fixture.until(ENDPOINTS, &name(keys), &[]).await?;
+    }
+    let many: String = (0..40).map(|number| format!(" more{number}")).collect();
+    for (pod, more) in [("few", ""), ("many", &many)] {
+        let metadata = json!({"name": pod, "labels": labels(&format!("a b c d e f{more}"))});
+        let spec = json!({"containers": [{"name": "c", "image": "example.com/c"}]});
+        fixture.create(PODS, json!({"metadata": metadata, "spec": spec})).await?;
+        for (lost, change) in [("z", json!({})), ("az", json!({"a": null}))] {
+            fixture.merge(PODS, pod, json!({"metadata": {"labels": change}})).await?;
+            for keys in selectors {
+                let expected = if keys.contains(|key| lost.contains(key)) { Value::Null } else { json!(pod) };
+                fixture.until(ENDPOINTS, &name(keys), &[("/subsets/0/addresses/0/targetRef/name", expected)]).await?;
+            }
+        }
+        fixture.delete(PODS, pod, "Background").await?;
+        fixture.until_gone(PODS, pod).await?;
+    }
+    Ok(())
 }
