@@ -2,6 +2,7 @@
 
 mod api;
 mod boot;
+mod cluster;
 mod compare;
 mod controllers;
 mod decisions;
@@ -75,6 +76,8 @@ enum Bench {
         #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..))]
         rounds: u8,
     },
+    /// Measure a control plane under upstream's load test, with hollow nodes that act like Corten's workers.
+    Cluster(cluster::Options),
     /// Compare the processor time and memory of two builds for the same requests, scheduling and pods; needs root.
     Compare(compare::Options),
     /// Measure the scheduling algorithm without an API server.
@@ -234,6 +237,7 @@ fn main() -> Result<()> {
             runtime.block_on(api::run(&program.path()?, peer.as_deref(), rounds, &arguments))
         }
         Bench::Boot { program, peer, rounds } => boot::run(program.corten, peer.as_deref(), rounds.into()),
+        Bench::Cluster(options) => runtime.block_on(cluster::run(options)),
         Bench::Compare(options) => compare::run(&runtime, &options),
         Bench::Core { sizes, shape } => {
             println!(

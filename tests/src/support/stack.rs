@@ -306,6 +306,22 @@ impl Stack {
         Ok(child.wait()?)
     }
 
+    /// Kills a process, as a power cut does.
+    pub fn kill(&mut self, name: &str) -> Result<()> {
+        let at = self.children.iter().position(|(own, _)| *own == name).with_context(|| format!("no {name}"))?;
+        let (_, mut child) = self.children.remove(at);
+        child.kill()?;
+        Ok(child.wait().map(drop)?)
+    }
+
+    /// A client with a new certificate of this user, and connections of its own.
+    pub fn client_as(&self, user: &str, group: &str) -> Result<Client> {
+        self.issue("user", user, &[group], Usage::Client)?;
+        fs::write(self.path("user.conf"), kubeconfig(self.api_port, "user"))?;
+        // Unlike other clients, it keeps this certificate when the files change.
+        Ok(Client::for_server(&self.path("user.conf"), &format!("https://{}", self.api_address()))?)
+    }
+
     /// The administrator's client; each call opens connections of its own.
     pub fn client(&self) -> Result<Client> {
         self.client_of(self.api_port, "admin.conf")

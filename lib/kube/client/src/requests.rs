@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::Stream;
+use futures_util::stream::BoxStream;
+use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
 use http::{Method, Response};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
@@ -296,6 +297,17 @@ impl Client {
     pub async fn get_text(&self, path: &str) -> Result<String, Error> {
         let bytes = self.bytes(Method::GET, path, JSON, None).await?;
         Ok(String::from_utf8_lossy(&bytes).into_owned())
+    }
+
+    /// Reads any path piece by piece, without a timeout.
+    ///
+    /// # Errors
+    /// The same as for [`Client::get_text`]. A later failure is the last item of the stream.
+    pub async fn get_stream(&self, path: &str) -> Result<BoxStream<'static, Result<Bytes, Error>>, Error> {
+        let request = format!("GET {path}");
+        let failed = move |error: hyper::Error| Error::Response { request: request.clone(), reason: error.to_string() };
+        // The response is kept whole, since its extensions reserve the stream.
+        Ok(self.send(Method::GET, path, JSON, None).await?.into_data_stream().map_err(failed).boxed())
     }
 
     async fn json(&self, method: Method, path: &str, body: Option<(&str, Bytes)>) -> Result<Value, Error> {

@@ -1,0 +1,254 @@
+//! The load test of a large cluster, after upstream's (`clusterloader2/testing/load` in perf-tests): it creates,
+//! rescales, updates and deletes upstream's mix of [`workloads`] on hollow [`node`]s, and restarts the control plane.
+
+mod node;
+mod pod;
+mod report;
+mod watches;
+mod workloads;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, bail};
+use clap::Args;
+use client::resource::{NAMESPACES, NODES, PODS};
+use client::{Client, DeleteParams, ListParams, Patch};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use serde_json::{Value, json};
+use tests::support::stack::{Component, Stack, Store};
+use tokio::task::JoinSet;
+
+use self::node::Fleet;
+use self::report::Report;
+use self::workloads::{DAEMONSETS, Workload};
+use crate::Program;
+
+const API_FLAGS: [&str; 3] = [
+    "--authorization-mode=Node,RBAC",
+    "--enable-admission-plugins=NodeRestriction",
+    "--service-cluster-ip-range=10.96.0.0/12",
+];
+const CONTROLLER_FLAGS: [&str; 2] = ["--allocate-node-cidrs=true", "--cluster-cidr=10.128.0.0/9"];
+/// Corten's clients have no rate limit, so upstream's must not wait for theirs.
+const PEER_FLAGS: [&str; 2] = ["--kube-api-qps=5000", "--kube-api-burst=5000"];
+const NODES_PER_SECOND: f64 = 50.0;
+/// Workloads that are being written at once, when the control plane is slower than the pace.
+const CONCURRENCY: usize = 16;
+const LOOK: Duration = Duration::from_millis(500);
+/// The time that a wait may last while no pod starts or ends.
+const TIMEOUT: Duration = Duration::from_secs(300);
+
+#[derive(Args)]
+pub struct Options {
+    #[command(flatten)]
+    program: Program,
+    /// Directory with upstream's control plane, to measure instead. It runs on the `etcd` of the PATH.
+    #[arg(long, conflicts_with = "corten")]
+    peer: Option<PathBuf>,
+    /// Number of hollow nodes. Each has 30 pods and one of a DaemonSet, and takes 8 descriptors.
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..))]
+    nodes: u16,
+    /// Pods that are created, added or deleted per second; the default is that of upstream's largest job.
+    #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..))]
+    rate: u32,
+}
+
+struct Test {
+    stack: Stack,
+    admin: Client,
+    fleet: Arc<Fleet>,
+    nodes: usize,
+    rate: f64,
+    workloads: Vec<Workload>,
+}
+
+/// Runs all phases, and fails if an SLO is missed or a node was taken for lost.
+pub async fn run(options: Options) -> Result<()> {
+    let programs = options.peer.map_or_else(|| options.program.path(), Ok)?;
+    let nodes = usize::from(options.nodes);
+    node::reserve_descriptors(nodes)?;
+    let mut stack = Stack::start_api_on(Store::of(&programs), &programs, &API_FLAGS.map(str::to_owned), &[]).await?;
+    start_components(&mut stack, &programs)?;
+    let admin = stack.client()?;
+    if programs.is_dir() {
+        watches::grant_to_node_services(&admin).await?;
+    }
+    let workloads = workloads::mix(nodes);
+    println!("{}: {nodes} nodes, {} workloads", programs.display(), workloads.len());
+    let mut test = Test { stack, admin, fleet: Arc::default(), nodes, rate: options.rate.into(), workloads };
+    let mut report = Report::new(&test.stack, &test.fleet);
+
+    let _nodes = test.join().await?;
+    report.phase("join", &test.stack);
+    test.create().await?;
+    report.phase("create", &test.stack);
+    test.rescale().await?;
+    report.phase("rescale", &test.stack);
+    test.update().await?;
+    report.phase("update", &test.stack);
+    report.read_latencies(&test.admin).await?;
+    test.stop_control_plane()?;
+    report.restart();
+    test.resume(&programs).await?;
+    report.phase("restart", &test.stack);
+    test.delete().await?;
+    report.phase("delete", &test.stack);
+    report.read_latencies(&test.admin).await?;
+    report.finish(&test.admin).await
+}
+
+fn start_components(stack: &mut Stack, programs: &Path) -> Result<()> {
+    let more = if programs.is_dir() { &PEER_FLAGS[..] } else { &[] };
+    stack.start_component_with(Component::ControllerManager, &[&CONTROLLER_FLAGS, more].concat())?;
+    stack.start_component_with(Component::Scheduler, more)
+}
+
+impl Test {
+    /// Starts the nodes, which live as long as the result, and waits until they take pods.
+    async fn join(&self) -> Result<JoinSet<()>> {
+        let mut tasks = JoinSet::new();
+        let mut turns = tokio::time::interval(Duration::from_secs_f64(1.0 / NODES_PER_SECOND));
+        for number in 0..self.nodes {
+            turns.tick().await;
+            node::start(&self.stack, number, &self.fleet, &mut tasks)?;
+        }
+        self.until("untainted nodes", async || {
+            let nodes = self.admin.list(NODES, None, &ListParams::default()).await?.items;
+            Ok(nodes.iter().filter(|node| node["spec"]["taints"].is_null()).count() == self.nodes)
+        })
+        .await?;
+        Ok(tasks)
+    }
+
+    async fn create(&self) -> Result<()> {
+        for namespace in workloads::namespaces(self.nodes) {
+            self.admin.create(NAMESPACES, None, &namespace).await?;
+        }
+        self.admin.create(DAEMONSETS, Some(workloads::FIRST_NAMESPACE), &workloads::daemon_set(self.nodes, 1)).await?;
+        let create = async |workload: &Workload| {
+            for (resource, object) in workload.objects() {
+                self.admin.create(resource, Some(&workload.namespace), &object).await?;
+            }
+            Ok(())
+        };
+        self.paced(|workload| workload.pods, create).await?;
+        self.until_available().await
+    }
+
+    async fn rescale(&mut self) -> Result<()> {
+        let scale = async |workload: &Workload| {
+            let patch = Patch::Merge(json!({"spec": {workload.kind.size: workload.rescaled}}));
+            self.admin.patch(workload.kind.resource, Some(&workload.namespace), &workload.name, None, &patch).await?;
+            Ok(())
+        };
+        self.paced(|workload| workload.pods.abs_diff(workload.rescaled), scale).await?;
+        self.workloads.iter_mut().for_each(|workload| workload.pods = workload.rescaled);
+        self.until_available().await
+    }
+
+    /// Rolls out a new version of the DaemonSet.
+    async fn update(&self) -> Result<()> {
+        let patch = Patch::Merge(workloads::daemon_set(self.nodes, 2));
+        let namespace = Some(workloads::FIRST_NAMESPACE);
+        self.admin.patch(DAEMONSETS, namespace, workloads::DAEMON_SET, None, &patch).await?;
+        self.until("the updated DaemonSet", async || {
+            let status = self.admin.get(DAEMONSETS, namespace, workloads::DAEMON_SET).await?["status"].take();
+            let counts = ["updatedNumberScheduled", "numberAvailable"];
+            Ok(status["observedGeneration"] == 2 && counts.iter().all(|field| status[field] == self.nodes))
+        })
+        .await
+    }
+
+    /// Stops all but the store.
+    fn stop_control_plane(&mut self) -> Result<()> {
+        let names = [Component::Scheduler.name(), Component::ControllerManager.name(), "kube-apiserver"];
+        tokio::task::block_in_place(|| names.into_iter().try_for_each(|name| self.stack.kill(name)))
+    }
+
+    /// Starts the control plane, and waits until it has bound the pod of a new Deployment.
+    async fn resume(&mut self, programs: &Path) -> Result<()> {
+        self.stack.run_api().await?;
+        start_components(&mut self.stack, programs)?;
+        let late = Workload::single("late");
+        for (resource, object) in late.objects() {
+            self.admin.create(resource, Some(&late.namespace), &object).await?;
+        }
+        let bound = ListParams {
+            label_selector: "name=late".to_owned(),
+            field_selector: "spec.nodeName!=".to_owned(),
+            resource_version: "0".to_owned(),
+            ..ListParams::default()
+        };
+        let is_bound = async || Ok(!self.admin.list(PODS, Some(&late.namespace), &bound).await?.items.is_empty());
+        self.until("a bound pod", is_bound).await?;
+        self.workloads.push(late);
+        Ok(())
+    }
+
+    async fn delete(&self) -> Result<()> {
+        // A Job's pods would stay by default.
+        let params = DeleteParams { propagation_policy: Some("Background".to_owned()), ..DeleteParams::default() };
+        self.admin.delete(DAEMONSETS, Some(workloads::FIRST_NAMESPACE), workloads::DAEMON_SET, &params).await?;
+        let delete = async |workload: &Workload| {
+            for (resource, _) in workload.objects().into_iter().rev() {
+                self.admin.delete(resource, Some(&workload.namespace), &workload.name, &params).await?;
+            }
+            Ok(())
+        };
+        self.paced(|workload| workload.pods, delete).await?;
+        let one = ListParams { limit: 1, ..ListParams::default() };
+        let is_empty = async || Ok(self.running() == 0 && self.admin.list(PODS, None, &one).await?.items.is_empty());
+        self.until("the end of all pods", is_empty).await
+    }
+
+    /// Acts on each workload, so that the pods which this concerns change at the test's rate.
+    async fn paced(&self, pods: fn(&Workload) -> usize, act: impl AsyncFn(&Workload) -> Result<()>) -> Result<()> {
+        let mut due = tokio::time::Instant::now();
+        let turns = self.workloads.iter().map(|workload| {
+            let at = due;
+            due += Duration::from_secs_f64(pods(workload) as f64 / self.rate);
+            let act = &act;
+            async move {
+                tokio::time::sleep_until(at).await;
+                act(workload).await.with_context(|| format!("{}/{}", workload.namespace, workload.name))
+            }
+        });
+        stream::iter(turns).buffer_unordered(CONCURRENCY).try_collect().await
+    }
+
+    fn running(&self) -> usize {
+        self.fleet.running.load(Ordering::Relaxed)
+    }
+
+    /// Waits until the nodes run all pods, and then until the workloads say so. Lists are costly, so they come last.
+    async fn until_available(&self) -> Result<()> {
+        let pods = self.workloads.iter().map(|workload| workload.pods).sum::<usize>();
+        self.until("running pods", async || Ok(self.running() == pods + self.nodes)).await?;
+        self.until("the status of the workloads", async || {
+            let mut ready = 0;
+            for kind in workloads::KINDS {
+                let all = self.admin.list(kind.resource, None, &ListParams::default()).await?.items;
+                ready += all.iter().filter_map(|one: &Value| one["status"][kind.ready].as_u64()).sum::<u64>();
+            }
+            Ok(ready == pods as u64)
+        })
+        .await
+    }
+
+    async fn until(&self, what: &str, holds: impl AsyncFn() -> Result<bool>) -> Result<()> {
+        let mut progress = (self.running(), Instant::now());
+        while !holds().await.context(what.to_owned())? {
+            if self.running() != progress.0 {
+                progress = (self.running(), Instant::now());
+            } else if progress.1.elapsed() > TIMEOUT {
+                let log = self.stack.log_tail(Component::ControllerManager);
+                bail!("waited in vain for {what}; {} pods run\n{log}", self.running());
+            }
+            tokio::time::sleep(LOOK).await;
+        }
+        Ok(())
+    }
+}

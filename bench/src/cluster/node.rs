@@ -1,0 +1,181 @@
+//! A hollow node that the control plane cannot tell from a worker: each of its processes has its own certificate,
+//! connection and [`watches`]. Its kubelet registers, renews a Lease, reports its status and runs [`pod`]s.
+
+use std::collections::{BTreeMap, HashMap};
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use apimachinery::time::{now_rfc3339, now_rfc3339_micro};
+use client::resource::{LEASES, NODES};
+use client::{Client, Patch};
+use daemon::backoff::{Backoff, jitter};
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use tests::support::shapes;
+use tests::support::stack::Stack;
+use tokio::task::JoinSet;
+
+use super::pod::Kubelet;
+use super::watches::{self, KUBELET, PROCESSES};
+
+const LEASE_PERIOD: Duration = Duration::from_secs(10);
+const STATUS_PERIOD: Duration = Duration::from_secs(300);
+const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(7)).jitter(1.0);
+/// The most images that a kubelet reports.
+const IMAGES: usize = 50;
+
+/// What all nodes together have seen.
+#[derive(Default)]
+pub struct Fleet {
+    pub running: AtomicUsize,
+    /// Of lists and watches, without HTTP and TLS.
+    pub received_bytes: AtomicU64,
+    pub lists: AtomicU64,
+    /// Seconds from each pod's creation until its node's watch showed it running.
+    pub startups: Mutex<Vec<f64>>,
+    /// The number of failed requests and the last message, by status. 0 stands for no response.
+    pub failures: Mutex<BTreeMap<u16, (u64, String)>>,
+}
+
+impl Fleet {
+    pub fn failed(&self, error: &client::Error) {
+        let mut failures = self.failures.lock();
+        let (count, message) = failures.entry(error.status().map_or(0, |status| status.code)).or_default();
+        *count += 1;
+        *message = error.to_string();
+    }
+
+    /// Repeats a request until it succeeds, or its object is gone or taken.
+    pub async fn insist<F>(&self, request: impl Fn() -> F) -> Option<Value>
+    where
+        F: Future<Output = Result<Value, client::Error>>,
+    {
+        let mut retry = RETRY;
+        loop {
+            match request().await {
+                Ok(response) => return Some(response),
+                Err(error) if error.is_not_found() || error.is_conflict() || error.is_already_exists() => return None,
+                Err(error) => self.failed(&error),
+            }
+            tokio::time::sleep(retry.next_delay()).await;
+        }
+    }
+}
+
+/// Raises the limit of open files, which the control plane inherits.
+pub fn reserve_descriptors(nodes: usize) -> Result<()> {
+    let needed = (nodes * PROCESSES.len() + 1000) as u64;
+    let (_, most) = getrlimit(Resource::RLIMIT_NOFILE)?;
+    ensure!(needed <= most, "{nodes} nodes need {needed} open files, but `ulimit -Hn` is {most}");
+    Ok(setrlimit(Resource::RLIMIT_NOFILE, most, most)?)
+}
+
+/// Starts the processes of a node in `tasks`.
+pub fn start(stack: &Stack, number: usize, fleet: &Arc<Fleet>, tasks: &mut JoinSet<()>) -> Result<()> {
+    let node = object(number);
+    let name = apimachinery::meta::name(&node).to_owned();
+    let mut kubelet = None;
+    for (user, paths) in PROCESSES {
+        let group = if user == KUBELET { "system:nodes" } else { user };
+        let client = stack.client_as(&format!("{user}:{name}"), group)?;
+        for path in paths {
+            let (client, path, fleet) = (client.clone(), path.replace("{node}", &name), Arc::clone(fleet));
+            tasks.spawn(async move { watches::reflect(client, path, &fleet, |_| {}).await });
+        }
+        kubelet.get_or_insert(client);
+    }
+    if let Some(client) = kubelet {
+        tasks.spawn(run_kubelet(client, node, Arc::clone(fleet)));
+    }
+    Ok(())
+}
+
+async fn run_kubelet(client: Client, node: Value, fleet: Arc<Fleet>) {
+    let name = apimachinery::meta::name(&node);
+    fleet.insist(|| client.create(NODES, None, &node)).await;
+    let report = async {
+        loop {
+            tokio::time::sleep(jitter(STATUS_PERIOD, 0.5)).await;
+            let patch = Patch::Strategic(json!({"status": {"conditions": conditions()}}));
+            fleet.insist(|| client.patch(NODES, None, name, Some("status"), &patch)).await;
+        }
+    };
+    let run_pods = async {
+        // A real kubelet learns this from its watch.
+        let mut retry = RETRY;
+        let pod_network = loop {
+            tokio::time::sleep(retry.next_delay()).await;
+            let node = fleet.insist(|| client.get(NODES, None, name)).await.unwrap_or_default();
+            if let Some(Ok(first)) =
+                node["spec"]["podCIDR"].as_str().and_then(|it| it.split('/').next()).map(str::parse)
+            {
+                break first;
+            }
+        };
+        let (client, fleet) = (client.clone(), Arc::clone(&fleet));
+        let address = node["status"]["addresses"][0]["address"].clone();
+        let mounts = Mutex::new(HashMap::new());
+        Arc::new(Kubelet { client, fleet, node: name.to_owned(), address, pod_network, mounts }).run().await;
+    };
+    tokio::join!(renew_lease(&client, name, &fleet), report, run_pods);
+}
+
+async fn renew_lease(client: &Client, name: &str, fleet: &Fleet) {
+    let namespace = Some("kube-node-lease");
+    let mut lease = json!({"metadata": {"name": name}, "spec": {"holderIdentity": name, "leaseDurationSeconds": 40}});
+    loop {
+        lease["spec"]["renewTime"] = now_rfc3339_micro().into();
+        let written = match lease["metadata"]["uid"].is_null() {
+            true => fleet.insist(|| client.create(LEASES, namespace, &lease)).await,
+            false => fleet.insist(|| client.update(LEASES, namespace, name, &lease)).await,
+        };
+        if let Some(written) = written {
+            lease = written;
+            tokio::time::sleep(jitter(LEASE_PERIOD, 0.04)).await;
+        } else if let Some(found) = fleet.insist(|| client.get(LEASES, namespace, name)).await {
+            // The response to an earlier write was lost.
+            lease = found;
+        }
+    }
+}
+
+/// Returns a Node of the size that a busy one has.
+fn object(number: usize) -> Value {
+    let mut node = shapes::node(number);
+    let name = node["metadata"]["name"].clone();
+    node["metadata"]["labels"]["kubernetes.io/os"] = "linux".into();
+    node["metadata"]["labels"]["kubernetes.io/arch"] = "amd64".into();
+    let image = |n: usize| {
+        let repository = format!("registry.example.com/team/image-{n}");
+        json!({"names": [format!("{repository}@sha256:{n:064x}"), format!("{repository}:1.0.0")], "sizeBytes": 100_000_000})
+    };
+    let address = Ipv4Addr::from_bits(Ipv4Addr::new(10, 0, 0, 1).to_bits() + number as u32);
+    let status = &mut node["status"];
+    status["addresses"] = json!([{"type": "InternalIP", "address": address}, {"type": "Hostname", "address": name}]);
+    status["conditions"] = conditions();
+    status["images"] = (0..IMAGES).map(image).collect();
+    status["daemonEndpoints"] = json!({"kubeletEndpoint": {"Port": 10250}});
+    status["nodeInfo"] = json!({"architecture": "amd64", "operatingSystem": "linux", "osImage": "Corten",
+        "kernelVersion": "6.12.0", "kubeletVersion": client::metrics::GIT_VERSION,
+        "containerRuntimeVersion": "containerd://2.1.0", "machineID": format!("{number:032x}")});
+    node
+}
+
+fn conditions() -> Value {
+    let now = now_rfc3339();
+    let condition = |(kind, status, reason)| {
+        json!({"type": kind, "status": status, "reason": reason, "message": "the kubelet is healthy",
+            "lastHeartbeatTime": now, "lastTransitionTime": "2026-01-01T00:00:00Z"})
+    };
+    let all = [
+        ("MemoryPressure", "False", "KubeletHasSufficientMemory"),
+        ("DiskPressure", "False", "KubeletHasNoDiskPressure"),
+        ("PIDPressure", "False", "KubeletHasSufficientPID"),
+        ("Ready", "True", "KubeletReady"),
+    ];
+    all.into_iter().map(condition).collect()
+}

@@ -1,0 +1,152 @@
+//! The costs of each phase, and upstream's SLOs (`sig-scalability/slos` in kubernetes/community).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Instant;
+
+use ::tests::support::stack::{Stack, cpu_seconds};
+use anyhow::{Result, ensure};
+use client::resource::EVENTS;
+use client::{Client, ListParams};
+
+use super::node::Fleet;
+
+const HISTOGRAM: &str = "apiserver_request_sli_duration_seconds_bucket{";
+/// Limits of the 99th percentile, in seconds.
+const CALL_SLO: f64 = 1.0;
+const LIST_SLO: f64 = 30.0;
+const STARTUP_SLO: f64 = 5.0;
+
+/// The costs of a process so far.
+#[derive(Default)]
+struct Costs {
+    processor_seconds: f64,
+    /// What the running process had used at the end of the last phase.
+    seen_seconds: f64,
+    most_mib: u64,
+}
+
+pub struct Report {
+    fleet: Arc<Fleet>,
+    since: Instant,
+    processes: BTreeMap<&'static str, Costs>,
+    own_seconds: f64,
+    /// The worst 99th percentile of a call and of a list, each with the labels of its series.
+    latencies: [(f64, String); 2],
+}
+
+impl Report {
+    /// Begins the first phase. The start of the control plane does not count.
+    pub fn new(stack: &Stack, fleet: &Arc<Fleet>) -> Report {
+        let started = |(name, seen_seconds)| (name, Costs { seen_seconds, ..Costs::default() });
+        let processes = stack.cpu_usage().into_iter().map(started).collect();
+        Report {
+            fleet: Arc::clone(fleet),
+            since: Instant::now(),
+            processes,
+            own_seconds: 0.0,
+            latencies: Default::default(),
+        }
+    }
+
+    /// Ends a phase and prints it.
+    pub fn phase(&mut self, name: &str, stack: &Stack) {
+        let seconds = std::mem::replace(&mut self.since, Instant::now()).elapsed().as_secs_f64();
+        let megabytes = self.fleet.received_bytes.swap(0, Ordering::Relaxed) / 1_000_000;
+        let lists = self.fleet.lists.swap(0, Ordering::Relaxed);
+        let pods = self.fleet.running.load(Ordering::Relaxed);
+        println!("{name}: {seconds:.1} s, {pods} pods; the nodes got {megabytes} MB and made {lists} lists");
+        for ((name, used), (_, [_, mib])) in stack.cpu_usage().into_iter().zip(stack.memory_in_detail()) {
+            let costs = self.processes.entry(name).or_default();
+            let seconds = used - std::mem::replace(&mut costs.seen_seconds, used);
+            costs.processor_seconds += seconds;
+            costs.most_mib = costs.most_mib.max(mib);
+            println!("  {name:<24} {seconds:>8.1} s of processor {mib:>6} MiB anonymous");
+        }
+        let own = cpu_seconds("/proc/self");
+        println!("  {:<24} {:>8.1} s of processor", "(the nodes)", own - std::mem::replace(&mut self.own_seconds, own));
+        for (code, (count, message)) in std::mem::take(&mut *self.fleet.failures.lock()) {
+            println!("  {count} requests of nodes failed with status {code}, such as: {message}");
+        }
+    }
+
+    /// Notes that all processes but the store are new from now on.
+    pub fn restart(&mut self) {
+        self.since = Instant::now();
+        self.processes
+            .iter_mut()
+            .filter(|(name, _)| name.starts_with("kube-"))
+            .for_each(|(_, it)| it.seen_seconds = 0.0);
+    }
+
+    /// Reads what the API server has measured since its start.
+    pub async fn read_latencies(&mut self, admin: &Client) -> Result<()> {
+        for (series, seconds) in percentiles(&admin.get_text("/metrics").await?) {
+            let worst = &mut self.latencies[usize::from(series.contains("verb=\"LIST\""))];
+            if seconds > worst.0 {
+                *worst = (seconds, series.to_owned());
+            }
+        }
+        Ok(())
+    }
+
+    pub async fn finish(self, admin: &Client) -> Result<()> {
+        println!("all phases, with the most memory at the end of one:");
+        for (name, Costs { processor_seconds, most_mib, .. }) in &self.processes {
+            println!("  {name:<24} {processor_seconds:>8.1} s of processor {most_mib:>6} MiB anonymous");
+        }
+        let mut startups = std::mem::take(&mut *self.fleet.startups.lock());
+        startups.sort_by(f64::total_cmp);
+        let startup = startups.get(startups.len() * 99 / 100).copied().unwrap_or(f64::INFINITY);
+        let [call, list] = self.latencies;
+        // A creationTimestamp is rounded down to a second, here as in upstream's test.
+        let slos = [
+            ("an API call", call, CALL_SLO),
+            ("a list", list, LIST_SLO),
+            ("a pod's start", (startup, String::new()), STARTUP_SLO),
+        ];
+        for (what, (seconds, series), limit) in &slos {
+            println!("{what} takes up to {seconds:.2} s at the 99th percentile (SLO: {limit} s) {series}");
+        }
+        let params = ListParams { field_selector: "reason=NodeNotReady".to_owned(), ..ListParams::default() };
+        let lost = admin.list(EVENTS, None, &params).await?.items.len();
+        ensure!(lost == 0, "{lost} Events say that a node was not ready");
+        ensure!(slos.iter().all(|(_, (seconds, _), limit)| seconds <= limit), "an SLO was missed");
+        Ok(())
+    }
+}
+
+/// Returns the upper bound of the bucket with the 99th percentile, for each series of requests that end by themselves.
+fn percentiles(metrics: &str) -> Vec<(&str, f64)> {
+    let mut buckets: BTreeMap<&str, Vec<(f64, f64)>> = BTreeMap::new();
+    for line in metrics.lines().filter(|line| !line.contains("verb=\"WATCH\"") && !line.contains("resource=\"\",scope"))
+    {
+        let parsed = line.strip_prefix(HISTOGRAM).and_then(|rest| {
+            let (series, rest) = rest.split_once(",le=\"")?;
+            let (bound, count) = rest.split_once("\"} ")?;
+            Some((series, (bound.parse().ok()?, count.parse().ok()?)))
+        });
+        parsed.into_iter().for_each(|(series, bucket)| buckets.entry(series).or_default().push(bucket));
+    }
+    let percentile = |(series, buckets): (_, Vec<(f64, f64)>)| {
+        let (_, all) = buckets.last()?;
+        buckets.iter().find(|(_, count)| *count >= 0.99 * all).map(|(bound, _)| (series, *bound))
+    };
+    buckets.into_iter().filter_map(percentile).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_percentile_is_the_bound_of_its_bucket() {
+        let series = |verb: &str, counts: [u32; 3]| {
+            let line = |(bound, count)| format!("{HISTOGRAM}verb=\"{verb}\",le=\"{bound}\"}} {count}\n");
+            ["0.05", "1", "+Inf"].into_iter().zip(counts).map(line).collect::<String>()
+        };
+        let metrics = [series("GET", [98, 99, 100]), series("LIST", [1, 1, 2]), series("WATCH", [0, 0, 1])].concat();
+        assert_eq!(percentiles(&metrics), [("verb=\"GET\"", 1.0), ("verb=\"LIST\"", f64::INFINITY)]);
+    }
+}

@@ -1,0 +1,163 @@
+//! Upstream's mix of objects, with pods of the size that real applications have. Pure.
+
+use client::Resource;
+use client::resource::{CONFIGMAPS, DEPLOYMENTS, SECRETS, SERVICES};
+use serde_json::{Value, json};
+
+pub const DAEMONSETS: Resource = Resource::new("apps", "v1", "daemonsets", "DaemonSet", true);
+pub const DAEMON_SET: &str = "agent";
+pub const FIRST_NAMESPACE: &str = "load-0";
+const NODES_PER_NAMESPACE: usize = 100;
+
+/// A kind of workload.
+#[derive(Clone, Copy, PartialEq)]
+pub struct Kind {
+    pub resource: Resource<'static>,
+    /// The field of the spec with the number of pods.
+    pub size: &'static str,
+    /// The field of the status with the number of those that serve.
+    pub ready: &'static str,
+}
+
+const DEPLOYMENT: Kind = Kind { resource: DEPLOYMENTS, size: "replicas", ready: "availableReplicas" };
+const STATEFUL_SET: Kind =
+    Kind { resource: Resource::new("apps", "v1", "statefulsets", "StatefulSet", true), ..DEPLOYMENT };
+const JOB: Kind =
+    Kind { resource: Resource::new("batch", "v1", "jobs", "Job", true), size: "parallelism", ready: "ready" };
+pub const KINDS: [Kind; 3] = [DEPLOYMENT, STATEFUL_SET, JOB];
+
+/// The workloads of a full namespace: kind, pods of each, and their number.
+const MIX: [(Kind, usize, usize); 8] = [
+    (DEPLOYMENT, 250, 2),
+    (DEPLOYMENT, 30, 23),
+    (DEPLOYMENT, 5, 298),
+    (STATEFUL_SET, 30, 1),
+    (STATEFUL_SET, 5, 1),
+    (JOB, 250, 1),
+    (JOB, 30, 1),
+    (JOB, 5, 1),
+];
+
+pub struct Workload {
+    pub kind: Kind,
+    pub namespace: String,
+    pub name: String,
+    pub pods: usize,
+    /// From half to one and a half times `pods`.
+    pub rescaled: usize,
+    has_service: bool,
+}
+
+/// Returns the workloads of a cluster, with the namespaces taking turns. The last has a share if its nodes are fewer.
+pub fn mix(nodes: usize) -> Vec<Workload> {
+    let mut all = Vec::new();
+    for (kind, pods, count) in MIX {
+        for number in 0..count {
+            let has_room =
+                |space: &usize| (number + 1) * NODES_PER_NAMESPACE <= count * (nodes - space * NODES_PER_NAMESPACE);
+            for space in (0..nodes.div_ceil(NODES_PER_NAMESPACE)).filter(has_room) {
+                let percent = 50 + all.len() * 37 % 101;
+                all.push(Workload {
+                    kind,
+                    namespace: format!("load-{space}"),
+                    name: format!("{}-of-{pods}-{number}", kind.resource.kind.to_lowercase()),
+                    pods,
+                    rescaled: (pods * percent + 50) / 100,
+                    has_service: kind == STATEFUL_SET || (kind == DEPLOYMENT && number % 2 == 0),
+                });
+            }
+        }
+    }
+    all
+}
+
+pub fn namespaces(nodes: usize) -> impl Iterator<Item = Value> {
+    // The default budget ends at about 2,100 such pods.
+    let namespace =
+        |n| json!({"metadata": {"name": format!("load-{n}"), "labels": {(node_services::budget::LABEL): "2"}}});
+    (0..nodes.div_ceil(NODES_PER_NAMESPACE)).map(namespace)
+}
+
+pub fn daemon_set(nodes: usize, version: usize) -> Value {
+    let strategy = json!({"rollingUpdate": {"maxUnavailable": (nodes / 20).max(10)}});
+    let spec = json!({"selector": {"matchLabels": {"name": DAEMON_SET}}, "updateStrategy": strategy,
+        "template": template(DAEMON_SET, version)});
+    json!({"metadata": {"name": DAEMON_SET}, "spec": spec})
+}
+
+impl Workload {
+    /// A Deployment with one pod.
+    pub fn single(name: &str) -> Workload {
+        let (namespace, name) = (FIRST_NAMESPACE.to_owned(), name.to_owned());
+        Workload { kind: DEPLOYMENT, namespace, name, pods: 1, rescaled: 1, has_service: false }
+    }
+
+    /// Returns the workload after what it needs. All have its name.
+    pub fn objects(&self) -> Vec<(Resource<'static>, Value)> {
+        let name = &self.name;
+        let metadata = json!({"name": name, "labels": {"group": "load"}});
+        let mut objects = Vec::new();
+        if self.has_service {
+            let mut spec = json!({"selector": {"name": name}, "ports": [{"port": 80, "targetPort": "http"}]});
+            if self.kind == STATEFUL_SET {
+                spec["clusterIP"] = "None".into();
+            }
+            objects.push((SERVICES, json!({"metadata": metadata, "spec": spec})));
+        }
+        let mut spec = json!({self.kind.size: self.pods, "template": template(name, 1)});
+        if self.kind == JOB {
+            spec["template"]["spec"]["restartPolicy"] = "Never".into();
+        } else {
+            spec["selector"] = json!({"matchLabels": {"name": name}});
+        }
+        if self.kind == STATEFUL_SET {
+            spec["serviceName"] = name.as_str().into();
+            spec["podManagementPolicy"] = "Parallel".into();
+        }
+        if self.kind == DEPLOYMENT {
+            objects.push((CONFIGMAPS, json!({"metadata": metadata, "data": {"app.yaml": "key: value\n".repeat(20)}})));
+            objects.push((SECRETS, json!({"metadata": metadata, "stringData": {"password": "x".repeat(32)}})));
+            let pod = &mut spec["template"]["spec"];
+            pod["volumes"] = json!([{"name": "settings", "configMap": {"name": name}},
+                {"name": "secret", "secret": {"secretName": name}}]);
+            pod["containers"][0]["volumeMounts"] = json!([{"name": "settings", "mountPath": "/etc/app"},
+                {"name": "secret", "mountPath": "/run/secrets/app"}]);
+        }
+        objects.push((self.kind.resource, json!({"metadata": metadata, "spec": spec})));
+        objects
+    }
+}
+
+fn template(name: &str, version: usize) -> Value {
+    let container = |name: &str, port: &str, number: u16| {
+        let mut env: Vec<_> =
+            (0..6).map(|n| json!({"name": format!("SETTING_{n}"), "value": "a typical value"})).collect();
+        env.push(json!({"name": "POD_NAME", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}));
+        json!({"name": name, "image": format!("registry.example.com/team/{name}:1.{version}.0"), "env": env,
+            "args": ["--log-level=info", format!("--listen=:{number}")],
+            "ports": [{"name": port, "containerPort": number}],
+            "resources": {"requests": {"cpu": "10m", "memory": "32Mi"}, "limits": {"memory": "128Mi"}},
+            "livenessProbe": {"httpGet": {"path": "/livez", "port": port}},
+            "readinessProbe": {"httpGet": {"path": "/readyz", "port": port}}})
+    };
+    json!({"metadata": {"labels": {"group": "load", "name": name}, "annotations": {"example.com/team": "load"}},
+        "spec": {"containers": [container("app", "http", 8080), container("proxy", "metrics", 9090)]}})
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_mix_at_5000_nodes_is_upstreams() {
+        let all = mix(5000);
+        let count = |resource| all.iter().filter(|workload| workload.kind.resource == resource).count();
+        assert_eq!(KINDS.map(|kind| count(kind.resource)), [16_150, 100, 150]);
+        assert_eq!(all.iter().filter(|workload| workload.has_service).count(), 8200);
+        assert_eq!(all.iter().map(|workload| workload.pods).sum::<usize>(), 150_000);
+        assert!(
+            all.iter().all(|workload| (workload.pods / 2..=workload.pods * 3 / 2 + 1).contains(&workload.rescaled))
+        );
+        assert_eq!(mix(150).iter().filter(|workload| workload.namespace == "load-1").count(), 1 + 11 + 149);
+    }
+}
