@@ -14,7 +14,7 @@ use apimachinery::selector::LabelSelector;
 use apimachinery::{meta, tree};
 use client::resource::PODS;
 use client::{Change, Client, Informer, Patch, WorkQueue};
-use futures_util::future::join_all;
+use futures_util::future::{join_all, try_join_all};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
@@ -104,6 +104,7 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
         return Ok(Next::After(left));
     }
     let plan = plan::plan(&job, &pods, Timestamp::now());
+    try_join_all(plan.untrack.iter().map(|pod| controller.release(pod))).await?;
     let deleted = controller.pods.delete(&job, &plan.delete).await;
     let created = controller.pods.create(&job, &plan.create).await;
     if let Some(status) = plan.status {

@@ -25,6 +25,9 @@ const MANAGER: &str = "kubernetes.io/job-controller";
 pub(super) struct Plan {
     pub(super) create: Vec<Value>,
     pub(super) delete: Vec<Arc<Value>>,
+    /// Pods whose finalizer is removed before their deletion, so that they do not count as failed: the Job only needs
+    /// fewer. As in upstream's `deleteJobPods`.
+    pub(super) untrack: Vec<Arc<Value>>,
     /// The new status, or `None` if it is unchanged.
     pub(super) status: Option<Value>,
     /// Pods whose finalizer is removed after the status has been written.
@@ -99,6 +102,7 @@ pub(super) fn plan(job: &Value, owned: &[Arc<Value>], now: Timestamp) -> Plan {
         count.conclude(conclusion, &mut conditions, &mut plan);
     } else if meta::deletion_timestamp(job).is_none() {
         count.run_or_suspend(&mut conditions, &mut start, &mut plan);
+        plan.untrack = plan.delete.iter().filter(|pod| pod::is_tracked(pod)).cloned().collect();
     }
     let status = count.status(conditions, start);
     plan.status = (!same(&status, &job["status"])).then_some(status);

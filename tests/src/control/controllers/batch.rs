@@ -90,6 +90,18 @@ pub(super) async fn suspension(fixture: &Fixture) -> Result<()> {
     Ok(())
 }
 
+/// Pods that the Job no longer needs have not failed.
+pub(super) async fn lower_parallelism(fixture: &Fixture) -> Result<()> {
+    fixture.create(JOBS, job(&json!({"parallelism": 3, "completions": 3, "backoffLimit": 0}))).await?;
+    fixture.until_pods(3).await?;
+    fixture.merge(JOBS, "sum", json!({"spec": {"parallelism": 1}})).await?;
+    fixture.until_pods(1).await?;
+    let counts = [("/status/active", json!(1)), ("/status/terminating", Value::Null), ("/status/failed", Value::Null)];
+    let status = fixture.until(JOBS, "sum", &counts).await?["status"].take();
+    ensure!(status["conditions"].is_null() && status["uncountedTerminatedPods"]["failed"].is_null(), "{status}");
+    Ok(())
+}
+
 /// A CronJob that is due while its last Job still runs.
 async fn create_overdue_cronjob(fixture: &Fixture, schedule: &str, policy: &str) -> Result<()> {
     let template = job(&json!({}))["spec"]["template"].clone();
