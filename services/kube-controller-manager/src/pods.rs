@@ -1,23 +1,14 @@
 //! Pod predicates and accessors that several controllers share.
 
-use std::sync::Arc;
-
 use apimachinery::{meta, time, tree};
-use client::Informer;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use crate::clock;
-use crate::index::{self, Key};
 
 /// Tells whether the phase is Succeeded or Failed.
 pub fn is_finished(pod: &Value) -> bool {
     matches!(tree::str_at(pod, &["status", "phase"]), "Succeeded" | "Failed")
-}
-
-/// Iterates over the pods bound to a node, without decoding the others.
-pub fn on_node(pods: &Informer, node: &str) -> impl Iterator<Item = Arc<Value>> {
-    index::find(pods, Key::Node(node))
 }
 
 /// Tells whether the pod has a deletion timestamp.

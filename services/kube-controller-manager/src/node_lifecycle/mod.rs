@@ -18,6 +18,7 @@ use tracing::warn;
 use crate::context::Context;
 use crate::error::{Error, ignore_not_found};
 use crate::events::Events;
+use crate::index::{self, Key};
 use crate::pods;
 use crate::worker::{self, Next};
 
@@ -165,7 +166,7 @@ impl Controller {
 
     /// Marks the pods of an unresponsive node not ready, so that Services stop routing to them.
     async fn mark_pods_not_ready(&self, node: &str, now: Timestamp) -> Result<(), Error> {
-        for pod in pods::on_node(&self.pods, node).filter(|pod| pods::is_ready(pod)) {
+        for pod in index::find(&self.pods, Key::Node(node)).filter(|pod| pods::is_ready(pod)) {
             let condition =
                 json!({"type": "Ready", "status": "False", "lastTransitionTime": apimachinery::time::rfc3339(now)});
             let patch =

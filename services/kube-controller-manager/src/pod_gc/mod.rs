@@ -56,7 +56,7 @@ pub async fn run(context: Context) {
             this.absent.lock().remove(name);
         }
         if !stays || plan::is_out_of_service(change.object()) {
-            pods::on_node(&this.pods, name).for_each(|pod| to.add(meta::key(&pod)));
+            index::find(&this.pods, Key::Node(name)).for_each(|pod| to.add(meta::key(&pod)));
         }
     });
     let this = Arc::clone(&controller);

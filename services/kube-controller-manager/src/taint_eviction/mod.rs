@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 use crate::context::Context;
 use crate::error::{Error, ignore_not_found};
 use crate::events::Events;
+use crate::index::{self, Key};
 use crate::worker::{self, Next};
 use crate::{clock, pods};
 
@@ -48,7 +49,7 @@ pub async fn run(context: Context) {
         let Change::Applied { old, new } = &change else { return };
         let before = old.as_ref().map(|old| plan::no_execute_taints(old)).unwrap_or_default();
         if plan::no_execute_taints(new) != before {
-            pods::on_node(&this.pods, meta::name(new)).for_each(|pod| to.add(meta::key(&pod)));
+            index::find(&this.pods, Key::Node(meta::name(new))).for_each(|pod| to.add(meta::key(&pod)));
         }
     });
     let this = Arc::clone(&controller);
