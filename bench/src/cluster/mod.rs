@@ -34,9 +34,11 @@ const API_FLAGS: [&str; 3] = [
 const CONTROLLER_FLAGS: [&str; 2] = ["--allocate-node-cidrs=true", "--cluster-cidr=10.128.0.0/9"];
 /// Corten's clients have no rate limit, so upstream's must not wait for theirs.
 const PEER_FLAGS: [&str; 2] = ["--kube-api-qps=5000", "--kube-api-burst=5000"];
+/// The pace at which nodes join.
 const NODES_PER_SECOND: f64 = 50.0;
 /// Workloads that are being written at once, when the control plane is slower than the pace.
 const CONCURRENCY: usize = 16;
+/// Phases end by polling, since the test's own watches of all pods and workloads would add to what it measures.
 const LOOK: Duration = Duration::from_millis(500);
 /// The time that a wait may last while no pod starts or ends.
 const TIMEOUT: Duration = Duration::from_secs(300);

@@ -1,4 +1,4 @@
-//! A hollow node that the control plane cannot tell from a worker: each of its processes has its own certificate,
+//! A hollow node that loads the control plane like a worker: each of its processes has its own certificate,
 //! connection and [`watches`]. Its kubelet registers, renews a Lease, reports its status and runs [`pod`]s.
 
 use std::collections::{BTreeMap, HashMap};

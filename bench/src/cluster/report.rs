@@ -82,7 +82,10 @@ impl Report {
 
     /// Reads what the API server has measured since its start.
     pub async fn read_latencies(&mut self, admin: &Client) -> Result<()> {
-        for (series, seconds) in percentiles(&admin.get_text("/metrics").await?) {
+        let metrics = admin.get_text("/metrics").await?;
+        let percentiles = percentiles(&metrics);
+        ensure!(!percentiles.is_empty(), "the API server's metrics have no line that begins with {HISTOGRAM}");
+        for (series, seconds) in percentiles {
             let worst = &mut self.latencies[usize::from(series.contains("verb=\"LIST\""))];
             if seconds > worst.0 {
                 *worst = (seconds, series.to_owned());

@@ -1,4 +1,4 @@
-//! The indexes of the informer caches. With them, one change costs as much in a large cluster as in a small one.
+//! The indexes of the informer caches. They spare a controller the objects that a change does not concern.
 //!
 //! [`of`] says which [`Key`]s an object has, and [`find`], [`selected`] and [`selecting`] look objects up by them.
 
