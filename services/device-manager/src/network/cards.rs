@@ -26,6 +26,8 @@ use crate::view::View;
 const FILE: &str = "cards.json";
 /// The time within which a card's link must come up for its addresses to be announced.
 const CARRIER_TIMEOUT: Duration = Duration::from_secs(30);
+/// How often, and how far apart, they are announced: `MAX_NEIGHBOR_ADVERTISEMENT` and `RETRANS_TIMER` of RFC 4861.
+const ANNOUNCEMENTS: (u32, Duration) = (3, Duration::from_secs(1));
 /// Family, name and value of the card's sysctls in the pod, which keeps its default route whatever a router advertises.
 const SYSCTLS: [(&str, &str, &str); 3] =
     [("ipv4", "arp_notify", "1"), ("ipv6", "ndisc_notify", "1"), ("ipv6", "accept_ra_defrtr", "0")];
@@ -252,17 +254,25 @@ async fn configure(namespace: &Namespace, pod: &Handle, record: &Attachment, net
 }
 
 /// Sends gratuitous ARP and unsolicited neighbour advertisements, since neighbours may have cached another MAC address.
-/// The kernel does so by itself only as the interface goes up, when a real card has no carrier yet.
+/// The kernel does so by itself only as the interface goes up, when a real card has no carrier yet. They are
+/// repeated, because the other end of a link that has just come up may not listen yet.
 pub async fn announce(namespace: Namespace, record: &Attachment) -> Result<(), Error> {
     let (pod, mut changes) = namespace.enter(|| Handle::new().and_then(|pod| Ok((pod, LinkMonitor::new()?))))?;
+    let (mut left, interval) = ANNOUNCEMENTS;
     let announced = async {
         while let Some(link) = pod.link_by_name(&record.interface).await? {
-            if link.carrier {
-                return pod.announce(link.index, record.original.broadcast.clone()).await;
+            if !link.carrier {
+                changes.changed().await;
+                continue;
             }
-            changes.changed().await;
+            pod.announce(link.index, record.original.broadcast.clone()).await?;
+            left -= 1;
+            if left == 0 {
+                break;
+            }
+            tokio::time::sleep(interval).await;
         }
-        Ok(())
+        Ok::<_, netlink::Error>(())
     };
     Ok(tokio::time::timeout(CARRIER_TIMEOUT, announced).await.map_err(io::Error::from)??)
 }

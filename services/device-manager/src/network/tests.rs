@@ -82,8 +82,9 @@ impl Lab {
         let args = AttachRequest { request: &request, namespace: &namespace, allocation, pools: &[], node: Some(1) };
         match self.cards().attach(&args).await {
             Ok(Some(record)) => {
-                cards::announce(namespace, &record).await.unwrap();
-                super::status::message(&record)
+                let message = super::status::message(&record);
+                tokio::spawn(async move { cards::announce(namespace, &record).await });
+                message
             }
             Ok(None) => "unchanged".into(),
             Err(error) => error.to_string(),
@@ -175,14 +176,18 @@ fn a_card_that_is_back_already_or_gone_is_released() {
 #[test]
 fn neighbours_learn_the_new_owner_of_an_address() {
     in_lab(1500, async |lab| {
-        let stale = "lladdr 02:00:00:00:00:77 dev switch nud stale";
-        ip(&format!(
-            "address add 10.0.0.1/24 dev switch; neighbour add 10.0.0.12 {stale}; neighbour add fd00::c {stale}"
-        ));
+        ip("address add 10.0.0.1/24 dev switch");
         lab.attach("web", &lab.sandbox("pod"), "").await;
-        let start = Instant::now();
-        while ip("neighbour").matches("02:00:00:00:00:01").count() < 2 {
-            assert!(start.elapsed() < Duration::from_secs(10), "{}", ip("neighbour"));
+        // The second time stands for a neighbour that has missed the first announcement.
+        for addresses in [&["10.0.0.12"][..], &["10.0.0.12", "fd00::c"]] {
+            for address in addresses {
+                ip(&format!("neighbour replace {address} lladdr 02:00:00:00:00:77 dev switch nud stale"));
+            }
+            let start = Instant::now();
+            while ip("neighbour").contains("02:00:00:00:00:77") {
+                assert!(start.elapsed() < Duration::from_secs(10), "{}", ip("neighbour"));
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
         }
     });
 }
