@@ -21,11 +21,15 @@ const STEPS: &[(&str, Step)] = &[
     ("registration", registered),
     ("a claim", |lab| lab.add_claim("shared", CLASS).and_then(|()| claimant(lab, "claimant"))),
     ("a second pod of the claim", |lab| claimant(lab, "companion")),
-    ("init containers and two GPUs", with_init_containers),
+    ("two GPUs", |lab| lab.start("pair", Request::Resource(RESOURCE, 2)).map(|inside| summary(&inside))),
     ("a restart of the kubelet", restart),
     ("a GPU that goes and returns", removal),
     ("the last GPU", |lab| lab.start("last", Request::Resource(RESOURCE, 1)).map(|inside| summary(&inside))),
     ("the end of all pods", |lab| clear(lab).map(|()| String::new())),
+    // Not before the restart: upstream's kubelet then rejects a running pod whose init containers had devices, unless
+    // the plugin happens to register first (kubernetes/kubernetes#138446).
+    ("init containers and two GPUs", with_init_containers),
+    ("the end of that pod", |lab| clear(lab).map(|()| String::new())),
 ];
 
 pub fn run(context: &Context) -> Result<()> {
@@ -108,7 +112,7 @@ fn claimant(lab: &Lab<'_>, name: &str) -> Result<String> {
 
 /// Each container takes over the GPU of the first, and the main one gets another.
 fn with_init_containers(lab: &Lab<'_>) -> Result<String> {
-    let mut manifest = pod("pair", Request::Resource(RESOURCE, 2));
+    let mut manifest = pod("heir", Request::Resource(RESOURCE, 2));
     let init = |name: &str| {
         let mut container = pod(name, Request::Resource(RESOURCE, 1))["spec"]["containers"][0].take();
         (container["name"], container["args"]) = (json!(name), json!(["exit", "0"]));
@@ -116,7 +120,7 @@ fn with_init_containers(lab: &Lab<'_>) -> Result<String> {
     };
     manifest["spec"]["initContainers"] = json!([init("first"), init("second")]);
     lab.create(&manifest)?;
-    Ok(summary(&lab.until("pod pair", || lab.inside("pair"))?))
+    Ok(summary(&lab.until("pod heir", || lab.inside("heir"))?))
 }
 
 fn restart(lab: &Lab<'_>) -> Result<String> {
