@@ -3,7 +3,6 @@
 //!
 //! `--rounds` sets the number of updates.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -48,7 +47,9 @@ pub async fn run(stack: Stack) -> Result<()> {
     println!("  {grown} MiB more after {updates} updates of {SIZE} bytes");
     ensure!(grown <= MAX_GROWTH_MIB, "more than {MAX_GROWTH_MIB} MiB");
     check_list_then_watch(&stack).await?;
-    check_relist_backoff(&stack).await.context("relist back-off")
+    // 100, 200 and 400 ms, jitter aside.
+    check_backoff(&stack, false, Duration::from_millis(700)).await.context("relist back-off")?;
+    check_backoff(&stack, true, Duration::from_secs(3)).await.context("Retry-After")
 }
 
 /// Returns the API server's growth in MiB after `updates` updates, with one active and one stalled watcher.
@@ -89,11 +90,9 @@ async fn check_list_then_watch(stack: &Stack) -> Result<()> {
     check_watch_expiry(&server, &mut session).await.context("expired watch")
 }
 
-/// An informer backs off between relists if its versions keep expiring.
-async fn check_relist_backoff(stack: &Stack) -> Result<()> {
+/// An informer backs off between relists if its versions keep expiring, or if the server is busy and says for how long.
+async fn check_backoff(stack: &Stack, is_busy: bool, least: Duration) -> Result<()> {
     const LISTS: usize = 4;
-    /// 100, 200 and 400 ms, jitter aside.
-    const MIN_BACKOFF: Duration = Duration::from_millis(700);
     let [certificate, key] = ["server.crt", "server.key"].map(|name| stack.path(name));
     let tls = daemon::tls::server_config(&certificate, &key, None, daemon::tls::ClientAuth::None, &[b"http/1.1"])?;
     let tls = TlsAcceptor::from(tls);
@@ -103,12 +102,14 @@ async fn check_relist_backoff(stack: &Stack) -> Result<()> {
     let counter = Arc::clone(&lists);
     let handler = move |request: Request<Incoming>| {
         let is_watch = request.uri().query().is_some_and(|query| query.contains("watch"));
-        counter.add_permits(usize::from(!is_watch));
+        counter.add_permits(usize::from(!is_watch || is_busy));
         let body = match is_watch {
             true => json!({"type": "ERROR", "object": {"kind": "Status", "code": 410, "reason": "Expired"}}),
             false => json!({"metadata": {"resourceVersion": "1"}, "items": []}),
         };
-        std::future::ready(Ok::<_, Infallible>(Response::new(Full::new(Bytes::from(format!("{body}\n"))))))
+        let (status, body) = if is_busy { (429, "Too many requests".to_owned()) } else { (200, format!("{body}\n")) };
+        let response = Response::builder().status(status).header("retry-after", 1);
+        std::future::ready(response.body(Full::new(Bytes::from(body))))
     };
     let server = tokio::spawn(async move {
         while let Ok((tcp, _)) = listener.accept().await {
@@ -127,7 +128,7 @@ async fn check_relist_backoff(stack: &Stack) -> Result<()> {
     let waited = started.elapsed();
     drop(informer);
     server.abort();
-    ensure!(waited >= MIN_BACKOFF, "{LISTS} lists within {waited:?}");
+    ensure!(waited >= least, "{LISTS} lists within {waited:?}");
     Ok(())
 }
 

@@ -1,5 +1,7 @@
 //! Errors of API requests.
 
+use std::time::Duration;
+
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -64,6 +66,11 @@ impl Error {
     /// Tells whether the status is 409 AlreadyExists.
     pub fn is_already_exists(&self) -> bool {
         self.status().is_some_and(|s| s.reason == "AlreadyExists")
+    }
+
+    /// Returns how long the server has asked the client to wait, with Retry-After or `details.retryAfterSeconds`.
+    pub fn retry_after(&self) -> Option<Duration> {
+        self.status()?.details["retryAfterSeconds"].as_u64().map(Duration::from_secs)
     }
 
     /// Tells whether the status is 410 Gone: the resource version or continue token has expired.

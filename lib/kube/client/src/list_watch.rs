@@ -6,6 +6,8 @@
 //!    └────────────────────────────────────────┘
 //! ```
 //!
+//! The list is the beginning of the watch (watch-list, KEP-3157), unless the server cannot do that.
+//!
 //! The server closes every watch after a few minutes. It is resumed from the last resource version, after a pause if it
 //! delivered nothing, so that a server that closes watches immediately does not cause a hot loop.
 
@@ -13,8 +15,9 @@ use std::future::Future;
 use std::time::{Duration, Instant};
 
 use daemon::backoff::{Backoff, jitter};
-use futures_util::StreamExt;
+use futures_util::{Stream, StreamExt};
 use serde::de::DeserializeOwned;
+use tokio::time::timeout;
 use tracing::{debug, warn};
 
 use crate::error::Error;
@@ -32,6 +35,16 @@ const ABSENT_RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration:
 const HEALTHY_WATCH_DURATION: Duration = Duration::from_secs(5);
 /// Pause after a watch that closed normally without events.
 const EMPTY_WATCH_PAUSE: Duration = Duration::from_millis(100);
+/// Time for a watch-list to begin. Priority and fairness may queue it for 15 seconds.
+const WATCH_LIST_TIMEOUT: Duration = Duration::from_secs(30);
+/// A watch-list that is silent for this long may have a server that does not know how to end it.
+const INITIAL_EVENT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The longest Retry-After that is followed, since an aggregated server may ask for any.
+const MAX_RETRY_AFTER: Duration = Duration::from_secs(60);
+
+trait Events<T>: Stream<Item = Result<WatchEvent<T>, Error>> + Send + Unpin {}
+
+impl<T, S: Stream<Item = Result<WatchEvent<T>, Error>> + Send + Unpin> Events<T> for S {}
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Selection {
@@ -41,6 +54,16 @@ pub(crate) struct Selection {
     pub label_selector: String,
     /// Field selector in query syntax.
     pub field_selector: String,
+}
+
+impl Selection {
+    fn watch_from(&self, version: &str) -> WatchParams {
+        WatchParams {
+            label_selector: self.label_selector.clone(),
+            field_selector: self.field_selector.clone(),
+            resource_version: version.to_owned(),
+        }
+    }
 }
 
 /// The consumer of list pages and watch events.
@@ -83,10 +106,16 @@ pub(crate) async fn run<S: Sink>(client: &Client, resource: Resource<'_>, select
             }
             Err(error) => {
                 warn!(resource = plural, %error, "list or watch failed");
-                tokio::time::sleep(retry.next_delay()).await;
+                tokio::time::sleep(delay_after(&error, &mut retry)).await;
             }
         }
     }
+}
+
+/// Waits at least as long as the server has asked.
+fn delay_after(error: &Error, retry: &mut Backoff) -> Duration {
+    let asked = error.retry_after().map(|after| jitter(after.min(MAX_RETRY_AFTER), JITTER / 2.0));
+    retry.next_delay().max(asked.unwrap_or_default())
 }
 
 async fn list_then_watch<S: Sink>(
@@ -96,31 +125,77 @@ async fn list_then_watch<S: Sink>(
     sink: &mut S,
     retry: &mut Backoff,
 ) -> Result<(), Error> {
+    let namespace = selection.namespace.as_deref();
     // A successful list does not reset the backoff, because its version can expire before the watch starts.
-    let mut version = list(client, resource, selection, sink).await?;
+    let (mut version, mut open) = match watch_list(client, resource, selection, sink).await? {
+        Some((version, events)) => (version, Some(events)),
+        None => (list(client, resource, selection, sink).await?, None),
+    };
     loop {
         let before = version.clone();
         let started = Instant::now();
-        let ended = watch(client, resource, selection, sink, &mut version).await;
+        let ended = match open.take() {
+            Some(events) => watch(events, sink, &mut version).await,
+            None => match client.watch_as(resource, namespace, &selection.watch_from(&version), false).await {
+                Ok(events) => watch(events, sink, &mut version).await,
+                Err(error) => Err(error),
+            },
+        };
         if started.elapsed() >= HEALTHY_WATCH_DURATION {
             retry.reset();
         }
         if sink.is_closed() {
             return Ok(());
         }
-        let failed = match ended {
+        let pause = match ended {
             Err(error) if error.is_gone() => return Err(error),
+            _ if version != before => {
+                retry.reset();
+                continue;
+            }
             Err(error) => {
                 debug!(resource = resource.plural, %error, "watch failed");
-                true
+                delay_after(&error, retry)
             }
-            Ok(()) => false,
+            Ok(()) => jitter(EMPTY_WATCH_PAUSE, JITTER),
         };
-        if version != before {
-            retry.reset();
-            continue;
+        tokio::time::sleep(pause).await;
+    }
+}
+
+/// Reads the initial events of a watch, and returns their version and the rest. `None` if a list may do better.
+async fn watch_list<S: Sink>(
+    client: &Client,
+    resource: Resource<'_>,
+    selection: &Selection,
+    sink: &mut S,
+) -> Result<Option<(String, impl Events<S::Object> + use<S>)>, Error> {
+    // A list would add to the load of a busy server, and find an absent one just as absent.
+    let give_up = |error: Error| match &error {
+        Error::Connection { .. } => Err(error),
+        Error::Api(status) if matches!(status.code, 404 | 429) => Err(error),
+        _ => Ok(None),
+    };
+    let params = selection.watch_from("");
+    let opening = client.watch_as::<S::Object>(resource, selection.namespace.as_deref(), &params, true);
+    let mut events = match timeout(WATCH_LIST_TIMEOUT, opening).await {
+        Ok(Ok(events)) => events,
+        Ok(Err(error)) => return give_up(error),
+        Err(_) => return Ok(None),
+    };
+    sink.begin();
+    loop {
+        match timeout(INITIAL_EVENT_TIMEOUT, events.next()).await {
+            Ok(Some(Ok(WatchEvent { kind: WatchKind::Added, object }))) => sink.page(vec![object]).await,
+            // No server sends one before the last of the initial events.
+            Ok(Some(Ok(WatchEvent { kind: WatchKind::Bookmark, object }))) => {
+                let version = S::version(&object).to_owned();
+                sink.end().await;
+                return Ok(Some((version, events)));
+            }
+            Ok(Some(Err(error))) => return give_up(error),
+            _ => return Ok(None),
         }
-        tokio::time::sleep(if failed { retry.next_delay() } else { jitter(EMPTY_WATCH_PAUSE, JITTER) }).await;
     }
 }
 
@@ -149,19 +224,7 @@ async fn list<S: Sink>(
     }
 }
 
-async fn watch<S: Sink>(
-    client: &Client,
-    resource: Resource<'_>,
-    selection: &Selection,
-    sink: &mut S,
-    version: &mut String,
-) -> Result<(), Error> {
-    let params = WatchParams {
-        label_selector: selection.label_selector.clone(),
-        field_selector: selection.field_selector.clone(),
-        resource_version: version.clone(),
-    };
-    let mut events = client.watch_as::<S::Object>(resource, selection.namespace.as_deref(), &params).await?;
+async fn watch<S: Sink>(mut events: impl Events<S::Object>, sink: &mut S, version: &mut String) -> Result<(), Error> {
     while let Some(event) = events.next().await {
         let WatchEvent { kind, object } = event?;
         let newer = S::version(&object);

@@ -248,22 +248,27 @@ impl Client {
         namespace: Option<&str>,
         params: &WatchParams,
     ) -> Result<impl Stream<Item = Result<WatchEvent, Error>> + Send + Unpin + use<>, Error> {
-        self.watch_as::<Value>(resource, namespace, params).await
+        self.watch_as::<Value>(resource, namespace, params, false).await
     }
 
-    /// Like [`Client::watch`], but deserializes only the fields of `T`.
+    /// Like [`Client::watch`], but deserializes only the fields of `T`. With `send_initial_events`, the existing
+    /// objects come first, and a bookmark follows them.
     pub(crate) async fn watch_as<T: DeserializeOwned + Send>(
         &self,
         resource: Resource<'_>,
         namespace: Option<&str>,
         params: &WatchParams,
+        send_initial_events: bool,
     ) -> Result<impl Stream<Item = Result<WatchEvent<T>, Error>> + Send + Unpin + use<T>, Error> {
+        let initial = |value| if send_initial_events { value } else { "" };
         let query = query_string(&[
             ("watch", "true"),
             ("allowWatchBookmarks", "true"),
             ("labelSelector", &params.label_selector),
             ("fieldSelector", &params.field_selector),
             ("resourceVersion", &params.resource_version),
+            ("sendInitialEvents", initial("true")),
+            ("resourceVersionMatch", initial("NotOlderThan")),
         ]);
         let path = resource.path(namespace, None, None) + &query;
         let response = self.send(Method::GET, &path, JSON, None).await?;
@@ -350,12 +355,18 @@ impl Client {
         if code.is_success() {
             return Ok(response);
         }
+        let retry_after = response.headers().get(http::header::RETRY_AFTER);
+        let retry_after = retry_after.and_then(|seconds| seconds.to_str().ok()?.parse::<u64>().ok());
         let bytes = collect(response, &request).await?;
         let mut status: Status = serde_json::from_slice(&bytes).unwrap_or_else(|_| Status {
             message: String::from_utf8_lossy(&bytes).trim().to_owned(),
             ..Status::default()
         });
         status.code = code.as_u16();
+        // Priority and fairness refuses with plain text, so only the header says it.
+        if let Some(seconds) = retry_after.filter(|_| status.details.is_null()) {
+            status.details = serde_json::json!({"retryAfterSeconds": seconds});
+        }
         if status.message.is_empty() {
             status.message = format!("{request}: {code}");
         }
