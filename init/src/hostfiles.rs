@@ -27,11 +27,11 @@ const PARAMETERS: &[(&str, &str)] = &[
     ("net.ipv4.conf.all.ignore_routes_with_linkdown", "1"),
     ("net.ipv6.conf.all.ignore_routes_with_linkdown", "1"),
     ("net.ipv4.neigh.default.gc_thresh1", "1024"),
-    ("net.ipv4.neigh.default.gc_thresh2", "4096"),
-    ("net.ipv4.neigh.default.gc_thresh3", "8192"),
+    ("net.ipv4.neigh.default.gc_thresh2", "16384"),
+    ("net.ipv4.neigh.default.gc_thresh3", "32768"),
     ("net.ipv6.neigh.default.gc_thresh1", "1024"),
-    ("net.ipv6.neigh.default.gc_thresh2", "4096"),
-    ("net.ipv6.neigh.default.gc_thresh3", "8192"),
+    ("net.ipv6.neigh.default.gc_thresh2", "16384"),
+    ("net.ipv6.neigh.default.gc_thresh3", "32768"),
 ];
 
 /// The recommendations of the Kernel Self-Protection Project, as far as pods tolerate them. No namespace has its own.

@@ -38,7 +38,8 @@ pub fn start(spec: &Spec, cmdline: &Cmdline, output: OwnedFd) -> Result<Child, F
     let (overrides, _) = Overrides::parse(spec, args.lines()).unwrap_or_default();
     let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
     let size = spec.size(Capacity { cores, memory: linux::memory::total()? }, overrides);
-    let open_files = (FILES_PER_CONNECTION * size.connections as u64).clamp(OPEN_FILES_MIN, OPEN_FILES_MAX);
+    let open_files =
+        size.open_files.max(FILES_PER_CONNECTION * size.connections as u64).clamp(OPEN_FILES_MIN, OPEN_FILES_MAX);
     let spawn = Spawn {
         argv: argv(spec, &args),
         env: environment(spec, size, cmdline),

@@ -72,7 +72,7 @@ pub struct Config {
     /// Cipher suites for TLS 1.2, separated by commas.
     #[arg(long, value_delimiter = ',')]
     pub cipher_suites: Vec<daemon::tls::CipherSuite>,
-    /// Database size in bytes that raises the NOSPACE alarm; 0 means 2 GiB, a negative number no limit
+    /// Database size in bytes that raises the NOSPACE alarm; 0 means 2 to 8 GiB, by memory; a negative number no limit
     #[arg(long, default_value_t = 0, allow_negative_numbers = true)]
     pub quota_backend_bytes: i64,
     /// Interpretation of --auto-compaction-retention: periodic (a duration) or revision (a number of revisions)
@@ -238,7 +238,7 @@ impl Config {
     /// Returns the database size in bytes at which writes are rejected.
     pub fn quota(&self) -> u64 {
         match self.quota_backend_bytes {
-            0 => 2 << 30,
+            0 => node_services::sizing::current("store").quota,
             bytes => u64::try_from(bytes).unwrap_or(u64::MAX),
         }
     }

@@ -2,6 +2,8 @@
 
 /// The label of a Namespace whose value multiplies its budgets.
 pub const LABEL: &str = "corten.dev/budget-factor";
+/// Events are refused while the store uses this share of its quota, so that they cannot stop all other writes.
+pub const STORE_PERCENT_FOR_EVENTS: i64 = 70;
 /// The reason of the Events about objects that are set aside.
 pub const REASON: &str = "OverBudget";
 

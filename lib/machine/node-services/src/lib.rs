@@ -34,6 +34,10 @@ pub struct Spec {
     pub cache: Option<Scale>,
     /// The connections of its clients, by bytes of memory.
     pub connections: Option<Scale>,
+    /// Its descriptors, by the machine's memory, if the least that every service gets may be too few.
+    pub open_files: Option<Scale>,
+    /// The default limit of its data in bytes, by the machine's memory.
+    pub quota: Option<Scale>,
     /// Its cgroup's `cpu.weight`, which counts only on a busy machine.
     pub cpu_weight: u16,
     /// Runs an applet without the allocator's per-thread caches, which saves half a megabyte and costs speed.
@@ -73,6 +77,8 @@ impl Spec {
             starts_own_threads: false,
             cache: None,
             connections: None,
+            open_files: None,
+            quota: None,
             cpu_weight: 100,
             is_mostly_idle: false,
             target: Target::Worker,

@@ -165,6 +165,8 @@ pub const SERVICES: &[Spec] = &[
         threads: Scale { per: 4, min: 4, max: 16 },
         cpu_weight: 400,
         cache: Some(Scale { per: 1024, min: 8 << 20, max: 512 << 20 }),
+        // From etcd's default to the most that it recommends.
+        quota: Some(Scale { per: 8, min: 2 << 30, max: 8 << 30 }),
         // The reserved blocks of DATA.
         privileges: Privileges::Only(&[Capability::SysResource]),
         args: Args::Computed,
@@ -172,6 +174,8 @@ pub const SERVICES: &[Spec] = &[
     },
     Spec {
         threads: Scale { per: 1, min: 1, max: 64 },
+        // Every worker takes about eight.
+        open_files: Some(Scale { per: 128 << 10, min: 65_536, max: 1_048_576 }),
         cpu_weight: 400,
         after: &["store"],
         outlives: &["kubelet"],
@@ -234,8 +238,8 @@ pub const SERVICES: &[Spec] = &[
             rules: &[
                 watch(CORE, &["namespaces", "nodes"]),
                 watch(&["networking.k8s.io"], &["networkpolicies"]),
-                // Not the pods themselves, but a view with only the fields that policies refer to.
-                watch(&["network.corten.dev"], &["pods"]),
+                // Not the objects themselves, but views with only the fields that routes and policies refer to.
+                watch(&["network.corten.dev"], &["nodes", "pods"]),
                 WRITE_EVENTS,
             ],
             reads_node: false,

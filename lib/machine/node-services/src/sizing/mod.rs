@@ -49,6 +49,10 @@ pub struct Size {
     pub cache: usize,
     /// The connections of its clients; zero without [`Spec::connections`].
     pub connections: usize,
+    /// Its descriptors; zero without [`Spec::open_files`].
+    pub open_files: u64,
+    /// The default limit of its data in bytes; zero without [`Spec::quota`].
+    pub quota: u64,
     /// The bytes at which it is killed.
     pub memory_limit: Option<u64>,
 }
@@ -66,6 +70,8 @@ impl Spec {
             arenas: overrides.arenas.unwrap_or(arenas) as usize,
             cache: overrides.cache.unwrap_or(by_memory(self.cache)) as usize,
             connections: overrides.connections.unwrap_or(by_memory(self.connections)) as usize,
+            open_files: by_memory(self.open_files),
+            quota: by_memory(self.quota),
             memory_limit: overrides.memory_limit.or(self.memory_percent.map(share)),
         }
     }

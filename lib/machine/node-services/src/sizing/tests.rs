@@ -20,6 +20,8 @@ fn sizes_are_those_of_the_guide() {
             ("threads", sizes.map(|size| size.threads)),
             ("cache, MiB", sizes.map(|size| size.cache >> 20)),
             ("connections", sizes.map(|size| size.connections)),
+            ("descriptors", sizes.map(|size| size.open_files as usize)),
+            ("quota, GiB", sizes.map(|size| (size.quota >> 30) as usize)),
         ] {
             let row = format!("| {} | {what} | {} |", spec.name, values.map(|value| value.to_string()).join(" | "));
             assert_eq!(GUIDE.contains(&row), values[3] > 1, "{row}");
@@ -41,7 +43,7 @@ fn memory_limits_grow_with_the_machine() {
 #[test]
 fn flags_win_over_the_machine_and_arenas_follow_threads() {
     let store = size("store", 2, 2, "--worker-threads=9 --cache-bytes=2097152 --memory-limit-bytes=1073741824");
-    assert_eq!(store, Size { threads: 9, arenas: 9, cache: 2 << 20, connections: 0, memory_limit: Some(1 << 30) });
+    assert_eq!((store.threads, store.arenas, store.cache, store.memory_limit), (9, 9, 2 << 20, Some(1 << 30)));
     let gateway = size("gateway", 64, 256, "--malloc-arenas=3 --max-connections=2000");
     assert_eq!([gateway.threads, gateway.arenas, gateway.connections], [32, 3, 2000]);
 }
