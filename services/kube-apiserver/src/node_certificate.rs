@@ -7,13 +7,14 @@ use api_resources::errors::ApiError;
 use node_services::tenure::{NAMESPACE, PREFIX, Tenure};
 use parking_lot::Mutex;
 
+use crate::storage::scope::Scope;
 use crate::storage::{Storage, Stored};
 
 const GROUP: &str = "coordination.k8s.io";
 /// Time for which a request waits for the Leases after the server's start.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
-/// Connections poll, because the nodes' heartbeats change the Leases much more often.
-const INTERVAL: Duration = Duration::from_secs(2);
+/// Time in which a new connection with a revoked certificate gets its 401.
+const GRACE: Duration = Duration::from_secs(2);
 
 /// A verified certificate of a kubelet or of another service of a node.
 #[derive(Debug)]
@@ -48,12 +49,14 @@ impl NodeCertificate {
 
     /// Completes once the certificate is revoked, but not before a new connection has had its 401.
     pub async fn revoked(&self, storage: &Storage) {
-        loop {
-            tokio::time::sleep(INTERVAL).await;
-            if self.is_revoked(storage) {
-                return tracing::info!(lease = self.lease, "closing a connection whose node certificate is revoked");
-            }
+        let Some(leases) = storage.builtin(GROUP, "v1", "leases") else { return std::future::pending().await };
+        let mut lease = storage.cache(leases).subscribe_to(Scope::Key(format!("{NAMESPACE}/{}", self.lease)));
+        tokio::time::sleep(GRACE).await;
+        while !self.is_revoked(storage) {
+            // The sender lives as long as the subscription.
+            let _ = lease.changed.changed().await;
         }
+        tracing::info!(lease = self.lease, "closing a connection whose node certificate is revoked");
     }
 
     fn is_revoked(&self, storage: &Storage) -> bool {

@@ -7,6 +7,7 @@ mod certificates;
 mod conformance;
 mod connections;
 mod encryption;
+mod event_flood;
 pub mod extension;
 mod flags;
 mod flood;
@@ -20,10 +21,12 @@ mod kms;
 mod kube_rs;
 mod kubectl;
 mod lists;
+mod node_view;
 pub mod permissions;
 mod python;
 mod requests;
 mod responses;
+mod resume;
 mod scopes;
 pub mod session;
 pub mod shell;
@@ -100,6 +103,9 @@ const CHECKS: &[Check] = &[
         run: |stack| Box::pin(lists::run(stack)),
     },
     plain("scopes", Store::Corten, |stack| Box::pin(scopes::run(stack))),
+    plain("resume", Store::Corten, |stack| Box::pin(resume::run(stack))),
+    plain("node-view", Store::Corten, |stack| Box::pin(node_view::run(stack))),
+    plain("event-flood", Store::CortenWithQuota(event_flood::QUOTA_BYTES), |stack| Box::pin(event_flood::run(stack))),
     plain("history", Store::Corten, |stack| Box::pin(history::run(stack))),
     plain("golden", Store::Corten, |stack| Box::pin(golden::run(stack))),
     plain("golden-etcd", Store::Etcd, |stack| Box::pin(golden::run(stack))),

@@ -21,6 +21,8 @@ const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Store {
     Corten,
+    /// With a quota of so many bytes.
+    CortenWithQuota(usize),
     /// The host's etcd, which takes the same flags.
     Etcd,
 }
@@ -167,9 +169,12 @@ impl Stack {
         };
         stack.write_credentials()?;
         let (mut program, name) = match kind {
-            Store::Corten => (applet(corten, "store"), "store"),
+            Store::Corten | Store::CortenWithQuota(_) => (applet(corten, "store"), "store"),
             Store::Etcd => (Command::new("etcd"), "etcd"),
         };
+        if let Store::CortenWithQuota(bytes) = kind {
+            program.arg(format!("--quota-backend-bytes={bytes}"));
+        }
         stack.run(
             program.args([
                 format!("--data-dir={}", stack.path("store").display()),

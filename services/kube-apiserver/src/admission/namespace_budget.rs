@@ -19,7 +19,7 @@ use crate::user::UserInfo;
 const BUDGETS: [(&str, &str, usize, usize); 9] = [
     ("", "configmaps", 32, 512),
     ("", "persistentvolumeclaims", 4, 128),
-    ("", "pods", 4, 384),
+    ("", "pods", 4, 768),
     ("", "secrets", 32, 1024),
     ("", "services", 4, 128),
     ("certificates.k8s.io", "podcertificaterequests", 4, 256),

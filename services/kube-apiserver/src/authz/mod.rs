@@ -19,6 +19,7 @@ use crate::user::UserInfo;
 use api_resources::errors::ApiError;
 use arc_swap::ArcSwap;
 use node_identity::NodeIdentity;
+use parking_lot::Mutex;
 use serde_json::Value;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -44,6 +45,8 @@ pub struct Authorizer {
     caches: Option<[Arc<Cacher>; 4]>,
     storage: Storage,
     rules: ArcSwap<(Vec<u64>, rbac::Rules)>,
+    /// Held while the rules are rebuilt, which all requests would otherwise do at once.
+    rebuilding: Mutex<()>,
     /// True once the caches contain the default roles and bindings.
     ready: watch::Sender<bool>,
 }
@@ -57,7 +60,8 @@ impl Authorizer {
             _ => None,
         };
         let node = modes.iter().any(|m| m == "Node");
-        Self { node, gateway, caches, storage, rules: ArcSwap::default(), ready: watch::Sender::new(false) }
+        let (rules, rebuilding) = Default::default();
+        Self { node, gateway, caches, storage, rules, rebuilding, ready: watch::Sender::new(false) }
     }
 
     /// Waits until all caches that authorization reads have synced.
@@ -105,11 +109,16 @@ impl Authorizer {
     /// Returns the current RBAC rules, rebuilding them if a cache has changed.
     pub fn rules(&self) -> Arc<(Vec<u64>, rbac::Rules)> {
         let Some(caches) = &self.caches else { return self.rules.load_full() };
-        let now: Vec<u64> = caches.iter().map(|c| c.end_cursor()).collect();
-        let current = self.rules.load_full();
-        if current.0 == now {
-            return current;
+        let cursors = || caches.iter().map(|c| c.end_cursor());
+        let current = || Some(self.rules.load_full()).filter(|rules| rules.0.iter().copied().eq(cursors()));
+        if let Some(rules) = current() {
+            return rules;
         }
+        let _rebuilding = self.rebuilding.lock();
+        if let Some(rules) = current() {
+            return rules;
+        }
+        let now = cursors().collect();
         let objects: Vec<Vec<Value>> =
             caches.iter().map(|c| c.snapshot("").0.iter().map(|s| s.object()).collect()).collect();
         let built = Arc::new((now, rbac::Rules::build(&objects[0], &objects[1], &objects[2], &objects[3])));

@@ -35,6 +35,21 @@ pub enum Action {
     Condition(String, Value),
 }
 
+/// Returns upstream's schemas, and one that gives the other services of a node the level of its kubelet. They would
+/// otherwise share `global-default` with people, and fill it whenever many nodes start.
+fn default_schemas() -> Vec<Value> {
+    let mut schemas = flow_defaults::flow_schemas();
+    let groups = node_services::node_clients().map(|client| client.group);
+    let subjects: Value = groups.map(|group| json!({"kind": "Group", "group": {"name": group}})).collect();
+    let own = schemas.iter().find(|schema| schema["metadata"]["name"] == "system-nodes").cloned().map(|mut schema| {
+        schema["metadata"]["name"] = "system-node-services".into();
+        schema["spec"]["rules"][0]["subjects"] = subjects;
+        schema
+    });
+    schemas.extend(own);
+    schemas
+}
+
 /// Returns the writes that reconcile `objects` with `defaults`.
 pub fn plan(kind: &str, objects: &[Value], defaults: &[Value]) -> Vec<Action> {
     let mut actions = Vec::new();
@@ -141,7 +156,7 @@ async fn sync(state: &Shared, control: &FlowControl, levels: &Resource, schemas:
     for action in plan(levels.kind(), &found_levels, &flow_defaults::priority_levels()) {
         execute(state, &writer, levels, action).await?;
     }
-    let for_schemas = plan(schemas.kind(), &found_schemas, &flow_defaults::flow_schemas());
+    let for_schemas = plan(schemas.kind(), &found_schemas, &default_schemas());
     // Newly created schemas get their condition in the next round.
     for action in for_schemas.into_iter().chain(conditions(&found_schemas, &found_levels, writer.now())) {
         execute(state, &writer, schemas, action).await?;

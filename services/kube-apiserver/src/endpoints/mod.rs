@@ -43,8 +43,8 @@ pub struct Target {
 /// Routes a resource request to its handler. Large futures are boxed to keep this one small: it is moved on every
 /// request, which matters most for single-object reads.
 pub async fn dispatch(call: Call, request: Request) -> Result<Response, ApiError> {
-    if network_view::is_requested(call.attributes()) {
-        return Box::pin(network_view::serve(call, request)).await;
+    if let Some(view) = network_view::requested(call.attributes()) {
+        return Box::pin(network_view::serve(view, call, request)).await;
     }
     let target = resolve(&call)?;
     // Every HTTP method is proxied, including those that map to no verb.

@@ -1,7 +1,11 @@
-//! `/apis/network.corten.dev/v1/pods`: lists and watches of pods with only the fields that NetworkPolicies refer to.
+//! `/apis/network.corten.dev/v1/`: lists and watches of `pods` and `nodes` with only the fields that NetworkPolicies and
+//! routes refer to.
 //!
-//! Every node needs these for all pods, and must not learn more about those of other nodes. The view has a group of its
-//! own so that a role can grant it alone. It is no resource: discovery omits it, and it is always JSON.
+//! Every node needs these for all pods and nodes. It must not learn more about the pods of others, and whole Nodes with
+//! every update of their status would be most of its traffic. The views have a group of their own so that a role can
+//! grant them alone. They are no resources: discovery omits them, and they are always JSON.
+//!
+//! A list of `nodes` takes `host=A,B`, and then has only those whose name or one of whose addresses is given.
 
 use super::list::{self, ListOptions};
 use super::{Target, watch};
@@ -13,64 +17,102 @@ use crate::transport::body::{Request, Response, full};
 use crate::transport::respond;
 use api_resources::errors::ApiError;
 use serde_json::{Map, Value};
+use std::collections::HashSet;
 
 const GROUP: &str = "network.corten.dev";
+const NODE_LABELS: [&str; 2] = ["node-role.kubernetes.io/control-plane", "topology.kubernetes.io/zone"];
+const NODE_ANNOTATIONS: [&str; 2] = [node_services::POD_NETWORK_ANNOTATION, "corten.dev/rotate-wireguard-key"];
 
-pub fn is_requested(a: &Attributes) -> bool {
-    (a.group.as_str(), a.version.as_str(), a.resource.as_str(), a.subresource.as_str()) == (GROUP, "v1", "pods", "")
+/// The view of a core resource.
+pub struct View {
+    plural: &'static str,
+    kind: &'static str,
+    /// Returns the visible parts of an object's metadata, spec and status.
+    reduce: fn(&Value) -> [Value; 3],
 }
 
-pub async fn serve(call: Call, request: Request) -> Result<Response, ApiError> {
+static VIEWS: [View; 2] = [
+    View { plural: "nodes", kind: "Node", reduce: reduce_node },
+    View { plural: "pods", kind: "Pod", reduce: reduce_pod },
+];
+
+pub fn requested(a: &Attributes) -> Option<&'static View> {
+    let is_ours = (a.group.as_str(), a.version.as_str(), a.subresource.as_str()) == (GROUP, "v1", "");
+    VIEWS.iter().find(|view| is_ours && view.plural == a.resource)
+}
+
+pub async fn serve(view: &View, call: Call, request: Request) -> Result<Response, ApiError> {
+    let View { plural, kind, .. } = view;
     let a = call.attributes();
     // A selector would tell the values of fields that the view omits.
     if !call.query.get("fieldSelector").is_empty() {
-        return Err(ApiError::bad_request(format!("pods.{GROUP} takes no fieldSelector")));
+        return Err(ApiError::bad_request(format!("{plural}.{GROUP} takes no fieldSelector")));
     }
-    let res = call.state.storage.registry().lookup("", "v1", "pods").cloned().ok_or_else(ApiError::no_such_page)?;
+    let res = call.state.storage.registry().lookup("", "v1", plural).cloned();
+    let res = res.filter(|res| res.namespaced || a.namespace.is_empty()).ok_or_else(ApiError::no_such_page)?;
     let target = Target { res, sub: None, namespace: a.namespace.clone(), name: a.name.clone() };
     match a.verb.as_str() {
         "watch" => watch::watch(call, target, request).await,
         "list" => {
-            let (pods, meta) = list::read(&call, &target, &ListOptions::parse(&target.res, &call.query)?).await?;
-            let items = pods.iter().map(|pod| text(pod, pod.revision)).collect::<Vec<_>>().join(",");
+            let (mut all, meta) = list::read(&call, &target, &ListOptions::parse(&target.res, &call.query)?).await?;
+            if call.query.has("host") {
+                let hosts: HashSet<&str> = call.query.get("host").split(',').collect();
+                all.retain(|object| view.hosts(object).any(|host| hosts.contains(host)));
+            }
+            let items = all.iter().map(|object| view.text(object, object.revision)).collect::<Vec<_>>().join(",");
             let meta = meta.to_value();
-            let body = format!(r#"{{"kind":"PodList","apiVersion":"v1","metadata":{meta},"items":[{items}]}}"#);
+            let body = format!(r#"{{"kind":"{kind}List","apiVersion":"v1","metadata":{meta},"items":[{items}]}}"#);
             Ok(respond::with_type(200, "application/json", full(body)))
         }
-        _ => Err(ApiError::method_not_allowed(GROUP, "pods")),
+        _ => Err(ApiError::method_not_allowed(GROUP, plural)),
     }
 }
 
-/// Encodes a pod that exists when a watch begins.
-pub fn initial_frame(pod: &Stored) -> Frame {
-    frame(EventKind::Added.name(), text(pod, pod.revision).into())
-}
-
-/// Encodes an event, unless it changes nothing in the view, like most updates of a status.
-pub fn event_frame(event: &Event, kind: EventKind) -> Option<Frame> {
-    let old = event.previous.as_deref();
-    let new = event.object.as_deref();
-    if kind == EventKind::Modified && old.map(cached) == new.map(cached) {
-        return None;
+impl View {
+    /// Encodes an object that exists when a watch begins.
+    pub fn initial_frame(&self, object: &Stored) -> Frame {
+        frame(EventKind::Added.name(), self.text(object, object.revision).into())
     }
-    let pod = if kind == EventKind::Deleted { old } else { new }?;
-    Some(frame(kind.name(), text(pod, event.revision).into()))
+
+    /// Encodes an event, unless it changes nothing in the view, like most updates of a status.
+    pub fn event_frame(&self, event: &Event, kind: EventKind) -> Option<Frame> {
+        let old = event.previous.as_deref();
+        let new = event.object.as_deref();
+        if kind == EventKind::Modified && old.map(|old| self.cached(old)) == new.map(|new| self.cached(new)) {
+            return None;
+        }
+        let object = if kind == EventKind::Deleted { old } else { new }?;
+        Some(frame(kind.name(), self.text(object, event.revision).into()))
+    }
+
+    fn text(&self, object: &Stored, revision: i64) -> String {
+        let (kind, rest) = (self.kind, self.cached(object));
+        format!(r#"{{"kind":"{kind}","apiVersion":"v1","metadata":{{"resourceVersion":"{revision}",{rest}"#)
+    }
+
+    /// Returns the view's text after the resource version. It is computed once for all nodes.
+    fn cached<'a>(&self, object: &'a Stored) -> &'a str {
+        object.network_view.get_or_init(|| {
+            let [metadata, spec, status] = (self.reduce)(&object.object());
+            format!(r#"{},"spec":{spec},"status":{status}}}"#, metadata.to_string().trim_start_matches('{')).into()
+        })
+    }
+
+    /// Lists a Node's name and addresses without parsing it, since every joining machine has all Nodes searched.
+    fn hosts<'a>(&self, node: &'a Stored) -> impl Iterator<Item = &'a str> {
+        let addresses = self.cached(node).split(r#"{"address":""#).skip(1);
+        addresses.filter_map(|rest| rest.split('"').next()).chain([node.name.as_str()])
+    }
 }
 
-fn text(pod: &Stored, revision: i64) -> String {
-    format!(r#"{{"kind":"Pod","apiVersion":"v1","metadata":{{"resourceVersion":"{revision}",{}"#, cached(pod))
+fn reduce_node(node: &Value) -> [Value; 3] {
+    let mut metadata = only(&node["metadata"], &["name", "uid"]);
+    metadata["labels"] = only(&node["metadata"]["labels"], &NODE_LABELS);
+    metadata["annotations"] = only(&node["metadata"]["annotations"], &NODE_ANNOTATIONS);
+    [metadata, only(&node["spec"], &["podCIDR", "podCIDRs"]), only(&node["status"], &["addresses"])]
 }
 
-/// Returns the view's text after the resource version. It is computed once for all nodes.
-fn cached(pod: &Stored) -> &str {
-    pod.network_view.get_or_init(|| {
-        let [metadata, spec, status] = reduce(&pod.object());
-        format!(r#"{},"spec":{spec},"status":{status}}}"#, metadata.to_string().trim_start_matches('{')).into()
-    })
-}
-
-/// Returns the visible parts of a pod's metadata, spec and status.
-fn reduce(pod: &Value) -> [Value; 3] {
+fn reduce_pod(pod: &Value) -> [Value; 3] {
     let mut spec = only(&pod["spec"], &["nodeName", "hostNetwork"]);
     for list in ["containers", "initContainers"] {
         let containers: Vec<Value> = items(&pod["spec"][list]).filter_map(with_named_ports).collect();
@@ -124,6 +166,6 @@ mod tests {
             "metadata": {"name": "p", "namespace": "n", "uid": "u", "labels": {"a": "b"}, "resourceVersion": "9"},
             "spec": {"nodeName": "n1", "initContainers": [{"restartPolicy": "Always", "ports": [web]}]},
             "status": {"phase": "Running", "podIPs": [{"ip": "10.0.0.1"}]}});
-        assert_eq!(serde_json::from_str::<Value>(&text(&stored, 9)).unwrap(), expected);
+        assert_eq!(serde_json::from_str::<Value>(&VIEWS[1].text(&stored, 9)).unwrap(), expected);
     }
 }

@@ -4,6 +4,7 @@
 use super::encode::{self, ListMeta};
 use super::list::ListOptions;
 use super::{Target, network_view, read, watch_socket};
+use crate::authz::node_identity::NodeIdentity;
 use crate::context::Call;
 use crate::flowcontrol::watchers::WatchGuard;
 use crate::metrics;
@@ -22,6 +23,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
 use rand::Rng;
 use serde_json::{Value, json};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -35,6 +37,11 @@ const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
 const BOOKMARK_BEFORE_END: Duration = Duration::from_secs(2);
 /// Parts smaller than this many bytes are coalesced; larger ones are sent without copying.
 const CHUNK_SIZE: usize = 64 * 1024;
+/// A node's pause between two batches, for each watcher of the same scope. Sending costs by the write rather than by
+/// the event, and this limits the writes for what all nodes watch to 5,000 a second.
+const PAUSE_PER_WATCHER: Duration = Duration::from_micros(200);
+/// A pause is left out if it would be shorter, and is never longer than the sync period of upstream's kube-proxy.
+const PAUSES: RangeInclusive<Duration> = Duration::from_millis(10)..=Duration::from_secs(1);
 const INITIAL_EVENTS_END: &str = "k8s.io/initial-events-end";
 
 /// Starting point of a watch.
@@ -116,8 +123,8 @@ impl Options {
 }
 
 pub async fn watch(call: Call, target: Target, request: Request) -> Result<Response, ApiError> {
-    let is_view = network_view::is_requested(call.attributes());
-    let accepted = if is_view { negotiate::accept(None)? } else { call.accepted()? };
+    let view = network_view::requested(call.attributes());
+    let accepted = if view.is_some() { negotiate::accept(None)? } else { call.accepted()? };
     let protobuf = (Encoding::Protobuf, "application/vnd.kubernetes.protobuf;stream=watch");
     let (encoding, media_type) = match accepted.encoding {
         Encoding::Protobuf if accepted.form == Form::Object && supports_protobuf(&target) => protobuf,
@@ -142,8 +149,8 @@ pub async fn watch(call: Call, target: Target, request: Request) -> Result<Respo
         Err(error) => return Err(error),
     };
     let now = Instant::now();
-    // As upstream, kubelets' per-node pod watches do not add to the cost of writes.
-    let counted = options.selection.exact("spec.nodeName").is_none();
+    // As upstream, kubelets' per-node pod watches do not add to the cost of writes. Most writes change no view.
+    let counted = options.selection.exact("spec.nodeName").is_none() && view.is_none();
     let name = options.selection.single_name().unwrap_or_default();
     let watching = counted.then(|| call.state.watchers.register(&target.res.gvr, &target.namespace, name));
     let watcher = Watcher {
@@ -154,7 +161,7 @@ pub async fn watch(call: Call, target: Target, request: Request) -> Result<Respo
         ),
         sizes: call.state.metrics.events(&target.res),
         form: accepted.form,
-        is_view,
+        view,
         columns_sent: AtomicBool::default(),
         encoding,
         bookmark_at: options.bookmarks.then(|| next_bookmark(now, now + options.limit)),
@@ -163,6 +170,8 @@ pub async fn watch(call: Call, target: Target, request: Request) -> Result<Respo
         end_bookmark: options.send_end_bookmark,
         selection: options.selection,
         after: reached,
+        is_node: NodeIdentity::of(&call.user).is_some(),
+        paused_until: None,
         ended: false,
         failure,
         call,
@@ -201,6 +210,7 @@ async fn begin(cacher: &Cacher, scope: &Scope, from: WatchStart) -> Result<(Vec<
         }
         WatchStart::After(revision) => {
             cacher.wait_for_revision(0).await?;
+            Box::pin(cacher.backfill(revision)).await;
             let cursor = cacher.cursor_after(revision).map_err(|TooOld| too_old(revision, cacher))?;
             Ok((Vec::new(), revision, cursor))
         }
@@ -217,6 +227,12 @@ fn next_bookmark(now: Instant, deadline: Instant) -> Instant {
     if now < last { next.min(last) } else { next }
 }
 
+/// Returns the time for which events are collected after some were sent. One after a quiet time is sent at once.
+fn pause(watchers: usize) -> Option<Duration> {
+    let pause = PAUSE_PER_WATCHER.saturating_mul(watchers.try_into().unwrap_or(u32::MAX));
+    (pause >= *PAUSES.start()).then(|| pause.min(*PAUSES.end()))
+}
+
 struct Watcher {
     _watching: Option<WatchGuard>,
     _running: LongRunningGuard,
@@ -227,8 +243,8 @@ struct Watcher {
     subscription: Subscription,
     selection: Selection,
     form: Form,
-    /// Pods are sent as [`network_view`] shows them.
-    is_view: bool,
+    /// Objects are sent as this shows them.
+    view: Option<&'static network_view::View>,
     /// Set after the first Table event; later ones omit the column definitions.
     columns_sent: AtomicBool,
     encoding: Encoding,
@@ -241,6 +257,9 @@ struct Watcher {
     reached: i64,
     bookmark_at: Option<Instant>,
     deadline: Instant,
+    /// Only nodes get their events in [batches](pause): controllers act on theirs, and must not lag.
+    is_node: bool,
+    paused_until: Option<Instant>,
     ended: bool,
     /// An error to send as the only event.
     failure: Option<ApiError>,
@@ -260,6 +279,9 @@ impl Watcher {
         }
         if let Some(chunks) = self.initial_chunks() {
             return Some(chunks);
+        }
+        if let Some(until) = self.paused_until.take() {
+            tokio::time::sleep_until(until).await;
         }
         loop {
             if self.ended || Instant::now() >= self.deadline {
@@ -282,6 +304,8 @@ impl Watcher {
             self.reached = self.reached.max(batch.reached);
             let chunks = self.encode(&batch.events);
             if !chunks.is_empty() {
+                let pause = pause(batch.watchers).filter(|_| self.is_node && !batch.more);
+                self.paused_until = pause.map(|pause| Instant::now() + pause);
                 return Some(chunks);
             }
             // Drop the batch before waiting, or it would pin events evicted from the history.
@@ -322,10 +346,9 @@ impl Watcher {
             && let Some(object) = self.initial.next()
         {
             if self.matches(&object) {
-                let frame = if self.is_view {
-                    network_view::initial_frame(&object)
-                } else {
-                    self.frame(EventKind::Added, object.json.clone())
+                let frame = match self.view {
+                    Some(view) => view.initial_frame(&object),
+                    None => self.frame(EventKind::Added, object.json.clone()),
                 };
                 size += metrics::record_events(&self.sizes, [&frame]);
                 parts.extend(frame);
@@ -347,8 +370,8 @@ impl Watcher {
             .filter(|event| event.revision > self.after)
             .filter_map(|event| {
                 let kind = event.kind_for(|object| self.matches(object))?;
-                if self.is_view {
-                    return network_view::event_frame(event, kind);
+                if let Some(view) = self.view {
+                    return view.event_frame(event, kind);
                 }
                 Some(self.shared(event, kind).unwrap_or_else(|| self.frame(kind, event.json(kind))))
             })
@@ -439,4 +462,15 @@ fn coalesce(parts: impl IntoIterator<Item = Bytes>) -> Vec<Bytes> {
 
 fn supports_protobuf(target: &Target) -> bool {
     target.res.protobuf_type().is_some_and(|ty| protobuf::message(&json!({}), ty).is_ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_crowd_of_watchers_is_paced() {
+        let millis = [1, 49, 50, 2000, 100_000].map(|watchers| pause(watchers).map(|pause| pause.as_millis()));
+        assert_eq!(millis, [None, None, Some(10), Some(400), Some(1000)]);
+    }
 }

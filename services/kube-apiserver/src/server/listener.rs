@@ -84,7 +84,8 @@ async fn connection(state: Shared, long_running: Arc<LongRunning>, stream: Conne
         async move {
             let pass = peer.pass.clone();
             pass.count_request();
-            let mut response = handler::handle(state.clone(), peer, request).await;
+            // Boxed, or the task of every watch would keep the handler's 8 KiB for as long as it streams.
+            let mut response = Box::pin(handler::handle(state.clone(), peer, request)).await;
             // Only with a new connection can the client's retry reach another server.
             let is_ill = || state.storage.is_cut_off() || state.storage.store().was_disk_full();
             if matches!(response.status().as_u16(), 429 | 500 | 503) && is_ill() {

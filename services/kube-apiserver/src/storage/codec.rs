@@ -37,7 +37,7 @@ pub struct Stored {
     pub stale: bool,
     /// Lazily encoded protobuf message; holds `None` if the kind has no protobuf encoding.
     pub message: OnceLock<Option<Bytes>>,
-    /// Lazily encoded fields of a pod that nodes read for NetworkPolicies.
+    /// Lazily encoded fields of a pod or Node that all nodes read.
     pub network_view: OnceLock<Box<str>>,
     /// Lazily listed objects that a pod or a PersistentVolume lets its node read.
     pub edges: OnceLock<Box<[String]>>,

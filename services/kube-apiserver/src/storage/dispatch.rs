@@ -79,6 +79,11 @@ impl Dispatcher {
         Some(feed.cursors.range(feed.cursors.partition_point(|at| *at < cursor)..).copied())
     }
 
+    pub fn watchers(&self, scope: &Scope) -> usize {
+        let (kind, name) = place(scope);
+        self.feeds[kind].get(name).map_or(0, |feed| feed.watchers)
+    }
+
     /// Forgets the events before `first`, after a gap in the history.
     pub fn restart_at(&mut self, first: u64) {
         for feed in self.feeds.iter_mut().flat_map(HashMap::values_mut) {

@@ -228,6 +228,13 @@ impl Store {
         is_full
     }
 
+    /// Returns the member's size and its quota in bytes.
+    pub async fn size_and_quota(&self) -> Result<(i64, i64), StoreError> {
+        let mut member = self.maintenance.clone();
+        let status = with_timeout(member.status(pb::StatusRequest {})).await?;
+        Ok((status.db_size, status.db_size_quota))
+    }
+
     /// Returns the last answer of [`Self::is_disk_full`], which the endpoint reconciler asks every few seconds.
     pub fn was_disk_full(&self) -> bool {
         self.was_disk_full.load(Ordering::Relaxed)

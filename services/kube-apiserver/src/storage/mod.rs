@@ -16,6 +16,7 @@ pub mod connector;
 mod dispatch;
 pub mod encryption;
 pub mod etcd;
+mod event_space;
 pub mod keys;
 pub mod labels;
 mod metrics;
@@ -119,6 +120,7 @@ struct Inner {
     caches: Mutex<HashMap<GroupVersionResource, Arc<Cacher>>>,
     configurations: configurations::Configurations,
     event_ttl: i64,
+    event_space: event_space::EventSpace,
 }
 
 /// The server's view of the store.
@@ -138,6 +140,7 @@ impl Storage {
             caches: Mutex::new(HashMap::new()),
             configurations: configurations::Configurations::default(),
             event_ttl,
+            event_space: event_space::EventSpace::default(),
         }))
     }
 
@@ -263,6 +266,9 @@ impl Storage {
             }
         }
         let draft = codec::draft(res, object);
+        if res.has_ttl {
+            Box::pin(self.0.event_space.take(&self.0.store, &draft.name, draft.json.len())).await?;
+        }
         let key = self.0.store.key(res, &draft.namespace, &draft.name);
         // The cache can reuse the draft only if the served version is also the storage version.
         let (text, cacher) = match res.stored_form(object) {

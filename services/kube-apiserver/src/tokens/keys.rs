@@ -2,10 +2,13 @@
 
 use std::path::Path;
 
+use aws_lc_rs::rand::SystemRandom;
+use aws_lc_rs::signature::{RSA_PKCS1_SHA256, RsaKeyPair};
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use jsonwebtoken::jwk::Jwk;
-use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey};
+use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header};
+use serde::Serialize;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
@@ -21,6 +24,8 @@ pub struct Signer {
     /// Key ID for the token header.
     pub kid: String,
     pub key: EncodingKey,
+    /// The JWT library would parse and check an RSA key for every token, which costs more than the signature.
+    rsa: Option<RsaKeyPair>,
     public_pem: String,
 }
 
@@ -54,7 +59,31 @@ impl Signer {
             _ => EncodingKey::from_rsa_pem(private),
         }
         .map_err(|e| e.to_string())?;
-        Ok(Self { algorithm: verifier.algorithm, kid: verifier.kid, key, public_pem: pair.public_pem().to_owned() })
+        let rsa = (verifier.algorithm == Algorithm::RS256).then(|| RsaKeyPair::from_der(key.as_bytes()));
+        let rsa = rsa.transpose().map_err(|e| e.to_string())?;
+        Ok(Self {
+            algorithm: verifier.algorithm,
+            kid: verifier.kid,
+            key,
+            rsa,
+            public_pem: pair.public_pem().to_owned(),
+        })
+    }
+
+    /// Returns a token in the compact form of RFC 7515.
+    pub fn sign(&self, claims: &impl Serialize) -> Result<String, String> {
+        let header = Header { typ: None, kid: Some(self.kid.clone()), ..Header::new(self.algorithm) };
+        let Some(rsa) = &self.rsa else {
+            return jsonwebtoken::encode(&header, claims, &self.key).map_err(|e| e.to_string());
+        };
+        let encode = |json: serde_json::Result<Vec<u8>>| json.map(|json| URL_SAFE_NO_PAD.encode(json));
+        let header = encode(serde_json::to_vec(&header)).map_err(|e| e.to_string())?;
+        let claims = encode(serde_json::to_vec(claims)).map_err(|e| e.to_string())?;
+        let message = format!("{header}.{claims}");
+        let mut signature = vec![0; rsa.public_modulus_len()];
+        rsa.sign(&RSA_PKCS1_SHA256, &SystemRandom::new(), message.as_bytes(), &mut signature)
+            .map_err(|e| e.to_string())?;
+        Ok(format!("{message}.{}", URL_SAFE_NO_PAD.encode(signature)))
     }
 
     /// Returns the matching public key.

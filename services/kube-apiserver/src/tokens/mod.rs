@@ -15,7 +15,7 @@ pub use claims::{Bound, LEEWAY, VerifiedToken};
 
 use std::path::PathBuf;
 
-use jsonwebtoken::{Header, Validation};
+use jsonwebtoken::Validation;
 use serde_json::{Value, json};
 
 use crate::config::Config;
@@ -77,10 +77,7 @@ impl Tokens {
     pub fn issue(&self, bound: &Bound, audiences: &[String], seconds: i64, now: i64) -> Result<String, String> {
         let extend = self.extends_expiration && audiences.iter().all(|a| self.audiences.contains(a));
         let claims = claims::build(self.issuer(), bound, audiences, claims::Lifetime { seconds, now, extend });
-        let mut header = Header::new(self.signer.algorithm);
-        header.typ = None;
-        header.kid = Some(self.signer.kid.clone());
-        jsonwebtoken::encode(&header, &claims, &self.signer.key).map_err(|e| e.to_string())
+        self.signer.sign(&claims)
     }
 
     /// Runs all checks that do not need the store. Empty `audiences` default to this server's.

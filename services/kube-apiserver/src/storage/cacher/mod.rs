@@ -1,5 +1,7 @@
 //! A watch cache with the task that keeps it in sync with the store.
 
+mod backfill;
+
 use super::cache::{Cache, Event, Listing, TooOld};
 use super::codec::Stored;
 use super::encryption::Encryption;
@@ -45,6 +47,8 @@ pub struct Batch {
     pub more: bool,
     /// The watcher's revision after this batch.
     pub reached: i64,
+    /// The number of all watchers of the scope.
+    pub watchers: usize,
 }
 
 /// A watcher's interest in a scope, until it is dropped.
@@ -88,6 +92,7 @@ pub struct Cacher {
     /// Sends progress requests on the watch stream; `None` if the store's responses are unreliable.
     progress: RwLock<Option<mpsc::Sender<pb::WatchRequest>>>,
     bookmark_progress_at: Mutex<Option<Instant>>,
+    backfill: tokio::sync::Mutex<backfill::Attempts>,
 }
 
 impl Cacher {
@@ -106,6 +111,7 @@ impl Cacher {
             ended: AtomicBool::new(false),
             progress: RwLock::default(),
             bookmark_progress_at: Mutex::default(),
+            backfill: tokio::sync::Mutex::default(),
         });
         let weak = Arc::downgrade(&cacher);
         let stopped = cacher.stopped.clone();
@@ -285,7 +291,7 @@ impl Cacher {
         let (events, cursor) = cache.events(scope, cursor, limit)?;
         let more = cursor != cache.end_cursor();
         let reached = if more { events.last().map_or(0, |e| e.revision) } else { cache.revision() };
-        Ok(Batch { events, cursor, more, reached })
+        Ok(Batch { events, cursor, more, reached, watchers: cache.dispatcher.watchers(scope) })
     }
 
     /// Waits until the cache holds every write that had been committed when the call began.
@@ -480,12 +486,13 @@ fn progress_request() -> pb::WatchRequest {
     }
 }
 
-fn create_request(prefix: &str, start: i64) -> pb::WatchRequest {
+fn create_request(prefix: &str, start: i64, prev_kv: bool) -> pb::WatchRequest {
     let create = pb::WatchCreateRequest {
         key: prefix.as_bytes().to_vec().into(),
         range_end: keys::range_end(prefix.as_bytes()).into(),
         start_revision: start,
         progress_notify: true,
+        prev_kv,
         ..Default::default()
     };
     pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) }
@@ -534,7 +541,7 @@ async fn watch_from(cacher: &Cacher, revision: i64, backoff: &mut Backoff) -> Re
     *cacher.progress.write() = None;
     let (progress, requests) = mpsc::channel(8);
     // The channel is empty and open: this cannot fail.
-    let _ = progress.try_send(create_request(&prefix, revision + 1));
+    let _ = progress.try_send(create_request(&prefix, revision + 1, false));
     let open = async {
         let ordered = cacher.store.supports_progress_requests().await?;
         Ok::<_, StoreError>((ordered, cacher.store.watch(tokio_stream::wrappers::ReceiverStream::new(requests)).await?))
