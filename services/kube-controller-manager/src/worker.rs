@@ -2,20 +2,28 @@
 
 use std::collections::HashMap;
 use std::fmt::Display;
-use std::future::Future;
+use std::future::{Future, poll_fn};
 use std::hash::Hash;
+use std::pin::pin;
 use std::sync::OnceLock;
 use std::time::Duration;
 
 use client::{Change, Informer, WorkQueue};
 use daemon::task;
 use futures_util::future::join_all;
+use nix::time::ClockId;
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 use tracing::{debug, warn};
 
 use crate::error::Error;
 use crate::metrics;
+
+/// After a costly sync its key rests for this many times the processor time that it took. A sync reads all pods of its
+/// object, so without a rest each change of one pod of a large DaemonSet or Service would cost as much as all of them.
+const REST_FACTOR: u32 = 9;
+const COSTLY: Duration = Duration::from_millis(2);
+const MAX_REST: Duration = Duration::from_secs(5);
 
 /// The result of a successful sync.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,7 +83,8 @@ where
     let deadlines = Deadlines { queue: queue.clone(), timers: Mutex::default() };
     let work = async || {
         while let Some(key) = queue.next().await {
-            match sync(key.clone()).await {
+            let (outcome, cost) = with_processor_time(sync(key.clone())).await;
+            match outcome {
                 Ok(next) => {
                     queue.forget(&key);
                     deadlines.set(&key, next);
@@ -94,8 +103,59 @@ where
                     queue.add_rate_limited(key.clone());
                 }
             }
-            queue.done(&key);
+            if cost < COSTLY {
+                queue.done(&key);
+                continue;
+            }
+            let queue = queue.clone();
+            tokio::spawn(task::isolated(async move {
+                tokio::time::sleep((cost * REST_FACTOR).min(MAX_REST)).await;
+                queue.done(&key);
+            }));
         }
     };
     join_all((0..workers).map(|_| work())).await;
+}
+
+async fn with_processor_time<T>(work: impl Future<Output = T>) -> (T, Duration) {
+    let (mut work, mut used) = (pin!(work), Duration::ZERO);
+    let output = poll_fn(|context| {
+        let before = thread_time();
+        let step = work.as_mut().poll(context);
+        used += thread_time().saturating_sub(before);
+        step
+    });
+    (output.await, used)
+}
+
+fn thread_time() -> Duration {
+    ClockId::CLOCK_THREAD_CPUTIME_ID.now().map_or(Duration::ZERO, Duration::from)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn changes_of_a_costly_key_are_synced_together() {
+        let (queue, syncs) = (WorkQueue::new(), Cell::new(0));
+        let sync = async |_: &str| {
+            let end = thread_time() + Duration::from_millis(20);
+            while thread_time() < end {}
+            syncs.set(syncs.get() + 1);
+            Ok(Next::Done)
+        };
+        let changes = async {
+            for _ in 0..100 {
+                queue.add("large");
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+            tokio::time::sleep(2 * MAX_REST).await;
+            queue.close();
+        };
+        tokio::join!(run("test", queue.clone(), 1, sync), changes);
+        assert_eq!(syncs.get(), 2, "the first change at once, and all others after the rest");
+    }
 }
