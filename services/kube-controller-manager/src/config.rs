@@ -265,8 +265,6 @@ pub enum ConfigError {
     Election,
     #[error("--cluster-cidr: {0:?} is not a CIDR such as 10.244.0.0/16")]
     Cidr(String),
-    #[error("--cluster-cidr needs one CIDR, or one of each family")]
-    Families,
     #[error("usage of --node-cidr-mask-size is not allowed with dual-stack clusters")]
     AmbiguousMaskSize,
     #[error("--node-cidr-mask-size: /{0} does not fit into --cluster-cidr {1}")]
@@ -319,18 +317,18 @@ impl Config {
         ordered.then_some(times).ok_or(ConfigError::Election)
     }
 
-    /// Parses `--cluster-cidr`. The result is empty without `--allocate-node-cidrs`.
+    /// Parses `--cluster-cidr`, which unlike upstream's may have several networks of a family. The result is empty
+    /// without `--allocate-node-cidrs`.
     pub fn parse_cluster_cidrs(&self) -> Result<Vec<ClusterCidr>, ConfigError> {
         let parts = self.cluster_cidr.split(',').map(str::trim);
         let parts = parts.filter(|part| self.allocate_node_cidrs && !part.is_empty());
         let networks = parts.map(|part| part.parse().map_err(|_| ConfigError::Cidr(part.to_owned())));
         let networks = networks.collect::<Result<Vec<IpNet>, _>>()?;
-        match networks[..] {
-            [_, _, _, ..] => Err(ConfigError::Families),
-            [a, b] if a.addr().is_ipv4() == b.addr().is_ipv4() => Err(ConfigError::Families),
-            [_, _] if self.node_cidr_mask_size.is_some() => Err(ConfigError::AmbiguousMaskSize),
-            _ => networks.into_iter().map(|network| self.cluster_cidr_of(network)).collect(),
+        let is_dual_stack = networks.windows(2).any(|pair| pair[0].addr().is_ipv4() != pair[1].addr().is_ipv4());
+        if is_dual_stack && self.node_cidr_mask_size.is_some() {
+            return Err(ConfigError::AmbiguousMaskSize);
         }
+        networks.into_iter().map(|network| self.cluster_cidr_of(network)).collect()
     }
 
     /// Applies the flags for mask sizes. A network that is smaller than the default size goes to one node as a whole.
@@ -458,7 +456,7 @@ mod tests {
             ("10.0.0.0/8,fd00::/16 --node-cidr-mask-size=24", None),
             ("10.0.0.0/16 --node-cidr-mask-size=8", None),
             ("10.0.0.0/16 --node-cidr-mask-size=33", None),
-            ("10.0.0.0/16,10.1.0.0/16", None),
+            ("10.0.0.0/16,10.1.0.0/16 --node-cidr-mask-size=25", Some(&[25, 25])),
         ];
         for (flags, expected) in cases {
             let args = format!("manager --kubeconfig=k --allocate-node-cidrs --cluster-cidr {flags}");

@@ -16,6 +16,13 @@ impl Family {
         if address.is_ipv4() { Family::Ipv4 } else { Family::Ipv6 }
     }
 
+    /// Lists the families of these networks, each once, in their order.
+    pub fn all_of(networks: &[IpNet]) -> impl Iterator<Item = Family> {
+        let mut all = networks.iter().map(|network| Family::of(network.addr()));
+        let primary = all.next();
+        primary.into_iter().chain(all.find(|family| Some(*family) != primary))
+    }
+
     /// Returns the default gateway of every pod. It is link-local, so all pods can share it.
     pub fn gateway(self) -> IpAddr {
         match self {

@@ -140,6 +140,10 @@ pub const SCENARIOS: &[Scenario] = &[
         needs_cluster: false,
         ..namespace_only("segments", "its router is a network namespace", network::pod_network::segments::run)
     },
+    Scenario {
+        needs_cluster: false,
+        ..namespace_only("pod_subnets", "it knows the network of the namespaces", network::pod_network::subnets::run)
+    },
     own_machine("tunnels", "this host's kernel may have no WireGuard or SCTP", network::pod_network::tunnels::run),
     Scenario {
         needs_cluster: false,

@@ -126,10 +126,13 @@ impl fmt::Display for Change {
 #[must_use]
 pub fn changes(old: &Document, new: &Document) -> Vec<Change> {
     let mut changes = Vec::new();
-    compare("", &with_defaults(old), &with_defaults(new), &mut changes);
+    let (old_tree, new_tree) = (with_defaults(old), with_defaults(new));
+    compare("", &old_tree, &new_tree, &mut changes);
     let is_worker = new.tree()["machine"]["type"] == "worker";
     for change in &mut changes {
-        if rotation::is_handover(old, new, &change.path) {
+        if rotation::is_handover(old, new, &change.path)
+            || (change.path == "cluster.network.podSubnets" && differ_only_at_the_end(&old_tree, &new_tree))
+        {
             change.effect = Effect::Live;
         }
         if let Some(reason) = reason_to_ignore(&change.path, is_worker) {
@@ -141,6 +144,12 @@ pub fn changes(old: &Document, new: &Document) -> Vec<Change> {
         }
     }
     changes
+}
+
+/// Tells whether pod subnets were only appended, or only removed from the end. Nodes are numbered in their order.
+fn differ_only_at_the_end(old: &Value, new: &Value) -> bool {
+    let [old, new] = [old, new].map(|tree| apimachinery::tree::items(tree, &["cluster", "network", "podSubnets"]));
+    old.iter().zip(new).all(|(old, new)| old == new)
 }
 
 pub(crate) fn reason_to_ignore(path: &str, is_worker: bool) -> Option<&'static str> {
@@ -235,6 +244,10 @@ mod tests {
             ),
             ("cluster: {apiServer: {auditPolicy: {}}}", &[("cluster.apiServer.auditPolicy: added", Live)]),
             ("cluster: {network: {podSubnets: [10.0.0.0/16]}}", &[("cluster.network.podSubnets: changed", Never)]),
+            (
+                "cluster: {network: {podSubnets: [10.244.0.0/16, 10.0.0.0/16]}}",
+                &[("cluster.network.podSubnets: changed", Live)],
+            ),
             (
                 "machine: {type: worker, ca: {key: secret}}",
                 &[("machine.ca.key: changed", Never), ("machine.type: changed", Never)],

@@ -145,7 +145,7 @@ pub struct Cluster {
     pub ca_cert: String,
     /// Certificates of further CAs that the Kubernetes API trusts.
     pub accepted_cas: Vec<String>,
-    /// The cluster CIDRs, from which each node gets its pod CIDRs: one, or one of each family with the primary first.
+    /// The cluster CIDRs, from which each node gets one pod CIDR of each family. The first has the primary family.
     pub pod_subnets: Vec<IpNet>,
     /// The ranges of Service cluster IPs, with the same families in the same order.
     pub service_subnets: Vec<IpNet>,

@@ -57,11 +57,13 @@ impl Allocator<'_> {
     }
 }
 
-/// Returns the position of a node's pod CIDR among all of its size in the cluster's subnet, from 0.
+/// Returns the position of a node's pod CIDR among all of its size in the cluster's subnets of its family, from 0.
 pub fn node_index(pod_cidr: IpNet, cluster: &[IpNet]) -> Option<u128> {
-    let subnet = cluster.iter().find(|subnet| subnet.contains(&pod_cidr))?;
+    let at = cluster.iter().position(|subnet| subnet.contains(&pod_cidr))?;
+    let earlier = cluster[..at].iter().filter(|subnet| subnet.max_prefix_len() == pod_cidr.max_prefix_len());
+    let before: u128 = earlier.map(|subnet| 1 << pod_cidr.prefix_len().saturating_sub(subnet.prefix_len())).sum();
     let host_bits = pod_cidr.max_prefix_len() - pod_cidr.prefix_len();
-    (number(pod_cidr.network()) - number(subnet.network())).checked_shr(host_bits.into())
+    Some(before + (number(pod_cidr.network()) - number(cluster[at].network())).checked_shr(host_bits.into())?)
 }
 
 /// Returns the first and last address that a node hands out. The last block of a range may be smaller.
@@ -178,5 +180,11 @@ mod tests {
         ] {
             assert_eq!(node_index(cidr.parse().unwrap(), &cluster), expected, "{cidr}");
         }
+    }
+
+    #[test]
+    fn nodes_of_an_added_subnet_are_numbered_after_the_others() {
+        let cluster = ["10.244.0.0/16", "fd00::/56", "10.8.0.0/16"].map(|subnet| subnet.parse().unwrap());
+        assert_eq!(node_index("10.8.3.0/24".parse().unwrap(), &cluster), Some(259));
     }
 }

@@ -24,10 +24,13 @@ pub fn ranges_of(node: &Value) -> Vec<String> {
     tree::items(node, &["spec", "podCIDRs"]).iter().filter_map(Value::as_str).map(str::to_owned).collect()
 }
 
-/// Picks a free CIDR from each network. Returns `None` if any network is exhausted.
+/// Picks a free CIDR of each family, from the first network that has one. Returns `None` if a family is exhausted.
 pub fn choose(networks: &[ClusterCidr], taken: &[String]) -> Option<Vec<String>> {
     let taken: Vec<IpNet> = taken.iter().filter_map(|text| text.parse().ok()).collect();
-    networks.iter().map(|network| Some(lowest_free(network, &taken)?.to_string())).collect()
+    let is_primary = |cidr: &&ClusterCidr| cidr.network.addr().is_ipv4() == networks[0].network.addr().is_ipv4();
+    let (primary, secondary): (Vec<_>, Vec<_>) = networks.iter().partition(is_primary);
+    let families = [primary, secondary].into_iter().filter(|family| !family.is_empty());
+    families.map(|family| Some(family.into_iter().find_map(|cidr| lowest_free(cidr, &taken))?.to_string())).collect()
 }
 
 #[cfg(test)]
@@ -56,5 +59,17 @@ mod tests {
             let got = choose(&[ClusterCidr { network: network.parse().unwrap(), node_mask_size }], &taken);
             assert_eq!(got, expected.map(|e| vec![e.to_owned()]), "{network} without {taken:?}");
         }
+    }
+
+    #[test]
+    fn a_later_network_serves_when_those_of_its_family_are_full() {
+        let networks = [("fd00::/63", 64), ("10.0.0.0/24", 24), ("10.9.0.0/24", 24)]
+            .map(|(network, node_mask_size)| ClusterCidr { network: network.parse().unwrap(), node_mask_size });
+        let mut taken = Vec::new();
+        for expected in [["fd00::/64", "10.0.0.0/24"], ["fd00:0:0:1::/64", "10.9.0.0/24"]] {
+            taken.extend(choose(&networks, &taken).unwrap());
+            assert!(taken.ends_with(&expected.map(str::to_owned)), "{taken:?}");
+        }
+        assert_eq!(choose(&networks, &taken), None);
     }
 }

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use client::{ListParams, resource};
 use machine_api::v1::MachinesResponse;
 use tonic::Status;
 
@@ -15,9 +14,8 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) async fn call(machine: &Machine, running: &Running) -> Result<MachinesResponse, Status> {
     let client = api_client(machine, running)?;
-    let every = ListParams::default();
-    let nodes = tokio::time::timeout(TIMEOUT, client.list(resource::NODES, None, &every)).await;
+    let nodes = tokio::time::timeout(TIMEOUT, roster::nodes(&client, &[])).await;
     let nodes = nodes.map_err(|_| Status::unavailable("timed out waiting for the API server"))?.map_err(api_status)?;
     let members = peers::known(&machine.paths, running.node.ip).await;
-    Ok(MachinesResponse { machines: roster::machines(&nodes.items, &members, &running.node.hostname) })
+    Ok(MachinesResponse { machines: roster::machines(&nodes, &members, &running.node.hostname) })
 }

@@ -22,7 +22,7 @@ use crate::machine::Machine;
 /// Marker file that keeps the initial token from being recreated after it expires.
 pub(crate) const INITIAL_TOKEN_MARKER: &str = "/var/lib/corten/bootstrap-token";
 
-const KUBECONFIG: &str = "/etc/kubernetes/machined.conf";
+pub(crate) const KUBECONFIG: &str = "/etc/kubernetes/machined.conf";
 const NAMESPACE: &str = "kube-system";
 const KIND: &str = "bootstrap.kubernetes.io/token";
 const INITIAL_TOKEN_TTL: Duration = Duration::from_secs(24 * 3600);

@@ -4,6 +4,9 @@
 //! as soon as that is ready and this one is not. It then closes the old connections, since their watches would
 //! otherwise wait for a server that has lost its power or its store. While none is ready, nothing changes.
 //!
+//! Workers spread over the servers by rendezvous hashing: each has its own ranking, and now and then moves up to the
+//! best that is ready. A server that returns thus gets its share back, and no worker moves between the others.
+//!
 //! A machine that waits to be bootstrapped has no server. It holds connections instead of closing them, or the kubelet
 //! and the other clients would be backing off when the API server starts.
 //!
@@ -15,11 +18,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::Client;
-use daemon::backoff::Backoff;
+use daemon::backoff::{Backoff, jitter};
 use daemon::task;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use machine_config::{Config, Role};
+use sha2::{Digest as _, Sha256};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncWriteExt as _, copy};
 use tokio::net::{TcpListener, TcpStream};
@@ -37,6 +41,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// Generous, because all clients of a server that is merely busy would move to another and list everything again.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+/// A worker looks for a better server after one to two times this, so that few move at once.
+const REBALANCE_INTERVAL: Duration = Duration::from_secs(60);
 /// The longest time for which a connection waits for the first server.
 const HOLD_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delays while that server starts. It sends no event when it listens.
@@ -53,7 +59,8 @@ pub(crate) async fn run(listener: TcpListener, machine: Arc<Machine>, running: w
     let (order, servers) = watch::channel(Servers::new());
     tokio::select! {
         biased;
-        never = choose(&machine, running, order) => match never {},
+        never = choose(&machine, running.clone(), &order) => match never {},
+        never = rebalance(&machine, running, &order) => match never {},
         never = accept(listener, servers) => match never {},
         never = discovery::follow(&machine) => match never {},
     }
@@ -90,7 +97,7 @@ fn preferring(mut servers: Servers, first: Option<&String>) -> Servers {
 async fn choose(
     machine: &Machine,
     mut running: watch::Receiver<Arc<Running>>,
-    order: watch::Sender<Servers>,
+    order: &watch::Sender<Servers>,
 ) -> Infallible {
     let mut member_state = machine.membership.state.subscribe();
     let mut seen = machine.membership.api_servers.subscribe();
@@ -129,6 +136,36 @@ async fn choose(
             Ok(()) = seen.changed() => {}
         }
     }
+}
+
+async fn rebalance(
+    machine: &Machine,
+    running: watch::Receiver<Arc<Running>>,
+    order: &watch::Sender<Servers>,
+) -> Infallible {
+    loop {
+        tokio::time::sleep(jitter(REBALANCE_INTERVAL, 1.0)).await;
+        let current = running.borrow().clone();
+        let Some(in_use) = order.borrow().first().cloned().filter(|_| current.config.role == Role::Worker) else {
+            continue;
+        };
+        let remembered = discovery::remembered(&machine.paths);
+        for server in better(&current.node.hostname, &remembered, &in_use) {
+            if ready(&machine.paths, &server, None).await.is_some() {
+                tracing::info!("using the API server at {server}, to spread the load");
+                order.send_modify(|servers| *servers = preferring(std::mem::take(servers), Some(&server)));
+                break;
+            }
+        }
+    }
+}
+
+/// Lists the servers that a worker ranks above the one in use, the best first. The endpoint may be a virtual IP, which
+/// leads all workers to one server, so it ranks last.
+fn better(worker: &str, known: &[IpAddr], in_use: &str) -> Servers {
+    let mut ranked: Servers = known.iter().map(|ip| SocketAddr::new(*ip, API_PORT).to_string()).collect();
+    ranked.sort_by_cached_key(|server| Sha256::digest(format!("{worker} {server}")));
+    ranked.into_iter().take_while(|server| known.len() > 1 && server != in_use).collect()
 }
 
 /// Returns the server with its client if it is ready.
@@ -245,6 +282,20 @@ mod tests {
             let remembered: Vec<IpAddr> = remembered.iter().map(ip).collect();
             assert_eq!(candidates(config, ip(&16), &remembered, is_member).join(" "), expected);
         }
+    }
+
+    #[test]
+    fn workers_spread_evenly_and_only_the_share_of_a_returning_server_moves() {
+        let all = [1, 2, 3].map(|last| IpAddr::from([10, 0, 0, last]));
+        let mut on_third = 0;
+        for worker in (0..3000).map(|number| format!("worker-{number}")) {
+            let meanwhile = better(&worker, &all[..2], "endpoint:6443").remove(0);
+            let afterwards = better(&worker, &all, &meanwhile);
+            assert!(afterwards.is_empty() || afterwards == ["10.0.0.3:6443"], "{afterwards:?}");
+            on_third += afterwards.len();
+        }
+        assert!((900..1100).contains(&on_third), "{on_third}");
+        assert_eq!(better("worker", &all[..1], "endpoint:6443"), [""; 0], "there is nothing to spread over");
     }
 
     #[tokio::test]

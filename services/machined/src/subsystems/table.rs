@@ -3,8 +3,8 @@
 use futures_util::future::BoxFuture;
 
 use super::review::{
-    Check, addresses, cluster, encryption, forcible, hardware, identity, links, listeners, service_settings, strict,
-    writable,
+    Check, addresses, cluster, encryption, forcible, hardware, identity, links, listeners, pod_subnets,
+    service_settings, strict, writable,
 };
 use super::task::{Stage, Task, finite, graceful, lasting};
 use super::{
@@ -60,7 +60,10 @@ pub(super) static SUBSYSTEMS: &[Subsystem] = &[
     },
     Subsystem {
         name: "membership",
-        checks: &[forcible(|machine, new| Box::pin(cluster::check(machine, new)))],
+        checks: &[
+            forcible(|machine, new| Box::pin(cluster::check(machine, new))),
+            forcible(|machine, new| Box::pin(async { pod_subnets::check(machine, new) })),
+        ],
         tasks: &[lasting("membership", Stage::Target, |it| run(membership::run(it.machine(), it.running()?)))
             .control_plane_only()],
     },

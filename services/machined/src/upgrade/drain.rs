@@ -28,12 +28,14 @@ pub(crate) enum Error {
 /// The Node cannot be read or cordoned, or pods remain after `timeout`. A cordon stays.
 pub(crate) async fn drain(api: &Client, name: &str, timeout: Duration) -> Result<String, Error> {
     let deadline = Instant::now() + timeout;
-    let nodes = api.list(NODES, None, &ListParams::default()).await?.items;
-    let (own, others): (Vec<&Value>, Vec<&Value>) = nodes.iter().partition(|node| node["metadata"]["name"] == name);
-    if !others.into_iter().any(|other| could_take_pods(other, own.iter().copied().any(is_reserved))) {
+    let own = match api.get(NODES, None, name).await {
+        Err(error) if error.is_not_found() => Value::Null,
+        found => found?,
+    };
+    if !has_other_node(api, name, is_reserved(&own)).await? {
         return Ok("not drained, because no other node can take its pods".to_owned());
     }
-    if !own.into_iter().any(is_cordoned) {
+    if !is_cordoned(&own) {
         cordon(api, name, Some(true)).await?;
     }
     // Only these are awaited: a pod that tolerates the cordon may be replaced on the same node.
@@ -50,6 +52,19 @@ pub(crate) async fn drain(api: &Client, name: &str, timeout: Duration) -> Result
             return Err(Error::Timeout(blockers.join("; ")));
         }
         tokio::time::sleep(backoff.next_delay()).await;
+    }
+}
+
+/// Looks for a Node that [`could_take_pods`]. In a large cluster the first page has one.
+async fn has_other_node(api: &Client, name: &str, are_tolerant: bool) -> Result<bool, client::Error> {
+    let mut params = ListParams { limit: 16, ..ListParams::default() };
+    loop {
+        let page = api.list(NODES, None, &params).await?;
+        let is_found = page.items.iter().any(|it| it["metadata"]["name"] != name && could_take_pods(it, are_tolerant));
+        if is_found || page.continue_token.is_empty() {
+            return Ok(is_found);
+        }
+        params.continue_token = page.continue_token;
     }
 }
 

@@ -17,7 +17,7 @@ pub struct Config {
     /// Name of this machine's Node.
     #[arg(long)]
     pub node_name: String,
-    /// CIDR ranges of the cluster's pods, at most one of each family. Tunnels run over the family of the first.
+    /// CIDR ranges of the cluster's pods. Tunnels run over the family of the first.
     #[arg(long, required = true, value_delimiter = ',')]
     pub cluster_cidr: Vec<IpNet>,
     /// CIDR ranges of Service cluster IPs. Host ports do not apply to these addresses.

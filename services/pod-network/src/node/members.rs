@@ -127,7 +127,7 @@ fn read(node: &Node, cluster: &[IpNet], now: u64) -> NodeInfo {
     let mut addresses: Vec<IpAddr> = internal.filter_map(|address| address.address.parse().ok()).collect();
     // The tunnel's own packets to such an address would be routed into a tunnel.
     addresses.retain(|address| !cluster.iter().any(|range| range.contains(address)));
-    let families = || cluster.iter().map(|range| Family::of(range.addr()));
+    let families = || Family::all_of(cluster);
     NodeInfo {
         uid: node.metadata.uid.clone(),
         subnets: families().filter_map(|family| family.network(&subnets)).map(|subnet| subnet.trunc()).collect(),

@@ -94,7 +94,7 @@ pub fn plan(members: &NodeCache, local: Local<'_>) -> Option<Plan> {
         }
         let announcement = member.announcement.as_ref();
         let there = NodeSide { addresses: &member.addresses, announcement, is_published: announcement.is_some() };
-        let transport = announcement::transport([here, there], local.cluster.len());
+        let transport = announcement::transport([here, there], Family::all_of(local.cluster).count());
         if transport == Transport::Wireguard {
             plan.encrypted.extend(&member.subnets);
         }

@@ -20,17 +20,17 @@ pub fn rules(plan: &Plan, cluster: &[IpNet], non_masquerade: &[IpNet]) -> String
     let mut text = String::new();
     for family in [Family::Ipv4, Family::Ipv6] {
         let mut table = Table { family, body: String::new() };
-        let range = family.network(cluster);
+        let range = table.any_of(cluster);
         if family == Family::Ipv6 && range.is_none() {
             continue;
         }
         table.reverse_path();
-        table.untrack_machine_ports(range);
+        table.untrack_machine_ports(range.as_deref());
         table.unused_addresses(plan);
         table.guard_vxlan(plan);
         table.guard_wireguard(plan);
         if let Some(range) = range {
-            table.masquerade(plan, range, non_masquerade);
+            table.masquerade(plan, &range, non_masquerade);
         }
         let name = format!("table {} {TABLE}", family.keyword());
         text += &format!("{name}\ndelete {name}\n{name} {{\n{}}}\n", table.body);
@@ -68,7 +68,7 @@ impl Table {
     ///
     /// The port alone does not distinguish such a connection from a translated one, so a set records the clients that
     /// connected directly. A client that does not fit into the set, or expires from it, is tracked as usual.
-    fn untrack_machine_ports(&mut self, pods: Option<IpNet>) {
+    fn untrack_machine_ports(&mut self, pods: Option<&str>) {
         let ip = self.family.keyword();
         let kind = self.family.address_type();
         let ports = machine_ports("tcp");
@@ -77,7 +77,7 @@ impl Table {
         }
         let sender = format!("{ip} saddr . tcp sport");
         let receiver = format!("{ip} daddr . tcp dport");
-        let no_pod = pods.map_or_else(String::new, |pods| format!("{ip} saddr != {}", pods.trunc()));
+        let no_pod = pods.map_or_else(String::new, |pods| format!("{ip} saddr != {pods}"));
         let arriving = format!("tcp dport {ports} iifname != \"lo\" {no_pod} fib daddr type local");
         // The pods of another node arrive from its address, and must not fill the set.
         let rate = format!("update @direct-rates {{ {ip} saddr limit rate 10/second burst 100 packets }}");
@@ -156,9 +156,8 @@ impl Table {
     /// Masquerades what leaves the pod network, since nobody outside can route to pods. Replies must take the way of
     /// their requests, so it also masquerades what enters a tunnel from outside, and what goes around a tunnel to the
     /// node at its end.
-    fn masquerade(&mut self, plan: &Plan, range: IpNet, non_masquerade: &[IpNet]) {
+    fn masquerade(&mut self, plan: &Plan, range: &str, non_masquerade: &[IpNet]) {
         let ip = self.family.keyword();
-        let range = range.trunc();
         let multicast = if self.family == Family::Ipv4 { "224.0.0.0/4" } else { "ff00::/8" };
         let mut rules = vec![
             format!("oifname {{ \"{VXLAN}\", \"{WIREGUARD}\" }} {ip} saddr != {range} masquerade"),
@@ -180,6 +179,13 @@ impl Table {
         rules.push(format!("{ip} daddr != {range} udp sport {} masquerade fully-random", machine_ports("udp")));
         rules.push(format!("{ip} daddr != {range} {ip} daddr != {multicast} masquerade"));
         self.chain("postrouting", "nat hook postrouting priority srcnat", rules);
+    }
+
+    /// Renders what matches the networks of this family, if there are any.
+    fn any_of(&self, networks: &[IpNet]) -> Option<String> {
+        let mut own: Vec<_> =
+            networks.iter().filter(|net| self.has(net.addr())).map(|net| net.trunc().to_string()).collect();
+        if own.len() > 1 { Some(format!("{{ {} }}", own.join(", "))) } else { own.pop() }
     }
 
     fn has(&self, address: IpAddr) -> bool {

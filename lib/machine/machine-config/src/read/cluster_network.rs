@@ -37,8 +37,8 @@ pub(super) fn network(cluster: &Map<'_>) -> Option<Network> {
         return Some(Network { pod_subnets, service_subnets, dns_domain: DOMAIN.into(), cni: Some(Cni::default()) });
     };
     let map = field.map();
-    let pods = subnets(&map, "podSubnets", PODS, &POD_PREFIXES);
-    let services = subnets(&map, "serviceSubnets", SERVICES, &SERVICE_PREFIXES);
+    let pods = subnets(&map, "podSubnets", PODS, &POD_PREFIXES, check_pod_subnets);
+    let services = subnets(&map, "serviceSubnets", SERVICES, &SERVICE_PREFIXES, check_service_subnets);
     let dns_domain = map.optional("dnsDomain").and_then(|f| f.parse(values::dns_name)).unwrap_or_else(|| DOMAIN.into());
     let has_ipv6 = pods.iter().flatten().any(|net| net.addr().is_ipv6());
     let cni = map.optional("cni").map_or_else(|| Some(Cni::default()), |f| cni(f.map(), has_ipv6));
@@ -52,7 +52,7 @@ pub(super) fn network(cluster: &Map<'_>) -> Option<Network> {
             "podSubnets ({of_pods}) and serviceSubnets ({of_services}) must have the same families in the same order"
         ));
     }
-    for (p, s) in pod_subnets.iter().zip(&service_subnets).filter(|(p, s)| p.contains(*s) || s.contains(*p)) {
+    for (p, s) in pod_subnets.iter().filter_map(|p| Some((p, overlapping(p, &service_subnets)?))) {
         field.reject(format!("the pod subnet {p} and the service subnet {s} overlap"));
     }
     Some(Network { pod_subnets, service_subnets, dns_domain, cni })
@@ -62,8 +62,29 @@ fn family(address: IpAddr) -> &'static str {
     if address.is_ipv4() { "IPv4" } else { "IPv6" }
 }
 
+/// Names the families in the order of their first subnets.
 fn families(subnets: &[IpNet]) -> String {
-    subnets.iter().map(|net| family(net.addr())).collect::<Vec<_>>().join(", ")
+    let mut names: Vec<_> = subnets.iter().map(|net| family(net.addr())).collect();
+    names.dedup();
+    names.truncate(2);
+    names.join(", ")
+}
+
+fn overlapping<'a>(net: &IpNet, others: &'a [IpNet]) -> Option<&'a IpNet> {
+    others.iter().find(|other| other.contains(net) || net.contains(*other))
+}
+
+fn check_pod_subnets(subnets: &[IpNet]) -> Result<(), String> {
+    match subnets.iter().enumerate().find_map(|(at, net)| Some((overlapping(net, &subnets[..at])?, net))) {
+        Some((one, other)) => Err(format!("{one} and {other} overlap")),
+        None if subnets.is_empty() => Err("must hold at least one network".to_owned()),
+        None => Ok(()),
+    }
+}
+
+fn check_service_subnets(subnets: &[IpNet]) -> Result<(), String> {
+    let is_valid = is_one_per_family(&subnets.iter().map(IpNet::addr).collect::<Vec<_>>());
+    is_valid.then_some(()).ok_or_else(|| "must hold one network, or one of each family".to_owned())
 }
 
 fn is_one_per_family(addresses: &[IpAddr]) -> bool {
@@ -74,12 +95,18 @@ fn is_one_per_family(addresses: &[IpAddr]) -> bool {
     }
 }
 
-fn subnets(map: &Map<'_>, name: &'static str, default: &str, prefixes: &Prefixes) -> Option<Vec<IpNet>> {
+fn subnets(
+    map: &Map<'_>,
+    name: &'static str,
+    default: &str,
+    prefixes: &Prefixes,
+    check: fn(&[IpNet]) -> Result<(), String>,
+) -> Option<Vec<IpNet>> {
     let Some(field) = map.optional(name) else { return Some(vec![default.parse().ok()?]) };
     let read: Vec<Option<IpNet>> = field.list().iter().map(|f| f.parse(|text| subnet(text, prefixes))).collect();
     let subnets: Vec<IpNet> = read.into_iter().collect::<Option<_>>()?;
-    if !is_one_per_family(&subnets.iter().map(IpNet::addr).collect::<Vec<_>>()) {
-        field.reject("must hold one network, or one of each family");
+    if let Err(reason) = check(&subnets) {
+        field.reject(reason);
         return None;
     }
     Some(subnets)
@@ -191,6 +218,8 @@ mod tests {
         assert_eq!(format!("{:?}", config.cluster.api_service_ips()), "[fd00:2::1, 10.2.0.1]");
         assert_eq!(format!("{:?}", config.cluster.dns_service_ips()), "[fd00:2::a, 10.2.0.10]");
         parse("c", &worker("", &format!("  network: {{{IPV6}}}\n"))).unwrap();
+        let grown = DUAL.replace("10.1.0.0/16", "10.1.0.0/16, 'fd00:3::/56', 10.3.0.0/16");
+        assert_eq!(parse("c", &worker("", &format!("  network: {{{grown}}}\n"))).unwrap().cluster.pod_subnets.len(), 4);
     }
 
     #[test]
@@ -213,9 +242,10 @@ mod tests {
         let network = |fields: &str| format!("network: {{{fields}}}");
         let pods = |list: &str| network(&format!("podSubnets: [{list}]"));
         for (section, path, message) in [
-            (pods(""), "network.podSubnets", "one network, or one of each family"),
-            (pods("10.1.0.0/16, 10.2.0.0/16"), "network.podSubnets", "one network, or one of each family"),
-            (pods("10.1.0.0/16, 'fd00::/56', 'fd01::/56'"), "network.podSubnets", "one of each family"),
+            (pods(""), "network.podSubnets", "at least one network"),
+            (pods("10.1.0.0/16, 10.0.0.0/12"), "network.podSubnets", "10.1.0.0/16 and 10.0.0.0/12 overlap"),
+            (pods("10.1.0.0/16, 10.97.0.0/16"), "network", "the service subnet 10.96.0.0/12 overlap"),
+            (network("serviceSubnets: [10.1.0.0/16, 10.2.0.0/16]"), "network.serviceSubnets", "one of each family"),
             (pods("10.1.0.0/16, 'fd00::/40'"), "network.podSubnets[1]", "from /48 to /64"),
             (pods("'fe80::/64'"), "network.podSubnets[0]", "neither a global nor a unique local"),
             (pods("'fd00::/56'"), "network", "podSubnets (IPv6) and serviceSubnets (IPv4) must have the same"),

@@ -9,10 +9,10 @@ These fields are the same on all machines of a cluster. Each part can be switche
 pub(super) const ROWS: &[Row] = &[
     row(
         "cluster.network.podSubnets",
-        "list of one network, or one of each family; IPv4 /8 to /24, IPv6 /48 to /64",
+        "list of networks; IPv4 /8 to /24, IPv6 /48 to /64",
         Some("`[10.244.0.0/16]`"),
         "Pod IP ranges. Each node gets a /24 or a /64, so a /16 or a /56 is enough for 256 nodes. The first decides the\n\
-         cluster's primary family. They can't change later.",
+         cluster's primary family. [More can be appended](pod-network.md#more-nodes) later.",
         "[10.64.0.0/12, 'fd00:10:64::/56']",
     ),
     row(

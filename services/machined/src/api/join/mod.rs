@@ -14,7 +14,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use client::resource::{LEASES, NODES};
-use client::{Change, Client, Informer, InformerParams, ListParams, Patch, Resource};
+use client::{Change, Client, Informer, InformerParams, Patch, Resource};
 use daemon::task;
 use jiff::Timestamp;
 use machine_api::v1::{JoinRequest, JoinResponse};
@@ -30,11 +30,11 @@ use crate::identity::join::lease_name;
 use crate::identity::tenure::{self, Record};
 use crate::identity::tokens;
 use crate::machine::Machine;
+use crate::subsystems::membership::roster::{self, CONTROL_PLANE};
 pub(super) use leave::leave;
 use plan::{Certificate, Grant, Holder, InUse, Node, REGISTRATION_TIMEOUT, Requester, Token};
 
 const NAMESPACE: &str = "kube-system";
-const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
 const SELF_REVIEWS: Resource =
     Resource::new("authentication.k8s.io", "v1", "selfsubjectreviews", "SelfSubjectReview", false);
 /// Time to wait for a new cluster's API server. Shorter than the joining machine's RPC timeout.
@@ -80,7 +80,7 @@ pub(super) async fn call(
     let recorded = Record::get(&api, name).await.map_err(api_status)?;
     let requester = requester(peer, &request, certificate, token)?;
     let in_use = InUse {
-        nodes: nodes(&api).await.map_err(api_status)?,
+        nodes: nodes(&api, name, &requester.addresses).await.map_err(api_status)?,
         holder: lease.as_ref().and_then(holder),
         tenure: recorded.tenure.clone(),
         ..reserved(running)
@@ -189,7 +189,8 @@ async fn token(api: &Client, token: &str) -> Result<Token, client::Error> {
     }
 }
 
-async fn nodes(api: &Client) -> Result<Vec<Node>, client::Error> {
+/// Finds the Nodes that have this name or one of these addresses.
+async fn nodes(api: &Client, name: &str, addresses: &[IpAddr]) -> Result<Vec<Node>, client::Error> {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let node = |node: &Value| Node {
         name: text(&node["metadata"]["name"]),
@@ -197,7 +198,8 @@ async fn nodes(api: &Client) -> Result<Vec<Node>, client::Error> {
         is_control_plane: node["metadata"]["labels"].get(CONTROL_PLANE).is_some(),
         addresses: node["status"]["addresses"].as_array().into_iter().flatten().map(|a| text(&a["address"])).collect(),
     };
-    Ok(api.list(NODES, None, &ListParams::default()).await?.items.iter().map(node).collect())
+    let hosts: Vec<String> = addresses.iter().map(IpAddr::to_string).chain([name.to_owned()]).collect();
+    Ok(roster::nodes(api, &hosts).await?.iter().map(node).collect())
 }
 
 fn holder(lease: &Value) -> Option<Holder> {

@@ -64,6 +64,7 @@ pub(super) struct InUse {
     pub(super) control_plane: (Vec<String>, Vec<IpAddr>),
     /// The networks of pods and services.
     pub(super) networks: Vec<IpNet>,
+    /// At least those that have the requested name or addresses.
     pub(super) nodes: Vec<Node>,
     /// The latest holder of the requested name.
     pub(super) holder: Option<Holder>,

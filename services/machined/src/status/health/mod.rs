@@ -2,6 +2,7 @@
 //!
 //! A check only observes, and must work while the things that it looks at are down.
 
+mod capacity;
 mod certificates;
 pub(crate) mod clock;
 mod disk;
@@ -72,6 +73,7 @@ pub(crate) async fn check(machine: &Machine, running: &Running) -> Vec<Check> {
         ("disk-latency", whole(disk::latency(machine))),
         ("membership", whole(membership::check(machine, running))),
         ("store", whole(store::check(machine, running))),
+        ("capacity", whole(capacity::check(machine, running))),
         ("encryption", whole(encryption::check(machine, running))),
         ("kube-apiserver", whole(kubernetes::api_server(machine, running))),
         ("fallback", whole(fallback::check(machine))),

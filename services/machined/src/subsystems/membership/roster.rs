@@ -3,7 +3,8 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use client::{Client, ListParams, resource};
+use client::resource::{NODE_VIEW, NODES};
+use client::{Client, ListParams, query_string};
 use machine_api::v1::{ClusterMachine, StoreMember};
 use serde_json::Value;
 
@@ -13,11 +14,26 @@ use crate::machine::Machine;
 /// Short, since a change of the configuration may be the repair of the API server.
 const REVIEW_TIMEOUT: Duration = Duration::from_secs(2);
 
+pub(crate) const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
+
+/// Lists the Nodes as [`NODE_VIEW`] shows them: all, or at least those that have one of `hosts` as name or address.
+pub(crate) async fn nodes(api: &Client, hosts: &[String]) -> Result<Vec<Value>, client::Error> {
+    match api.get_raw(&(NODE_VIEW.path(None, None, None) + &query_string(&[("host", &hosts.join(","))]))).await {
+        Ok(mut list) => serde_json::from_value(list["items"].take())
+            .map_err(|error| client::Error::Response { request: "a list of Nodes".into(), reason: error.to_string() }),
+        // Upstream's API server, or one of an earlier release.
+        Err(error) if error.status().is_some_and(|status| matches!(status.code, 403 | 404)) => {
+            Ok(api.list(NODES, None, &ListParams::default()).await?.items)
+        }
+        Err(error) => Err(error),
+    }
+}
+
 /// Lists the machines as far as the API server and the store's member at `own` answer.
 pub(crate) async fn known(machine: &Machine, own: IpAddr) -> Vec<ClusterMachine> {
     let nodes = tokio::time::timeout(REVIEW_TIMEOUT, async {
         let client = Client::from_kubeconfig(&machine.paths.at("/etc/kubernetes/machined.conf")).ok()?;
-        Some(client.list(resource::NODES, None, &ListParams::default()).await.ok()?.items)
+        nodes(&client, &[]).await.ok()
     });
     let (nodes, members) = tokio::join!(nodes, peers::known(&machine.paths, own));
     machines(&nodes.ok().flatten().unwrap_or_default(), &members, "")
@@ -30,12 +46,19 @@ pub(crate) fn machines(nodes: &[Value], members: &[StoreMember], own: &str) -> V
         let addresses = node["status"]["addresses"].as_array()?;
         let of_type = |wanted: &str| addresses.iter().find(|a| a["type"] == wanted)?["address"].as_str();
         let address = of_type("InternalIP").or_else(|| of_type("ExternalIP"))?;
-        Some(ClusterMachine { name: name.to_owned(), address: address.to_owned(), answering: name == own })
+        let labels = &node["metadata"]["labels"];
+        Some(ClusterMachine {
+            name: name.to_owned(),
+            address: address.to_owned(),
+            answering: name == own,
+            is_worker: labels.get(CONTROL_PLANE).is_none() && members.iter().all(|member| member.name != name),
+            zone: labels["topology.kubernetes.io/zone"].as_str().unwrap_or_default().to_owned(),
+        })
     };
     let mut all: Vec<ClusterMachine> = nodes.iter().filter_map(machine).collect();
     for (name, address) in members.iter().filter_map(|member| Some((member.name.clone(), peers::host(member)?))) {
         if !name.is_empty() && all.iter().all(|known| known.name != name && known.address != address) {
-            all.push(ClusterMachine { answering: name == own, name, address });
+            all.push(ClusterMachine { answering: name == own, name, address, ..ClusterMachine::default() });
         }
     }
     all

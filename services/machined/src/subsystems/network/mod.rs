@@ -56,7 +56,7 @@ impl Desired {
         Self {
             network: config.machine.network.clone(),
             node_ips: config.machine.kubelet.node_ips.clone(),
-            families: config.cluster.pod_subnets.iter().map(|net| Family::of(net.addr())).collect(),
+            families: config.cluster.service_subnets.iter().map(|net| Family::of(net.addr())).collect(),
         }
     }
 }

@@ -10,6 +10,7 @@ pub(super) mod hardware;
 pub(super) mod identity;
 pub(super) mod links;
 pub(super) mod listeners;
+pub(super) mod pod_subnets;
 pub(super) mod service_settings;
 pub(super) mod writable;
 

@@ -6,5 +6,6 @@ mod plugin;
 pub mod pods;
 mod router;
 pub mod segments;
+pub mod subnets;
 mod topology;
 pub mod tunnels;

@@ -1,0 +1,187 @@
+//! What a growing cluster runs out of. It only warns, and leaves out what it cannot count: other checks say why.
+
+use std::time::Duration;
+
+use client::{Client, ListParams, Resource, resource};
+use init_api::{Reply, Request, State};
+use ipnet::IpNet;
+use machine_config::{ExtraArgs, Role};
+
+use super::{Status, Verdict, worst};
+use crate::config::Running;
+use crate::identity::tokens::KUBECONFIG;
+use crate::machine::{Machine, Paths};
+
+const WARN_AT_PERCENT: u128 = 80;
+/// Shorter than the limit of a check, beyond which that would fail.
+const TIMEOUT: Duration = Duration::from_secs(3);
+const ADDRESSES: Resource = Resource::new("networking.k8s.io", "v1", "ipaddresses", "IPAddress", false);
+const SERVICE_CIDRS: Resource = Resource::new("networking.k8s.io", "v1", "servicecidrs", "ServiceCIDR", false);
+
+#[derive(Clone, Copy)]
+struct Family {
+    name: &'static str,
+    bits: u8,
+    /// The controller manager's default for a node's pod CIDR.
+    node_mask_size: u8,
+    /// The neighbour table's file in /proc/net/stat.
+    neighbours: &'static str,
+}
+
+const FAMILIES: [Family; 2] = [
+    Family { name: "IPv4", bits: 32, node_mask_size: 24, neighbours: "arp_cache" },
+    Family { name: "IPv6", bits: 128, node_mask_size: 64, neighbours: "ndisc_cache" },
+];
+
+struct Usage {
+    what: String,
+    used: u128,
+    limit: u128,
+    remedy: &'static str,
+}
+
+pub(super) async fn check(machine: &Machine, running: &Running) -> Option<Verdict> {
+    let (cluster, descriptors) = tokio::join!(
+        tokio::time::timeout(TIMEOUT, of_cluster(machine, running)),
+        tokio::time::timeout(TIMEOUT, descriptors(machine))
+    );
+    let counted = [cluster, descriptors].into_iter().flatten().flatten().flatten();
+    judge(counted.chain(FAMILIES.into_iter().filter_map(|family| neighbours(&machine.paths, family))).collect())
+}
+
+/// Names all that is scarce, or else what is scarcest.
+fn judge(mut all: Vec<Usage>) -> Option<Verdict> {
+    let per_million = |usage: &Usage| (usage.used * 1_000_000).checked_div(usage.limit).unwrap_or_default();
+    let text = |Usage { what, used, limit, .. }: &Usage| format!("{used} of {limit} {what} are used");
+    all.sort_by_key(|usage| std::cmp::Reverse(per_million(usage)));
+    let scarce = all.iter().filter(|usage| per_million(usage) >= WARN_AT_PERCENT * 10_000);
+    Some(worst(scarce.map(|usage| (Status::Warning, format!("{}: {}", text(usage), usage.remedy))), text(all.first()?)))
+}
+
+async fn of_cluster(machine: &Machine, running: &Running) -> Option<Vec<Usage>> {
+    let Role::ControlPlane(own) = &running.config.role else { return None };
+    let api = Client::from_kubeconfig(&machine.paths.at(KUBECONFIG)).ok()?;
+    let nodes = count(&api, resource::NODES).await?;
+    let subnets = &running.config.cluster.pod_subnets;
+    let mut all = Vec::from(FAMILIES.map(|family| Usage {
+        what: format!("{} pod CIDRs", family.name),
+        used: nodes,
+        limit: blocks(subnets, family, node_mask_size(&own.controller_manager_args, family)),
+        remedy: "append a subnet to cluster.network.podSubnets",
+    }));
+    all.extend(service_addresses(&api).await.unwrap_or_default());
+    all.retain(|usage| usage.limit > 0);
+    Some(all)
+}
+
+async fn service_addresses(api: &Client) -> Option<Vec<Usage>> {
+    let cidrs = api.list(SERVICE_CIDRS, None, &ListParams::default()).await.ok()?.items;
+    let ranges = cidrs.iter().filter_map(|it| it["spec"]["cidrs"].as_array()).flatten();
+    let ranges = IpNet::aggregate(&ranges.filter_map(|range| range.as_str()?.parse().ok()).collect());
+    let total = count(api, ADDRESSES).await?;
+    let mut all = Vec::new();
+    for family in FAMILIES {
+        let limit = blocks(&ranges, family, family.bits);
+        let is_dual_stack = ranges.iter().any(|range| range.max_prefix_len() != family.bits);
+        let used = match is_dual_stack {
+            false => total,
+            // The server does not count for a selector, so this takes a list. It is left out while it cannot matter.
+            true if limit == 0 || total * 100 / WARN_AT_PERCENT < limit => continue,
+            true => {
+                let label_selector = format!("ipaddress.kubernetes.io/ip-family={}", family.name);
+                let params = ListParams { label_selector, ..ListParams::default() };
+                api.list(ADDRESSES, None, &params).await.ok()?.items.len() as u128
+            }
+        };
+        all.push(Usage {
+            what: format!("{} Service addresses", family.name),
+            used,
+            limit,
+            remedy: "add a ServiceCIDR",
+        });
+    }
+    Some(all)
+}
+
+async fn count(api: &Client, resource: Resource<'_>) -> Option<u128> {
+    let page = api.get_raw(&format!("{}?limit=1", resource.path(None, None, None))).await.ok()?;
+    let remaining = page["metadata"]["remainingItemCount"].as_u64().unwrap_or_default();
+    Some(page["items"].as_array()?.len() as u128 + u128::from(remaining))
+}
+
+fn node_mask_size(flags: &ExtraArgs, family: Family) -> u8 {
+    let names = [format!("node-cidr-mask-size-{}", family.name.to_lowercase()), "node-cidr-mask-size".to_owned()];
+    names.iter().find_map(|name| flags.get(name)?.last()?.parse().ok()).unwrap_or(family.node_mask_size)
+}
+
+/// Counts the networks with this prefix length in those of a family.
+fn blocks(networks: &[IpNet], family: Family, prefix_len: u8) -> u128 {
+    let own = networks.iter().filter(|network| network.max_prefix_len() == family.bits);
+    own.map(|network| 1 << prefix_len.saturating_sub(network.prefix_len()).min(64)).sum()
+}
+
+async fn descriptors(machine: &Machine) -> Option<Vec<Usage>> {
+    let Ok(Reply::Services(services)) = machine.init.call(Request::ServiceList).await else { return None };
+    let usage = |service: &init_api::Service| {
+        let State::Running { pid, .. } = service.state else { return None };
+        let process = machine.paths.at(format!("/proc/{pid}"));
+        let limits = std::fs::read_to_string(process.join("limits")).ok()?;
+        let limit = limits.lines().find_map(|line| line.strip_prefix("Max open files"))?.split_whitespace().next()?;
+        Some(Usage {
+            what: format!("descriptors of {}", service.name),
+            // Since Linux 6.2 that is their number.
+            used: std::fs::metadata(process.join("fd")).ok()?.len().into(),
+            limit: limit.parse().ok()?,
+            remedy: "spread its clients over more machines",
+        })
+    };
+    Some(services.iter().filter_map(usage).collect())
+}
+
+fn neighbours(paths: &Paths, family: Family) -> Option<Usage> {
+    let read = |path: String| std::fs::read_to_string(paths.at(path)).ok();
+    let statistics = read(format!("/proc/net/stat/{}", family.neighbours))?;
+    let limit = read(format!("/proc/sys/net/{}/neigh/default/gc_thresh3", family.name.to_lowercase()))?;
+    Some(Usage {
+        what: format!("{} neighbour entries", family.name),
+        used: u128::from_str_radix(statistics.lines().nth(1)?.split_whitespace().next()?, 16).ok()?,
+        limit: limit.trim().parse().ok()?,
+        remedy: "raise gc_thresh3 in machine.sysctls",
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pod_cidrs_are_counted_over_all_subnets_of_a_family() {
+        let subnets = ["10.244.0.0/16", "fd00::/56", "10.8.0.0/22"].map(|subnet| subnet.parse().unwrap());
+        for (flag, expected) in [("v", [260, 256]), ("node-cidr-mask-size-ipv4", [520, 256])] {
+            let flags = ExtraArgs::from([(flag.to_owned(), vec!["25".to_owned()])]);
+            assert_eq!(FAMILIES.map(|family| blocks(&subnets, family, node_mask_size(&flags, family))), expected);
+        }
+    }
+
+    #[test]
+    fn a_neighbour_table_warns_from_four_fifths() {
+        let root = tempfile::tempdir().unwrap();
+        let paths = Machine::new(root.path().to_owned()).paths;
+        let write = |path: &str, text: &str| {
+            std::fs::create_dir_all(paths.at(path).parent().unwrap()).unwrap();
+            std::fs::write(paths.at(path), text).unwrap();
+        };
+        write("/proc/sys/net/ipv4/neigh/default/gc_thresh3", "100\n");
+        for (entries, status, reason) in [
+            ("0000004f", Status::Ok, "79 of 100 IPv4 neighbour entries are used"),
+            (
+                "00000050",
+                Status::Warning,
+                "80 of 100 IPv4 neighbour entries are used: raise gc_thresh3 in machine.sysctls",
+            ),
+        ] {
+            write("/proc/net/stat/arp_cache", &format!("entries  allocs\n{entries} 00000007\n"));
+            assert_eq!(judge(neighbours(&paths, FAMILIES[0]).into_iter().collect()), Some((status, reason.to_owned())));
+        }
+    }
+}

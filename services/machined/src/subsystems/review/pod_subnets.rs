@@ -1,0 +1,49 @@
+//! Changes of the pod subnets that would cut pods or machines off.
+
+use ipnet::IpNet;
+
+use super::{Verdict, refuse};
+use crate::config::apply::Proposal;
+use crate::machine::Machine;
+
+pub(crate) fn check(machine: &Machine, proposal: &Proposal) -> Verdict {
+    let own: Vec<IpNet> = machine.network.borrow().addresses.iter().filter_map(|net| net.parse().ok()).collect();
+    judge(proposal, &own)
+}
+
+fn judge(proposal: &Proposal, own: &[IpNet]) -> Verdict {
+    let Some(old) = proposal.old.as_ref().filter(|_| proposal.is_member) else { return Ok(Vec::new()) };
+    let (old, new) = (&old.cluster.pod_subnets, &proposal.new.config.cluster.pod_subnets);
+    if let Some(gone) = old.iter().find(|subnet| !new.contains(subnet)) {
+        return Err(refuse(format!("cluster.network.podSubnets: {gone} is removed, but Nodes may have a part of it")));
+    }
+    for added in new.iter().filter(|subnet| !old.contains(subnet)) {
+        if let Some(net) = own.iter().find(|net| net.contains(added) || added.contains(*net)) {
+            let reason = format!("{added} overlaps {}, a network of this machine", net.trunc());
+            return Err(refuse(format!("cluster.network.podSubnets: {reason}")));
+        }
+    }
+    Ok(Vec::new())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{assert_verdict, patched};
+    use super::*;
+
+    #[test]
+    fn a_subnet_is_added_unless_the_machine_is_in_it_and_is_not_removed() {
+        let patch = |more: &str| format!("cluster: {{network: {{podSubnets: [10.244.0.0/16, {more}]}}}}");
+        for (before, after, expected) in [
+            ("", "10.8.0.0/16", ""),
+            ("", "192.0.0.0/16", "192.0.0.0/16 overlaps 192.0.2.0/23"),
+            ("", "192.0.3.0/24", "192.0.3.0/24 overlaps 192.0.2.0/23"),
+            ("10.8.0.0/16", "", "10.8.0.0/16 is removed"),
+        ] {
+            assert_verdict(
+                judge(&patched(&patch(before), &patch(after)), &["192.0.2.7/23".parse().unwrap()]),
+                expected,
+            );
+        }
+    }
+}

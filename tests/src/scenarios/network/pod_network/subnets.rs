@@ -1,0 +1,54 @@
+//! A cluster that has used up its pod subnets gets another while it runs. Its two nodes are in different ones.
+
+use std::time::Instant;
+
+use anyhow::{Result, ensure};
+use qemu::{down, up};
+use serde_json::{Value, json};
+
+use super::pods::{DIRECT, Pods};
+use super::segments::explain;
+use crate::context::Context;
+use crate::scenarios::config::apply::refused;
+use crate::scenarios::operations::health;
+
+const CLUSTER: &str = "e2esubnets";
+const SUBNETS: [&str; 3] = ["10.244.0.0/24", "10.250.7.0/24", "10.8.0.0/22"];
+const THIRD_NODE: &str = r#"{"apiVersion": "v1", "kind": "Node", "metadata": {"name": "third"}}"#;
+
+fn patch(subnets: &[&str]) -> Value {
+    json!({"cluster": {"network": {"podSubnets": subnets}}})
+}
+
+pub fn run(context: &Context) -> Result<()> {
+    down::down(CLUSTER)?;
+    let cluster = up::configure(CLUSTER, context.cluster.driver, 2, &context.artifacts)?;
+    Context { cluster, artifacts: context.artifacts.clone() }.run_and_remove(|pair| {
+        pair.patch_configs(&patch(&SUBNETS[..2]))?;
+        up::boot(&pair.cluster, &pair.artifacts, Instant::now())?;
+        explain(pair, grow(pair))
+    })
+}
+
+fn grow(pair: &Context) -> Result<()> {
+    let pods = Pods::start(pair, &[DIRECT])?;
+    pods.all_reach_all(1500)?;
+    health::expect(pair, "capacity", "Warning", "2 of 2 IPv4 pod CIDRs are used")?;
+    pair.apply(THIRD_NODE)?;
+
+    let change = |node, subnets: &[&str]| pair.cortenctl_on(node, &["patch", "--patch", &patch(subnets).to_string()]);
+    refused(change(pair.node(), &SUBNETS[..1]), "10.250.7.0/24 is removed")?;
+    refused(change(pair.node(), &[SUBNETS[1], SUBNETS[0]]), "cluster.network.podSubnets cannot change")?;
+    refused(change(pair.node(), &[SUBNETS[0], SUBNETS[1], "10.5.0.0/16"]), "a network of this machine")?;
+    for node in pair.cluster.nodes.iter().rev() {
+        change(node, &SUBNETS)?;
+    }
+    pair.eventually("a pod CIDR from the new subnet", || {
+        let cidr = pair.kubectl("get node third -o jsonpath={.spec.podCIDR}")?;
+        ensure!(cidr == "10.8.0.0/24", "it has {cidr:?}");
+        Ok(())
+    })?;
+    health::expect(pair, "capacity", "OK", "3 of 6 IPv4 pod CIDRs are used")?;
+    pods.all_reach_all(1500)?;
+    pods.reach_through_services(2)
+}
