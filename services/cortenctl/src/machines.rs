@@ -1,13 +1,19 @@
 //! Selects a command's target machines: those given with `-n`, else the context's nodes, else the whole cluster.
 
+use std::collections::HashMap;
+
 use anyhow::{anyhow, bail};
 use futures_util::future::join_all;
 use machine_api::v1::VersionRequest;
+use tokio::sync::Semaphore;
 
 use crate::connect::{self, Client, Credentials};
 use crate::context::{self, Context};
-use crate::output::one_line;
+use crate::output::{abridged, one_line};
 use crate::{Global, confirm, names};
+
+/// The most machines that are asked at once: a shell allows 256 or 1,024 descriptors.
+pub(crate) const CONCURRENCY: usize = 128;
 
 #[derive(Debug)]
 pub(crate) struct Machines {
@@ -16,6 +22,8 @@ pub(crate) struct Machines {
     is_explicit: bool,
     /// The discovery error, if the list may be incomplete.
     incomplete: Option<String>,
+    /// The zone of each machine that discovery has shown to be a worker, by address.
+    pub(crate) workers: HashMap<String, String>,
 }
 
 /// The outcome of a command on each machine, by address.
@@ -116,24 +124,28 @@ impl Machines {
             credentials: credentials.clone(),
             client: None,
         };
-        Self { list: addresses.iter().map(machine).collect(), is_explicit, incomplete: None }
+        Self { list: addresses.iter().map(machine).collect(), is_explicit, incomplete: None, workers: HashMap::new() }
     }
 
     async fn of_cluster(endpoints: &[String], credentials: &Credentials) -> anyhow::Result<Self> {
         let (endpoint, mut client, response) = names::discover(endpoints, credentials).await?;
         let endpoint = names::own_address(&endpoint, &mut client).await;
         let tunnel = |name: &str| credentials.server_names.iter().find(|(_, it)| *it == name).map(|(at, _)| at.clone());
-        let mut found = Self { list: Vec::new(), is_explicit: false, incomplete: None };
+        let mut found = Self { list: Vec::new(), is_explicit: false, incomplete: None, workers: HashMap::new() };
         match response {
             Ok(response) => {
-                found.list.extend(response.into_iter().map(|machine| Machine {
-                    address:
-                        tunnel(&machine.name).filter(|_| names::is_forwarded(&endpoint)).unwrap_or(machine.address),
-                    endpoint: machine.answering.then(|| endpoint.clone()),
-                    client: machine.answering.then(|| Ok(client.clone())),
-                    name: machine.name,
-                    credentials: credentials.clone(),
-                }));
+                for machine in response {
+                    let address = tunnel(&machine.name).filter(|_| names::is_forwarded(&endpoint));
+                    let address = address.unwrap_or(machine.address);
+                    found.workers.extend(machine.is_worker.then(|| (address.clone(), machine.zone)));
+                    found.list.push(Machine {
+                        address,
+                        endpoint: machine.answering.then(|| endpoint.clone()),
+                        client: machine.answering.then(|| Ok(client.clone())),
+                        name: machine.name,
+                        credentials: credentials.clone(),
+                    });
+                }
             }
             Err(status) => {
                 let reason = format!("{endpoint} cannot list the cluster's machines: {}", one_line(&status.into()));
@@ -227,7 +239,7 @@ impl Machines {
             name => format!("{} ({name})", machine.address),
         };
         let list: Vec<String> = self.list.iter().map(one).collect();
-        anyhow!("this command {rule}; found {}: {}", list.len(), list.join(", "))
+        anyhow!("this command {rule}; found {}: {}", list.len(), abridged(&list, ", "))
     }
 
     /// Runs `work` on each machine in turn, continuing after failures.
@@ -248,9 +260,14 @@ impl Machines {
         Results(results)
     }
 
-    /// Runs `work` on all machines at once, so that those that are down delay the command only once.
+    /// Runs `work` on many machines at once, so that those that are down do not delay the command one after another.
     pub(crate) async fn together<T>(self, work: impl AsyncFn(&str, Client) -> anyhow::Result<T>) -> Results<T> {
-        Results(join_all(self.list.into_iter().map(|machine| machine.run(&work))).await)
+        let turns = Semaphore::new(CONCURRENCY);
+        let run = async |machine: Machine| {
+            let _turn = turns.acquire().await;
+            machine.run(&work).await
+        };
+        Results(join_all(self.list.into_iter().map(&run)).await)
     }
 
     /// Runs `work`, which prints a stream, on each machine in turn or, if the streams are endless, on all at once.
@@ -323,7 +340,7 @@ fn failure(failed: &[(String, String)], all: usize) -> anyhow::Result<()> {
     let one = |(address, reason): &(String, String)| {
         if reason.contains(address.as_str()) { reason.clone() } else { format!("{address}: {reason}") }
     };
-    let text = failed.iter().map(one).collect::<Vec<_>>().join("; ");
+    let text = abridged(&failed.iter().map(one).collect::<Vec<_>>(), "; ");
     if all == 1 {
         bail!(text)
     }
@@ -418,6 +435,7 @@ mod tests {
                 .collect(),
             is_explicit,
             incomplete: None,
+            workers: HashMap::new(),
         };
         assert_eq!(machines(&["a"], false).targets()[0].0, "shared.example");
         assert_eq!(machines(&["a", "b"], false).targets()[0].0, "a.example");

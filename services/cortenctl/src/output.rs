@@ -36,6 +36,15 @@ pub(crate) fn one_line(error: &anyhow::Error) -> String {
     text
 }
 
+/// Joins the parts of a message, of which a large cluster may have thousands.
+pub(crate) fn abridged(parts: &[String], separator: &str) -> String {
+    const SHOWN: usize = 20;
+    match parts.split_at_checked(SHOWN) {
+        Some((shown, rest @ [_, ..])) => format!("{}{separator}and {} more", shown.join(separator), rest.len()),
+        _ => parts.join(separator),
+    }
+}
+
 /// Replaces control characters other than line breaks. With `--insecure`, a text may come from anyone.
 pub(crate) fn printable(text: &str) -> String {
     text.replace(|c: char| c.is_control() && c != '\n', " ")

@@ -1,5 +1,6 @@
 //! health: each machine's checks with their reasons.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
@@ -13,6 +14,8 @@ use crate::{Global, listing};
 
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 const FAILED: &str = "Failed";
+/// Beyond this many machines, the table has a row for each check and status instead of each machine.
+const MAX_DETAILED: usize = 20;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Health {
@@ -38,7 +41,25 @@ pub(crate) async fn run(args: Health, global: &Global) -> anyhow::Result<()> {
         }
         tokio::time::sleep(RETRY_AFTER).await;
     };
-    listing::show(args.output, HEADING, results).and(verdict)
+    if results.0.len() <= MAX_DETAILED || !args.output.is_table() {
+        return listing::show(args.output, HEADING, results).and(verdict);
+    }
+    let (answers, outcome) = results.split();
+    output::print(args.output, &["CHECK", "STATUS", "MACHINES", "EXAMPLE"], &summary(&answers))?;
+    outcome.and(verdict)
+}
+
+/// Counts the machines by check and status. The worst come last, where a terminal shows them.
+fn summary(answers: &[(String, Rows)]) -> Rows {
+    let mut groups = BTreeMap::new();
+    for (node, row) in answers.iter().flat_map(|(node, rows)| rows.iter().map(move |row| (node, row))) {
+        let key = (row[1] == FAILED, &row[1], &row[0]);
+        groups.entry(key).or_insert_with(|| (0, format!("{node}: {}", row[2]))).0 += 1;
+    }
+    let row = |((_, status, check), (count, example)): ((_, &String, &String), (usize, _))| {
+        vec![check.clone(), status.clone(), count.to_string(), example]
+    };
+    groups.into_iter().map(row).collect()
 }
 
 /// Returns the machines' answers, and an error if a check has failed or not all machines are known.
@@ -59,12 +80,18 @@ async fn check_all(global: &Global) -> anyhow::Result<(Results<Rows>, anyhow::Re
 fn with_drift(Results(answers): Results<(Rows, Option<ConfigStatusResponse>)>) -> Results<Rows> {
     let all: Vec<_> =
         answers.iter().filter_map(|(node, it)| Some((node.clone(), it.as_ref().ok()?.1.clone()?))).collect();
-    let extend = |(mut rows, status): (Rows, Option<ConfigStatusResponse>)| {
-        let found = status.map(|own| drift::differences(&own, &all)).filter(|found| !found.is_empty());
+    // Most machines have the same settings, and each comparison reads those of all.
+    let mut compared = BTreeMap::new();
+    let mut extend = |(mut rows, status): (Rows, Option<ConfigStatusResponse>)| {
+        let found = status.map(|own| {
+            let settings = (own.is_control_plane, BTreeMap::from_iter(own.cluster_settings.clone()));
+            compared.entry(settings).or_insert_with(|| drift::differences(&own, &all)).clone()
+        });
+        let found = found.filter(|found| !found.is_empty());
         rows.extend(found.map(|found| vec!["cluster-settings".to_owned(), "Warning".to_owned(), found.join("; ")]));
         rows
     };
-    Results(answers.into_iter().map(|(node, answer)| (node, answer.map(extend))).collect())
+    Results(answers.into_iter().map(|(node, answer)| (node, answer.map(&mut extend))).collect())
 }
 
 fn require_no_failure(results: &Results<Rows>) -> anyhow::Result<()> {
@@ -73,7 +100,7 @@ fn require_no_failure(results: &Results<Rows>) -> anyhow::Result<()> {
         let rows = rows.iter().flatten().filter(|row| row[1] == FAILED);
         failed.extend(rows.map(|row| format!("{} on {node}", row[0])));
     }
-    ensure!(failed.is_empty(), "failed checks: {}", failed.join(", "));
+    ensure!(failed.is_empty(), "failed checks: {}", output::abridged(&failed, ", "));
     Ok(())
 }
 
@@ -87,4 +114,20 @@ pub(super) async fn rows(mut client: Client) -> anyhow::Result<Rows> {
         vec![check.name, status.to_owned(), check.reason]
     };
     Ok(client.health(HealthRequest {}).await?.into_inner().checks.into_iter().map(row).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn thousands_of_machines_take_a_row_for_each_status() {
+        let answer = |number: usize| {
+            let status = [FAILED, "Warning"].get(number % 1000).copied().unwrap_or("OK");
+            (format!("m{number}"), vec![["node", status, "why"].map(str::to_owned).to_vec()])
+        };
+        let rows = summary(&(0..5000).map(answer).collect::<Vec<_>>());
+        let lines: Vec<String> = rows.iter().map(|row| row.join(" ")).collect();
+        assert_eq!(lines, ["node OK 4990 m2: why", "node Warning 5 m1: why", "node Failed 5 m0: why"]);
+    }
 }

@@ -1,24 +1,28 @@
-//! upgrade and rollback: leads machines, one at a time, through writing a slot, the drain and the trial boot.
+//! upgrade and rollback: leads machines through writing a slot, the drain and the trial boot.
 //!
 //! All state is on the machines and their Nodes, so an interrupted run is resumed by running it again.
 
+mod batches;
 mod levels;
 mod plan;
 pub(crate) mod preflight;
 mod step;
 
+use std::collections::HashMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use apimachinery::duration;
+use futures_util::{StreamExt as _, stream};
 use machine_api::v1::upgrade_options::Source;
 use machine_api::v1::{UpgradeOptions, UpgradeStageRequest};
 use release::{Level, MANIFEST_SUFFIX, Release};
 
-use crate::machines::Machines;
+use crate::machines::{CONCURRENCY, Machines};
 use crate::{Global, confirm, output, progress};
+use batches::{Amount, Failures, Turn};
 use plan::Outage;
 use preflight::{Preflight, Survey};
 use step::{Plan, Step};
@@ -45,9 +49,15 @@ pub(crate) struct Upgrade {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
-    /// Take all machines in turn, and stop at the first that fails; not for a rollback
+    /// Take all machines; not for a rollback
     #[arg(long)]
     cluster: bool,
+    /// Workers of one zone to take at once: a number, or a share such as 5%
+    #[arg(long, default_value = "1", value_parser = Amount::parse, value_name = "AMOUNT")]
+    max_unavailable: Amount,
+    /// Workers that may fail, and are set aside, before the run stops: a number or a share
+    #[arg(long, default_value = "0", value_parser = Amount::parse, value_name = "AMOUNT")]
+    max_failures: Amount,
     /// Check the machines, the manifest and a local image, and show the order; changes nothing
     #[arg(long)]
     dry_run: bool,
@@ -144,40 +154,64 @@ async fn run(upgrade: Option<&Upgrade>, options: &Options, global: &Global) -> a
     ensure!(!options.cluster || global.nodes.is_empty(), "--cluster takes all machines; leave out -n");
     let seconds = options.health_timeout.as_secs();
     ensure!(machine_api::TRIAL_SECONDS.contains(&seconds), "--health-timeout must be from 10s to 12h");
+    ensure!(options.max_unavailable.of(1) > 0, "--max-unavailable must be more than 0");
     let machines = Machines::find(global).await?;
-    let machines =
+    let mut machines =
         if options.cluster { machines.require_complete().map(|()| machines) } else { machines.require_explicit() }?;
     let outage = match (options.allow_outage, options.cluster) {
         (true, _) => Outage::Accepted,
         (false, true) => Outage::Refused,
         (false, false) => Outage::OfOnlyMember,
     };
-    // Every machine is checked before the first one is changed.
-    let mut steps = Vec::new();
-    for (address, credentials) in machines.targets() {
-        let step = Step { address, credentials, image, options, outage, global };
-        let plan = step.check().await.with_context(|| step.address.clone())?;
-        steps.push((step, plan));
-    }
-    steps.sort_by_key(|(_, plan)| plan::rank(&plan.status, plan.version.as_deref()));
-    for (_, plan) in &steps {
-        plan.print();
-    }
-    let changes: Vec<&Plan> = steps.iter().map(|(_, plan)| plan).filter(|plan| plan.next_level != plan.level).collect();
+    let zones = std::mem::take(&mut machines.workers);
+    let step = |(address, credentials)| Step { address, credentials, image, options, outage, global };
+    let (steps, mut failures) = check_all(machines.targets().into_iter().map(step).collect(), &zones, options).await?;
+    let plans = || steps.iter().map(|(_, (_, plan))| plan);
+    plans().for_each(Plan::print);
+    let changes: Vec<&Plan> = plans().filter(|plan| plan.next_level != plan.level).collect();
     if !changes.is_empty() {
         check_levels(&changes, upgrade, global).await?;
     }
     if image.is_some_and(|image| image.options.no_way_back) && !options.dry_run {
-        let names: Vec<&str> = steps.iter().map(|(_, plan)| plan.status.hostname.as_str()).collect();
-        confirm::ask_in_cluster(global, &format!("upgrade {} with no way back", names.join(", ")))?;
-    }
-    for (step, plan) in steps.iter().filter(|_| !options.dry_run) {
-        step.perform(plan).await.with_context(|| plan.status.hostname.clone())?;
+        let names: Vec<String> = plans().map(|plan| plan.status.hostname.clone()).collect();
+        confirm::ask_in_cluster(global, &format!("upgrade {} with no way back", output::abridged(&names, ", ")))?;
     }
     if options.dry_run {
+        failures.finish()?;
         progress::println("the checks have passed; nothing was changed");
+        return Ok(());
     }
-    Ok(())
+    let size = options.max_unavailable.of(steps.iter().filter(|(turn, _)| turn.is_worker()).count());
+    let perform =
+        async |(step, plan): &(Step<'_>, Plan)| step.perform(plan).await.context(plan.status.hostname.clone());
+    batches::run(&steps, size, &mut failures, perform).await
+}
+
+/// Checks every machine before the first one is changed, and puts those that pass in their order. One that fails can
+/// be set aside only if it is known to be a worker, and thus has an entry in `zones`.
+async fn check_all<'a>(
+    steps: Vec<Step<'a>>,
+    zones: &HashMap<String, String>,
+    options: &Options,
+) -> anyhow::Result<(Vec<(Turn, (Step<'a>, Plan))>, Failures)> {
+    let workers = if zones.is_empty() { steps.len() } else { zones.len() };
+    let mut failures = Failures::allowing(options.max_failures.of(workers));
+    let mut checked = stream::iter(steps).map(|step| async { (step.check().await, step) }).buffered(CONCURRENCY);
+    let mut passed = Vec::new();
+    while let Some((plan, step)) = checked.next().await {
+        let zone = zones.get(&step.address);
+        match plan {
+            Ok(plan) => {
+                let (status, next) = (&plan.status, plan.version.as_deref());
+                let (rank, goes_back) = (plan::rank(status, next), plan::goes_back(status, next));
+                let turn = Turn { rank, reboots: next.is_some(), goes_back, zone: zone.cloned().unwrap_or_default() };
+                passed.push((turn, (step, plan)));
+            }
+            Err(error) => failures.add(zone.is_some(), vec![error.context(step.address)])?,
+        }
+    }
+    passed.sort_by(|(one, _), (other, _)| one.cmp(other));
+    Ok((passed, failures))
 }
 
 /// Checks the whole cluster for a run in which these machines change their level of Kubernetes.

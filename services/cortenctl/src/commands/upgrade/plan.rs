@@ -17,16 +17,18 @@ pub(super) enum Outage {
 /// Returns a key by which no worker is ever newer than a control plane: workers come last, unless they go back to a
 /// lower version. The leader is the last control plane, so that leadership moves once.
 pub(super) fn rank(machine: &UpgradeStatusResponse, next: Option<&str>) -> (Ordering, bool) {
-    let parse = |version| semver::Version::parse(version).ok();
-    let versions = next.and_then(parse).zip(parse(&machine.version));
-    // Unlike `<`, this ignores the commits, which have no order.
-    let goes_back = versions.is_some_and(|(next, now)| next.cmp_precedence(&now).is_lt());
-    let turn = match (machine.is_control_plane, goes_back) {
+    let turn = match (machine.is_control_plane, goes_back(machine, next)) {
         (true, _) => Ordering::Equal,
         (false, true) => Ordering::Less,
         (false, false) => Ordering::Greater,
     };
     (turn, machine.quorum.as_ref().is_some_and(|quorum| quorum.is_leader))
+}
+
+pub(super) fn goes_back(machine: &UpgradeStatusResponse, next: Option<&str>) -> bool {
+    let parse = |version| semver::Version::parse(version).ok();
+    // Unlike `<`, this ignores the commits, which have no order.
+    next.and_then(parse).zip(parse(&machine.version)).is_some_and(|(next, now)| next.cmp_precedence(&now).is_lt())
 }
 
 /// Fails if the store would have no quorum while this machine reboots.

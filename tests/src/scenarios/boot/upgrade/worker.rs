@@ -32,7 +32,14 @@ pub fn run(context: &Context) -> Result<()> {
 
         println!("  upgrading both");
         let image = images.sign("newer", &images.of_version(9)?)?;
-        let said = cluster.cortenctl(&["upgrade", "--cluster", "--allow-outage", "--image", &image])?;
+        let said = cluster.cortenctl(&[
+            "upgrade",
+            "--cluster",
+            "--allow-outage",
+            "--max-unavailable=100%",
+            "--image",
+            &image,
+        ])?;
         print!("{said}");
         let passed: Vec<&str> = said.lines().filter(|line| line.contains("in slot b is marked good")).collect();
         let [first, second] = passed[..] else { return Err(anyhow!("both machines should be marked good")) };

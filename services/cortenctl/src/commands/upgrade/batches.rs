@@ -1,0 +1,167 @@
+//! Takes workers in batches, and sets those aside that fail.
+
+use std::cmp::Ordering;
+use std::num::ParseIntError;
+
+use anyhow::{anyhow, bail};
+use futures_util::future::join_all;
+
+use crate::{output, progress};
+
+/// A number of workers, or a share of them, like upstream's `IntOrString`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Amount {
+    Count(usize),
+    Percent(usize),
+}
+
+impl Amount {
+    pub(super) fn parse(text: &str) -> Result<Self, String> {
+        let parsed: Result<_, ParseIntError> = match text.strip_suffix('%') {
+            Some(percent) => percent.parse().map(Self::Percent),
+            None => text.parse().map(Self::Count),
+        };
+        let is_valid = |amount: &Self| !matches!(amount, Self::Percent(101..));
+        parsed.ok().filter(is_valid).ok_or_else(|| "expected a number, or a share from 0% to 100%".to_owned())
+    }
+
+    /// Rounds a share up, as a DaemonSet's `maxUnavailable` does.
+    pub(super) fn of(self, workers: usize) -> usize {
+        match self {
+            Self::Count(count) => count,
+            Self::Percent(percent) => (workers * percent).div_ceil(100),
+        }
+    }
+}
+
+/// A machine's place in the run. Machines are taken in this order.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Turn {
+    /// See [`super::plan::rank`].
+    pub(super) rank: (Ordering, bool),
+    /// False if it has the image already. Those come first, since an interrupted run may have left them cordoned.
+    pub(super) reboots: bool,
+    /// True if it gets a lower version.
+    pub(super) goes_back: bool,
+    pub(super) zone: String,
+}
+
+impl Turn {
+    pub(super) fn is_worker(&self) -> bool {
+        self.rank.0 != Ordering::Equal
+    }
+}
+
+/// The workers that were set aside.
+pub(super) struct Failures {
+    allowed: usize,
+    errors: Vec<anyhow::Error>,
+}
+
+impl Failures {
+    pub(super) fn allowing(allowed: usize) -> Self {
+        Self { allowed, errors: Vec::new() }
+    }
+
+    /// Sets a worker aside.
+    ///
+    /// # Errors
+    /// The run must stop, because it is a control plane or one too many.
+    pub(super) fn add(&mut self, is_worker: bool, errors: Vec<anyhow::Error>) -> anyhow::Result<()> {
+        let goes_on = errors.is_empty() || (is_worker && self.errors.len() + errors.len() <= self.allowed);
+        for error in errors {
+            if goes_on {
+                progress::warn(&format!("set aside: {}", output::one_line(&error)));
+            }
+            self.errors.push(error);
+        }
+        match self.errors.len() {
+            _ if goes_on => Ok(()),
+            1 => Err(self.errors.remove(0)),
+            count => bail!("stopped after {count} machines failed: {}", self.list()),
+        }
+    }
+
+    /// Fails if any machine was set aside.
+    pub(super) fn finish(&self) -> anyhow::Result<()> {
+        match self.errors.len() {
+            0 => Ok(()),
+            count => Err(anyhow!("machines that were set aside: {count}: {}", self.list())),
+        }
+    }
+
+    fn list(&self) -> String {
+        output::abridged(&self.errors.iter().rev().map(output::one_line).collect::<Vec<_>>(), "; ")
+    }
+}
+
+/// Performs the steps, which are in the order of their turns: control planes one by one, and workers in batches of up
+/// to `size` from one zone. A batch ends before the next begins.
+pub(super) async fn run<T>(
+    steps: &[(Turn, T)],
+    size: usize,
+    failures: &mut Failures,
+    perform: impl AsyncFn(&T) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    for alike in steps.chunk_by(|(one, _), (next, _)| one == next) {
+        let turn = &alike[0].0;
+        if turn.goes_back && !turn.is_worker() {
+            failures.finish().map_err(|error| error.context("a worker would be newer than the control plane"))?;
+        }
+        for batch in alike.chunks(if turn.is_worker() { size } else { 1 }) {
+            let outcomes = join_all(batch.iter().map(|(_, step)| perform(step))).await;
+            failures.add(turn.is_worker(), outcomes.into_iter().filter_map(Result::err).collect())?;
+        }
+    }
+    failures.finish()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
+
+    use super::*;
+
+    #[test]
+    fn amounts_are_numbers_or_shares_that_round_up() {
+        for (text, expected) in [("3", Some(3)), ("0%", Some(0)), ("10%", Some(5)), ("101%", None), ("-1", None)] {
+            assert_eq!(Amount::parse(text).ok().map(|amount| amount.of(41)), expected, "{text}");
+        }
+    }
+
+    /// `c` stands for a control plane, another letter for a worker's zone, and a capital for a machine that fails.
+    /// Returns the batches, and the error.
+    async fn play(machines: &str, size: usize, allowed: usize, goes_back: bool) -> (String, String) {
+        let step = |name: char| {
+            let zone = name.to_ascii_lowercase();
+            let rank = if zone == 'c' { Ordering::Equal } else { Ordering::Greater };
+            (Turn { rank: (rank, false), reboots: true, goes_back, zone: zone.to_string() }, name)
+        };
+        let log = RefCell::new(String::new());
+        let perform = async |name: &char| {
+            log.borrow_mut().push(*name);
+            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+            log.borrow_mut().push(' ');
+            if name.is_uppercase() { Err(anyhow!("{name}")) } else { Ok(()) }
+        };
+        let steps: Vec<_> = machines.chars().map(step).collect();
+        let outcome = run(&steps, size, &mut Failures::allowing(allowed), perform).await;
+        let batches = log.borrow().split_whitespace().collect::<Vec<_>>().join(" ");
+        (batches, outcome.err().map(|error| error.to_string()).unwrap_or_default())
+    }
+
+    #[tokio::test]
+    async fn batches_stay_in_a_zone_and_stop_after_too_many_failures() {
+        for (machines, size, allowed, goes_back, batches, error) in [
+            ("ccaaab", 2, 0, false, "c c aa a b", ""),
+            ("cAaab", 1, 0, false, "c A", "A"),
+            ("cAaab", 2, 1, false, "c Aa a b", "machines that were set aside: 1: A"),
+            ("cAaBbb", 2, 1, false, "c Aa Bb", "stopped after 2 machines failed: B; A"),
+            ("Cca", 2, 9, false, "C", "C"),
+            ("Aac", 2, 1, true, "Aa", "a worker would be newer than the control plane"),
+        ] {
+            let expected = (batches.to_owned(), error.to_owned());
+            assert_eq!(play(machines, size, allowed, goes_back).await, expected, "{machines}");
+        }
+    }
+}
