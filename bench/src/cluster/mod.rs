@@ -1,13 +1,14 @@
 //! The load test of a large cluster, after upstream's (`clusterloader2/testing/load` in perf-tests): it creates,
 //! rescales, updates and deletes upstream's mix of [`workloads`] on hollow [`node`]s, and restarts the control plane.
 
+mod incidents;
 mod node;
 mod pod;
 mod report;
 mod watches;
 mod workloads;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -56,6 +57,9 @@ pub struct Options {
     /// Pods that are created, added or deleted per second; the default is that of upstream's largest job.
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..))]
     rate: u32,
+    /// After creating the pods, replay incidents that brought large clusters down, instead of the other phases.
+    #[arg(long)]
+    incidents: bool,
 }
 
 struct Test {
@@ -63,6 +67,8 @@ struct Test {
     admin: Client,
     fleet: Arc<Fleet>,
     nodes: usize,
+    /// The processes of each node that runs.
+    running_nodes: Vec<JoinSet<()>>,
     rate: f64,
     workloads: Vec<Workload>,
 }
@@ -71,30 +77,35 @@ struct Test {
 pub async fn run(options: Options) -> Result<()> {
     let programs = options.peer.map_or_else(|| options.program.path(), Ok)?;
     let nodes = usize::from(options.nodes);
-    node::reserve_descriptors(nodes)?;
+    // The incidents add nodes, and an agent to each.
+    node::reserve_descriptors(if options.incidents { nodes * 5 / 4 } else { nodes })?;
     let mut stack = Stack::start_api_on(Store::of(&programs), &programs, &API_FLAGS.map(str::to_owned), &[]).await?;
-    start_components(&mut stack, &programs)?;
+    start_components(&mut stack)?;
     let admin = stack.client()?;
     if programs.is_dir() {
         watches::grant_to_node_services(&admin).await?;
     }
     let workloads = workloads::mix(nodes);
     println!("{}: {nodes} nodes, {} workloads", programs.display(), workloads.len());
-    let mut test = Test { stack, admin, fleet: Arc::default(), nodes, rate: options.rate.into(), workloads };
+    let (fleet, running_nodes) = Default::default();
+    let mut test = Test { stack, admin, fleet, nodes, running_nodes, rate: options.rate.into(), workloads };
     let mut report = Report::new(&test.stack, &test.fleet);
 
-    let _nodes = test.join().await?;
+    test.join().await?;
     report.phase("join", &test.stack);
     test.create().await?;
     report.phase("create", &test.stack);
+    if options.incidents {
+        return incidents::run(&mut test, &mut report).await;
+    }
     test.rescale().await?;
     report.phase("rescale", &test.stack);
     test.update().await?;
     report.phase("update", &test.stack);
     report.read_latencies(&test.admin).await?;
     test.stop_control_plane()?;
-    report.restart();
-    test.resume(&programs).await?;
+    report.restart("kube-");
+    test.resume().await?;
     report.phase("restart", &test.stack);
     test.delete().await?;
     report.phase("delete", &test.stack);
@@ -102,27 +113,30 @@ pub async fn run(options: Options) -> Result<()> {
     report.finish(&test.admin).await
 }
 
-fn start_components(stack: &mut Stack, programs: &Path) -> Result<()> {
-    let more = if programs.is_dir() { &PEER_FLAGS[..] } else { &[] };
-    stack.start_component_with(Component::ControllerManager, &[&CONTROLLER_FLAGS, more].concat())?;
-    stack.start_component_with(Component::Scheduler, more)
+fn start_components(stack: &mut Stack) -> Result<()> {
+    start_component(stack, Component::ControllerManager)?;
+    start_component(stack, Component::Scheduler)
+}
+
+fn start_component(stack: &mut Stack, component: Component) -> Result<()> {
+    let own = if component == Component::ControllerManager { &CONTROLLER_FLAGS[..] } else { &[] };
+    let more = if stack.components.is_dir() { &PEER_FLAGS[..] } else { &[] };
+    stack.start_component_with(component, &[own, more].concat())
 }
 
 impl Test {
-    /// Starts the nodes, which live as long as the result, and waits until they take pods.
-    async fn join(&self) -> Result<JoinSet<()>> {
-        let mut tasks = JoinSet::new();
+    /// Starts the nodes that do not run yet, and waits until they take pods.
+    async fn join(&mut self) -> Result<()> {
         let mut turns = tokio::time::interval(Duration::from_secs_f64(1.0 / NODES_PER_SECOND));
-        for number in 0..self.nodes {
+        for number in self.running_nodes.len()..self.nodes {
             turns.tick().await;
-            node::start(&self.stack, number, &self.fleet, &mut tasks)?;
+            self.running_nodes.push(node::start(&self.stack, number, &self.fleet)?);
         }
         self.until("untainted nodes", async || {
             let nodes = self.admin.list(NODES, None, &ListParams::default()).await?.items;
             Ok(nodes.iter().filter(|node| node["spec"]["taints"].is_null()).count() == self.nodes)
         })
-        .await?;
-        Ok(tasks)
+        .await
     }
 
     async fn create(&self) -> Result<()> {
@@ -171,9 +185,9 @@ impl Test {
     }
 
     /// Starts the control plane, and waits until it has bound the pod of a new Deployment.
-    async fn resume(&mut self, programs: &Path) -> Result<()> {
+    async fn resume(&mut self) -> Result<()> {
         self.stack.run_api().await?;
-        start_components(&mut self.stack, programs)?;
+        start_components(&mut self.stack)?;
         let late = Workload::single("late");
         for (resource, object) in late.objects() {
             self.admin.create(resource, Some(&late.namespace), &object).await?;

@@ -32,6 +32,8 @@ const IMAGES: usize = 50;
 #[derive(Default)]
 pub struct Fleet {
     pub running: AtomicUsize,
+    /// The pods that were deleted while they ran.
+    pub ended: AtomicUsize,
     /// Of lists and watches, without HTTP and TLS.
     pub received_bytes: AtomicU64,
     pub lists: AtomicU64,
@@ -74,8 +76,9 @@ pub fn reserve_descriptors(nodes: usize) -> Result<()> {
     Ok(setrlimit(Resource::RLIMIT_NOFILE, most, most)?)
 }
 
-/// Starts the processes of a node in `tasks`.
-pub fn start(stack: &Stack, number: usize, fleet: &Arc<Fleet>, tasks: &mut JoinSet<()>) -> Result<()> {
+/// Starts the processes of a node, which live as long as the result.
+pub fn start(stack: &Stack, number: usize, fleet: &Arc<Fleet>) -> Result<JoinSet<()>> {
+    let mut tasks = JoinSet::new();
     let node = object(number);
     let name = apimachinery::meta::name(&node).to_owned();
     let mut kubelet = None;
@@ -91,7 +94,7 @@ pub fn start(stack: &Stack, number: usize, fleet: &Arc<Fleet>, tasks: &mut JoinS
     if let Some(client) = kubelet {
         tasks.spawn(run_kubelet(client, node, Arc::clone(fleet)));
     }
-    Ok(())
+    Ok(tasks)
 }
 
 async fn run_kubelet(client: Client, node: Value, fleet: Arc<Fleet>) {

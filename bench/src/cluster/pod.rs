@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::node::Fleet;
-use super::watches::{self, OWN_PODS, Received};
+use super::watches::{self, OWN_PODS};
 
 pub struct Kubelet {
     pub client: Client,
@@ -73,11 +73,6 @@ struct Status {
 }
 
 #[derive(Deserialize)]
-struct Page {
-    items: Vec<Pod>,
-}
-
-#[derive(Deserialize)]
 struct Event {
     #[serde(rename = "type")]
     kind: String,
@@ -115,16 +110,10 @@ impl Kubelet {
                 tasks.spawn(Arc::clone(&self).run_pod(pod, address, entry.is_deleted.subscribe()));
             }
         };
-        let receive = |received: Received<'_>| match received {
-            Received::Page(page) => {
-                let pods = serde_json::from_str::<Page>(page).into_iter().flat_map(|page| page.items);
-                pods.for_each(|pod| observe("ADDED", pod));
-            }
-            Received::Events(lines) => {
-                // The last may be an error, which is no pod.
-                let events = serde_json::Deserializer::from_slice(lines).into_iter::<Event>().map_while(Result::ok);
-                events.for_each(|event| observe(&event.kind, event.object));
-            }
+        let receive = |lines: &[u8]| {
+            // The last may be an error, which is no pod.
+            let events = serde_json::Deserializer::from_slice(lines).into_iter::<Event>().map_while(Result::ok);
+            events.for_each(|event| observe(&event.kind, event.object));
         };
         watches::reflect(self.client.clone(), OWN_PODS.replace("{node}", &self.node), &self.fleet, receive).await;
     }
@@ -140,6 +129,7 @@ impl Kubelet {
                 self.fleet.running.fetch_add(1, Ordering::Relaxed);
                 tokio::join!(self.record(&pod, &["Pulled", "Created", "Started"]), deleted);
                 self.fleet.running.fetch_sub(1, Ordering::Relaxed);
+                self.fleet.ended.fetch_add(1, Ordering::Relaxed);
                 self.record(&pod, &["Killing"]).await;
             }
         }

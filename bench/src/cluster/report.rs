@@ -14,7 +14,7 @@ use super::node::Fleet;
 
 const HISTOGRAM: &str = "apiserver_request_sli_duration_seconds_bucket{";
 /// Limits of the 99th percentile, in seconds.
-const CALL_SLO: f64 = 1.0;
+pub const CALL_SLO: f64 = 1.0;
 const LIST_SLO: f64 = 30.0;
 const STARTUP_SLO: f64 = 5.0;
 
@@ -71,12 +71,12 @@ impl Report {
         }
     }
 
-    /// Notes that all processes but the store are new from now on.
-    pub fn restart(&mut self) {
+    /// Notes that the processes whose names begin with `prefix` are new from now on.
+    pub fn restart(&mut self, prefix: &str) {
         self.since = Instant::now();
         self.processes
             .iter_mut()
-            .filter(|(name, _)| name.starts_with("kube-"))
+            .filter(|(name, _)| name.starts_with(prefix))
             .for_each(|(_, it)| it.seen_seconds = 0.0);
     }
 

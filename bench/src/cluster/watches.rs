@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use anyhow::Result;
 use client::resource::CLUSTERROLES;
-use client::{Client, Resource, query_string};
-use daemon::backoff::Backoff;
+use client::{Client, Resource};
+use daemon::backoff::{Backoff, jitter};
 use futures_util::StreamExt as _;
 use memchr::memmem;
 use serde_json::json;
@@ -19,6 +19,7 @@ use super::node::Fleet;
 pub const KUBELET: &str = "system:node";
 const SERVICES: &str = "/api/v1/services?";
 const SLICES: &str = "/apis/discovery.k8s.io/v1/endpointslices?";
+const NODE_VIEW: &str = "/apis/network.corten.dev/v1/nodes?";
 const OWN_NODE: &str = "/api/v1/nodes?fieldSelector=metadata.name%3D{node}";
 pub const OWN_PODS: &str = "/api/v1/pods?fieldSelector=spec.nodeName%3D{node}";
 
@@ -26,7 +27,7 @@ pub const OWN_PODS: &str = "/api/v1/pods?fieldSelector=spec.nodeName%3D{node}";
 /// pods and what they mount.
 pub const PROCESSES: [(&str, &[&str]); 8] = [
     (KUBELET, &[SERVICES, OWN_NODE, "/apis/storage.k8s.io/v1/csidrivers?"]),
-    ("system:pod-network", &["/api/v1/nodes?", "/apis/networking.k8s.io/v1/networkpolicies?"]),
+    ("system:pod-network", &[NODE_VIEW, "/apis/networking.k8s.io/v1/networkpolicies?"]),
     (
         "system:kube-proxy",
         &[
@@ -67,87 +68,65 @@ pub const PROCESSES: [(&str, &[&str]); 8] = [
 ];
 
 const VERSION: &[u8] = b"\"resourceVersion\":\"";
+const BOOKMARK: &[u8] = b"{\"type\":\"BOOKMARK\"";
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5)).jitter(1.0);
 
-/// What a server has sent.
-pub enum Received<'a> {
-    /// A page of a list.
-    Page(&'a str),
-    /// Whole events, one on each line.
-    Events(&'a [u8]),
-}
-
-/// Lists and watches a collection, whose path has a query. Returns only if the server lacks it, as upstream's lacks
-/// Corten's own resources.
-pub async fn reflect(client: Client, path: String, fleet: &Fleet, mut receive: impl FnMut(Received<'_>)) {
+/// Watches a collection, whose path has a query, beginning with its objects. `receive` gets whole events, one on each
+/// line. Returns only if the server lacks the resource, as upstream's lacks Corten's own.
+pub async fn reflect(client: Client, mut path: String, fleet: &Fleet, mut receive: impl FnMut(&[u8])) {
     let mut retry = RETRY;
     let mut version = String::new();
     loop {
-        let step = match version.is_empty() {
-            true => list(&client, &path, fleet, &mut receive).await.map(|listed| version = listed),
-            false => watch(&client, &path, &mut version, fleet, &mut receive).await,
-        };
-        match step {
-            Ok(()) if !version.is_empty() => retry.reset(),
-            Ok(()) => tokio::time::sleep(retry.next_delay()).await,
-            Err(error)
-                if path.contains(".corten.dev/") && error.status().is_some_and(|it| matches!(it.code, 403 | 404)) =>
-            {
-                return;
-            }
+        let before = version.clone();
+        let outcome = watch(&client, &path, &mut version, fleet, &mut receive).await;
+        if !version.is_empty() && version != before {
+            retry.reset();
+        }
+        let is_absent = |error: &client::Error| error.status().is_some_and(|it| matches!(it.code, 403 | 404));
+        let mut pause = retry.next_delay();
+        match outcome {
+            Ok(()) => {}
+            Err(error) if path == NODE_VIEW && is_absent(&error) => "/api/v1/nodes?".clone_into(&mut path),
+            Err(error) if path.contains(".corten.dev/") && is_absent(&error) => return,
             Err(error) => {
                 fleet.failed(&error);
-                tokio::time::sleep(retry.next_delay()).await;
+                pause = pause.max(jitter(error.retry_after().unwrap_or_default(), 0.5));
             }
         }
+        tokio::time::sleep(pause).await;
     }
 }
 
-async fn list(
-    client: &Client,
-    path: &str,
-    fleet: &Fleet,
-    receive: &mut impl FnMut(Received<'_>),
-) -> Result<String, client::Error> {
-    fleet.lists.fetch_add(1, Ordering::Relaxed);
-    let mut token = String::new();
-    loop {
-        let query = query_string(&[("limit", "500"), ("continue", &token)]);
-        let page = client.get_text(&format!("{path}&{}", &query[1..])).await?;
-        fleet.received_bytes.fetch_add(page.len() as u64, Ordering::Relaxed);
-        receive(Received::Page(&page));
-        // The list's own metadata precedes the items. That of a custom resource follows them, but its lists are empty.
-        let head = page.split_once("\"items\":[{").map_or(&*page, |(head, _)| head).as_bytes();
-        token = value_of(head, b"\"continue\":\"").unwrap_or_default().to_owned();
-        if token.is_empty() {
-            return Ok(value_of(head, VERSION).unwrap_or_default().to_owned());
-        }
-    }
-}
-
-/// Advances `version` until the watch ends, and clears it if it has expired.
+/// Advances `version` until the watch ends. It is empty until all objects have come, and when it has expired.
 async fn watch(
     client: &Client,
     path: &str,
     version: &mut String,
     fleet: &Fleet,
-    receive: &mut impl FnMut(Received<'_>),
+    receive: &mut impl FnMut(&[u8]),
 ) -> Result<(), client::Error> {
-    let path = format!("{path}&watch=true&allowWatchBookmarks=true&resourceVersion={version}");
+    let start = match version.as_str() {
+        "" => "sendInitialEvents=true&resourceVersionMatch=NotOlderThan".to_owned(),
+        version => format!("resourceVersion={version}"),
+    };
+    let path = format!("{path}&watch=true&allowWatchBookmarks=true&{start}");
     let mut chunks = client.get_stream(&path).await?;
+    fleet.lists.fetch_add(version.is_empty().into(), Ordering::Relaxed);
     let mut unfinished = Vec::new();
     while let Some(chunk) = chunks.next().await.transpose()? {
         fleet.received_bytes.fetch_add(chunk.len() as u64, Ordering::Relaxed);
         unfinished.extend_from_slice(&chunk);
         let Some(end) = memchr::memrchr(b'\n', &unfinished) else { continue };
         let last = &unfinished[memchr::memrchr(b'\n', &unfinished[..end]).map_or(0, |before| before + 1)..end];
-        receive(Received::Events(&unfinished[..end]));
+        receive(&unfinished[..end]);
         // Only an error lacks a version.
         let Some(newest) = value_of(last, VERSION) else {
             version.clear();
             return Ok(());
         };
-        newest.clone_into(version);
+        if !version.is_empty() || memmem::find(&unfinished[..end], BOOKMARK).is_some() {
+            newest.clone_into(version);
+        }
         unfinished = unfinished.split_off(end + 1);
     }
     Ok(())

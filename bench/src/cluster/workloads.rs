@@ -72,10 +72,7 @@ pub fn mix(nodes: usize) -> Vec<Workload> {
 }
 
 pub fn namespaces(nodes: usize) -> impl Iterator<Item = Value> {
-    // The default budget ends at about 2,100 such pods.
-    let namespace =
-        |n| json!({"metadata": {"name": format!("load-{n}"), "labels": {(node_services::budget::LABEL): "2"}}});
-    (0..nodes.div_ceil(NODES_PER_NAMESPACE)).map(namespace)
+    (0..nodes.div_ceil(NODES_PER_NAMESPACE)).map(|n| json!({"metadata": {"name": format!("load-{n}")}}))
 }
 
 pub fn daemon_set(nodes: usize, version: usize) -> Value {

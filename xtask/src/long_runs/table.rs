@@ -12,6 +12,7 @@ const VARIATIONS: &[&str] = &[
     "api history --rounds 4000",
     "api identity --thorough",
     "api twin --thorough",
+    "benchmark cluster --incidents",
     "e2e --driver namespace control_plane_faults --rounds 200 --seed 7",
     "e2e --driver namespace device_manager --rounds 30 --seed 7",
     "e2e --driver namespace leftovers --rounds 1000",

@@ -1,0 +1,161 @@
+//! Incidents that brought large clusters down, one after another on a full cluster. In none may a healthy node be taken
+//! for lost or a pod be evicted, and an administrator's writes must stay within the SLO of an API call.
+
+use std::cell::RefCell;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+use apimachinery::meta;
+use client::resource::{CLUSTERROLES, EVENTS, NAMESPACES, NODES, SERVICES};
+use client::{Client, ListParams, Patch, Resource};
+use daemon::backoff::jitter;
+use futures_util::future::{LocalBoxFuture, join_all};
+use futures_util::{FutureExt as _, TryStreamExt as _};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use serde_json::json;
+use tests::support::shapes;
+use tests::support::stack::Component;
+
+use super::report::{CALL_SLO, Report};
+use super::workloads::{DAEMON_SET, DAEMONSETS, FIRST_NAMESPACE};
+use super::{Test, start_component};
+
+/// Longer than the 50 seconds after which a silent node is given up.
+const GRACE: Duration = Duration::from_secs(60);
+const PROBE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Causes an outage and ends it. The administrator is measured only afterwards.
+type Outage = for<'a> fn(&'a mut Test, &'a mut Report) -> LocalBoxFuture<'a, Result<()>>;
+/// Runs while the administrator is measured.
+type Load = for<'a> fn(&'a mut Test) -> LocalBoxFuture<'a, Result<()>>;
+
+const NO_OUTAGE: Outage = |_, _| async { Ok(()) }.boxed_local();
+const RECOVERY: Load = |_| tokio::time::sleep(GRACE).map(Ok).boxed_local();
+
+/// Numbers are issues of kubernetes/kubernetes. The last leaves nodes dead.
+const INCIDENTS: [(&str, Outage, Load); 7] = [
+    ("the API server restarts (#86483)", |test, report| restart_api_server(test, report).boxed_local(), RECOVERY),
+    ("an agent on every node keeps listing all nodes", NO_OUTAGE, |test| agents(test, "nodes", GRACE).boxed_local()),
+    ("an agent on every node lists all pods", NO_OUTAGE, |test| agents(test, "pods", Duration::ZERO).boxed_local()),
+    ("the store takes no writes, as when it is full", |test, _| freeze_store(test).boxed_local(), RECOVERY),
+    ("nodes join a Service that spans all", NO_OUTAGE, |test| grow_behind_service(test).boxed_local()),
+    ("the controller manager restarts (#22669)", |test, report| restart_manager(test, report).boxed_local(), RECOVERY),
+    ("a fifth of the nodes die (#77733)", NO_OUTAGE, |test| lose_nodes(test).boxed_local()),
+];
+
+pub async fn run(test: &mut Test, report: &mut Report) -> Result<()> {
+    let metadata = json!({"name": "agents"});
+    let binding = json!({"metadata": metadata, "roleRef": {"kind": "ClusterRole", "name": "agents"},
+        "subjects": [{"kind": "Group", "name": "system:serviceaccounts"}]});
+    let rule = json!({"apiGroups": [""], "resources": ["nodes", "pods"], "verbs": ["list"]});
+    test.admin.create(CLUSTERROLES, None, &json!({"metadata": metadata, "rules": [rule]})).await?;
+    let bindings = Resource { plural: "clusterrolebindings", kind: "ClusterRoleBinding", ..CLUSTERROLES };
+    test.admin.create(bindings, None, &binding).await?;
+    let mut missed = Vec::new();
+    for (name, outage, load) in INCIDENTS {
+        outage(test, report).await.context(name)?;
+        let (admin, latencies) = (test.stack.client()?, RefCell::new(Vec::new()));
+        tokio::select! {
+            outcome = load(test) => outcome.context(name)?,
+            outcome = probe(&admin, &latencies) => outcome.with_context(|| format!("{name}: the administrator"))?,
+        }
+        report.phase(name, &test.stack);
+        let mut latencies = latencies.into_inner();
+        latencies.sort_by(f64::total_cmp);
+        let slow = latencies.get(latencies.len() * 99 / 100).copied().unwrap_or(f64::INFINITY);
+        println!("  an administrator's write takes {slow:.2} s at the 99th percentile");
+        missed.extend((slow > CALL_SLO).then_some(name));
+        check_unharmed(test).await.context(name)?;
+    }
+    ensure!(missed.is_empty(), "the SLO was missed while {}", missed.join("; "));
+    Ok(())
+}
+
+/// Writes until it fails.
+async fn probe(admin: &Client, latencies: &RefCell<Vec<f64>>) -> Result<()> {
+    loop {
+        let patch =
+            Patch::Merge(json!({"metadata": {"annotations": {"probed": apimachinery::time::now_rfc3339_micro()}}}));
+        let started = Instant::now();
+        admin.patch(DAEMONSETS, Some(FIRST_NAMESPACE), DAEMON_SET, None, &patch).await?;
+        latencies.borrow_mut().push(started.elapsed().as_secs_f64());
+        tokio::time::sleep(PROBE_INTERVAL).await;
+    }
+}
+
+async fn check_unharmed(test: &Test) -> Result<()> {
+    let params = ListParams { field_selector: "reason=NodeNotReady".to_owned(), ..ListParams::default() };
+    let events = test.admin.list(EVENTS, None, &params).await?.items;
+    let is_lost = |number: &usize| {
+        let node = shapes::node(*number);
+        events.iter().any(|event| event["involvedObject"]["name"] == meta::name(&node))
+    };
+    let lost = (0..test.running_nodes.len()).filter(is_lost).count();
+    let evicted = test.fleet.ended.load(Ordering::Relaxed);
+    ensure!(lost == 0 && evicted == 0, "{lost} healthy nodes were taken for lost, and {evicted} pods were evicted");
+    Ok(())
+}
+
+async fn restart_api_server(test: &mut Test, report: &mut Report) -> Result<()> {
+    test.stack.kill("kube-apiserver")?;
+    report.restart("kube-apiserver");
+    test.stack.run_api().await
+}
+
+async fn restart_manager(test: &mut Test, report: &mut Report) -> Result<()> {
+    test.stack.kill(Component::ControllerManager.name())?;
+    report.restart(Component::ControllerManager.name());
+    start_component(&mut test.stack, Component::ControllerManager)
+}
+
+/// Lists a resource from every node, as one ServiceAccount, and again until `duration` is over. An agent that is
+/// refused tries again within that time, like client-go.
+async fn agents(test: &mut Test, plural: &str, duration: Duration) -> Result<()> {
+    let (path, started) = (format!("/api/v1/{plural}?resourceVersion=0"), Instant::now());
+    let list = async |client: &Client| client.get_stream(&path).await?.try_for_each(async |_| Ok(())).await;
+    let agent = async |client: Client| {
+        while started.elapsed() < GRACE {
+            match list(&client).await {
+                Ok(()) if started.elapsed() >= duration => return,
+                Ok(()) => {}
+                Err(error) => tokio::time::sleep(jitter(error.retry_after().unwrap_or(PROBE_INTERVAL), 0.5)).await,
+            }
+        }
+    };
+    let user = format!("system:serviceaccount:{FIRST_NAMESPACE}:{DAEMON_SET}");
+    let clients = (0..test.nodes).map(|_| test.stack.client_as(&user, "system:serviceaccounts"));
+    let clients: Vec<Client> = clients.collect::<Result<_>>()?;
+    let _ = tokio::time::timeout(GRACE, join_all(clients.into_iter().map(&agent))).await;
+    Ok(())
+}
+
+async fn freeze_store(test: &mut Test) -> Result<()> {
+    let store = Pid::from_raw(test.stack.pid("store").or_else(|_| test.stack.pid("etcd"))?.try_into()?);
+    kill(store, Signal::SIGSTOP)?;
+    tokio::time::sleep(GRACE).await;
+    kill(store, Signal::SIGCONT)?;
+    test.until("a ready API server", async || Ok(test.admin.get(NAMESPACES, None, FIRST_NAMESPACE).await.is_ok())).await
+}
+
+async fn grow_behind_service(test: &mut Test) -> Result<()> {
+    let spec = json!({"selector": {"name": DAEMON_SET}, "ports": [{"port": 80, "targetPort": "http"}]});
+    test.admin
+        .create(SERVICES, Some(FIRST_NAMESPACE), &json!({"metadata": {"name": DAEMON_SET}, "spec": spec}))
+        .await?;
+    test.nodes += test.nodes.div_ceil(10);
+    test.join().await?;
+    test.until_available().await
+}
+
+async fn lose_nodes(test: &mut Test) -> Result<()> {
+    let dead = test.nodes.div_ceil(5);
+    test.running_nodes.truncate(test.nodes - dead);
+    tokio::time::sleep(GRACE).await;
+    test.until("unready nodes", async || {
+        let nodes = test.admin.list(NODES, None, &ListParams::default()).await?.items;
+        Ok(nodes.iter().filter(|node| !meta::is_condition_true(node, "Ready")).count() >= dead)
+    })
+    .await
+}
