@@ -1,10 +1,15 @@
 //! The key index: the revisions at which each key changed. Pure and in memory; values stay on disk.
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
+use std::ops::{Bound, RangeInclusive};
 
 use super::KeyRange;
 use crate::schema::Revision;
+
+/// Bounds the time for which [`Index::few_changes`] holds writers up to some milliseconds.
+const MAX_SEARCHED_KEYS: usize = 100_000;
+/// Beyond this many, reading records one by one is no longer much cheaper than reading all.
+const FEW_CHANGES: usize = 1000;
 
 /// A change of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,6 +51,9 @@ impl KeyIndex {
     }
 }
 
+/// The revision of a change, with its key if it is a deletion, which has nothing else to load.
+pub type Found = (Revision, Option<Box<[u8]>>);
+
 /// Counters of a key after a put.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Written {
@@ -82,6 +90,25 @@ impl Index {
     pub fn live<'a>(&'a self, range: &KeyRange, at: i64) -> impl Iterator<Item = (&'a [u8], Revision)> + use<'a> {
         let keys = (!range.is_empty()).then(|| self.keys.range::<[u8], _>(range.bounds()));
         keys.into_iter().flatten().filter_map(move |(key, history)| Some((&key[..], history.live_at(at)?)))
+    }
+
+    /// Lists the changes of a key range within `revisions` in their order. `None` if finding them would cost more
+    /// than to read all records of those revisions.
+    pub fn few_changes(&self, range: &KeyRange, revisions: RangeInclusive<i64>) -> Option<Vec<Found>> {
+        let (from, to) = revisions.into_inner();
+        let most_keys = usize::try_from(to - from + 1).ok()?.saturating_mul(16).min(MAX_SEARCHED_KEYS);
+        let keys = (!range.is_empty()).then(|| self.keys.range::<[u8], _>(range.bounds()));
+        let mut changes = Vec::new();
+        for (seen, (key, history)) in keys.into_iter().flatten().enumerate() {
+            let later = &history.marks[history.marks.partition_point(|mark| mark.main < from)..];
+            let within = later.iter().take_while(|mark| mark.main <= to).take(FEW_CHANGES + 1);
+            changes.extend(within.map(|mark| (mark.revision(), mark.tombstone.then(|| key.clone()))));
+            if seen == most_keys || changes.len() > FEW_CHANGES {
+                return None;
+            }
+        }
+        changes.sort_unstable();
+        Some(changes)
     }
 
     /// Records a put and returns the key's new counters.
@@ -227,6 +254,9 @@ mod tests {
                     index.visit(&KeyRange::From(Bytes::from_static(&[0])), at, |key, revision| seen.push((key[0], revision)));
                     let expected: Vec<_> = (0..6u8).filter_map(|k| Some((k, model.find(k, at)?))).collect();
                     prop_assert_eq!(&seen, &expected, "at {}", at);
+                    let later = model.changes.iter().filter(|(key, revision, _)| *key >= 2 && revision.main >= at);
+                    let later: Vec<_> = later.map(|(key, revision, is_deletion)| (*revision, is_deletion.then(|| [*key].into()))).collect();
+                    prop_assert_eq!(index.few_changes(&KeyRange::From(Bytes::from_static(&[2])), at..=now), Some(later));
                     // What a reader can reach was never removed from disk.
                     prop_assert!(seen.iter().all(|(_, revision)| !gone.contains(revision)));
                 }

@@ -180,15 +180,33 @@ impl Mvcc {
         records.load(found).map(Some)
     }
 
-    /// Calls `visit` with every record from revision `from` to `to` in order, until it returns false.
+    /// Calls `visit` with the records of a key range from revision `from` to `to` in order, until it returns false.
+    /// Unless the index can tell which those are, it gets the records of other keys too.
     ///
     /// # Errors
     /// `from` is compacted, a record is corrupt, or the disk failed.
-    pub fn history<F>(&self, from: i64, to: i64, mut visit: F) -> Result<(), Error>
+    pub fn history<F>(&self, range: &KeyRange, from: i64, to: i64, mut visit: F) -> Result<(), Error>
     where
         F: FnMut(Revision, bool, KeyValue) -> Result<bool, Error>,
     {
         let _stable = self.stable.read();
+        let few = {
+            let index = self.index.read();
+            let changes = index.few_changes(range, from..=to).filter(|_| from >= self.compacted());
+            changes.map(|changes| (changes, self.engine.snapshot()))
+        };
+        if let Some((changes, records)) = few {
+            for (revision, deleted) in changes {
+                let tombstone =
+                    |key: Box<[u8]>| KeyValue { key: key.into(), mod_revision: revision.main, ..KeyValue::default() };
+                let is_deletion = deleted.is_some();
+                let kv = deleted.map_or_else(|| records.load(revision), |key| Ok(tombstone(key)))?;
+                if !visit(revision, is_deletion, kv)? {
+                    break;
+                }
+            }
+            return Ok(());
+        }
         let mut first = true;
         let check = |first: &mut bool| -> Result<(), Error> {
             // The check comes after the iterator is created, which keeps records visible that are deleted later.

@@ -384,7 +384,7 @@ fn read_history(
     let mut bytes = 0;
     let mut records = 0;
     let mut last = from;
-    mvcc.history(from, to, |revision, tombstone, kv| {
+    mvcc.history(range, from, to, |revision, tombstone, kv| {
         if revision.main != last && (bytes > RESPONSE_BYTES || records >= HISTORY_RECORDS) {
             // A step ends only between revisions.
             step.through = revision.main - 1;
