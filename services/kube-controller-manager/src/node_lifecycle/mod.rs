@@ -25,6 +25,8 @@ use crate::worker::{self, Next};
 use zones::{Eviction, Zones};
 
 const WORKERS: usize = 4;
+/// A kubelet gives up the renewal of its Lease after this time.
+const SLOW: Duration = Duration::from_secs(10);
 const NODE_LEASE_NAMESPACE: &str = "kube-node-lease";
 
 struct Controller {
@@ -38,6 +40,8 @@ struct Controller {
     last_heartbeat: Mutex<HashMap<String, Instant>>,
     /// The resource version of each node's Lease at its last heartbeat.
     lease_versions: Mutex<HashMap<String, String>>,
+    /// The last time at which the API server failed us. It will have failed the nodes too, so their grace starts anew.
+    outage: Mutex<Option<Instant>>,
     /// Unresponsive nodes whose pods have been marked not ready.
     marked: Mutex<HashSet<String>>,
     zones: Mutex<Zones>,
@@ -53,6 +57,7 @@ pub async fn run(context: Context) {
         events: context.events,
         last_heartbeat: Mutex::default(),
         lease_versions: Mutex::default(),
+        outage: Mutex::default(),
         marked: Mutex::default(),
         zones: Mutex::default(),
     });
@@ -105,6 +110,7 @@ async fn sync(controller: &Controller, name: String) -> Result<Next, Error> {
         return Ok(Next::Done);
     };
     let silence = controller.last_heartbeat.lock().entry(name.clone()).or_insert_with(Instant::now).elapsed();
+    let silence = controller.outage.lock().map_or(silence, |at| at.elapsed().min(silence));
     let left = plan::grace(&node, controller.grace).saturating_sub(silence);
     let now = Timestamp::now();
     let mut node = Value::clone(&node);
@@ -112,8 +118,10 @@ async fn sync(controller: &Controller, name: String) -> Result<Next, Error> {
         && let Some(conditions) = plan::unknown_conditions(&node, now)
     {
         // The silence may be that of our own watch, and evicting a healthy node's pods costs more than one request.
-        match controller.client.get(LEASES, Some(NODE_LEASE_NAMESPACE), &name).await {
+        let asked = Instant::now();
+        match controller.noting_outage(controller.client.get(LEASES, Some(NODE_LEASE_NAMESPACE), &name)).await {
             Ok(lease) if controller.observe_lease(&lease) => return Ok(Next::After(Duration::ZERO)),
+            _ if controller.outage.lock().is_some_and(|at| at >= asked) => return Ok(Next::After(Duration::ZERO)),
             // The role that an older API server of upstream gives us has no access to Leases.
             Err(error) if error.status().is_none_or(|status| ![403, 404].contains(&status.code)) => {
                 return Err(error.into());
@@ -122,7 +130,8 @@ async fn sync(controller: &Controller, name: String) -> Result<Next, Error> {
         }
         warn!(node = %name, seconds = silence.as_secs(), "no heartbeat from node within the grace period");
         let patch = Patch::Strategic(json!({"status": {"conditions": conditions}}));
-        match ignore_not_found(controller.client.patch(NODES, None, &name, Some("status"), &patch).await)? {
+        let patched = controller.noting_outage(controller.client.patch(NODES, None, &name, Some("status"), &patch));
+        match ignore_not_found(patched.await)? {
             Some(patched) => node = patched,
             None => return Ok(Next::Done),
         }
@@ -154,6 +163,21 @@ async fn sync(controller: &Controller, name: String) -> Result<Next, Error> {
 }
 
 impl Controller {
+    /// Notes an outage if a request is slow, or fails through the fault of the server.
+    async fn noting_outage(
+        &self,
+        request: impl Future<Output = Result<Value, client::Error>>,
+    ) -> Result<Value, client::Error> {
+        let asked = Instant::now();
+        let outcome = request.await;
+        let has_failed = outcome.as_ref().is_err_and(|error| error.status().is_none_or(|status| status.code >= 500));
+        if has_failed || asked.elapsed() > SLOW {
+            warn!("the API server was unavailable: the grace period of all nodes starts anew");
+            *self.outage.lock() = Some(Instant::now());
+        }
+        outcome
+    }
+
     /// Records a heartbeat if the Lease has changed, and tells whether it has.
     fn observe_lease(&self, lease: &Value) -> bool {
         let (name, version) = (meta::name(lease), meta::resource_version(lease));
