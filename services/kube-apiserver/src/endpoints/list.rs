@@ -117,6 +117,13 @@ pub async fn read(
             let page = at_revision(call, target, options, &token.start, revision).await;
             page.map_err(|e| if e.code() == 410 { pagination::expired(token) } else { e })
         }
+        (None, VersionMatch::MostRecent) if !storage::is_cached(&target.res) => {
+            from_store(call, target, options, "", 0).await
+        }
+        (None, VersionMatch::NotOlderThan(revision)) if !storage::is_cached(&target.res) => {
+            let newest = call.state.storage.store().revision().await?;
+            from_store(call, target, options, "", newest.max(revision)).await
+        }
         // As upstream, only paginated lists without selectors bypass an unready cache. Their error names the unreadable
         // object, if that is what blocks the cache.
         (None, VersionMatch::MostRecent | VersionMatch::NotOlderThan(_))
@@ -169,8 +176,9 @@ async fn at_revision(
     start: &str,
     revision: i64,
 ) -> Result<(Vec<Arc<Stored>>, ListMeta), ApiError> {
-    let cacher = call.state.storage.cache(&target.res);
     if revision > 0
+        && storage::is_cached(&target.res)
+        && let cacher = call.state.storage.cache(&target.res)
         && cacher.is_ready()
         && let Some(page) = cached_page(&cacher, target, options, (start, Some(revision)), options.limit)
     {

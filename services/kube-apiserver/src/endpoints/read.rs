@@ -2,7 +2,7 @@
 
 use super::{Target, encode};
 use crate::context::Call;
-use crate::storage::{Stored, keys};
+use crate::storage::{Stored, is_cached, keys};
 use crate::transport::body::Response;
 use api_resources::errors::ApiError;
 use std::sync::Arc;
@@ -17,10 +17,13 @@ pub async fn get(call: &Call, target: &Target) -> Result<Response, ApiError> {
 pub async fn find(call: &Call, target: &Target) -> Result<Arc<Stored>, ApiError> {
     let res = &target.res;
     let storage = &call.state.storage;
-    let found = match call.query.get("resourceVersion") {
-        "" => storage.get(res, &target.namespace, &target.name).await?,
-        text => {
-            let revision = parse_resource_version(text).map_err(ApiError::bad_request)?;
+    let revision = match call.query.get("resourceVersion") {
+        "" => None,
+        text => Some(parse_resource_version(text).map_err(ApiError::bad_request)?),
+    };
+    let found = match revision.filter(|_| is_cached(res)) {
+        None => storage.get(res, &target.namespace, &target.name).await?,
+        Some(revision) => {
             let cacher = storage.cache(res);
             cacher.wait_for_revision(revision).await?;
             cacher.get(&keys::relative(res, &target.namespace, &target.name))

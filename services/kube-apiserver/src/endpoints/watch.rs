@@ -2,7 +2,7 @@
 //! history, and is woken only by events in its [`Scope`].
 
 use super::encode::{self, ListMeta};
-use super::list::ListOptions;
+use super::list::{self, ListOptions, VersionMatch};
 use super::{Target, network_view, read, watch_socket};
 use crate::authz::node_identity::NodeIdentity;
 use crate::context::Call;
@@ -13,7 +13,7 @@ use crate::storage::cache::{Event, EventKind, Frame, TooOld, frame};
 use crate::storage::cacher::Subscription;
 use crate::storage::scope::Scope;
 use crate::storage::selection::Selection;
-use crate::storage::{Cacher, Stored};
+use crate::storage::{Cacher, Stored, is_cached};
 use crate::transport::body::{Request, Response, StreamError};
 use crate::transport::negotiate::{self, Encoding, Form, RESPONSE_MEDIA_TYPES};
 use crate::transport::{body, respond};
@@ -138,7 +138,11 @@ pub async fn watch(call: Call, target: Target, request: Request) -> Result<Respo
     let cacher = call.state.storage.cache(&target.res);
     cacher.check_watchable()?;
     let subscription = cacher.subscribe_to(Scope::of(&target.res, &target.namespace, &options.selection));
-    let (initial, reached, start, failure) = match begin(&cacher, subscription.scope(), options.from).await {
+    let begun = match is_cached(&target.res) {
+        true => begin(&cacher, subscription.scope(), options.from).await,
+        false => Box::pin(begin_from_store(&call, &target, &options, &cacher)).await,
+    };
+    let (initial, reached, start, failure) = match begun {
         Ok((initial, reached, start)) => (initial, reached, start, None),
         // Clients expect these errors as an ERROR event, not as an HTTP status.
         Err(error)
@@ -193,8 +197,10 @@ pub async fn watch(call: Call, target: Target, request: Request) -> Result<Respo
     Ok(respond::with_type(200, media_type, body::stream(stream)))
 }
 
-/// Returns the initial objects, their revision, and the cursor to continue from.
-async fn begin(cacher: &Cacher, scope: &Scope, from: WatchStart) -> Result<(Vec<Arc<Stored>>, i64, u64), ApiError> {
+/// The initial objects, their revision, and the cursor to continue from.
+type Beginning = (Vec<Arc<Stored>>, i64, u64);
+
+async fn begin(cacher: &Cacher, scope: &Scope, from: WatchStart) -> Result<Beginning, ApiError> {
     match from {
         WatchStart::State(revision) => {
             match revision {
@@ -215,6 +221,27 @@ async fn begin(cacher: &Cacher, scope: &Scope, from: WatchStart) -> Result<(Vec<
             Ok((Vec::new(), revision, cursor))
         }
     }
+}
+
+/// Like [`begin`], for a resource whose cache has only a history.
+async fn begin_from_store(
+    call: &Call,
+    target: &Target,
+    options: &Options,
+    cacher: &Cacher,
+) -> Result<Beginning, ApiError> {
+    cacher.wait_for_revision(0).await?;
+    let (initial, revision) = match options.from {
+        WatchStart::State(revision) => {
+            let at = revision.map_or(VersionMatch::MostRecent, VersionMatch::NotOlderThan);
+            let all = ListOptions { selection: options.selection.clone(), limit: 0, token: None, at };
+            list::read(call, target, &all).await.map(|(objects, meta)| (objects, meta.revision))?
+        }
+        WatchStart::After(0) => (Vec::new(), call.state.storage.store().revision().await?),
+        WatchStart::After(revision) => (Vec::new(), revision),
+    };
+    let (_, revision, cursor) = begin(cacher, &Scope::All, WatchStart::After(revision)).await?;
+    Ok((initial, revision, cursor))
 }
 
 fn too_old(revision: i64, cacher: &Cacher) -> ApiError {

@@ -17,7 +17,7 @@ use crate::transport::body::{Request, Response};
 use crate::transport::query::Query;
 use crate::transport::{negotiate, respond};
 use crate::user::UserInfo;
-use crate::{authn, authz, bootstrap, config, endpoints, metrics, telemetry};
+use crate::{authn, authz, bootstrap, config, endpoints, metrics, storage, telemetry};
 use api_resources::errors::ApiError;
 use api_resources::warnings::{self, Deprecation};
 use futures_util::FutureExt;
@@ -311,7 +311,7 @@ fn work(call: &Call) -> Work {
         limit,
         single: !a.name.is_empty(),
         selective: !query.get("labelSelector").is_empty() || !query.get("fieldSelector").is_empty(),
-        cached: a.verb == "watch" || !exact,
+        cached: storage::is_cached(res) && (a.verb == "watch" || !exact),
     }
 }
 

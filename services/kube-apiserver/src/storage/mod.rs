@@ -47,6 +47,12 @@ use tokio_util::sync::DropGuard;
 /// The lifetime of a [fence](Storage::fence_off): far longer than a request runs or a server lags.
 const FENCE_SECONDS: i64 = 3600;
 
+/// Tells whether a resource's objects are kept in memory. As upstream, Events are not: they outnumber all other objects
+/// and are rarely read. Their watch cache has only a history, and runs only once somebody has watched them.
+pub fn is_cached(res: &Resource) -> bool {
+    !res.has_ttl
+}
+
 /// Conditions that an object must meet to be updated or deleted.
 #[derive(Clone, Debug, Default)]
 pub struct Preconditions {
@@ -163,7 +169,9 @@ impl Storage {
             return Ok(Some(cached));
         }
         // Start the watch cache, so that later reads can use it.
-        self.cache(res);
+        if is_cached(res) {
+            self.cache(res);
+        }
         // Boxed to keep the future small for cache hits.
         Box::pin(async move {
             let found = self.0.store.timed("get", res, self.0.store.get(&key)).await?;
@@ -418,9 +426,12 @@ impl Storage {
         (cacher, running)
     }
 
-    /// Returns `None` if the resource's watch cache is not running.
+    /// Returns `None` if the resource's watch cache is not running, and a guess if it is not [cached](is_cached).
     pub fn stats(&self, res: &Resource) -> Option<Stats> {
-        self.running(res).map(|cache| cache.stats())
+        match is_cached(res) {
+            true => self.running(res).map(|cache| cache.stats()),
+            false => Some(Stats { count: 10_000, bytes: 10_000_000 }),
+        }
     }
 
     /// Tells whether any watch cache is [cut off](Cacher::is_cut_off) from the store.
@@ -431,7 +442,8 @@ impl Storage {
     /// Returns the object count of every running watch cache.
     pub fn sizes(&self) -> Vec<(Arc<Resource>, usize)> {
         let caches = self.0.caches.lock();
-        let mut sizes: Vec<_> = caches.values().map(|c| (c.resource().clone(), c.len())).collect();
+        let mut sizes: Vec<_> =
+            caches.values().filter(|c| is_cached(c.resource())).map(|c| (c.resource().clone(), c.len())).collect();
         sizes.sort_unstable_by(|(a, _), (b, _)| {
             (a.group(), a.plural(), a.version()).cmp(&(b.group(), b.plural(), b.version()))
         });

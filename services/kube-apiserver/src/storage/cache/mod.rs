@@ -298,6 +298,15 @@ impl Cache {
         self.advance(revision);
     }
 
+    /// Records a change in the history alone.
+    pub fn pass_on(&mut self, key: &str, (revision, object, previous): Change, now: Instant) {
+        [&object, &previous].into_iter().flatten().for_each(|state| self.dispatch(key, state));
+        let size = object.as_ref().map_or(0, |object| object.size());
+        let event = Event::new(revision, object, previous, now, self.held.clone());
+        event.charge(size);
+        self.push(event);
+    }
+
     /// Tells the watchers of an object's state about the event that is pushed next.
     fn dispatch(&mut self, key: &str, state: &Stored) {
         self.dispatcher.dispatch(key, state, self.end_cursor(), self.first);

@@ -2,13 +2,12 @@
 //!
 //! Not in upstream, where a restarted server answers 410 and all nodes list everything (kubernetes/kubernetes#86483).
 
-use super::{Cacher, PROGRESS_RETRY_INTERVAL, create_request, progress_request, relative};
+use super::{Cacher, PROGRESS_RETRY_INTERVAL, create_request, progress_request};
 use crate::storage::cache::{BUDGET, Change};
 use crate::storage::etcd::StoreError;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 use store_api::mvccpb::Event;
-use store_api::mvccpb::event::EventType;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
@@ -39,9 +38,7 @@ impl Cacher {
         let attempt = async {
             let mut attempts = self.backfill.lock().await;
             let (missing, room) = (revision..self.oldest_revision(), self.cache.read().room());
-            // Only a progress notification tells that no more events will come.
-            let is_possible = room > 0 && self.progress.read().is_some();
-            if missing.is_empty() || !is_possible || revision <= attempts.refused || attempts.count == MAX_ATTEMPTS {
+            if missing.is_empty() || room == 0 || revision <= attempts.refused || attempts.count == MAX_ATTEMPTS {
                 return;
             }
             attempts.count += 1;
@@ -60,24 +57,17 @@ impl Cacher {
         let prefix = self.store.prefix(&self.res);
         let mut changes = Vec::new();
         for event in self.read_events(&prefix, revisions, room).await? {
-            let Some(entry) = &event.kv else { continue };
-            let is_deletion = event.r#type() == EventType::Delete;
-            let previous = match &event.prev_kv {
-                Some(previous) => Some(self.decode(previous).await?),
-                None if is_deletion || entry.create_revision != entry.mod_revision => {
-                    return Err(StoreError::Compacted);
-                }
-                None => None,
-            };
-            let current = self.get(&relative(&prefix, &entry.key)).filter(|now| now.revision == entry.mod_revision);
-            let object = if is_deletion || current.is_some() { current } else { Some(self.decode(entry).await?) };
-            changes.push((entry.mod_revision, object, previous));
+            changes.extend(self.decode_change(&prefix, &event).await?.map(|(_, change)| change));
         }
         Ok(changes)
     }
 
     /// Reads the events after `revisions.start` up to `revisions.end`, of which there must be fewer than `room`.
     async fn read_events(&self, prefix: &str, revisions: &Range<i64>, room: usize) -> Result<Vec<Event>, StoreError> {
+        // Only a progress notification tells that no more events will come.
+        if !self.store.supports_progress_requests().await? {
+            return Err(StoreError::Unimplemented);
+        }
         let (requests, receiver) = mpsc::channel(2);
         let _ = requests.try_send(create_request(prefix, revisions.start + 1, true));
         let mut stream = self.store.watch(ReceiverStream::new(receiver)).await?;

@@ -2,13 +2,13 @@
 
 mod backfill;
 
-use super::cache::{Cache, Event, Listing, TooOld};
+use super::cache::{Cache, Change, Event, Listing, TooOld};
 use super::codec::Stored;
 use super::encryption::Encryption;
 use super::etcd::{Entry, Store, StoreError, next_chunk};
 use super::pending_writes::PendingWrites;
 use super::scope::Scope;
-use super::{Stats, keys};
+use super::{Stats, is_cached, keys};
 use api_resources::errors::ApiError;
 use api_resources::resource::Resource;
 use daemon::backoff::Backoff;
@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 use store_api::etcdserverpb as pb;
-use store_api::mvccpb::event::EventType;
+use store_api::mvccpb::{self, event::EventType};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -411,7 +411,8 @@ impl Cacher {
         // A stream that waits for a webhook would hold up the watches on its connection.
         let streamed = match self.res.has_conversion_webhook() {
             true => None,
-            false => Some(self.list_streamed(&prefix).await),
+            false if is_cached(&self.res) => Some(self.list_streamed(&prefix).await),
+            false => Some(Ok((Vec::new(), self.store.revision().await?))),
         };
         let (items, revision) = match streamed {
             None | Some(Err(StoreError::Unimplemented)) => self.list_paged(&prefix).await?,
@@ -437,6 +438,21 @@ impl Cacher {
         })
     }
 
+    /// Decodes an event that was requested with its previous value, and returns it with its key.
+    async fn decode_change(&self, prefix: &str, event: &mvccpb::Event) -> Result<Option<(String, Change)>, StoreError> {
+        let Some(entry) = &event.kv else { return Ok(None) };
+        let is_deletion = event.r#type() == EventType::Delete;
+        let previous = match &event.prev_kv {
+            Some(previous) => Some(self.decode(previous).await?),
+            None if is_deletion || entry.create_revision != entry.mod_revision => return Err(StoreError::Compacted),
+            None => None,
+        };
+        let key = relative(prefix, &entry.key);
+        let current = self.get(&key).filter(|now| now.revision == entry.mod_revision);
+        let object = if is_deletion || current.is_some() { current } else { Some(self.decode(entry).await?) };
+        Ok(Some((key, (entry.mod_revision, object, previous))))
+    }
+
     /// Rejects lists and ends all watches until every object is readable again.
     fn stop_serving(&self) {
         self.broken.store(true, Ordering::Release);
@@ -447,19 +463,24 @@ impl Cacher {
     async fn apply(&self, prefix: &str, reply: &pb::WatchResponse) -> Result<(), StoreError> {
         let mut changes = Vec::with_capacity(reply.events.len());
         for event in &reply.events {
+            if !is_cached(&self.res) {
+                changes.extend(self.decode_change(prefix, event).await?);
+                continue;
+            }
             let Some(kv) = &event.kv else { continue };
             let deleted = event.r#type() == EventType::Delete;
             // Parsing happens outside the lock.
             let state = if deleted { None } else { Some(self.decode(kv).await?) };
-            changes.push((relative(prefix, &kv.key), kv.mod_revision, state));
+            changes.push((relative(prefix, &kv.key), (kv.mod_revision, state, None)));
         }
         {
             let mut cache = self.cache.write();
             let now = Instant::now();
-            for (key, revision, state) in changes {
-                match state {
-                    Some(stored) => cache.put(key, stored, now),
-                    None => cache.remove(&key, revision, now),
+            for (key, change) in changes {
+                match change {
+                    _ if !is_cached(&self.res) => cache.pass_on(&key, change, now),
+                    (_, Some(stored), _) => cache.put(key, stored, now),
+                    (revision, None, _) => cache.remove(&key, revision, now),
                 }
             }
             // Only a progress notification may advance the revision: the header of other responses can be ahead of
@@ -541,7 +562,7 @@ async fn watch_from(cacher: &Cacher, revision: i64, backoff: &mut Backoff) -> Re
     *cacher.progress.write() = None;
     let (progress, requests) = mpsc::channel(8);
     // The channel is empty and open: this cannot fail.
-    let _ = progress.try_send(create_request(&prefix, revision + 1, false));
+    let _ = progress.try_send(create_request(&prefix, revision + 1, !is_cached(&cacher.res)));
     let open = async {
         let ordered = cacher.store.supports_progress_requests().await?;
         Ok::<_, StoreError>((ordered, cacher.store.watch(tokio_stream::wrappers::ReceiverStream::new(requests)).await?))
