@@ -18,7 +18,6 @@ pub mod cni;
 mod family;
 pub mod node;
 mod policy;
-mod view;
 
 /// Name prefix of the node's end of a pod's veth pair.
 const INTERFACE_PREFIX: &str = "veth";

@@ -47,8 +47,6 @@ const fn core(plural: &'static str, kind: &'static str, namespaced: bool) -> Res
 
 pub const NAMESPACES: Resource = core("namespaces", "Namespace", false);
 pub const NODES: Resource = core("nodes", "Node", false);
-/// Our API server's view of all Nodes, with only what it takes to reach them and their pods.
-pub const NODE_VIEW: Resource = Resource::new("network.corten.dev", "v1", "nodes", "Node", false);
 pub const PODS: Resource = core("pods", "Pod", true);
 pub const SERVICES: Resource = core("services", "Service", true);
 pub const ENDPOINTS: Resource = core("endpoints", "Endpoints", true);

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use apimachinery::meta;
 use client::resource::{LEASES, NODES, PODS};
 use client::{Change, Client, Informer, Patch, WorkQueue};
+use daemon::backoff::Backoff;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -27,6 +28,7 @@ use zones::{Eviction, Zones};
 const WORKERS: usize = 4;
 /// A kubelet gives up the renewal of its Lease after this time.
 const SLOW: Duration = Duration::from_secs(10);
+const OUTAGE_RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(5));
 const NODE_LEASE_NAMESPACE: &str = "kube-node-lease";
 
 struct Controller {
@@ -119,7 +121,7 @@ async fn sync(controller: &Controller, name: String) -> Result<Next, Error> {
     {
         // The silence may be that of our own watch, and evicting a healthy node's pods costs more than one request.
         let asked = Instant::now();
-        match controller.noting_outage(controller.client.get(LEASES, Some(NODE_LEASE_NAMESPACE), &name)).await {
+        match controller.read_lease(&name).await {
             Ok(lease) if controller.observe_lease(&lease) => return Ok(Next::After(Duration::ZERO)),
             _ if controller.outage.lock().is_some_and(|at| at >= asked) => return Ok(Next::After(Duration::ZERO)),
             // The role that an older API server of upstream gives us has no access to Leases.
@@ -162,7 +164,22 @@ async fn sync(controller: &Controller, name: String) -> Result<Next, Error> {
     Ok([deadline, later].into_iter().flatten().min().map_or(Next::Done, Next::After))
 }
 
+fn is_outage(error: &client::Error) -> bool {
+    error.status().is_none_or(|status| status.code >= 500)
+}
+
 impl Controller {
+    /// Reads a node's Lease from the server. It waits an outage out, so that the grace begins at its end.
+    async fn read_lease(&self, name: &str) -> Result<Value, client::Error> {
+        let mut retry = OUTAGE_RETRY;
+        loop {
+            match self.noting_outage(self.client.get(LEASES, Some(NODE_LEASE_NAMESPACE), name)).await {
+                Err(error) if is_outage(&error) => tokio::time::sleep(retry.next_delay()).await,
+                outcome => return outcome,
+            }
+        }
+    }
+
     /// Notes an outage if a request is slow, or fails through the fault of the server.
     async fn noting_outage(
         &self,
@@ -170,8 +187,7 @@ impl Controller {
     ) -> Result<Value, client::Error> {
         let asked = Instant::now();
         let outcome = request.await;
-        let has_failed = outcome.as_ref().is_err_and(|error| error.status().is_none_or(|status| status.code >= 500));
-        if has_failed || asked.elapsed() > SLOW {
+        if outcome.as_ref().is_err_and(is_outage) || asked.elapsed() > SLOW {
             warn!("the API server was unavailable: the grace period of all nodes starts anew");
             *self.outage.lock() = Some(Instant::now());
         }

@@ -1,14 +1,17 @@
 //! The watches: NetworkPolicies always, pods and Namespaces only while a policy exists.
 
+use std::time::Duration;
+
 use client::follow::{Delta, follow};
-use client::{Client, Resource, resource};
+use client::{Client, ListParams, Resource, resource};
+use daemon::backoff::Backoff;
 use daemon::task;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
+use tracing::warn;
 
 use super::cluster::Cluster;
 use super::objects::{NamespaceObject, PodObject};
-use crate::view;
 
 pub const POLICIES: Resource = Resource::new("networking.k8s.io", "v1", "networkpolicies", "NetworkPolicy", true);
 /// Our API server's view of all pods, without anything that a worker should not learn about those of others.
@@ -16,6 +19,7 @@ pub const POD_VIEW: Resource = Resource::new("network.corten.dev", "v1", "pods",
 
 /// The capacity of the channels from the watches.
 pub const QUEUE_CAPACITY: usize = 64;
+const RETRY: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10)).jitter(1.0);
 
 #[derive(Debug)]
 pub enum PeerDelta {
@@ -42,7 +46,7 @@ impl PeerWatches {
         ));
         let client = client.clone();
         tasks.spawn(task::lasting("watch: pods", async move {
-            let pods = view::choose(&client, POD_VIEW).await;
+            let pods = pod_resource(&client).await;
             follow(client, pods, "", sender, |delta| PeerDelta::Pod(Box::new(delta))).await;
         }));
         PeerWatches { deltas, has_pods: false, has_namespaces: false, _tasks: tasks }
@@ -68,5 +72,24 @@ impl PeerWatches {
                 }
             }
         }
+    }
+}
+
+/// Chooses the resource from which to read pods. Upstream's API server lacks the view, so there the administrator
+/// grants access to the pods themselves.
+async fn pod_resource(client: &Client) -> Resource<'static> {
+    let one = ListParams { limit: 1, ..ListParams::default() };
+    let mut retry = RETRY;
+    loop {
+        let error = match client.list(POD_VIEW, None, &one).await {
+            Ok(_) => return POD_VIEW,
+            Err(error) if error.is_not_found() => match client.list(resource::PODS, None, &one).await {
+                Ok(_) => return resource::PODS,
+                Err(error) => error,
+            },
+            Err(error) => error,
+        };
+        warn!(%error, "failed to list pods, without which NetworkPolicies cannot be enforced");
+        tokio::time::sleep(retry.next_delay()).await;
     }
 }
