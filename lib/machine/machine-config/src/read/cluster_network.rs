@@ -74,17 +74,17 @@ fn overlapping<'a>(net: &IpNet, others: &'a [IpNet]) -> Option<&'a IpNet> {
     others.iter().find(|other| other.contains(net) || net.contains(*other))
 }
 
-fn check_pod_subnets(subnets: &[IpNet]) -> Result<(), String> {
+fn check_pod_subnets(subnets: &[IpNet]) -> Result<(), Invalid> {
     match subnets.iter().enumerate().find_map(|(at, net)| Some((overlapping(net, &subnets[..at])?, net))) {
-        Some((one, other)) => Err(format!("{one} and {other} overlap")),
-        None if subnets.is_empty() => Err("must hold at least one network".to_owned()),
+        Some((one, other)) => Err(format!("{one} and {other} overlap").into()),
+        None if subnets.is_empty() => Err("must hold at least one network".into()),
         None => Ok(()),
     }
 }
 
-fn check_service_subnets(subnets: &[IpNet]) -> Result<(), String> {
+fn check_service_subnets(subnets: &[IpNet]) -> Result<(), Invalid> {
     let is_valid = is_one_per_family(&subnets.iter().map(IpNet::addr).collect::<Vec<_>>());
-    is_valid.then_some(()).ok_or_else(|| "must hold one network, or one of each family".to_owned())
+    is_valid.then_some(()).ok_or_else(|| "must hold one network, or one of each family".into())
 }
 
 fn is_one_per_family(addresses: &[IpAddr]) -> bool {
@@ -100,13 +100,13 @@ fn subnets(
     name: &'static str,
     default: &str,
     prefixes: &Prefixes,
-    check: fn(&[IpNet]) -> Result<(), String>,
+    check: fn(&[IpNet]) -> Result<(), Invalid>,
 ) -> Option<Vec<IpNet>> {
     let Some(field) = map.optional(name) else { return Some(vec![default.parse().ok()?]) };
     let read: Vec<Option<IpNet>> = field.list().iter().map(|f| f.parse(|text| subnet(text, prefixes))).collect();
     let subnets: Vec<IpNet> = read.into_iter().collect::<Option<_>>()?;
     if let Err(reason) = check(&subnets) {
-        field.reject(reason);
+        field.reject(reason.to_string());
         return None;
     }
     Some(subnets)

@@ -16,13 +16,13 @@ pub(super) enum Amount {
 }
 
 impl Amount {
-    pub(super) fn parse(text: &str) -> Result<Self, String> {
+    pub(super) fn parse(text: &str) -> anyhow::Result<Self> {
         let parsed: Result<_, ParseIntError> = match text.strip_suffix('%') {
             Some(percent) => percent.parse().map(Self::Percent),
             None => text.parse().map(Self::Count),
         };
         let is_valid = |amount: &Self| !matches!(amount, Self::Percent(101..));
-        parsed.ok().filter(is_valid).ok_or_else(|| "expected a number, or a share from 0% to 100%".to_owned())
+        parsed.ok().filter(is_valid).ok_or_else(|| anyhow!("expected a number, or a share from 0% to 100%"))
     }
 
     /// Rounds a share up, as a DaemonSet's `maxUnavailable` does.
