@@ -20,7 +20,7 @@ use tests::support::stack::Stack;
 use tokio::task::JoinSet;
 
 use super::pod::Kubelet;
-use super::watches::{self, KUBELET, PROCESSES};
+use super::watches::{self, KUBELET, POD_NETWORK, PROCESSES};
 
 const LEASE_PERIOD: Duration = Duration::from_secs(10);
 const STATUS_PERIOD: Duration = Duration::from_secs(300);
@@ -85,6 +85,7 @@ pub fn start(stack: &Stack, number: usize, fleet: &Arc<Fleet>) -> Result<JoinSet
     for (user, paths) in PROCESSES {
         let group = if user == KUBELET { "system:nodes" } else { user };
         let client = stack.client_as(&format!("{user}:{name}"), group)?;
+        let client = if user == POD_NETWORK { client.with_node_view() } else { client };
         for path in paths {
             let (client, path, fleet) = (client.clone(), path.replace("{node}", &name), Arc::clone(fleet));
             tasks.spawn(async move { watches::reflect(client, path, &fleet, |_| {}).await });

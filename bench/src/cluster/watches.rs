@@ -19,7 +19,7 @@ use super::node::Fleet;
 pub const KUBELET: &str = "system:node";
 const SERVICES: &str = "/api/v1/services?";
 const SLICES: &str = "/apis/discovery.k8s.io/v1/endpointslices?";
-const NODE_VIEW: &str = "/apis/network.corten.dev/v1/nodes?";
+pub const POD_NETWORK: &str = "system:pod-network";
 const OWN_NODE: &str = "/api/v1/nodes?fieldSelector=metadata.name%3D{node}";
 pub const OWN_PODS: &str = "/api/v1/pods?fieldSelector=spec.nodeName%3D{node}";
 
@@ -27,7 +27,7 @@ pub const OWN_PODS: &str = "/api/v1/pods?fieldSelector=spec.nodeName%3D{node}";
 /// pods and what they mount.
 pub const PROCESSES: [(&str, &[&str]); 8] = [
     (KUBELET, &[SERVICES, OWN_NODE, "/apis/storage.k8s.io/v1/csidrivers?"]),
-    ("system:pod-network", &[NODE_VIEW, "/apis/networking.k8s.io/v1/networkpolicies?"]),
+    (POD_NETWORK, &["/api/v1/nodes?", "/apis/networking.k8s.io/v1/networkpolicies?"]),
     (
         "system:kube-proxy",
         &[
@@ -73,7 +73,7 @@ const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_s
 
 /// Watches a collection, whose path has a query, beginning with its objects. `receive` gets whole events, one on each
 /// line. Returns only if the server lacks the resource, as upstream's lacks Corten's own.
-pub async fn reflect(client: Client, mut path: String, fleet: &Fleet, mut receive: impl FnMut(&[u8])) {
+pub async fn reflect(client: Client, path: String, fleet: &Fleet, mut receive: impl FnMut(&[u8])) {
     let mut retry = RETRY;
     let mut version = String::new();
     loop {
@@ -86,7 +86,6 @@ pub async fn reflect(client: Client, mut path: String, fleet: &Fleet, mut receiv
         let mut pause = retry.next_delay();
         match outcome {
             Ok(()) => {}
-            Err(error) if path == NODE_VIEW && is_absent(&error) => "/api/v1/nodes?".clone_into(&mut path),
             Err(error) if path.contains(".corten.dev/") && is_absent(&error) => return,
             Err(error) => {
                 fleet.failed(&error);

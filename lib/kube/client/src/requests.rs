@@ -24,11 +24,16 @@ use crate::{kubeconfig, nulls, watch};
 /// Timeout of all requests except watches. It exceeds the server's own timeout of 60 s.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(65);
 const JSON: &str = "application/json";
+const NODE_VIEW: &str = "application/json;g=network.corten.dev;v=v1;as=NodeView, application/json";
 
 /// A handle to one API server that is cheap to clone. Requests that the server rejects fail with [`Error::Api`].
 /// Any request can also fail with [`Error::Connection`] or [`Error::Response`], and may then still have taken effect.
 #[derive(Clone)]
-pub struct Client(Arc<Connection>);
+pub struct Client {
+    connection: Arc<Connection>,
+    /// What it accepts as JSON.
+    json: &'static str,
+}
 
 impl fmt::Debug for Client {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -37,13 +42,17 @@ impl fmt::Debug for Client {
 }
 
 impl Client {
+    fn new(connection: Connection) -> Client {
+        Client { connection: Arc::new(connection), json: JSON }
+    }
+
     /// Creates a client for the current context of a kubeconfig. Connects on first use, and again when the file is
     /// replaced by one with a renewed certificate.
     ///
     /// # Errors
     /// The file is unreadable or its credentials are invalid.
     pub fn from_kubeconfig(path: &Path) -> Result<Client, Error> {
-        Ok(Client(Arc::new(Connection::from_kubeconfig(path)?)))
+        Ok(Client::new(Connection::from_kubeconfig(path)?))
     }
 
     /// Creates a client for the server with this URL instead of the one that the kubeconfig names. It keeps the
@@ -53,7 +62,7 @@ impl Client {
     /// The file is unreadable or its credentials are invalid.
     pub fn for_server(path: &Path, server: &str) -> Result<Client, Error> {
         let access = kubeconfig::Access { server: server.to_owned(), ..kubeconfig::load(path)? };
-        Ok(Client(Arc::new(Connection::new(&access)?)))
+        Ok(Client::new(Connection::new(&access)?))
     }
 
     /// Derives a client for the same server that authenticates with only a token.
@@ -61,7 +70,13 @@ impl Client {
     /// # Errors
     /// The token is not a valid header value.
     pub fn with_token(&self, token: &str) -> Result<Client, Error> {
-        Ok(Client(Arc::new(self.0.with_token(token)?)))
+        Ok(Client::new(self.connection.with_token(token)?))
+    }
+
+    /// Derives a client whose lists and watches of Nodes need have only what it takes to reach them and their pods.
+    /// Upstream's API server and our earlier ones send whole Nodes all the same.
+    pub fn with_node_view(&self) -> Client {
+        Client { json: NODE_VIEW, ..self.clone() }
     }
 
     /// Replaces the token of this client and its clones.
@@ -69,7 +84,7 @@ impl Client {
     /// # Errors
     /// The token is not a valid header value.
     pub fn set_token(&self, token: &str) -> Result<(), Error> {
-        self.0.set_token(token)
+        self.connection.set_token(token)
     }
 
     /// Rotates the client certificate of this client and its clones.
@@ -77,7 +92,7 @@ impl Client {
     /// # Errors
     /// `pem` does not contain both a certificate and its key.
     pub fn set_certificate(&self, pem: &[u8]) -> Result<(), Error> {
-        self.0.set_certificate(pem)
+        self.connection.set_certificate(pem)
     }
 
     /// Reads one object.
@@ -350,7 +365,8 @@ impl Client {
         body: Option<(&str, Bytes)>,
     ) -> Result<Response<Incoming>, Error> {
         let request = format!("{method} {path}");
-        let response = self.0.send(method, path, accept, body).await?;
+        let accept = if accept == JSON { self.json } else { accept };
+        let response = self.connection.send(method, path, accept, body).await?;
         let code = response.status();
         if code.is_success() {
             return Ok(response);

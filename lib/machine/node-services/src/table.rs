@@ -238,8 +238,8 @@ pub const SERVICES: &[Spec] = &[
             rules: &[
                 watch(CORE, &["namespaces", "nodes"]),
                 watch(&["networking.k8s.io"], &["networkpolicies"]),
-                // Not the objects themselves, but views with only the fields that routes and policies refer to.
-                watch(&["network.corten.dev"], &["nodes", "pods"]),
+                // Not the pods themselves, but a view with only the fields that policies refer to.
+                watch(&["network.corten.dev"], &["pods"]),
                 WRITE_EVENTS,
             ],
             reads_node: false,

@@ -43,6 +43,8 @@ fn default_schemas() -> Vec<Value> {
     let subjects: Value = groups.map(|group| json!({"kind": "Group", "group": {"name": group}})).collect();
     let own = schemas.iter().find(|schema| schema["metadata"]["name"] == "system-nodes").cloned().map(|mut schema| {
         schema["metadata"]["name"] = "system-node-services".into();
+        // An older server would otherwise delete it as a former default, as fast as this one creates it.
+        schema["metadata"]["annotations"] = json!({ANNOTATION: "false"});
         schema["spec"]["rules"][0]["subjects"] = subjects;
         schema
     });
@@ -58,7 +60,8 @@ pub fn plan(kind: &str, objects: &[Value], defaults: &[Value]) -> Vec<Action> {
         match objects.iter().find(|o| str_at(o, &["metadata", "name"]) == name) {
             None => {
                 let mut object = desired.clone();
-                object["metadata"]["annotations"] = json!({ANNOTATION: "true"});
+                object["metadata"]["annotations"] =
+                    json!({ANNOTATION: auto_updates(desired).unwrap_or(true).to_string()});
                 actions.push(Action::Create(object));
             }
             Some(found) => actions.extend(reconcile_object(kind, name, found, desired)),
@@ -285,5 +288,16 @@ mod tests {
             marked["status"]["conditions"][0]["message"],
             "This FlowSchema references the PriorityLevelConfiguration object named \"l\" and it exists"
         );
+    }
+
+    #[test]
+    fn a_server_that_lacks_our_schema_leaves_it_alone() {
+        let created = plan("FlowSchema", &[], &default_schemas()).into_iter().map(|action| match action {
+            Action::Create(schema) => schema,
+            other => panic!("{other:?}"),
+        });
+        let created: Vec<Value> = created.collect();
+        assert_eq!(plan("FlowSchema", &created, &flow_defaults::flow_schemas()), []);
+        assert_eq!(plan("FlowSchema", &created, &default_schemas()), []);
     }
 }

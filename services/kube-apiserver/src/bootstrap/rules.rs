@@ -238,7 +238,6 @@ pub const SERVICES: &[Role] = &[
         "system:machined",
         &[
             r(&["delete", "get", "list", "patch", "watch"], CORE, &["nodes"]),
-            r(&["list"], &["network.corten.dev"], &["nodes"]),
             r(&["list"], &["networking.k8s.io"], &["ipaddresses", "servicecidrs"]),
             r(&["delete", "list"], CORE, &["pods"]),
             r(&["create"], CORE, &["pods/eviction"]),

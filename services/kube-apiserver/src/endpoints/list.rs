@@ -117,12 +117,8 @@ pub async fn read(
             let page = at_revision(call, target, options, &token.start, revision).await;
             page.map_err(|e| if e.code() == 410 { pagination::expired(token) } else { e })
         }
-        (None, VersionMatch::MostRecent) if !storage::is_cached(&target.res) => {
-            from_store(call, target, options, "", 0).await
-        }
-        (None, VersionMatch::NotOlderThan(revision)) if !storage::is_cached(&target.res) => {
-            let newest = call.state.storage.store().revision().await?;
-            from_store(call, target, options, "", newest.max(revision)).await
+        (None, VersionMatch::MostRecent | VersionMatch::NotOlderThan(_)) if !storage::is_cached(&target.res) => {
+            Box::pin(without_cache(call, target, options)).await
         }
         // As upstream, only paginated lists without selectors bypass an unready cache. Their error names the unreadable
         // object, if that is what blocks the cache.
@@ -142,6 +138,23 @@ pub async fn read(
             result => result,
         },
     }
+}
+
+async fn without_cache(
+    call: &Call,
+    target: &Target,
+    options: &ListOptions,
+) -> Result<(Vec<Arc<Stored>>, ListMeta), ApiError> {
+    let storage = &call.state.storage;
+    // With an old etcd, a history cannot be backfilled for the watch that may follow, so it must begin now.
+    if !storage.store().supports_progress_requests().await? {
+        storage.cache(&target.res).wait_for_revision(0).await?;
+    }
+    let revision = match options.at {
+        VersionMatch::NotOlderThan(revision @ 1..) => revision.max(storage.store().revision().await?),
+        _ => 0,
+    };
+    from_store(call, target, options, "", revision).await
 }
 
 /// Returns the namespace's key prefix, relative to the resource's.
@@ -266,7 +279,7 @@ async fn from_store(
         total.get_or_insert(read.count);
         let mut full = false;
         for entry in &read.entries {
-            let opened = call.state.storage.decode(&target.res, entry).await;
+            let opened = call.state.storage.decode_listed(&target.res, entry).await;
             let object = opened.map_err(|error| ApiError::internal(storage::describe_unreadable(entry, &error)))?;
             let matches = options.selection.matches(&object);
             if !page.offer(|| relative(target, &object), object.clone(), matches) {

@@ -43,7 +43,7 @@ pub struct Target {
 /// Routes a resource request to its handler. Large futures are boxed to keep this one small: it is moved on every
 /// request, which matters most for single-object reads.
 pub async fn dispatch(call: Call, request: Request) -> Result<Response, ApiError> {
-    if let Some(view) = network_view::requested(call.attributes()) {
+    if let Some(view) = network_view::requested(&call) {
         return Box::pin(network_view::serve(view, call, request)).await;
     }
     let target = resolve(&call)?;

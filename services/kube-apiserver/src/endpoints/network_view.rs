@@ -1,16 +1,15 @@
-//! `/apis/network.corten.dev/v1/`: lists and watches of `pods` and `nodes` with only the fields that NetworkPolicies and
-//! routes refer to.
+//! Lists and watches of pods and Nodes with only the fields that NetworkPolicies and routes refer to, which every node
+//! needs for all of them. They are always JSON.
 //!
-//! Every node needs these for all pods and nodes. It must not learn more about the pods of others, and whole Nodes with
-//! every update of their status would be most of its traffic. The views have a group of their own so that a role can
-//! grant them alone. They are no resources: discovery omits them, and they are always JSON.
-//!
-//! A list of `nodes` takes `host=A,B`, and then has only those whose name or one of whose addresses is given.
+//! - `/apis/network.corten.dev/v1/pods`: a node must not learn more about the pods of others. The view has a group of
+//!   its own so that a role can grant it alone. It is no resource, and discovery omits it.
+//! - `/api/v1/nodes` with `Accept: application/json;g=network.corten.dev;v=v1;as=NodeView`: whole Nodes, with every
+//!   update of their status, would be most of a node's traffic. As a media type it needs no grant, and other servers
+//!   take the client's next choice. With `host=A,B`, a list has only the Nodes with such a name or address.
 
 use super::list::{self, ListOptions};
 use super::{Target, watch};
 use crate::context::Call;
-use crate::request_info::Attributes;
 use crate::storage::Stored;
 use crate::storage::cache::{Event, EventKind, Frame, frame};
 use crate::transport::body::{Request, Response, full};
@@ -31,21 +30,27 @@ pub struct View {
     reduce: fn(&Value) -> [Value; 3],
 }
 
-static VIEWS: [View; 2] = [
-    View { plural: "nodes", kind: "Node", reduce: reduce_node },
-    View { plural: "pods", kind: "Pod", reduce: reduce_pod },
-];
+static NODES: View = View { plural: "nodes", kind: "Node", reduce: reduce_node };
+static PODS: View = View { plural: "pods", kind: "Pod", reduce: reduce_pod };
 
-pub fn requested(a: &Attributes) -> Option<&'static View> {
-    let is_ours = (a.group.as_str(), a.version.as_str(), a.subresource.as_str()) == (GROUP, "v1", "");
-    VIEWS.iter().find(|view| is_ours && view.plural == a.resource)
+pub fn requested(call: &Call) -> Option<&'static View> {
+    let a = call.attributes();
+    let prefers_view = || {
+        let first = call.header(http::header::ACCEPT).and_then(|accept| accept.split(',').next());
+        first.is_some_and(|first| first.split(';').any(|parameter| parameter.trim() == "as=NodeView"))
+    };
+    match (a.group.as_str(), a.version.as_str(), a.resource.as_str(), a.subresource.as_str()) {
+        (GROUP, "v1", "pods", "") => Some(&PODS),
+        ("", "v1", "nodes", "") if matches!(a.verb.as_str(), "list" | "watch") && prefers_view() => Some(&NODES),
+        _ => None,
+    }
 }
 
 pub async fn serve(view: &View, call: Call, request: Request) -> Result<Response, ApiError> {
     let View { plural, kind, .. } = view;
     let a = call.attributes();
     // A selector would tell the values of fields that the view omits.
-    if !call.query.get("fieldSelector").is_empty() {
+    if a.group == GROUP && !call.query.get("fieldSelector").is_empty() {
         return Err(ApiError::bad_request(format!("{plural}.{GROUP} takes no fieldSelector")));
     }
     let res = call.state.storage.registry().lookup("", "v1", plural).cloned();
@@ -166,6 +171,6 @@ mod tests {
             "metadata": {"name": "p", "namespace": "n", "uid": "u", "labels": {"a": "b"}, "resourceVersion": "9"},
             "spec": {"nodeName": "n1", "initContainers": [{"restartPolicy": "Always", "ports": [web]}]},
             "status": {"phase": "Running", "podIPs": [{"ip": "10.0.0.1"}]}});
-        assert_eq!(serde_json::from_str::<Value>(&VIEWS[1].text(&stored, 9)).unwrap(), expected);
+        assert_eq!(serde_json::from_str::<Value>(&PODS.text(&stored, 9)).unwrap(), expected);
     }
 }

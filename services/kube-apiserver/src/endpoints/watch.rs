@@ -15,7 +15,7 @@ use crate::storage::scope::Scope;
 use crate::storage::selection::Selection;
 use crate::storage::{Cacher, Stored, is_cached};
 use crate::transport::body::{Request, Response, StreamError};
-use crate::transport::negotiate::{self, Encoding, Form, RESPONSE_MEDIA_TYPES};
+use crate::transport::negotiate::{self, Accepted, Encoding, Form, RESPONSE_MEDIA_TYPES};
 use crate::transport::{body, respond};
 use api_resources::errors::{ApiError, FieldError};
 use api_resources::{ordered, protobuf};
@@ -123,17 +123,9 @@ impl Options {
 }
 
 pub async fn watch(call: Call, target: Target, request: Request) -> Result<Response, ApiError> {
-    let view = network_view::requested(call.attributes());
+    let view = network_view::requested(&call);
     let accepted = if view.is_some() { negotiate::accept(None)? } else { call.accepted()? };
-    let protobuf = (Encoding::Protobuf, "application/vnd.kubernetes.protobuf;stream=watch");
-    let (encoding, media_type) = match accepted.encoding {
-        Encoding::Protobuf if accepted.form == Form::Object && supports_protobuf(&target) => protobuf,
-        Encoding::Protobuf if matches!(accepted.form, Form::Metadata(_)) => protobuf,
-        Encoding::Json => (Encoding::Json, "application/json"),
-        Encoding::Protobuf if accepted.or_json => (Encoding::Json, "application/json"),
-        // YAML has no stream framing.
-        _ => return Err(ApiError::not_acceptable(&[RESPONSE_MEDIA_TYPES[0], RESPONSE_MEDIA_TYPES[2]])),
-    };
+    let (encoding, media_type) = encoding(&accepted, &target)?;
     let options = Options::parse(&call, &target)?;
     let cacher = call.state.storage.cache(&target.res);
     cacher.check_watchable()?;
@@ -195,6 +187,19 @@ pub async fn watch(call: Call, target: Target, request: Request) -> Result<Respo
     }
     let stream = stream.flat_map(futures_util::stream::iter).map(Ok::<_, StreamError>);
     Ok(respond::with_type(200, media_type, body::stream(stream)))
+}
+
+/// Chooses the encoding of the events, and returns it with its media type.
+fn encoding(accepted: &Accepted, target: &Target) -> Result<(Encoding, &'static str), ApiError> {
+    let protobuf = (Encoding::Protobuf, "application/vnd.kubernetes.protobuf;stream=watch");
+    Ok(match accepted.encoding {
+        Encoding::Protobuf if accepted.form == Form::Object && supports_protobuf(target) => protobuf,
+        Encoding::Protobuf if matches!(accepted.form, Form::Metadata(_)) => protobuf,
+        Encoding::Json => (Encoding::Json, "application/json"),
+        Encoding::Protobuf if accepted.or_json => (Encoding::Json, "application/json"),
+        // YAML has no stream framing.
+        _ => return Err(ApiError::not_acceptable(&[RESPONSE_MEDIA_TYPES[0], RESPONSE_MEDIA_TYPES[2]])),
+    })
 }
 
 /// The initial objects, their revision, and the cursor to continue from.

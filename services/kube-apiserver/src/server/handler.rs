@@ -2,7 +2,7 @@
 //! impersonation, priority and fairness, authorization, then the endpoint.
 
 use super::long_running::Bearer;
-use super::routes;
+use super::{routes, streamed_list};
 use crate::admission::{processor_share, quota};
 use crate::aggregator::{Forward, Server};
 use crate::audit::{Record, RequestMetadata};
@@ -13,7 +13,7 @@ use crate::flowcontrol::{self, Classification, Seat, Work};
 use crate::metrics::{AuthenticationResult, Labels};
 use crate::request_info::{Attributes, RequestInfo};
 use crate::state::Shared;
-use crate::transport::body::{Request, Response};
+use crate::transport::body::{Body, Request, Response};
 use crate::transport::query::Query;
 use crate::transport::{negotiate, respond};
 use crate::user::UserInfo;
@@ -204,10 +204,11 @@ async fn chain(
     if call.attributes().path.is_some() {
         return Box::pin(routes::serve(&call)).await;
     }
-    dispatch(call, request, limit, write).await.unwrap_or_else(|| {
-        request_state.terminated = true;
-        Err(timed_out())
-    })
+    let response = dispatch(call, request, limit, write).await;
+    request_state.terminated = response.is_none();
+    let keep_seat =
+        |body: Body| if body.size_hint().exact().is_some() { body } else { streamed_list::holding(seat, body) };
+    Ok(response.ok_or_else(timed_out)??.map(keep_seat))
 }
 
 /// Runs the endpoint, and refunds the quota of a refused write. Returns `None` after `limit`.
@@ -290,7 +291,10 @@ async fn acquire_seat(
 fn work(call: &Call) -> Work {
     let a = call.attributes();
     let query = &call.query;
-    let begins_with_list = a.verb == "list" || (a.verb == "watch" && query.flag("sendInitialEvents"));
+    // Events are read from the store, so their initial ones are costly however they are asked for.
+    let reads_events = || a.resource == "events" && matches!(query.get("resourceVersion"), "" | "0");
+    let begins_with_list =
+        a.verb == "list" || (a.verb == "watch" && (query.flag("sendInitialEvents") || reads_events()));
     let writes = matches!(a.verb.as_str(), "create" | "update" | "patch" | "delete");
     let registry = call.state.storage.registry();
     let Some(res) = (begins_with_list || writes).then(|| registry.lookup(&a.group, &a.version, &a.resource)).flatten()

@@ -11,6 +11,7 @@ mod long_running;
 mod metrics;
 mod routes;
 mod start;
+mod streamed_list;
 mod timeouts;
 
 pub use start::run;

@@ -228,11 +228,11 @@ impl Store {
         is_full
     }
 
-    /// Returns the member's size and its quota in bytes.
+    /// Returns the bytes that the member has in use, and its quota.
     pub async fn size_and_quota(&self) -> Result<(i64, i64), StoreError> {
         let mut member = self.maintenance.clone();
         let status = with_timeout(member.status(pb::StatusRequest {})).await?;
-        Ok((status.db_size, status.db_size_quota))
+        Ok((status.db_size_in_use, status.db_size_quota))
     }
 
     /// Returns the last answer of [`Self::is_disk_full`], which the endpoint reconciler asks every few seconds.

@@ -17,6 +17,7 @@ mod dispatch;
 pub mod encryption;
 pub mod etcd;
 mod event_space;
+mod interner;
 pub mod keys;
 pub mod labels;
 mod metrics;
@@ -127,6 +128,7 @@ struct Inner {
     configurations: configurations::Configurations,
     event_ttl: i64,
     event_space: event_space::EventSpace,
+    listed: interner::Interner,
 }
 
 /// The server's view of the store.
@@ -147,6 +149,7 @@ impl Storage {
             configurations: configurations::Configurations::default(),
             event_ttl,
             event_space: event_space::EventSpace::default(),
+            listed: interner::Interner::default(),
         }))
     }
 
@@ -183,6 +186,12 @@ impl Storage {
     /// Decrypts and decodes an entry.
     pub async fn decode(&self, res: &Resource, entry: &etcd::Entry) -> Result<Arc<Stored>, ApiError> {
         decode(&self.0.encryption, res, entry).await
+    }
+
+    /// Like [`Self::decode`], for an object that stays in memory until a client has read it.
+    pub async fn decode_listed(&self, res: &Resource, entry: &etcd::Entry) -> Result<Arc<Stored>, ApiError> {
+        let object = self.decode(res, entry).await?;
+        Ok(if is_cached(res) { object } else { self.0.listed.intern(res, object) })
     }
 
     async fn read(&self, res: &Resource, found: Option<etcd::Entry>) -> Result<Option<Arc<Stored>>, ApiError> {
@@ -274,7 +283,8 @@ impl Storage {
             }
         }
         let draft = codec::draft(res, object);
-        if res.has_ttl {
+        // An Event must always be able to lose its finalizers.
+        if res.has_ttl && !draft.terminating {
             Box::pin(self.0.event_space.take(&self.0.store, &draft.name, draft.json.len())).await?;
         }
         let key = self.0.store.key(res, &draft.namespace, &draft.name);

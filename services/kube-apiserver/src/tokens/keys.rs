@@ -71,18 +71,13 @@ impl Signer {
     }
 
     /// Returns a token in the compact form of RFC 7515.
-    pub fn sign(&self, claims: &impl Serialize) -> Result<String, String> {
+    pub fn sign(&self, claims: &impl Serialize) -> Result<String, daemon::Failure> {
         let header = Header { typ: None, kid: Some(self.kid.clone()), ..Header::new(self.algorithm) };
-        let Some(rsa) = &self.rsa else {
-            return jsonwebtoken::encode(&header, claims, &self.key).map_err(|e| e.to_string());
-        };
-        let encode = |json: serde_json::Result<Vec<u8>>| json.map(|json| URL_SAFE_NO_PAD.encode(json));
-        let header = encode(serde_json::to_vec(&header)).map_err(|e| e.to_string())?;
-        let claims = encode(serde_json::to_vec(claims)).map_err(|e| e.to_string())?;
-        let message = format!("{header}.{claims}");
+        let Some(rsa) = &self.rsa else { return Ok(jsonwebtoken::encode(&header, claims, &self.key)?) };
+        let parts = [serde_json::to_vec(&header)?, serde_json::to_vec(claims)?];
+        let message = parts.map(|json| URL_SAFE_NO_PAD.encode(json)).join(".");
         let mut signature = vec![0; rsa.public_modulus_len()];
-        rsa.sign(&RSA_PKCS1_SHA256, &SystemRandom::new(), message.as_bytes(), &mut signature)
-            .map_err(|e| e.to_string())?;
+        rsa.sign(&RSA_PKCS1_SHA256, &SystemRandom::new(), message.as_bytes(), &mut signature)?;
         Ok(format!("{message}.{}", URL_SAFE_NO_PAD.encode(signature)))
     }
 

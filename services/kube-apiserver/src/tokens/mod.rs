@@ -77,7 +77,7 @@ impl Tokens {
     pub fn issue(&self, bound: &Bound, audiences: &[String], seconds: i64, now: i64) -> Result<String, String> {
         let extend = self.extends_expiration && audiences.iter().all(|a| self.audiences.contains(a));
         let claims = claims::build(self.issuer(), bound, audiences, claims::Lifetime { seconds, now, extend });
-        self.signer.sign(&claims)
+        self.signer.sign(&claims).map_err(|e| e.to_string())
     }
 
     /// Runs all checks that do not need the store. Empty `audiences` default to this server's.

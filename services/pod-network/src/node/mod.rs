@@ -33,7 +33,7 @@ use tokio::sync::{mpsc, watch};
 use tracing::warn;
 use underlay::Underlay;
 
-use crate::{cni, policy, view};
+use crate::{cni, policy};
 
 const KEY_FILE: &str = "/run/corten/pod-network.key";
 /// Back-off after a failed reconciliation, since no further event may arrive.
@@ -60,10 +60,7 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     }
     let (sender, deltas) = mpsc::channel(64);
     let (unpublished, missing) = watch::channel(None);
-    let nodes = async {
-        let nodes = view::choose(&client, resource::NODE_VIEW).await;
-        follow(client.clone(), nodes, "", sender, std::convert::identity::<Delta<Node>>).await;
-    };
+    let nodes = follow(client.with_node_view(), resource::NODES, "", sender, std::convert::identity::<Delta<Node>>);
     let publisher = announcement::publish(client.clone(), config.node_name.clone(), missing);
     let nftables = Connection::new()?;
     let process = Process {
@@ -79,7 +76,7 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
         network: Network::new(Handle::new()?, nftables),
         unpublished,
         events: EventQueue::start(),
-        recorder: EventRecorder::new(client.clone(), "pod-network", Some(&config.node_name)),
+        recorder: EventRecorder::new(client, "pod-network", Some(&config.node_name)),
         config,
     };
     tokio::select! {

@@ -15,14 +15,16 @@ use tokio_stream::wrappers::ReceiverStream;
 /// Time for which a watch waits. Generous, since the alternative is a list on a server that is busy already.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Each makes the store scan its history, and any client can cause one. Watches that arrive in random order need about
-/// the logarithm of their number.
-const MAX_ATTEMPTS: usize = 64;
+/// the logarithm of their number. After these, attempts must be [`INTERVAL`] apart.
+const FREE_ATTEMPTS: usize = 64;
+const INTERVAL: Duration = Duration::from_secs(1);
 /// The revision of an empty store. No list has had it.
 const EMPTY_STORE: i64 = 1;
 
 #[derive(Default)]
 pub(super) struct Attempts {
     count: usize,
+    last: Option<Instant>,
     /// The newest revision that was out of reach.
     refused: i64,
 }
@@ -38,12 +40,15 @@ impl Cacher {
         let attempt = async {
             let mut attempts = self.backfill.lock().await;
             let (missing, room) = (revision..self.oldest_revision(), self.cache.read().room());
-            if missing.is_empty() || room == 0 || revision <= attempts.refused || attempts.count == MAX_ATTEMPTS {
+            let is_too_soon =
+                attempts.count >= FREE_ATTEMPTS && attempts.last.is_some_and(|at| at.elapsed() < INTERVAL);
+            if missing.is_empty() || room == 0 || revision <= attempts.refused || is_too_soon {
                 return;
             }
-            attempts.count += 1;
+            (attempts.count, attempts.last) = (attempts.count + 1, Some(Instant::now()));
             match self.read_changes(&missing, room).await {
                 Ok(changes) => self.cache.write().prepend(missing, changes, Instant::now()),
+                Err(StoreError::Unavailable(_) | StoreError::Timeout) => {}
                 Err(error) => {
                     tracing::debug!(resource = ?self.res, revision, %error, "a watch from before the list cannot resume");
                     attempts.refused = revision;

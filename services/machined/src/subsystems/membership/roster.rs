@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use client::resource::{NODE_VIEW, NODES};
-use client::{Client, ListParams, query_string};
+use client::resource::NODES;
+use client::{Client, query_string};
 use machine_api::v1::{ClusterMachine, StoreMember};
 use serde_json::Value;
 
@@ -16,17 +16,11 @@ const REVIEW_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
 
-/// Lists the Nodes as [`NODE_VIEW`] shows them: all, or at least those that have one of `hosts` as name or address.
+/// Lists the Nodes as their view shows them: all, or at least those that have one of `hosts` as name or address.
 pub(crate) async fn nodes(api: &Client, hosts: &[String]) -> Result<Vec<Value>, client::Error> {
-    match api.get_raw(&(NODE_VIEW.path(None, None, None) + &query_string(&[("host", &hosts.join(","))]))).await {
-        Ok(mut list) => serde_json::from_value(list["items"].take())
-            .map_err(|error| client::Error::Response { request: "a list of Nodes".into(), reason: error.to_string() }),
-        // Upstream's API server, or one of an earlier release.
-        Err(error) if error.status().is_some_and(|status| matches!(status.code, 403 | 404)) => {
-            Ok(api.list(NODES, None, &ListParams::default()).await?.items)
-        }
-        Err(error) => Err(error),
-    }
+    let path = NODES.path(None, None, None) + &query_string(&[("host", &hosts.join(","))]);
+    let items = api.with_node_view().get_raw(&path).await?.get_mut("items").map(Value::take).unwrap_or_default();
+    serde_json::from_value(items).map_err(|error| client::Error::Response { request: path, reason: error.to_string() })
 }
 
 /// Lists the machines as far as the API server and the store's member at `own` answer.
