@@ -213,7 +213,7 @@ fn a_dual_stack_machine_waits_for_both_families_and_finds_its_peers_over_ipv6() 
 
         // A machine hears its own multicast, so it can stand in for a peer.
         let mut config = crate::tests::configuration();
-        config.cluster.service_subnets = vec!["fd00:2::/112".parse().unwrap()];
+        config.cluster.pod_subnets = vec!["fd00:1::/56".parse().unwrap()];
         let config = Arc::new(config);
         let machine = Machine::new(lab.paths.at("/"));
         let peer = "fd00:a::7".parse().ok();
