@@ -184,7 +184,7 @@ fn neighbours_learn_the_new_owner_of_an_address() {
                 ip(&format!("neighbour replace {address} lladdr 02:00:00:00:00:77 dev switch nud stale"));
             }
             let start = Instant::now();
-            while ip("neighbour").contains("02:00:00:00:00:77") {
+            while ip("neighbour").matches("02:00:00:00:00:01").count() < addresses.len() {
                 assert!(start.elapsed() < Duration::from_secs(10), "{}", ip("neighbour"));
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }

@@ -43,7 +43,8 @@ fn memory_limits_grow_with_the_machine() {
 #[test]
 fn flags_win_over_the_machine_and_arenas_follow_threads() {
     let store = size("store", 2, 2, "--worker-threads=9 --cache-bytes=2097152 --memory-limit-bytes=1073741824");
-    assert_eq!((store.threads, store.arenas, store.cache, store.memory_limit), (9, 9, 2 << 20, Some(1 << 30)));
+    let (cache, quota, memory_limit) = (2 << 20, 2 << 30, Some(1 << 30));
+    assert_eq!(store, Size { threads: 9, arenas: 9, cache, connections: 0, open_files: 0, quota, memory_limit });
     let gateway = size("gateway", 64, 256, "--malloc-arenas=3 --max-connections=2000");
     assert_eq!([gateway.threads, gateway.arenas, gateway.connections], [32, 3, 2000]);
 }
