@@ -4,6 +4,7 @@
 //! leases, so that no lease expires early.
 
 use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -17,14 +18,20 @@ pub const MAX_TTL: i64 = 9_000_000_000;
 struct Lease {
     ttl: i64,
     deadline: Instant,
-    keys: BTreeSet<Bytes>,
+    keys: BTreeSet<Arc<[u8]>>,
+}
+
+impl Lease {
+    fn keys(&self) -> Vec<Bytes> {
+        self.keys.iter().map(|key| Bytes::copy_from_slice(key)).collect()
+    }
 }
 
 /// All leases, indexed by key and deadline.
 #[derive(Debug, Default)]
 pub struct LeaseTable {
     leases: HashMap<i64, Lease>,
-    by_key: HashMap<Bytes, i64>,
+    by_key: HashMap<Arc<[u8]>, i64>,
     deadlines: BTreeSet<(Instant, i64)>,
 }
 
@@ -63,7 +70,7 @@ impl LeaseTable {
         for key in &lease.keys {
             self.by_key.remove(key);
         }
-        Ok(lease.keys.into_iter().collect())
+        Ok(lease.keys())
     }
 
     pub fn contains(&self, id: i64) -> bool {
@@ -72,12 +79,15 @@ impl LeaseTable {
 
     /// Attaches a key to a lease and detaches it from the previous one; id 0 only detaches.
     pub fn attach(&mut self, key: &Bytes, id: i64) {
-        // The caller's key may be a slice of a whole request, which must not be kept in memory.
-        let copy = Bytes::copy_from_slice(key);
-        let before = if id == 0 { self.by_key.remove(key) } else { self.by_key.insert(copy.clone(), id) };
-        if let Some(lease) = before.filter(|b| *b != id).and_then(|b| self.leases.get_mut(&b)) {
-            lease.keys.remove(key);
+        if let Some(lease) = self.by_key.remove(&**key).and_then(|before| self.leases.get_mut(&before)) {
+            lease.keys.remove(&**key);
         }
+        if id == 0 {
+            return;
+        }
+        // The caller's key may be a slice of a whole request, which must not be kept in memory.
+        let copy: Arc<[u8]> = Arc::from(&**key);
+        self.by_key.insert(Arc::clone(&copy), id);
         if let Some(lease) = self.leases.get_mut(&id) {
             lease.keys.insert(copy);
         }
@@ -110,7 +120,7 @@ impl LeaseTable {
 
     /// Lists the keys that are attached to a lease.
     pub fn keys(&self, id: i64) -> Vec<Bytes> {
-        self.leases.get(&id).map(|lease| lease.keys.iter().cloned().collect()).unwrap_or_default()
+        self.leases.get(&id).map(Lease::keys).unwrap_or_default()
     }
 
     /// Lists the ids of all leases, ordered by deadline.

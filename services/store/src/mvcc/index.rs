@@ -35,6 +35,14 @@ struct KeyIndex {
 }
 
 impl KeyIndex {
+    fn mark(&mut self, change: KeyRevision) {
+        // Most keys are Events, which are written once. A vector would make room for four.
+        if self.marks.is_empty() {
+            self.marks.reserve_exact(1);
+        }
+        self.marks.push(change);
+    }
+
     fn live_at(&self, at: i64) -> Option<Revision> {
         let next = self.marks.partition_point(|mark| mark.main <= at);
         let mark = self.marks.get(next.checked_sub(1)?)?;
@@ -123,7 +131,7 @@ impl Index {
             history.version = 0;
         }
         history.version += 1;
-        history.marks.push(KeyRevision { main: revision.main, sub: revision.sub, tombstone: false });
+        history.mark(KeyRevision { main: revision.main, sub: revision.sub, tombstone: false });
         Written { create_revision: history.created, version: history.version, previous }
     }
 
@@ -144,7 +152,7 @@ impl Index {
             None => self.keys.entry(key.into()).or_default(),
         };
         (history.created, history.version) = if tombstone { (0, 0) } else { (created, version) };
-        history.marks.push(KeyRevision { main: revision.main, sub: revision.sub, tombstone });
+        history.mark(KeyRevision { main: revision.main, sub: revision.sub, tombstone });
     }
 
     /// Compacts up to `limit` keys after `after`. Returns the revisions to delete from disk and the key to continue

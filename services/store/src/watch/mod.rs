@@ -4,21 +4,38 @@
 mod stream;
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use prost::Message;
 use store_api::mvccpb::KeyValue;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
-use crate::mvcc::Change;
+use crate::mvcc::{Change, KeyRange};
 
 pub use stream::Session;
 
 /// Size of the ring buffer, enough for clients that keep up.
 const RING_REVISIONS: usize = 1024;
 const RING_BYTES: usize = 1 << 20;
+/// All streams are woken whenever this part of the ring buffer has been filled, so that idle ones stay within it.
+const WAKE_ALL_DIVISOR: usize = 8;
+
+/// The keys whose changes wake a stream at once. An API server has a stream for each resource, and few get any events.
+#[derive(Default)]
+struct Interest {
+    /// `None` stands for all keys.
+    ranges: Mutex<Option<Vec<KeyRange>>>,
+    wake: Notify,
+}
+
+impl Interest {
+    fn is_in(&self, batches: &[Arc<Batch>]) -> bool {
+        let mut keys = batches.iter().flat_map(|batch| &batch.changes).map(|change| &change.kv.key);
+        self.ranges.lock().as_ref().is_none_or(|ranges| keys.any(|key| ranges.iter().any(|range| range.contains(key))))
+    }
+}
 
 /// All changes of one revision.
 #[derive(Debug)]
@@ -52,20 +69,46 @@ struct Ring {
     /// First revision of the range that the ring buffer covers without gaps.
     first: i64,
     last: i64,
+    /// The revisions and bytes since all streams were woken.
+    unannounced: (usize, usize),
+}
+
+impl Ring {
+    fn after(revision: i64) -> Ring {
+        Ring { batches: VecDeque::new(), bytes: 0, first: revision + 1, last: revision, unannounced: (0, 0) }
+    }
 }
 
 /// Distributes changes from the state machine to the watch streams.
 pub struct WatchHub {
     ring: Mutex<Ring>,
     revision: watch::Sender<i64>,
+    interests: Mutex<Vec<Weak<Interest>>>,
     wants_previous: AtomicUsize,
 }
 
 impl WatchHub {
     /// Creates a hub for a store at `revision`.
     pub fn new(revision: i64) -> Self {
-        let ring = Ring { batches: VecDeque::new(), bytes: 0, first: revision + 1, last: revision };
-        WatchHub { ring: Mutex::new(ring), revision: watch::Sender::new(revision), wants_previous: AtomicUsize::new(0) }
+        let (interests, wants_previous) = Default::default();
+        WatchHub {
+            ring: Mutex::new(Ring::after(revision)),
+            revision: watch::Sender::new(revision),
+            interests,
+            wants_previous,
+        }
+    }
+
+    /// Registers a stream until the result is dropped.
+    fn interest(&self) -> Arc<Interest> {
+        let interest = Arc::default();
+        let mut interests = self.interests.lock();
+        // Before the list grows, in case nothing is published.
+        if interests.len() == interests.capacity() {
+            interests.retain(|interest| interest.strong_count() > 0);
+        }
+        interests.push(Arc::downgrade(&interest));
+        interest
     }
 
     /// Tells whether new changes need their replaced values.
@@ -81,28 +124,39 @@ impl WatchHub {
         }
     }
 
-    /// Adds changes and notifies all streams. The changes must be readable on disk.
+    /// Adds changes and wakes the streams that they concern. The changes must be readable on disk.
     pub fn publish(&self, batches: Vec<Batch>) {
         let Some(last) = batches.last().map(|batch| batch.revision) else { return };
-        {
+        let batches: Vec<_> = batches.into_iter().map(Arc::new).collect();
+        let size: usize = batches.iter().map(|batch| batch.size()).sum();
+        let wakes_all = {
             let mut ring = self.ring.lock();
-            for batch in batches {
-                ring.bytes += batch.size();
-                ring.batches.push_back(Arc::new(batch));
-            }
+            ring.bytes += size;
+            ring.batches.extend(batches.iter().cloned());
             ring.last = last;
             while ring.batches.len() > RING_REVISIONS || ring.bytes > RING_BYTES {
                 let Some(oldest) = ring.batches.pop_front() else { break };
                 ring.bytes -= oldest.size();
                 ring.first = oldest.revision + 1;
             }
-        }
+            let (revisions, bytes) = (ring.unannounced.0 + batches.len(), ring.unannounced.1 + size);
+            let wakes_all = revisions * WAKE_ALL_DIVISOR > RING_REVISIONS || bytes * WAKE_ALL_DIVISOR > RING_BYTES;
+            ring.unannounced = if wakes_all { (0, 0) } else { (revisions, bytes) };
+            wakes_all
+        };
         self.revision.send_replace(last);
+        self.interests.lock().retain(|interest| {
+            let Some(interest) = interest.upgrade() else { return false };
+            if wakes_all || interest.is_in(&batches) {
+                interest.wake.notify_one();
+            }
+            true
+        });
     }
 
     /// Clears the ring buffer and continues at `revision`, which must be readable on disk.
     pub fn reset(&self, revision: i64) {
-        *self.ring.lock() = Ring { batches: VecDeque::new(), bytes: 0, first: revision + 1, last: revision };
+        *self.ring.lock() = Ring::after(revision);
         self.revision.send_replace(revision);
     }
 
@@ -177,5 +231,21 @@ mod tests {
         hub.publish(vec![batch(5, 2 * RING_BYTES)]);
         assert!(hub.recent(5, usize::MAX).is_none());
         assert_eq!(*hub.subscribe().borrow(), 5);
+    }
+
+    #[test]
+    fn a_stream_is_woken_by_its_keys_and_before_it_would_leave_the_ring() {
+        use futures_util::FutureExt as _;
+        let hub = WatchHub::new(0);
+        let streams = [Some("k"), Some("other"), None].map(|key| {
+            let interest = hub.interest();
+            *interest.ranges.lock() = key.map(|key| vec![KeyRange::new(&key.into(), &bytes::Bytes::new())]);
+            interest
+        });
+        let woken = || streams.each_ref().map(|interest| interest.wake.notified().now_or_never().is_some());
+        hub.publish(vec![batch(1, 10)]);
+        assert_eq!(woken(), [true, false, true]);
+        hub.publish(vec![batch(2, RING_BYTES / WAKE_ALL_DIVISOR)]);
+        assert_eq!(woken(), [true; 3]);
     }
 }

@@ -11,9 +11,10 @@ use store_api::etcdserverpb::watch_request::RequestUnion;
 use store_api::mvccpb::event::EventType;
 use store_api::mvccpb::{Event, KeyValue};
 use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 
-use super::{Recent, WatchHub};
+use super::{Interest, Recent, WatchHub};
 use crate::error::{Error, Rejection};
 use crate::mvcc::{KeyRange, Mvcc};
 
@@ -21,6 +22,10 @@ use crate::mvcc::{KeyRange, Mvcc};
 const RESPONSE_BYTES: usize = 1 << 20;
 /// Maximum number of records that one step of a lagging watcher reads from disk.
 const HISTORY_RECORDS: usize = 10_000;
+/// A stream passes over the changes of other keys this often. It must not stay behind, or a compaction could end it.
+const SKIP_INTERVAL: Duration = Duration::from_millis(50);
+/// With more watchers every change wakes a stream, since looking for its keys would hold up writes.
+const MAX_INTERESTS: usize = 8;
 /// Watch id of responses that concern no single watcher.
 const NO_WATCHER: i64 = -1;
 
@@ -65,6 +70,7 @@ pub struct Session {
     allowed: Allowed,
     header: pb::ResponseHeader,
     revisions: watch::Receiver<i64>,
+    interest: Arc<Interest>,
     watchers: BTreeMap<i64, Watcher>,
     next_id: i64,
     max_watchers: usize,
@@ -89,6 +95,7 @@ impl Session {
     ) -> Self {
         let revisions = hub.subscribe();
         Session {
+            interest: hub.interest(),
             mvcc,
             hub,
             allowed,
@@ -117,6 +124,11 @@ impl Session {
         let mut ticker = tokio::time::interval(progress);
         ticker.reset();
         loop {
+            let (rested, revisions) = (Instant::now() + SKIP_INTERVAL, &mut self.revisions);
+            let is_behind = async {
+                sleep_until(rested).await;
+                revisions.changed().await
+            };
             let outcome = tokio::select! {
                 () = shutdown.wait() => return,
                 () = self.out.closed() => return,
@@ -124,7 +136,8 @@ impl Session {
                     Ok(Some(request)) => self.handle(request).await,
                     Ok(None) | Err(_) => return,
                 },
-                changed = self.revisions.changed() => match changed {
+                () = self.interest.wake.notified() => self.sync_watchers().await.map(|_| ()),
+                changed = is_behind => match changed {
                     Ok(()) => self.sync_watchers().await.map(|_| ()),
                     Err(_) => return,
                 },
@@ -197,6 +210,8 @@ impl Session {
             synced: next > current,
         };
         self.watchers.insert(id, watcher);
+        let ranges = || self.watchers.values().map(|watcher| watcher.range.clone()).collect();
+        *self.interest.ranges.lock() = (self.watchers.len() <= MAX_INTERESTS).then(ranges);
         self.send(pb::WatchResponse { header, watch_id: id, created: true, ..Default::default() }).await?;
         self.sync_watchers().await.map(|_| ())
     }
