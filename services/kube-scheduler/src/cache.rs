@@ -150,7 +150,7 @@ impl Cache {
     /// Prepares the index for the queries of a decision.
     pub fn ensure_counts(&mut self, queries: &[Arc<CountQuery>]) {
         let namespaces = &self.namespaces;
-        self.index.ensure(queries, self.nodes.iter(), &|name| namespaces.get(name).cloned());
+        self.index.ensure(queries, &self.nodes, &|name| namespaces.get(name).cloned());
     }
 
     /// Adds or updates a node and returns its previous state.
@@ -255,7 +255,7 @@ impl Cache {
         self.version += 1;
         self.bump_generation(slot);
         let namespaces = &self.namespaces;
-        self.index.update_pod(&pod, &self.nodes[slot], -1, &|name| namespaces.get(name).cloned());
+        self.index.update_pod(&pod, slot, &self.nodes[slot], -1, &|name| namespaces.get(name).cloned());
         for (claim, _) in pod.volume_claims() {
             let key = (pod.spec.namespace.clone(), claim);
             if let Some(users) = self.claim_users.get_mut(&key) {
@@ -274,7 +274,7 @@ impl Cache {
         let slot = self.slot_for(&pod.node_name);
         self.version += 1;
         let namespaces = &self.namespaces;
-        self.index.update_pod(&pod, &self.nodes[slot], 1, &|name| namespaces.get(name).cloned());
+        self.index.update_pod(&pod, slot, &self.nodes[slot], 1, &|name| namespaces.get(name).cloned());
         self.assigned.insert(Arc::clone(&pod.uid), slot);
         for (claim, _) in pod.volume_claims() {
             *self.claim_users.entry((pod.spec.namespace.clone(), claim)).or_default() += 1;

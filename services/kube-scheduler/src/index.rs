@@ -5,7 +5,7 @@
 //! pods are in each domain. [`ExistingTerms`] answers the affinity terms of assigned pods: in which domains they apply
 //! to the pod being scheduled.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use crate::node::{Node, NodeInfo};
@@ -56,6 +56,11 @@ impl DomainCounts {
 
     /// Adds numbers of nodes and pods, which may be negative, to the node's domain.
     fn add(&mut self, node: &Node, nodes: isize, pods: i64) {
+        // Each pod then stands for a node, so that a domain goes with its last pod.
+        let nodes = if self.query.has_empty_domains { nodes } else { pods.try_into().unwrap_or_default() };
+        if (nodes, pods) == (0, 0) {
+            return;
+        }
         let Some(domain) = label(&node.labels, &self.query.topology_key) else { return };
         let tally = match self.domains.get_mut(domain) {
             Some(tally) => tally,
@@ -157,10 +162,56 @@ impl ExistingTerms {
     }
 }
 
+/// Where the replicas of each [`Spec`] are, by its namespace and its address. A new query reads these instead of all pods.
+#[derive(Debug, Default)]
+struct Placements(HashMap<Box<str>, HashMap<usize, Placement>>);
+
+#[derive(Debug)]
+struct Placement {
+    spec: Arc<Spec>,
+    pods_by_slot: HashMap<usize, i64>,
+}
+
+impl Placements {
+    fn update(&mut self, spec: &Arc<Spec>, slot: usize, sign: i64) {
+        let namespace = spec.namespace.as_str();
+        let specs = match self.0.get_mut(namespace) {
+            Some(specs) => specs,
+            None => self.0.entry(namespace.into()).or_default(),
+        };
+        let address = Arc::as_ptr(spec).addr();
+        let new = || Placement { spec: Arc::clone(spec), pods_by_slot: HashMap::new() };
+        let slots = &mut specs.entry(address).or_insert_with(new).pods_by_slot;
+        let pods = slots.entry(slot).or_default();
+        *pods += sign;
+        if *pods == 0 {
+            slots.remove(&slot);
+        }
+        if slots.is_empty() {
+            specs.remove(&address);
+        }
+        if specs.is_empty() {
+            self.0.remove(namespace);
+        }
+    }
+
+    /// Returns the nodes that may have matching pods.
+    fn slots(&self, pods: &PodMatcher, namespace_labels: NamespaceLabels<'_>) -> BTreeSet<usize> {
+        let namespaces: Vec<_> = match pods {
+            PodMatcher::Selectors { namespace, .. } => self.0.get(namespace.as_str()).into_iter().collect(),
+            PodMatcher::AffinityTerms(_) => self.0.values().collect(),
+        };
+        let all = namespaces.into_iter().flat_map(HashMap::values);
+        let matching = all.filter(|it| pods.matches(&it.spec.namespace, &it.spec.labels, false, namespace_labels));
+        matching.flat_map(|placement| placement.pods_by_slot.keys().copied()).collect()
+    }
+}
+
 /// All counts and existing terms. Updates take a `sign`: 1 adds, -1 removes.
 #[derive(Debug, Default)]
 pub struct TopologyIndex {
     counts: HashMap<Arc<str>, DomainCounts>,
+    placements: Placements,
     /// The affinity terms of assigned pods.
     pub terms: ExistingTerms,
     /// Number of calls of [`TopologyIndex::ensure`], which orders queries by use.
@@ -174,12 +225,7 @@ impl TopologyIndex {
     }
 
     /// Counts the queries that are not up to date yet.
-    pub fn ensure<'n>(
-        &mut self,
-        queries: &[Arc<CountQuery>],
-        nodes: impl Iterator<Item = &'n NodeInfo> + Clone,
-        namespace_labels: NamespaceLabels<'_>,
-    ) {
+    pub fn ensure(&mut self, queries: &[Arc<CountQuery>], nodes: &[NodeInfo], namespace_labels: NamespaceLabels<'_>) {
         self.clock += 1;
         for query in queries {
             if let Some(known) = self.counts.get_mut(&query.id) {
@@ -193,7 +239,15 @@ impl TopologyIndex {
                 total: 0,
                 last_used: self.clock,
             };
-            nodes.clone().filter(|info| info.exists).for_each(|info| counts.update_node(info, 1, namespace_labels));
+            let slots = self.placements.slots(&query.pods, namespace_labels);
+            for info in slots.iter().map(|slot| &nodes[*slot]).filter(|info| info.exists) {
+                counts.update_node(info, 1, namespace_labels);
+            }
+            for (slot, info) in nodes.iter().enumerate().take_while(|_| query.has_empty_domains) {
+                if info.exists && !slots.contains(&slot) && counts.counts_node(&info.node) {
+                    counts.add(&info.node, 1, 0);
+                }
+            }
             self.counts.insert(Arc::clone(&query.id), counts);
         }
         self.evict();
@@ -222,7 +276,15 @@ impl TopologyIndex {
     }
 
     /// Adds or removes a pod on a node.
-    pub fn update_pod(&mut self, pod: &Pod, info: &NodeInfo, sign: i64, namespace_labels: NamespaceLabels<'_>) {
+    pub fn update_pod(
+        &mut self,
+        pod: &Pod,
+        slot: usize,
+        info: &NodeInfo,
+        sign: i64,
+        namespace_labels: NamespaceLabels<'_>,
+    ) {
+        self.placements.update(&pod.spec, slot, sign);
         if !info.exists {
             return;
         }

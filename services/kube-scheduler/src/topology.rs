@@ -86,19 +86,25 @@ pub struct CountQuery {
     pub topology_key: String,
     pub pods: PodMatcher,
     pub nodes: NodeMatcher,
+    /// Domains without matching pods count too, as for the global minimum. That takes a look at every node.
+    pub has_empty_domains: bool,
 }
 
 impl CountQuery {
-    pub fn new(topology_key: String, pods: PodMatcher, nodes: NodeMatcher) -> CountQuery {
+    pub fn new(topology_key: String, pods: PodMatcher, nodes: NodeMatcher, has_empty_domains: bool) -> CountQuery {
         let affinity = nodes.node_affinity.as_ref().map_or("", |affinity| affinity.id());
         let tolerations = nodes.tolerations.as_ref().map(|t| format!("{t:?}")).unwrap_or_default();
-        let id = format!("{topology_key}|{}|{:?}|{affinity}|{tolerations}", pods.id(), nodes.topology_keys);
-        CountQuery { id: digest(&id), topology_key, pods, nodes }
+        let id = format!(
+            "{topology_key}|{}|{:?}|{affinity}|{tolerations}|{has_empty_domains}",
+            pods.id(),
+            nodes.topology_keys
+        );
+        CountQuery { id: digest(&id), topology_key, pods, nodes, has_empty_domains }
     }
 
     /// Counts the pods that match all of the terms.
     pub fn for_terms(terms: Arc<[PodAffinityTerm]>, topology_key: &str) -> CountQuery {
-        CountQuery::new(topology_key.to_owned(), PodMatcher::AffinityTerms(terms), NodeMatcher::default())
+        CountQuery::new(topology_key.to_owned(), PodMatcher::AffinityTerms(terms), NodeMatcher::default(), false)
     }
 }
 
@@ -169,7 +175,7 @@ pub fn read_spread_constraints(
             is_hard,
             min_domains: tree::int_at(constraint, &["minDomains"]).unwrap_or(1),
             matches_self,
-            count: Arc::new(CountQuery::new(topology_key.clone(), pods, nodes)),
+            count: Arc::new(CountQuery::new(topology_key.clone(), pods, nodes, is_hard)),
             topology_key,
         }
     };

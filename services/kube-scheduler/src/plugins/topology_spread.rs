@@ -110,7 +110,7 @@ impl Plugin for PodTopologySpread {
                 is_hard: default.is_hard,
                 min_domains: 1,
                 matches_self: true,
-                count: Arc::new(CountQuery::new(default.topology_key.clone(), pods, nodes)),
+                count: Arc::new(CountQuery::new(default.topology_key.clone(), pods, nodes, default.is_hard)),
             }
         };
         self.default_constraints.iter().map(constraint).collect()
