@@ -26,8 +26,9 @@ use crate::machine::{Machine, MemberState, RevocationSync};
 pub(crate) const FILE: &str = "/var/lib/corten/revoked";
 /// The longest time for which users' calls wait at a start, while the machine asks what it has missed.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
-/// Time after which the streams are opened anew, which replaces those to machines that have vanished or left.
-const STREAM_LIFETIME: Duration = Duration::from_secs(60);
+/// The hosts are compared this often, since the store's members change without an event here. Pings end the stream of
+/// a machine that has vanished.
+const PEERS_INTERVAL: Duration = Duration::from_secs(60);
 const RETRY: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(5));
 
 pub(crate) fn load(machine: &Machine) {
@@ -78,10 +79,15 @@ async fn follow_all(machine: &Machine, peers: impl Fn() -> BTreeSet<String>) {
     let mut api_servers = machine.membership.api_servers.subscribe();
     loop {
         let hosts = peers();
-        let streams = join_all(hosts.iter().map(|host| timeout(STREAM_LIFETIME, follow_one(machine, host))));
-        let discovered = async { while api_servers.changed().await.is_ok() && peers() == hosts {} };
+        let streams = join_all(hosts.iter().map(|host| follow_one(machine, host)));
+        let discovered = async {
+            while peers() == hosts {
+                // The sender lives as long as the machine.
+                let _ = timeout(PEERS_INTERVAL, api_servers.changed()).await;
+            }
+        };
         tokio::select! {
-            _ = join(streams, sleep(STREAM_LIFETIME)) => {}
+            _ = join(streams, std::future::pending::<()>()) => {}
             () = discovered => {}
         }
     }
@@ -111,6 +117,7 @@ async fn follow_one(machine: &Machine, host: &str) {
     loop {
         match subscribe(machine, host).await {
             Ok(Subscription { mut stream, .. }) => {
+                backoff.reset();
                 while let Ok(Some(update)) = stream.message().await {
                     learn(machine, update);
                 }
