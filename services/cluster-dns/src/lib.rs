@@ -76,7 +76,7 @@ pub fn run(args: Vec<String>, shutdown: Shutdown) -> Running {
 
 async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     let config = Config::try_parse_from(args)?;
-    let client = Client::from_kubeconfig(&config.kubeconfig)?;
+    let client = Client::from_kubeconfig(&config.kubeconfig)?.with_watch_proxy();
     let zone = Zone::new(&config.cluster_domain, &config.cluster_ip).ok_or("--cluster-domain is not a DNS name")?;
     let addresses: Vec<_> = config.cluster_ip.iter().map(|ip| SocketAddr::new(*ip, config.dns_port)).collect();
     let server = settings::Identity { domain: zone.domain().to_owned(), addresses: addresses.clone() };

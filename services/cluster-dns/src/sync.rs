@@ -27,11 +27,11 @@ pub async fn follow_zone(client: Client, resolver: Arc<Resolver>) {
     ));
     tokio::spawn(task::lasting(
         "watch: services",
-        follow(client.clone(), resource::SERVICES, "", sender.clone(), Update::Service),
+        follow(client.with_node_view(), resource::SERVICES, "", sender.clone(), Update::Service),
     ));
     tokio::spawn(task::lasting(
         "watch: endpointslices",
-        follow(client, resource::ENDPOINTSLICES, "", sender, Update::Slice),
+        follow(client.with_node_view(), resource::ENDPOINTSLICES, "", sender, Update::Slice),
     ));
     while let Some(update) = updates.recv().await {
         resolver.update(update);

@@ -32,7 +32,7 @@ pub async fn follow(context: Arc<Context>) -> Outcome {
         }
         let field_selector = format!("spec.nodeName={}", context.flags.node_name);
         let params = InformerParams { field_selector, trim: Some(trim), compact: true, ..InformerParams::default() };
-        let pods = Informer::start(context.client.clone(), resource::PODS, params);
+        let pods = Informer::start(context.client.with_watch_proxy(), resource::PODS, params);
         pods.synced().await;
         let mut changes = pods.subscribe();
         let mut backoff = Backoff::default();

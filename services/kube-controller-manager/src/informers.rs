@@ -27,6 +27,7 @@ impl Informers {
     pub fn get(&self, resource: Resource<'static>) -> Informer {
         let mut started = self.started.lock();
         let params = InformerParams {
+            mask: trim::mask(resource),
             trim: trim::of(resource),
             compact: trim::COMPACT.contains(&resource),
             index: index::of(resource),

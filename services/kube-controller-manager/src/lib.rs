@@ -119,7 +119,7 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> daemon::Outcome {
     worker::set_concurrency(config.concurrent.by_queue());
     let signing = config.read_signing()?.map(Arc::new);
     let spiffe = config.read_spiffe()?.map(Arc::new);
-    let client = Client::from_kubeconfig(&config.kubeconfig)?;
+    let client = Client::from_kubeconfig(&config.kubeconfig)?.without_managed_fields();
 
     server::start(&config, client.clone(), shutdown.clone()).await?;
 

@@ -3,20 +3,86 @@
 //! Cached Pods, Nodes, ConfigMaps, Secrets, custom resources and their definitions keep only the fields that
 //! controllers read. They must never be written back in an update: patch them, or read them from the server first.
 //!
-//! The resources in [`COMPACT`] are cached as JSON text, and every read decodes a tree. Search them through
+//! The resources in [`COMPACT`] are cached as JSON text, and a read of one at rest decodes a tree. Search them through
 //! [`crate::index`], or else with `Informer::iter` or `iter_namespace`, so that only the matches are trees at once.
 
+use apimachinery::field_mask::FieldMask::{self, Except, Keep, Only, Skip};
+use apimachinery::field_mask::METADATA;
 use apimachinery::tree;
 use client::Resource;
-use client::resource::{CONFIGMAPS, ENDPOINTS, ENDPOINTSLICES, LEASES, NODES, PODS, SECRETS, SERVICEACCOUNTS};
+use client::resource::{
+    CONFIGMAPS, DEPLOYMENTS, ENDPOINTS, ENDPOINTSLICES, LEASES, NODES, PODS, REPLICASETS, SECRETS, SERVICEACCOUNTS,
+    SERVICES,
+};
 use serde_json::{Map, Value};
 
+use crate::resource::{CONTROLLERREVISIONS, JOBS, STATEFULSETS};
+
 /// Resources cached as JSON text. They are numerous, and most objects are read only when they change.
-pub const COMPACT: [Resource<'static>; 7] =
-    [CONFIGMAPS, ENDPOINTS, ENDPOINTSLICES, LEASES, PODS, SECRETS, SERVICEACCOUNTS];
+pub const COMPACT: [Resource<'static>; 13] = [
+    CONFIGMAPS,
+    CONTROLLERREVISIONS,
+    DEPLOYMENTS,
+    ENDPOINTS,
+    ENDPOINTSLICES,
+    JOBS,
+    LEASES,
+    PODS,
+    REPLICASETS,
+    SECRETS,
+    SERVICEACCOUNTS,
+    SERVICES,
+    STATEFULSETS,
+];
 
 /// The ConfigMap whose key `since` holds the date on which the API server began tracking the use of legacy tokens.
 pub const LEGACY_TOKEN_TRACKING: &str = "kube-apiserver-legacy-service-account-token-tracking";
+
+const CONTAINER: FieldMask = Only(&[("name", Keep), ("ports", Keep), ("resources", Keep), ("restartPolicy", Keep)]);
+const CONTAINER_STATUS: FieldMask =
+    Only(&[("name", Keep), ("ready", Keep), ("restartCount", Keep), ("state", Keep), ("lastState", Keep)]);
+const POD_SPEC: FieldMask = Only(&[
+    ("nodeName", Keep),
+    ("affinity", Keep),
+    ("tolerations", Keep),
+    ("volumes", Keep),
+    ("containers", CONTAINER),
+    ("initContainers", CONTAINER),
+    ("resources", Keep),
+    ("overhead", Keep),
+    ("hostname", Keep),
+    ("subdomain", Keep),
+    ("priorityClassName", Keep),
+    ("activeDeadlineSeconds", Keep),
+    ("resourceClaims", Keep),
+]);
+const POD_STATUS: FieldMask = Except(&[
+    ("containerStatuses", CONTAINER_STATUS),
+    ("initContainerStatuses", CONTAINER_STATUS),
+    ("ephemeralContainerStatuses", Skip),
+    ("allocatedResources", Skip),
+    ("hostIPs", Skip),
+    ("qosClass", Skip),
+    ("observedGeneration", Skip),
+]);
+/// The fields about placement, resources, addresses and termination.
+const POD: FieldMask = Except(&[METADATA, ("spec", POD_SPEC), ("status", POD_STATUS)]);
+/// The image list is most of a Node.
+const NODE: FieldMask =
+    Except(&[METADATA, ("status", Except(&[("images", Skip), ("features", Skip), ("runtimeHandlers", Skip)]))]);
+
+/// Returns the fields of a resource that are decoded at all, unless they all are. [`of`] then drops what depends on values.
+pub fn mask(resource: Resource<'_>) -> Option<&'static FieldMask> {
+    [(PODS, &POD), (NODES, &NODE)].into_iter().find_map(|(kind, mask)| (kind == resource).then_some(mask))
+}
+
+/// Reduces a pod as its informer does.
+#[cfg(test)]
+pub fn cached_pod(whole: &Value) -> Value {
+    let mut cached = POD.decode(whole.to_string().as_bytes()).unwrap();
+    pod(&mut cached);
+    cached
+}
 
 /// Returns the trim function of a resource, if it has one.
 pub fn of(resource: Resource<'_>) -> Option<fn(&mut Value)> {
@@ -26,32 +92,13 @@ pub fn of(resource: Resource<'_>) -> Option<fn(&mut Value)> {
     if (resource.group, resource.plural) == ("apiextensions.k8s.io", "customresourcedefinitions") {
         return Some(definition);
     }
-    [(PODS, pod as fn(&mut Value)), (NODES, node), (CONFIGMAPS, config_map), (SECRETS, secret)]
+    [(PODS, pod as fn(&mut Value)), (CONFIGMAPS, config_map), (SECRETS, secret)]
         .into_iter()
         .find_map(|(kind, trim)| (kind == resource).then_some(trim))
 }
 
-/// Keeps the fields about placement, resources, addresses and termination.
 fn pod(pod: &mut Value) {
     if let Some(spec) = pod["spec"].as_object_mut() {
-        keep(
-            spec,
-            &[
-                "nodeName",
-                "affinity",
-                "tolerations",
-                "volumes",
-                "containers",
-                "initContainers",
-                "resources",
-                "overhead",
-                "hostname",
-                "subdomain",
-                "priorityClassName",
-                "activeDeadlineSeconds",
-                "resourceClaims",
-            ],
-        );
         if let Some(volumes) = spec.get_mut("volumes").and_then(Value::as_array_mut) {
             // Only the kubelet handles these volume types.
             let local = ["projected", "configMap", "secret", "emptyDir", "downwardAPI", "hostPath", "image"];
@@ -59,7 +106,6 @@ fn pod(pod: &mut Value) {
         }
         for containers in ["containers", "initContainers"] {
             each(spec, containers, |container| {
-                keep(container, &["name", "ports", "resources", "restartPolicy"]);
                 if let Some(ports) = container.get_mut("ports").and_then(Value::as_array_mut) {
                     // Container ports are needed only to resolve named target ports.
                     ports.retain(|port| port.get("name").is_some());
@@ -72,9 +118,6 @@ fn pod(pod: &mut Value) {
     let terminating = tree::has(&pod["metadata"], "deletionTimestamp");
     let may_be_resized = apimachinery::meta::generation(pod) > 1;
     if let Some(status) = pod["status"].as_object_mut() {
-        for field in ["allocatedResources", "hostIPs", "qosClass", "ephemeralContainerStatuses", "observedGeneration"] {
-            status.remove(field);
-        }
         if !may_be_resized {
             status.remove("resources");
         }
@@ -84,7 +127,6 @@ fn pod(pod: &mut Value) {
         }
         for statuses in ["containerStatuses", "initContainerStatuses"] {
             each(status, statuses, |container| {
-                keep(container, &["name", "ready", "restartCount", "state", "lastState"]);
                 for state in ["state", "lastState"] {
                     // Controllers read how a container ended, and whether those of a terminating pod still run.
                     if !terminating && container.get(state).is_some_and(|state| state.get("terminated").is_none()) {
@@ -93,15 +135,6 @@ fn pod(pod: &mut Value) {
                 }
             });
         }
-    }
-}
-
-/// Drops unused status fields, above all the image list, which is most of a Node.
-fn node(node: &mut Value) {
-    if let Some(status) = node["status"].as_object_mut() {
-        status.remove("images");
-        status.remove("features");
-        status.remove("runtimeHandlers");
     }
 }
 
@@ -166,7 +199,7 @@ mod tests {
 
     #[test]
     fn a_pod_keeps_what_controllers_read() {
-        let mut whole = json!({
+        let whole = json!({
             "metadata": {"name": "p", "labels": {"a": "b"}},
             "spec": {
                 "nodeName": "n", "dnsPolicy": "ClusterFirst", "securityContext": {}, "schedulingGates": [],
@@ -182,7 +215,6 @@ mod tests {
                                        "lastState": {"terminated": {"exitCode": 3}}}],
             },
         });
-        pod(&mut whole);
         let expected = json!({
             "metadata": {"name": "p", "labels": {"a": "b"}},
             "spec": {
@@ -195,7 +227,7 @@ mod tests {
                 "containerStatuses": [{"name": "c", "restartCount": 2, "lastState": {"terminated": {"exitCode": 3}}}],
             },
         });
-        assert_eq!(whole, expected);
+        assert_eq!(cached_pod(&whole), expected);
     }
 
     #[test]

@@ -48,11 +48,11 @@ pub fn start(
     let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
     tasks.spawn(task::lasting(
         "watch: services",
-        follow(client.clone(), resource::SERVICES, "", sender.clone(), |d| Event::Service(Box::new(d))),
+        follow(client.with_node_view(), resource::SERVICES, "", sender.clone(), |d| Event::Service(Box::new(d))),
     ));
     tasks.spawn(task::lasting(
         "watch: endpointslices",
-        follow(client.clone(), resource::ENDPOINTSLICES, "", sender.clone(), |d| Event::Slice(Box::new(d))),
+        follow(client.with_node_view(), resource::ENDPOINTSLICES, "", sender.clone(), |d| Event::Slice(Box::new(d))),
     ));
     tasks.spawn(task::lasting("budgets", watch_factors(client.clone(), sender.clone())));
     for (family, _) in FAMILIES {

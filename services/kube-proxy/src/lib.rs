@@ -78,7 +78,7 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
         }
         return Ok(());
     }
-    let client = Client::from_kubeconfig(&config.kubeconfig)?;
+    let client = Client::from_kubeconfig(&config.kubeconfig)?.with_watch_proxy();
     let status = Arc::new(Status::default());
     let mut tasks = JoinSet::new();
     if let Some(address) = config.healthz_address {

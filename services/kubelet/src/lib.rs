@@ -194,6 +194,7 @@ fn build(
     let api = cri_api::Runtime::connect(cri_api::socket_path(&config.container_runtime_endpoint));
     let is_ipv6_first = node_ips.first().is_some_and(IpAddr::is_ipv6);
     let by = |field| InformerParams { field_selector: format!("{field}={node_name}"), ..InformerParams::default() };
+    let compact = InformerParams { compact: true, ..InformerParams::default() };
     Ok(Shared {
         objects: objects::ObjectCache::new(client.clone(), wake.clone()),
         csi: Arc::new(volumes::csi::CsiManager::new(client.clone(), &node_name, &flags.root_dir, wake.clone())),
@@ -212,9 +213,9 @@ fn build(
             config.parallel_pulls(),
             images::records::PullRecords::new(&flags.root_dir, images::access::VerificationPolicy::of(&config)),
         ),
-        services: Informer::start(client.clone(), resource::SERVICES, InformerParams::default()),
-        pods: Informer::start(client.clone(), resource::PODS, by("spec.nodeName")),
-        node: Informer::start(client.clone(), resource::NODES, by("metadata.name")),
+        services: Informer::start(client.with_watch_proxy().with_node_view(), resource::SERVICES, compact),
+        pods: Informer::start(client.with_watch_proxy(), resource::PODS, by("spec.nodeName")),
+        node: Informer::start(client.with_watch_proxy(), resource::NODES, by("metadata.name")),
         node_labels: flags.node_labels.clone(),
         handlers: parking_lot::Mutex::default(),
         static_pods_read: AtomicBool::new(false),

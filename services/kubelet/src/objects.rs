@@ -1,5 +1,5 @@
 //! A watch-based cache of the ConfigMaps and Secrets that pods reference. Each object has its own watch, because a node
-//! is not authorized to list others.
+//! is not authorized to list others. As upstream, that of an immutable object ends once it has been read.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -43,6 +43,10 @@ pub struct ObjectCache {
 #[derive(Debug, Default)]
 struct Entry {
     informer: Option<Informer>,
+    /// What the last watch found, if it was immutable.
+    immutable: Option<Arc<Value>>,
+    /// It has been read since the last pod came. An immutable object can be deleted and made anew.
+    is_settled: bool,
     users: BTreeSet<String>,
 }
 
@@ -69,7 +73,8 @@ impl ObjectCache {
             return Err(CacheError::TooMany);
         }
         for key in referenced {
-            entries.entry(key.clone()).or_default().users.insert(uid.to_owned());
+            let entry = entries.entry(key.clone()).or_default();
+            entry.is_settled &= !entry.users.insert(uid.to_owned());
         }
         Ok(())
     }
@@ -107,10 +112,14 @@ impl ObjectCache {
         self.reserve(uid, referenced)?;
         for key in referenced {
             let started = |entry: &mut Entry| entry.informer.get_or_insert_with(|| self.start(key)).clone();
-            let informer = self.entries.lock().get_mut(key).map(started);
+            let informer = self.entries.lock().get_mut(key).filter(|entry| !entry.is_settled).map(started);
             let Some(informer) = informer else { continue };
             if tokio::time::timeout(CACHE_SYNC_TIMEOUT, informer.synced()).await.is_err() {
                 return Err(CacheError::Timeout { kind: key.0, namespace: key.1.clone(), name: key.2.clone() });
+            }
+            let immutable = informer.get(&key.1, &key.2).filter(|object| object["immutable"] == true);
+            if let Some(entry) = self.entries.lock().get_mut(key).filter(|_| immutable.is_some()) {
+                *entry = Entry { informer: None, immutable, is_settled: true, users: std::mem::take(&mut entry.users) };
             }
         }
         Ok(())
@@ -118,7 +127,10 @@ impl ObjectCache {
 
     pub fn get(&self, kind: Kind, namespace: &str, name: &str) -> Option<Arc<Value>> {
         let key = (kind, namespace.to_owned(), name.to_owned());
-        self.entries.lock().get(&key).and_then(|e| e.informer.as_ref()?.get(namespace, name))
+        let entries = self.entries.lock();
+        let entry = entries.get(&key)?;
+        let watched = entry.informer.as_ref().filter(|informer| informer.is_synced());
+        watched.map_or_else(|| entry.immutable.clone(), |informer| informer.get(namespace, name))
     }
 }
 

@@ -127,6 +127,7 @@ fn required_files_exist_with_correct_identity() {
         ("pod-network", "system:pod-network:n1", "system:pod-network"),
         ("cluster-dns", "system:cluster-dns:n1", "system:cluster-dns"),
         ("announcer", "system:announcer:n1", "system:announcer"),
+        ("watch-proxy", "system:watch-proxy:n1", "system:watch-proxy"),
         ("gateway", "system:gateway", ""),
         ("gateway-proxy", "system:gateway-proxy:n1", "system:gateway-proxy"),
     ] {

@@ -62,7 +62,8 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     // The allocator also needs Services that are no longer of type LoadBalancer, to release their addresses.
     let field_selector = if config.announce_only { "spec.type=LoadBalancer".to_owned() } else { String::new() };
     let params = InformerParams { field_selector, ..InformerParams::default() };
-    let services = Informer::start(client.clone(), resource::SERVICES, params);
+    let watcher = if config.announce_only { client.with_watch_proxy() } else { client.clone() };
+    let services = Informer::start(watcher, resource::SERVICES, params);
     tokio::select! {
         () = shutdown.wait() => return Ok(()),
         () = services.synced() => {}

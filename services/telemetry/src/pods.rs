@@ -95,7 +95,7 @@ impl Pods {
     pub async fn follow(self: Arc<Self>, client: Client, node: String) {
         let field_selector = format!("spec.nodeName={node}");
         let params = InformerParams { field_selector, trim: Some(trim), compact: true, ..InformerParams::default() };
-        let informer = Informer::start(client, PODS, params);
+        let informer = Informer::start(client.with_watch_proxy(), PODS, params);
         informer.synced().await;
         let mut changes = informer.subscribe();
         informer.iter().for_each(|pod| self.insert(Pod::read(&pod)));

@@ -20,6 +20,7 @@ mod identity;
 mod kms;
 mod kube_rs;
 mod kubectl;
+mod large_resource;
 mod lists;
 mod node_view;
 pub mod permissions;
@@ -105,6 +106,7 @@ const CHECKS: &[Check] = &[
     plain("scopes", Store::Corten, |stack| Box::pin(scopes::run(stack))),
     plain("resume", Store::Corten, |stack| Box::pin(resume::run(stack))),
     plain("node-view", Store::Corten, |stack| Box::pin(node_view::run(stack))),
+    plain("large-resource", Store::Corten, |stack| Box::pin(large_resource::run(stack))),
     plain("event-flood", Store::CortenWithQuota(event_flood::QUOTA_BYTES), |stack| Box::pin(event_flood::run(stack))),
     plain("history", Store::Corten, |stack| Box::pin(history::run(stack))),
     plain("golden", Store::Corten, |stack| Box::pin(golden::run(stack))),

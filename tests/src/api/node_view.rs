@@ -1,11 +1,11 @@
-//! What the services of a node are sent about other Nodes, and the priority level in which they ask.
+//! What the services of a node are sent about other Nodes and Services, and the priority level in which they ask.
 
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use client::resource::NODES;
+use client::resource::{ENDPOINTSLICES, NODES, PODS, SECRETS};
 use client::{Client, Patch, WatchParams};
-use futures_util::TryStreamExt as _;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
@@ -13,6 +13,8 @@ use super::session::Server;
 use crate::support::stack::Stack;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
+/// The events that the watch cache of a small resource keeps.
+const HISTORY: usize = 4096;
 const SCHEMA: &str = "/apis/flowcontrol.apiserver.k8s.io/v1/flowschemas/system-node-services";
 
 pub async fn run(stack: Stack) -> Result<()> {
@@ -33,19 +35,23 @@ pub async fn run(stack: Stack) -> Result<()> {
     let mut next =
         async || anyhow::Ok(timeout(TIMEOUT, events.try_next()).await??.context("the watch has ended")?.object);
     let mut expected = json!({"kind": "Node", "apiVersion": "v1", "spec": {"podCIDR": "10.0.0.0/24", "podCIDRs": ["10.0.0.0/24"]},
-        "metadata": {"name": "a", "labels": {}, "annotations": {}}, "status": {"addresses": node["status"]["addresses"]}});
+        "metadata": {"name": "a", "labels": {}, "annotations": {}}, "status": {"addresses": node["status"]["addresses"],
+        "conditions": [{"type": "Ready", "status": "False"}]}});
     ["uid", "resourceVersion"]
         .into_iter()
         .for_each(|field| expected["metadata"][field] = node["metadata"][field].clone());
     let first = next().await?;
     ensure!(first == expected, "{first}");
     next().await?;
-    let heartbeat = json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}});
+    let heartbeat = json!({"status": {"conditions": [{"type": "Ready", "status": "False", "message": "later"}]}});
     admin.patch(NODES, None, "a", Some("status"), &Patch::Merge(heartbeat)).await?;
     let announcement = json!({"metadata": {"annotations": {(node_services::POD_NETWORK_ANNOTATION): "{}"}}});
     admin.patch(NODES, None, "b", None, &Patch::Merge(announcement)).await?;
     let next = next().await?;
     ensure!(next["metadata"]["name"] == "b", "an update of a status was sent: {next}");
+
+    watch_proxy(&stack).await?;
+    one_object(&stack).await?;
 
     let is_classified = async {
         loop {
@@ -57,6 +63,60 @@ pub async fn run(stack: Stack) -> Result<()> {
         }
     };
     timeout(TIMEOUT, is_classified).await.context("another FlowSchema")?
+}
+
+/// It gets endpoints without what only people read, and the pods of its own node alone.
+async fn watch_proxy(stack: &Stack) -> Result<()> {
+    let group = node_services::WATCH_PROXY;
+    let proxy = stack.client_as(&format!("{group}:a"), group)?;
+    let only = |fields: &str| WatchParams { field_selector: fields.to_owned(), ..WatchParams::default() };
+    let endpoint = json!({"addresses": ["10.0.0.1"], "conditions": {"ready": true}, "nodeName": "a", "hostname": "h"});
+    let mut slice = json!({"metadata": {"name": "s", "labels": {"kubernetes.io/service-name": "s", "hidden": ""}},
+        "addressType": "IPv4", "endpoints": [endpoint], "ports": [{"name": "", "port": 80, "protocol": "TCP"}]});
+    slice["endpoints"][0]["targetRef"] = json!({"kind": "Pod", "name": "hidden"});
+    let whole = stack.client()?.create(ENDPOINTSLICES, Some("default"), &slice).await?;
+    let mut events = proxy.with_node_view().watch(ENDPOINTSLICES, None, &only("metadata.name=s")).await?;
+    let seen = timeout(TIMEOUT, events.try_next()).await??.context("the watch has ended")?.object;
+    let is_same = ["apiVersion", "kind", "addressType", "ports"].iter().all(|field| seen[field] == whole[field]);
+    ensure!(is_same && seen["endpoints"] == json!([endpoint]), "{seen}");
+    ensure!(!["hidden", "managedFields"].iter().any(|word| seen.to_string().contains(word)), "{seen}");
+
+    let cases = [
+        (PODS, "spec.nodeName=a", 0),
+        (PODS, "spec.nodeName=b", 403),
+        (PODS, "", 403),
+        (SECRETS, "spec.nodeName=a", 403),
+    ];
+    for (resource, fields, expected) in cases {
+        let error = proxy.watch(resource, None, &only(fields)).await.err();
+        let code = error.as_ref().map_or(0, |error| error.status().map_or(1, |status| status.code));
+        ensure!(code == expected, "{} with {fields:?}: {error:?}", resource.plural);
+    }
+    Ok(())
+}
+
+/// A node resumes the watch of one object from beyond the history, unless it would miss a change.
+async fn one_object(stack: &Stack) -> Result<()> {
+    let admin = stack.client()?;
+    let touch = async |name: &str, number: usize| {
+        let patch = Patch::Merge(json!({"metadata": {"annotations": {"touched": number.to_string()}}}));
+        admin.patch(NODES, None, name, None, &patch).await
+    };
+    let version = apimachinery::meta::resource_version(&touch("a", 0).await?).to_owned();
+    stream::iter(0..=HISTORY).then(|number| touch("b", number)).try_for_each(async |_| Ok(())).await?;
+    let resume = async |name: &str| {
+        let kubelet = stack.client_as(&format!("system:node:{name}"), "system:nodes")?;
+        let field_selector = format!("metadata.name={name}");
+        let params = WatchParams { field_selector, resource_version: version.clone(), ..WatchParams::default() };
+        let mut events = kubelet.watch(NODES, None, &params).await?;
+        let changed = touch(name, 1).await?;
+        let event = timeout(TIMEOUT, events.try_next()).await?;
+        anyhow::Ok(event.map(|event| event.is_some_and(|event| event.object == changed)))
+    };
+    ensure!(resume("a").await??, "another event came first");
+    let missed = resume("b").await?;
+    ensure!(missed.as_ref().is_err_and(|error| error.status().is_some_and(|it| it.code == 410)), "{missed:?}");
+    Ok(())
 }
 
 async fn create(admin: &Client, name: &str, address: &str) -> Result<Value> {

@@ -144,6 +144,7 @@ pub const SCENARIOS: &[Scenario] = &[
         needs_cluster: false,
         ..namespace_only("pod_subnets", "it knows the network of the namespaces", network::pod_network::subnets::run)
     },
+    Scenario { needs_cluster: false, ..everywhere("watch_proxy", cluster::watch_proxy::run) },
     own_machine("tunnels", "this host's kernel may have no WireGuard or SCTP", network::pod_network::tunnels::run),
     Scenario {
         needs_cluster: false,

@@ -86,6 +86,12 @@ impl Patch {
         result.map_err(|e| to_api_error(&e))
     }
 
+    /// Tells whether neither the result's other fields nor an error can depend on the object's managedFields, and the
+    /// patch leaves those alone.
+    pub fn ignores_managed_fields(&self) -> bool {
+        self.kind == Kind::Strategic && self.ty.is_some() && self.body["metadata"].get("managedFields").is_none()
+    }
+
     /// Builds the 422 for a patch whose result cannot be decoded as its kind.
     pub fn refused(&self, object: &Value, reason: &str) -> ApiError {
         let bad_value = match self.kind {

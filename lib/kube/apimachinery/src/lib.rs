@@ -10,6 +10,7 @@ pub mod config_file;
 pub mod cron;
 pub mod defaults;
 pub mod duration;
+pub mod field_mask;
 pub mod fields;
 pub mod go_json;
 pub mod intstr;

@@ -27,6 +27,11 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The requests and watches on one connection. Beyond the server's limit of 1,000, hyper would make further ones wait.
 const STREAMS_MAX: usize = 500;
 
+/// The bytes that may wait for one reader.
+const STREAM_WINDOW: u32 = 512 << 10;
+/// Room for all streams, so that those which are not read hold up no other. An adaptive window is the same for both.
+const CONNECTION_WINDOW: u32 = 2 * STREAMS_MAX as u32 * STREAM_WINDOW;
+
 /// A server and the credentials for it.
 #[derive(Debug)]
 pub(crate) struct Connection {
@@ -186,7 +191,8 @@ fn http(access: &Access) -> Result<Http, Error> {
         .timer(TokioTimer::new())
         .http2_keep_alive_interval(KEEP_ALIVE)
         .http2_keep_alive_timeout(KEEP_ALIVE)
-        .http2_adaptive_window(true)
+        .http2_initial_stream_window_size(STREAM_WINDOW)
+        .http2_initial_connection_window_size(CONNECTION_WINDOW)
         .build(https))
 }
 

@@ -5,14 +5,17 @@
 
 use std::collections::HashSet;
 use std::hash::{Hash, Hasher};
+use std::sync::Arc;
 
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 
 use crate::list_watch::{self, Selection, Sink};
+use crate::nulls;
 use crate::requests::Client;
 use crate::resource::Resource;
+use crate::watch::Decode;
 
 /// The identifying fields of an object's metadata.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Deserialize)]
@@ -172,6 +175,10 @@ impl Known {
 
 impl<T: PartialObject, M: Send> Sink for Follower<T, M> {
     type Object = T;
+
+    fn decoder(&self) -> Decode<T> {
+        Arc::new(|json| nulls::from_slice(json))
+    }
 
     fn version(object: &T) -> &str {
         object.metadata().resource_version()

@@ -3,15 +3,17 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+use apimachinery::field_mask::{FieldMask, WITHOUT_MANAGED_FIELDS};
 use daemon::task;
 use parking_lot::RwLock;
 use serde_json::Value;
 use tokio::sync::{mpsc, watch};
 
-use crate::cached_object::CachedObject;
+use crate::cached_object::{CachedObject, RecentTrees};
 use crate::list_watch::{self, Selection, Sink};
 use crate::requests::Client;
 use crate::resource::Resource;
+use crate::watch::Decode;
 
 /// Selects the objects that an informer caches and how it stores them.
 #[derive(Clone, Debug, Default)]
@@ -22,10 +24,12 @@ pub struct InformerParams {
     pub label_selector: String,
     /// Field selector in query syntax.
     pub field_selector: String,
+    /// The fields to decode, by default all but managedFields. It is cheaper than `trim`, and the same warning holds.
+    pub mask: Option<&'static FieldMask>,
     /// Removes unused fields from each object to save memory. A trimmed object must never be sent back in an update.
     pub trim: Option<fn(&mut Value)>,
-    /// Stores JSON text instead of trees, for numerous objects that are rarely read. Each read then takes a few
-    /// microseconds.
+    /// Stores JSON text instead of trees, for numerous objects that are rarely read. A read then takes a few
+    /// microseconds, unless the object has just changed or been read.
     pub compact: bool,
     /// Names the keys under which [`Informer::by_index`] finds an object, like upstream's `IndexFunc`.
     pub index: Option<IndexFunc>,
@@ -83,7 +87,8 @@ struct Cache {
     /// By the keys of `index`.
     by_index: Index,
     index: Option<IndexFunc>,
-    compact: bool,
+    /// Set if the objects are kept as text.
+    recent: Option<Arc<RecentTrees>>,
     subscribers: Vec<mpsc::UnboundedSender<Notification>>,
 }
 
@@ -153,15 +158,21 @@ impl Notification {
 impl Informer {
     /// Spawns a task that lists and watches the resource.
     pub fn start(client: Client, resource: Resource<'static>, params: InformerParams) -> Informer {
-        let InformerParams { namespace, label_selector, field_selector, trim, compact, index } = params;
-        let shared = Arc::new(Shared(RwLock::new(Cache { compact, index, ..Cache::default() })));
+        let InformerParams { namespace, label_selector, field_selector, mask, trim, compact, index } = params;
+        let trees = Arc::<RecentTrees>::default();
+        let recent = compact.then(|| Arc::clone(&trees));
+        let shared = Arc::new(Shared(RwLock::new(Cache { recent: recent.clone(), index, ..Cache::default() })));
         let (sender, synced) = watch::channel(false);
         let selection = Selection { namespace, label_selector, field_selector };
+        let mask = mask.unwrap_or(&WITHOUT_MANAGED_FIELDS);
         let mut reflector =
-            Reflector { resource, trim, compact, shared: Arc::clone(&shared), synced: sender, listed: Vec::new() };
+            Reflector { resource, mask, trim, recent, shared: Arc::clone(&shared), synced: sender, listed: Vec::new() };
         let name = format!("informer: {}", resource.plural);
         let task = tokio::spawn(task::lasting(&name, async move {
-            list_watch::run(&client, resource, &selection, &mut reflector).await
+            tokio::select! {
+                () = list_watch::run(&client, resource, &selection, &mut reflector) => {}
+                never = trees.expire() => match never {},
+            }
         }));
         Informer { shared, synced, _task: Arc::new(AbortOnDrop(task.abort_handle())) }
     }
@@ -252,8 +263,9 @@ impl Informer {
 
 struct Reflector {
     resource: Resource<'static>,
+    mask: &'static FieldMask,
     trim: Option<fn(&mut Value)>,
-    compact: bool,
+    recent: Option<Arc<RecentTrees>>,
     shared: Arc<Shared>,
     synced: watch::Sender<bool>,
     /// The items of the list in progress.
@@ -261,11 +273,7 @@ struct Reflector {
 }
 
 impl Reflector {
-    /// Applies `trim` and drops managedFields, which only the server needs and which is often most of an object.
     fn trimmed(&self, mut object: Value) -> Arc<Value> {
-        if let Some(metadata) = object["metadata"].as_object_mut() {
-            metadata.remove("managedFields");
-        }
         if let Some(trim) = self.trim {
             trim(&mut object);
         }
@@ -275,6 +283,11 @@ impl Reflector {
 
 impl Sink for Reflector {
     type Object = Value;
+
+    fn decoder(&self) -> Decode<Value> {
+        let mask = self.mask;
+        Arc::new(move |json| mask.decode(json))
+    }
 
     fn version(object: &Value) -> &str {
         version(object)
@@ -289,7 +302,7 @@ impl Sink for Reflector {
             // List items lack apiVersion and kind. Add them for consistency with watch events.
             item["apiVersion"] = self.resource.api_version().into();
             item["kind"] = self.resource.kind.into();
-            self.listed.push(CachedObject::new(&self.trimmed(item), self.compact));
+            self.listed.push(CachedObject::new(&self.trimmed(item), self.recent.as_ref()));
         }
     }
 
@@ -364,7 +377,7 @@ impl Cache {
     }
 
     fn apply(&mut self, new: Arc<Value>) {
-        let old = self.put(&new, CachedObject::new(&new, self.compact));
+        let old = self.put(&new, CachedObject::new(&new, self.recent.as_ref()));
         self.publish_applied(old, &new);
     }
 
@@ -455,12 +468,12 @@ mod tests {
 
     fn copy(compact: bool) -> Shared {
         let index: IndexFunc = |object| vec![version(object).to_owned()];
-        Shared(RwLock::new(Cache { compact, index: Some(index), ..Cache::default() }))
+        Shared(RwLock::new(Cache { recent: compact.then(Arc::default), index: Some(index), ..Cache::default() }))
     }
 
     fn listed(shared: &Shared, items: Vec<Value>) {
-        let compact = shared.0.read().compact;
-        shared.replace(items.into_iter().map(|item| CachedObject::new(&Arc::new(item), compact)).collect());
+        let recent = shared.0.read().recent.clone();
+        shared.replace(items.into_iter().map(|item| CachedObject::new(&Arc::new(item), recent.as_ref())).collect());
     }
 
     fn subscribe(shared: &Shared) -> Changes {
@@ -521,8 +534,8 @@ mod tests {
     fn raw_json_is_filtered_before_parsing() {
         let object = Arc::new(json!({"metadata": {"name": "a"}, "spec": {"nodeName": "n\"1"}}));
         for (needle, is_there) in [(r#""nodeName":"n\"1""#, true), (r#""nodeName":"n""#, false)] {
-            assert_eq!(CachedObject::new(&object, true).may_contain(needle), is_there, "{needle}");
-            assert!(CachedObject::new(&object, false).may_contain(needle), "callers filter decoded objects themselves");
+            assert_eq!(CachedObject::new(&object, Some(&Arc::default())).may_contain(needle), is_there, "{needle}");
+            assert!(CachedObject::new(&object, None).may_contain(needle), "callers filter decoded objects themselves");
         }
     }
 
@@ -530,6 +543,9 @@ mod tests {
     fn raw_json_round_trips() {
         let object =
             Arc::new(json!({"a": [1, -2, 1.5, 18446744073709551615_u64], "ü": "\u{0}\"\n", "n": null, "o": {}}));
-        assert_eq!(CachedObject::new(&object, true).object(), object);
+        let recent = Arc::default();
+        let cached = CachedObject::new(&Arc::new(Value::clone(&object)), Some(&recent));
+        CachedObject::new(&Arc::new("displaces the tree".repeat(1 << 16).into()), Some(&recent));
+        assert_eq!(cached.object(), object);
     }
 }

@@ -2,8 +2,8 @@
 //! objects, and the reviews by which a component guards its own port.
 //!
 //! Owns how Corten's processes talk to any API server, ours or upstream's. It must never contain controller logic or
-//! connect to anything but the HTTPS server in its kubeconfig. Start reading at [`Client`], then [`Informer`] and
-//! [`resource`].
+//! connect to anything but the HTTPS server in its kubeconfig and the node's [`watch_proxy`]. Start reading at
+//! [`Client`], then [`Informer`] and [`resource`].
 //!
 //! The `kube` crate is not used, because the memory targets require trimmed and compact caches.
 
@@ -23,6 +23,7 @@ mod params;
 mod requests;
 pub mod resource;
 mod watch;
+pub mod watch_proxy;
 pub mod workqueue;
 pub mod zpages;
 

@@ -16,7 +16,6 @@ use std::time::{Duration, Instant};
 
 use daemon::backoff::{Backoff, jitter};
 use futures_util::{Stream, StreamExt};
-use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 use tracing::{debug, warn};
 
@@ -24,6 +23,7 @@ use crate::error::Error;
 use crate::params::{ListParams, WatchEvent, WatchKind, WatchParams};
 use crate::requests::Client;
 use crate::resource::Resource;
+use crate::watch::Decode;
 
 const PAGE_SIZE: u32 = 500;
 /// Jitter factor, as in client-go's reflector. All nodes watch the same resources and must not retry in step.
@@ -69,7 +69,8 @@ impl Selection {
 /// The consumer of list pages and watch events.
 pub(crate) trait Sink: Send {
     /// The type into which objects are deserialized.
-    type Object: DeserializeOwned + Send;
+    type Object: Send;
+    fn decoder(&self) -> Decode<Self::Object>;
     /// Returns an object's resource version.
     fn version(object: &Self::Object) -> &str;
     /// Called before the first page of every list.
@@ -136,10 +137,13 @@ async fn list_then_watch<S: Sink>(
         let started = Instant::now();
         let ended = match open.take() {
             Some(events) => watch(events, sink, &mut version).await,
-            None => match client.watch_as(resource, namespace, &selection.watch_from(&version), false).await {
-                Ok(events) => watch(events, sink, &mut version).await,
-                Err(error) => Err(error),
-            },
+            None => {
+                match client.watch_as(resource, namespace, &selection.watch_from(&version), false, sink.decoder()).await
+                {
+                    Ok(events) => watch(events, sink, &mut version).await,
+                    Err(error) => Err(error),
+                }
+            }
         };
         if started.elapsed() >= HEALTHY_WATCH_DURATION {
             retry.reset();
@@ -177,7 +181,7 @@ async fn watch_list<S: Sink>(
         _ => Ok(None),
     };
     let params = selection.watch_from("");
-    let opening = client.watch_as::<S::Object>(resource, selection.namespace.as_deref(), &params, true);
+    let opening = client.watch_as::<S::Object>(resource, selection.namespace.as_deref(), &params, true, sink.decoder());
     let mut events = match timeout(WATCH_LIST_TIMEOUT, opening).await {
         Ok(Ok(events)) => events,
         Ok(Err(error)) => return give_up(error),
@@ -212,9 +216,10 @@ async fn list<S: Sink>(
         limit: PAGE_SIZE,
         ..ListParams::default()
     };
+    let decode = sink.decoder();
     sink.begin();
     loop {
-        let page = client.list_as::<S::Object>(resource, selection.namespace.as_deref(), &params).await?;
+        let page = client.list_as(resource, selection.namespace.as_deref(), &params, &decode).await?;
         sink.page(page.items).await;
         if page.continue_token.is_empty() {
             sink.end().await;

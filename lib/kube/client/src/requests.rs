@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use apimachinery::field_mask::{FieldMask, WITHOUT_MANAGED_FIELDS};
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
@@ -12,14 +13,15 @@ use http::{Method, Response};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
 use serde_json::Value;
+use serde_json::value::RawValue;
 
 use crate::connection::Connection;
 use crate::error::{Error, Status};
 use crate::params::{DeleteParams, List, ListParams, Patch, WatchEvent, WatchParams, query_string};
 use crate::resource::Resource;
-use crate::{kubeconfig, nulls, watch};
+use crate::watch::{self, Decode};
+use crate::{kubeconfig, watch_proxy};
 
 /// Timeout of all requests except watches. It exceeds the server's own timeout of 60 s.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(65);
@@ -33,6 +35,9 @@ pub struct Client {
     connection: Arc<Connection>,
     /// What it accepts as JSON.
     json: &'static str,
+    uses_watch_proxy: bool,
+    /// What it decodes of a response.
+    mask: &'static FieldMask,
 }
 
 impl fmt::Debug for Client {
@@ -43,7 +48,7 @@ impl fmt::Debug for Client {
 
 impl Client {
     fn new(connection: Connection) -> Client {
-        Client { connection: Arc::new(connection), json: JSON }
+        Client { connection: Arc::new(connection), json: JSON, uses_watch_proxy: false, mask: &FieldMask::Keep }
     }
 
     /// Creates a client for the current context of a kubeconfig. Connects on first use, and again when the file is
@@ -70,13 +75,23 @@ impl Client {
     /// # Errors
     /// The token is not a valid header value.
     pub fn with_token(&self, token: &str) -> Result<Client, Error> {
-        Ok(Client::new(self.connection.with_token(token)?))
+        Ok(Client { mask: self.mask, ..Client::new(self.connection.with_token(token)?) })
     }
 
-    /// Derives a client whose lists and watches of Nodes need have only what it takes to reach them and their pods.
-    /// Upstream's API server and our earlier ones send whole Nodes all the same.
+    /// Derives a client whose lists and watches of Nodes, Services and EndpointSlices need have only what it takes to
+    /// reach them, and may skip states. Upstream's API server and our earlier ones send whole objects all the same.
     pub fn with_node_view(&self) -> Client {
         Client { json: NODE_VIEW, ..self.clone() }
+    }
+
+    /// Derives a client that shares its watches with the node's other services, if it runs on a node of Corten.
+    pub fn with_watch_proxy(&self) -> Client {
+        Client { uses_watch_proxy: true, ..self.clone() }
+    }
+
+    /// Derives a client that does not decode the managedFields of single objects. An update without them keeps them.
+    pub fn without_managed_fields(&self) -> Client {
+        Client { mask: &WITHOUT_MANAGED_FIELDS, ..self.clone() }
     }
 
     /// Replaces the token of this client and its clones.
@@ -131,18 +146,21 @@ impl Client {
         })
     }
 
-    /// Like [`Client::list`], but deserializes only the fields of `T`.
-    pub(crate) async fn list_as<T: DeserializeOwned>(
+    /// Like [`Client::list`], but with the caller's decoding.
+    pub(crate) async fn list_as<T>(
         &self,
         resource: Resource<'_>,
         namespace: Option<&str>,
         params: &ListParams,
+        decode: &Decode<T>,
     ) -> Result<List<T>, Error> {
         let path = list_path(resource, namespace, params);
         let bytes = self.bytes(Method::GET, &path, JSON, None).await?;
-        let page: Page<T> =
-            nulls::from_slice(&bytes).map_err(|e| Error::Response { request: path, reason: e.to_string() })?;
-        let Page { metadata: PageMeta { resource_version, continue_token }, items } = page;
+        let malformed = |e: serde_json::Error| Error::Response { request: path.clone(), reason: e.to_string() };
+        let Page { metadata: PageMeta { resource_version, continue_token }, items } =
+            serde_json::from_slice(&bytes).map_err(malformed)?;
+        let items = items.into_iter().flatten().map(|item| decode(item.get().as_bytes()));
+        let items = items.collect::<Result<_, _>>().map_err(malformed)?;
         Ok(List { resource_version, continue_token, items })
     }
 
@@ -263,17 +281,18 @@ impl Client {
         namespace: Option<&str>,
         params: &WatchParams,
     ) -> Result<impl Stream<Item = Result<WatchEvent, Error>> + Send + Unpin + use<>, Error> {
-        self.watch_as::<Value>(resource, namespace, params, false).await
+        self.watch_as::<Value>(resource, namespace, params, false, Arc::new(|json| FieldMask::Keep.decode(json))).await
     }
 
-    /// Like [`Client::watch`], but deserializes only the fields of `T`. With `send_initial_events`, the existing
+    /// Like [`Client::watch`], but with the caller's decoding. With `send_initial_events`, the existing
     /// objects come first, and a bookmark follows them.
-    pub(crate) async fn watch_as<T: DeserializeOwned + Send>(
+    pub(crate) async fn watch_as<T: Send>(
         &self,
         resource: Resource<'_>,
         namespace: Option<&str>,
         params: &WatchParams,
         send_initial_events: bool,
+        decode: Decode<T>,
     ) -> Result<impl Stream<Item = Result<WatchEvent<T>, Error>> + Send + Unpin + use<T>, Error> {
         let initial = |value| if send_initial_events { value } else { "" };
         let query = query_string(&[
@@ -286,8 +305,17 @@ impl Client {
             ("resourceVersionMatch", initial("NotOlderThan")),
         ]);
         let path = resource.path(namespace, None, None) + &query;
-        let response = self.send(Method::GET, &path, JSON, None).await?;
-        Ok(watch::events(path, response))
+        let proxied = if self.uses_watch_proxy { Box::pin(watch_proxy::send(&path, self.json)).await } else { None };
+        let response = match proxied {
+            Some(response) => successful(response, &Method::GET, &path).await.map_err(|error| match error {
+                Error::Api(status) if status.code == watch_proxy::UNREACHABLE => {
+                    Error::Connection { server: watch_proxy::SOCKET.to_owned(), reason: status.message }
+                }
+                error => error,
+            })?,
+            None => self.send(Method::GET, &path, JSON, None).await?,
+        };
+        Ok(watch::events(path, response, decode))
     }
 
     /// Reads any path as JSON, such as discovery documents.
@@ -333,7 +361,7 @@ impl Client {
     async fn json(&self, method: Method, path: &str, body: Option<(&str, Bytes)>) -> Result<Value, Error> {
         let request = format!("{method} {path}");
         let bytes = self.bytes(method, path, JSON, body).await?;
-        serde_json::from_slice(&bytes).map_err(|e| Error::Response { request, reason: e.to_string() })
+        self.mask.decode(&bytes).map_err(|e| Error::Response { request, reason: e.to_string() })
     }
 
     async fn bytes(
@@ -356,7 +384,6 @@ impl Client {
         }
     }
 
-    /// Sends a request and converts an error response into [`Error::Api`].
     async fn send(
         &self,
         method: Method,
@@ -364,30 +391,32 @@ impl Client {
         accept: &str,
         body: Option<(&str, Bytes)>,
     ) -> Result<Response<Incoming>, Error> {
-        let request = format!("{method} {path}");
         let accept = if accept == JSON { self.json } else { accept };
-        let response = self.connection.send(method, path, accept, body).await?;
-        let code = response.status();
-        if code.is_success() {
-            return Ok(response);
-        }
-        let retry_after = response.headers().get(http::header::RETRY_AFTER);
-        let retry_after = retry_after.and_then(|seconds| seconds.to_str().ok()?.parse::<u64>().ok());
-        let bytes = collect(response, &request).await?;
-        let mut status: Status = serde_json::from_slice(&bytes).unwrap_or_else(|_| Status {
-            message: String::from_utf8_lossy(&bytes).trim().to_owned(),
-            ..Status::default()
-        });
-        status.code = code.as_u16();
-        // Priority and fairness refuses with plain text, so only the header says it.
-        if let Some(seconds) = retry_after.filter(|_| status.details.is_null()) {
-            status.details = serde_json::json!({"retryAfterSeconds": seconds});
-        }
-        if status.message.is_empty() {
-            status.message = format!("{request}: {code}");
-        }
-        Err(Error::Api(Box::new(status)))
+        successful(self.connection.send(method.clone(), path, accept, body).await?, &method, path).await
     }
+}
+
+/// Converts an error response into [`Error::Api`].
+async fn successful(response: Response<Incoming>, method: &Method, path: &str) -> Result<Response<Incoming>, Error> {
+    let code = response.status();
+    if code.is_success() {
+        return Ok(response);
+    }
+    let request = format!("{method} {path}");
+    let retry_after = response.headers().get(http::header::RETRY_AFTER);
+    let retry_after = retry_after.and_then(|seconds| seconds.to_str().ok()?.parse::<u64>().ok());
+    let bytes = collect(response, &request).await?;
+    let mut status: Status = serde_json::from_slice(&bytes)
+        .unwrap_or_else(|_| Status { message: String::from_utf8_lossy(&bytes).trim().to_owned(), ..Status::default() });
+    status.code = code.as_u16();
+    // Priority and fairness refuses with plain text, so only the header says it.
+    if let Some(seconds) = retry_after.filter(|_| status.details.is_null()) {
+        status.details = serde_json::json!({"retryAfterSeconds": seconds});
+    }
+    if status.message.is_empty() {
+        status.message = format!("{request}: {code}");
+    }
+    Err(Error::Api(Box::new(status)))
 }
 
 fn list_path(resource: Resource<'_>, namespace: Option<&str>, params: &ListParams) -> String {
@@ -410,9 +439,11 @@ fn take_items(list: &mut Value) -> Option<Vec<Value>> {
 
 /// The wire form of a [`List`].
 #[derive(Deserialize)]
-struct Page<T> {
+struct Page<'a> {
     metadata: PageMeta,
-    items: Vec<T>,
+    /// It may be null, but not missing: a Status must not pass for an empty list.
+    #[serde(borrow, deserialize_with = "Option::deserialize")]
+    items: Option<Vec<&'a RawValue>>,
 }
 
 #[derive(Deserialize)]

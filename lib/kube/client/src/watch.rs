@@ -1,31 +1,35 @@
 //! Decodes watch responses, which are streams of newline-delimited JSON.
 
+use std::sync::Arc;
+
 use bytes::{Buf, BytesMut};
 use futures_util::{Stream, stream};
 use http::Response;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 
 use crate::error::{Error, Status};
-use crate::nulls;
 use crate::params::{WatchEvent, WatchKind};
 
 /// Far above the size of any valid event. It bounds the memory that a broken server can consume.
 const LINE_LIMIT_BYTES: usize = 16 << 20;
 
+/// Turns the JSON of one object into what its reader keeps.
+pub(crate) type Decode<T> = Arc<dyn Fn(&[u8]) -> serde_json::Result<T> + Send + Sync>;
+
 #[derive(Deserialize)]
 struct Line<'a> {
     #[serde(rename = "type")]
-    kind: String,
+    kind: &'a str,
     #[serde(borrow)]
     object: &'a RawValue,
 }
 
-struct State {
+struct State<T> {
     path: String,
+    decode: Decode<T>,
     /// Kept whole, since its extensions reserve the stream.
     response: Response<Incoming>,
     buffer: BytesMut,
@@ -33,11 +37,12 @@ struct State {
 }
 
 /// Turns a watch body into events; ends after the first error.
-pub(crate) fn events<T: DeserializeOwned + Send>(
+pub(crate) fn events<T: Send>(
     path: String,
     response: Response<Incoming>,
+    decode: Decode<T>,
 ) -> impl Stream<Item = Result<WatchEvent<T>, Error>> + Send + Unpin {
-    let state = State { path, response, buffer: BytesMut::new(), ended: false };
+    let state = State { path, decode, response, buffer: BytesMut::new(), ended: false };
     Box::pin(stream::unfold(state, |mut state| async move {
         if state.ended {
             return None;
@@ -48,11 +53,11 @@ pub(crate) fn events<T: DeserializeOwned + Send>(
     }))
 }
 
-impl State {
-    async fn next<T: DeserializeOwned>(&mut self) -> Option<Result<WatchEvent<T>, Error>> {
+impl<T> State<T> {
+    async fn next(&mut self) -> Option<Result<WatchEvent<T>, Error>> {
         let mut scanned = 0;
         loop {
-            if let Some(end) = self.buffer[scanned..].iter().position(|b| *b == b'\n') {
+            if let Some(end) = memchr::memchr(b'\n', &self.buffer[scanned..]) {
                 let line = self.buffer.split_to(scanned + end);
                 self.buffer.advance(1);
                 scanned = 0;
@@ -85,8 +90,8 @@ impl State {
         Error::Response { request: format!("watch {}", self.path), reason: reason.to_owned() }
     }
 
-    fn parse<T: DeserializeOwned>(&self, line: &[u8]) -> Result<WatchEvent<T>, Error> {
-        parse(line).map_err(|error| match error {
+    fn parse(&self, line: &[u8]) -> Result<WatchEvent<T>, Error> {
+        parse(line, &*self.decode).map_err(|error| match error {
             ParseError::Status(status) => Error::Api(status),
             ParseError::Malformed(reason) => self.error(&reason),
         })
@@ -98,21 +103,31 @@ enum ParseError {
     Malformed(String),
 }
 
-fn parse<T: DeserializeOwned>(line: &[u8]) -> Result<WatchEvent<T>, ParseError> {
+fn parse<T>(line: &[u8], decode: &dyn Fn(&[u8]) -> serde_json::Result<T>) -> Result<WatchEvent<T>, ParseError> {
     let malformed = |e: serde_json::Error| ParseError::Malformed(e.to_string());
-    let line: Line<'_> = serde_json::from_slice(line).map_err(malformed)?;
-    let kind = match line.kind.as_str() {
-        "ADDED" => WatchKind::Added,
-        "MODIFIED" => WatchKind::Modified,
-        "DELETED" => WatchKind::Deleted,
-        "BOOKMARK" => WatchKind::Bookmark,
-        "ERROR" => {
-            let status = serde_json::from_str(line.object.get()).unwrap_or_default();
-            return Err(ParseError::Status(Box::new(status)));
-        }
-        other => return Err(ParseError::Malformed(format!("event type {other:?}"))),
+    let event = |kind: &[u8], object: &[u8]| {
+        let kind = match kind {
+            b"ADDED" => WatchKind::Added,
+            b"MODIFIED" => WatchKind::Modified,
+            b"DELETED" => WatchKind::Deleted,
+            b"BOOKMARK" => WatchKind::Bookmark,
+            b"ERROR" => return Err(ParseError::Status(Box::new(serde_json::from_slice(object).map_err(malformed)?))),
+            other => return Err(ParseError::Malformed(format!("event type {:?}", String::from_utf8_lossy(other)))),
+        };
+        Ok(WatchEvent { kind, object: decode(object).map_err(malformed)? })
     };
-    Ok(WatchEvent { kind, object: nulls::from_slice(line.object.get().as_bytes()).map_err(malformed)? })
+    if let Some(Ok(event)) = split(line).map(|(kind, object)| event(kind, object)) {
+        return Ok(event);
+    }
+    let line: Line<'_> = serde_json::from_slice(line).map_err(malformed)?;
+    event(line.kind.as_bytes(), line.object.get().as_bytes())
+}
+
+/// Finds the type and the object in a line as API servers write it, which spares a pass over the object.
+fn split(line: &[u8]) -> Option<(&[u8], &[u8])> {
+    let rest = line.strip_prefix(br#"{"type":""#)?.strip_suffix(b"}")?;
+    let (kind, rest) = rest.split_at(memchr::memchr(b'"', rest)?);
+    Some((kind, rest.strip_prefix(br#"","object":"#)?))
 }
 
 #[cfg(test)]
@@ -122,13 +137,16 @@ mod tests {
     use super::*;
 
     fn parse(line: &[u8]) -> Result<WatchEvent, ParseError> {
-        super::parse::<Value>(line)
+        super::parse(line, &|json| serde_json::from_slice::<Value>(json))
     }
 
     #[test]
     fn lines_become_events_and_errors_become_statuses() {
         let event = parse(br#"{"type":"DELETED","object":{"metadata":{"name":"a"}}}"#);
         assert!(matches!(event, Ok(WatchEvent { kind: WatchKind::Deleted, .. })));
+        for line in [&br#"{"object": {}, "type": "ADDED"}"#[..], br#"{"type":"ADDED","object":{},"more":{}}"#] {
+            assert!(matches!(parse(line), Ok(WatchEvent { kind: WatchKind::Added, .. })));
+        }
         let gone = parse(br#"{"type":"ERROR","object":{"code":410,"reason":"Expired","message":"too old"}}"#);
         assert!(matches!(gone, Err(ParseError::Status(status)) if status.code == 410));
         assert!(matches!(parse(br#"{"type":"X","object":{}}"#), Err(ParseError::Malformed(_))));

@@ -16,7 +16,7 @@ use init_api::Target;
 pub use ports::{MACHINE_PORTS, MachinePort};
 use sizing::Scale;
 use table::NODE_ANNOTATIONS;
-pub use table::{GATEWAY_READS, POD_NETWORK_ANNOTATION, SERVICES};
+pub use table::{GATEWAY_READS, POD_NETWORK_ANNOTATION, SERVICES, WATCH_PROXY};
 
 /// A service that PID 1 supervises.
 #[derive(Debug)]

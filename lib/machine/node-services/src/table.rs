@@ -136,6 +136,17 @@ pub const GATEWAY_READS: &[PolicyRule] = &[
     ),
 ];
 
+/// The group of the identities with which machined watches for the other services of its node. The Node authorizer adds
+/// the pods and the storage of that node.
+pub const WATCH_PROXY: &str = "system:watch-proxy";
+const SHARED_WATCHES: &[PolicyRule] = &[
+    watch(CORE, &["namespaces", "nodes", "services"]),
+    WATCH_ENDPOINT_SLICES,
+    watch(&["network.corten.dev"], &["pods"]),
+    watch(&["networking.k8s.io"], &["networkpolicies", "servicecidrs"]),
+    watch(&["storage.k8s.io"], &["csidrivers"]),
+];
+
 /// All services, in start order.
 pub const SERVICES: &[Spec] = &[
     Spec {
@@ -147,6 +158,7 @@ pub const SERVICES: &[Spec] = &[
         privileges: Privileges::Only(MACHINED),
         // It holds a whole image in memory to install it.
         memory_percent: Some(75),
+        node_client: Some(NodeClient { group: WATCH_PROXY, rules: SHARED_WATCHES, reads_node: false }),
         control_plane_client: true,
         ..Spec::new("machined")
     },
@@ -174,7 +186,7 @@ pub const SERVICES: &[Spec] = &[
     },
     Spec {
         threads: Scale { per: 1, min: 1, max: 64 },
-        // Every worker takes about eight.
+        // Every worker takes two, and about eight while it starts or if it is older than the watch proxy.
         open_files: Some(Scale { per: 128 << 10, min: 65_536, max: 1_048_576 }),
         cpu_weight: 400,
         after: &["store"],

@@ -188,7 +188,7 @@ impl Server {
             };
             let field_selector = format!("metadata.name={}", flags.node_name);
             let params = InformerParams { field_selector, trim: Some(trim), ..InformerParams::default() };
-            Informer::start(client.clone(), resource::NODES, params)
+            Informer::start(client.with_watch_proxy(), resource::NODES, params)
         });
         timeout(READ_TIMEOUT, nodes.synced()).await.ok()?;
         let pod_cidr = nodes.get("", &flags.node_name)?["spec"]["podCIDR"].as_str()?.parse().ok()?;

@@ -21,7 +21,7 @@ pub async fn reconcile(context: &Context) {
     let trim = |node: &mut Value| *node = json!({"metadata": node["metadata"].take()});
     let field_selector = format!("metadata.name={}", flags.node_name);
     let params = InformerParams { field_selector, trim: Some(trim), compact: true, ..InformerParams::default() };
-    let nodes = Informer::start(client.clone(), resource::NODES, params);
+    let nodes = Informer::start(client.with_watch_proxy(), resource::NODES, params);
     let mut changes = nodes.subscribe();
     let mut views = manager.subscribe();
     let mut backoff = Backoff::default();

@@ -4,6 +4,7 @@
 
 use std::net::IpAddr;
 
+use apimachinery::field_mask::FieldMask::{self, Keep, Only};
 use ipnet::IpNet;
 use serde_json::Value;
 
@@ -11,6 +12,8 @@ use super::{AdmissionFuture, AdmissionRequest, Plugin, get_object};
 use crate::authz::node_identity::NodeIdentity;
 use crate::context::Context;
 use api_resources::strategy::tree::{bool_at, items, str_at};
+
+const ADDRESSES: FieldMask = Only(&[("spec", Keep), ("status", Only(&[("addresses", Keep)]))]);
 
 /// Upstream has no such plugin. It is no part of NodeRestriction, because other pod networks may ignore pod CIDRs.
 pub struct NodePodAddresses;
@@ -35,7 +38,8 @@ impl Plugin for NodePodAddresses {
             if added.is_empty() {
                 return Ok(());
             }
-            let object = get_object(cx, "", "nodes", "", node).await?.map(|found| found.object()).unwrap_or_default();
+            let object =
+                get_object(cx, "", "nodes", "", node).await?.map(|found| found.masked(&ADDRESSES)).unwrap_or_default();
             let (field, ranges) = own_ranges(&object, request.object);
             let is_own =
                 |text: &str| text.parse().is_ok_and(|ip: IpAddr| ranges.iter().any(|range| range.contains(&ip)));

@@ -49,7 +49,9 @@ async fn update_first(definitions: &Definitions, group: &[Arc<Entry>]) -> Result
     for entry in group.iter().filter(|entry| !entry.settled) {
         let others = group.iter().filter(|other| !Arc::ptr_eq(other, entry));
         let taken: Vec<_> = others.flat_map(|other| &other.claims).collect();
-        let Some(status) = definitions.next_status(Outline::parse(&entry.stored.json).object, &taken) else { continue };
+        let Some(status) = definitions.next_status(Outline::parse(&entry.stored.json()).object, &taken) else {
+            continue;
+        };
         let mut crd = entry.stored.object();
         crd["status"] = status;
         // A conflict needs no retry, since the other write has an event too.

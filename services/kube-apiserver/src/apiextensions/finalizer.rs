@@ -40,7 +40,7 @@ impl Finalizer {
     async fn finalize(&self) -> Result<(), ApiError> {
         let storage = &self.definitions.storage;
         let Some(crd) = self.current().await? else { return Ok(()) };
-        let res = Arc::new(unconverted(&Outline::parse(&crd.json).object));
+        let res = Arc::new(unconverted(&Outline::parse(&crd.json()).object));
         if storage.registry().is_builtin(res.group(), res.plural()) {
             return self.report(status::OVERLAPS_BUILTIN).await;
         }
@@ -80,7 +80,7 @@ impl Finalizer {
         let storage = &self.definitions.storage;
         let res = self.definitions.resource()?;
         while let Some(stored) = self.current().await? {
-            let mut crd = Outline::parse(&stored.json).object;
+            let mut crd = Outline::parse(&stored.json()).object;
             let done = condition.status == "False";
             let kept = |name: &&str| !done || *name != status::FINALIZER;
             let before = meta::finalizers(&crd);

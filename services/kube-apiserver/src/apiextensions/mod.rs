@@ -136,7 +136,7 @@ impl Definitions {
     }
 
     fn entry(&self, stored: Arc<Stored>, previous: Option<&Arc<Served>>) -> Entry {
-        let Outline { object: crd, spec } = Outline::parse(&stored.json);
+        let Outline { object: crd, spec } = Outline::parse(&stored.json());
         let accepted_names = crd["status"]["acceptedNames"].to_string();
         let served = meta::is_condition_true(&crd, "Established").then(|| match previous {
             Some(same)
@@ -147,7 +147,7 @@ impl Definitions {
             }
             _ => {
                 let webhook = conversion::webhook(&self.storage, &crd["spec"]["conversion"]);
-                let definition = Arc::new(Definition::new(&crd, stored.json.clone(), webhook));
+                let definition = Arc::new(Definition::new(&crd, stored.json(), webhook));
                 Arc::new(Served { spec, accepted_names, resources: custom_resources(&definition), definition })
             }
         });

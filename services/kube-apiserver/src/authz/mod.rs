@@ -17,6 +17,7 @@ use crate::storage::scope::Scope;
 use crate::storage::{Cacher, Storage, Stored};
 use crate::user::UserInfo;
 use api_resources::errors::ApiError;
+use apimachinery::field_mask::WITHOUT_MANAGED_FIELDS;
 use arc_swap::ArcSwap;
 use node_identity::NodeIdentity;
 use parking_lot::Mutex;
@@ -72,6 +73,7 @@ impl Authorizer {
         // The Node authorizer uses these to relate objects to nodes.
         let related = [
             ("", "pods"),
+            ("", "persistentvolumeclaims"),
             ("", "persistentvolumes"),
             ("storage.k8s.io", "volumeattachments"),
             ("resource.k8s.io", "resourceslices"),
@@ -134,8 +136,13 @@ impl Authorizer {
         let Some(res) = registry.lookup(group, "v1", plural).or_else(any_version) else { return Vec::new() };
         let prefix = if namespace.is_empty() { String::new() } else { format!("{namespace}/") };
         let (all, _) = self.storage.cache(res).snapshot(&prefix);
-        let found = all.iter().filter(|stored| str::from_utf8(&stored.json).is_ok_and(|json| json.contains(part)));
+        let found = all.iter().filter(|stored| str::from_utf8(&stored.json()).is_ok_and(|json| json.contains(part)));
         found.map(|stored| stored.object()).collect()
+    }
+
+    fn pods_on(&self, node: &str) -> Vec<Arc<Stored>> {
+        let Some(pods) = self.storage.builtin("", "v1", "pods") else { return Vec::new() };
+        self.storage.cache(pods).snapshot_and_cursor(&Scope::Node(node.to_owned())).0
     }
 
     /// Allows the request if any authorizer does.
@@ -170,27 +177,29 @@ impl Authorizer {
     }
 }
 
+fn edges(pod: &Stored) -> &[String] {
+    pod.edges.get_or_init(|| node::edges(&pod.masked(&WITHOUT_MANAGED_FIELDS)))
+}
+
 impl node::Cluster for Authorizer {
     fn is_used_on(&self, node: &str, plural: &str, namespace: &str, name: &str) -> bool {
-        let Some(pods) = self.storage.builtin("", "v1", "pods") else { return false };
-        let (bound, ..) = self.storage.cache(pods).snapshot_and_cursor(&Scope::Node(node.to_owned()));
         let edge = format!("{plural}/{name}");
-        let mut pods = bound.iter().filter(|pod| pod.namespace == namespace);
-        pods.any(|pod| pod.edges.get_or_init(|| node::edges(&pod.object())).binary_search(&edge).is_ok())
+        let mut pods = self.pods_on(node).into_iter().filter(|pod| pod.namespace == namespace);
+        pods.any(|pod| edges(&pod).binary_search(&edge).is_ok())
     }
 
-    fn volumes_with_secret(&self, namespace: &str, name: &str) -> Vec<String> {
-        let Some(volumes) = self.storage.builtin("", "v1", "persistentvolumes") else { return Vec::new() };
-        let (items, _) = self.storage.cache(volumes).snapshot("");
-        let edge = format!("{namespace}/{name}");
-        let needs =
-            |volume: &&Arc<Stored>| volume.edges.get_or_init(|| node::secrets_of(&volume.object())).contains(&edge);
-        items.iter().filter(needs).map(|volume| volume.name.clone()).collect()
+    fn claims_on(&self, node: &str) -> Vec<(String, String)> {
+        let mut claims = Vec::new();
+        for pod in self.pods_on(node) {
+            let names = edges(&pod).iter().filter_map(|edge| edge.strip_prefix("persistentvolumeclaims/"));
+            claims.extend(names.map(|name| (pod.namespace.clone(), name.to_owned())));
+        }
+        claims
     }
 
     fn object(&self, group: &str, plural: &str, namespace: &str, name: &str) -> Option<Value> {
         let res = self.storage.builtin(group, "v1", plural)?;
-        self.storage.cached_get(res, namespace, name).map(|found| found.object())
+        self.storage.cached_get(res, namespace, name).map(|found| found.masked(&WITHOUT_MANAGED_FIELDS))
     }
 }
 

@@ -1,5 +1,6 @@
 //! The Node authorizer. A kubelet may read what its own pods reference and write objects about its own node. Other node
-//! services may read or annotate their own Node and get everything else through RBAC. Pure.
+//! services may read or annotate their own Node, or watch what is bound to it, and get everything else through RBAC.
+//! Pure.
 
 use super::node_identity::NodeIdentity;
 use crate::request_info::Attributes;
@@ -30,8 +31,8 @@ const ANY: &[(&str, &str, &[&str])] = &[
 pub trait Cluster {
     /// Tells whether the object is among the [`edges`] of a pod that is bound to the node.
     fn is_used_on(&self, node: &str, plural: &str, namespace: &str, name: &str) -> bool;
-    /// Returns the names of the PersistentVolumes that reference the secret.
-    fn volumes_with_secret(&self, namespace: &str, name: &str) -> Vec<String>;
+    /// Returns the namespace and name of each PersistentVolumeClaim among those edges.
+    fn claims_on(&self, node: &str) -> Vec<(String, String)>;
     fn object(&self, group: &str, plural: &str, namespace: &str, name: &str) -> Option<Value>;
 }
 
@@ -39,6 +40,11 @@ pub trait Cluster {
 pub fn authorize(own: &NodeIdentity<'_>, a: &Attributes, cluster: &impl Cluster) -> Result<(), String> {
     match own.service {
         None => authorize_kubelet(own.node, a, cluster),
+        Some(service) if service.group == node_services::WATCH_PROXY => {
+            let is_shared = (a.group.is_empty() && a.resource == "pods") || a.group == storage_api::GROUP;
+            let is_own = a.field_selector.exact("spec.nodeName") == Some(own.node);
+            require(a.verb == "watch" && a.subresource.is_empty() && is_shared && is_own, "")
+        }
         Some(service) => {
             let target = (a.group.as_str(), a.resource.as_str(), a.subresource.as_str());
             let reads = service.reads_node && READ.contains(&verb(a));
@@ -237,11 +243,18 @@ fn mounts(node: &str, volume: &str, cluster: &impl Cluster) -> bool {
 
 /// Returns true if a volume used by a pod of the node references the secret.
 fn is_volume_secret(node: &str, a: &Attributes, cluster: &impl Cluster) -> bool {
-    cluster.volumes_with_secret(&a.namespace, &a.name).iter().any(|volume| mounts(node, volume, cluster))
+    let secret = format!("{}/{}", a.namespace, a.name);
+    cluster.claims_on(node).iter().any(|(namespace, name)| {
+        let claim = cluster.object("", "persistentvolumeclaims", namespace, name).unwrap_or_default();
+        let volume = str_at(&claim, &["spec", "volumeName"]);
+        // A claim can name any volume, so the volume must name the claim too.
+        cluster.object("", "persistentvolumes", "", volume).is_some_and(|found| secrets_of(&found).contains(&secret))
+            && mounts(node, volume, cluster)
+    })
 }
 
 /// Lists the secrets that a PersistentVolume passes to a CSI node operation or an iSCSI login, as `namespace/name`.
-pub fn secrets_of(volume: &Value) -> Box<[String]> {
+fn secrets_of(volume: &Value) -> Box<[String]> {
     let csi = &volume["spec"]["csi"];
     let fields = ["nodeStageSecretRef", "nodePublishSecretRef", "nodeExpandSecretRef"];
     let references = fields.iter().map(|field| &csi[*field]).chain([&volume["spec"]["iscsi"]["secretRef"]]);
@@ -307,24 +320,27 @@ mod tests {
             (node, namespace) == ("n1", "d") && pods.iter().any(|pod| edges(pod).contains(&format!("{plural}/{name}")))
         }
 
-        fn volumes_with_secret(&self, namespace: &str, name: &str) -> Vec<String> {
-            let volume = json!({"spec": {"csi": {"nodeStageSecretRef": {"namespace": "s", "name": "stage"}}}});
-            let other = json!({"spec": {"csi": {"nodePublishSecretRef": {"namespace": "s", "name": "else"}}}});
-            let all = [("pv-data", volume), ("pv-else", other)];
-            let found = all.iter().filter(|(_, v)| secrets_of(v).contains(&format!("{namespace}/{name}")));
-            found.map(|(n, _)| (*n).to_owned()).collect()
+        fn claims_on(&self, node: &str) -> Vec<(String, String)> {
+            ["data", "p-scratch"].iter().filter(|_| node == "n1").map(|name| ("d".into(), (*name).into())).collect()
         }
 
         fn object(&self, _group: &str, plural: &str, _namespace: &str, name: &str) -> Option<Value> {
             let claim = |name: &str| json!({"spec": {"claimRef": {"namespace": "d", "name": name}}});
+            let with_secret = |name: &str, secret: &str| {
+                let mut volume = claim(name);
+                volume["spec"]["csi"] = json!({"nodeStageSecretRef": {"namespace": "s", "name": secret}});
+                volume
+            };
             match (plural, name) {
                 ("pods", "mine") => Some(json!({"spec": {"nodeName": "n1"}})),
                 ("pods", "other") => Some(json!({"spec": {"nodeName": "n2"}})),
                 ("volumeattachments", "here") => Some(json!({"spec": {"nodeName": "n1"}})),
                 ("volumeattachments", "there") => Some(json!({"spec": {"nodeName": "n2"}})),
-                ("persistentvolumes", "pv-data") => Some(claim("data")),
+                ("persistentvolumeclaims", "data") => Some(json!({"spec": {"volumeName": "pv-data"}})),
+                ("persistentvolumeclaims", "p-scratch") => Some(json!({"spec": {"volumeName": "pv-else"}})),
+                ("persistentvolumes", "pv-data") => Some(with_secret("data", "stage")),
                 ("persistentvolumes", "pv-scratch") => Some(claim("p-scratch")),
-                ("persistentvolumes", "pv-else") => Some(claim("else")),
+                ("persistentvolumes", "pv-else") => Some(with_secret("else", "else")),
                 ("persistentvolumes", "pv-free") => Some(json!({"spec": {}})),
                 _ => None,
             }

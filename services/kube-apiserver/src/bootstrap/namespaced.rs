@@ -112,7 +112,7 @@ const ROLES: &[Role] = &[
     },
     // For the administrator's own records and zones.
     Role {
-        groups: &["system:cluster-dns"],
+        groups: &["system:cluster-dns", node_services::WATCH_PROXY],
         ..role(SYSTEM, "system:cluster-dns", &[named(&["list", "watch"], CORE, &["configmaps"], &["cluster-dns"])])
     },
     // For joining machines: bootstrap tokens, and the Leases that record node name ownership.

@@ -49,7 +49,7 @@ pub fn one(call: &Call, res: &Resource, status: u16, object: &Stored) -> Result<
     };
     audit(call, as_tree);
     Ok(match (accepted.encoding, accepted.form) {
-        (Encoding::Json, Form::Object) if !is_pretty(call) => send(call, status, JSON, object.json.clone()),
+        (Encoding::Json, Form::Object) if !is_pretty(call) => send(call, status, JSON, object.json()),
         (Encoding::Protobuf, form) => {
             let body = match form {
                 Form::Object => object.message(res).map(|m| protobuf::envelope(&res.api_version(), res.kind(), &[&m])),

@@ -46,7 +46,7 @@ impl ListEncoder {
 
     /// Returns an upper bound of the total size in bytes.
     pub fn size(&self) -> usize {
-        self.items.iter().map(|i| i.json.len() + 1).sum::<usize>() + self.opening.len() + 2
+        self.items.iter().map(|i| i.text.len() + 1).sum::<usize>() + self.opening.len() + 2
     }
 
     pub fn into_vec(mut self) -> Vec<u8> {
@@ -71,7 +71,7 @@ impl ListEncoder {
             }
             match &self.head {
                 Some(head) => item.write_item(head, out),
-                None => out.extend_from_slice(&item.json),
+                None => out.extend_from_slice(&item.json()),
             }
             self.next += 1;
         }

@@ -1,37 +1,99 @@
-//! Lists and watches of pods and Nodes with only the fields that NetworkPolicies and routes refer to, which every node
-//! needs for all of them. They are always JSON.
+//! Lists and watches with only the fields that routes, Services, DNS and NetworkPolicies refer to, which every node
+//! needs for all objects. They are always JSON, and a watch leaves out the states that a later one in its batch replaces.
 //!
 //! - `/apis/network.corten.dev/v1/pods`: a node must not learn more about the pods of others. The view has a group of
 //!   its own so that a role can grant it alone. It is no resource, and discovery omits it.
-//! - `/api/v1/nodes` with `Accept: application/json;g=network.corten.dev;v=v1;as=NodeView`: whole Nodes, with every
-//!   update of their status, would be most of a node's traffic. As a media type it needs no grant, and other servers
-//!   take the client's next choice. With `host=A,B`, a list has only the Nodes with such a name or address.
+//! - Nodes, Services and EndpointSlices with `Accept: application/json;g=network.corten.dev;v=v1;as=NodeView`: whole,
+//!   they would be most of a node's traffic. As a media type it needs no grant, and other servers take the client's
+//!   next choice. With `host=A,B`, a list has only the Nodes with such a name or address.
 
 use super::list::{self, ListOptions};
 use super::{Target, watch};
 use crate::context::Call;
 use crate::storage::Stored;
-use crate::storage::cache::{Event, EventKind, Frame, frame};
+use crate::storage::cache::{Event, EventKind, Frame};
 use crate::transport::body::{Request, Response, full};
 use crate::transport::respond;
 use api_resources::errors::ApiError;
-use serde_json::{Map, Value};
-use std::collections::HashSet;
+use apimachinery::field_mask::FieldMask::{self, Except, Keep, Only, Skip};
+use apimachinery::meta;
+use bytes::Bytes;
+use serde_json::{Value, json};
+use std::collections::{HashMap, HashSet};
 
 const GROUP: &str = "network.corten.dev";
-const NODE_LABELS: [&str; 2] = ["node-role.kubernetes.io/control-plane", "topology.kubernetes.io/zone"];
-const NODE_ANNOTATIONS: [&str; 2] = [node_services::POD_NETWORK_ANNOTATION, "corten.dev/rotate-wireguard-key"];
 
-/// The view of a core resource.
+const NODE_LABELS: FieldMask = Only(&[
+    ("node-role.kubernetes.io/control-plane", Keep),
+    ("node.kubernetes.io/exclude-from-external-load-balancers", Keep),
+    ("topology.kubernetes.io/zone", Keep),
+]);
+const NODE_ANNOTATIONS: FieldMask =
+    Only(&[(node_services::POD_NETWORK_ANNOTATION, Keep), ("corten.dev/rotate-wireguard-key", Keep)]);
+const NODE: FieldMask = Only(&[
+    ("metadata", Only(&[("name", Keep), ("uid", Keep), ("labels", NODE_LABELS), ("annotations", NODE_ANNOTATIONS)])),
+    ("spec", Only(&[("podCIDR", Keep), ("podCIDRs", Keep)])),
+    ("status", Only(&[("addresses", Keep), ("conditions", Only(&[("type", Keep), ("status", Keep)]))])),
+]);
+
+const CONTAINER: FieldMask =
+    Only(&[("restartPolicy", Keep), ("ports", Only(&[("name", Keep), ("protocol", Keep), ("containerPort", Keep)]))]);
+const POD: FieldMask = Only(&[
+    ("metadata", Only(&[("namespace", Keep), ("name", Keep), ("uid", Keep), ("labels", Keep)])),
+    (
+        "spec",
+        Only(&[("nodeName", Keep), ("hostNetwork", Keep), ("containers", CONTAINER), ("initContainers", CONTAINER)]),
+    ),
+    ("status", Only(&[("phase", Keep), ("podIPs", Keep)])),
+]);
+
+const SERVICE_LABELS: FieldMask = Only(&[
+    ("kubernetes.io/service-name", Keep),
+    ("service.kubernetes.io/headless", Keep),
+    ("service.kubernetes.io/service-proxy-name", Keep),
+]);
+const SERVICE_METADATA: FieldMask = Only(&[
+    ("namespace", Keep),
+    ("name", Keep),
+    ("uid", Keep),
+    ("creationTimestamp", Keep),
+    ("labels", SERVICE_LABELS),
+    ("annotations", Only(&[("endpoints.kubernetes.io/last-change-trigger-time", Keep)])),
+]);
+const SERVICE: FieldMask = Only(&[
+    ("metadata", SERVICE_METADATA),
+    ("spec", Except(&[("selector", Skip)])),
+    ("status", Only(&[("loadBalancer", Keep)])),
+]);
+const ENDPOINT_SLICE: FieldMask = Only(&[
+    ("metadata", SERVICE_METADATA),
+    ("addressType", Keep),
+    ("endpoints", Except(&[("targetRef", Skip), ("zone", Skip), ("deprecatedTopology", Skip)])),
+    ("ports", Keep),
+]);
+
+/// The view of a resource in version v1.
 pub struct View {
+    group: &'static str,
     plural: &'static str,
     kind: &'static str,
-    /// Returns the visible parts of an object's metadata, spec and status.
-    reduce: fn(&Value) -> [Value; 3],
+    mask: &'static FieldMask,
+    /// Drops what a mask cannot.
+    reduce: fn(&mut Value),
 }
 
-static NODES: View = View { plural: "nodes", kind: "Node", reduce: reduce_node };
-static PODS: View = View { plural: "pods", kind: "Pod", reduce: reduce_pod };
+static PODS: View = View { group: "", plural: "pods", kind: "Pod", mask: &POD, reduce: keep_named_ports };
+static BY_MEDIA_TYPE: [View; 3] = [
+    View { group: "", plural: "nodes", kind: "Node", mask: &NODE, reduce: keep_readiness },
+    View { group: "", plural: "services", kind: "Service", mask: &SERVICE, reduce: |_| {} },
+    View {
+        group: "discovery.k8s.io",
+        plural: "endpointslices",
+        kind: "EndpointSlice",
+        mask: &ENDPOINT_SLICE,
+        reduce: |_| {},
+    },
+];
 
 pub fn requested(call: &Call) -> Option<&'static View> {
     let a = call.attributes();
@@ -41,19 +103,21 @@ pub fn requested(call: &Call) -> Option<&'static View> {
     };
     match (a.group.as_str(), a.version.as_str(), a.resource.as_str(), a.subresource.as_str()) {
         (GROUP, "v1", "pods", "") => Some(&PODS),
-        ("", "v1", "nodes", "") if matches!(a.verb.as_str(), "list" | "watch") && prefers_view() => Some(&NODES),
+        (group, "v1", plural, "") if matches!(a.verb.as_str(), "list" | "watch") && prefers_view() => {
+            BY_MEDIA_TYPE.iter().find(|view| (view.group, view.plural) == (group, plural))
+        }
         _ => None,
     }
 }
 
 pub async fn serve(view: &View, call: Call, request: Request) -> Result<Response, ApiError> {
-    let View { plural, kind, .. } = view;
+    let View { group, plural, kind, .. } = view;
     let a = call.attributes();
     // A selector would tell the values of fields that the view omits.
     if a.group == GROUP && !call.query.get("fieldSelector").is_empty() {
         return Err(ApiError::bad_request(format!("{plural}.{GROUP} takes no fieldSelector")));
     }
-    let res = call.state.storage.registry().lookup("", "v1", plural).cloned();
+    let res = call.state.storage.registry().lookup(group, "v1", plural).cloned();
     let res = res.filter(|res| res.namespaced || a.namespace.is_empty()).ok_or_else(ApiError::no_such_page)?;
     let target = Target { res, sub: None, namespace: a.namespace.clone(), name: a.name.clone() };
     match a.verb.as_str() {
@@ -64,9 +128,11 @@ pub async fn serve(view: &View, call: Call, request: Request) -> Result<Response
                 let hosts: HashSet<&str> = call.query.get("host").split(',').collect();
                 all.retain(|object| view.hosts(object).any(|host| hosts.contains(host)));
             }
-            let items = all.iter().map(|object| view.text(object, object.revision)).collect::<Vec<_>>().join(",");
-            let meta = meta.to_value();
-            let body = format!(r#"{{"kind":"{kind}List","apiVersion":"v1","metadata":{meta},"items":[{items}]}}"#);
+            let items =
+                all.iter().map(|object| view.text(object, object.revision, ["", ""])).collect::<Vec<_>>().join(",");
+            let (meta, version) = (meta.to_value(), target.res.api_version());
+            let body =
+                format!(r#"{{"kind":"{kind}List","apiVersion":"{version}","metadata":{meta},"items":[{items}]}}"#);
             Ok(respond::with_type(200, "application/json", full(body)))
         }
         _ => Err(ApiError::method_not_allowed(GROUP, plural)),
@@ -76,30 +142,61 @@ pub async fn serve(view: &View, call: Call, request: Request) -> Result<Response
 impl View {
     /// Encodes an object that exists when a watch begins.
     pub fn initial_frame(&self, object: &Stored) -> Frame {
-        frame(EventKind::Added.name(), self.text(object, object.revision).into())
+        self.frame(EventKind::Added, object, object.revision)
     }
 
-    /// Encodes an event, unless it changes nothing in the view, like most updates of a status.
-    pub fn event_frame(&self, event: &Event, kind: EventKind) -> Option<Frame> {
-        let old = event.previous.as_deref();
-        let new = event.object.as_deref();
-        if kind == EventKind::Modified && old.map(|old| self.cached(old)) == new.map(|new| self.cached(new)) {
-            return None;
+    /// Encodes a batch of events, without those that change nothing in the view, like most updates of a status, and
+    /// with only the last state of an object that changes often.
+    pub fn frames<'a>(&self, events: impl Iterator<Item = (&'a Event, EventKind)>) -> Vec<Frame> {
+        let mut sent: Vec<Option<(EventKind, &Stored, i64)>> = Vec::new();
+        let mut places: HashMap<(&str, &str), usize> = HashMap::new();
+        for (event, mut kind) in events {
+            let (old, new) = (event.previous.as_deref(), event.object.as_deref());
+            let Some(object) = (if kind == EventKind::Deleted { old } else { new }) else { continue };
+            if kind == EventKind::Modified && old.map(|old| self.cached(old)) == Some(self.cached(object)) {
+                continue;
+            }
+            let earlier = places.insert((&object.namespace, &object.name), sent.len());
+            if let Some((first, ..)) = earlier.filter(|_| kind == EventKind::Modified).and_then(|at| sent[at].take()) {
+                kind = first;
+            }
+            sent.push(Some((kind, object, event.revision)));
         }
-        let object = if kind == EventKind::Deleted { old } else { new }?;
-        Some(frame(kind.name(), self.text(object, event.revision).into()))
+        sent.into_iter().flatten().map(|(kind, object, revision)| self.frame(kind, object, revision)).collect()
     }
 
-    fn text(&self, object: &Stored, revision: i64) -> String {
-        let (kind, rest) = (self.kind, self.cached(object));
-        format!(r#"{{"kind":"{kind}","apiVersion":"v1","metadata":{{"resourceVersion":"{revision}",{rest}"#)
+    fn frame(&self, kind: EventKind, object: &Stored, revision: i64) -> Frame {
+        let opening = [r#"{"type":""#, kind.name(), r#"","object":"#].concat();
+        [self.text(object, revision, [&opening, "}\n"]).into(), Bytes::new(), Bytes::new()]
+    }
+
+    fn text(&self, object: &Stored, revision: i64, [before, after]: [&str; 2]) -> String {
+        let (slash, revision) = (if self.group.is_empty() { "" } else { "/" }, revision.to_string());
+        let (version, metadata) = (r#"","apiVersion":""#, r#"v1","metadata":{"resourceVersion":""#);
+        [
+            before,
+            r#"{"kind":""#,
+            self.kind,
+            version,
+            self.group,
+            slash,
+            metadata,
+            &revision,
+            r#"","#,
+            self.cached(object),
+            after,
+        ]
+        .concat()
     }
 
     /// Returns the view's text after the resource version. It is computed once for all nodes.
     fn cached<'a>(&self, object: &'a Stored) -> &'a str {
         object.network_view.get_or_init(|| {
-            let [metadata, spec, status] = (self.reduce)(&object.object());
-            format!(r#"{},"spec":{spec},"status":{status}}}"#, metadata.to_string().trim_start_matches('{')).into()
+            let mut rest = object.masked(self.mask);
+            (self.reduce)(&mut rest);
+            let metadata = rest.as_object_mut().and_then(|fields| fields.remove("metadata")).unwrap_or_default();
+            let (metadata, rest) = (metadata.to_string(), rest.to_string());
+            [&metadata[1..], if rest == "{}" { "" } else { "," }, &rest[1..]].concat().into()
         })
     }
 
@@ -110,49 +207,33 @@ impl View {
     }
 }
 
-fn reduce_node(node: &Value) -> [Value; 3] {
-    let mut metadata = only(&node["metadata"], &["name", "uid"]);
-    metadata["labels"] = only(&node["metadata"]["labels"], &NODE_LABELS);
-    metadata["annotations"] = only(&node["metadata"]["annotations"], &NODE_ANNOTATIONS);
-    [metadata, only(&node["spec"], &["podCIDR", "podCIDRs"]), only(&node["status"], &["addresses"])]
+fn keep_readiness(node: &mut Value) {
+    let status = if meta::is_condition_true(node, "Ready") { "True" } else { "False" };
+    node["status"]["conditions"] = json!([{"type": "Ready", "status": status}]);
 }
 
-fn reduce_pod(pod: &Value) -> [Value; 3] {
-    let mut spec = only(&pod["spec"], &["nodeName", "hostNetwork"]);
-    for list in ["containers", "initContainers"] {
-        let containers: Vec<Value> = items(&pod["spec"][list]).filter_map(with_named_ports).collect();
-        if !containers.is_empty() {
-            spec[list] = containers.into();
-        }
-    }
-    [only(&pod["metadata"], &["namespace", "name", "uid", "labels"]), spec, only(&pod["status"], &["phase", "podIPs"])]
-}
-
-fn with_named_ports(container: &Value) -> Option<Value> {
-    let named = items(&container["ports"]).filter(|port| port["name"].is_string());
-    let ports: Vec<Value> = named.map(|port| only(port, &["name", "protocol", "containerPort"])).collect();
-    (!ports.is_empty()).then(|| {
-        let mut reduced = only(container, &["restartPolicy"]);
-        reduced["ports"] = ports.into();
-        reduced
-    })
-}
-
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
-}
-
-fn only(object: &Value, fields: &[&str]) -> Value {
-    let present = fields.iter().filter_map(|field| Some(((*field).to_owned(), object.get(*field)?.clone())));
-    present.collect::<Map<_, _>>().into()
+fn keep_named_ports(pod: &mut Value) {
+    meta::child_mut(pod, "spec").retain(|_, field| {
+        let Some(containers) = field.as_array_mut() else { return true };
+        containers.retain_mut(|container| {
+            container["ports"].as_array_mut().is_some_and(|ports| {
+                ports.retain(|port| port["name"].is_string());
+                !ports.is_empty()
+            })
+        });
+        !containers.is_empty()
+    });
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use std::sync::Arc;
+    use std::time::Instant;
 
     use super::*;
+    use crate::storage::cache::Cache;
     use crate::storage::codec;
+    use crate::storage::scope::Scope;
     use crate::testing::lookup;
 
     #[test]
@@ -171,6 +252,32 @@ mod tests {
             "metadata": {"name": "p", "namespace": "n", "uid": "u", "labels": {"a": "b"}, "resourceVersion": "9"},
             "spec": {"nodeName": "n1", "initContainers": [{"restartPolicy": "Always", "ports": [web]}]},
             "status": {"phase": "Running", "podIPs": [{"ip": "10.0.0.1"}]}});
-        assert_eq!(serde_json::from_str::<Value>(&PODS.text(&stored, 9)).unwrap(), expected);
+        assert_eq!(serde_json::from_str::<Value>(&PODS.text(&stored, 9, ["", ""])).unwrap(), expected);
+    }
+
+    #[test]
+    fn a_batch_has_the_last_state_of_each_object_and_every_deletion() {
+        let res = lookup("", "v1", "services").unwrap();
+        let mut cache = Cache::default();
+        let writes = [("a", 1), ("b", 1), ("a", 2), ("b", 0), ("b", 2), ("c", 1), ("b", 3), ("c", 1)];
+        for (revision, (name, port)) in (1..).zip(writes) {
+            let object =
+                json!({"metadata": {"name": name}, "spec": {"ports": [{"port": port}], "selector": {"a": revision}}});
+            match port {
+                0 => cache.remove(name, revision, Instant::now()),
+                _ => cache.put(name.into(), Arc::new(codec::encode(res, object, revision)), Instant::now()),
+            }
+        }
+        let (events, _) = cache.events(&Scope::All, 0, 100).unwrap();
+        let frames = BY_MEDIA_TYPE[1].frames(events.iter().map(|event| (&**event, event.kind_for(|_| true).unwrap())));
+        let summary = |frame: &Frame| {
+            let event: Value = serde_json::from_slice(&frame[0]).unwrap();
+            let object = &event["object"];
+            format!("{} {} {}", event["type"].as_str().unwrap(), meta::name(object), meta::resource_version(object))
+        };
+        assert_eq!(
+            frames.iter().map(summary).collect::<Vec<_>>(),
+            ["ADDED a 3", "DELETED b 4", "ADDED c 6", "ADDED b 7"]
+        );
     }
 }

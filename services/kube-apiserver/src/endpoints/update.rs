@@ -32,6 +32,8 @@ pub struct Change<'a> {
     pub dry_run: bool,
     pub preconditions: Preconditions,
     pub field_manager: FieldManager,
+    /// The new object can be computed without the old one's managedFields, which are costly to copy and check.
+    pub ignores_managed_fields: bool,
 }
 
 /// PUT of an object or of a subresource that shares its shape.
@@ -124,7 +126,8 @@ pub async fn patch(call: &Call, target: &Target, request: Request) -> Result<Res
     }
     let patch = patch::Patch::parse(kind, &text, res.group(), res.version(), res.kind())?;
     let mut warnings = Vec::new();
-    let change = Change { field_manager, ..Change::new(call, target, dry_run) };
+    let ignores_managed_fields = patch.ignores_managed_fields();
+    let change = Change { field_manager, ignores_managed_fields, ..Change::new(call, target, dry_run) };
     let stored = change
         .guaranteed_update(|current| {
             let (object, patch_warnings) = decode::patched(call, &patch, current, Expected::of(res))?;
@@ -166,6 +169,7 @@ impl<'a> Change<'a> {
             dry_run,
             preconditions: Preconditions::default(),
             field_manager: FieldManager::Skip,
+            ignores_managed_fields: false,
         }
     }
 
@@ -224,7 +228,9 @@ impl<'a> Change<'a> {
         self.preconditions.check(self.res, stored)?;
         let mut old = stored.object();
         self.res.canonicalize(&mut old);
+        let hidden = self.ignores_managed_fields.then(|| meta::metadata_mut(&mut old).remove_entry("managedFields"));
         let mut desired = compute(&old)?;
+        meta::metadata_mut(&mut old).extend(hidden.flatten());
         if let FieldManager::Apply(manager) = &self.field_manager {
             desired = field_manager::apply(self.call, self.res, self.sub, manager, &old, &desired).await?;
             Expected::of(self.res).check_items(&desired, Some(&old))?;

@@ -4,13 +4,14 @@
 use super::encode::{self, ListMeta};
 use super::list::{self, ListOptions, VersionMatch};
 use super::{Target, network_view, read, watch_socket};
+use crate::audit::Record;
 use crate::authz::node_identity::NodeIdentity;
 use crate::context::Call;
 use crate::flowcontrol::watchers::WatchGuard;
 use crate::metrics;
 use crate::metrics::{EventSizes, Labels, LongRunningGuard};
 use crate::storage::cache::{Event, EventKind, Frame, TooOld, frame};
-use crate::storage::cacher::Subscription;
+use crate::storage::cacher::{Batch, Subscription};
 use crate::storage::scope::Scope;
 use crate::storage::selection::Selection;
 use crate::storage::{Cacher, Stored, is_cached};
@@ -18,8 +19,10 @@ use crate::transport::body::{Request, Response, StreamError};
 use crate::transport::negotiate::{self, Accepted, Encoding, Form, RESPONSE_MEDIA_TYPES};
 use crate::transport::{body, respond};
 use api_resources::errors::{ApiError, FieldError};
+use api_resources::resource::Resource;
 use api_resources::{ordered, protobuf};
 use bytes::{Bytes, BytesMut};
+use daemon::Shutdown;
 use futures_util::StreamExt;
 use rand::Rng;
 use serde_json::{Value, json};
@@ -38,10 +41,14 @@ const BOOKMARK_BEFORE_END: Duration = Duration::from_secs(2);
 /// Parts smaller than this many bytes are coalesced; larger ones are sent without copying.
 const CHUNK_SIZE: usize = 64 * 1024;
 /// A node's pause between two batches, for each watcher of the same scope. Sending costs by the write rather than by
-/// the event, and this limits the writes for what all nodes watch to 5,000 a second.
-const PAUSE_PER_WATCHER: Duration = Duration::from_micros(200);
+/// the event, and this limits the writes for what all nodes watch to 1,000 a second, up to that many nodes.
+const PAUSE_PER_WATCHER: Duration = Duration::from_millis(1);
 /// A pause is left out if it would be shorter, and is never longer than the sync period of upstream's kube-proxy.
-const PAUSES: RangeInclusive<Duration> = Duration::from_millis(10)..=Duration::from_secs(1);
+const PAUSES: RangeInclusive<Duration> = Duration::from_millis(50)..=Duration::from_secs(1);
+/// Up to this many watchers each encode an event for themselves, which is cheaper than keeping a copy in the history.
+const FEW_WATCHERS: usize = 4;
+/// A restore takes objects back to older revisions, and makes the store's leap by ten times this.
+const MAX_RESUMED_REVISIONS: i64 = 100_000_000;
 const INITIAL_EVENTS_END: &str = "k8s.io/initial-events-end";
 
 /// Starting point of a watch.
@@ -130,7 +137,11 @@ pub async fn watch(call: Call, target: Target, request: Request) -> Result<Respo
     let cacher = call.state.storage.cache(&target.res);
     cacher.check_watchable()?;
     let subscription = cacher.subscribe_to(Scope::of(&target.res, &target.namespace, &options.selection));
+    let is_node = NodeIdentity::of(&call.user).is_some();
+    // Most watches of a large cluster are of what pods mount. They need no history, and so no bookmarks either.
+    let is_of_one_object = is_node && matches!(subscription.scope(), Scope::Key(_));
     let begun = match is_cached(&target.res) {
+        true if is_of_one_object => begin_one(&cacher, subscription.scope(), options.from).await,
         true => begin(&cacher, subscription.scope(), options.from).await,
         false => Box::pin(begin_from_store(&call, &target, &options, &cacher)).await,
     };
@@ -160,18 +171,21 @@ pub async fn watch(call: Call, target: Target, request: Request) -> Result<Respo
         view,
         columns_sent: AtomicBool::default(),
         encoding,
-        bookmark_at: options.bookmarks.then(|| next_bookmark(now, now + options.limit)),
+        bookmark_at: (options.bookmarks && !is_of_one_object).then(|| next_bookmark(now, now + options.limit)),
         deadline: now + options.limit,
         initial: initial.into_iter(),
         end_bookmark: options.send_end_bookmark,
         selection: options.selection,
         after: reached,
-        is_node: NodeIdentity::of(&call.user).is_some(),
+        is_node,
         paused_until: None,
         ended: false,
         failure,
-        call,
-        target,
+        _audit: call.audit.clone(),
+        closing: call.state.closing.clone(),
+        converting: (accepted.form != Form::Object).then(|| Box::new(call)),
+        res: target.res,
+        namespace: target.namespace,
         cacher,
         subscription,
         cursor: start,
@@ -228,6 +242,19 @@ async fn begin(cacher: &Cacher, scope: &Scope, from: WatchStart) -> Result<Begin
     }
 }
 
+/// Like [`begin`], but from beyond the history if the scope's one object has not changed since.
+async fn begin_one(cacher: &Cacher, scope: &Scope, from: WatchStart) -> Result<Beginning, ApiError> {
+    if let WatchStart::After(revision @ 1..) = from {
+        cacher.wait_for_revision(0).await?;
+        let (objects, now, cursor) = cacher.snapshot_and_cursor(scope);
+        let is_unchanged = objects.first().is_some_and(|object| object.revision <= revision);
+        if is_unchanged && (0..MAX_RESUMED_REVISIONS).contains(&(now - revision)) {
+            return Ok((Vec::new(), now, cursor));
+        }
+    }
+    begin(cacher, scope, from).await
+}
+
 /// Like [`begin`], for a resource whose cache has only a history.
 async fn begin_from_store(
     call: &Call,
@@ -269,8 +296,13 @@ struct Watcher {
     _watching: Option<WatchGuard>,
     _running: LongRunningGuard,
     sizes: Arc<EventSizes>,
-    call: Call,
-    target: Target,
+    /// Its last stage is logged when the watch ends.
+    _audit: Option<Arc<Record>>,
+    closing: Shutdown,
+    /// The request, if objects are converted to its form. It would be most of the memory of a node's many watches.
+    converting: Option<Box<Call>>,
+    res: Arc<Resource>,
+    namespace: String,
     cacher: Arc<Cacher>,
     subscription: Subscription,
     selection: Selection,
@@ -299,8 +331,7 @@ struct Watcher {
 
 impl Watcher {
     fn matches(&self, object: &Stored) -> bool {
-        (self.target.namespace.is_empty() || object.namespace == self.target.namespace)
-            && self.selection.matches(object)
+        (self.namespace.is_empty() || object.namespace == self.namespace) && self.selection.matches(object)
     }
 
     /// Returns the next chunks, which together hold only complete events, or `None` when the watch ends.
@@ -312,10 +343,14 @@ impl Watcher {
         if let Some(chunks) = self.initial_chunks() {
             return Some(chunks);
         }
-        if let Some(until) = self.paused_until.take() {
-            tokio::time::sleep_until(until).await;
-        }
         loop {
+            if let Some(until) = self.paused_until.take() {
+                tokio::select! {
+                    biased;
+                    () = self.closing.wait() => return None,
+                    () = tokio::time::sleep_until(until) => {}
+                }
+            }
             if self.ended || Instant::now() >= self.deadline {
                 return None;
             }
@@ -334,10 +369,11 @@ impl Watcher {
             };
             self.cursor = batch.cursor;
             self.reached = self.reached.max(batch.reached);
-            let chunks = self.encode(&batch.events);
+            let chunks = self.encode(&batch);
+            // Also after events that it does not see, such as most updates of Nodes: they too wake all nodes.
+            let pause = pause(batch.watchers).filter(|_| self.is_node && !batch.more && !batch.events.is_empty());
+            self.paused_until = pause.map(|pause| Instant::now() + pause);
             if !chunks.is_empty() {
-                let pause = pause(batch.watchers).filter(|_| self.is_node && !batch.more);
-                self.paused_until = pause.map(|pause| Instant::now() + pause);
                 return Some(chunks);
             }
             // Drop the batch before waiting, or it would pin events evicted from the history.
@@ -355,7 +391,9 @@ impl Watcher {
                 self.cacher.request_progress_for_bookmarks();
                 return Some(coalesce(self.bookmark(false)));
             }
-            self.wait().await?;
+            if self.paused_until.is_none() {
+                self.wait().await?;
+            }
         }
     }
 
@@ -365,7 +403,7 @@ impl Watcher {
         tokio::select! {
             // Check for the end first, or a busy resource could keep the server open.
             biased;
-            () = self.call.state.closing.wait() => None,
+            () = self.closing.wait() => None,
             () = tokio::time::sleep_until(until) => Some(()),
             changed = self.subscription.changed.changed() => changed.ok(),
         }
@@ -380,7 +418,7 @@ impl Watcher {
             if self.matches(&object) {
                 let frame = match self.view {
                     Some(view) => view.initial_frame(&object),
-                    None => self.frame(EventKind::Added, object.json.clone()),
+                    None => self.frame(EventKind::Added, object.json()),
                 };
                 size += metrics::record_events(&self.sizes, [&frame]);
                 parts.extend(frame);
@@ -396,18 +434,16 @@ impl Watcher {
         Some(coalesce(parts)).filter(|chunks| !chunks.is_empty())
     }
 
-    fn encode(&self, events: &[Arc<Event>]) -> Vec<Bytes> {
-        let frames: Vec<Frame> = events
-            .iter()
-            .filter(|event| event.revision > self.after)
-            .filter_map(|event| {
-                let kind = event.kind_for(|object| self.matches(object))?;
-                if let Some(view) = self.view {
-                    return view.event_frame(event, kind);
-                }
-                Some(self.shared(event, kind).unwrap_or_else(|| self.frame(kind, event.json(kind))))
-            })
-            .collect();
+    fn encode(&self, batch: &Batch) -> Vec<Bytes> {
+        let new = batch.events.iter().filter(|event| event.revision > self.after);
+        let seen = new.filter_map(|event| Some((&**event, event.kind_for(|object| self.matches(object))?)));
+        let own = |event: &Event, kind| self.frame(kind, event.json(kind));
+        let frames: Vec<Frame> = match self.view {
+            Some(view) => view.frames(seen),
+            None => {
+                seen.map(|(event, kind)| self.shared(event, kind, batch).unwrap_or_else(|| own(event, kind))).collect()
+            }
+        };
         if !frames.is_empty() {
             metrics::record_events(&self.sizes, &frames);
         }
@@ -415,10 +451,10 @@ impl Watcher {
     }
 
     /// Returns the event's cached frame, which all watchers of full objects share.
-    fn shared(&self, event: &Event, kind: EventKind) -> Option<Frame> {
+    fn shared(&self, event: &Event, kind: EventKind, batch: &Batch) -> Option<Frame> {
         match (self.form, self.encoding) {
-            (Form::Object, Encoding::Protobuf) => event.protobuf_frame(&self.target.res, kind),
-            (Form::Object, _) => Some(event.frame(kind)),
+            (Form::Object, Encoding::Protobuf) => event.protobuf_frame(&self.res, kind),
+            (Form::Object, _) if batch.watchers > FEW_WATCHERS => Some(event.frame(kind)),
             _ => None,
         }
     }
@@ -428,9 +464,10 @@ impl Watcher {
             return frame(kind.name(), text);
         }
         let object: Value = serde_json::from_slice(&text).unwrap_or_default();
+        let Some(call) = &self.converting else { return self.line(kind.name(), &object) };
         let revision = apimachinery::meta::resource_version(&object).parse().unwrap_or_default();
         let meta = ListMeta { revision, ..ListMeta::default() };
-        let mut transformed = encode::transformed(&self.call, &self.target.res, self.form, &object, &meta);
+        let mut transformed = encode::transformed(call, &self.res, self.form, &object, &meta);
         if matches!(self.form, Form::Table(_)) && self.columns_sent.swap(true, Ordering::Relaxed) {
             transformed["columnDefinitions"] = Value::Null;
         }
@@ -444,7 +481,7 @@ impl Watcher {
         }
         let object = match self.form {
             Form::Object => {
-                json!({"kind": self.target.res.kind(), "apiVersion": self.target.res.api_version(), "metadata": metadata})
+                json!({"kind": self.res.kind(), "apiVersion": self.res.api_version(), "metadata": metadata})
             }
             Form::Metadata(version) => {
                 json!({"kind": "PartialObjectMetadata", "apiVersion": version.api_version(), "metadata": metadata})
@@ -502,7 +539,7 @@ mod tests {
 
     #[test]
     fn only_a_crowd_of_watchers_is_paced() {
-        let millis = [1, 49, 50, 2000, 100_000].map(|watchers| pause(watchers).map(|pause| pause.as_millis()));
-        assert_eq!(millis, [None, None, Some(10), Some(400), Some(1000)]);
+        let millis = [1, 49, 50, 400, 100_000].map(|watchers| pause(watchers).map(|pause| pause.as_millis()));
+        assert_eq!(millis, [None, None, Some(50), Some(400), Some(1000)]);
     }
 }

@@ -36,20 +36,20 @@ pub async fn serve(call: &Call) -> Result<Response, ApiError> {
     let rendering = tokio::task::spawn_blocking(move || {
         // The thread goes on if the client leaves.
         let _turn = turn;
-        respond::metrics(&headers, page(lists.iter().map(|list| list.iter().map(|stored| &stored.json[..]))))
+        respond::metrics(&headers, page(lists.iter().map(|list| list.iter().map(|stored| stored.json()))))
     });
     rendering.await.map_err(ApiError::internal)
 }
 
 /// Takes the JSON of each source's objects, in the order of [`SOURCES`].
-fn page<'a>(lists: impl Iterator<Item = impl Iterator<Item = &'a [u8]>>) -> String {
+fn page(lists: impl Iterator<Item = impl Iterator<Item = impl AsRef<[u8]>>>) -> String {
     let mut text = String::new();
     let mut omitted = 0;
     for (source, list) in SOURCES.iter().zip(lists) {
         // An object is parsed once, but the samples of a family must stand together.
         let mut pages: Vec<Page> = source.families.iter().map(|(name, help, _)| heading(name, help)).collect();
         for json in list {
-            let Ok(object) = serde_json::from_slice::<Object>(json) else {
+            let Ok(object) = serde_json::from_slice::<Object>(json.as_ref()) else {
                 omitted += source.families.len();
                 continue;
             };

@@ -1,11 +1,13 @@
 //! Serialization of stored objects. One JSON text serves both clients and the store. It is stored without a
 //! resourceVersion; the key's revision is spliced in for clients.
 
+use super::compression::Text;
 use super::labels::Labels;
 use api_resources::custom::Custom;
 use api_resources::errors::ApiError;
 use api_resources::protobuf;
 use api_resources::resource::Resource;
+use apimachinery::field_mask::FieldMask;
 use apimachinery::{go_json, meta};
 use bytes::Bytes;
 use serde::Deserialize;
@@ -30,8 +32,8 @@ pub struct Stored {
     /// The kind's selectable fields besides name and namespace. Those of a custom kind are nameless, in its order.
     pub fields: Vec<(&'static str, String)>,
     /// The JSON text, resourceVersion included.
-    pub json: Bytes,
-    /// Offset in `json` of the first metadata member, where resourceVersion goes; 0 without metadata.
+    pub text: Text,
+    /// Offset in the JSON of the first metadata member, where resourceVersion goes; 0 without metadata.
     pub(super) metadata_offset: usize,
     /// The stored value should be rewritten because the encryption key, the schema or the storage version has changed.
     pub stale: bool,
@@ -39,21 +41,35 @@ pub struct Stored {
     pub message: OnceLock<Option<Bytes>>,
     /// Lazily encoded fields of a pod or Node that all nodes read.
     pub network_view: OnceLock<Box<str>>,
-    /// Lazily listed objects that a pod or a PersistentVolume lets its node read.
+    /// Lazily listed objects that a pod lets its node read.
     pub edges: OnceLock<Box<[String]>>,
     /// Lazily computed share of its namespace's budget in the gateway.
     pub gateway_weight: OnceLock<usize>,
 }
 
 impl Stored {
+    pub fn json(&self) -> Bytes {
+        self.text.json()
+    }
+
     pub fn object(&self) -> Value {
+        self.masked(&FieldMask::Keep)
+    }
+
+    /// Decodes a part of the object.
+    pub fn masked(&self, mask: &FieldMask) -> Value {
         // The text was parsed before or has passed `check_depth`; it cannot fail to parse.
-        serde_json::from_slice(&self.json).unwrap_or(Value::Null)
+        mask.decode(&self.json()).unwrap_or(Value::Null)
+    }
+
+    /// Returns a selectable field of a built-in kind; empty if it has none of that name.
+    pub fn field(&self, name: &str) -> &str {
+        self.fields.iter().find(|(field, _)| *field == name).map_or("", |(_, value)| value)
     }
 
     /// Appends the object as a list item, without `kind` and `apiVersion`. `head` is the resource's [`head`].
     pub fn write_item(&self, head: &[u8], out: &mut Vec<u8>) {
-        if let Some(rest) = self.json.strip_prefix(head) {
+        if let Some(rest) = self.json().strip_prefix(head) {
             out.push(b'{');
             out.extend_from_slice(rest);
         } else {
@@ -75,7 +91,7 @@ impl Stored {
 
     /// Returns the size of the cached encodings in bytes.
     pub fn size(&self) -> usize {
-        self.json.len() + self.message.get().and_then(Option::as_ref).map_or(0, Bytes::len)
+        self.text.size() + self.message.get().and_then(Option::as_ref).map_or(0, Bytes::len)
     }
 
     /// Avoids parsing if possible, since every request with a bound token calls this.
@@ -93,23 +109,24 @@ impl Stored {
             #[serde(default)]
             metadata: Metadata,
         }
-        serde_json::from_slice::<Object>(&self.json).unwrap_or_default().metadata.uid
+        serde_json::from_slice::<Object>(&self.json()).unwrap_or_default().metadata.uid
     }
 
     /// Replaces the resourceVersion without serializing again.
     pub fn with_revision(self, revision: i64) -> Self {
-        Self { json: self.json_at(revision), revision, message: OnceLock::new(), ..self }
+        Self { text: Text::Plain(self.json_at(revision)), revision, message: OnceLock::new(), ..self }
     }
 
     /// Returns the JSON with another resourceVersion.
     pub fn json_at(&self, revision: i64) -> Bytes {
+        let json = self.json();
         if self.metadata_offset == 0 || revision == self.revision {
-            return self.json.clone();
+            return json;
         }
         let old = version(self.revision);
         let new = version(revision);
-        let before = &self.json[..self.metadata_offset];
-        let after = &self.json[self.metadata_offset + old.len()..];
+        let before = &json[..self.metadata_offset];
+        let after = &json[self.metadata_offset + old.len()..];
         [before, new.as_bytes(), after].concat().into()
     }
 
@@ -128,7 +145,8 @@ const TYPE_META: [&str; 2] = ["kind", "apiVersion"];
 
 /// Serializes an object with the `leading` fields first and the others sorted. Also returns the metadata offset.
 fn text(object: &Map<String, Value>, leading: &[&str]) -> (Vec<u8>, usize) {
-    let mut out = vec![b'{'];
+    let mut out = Vec::with_capacity(1024);
+    out.push(b'{');
     let mut metadata_offset = 0;
     let first = leading.iter().filter_map(|field| Some((*field, object.get(*field)?)));
     let others =
@@ -218,7 +236,7 @@ pub fn draft(res: &Resource, object: &mut Value) -> Stored {
             Some(custom) => custom.field_values(object).map(|value| ("", value)).collect(),
             None => (res.strategy.selectable_fields)(object),
         },
-        json: text.into(),
+        text: Text::Plain(text.into()),
         metadata_offset,
         stale: false,
         message: OnceLock::new(),
@@ -274,7 +292,7 @@ mod tests {
             json!({"apiVersion": "v1", "kind": "ConfigMap", "data": {"kind": "x&y"}, "metadata": {"name": "m"}});
         let one = encode(res, object, 7);
         let begins = r#"{"kind":"ConfigMap","apiVersion":"v1","data":{"kind":"x\u0026y"},"#;
-        assert!(one.json.starts_with(begins.as_bytes()), "{}", String::from_utf8_lossy(&one.json));
+        assert!(one.json().starts_with(begins.as_bytes()), "{}", String::from_utf8_lossy(&one.json()));
         let want = json!({"data": {"kind": "x&y"}, "metadata": {"name": "m", "resourceVersion": "7"}});
         let item = |stored: &Stored| -> Value {
             let mut out = Vec::new();
@@ -282,7 +300,7 @@ mod tests {
             serde_json::from_slice(&out).expect("JSON")
         };
         assert_eq!(item(&one), want);
-        let sorted = Stored { json: serde_json::to_vec(&one.object()).expect("text").into(), ..one };
+        let sorted = Stored { text: Text::Plain(serde_json::to_vec(&one.object()).expect("text").into()), ..one };
         assert_eq!(item(&sorted), want, "whatever the order");
     }
 }

@@ -27,7 +27,7 @@ impl Interner {
             *swept = Some(Instant::now());
         }
         let known = objects.entry((res.gvr.group.clone(), object.revision)).or_default();
-        known.upgrade().filter(|known| known.json == object.json).unwrap_or_else(|| {
+        known.upgrade().filter(|known| known.json() == object.json()).unwrap_or_else(|| {
             *known = Arc::downgrade(&object);
             object
         })

@@ -4,13 +4,14 @@
 //! Values may be encrypted in upstream's format, which no code outside this module sees.
 //!
 //! [`Storage`] is the entry point. [`etcd`] is the client, [`codec`] serializes, [`encryption`] encrypts, [`cache`] is
-//! the watch cache and [`cacher`] keeps it up to date. [`scope`] names its indexes.
+//! the watch cache and [`cacher`] keeps it up to date. [`scope`] names its indexes, and [`compression`] shrinks it.
 
 pub mod cache;
 pub mod cacher;
 mod channel;
 pub mod codec;
 pub mod compactor;
+mod compression;
 pub mod configurations;
 pub mod connector;
 mod dispatch;
@@ -285,13 +286,13 @@ impl Storage {
         let draft = codec::draft(res, object);
         // An Event must always be able to lose its finalizers.
         if res.has_ttl && !draft.terminating {
-            Box::pin(self.0.event_space.take(&self.0.store, &draft.name, draft.json.len())).await?;
+            Box::pin(self.0.event_space.take(&self.0.store, &draft.name, draft.text.len())).await?;
         }
         let key = self.0.store.key(res, &draft.namespace, &draft.name);
         // The cache can reuse the draft only if the served version is also the storage version.
         let (text, cacher) = match res.stored_form(object) {
             Some(stored) => (serde_json::to_vec(&stored).map_err(ApiError::internal)?.into(), None),
-            None => (draft.json.clone(), self.running(res)),
+            None => (draft.json(), self.running(res)),
         };
         let value = self.0.encryption.seal(res, &key, text).await?;
         Ok(PendingWrite::new(key, value, draft, cacher))

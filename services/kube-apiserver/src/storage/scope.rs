@@ -47,7 +47,7 @@ impl Scope {
 
 /// Returns the node that an object is bound to.
 pub fn node_of(object: &Stored) -> Option<&str> {
-    object.fields.iter().find(|(field, _)| *field == NODE_NAME).map(|(_, node)| &**node).filter(|node| !node.is_empty())
+    Some(object.field(NODE_NAME)).filter(|node| !node.is_empty())
 }
 
 /// Returns the bytes of [`Stored::key`] without allocating. Lists are in their order, which is not that of the

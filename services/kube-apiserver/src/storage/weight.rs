@@ -32,13 +32,13 @@ impl Weights {
 
     pub fn add(&mut self, object: &Stored) {
         if !object.namespace.is_empty() {
-            *self.0.entry(object.namespace.clone()).or_default() += weigh(&object.json);
+            *self.0.entry(object.namespace.clone()).or_default() += object.text.weight();
         }
     }
 
     pub fn remove(&mut self, object: &Stored) {
         let Some(total) = self.0.get_mut(&object.namespace) else { return };
-        *total = total.saturating_sub(weigh(&object.json));
+        *total = total.saturating_sub(object.text.weight());
         if *total == 0 {
             self.0.remove(&object.namespace);
         }

@@ -21,20 +21,16 @@ pub fn created(object: &Stored) -> Timestamp {
     meta::creation_timestamp(&object.object()).parse().unwrap_or_default()
 }
 
-fn field<'a>(pod: &'a Stored, name: &str) -> &'a str {
-    pod.fields.iter().find(|(field, _)| *field == name).map_or("", |(_, value)| value)
-}
-
 /// Returns the node on which a pod runs, if it does.
 pub fn running_on(pod: &Stored) -> Option<&str> {
-    Some(field(pod, "spec.nodeName")).filter(|node| !node.is_empty() && field(pod, "status.phase") == "Running")
+    Some(pod.field("spec.nodeName")).filter(|node| !node.is_empty() && pod.field("status.phase") == "Running")
 }
 
 /// Returns the time from which `node` has nothing to say about the pod of this name, since that belongs elsewhere. It
 /// may have run an earlier one, of which no record is left.
 pub fn foreign_since(storage: &Storage, node: &str, namespace: &str, pod: &str) -> Option<Timestamp> {
     let pod = storage.cached_get(storage.builtin("", "v1", "pods")?, namespace, pod)?;
-    (field(&pod, "spec.nodeName") != node).then(|| created(&pod).saturating_add(HANDOVER).unwrap_or_default())
+    (pod.field("spec.nodeName") != node).then(|| created(&pod).saturating_add(HANDOVER).unwrap_or_default())
 }
 
 /// Returns when the namespace of a request was created: what is older belongs to an earlier tenant. A namespace that is

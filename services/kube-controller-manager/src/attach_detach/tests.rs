@@ -161,12 +161,11 @@ fn attach_events_are_emitted_once() {
 #[test]
 fn a_cached_terminating_pod_needs_its_volumes_while_it_runs() {
     for (state, needed) in [("running", true), ("waiting", false), ("terminated", false)] {
-        let mut pod = json!({
+        let pod = json!({
             "metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"},
             "spec": {"nodeName": "n"},
             "status": {"phase": "Running", "containerStatuses": [{"state": {state: {}}}]},
         });
-        crate::trim::of(client::resource::PODS).unwrap()(&mut pod);
-        assert_eq!(needs_volumes(&pod), needed, "{state}");
+        assert_eq!(needs_volumes(&crate::trim::cached_pod(&pod)), needed, "{state}");
     }
 }

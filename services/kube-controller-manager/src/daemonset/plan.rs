@@ -1,5 +1,6 @@
 //! Computes a DaemonSet's pod creations, deletions and status. Pure.
 
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,7 +62,8 @@ pub(super) fn fit(set: &Value, node: &Value) -> Fit {
     if (!fixed.is_empty() && fixed != name) || !affinity.matches(name, meta::labels(node).unwrap_or(&none)) {
         return Fit { should_run: false, should_continue_running: false };
     }
-    let tolerations = pod::tolerations(spec);
+    // Most nodes have no taint.
+    let tolerations = LazyCell::new(|| pod::tolerations(spec));
     let tolerates_all = |effect: &str| {
         let mut taints = tree::items(node, &["spec", "taints"]).iter().filter(|taint| taint["effect"] == effect);
         taints.all(|taint| tolerations.iter().any(|toleration| tolerates(toleration, taint)))

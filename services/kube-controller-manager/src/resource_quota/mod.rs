@@ -88,9 +88,9 @@ pub async fn run(context: Context) {
                 let affected = this.quotas.iter().filter(|quota| counts_claimed_devices(quota));
                 affected.for_each(|quota| this.enqueue_coalesced(meta::key(&quota)));
             }
-            let namespace = meta::namespace(change.object()).to_owned();
-            if !namespace.is_empty() && concerns_quotas(resource.group, resource.plural, &change) {
-                for quota in this.quotas.list_namespace(&namespace) {
+            let quotas = this.quotas.list_namespace(meta::namespace(change.object()));
+            if !quotas.is_empty() && concerns_quotas(resource.group, resource.plural, &change) {
+                for quota in quotas {
                     let key = meta::key(&quota);
                     let released = freed(&quota, resource.group, resource.plural, &change);
                     this.ledgers.lock().entry(key.clone()).or_default().released.add(&released);

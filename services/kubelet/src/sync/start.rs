@@ -221,7 +221,9 @@ impl PodSync {
             return Err(ContainerConfigError::ServicesNotSynced);
         }
         let links = pod.spec.enable_service_links != Some(false);
-        let services = env::service_variables(&self.shared.services.list(), &pod.metadata.namespace, links);
+        let linked = self.shared.services.iter_namespace(&pod.metadata.namespace).take_while(|_| links);
+        let services: Vec<_> = self.shared.services.get("default", "kubernetes").into_iter().chain(linked).collect();
+        let services = env::service_variables(&services, &pod.metadata.namespace, links);
         let context = self.shared.downward_context(pod, ips);
         let namespace = &pod.metadata.namespace;
         let lookup = |kind: Kind, name: &str| self.shared.objects.get(kind, namespace, name);

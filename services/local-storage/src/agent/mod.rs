@@ -62,7 +62,7 @@ pub async fn run(client: Client, node: String, driver: Arc<Driver>, schedule: Op
     let follow = |resource| {
         let field_selector = format!("spec.nodeName={node}");
         Informer::start(
-            client.clone(),
+            client.with_watch_proxy(),
             resource,
             InformerParams { field_selector, compact: true, ..Default::default() },
         )

@@ -32,6 +32,7 @@ impl Informers {
         let start = |watch: &'static Watch, field_selector| {
             let is_limited = watch.is_own || !watch.names.is_empty();
             let params = InformerParams {
+                mask: None,
                 namespace: is_limited.then(|| NAMESPACE.to_owned()),
                 label_selector: if watch.is_own { format!("{MANAGED_BY}={NAME}") } else { String::new() },
                 field_selector,

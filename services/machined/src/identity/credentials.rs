@@ -99,10 +99,10 @@ pub(crate) fn node_requests(hostname: &str, addresses: &[IpAddr], extra_names: &
 }
 
 impl Identity {
-    /// Returns true if a worker can run without it. One that has joined before there was a gateway has no certificate
-    /// for that, and an older control plane issues none.
+    /// Returns true if a worker can run without it. One that has joined before there was such a service has no
+    /// certificate for it, and an older control plane issues none.
     pub(crate) fn is_optional(self) -> bool {
-        self.name == "gateway-proxy"
+        matches!(self.name, "gateway-proxy" | "watch-proxy")
     }
 
     /// Returns the CA that should sign this identity's certificate, and the bundle of all that may.

@@ -64,7 +64,7 @@ pub(crate) async fn follow(machine: &Machine) -> std::convert::Infallible {
     let mut backoff = Backoff::default();
     loop {
         let watched = async {
-            let client = Client::from_kubeconfig(&machine.paths.at(KUBECONFIG))?;
+            let client = Client::from_kubeconfig(&machine.paths.at(KUBECONFIG))?.with_watch_proxy();
             let params = WatchParams { field_selector: SLICE.to_owned(), ..WatchParams::default() };
             let mut events = client.watch(ENDPOINTSLICES, Some("default"), &params).await?;
             while let Some(event) = events.next().await {

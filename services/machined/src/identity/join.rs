@@ -62,7 +62,8 @@ pub(crate) async fn certificates(machine: &Machine, config: &Config, node: &Node
             let (current, trusted) = identity.authorities(config);
             current == trusted || pki::is_issued_by(&one.cert_pem, current)
         };
-        let is_enough = !config.cluster.gateway_enabled || all.iter().any(|(identity, _)| identity.is_optional());
+        let has = |name: &str| all.iter().any(|(identity, _)| identity.name == name);
+        let is_enough = has("watch-proxy") && (has("gateway-proxy") || !config.cluster.gateway_enabled);
         if is_enough && every(&all, |info| !info.needs_renewal(now)) && all.iter().all(is_of_current_ca) {
             return all;
         }

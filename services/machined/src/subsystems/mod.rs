@@ -21,6 +21,7 @@ mod task;
 pub(crate) mod time;
 pub(crate) mod virtual_ip;
 pub(crate) mod volumes;
+mod watch_proxy;
 mod watchdog;
 
 pub(crate) use supervisor::Supervisor;

@@ -9,7 +9,7 @@ use super::review::{
 use super::task::{Stage, Task, finite, graceful, lasting};
 use super::{
     api_proxy, kernel, layers, membership, network, runtime_gc, services, snapshots, sriov, time, virtual_ip, volumes,
-    watchdog,
+    watch_proxy, watchdog,
 };
 use crate::config::apply::fallback;
 use crate::config::kernel_args;
@@ -113,6 +113,7 @@ pub(super) static SUBSYSTEMS: &[Subsystem] = &[
             lasting("API proxy", Stage::Listening, |it| {
                 run(api_proxy::run(it.proxy_listener.take()?, it.machine(), it.running()?))
             }),
+            lasting("watch proxy", Stage::Listening, |it| run(watch_proxy::run(it.machine()))),
         ],
     },
     Subsystem {

@@ -43,7 +43,7 @@ struct Subscription {
 
 impl Subscription {
     fn start(client: &Client, resource: Resource<'static>, params: InformerParams) -> Subscription {
-        let informer = Informer::start(client.clone(), resource, params);
+        let informer = Informer::start(client.with_watch_proxy().with_node_view(), resource, params);
         Subscription { changes: informer.subscribe(), informer }
     }
 }

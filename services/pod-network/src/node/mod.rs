@@ -51,7 +51,7 @@ pub fn run(args: Vec<String>, shutdown: Shutdown) -> daemon::Running {
 
 async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     let config = Config::try_parse_from(args)?;
-    let client = Client::from_kubeconfig(&config.kubeconfig)?;
+    let client = Client::from_kubeconfig(&config.kubeconfig)?.with_watch_proxy();
     if config.network_policy {
         policy::start(&client, &config.node_name, &config.service_cluster_ip_range)?;
         policy::share_kubeconfig(&config.kubeconfig)?;

@@ -12,3 +12,4 @@ pub mod snapshots;
 pub mod unjoined;
 pub mod upstream_control_plane;
 pub mod virtual_ip;
+pub mod watch_proxy;

@@ -17,13 +17,27 @@ spec:
   containers: [{name: late, image: corten.local/test-web:v1, args: [sleep]}]
 "#;
 
+const READER: &str = r#"
+apiVersion: v1
+kind: Pod
+metadata: {name: reader}
+spec:
+  terminationGracePeriodSeconds: 0
+  volumes: [{name: before, configMap: {name: before}}]
+  containers: [{name: c, image: corten.local/test-web:v1, args: [sleep], volumeMounts: [{name: before, mountPath: /before}]}]
+"#;
+
 pub fn run(context: &Context) -> Result<()> {
     workload::bring_up(context)?;
     context.kubectl("create configmap before --from-literal=state=kept")?;
+    context.apply(READER)?;
+    mounted_state_becomes(context, "kept")?;
     let file = context.cluster.folder.join("restore.snapshot");
     let name = file.display().to_string();
     context.cortenctl(&["store", "snapshot", &name])?;
 
+    context.kubectl(r#"patch configmap before -p {"data":{"state":"edited"}}"#)?;
+    mounted_state_becomes(context, "edited")?;
     context.kubectl("delete configmap before")?;
     context.kubectl("create configmap after --from-literal=state=lost")?;
     context.apply(LATE)?;
@@ -48,6 +62,8 @@ pub fn run(context: &Context) -> Result<()> {
     })?;
     // All watchers must relist: controllers, scheduler, kubelet and kube-proxy.
     context.kubectl(&format!("wait --for=condition=Ready node/{} --timeout=300s", context.node().name))?;
+    mounted_state_becomes(context, "kept")?;
+    context.kubectl("delete pod reader")?;
     context.kubectl("scale deployment/web --replicas=3")?;
     context.kubectl("rollout status deployment/web --timeout=300s")?;
     context.kubectl("scale deployment/web --replicas=2")?;
@@ -66,6 +82,15 @@ pub fn run(context: &Context) -> Result<()> {
     context.kubectl("delete configmap before")?;
     fs::remove_file(&file).with_context(|| name)?;
     workload::take_down(context)
+}
+
+fn mounted_state_becomes(context: &Context, expected: &str) -> Result<()> {
+    let has_it = || {
+        let state = context.kubectl("exec reader -- /test-web cat /before/state")?;
+        ensure!(state.trim() == expected, "the pod has {state}");
+        Ok(())
+    };
+    context.eventually(&format!("the state {expected} in the pod"), has_it).map(drop)
 }
 
 /// A corrupt snapshot is rejected, and the store keeps its data.

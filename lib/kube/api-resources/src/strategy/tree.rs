@@ -46,6 +46,8 @@ pub fn remove(v: &mut Value, key: &str) -> Option<Value> {
 /// Resets `key` in `new` to its value in `old`, for fields that the request must not change.
 pub fn restore(new: &mut Value, old: &Value, key: &str) {
     match old.get(key) {
+        // Comparing is far cheaper than copying, and most of what is restored has not changed.
+        Some(value) if new.get(key) == Some(value) => {}
         Some(value) => set(new, key, value.clone()),
         None => {
             remove(new, key);

@@ -83,10 +83,13 @@ impl Comparison {
         [&mut self.added, &mut self.modified, &mut self.removed].into_iter().for_each(change);
     }
 
-    fn put(&mut self, step: &str, below: Self) {
-        self.added.put(step.to_string(), below.added);
-        self.modified.put(step.to_string(), below.modified);
-        self.removed.put(step.to_string(), below.removed);
+    /// Adds the differences below a step, which is given in parts since most steps have none.
+    fn put(&mut self, step: [&str; 2], below: Self) {
+        let pairs =
+            [(&mut self.added, below.added), (&mut self.modified, below.modified), (&mut self.removed, below.removed)];
+        for (set, below) in pairs.into_iter().filter(|(_, below)| !below.is_empty()) {
+            set.put(step.concat(), below);
+        }
     }
 }
 
@@ -121,12 +124,12 @@ fn walk(slot: Slot<'_>, old: Option<&Value>, new: Option<&Value>) -> Comparison 
                 let (slot, _) = field_slot(ty, name);
                 let before = get(old, name).or(old.and_then(|_| slot.implied()));
                 let after = get(new, name).or(new.and_then(|_| slot.implied()));
-                out.put(&format!("f:{name}"), walk(slot, before, after));
+                out.put(["f:", name], walk(slot, before, after));
             }
         }
         Structure::Map(element) => {
             for key in keys(old, new) {
-                out.put(&format!("f:{key}"), walk(element, get(old, key), get(new, key)));
+                out.put(["f:", key], walk(element, get(old, key), get(new, key)));
             }
         }
         Structure::List(list) => items(list, old, new, &mut out),
@@ -166,6 +169,6 @@ fn items(list: List<'_>, old: Option<&Value>, new: Option<&Value>, out: &mut Com
                 whole
             }
         };
-        out.put(&step, below);
+        out.put([&step, ""], below);
     }
 }

@@ -1,5 +1,7 @@
 //! NodeRestriction for TokenRequests: a node gets tokens only for its own pods and for the audiences that they use.
 
+use apimachinery::field_mask::FieldMask::{self, Keep, Only};
+use apimachinery::field_mask::METADATA;
 use serde_json::Value;
 
 use super::super::{AdmissionRequest, get_object};
@@ -7,6 +9,8 @@ use crate::context::Context;
 use crate::request_info::Attributes;
 use api_resources::errors::ApiError;
 use api_resources::strategy::tree::{at, items, str_at};
+
+const VOLUMES: FieldMask = Only(&[METADATA, ("spec", Only(&[("nodeName", Keep), ("volumes", Keep)]))]);
 
 /// Returns the reason for rejection, if any.
 pub async fn check_token_request(
@@ -25,8 +29,13 @@ pub async fn check_token_request(
         return Ok(Some("node requested token with a pod binding without a uid".into()));
     }
     let row = cx.state.resource("", "v1", "pods").ok_or_else(ApiError::no_such_path)?;
-    let found = cx.state.storage.get(row, request.namespace, name).await?;
-    let pod = found.ok_or_else(|| ApiError::not_found("", "pods", name))?.object();
+    // What is checked cannot change once a pod is bound.
+    let cached = cx.state.storage.peek(row, request.namespace, name);
+    let found = match cached.filter(|pod| pod.uid() == uid && pod.field("spec.nodeName") == node) {
+        None => cx.state.storage.get(row, request.namespace, name).await?,
+        cached => cached,
+    };
+    let pod = found.ok_or_else(|| ApiError::not_found("", "pods", name))?.masked(&VOLUMES);
     if str_at(&pod, &["metadata", "uid"]) != uid {
         return Ok(Some(format!(
             "the UID in the bound object reference ({uid}) does not match the UID in record. The object might have been deleted and then recreated"

@@ -1,11 +1,13 @@
 //! Serves TokenRequests: `POST serviceaccounts/<name>/token`.
 
 use apimachinery::schema::builtin;
-use apimachinery::{meta, time};
+use apimachinery::time;
 use serde_json::{Value, json};
+use std::sync::Arc;
 
 use crate::admission::{self, AdmissionRequest, Operation};
 use crate::context::Context;
+use crate::storage::Stored;
 use crate::tokens::claims::{Bound, MAX_SECONDS, Ref};
 use api_resources::errors::{ApiError, FieldError};
 use api_resources::resource::Resource;
@@ -30,7 +32,7 @@ pub async fn token_request(
     }
     let account = get_object(cx, "serviceaccounts", namespace, name).await?;
     let uid = str_at(&request, &["metadata", "uid"]);
-    let own = meta::uid(&account);
+    let own = account.uid();
     if !uid.is_empty() && uid != own {
         let reason =
             format!("the UID in the token request ({uid}) does not match the UID of the service account ({own})");
@@ -67,8 +69,7 @@ pub async fn token_request(
     }
     request["kind"] = json!("TokenRequest");
     request["apiVersion"] = json!("authentication.k8s.io/v1");
-    request["metadata"] =
-        json!({"name": name, "namespace": namespace, "uid": meta::uid(&account), "creationTimestamp": cx.now});
+    request["metadata"] = json!({"name": name, "namespace": namespace, "uid": own, "creationTimestamp": cx.now});
     let reference = at(&request, &["spec", "boundObjectRef"]).cloned();
     request["spec"] = json!({"audiences": audiences, "expirationSeconds": seconds});
     if let Some(reference) = reference {
@@ -116,14 +117,14 @@ fn validate_expiration(seconds: i64) -> Vec<FieldError> {
     errors
 }
 
-fn reference(object: &Value) -> Ref {
-    (meta::name(object).to_owned(), meta::uid(object).to_owned())
+fn reference(object: &Stored) -> Ref {
+    (object.name.clone(), object.uid())
 }
 
-async fn get_object(cx: &Context<'_>, plural: &str, namespace: &str, name: &str) -> Result<Value, ApiError> {
+async fn get_object(cx: &Context<'_>, plural: &str, namespace: &str, name: &str) -> Result<Arc<Stored>, ApiError> {
     let res = row(cx, plural)?;
     let found = cx.state.storage.get(res, namespace, name).await?;
-    found.map(|s| s.object()).ok_or_else(|| ApiError::not_found("", plural, name))
+    found.ok_or_else(|| ApiError::not_found("", plural, name))
 }
 
 async fn bind(
@@ -149,13 +150,13 @@ async fn bind(
         }
     };
     let object = get_object(cx, plural, home, name).await?;
-    if kind == "Pod" && str_at(&object, &["spec", "serviceAccountName"]) != account {
+    if kind == "Pod" && object.field("spec.serviceAccountName") != account {
         let reason = format!(
             "cannot bind token for serviceaccount {account:?} to pod running with different serviceaccount name."
         );
         return Err(ApiError::bad_request(reason));
     }
-    if !uid.is_empty() && meta::uid(&object) != uid {
+    if !uid.is_empty() && object.uid() != uid {
         let reason = format!(
             "the UID in the bound object reference ({uid}) does not match the UID in record. The object might have been deleted and then recreated"
         );
@@ -163,10 +164,13 @@ async fn bind(
     }
     match kind {
         "Pod" => {
-            let node = str_at(&object, &["spec", "nodeName"]);
+            let node = object.field("spec.nodeName");
             if !node.is_empty() {
-                // An unregistered node is not an error: only its name is recorded.
-                let uid = get_object(cx, "nodes", "", node).await.map(|n| meta::uid(&n).to_owned()).unwrap_or_default();
+                // As upstream, a cached Node will do, and an unregistered one is no error: only its name is recorded.
+                let uid = match cx.state.storage.peek(row(cx, "nodes")?, "", node) {
+                    Some(cached) => cached.uid(),
+                    None => get_object(cx, "nodes", "", node).await.map(|found| found.uid()).unwrap_or_default(),
+                };
                 bound.node = Some((node.to_owned(), uid));
             }
             bound.pod = Some(reference(&object));

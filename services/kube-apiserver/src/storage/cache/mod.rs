@@ -114,7 +114,7 @@ impl Event {
         match (kind, &self.previous) {
             (EventKind::Deleted, Some(previous)) => Some(self.tombstone.get_or_init(|| {
                 let tombstone = Stored::clone(previous).with_revision(self.revision);
-                self.charge(tombstone.json.len());
+                self.charge(tombstone.text.len());
                 Box::new(tombstone)
             })),
             _ => self.object.as_deref(),
@@ -122,7 +122,7 @@ impl Event {
     }
 
     pub fn json(&self, kind: EventKind) -> Bytes {
-        self.object_for(kind).map(|object| object.json.clone()).unwrap_or_default()
+        self.object_for(kind).map(Stored::json).unwrap_or_default()
     }
 
     /// Encodes the event for a JSON watch.
@@ -313,7 +313,7 @@ impl Cache {
     }
 
     fn index(&mut self, object: &Arc<Stored>) {
-        self.bytes += object.json.len() as u64;
+        self.bytes += object.text.len() as u64;
         self.weights.add(object);
         if let Some(node) = node_of(object) {
             self.by_node.entry(node.to_owned()).or_default().insert(ByKey(object.clone()));
@@ -321,7 +321,7 @@ impl Cache {
     }
 
     fn unindex(&mut self, object: &Arc<Stored>) {
-        self.bytes -= object.json.len() as u64;
+        self.bytes -= object.text.len() as u64;
         self.weights.remove(object);
         if let Some(node) = node_of(object)
             && let Some(bound) = self.by_node.get_mut(node)
@@ -487,7 +487,7 @@ impl Cache {
             }
             let index = cursor.checked_sub(self.first).and_then(|index| usize::try_from(index).ok());
             let event = index.and_then(|index| self.history.get(index)).ok_or(TooOld)?;
-            size += event.object.as_ref().or(event.previous.as_ref()).map_or(0, |object| object.json.len());
+            size += event.object.as_ref().or(event.previous.as_ref()).map_or(0, |object| object.text.len());
             events.push(event.clone());
         }
         Ok((events, self.end_cursor()))

@@ -128,7 +128,7 @@ fn large_objects_are_not_copied() {
     let object = events[0].object.as_ref().expect("written");
     assert_eq!(
         (&*head, text.as_ptr(), &*tail),
-        (&b"{\"type\":\"MODIFIED\",\"object\":"[..], object.json.as_ptr(), &b"}\n"[..])
+        (&b"{\"type\":\"MODIFIED\",\"object\":"[..], object.json().as_ptr(), &b"}\n"[..])
     );
     assert_eq!(cache.held.load(Ordering::Relaxed), before);
 }

@@ -4,6 +4,7 @@ mod backfill;
 
 use super::cache::{Cache, Change, Event, Listing, TooOld};
 use super::codec::Stored;
+use super::compression::Compressor;
 use super::encryption::Encryption;
 use super::etcd::{Entry, Store, StoreError, next_chunk};
 use super::pending_writes::PendingWrites;
@@ -37,7 +38,12 @@ const BOOKMARK_PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 const RECONNECT: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_millis(400));
 
 /// Objects with their keys below the resource's prefix.
-type Items = Vec<(String, Arc<Stored>)>;
+#[derive(Default)]
+struct Items {
+    all: Vec<(String, Arc<Stored>)>,
+    /// The length of their JSON.
+    bytes: u64,
+}
 
 pub struct Batch {
     pub events: Vec<Arc<Event>>,
@@ -78,6 +84,7 @@ pub struct Cacher {
     store: Store,
     encryption: Arc<Encryption>,
     cache: RwLock<Cache>,
+    compressor: Mutex<Compressor>,
     /// This server's writes whose watch events have not arrived yet.
     pub(super) pending: PendingWrites,
     /// Publishes the cache's revision; -1 until the initial list completes.
@@ -104,6 +111,7 @@ impl Cacher {
             store,
             encryption,
             cache: RwLock::default(),
+            compressor: Mutex::default(),
             pending: PendingWrites::default(),
             revision: watch::channel(-1).0,
             broken: AtomicBool::new(false),
@@ -366,7 +374,7 @@ impl Cacher {
     async fn list_streamed(&self, prefix: &str) -> Result<(Items, i64), StoreError> {
         let started = Instant::now();
         let mut stream = self.store.range_stream(prefix).await?;
-        let mut items = Vec::new();
+        let mut items = Items::default();
         loop {
             let (entries, revision) = next_chunk(&mut stream).await?;
             self.decode_all(prefix, &entries, &mut items).await?;
@@ -378,7 +386,7 @@ impl Cacher {
     }
 
     async fn list_paged(&self, prefix: &str) -> Result<(Items, i64), StoreError> {
-        let mut items = Vec::new();
+        let mut items = Items::default();
         let mut start = String::new();
         let mut revision = 0;
         loop {
@@ -401,9 +409,20 @@ impl Cacher {
                 [entry] => vec![self.decode(entry).await?],
                 _ => try_join_all(batch.iter().map(|entry| self.decode(entry)).collect::<Vec<_>>()).await?,
             };
-            items.extend(batch.iter().map(|entry| relative(prefix, &entry.key)).zip(objects));
+            for (entry, object) in batch.iter().zip(objects) {
+                items.bytes += object.text.len() as u64;
+                items.all.push((relative(prefix, &entry.key), self.compressed(object, items.bytes)));
+            }
         }
         Ok(())
+    }
+
+    /// Compresses a newly decoded object, if the resource with its `bytes` of JSON is large.
+    fn compressed(&self, mut object: Arc<Stored>, bytes: u64) -> Arc<Stored> {
+        if let Some(object) = Arc::get_mut(&mut object) {
+            self.compressor.lock().compress(&mut object.text, bytes);
+        }
+        object
     }
 
     async fn relist(&self) -> Result<i64, StoreError> {
@@ -412,7 +431,7 @@ impl Cacher {
         let streamed = match self.res.has_conversion_webhook() {
             true => None,
             false if is_cached(&self.res) => Some(self.list_streamed(&prefix).await),
-            false => Some(Ok((Vec::new(), self.store.revision().await?))),
+            false => Some(Ok((Items::default(), self.store.revision().await?))),
         };
         let (items, revision) = match streamed {
             None | Some(Err(StoreError::Unimplemented)) => self.list_paged(&prefix).await?,
@@ -420,8 +439,8 @@ impl Cacher {
         };
         // Writes before the list produce no events. Concurrent ones will simply be decoded again.
         self.pending.clear();
-        tracing::debug!(resource = ?self.res, objects = items.len(), revision, "watch cache synced");
-        self.cache.write().reset(items, revision);
+        tracing::debug!(resource = ?self.res, objects = items.all.len(), revision, "watch cache synced");
+        self.cache.write().reset(items.all, revision);
         self.broken.store(false, Ordering::Release);
         self.publish();
         Ok(revision)
@@ -470,7 +489,7 @@ impl Cacher {
             let Some(kv) = &event.kv else { continue };
             let deleted = event.r#type() == EventType::Delete;
             // Parsing happens outside the lock.
-            let state = if deleted { None } else { Some(self.decode(kv).await?) };
+            let state = if deleted { None } else { Some(self.compressed(self.decode(kv).await?, self.stats().bytes)) };
             changes.push((relative(prefix, &kv.key), (kv.mod_revision, state, None)));
         }
         {

@@ -79,7 +79,7 @@ impl CsiManager {
     /// Starts without drivers. `wake` receives the UIDs of pods that need another sync.
     pub fn new(client: Client, node: &str, root: &Path, wake: mpsc::UnboundedSender<String>) -> CsiManager {
         CsiManager {
-            objects: Informer::start(client.clone(), DRIVERS, InformerParams::default()),
+            objects: Informer::start(client.with_watch_proxy(), DRIVERS, InformerParams::default()),
             client,
             node: node.to_owned(),
             mounter: Mounter::new(root.to_owned()),

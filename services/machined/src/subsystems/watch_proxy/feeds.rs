@@ -1,0 +1,267 @@
+//! Merges watches of the same objects into one.
+//!
+//! A watch is its client's own while it delivers the existing objects, or lags behind. Then it becomes the feed of its
+//! collection, or, if there is one that has not passed it, is closed in favour of that. A client thus gets each event
+//! once and in order. When a feed ends, so do the streams of its clients, which resume as from an API server.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use daemon::task;
+use futures_util::StreamExt as _;
+use futures_util::stream::{self, BoxStream};
+use parking_lot::Mutex;
+use serde::Deserialize;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio_stream::wrappers::UnboundedReceiverStream;
+
+/// The bytes that may wait for a client. One that is slower must resume, so that it holds up no other.
+const BACKLOG: usize = 4 << 20;
+
+pub(super) type Events = BoxStream<'static, Event>;
+pub(super) type Lines = BoxStream<'static, Bytes>;
+
+pub(super) struct Event {
+    line: Bytes,
+    /// An error has none.
+    revision: Option<u64>,
+    is_bookmark: bool,
+}
+
+impl Event {
+    pub(super) fn new(line: Bytes) -> Event {
+        #[derive(Deserialize)]
+        struct Line<'a> {
+            r#type: &'a str,
+            #[serde(borrow)]
+            object: Object<'a>,
+        }
+        #[derive(Deserialize)]
+        struct Object<'a> {
+            #[serde(borrow)]
+            metadata: Metadata<'a>,
+        }
+        #[derive(Deserialize)]
+        #[serde(rename_all = "camelCase")]
+        struct Metadata<'a> {
+            resource_version: &'a str,
+        }
+        let read = serde_json::from_slice::<Line<'_>>(&line).ok();
+        let revision = read.as_ref().and_then(|read| read.object.metadata.resource_version.parse().ok());
+        let is_bookmark = read.is_some_and(|read| read.r#type == "BOOKMARK");
+        Event { line, revision, is_bookmark }
+    }
+}
+
+/// The shared watches by their collections.
+#[derive(Default)]
+pub(super) struct Feeds(Mutex<HashMap<String, Feed>>);
+
+struct Feed {
+    /// All events up to this have been passed on.
+    revision: u64,
+    subscribers: Vec<Subscriber>,
+}
+
+struct Subscriber {
+    /// It has had the events up to this revision.
+    after: u64,
+    sender: mpsc::UnboundedSender<(Bytes, OwnedSemaphorePermit)>,
+    room: Arc<Semaphore>,
+}
+
+impl Feeds {
+    /// Returns a collection's events after `revision`, or, without one, beginning with its objects. `open` makes that
+    /// request of the API server, and is not polled if a feed will do.
+    pub(super) async fn watch<E>(
+        self: &Arc<Self>,
+        collection: String,
+        revision: Option<u64>,
+        open: impl Future<Output = Result<Events, E>>,
+    ) -> Result<Lines, E> {
+        let joined = revision.and_then(|revision| self.0.lock().get_mut(&collection)?.subscribe(revision));
+        if let Some(lines) = joined {
+            return Ok(lines);
+        }
+        let start = (Arc::clone(self), collection, open.await?, revision);
+        let parts = stream::unfold(Some(start), |state| async move {
+            let (feeds, collection, mut own, mut revision) = state?;
+            if let Some(revision) = revision {
+                match feeds.merge(&collection, revision, own) {
+                    Ok(rest) => return Some((rest, None)),
+                    Err(lagging) => own = lagging,
+                }
+            }
+            let event = own.next().await?;
+            // The existing objects come in no order of revisions, and a bookmark follows them.
+            if revision.is_some() || event.is_bookmark {
+                revision = event.revision.or(revision);
+            }
+            Some((stream::iter([event.line]).boxed(), Some((feeds, collection, own, revision))))
+        });
+        Ok(parts.flatten().boxed())
+    }
+
+    /// Exchanges a watch that has reached `revision` for a subscription, or gives it back if the feed is ahead.
+    fn merge(self: &Arc<Self>, collection: &str, revision: u64, own: Events) -> Result<Lines, Events> {
+        let mut feeds = self.0.lock();
+        if let Some(feed) = feeds.get_mut(collection) {
+            return feed.subscribe(revision).ok_or(own);
+        }
+        let mut feed = Feed { revision, subscribers: Vec::new() };
+        let Some(lines) = feed.subscribe(revision) else { return Err(own) };
+        feeds.insert(collection.to_owned(), feed);
+        drop(feeds);
+        let source = Source { feeds: Arc::clone(self), collection: collection.to_owned() };
+        tokio::spawn(task::isolated(source.run(own)));
+        Ok(lines)
+    }
+}
+
+/// What fills a feed, which ends with it.
+struct Source {
+    feeds: Arc<Feeds>,
+    collection: String,
+}
+
+impl Source {
+    /// Runs until the watch ends, or an event finds no subscriber.
+    async fn run(self, mut events: Events) {
+        while let Some(event) = events.next().await {
+            let mut feeds = self.feeds.0.lock();
+            let Some(feed) = feeds.get_mut(&self.collection) else { return };
+            match event.revision {
+                Some(revision) => feed.revision = revision.max(feed.revision),
+                // The feed's revision may have expired where a later one has not.
+                None => feed.subscribers.retain(|subscriber| subscriber.after <= feed.revision),
+            }
+            feed.subscribers.retain(|subscriber| subscriber.send(&event));
+            if feed.subscribers.is_empty() {
+                return;
+            }
+        }
+    }
+}
+
+impl Drop for Source {
+    fn drop(&mut self) {
+        self.feeds.0.lock().remove(&self.collection);
+    }
+}
+
+impl Feed {
+    /// Returns the events after a revision, unless some have passed.
+    fn subscribe(&mut self, after: u64) -> Option<Lines> {
+        (self.revision <= after).then(|| {
+            let (sender, receiver) = mpsc::unbounded_channel();
+            self.subscribers.push(Subscriber { after, sender, room: Arc::new(Semaphore::new(BACKLOG)) });
+            UnboundedReceiverStream::new(receiver).map(|(line, _room)| line).boxed()
+        })
+    }
+}
+
+impl Subscriber {
+    /// Returns false if it has left, or is too slow.
+    fn send(&self, event: &Event) -> bool {
+        if event.revision.is_some_and(|revision| revision <= self.after) {
+            return true;
+        }
+        let size = event.line.len().min(BACKLOG).try_into().unwrap_or(u32::MAX);
+        let room = Arc::clone(&self.room).try_acquire_many_owned(size);
+        room.is_ok_and(|room| self.sender.send((event.line.clone(), room)).is_ok())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+    use serde_json::json;
+
+    use super::*;
+
+    /// A client, and the API server's end of the watch that was opened for it.
+    struct Watch {
+        lines: Lines,
+        server: mpsc::UnboundedSender<Event>,
+    }
+
+    impl Watch {
+        async fn new(feeds: &Arc<Feeds>, revision: Option<u64>) -> Watch {
+            let (server, events) = mpsc::unbounded_channel();
+            let open = async { Ok::<_, ()>(UnboundedReceiverStream::new(events).boxed()) };
+            Watch { lines: feeds.watch("services".to_owned(), revision, open).await.unwrap(), server }
+        }
+
+        fn send(&self, kind: &str, revisions: &[u64], bytes: usize) {
+            for revision in revisions {
+                let object = json!({"data": "x".repeat(bytes), "metadata": {"resourceVersion": revision.to_string()}});
+                let line = json!({"type": kind, "object": object}).to_string();
+                assert!(self.server.send(Event::new(line.into())).is_ok(), "the watch is closed");
+            }
+        }
+
+        /// Returns the revisions that have arrived, with 0 for an error.
+        async fn received(&mut self) -> Vec<u64> {
+            let mut revisions = Vec::new();
+            while let Ok(Some(line)) = tokio::time::timeout(std::time::Duration::from_secs(1), self.lines.next()).await
+            {
+                revisions.push(Event::new(line).revision.unwrap_or_default());
+            }
+            revisions
+        }
+
+        fn has_ended(&mut self) -> bool {
+            self.lines.next().now_or_never() == Some(None)
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn every_client_gets_every_event_once_from_one_watch() {
+        let feeds = Arc::default();
+        let mut first = Watch::new(&feeds, None).await;
+        first.send("ADDED", &[9, 3], 0);
+        first.send("BOOKMARK", &[10], 0);
+        first.send("MODIFIED", &[11, 12], 0);
+        assert_eq!(first.received().await, [9, 3, 10, 11, 12]);
+
+        let mut ahead = Watch::new(&feeds, None).await;
+        ahead.send("ADDED", &[13, 3], 0);
+        ahead.send("BOOKMARK", &[14], 0);
+        assert_eq!(ahead.received().await, [13, 3, 14]);
+        let mut level = Watch::new(&feeds, Some(12)).await;
+        let mut behind = Watch::new(&feeds, Some(10)).await;
+        behind.send("MODIFIED", &[11], 0);
+        assert_eq!(behind.received().await, [11]);
+        assert_eq!([&ahead, &level, &behind].map(|watch| watch.server.is_closed()), [true, true, false]);
+        behind.send("MODIFIED", &[12, 13], 0);
+        assert_eq!(behind.received().await, [12]);
+        assert!(behind.server.is_closed());
+
+        first.send("MODIFIED", &[13, 15], 0);
+        assert_eq!(ahead.received().await, [15]);
+        for watch in [&mut first, &mut level, &mut behind] {
+            assert_eq!(watch.received().await, [13, 15]);
+        }
+        let expired = br#"{"type":"ERROR","object":{"metadata":{},"code":410}}"#;
+        assert!(first.server.send(Event::new(Bytes::from_static(expired))).is_ok());
+        drop(first);
+        assert_eq!((ahead.received().await, ahead.has_ended()), (vec![0], true));
+        assert!(feeds.0.lock().is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_that_does_not_read_is_cut_off_without_a_gap() {
+        let feeds = Arc::default();
+        let mut quick = Watch::new(&feeds, Some(1)).await;
+        assert_eq!(quick.received().await, [0; 0]);
+        let mut stuck = Watch::new(&feeds, Some(1)).await;
+        for revision in 2..8 {
+            quick.send("MODIFIED", &[revision], BACKLOG / 4);
+            assert_eq!(quick.received().await, [revision]);
+        }
+        quick.send("MODIFIED", &[8], 0);
+        assert_eq!(quick.received().await, [8]);
+        assert_eq!((stuck.received().await, stuck.has_ended()), (vec![2, 3, 4], true));
+    }
+}

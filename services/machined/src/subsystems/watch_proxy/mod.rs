@@ -1,0 +1,166 @@
+//! The watch proxy: serves the watches of this node's services on a Unix socket, from one connection to the API server
+//! and one watch for all that ask for the same objects.
+//!
+//! It keeps no objects. A service that starts gets them from the API server, as fresh as without the proxy, and then
+//! joins a [`feeds`] watch. A service that the proxy cannot serve watches with its own identity.
+
+mod feeds;
+
+use std::convert::Infallible;
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use client::watch_proxy::{SOCKET, UNREACHABLE};
+use client::{Client, Status};
+use daemon::task;
+use futures_util::stream::{self, BoxStream};
+use futures_util::{StreamExt as _, TryStreamExt as _};
+use http::{Request, Response, StatusCode, Uri, header};
+use http_body_util::StreamBody;
+use hyper::body::{Frame, Incoming};
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use tokio::io::AsyncBufReadExt as _;
+use tokio::net::{UnixListener, UnixStream};
+use tokio_util::io::StreamReader;
+
+use self::feeds::{Event, Events, Feeds, Lines};
+use crate::machine::Machine;
+
+const KUBECONFIG: &str = "/etc/kubernetes/watch-proxy.conf";
+/// The parameters that say where a watch begins, rather than what it follows.
+const START: [&str; 3] = ["resourceVersion=", "resourceVersionMatch=", "sendInitialEvents="];
+
+type Body = StreamBody<BoxStream<'static, Result<Frame<Bytes>, Infallible>>>;
+
+struct Proxy {
+    kubeconfig: PathBuf,
+    /// Unset while the machine lacks the certificate, which an older control plane does not issue.
+    client: OnceLock<Client>,
+    feeds: Arc<Feeds>,
+}
+
+/// Never returns.
+pub(crate) async fn run(machine: Arc<Machine>) {
+    let proxy = Proxy { kubeconfig: machine.paths.at(KUBECONFIG), client: OnceLock::new(), feeds: Arc::default() };
+    let proxy = Arc::new(proxy);
+    let listener = match bind(&machine.paths.at(SOCKET)) {
+        Ok(listener) => listener,
+        Err(error) => {
+            tracing::warn!("{SOCKET}: {error}. Each service watches by itself.");
+            return std::future::pending().await;
+        }
+    };
+    loop {
+        match listener.accept().await {
+            Ok((stream, _)) => drop(tokio::spawn(task::isolated(Arc::clone(&proxy).serve(stream)))),
+            Err(error) => {
+                // Out of descriptors: wait for connections to end rather than spin.
+                tracing::warn!("watch proxy: {error}");
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        }
+    }
+}
+
+fn bind(path: &Path) -> std::io::Result<UnixListener> {
+    // An earlier run may have left it.
+    let _ = std::fs::remove_file(path);
+    let listener = UnixListener::bind(path)?;
+    std::fs::set_permissions(path, Permissions::from_mode(0o600))?;
+    Ok(listener)
+}
+
+impl Proxy {
+    async fn serve(self: Arc<Self>, stream: UnixStream) {
+        let proxy = &*self;
+        let service = service_fn(|request| async move { Ok::<_, Infallible>(respond(proxy.watch(request).await)) });
+        // A watch ends by its client's leaving.
+        let _ = hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service).await;
+    }
+
+    async fn watch(&self, request: Request<Incoming>) -> Result<Lines, Status> {
+        let refused = |message: String| Status { code: StatusCode::FORBIDDEN.as_u16(), message, ..Status::default() };
+        let (collection, revision) = parse(request.uri()).ok_or_else(|| refused("only watches are served".into()))?;
+        let client = match self.client.get() {
+            Some(client) => client,
+            None => {
+                let fresh = Client::from_kubeconfig(&self.kubeconfig).map_err(|error| refused(error.to_string()))?;
+                self.client.get_or_init(|| fresh)
+            }
+        };
+        let accept = request.headers().get(header::ACCEPT).and_then(|accept| accept.to_str().ok());
+        let is_view = accept.is_some_and(|accept| accept.contains("as=NodeView"));
+        let client = if is_view { client.with_node_view() } else { client.clone() };
+        let path = request.uri().to_string();
+        let open = async { client.get_stream(&path).await.map(events) };
+        self.feeds.watch(format!("{is_view} {collection}"), revision, open).await.map_err(|error| match error {
+            client::Error::Api(status) => *status,
+            error => Status { code: UNREACHABLE.as_u16(), message: error.to_string(), ..Status::default() },
+        })
+    }
+}
+
+/// Returns what a request watches, and the revision after which it begins unless it asks for the existing objects.
+fn parse(uri: &Uri) -> Option<(String, Option<u64>)> {
+    let is_start = |parameter: &&str| START.iter().any(|name| parameter.starts_with(name));
+    let (start, rest): (Vec<&str>, Vec<&str>) = uri.query()?.split('&').partition(is_start);
+    let revision = match start[..] {
+        [only] => only.strip_prefix(START[0]).and_then(|text| text.parse().ok()).filter(|revision| *revision > 0),
+        _ => None,
+    };
+    rest.contains(&"watch=true").then(|| (format!("{}?{}", uri.path(), rest.join("&")), revision))
+}
+
+/// Splits a response into its events, up to the last whole one.
+fn events(chunks: BoxStream<'static, Result<Bytes, client::Error>>) -> Events {
+    let reader = StreamReader::new(chunks.map_err(std::io::Error::other));
+    let next = stream::unfold(reader, |mut reader| async move {
+        let mut line = Vec::new();
+        reader.read_until(b'\n', &mut line).await.ok()?;
+        line.ends_with(b"\n").then(|| (Event::new(line.into()), reader))
+    });
+    next.boxed()
+}
+
+fn respond(outcome: Result<Lines, Status>) -> Response<Body> {
+    let (code, lines) = match outcome {
+        Ok(lines) => (StatusCode::OK, lines),
+        Err(status) => {
+            let text = Bytes::from(serde_json::to_vec(&status).unwrap_or_default());
+            (StatusCode::from_u16(status.code).unwrap_or(UNREACHABLE), stream::iter([text]).boxed())
+        }
+    };
+    let mut response = Response::new(StreamBody::new(lines.map(|line| Ok(Frame::data(line))).boxed()));
+    *response.status_mut() = code;
+    response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn watches_are_the_same_wherever_they_begin() {
+        let all = "/api/v1/pods?watch=true";
+        for (query, expected) in [
+            ("watch=true&resourceVersion=7", Some((all, Some(7)))),
+            ("watch=true&resourceVersion=0", Some((all, None))),
+            ("watch=true", Some((all, None))),
+            ("watch=true&sendInitialEvents=true&resourceVersionMatch=NotOlderThan", Some((all, None))),
+            ("watch=true&resourceVersion=7&sendInitialEvents=true", Some((all, None))),
+            (
+                "watch=true&labelSelector=a&resourceVersion=7",
+                Some(("/api/v1/pods?watch=true&labelSelector=a", Some(7))),
+            ),
+            ("limit=500", None),
+        ] {
+            let found = parse(&format!("/api/v1/pods?{query}").parse().unwrap());
+            assert_eq!(found, expected.map(|(collection, revision)| (collection.to_owned(), revision)), "{query}");
+        }
+    }
+}
