@@ -33,6 +33,10 @@ use tests::support::stack::Stack;
 
 use crate::sizes::Sizes;
 
+/// The load shares the processors with what it measures, and with glibc's allocator a fifth of it is allocation.
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
 /// The build that is measured.
 #[derive(Args)]
 struct Program {

@@ -50,7 +50,7 @@ const LINTS: &[Lane] =
 
 /// Only the programs that the tests start, and in one call, which keeps all processors busy.
 const BUILD: Lane =
-    &[("build", "build --workspace --bin corten --bin cortenctl --bin qemu --bin tests --bin node-plugin")];
+    &[("build", "build --workspace --bin corten --bin cortenctl --bin qemu --bin tests --bin node-plugin --bin bench")];
 
 /// The lanes of a stage run at the same time, since they spend much of it waiting: for timeouts, leases and clients.
 const STAGES: &[&[Lane]] = &[
@@ -66,6 +66,8 @@ const STAGES: &[&[Lane]] = &[
         &[("api", "api"), ("namespace extra", "e2e --driver namespace --partition extra")],
     ],
     &[&[("namespace alone", "e2e --driver namespace --partition alone")]],
+    // Alone, since it measures an administrator's requests.
+    &[&[("incidents", "benchmark cluster --incidents --nodes 20 --grace 20")]],
     // Alone: an emulated machine that shares its processors slows down so much that its components lose their leases.
     // `flash` includes an upgrade and a rollback. The other scenarios for QEMU are long runs.
     &[&[("qemu", "e2e --driver qemu flash machine resize full_conntrack power full_disk reset")]],

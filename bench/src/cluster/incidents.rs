@@ -18,12 +18,10 @@ use serde_json::json;
 use tests::support::shapes;
 use tests::support::stack::Component;
 
+use super::Test;
 use super::report::{CALL_SLO, Report};
 use super::workloads::{DAEMON_SET, DAEMONSETS, FIRST_NAMESPACE};
-use super::{Test, start_component};
 
-/// Longer than the 50 seconds after which a silent node is given up.
-const GRACE: Duration = Duration::from_secs(60);
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Causes an outage and ends it. The administrator is measured only afterwards.
@@ -32,12 +30,14 @@ type Outage = for<'a> fn(&'a mut Test, &'a mut Report) -> LocalBoxFuture<'a, Res
 type Load = for<'a> fn(&'a mut Test) -> LocalBoxFuture<'a, Result<()>>;
 
 const NO_OUTAGE: Outage = |_, _| async { Ok(()) }.boxed_local();
-const RECOVERY: Load = |_| tokio::time::sleep(GRACE).map(Ok).boxed_local();
+const RECOVERY: Load = |test| tokio::time::sleep(length(test)).map(Ok).boxed_local();
 
 /// Numbers are issues of kubernetes/kubernetes. The last leaves nodes dead.
 const INCIDENTS: [(&str, Outage, Load); 7] = [
     ("the API server restarts (#86483)", |test, report| restart_api_server(test, report).boxed_local(), RECOVERY),
-    ("an agent on every node keeps listing all nodes", NO_OUTAGE, |test| agents(test, "nodes", GRACE).boxed_local()),
+    ("an agent on every node keeps listing all nodes", NO_OUTAGE, |test| {
+        agents(test, "nodes", Duration::MAX).boxed_local()
+    }),
     ("an agent on every node lists all pods", NO_OUTAGE, |test| agents(test, "pods", Duration::ZERO).boxed_local()),
     ("the store takes no writes, as when it is full", |test, _| freeze_store(test).boxed_local(), RECOVERY),
     ("nodes join a Service that spans all", NO_OUTAGE, |test| grow_behind_service(test).boxed_local()),
@@ -71,6 +71,11 @@ pub async fn run(test: &mut Test, report: &mut Report) -> Result<()> {
     }
     ensure!(missed.is_empty(), "the SLO was missed while {}", missed.join("; "));
     Ok(())
+}
+
+/// Longer than the time after which a silent node is given up.
+fn length(test: &Test) -> Duration {
+    test.grace.mul_f64(1.2)
 }
 
 /// Writes until it fails.
@@ -107,16 +112,17 @@ async fn restart_api_server(test: &mut Test, report: &mut Report) -> Result<()> 
 async fn restart_manager(test: &mut Test, report: &mut Report) -> Result<()> {
     test.stack.kill(Component::ControllerManager.name())?;
     report.restart(Component::ControllerManager.name());
-    start_component(&mut test.stack, Component::ControllerManager)
+    test.start_component(Component::ControllerManager)
 }
 
 /// Lists a resource from every node, as one ServiceAccount, and again until `duration` is over. An agent that is
 /// refused tries again within that time, like client-go.
 async fn agents(test: &mut Test, plural: &str, duration: Duration) -> Result<()> {
     let (path, started) = (format!("/api/v1/{plural}?resourceVersion=0"), Instant::now());
+    let length = length(test);
     let list = async |client: &Client| client.get_stream(&path).await?.try_for_each(async |_| Ok(())).await;
     let agent = async |client: Client| {
-        while started.elapsed() < GRACE {
+        while started.elapsed() < length {
             match list(&client).await {
                 Ok(()) if started.elapsed() >= duration => return,
                 Ok(()) => {}
@@ -127,14 +133,14 @@ async fn agents(test: &mut Test, plural: &str, duration: Duration) -> Result<()>
     let user = format!("system:serviceaccount:{FIRST_NAMESPACE}:{DAEMON_SET}");
     let clients = (0..test.nodes).map(|_| test.stack.client_as(&user, "system:serviceaccounts"));
     let clients: Vec<Client> = clients.collect::<Result<_>>()?;
-    let _ = tokio::time::timeout(GRACE, join_all(clients.into_iter().map(&agent))).await;
+    let _ = tokio::time::timeout(length, join_all(clients.into_iter().map(&agent))).await;
     Ok(())
 }
 
 async fn freeze_store(test: &mut Test) -> Result<()> {
     let store = Pid::from_raw(test.stack.pid("store").or_else(|_| test.stack.pid("etcd"))?.try_into()?);
     kill(store, Signal::SIGSTOP)?;
-    tokio::time::sleep(GRACE).await;
+    tokio::time::sleep(length(test)).await;
     kill(store, Signal::SIGCONT)?;
     test.until("a ready API server", async || Ok(test.admin.get(NAMESPACES, None, FIRST_NAMESPACE).await.is_ok())).await
 }
@@ -152,7 +158,7 @@ async fn grow_behind_service(test: &mut Test) -> Result<()> {
 async fn lose_nodes(test: &mut Test) -> Result<()> {
     let dead = test.nodes.div_ceil(5);
     test.running_nodes.truncate(test.nodes - dead);
-    tokio::time::sleep(GRACE).await;
+    tokio::time::sleep(length(test)).await;
     test.until("unready nodes", async || {
         let nodes = test.admin.list(NODES, None, &ListParams::default()).await?.items;
         Ok(nodes.iter().filter(|node| !meta::is_condition_true(node, "Ready")).count() >= dead)

@@ -35,10 +35,13 @@ const API_FLAGS: [&str; 3] = [
 const CONTROLLER_FLAGS: [&str; 2] = ["--allocate-node-cidrs=true", "--cluster-cidr=10.128.0.0/9"];
 /// Corten's clients have no rate limit, so upstream's must not wait for theirs.
 const PEER_FLAGS: [&str; 2] = ["--kube-api-qps=5000", "--kube-api-burst=5000"];
-/// The pace at which nodes join.
+/// The pace at which nodes join, and how many do so at once when the control plane is slower than that.
 const NODES_PER_SECOND: f64 = 50.0;
+const JOINING: usize = 25;
 /// Workloads that are being written at once, when the control plane is slower than the pace.
 const CONCURRENCY: usize = 16;
+/// The pods by which the nodes may lag before the test slows down. A slower control plane is thus measured, not swamped.
+const BACKLOG: usize = 500;
 /// Phases end by polling, since the test's own watches of all pods and workloads would add to what it measures.
 const LOOK: Duration = Duration::from_millis(500);
 /// The time that a wait may last while no pod starts or ends.
@@ -51,7 +54,7 @@ pub struct Options {
     /// Directory with upstream's control plane, to measure instead. It runs on the `etcd` of the PATH.
     #[arg(long, conflicts_with = "corten")]
     peer: Option<PathBuf>,
-    /// Number of hollow nodes. Each has 30 pods and one of a DaemonSet, and takes 8 descriptors.
+    /// Number of hollow nodes. Each has 30 pods and one of a DaemonSet, and takes 2 descriptors.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..))]
     nodes: u16,
     /// Pods that are created, added or deleted per second; the default is that of upstream's largest job.
@@ -60,6 +63,9 @@ pub struct Options {
     /// After creating the pods, replay incidents that brought large clusters down, instead of the other phases.
     #[arg(long)]
     incidents: bool,
+    /// Seconds after which a silent node is given up. The period of Leases and the length of incidents follow it.
+    #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u64).range(10..=600))]
+    grace: u64,
 }
 
 struct Test {
@@ -70,6 +76,7 @@ struct Test {
     /// The processes of each node that runs.
     running_nodes: Vec<JoinSet<()>>,
     rate: f64,
+    grace: Duration,
     workloads: Vec<Workload>,
 }
 
@@ -79,16 +86,19 @@ pub async fn run(options: Options) -> Result<()> {
     let nodes = usize::from(options.nodes);
     // The incidents add nodes, and an agent to each.
     node::reserve_descriptors(if options.incidents { nodes * 5 / 4 } else { nodes })?;
-    let mut stack = Stack::start_api_on(Store::of(&programs), &programs, &API_FLAGS.map(str::to_owned), &[]).await?;
-    start_components(&mut stack)?;
+    let stack = Stack::start_api_on(Store::of(&programs), &programs, &API_FLAGS.map(str::to_owned), &[]).await?;
     let admin = stack.client()?;
+    watches::define_storage(&admin).await?;
     if programs.is_dir() {
         watches::grant_to_node_services(&admin).await?;
     }
     let workloads = workloads::mix(nodes);
     println!("{}: {nodes} nodes, {} workloads", programs.display(), workloads.len());
-    let (fleet, running_nodes) = Default::default();
-    let mut test = Test { stack, admin, fleet, nodes, running_nodes, rate: options.rate.into(), workloads };
+    let grace = Duration::from_secs(options.grace);
+    let fleet = Arc::new(Fleet { lease_period: grace / 5, ..Fleet::default() });
+    let mut test =
+        Test { stack, admin, fleet, nodes, running_nodes: Vec::new(), rate: options.rate.into(), grace, workloads };
+    test.start_components()?;
     let mut report = Report::new(&test.stack, &test.fleet);
 
     test.join().await?;
@@ -98,38 +108,44 @@ pub async fn run(options: Options) -> Result<()> {
     if options.incidents {
         return incidents::run(&mut test, &mut report).await;
     }
-    test.rescale().await?;
-    report.phase("rescale", &test.stack);
-    test.update().await?;
-    report.phase("update", &test.stack);
     report.read_latencies(&test.admin).await?;
     test.stop_control_plane()?;
     report.restart("kube-");
     test.resume().await?;
     report.phase("restart", &test.stack);
+    test.rescale().await?;
+    report.phase("rescale", &test.stack);
+    test.update().await?;
+    report.phase("update", &test.stack);
     test.delete().await?;
     report.phase("delete", &test.stack);
     report.read_latencies(&test.admin).await?;
     report.finish(&test.admin).await
 }
 
-fn start_components(stack: &mut Stack) -> Result<()> {
-    start_component(stack, Component::ControllerManager)?;
-    start_component(stack, Component::Scheduler)
-}
-
-fn start_component(stack: &mut Stack, component: Component) -> Result<()> {
-    let own = if component == Component::ControllerManager { &CONTROLLER_FLAGS[..] } else { &[] };
-    let more = if stack.components.is_dir() { &PEER_FLAGS[..] } else { &[] };
-    stack.start_component_with(component, &[own, more].concat())
-}
-
 impl Test {
+    fn start_components(&mut self) -> Result<()> {
+        self.start_component(Component::ControllerManager)?;
+        self.start_component(Component::Scheduler)
+    }
+
+    fn start_component(&mut self, component: Component) -> Result<()> {
+        let grace = format!("--node-monitor-grace-period={}s", self.grace.as_secs());
+        let mut flags = if self.stack.components.is_dir() { PEER_FLAGS.to_vec() } else { Vec::new() };
+        if component == Component::ControllerManager {
+            flags.extend(CONTROLLER_FLAGS);
+            flags.push(&grace);
+        }
+        self.stack.start_component_with(component, &flags)
+    }
+
     /// Starts the nodes that do not run yet, and waits until they take pods.
     async fn join(&mut self) -> Result<()> {
         let mut turns = tokio::time::interval(Duration::from_secs_f64(1.0 / NODES_PER_SECOND));
         for number in self.running_nodes.len()..self.nodes {
             turns.tick().await;
+            self.until("a pod range", async || Ok(number < self.fleet.joined.load(Ordering::Relaxed) + JOINING))
+                .await?;
             self.running_nodes.push(node::start(&self.stack, number, &self.fleet)?);
         }
         self.until("untainted nodes", async || {
@@ -187,7 +203,7 @@ impl Test {
     /// Starts the control plane, and waits until it has bound the pod of a new Deployment.
     async fn resume(&mut self) -> Result<()> {
         self.stack.run_api().await?;
-        start_components(&mut self.stack)?;
+        self.start_components()?;
         let late = Workload::single("late");
         for (resource, object) in late.objects() {
             self.admin.create(resource, Some(&late.namespace), &object).await?;
@@ -223,16 +239,24 @@ impl Test {
     /// Acts on each workload, so that the pods which this concerns change at the test's rate.
     async fn paced(&self, pods: fn(&Workload) -> usize, act: impl AsyncFn(&Workload) -> Result<()>) -> Result<()> {
         let mut due = tokio::time::Instant::now();
+        let mut asked = self.changed_pods();
         let turns = self.workloads.iter().map(|workload| {
-            let at = due;
+            let (at, before) = (due, asked);
+            asked += pods(workload);
             due += Duration::from_secs_f64(pods(workload) as f64 / self.rate);
             let act = &act;
             async move {
                 tokio::time::sleep_until(at).await;
+                self.until("earlier pods", async || Ok(before <= self.changed_pods() + BACKLOG)).await?;
                 act(workload).await.with_context(|| format!("{}/{}", workload.namespace, workload.name))
             }
         });
         stream::iter(turns).buffer_unordered(CONCURRENCY).try_collect().await
+    }
+
+    /// Counts the starts and the ends of pods so far.
+    fn changed_pods(&self) -> usize {
+        self.running() + 2 * self.fleet.ended.load(Ordering::Relaxed)
     }
 
     fn running(&self) -> usize {
@@ -256,10 +280,12 @@ impl Test {
 
     async fn until(&self, what: &str, holds: impl AsyncFn() -> Result<bool>) -> Result<()> {
         let mut progress = (self.running(), Instant::now());
-        while !holds().await.context(what.to_owned())? {
+        // An overloaded server may fail to answer.
+        while let outcome @ (Ok(false) | Err(_)) = holds().await {
             if self.running() != progress.0 {
                 progress = (self.running(), Instant::now());
             } else if progress.1.elapsed() > TIMEOUT {
+                outcome.context(what.to_owned())?;
                 let log = self.stack.log_tail(Component::ControllerManager);
                 bail!("waited in vain for {what}; {} pods run\n{log}", self.running());
             }

@@ -1,10 +1,10 @@
-//! A hollow node that loads the control plane like a worker: each of its processes has its own certificate,
-//! connection and [`watches`]. Its kubelet registers, renews a Lease, reports its status and runs [`pod`]s.
+//! A hollow node that loads the control plane like a worker: its watch proxy and its kubelet each have a certificate and
+//! a connection. The former holds the [`watches`]. The latter registers, renews a Lease, reports and runs [`pod`]s.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -13,6 +13,7 @@ use client::resource::{LEASES, NODES};
 use client::{Client, Patch};
 use daemon::backoff::{Backoff, jitter};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use node_services::WATCH_PROXY;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tests::support::shapes;
@@ -20,17 +21,20 @@ use tests::support::stack::Stack;
 use tokio::task::JoinSet;
 
 use super::pod::Kubelet;
-use super::watches::{self, KUBELET, POD_NETWORK, PROCESSES};
+use super::watches::{self, COLLECTIONS, VIEWS};
 
-const LEASE_PERIOD: Duration = Duration::from_secs(10);
+/// Those of the kubelet and of the watch proxy. The other services connect only while they write.
+const CONNECTIONS: usize = 2;
 const STATUS_PERIOD: Duration = Duration::from_secs(300);
-const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(7)).jitter(1.0);
 /// The most images that a kubelet reports.
 const IMAGES: usize = 50;
 
-/// What all nodes together have seen.
+/// What all nodes share, and what they have seen.
 #[derive(Default)]
 pub struct Fleet {
+    pub lease_period: Duration,
+    /// The nodes that have got their pod range.
+    pub joined: AtomicUsize,
     pub running: AtomicUsize,
     /// The pods that were deleted while they ran.
     pub ended: AtomicUsize,
@@ -44,6 +48,11 @@ pub struct Fleet {
 }
 
 impl Fleet {
+    /// A kubelet waits at most 7 seconds, with a period of 10.
+    fn retry(&self) -> Backoff {
+        Backoff::new(Duration::from_millis(100), self.lease_period.mul_f64(0.7)).jitter(1.0)
+    }
+
     pub fn failed(&self, error: &client::Error) {
         let mut failures = self.failures.lock();
         let (count, message) = failures.entry(error.status().map_or(0, |status| status.code)).or_default();
@@ -56,7 +65,7 @@ impl Fleet {
     where
         F: Future<Output = Result<Value, client::Error>>,
     {
-        let mut retry = RETRY;
+        let mut retry = self.retry();
         loop {
             match request().await {
                 Ok(response) => return Some(response),
@@ -70,7 +79,7 @@ impl Fleet {
 
 /// Raises the limit of open files, which the control plane inherits.
 pub fn reserve_descriptors(nodes: usize) -> Result<()> {
-    let needed = (nodes * PROCESSES.len() + 1000) as u64;
+    let needed = (nodes * CONNECTIONS + 1000) as u64;
     let (_, most) = getrlimit(Resource::RLIMIT_NOFILE)?;
     ensure!(needed <= most, "{nodes} nodes need {needed} open files, but `ulimit -Hn` is {most}");
     Ok(setrlimit(Resource::RLIMIT_NOFILE, most, most)?)
@@ -81,24 +90,18 @@ pub fn start(stack: &Stack, number: usize, fleet: &Arc<Fleet>) -> Result<JoinSet
     let mut tasks = JoinSet::new();
     let node = object(number);
     let name = apimachinery::meta::name(&node).to_owned();
-    let mut kubelet = None;
-    for (user, paths) in PROCESSES {
-        let group = if user == KUBELET { "system:nodes" } else { user };
-        let client = stack.client_as(&format!("{user}:{name}"), group)?;
-        let client = if user == POD_NETWORK { client.with_node_view() } else { client };
-        for path in paths {
-            let (client, path, fleet) = (client.clone(), path.replace("{node}", &name), Arc::clone(fleet));
-            tasks.spawn(async move { watches::reflect(client, path, &fleet, |_| {}).await });
-        }
-        kubelet.get_or_insert(client);
+    let kubelet = stack.client_as(&format!("system:node:{name}"), "system:nodes")?;
+    let proxy = stack.client_as(&format!("{WATCH_PROXY}:{name}"), WATCH_PROXY)?;
+    let views = VIEWS.map(|path| (proxy.with_node_view(), path));
+    for (client, path) in views.into_iter().chain(COLLECTIONS.map(|path| (proxy.clone(), path))) {
+        let (path, fleet) = (path.replace("{node}", &name), Arc::clone(fleet));
+        tasks.spawn(async move { watches::reflect(client, path, &fleet, |_| {}).await });
     }
-    if let Some(client) = kubelet {
-        tasks.spawn(run_kubelet(client, node, Arc::clone(fleet)));
-    }
+    tasks.spawn(run_kubelet(kubelet, proxy, node, Arc::clone(fleet)));
     Ok(tasks)
 }
 
-async fn run_kubelet(client: Client, node: Value, fleet: Arc<Fleet>) {
+async fn run_kubelet(client: Client, proxy: Client, node: Value, fleet: Arc<Fleet>) {
     let name = apimachinery::meta::name(&node);
     fleet.insist(|| client.create(NODES, None, &node)).await;
     let report = async {
@@ -110,7 +113,7 @@ async fn run_kubelet(client: Client, node: Value, fleet: Arc<Fleet>) {
     };
     let run_pods = async {
         // A real kubelet learns this from its watch.
-        let mut retry = RETRY;
+        let mut retry = fleet.retry();
         let pod_network = loop {
             tokio::time::sleep(retry.next_delay()).await;
             let node = fleet.insist(|| client.get(NODES, None, name)).await.unwrap_or_default();
@@ -120,10 +123,11 @@ async fn run_kubelet(client: Client, node: Value, fleet: Arc<Fleet>) {
                 break first;
             }
         };
+        fleet.joined.fetch_add(1, Ordering::Relaxed);
         let (client, fleet) = (client.clone(), Arc::clone(&fleet));
         let address = node["status"]["addresses"][0]["address"].clone();
         let mounts = Mutex::new(HashMap::new());
-        Arc::new(Kubelet { client, fleet, node: name.to_owned(), address, pod_network, mounts }).run().await;
+        Arc::new(Kubelet { client, fleet, node: name.to_owned(), address, pod_network, mounts }).run(proxy).await;
     };
     tokio::join!(renew_lease(&client, name, &fleet), report, run_pods);
 }
@@ -139,7 +143,7 @@ async fn renew_lease(client: &Client, name: &str, fleet: &Fleet) {
         };
         if let Some(written) = written {
             lease = written;
-            tokio::time::sleep(jitter(LEASE_PERIOD, 0.04)).await;
+            tokio::time::sleep(jitter(fleet.lease_period, 0.04)).await;
         } else if let Some(found) = fleet.insist(|| client.get(LEASES, namespace, name)).await {
             // The response to an earlier write was lost.
             lease = found;

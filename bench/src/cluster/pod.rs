@@ -87,7 +87,7 @@ struct Known {
 
 impl Kubelet {
     /// Runs the pods that are bound to the node, until dropped.
-    pub async fn run(self: Arc<Self>) {
+    pub async fn run(self: Arc<Self>, watch_proxy: Client) {
         let mut known: HashMap<String, Known> = HashMap::new();
         let mut tasks = JoinSet::new();
         let mut hosts = (2..255).cycle();
@@ -115,7 +115,7 @@ impl Kubelet {
             let events = serde_json::Deserializer::from_slice(lines).into_iter::<Event>().map_while(Result::ok);
             events.for_each(|event| observe(&event.kind, event.object));
         };
-        watches::reflect(self.client.clone(), OWN_PODS.replace("{node}", &self.node), &self.fleet, receive).await;
+        watches::reflect(watch_proxy, OWN_PODS.replace("{node}", &self.node), &self.fleet, receive).await;
     }
 
     async fn run_pod(self: Arc<Self>, pod: Pod, address: Ipv4Addr, mut is_deleted: watch::Receiver<bool>) {

@@ -12,59 +12,46 @@ use client::{Client, Resource};
 use daemon::backoff::{Backoff, jitter};
 use futures_util::StreamExt as _;
 use memchr::memmem;
+use node_services::WATCH_PROXY;
 use serde_json::json;
 
 use super::node::Fleet;
 
-pub const KUBELET: &str = "system:node";
-const SERVICES: &str = "/api/v1/services?";
-const SLICES: &str = "/apis/discovery.k8s.io/v1/endpointslices?";
-pub const POD_NETWORK: &str = "system:pod-network";
-const OWN_NODE: &str = "/api/v1/nodes?fieldSelector=metadata.name%3D{node}";
+/// For the kubelet and telemetry.
 pub const OWN_PODS: &str = "/api/v1/pods?fieldSelector=spec.nodeName%3D{node}";
 
-/// The user of each process without the node's name, and its collections. The kubelet comes first, and also watches its
-/// pods and what they mount.
-pub const PROCESSES: [(&str, &[&str]); 8] = [
-    (KUBELET, &[SERVICES, OWN_NODE, "/apis/storage.k8s.io/v1/csidrivers?"]),
-    (POD_NETWORK, &["/api/v1/nodes?", "/apis/networking.k8s.io/v1/networkpolicies?"]),
-    (
-        "system:kube-proxy",
-        &[
-            SERVICES,
-            SLICES,
-            OWN_NODE,
-            "/api/v1/namespaces?labelSelector=corten.dev%2Fbudget-factor",
-            "/apis/networking.k8s.io/v1/servicecidrs?",
-        ],
-    ),
-    (
-        "system:cluster-dns",
-        &[
-            SERVICES,
-            SLICES,
-            "/api/v1/namespaces?",
-            "/api/v1/namespaces/kube-system/configmaps?fieldSelector=metadata.name%3Dcluster-dns",
-        ],
-    ),
+/// What is watched in the view for nodes.
+pub const VIEWS: [&str; 3] = [
+    // pod-network
+    "/api/v1/nodes?",
+    // kubelet, kube-proxy and cluster-dns
+    "/api/v1/services?",
+    // kube-proxy and cluster-dns
+    "/apis/discovery.k8s.io/v1/endpointslices?",
+];
+
+/// What is watched whole, besides the node's pods and what they mount.
+pub const COLLECTIONS: [&str; 12] = [
+    // kubelet, kube-proxy and device-manager
+    "/api/v1/nodes?fieldSelector=metadata.name%3D{node}",
+    // kubelet
+    "/apis/storage.k8s.io/v1/csidrivers?",
+    // pod-network
+    "/apis/networking.k8s.io/v1/networkpolicies?",
+    // kube-proxy
+    "/api/v1/namespaces?labelSelector=corten.dev%2Fbudget-factor",
+    "/apis/networking.k8s.io/v1/servicecidrs?",
+    // cluster-dns
+    "/api/v1/namespaces?",
+    "/api/v1/namespaces/kube-system/configmaps?fieldSelector=metadata.name%3Dcluster-dns",
+    // metal-controller-manager
+    "/api/v1/services?fieldSelector=spec.type%3DLoadBalancer",
     // machined
-    (
-        "system:kube-proxy",
-        &["/apis/discovery.k8s.io/v1/namespaces/default/endpointslices?fieldSelector=metadata.name%3Dkubernetes"],
-    ),
-    // device-manager
-    (KUBELET, &[OWN_NODE]),
+    "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices?fieldSelector=metadata.name%3Dkubernetes",
     // local-storage
-    (
-        KUBELET,
-        &[
-            "/apis/storage.corten.dev/v1/localvolumes?fieldSelector=spec.nodeName%3D{node}",
-            "/apis/storage.corten.dev/v1/localsnapshots?fieldSelector=spec.nodeName%3D{node}",
-            "/apis/storage.corten.dev/v1/storagenodes?fieldSelector=spec.nodeName%3D{node}",
-        ],
-    ),
-    // telemetry
-    (KUBELET, &[OWN_PODS]),
+    "/apis/storage.corten.dev/v1/localvolumes?fieldSelector=spec.nodeName%3D{node}",
+    "/apis/storage.corten.dev/v1/localsnapshots?fieldSelector=spec.nodeName%3D{node}",
+    "/apis/storage.corten.dev/v1/storagenodes?fieldSelector=spec.nodeName%3D{node}",
 ];
 
 const VERSION: &[u8] = b"\"resourceVersion\":\"";
@@ -72,7 +59,7 @@ const BOOKMARK: &[u8] = b"{\"type\":\"BOOKMARK\"";
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5)).jitter(1.0);
 
 /// Watches a collection, whose path has a query, beginning with its objects. `receive` gets whole events, one on each
-/// line. Returns only if the server lacks the resource, as upstream's lacks Corten's own.
+/// line. Never returns.
 pub async fn reflect(client: Client, path: String, fleet: &Fleet, mut receive: impl FnMut(&[u8])) {
     let mut retry = RETRY;
     let mut version = String::new();
@@ -82,15 +69,10 @@ pub async fn reflect(client: Client, path: String, fleet: &Fleet, mut receive: i
         if !version.is_empty() && version != before {
             retry.reset();
         }
-        let is_absent = |error: &client::Error| error.status().is_some_and(|it| matches!(it.code, 403 | 404));
         let mut pause = retry.next_delay();
-        match outcome {
-            Ok(()) => {}
-            Err(error) if path.contains(".corten.dev/") && is_absent(&error) => return,
-            Err(error) => {
-                fleet.failed(&error);
-                pause = pause.max(jitter(error.retry_after().unwrap_or_default(), 0.5));
-            }
+        if let Err(error) = outcome {
+            fleet.failed(&error);
+            pause = pause.max(jitter(error.retry_after().unwrap_or_default(), 0.5));
         }
         tokio::time::sleep(pause).await;
     }
@@ -137,14 +119,34 @@ fn value_of<'a>(json: &'a [u8], field: &[u8]) -> Option<&'a str> {
     str::from_utf8(&rest[..memchr::memchr(b'"', rest)?]).ok()
 }
 
-/// Lets Corten's node services watch in upstream's control plane, which has no roles for them.
+/// Defines the kinds of local-storage as far as an empty watch needs them.
+pub async fn define_storage(admin: &Client) -> Result<()> {
+    let definitions =
+        Resource::new("apiextensions.k8s.io", "v1", "customresourcedefinitions", "CustomResourceDefinition", false);
+    let spec = json!({"type": "object", "properties": {"nodeName": {"type": "string"}}});
+    let version = json!({"name": "v1", "served": true, "storage": true, "selectableFields": [{"jsonPath": ".spec.nodeName"}],
+        "schema": {"openAPIV3Schema": {"type": "object", "properties": {"spec": spec}}}});
+    for kind in ["LocalVolume", "LocalSnapshot", "StorageNode"] {
+        let plural = kind.to_lowercase() + "s";
+        let spec = json!({"group": "storage.corten.dev", "scope": "Cluster", "names": {"kind": kind, "plural": plural},
+            "versions": [version]});
+        admin
+            .create(
+                definitions,
+                None,
+                &json!({"metadata": {"name": format!("{plural}.storage.corten.dev")}, "spec": spec}),
+            )
+            .await?;
+    }
+    Ok(())
+}
+
+/// Lets the watch proxies watch in upstream's control plane, which has no role for them.
 pub async fn grant_to_node_services(admin: &Client) -> Result<()> {
     let metadata = json!({"name": "node-services"});
     let rule = json!({"apiGroups": ["*"], "resources": ["*"], "verbs": ["list", "watch"]});
     admin.create(CLUSTERROLES, None, &json!({"metadata": metadata, "rules": [rule]})).await?;
-    let groups =
-        PROCESSES.iter().filter(|(user, _)| *user != KUBELET).map(|(group, _)| json!({"kind": "Group", "name": group}));
-    let binding = json!({"metadata": metadata, "subjects": groups.collect::<Vec<_>>(),
+    let binding = json!({"metadata": metadata, "subjects": [{"kind": "Group", "name": WATCH_PROXY}],
         "roleRef": {"kind": "ClusterRole", "name": "node-services"}});
     let bindings = Resource { plural: "clusterrolebindings", kind: "ClusterRoleBinding", ..CLUSTERROLES };
     admin.create(bindings, None, &binding).await?;
