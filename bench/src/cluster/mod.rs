@@ -40,7 +40,7 @@ const NODES_PER_SECOND: f64 = 50.0;
 const JOINING: usize = 25;
 /// Workloads that are being written at once, when the control plane is slower than the pace.
 const CONCURRENCY: usize = 16;
-/// The pods by which the nodes may lag before the test slows down. A slower control plane is thus measured, not swamped.
+/// The pods by which the nodes may lag before the test slows down, so that it swamps no slower control plane.
 const BACKLOG: usize = 500;
 /// Phases end by polling, since the test's own watches of all pods and workloads would add to what it measures.
 const LOOK: Duration = Duration::from_millis(500);

@@ -1,5 +1,5 @@
-//! A hollow node that loads the control plane like a worker: its watch proxy and its kubelet each have a certificate and
-//! a connection. The former holds the [`watches`]. The latter registers, renews a Lease, reports and runs [`pod`]s.
+//! A hollow node that loads the control plane like a worker: its watch proxy and its kubelet each have a connection.
+//! The former holds the [`watches`]. The latter registers, renews a Lease, reports its status and runs [`pod`]s.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::Ipv4Addr;

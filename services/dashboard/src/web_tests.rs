@@ -3,7 +3,11 @@
 use std::process::Command;
 
 fn node(args: &[&str]) {
-    let output = Command::new("node").args(args).current_dir(env!("CARGO_MANIFEST_DIR")).output().unwrap();
+    let output = Command::new("node")
+        .args(args)
+        .current_dir(concat!(env!("CARGO_WORKSPACE_DIR"), "services/dashboard"))
+        .output()
+        .unwrap();
     let [out, errors] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
     assert!(output.status.success(), "node {}\n{out}{errors}", args.join(" "));
 }

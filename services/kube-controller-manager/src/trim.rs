@@ -71,7 +71,7 @@ const POD: FieldMask = Except(&[METADATA, ("spec", POD_SPEC), ("status", POD_STA
 const NODE: FieldMask =
     Except(&[METADATA, ("status", Except(&[("images", Skip), ("features", Skip), ("runtimeHandlers", Skip)]))]);
 
-/// Returns the fields of a resource that are decoded at all, unless they all are. [`of`] then drops what depends on values.
+/// Returns the mask of a resource, if it has one. [`of`] then drops what depends on values.
 pub fn mask(resource: Resource<'_>) -> Option<&'static FieldMask> {
     [(PODS, &POD), (NODES, &NODE)].into_iter().find_map(|(kind, mask)| (kind == resource).then_some(mask))
 }

@@ -162,7 +162,7 @@ impl ExistingTerms {
     }
 }
 
-/// Where the replicas of each [`Spec`] are, by its namespace and its address. A new query reads these instead of all pods.
+/// Where the replicas of each [`Spec`] are, by namespace and address. A new query reads these instead of all pods.
 #[derive(Debug, Default)]
 struct Placements(HashMap<Box<str>, HashMap<usize, Placement>>);
 

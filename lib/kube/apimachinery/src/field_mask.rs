@@ -17,7 +17,7 @@ pub enum FieldMask {
     Except(&'static [(&'static str, FieldMask)]),
 }
 
-/// The mask of `metadata` that skips managedFields, which only field management needs and which is often half an object.
+/// `metadata` without managedFields, which only field management needs and which is often half an object.
 pub const METADATA: (&str, FieldMask) = ("metadata", FieldMask::Except(&[("managedFields", FieldMask::Skip)]));
 pub const WITHOUT_MANAGED_FIELDS: FieldMask = FieldMask::Except(&[METADATA]);
 

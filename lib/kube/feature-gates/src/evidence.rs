@@ -8,7 +8,7 @@ const PAGE: &str = "docs/configuring.md";
 const HEAD: &str = "| Unsupported gate | In Corten |\n|---|---|\n";
 
 fn path(file: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..").join(file)
+    Path::new(env!("CARGO_WORKSPACE_DIR")).join(file)
 }
 
 #[test]

@@ -427,7 +427,7 @@ mod tests {
     }
 
     fn page() -> std::path::PathBuf {
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../docs/configuration.md")
+        Path::new(env!("CARGO_WORKSPACE_DIR")).join("docs/configuration.md")
     }
 
     #[test]

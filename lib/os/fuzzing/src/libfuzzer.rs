@@ -9,7 +9,7 @@ pub fn run(seeds: &[&[u8]], target: &mut dyn FnMut(&[u8]) -> bool) -> io::Result
     // The test harness names each thread after its test.
     let thread = thread::current();
     let test = thread.name().and_then(|path| path.rsplit("::").next()).unwrap_or_default();
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../.corten/fuzz").join(test);
+    let directory = Path::new(env!("CARGO_WORKSPACE_DIR")).join(".corten/fuzz").join(test);
     fs::create_dir_all(directory.join("corpus"))?;
     env::set_current_dir(directory)?;
     for (index, seed) in seeds.iter().enumerate() {

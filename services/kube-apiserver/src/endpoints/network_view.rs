@@ -1,5 +1,5 @@
 //! Lists and watches with only the fields that routes, Services, DNS and NetworkPolicies refer to, which every node
-//! needs for all objects. They are always JSON, and a watch leaves out the states that a later one in its batch replaces.
+//! needs for all objects. They are always JSON, and a batch of events has only the last state of each object.
 //!
 //! - `/apis/network.corten.dev/v1/pods`: a node must not learn more about the pods of others. The view has a group of
 //!   its own so that a role can grant it alone. It is no resource, and discovery omits it.
@@ -277,7 +277,7 @@ mod tests {
         };
         assert_eq!(
             frames.iter().map(summary).collect::<Vec<_>>(),
-            ["ADDED a 3", "DELETED b 4", "ADDED c 6", "ADDED b 7"]
+            ["ADDED b 2", "ADDED a 3", "DELETED b 4", "ADDED c 6", "ADDED b 7"]
         );
     }
 }

@@ -191,6 +191,11 @@ pub async fn watch(call: Call, target: Target, request: Request) -> Result<Respo
         cursor: start,
         reached,
     };
+    serve(watcher, request, media_type)
+}
+
+fn serve(watcher: Watcher, request: Request, media_type: &'static str) -> Result<Response, ApiError> {
+    let encoding = watcher.encoding;
     let stream = futures_util::stream::unfold(watcher, |mut watcher| async move {
         watcher.next().await.map(|chunk| (chunk, watcher))
     });

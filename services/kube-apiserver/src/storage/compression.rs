@@ -1,4 +1,4 @@
-//! Compresses the cached objects of a large resource. They are most of a large cluster's memory, and few are read twice.
+//! Compresses the cached objects of a large resource. They would fill the memory, and few are read twice.
 //!
 //! One object alone shrinks to a third. Most of it is what its siblings have too, so each resource gets a dictionary.
 

@@ -1,6 +1,7 @@
 //! node-lifecycle-controller: sets the conditions of unresponsive nodes to Unknown, and taints nodes by condition.
 
 mod plan;
+mod pulse;
 mod zones;
 
 use std::collections::{HashMap, HashSet};
@@ -28,6 +29,8 @@ use zones::{Eviction, Zones};
 const WORKERS: usize = 4;
 /// A kubelet gives up the renewal of its Lease after this time.
 const SLOW: Duration = Duration::from_secs(10);
+/// While no Lease is written, a request that takes this long has met the end of an outage.
+const SLOW_IN_SILENCE: Duration = Duration::from_secs(1);
 const OUTAGE_RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(5));
 const NODE_LEASE_NAMESPACE: &str = "kube-node-lease";
 
@@ -44,6 +47,7 @@ struct Controller {
     lease_versions: Mutex<HashMap<String, String>>,
     /// The last time at which the API server failed us. It will have failed the nodes too, so their grace starts anew.
     outage: Mutex<Option<Instant>>,
+    pulse: Mutex<pulse::Pulse>,
     /// Unresponsive nodes whose pods have been marked not ready.
     marked: Mutex<HashSet<String>>,
     zones: Mutex<Zones>,
@@ -60,6 +64,7 @@ pub async fn run(context: Context) {
         last_heartbeat: Mutex::default(),
         lease_versions: Mutex::default(),
         outage: Mutex::default(),
+        pulse: Mutex::new(pulse::Pulse::new(context.node_monitor_grace_period, Instant::now())),
         marked: Mutex::default(),
         zones: Mutex::default(),
     });
@@ -93,6 +98,9 @@ pub async fn run(context: Context) {
     let this = Arc::clone(&controller);
     let to = queue.clone();
     worker::on_change(&leases, move |change| {
+        if this.pulse.lock().beat(Instant::now()) {
+            this.note_outage();
+        }
         if let Change::Applied { new, .. } = &change
             && meta::namespace(new) == NODE_LEASE_NAMESPACE
         {
@@ -187,11 +195,16 @@ impl Controller {
     ) -> Result<Value, client::Error> {
         let asked = Instant::now();
         let outcome = request.await;
-        if outcome.as_ref().is_err_and(is_outage) || asked.elapsed() > SLOW {
-            warn!("the API server was unavailable: the grace period of all nodes starts anew");
-            *self.outage.lock() = Some(Instant::now());
+        let slow = if self.pulse.lock().has_stopped(Instant::now()) { SLOW_IN_SILENCE } else { SLOW };
+        if outcome.as_ref().is_err_and(is_outage) || asked.elapsed() > slow {
+            self.note_outage();
         }
         outcome
+    }
+
+    fn note_outage(&self) {
+        warn!("the API server was unavailable: the grace period of all nodes starts anew");
+        *self.outage.lock() = Some(Instant::now());
     }
 
     /// Records a heartbeat if the Lease has changed, and tells whether it has.

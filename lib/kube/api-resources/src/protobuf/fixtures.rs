@@ -100,7 +100,7 @@ fn difference(got: &Value, want: &Value, at: &str) -> Option<String> {
 #[test]
 #[ignore = "needs the files of golang-k8s-api-dev; cargo verify fetches them"]
 fn wire_fixtures() {
-    let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../../.corten/wire-fixtures");
+    let folder = PathBuf::from(env!("CARGO_WORKSPACE_DIR")).join(".corten/wire-fixtures");
     let mut stems = BTreeSet::new();
     for entry in std::fs::read_dir(&folder).expect("cargo verify has made .corten/wire-fixtures") {
         let name = entry.expect("an entry").file_name().into_string().expect("a name");

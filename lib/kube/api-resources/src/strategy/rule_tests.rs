@@ -98,7 +98,7 @@ fn run_row(kind: &Strategy, valid: &Value, row: &str) -> Option<String> {
 
 #[test]
 fn validation_rule_table() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/strategy/rules");
+    let folder = Path::new(env!("CARGO_WORKSPACE_DIR")).join("lib/kube/api-resources/src/strategy/rules");
     let mut rows = 0;
     let mut failures = String::new();
     for file in std::fs::read_dir(folder).expect("the tables") {

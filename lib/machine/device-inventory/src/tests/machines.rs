@@ -46,7 +46,8 @@ fn written(text: &str) -> tempfile::TempDir {
 }
 
 fn fixtures() -> Vec<(PathBuf, String)> {
-    let entries = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures")).unwrap();
+    let entries =
+        fs::read_dir(Path::new(env!("CARGO_WORKSPACE_DIR")).join("lib/machine/device-inventory/fixtures")).unwrap();
     let trees = entries.map(|entry| entry.unwrap().path()).filter(|path| path.extension().is_some_and(|e| e == "tree"));
     let all: Vec<_> = trees.map(|path| (path.clone(), fs::read_to_string(path).unwrap())).collect();
     assert!(all.len() >= 12);

@@ -28,7 +28,8 @@ impl Machine {
         tree.write(&include_str!("machine.txt").replace("TRIPLET", &format!("{ARCH}-linux-gnu"))).unwrap();
         // A file that this process writes could be open in another test's child, and then not be run.
         for (script, path) in [("nvidia-smi.sh", SMI), ("modprobe.sh", "sbin/modprobe")] {
-            let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/nvidia/tests").join(script);
+            let script =
+                Path::new(env!("CARGO_WORKSPACE_DIR")).join("services/device-manager/src/nvidia/tests").join(script);
             assert!(
                 Command::new("install").arg("-D").arg(script).arg(folder.path().join(path)).status().unwrap().success()
             );

@@ -190,7 +190,7 @@ mod tests {
         async fn new(feeds: &Arc<Feeds>, revision: Option<u64>) -> Watch {
             let (server, events) = mpsc::unbounded_channel();
             let open = async { Ok::<_, ()>(UnboundedReceiverStream::new(events).boxed()) };
-            Watch { lines: feeds.watch("services".to_owned(), revision, open).await.unwrap(), server }
+            Watch { lines: feeds.watch("services".to_owned(), revision, open).await.unwrap().fuse().boxed(), server }
         }
 
         fn send(&self, kind: &str, revisions: &[u64], bytes: usize) {

@@ -216,7 +216,7 @@ fn nodes_and_volumes_are_judged_for_the_cluster() {
 
 #[test]
 fn names_are_unique_and_remedies_name_what_exists() {
-    let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    let root = std::path::Path::new(env!("CARGO_WORKSPACE_DIR"));
     let read = |path: &str| std::fs::read_to_string(root.join(path)).unwrap_or_else(|_| panic!("{path}"));
     let commands = read("services/cortenctl/src/help.rs");
     let mut names = BTreeSet::new();

@@ -131,7 +131,8 @@ impl<'a> Workshop<'a> {
             "/proc/{}/root/run/containerd/containerd.sock",
             crate::support::plugin::init_process(self.context)?
         );
-        let export = format!("'{}' --address {socket} --namespace k8s.io images export", ctr.display());
+        // Through the transfer service, the default, an archive has come out truncated on a busy host.
+        let export = format!("'{}' --address {socket} --namespace k8s.io images export --local", ctr.display());
         self.shell(&format!("{export} --all-platforms again {NAME}; {export} one {NAME}"))?;
         self.shell(&format!("images remove {NAME}; images import one"))?;
         let own = manifests[1]["digest"].as_str().context("a digest")?;
