@@ -33,7 +33,7 @@ use tests::support::stack::Stack;
 
 use crate::sizes::Sizes;
 
-/// The load shares the processors with what it measures, and with glibc's allocator a fifth of it is allocation.
+/// The load shares the processors with what it measures, and much of its work is allocation.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 

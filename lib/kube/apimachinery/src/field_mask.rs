@@ -1,4 +1,4 @@
-//! Decodes some fields of an object. Building a tree costs ten times as much as skipping its text.
+//! Decodes some fields of an object. Building a tree costs far more than skipping its text.
 
 use std::fmt;
 

@@ -1,6 +1,6 @@
 //! Compresses the cached objects of a large resource. They would fill the memory, and few are read twice.
 //!
-//! One object alone shrinks to a third. Most of it is what its siblings have too, so each resource gets a dictionary.
+//! Most of an object is what its siblings have too, so each resource gets a dictionary.
 
 use super::weight::weigh;
 use bytes::Bytes;
