@@ -321,6 +321,28 @@ async fn compaction_cancels_only_compacted_watchers() {
 }
 
 #[tokio::test]
+async fn an_idle_watcher_outlasts_the_ring_and_a_compaction() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = Store::start(folder.path());
+    let channel = connect(&store.url).await;
+    let mut kv = KvClient::new(channel.clone());
+    let mut watch = Watch::open(&channel).await;
+    watch.create(prefix("/idle"), 0).await;
+    // These are revisions 2 to 11.
+    for _ in 0..10 {
+        kv.put(put("/busy", &"v".repeat(300_000))).await.unwrap();
+    }
+    kv.compact(pb::CompactionRequest { revision: 11, physical: true }).await.unwrap();
+    kv.put(put("/idle", "v")).await.unwrap();
+    assert_eq!(watch.events(1).await, ["PUT /idle@12<"]);
+    // A further watcher of the stream gets what the first has skipped.
+    kv.put(put("/later", "v")).await.unwrap();
+    watch.create(prefix("/later"), 13).await;
+    assert_eq!(watch.events(1).await, ["PUT /later@13<"]);
+    store.stop().await;
+}
+
+#[tokio::test]
 async fn a_watcher_that_lags_reads_history_in_order() {
     let folder = tempfile::tempdir().unwrap();
     let store = Store::start(folder.path());

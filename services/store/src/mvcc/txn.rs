@@ -231,7 +231,12 @@ impl<'a, L: Load> Transaction<'a, L> {
             return Ok(compare.target() != CompareTarget::Value && compare_one(compare, &KeyValue::default()));
         }
         for revision in found {
-            if !compare_one(compare, &self.load(revision)?) {
+            // Every update of an API server compares this, and the old value has often left the memory.
+            let kv = match compare.target() {
+                CompareTarget::Mod => KeyValue { mod_revision: revision.main, ..KeyValue::default() },
+                _ => self.load(revision)?,
+            };
+            if !compare_one(compare, &kv) {
                 return Ok(false);
             }
         }

@@ -1,6 +1,7 @@
 //! Watches. The [`WatchHub`] keeps recent changes in a bounded ring buffer and notifies the watch streams. A stream
 //! that is further behind reads the history from disk. So a slow client needs no queue, only a revision that lags.
 
+mod interest;
 mod stream;
 
 use std::collections::VecDeque;
@@ -12,29 +13,19 @@ use prost::Message;
 use store_api::mvccpb::KeyValue;
 use tokio::sync::{Notify, watch};
 
-use crate::mvcc::{Change, KeyRange};
+use self::interest::Interest;
+use crate::mvcc::Change;
 
 pub use stream::Session;
 
 /// Size of the ring buffer, enough for clients that keep up.
 const RING_REVISIONS: usize = 1024;
 const RING_BYTES: usize = 1 << 20;
-/// All streams are woken whenever this part of the ring buffer has been filled, so that idle ones stay within it.
-const WAKE_ALL_DIVISOR: usize = 8;
 
-/// The keys whose changes wake a stream at once. An API server has a stream for each resource, and few get any events.
-#[derive(Default)]
-struct Interest {
-    /// `None` stands for all keys.
-    ranges: Mutex<Option<Vec<KeyRange>>>,
+/// A stream as the hub knows it.
+struct Subscriber {
+    interest: Mutex<Interest>,
     wake: Notify,
-}
-
-impl Interest {
-    fn is_in(&self, batches: &[Arc<Batch>]) -> bool {
-        let mut keys = batches.iter().flat_map(|batch| &batch.changes).map(|change| &change.kv.key);
-        self.ranges.lock().as_ref().is_none_or(|ranges| keys.any(|key| ranges.iter().any(|range| range.contains(key))))
-    }
 }
 
 /// All changes of one revision.
@@ -69,13 +60,11 @@ struct Ring {
     /// First revision of the range that the ring buffer covers without gaps.
     first: i64,
     last: i64,
-    /// The revisions and bytes since all streams were woken.
-    unannounced: (usize, usize),
 }
 
 impl Ring {
     fn after(revision: i64) -> Ring {
-        Ring { batches: VecDeque::new(), bytes: 0, first: revision + 1, last: revision, unannounced: (0, 0) }
+        Ring { batches: VecDeque::new(), bytes: 0, first: revision + 1, last: revision }
     }
 }
 
@@ -83,32 +72,44 @@ impl Ring {
 pub struct WatchHub {
     ring: Mutex<Ring>,
     revision: watch::Sender<i64>,
-    interests: Mutex<Vec<Weak<Interest>>>,
+    subscribers: Mutex<Vec<Weak<Subscriber>>>,
     wants_previous: AtomicUsize,
 }
 
 impl WatchHub {
     /// Creates a hub for a store at `revision`.
     pub fn new(revision: i64) -> Self {
-        let (interests, wants_previous) = Default::default();
+        let (subscribers, wants_previous) = Default::default();
         WatchHub {
             ring: Mutex::new(Ring::after(revision)),
             revision: watch::Sender::new(revision),
-            interests,
+            subscribers,
             wants_previous,
         }
     }
 
     /// Registers a stream until the result is dropped.
-    fn interest(&self) -> Arc<Interest> {
-        let interest = Arc::default();
-        let mut interests = self.interests.lock();
+    fn register(&self) -> Arc<Subscriber> {
+        let interest = Mutex::new(Interest::after(*self.revision.borrow()));
+        let subscriber = Arc::new(Subscriber { interest, wake: Notify::new() });
+        let mut subscribers = self.subscribers.lock();
         // Before the list grows, in case nothing is published.
-        if interests.len() == interests.capacity() {
-            interests.retain(|interest| interest.strong_count() > 0);
+        if subscribers.len() == subscribers.capacity() {
+            subscribers.retain(|subscriber| subscriber.strong_count() > 0);
         }
-        interests.push(Arc::downgrade(&interest));
-        interest
+        subscribers.push(Arc::downgrade(&subscriber));
+        subscriber
+    }
+
+    /// Wakes the streams for which `concerns` holds.
+    fn wake(&self, concerns: impl Fn(&mut Interest) -> bool) {
+        self.subscribers.lock().retain(|subscriber| {
+            let Some(subscriber) = subscriber.upgrade() else { return false };
+            if concerns(&mut subscriber.interest.lock()) {
+                subscriber.wake.notify_one();
+            }
+            true
+        });
     }
 
     /// Tells whether new changes need their replaced values.
@@ -129,7 +130,7 @@ impl WatchHub {
         let Some(last) = batches.last().map(|batch| batch.revision) else { return };
         let batches: Vec<_> = batches.into_iter().map(Arc::new).collect();
         let size: usize = batches.iter().map(|batch| batch.size()).sum();
-        let wakes_all = {
+        {
             let mut ring = self.ring.lock();
             ring.bytes += size;
             ring.batches.extend(batches.iter().cloned());
@@ -139,25 +140,16 @@ impl WatchHub {
                 ring.bytes -= oldest.size();
                 ring.first = oldest.revision + 1;
             }
-            let (revisions, bytes) = (ring.unannounced.0 + batches.len(), ring.unannounced.1 + size);
-            let wakes_all = revisions * WAKE_ALL_DIVISOR > RING_REVISIONS || bytes * WAKE_ALL_DIVISOR > RING_BYTES;
-            ring.unannounced = if wakes_all { (0, 0) } else { (revisions, bytes) };
-            wakes_all
-        };
+        }
         self.revision.send_replace(last);
-        self.interests.lock().retain(|interest| {
-            let Some(interest) = interest.upgrade() else { return false };
-            if wakes_all || interest.is_in(&batches) {
-                interest.wake.notify_one();
-            }
-            true
-        });
+        self.wake(|interest| batches.iter().filter(|batch| interest.observe(batch)).count() > 0);
     }
 
     /// Clears the ring buffer and continues at `revision`, which must be readable on disk.
     pub fn reset(&self, revision: i64) {
         *self.ring.lock() = Ring::after(revision);
         self.revision.send_replace(revision);
+        self.wake(|_| true);
     }
 
     /// Returns about `limit` bytes of changes from revision `from` on; `None` if the ring buffer does not reach back
@@ -196,9 +188,9 @@ mod tests {
     use super::*;
     use crate::schema::Revision;
 
-    fn batch(revision: i64, bytes: usize) -> Batch {
+    pub(super) fn batch(revision: i64, key: &'static str, bytes: usize) -> Batch {
         let kv =
-            KeyValue { key: "k".into(), value: vec![0; bytes].into(), mod_revision: revision, ..Default::default() };
+            KeyValue { key: key.into(), value: vec![0; bytes].into(), mod_revision: revision, ..Default::default() };
         let change = Change { revision: Revision::first(revision), tombstone: false, kv, previous: None };
         Batch { revision, changes: vec![change], previous: None }
     }
@@ -213,7 +205,7 @@ mod tests {
         assert!(hub.recent(5, 100).is_none(), "5 happened before the hub began");
         let none = hub.recent(6, 100).unwrap();
         assert_eq!((revisions(&none), none.through), (vec![], 5));
-        hub.publish((6..10).map(|r| batch(r, 10)).collect());
+        hub.publish((6..10).map(|r| batch(r, "k", 10)).collect());
         let all = hub.recent(7, 10_000).unwrap();
         assert_eq!((revisions(&all), all.through), (vec![7, 8, 9], 9));
         let some = hub.recent(6, 0).unwrap();
@@ -223,29 +215,13 @@ mod tests {
     #[test]
     fn evicts_oldest_events_when_full() {
         let hub = WatchHub::new(0);
-        hub.publish((1..=4).map(|r| batch(r, RING_BYTES / 3)).collect());
+        hub.publish((1..=4).map(|r| batch(r, "k", RING_BYTES / 3)).collect());
         assert!(hub.recent(1, usize::MAX).is_none());
         let rest = hub.recent(3, usize::MAX).unwrap();
         assert_eq!((revisions(&rest), rest.through), (vec![3, 4], 4));
         // One batch larger than the ring: nothing is held, and the disk has to answer.
-        hub.publish(vec![batch(5, 2 * RING_BYTES)]);
+        hub.publish(vec![batch(5, "k", 2 * RING_BYTES)]);
         assert!(hub.recent(5, usize::MAX).is_none());
         assert_eq!(*hub.subscribe().borrow(), 5);
-    }
-
-    #[test]
-    fn a_stream_is_woken_by_its_keys_and_before_it_would_leave_the_ring() {
-        use futures_util::FutureExt as _;
-        let hub = WatchHub::new(0);
-        let streams = [Some("k"), Some("other"), None].map(|key| {
-            let interest = hub.interest();
-            *interest.ranges.lock() = key.map(|key| vec![KeyRange::new(&key.into(), &bytes::Bytes::new())]);
-            interest
-        });
-        let woken = || streams.each_ref().map(|interest| interest.wake.notified().now_or_never().is_some());
-        hub.publish(vec![batch(1, 10)]);
-        assert_eq!(woken(), [true, false, true]);
-        hub.publish(vec![batch(2, RING_BYTES / WAKE_ALL_DIVISOR)]);
-        assert_eq!(woken(), [true; 3]);
     }
 }

@@ -11,10 +11,9 @@ use store_api::etcdserverpb::watch_request::RequestUnion;
 use store_api::mvccpb::event::EventType;
 use store_api::mvccpb::{Event, KeyValue};
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 
-use super::{Interest, Recent, WatchHub};
+use super::{Recent, Subscriber, WatchHub};
 use crate::error::{Error, Rejection};
 use crate::mvcc::{KeyRange, Mvcc};
 
@@ -22,8 +21,6 @@ use crate::mvcc::{KeyRange, Mvcc};
 const RESPONSE_BYTES: usize = 1 << 20;
 /// Maximum number of records that one step of a lagging watcher reads from disk.
 const HISTORY_RECORDS: usize = 10_000;
-/// A stream passes over the changes of other keys this often. It must not stay behind, or a compaction could end it.
-const SKIP_INTERVAL: Duration = Duration::from_millis(50);
 /// With more watchers every change wakes a stream, since looking for its keys would hold up writes.
 const MAX_INTERESTS: usize = 8;
 /// Watch id of responses that concern no single watcher.
@@ -70,7 +67,7 @@ pub struct Session {
     allowed: Allowed,
     header: pb::ResponseHeader,
     revisions: watch::Receiver<i64>,
-    interest: Arc<Interest>,
+    subscriber: Arc<Subscriber>,
     watchers: BTreeMap<i64, Watcher>,
     next_id: i64,
     max_watchers: usize,
@@ -95,7 +92,7 @@ impl Session {
     ) -> Self {
         let revisions = hub.subscribe();
         Session {
-            interest: hub.interest(),
+            subscriber: hub.register(),
             mvcc,
             hub,
             allowed,
@@ -124,11 +121,6 @@ impl Session {
         let mut ticker = tokio::time::interval(progress);
         ticker.reset();
         loop {
-            let (rested, revisions) = (Instant::now() + SKIP_INTERVAL, &mut self.revisions);
-            let is_behind = async {
-                sleep_until(rested).await;
-                revisions.changed().await
-            };
             let outcome = tokio::select! {
                 () = shutdown.wait() => return,
                 () = self.out.closed() => return,
@@ -136,11 +128,7 @@ impl Session {
                     Ok(Some(request)) => self.handle(request).await,
                     Ok(None) | Err(_) => return,
                 },
-                () = self.interest.wake.notified() => self.sync_watchers().await.map(|_| ()),
-                changed = is_behind => match changed {
-                    Ok(()) => self.sync_watchers().await.map(|_| ()),
-                    Err(_) => return,
-                },
+                () = self.subscriber.wake.notified() => self.sync_watchers().await.map(|_| ()),
                 _ = ticker.tick() => self.tick().await,
             };
             if outcome.is_err() {
@@ -209,9 +197,10 @@ impl Session {
             active: false,
             synced: next > current,
         };
+        self.skip_quiet();
         self.watchers.insert(id, watcher);
         let ranges = || self.watchers.values().map(|watcher| watcher.range.clone()).collect();
-        *self.interest.ranges.lock() = (self.watchers.len() <= MAX_INTERESTS).then(ranges);
+        self.subscriber.interest.lock().follow((self.watchers.len() <= MAX_INTERESTS).then(ranges));
         self.send(pb::WatchResponse { header, watch_id: id, created: true, ..Default::default() }).await?;
         self.sync_watchers().await.map(|_| ())
     }
@@ -258,9 +247,18 @@ impl Session {
         Ok(())
     }
 
+    /// Moves watchers past the changes of other keys, which may have left the ring buffer or been compacted.
+    fn skip_quiet(&mut self) {
+        let quiet = self.subscriber.interest.lock().take_quiet();
+        for watcher in self.watchers.values_mut().filter(|watcher| quiet.contains(&watcher.next)) {
+            watcher.next = quiet.end;
+        }
+    }
+
     /// Sends events until all watchers are up to date, and returns the revision.
     async fn sync_watchers(&mut self) -> Result<i64, Disconnected> {
         loop {
+            self.skip_quiet();
             let published = *self.revisions.borrow_and_update();
             let behind: Vec<i64> =
                 self.watchers.iter().filter(|(_, w)| w.next <= published).map(|(id, _)| *id).collect();
