@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use apimachinery::field_mask::FieldMask;
 use apimachinery::time::{now_rfc3339, now_rfc3339_micro};
 use client::resource::{LEASES, NODES};
 use client::{Client, Patch};
@@ -90,8 +91,8 @@ pub fn start(stack: &Stack, number: usize, fleet: &Arc<Fleet>) -> Result<JoinSet
     let mut tasks = JoinSet::new();
     let node = object(number);
     let name = apimachinery::meta::name(&node).to_owned();
-    let kubelet = stack.client_as(&format!("system:node:{name}"), "system:nodes")?;
-    let proxy = stack.client_as(&format!("{WATCH_PROXY}:{name}"), WATCH_PROXY)?;
+    let kubelet = stack.client_as(&format!("system:node:{name}"), "system:nodes")?.with_serial_resumption();
+    let proxy = stack.client_as(&format!("{WATCH_PROXY}:{name}"), WATCH_PROXY)?.with_serial_resumption();
     let views = VIEWS.map(|path| (proxy.with_node_view(), path));
     for (client, path) in views.into_iter().chain(COLLECTIONS.map(|path| (proxy.clone(), path))) {
         let (path, fleet) = (path.replace("{node}", &name), Arc::clone(fleet));
@@ -124,7 +125,8 @@ async fn run_kubelet(client: Client, proxy: Client, node: Value, fleet: Arc<Flee
             }
         };
         fleet.joined.fetch_add(1, Ordering::Relaxed);
-        let (client, fleet) = (client.clone(), Arc::clone(&fleet));
+        // Nothing is read from the answers about pods.
+        let (client, fleet) = (client.with_mask(&FieldMask::Only(&[])), Arc::clone(&fleet));
         let address = node["status"]["addresses"][0]["address"].clone();
         let mounts = Mutex::new(HashMap::new());
         Arc::new(Kubelet { client, fleet, node: name.to_owned(), address, pod_network, mounts }).run(proxy).await;

@@ -82,6 +82,7 @@ mod written;
 
 use std::sync::Arc;
 
+use apimachinery::field_mask::WITHOUT_MANAGED_FIELDS;
 use clap::Parser;
 use client::{Client, EventRecorder};
 use component_flags::{CONTROLLER_MANAGER, CommandLine};
@@ -119,7 +120,8 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> daemon::Outcome {
     worker::set_concurrency(config.concurrent.by_queue());
     let signing = config.read_signing()?.map(Arc::new);
     let spiffe = config.read_spiffe()?.map(Arc::new);
-    let client = Client::from_kubeconfig(&config.kubeconfig)?.without_managed_fields();
+    // An update without managedFields keeps them.
+    let client = Client::from_kubeconfig(&config.kubeconfig)?.with_mask(&WITHOUT_MANAGED_FIELDS);
 
     server::start(&config, client.clone(), shutdown.clone()).await?;
 

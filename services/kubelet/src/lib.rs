@@ -189,7 +189,7 @@ fn build(
         return Err("running with swap on is not supported, please disable swap or set failSwapOn to false".into());
     }
     let cgroups = if config.cgroups_per_qos { Some(cgroups(&config, &machine)?) } else { None };
-    let client = Client::from_kubeconfig(&flags.kubeconfig)?;
+    let client = Client::from_kubeconfig(&flags.kubeconfig)?.with_serial_resumption();
     let node_ips = node_ip::resolve(flags.node_ip.as_ref());
     let api = cri_api::Runtime::connect(cri_api::socket_path(&config.container_runtime_endpoint));
     let is_ipv6_first = node_ips.first().is_some_and(IpAddr::is_ipv6);

@@ -13,9 +13,9 @@ use client::{Informer, InformerParams};
 use http::{Method, Request, Response};
 use http_body_util::Full;
 use hyper::body::Incoming;
-use hyper::server::conn::http1;
+use hyper::server::conn::http2;
 use hyper::service::service_fn;
-use hyper_util::rt::TokioIo;
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
@@ -94,7 +94,7 @@ async fn check_list_then_watch(stack: &Stack) -> Result<()> {
 async fn check_backoff(stack: &Stack, is_busy: bool, least: Duration) -> Result<()> {
     const LISTS: usize = 4;
     let [certificate, key] = ["server.crt", "server.key"].map(|name| stack.path(name));
-    let tls = daemon::tls::server_config(&certificate, &key, None, daemon::tls::ClientAuth::None, &[b"http/1.1"])?;
+    let tls = daemon::tls::server_config(&certificate, &key, None, daemon::tls::ClientAuth::None, &[b"h2"])?;
     let tls = TlsAcceptor::from(tls);
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let client = stack.client_of(listener.local_addr()?.port(), "forgetful.conf")?;
@@ -117,7 +117,8 @@ async fn check_backoff(stack: &Stack, is_busy: bool, least: Duration) -> Result<
             let handler = handler.clone();
             tokio::spawn(async move {
                 let Ok(stream) = tls.accept(tcp).await else { return };
-                let _ = http1::Builder::new().serve_connection(TokioIo::new(stream), service_fn(handler)).await;
+                let server = http2::Builder::new(TokioExecutor::new());
+                let _ = server.serve_connection(TokioIo::new(stream), service_fn(handler)).await;
             });
         }
     });

@@ -8,14 +8,17 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use daemon::Reloading;
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderValue, USER_AGENT};
-use http::{Method, Request, Response};
+use http::{Method, Request, Response, Uri};
 use http_body_util::Full;
 use hyper::body::Incoming;
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
+use hyper_rustls::{HttpsConnectorBuilder, MaybeHttpsStream};
 use hyper_util::client::legacy::Client as HttpClient;
 use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::{TokioExecutor, TokioTimer};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use parking_lot::{Mutex, RwLock};
+use tokio::net::TcpStream;
+use tower::util::BoxCloneSyncService;
+use tower::{BoxError, ServiceExt as _};
 
 use crate::error::Error;
 use crate::kubeconfig::{self, Access};
@@ -23,6 +26,7 @@ use crate::metrics;
 
 /// Interval and timeout of the HTTP/2 pings that detect a dead connection under open requests or watches.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
+/// For TCP and TLS together. All requests wait for one attempt, so it must end.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The requests and watches on one connection. Beyond the server's limit of 1,000, hyper would make further ones wait.
 const STREAMS_MAX: usize = 500;
@@ -46,7 +50,7 @@ pub(crate) struct Connection {
     file: Option<(Reloading<Access>, AtomicU64)>,
 }
 
-type Http = HttpClient<HttpsConnector<HttpConnector>, Full<Bytes>>;
+type Http = HttpClient<BoxCloneSyncService<Uri, MaybeHttpsStream<TokioIo<TcpStream>>, BoxError>, Full<Bytes>>;
 
 /// The connections with one set of TLS credentials. Each reference to one stands for an open stream.
 #[derive(Debug)]
@@ -184,16 +188,22 @@ fn http(access: &Access) -> Result<Http, Error> {
     let https = HttpsConnectorBuilder::new()
         .with_tls_config(tls_config(access)?)
         .https_only()
-        .enable_all_versions()
-        .wrap_connector(connector);
+        .enable_http2()
+        .wrap_connector(connector)
+        .map_future(async |dial| tokio::time::timeout(CONNECT_TIMEOUT, dial).await?);
     Ok(HttpClient::builder(TokioExecutor::new())
+        // Otherwise each waiting request dials, in case the server turns out to speak HTTP/1. A node has dozens.
+        .http2_only(true)
         .pool_timer(TokioTimer::new())
+        // The pool takes a connection for idle while only watches use it, and would dial another for each new one.
+        // The server closes those that are really idle.
+        .pool_idle_timeout(None)
         .timer(TokioTimer::new())
         .http2_keep_alive_interval(KEEP_ALIVE)
         .http2_keep_alive_timeout(KEEP_ALIVE)
         .http2_initial_stream_window_size(STREAM_WINDOW)
         .http2_initial_connection_window_size(CONNECTION_WINDOW)
-        .build(https))
+        .build(BoxCloneSyncService::new(https)))
 }
 
 /// Builds a User-Agent such as `kubelet/0.1.0`, from which the server derives the field manager.
@@ -227,4 +237,61 @@ fn with_causes(error: &dyn std::error::Error) -> String {
         source = cause.source();
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+
+    use daemon::tls::{ClientAuth, server_config};
+    use futures_util::StreamExt as _;
+    use futures_util::stream::{self, FuturesUnordered};
+    use http_body_util::StreamBody;
+    use hyper::body::Frame;
+    use hyper::server::conn::http2;
+    use hyper::service::service_fn;
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn waiting_requests_share_one_attempt_to_connect_which_ends() {
+        let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let server = format!("https://{}", silent.local_addr().unwrap());
+        let ca = pki::Ca::generate("ca").unwrap().cert_pem().into();
+        let connection = Connection::new(&Access { server, ca, certificate: None, token: None }).unwrap();
+        let mut requests: FuturesUnordered<_> = (0..20).map(|_| connection.send(Method::GET, "/", "", None)).collect();
+        let _open = tokio::select! { dial = silent.accept() => dial, _ = requests.next() => panic!("too early") };
+        assert!(tokio::time::timeout(Duration::from_millis(100), silent.accept()).await.is_err(), "a second dial");
+        tokio::time::pause();
+        assert!(matches!(requests.next().await, Some(Err(Error::Connection { .. }))));
+    }
+
+    #[tokio::test]
+    async fn watches_that_begin_minutes_apart_share_a_connection() {
+        let (ca, folder) = (pki::Ca::generate("ca").unwrap(), tempfile::tempdir().unwrap());
+        let (ips, usage) = (vec!["127.0.0.1".parse().unwrap()], pki::Usage::Server);
+        let own = ca.issue(pki::IssueRequest { ips, usage, valid_for_days: 1, ..Default::default() }).unwrap();
+        let pem = folder.path().join("server.pem");
+        std::fs::write(&pem, own.cert_pem + &own.key_pem).unwrap();
+        let tls = server_config(&pem, &pem, None, ClientAuth::None, &[b"h2"]).unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let server = format!("https://{}", listener.local_addr().unwrap());
+        let (_running, shutdown) = daemon::Shutdown::pair();
+        tokio::spawn(daemon::accept::tls(listener, tls, shutdown, async |stream, peer| {
+            stream.get_ref().0.pass().admit();
+            let endless = || StreamBody::new(stream::pending::<Result<Frame<Bytes>, Infallible>>());
+            let watch =
+                service_fn(|_| std::future::ready(Response::builder().header("port", peer.port()).body(endless())));
+            let _ = http2::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), watch).await;
+        }));
+        let connection =
+            Connection::new(&Access { server, ca: ca.cert_pem().into(), certificate: None, token: None }).unwrap();
+        let first = connection.send(Method::GET, "/", "", None).await.unwrap();
+        tokio::time::pause();
+        tokio::time::advance(Duration::from_secs(600)).await;
+        tokio::time::resume();
+        let second = connection.send(Method::GET, "/", "", None).await.unwrap();
+        assert_eq!(first.headers()["port"], second.headers()["port"]);
+    }
 }

@@ -259,6 +259,11 @@ impl Informer {
         cache.subscribers.push(sender);
         Changes(receiver)
     }
+
+    /// Like [`Informer::subscribe`], without the current content.
+    pub fn subscribe_from_now(&self) -> Changes {
+        self.shared.subscribe_from_now()
+    }
 }
 
 struct Reflector {
@@ -330,6 +335,12 @@ impl Sink for Reflector {
 }
 
 impl Shared {
+    fn subscribe_from_now(&self) -> Changes {
+        let (sender, receiver) = mpsc::unbounded_channel();
+        self.0.write().subscribers.push(sender);
+        Changes(receiver)
+    }
+
     fn apply(&self, object: Arc<Value>) {
         self.0.write().apply(object);
     }
@@ -476,18 +487,12 @@ mod tests {
         shared.replace(items.into_iter().map(|item| CachedObject::new(&Arc::new(item), recent.as_ref())).collect());
     }
 
-    fn subscribe(shared: &Shared) -> Changes {
-        let (sender, changes) = mpsc::unbounded_channel();
-        shared.0.write().subscribers.push(sender);
-        Changes(changes)
-    }
-
     #[test]
     fn a_relist_publishes_only_differences_and_keeps_the_indexes() {
         for compact in [false, true] {
             let shared = copy(compact);
             listed(&shared, vec![object("a", "1", "x"), object("b", "2", "x")]);
-            let mut changes = subscribe(&shared);
+            let mut changes = shared.subscribe_from_now();
             listed(&shared, vec![object("b", "2", "x"), object("c", "3", "y")]);
             assert!(matches!(changes.try_recv(), Ok(Change::Deleted(o)) if o["metadata"]["name"] == "a"));
             let came = changes.try_recv();
@@ -509,7 +514,7 @@ mod tests {
                 Arc::new(object)
             };
             shared.apply(with_uid("1", "first"));
-            let mut changes = subscribe(&shared);
+            let mut changes = shared.subscribe_from_now();
             shared.apply(with_uid("2", "first"));
             let seen = changes.try_recv();
             assert!(matches!(seen, Ok(Change::Applied { old: Some(old), .. }) if old == with_uid("1", "first")));
@@ -525,7 +530,7 @@ mod tests {
     #[test]
     fn deleting_unknown_object_emits_no_event() {
         let shared = Shared::default();
-        let mut changes = subscribe(&shared);
+        let mut changes = shared.subscribe_from_now();
         shared.remove(Arc::new(object("a", "1", "x")));
         assert!(changes.try_recv().is_err());
     }

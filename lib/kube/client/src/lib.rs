@@ -22,6 +22,7 @@ mod nulls;
 mod params;
 mod requests;
 pub mod resource;
+mod resumption;
 mod watch;
 pub mod watch_proxy;
 pub mod workqueue;

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use apimachinery::field_mask::{FieldMask, WITHOUT_MANAGED_FIELDS};
+use apimachinery::field_mask::FieldMask;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
@@ -20,6 +20,7 @@ use crate::connection::Connection;
 use crate::error::{Error, Status};
 use crate::params::{DeleteParams, List, ListParams, Patch, WatchEvent, WatchParams, query_string};
 use crate::resource::Resource;
+use crate::resumption::Resumptions;
 use crate::watch::{self, Decode};
 use crate::{kubeconfig, watch_proxy};
 
@@ -38,6 +39,7 @@ pub struct Client {
     uses_watch_proxy: bool,
     /// What it decodes of a response.
     mask: &'static FieldMask,
+    resumptions: Option<Arc<Resumptions>>,
 }
 
 impl fmt::Debug for Client {
@@ -48,7 +50,8 @@ impl fmt::Debug for Client {
 
 impl Client {
     fn new(connection: Connection) -> Client {
-        Client { connection: Arc::new(connection), json: JSON, uses_watch_proxy: false, mask: &FieldMask::Keep }
+        let connection = Arc::new(connection);
+        Client { connection, json: JSON, uses_watch_proxy: false, mask: &FieldMask::Keep, resumptions: None }
     }
 
     /// Creates a client for the current context of a kubeconfig. Connects on first use, and again when the file is
@@ -89,9 +92,14 @@ impl Client {
         Client { uses_watch_proxy: true, ..self.clone() }
     }
 
-    /// Derives a client that does not decode the managedFields of single objects. An update without them keeps them.
-    pub fn without_managed_fields(&self) -> Client {
-        Client { mask: &WITHOUT_MANAGED_FIELDS, ..self.clone() }
+    /// Derives a client that, with its clones, resumes watches one at a time. It is for what runs on every node.
+    pub fn with_serial_resumption(&self) -> Client {
+        Client { resumptions: Some(Arc::default()), ..self.clone() }
+    }
+
+    /// Derives a client that decodes only these fields of a response. Watches and errors are not affected.
+    pub fn with_mask(&self, mask: &'static FieldMask) -> Client {
+        Client { mask, ..self.clone() }
     }
 
     /// Replaces the token of this client and its clones.
@@ -392,7 +400,12 @@ impl Client {
         body: Option<(&str, Bytes)>,
     ) -> Result<Response<Incoming>, Error> {
         let accept = if accept == JSON { self.json } else { accept };
-        successful(self.connection.send(method.clone(), path, accept, body).await?, &method, path).await
+        let request =
+            async { successful(self.connection.send(method.clone(), path, accept, body).await?, &method, path).await };
+        match &self.resumptions {
+            Some(resumptions) => Box::pin(resumptions.send(path, request)).await,
+            None => request.await,
+        }
     }
 }
 

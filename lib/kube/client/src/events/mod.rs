@@ -8,6 +8,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
+use apimachinery::field_mask::FieldMask;
 use daemon::backoff::Backoff;
 use daemon::task;
 use jiff::Timestamp;
@@ -117,7 +118,7 @@ impl EventRecorder {
     /// Creates a recorder. `component` and `node_name` become the source of its events.
     pub fn new(client: Client, component: &str, node_name: Option<&str>) -> Self {
         EventRecorder {
-            client,
+            client: client.with_mask(&FieldMask::Only(&[])),
             component: component.to_owned(),
             host: node_name.unwrap_or_default().to_owned(),
             correlator: Arc::default(),

@@ -90,7 +90,7 @@ impl Proxy {
             Some(client) => client,
             None => {
                 let fresh = Client::from_kubeconfig(&self.kubeconfig).map_err(|error| refused(error.to_string()))?;
-                self.client.get_or_init(|| fresh)
+                self.client.get_or_init(|| fresh.with_serial_resumption())
             }
         };
         let accept = request.headers().get(header::ACCEPT).and_then(|accept| accept.to_str().ok());
