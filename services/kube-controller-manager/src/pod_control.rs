@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use apimachinery::{meta, tree};
 use client::resource::PODS;
 use client::{Change, Client, DeleteParams, Informer, WorkQueue};
-use futures_util::future::join_all;
+use futures_util::{StreamExt as _, stream};
 use serde_json::{Value, json};
 
 use crate::context::Context;
@@ -19,6 +19,9 @@ use crate::{index, worker};
 pub const BURST: usize = 500;
 /// Memory for the pods that one sync creates. Their arrival causes the next sync.
 const BURST_BYTES: usize = 8 << 20;
+/// The requests that one sync has under way. Each pod causes a dozen more from the scheduler and its kubelet, which
+/// would queue for seconds behind a whole burst. Unlike upstream's rate limit, this follows the API server's speed.
+const IN_FLIGHT: usize = 16;
 
 /// Pod operations and expectations for one kind of owner.
 pub struct PodControl {
@@ -67,7 +70,7 @@ impl PodControl {
                 }
             }
         };
-        worker::on_change(&self.pods, move |change| {
+        worker::on_later_change(&self.pods, move |change| {
             this.observe(&change);
             if let Change::Applied { old: Some(old), new } = &change
                 && meta::controller_of(old).map(|c| &c["uid"]) != meta::controller_of(new).map(|c| &c["uid"])
@@ -107,9 +110,7 @@ impl PodControl {
         let mut batch = 1;
         while !rest.is_empty() {
             let (now, later) = rest.split_at(batch.min(rest.len()));
-            for result in join_all(now.iter().map(|pod| self.create_one(owner, pod))).await {
-                result?;
-            }
+            send_all(now.iter().map(|pod| self.create_one(owner, pod)).collect()).await?;
             rest = later;
             batch *= 2;
         }
@@ -144,10 +145,7 @@ impl PodControl {
 
     /// Deletes the pods concurrently.
     pub async fn delete(&self, owner: &Value, victims: &[Arc<Value>]) -> Result<(), Error> {
-        for result in join_all(victims.iter().map(|pod| self.delete_one(owner, pod))).await {
-            result?;
-        }
-        Ok(())
+        send_all(victims.iter().map(|pod| self.delete_one(owner, pod)).collect()).await
     }
 
     async fn delete_one(&self, owner: &Value, pod: &Value) -> Result<(), Error> {
@@ -169,6 +167,19 @@ impl PodControl {
         }
         Ok(())
     }
+}
+
+/// Sends the requests, [`IN_FLIGHT`] at a time.
+///
+/// # Errors
+/// The first, once all were sent: a pod that is always refused must not hold up the others.
+pub async fn send_all<T>(requests: Vec<impl Future<Output = Result<T, Error>>>) -> Result<(), Error> {
+    let mut answers = stream::iter(requests).buffer_unordered(IN_FLIGHT);
+    let mut outcome = Ok(());
+    while let Some(answer) = answers.next().await {
+        outcome = outcome.and(answer.map(drop));
+    }
+    outcome
 }
 
 /// The verb forms for event messages. StatefulSets use a different message format.
@@ -235,6 +246,8 @@ pub fn from_template(owner: &Value, template: &Value) -> Value {
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
+
     use super::*;
 
     #[test]
@@ -254,6 +267,20 @@ mod tests {
         for (message, expected) in cases {
             assert_eq!(message, expected);
         }
+    }
+
+    #[tokio::test]
+    async fn few_requests_are_under_way_and_a_refusal_stops_none() {
+        let (begun, ended) = (&Cell::new(0), &Cell::new(0));
+        let request = async |number: usize| {
+            begun.set(begun.get() + 1);
+            assert!(begun.get() - ended.get() <= IN_FLIGHT);
+            tokio::task::yield_now().await;
+            ended.set(ended.get() + 1);
+            if number == 0 { Err(Error::Object("refused".to_owned())) } else { Ok(()) }
+        };
+        assert!(send_all((0..BURST).map(&request).collect()).await.is_err());
+        assert_eq!(ended.get(), BURST);
     }
 
     #[test]

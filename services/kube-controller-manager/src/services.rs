@@ -58,7 +58,7 @@ pub fn watch(services: &Informer, pods: &Informer, queue: &WorkQueue<String>) {
     worker::on_change(services, move |change| to.add(meta::key(change.object())));
     let services = services.clone();
     let to = queue.clone();
-    worker::on_change(pods, move |change| {
+    worker::on_later_change(pods, move |change| {
         let (old, new) = match &change {
             Change::Applied { old, new } => (old.as_ref(), new),
             Change::Deleted(last) => (None, last),

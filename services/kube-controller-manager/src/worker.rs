@@ -8,10 +8,10 @@ use std::pin::pin;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use client::{Change, Informer, WorkQueue};
+use client::{Change, Changes, Informer, WorkQueue};
+use daemon::clock::thread_time;
 use daemon::task;
 use futures_util::future::join_all;
-use nix::time::ClockId;
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 use tracing::{debug, warn};
@@ -43,8 +43,17 @@ pub fn set_concurrency(by_queue: HashMap<&'static str, usize>) {
 }
 
 /// Spawns a task that calls `handler` for all cached objects and for every later change.
-pub fn on_change(informer: &Informer, mut handler: impl FnMut(Change) + Send + 'static) {
-    let mut changes = informer.subscribe();
+pub fn on_change(informer: &Informer, handler: impl FnMut(Change) + Send + 'static) {
+    handle(informer.subscribe(), handler);
+}
+
+/// Like [`on_change`], without the cached objects. It is for dependents, whose owners are all synced at the start
+/// anyway. Each of 150,000 pods would otherwise make its owner read all its pods again.
+pub fn on_later_change(informer: &Informer, handler: impl FnMut(Change) + Send + 'static) {
+    handle(informer.subscribe_from_now(), handler);
+}
+
+fn handle(mut changes: Changes, mut handler: impl FnMut(Change) + Send + 'static) {
     tokio::spawn(task::finite("event handler", async move {
         while let Some(change) = changes.recv().await {
             handler(change);
@@ -126,10 +135,6 @@ async fn with_processor_time<T>(work: impl Future<Output = T>) -> (T, Duration) 
         step
     });
     (output.await, used)
-}
-
-fn thread_time() -> Duration {
-    ClockId::CLOCK_THREAD_CPUTIME_ID.now().map_or(Duration::ZERO, Duration::from)
 }
 
 #[cfg(test)]

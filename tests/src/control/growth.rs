@@ -69,7 +69,8 @@ pub async fn run() -> Result<()> {
     let port = qemu::ports::free()?;
     let flags = format!(
         "--secure-port={port} --bind-address=127.0.0.1 --client-ca-file={0}ca.crt --tls-cert-file={0}server.crt \
-         --tls-private-key-file={0}server.key --node-monitor-grace-period=1h",
+         --tls-private-key-file={0}server.key --node-monitor-grace-period=1h \
+         --allocate-node-cidrs=true --cluster-cidr=10.128.0.0/9",
         stack.path("").display()
     );
     stack.start_component_with(Component::ControllerManager, &flags.split_whitespace().collect::<Vec<_>>())?;

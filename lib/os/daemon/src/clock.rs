@@ -1,7 +1,9 @@
-//! Waiting by the wall clock, which may be stepped in either direction.
+//! Waiting by the wall clock, which may be stepped in either direction, and the clock of processor time.
 
 use std::ops::Range;
 use std::time::{Duration, SystemTime};
+
+use nix::time::ClockId;
 
 /// The longest sleep, since timers do not follow steps of the clock.
 const MAX_SLEEP: Duration = Duration::from_secs(60);
@@ -17,6 +19,11 @@ pub async fn sleep_through(period: Range<impl Into<SystemTime>>) {
 fn next_sleep(period: &Range<SystemTime>, now: SystemTime) -> Option<Duration> {
     let left = period.end.duration_since(now).ok()?;
     period.contains(&now).then(|| left.min(MAX_SLEEP))
+}
+
+/// Returns the processor time that this thread has used.
+pub fn thread_time() -> Duration {
+    ClockId::CLOCK_THREAD_CPUTIME_ID.now().map_or(Duration::ZERO, Duration::from)
 }
 
 #[cfg(test)]

@@ -59,7 +59,7 @@ fn watch(controller: &Arc<Controller>, queue: &WorkQueue<String>) {
     worker::on_change(&controller.deployments, move |change| to.add(meta::key(change.object())));
     let this = Arc::clone(controller);
     let to = queue.clone();
-    worker::on_change(&controller.sets, move |change| {
+    worker::on_later_change(&controller.sets, move |change| {
         if let client::Change::Applied { old: Some(old), .. } = &change {
             this.set_changed(old, &to);
         }
@@ -68,7 +68,7 @@ fn watch(controller: &Arc<Controller>, queue: &WorkQueue<String>) {
     // Only a Recreate rollout depends on pods: it waits until all old ones have terminated.
     let this = Arc::clone(controller);
     let to = queue.clone();
-    worker::on_change(&controller.pods, move |change| {
+    worker::on_later_change(&controller.pods, move |change| {
         let pod = change.object();
         let ended = matches!(change, client::Change::Deleted(_)) || crate::pods::is_finished(pod);
         if !ended {

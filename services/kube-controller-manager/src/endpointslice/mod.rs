@@ -48,7 +48,7 @@ pub async fn run(context: Context) {
     services::watch(&controller.services, &controller.pods, &queue);
     let this = Arc::clone(&controller);
     let to = queue.clone();
-    worker::on_change(&controller.slices, move |change| {
+    worker::on_later_change(&controller.slices, move |change| {
         match &change {
             Change::Applied { new, .. } => this.expectations.observe(new),
             Change::Deleted(slice) => this.expectations.remove(meta::uid(slice)),

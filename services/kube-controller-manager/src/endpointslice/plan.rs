@@ -133,6 +133,7 @@ fn reconcile_family(
     changes: &mut Vec<Change>,
 ) {
     let mut unused: BTreeSet<usize> = (0..slices.len()).collect();
+    let mut missing = Vec::new();
     for (_, (ports, mut desired)) in groups {
         let empty = desired.is_empty();
         let mut kept: Vec<(usize, Vec<Value>)> = Vec::new();
@@ -158,7 +159,14 @@ fn reconcile_family(
         }
         let rest: Vec<Value> = rest.collect();
         let new = rest.chunks(ENDPOINTS_MAX).map(<[Value]>::to_vec).chain(placeholder_missing.then(Vec::new));
-        changes.extend(new.map(|endpoints| Change::Create(created(service, family, &ports, endpoints, now))));
+        missing.extend(new.map(|endpoints| created(service, family, &ports, endpoints, now)));
+    }
+    // As upstream, one with other ports is reused, such as the placeholder. That is one write less for all nodes.
+    for slice in missing {
+        changes.push(match unused.pop_first() {
+            Some(index) => Change::Update(recycled(&slices[index], slice, now)),
+            None => Change::Create(slice),
+        });
     }
     changes.extend(unused.into_iter().map(|index| Change::Delete(Arc::clone(&slices[index]))));
 }
@@ -189,6 +197,14 @@ fn updated(service: &Value, slice: &Value, endpoints: Vec<Value>, now: &str) -> 
     updated["metadata"]["labels"] = labels.into();
     meta::set_annotation(&mut updated, TRIGGER_TIME, now);
     Some(updated)
+}
+
+fn recycled(old: &Value, mut new: Value, now: &str) -> Value {
+    let labels = new["metadata"]["labels"].take();
+    new["metadata"] = old["metadata"].clone();
+    new["metadata"]["labels"] = labels;
+    meta::set_annotation(&mut new, TRIGGER_TIME, now);
+    new
 }
 
 fn created(service: &Value, family: &str, ports: &[Value], endpoints: Vec<Value>, now: &str) -> Value {

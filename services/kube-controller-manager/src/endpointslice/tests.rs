@@ -84,6 +84,11 @@ fn slices_cap_at_100_endpoints_with_minimal_churn() {
     apply(&mut slices, changes);
     assert_eq!(sizes(&slices), [0], "an empty Service keeps one slice");
     assert!(decide(&service, &[], &slices).is_empty());
+
+    let changes = decide(&service, &pods[..1], &slices);
+    assert!(matches!(changes[..], [Change::Update(_)]), "the placeholder is reused: {changes:?}");
+    apply(&mut slices, changes);
+    assert!(sizes(&slices) == [1] && decide(&service, &pods[..1], &slices).is_empty());
 }
 
 #[test]

@@ -14,7 +14,6 @@ use apimachinery::selector::LabelSelector;
 use apimachinery::{meta, tree};
 use client::resource::PODS;
 use client::{Change, Client, Informer, Patch, WorkQueue};
-use futures_util::future::{join_all, try_join_all};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
@@ -22,7 +21,7 @@ use crate::context::Context;
 use crate::error::{Error, ignore_not_found};
 use crate::events::Events;
 use crate::owners;
-use crate::pod_control::PodControl;
+use crate::pod_control::{PodControl, send_all};
 use crate::resource::JOBS;
 use crate::worker::{self, Next};
 use crate::written::Written;
@@ -104,7 +103,7 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
         return Ok(Next::After(left));
     }
     let plan = plan::plan(&job, &pods, Timestamp::now());
-    try_join_all(plan.untrack.iter().map(|pod| controller.release(pod))).await?;
+    send_all(plan.untrack.iter().map(|pod| controller.release(pod)).collect()).await?;
     let deleted = controller.pods.delete(&job, &plan.delete).await;
     let created = controller.pods.create(&job, &plan.create).await;
     if let Some(status) = plan.status {
@@ -116,9 +115,7 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
     for (kind, reason, message) in plan.events {
         controller.events.record(&job, kind, &reason, message);
     }
-    for released in join_all(plan.release.iter().map(|pod| controller.release(pod))).await {
-        released?;
-    }
+    send_all(plan.release.iter().map(|pod| controller.release(pod)).collect()).await?;
     deleted.and(created)?;
     Ok(plan.next.map_or(Next::Done, Next::After))
 }

@@ -2,15 +2,16 @@
 
 mod plan;
 
-use std::collections::HashMap;
+use std::sync::Arc;
 
 use apimachinery::{meta, tree};
 use client::resource::NODES;
-use client::{Patch, WorkQueue};
+use client::{Change, Patch, WorkQueue};
 use parking_lot::Mutex;
 use serde_json::json;
 use tracing::info;
 
+use self::plan::Allocations;
 use crate::context::Context;
 use crate::error::Error;
 use crate::worker::{self, Next};
@@ -23,30 +24,32 @@ pub async fn run(context: Context) {
     }
     let nodes = context.informers.get(NODES);
     nodes.synced().await;
+    let allocations = Arc::new(Mutex::new(Allocations::default()));
     let queue = WorkQueue::new();
-    let to = queue.clone();
-    worker::on_change(&nodes, move |change| to.add(meta::name(change.object()).to_owned()));
-    // Allocations that may not be cached yet. A single worker serializes allocation.
-    let allocated: Mutex<HashMap<String, Vec<String>>> = Mutex::default();
+    {
+        // Locked first, so that the deletion of a listed node is handled after the list.
+        let (mut initial, shared, to) = (allocations.lock(), Arc::clone(&allocations), queue.clone());
+        worker::on_change(&nodes, move |change| match &change {
+            Change::Deleted(node) => shared.lock().release(node),
+            Change::Applied { new, .. } if shared.lock().occupy(new) => {}
+            Change::Applied { new, .. } => to.add(meta::name(new).to_owned()),
+        });
+        nodes.iter().for_each(|node| _ = initial.occupy(&node));
+    }
     let sync = async |name: String| -> Result<Next, Error> {
-        let Some(node) = nodes.get("", &name) else {
-            allocated.lock().remove(&name);
-            return Ok(Next::Done);
+        // Read under the lock, so that the node's deletion is handled after the allocation.
+        let (node, ranges) = {
+            let mut allocations = allocations.lock();
+            let node = nodes.get("", &name).filter(|node| tree::items(node, &["spec", "podCIDRs"]).is_empty());
+            let Some(node) = node else { return Ok(Next::Done) };
+            let ranges = allocations.allocate(&context.cluster_cidrs, &node);
+            (node, ranges)
         };
-        if !tree::items(&node, &["spec", "podCIDRs"]).is_empty() {
-            return Ok(Next::Done);
-        }
-        let taken: Vec<String> = {
-            let allocated = allocated.lock();
-            let others = allocated.iter().filter(|(other, _)| **other != name).flat_map(|(_, ranges)| ranges.clone());
-            nodes.list().iter().flat_map(|n| plan::ranges_of(n)).chain(others).collect()
-        };
-        let Some(ranges) = plan::choose(&context.cluster_cidrs, &taken) else {
+        let Some(ranges) = ranges else {
             let message = format!("Node {name} status is now: CIDRNotAvailable");
             context.events.record(&node, "Normal", "CIDRNotAvailable", message);
             return Err(Error::Object(format!("node {name}: --cluster-cidr is exhausted")));
         };
-        allocated.lock().insert(name.clone(), ranges.clone());
         // The resource version prevents two controller managers from both allocating to this node.
         let version = meta::resource_version(&node);
         let patch =

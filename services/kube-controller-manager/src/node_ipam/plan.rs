@@ -1,41 +1,80 @@
 //! Finds free pod CIDRs. Pure.
 
-use apimachinery::tree;
+use std::collections::{BTreeSet, HashMap};
+
+use apimachinery::{meta, tree};
 use ipnet::IpNet;
 use serde_json::Value;
 
 use crate::config::ClusterCidr;
 
-/// Finds the lowest node-sized subnet that overlaps none of `taken`.
-fn lowest_free(cidr: &ClusterCidr, taken: &[IpNet]) -> Option<IpNet> {
-    let mut subnets = cidr.network.subnets(cidr.node_mask_size).ok()?;
-    let mut taken: Vec<_> = taken.iter().map(|cidr| (cidr.network(), cidr.broadcast())).collect();
-    taken.sort_unstable();
-    let mut taken = taken.into_iter().peekable();
-    // Both ascend, so each range is passed once.
-    subnets.find(|subnet| {
-        while taken.next_if(|(_, end)| *end < subnet.network()).is_some() {}
-        taken.peek().is_none_or(|(start, _)| subnet.broadcast() < *start)
-    })
+/// The pod CIDRs that nodes have, or are being given.
+#[derive(Default)]
+pub struct Allocations {
+    by_uid: HashMap<String, Vec<IpNet>>,
+    /// In the order of their first addresses. With the node's UID, since those that were set by hand may clash.
+    taken: BTreeSet<(IpNet, String)>,
 }
 
-/// Returns the pod CIDRs that are allocated to a node.
-pub fn ranges_of(node: &Value) -> Vec<String> {
-    tree::items(node, &["spec", "podCIDRs"]).iter().filter_map(Value::as_str).map(str::to_owned).collect()
-}
+impl Allocations {
+    /// Notes the CIDRs that a node has. Returns false if there are none.
+    pub fn occupy(&mut self, node: &Value) -> bool {
+        let texts = tree::items(node, &["spec", "podCIDRs"]);
+        let ranges: Vec<IpNet> = texts.iter().filter_map(|text| text.as_str()?.parse().ok()).collect();
+        if !texts.is_empty() {
+            self.set(node, ranges.iter().map(IpNet::trunc).collect());
+        }
+        !texts.is_empty()
+    }
 
-/// Picks a free CIDR of each family, from the first network that has one. Returns `None` if a family is exhausted.
-pub fn choose(networks: &[ClusterCidr], taken: &[String]) -> Option<Vec<String>> {
-    let taken: Vec<IpNet> = taken.iter().filter_map(|text| text.parse().ok()).collect();
-    let is_primary = |cidr: &&ClusterCidr| cidr.network.addr().is_ipv4() == networks[0].network.addr().is_ipv4();
-    let (primary, secondary): (Vec<_>, Vec<_>) = networks.iter().partition(is_primary);
-    let families = [primary, secondary].into_iter().filter(|family| !family.is_empty());
-    families.map(|family| Some(family.into_iter().find_map(|cidr| lowest_free(cidr, &taken))?.to_string())).collect()
+    pub fn release(&mut self, node: &Value) {
+        for range in self.by_uid.remove(meta::uid(node)).unwrap_or_default() {
+            self.taken.remove(&(range, meta::uid(node).to_owned()));
+        }
+    }
+
+    /// Reserves a free CIDR of each family, from the first network that has one. Returns `None` if a family is
+    /// exhausted. A node gets the same again, since a write that failed may have taken effect.
+    pub fn allocate(&mut self, networks: &[ClusterCidr], node: &Value) -> Option<Vec<String>> {
+        let ranges = self.by_uid.get(meta::uid(node)).cloned().or_else(|| self.choose(networks))?;
+        self.set(node, ranges.clone());
+        Some(ranges.iter().map(IpNet::to_string).collect())
+    }
+
+    fn set(&mut self, node: &Value, ranges: Vec<IpNet>) {
+        self.release(node);
+        self.taken.extend(ranges.iter().map(|range| (*range, meta::uid(node).to_owned())));
+        self.by_uid.insert(meta::uid(node).to_owned(), ranges);
+    }
+
+    fn choose(&self, networks: &[ClusterCidr]) -> Option<Vec<IpNet>> {
+        let is_primary = |cidr: &&ClusterCidr| cidr.network.addr().is_ipv4() == networks[0].network.addr().is_ipv4();
+        let (primary, secondary): (Vec<_>, Vec<_>) = networks.iter().partition(is_primary);
+        let families = [primary, secondary].into_iter().filter(|family| !family.is_empty());
+        families.map(|family| family.into_iter().find_map(|cidr| self.lowest_free(cidr))).collect()
+    }
+
+    /// Finds the lowest node-sized subnet that overlaps none that is taken.
+    fn lowest_free(&self, cidr: &ClusterCidr) -> Option<IpNet> {
+        let mut subnets = cidr.network.subnets(cidr.node_mask_size).ok()?;
+        let mut taken = self.taken.iter().map(|(range, _)| range).peekable();
+        // Both ascend, so each range is passed once.
+        subnets.find(|subnet| {
+            while taken.next_if(|range| range.broadcast() < subnet.network()).is_some() {}
+            taken.peek().is_none_or(|range| subnet.broadcast() < range.network())
+        })
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+
+    fn node(uid: &str, ranges: &[&str]) -> Value {
+        json!({"metadata": {"uid": uid}, "spec": {"podCIDRs": ranges}})
+    }
 
     #[test]
     fn allocates_lowest_free_cidr() {
@@ -54,9 +93,11 @@ mod tests {
             ("fd00::/48", &["fd00::/64"], Some("fd00:0:0:1::/64")),
         ];
         for (network, taken, expected) in cases {
-            let taken: Vec<String> = taken.iter().map(|t| (*t).to_owned()).collect();
+            let mut allocations = Allocations::default();
+            assert!(taken.iter().all(|range| allocations.occupy(&node(range, &[range]))));
             let node_mask_size = if network.contains(':') { 64 } else { 24 };
-            let got = choose(&[ClusterCidr { network: network.parse().unwrap(), node_mask_size }], &taken);
+            let networks = [ClusterCidr { network: network.parse().unwrap(), node_mask_size }];
+            let got = allocations.allocate(&networks, &node("new", &[]));
             assert_eq!(got, expected.map(|e| vec![e.to_owned()]), "{network} without {taken:?}");
         }
     }
@@ -65,11 +106,13 @@ mod tests {
     fn a_later_network_serves_when_those_of_its_family_are_full() {
         let networks = [("fd00::/63", 64), ("10.0.0.0/24", 24), ("10.9.0.0/24", 24)]
             .map(|(network, node_mask_size)| ClusterCidr { network: network.parse().unwrap(), node_mask_size });
-        let mut taken = Vec::new();
-        for expected in [["fd00::/64", "10.0.0.0/24"], ["fd00:0:0:1::/64", "10.9.0.0/24"]] {
-            taken.extend(choose(&networks, &taken).unwrap());
-            assert!(taken.ends_with(&expected.map(str::to_owned)), "{taken:?}");
-        }
-        assert_eq!(choose(&networks, &taken), None);
+        let mut allocations = Allocations::default();
+        let mut allocate = |uid| allocations.allocate(&networks, &node(uid, &[])).unwrap_or_default().join(" ");
+        let (first, second) = ("fd00::/64 10.0.0.0/24", "fd00:0:0:1::/64 10.9.0.0/24");
+        assert_eq!(["a", "b", "c", "b"].map(&mut allocate), [first, second, "", second]);
+        assert!(!allocations.occupy(&node("b", &[])), "a stale node keeps its reservation");
+        allocations.release(&node("a", &[]));
+        assert_eq!(allocations.allocate(&networks, &node("c", &[])).unwrap().join(" "), first);
+        assert_eq!(allocations.allocate(&networks, &node("d", &[])), None);
     }
 }

@@ -104,16 +104,21 @@ pub async fn run(context: Context) {
         if let Change::Applied { new, .. } = &change
             && meta::namespace(new) == NODE_LEASE_NAMESPACE
         {
+            // Within its grace a node has a timer, which finds the new heartbeat.
+            let shortest = this.grace.min(plan::STARTUP_GRACE_PERIOD);
+            let has_timer =
+                this.last_heartbeat.lock().get(meta::name(new)).is_some_and(|at| at.elapsed() < shortest / 2);
             this.observe_lease(new);
-            // A sync is cheap and resets the node's grace period timer.
-            to.add(meta::name(new).to_owned());
+            if !has_timer {
+                to.add(meta::name(new).to_owned());
+            }
         }
     });
     worker::run("node-lifecycle", queue, WORKERS, |name| sync(&controller, name)).await;
 }
 
 async fn sync(controller: &Controller, name: String) -> Result<Next, Error> {
-    let Some(node) = controller.nodes.get("", &name) else {
+    let Some(mut node) = controller.nodes.get("", &name) else {
         controller.last_heartbeat.lock().remove(&name);
         controller.lease_versions.lock().remove(&name);
         controller.marked.lock().remove(&name);
@@ -123,7 +128,6 @@ async fn sync(controller: &Controller, name: String) -> Result<Next, Error> {
     let silence = controller.outage.lock().map_or(silence, |at| at.elapsed().min(silence));
     let left = plan::grace(&node, controller.grace).saturating_sub(silence);
     let now = Timestamp::now();
-    let mut node = Value::clone(&node);
     if left.is_zero()
         && let Some(conditions) = plan::unknown_conditions(&node, now)
     {
@@ -142,7 +146,7 @@ async fn sync(controller: &Controller, name: String) -> Result<Next, Error> {
         let patch = Patch::Strategic(json!({"status": {"conditions": conditions}}));
         let patched = controller.noting_outage(controller.client.patch(NODES, None, &name, Some("status"), &patch));
         match ignore_not_found(patched.await)? {
-            Some(patched) => node = patched,
+            Some(patched) => node = Arc::new(patched),
             None => return Ok(Next::Done),
         }
         controller.events.record(&node, "Normal", "NodeNotReady", format!("Node {name} status is now: NodeNotReady"));

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::zones::Eviction;
 
 /// Grace period for a node that has never posted a status and may still be booting.
-const STARTUP_GRACE_PERIOD: Duration = Duration::from_secs(60);
+pub const STARTUP_GRACE_PERIOD: Duration = Duration::from_secs(60);
 
 const NOT_READY: &str = "node.kubernetes.io/not-ready";
 const UNREACHABLE: &str = "node.kubernetes.io/unreachable";

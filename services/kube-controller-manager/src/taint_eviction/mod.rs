@@ -45,16 +45,7 @@ pub async fn run(context: Context) {
     let queue = WorkQueue::new();
     let this = Arc::clone(&controller);
     let to = queue.clone();
-    worker::on_change(&controller.nodes, move |change| {
-        let Change::Applied { old, new } = &change else { return };
-        let before = old.as_ref().map(|old| plan::no_execute_taints(old)).unwrap_or_default();
-        if plan::no_execute_taints(new) != before {
-            index::find(&this.pods, Key::Node(meta::name(new))).for_each(|pod| to.add(meta::key(&pod)));
-        }
-    });
-    let this = Arc::clone(&controller);
-    let to = queue.clone();
-    worker::on_change(&controller.pods, move |change| match &change {
+    worker::on_later_change(&controller.pods, move |change| match &change {
         Change::Deleted(pod) => {
             this.scheduled.lock().remove(meta::uid(pod));
         }
@@ -63,6 +54,16 @@ pub async fn run(context: Context) {
             if old.as_ref().is_none_or(|old| placed(old) != placed(new)) {
                 to.add(meta::key(new));
             }
+        }
+    });
+    // This finds the earlier pods of tainted nodes, so it must come second.
+    let this = Arc::clone(&controller);
+    let to = queue.clone();
+    worker::on_change(&controller.nodes, move |change| {
+        let Change::Applied { old, new } = &change else { return };
+        let before = old.as_ref().map(|old| plan::no_execute_taints(old)).unwrap_or_default();
+        if plan::no_execute_taints(new) != before {
+            index::find(&this.pods, Key::Node(meta::name(new))).for_each(|pod| to.add(meta::key(&pod)));
         }
     });
     worker::run("taint-eviction", queue, WORKERS, |key| sync(&controller, key)).await;
