@@ -1,15 +1,16 @@
 //! What the services of a node are sent about other Nodes and Services, and the priority level in which they ask.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use client::resource::{ENDPOINTSLICES, NODES, PODS, SECRETS};
-use client::{Client, Patch, WatchParams};
+use client::resource::{ENDPOINTSLICES, EVENTS, NODES, PODS, SECRETS};
+use client::{Client, ListParams, Patch, WatchParams};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use super::session::Server;
+use crate::support::hollow::create_all;
 use crate::support::stack::Stack;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -47,11 +48,17 @@ pub async fn run(stack: Stack) -> Result<()> {
     admin.patch(NODES, None, "a", Some("status"), &Patch::Merge(heartbeat)).await?;
     let announcement = json!({"metadata": {"annotations": {(node_services::POD_NETWORK_ANNOTATION): "{}"}}});
     admin.patch(NODES, None, "b", None, &Patch::Merge(announcement)).await?;
-    let next = next().await?;
-    ensure!(next["metadata"]["name"] == "b", "an update of a status was sent: {next}");
+    let seen = next().await?;
+    ensure!(seen["metadata"]["name"] == "b", "an update of a status was sent: {seen}");
+
+    let ready = json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}});
+    admin.patch(NODES, None, "a", Some("status"), &Patch::Merge(ready.clone())).await?;
+    let seen = next().await?;
+    ensure!(seen["status"]["conditions"] == ready["status"]["conditions"], "{seen}");
 
     watch_proxy(&stack).await?;
     one_object(&stack).await?;
+    linger(&stack).await?;
 
     let is_classified = async {
         loop {
@@ -116,6 +123,23 @@ async fn one_object(stack: &Stack) -> Result<()> {
     ensure!(resume("a").await??, "another event came first");
     let missed = resume("b").await?;
     ensure!(missed.as_ref().is_err_and(|error| error.status().is_some_and(|it| it.code == 410)), "{missed:?}");
+    Ok(())
+}
+
+/// From 100 nodes on, each Event of a kubelet waits for the end of a period of 50 ms, and is then stored as any other.
+async fn linger(stack: &Stack) -> Result<()> {
+    let (admin, kubelet) = (stack.client()?, stack.client_as("system:node:a", "system:nodes")?);
+    let node = |number| (NODES, None, json!({"metadata": {"name": format!("crowd-{number}")}}));
+    create_all(std::slice::from_ref(&admin), 100, node).await?;
+    // A consistent list waits for the cache, which the server counts.
+    admin.list(NODES, None, &ListParams::default()).await?;
+    let begun = Instant::now();
+    for name in (0..11).map(|number| format!("a.{number}")) {
+        let event = json!({"metadata": {"name": name}, "involvedObject": {"kind": "Node", "name": "a"}});
+        let created = kubelet.create(EVENTS, Some("default"), &event).await?;
+        ensure!(admin.get(EVENTS, Some("default"), &name).await? == created, "{created}");
+    }
+    ensure!(begun.elapsed() >= Duration::from_millis(500), "11 Events took only {:?}", begun.elapsed());
     Ok(())
 }
 

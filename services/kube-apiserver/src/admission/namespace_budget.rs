@@ -27,6 +27,8 @@ const BUDGETS: [(&str, &str, usize, usize); 9] = [
     ("networking.k8s.io", "networkpolicies", 4, 16),
     ("resource.k8s.io", "resourceclaims", 4, 128),
 ];
+/// What each node adds to the budget for pods: three ordinary ones, since a DaemonSet grows with the cluster.
+const PODS_FOR_EACH_NODE: usize = 512 << 10;
 /// The weight that may be written to a namespace in a second.
 const RATE: usize = 4 << 20;
 /// The API groups that count toward [`RATE`] besides [`BUDGETS`]: workloads, and what the gateway reads.
@@ -80,7 +82,8 @@ impl Plugin for NamespaceBudget {
             {
                 return refuse(figures);
             }
-            let [one, all] = [one << 20, all << 20].map(|limit| factor.times(limit));
+            let [one, all] =
+                [one << 20, grown(plural, all, cx.state.storage.node_count())].map(|limit| factor.times(limit));
             // Far from the limits, a cache that lags is good enough.
             let roughly = cx.state.storage.cache(request.resource).weight(request.namespace);
             if new <= one && roughly + new <= all / 2 {
@@ -101,6 +104,11 @@ impl Plugin for NamespaceBudget {
             refuse(figures)
         })
     }
+}
+
+/// Returns the budget of a resource in bytes, from its row's MiB.
+fn grown(plural: &str, all: usize, nodes: usize) -> usize {
+    (all << 20) + if plural == "pods" { nodes * PODS_FOR_EACH_NODE } else { 0 }
 }
 
 /// Whether a write counts toward the rates. The cluster's own components are exempt: they work for all namespaces.
@@ -166,5 +174,14 @@ mod tests {
             assert_eq!(excess_parts(&pod, None, Factor::of(None)).is_some(), refused);
             assert_eq!(excess_parts(&pod, Some(&pod), Factor::of(None)), None);
         }
+    }
+
+    #[test]
+    fn a_namespace_holds_upstreams_3000_pods_and_a_daemon_set_on_5000_nodes() {
+        const POD: usize = 155 << 10;
+        let budget = |row: &str, nodes| BUDGETS.iter().find(|it| it.1 == row).map(|it| grown(row, it.3, nodes));
+        assert!(budget("pods", 5000) >= Some((3000 + 5000) * POD));
+        assert_eq!(budget("pods", 0), Some(768 << 20));
+        assert_eq!(budget("services", 5000), budget("services", 0));
     }
 }

@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use api_resources::errors::ApiError;
-use nix::time::ClockId;
+use daemon::clock::thread_time;
 use node_services::budget::Factor;
 
 use super::is_enabled;
@@ -80,8 +80,4 @@ impl Write {
         let cost = time.mul_f64(1e6 / factor.times(*SHARE) as f64);
         self.state.admission.processor_shares.charge(&self.namespace, cost, Instant::now());
     }
-}
-
-fn thread_time() -> Duration {
-    ClockId::CLOCK_THREAD_CPUTIME_ID.now().map_or(Duration::ZERO, Duration::from)
 }

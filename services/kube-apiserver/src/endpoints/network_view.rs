@@ -148,7 +148,7 @@ impl View {
     /// Encodes a batch of events, without those that change nothing in the view, like most updates of a status, and
     /// with only the last state of an object that changes often.
     pub fn frames<'a>(&self, events: impl Iterator<Item = (&'a Event, EventKind)>) -> Vec<Frame> {
-        let mut sent: Vec<Option<(EventKind, &Stored, i64)>> = Vec::new();
+        let mut sent: Vec<Option<(EventKind, &Stored, &Event)>> = Vec::new();
         let mut places: HashMap<(&str, &str), usize> = HashMap::new();
         for (event, mut kind) in events {
             let (old, new) = (event.previous.as_deref(), event.object.as_deref());
@@ -160,9 +160,11 @@ impl View {
             if let Some((first, ..)) = earlier.filter(|_| kind == EventKind::Modified).and_then(|at| sent[at].take()) {
                 kind = first;
             }
-            sent.push(Some((kind, object, event.revision)));
+            sent.push(Some((kind, object, event)));
         }
-        sent.into_iter().flatten().map(|(kind, object, revision)| self.frame(kind, object, revision)).collect()
+        let frame =
+            |(kind, object, event): (_, _, &Event)| event.view_frame(kind, || self.frame(kind, object, event.revision));
+        sent.into_iter().flatten().map(frame).collect()
     }
 
     fn frame(&self, kind: EventKind, object: &Stored, revision: i64) -> Frame {

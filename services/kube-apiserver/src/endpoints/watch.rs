@@ -21,7 +21,7 @@ use crate::transport::{body, respond};
 use api_resources::errors::{ApiError, FieldError};
 use api_resources::resource::Resource;
 use api_resources::{ordered, protobuf};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use daemon::Shutdown;
 use futures_util::StreamExt;
 use rand::Rng;
@@ -40,11 +40,11 @@ const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
 const BOOKMARK_BEFORE_END: Duration = Duration::from_secs(2);
 /// Parts smaller than this many bytes are coalesced; larger ones are sent without copying.
 const CHUNK_SIZE: usize = 64 * 1024;
-/// A node's pause between two batches, for each watcher of the same scope. Sending costs by the write rather than by
-/// the event, and this limits the writes for what all nodes watch to 1,000 a second, up to that many nodes.
-const PAUSE_PER_WATCHER: Duration = Duration::from_millis(1);
-/// A pause is left out if it would be shorter, and is never longer than the sync period of upstream's kube-proxy.
-const PAUSES: RangeInclusive<Duration> = Duration::from_millis(50)..=Duration::from_secs(1);
+/// A node's pause between two batches, for each watcher of the same scope that one thread serves. Sending costs by the
+/// write rather than by the event, and this limits what all nodes watch to 500 writes a second on each thread.
+const PAUSE_PER_WATCHER: Duration = Duration::from_millis(2);
+/// A pause is left out if it would be shorter, and is never longer than upstream's SLO for the start of a pod.
+const PAUSES: RangeInclusive<Duration> = Duration::from_millis(50)..=Duration::from_secs(5);
 /// Up to this many watchers each encode an event for themselves, which is cheaper than keeping a copy in the history.
 const FEW_WATCHERS: usize = 4;
 /// A restore takes objects back to older revisions, and makes the store's leap by ten times this.
@@ -292,8 +292,8 @@ fn next_bookmark(now: Instant, deadline: Instant) -> Instant {
 }
 
 /// Returns the time for which events are collected after some were sent. One after a quiet time is sent at once.
-fn pause(watchers: usize) -> Option<Duration> {
-    let pause = PAUSE_PER_WATCHER.saturating_mul(watchers.try_into().unwrap_or(u32::MAX));
+fn pause(watchers: usize, threads: usize) -> Option<Duration> {
+    let pause = PAUSE_PER_WATCHER.saturating_mul((watchers / threads).try_into().unwrap_or(u32::MAX));
     (pause >= *PAUSES.start()).then(|| pause.min(*PAUSES.end()))
 }
 
@@ -376,8 +376,10 @@ impl Watcher {
             self.reached = self.reached.max(batch.reached);
             let chunks = self.encode(&batch);
             // Also after events that it does not see, such as most updates of Nodes: they too wake all nodes.
-            let pause = pause(batch.watchers).filter(|_| self.is_node && !batch.more && !batch.events.is_empty());
-            self.paused_until = pause.map(|pause| Instant::now() + pause);
+            if self.is_node && !batch.more && !batch.events.is_empty() {
+                let threads = tokio::runtime::Handle::current().metrics().num_workers();
+                self.paused_until = pause(batch.watchers, threads).map(|pause| Instant::now() + pause);
+            }
             if !chunks.is_empty() {
                 return Some(chunks);
             }
@@ -516,22 +518,9 @@ impl Watcher {
 
 /// Coalesces adjacent small parts. Other parts are not copied.
 fn coalesce(parts: impl IntoIterator<Item = Bytes>) -> Vec<Bytes> {
-    let mut parts = parts.into_iter().filter(|part| !part.is_empty()).peekable();
-    let mut chunks = Vec::new();
-    while let Some(first) = parts.next() {
-        let small = |next: &Bytes| first.len() < CHUNK_SIZE && next.len() < CHUNK_SIZE;
-        let Some(second) = parts.next_if(small) else {
-            chunks.push(first);
-            continue;
-        };
-        let mut chunk = BytesMut::from(&*first);
-        chunk.extend_from_slice(&second);
-        while let Some(next) = parts.next_if(small) {
-            chunk.extend_from_slice(&next);
-        }
-        chunks.push(chunk.freeze());
-    }
-    chunks
+    let parts: Vec<Bytes> = parts.into_iter().filter(|part| !part.is_empty()).collect();
+    let runs = parts.chunk_by(|one, next| one.len() < CHUNK_SIZE && next.len() < CHUNK_SIZE);
+    runs.map(|run| if let [one] = run { one.clone() } else { run.concat().into() }).collect()
 }
 
 fn supports_protobuf(target: &Target) -> bool {
@@ -544,7 +533,9 @@ mod tests {
 
     #[test]
     fn only_a_crowd_of_watchers_is_paced() {
-        let millis = [1, 49, 50, 400, 100_000].map(|watchers| pause(watchers).map(|pause| pause.as_millis()));
-        assert_eq!(millis, [None, None, Some(50), Some(400), Some(1000)]);
+        let cases = [(49, 2, 0), (50, 2, 50), (1000, 2, 1000), (20_000, 2, 5000), (300, 16, 0), (5000, 16, 624)];
+        for (watchers, threads, millis) in cases {
+            assert_eq!(pause(watchers, threads).unwrap_or_default().as_millis(), millis, "{watchers} on {threads}");
+        }
     }
 }

@@ -2,7 +2,7 @@
 //! impersonation, priority and fairness, authorization, then the endpoint.
 
 use super::long_running::Bearer;
-use super::{routes, streamed_list};
+use super::{linger, routes, streamed_list};
 use crate::admission::{processor_share, quota};
 use crate::aggregator::{Forward, Server};
 use crate::audit::{Record, RequestMetadata};
@@ -178,7 +178,8 @@ async fn chain(
         state,
     };
     let needs_authorization = impersonate(&mut call).await?;
-    // Before it takes a seat, which other namespaces need.
+    // Both wait before they take a seat, which others need.
+    linger::wait(&call).await;
     let write = processor_share::Write::delay(&call).await;
     let Ok(seat) = acquire_seat(&call, &mut request_state.class).await else {
         request_state.terminated = true;

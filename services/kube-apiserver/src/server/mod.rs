@@ -6,6 +6,7 @@
 mod activity;
 mod handler;
 mod health;
+mod linger;
 mod listener;
 mod long_running;
 mod metrics;

@@ -445,6 +445,11 @@ impl Storage {
         }
     }
 
+    /// Returns the number of Nodes, or 0 before they are cached.
+    pub fn node_count(&self) -> usize {
+        self.builtin("", "v1", "nodes").and_then(|res| self.running(res)).map_or(0, |nodes| nodes.len())
+    }
+
     /// Tells whether any watch cache is [cut off](Cacher::is_cut_off) from the store.
     pub fn is_cut_off(&self) -> bool {
         self.0.caches.lock().values().any(|cacher| cacher.is_cut_off())

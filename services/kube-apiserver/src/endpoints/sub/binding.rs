@@ -4,7 +4,7 @@ use super::super::update::ensure_namespace;
 use super::super::{Target, decode, encode};
 use crate::admission::{self, AdmissionRequest, Operation};
 use crate::context::Call;
-use crate::storage::{self, Preconditions};
+use crate::storage::{self, Preconditions, Storage, Swap};
 use crate::transport::body::{Request, Response};
 use crate::transport::respond;
 use api_resources::errors::{ApiError, FieldError};
@@ -29,13 +29,24 @@ pub async fn create(call: &Call, target: &Target, request: Request) -> Result<Re
     let bind = |pod: Value| bound(&target.res, pod, &binding, &node, &call.now);
     if dry_run {
         bind(super::super::read::find(call, target).await?.object())?;
-    } else {
+    } else if !bind_cached(&call.state.storage, target, bind).await? {
         let any = Preconditions::default();
         call.state.storage.guaranteed_update(&target.res, &target.namespace, &target.name, &any, bind).await?;
     }
     let status = json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201});
     encode::audit_status(call, &status);
     Ok(respond::json(201, &status))
+}
+
+/// Spares a read of the store, since the scheduler has its pod from the watch cache. Returns false if that will not do.
+async fn bind_cached(
+    storage: &Storage,
+    pod: &Target,
+    bind: impl FnOnce(Value) -> Result<Value, ApiError>,
+) -> Result<bool, ApiError> {
+    let Some(cached) = storage.peek(&pod.res, &pod.namespace, &pod.name) else { return Ok(false) };
+    let Ok(bound) = bind(cached.object()) else { return Ok(false) };
+    Ok(matches!(storage.swap(&pod.res, bound, cached.revision).await?, Swap::Done(_)))
 }
 
 /// Resolves the pod from the path, or from the body for the legacy `bindings` resource.

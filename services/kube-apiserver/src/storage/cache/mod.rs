@@ -70,6 +70,7 @@ pub struct Event {
     tombstone: OnceLock<Box<Stored>>,
     frames: [OnceLock<Bytes>; 3],
     messages: [OnceLock<Bytes>; 3],
+    views: [OnceLock<Bytes>; 3],
     at: Instant,
     /// Bytes retained by this event alone.
     size: AtomicUsize,
@@ -85,8 +86,8 @@ impl Event {
         at: Instant,
         held: Arc<AtomicUsize>,
     ) -> Arc<Self> {
-        let (tombstone, frames, messages, size) = Default::default();
-        let event = Self { revision, object, previous, tombstone, frames, messages, at, size, held };
+        let (tombstone, frames, messages, views, size) = Default::default();
+        let event = Self { revision, object, previous, tombstone, frames, messages, views, at, size, held };
         // The new state is in the cache anyway. Once replaced, it is charged to the next event as `previous`.
         event.charge(OVERHEAD + event.previous.as_ref().map_or(0, |previous| previous.size()));
         Arc::new(event)
@@ -137,6 +138,11 @@ impl Event {
             let [head, tail] = protobuf::watch_framing(kind.name(), &res.api_version(), res.kind(), message.len());
             Some([head.into(), message, tail.into()])
         })
+    }
+
+    /// Returns the event as `make` encodes it in its resource's view for nodes.
+    pub fn view_frame(&self, kind: EventKind, make: impl FnOnce() -> Frame) -> Frame {
+        self.joined(&self.views[kind as usize], || Some(make())).unwrap_or_default()
     }
 
     /// Concatenates and caches a frame, unless its object is large.
