@@ -63,6 +63,9 @@ pub struct Options {
     /// After creating the pods, replay incidents that brought large clusters down, instead of the other phases.
     #[arg(long)]
     incidents: bool,
+    /// Stop after the restart, without the rescaling, update and deletion. They take longer than the creation.
+    #[arg(long, conflicts_with = "incidents")]
+    create_only: bool,
     /// Seconds after which a silent node is given up. The period of Leases and the length of incidents follow it.
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u64).range(10..=600))]
     grace: u64,
@@ -113,13 +116,15 @@ pub async fn run(options: Options) -> Result<()> {
     report.restart("kube-");
     test.resume().await?;
     report.phase("restart", &test.stack);
-    test.rescale().await?;
-    report.phase("rescale", &test.stack);
-    test.update().await?;
-    report.phase("update", &test.stack);
-    test.delete().await?;
-    report.phase("delete", &test.stack);
-    report.read_latencies(&test.admin).await?;
+    if !options.create_only {
+        test.rescale().await?;
+        report.phase("rescale", &test.stack);
+        test.update().await?;
+        report.phase("update", &test.stack);
+        test.delete().await?;
+        report.phase("delete", &test.stack);
+        report.read_latencies(&test.admin).await?;
+    }
     report.finish(&test.admin).await
 }
 
@@ -160,6 +165,8 @@ impl Test {
             self.admin.create(NAMESPACES, None, &namespace).await?;
         }
         self.admin.create(DAEMONSETS, Some(workloads::FIRST_NAMESPACE), &workloads::daemon_set(self.nodes, 1)).await?;
+        // Its pods would otherwise come on top of the pace, and count as the progress of others.
+        self.until("the DaemonSet's pods", async || Ok(self.running() == self.nodes)).await?;
         let create = async |workload: &Workload| {
             for (resource, object) in workload.objects() {
                 self.admin.create(resource, Some(&workload.namespace), &object).await?;
@@ -202,7 +209,8 @@ impl Test {
 
     /// Starts the control plane, and waits until it has bound the pod of a new Deployment.
     async fn resume(&mut self) -> Result<()> {
-        self.stack.run_api().await?;
+        self.stack.spawn_api()?;
+        self.until("a ready API server", async || Ok(self.admin.get_text("/readyz").await.map(|_| true)?)).await?;
         self.start_components()?;
         let late = Workload::single("late");
         for (resource, object) in late.objects() {

@@ -112,8 +112,9 @@ impl Report {
         for (what, (seconds, series), limit) in &slos {
             println!("{what} takes up to {seconds:.2} s at the 99th percentile (SLO: {limit} s) {series}");
         }
+        // Those of Nodes are in this namespace. The others are a million.
         let params = ListParams { field_selector: "reason=NodeNotReady".to_owned(), ..ListParams::default() };
-        let lost = admin.list(EVENTS, None, &params).await?.items.len();
+        let lost = admin.list(EVENTS, Some("default"), &params).await?.items.len();
         ensure!(lost == 0, "{lost} Events say that a node was not ready");
         ensure!(slos.iter().all(|(_, (seconds, _), limit)| seconds <= limit), "an SLO was missed");
         Ok(())

@@ -214,9 +214,14 @@ impl Stack {
 
     /// Starts the API server, or restarts it after [`Self::stop_api`].
     pub async fn run_api(&mut self) -> Result<()> {
-        let (corten, arguments) = self.api.clone();
-        self.spawn(&corten, "kube-apiserver", &arguments)?;
+        self.spawn_api()?;
         self.ready(&self.client()?).await
+    }
+
+    /// Like [`Self::run_api`], without waiting until it is ready.
+    pub fn spawn_api(&mut self) -> Result<()> {
+        let (corten, arguments) = self.api.clone();
+        self.spawn(&corten, "kube-apiserver", &arguments)
     }
 
     /// Replaces the API server with that of `programs`, on the same store and with the same flags.
