@@ -213,8 +213,8 @@ async fn serve(
     let listener = TcpListener::bind(address).await.map_err(|error| format!("{address}: {error}"))?;
     let port = server::serve_port(listener, tls, client, Arc::clone(&routes), shutdown.clone());
     tasks.spawn(task::lasting("port", port));
-    let socket = server::bind_socket(telemetry_api::SOCKET.as_ref())?;
-    tasks.spawn(task::lasting("socket", server::serve_socket(socket, routes)));
+    let serve = move |stream| server::serve_socket(stream, Arc::clone(&routes));
+    tasks.spawn(task::lasting("socket", daemon::accept::unix(telemetry_api::SOCKET.as_ref(), serve)?));
     Ok(())
 }
 

@@ -1,13 +1,19 @@
-//! The TLS accept loop that every server shares: one task per connection, handshakes off the accepting task.
+//! The accept loops that all servers share: one task per connection, handshakes off the accepting task.
 
+use std::fs::Permissions;
 use std::net::SocketAddr;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use rustls_pki_types::CertificateDer;
+use tokio::net::{UnixListener, UnixStream};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
+use crate::backoff::Backoff;
+use crate::fs::{remove_if_exists, with_path};
 use crate::socket::{Listener, Socket};
 use crate::{Shutdown, task};
 
@@ -69,6 +75,36 @@ pub(crate) async fn handshakes<S, F>(
             }
         }));
     }
+}
+
+/// Opens a Unix socket for this user alone, and returns the endless loop that runs `serve` for each connection.
+///
+/// # Errors
+/// The socket cannot be made. One that an earlier run has left is replaced.
+pub fn unix<S, F>(path: &Path, serve: S) -> std::io::Result<impl Future<Output = ()> + use<S, F>>
+where
+    S: Fn(UnixStream) -> F,
+    F: Future<Output = ()> + Send + 'static,
+{
+    remove_if_exists(path)?;
+    let listener = UnixListener::bind(path).map_err(with_path(path))?;
+    std::fs::set_permissions(path, Permissions::from_mode(0o600)).map_err(with_path(path))?;
+    Ok(async move {
+        let mut backoff = Backoff::default();
+        loop {
+            match listener.accept().await {
+                Ok((stream, _)) => {
+                    backoff.reset();
+                    tokio::spawn(task::isolated(serve(stream)));
+                }
+                // Out of descriptors: wait for connections to end rather than spin.
+                Err(error) => {
+                    tracing::warn!(%error, "failed to accept");
+                    tokio::time::sleep(backoff.next_delay()).await;
+                }
+            }
+        }
+    })
 }
 
 /// The client's end-entity certificate in DER, if the handshake has verified one.

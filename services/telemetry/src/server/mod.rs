@@ -5,16 +5,12 @@ mod routes;
 mod turns;
 
 use std::convert::Infallible;
-use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
 use std::sync::Arc;
 
 use client::Client;
-use daemon::backoff::Backoff;
-use daemon::fs::with_path;
+use daemon::Shutdown;
 use daemon::secure_serving::SecureServing;
 use daemon::web::{self, Body};
-use daemon::{Shutdown, task};
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Request, StatusCode};
 use hyper::body::Incoming;
@@ -22,7 +18,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, UnixListener};
+use tokio::net::{TcpListener, UnixStream};
 
 use access::Access;
 pub use routes::Routes;
@@ -57,29 +53,13 @@ pub async fn serve_port(
     .await;
 }
 
-/// Opens a socket that only root can use.
-pub fn bind_socket(path: &Path) -> std::io::Result<UnixListener> {
-    daemon::fs::remove_if_exists(path)?;
-    let listener = UnixListener::bind(path).map_err(with_path(path))?;
-    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600)).map_err(with_path(path))?;
-    Ok(listener)
-}
-
-pub async fn serve_socket(listener: UnixListener, routes: Arc<Routes>) {
-    let mut backoff = Backoff::default();
-    loop {
-        let Ok((stream, _)) = listener.accept().await.inspect_err(|error| tracing::warn!(%error, "failed to accept"))
-        else {
-            tokio::time::sleep(backoff.next_delay()).await;
-            continue;
-        };
-        backoff.reset();
-        let routes = Arc::clone(&routes);
-        tokio::spawn(task::isolated(serve(stream, move |request| {
-            let (routes, (head, body)) = (Arc::clone(&routes), request.into_parts());
-            async move { routes.answer(head, body).await }
-        })));
-    }
+/// Serves a connection to the socket, which only root can use.
+pub async fn serve_socket(stream: UnixStream, routes: Arc<Routes>) {
+    serve(stream, move |request| {
+        let (routes, (head, body)) = (Arc::clone(&routes), request.into_parts());
+        async move { routes.answer(head, body).await }
+    })
+    .await;
 }
 
 async fn serve<F>(stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static, handle: impl Fn(Request<Incoming>) -> F)

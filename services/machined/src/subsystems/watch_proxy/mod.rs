@@ -7,16 +7,12 @@
 mod feeds;
 
 use std::convert::Infallible;
-use std::fs::Permissions;
-use std::os::unix::fs::PermissionsExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use bytes::Bytes;
 use client::watch_proxy::{SOCKET, UNREACHABLE};
 use client::{Client, Status};
-use daemon::task;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use http::{Request, Response, StatusCode, Uri, header};
@@ -25,7 +21,7 @@ use hyper::body::{Frame, Incoming};
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use tokio::io::AsyncBufReadExt as _;
-use tokio::net::{UnixListener, UnixStream};
+use tokio::net::UnixStream;
 use tokio_util::io::StreamReader;
 
 use self::feeds::{Event, Events, Feeds, Lines};
@@ -48,31 +44,11 @@ struct Proxy {
 pub(crate) async fn run(machine: Arc<Machine>) {
     let proxy = Proxy { kubeconfig: machine.paths.at(KUBECONFIG), client: OnceLock::new(), feeds: Arc::default() };
     let proxy = Arc::new(proxy);
-    let listener = match bind(&machine.paths.at(SOCKET)) {
-        Ok(listener) => listener,
-        Err(error) => {
-            tracing::warn!("{SOCKET}: {error}. Each service watches by itself.");
-            return std::future::pending().await;
-        }
-    };
-    loop {
-        match listener.accept().await {
-            Ok((stream, _)) => drop(tokio::spawn(task::isolated(Arc::clone(&proxy).serve(stream)))),
-            Err(error) => {
-                // Out of descriptors: wait for connections to end rather than spin.
-                tracing::warn!("watch proxy: {error}");
-                tokio::time::sleep(Duration::from_millis(100)).await;
-            }
-        }
+    match daemon::accept::unix(&machine.paths.at(SOCKET), move |stream| Arc::clone(&proxy).serve(stream)) {
+        Ok(serving) => serving.await,
+        Err(error) => tracing::warn!("{error}. Each service watches by itself."),
     }
-}
-
-fn bind(path: &Path) -> std::io::Result<UnixListener> {
-    // An earlier run may have left it.
-    let _ = std::fs::remove_file(path);
-    let listener = UnixListener::bind(path)?;
-    std::fs::set_permissions(path, Permissions::from_mode(0o600))?;
-    Ok(listener)
+    std::future::pending::<()>().await;
 }
 
 impl Proxy {
