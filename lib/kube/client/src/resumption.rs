@@ -3,6 +3,8 @@
 //! When an API server restarts, each of thousands of nodes has dozens of watches to resume. Were they all to ask, and
 //! to ask again while it starts, it would be busy refusing them, and Leases would wait behind them.
 
+use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use daemon::backoff::jitter;
@@ -10,12 +12,18 @@ use tokio::sync::Mutex;
 
 use crate::error::Error;
 
-/// The time for which no watch resumes after one has found the server away or busy.
+/// The time for which no watch of a resource resumes after one has found the server away or busy. From the second such
+/// answer in a row it holds for all resources: one alone may be a cache that is not ready.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// Serves those that wait in the order of their arrival.
 #[derive(Default)]
-pub(crate) struct Resumptions(Mutex<()>);
+pub(crate) struct Resumptions {
+    /// The turn within each resource, by its plural.
+    resources: parking_lot::Mutex<HashMap<String, Arc<Mutex<()>>>>,
+    /// The turn among the resources, and what the last answer said.
+    was_busy: Mutex<bool>,
+}
 
 impl Resumptions {
     /// Sends a request, in its turn if it resumes a watch. A new watch goes at once, since a pod may wait for it.
@@ -28,9 +36,14 @@ impl Resumptions {
         if !has("watch=true") || !has("resourceVersion=") {
             return request.await;
         }
-        let _turn = self.0.lock().await;
+        let plural = path.split('?').next().and_then(|path| path.rsplit('/').next()).unwrap_or_default();
+        let resource = Arc::clone(self.resources.lock().entry(plural.to_owned()).or_default());
+        let _of_resource = resource.lock().await;
+        let mut was_busy = self.was_busy.lock().await;
         let outcome = request.await;
-        if outcome.as_ref().is_err_and(|error| error.status().is_none_or(|status| matches!(status.code, 429 | 503))) {
+        let is_busy = outcome.as_ref().is_err_and(|error| error.status().is_none_or(|it| matches!(it.code, 429 | 503)));
+        let _of_all = std::mem::replace(&mut *was_busy, is_busy).then_some(was_busy);
+        if is_busy {
             tokio::time::sleep(jitter(PAUSE, 0.5)).await;
         }
         outcome
@@ -65,6 +78,24 @@ mod tests {
             };
             join_all([(); 2].map(|()| resumptions.send(path, request()))).await;
             assert_eq!(second.get(), expected, "{path} with {code}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn one_busy_resource_holds_up_no_other_but_two_do() {
+        for (busy, is_held_up) in [(&["secrets"][..], false), (&["secrets", "pods"], true)] {
+            let (resumptions, begun) = (Resumptions::default(), Instant::now());
+            let resume = async |plural: &str| {
+                let refusal = Error::Api(Box::new(Status { code: 429, ..Status::default() }));
+                let request = async {
+                    sleep(Duration::from_millis(1)).await;
+                    if busy.contains(&plural) { Err(refusal) } else { Ok(()) }
+                };
+                let outcome = resumptions.send(&format!("/{plural}?watch=true&resourceVersion=7"), request).await;
+                outcome.ok().map(|()| begun.elapsed())
+            };
+            let served = join_all(["secrets", "pods", "configmaps"].repeat(50).into_iter().map(&resume)).await;
+            assert_eq!(served.into_iter().flatten().max().unwrap() >= PAUSE, is_held_up, "{busy:?}");
         }
     }
 }

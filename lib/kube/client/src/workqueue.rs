@@ -160,6 +160,11 @@ impl<K: Clone + Eq + Hash + fmt::Display + Send + 'static> WorkQueue<K> {
         self.add_after(key, delay);
     }
 
+    /// Returns the failures of a key since the last [`WorkQueue::forget`].
+    pub fn num_requeues(&self, key: &K) -> u32 {
+        self.0.state.lock().failures.get(key).copied().unwrap_or(0)
+    }
+
     /// Resets the backoff of a key.
     pub fn forget(&self, key: &K) {
         self.0.state.lock().failures.remove(key);

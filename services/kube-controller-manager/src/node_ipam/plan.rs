@@ -34,9 +34,14 @@ impl Allocations {
     }
 
     /// Reserves a free CIDR of each family, from the first network that has one. Returns `None` if a family is
-    /// exhausted. A node gets the same again, since a write that failed may have taken effect.
+    /// exhausted. A node gets the same again, since a write that failed may have taken effect, unless another has come
+    /// with one of them.
     pub fn allocate(&mut self, networks: &[ClusterCidr], node: &Value) -> Option<Vec<String>> {
-        let ranges = self.by_uid.get(meta::uid(node)).cloned().or_else(|| self.choose(networks))?;
+        let uid = meta::uid(node);
+        let others = || self.taken.iter().filter(|(_, owner)| owner != uid).map(|(range, _)| range);
+        let is_free = |range: &IpNet| others().all(|other| !other.contains(range) && !range.contains(other));
+        let reserved = self.by_uid.get(uid).filter(|ranges| ranges.iter().all(is_free));
+        let ranges = reserved.cloned().or_else(|| self.choose(networks))?;
         self.set(node, ranges.clone());
         Some(ranges.iter().map(IpNet::to_string).collect())
     }
@@ -100,6 +105,15 @@ mod tests {
             let got = allocations.allocate(&networks, &node("new", &[]));
             assert_eq!(got, expected.map(|e| vec![e.to_owned()]), "{network} without {taken:?}");
         }
+    }
+
+    #[test]
+    fn a_reservation_gives_way_to_a_node_that_has_the_cidr() {
+        let networks = [ClusterCidr { network: "10.0.0.0/16".parse().unwrap(), node_mask_size: 24 }];
+        let mut allocations = Allocations::default();
+        assert_eq!(allocations.allocate(&networks, &node("a", &[])).unwrap(), ["10.0.0.0/24"]);
+        allocations.occupy(&node("restored", &["10.0.0.0/23"]));
+        assert_eq!(allocations.allocate(&networks, &node("a", &[])).unwrap(), ["10.0.2.0/24"]);
     }
 
     #[test]

@@ -104,13 +104,12 @@ pub async fn run(context: Context) {
         if let Change::Applied { new, .. } = &change
             && meta::namespace(new) == NODE_LEASE_NAMESPACE
         {
-            // Within its grace a node has a timer, which finds the new heartbeat.
-            let shortest = this.grace.min(plan::STARTUP_GRACE_PERIOD);
-            let has_timer =
-                this.last_heartbeat.lock().get(meta::name(new)).is_some_and(|at| at.elapsed() < shortest / 2);
+            // Within its grace a node has a timer, which finds the new heartbeat. A failed sync has only its backoff.
+            let (name, shortest) = (meta::name(new).to_owned(), this.grace.min(plan::STARTUP_GRACE_PERIOD));
+            let is_recent = this.last_heartbeat.lock().get(&name).is_some_and(|at| at.elapsed() < shortest / 2);
             this.observe_lease(new);
-            if !has_timer {
-                to.add(meta::name(new).to_owned());
+            if !is_recent || to.num_requeues(&name) > 0 {
+                to.add(name);
             }
         }
     });
