@@ -4,6 +4,7 @@
 mod aggregator;
 mod audit;
 mod certificates;
+mod cold_cache;
 mod conformance;
 mod connections;
 mod encryption;
@@ -106,6 +107,7 @@ const CHECKS: &[Check] = &[
     plain("scopes", Store::Corten, |stack| Box::pin(scopes::run(stack))),
     plain("resume", Store::Corten, |stack| Box::pin(resume::run(stack))),
     plain("node-view", Store::Corten, |stack| Box::pin(node_view::run(stack))),
+    plain("cold-cache", Store::Corten, |stack| Box::pin(cold_cache::run(stack))),
     plain("large-resource", Store::Corten, |stack| Box::pin(large_resource::run(stack))),
     plain("event-flood", Store::CortenWithQuota(event_flood::QUOTA_BYTES), |stack| Box::pin(event_flood::run(stack))),
     plain("history", Store::Corten, |stack| Box::pin(history::run(stack))),

@@ -193,7 +193,8 @@ impl Store {
         self.range_with_retry(request).await.map(drop)
     }
 
-    /// Summarizes the keys under `prefix`, to check a cache's freshness without progress notifications.
+    /// Summarizes the keys under `prefix`, to check a cache's freshness without progress notifications. It is costly:
+    /// the store reads all values to sort them.
     pub async fn summary(&self, prefix: &str) -> Result<RangeSummary, StoreError> {
         let request = pb::RangeRequest {
             key: prefix.as_bytes().to_vec().into(),

@@ -45,6 +45,18 @@ struct Items {
     bytes: u64,
 }
 
+/// How a cache learns that it is up to date when its resource does not change.
+#[derive(Default)]
+enum Progress {
+    /// It cannot, until it has listed and watches.
+    #[default]
+    Unwatched,
+    /// By progress requests on the watch stream.
+    Requests(mpsc::Sender<pb::WatchRequest>),
+    /// By a [summary](Store::summary), since this etcd's answers to such requests are unreliable.
+    Summaries,
+}
+
 pub struct Batch {
     pub events: Vec<Arc<Event>>,
     /// Start of the next batch.
@@ -96,8 +108,7 @@ pub struct Cacher {
     cut_off: AtomicBool,
     /// Set after the last event.
     ended: AtomicBool,
-    /// Sends progress requests on the watch stream; `None` if the store's responses are unreliable.
-    progress: RwLock<Option<mpsc::Sender<pb::WatchRequest>>>,
+    progress: RwLock<Progress>,
     bookmark_progress_at: Mutex<Option<Instant>>,
     backfill: tokio::sync::Mutex<backfill::Attempts>,
 }
@@ -236,14 +247,12 @@ impl Cacher {
         self.cache.read().get(key)
     }
 
-    /// Requests a progress notification, so that an idle cache advances its revision. Returns false if unavailable.
-    pub fn request_progress(&self) -> bool {
-        let progress = self.progress.read();
-        if let Some(progress) = progress.as_ref() {
+    /// Requests a progress notification, if the store has them, so that an idle cache advances its revision.
+    pub fn request_progress(&self) {
+        if let Progress::Requests(requests) = &*self.progress.read() {
             // A full channel holds such a request already.
-            let _ = progress.try_send(progress_request());
+            let _ = requests.try_send(progress_request());
         }
-        progress.is_some()
     }
 
     /// Requests progress for the next bookmarks, unless another watcher has just done so.
@@ -325,9 +334,11 @@ impl Cacher {
         let deadline = tokio::time::Instant::now() + CATCH_UP_TIMEOUT;
         loop {
             // If the latest writes were to other resources, no event will come: only a progress notification helps.
-            let summary = match self.request_progress() {
-                true => None,
-                false => Some(self.store.summary(&self.store.prefix(&self.res)).await?).filter(|e| e.store >= revision),
+            self.request_progress();
+            let needs_summary = matches!(*self.progress.read(), Progress::Summaries);
+            let summary = match needs_summary {
+                true => Some(self.store.summary(&self.store.prefix(&self.res)).await?).filter(|e| e.store >= revision),
+                false => None,
             };
             let covers = |summary| self.cache.read().covers(summary);
             let caught_up = |r: &i64| *r >= revision || (*r >= 0 && summary.is_some_and(covers));
@@ -549,6 +560,7 @@ async fn list_and_watch(cacher: Weak<Cacher>) {
             None => strong.relist().await.map(|revision| position = Some(revision)),
             Some(revision) => watch_from(&strong, revision, &mut backoff).await,
         };
+        *strong.progress.write() = Progress::Unwatched;
         match result {
             Ok(()) => backoff.reset(),
             Err(StoreError::Compacted) => position = None,
@@ -578,7 +590,6 @@ async fn list_and_watch(cacher: Weak<Cacher>) {
 
 async fn watch_from(cacher: &Cacher, revision: i64, backoff: &mut Backoff) -> Result<(), StoreError> {
     let prefix = cacher.store.prefix(&cacher.res);
-    *cacher.progress.write() = None;
     let (progress, requests) = mpsc::channel(8);
     // The channel is empty and open: this cannot fail.
     let _ = progress.try_send(create_request(&prefix, revision + 1, !is_cached(&cacher.res)));
@@ -590,7 +601,7 @@ async fn watch_from(cacher: &Cacher, revision: i64, backoff: &mut Backoff) -> Re
     cacher.set_cut_off(opened.is_err());
     let (ordered, mut stream) = opened?;
     // Cloned, because dropping the last sender would close the stream.
-    *cacher.progress.write() = ordered.then(|| progress.clone());
+    *cacher.progress.write() = if ordered { Progress::Requests(progress.clone()) } else { Progress::Summaries };
     loop {
         let reply = trimming(cacher, stream.message()).await?;
         let Some(reply) = reply else { return Err(StoreError::Unavailable("stream ended".into())) };
