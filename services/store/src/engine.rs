@@ -304,7 +304,9 @@ fn database_options() -> Options {
     options.set_db_write_buffer_size(16 * MIB);
     // One thread for flushes and one for compactions: a control plane writes little, and memory matters more.
     options.set_max_background_jobs(2);
-    options.set_max_open_files(256);
+    // A flushed table has less than 1 MiB, so there can be hundreds. A list reads them at random, and should not
+    // have to open them again and again.
+    options.set_max_open_files(8192);
     options.set_stats_dump_period_sec(0);
     options.set_stats_persist_period_sec(0);
     options.set_keep_log_file_num(2);
