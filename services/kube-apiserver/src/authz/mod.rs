@@ -178,7 +178,7 @@ impl Authorizer {
 }
 
 fn edges(pod: &Stored) -> &[String] {
-    pod.edges.get_or_init(|| node::edges(&pod.masked(&WITHOUT_MANAGED_FIELDS)))
+    pod.edges.get_or_init(|| node::edges(&pod.masked(&node::REFERRING)))
 }
 
 impl node::Cluster for Authorizer {

@@ -4,6 +4,8 @@
 
 use super::node_identity::NodeIdentity;
 use crate::request_info::Attributes;
+use apimachinery::field_mask::FieldMask::{self, Except, Keep, Only, Skip};
+use apimachinery::field_mask::METADATA;
 use apimachinery::meta;
 use apimachinery::tree::{items, str_at};
 use serde_json::Value;
@@ -212,6 +214,14 @@ fn require_related(node: &str, a: &Attributes, cluster: &impl Cluster) -> Result
     if found { Ok(()) } else { Err(format!("no relationship found between node '{node}' and this object")) }
 }
 
+const CONTAINER: FieldMask = Only(&[("env", Only(&[("valueFrom", Keep)])), ("envFrom", Keep)]);
+/// What [`edges`] needs of a pod. After a restart, it reads them all while the nodes wait.
+pub const REFERRING: FieldMask = Except(&[
+    METADATA,
+    ("spec", Except(&[("containers", CONTAINER), ("initContainers", CONTAINER), ("tolerations", Skip)])),
+    ("status", Except(&[("conditions", Skip), ("containerStatuses", Skip)])),
+]);
+
 /// Lists the objects that a pod lets its node read, as sorted `plural/name`: its edges in upstream's graph. A mirror
 /// pod has none, since the kubelet creates it.
 pub fn edges(pod: &Value) -> Box<[String]> {
@@ -317,7 +327,8 @@ mod tests {
                     {"persistentVolumeClaim": {"claimName": "data"}}, {"name": "scratch", "ephemeral": {}}]}}),
                 json!({"metadata": {"name": "static", "annotations": {MIRROR: "h"}}, "spec": {"serviceAccountName": "made-up"}}),
             ];
-            (node, namespace) == ("n1", "d") && pods.iter().any(|pod| edges(pod).contains(&format!("{plural}/{name}")))
+            let mut masked = pods.iter().map(|pod| REFERRING.decode(pod.to_string().as_bytes()).unwrap());
+            (node, namespace) == ("n1", "d") && masked.any(|pod| edges(&pod).contains(&format!("{plural}/{name}")))
         }
 
         fn claims_on(&self, node: &str) -> Vec<(String, String)> {

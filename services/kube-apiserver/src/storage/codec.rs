@@ -7,10 +7,12 @@ use api_resources::custom::Custom;
 use api_resources::errors::ApiError;
 use api_resources::protobuf;
 use api_resources::resource::Resource;
-use apimachinery::field_mask::FieldMask;
+use apimachinery::field_mask::FieldMask::{self, Except, Skip};
+use apimachinery::field_mask::METADATA;
 use apimachinery::{go_json, meta};
 use bytes::Bytes;
 use serde::Deserialize;
+use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 use std::sync::OnceLock;
 use uuid::Uuid;
@@ -192,9 +194,43 @@ pub fn parse(res: &Resource, value: &[u8]) -> Result<Value, ApiError> {
 
 /// Decodes a stored value of a built-in kind and converts it to the served version.
 pub fn decode(res: &Resource, value: &[u8], revision: i64) -> Result<Stored, ApiError> {
+    if let Some(stored) = adopt(res, value) {
+        return Ok(stored.with_revision(revision));
+    }
     let mut object = parse(res, value)?;
     let stale = res.read_stored(&mut object);
     Ok(Stored { stale, ..encode(res, object, revision) })
+}
+
+/// Leaves out the large parts of numerous kinds. No selector reads them.
+const SELECTABLE: FieldMask = Except(&[
+    METADATA,
+    ("spec", Except(&[("containers", Skip), ("initContainers", Skip), ("template", Skip), ("volumes", Skip)])),
+    ("status", Except(&[("conditions", Skip), ("containerStatuses", Skip), ("images", Skip)])),
+    ("data", Skip),
+    ("endpoints", Skip),
+]);
+
+/// Takes over a text that [`draft`] wrote in the served version, without building its tree. A server reads all objects
+/// when it starts, and then all that other servers write.
+fn adopt(res: &Resource, value: &[u8]) -> Option<Stored> {
+    #[derive(Deserialize)]
+    struct Object<'a> {
+        #[serde(borrow)]
+        metadata: &'a RawValue,
+    }
+    // Upstream's JSON has the same beginning, but ends in a newline.
+    if !value.starts_with(&head(res)) || value.contains(&b'\n') {
+        return None;
+    }
+    let mut object = SELECTABLE.decode(value).ok()?;
+    if meta::name(&object).is_empty() || object["metadata"].get("resourceVersion").is_some() {
+        return None;
+    }
+    let metadata = serde_json::from_slice::<Object<'_>>(value).ok()?.metadata.get();
+    let metadata_offset = metadata.as_ptr().addr() - value.as_ptr().addr() + 1;
+    let stale = res.read_stored(&mut object);
+    Some(Stored { stale, ..describe(res, &object, value.to_vec(), metadata_offset) })
 }
 
 /// Prunes, defaults and converts a stored custom resource.
@@ -225,6 +261,10 @@ pub fn draft(res: &Resource, object: &mut Value) -> Stored {
     // Upstream writes a built-in kind in the order of its struct.
     let leading = if res.custom.is_some() { &[][..] } else { &TYPE_META };
     let (text, metadata_offset) = object.as_object().map(|fields| text(fields, leading)).unwrap_or_default();
+    describe(res, object, text, metadata_offset)
+}
+
+fn describe(res: &Resource, object: &Value, text: Vec<u8>, metadata_offset: usize) -> Stored {
     Stored {
         revision: 0,
         namespace: meta::namespace(object).to_string(),
@@ -282,6 +322,39 @@ mod tests {
             let value = json!({"apiVersion": format!("{}/{version}", res.group()), "metadata": {"name": "p"}});
             let read = decode(res, value.to_string().as_bytes(), 7).expect("JSON");
             assert_eq!((&read.object()["apiVersion"], read.stale), (&json!(res.api_version()), stale));
+        }
+    }
+
+    #[test]
+    fn an_adopted_text_reads_like_a_decoded_one() {
+        let res = lookup("", "v1", "pods").expect("a built-in resource");
+        let mut pod = json!({"kind": "Pod", "apiVersion": "v1", "before": {"metadata": {"name": "decoy"}},
+            "metadata": {"name": "p", "namespace": "n", "labels": {"a": "b"}, "deletionTimestamp": "t",
+                "managedFields": [{"manager": "<m>"}]},
+            "spec": {"nodeName": "node", "containers": [{"name": "c"}]}, "status": {"podIPs": [{"ip": "10.0.0.1"}]}});
+        let written = draft(res, &mut pod).json();
+        let expected = format!("{:?}", encode(res, pod.clone(), 7));
+        let with_version = encode(res, pod.clone(), 5).json();
+        let cases = [
+            (written.to_vec(), true),
+            ([&written[..], b"\n"].concat(), false),
+            (with_version.to_vec(), false),
+            (pod.to_string().into_bytes(), false),
+        ];
+        for (text, is_adopted) in cases {
+            assert_eq!(adopt(res, &text).is_some(), is_adopted, "{}", String::from_utf8_lossy(&text));
+            assert_eq!(format!("{:?}", decode(res, &text, 7).expect("JSON")), expected);
+        }
+        assert!(decode(res, &written[..written.len() - 1], 7).is_err());
+    }
+
+    #[test]
+    fn no_selectable_field_is_left_out() {
+        for res in crate::testing::REGISTRY.resources() {
+            for (label, _) in (res.strategy.selectable_fields)(&json!({})) {
+                let object = label.rsplit('.').fold(json!("value"), |value, field| json!({field: value}));
+                assert_eq!(SELECTABLE.decode(object.to_string().as_bytes()).expect("JSON"), object, "{res:?}");
+            }
         }
     }
 
