@@ -241,13 +241,18 @@ async fn begin(cacher: &Cacher, scope: &Scope, from: WatchStart) -> Result<Begin
         WatchStart::After(revision) => {
             cacher.wait_for_revision(0).await?;
             Box::pin(cacher.backfill(revision)).await;
-            let cursor = cacher.cursor_after(revision).map_err(|TooOld| too_old(revision, cacher))?;
-            Ok((Vec::new(), revision, cursor))
+            resume(cacher, revision)
         }
     }
 }
 
-/// Like [`begin`], but from beyond the history if the scope's one object has not changed since.
+fn resume(cacher: &Cacher, revision: i64) -> Result<Beginning, ApiError> {
+    let cursor = cacher.cursor_after(revision).map_err(|TooOld| too_old(revision, cacher))?;
+    Ok((Vec::new(), revision, cursor))
+}
+
+/// Like [`begin`], but from beyond the history if the scope's one object has not changed since. There is no backfill:
+/// without bookmarks the revision is old, and to list the object again costs less.
 async fn begin_one(cacher: &Cacher, scope: &Scope, from: WatchStart) -> Result<Beginning, ApiError> {
     if let WatchStart::After(revision @ 1..) = from {
         cacher.wait_for_revision(0).await?;
@@ -256,6 +261,7 @@ async fn begin_one(cacher: &Cacher, scope: &Scope, from: WatchStart) -> Result<B
         if is_unchanged && (0..MAX_RESUMED_REVISIONS).contains(&(now - revision)) {
             return Ok((Vec::new(), now, cursor));
         }
+        return resume(cacher, revision);
     }
     begin(cacher, scope, from).await
 }

@@ -2,7 +2,7 @@
 //! impersonation, priority and fairness, authorization, then the endpoint.
 
 use super::long_running::Bearer;
-use super::{linger, routes, streamed_list};
+use super::{linger, resumption, routes, streamed_list};
 use crate::admission::{processor_share, quota};
 use crate::aggregator::{Forward, Server};
 use crate::audit::{Record, RequestMetadata};
@@ -178,8 +178,9 @@ async fn chain(
         state,
     };
     let needs_authorization = impersonate(&mut call).await?;
-    // Both wait before they take a seat, which others need.
+    // These wait before they take a seat, which others need.
     linger::wait(&call).await;
+    resumption::wait(&call).await;
     let write = processor_share::Write::delay(&call).await;
     let Ok(seat) = acquire_seat(&call, &mut request_state.class).await else {
         request_state.terminated = true;

@@ -10,6 +10,7 @@ mod linger;
 mod listener;
 mod long_running;
 mod metrics;
+mod resumption;
 mod routes;
 mod start;
 mod streamed_list;
