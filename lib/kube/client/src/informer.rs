@@ -1,6 +1,6 @@
 //! Informers: a local cache of one resource, kept current by list and watch.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use apimachinery::field_mask::{FieldMask, WITHOUT_MANAGED_FIELDS};
@@ -161,12 +161,13 @@ impl Informer {
         let InformerParams { namespace, label_selector, field_selector, mask, trim, compact, index } = params;
         let trees = Arc::<RecentTrees>::default();
         let recent = compact.then(|| Arc::clone(&trees));
-        let shared = Arc::new(Shared(RwLock::new(Cache { recent: recent.clone(), index, ..Cache::default() })));
+        let cache = Cache { recent, index, ..Cache::default() };
+        let listed = cache.emptied();
+        let shared = Arc::new(Shared(RwLock::new(cache)));
         let (sender, synced) = watch::channel(false);
         let selection = Selection { namespace, label_selector, field_selector };
         let mask = mask.unwrap_or(&WITHOUT_MANAGED_FIELDS);
-        let mut reflector =
-            Reflector { resource, mask, trim, recent, shared: Arc::clone(&shared), synced: sender, listed: Vec::new() };
+        let mut reflector = Reflector { resource, mask, trim, shared: Arc::clone(&shared), synced: sender, listed };
         let name = format!("informer: {}", resource.plural);
         let task = tokio::spawn(task::lasting(&name, async move {
             tokio::select! {
@@ -190,7 +191,7 @@ impl Informer {
 
     /// Looks up an object. `namespace` is empty for cluster-scoped resources.
     pub fn get(&self, namespace: &str, name: &str) -> Option<Arc<Value>> {
-        let cached = self.shared.0.read().objects.get(namespace)?.get(name).cloned();
+        let cached = self.shared.0.read().find((namespace, name)).cloned();
         cached.map(|cached| cached.object())
     }
 
@@ -270,11 +271,10 @@ struct Reflector {
     resource: Resource<'static>,
     mask: &'static FieldMask,
     trim: Option<fn(&mut Value)>,
-    recent: Option<Arc<RecentTrees>>,
     shared: Arc<Shared>,
     synced: watch::Sender<bool>,
-    /// The items of the list in progress.
-    listed: Vec<CachedObject>,
+    /// The items of the list in progress. They are indexed as they come, while their trees are at hand.
+    listed: Cache,
 }
 
 impl Reflector {
@@ -299,7 +299,7 @@ impl Sink for Reflector {
     }
 
     fn begin(&mut self) {
-        self.listed.clear();
+        self.listed = self.listed.emptied();
     }
 
     async fn page(&mut self, items: Vec<Value>) {
@@ -307,12 +307,13 @@ impl Sink for Reflector {
             // List items lack apiVersion and kind. Add them for consistency with watch events.
             item["apiVersion"] = self.resource.api_version().into();
             item["kind"] = self.resource.kind.into();
-            self.listed.push(CachedObject::new(&self.trimmed(item), self.recent.as_ref()));
+            self.listed.apply(self.trimmed(item));
         }
     }
 
     async fn end(&mut self) {
-        self.shared.replace(std::mem::take(&mut self.listed));
+        let empty = self.listed.emptied();
+        self.shared.replace(std::mem::replace(&mut self.listed, empty));
         self.synced.send_replace(true);
     }
 
@@ -354,26 +355,22 @@ impl Shared {
     }
 
     /// Replaces the content with a new list and publishes the differences.
-    fn replace(&self, items: Vec<CachedObject>) {
+    fn replace(&self, listed: Cache) {
         let mut cache = self.0.write();
-        let mut vanished = cache.keys();
-        for cached in &items {
-            if vanished.is_empty() {
-                // Spares a first list the decoding.
-                break;
-            }
-            let object = cached.object();
-            let (namespace, name) = key(&object);
-            vanished.remove(&(namespace.into(), name.into()));
+        let mut old = std::mem::replace(&mut *cache, listed);
+        // The old cache publishes, since the new one is being read.
+        let vanished: Vec<_> =
+            old.entries().filter(|(key, _)| cache.find(*key).is_none()).map(|it| it.1.clone()).collect();
+        for last in vanished.iter().map(CachedObject::object) {
+            old.publish(|| Notification::Changed(Change::Deleted(Arc::clone(&last))));
         }
-        for (namespace, name) in vanished {
-            if let Some(last) = cache.take(&namespace, &name) {
-                cache.publish(|| Notification::Changed(Change::Deleted(Arc::clone(&last))));
+        for (key, cached) in cache.entries() {
+            match old.find(key).map(CachedObject::object) {
+                None => old.publish(|| Notification::Listed(cached.clone())),
+                before => old.publish_applied(before, &cached.object()),
             }
         }
-        for cached in items {
-            cache.apply_listed(cached);
-        }
+        cache.subscribers = old.subscribers;
     }
 }
 
@@ -382,23 +379,24 @@ impl Cache {
         self.objects.values().flat_map(HashMap::values)
     }
 
-    fn keys(&self) -> HashSet<(Box<str>, Box<str>)> {
-        let all = self.objects.iter().flat_map(|(namespace, named)| named.keys().map(move |name| (namespace, name)));
-        all.map(|(namespace, name)| (namespace.clone(), name.clone())).collect()
+    /// Iterates over the objects with their namespaces and names.
+    fn entries(&self) -> impl Iterator<Item = ((&str, &str), &CachedObject)> {
+        let namespaces = self.objects.iter();
+        namespaces.flat_map(|(namespace, named)| named.iter().map(move |(name, it)| ((&**namespace, &**name), it)))
+    }
+
+    fn find(&self, (namespace, name): (&str, &str)) -> Option<&CachedObject> {
+        self.objects.get(namespace)?.get(name)
+    }
+
+    /// Returns a cache with the same settings, and without objects and subscribers.
+    fn emptied(&self) -> Cache {
+        Cache { recent: self.recent.clone(), index: self.index, ..Cache::default() }
     }
 
     fn apply(&mut self, new: Arc<Value>) {
         let old = self.put(&new, CachedObject::new(&new, self.recent.as_ref()));
         self.publish_applied(old, &new);
-    }
-
-    /// Like `apply`, but queues new objects undecoded, because a list arrives faster than subscribers consume it.
-    fn apply_listed(&mut self, cached: CachedObject) {
-        let new = cached.object();
-        match self.put(&new, cached.clone()) {
-            None => self.publish(|| Notification::Listed(cached.clone())),
-            old => self.publish_applied(old, &new),
-        }
     }
 
     /// Stores and indexes an object. Returns the previous one of that name.
@@ -483,8 +481,9 @@ mod tests {
     }
 
     fn listed(shared: &Shared, items: Vec<Value>) {
-        let recent = shared.0.read().recent.clone();
-        shared.replace(items.into_iter().map(|item| CachedObject::new(&Arc::new(item), recent.as_ref())).collect());
+        let mut listed = shared.0.read().emptied();
+        items.into_iter().for_each(|item| listed.apply(Arc::new(item)));
+        shared.replace(listed);
     }
 
     #[test]
