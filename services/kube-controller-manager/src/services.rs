@@ -54,8 +54,7 @@ pub fn address_of<'a>(pod: &'a Value, family: &str) -> Option<&'a str> {
 
 /// Enqueues a Service when it changes, or when a pod changes that it selects or used to select.
 pub fn watch(services: &Informer, pods: &Informer, queue: &WorkQueue<String>) {
-    let to = queue.clone();
-    worker::on_change(services, move |change| to.add(meta::key(change.object())));
+    worker::on_own_change(services, queue, |_| {});
     let services = services.clone();
     let to = queue.clone();
     worker::on_later_change(pods, move |change| {

@@ -8,6 +8,7 @@ use std::pin::pin;
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use apimachinery::meta;
 use client::{Change, Changes, Informer, WorkQueue};
 use daemon::clock::thread_time;
 use daemon::task;
@@ -53,6 +54,28 @@ pub fn on_later_change(informer: &Informer, handler: impl FnMut(Change) + Send +
     handle(informer.subscribe_from_now(), handler);
 }
 
+/// Like [`on_later_change`], for a controller's own kind, whose cache must have synced. The cached objects are enqueued
+/// with low priority, unless their spec is new: in a large cluster, the first sync of all takes a minute.
+pub fn on_own_change(
+    informer: &Informer,
+    queue: &WorkQueue<String>,
+    mut handler: impl FnMut(&Change) + Send + 'static,
+) {
+    let to = queue.clone();
+    on_later_change(informer, move |change| {
+        handler(&change);
+        to.add(meta::key(change.object()));
+    });
+    for object in informer.iter() {
+        // A Job has no observed generation, and a Service has neither.
+        let is_finished = object["status"].get("completionTime").is_some();
+        match is_finished || object["metadata"]["generation"] == object["status"]["observedGeneration"] {
+            true => queue.add_with_low_priority(meta::key(&object)),
+            false => queue.add(meta::key(&object)),
+        }
+    }
+}
+
 fn handle(mut changes: Changes, mut handler: impl FnMut(Change) + Send + 'static) {
     tokio::spawn(task::finite("event handler", async move {
         while let Some(change) = changes.recv().await {
@@ -92,6 +115,9 @@ where
     let deadlines = Deadlines { queue: queue.clone(), timers: Mutex::default() };
     let work = async || {
         while let Some(key) = queue.next().await {
+            // A sync that finds nothing to do never waits. Thousands in a row would hold up this controller's other
+            // workers, which share the task, and the renewal of the leader's Lease.
+            tokio::task::yield_now().await;
             let (outcome, cost) = with_processor_time(sync(key.clone())).await;
             match outcome {
                 Ok(next) => {
@@ -142,6 +168,24 @@ mod tests {
     use std::cell::Cell;
 
     use super::*;
+
+    #[tokio::test]
+    async fn a_sync_that_waits_ends_before_a_backlog_of_idle_ones() {
+        const BACKLOG: u32 = 1000;
+        let (queue, idle, overtaken_by) = (WorkQueue::new(), Cell::new(0), Cell::new(BACKLOG));
+        (0..=BACKLOG).for_each(|key| queue.add(key));
+        queue.close();
+        let sync = async |key| {
+            if key == 0 {
+                tokio::spawn(async {}).await.unwrap();
+                overtaken_by.set(idle.get());
+            }
+            idle.set(idle.get() + 1);
+            Ok(Next::Done)
+        };
+        run("backlog", queue, 2, sync).await;
+        assert!(overtaken_by.get() < BACKLOG / 10, "{}", overtaken_by.get());
+    }
 
     #[tokio::test(start_paused = true)]
     async fn changes_of_a_costly_key_are_synced_together() {

@@ -1,7 +1,7 @@
 //! A rate-limited work queue like client-go's: it deduplicates keys, gives a key to one worker at a time, and backs off
 //! per key. Unlike there, namespaces take turns, so that the backlog of one does not delay the others.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::fmt;
 use std::hash::Hash;
 use std::sync::Arc;
@@ -18,6 +18,9 @@ use tokio::time::Instant;
 /// The per-key backoff. As in client-go it has no jitter, because keys fail independently.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_secs(1000));
 
+/// The lane that keys of low priority share. No namespace has this name.
+const LOW_PRIORITY: &str = "/";
+
 /// A cloneable queue; clones share the content.
 pub struct WorkQueue<K>(Arc<Inner<K>>);
 
@@ -30,6 +33,8 @@ struct State<K> {
     ready: RoundRobin<K>,
     /// Keys in `ready`, plus keys that must run again once their worker is done, and when they were added.
     dirty: HashMap<K, Instant>,
+    /// The dirty keys that are in the lane of low priority alone. One that is promoted leaves a stale entry there.
+    low_priority: HashSet<K>,
     /// Keys that are being processed, with their start times.
     running: HashMap<K, Instant>,
     failures: HashMap<K, u32>,
@@ -38,6 +43,25 @@ struct State<K> {
     retries: u64,
     waited: Histogram,
     worked: Histogram,
+}
+
+impl<K: Clone + Eq + Hash + fmt::Display> State<K> {
+    /// Notes that a key needs work. Returns true if it must now be put into `ready`.
+    fn mark_dirty(&mut self, key: &K) -> bool {
+        if self.closed || self.dirty.contains_key(key) {
+            return false;
+        }
+        self.dirty.insert(key.clone(), Instant::now());
+        self.adds += 1;
+        !self.running.contains_key(key)
+    }
+
+    fn pop_ready(&mut self) -> Option<K> {
+        let is_due = |key: &K| self.dirty.contains_key(key) && !self.running.contains_key(key);
+        let key = std::iter::from_fn(|| self.ready.pop_front()).find(is_due)?;
+        self.low_priority.remove(&key);
+        Some(key)
+    }
 }
 
 /// One queue for each namespace, which is the part of a key before its first slash.
@@ -51,6 +75,10 @@ impl<K: fmt::Display> RoundRobin<K> {
     fn push_back(&mut self, key: K) {
         let mut namespace = key.to_string();
         namespace.truncate(namespace.find('/').unwrap_or(0));
+        self.push_to(namespace, key);
+    }
+
+    fn push_to(&mut self, namespace: String, key: K) {
         if !self.lanes.contains_key(&namespace) {
             self.turns.push_back(namespace.clone());
         }
@@ -112,6 +140,7 @@ impl<K: Clone + Eq + Hash + fmt::Display + Send + 'static> WorkQueue<K> {
         let state = State {
             ready: RoundRobin { lanes: HashMap::new(), turns: VecDeque::new() },
             dirty: HashMap::new(),
+            low_priority: HashSet::new(),
             running: HashMap::new(),
             failures: HashMap::new(),
             closed: false,
@@ -126,13 +155,20 @@ impl<K: Clone + Eq + Hash + fmt::Display + Send + 'static> WorkQueue<K> {
     /// Adds a key unless it is already queued. A key that is being processed is requeued afterwards.
     pub fn add(&self, key: K) {
         let mut state = self.0.state.lock();
-        if state.closed || state.dirty.contains_key(&key) {
-            return;
-        }
-        state.dirty.insert(key.clone(), Instant::now());
-        state.adds += 1;
-        if !state.running.contains_key(&key) {
+        if state.low_priority.remove(&key) || state.mark_dirty(&key) {
             state.ready.push_back(key);
+            drop(state);
+            self.0.wake.notify_one();
+        }
+    }
+
+    /// Like [`WorkQueue::add`], for a key that probably needs no work, as in controller-runtime's priority queue. All
+    /// such keys together take turns like one namespace, so they neither delay the others nor starve.
+    pub fn add_with_low_priority(&self, key: K) {
+        let mut state = self.0.state.lock();
+        if state.mark_dirty(&key) {
+            state.low_priority.insert(key.clone());
+            state.ready.push_to(LOW_PRIORITY.to_owned(), key);
             drop(state);
             self.0.wake.notify_one();
         }
@@ -176,7 +212,7 @@ impl<K: Clone + Eq + Hash + fmt::Display + Send + 'static> WorkQueue<K> {
             let woken = self.0.wake.notified();
             {
                 let mut state = self.0.state.lock();
-                if let Some(key) = state.ready.pop_front() {
+                if let Some(key) = state.pop_ready() {
                     let now = Instant::now();
                     if let Some(added) = state.dirty.remove(&key) {
                         state.waited.observe((now - added).as_secs_f64());
@@ -257,6 +293,20 @@ mod tests {
         for expected in ["a/1", "b/1", "node", "a/2", "b/2", "a/3"] {
             assert_eq!(queue.next().await, Some(expected));
         }
+    }
+
+    #[tokio::test]
+    async fn keys_of_low_priority_share_one_turn_until_they_are_promoted() {
+        let queue = WorkQueue::new();
+        ["a/1", "a/2", "b/1", "b/2"].into_iter().for_each(|key| queue.add_with_low_priority(key));
+        ["a/new", "b/2"].into_iter().for_each(|key| queue.add(key));
+        queue.add_with_low_priority("a/new");
+        queue.close();
+        for expected in ["a/1", "a/new", "b/2", "a/2", "b/1"] {
+            assert_eq!(queue.next().await, Some(expected));
+            queue.done(&expected);
+        }
+        assert_eq!(queue.next().await, None, "a promoted key runs once");
     }
 
     #[tokio::test(start_paused = true)]

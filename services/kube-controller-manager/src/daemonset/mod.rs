@@ -61,17 +61,15 @@ pub async fn run(context: Context) {
         informer.synced().await;
     }
     let this = Arc::clone(&controller);
-    let to = queue.clone();
-    worker::on_change(&controller.sets, move |change| {
-        if let Change::Deleted(set) = &change {
+    worker::on_own_change(&controller.sets, &queue, move |change| {
+        if let Change::Deleted(set) = change {
             this.pods.forget(set);
             this.replaced.lock().retain(|(uid, _), _| uid != meta::uid(set));
         }
-        to.add(meta::key(change.object()));
     });
     let sets = controller.sets.clone();
     let to = queue.clone();
-    worker::on_change(&controller.nodes, move |change| {
+    worker::on_later_change(&controller.nodes, move |change| {
         for set in sets.list() {
             let concerned = match &change {
                 Change::Applied { old: Some(old), new } => fit(&set, old) != fit(&set, new),

@@ -55,8 +55,7 @@ pub async fn run(context: Context) {
 }
 
 fn watch(controller: &Arc<Controller>, queue: &WorkQueue<String>) {
-    let to = queue.clone();
-    worker::on_change(&controller.deployments, move |change| to.add(meta::key(change.object())));
+    worker::on_own_change(&controller.deployments, queue, |_| {});
     let this = Arc::clone(controller);
     let to = queue.clone();
     worker::on_later_change(&controller.sets, move |change| {

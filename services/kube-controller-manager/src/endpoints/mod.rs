@@ -22,21 +22,20 @@ pub async fn run(context: Context) {
     }
     let queue = WorkQueue::new();
     services::watch(&all, &pods, &queue);
-    // Clean up after Services deleted while the controller was down. Do this only at startup, because users can create
-    // Endpoints before their Service.
-    let start = Timestamp::now();
-    endpoints
-        .iter()
-        .filter(|found| plan::may_be_left_over(found, start))
-        .for_each(|found| queue.add(meta::key(&found)));
-    let services = all.clone();
-    let to = queue.clone();
-    worker::on_change(&endpoints, move |change| {
+    let (services, to) = (all.clone(), queue.clone());
+    worker::on_later_change(&endpoints, move |change| {
         let found = change.object();
         if plan::is_managed(found) || services.get(meta::namespace(found), meta::name(found)).is_some() {
             to.add(meta::key(found));
         }
     });
+    // Clean up after Services deleted while the controller was down. Do this only at startup, because users can create
+    // Endpoints before their Service.
+    let start = Timestamp::now();
+    endpoints
+        .iter()
+        .filter(|found| plan::is_managed(found) || plan::may_be_left_over(found, start))
+        .for_each(|found| queue.add_with_low_priority(meta::key(&found)));
     let sync = async |key: String| -> Result<Next, Error> {
         let (namespace, name) = meta::split_key(&key);
         let found = endpoints.get(namespace, name);

@@ -50,17 +50,15 @@ pub async fn run(context: Context) {
     controller.jobs.synced().await;
     controller.pods.pods().synced().await;
     let this = Arc::clone(&controller);
-    let to = queue.clone();
     let lost = orphans.clone();
-    worker::on_change(&controller.jobs, move |change| {
-        if let Change::Deleted(job) = &change {
+    worker::on_own_change(&controller.jobs, &queue, move |change| {
+        if let Change::Deleted(job) = change {
             this.pods.forget(job);
             this.written.forget(job);
             for pod in this.pods.pods().by_owner_uid(meta::uid(job)) {
                 lost.add(meta::key(&pod));
             }
         }
-        to.add(meta::key(change.object()));
     });
     let this = Arc::clone(&controller);
     let lost = orphans.clone();

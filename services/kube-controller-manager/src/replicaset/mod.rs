@@ -48,12 +48,10 @@ pub async fn run_for(context: Context, resource: Resource<'static>) {
     controller.sets.synced().await;
     controller.pods.pods().synced().await;
     let pods = Arc::clone(&controller.pods);
-    let to = queue.clone();
-    worker::on_change(&controller.sets, move |change| {
-        if let Change::Deleted(set) = &change {
+    worker::on_own_change(&controller.sets, &queue, move |change| {
+        if let Change::Deleted(set) = change {
             pods.forget(set);
         }
-        to.add(meta::key(change.object()));
     });
     controller.pods.watch(&controller.sets, resource.kind, &queue, |set, pod| {
         selector(set).is_ok_and(|s| s.matches(meta::labels(pod)))

@@ -52,12 +52,10 @@ pub async fn run(context: Context) {
         informer.synced().await;
     }
     let pods = Arc::clone(&controller.pods);
-    let to = queue.clone();
-    worker::on_change(&controller.sets, move |change| {
-        if let Change::Deleted(set) = &change {
+    worker::on_own_change(&controller.sets, &queue, move |change| {
+        if let Change::Deleted(set) = change {
             pods.forget(set);
         }
-        to.add(meta::key(change.object()));
     });
     controller.pods.watch(&controller.sets, STATEFULSETS.kind, &queue, |set, pod| {
         pod::ordinal(meta::name(set), meta::name(pod)).is_some()
