@@ -209,8 +209,10 @@ impl Test {
 
     /// Starts the control plane, and waits until it has bound the pod of a new Deployment.
     async fn resume(&mut self) -> Result<()> {
+        let begun = Instant::now();
         self.stack.spawn_api()?;
         self.until("a ready API server", async || Ok(self.admin.get_text("/readyz").await.map(|_| true)?)).await?;
+        println!("the API server is ready after {:.1} s", begun.elapsed().as_secs_f64());
         self.start_components()?;
         let late = Workload::single("late");
         for (resource, object) in late.objects() {
