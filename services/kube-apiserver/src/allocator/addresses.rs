@@ -160,11 +160,15 @@ async fn drop_claim(storage: &Storage, ip: &str, owner: &(String, String)) -> Re
 /// Creates missing IPAddress objects and deletes leaked ones. Recent ones are kept: another server may be using them.
 pub async fn repair(cx: &Context<'_>, services: &[Value]) -> Result<(), ApiError> {
     let res = cx.storage.require(GROUP, "ipaddresses")?;
+    // One list, since a read for each of thousands of Services would keep the server unready for a minute.
+    cx.storage.cache(res).synced().await;
+    let (claims, _) = cx.storage.list(res, None).await?;
+    let claimed: HashSet<&str> = claims.iter().map(|claim| claim.name.as_str()).collect();
     let mut used = HashSet::new();
     for svc in services {
         for ip in items(svc, &["spec", "clusterIPs"]).iter().filter_map(|v| v.as_str()?.parse::<IpAddr>().ok()) {
             used.insert(ip.to_string());
-            if cx.storage.get(res, "", &ip.to_string()).await?.is_some() {
+            if claimed.contains(ip.to_string().as_str()) {
                 continue;
             }
             let mut claim =
@@ -175,11 +179,11 @@ pub async fn repair(cx: &Context<'_>, services: &[Value]) -> Result<(), ApiError
             }
         }
     }
-    for claim in cx.storage.list(res, None).await?.0 {
+    for claim in claims.iter().filter(|claim| !used.contains(&claim.name)) {
         let object = claim.object();
         let managed =
             str_at(&object, &["metadata", "labels", "ipaddress.kubernetes.io/managed-by"]) == "ipallocator.k8s.io";
-        if managed && !used.contains(&claim.name) && is_old(&object, cx.now) {
+        if managed && is_old(&object, cx.now) {
             let same = Preconditions { resource_version: Some(claim.revision.to_string()), ..Preconditions::default() };
             match cx.storage.delete(res, "", &claim.name, &same).await {
                 Err(e) if !matches!(e.code(), 404 | 409) => return Err(e),
