@@ -55,7 +55,7 @@ pub fn on_later_change(informer: &Informer, handler: impl FnMut(Change) + Send +
 }
 
 /// Like [`on_later_change`], for a controller's own kind, whose cache must have synced. The cached objects are enqueued
-/// with low priority, unless their spec is new: in a large cluster, the first sync of all takes a minute.
+/// with low priority, unless their spec is new: in a large cluster, the first sync of all takes long.
 pub fn on_own_change(
     informer: &Informer,
     queue: &WorkQueue<String>,

@@ -11,7 +11,7 @@ use crate::context::Call;
 
 /// Those let in while the runtime polls about 60 tasks. Each causes a handful of polls, so others keep their share.
 const AT_ONCE: usize = 8;
-/// Corten's nodes send two each. Of a larger crowd, priority and fairness refuses the rest, which costs no memory.
+/// Corten's nodes send two each. Further ones go on without a turn, which bounds the memory of those that wait.
 const MAX_WAITING: usize = 50_000;
 
 static GATE: Gate = Gate::new();
