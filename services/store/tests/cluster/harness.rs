@@ -185,6 +185,9 @@ impl Cluster {
         let child = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", "harness::child_process", "--nocapture"])
             .env(ARGUMENTS, arguments.join("\n"))
+            // Unless this is set, glibc raises it and then keeps freed values in the arena of whichever thread had
+            // them (mallopt(3)). That adds up to twice as much to the memory that tests measure, by chance.
+            .env("MALLOC_MMAP_THRESHOLD_", "131072")
             .envs(clock::environment(&clock_path(self.folder.path(), &node.name)))
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
