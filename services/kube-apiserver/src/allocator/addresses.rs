@@ -33,18 +33,18 @@ pub async fn claim(cx: &Context<'_>, svc: &Value, ranges: &[Range], text: &str) 
 
 /// Claims any free address.
 pub async fn any(cx: &Context<'_>, svc: &Value, ranges: &[Range]) -> Result<Value, ApiError> {
-    let taken: HashSet<String> =
-        cx.storage.cached(cx.storage.require(GROUP, "ipaddresses")?).iter().map(|s| s.name.clone()).collect();
+    let claims = cx.storage.cache(cx.storage.require(GROUP, "ipaddresses")?);
+    let is_taken = |ip: &IpAddr| claims.get(&ip.to_string()).is_some();
     let random = rand::random::<u128>();
     let all = || ranges.iter().flat_map(move |range| range.order(random));
     // The cache avoids most failed attempts, but the store is authoritative.
-    for ip in all().filter(|ip| !taken.contains(&ip.to_string())) {
+    for ip in all().filter(|ip| !is_taken(ip)) {
         if try_claim(cx, svc, ip).await? {
             return Ok(json!(ip.to_string()));
         }
     }
-    // The range looks full: try to take over leaked addresses.
-    for ip in all().filter(|ip| taken.contains(&ip.to_string())) {
+    // The range looks full: try to take over leaked addresses, and those that were released meanwhile.
+    for ip in all() {
         if try_claim(cx, svc, ip).await? {
             return Ok(json!(ip.to_string()));
         }
