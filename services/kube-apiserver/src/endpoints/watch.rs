@@ -297,10 +297,12 @@ fn next_bookmark(now: Instant, deadline: Instant) -> Instant {
     if now < last { next.min(last) } else { next }
 }
 
-/// Returns the time for which events are collected after some were sent. One after a quiet time is sent at once.
-fn pause(watchers: usize, threads: usize) -> Option<Duration> {
+/// Returns the time for which events are collected after some were sent. One after a quiet time is sent at once, to
+/// all watchers. The pause after that is cut short at random, or they would go on in step and hold up requests.
+fn pause(watchers: usize, threads: usize, was_quiet: bool) -> Option<Duration> {
     let pause = PAUSE_PER_WATCHER.saturating_mul((watchers / threads).try_into().unwrap_or(u32::MAX));
-    (pause >= *PAUSES.start()).then(|| pause.min(*PAUSES.end()))
+    let share = || if was_quiet { rand::random() } else { 1.0 };
+    (pause >= *PAUSES.start()).then(|| pause.min(*PAUSES.end()).mul_f64(share()))
 }
 
 struct Watcher {
@@ -354,6 +356,7 @@ impl Watcher {
         if let Some(chunks) = self.initial_chunks() {
             return Some(chunks);
         }
+        let mut was_quiet = false;
         loop {
             if let Some(until) = self.paused_until.take() {
                 tokio::select! {
@@ -384,7 +387,8 @@ impl Watcher {
             // Also after events that it does not see, such as most updates of Nodes: they too wake all nodes.
             if self.is_node && !batch.more && !batch.events.is_empty() {
                 let threads = tokio::runtime::Handle::current().metrics().num_workers();
-                self.paused_until = pause(batch.watchers, threads).map(|pause| Instant::now() + pause);
+                self.paused_until =
+                    pause(batch.watchers, threads, std::mem::take(&mut was_quiet)).map(|pause| Instant::now() + pause);
             }
             if !chunks.is_empty() {
                 return Some(chunks);
@@ -406,6 +410,7 @@ impl Watcher {
             }
             if self.paused_until.is_none() {
                 self.wait().await?;
+                was_quiet = true;
             }
         }
     }
@@ -541,7 +546,17 @@ mod tests {
     fn only_a_crowd_of_watchers_is_paced() {
         let cases = [(49, 2, 0), (50, 2, 50), (1000, 2, 1000), (20_000, 2, 5000), (300, 16, 0), (5000, 16, 624)];
         for (watchers, threads, millis) in cases {
-            assert_eq!(pause(watchers, threads).unwrap_or_default().as_millis(), millis, "{watchers} on {threads}");
+            let pause = pause(watchers, threads, false).unwrap_or_default();
+            assert_eq!(pause.as_millis(), millis, "{watchers} on {threads}");
         }
+    }
+
+    #[test]
+    fn watchers_that_one_event_woke_spread_over_the_pause() {
+        let mut by_second = [0; 5];
+        for pause in (0..5000).filter_map(|_| pause(5000, 2, true)) {
+            by_second[usize::try_from(pause.as_secs()).unwrap().min(4)] += 1;
+        }
+        assert!(by_second.iter().all(|count| (500..1500).contains(count)), "{by_second:?}");
     }
 }
