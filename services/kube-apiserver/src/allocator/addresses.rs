@@ -60,7 +60,7 @@ async fn try_claim(cx: &Context<'_>, svc: &Value, ip: IpAddr) -> Result<bool, Ap
     if cx.dry_run {
         return Ok(storage.get(res, "", &ip.to_string()).await?.is_none());
     }
-    match storage.create(res, &mut record(ip, namespace, name, cx.now)).await {
+    match storage.create(res, record(ip, namespace, name, cx.now)).await {
         Ok(_) => return Ok(true),
         Err(e) if e.code() == 409 => {}
         Err(e) => return Err(e),
@@ -171,9 +171,8 @@ pub async fn repair(cx: &Context<'_>, services: &[Value]) -> Result<(), ApiError
             if claimed.contains(ip.to_string().as_str()) {
                 continue;
             }
-            let mut claim =
-                record(ip, str_at(svc, &["metadata", "namespace"]), str_at(svc, &["metadata", "name"]), cx.now);
-            match cx.storage.create(res, &mut claim).await {
+            let claim = record(ip, str_at(svc, &["metadata", "namespace"]), str_at(svc, &["metadata", "name"]), cx.now);
+            match cx.storage.create(res, claim).await {
                 Err(e) if e.code() != 409 => return Err(e),
                 _ => {}
             }

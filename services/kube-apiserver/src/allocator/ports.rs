@@ -227,7 +227,7 @@ async fn ensure(storage: &Storage, range: (u16, u16)) -> Result<(), ApiError> {
     }
     let mut record = json!({"apiVersion": "v1", "kind": "RangeAllocation", "metadata": {"name": NAME}});
     Bitmap::new(range).write(&mut record);
-    match storage.create(&RECORD, &mut record).await {
+    match storage.create(&RECORD, record).await {
         Err(e) if e.code() != 409 => Err(e),
         _ => Ok(()),
     }

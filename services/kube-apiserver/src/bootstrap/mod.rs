@@ -160,7 +160,7 @@ impl<'a> Writer<'a> {
             return Err(ApiError::invalid(res.group(), res.kind(), &name, &errors));
         }
         tracing::debug!(resource = ?res, name, "creating");
-        self.state.storage.create(res, &mut object).await
+        self.state.storage.create(res, object).await
     }
 
     /// Creates the object or merges `desired` into the existing one.

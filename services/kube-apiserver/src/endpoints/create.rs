@@ -46,20 +46,22 @@ pub async fn create_object(
     call: &Call,
     res: &Resource,
     namespace: &str,
-    object: Value,
+    mut object: Value,
     dry_run: bool,
     field_manager: &FieldManager,
 ) -> Result<Arc<Stored>, ApiError> {
     let generated = meta::name(&object).is_empty() && !meta::generate_name(&object).is_empty();
-    if generated {
-        for _ in 1..MAX_NAME_ATTEMPTS {
-            match try_create(call, res, namespace, object.clone(), dry_run, field_manager).await {
-                Err(error) if error.reason() == "AlreadyExists" => {}
-                result => return result,
+    // As text, since it is kept while the store is waited for.
+    let original = generated.then(|| serde_json::to_vec(&object)).transpose().map_err(ApiError::internal)?;
+    let mut retries = 1..MAX_NAME_ATTEMPTS;
+    loop {
+        match (try_create(call, res, namespace, object, dry_run, field_manager).await, &original) {
+            (Err(error), Some(text)) if error.reason() == "AlreadyExists" && retries.next().is_some() => {
+                object = codec::parse(res, text)?;
             }
+            (result, _) => return result,
         }
     }
-    try_create(call, res, namespace, object, dry_run, field_manager).await
 }
 
 async fn try_create(
@@ -107,9 +109,10 @@ async fn try_create(
         }
         return codec::rehearse(res, object, 0).await.map(Arc::new);
     }
-    let created = call.state.storage.create(res, &mut object).await;
-    if created.is_err() && res.allocates_addresses {
-        allocator::release(&cx.for_allocator(), &object);
+    let service = res.allocates_addresses.then(|| object.clone());
+    let created = call.state.storage.create(res, object).await;
+    if let (Err(_), Some(service)) = (&created, service) {
+        allocator::release(&cx.for_allocator(), &service);
     }
     created
 }

@@ -189,7 +189,7 @@ impl<'a> Change<'a> {
         if let Some(stored) = storage.peek(self.res, self.namespace, self.name).filter(|_| may_guess) {
             match self.plan(&stored, &mut compute).await {
                 Ok(Planned { old, new, .. }) if stored.stale || !managed::equal_ignoring_timestamps(&old, &new) => {
-                    if let Swap::Done(written) = self.write(&stored, &old, new).await? {
+                    if let Swap::Done(written) = self.write(&stored, old, new).await? {
                         return Ok(written);
                     }
                 }
@@ -209,7 +209,7 @@ impl<'a> Change<'a> {
             if self.dry_run {
                 return codec::rehearse(self.res, new, stored.revision).await.map(Arc::new);
             }
-            match self.write(&stored, &old, new).await? {
+            match self.write(&stored, old, new).await? {
                 Swap::Done(stored) => return Ok(stored),
                 // The client's resourceVersion is no longer current.
                 Swap::Conflict(_) if pinned => {
@@ -240,7 +240,7 @@ impl<'a> Change<'a> {
         Ok(Planned { old, new, pinned })
     }
 
-    async fn write(&self, stored: &Stored, old: &Value, new: Value) -> Result<Swap, ApiError> {
+    async fn write(&self, stored: &Stored, old: Value, new: Value) -> Result<Swap, ApiError> {
         if delete::is_finished(self.res, &new) {
             self.finish(stored, new).await
         } else {
@@ -248,14 +248,15 @@ impl<'a> Change<'a> {
         }
     }
 
-    async fn swap(&self, stored: &Stored, new: Value, old: &Value) -> Result<Swap, ApiError> {
-        let service = self.res.allocates_addresses.then(|| new.clone());
+    async fn swap(&self, stored: &Stored, new: Value, old: Value) -> Result<Swap, ApiError> {
+        // Other trees are freed before the store is waited for.
+        let service = self.res.allocates_addresses.then_some(old).map(|old| (new.clone(), old));
         let swapped = self.call.state.storage.swap(self.res, new, stored.revision).await?;
         match (&swapped, service) {
-            (Swap::Done(_), Some(new)) => {
-                allocator::release_dropped(&self.call.context(false).for_allocator(), &new, old)
+            (Swap::Done(_), Some((new, old))) => {
+                allocator::release_dropped(&self.call.context(false).for_allocator(), &new, &old)
             }
-            (Swap::Conflict(_), Some(new)) => allocator::abandon_ports(&self.call.state.allocators, &new, old),
+            (Swap::Conflict(_), Some((new, old))) => allocator::abandon_ports(&self.call.state.allocators, &new, &old),
             (_, None) => {}
         }
         Ok(swapped)

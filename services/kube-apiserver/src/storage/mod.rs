@@ -220,7 +220,7 @@ impl Storage {
     }
 
     /// Stores a new object, named by its metadata. A resourceVersion in it is dropped.
-    pub async fn create(&self, res: &Resource, object: &mut Value) -> Result<Arc<Stored>, ApiError> {
+    pub async fn create(&self, res: &Resource, object: Value) -> Result<Arc<Stored>, ApiError> {
         let lease = self.lease(res).await?;
         let write = self.begin_write(res, object).await?;
         let fence = res.custom.as_ref().map(|custom| self.0.store.fence(&custom.definition.uid));
@@ -229,8 +229,7 @@ impl Storage {
             self.0.configurations.record_write(res, revision);
             return Ok(write.commit(revision));
         }
-        let namespace = meta::namespace(object);
-        let name = meta::name(object);
+        let Stored { namespace, name, .. } = &*write.object;
         if let Some((custom, fence)) = res.custom.as_ref().zip(fence)
             && Box::pin(self.0.store.mod_revision(fence)).await?.is_some()
         {
@@ -257,9 +256,9 @@ impl Storage {
     }
 
     /// Replaces an object if it is still at `revision`.
-    pub async fn swap(&self, res: &Resource, mut object: Value, revision: i64) -> Result<Swap, ApiError> {
+    pub async fn swap(&self, res: &Resource, object: Value, revision: i64) -> Result<Swap, ApiError> {
         let lease = self.lease(res).await?;
-        let write = self.begin_write(res, &mut object).await?;
+        let write = self.begin_write(res, object).await?;
         let swapped = self.0.store.swap(&write.key, write.value.clone(), revision, lease);
         match self.0.store.timed("update", res, swapped).await? {
             Ok(written) => {
@@ -274,8 +273,10 @@ impl Storage {
         if res.has_ttl { self.0.store.lease(self.0.event_ttl).await.map_err(ApiError::from) } else { Ok(0) }
     }
 
-    async fn begin_write(&self, res: &Resource, object: &mut Value) -> Result<PendingWrite, ApiError> {
-        codec::check_depth(object)?;
+    /// Turns the tree into text, and frees it before the store is waited for. Callers should not keep trees either:
+    /// those of hundreds of waiting writes outgrow the caches of the allocator and of the processor.
+    async fn begin_write(&self, res: &Resource, mut object: Value) -> Result<PendingWrite, ApiError> {
+        codec::check_depth(&object)?;
         if let Some(custom) = &res.custom {
             // Clients watch from the version of their write, which a cache that starts later would find too old.
             let _ = self.cache(res).wait_for_revision(0).await;
@@ -283,14 +284,14 @@ impl Storage {
                 return Box::pin(self.begin_converted_write(res, custom, object)).await;
             }
         }
-        let draft = codec::draft(res, object);
+        let draft = codec::draft(res, &mut object);
         // An Event must always be able to lose its finalizers.
         if res.has_ttl && !draft.terminating {
             Box::pin(self.0.event_space.take(&self.0.store, &draft.name, draft.text.len())).await?;
         }
         let key = self.0.store.key(res, &draft.namespace, &draft.name);
         // The cache can reuse the draft only if the served version is also the storage version.
-        let (text, cacher) = match res.stored_form(object) {
+        let (text, cacher) = match res.stored_form(&object) {
             Some(stored) => (serde_json::to_vec(&stored).map_err(ApiError::internal)?.into(), None),
             None => (draft.json(), self.running(res)),
         };
@@ -303,10 +304,10 @@ impl Storage {
         &self,
         res: &Resource,
         custom: &Custom,
-        object: &mut Value,
+        mut object: Value,
     ) -> Result<PendingWrite, ApiError> {
-        meta::metadata_mut(object).remove("resourceVersion");
-        let stored = custom.to_storage(object.clone()).await?;
+        meta::metadata_mut(&mut object).remove("resourceVersion");
+        let stored = custom.to_storage(object).await?;
         codec::check_depth(&stored)?;
         let text = serde_json::to_vec(&stored).map_err(ApiError::internal)?;
         let draft = codec::decode_custom(res, custom, stored, 0).await?;

@@ -41,7 +41,7 @@ impl PendingWrites {
 pub struct PendingWrite {
     pub key: Vec<u8>,
     pub value: Bytes,
-    object: Arc<Stored>,
+    pub object: Arc<Stored>,
     cacher: Option<Arc<Cacher>>,
 }
 
