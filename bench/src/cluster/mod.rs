@@ -40,6 +40,8 @@ const NODES_PER_SECOND: f64 = 50.0;
 const JOINING: usize = 25;
 /// Workloads that are being written at once, when the control plane is slower than the pace.
 const CONCURRENCY: usize = 16;
+/// How often the test tries to write a workload.
+const ATTEMPTS: usize = 5;
 /// The pods by which the nodes may lag before the test slows down, so that it swamps no slower control plane.
 const BACKLOG: usize = 500;
 /// Phases end by polling, since the test's own watches of all pods and workloads would add to what it measures.
@@ -106,7 +108,7 @@ pub async fn run(options: Options) -> Result<()> {
 
     test.join().await?;
     report.phase("join", &test.stack);
-    test.create().await?;
+    test.create().await.inspect_err(|_| report.phase("create, unfinished", &test.stack))?;
     report.phase("create", &test.stack);
     if options.incidents {
         return incidents::run(&mut test, &mut report).await;
@@ -169,7 +171,10 @@ impl Test {
         self.until("the DaemonSet's pods", async || Ok(self.running() == self.nodes)).await?;
         let create = async |workload: &Workload| {
             for (resource, object) in workload.objects() {
-                self.admin.create(resource, Some(&workload.namespace), &object).await?;
+                match self.admin.create(resource, Some(&workload.namespace), &object).await {
+                    Err(error) if !error.is_already_exists() => bail!(error),
+                    _ => {}
+                }
             }
             Ok(())
         };
@@ -236,7 +241,10 @@ impl Test {
         self.admin.delete(DAEMONSETS, Some(workloads::FIRST_NAMESPACE), workloads::DAEMON_SET, &params).await?;
         let delete = async |workload: &Workload| {
             for (resource, _) in workload.objects().into_iter().rev() {
-                self.admin.delete(resource, Some(&workload.namespace), &workload.name, &params).await?;
+                match self.admin.delete(resource, Some(&workload.namespace), &workload.name, &params).await {
+                    Err(error) if !error.is_not_found() => bail!(error),
+                    _ => {}
+                }
             }
             Ok(())
         };
@@ -246,11 +254,14 @@ impl Test {
         self.until("the end of all pods", is_empty).await
     }
 
-    /// Acts on each workload, so that the pods which this concerns change at the test's rate.
+    /// Acts on each workload, so that the pods which this concerns change at the test's rate. `act` must be
+    /// idempotent: an overloaded server lets requests time out, and that should not end a run of hours.
     async fn paced(&self, pods: fn(&Workload) -> usize, act: impl AsyncFn(&Workload) -> Result<()>) -> Result<()> {
         let mut due = tokio::time::Instant::now();
         let mut asked = self.changed_pods();
         let turns = self.workloads.iter().map(|workload| {
+            // Lost time is not made up for, which would exceed the rate.
+            due = due.max(tokio::time::Instant::now());
             let (at, before) = (due, asked);
             asked += pods(workload);
             due += Duration::from_secs_f64(pods(workload) as f64 / self.rate);
@@ -258,6 +269,11 @@ impl Test {
             async move {
                 tokio::time::sleep_until(at).await;
                 self.until("earlier pods", async || Ok(before <= self.changed_pods() + BACKLOG)).await?;
+                for _ in 1..ATTEMPTS {
+                    let Err(error) = act(workload).await else { return Ok(()) };
+                    println!("trying {}/{} again: {error:#}", workload.namespace, workload.name);
+                    tokio::time::sleep(LOOK).await;
+                }
                 act(workload).await.with_context(|| format!("{}/{}", workload.namespace, workload.name))
             }
         });
