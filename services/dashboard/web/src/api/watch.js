@@ -76,12 +76,19 @@ class List {
       answer = await json(withQuery(pathOf(this.kind, this.namespace), query), this.options);
       this.take(rows, answer, true);
       const isPartial = Boolean(answer.metadata?.continue);
+      if (rows.size > this.most) return this.giveUp();
       if (isFirst || !isPartial) {
         this.rows = rows;
         this.publish({ isPartial });
       }
     } while (answer.metadata?.continue);
     return answer.metadata?.resourceVersion;
+  }
+
+  giveUp() {
+    this.stop.abort();
+    this.rows = new Map();
+    this.state.set({ off: true, isTooLong: true });
   }
 
   async watch() {
@@ -109,6 +116,7 @@ class List {
         if (!canWatch) await (this.name ? this.get() : this.list());
         else {
           this.version ||= await this.list();
+          if (this.stop.signal.aborted) return;
           await this.watch();
         }
         await pause(canWatch ? RETRY / 4 : POLL);
@@ -129,13 +137,13 @@ const OFF = { state: store({ off: true }) };
 /**
  * Follows the objects of a kind, or with `name` one of them. `table` asks for the server's columns, with the `Metadata`
  * or the whole `Object` of each row. Returns `{data, rows, columns, error, isPartial}`, or `{off}` if `id` is false or
- * not served.
+ * not served. A list of more than `most` objects is given up, with `{off, isTooLong}`.
  */
-export function useList(id, { namespace, name, table, ...selectors } = {}) {
+export function useList(id, { namespace, name, table, most, ...selectors } = {}) {
   const kind = id && kindOf(id);
-  const key = kind && JSON.stringify([session.get()?.since, pathOf(kind, namespace, name), table, selectors]);
+  const key = kind && JSON.stringify([session.get()?.since, pathOf(kind, namespace, name), table, most, selectors]);
   const list = useMemo(
-    () => (kind ? (lists.get(key) ?? new List({ kind, namespace, name, table, selectors })) : OFF),
+    () => (kind ? (lists.get(key) ?? new List({ kind, namespace, name, table, most, selectors })) : OFF),
     [key],
   );
   useEffect(() => {

@@ -67,6 +67,11 @@ function useEach(machines, name) {
   return ({ address }) => answers[address] ?? {};
 }
 
+/** Made once: `localeCompare` with options is many times slower, and each redraw sorts all machines. */
+const NAMES = new Intl.Collator("en", { numeric: true });
+const rank = ({ tone }) => (tone === "bad" ? 0 : tone === "warn" ? 1 : 2);
+const worstFirst = (machines) => machines.toSorted((a, b) => rank(a) - rank(b) || NAMES.compare(a.name, b.name));
+
 /** Joins the machines with their Nodes; a user may see either or both. It is off without `isWanted`. */
 export function useFleet(isWanted, query = "") {
   const can = useRights("");
@@ -76,9 +81,6 @@ export function useFleet(isWanted, query = "") {
   const source = roster.off ? nodes : roster;
   const byName = (objects = []) => new Map(objects.map((object) => [object.metadata.name, object]));
   const [nodeOf, usageOf] = [byName(nodes.data), byName(usage.data)];
-  const rank = ({ tone }) => ["bad", "warn"].concat(tone).indexOf(tone);
-  const worstFirst = (machines) =>
-    machines.toSorted((a, b) => rank(a) - rank(b) || a.name.localeCompare(b.name, "en", { numeric: true }));
   const known = (isWanted && (roster.off ? [...nodeOf.keys()].map((name) => ({ name })) : roster.data)) || [];
   const all = known
     .filter(({ name, address = "" }) => `${name} ${address}`.includes(query))
@@ -108,9 +110,9 @@ export function MachineTable({ title, fleet, limit, aside }) {
   const share = (resource) =>
     has(({ used }) => used) &&
     (({ used, node }) =>
-      used && node && <Meter value={quantity(used[resource])} total={quantity(node.status.capacity[resource])} />);
+      used && node && <Meter value={quantity(used[resource])} total={quantity(node.status.capacity?.[resource])} />);
   const isControlPlane = ({ upgrade, node }) =>
-    upgrade?.isControlPlane ?? (node && "node-role.kubernetes.io/control-plane" in node.metadata.labels);
+    upgrade?.isControlPlane ?? (node && "node-role.kubernetes.io/control-plane" in (node.metadata.labels ?? {}));
   return (
     <TableCard
       title={title}

@@ -28,6 +28,8 @@ import { MachineTable, useFleet } from "./machines.jsx";
 
 const WORKLOADS = ["deployments.apps", "statefulsets.apps", "daemonsets.apps", "jobs.batch"];
 const SHOWN = 10;
+/** Objects of one kind. The pods of a large cluster would be a gigabyte. */
+const MOST = 10_000;
 /** In milliseconds. A younger pod that is not ready is most likely just starting. */
 const PATIENCE = 120_000;
 
@@ -156,10 +158,10 @@ export function Overview({ apiError }) {
   const can = useRights(namespace);
   const fleet = useFleet(!namespace || undefined);
   const alerts = useAlerts(can, namespace);
-  const pods = useAllowed(can, "pods", { namespace, fieldSelector: "status.phase!=Succeeded" });
-  const workloads = WORKLOADS.map((id) => [kindOf(id), useAllowed(can, id, { namespace })]);
+  const pods = useAllowed(can, "pods", { namespace, most: MOST, fieldSelector: "status.phase!=Succeeded" });
+  const workloads = WORKLOADS.map((id) => [kindOf(id), useAllowed(can, pods.off ? "" : id, { namespace })]);
   const usage = useAllowed(can, !namespace ? "nodes.metrics.k8s.io" : "");
-  const warnings = useAllowed(can, "events", { namespace, fieldSelector: "type=Warning" });
+  const warnings = useAllowed(can, "events", { namespace, most: MOST, fieldSelector: "type=Warning" });
   const problems =
     pods.data &&
     failing(
@@ -172,6 +174,7 @@ export function Overview({ apiError }) {
     apiError && ["bad", "The API server does not answer"],
     fleet.data && summary(fleet.data, "machine", "to look at", `${count(fleet.data.length, "machine")} ready`),
     problems && summary(problems, "workload", "failing", `${count(pods.data.length, "pod")}, none failing`),
+    pods.isTooLong && ["idle", "workloads not looked at"],
     alerts.data && summary(alerts.data, "alert", "firing", "no alerts"),
     ...sources
       .filter(({ error }) => error)
@@ -181,6 +184,7 @@ export function Overview({ apiError }) {
   const isComplete =
     sources.every(({ data, error, isPartial }) => (data && !isPartial) || error) &&
     !fleet.data?.some(({ tone }) => tone === "idle");
+  const isRefused = pods.off && !pods.isTooLong && can.isKnown && !apiError;
   const more = (rows) =>
     rows?.length > SHOWN && (
       <span class="muted">
@@ -192,7 +196,7 @@ export function Overview({ apiError }) {
       <Heading title="Overview" above={namespace && `Namespace ${namespace}`} />
       {apiError && <Notice tone="bad">{sentence(apiError.message)}</Notice>}
       {sources.length > 0 && <Verdict parts={parts.filter(Boolean)} isComplete={isComplete} />}
-      {!sources.length && can.isKnown && !apiError && (
+      {!sources.length && isRefused && (
         <Refused>
           You may not list the pods of {namespace || "all namespaces"}. Choose a namespace of yours above.
         </Refused>
@@ -232,11 +236,18 @@ export function Overview({ apiError }) {
       {!namespace && fleet.nodes.data && !pods.off && (
         <Loaded of={pods}>{(all) => <Capacity nodes={fleet.nodes.data} pods={all} usage={usage.data} />}</Loaded>
       )}
-      {pods.off && can.isKnown && sources.length > 0 && !apiError && (
+      {sources.length > 0 && isRefused && (
         <Refused>You may not list the pods of {namespace || "all namespaces"}, so workloads are left out.</Refused>
+      )}
+      {pods.isTooLong && (
+        <Notice tone="idle">
+          There are more than {count(MOST, "pod")}, so workloads are left out.
+          {!namespace && " Choose a namespace above to see its own."}
+        </Notice>
       )}
       {!fleet.off && <MachineTable title="Machines" fleet={fleet} limit={SHOWN} aside={more(fleet.data)} />}
       {namespace && <Graphs graphs={podsGraphs()} namespace={namespace} subject={namespace} />}
+      {warnings.isTooLong && <Notice tone="warn">There are more than {count(MOST, "recent warning")}.</Notice>}
       <Events
         title="Recent warnings"
         of={warnings}

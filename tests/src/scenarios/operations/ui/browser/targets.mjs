@@ -6,7 +6,7 @@ import { menu, row, run, see, seeMachines, signedIn, visit } from "./browser.mjs
 import { cortenctl, eventually, kubectl, site } from "./site.mjs";
 
 const [{ address }] = site.nodes;
-const [NAMESPACES, PODS, TABS] = [5, 10_000, 10];
+const [NAMESPACES, PODS, NODES, TABS] = [5, 10_000, 5000, 10];
 const misses = [];
 
 function figure(name, value, limit) {
@@ -46,6 +46,20 @@ function pod(number) {
   };
 }
 
+/** No machine is behind it. */
+function node(number) {
+  const addresses = [{ type: "InternalIP", address: `127.1.${number >> 8}.${number & 255}` }];
+  const status = { addresses, conditions: [{ type: "Ready", status: "True" }] };
+  return { apiVersion: "v1", kind: "Node", metadata: { name: `absent-${number}` }, status };
+}
+
+async function create(count, make) {
+  for (let first = 0; first < count; first += 1000) {
+    const items = Array.from({ length: 1000 }, (_, at) => make(first + at));
+    await kubectl("create --validate=false -o name -f -", JSON.stringify({ apiVersion: "v1", kind: "List", items }));
+  }
+}
+
 const median = (values) => values.toSorted((a, b) => a - b)[values.length >> 1];
 
 await run({
@@ -69,10 +83,7 @@ await run({
       await kubectl(`create namespace many-${number}`);
       await eventually(() => kubectl(`-n many-${number} get serviceaccount default`));
     }
-    for (let first = 0; first < PODS; first += 1000) {
-      const items = Array.from({ length: 1000 }, (_, at) => pod(first + at));
-      await kubectl("create --validate=false -o name -f -", JSON.stringify({ apiVersion: "v1", kind: "List", items }));
-    }
+    await create(PODS, pod);
   },
   async list({ page }) {
     await page.addInitScript(() => {
@@ -128,6 +139,29 @@ await run({
     while (delays.length < 9) delays.push(await delay(delays.length));
     figure("ms until a change shows, the median", median(delays), 200);
     console.log(`  ms for the slowest: ${Math.round(Math.max(...delays))}`);
-    assert.deepEqual(misses, []);
   },
+  async "too many pods for the overview"({ page }) {
+    await visit(page, "/?namespace=*");
+    await see(page, "more than 10,000 pods");
+    await visit(page, "/?namespace=many-1");
+    await see(page, /2,000 pods, none failing|Failing workloads/);
+  },
+  async "5,000 machines"({ page }) {
+    await create(NODES, node);
+    const start = Date.now();
+    await visit(page, "/machines");
+    await see(page, `the first 100 of ${NODES + 1}`);
+    console.log(`  ms until they are counted: ${Date.now() - start}`);
+    await see(page, /^Not ready$/);
+    const blocked = await page.evaluate(async () => {
+      longTasks.length = 0;
+      await new Promise((resolve) => setTimeout(resolve, 10_000));
+      return [Math.max(0, ...longTasks), longTasks.reduce((a, b) => a + b, 0)];
+    });
+    figure("ms of the longest task while their Nodes fail", blocked[0], 500);
+    console.log(`  ms of long tasks in 10 s: ${Math.round(blocked[1])}`);
+    await page.getByLabel("Search machines").fill(address);
+    await seeMachines(page);
+  },
+  "no target was missed": () => assert.deepEqual(misses, []),
 });
