@@ -48,27 +48,31 @@ pub struct Workload {
     has_service: bool,
 }
 
-/// Returns the workloads of a cluster, with the namespaces taking turns. The last has a share if its nodes are fewer.
+/// Returns the workloads of a cluster. As in upstream's test, each kind and size is spread over the whole run, with the
+/// namespaces taking turns. The last namespace has a share if its nodes are fewer.
 pub fn mix(nodes: usize) -> Vec<Workload> {
+    let spaces = nodes.div_ceil(NODES_PER_NAMESPACE);
     let mut all = Vec::new();
     for (kind, pods, count) in MIX {
         for number in 0..count {
             let has_room =
                 |space: &usize| (number + 1) * NODES_PER_NAMESPACE <= count * (nodes - space * NODES_PER_NAMESPACE);
-            for space in (0..nodes.div_ceil(NODES_PER_NAMESPACE)).filter(has_room) {
+            for space in (0..spaces).filter(has_room) {
                 let percent = 50 + all.len() * 37 % 101;
-                all.push(Workload {
+                let workload = Workload {
                     kind,
                     namespace: format!("load-{space}"),
                     name: format!("{}-of-{pods}-{number}", kind.resource.kind.to_lowercase()),
                     pods,
                     rescaled: (pods * percent + 50) / 100,
                     has_service: kind == STATEFUL_SET || (kind == DEPLOYMENT && number % 2 == 0),
-                });
+                };
+                all.push((((number * spaces + space) as f64 + 0.5) / (count * spaces) as f64, workload));
             }
         }
     }
-    all
+    all.sort_by(|(one, _), (other, _)| one.total_cmp(other));
+    all.into_iter().map(|(_, workload)| workload).collect()
 }
 
 pub fn namespaces(nodes: usize) -> impl Iterator<Item = Value> {
@@ -156,5 +160,7 @@ mod tests {
             all.iter().all(|workload| (workload.pods / 2..=workload.pods * 3 / 2 + 1).contains(&workload.rescaled))
         );
         assert_eq!(mix(150).iter().filter(|workload| workload.namespace == "load-1").count(), 1 + 11 + 149);
+        let pods = |tenth: &[Workload]| tenth.iter().map(|workload| workload.pods).sum::<usize>();
+        assert!(all.chunks(all.len() / 10).all(|tenth| (14_500..15_500).contains(&pods(tenth))));
     }
 }
