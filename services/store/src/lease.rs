@@ -77,19 +77,23 @@ impl LeaseTable {
         self.leases.contains_key(&id)
     }
 
-    /// Attaches a key to a lease and detaches it from the previous one; id 0 only detaches.
-    pub fn attach(&mut self, key: &Bytes, id: i64) {
-        if let Some(lease) = self.by_key.remove(&**key).and_then(|before| self.leases.get_mut(&before)) {
-            lease.keys.remove(&**key);
-        }
+    /// Attaches a key to a lease and detaches it from the previous one; id 0 only detaches. `shared` returns the copy
+    /// of the key to keep.
+    pub fn attach(&mut self, key: &[u8], id: i64, shared: impl FnOnce(&[u8]) -> Arc<[u8]>) {
+        self.detach(key);
         if id == 0 {
             return;
         }
-        // The caller's key may be a slice of a whole request, which must not be kept in memory.
-        let copy: Arc<[u8]> = Arc::from(&**key);
-        self.by_key.insert(Arc::clone(&copy), id);
+        let key = shared(key);
+        self.by_key.insert(Arc::clone(&key), id);
         if let Some(lease) = self.leases.get_mut(&id) {
-            lease.keys.insert(copy);
+            lease.keys.insert(key);
+        }
+    }
+
+    pub fn detach(&mut self, key: &[u8]) {
+        if let Some(lease) = self.by_key.remove(key).and_then(|before| self.leases.get_mut(&before)) {
+            lease.keys.remove(key);
         }
     }
 
@@ -153,11 +157,11 @@ mod tests {
         let mut table = LeaseTable::default();
         table.grant(1, 10, now).unwrap();
         table.grant(2, 10, now).unwrap();
-        table.attach(&bytes("b"), 1);
-        table.attach(&bytes("a"), 1);
+        table.attach(b"b", 1, |key| key.into());
+        table.attach(b"a", 1, |key| key.into());
         assert_eq!(table.keys(1), ["a", "b"]);
-        table.attach(&bytes("a"), 2);
-        table.attach(&bytes("b"), 0);
+        table.attach(b"a", 2, |key| key.into());
+        table.attach(b"b", 0, |key| key.into());
         assert_eq!((table.keys(1), table.keys(2)), (vec![], vec![bytes("a")]));
         assert_eq!(table.revoke(2), Ok(vec![bytes("a")]));
         assert_eq!(table.revoke(2), Err(Rejection::LeaseNotFound));

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, RangeInclusive};
+use std::sync::Arc;
 
 use super::KeyRange;
 use crate::schema::Revision;
@@ -60,7 +61,7 @@ impl KeyIndex {
 }
 
 /// The revision of a change, with its key if it is a deletion, which has nothing else to load.
-pub type Found = (Revision, Option<Box<[u8]>>);
+pub type Found = (Revision, Option<Arc<[u8]>>);
 
 /// Counters of a key after a put.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,13 +76,18 @@ pub struct Written {
 /// The index of all keys.
 #[derive(Debug, Default)]
 pub struct Index {
-    keys: BTreeMap<Box<[u8]>, KeyIndex>,
+    keys: BTreeMap<Arc<[u8]>, KeyIndex>,
 }
 
 impl Index {
     /// Returns the number of keys.
     pub fn count(&self) -> usize {
         self.keys.len()
+    }
+
+    /// Returns the index's own copy of a key, so that its lease needs none. Most keys are Events, which have a lease.
+    pub fn shared(&self, key: &[u8]) -> Arc<[u8]> {
+        self.keys.get_key_value(key).map_or_else(|| key.into(), |(own, _)| Arc::clone(own))
     }
 
     /// Finds the revision of a key's value at `at`.
@@ -157,7 +163,7 @@ impl Index {
 
     /// Compacts up to `limit` keys after `after`. Returns the revisions to delete from disk and the key to continue
     /// after, which is `None` at the end.
-    pub fn compact(&mut self, to: i64, after: Option<&[u8]>, limit: usize) -> (Vec<Revision>, Option<Box<[u8]>>) {
+    pub fn compact(&mut self, to: i64, after: Option<&[u8]>, limit: usize) -> (Vec<Revision>, Option<Arc<[u8]>>) {
         let mut removed = Vec::new();
         let mut emptied = Vec::new();
         let mut last = None;

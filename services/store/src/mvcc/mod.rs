@@ -78,7 +78,7 @@ impl Mvcc {
                 return Err(schema::Corruption::new(schema::MVCC, key, "newer than the applied revision").into());
             }
             index.restore(&kv.key, revision, tombstone, kv.create_revision, kv.version);
-            leases.attach(&kv.key, kv.lease);
+            leases.attach(&kv.key, kv.lease, |key| index.shared(key));
             Ok(true)
         })?;
         Ok(Mvcc {
@@ -198,9 +198,9 @@ impl Mvcc {
         if let Some((changes, records)) = few {
             for (revision, deleted) in changes {
                 let tombstone =
-                    |key: Box<[u8]>| KeyValue { key: key.into(), mod_revision: revision.main, ..KeyValue::default() };
+                    |key: Vec<u8>| KeyValue { key: key.into(), mod_revision: revision.main, ..KeyValue::default() };
                 let is_deletion = deleted.is_some();
-                let kv = deleted.map_or_else(|| records.load(revision), |key| Ok(tombstone(key)))?;
+                let kv = deleted.map_or_else(|| records.load(revision), |key| Ok(tombstone(key.to_vec())))?;
                 if !visit(revision, is_deletion, kv)? {
                     break;
                 }

@@ -132,7 +132,7 @@ impl<'a, L: Load> Transaction<'a, L> {
                 kv.lease = old.lease;
             }
         }
-        self.leases.attach(&kv.key, kv.lease);
+        self.leases.attach(&kv.key, kv.lease, |key| self.index.shared(key));
         self.changes.push(Change { revision, tombstone: false, kv, previous: written.previous });
         Ok(pb::PutResponse { header: self.header(), prev_kv: if request.prev_kv { old } else { None } })
     }
@@ -158,7 +158,7 @@ impl<'a, L: Load> Transaction<'a, L> {
     pub fn delete(&mut self, key: Bytes) {
         let revision = self.next();
         if let Some(previous) = self.index.delete(&key, revision) {
-            self.leases.attach(&key, 0);
+            self.leases.detach(&key);
             let kv = KeyValue { key, mod_revision: revision.main, ..Default::default() };
             self.changes.push(Change { revision, tombstone: true, kv, previous: Some(previous) });
         }

@@ -148,7 +148,7 @@ pub struct Applier {
 
 struct Compaction {
     to: i64,
-    cursor: Option<Box<[u8]>>,
+    cursor: Option<Arc<[u8]>>,
 }
 
 fn unfinished(state: &State) -> Option<Compaction> {
