@@ -9,7 +9,7 @@ use parking_lot::RwLock;
 use serde_json::Value;
 use tokio::sync::{mpsc, watch};
 
-use crate::cached_object::{CachedObject, RecentTrees};
+use crate::cached_object::{CachedObject, Texts};
 use crate::list_watch::{self, Selection, Sink};
 use crate::requests::Client;
 use crate::resource::Resource;
@@ -29,7 +29,7 @@ pub struct InformerParams {
     /// Removes unused fields from each object to save memory. A trimmed object must never be sent back in an update.
     pub trim: Option<fn(&mut Value)>,
     /// Stores JSON text instead of trees, for numerous objects that are rarely read. A read then takes a few
-    /// microseconds, unless the object has just changed or been read.
+    /// microseconds, unless the object has just changed or been read. A large resource is also compressed.
     pub compact: bool,
     /// Names the keys under which [`Informer::by_index`] finds an object, like upstream's `IndexFunc`.
     pub index: Option<IndexFunc>,
@@ -88,7 +88,7 @@ struct Cache {
     by_index: Index,
     index: Option<IndexFunc>,
     /// Set if the objects are kept as text.
-    recent: Option<Arc<RecentTrees>>,
+    texts: Option<Arc<Texts>>,
     subscribers: Vec<mpsc::UnboundedSender<Notification>>,
 }
 
@@ -159,9 +159,9 @@ impl Informer {
     /// Spawns a task that lists and watches the resource.
     pub fn start(client: Client, resource: Resource<'static>, params: InformerParams) -> Informer {
         let InformerParams { namespace, label_selector, field_selector, mask, trim, compact, index } = params;
-        let trees = Arc::<RecentTrees>::default();
-        let recent = compact.then(|| Arc::clone(&trees));
-        let cache = Cache { recent, index, ..Cache::default() };
+        let shared_texts = Arc::<Texts>::default();
+        let texts = compact.then(|| Arc::clone(&shared_texts));
+        let cache = Cache { texts, index, ..Cache::default() };
         let listed = cache.emptied();
         let shared = Arc::new(Shared(RwLock::new(cache)));
         let (sender, synced) = watch::channel(false);
@@ -172,7 +172,7 @@ impl Informer {
         let task = tokio::spawn(task::lasting(&name, async move {
             tokio::select! {
                 () = list_watch::run(&client, resource, &selection, &mut reflector) => {}
-                never = trees.expire() => match never {},
+                never = shared_texts.expire() => match never {},
             }
         }));
         Informer { shared, synced, _task: Arc::new(AbortOnDrop(task.abort_handle())) }
@@ -203,10 +203,12 @@ impl Informer {
 
     /// Like [`Informer::iter`], for one namespace.
     pub fn iter_namespace(&self, namespace: &str) -> impl Iterator<Item = Arc<Value>> + use<> {
-        let cache = self.shared.0.read();
-        let now: Vec<CachedObject> =
-            cache.objects.get(namespace).into_iter().flat_map(HashMap::values).cloned().collect();
-        now.into_iter().map(|cached| cached.object())
+        self.cached_in(namespace).into_iter().map(|cached| cached.object())
+    }
+
+    /// Returns the objects of a namespace without reading them.
+    pub fn cached_in(&self, namespace: &str) -> Vec<CachedObject> {
+        self.shared.0.read().objects.get(namespace).into_iter().flat_map(HashMap::values).cloned().collect()
     }
 
     /// Like [`Informer::iter`], but skips compact objects whose JSON lacks `"field":"value"` without decoding them.
@@ -229,14 +231,22 @@ impl Informer {
 
     /// Returns the objects with an owner reference to this UID, in arbitrary order.
     pub fn by_owner_uid(&self, uid: &str) -> Vec<Arc<Value>> {
-        let now = self.shared.0.read().by_owner.get(uid);
-        now.into_iter().map(|cached| cached.object()).collect()
+        self.cached_by_owner_uid(uid).iter().map(CachedObject::object).collect()
+    }
+
+    /// Like [`Informer::by_owner_uid`], without reading them.
+    pub fn cached_by_owner_uid(&self, uid: &str) -> Vec<CachedObject> {
+        self.shared.0.read().by_owner.get(uid)
     }
 
     /// Like [`Informer::iter`], for the objects to which [`InformerParams::index`] gives this key.
     pub fn by_index(&self, key: &str) -> impl Iterator<Item = Arc<Value>> + use<> {
-        let now = self.shared.0.read().by_index.get(key);
-        now.into_iter().map(|cached| cached.object())
+        self.cached_by_index(key).into_iter().map(|cached| cached.object())
+    }
+
+    /// Like [`Informer::by_index`], without reading them.
+    pub fn cached_by_index(&self, key: &str) -> Vec<CachedObject> {
+        self.shared.0.read().by_index.get(key)
     }
 
     /// Counts the objects of [`Informer::by_index`] without reading them.
@@ -391,11 +401,11 @@ impl Cache {
 
     /// Returns a cache with the same settings, and without objects and subscribers.
     fn emptied(&self) -> Cache {
-        Cache { recent: self.recent.clone(), index: self.index, ..Cache::default() }
+        Cache { texts: self.texts.clone(), index: self.index, ..Cache::default() }
     }
 
     fn apply(&mut self, new: Arc<Value>) {
-        let old = self.put(&new, CachedObject::new(&new, self.recent.as_ref()));
+        let old = self.put(&new, CachedObject::new(&new, self.texts.as_ref()));
         self.publish_applied(old, &new);
     }
 
@@ -477,7 +487,7 @@ mod tests {
 
     fn copy(compact: bool) -> Shared {
         let index: IndexFunc = |object| vec![version(object).to_owned()];
-        Shared(RwLock::new(Cache { recent: compact.then(Arc::default), index: Some(index), ..Cache::default() }))
+        Shared(RwLock::new(Cache { texts: compact.then(Arc::default), index: Some(index), ..Cache::default() }))
     }
 
     fn listed(shared: &Shared, items: Vec<Value>) {

@@ -8,6 +8,7 @@
 //! The `kube` crate is not used, because the memory targets require trimmed and compact caches.
 
 mod cached_object;
+pub mod compression;
 mod connection;
 pub mod delegated_auth;
 mod error;
@@ -15,6 +16,7 @@ mod events;
 pub mod follow;
 mod informer;
 mod kubeconfig;
+mod labels;
 pub mod leader;
 mod list_watch;
 pub mod metrics;
@@ -28,10 +30,12 @@ pub mod watch_proxy;
 pub mod workqueue;
 pub mod zpages;
 
+pub use cached_object::CachedObject;
 pub use error::{Error, Status};
 pub use events::{EventQueue, EventRecorder};
 pub use informer::{Change, Changes, IndexFunc, Informer, InformerParams};
 pub use kubeconfig::KubeconfigError;
+pub use labels::Labels;
 pub use params::{DeleteParams, List, ListParams, Patch, WatchEvent, WatchKind, WatchParams, query_string};
 pub use requests::Client;
 pub use resource::Resource;

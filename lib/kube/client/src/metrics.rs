@@ -73,6 +73,9 @@ pub fn informer_reads(page: &mut Page) {
     let name = "corten_informer_reads_total";
     page.family(name, Kind::Counter, "Objects read from the caches of informers.");
     page.sample(name, &[], cached_object::READS.load(Ordering::Relaxed));
+    let name = "corten_informer_decodings_total";
+    page.family(name, Kind::Counter, "Those of them that had to be decoded from text.");
+    page.sample(name, &[], cached_object::DECODINGS.load(Ordering::Relaxed));
 }
 
 /// Writes the `workqueue_*` families for queues by name.

@@ -4,8 +4,8 @@ use serde_json::Value;
 
 use super::{AdmissionFuture, AdmissionRequest, Operation, Plugin, get_object};
 use crate::context::Context;
-use crate::storage::labels::Labels;
 use api_resources::strategy::tree::{object, set, str_at};
+use client::Labels;
 
 const LABELS: [&str; 2] = ["topology.kubernetes.io/region", "topology.kubernetes.io/zone"];
 

@@ -1,8 +1,7 @@
 //! Serialization of stored objects. One JSON text serves both clients and the store. It is stored without a
 //! resourceVersion; the key's revision is spliced in for clients.
 
-use super::compression::Text;
-use super::labels::Labels;
+use super::text::Text;
 use api_resources::custom::Custom;
 use api_resources::errors::ApiError;
 use api_resources::protobuf;
@@ -11,6 +10,7 @@ use apimachinery::field_mask::FieldMask::{self, Except, Skip};
 use apimachinery::field_mask::METADATA;
 use apimachinery::{go_json, meta};
 use bytes::Bytes;
+use client::Labels;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{Map, Value};

@@ -4,14 +4,13 @@
 //! Values may be encrypted in upstream's format, which no code outside this module sees.
 //!
 //! [`Storage`] is the entry point. [`etcd`] is the client, [`codec`] serializes, [`encryption`] encrypts, [`cache`] is
-//! the watch cache and [`cacher`] keeps it up to date. [`scope`] names its indexes, and [`compression`] shrinks it.
+//! the watch cache and [`cacher`] keeps it up to date. [`scope`] names its indexes, and [`text`] shrinks it.
 
 pub mod cache;
 pub mod cacher;
 mod channel;
 pub mod codec;
 pub mod compactor;
-mod compression;
 pub mod configurations;
 pub mod connector;
 mod dispatch;
@@ -20,13 +19,13 @@ pub mod etcd;
 mod event_space;
 mod interner;
 pub mod keys;
-pub mod labels;
 mod metrics;
 mod pending_writes;
 mod resources;
 mod revisions;
 pub mod scope;
 pub mod selection;
+mod text;
 pub mod weight;
 
 use api_resources::custom::Custom;

@@ -4,7 +4,6 @@ mod backfill;
 
 use super::cache::{Cache, Change, Event, Listing, TooOld};
 use super::codec::Stored;
-use super::compression::Compressor;
 use super::encryption::Encryption;
 use super::etcd::{Entry, Store, StoreError, next_chunk};
 use super::pending_writes::PendingWrites;
@@ -12,6 +11,7 @@ use super::scope::Scope;
 use super::{Stats, is_cached, keys};
 use api_resources::errors::ApiError;
 use api_resources::resource::Resource;
+use client::compression::Compressor;
 use daemon::backoff::Backoff;
 use daemon::task;
 use futures_util::future::try_join_all;
@@ -431,7 +431,7 @@ impl Cacher {
     /// Compresses a newly decoded object, if the resource with its `bytes` of JSON is large.
     fn compressed(&self, mut object: Arc<Stored>, bytes: u64) -> Arc<Stored> {
         if let Some(object) = Arc::get_mut(&mut object) {
-            self.compressor.lock().compress(&mut object.text, bytes);
+            object.text.compress(&mut self.compressor.lock(), bytes);
         }
         object
     }
