@@ -10,6 +10,7 @@ use client::resource::{DEPLOYMENTS, ENDPOINTSLICES, PODS, REPLICASETS, SERVICES}
 use client::{IndexFunc, Informer, Resource};
 use serde_json::Value;
 
+use crate::object::Object;
 use crate::pods;
 use crate::resource::{
     CONTROLLERREVISIONS, DAEMONSETS, JOBS, PODDISRUPTIONBUDGETS, REPLICATIONCONTROLLERS, STATEFULSETS,
@@ -90,7 +91,7 @@ pub fn count(informer: &Informer, key: Key<'_>) -> usize {
 
 /// Returns the pods of a namespace that a selector matches. Only those with its rarest label are read, or all if it
 /// demands no value.
-pub fn selected(pods: &Informer, namespace: &str, selector: &LabelSelector) -> Vec<Arc<Value>> {
+pub fn selected<T: Object>(pods: &Informer, namespace: &str, selector: &LabelSelector) -> Vec<Arc<T>> {
     let Some(requirements) = selector.requirements() else { return Vec::new() };
     let demands = requirements.iter().filter_map(|requirement| match (requirement.operator(), requirement.values()) {
         (Operator::In | Operator::Equals | Operator::DoubleEquals, [value]) => {
@@ -98,11 +99,9 @@ pub fn selected(pods: &Informer, namespace: &str, selector: &LabelSelector) -> V
         }
         _ => None,
     });
-    let matches = |pod: &Arc<Value>| selector.matches(meta::labels(pod));
-    match demands.min_by_key(|key| count(pods, *key)) {
-        Some(key) => find(pods, key).filter(matches).collect(),
-        None => pods.iter_namespace(namespace).filter(matches).collect(),
-    }
+    let rarest = demands.min_by_key(|key| count(pods, *key));
+    let candidates = rarest.map_or_else(|| pods.cached_in(namespace), |key| pods.cached_by_index(&key.text()));
+    candidates.iter().map(T::read).filter(|pod| pod.is_selected_by(selector)).collect()
 }
 
 /// Returns the Services, workloads or budgets that may select an object. Their selectors form a trie, of which this
@@ -133,16 +132,21 @@ fn path(prefix: &str, (label, value): (&str, &str)) -> String {
 }
 
 /// Returns what an owner can claim: its dependents and the orphans of its namespace, sorted by name.
-pub fn candidates(informer: &Informer, owner: &Value) -> Vec<Arc<Value>> {
+pub fn candidates<T: Object>(informer: &Informer, owner: &Value) -> Vec<Arc<T>> {
     let namespace = meta::namespace(owner);
     // Orphans first: one that is adopted between the two reads is then found twice, and never missed.
-    let orphans = find(informer, Key::Orphan(namespace));
-    let mut found = informer.by_owner_uid(meta::uid(owner));
-    found.retain(|object| meta::namespace(object) == namespace);
-    found.extend(orphans);
-    found.sort_by(|a, b| meta::name(a).cmp(meta::name(b)));
-    found.dedup_by(|a, b| meta::name(a) == meta::name(b));
+    let orphans = informer.cached_by_index(&Key::Orphan(namespace).text());
+    let mut found = dependents::<T>(informer, owner);
+    found.retain(|object| object.namespace() == namespace);
+    found.extend(orphans.iter().map(T::read));
+    found.sort_by(|a, b| a.name().cmp(b.name()));
+    found.dedup_by(|a, b| a.name() == b.name());
     found
+}
+
+/// Returns the objects that have a reference to an owner, in arbitrary order.
+pub fn dependents<T: Object>(informer: &Informer, owner: &Value) -> Vec<Arc<T>> {
+    informer.cached_by_owner_uid(meta::uid(owner)).iter().map(T::read).collect()
 }
 
 fn pod(pod: &Value) -> Vec<String> {

@@ -1,7 +1,58 @@
-//! Helpers for annotations, lists of conditions and selectors.
+//! What objects of all kinds have, and helpers for annotations, lists of conditions and selectors.
 
-use apimachinery::tree;
+use std::sync::Arc;
+
+use apimachinery::selector::LabelSelector;
+use apimachinery::{meta, tree};
+use client::CachedObject;
 use serde_json::Value;
+
+/// An object as a tree, or as a struct such as [`crate::pods::Pod`].
+pub trait Object: Send + Sync + Sized {
+    fn read(cached: &CachedObject) -> Arc<Self>;
+    fn from_tree(tree: Value) -> Self;
+    fn namespace(&self) -> &str;
+    fn name(&self) -> &str;
+    fn uid(&self) -> &str;
+    /// Returns the UID of the owner that controls it.
+    fn controller(&self) -> Option<&str>;
+    fn is_terminating(&self) -> bool;
+    fn is_selected_by(&self, selector: &LabelSelector) -> bool;
+}
+
+impl Object for Value {
+    fn read(cached: &CachedObject) -> Arc<Self> {
+        cached.object()
+    }
+
+    fn from_tree(tree: Value) -> Self {
+        tree
+    }
+
+    fn namespace(&self) -> &str {
+        meta::namespace(self)
+    }
+
+    fn name(&self) -> &str {
+        meta::name(self)
+    }
+
+    fn uid(&self) -> &str {
+        meta::uid(self)
+    }
+
+    fn controller(&self) -> Option<&str> {
+        meta::controller_of(self).map(|reference| tree::str_at(reference, &["uid"]))
+    }
+
+    fn is_terminating(&self) -> bool {
+        meta::deletion_timestamp(self).is_some()
+    }
+
+    fn is_selected_by(&self, selector: &LabelSelector) -> bool {
+        selector.matches(meta::labels(self))
+    }
+}
 
 /// Removes an annotation, if the object has it.
 pub fn remove_annotation(object: &mut Value, name: &str) {

@@ -7,33 +7,34 @@ use client::{Client, Patch, Resource};
 use serde_json::{Value, json};
 
 use crate::error::{Error, ignore_not_found};
+use crate::object::Object;
 
 /// The candidates of an owner, classified by the action that they need.
-#[derive(Debug, Default)]
-pub struct Claim {
+#[derive(Debug)]
+pub struct Claim<T> {
     /// Owned already and still matching.
-    pub owned: Vec<Arc<Value>>,
+    pub owned: Vec<Arc<T>>,
     /// Matching orphans to adopt.
-    pub adopt: Vec<Arc<Value>>,
+    pub adopt: Vec<Arc<T>>,
     /// Owned objects that no longer match.
-    pub release: Vec<Arc<Value>>,
+    pub release: Vec<Arc<T>>,
 }
 
 /// Classifies candidates. A terminating owner neither adopts nor releases.
-pub fn claim(
+pub fn claim<T: Object>(
     owner: &Value,
-    candidates: impl IntoIterator<Item = Arc<Value>>,
-    selects: impl Fn(&Value) -> bool,
-) -> Claim {
+    candidates: impl IntoIterator<Item = Arc<T>>,
+    selects: impl Fn(&T) -> bool,
+) -> Claim<T> {
     let terminating = meta::deletion_timestamp(owner).is_some();
-    let mut claim = Claim::default();
+    let mut claim = Claim { owned: Vec::new(), adopt: Vec::new(), release: Vec::new() };
     for object in candidates {
         let matches = selects(&object);
-        match meta::controller_of(&object) {
-            Some(controller) if controller["uid"] != owner["metadata"]["uid"] => {}
+        match object.controller() {
+            Some(controller) if controller != meta::uid(owner) => {}
             Some(_) if matches => claim.owned.push(object),
             Some(_) if !terminating => claim.release.push(object),
-            None if matches && !terminating && meta::deletion_timestamp(&object).is_none() => claim.adopt.push(object),
+            None if matches && !terminating && !object.is_terminating() => claim.adopt.push(object),
             _ => {}
         }
     }
@@ -41,26 +42,26 @@ pub fn claim(
 }
 
 /// Adopts and releases objects, and returns all that are owned afterwards.
-pub async fn apply(
+pub async fn apply<T: Object>(
     client: &Client,
     owner: &Value,
     owner_resource: Resource<'_>,
     owned_resource: Resource<'_>,
-    claim: Claim,
-) -> Result<Vec<Arc<Value>>, Error> {
+    claim: Claim<T>,
+) -> Result<Vec<Arc<T>>, Error> {
     let mut owned = claim.owned;
     if !claim.adopt.is_empty() {
         recheck_owner(client, owner, owner_resource).await?;
     }
     for object in claim.adopt {
         let references = json!([meta::controller_reference(owner)]);
-        if let Some(object) = patch_owners(client, owned_resource, &object, references).await? {
-            owned.push(Arc::new(object));
+        if let Some(object) = patch_owners(client, owned_resource, &*object, references).await? {
+            owned.push(Arc::new(T::from_tree(object)));
         }
     }
     for object in claim.release {
         let references = json!([{"$patch": "delete", "uid": meta::uid(owner)}]);
-        patch_owners(client, owned_resource, &object, references).await?;
+        patch_owners(client, owned_resource, &*object, references).await?;
     }
     Ok(owned)
 }
@@ -77,12 +78,12 @@ async fn recheck_owner(client: &Client, owner: &Value, resource: Resource<'_>) -
 async fn patch_owners(
     client: &Client,
     resource: Resource<'_>,
-    object: &Value,
+    object: &impl Object,
     references: Value,
 ) -> Result<Option<Value>, Error> {
     // The UID precondition guards against a recreated object.
-    let patch = Patch::Strategic(json!({"metadata": {"uid": meta::uid(object), "ownerReferences": references}}));
-    let response = client.patch(resource, Some(meta::namespace(object)), meta::name(object), None, &patch).await;
+    let patch = Patch::Strategic(json!({"metadata": {"uid": object.uid(), "ownerReferences": references}}));
+    let response = client.patch(resource, Some(object.namespace()), object.name(), None, &patch).await;
     Ok(ignore_not_found(response)?)
 }
 

@@ -13,6 +13,7 @@ use crate::context::Context;
 use crate::error::{Error, ignore_not_found};
 use crate::events::Events;
 use crate::expectations::Expectations;
+use crate::object::Object;
 use crate::{index, worker};
 
 /// Maximum number of pods that one sync creates or deletes.
@@ -89,7 +90,7 @@ impl PodControl {
     }
 
     /// Returns the owner's pods and the orphans of its namespace, sorted by name.
-    pub fn candidates(&self, owner: &Value) -> Vec<Arc<Value>> {
+    pub fn candidates<T: Object>(&self, owner: &Value) -> Vec<Arc<T>> {
         index::candidates(&self.pods, owner)
     }
 
@@ -144,14 +145,12 @@ impl PodControl {
     }
 
     /// Deletes the pods concurrently.
-    pub async fn delete(&self, owner: &Value, victims: &[Arc<Value>]) -> Result<(), Error> {
-        send_all(victims.iter().map(|pod| self.delete_one(owner, pod)).collect()).await
+    pub async fn delete(&self, owner: &Value, victims: &[Arc<impl Object>]) -> Result<(), Error> {
+        send_all(victims.iter().map(|pod| self.delete_one(owner, &**pod)).collect()).await
     }
 
-    async fn delete_one(&self, owner: &Value, pod: &Value) -> Result<(), Error> {
-        let namespace = meta::namespace(pod);
-        let name = meta::name(pod);
-        let uid = meta::uid(pod);
+    async fn delete_one(&self, owner: &Value, pod: &impl Object) -> Result<(), Error> {
+        let (namespace, name, uid) = (pod.namespace(), pod.name(), pod.uid());
         self.expectations.expect_deletion(meta::uid(owner), uid, Instant::now());
         let preconditions = DeleteParams { uid: Some(uid.to_owned()), ..DeleteParams::default() };
         match ignore_not_found(self.client.delete(PODS, Some(namespace), name, &preconditions).await) {

@@ -7,7 +7,8 @@ use apimachinery::{meta, tree};
 use client::{Change, Informer, WorkQueue};
 use serde_json::{Value, json};
 
-use crate::{index, pods, worker};
+use crate::pods::{self, Pod};
+use crate::{index, worker};
 
 /// The label on the Endpoints and EndpointSlices of a headless Service.
 pub const HEADLESS_LABEL: &str = "service.kubernetes.io/headless";
@@ -37,19 +38,17 @@ fn selects(service: &Value, pod: &Value) -> bool {
 }
 
 /// Returns the selected pods that have an IP and have not terminated, sorted by name.
-pub fn pods_of(service: &Value, all: &Informer) -> Vec<Arc<Value>> {
+pub fn pods_of(service: &Value, all: &Informer) -> Vec<Arc<Pod>> {
     let Some(selector) = selector(service) else { return Vec::new() };
-    let mut chosen = index::selected(all, meta::namespace(service), &selector);
-    chosen.retain(|pod| !pods::is_finished(pod) && !tree::str_at(pod, &["status", "podIP"]).is_empty());
-    chosen.sort_by(|a, b| meta::name(a).cmp(meta::name(b)));
+    let mut chosen = index::selected::<Pod>(all, meta::namespace(service), &selector);
+    chosen.retain(|pod| !pod.is_finished() && !pod.ips.is_empty());
+    chosen.sort_by(|a, b| a.name.cmp(&b.name));
     chosen
 }
 
 /// Returns a pod's address of the family `IPv4` or `IPv6`.
-pub fn address_of<'a>(pod: &'a Value, family: &str) -> Option<&'a str> {
-    let all = tree::items(pod, &["status", "podIPs"]).iter().filter_map(|ip| ip["ip"].as_str());
-    let mut all = all.chain(pod["status"]["podIP"].as_str());
-    all.find(|ip| ip.contains(':') == (family == "IPv6"))
+pub fn address_of<'a>(pod: &'a Pod, family: &str) -> Option<&'a str> {
+    pod.ips.iter().map(|ip| &**ip).find(|ip| ip.contains(':') == (family == "IPv6"))
 }
 
 /// Enqueues a Service when it changes, or when a pod changes that it selects or used to select.
@@ -88,11 +87,13 @@ fn is_endpoint_unchanged(old: &Value, new: &Value) -> bool {
 }
 
 /// Resolves the Service's target ports for a pod and sorts them. Skips named ports that the pod lacks.
-pub fn resolve_ports(service: &Value, pod: &Value) -> Vec<Value> {
+pub fn resolve_ports(service: &Value, pod: &Pod) -> Vec<Value> {
     let resolve = |port: &Value| {
         let protocol = port["protocol"].as_str().unwrap_or("TCP");
         let number = match &port["targetPort"] {
-            Value::String(name) => container_port(pod, name, protocol)?,
+            Value::String(name) => {
+                pod.ports.iter().find(|own| *own.name == **name && *own.protocol == *protocol)?.number
+            }
             Value::Number(number) if number.as_i64() != Some(0) => number.as_i64()?,
             _ => tree::int_at(port, &["port"])?,
         };
@@ -107,22 +108,13 @@ pub fn resolve_ports(service: &Value, pod: &Value) -> Vec<Value> {
     ports
 }
 
-fn container_port(pod: &Value, name: &str, protocol: &str) -> Option<i64> {
-    let restartable = tree::items(pod, &["spec", "initContainers"]).iter().filter(|c| c["restartPolicy"] == "Always");
-    let containers = tree::items(pod, &["spec", "containers"]).iter().chain(restartable);
-    let mut ports = containers.flat_map(|c| tree::items(c, &["ports"]));
-    let found = ports.find(|p| p["name"] == name && p["protocol"].as_str().unwrap_or("TCP") == protocol)?;
-    tree::int_at(found, &["containerPort"])
-}
-
 /// Returns the pod's hostname if this headless Service is its subdomain.
-pub fn hostname<'a>(service: &Value, pod: &'a Value) -> Option<&'a str> {
-    let hostname = tree::str_at(pod, &["spec", "hostname"]);
-    let subdomain = tree::str_at(pod, &["spec", "subdomain"]);
-    (!hostname.is_empty() && is_headless(service) && subdomain == meta::name(service)).then_some(hostname)
+pub fn hostname<'a>(service: &Value, pod: &'a Pod) -> Option<&'a str> {
+    (!pod.hostname.is_empty() && is_headless(service) && *pod.subdomain == *meta::name(service))
+        .then_some(&pod.hostname)
 }
 
 /// Builds the `targetRef` of a pod's endpoint.
-pub fn target(pod: &Value) -> Value {
-    json!({"kind": "Pod", "namespace": meta::namespace(pod), "name": meta::name(pod), "uid": meta::uid(pod)})
+pub fn target(pod: &Pod) -> Value {
+    json!({"kind": "Pod", "namespace": pod.namespace, "name": pod.name, "uid": pod.uid})
 }

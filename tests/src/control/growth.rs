@@ -26,6 +26,7 @@ const BUDGETS: Resource = Resource::new("policy", "v1", "poddisruptionbudgets", 
 const CLAIMS: Resource = Resource::new("resource.k8s.io", "v1", "resourceclaims", "ResourceClaim", true);
 const TEMPLATES: Resource = Resource { plural: "resourceclaimtemplates", kind: "ResourceClaimTemplate", ..CLAIMS };
 const STATEFULSETS: Resource = Resource::new("apps", "v1", "statefulsets", "StatefulSet", true);
+const DAEMONSETS: Resource = Resource { plural: "daemonsets", kind: "DaemonSet", ..STATEFULSETS };
 
 enum Change {
     Create(Value),
@@ -87,7 +88,41 @@ pub async fn run() -> Result<()> {
         grown.extend((large > small + SLACK).then_some(what));
     }
     ensure!(grown.is_empty(), "the controllers' work grows with the cluster when {}", grown.join(", or "));
+    a_pod_on_every_node(&client, &manager).await
+}
+
+/// A DaemonSet and its Service look at all their pods when one changes, but must not decode them again.
+async fn a_pod_on_every_node(client: &Client, manager: &Client) -> Result<()> {
+    let (namespace, mut set) = (Some(NAMESPACE), workload("agent"));
+    // So large that the cache keeps few as trees.
+    set["spec"]["template"]["metadata"]["annotations"] = json!({"padding": "x".repeat(16 << 10)});
+    client.create(DAEMONSETS, namespace, &set).await?;
+    client.create(SERVICES, namespace, &service("agent")).await?;
+    within(TIMEOUT, "all nodes have a pod", async || {
+        let status = client.get(DAEMONSETS, namespace, "agent").await?["status"].take();
+        let pods = &status["currentNumberScheduled"];
+        ensure!(*pods == status["desiredNumberScheduled"] && pods.as_u64() >= Some(BYSTANDERS as u64), "{status}");
+        Ok(())
+    })
+    .await?;
+    let reads = reads_at_rest(manager, 0).await?;
+    let decodings = async || counter(&manager.get_text("/metrics").await?, "corten_informer_decodings_total");
+    let before = decodings().await?;
+    let params = client::ListParams { label_selector: "name=agent".to_owned(), limit: 1, ..Default::default() };
+    let pod = client.list(PODS, namespace, &params).await?.items.pop().context("a pod")?;
+    let status =
+        Patch::Merge(json!({"status": {"phase": "Running", "podIPs": [{"ip": "192.0.2.2"}], "podIP": "192.0.2.2"}}));
+    client.patch(PODS, namespace, apimachinery::meta::name(&pod), Some("status"), &status).await?;
+    reads_at_rest(manager, reads + BYSTANDERS as u64).await?;
+    let decoded = decodings().await? - before;
+    println!("  {decoded:>5} decodings: one pod of a DaemonSet gets an address");
+    ensure!(decoded < SLACK, "the controllers have decoded its siblings");
     Ok(())
+}
+
+fn counter(page: &str, name: &str) -> Result<u64> {
+    let value = page.lines().find_map(|line| line.strip_prefix(name));
+    Ok(value.with_context(|| format!("{name} is missing"))?.trim().parse()?)
 }
 
 /// Makes each change, and returns the objects that the controllers read for it.
@@ -112,10 +147,9 @@ async fn round(client: &Client, manager: &Client, name: &str) -> Result<Vec<(&'s
 async fn reads_at_rest(manager: &Client, before: u64) -> Result<u64> {
     let read = async || -> Result<u64> {
         let page = manager.get_text("/metrics").await?;
-        let count = page.lines().find_map(|line| line.strip_prefix("corten_informer_reads_total "));
         let is_busy = |line: &str| line.starts_with("workqueue_depth") && !line.ends_with(" 0");
         ensure!(!page.lines().any(is_busy), "a queue is not empty");
-        Ok(count.context("the metric is missing")?.parse()?)
+        counter(&page, "corten_informer_reads_total")
     };
     within(TIMEOUT, "the controllers come to rest", async || {
         let first = read().await?;

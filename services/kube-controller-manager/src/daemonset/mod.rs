@@ -21,8 +21,10 @@ use serde_json::Value;
 use crate::context::Context;
 use crate::error::Error;
 use crate::events::Events;
+use crate::object::Object as _;
 use crate::owners;
 use crate::pod_control::{PodControl, burst};
+use crate::pods::{Phase, Pod};
 use crate::resource::{CONTROLLERREVISIONS, DAEMONSETS};
 use crate::revisions::{self, HASH_LABEL, History};
 use crate::worker::{self, Next};
@@ -72,7 +74,10 @@ pub async fn run(context: Context) {
     worker::on_later_change(&controller.nodes, move |change| {
         for set in sets.list() {
             let concerned = match &change {
-                Change::Applied { old: Some(old), new } => fit(&set, old) != fit(&set, new),
+                Change::Applied { old: Some(old), new } => {
+                    let fit = fit(&set);
+                    fit(old) != fit(new)
+                }
                 _ => true,
             };
             if concerned {
@@ -100,7 +105,7 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
         controller.events.record(&set, "Warning", "SelectingAll", message);
         return Ok(Next::Done);
     }
-    let claim = owners::claim(&set, controller.pods.candidates(&set), |pod| selector.matches(meta::labels(pod)));
+    let claim = owners::claim(&set, controller.pods.candidates(&set), |pod: &Pod| pod.is_selected_by(&selector));
     let pods = owners::apply(&controller.client, &set, DAEMONSETS, PODS, claim).await?;
     if let Some(left) = controller.pods.pending(&set) {
         return Ok(Next::After(left));
@@ -128,7 +133,7 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
     }
     created.and(deleted)?;
     let mut live = BTreeSet::from([hash.to_owned()]);
-    live.extend(pods.iter().filter_map(|pod| meta::label(pod, HASH_LABEL)).map(str::to_owned));
+    live.extend(pods.iter().filter_map(|pod| pod.labels.get(HASH_LABEL)).map(str::to_owned));
     controller.history.truncate(&set, &history, &live).await?;
     let next = [plan.next, wait].into_iter().flatten().min();
     Ok(next.map_or(Next::Done, Next::After))
@@ -136,14 +141,13 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
 
 impl Controller {
     /// Moves terminated pods whose backoff has expired to `victims`. Returns the shortest remaining backoff.
-    fn take_replaceable(&self, set: &Value, ended: Vec<Arc<Value>>, victims: &mut Vec<Arc<Value>>) -> Option<Duration> {
+    fn take_replaceable(&self, set: &Value, ended: Vec<Arc<Pod>>, victims: &mut Vec<Arc<Pod>>) -> Option<Duration> {
         let now = Instant::now();
         let mut wait = None;
         for pod in ended {
-            let node = pod::node_of(&pod);
-            if pod["status"]["phase"] == "Succeeded" {
-                let message =
-                    format!("Found succeeded daemon pod {} on node {node}, will try to delete it", meta::key(&pod));
+            let (key, node) = (format!("{}/{}", pod.namespace, pod.name), pod.target_node());
+            if pod.phase == Phase::Succeeded {
+                let message = format!("Found succeeded daemon pod {key} on node {node}, will try to delete it");
                 self.events.record(set, "Normal", "SucceededDaemonPod", message);
                 victims.push(pod);
                 continue;
@@ -160,7 +164,7 @@ impl Controller {
             let expired = now.duration_since(last) > 2 * MAX_BACKOFF;
             let failures = if expired { 1 } else { failures.saturating_add(1) };
             replaced.insert((meta::uid(set).to_owned(), node.to_owned()), (now, failures));
-            let message = format!("Found failed daemon pod {} on node {node}, will try to kill it", meta::key(&pod));
+            let message = format!("Found failed daemon pod {key} on node {node}, will try to kill it");
             self.events.record(set, "Warning", "FailedDaemonPod", message);
             victims.push(pod);
         }

@@ -14,12 +14,12 @@ use serde_json::{Value, json};
 
 use super::pod;
 use crate::clock;
-use crate::pods::{self, Availability};
+use crate::pods::{Availability, Pod};
 use crate::revisions::HASH_LABEL;
 
 pub(super) struct Observed<'a> {
     pub(super) set: &'a Value,
-    pub(super) pods: &'a [Arc<Value>],
+    pub(super) pods: &'a [Arc<Pod>],
     pub(super) nodes: &'a [Arc<Value>],
     /// The hash of the current revision.
     pub(super) hash: &'a str,
@@ -33,9 +33,9 @@ pub(super) struct Plan {
     /// Names of the nodes that need a new pod.
     pub(super) create: Vec<String>,
     /// Terminated pods to delete, subject to the per-node backoff.
-    pub(super) replace: Vec<Arc<Value>>,
+    pub(super) replace: Vec<Arc<Pod>>,
     /// Surplus, outdated or misscheduled pods.
-    pub(super) delete: Vec<Arc<Value>>,
+    pub(super) delete: Vec<Arc<Pod>>,
     /// The new status, or `None` if it is unchanged.
     pub(super) status: Option<Value>,
     /// Delay after which to sync again even if nothing changes.
@@ -51,25 +51,27 @@ pub(super) struct Fit {
     pub(super) should_continue_running: bool,
 }
 
-/// Checks the template's node name, affinity and tolerations against a node.
-pub(super) fn fit(set: &Value, node: &Value) -> Fit {
+/// Returns the check of the template's node name, affinity and tolerations against a node.
+pub(super) fn fit(set: &Value) -> impl Fn(&Value) -> Fit {
     let spec = &set["spec"]["template"]["spec"];
     let fixed = tree::str_at(spec, &["nodeName"]);
     let none = Map::new();
     let node_selector = tree::map_at(spec, &["nodeSelector"]).unwrap_or(&none);
     let affinity = RequiredNodeAffinity::read(node_selector, &spec["affinity"]["nodeAffinity"]);
-    let name = meta::name(node);
-    if (!fixed.is_empty() && fixed != name) || !affinity.matches(name, meta::labels(node).unwrap_or(&none)) {
-        return Fit { should_run: false, should_continue_running: false };
-    }
     // Most nodes have no taint.
     let tolerations = LazyCell::new(|| pod::tolerations(spec));
-    let tolerates_all = |effect: &str| {
-        let mut taints = tree::items(node, &["spec", "taints"]).iter().filter(|taint| taint["effect"] == effect);
-        taints.all(|taint| tolerations.iter().any(|toleration| tolerates(toleration, taint)))
-    };
-    let should_continue_running = tolerates_all("NoExecute");
-    Fit { should_run: should_continue_running && tolerates_all("NoSchedule"), should_continue_running }
+    move |node| {
+        let name = meta::name(node);
+        if (!fixed.is_empty() && fixed != name) || !affinity.matches(name, meta::labels(node).unwrap_or(&none)) {
+            return Fit { should_run: false, should_continue_running: false };
+        }
+        let tolerates_all = |effect: &str| {
+            let mut taints = tree::items(node, &["spec", "taints"]).iter().filter(|taint| taint["effect"] == effect);
+            taints.all(|taint| tolerations.iter().any(|toleration| tolerates(toleration, taint)))
+        };
+        let should_continue_running = tolerates_all("NoExecute");
+        Fit { should_run: should_continue_running && tolerates_all("NoSchedule"), should_continue_running }
+    }
 }
 
 struct Planner<'a> {
@@ -77,25 +79,25 @@ struct Planner<'a> {
     min_ready: i64,
     fits: BTreeMap<&'a str, Fit>,
     /// The pods of each node: scheduled ones first, then by age.
-    by_node: BTreeMap<&'a str, Vec<Arc<Value>>>,
+    by_node: BTreeMap<&'a str, Vec<Arc<Pod>>>,
     plan: Plan,
 }
 
 pub(super) fn plan(observed: &Observed<'_>) -> Plan {
-    let mut by_node: BTreeMap<&str, Vec<Arc<Value>>> = BTreeMap::new();
+    let mut by_node: BTreeMap<&str, Vec<Arc<Pod>>> = BTreeMap::new();
     for pod in observed.pods {
-        by_node.entry(pod::node_of(pod)).or_default().push(Arc::clone(pod));
+        by_node.entry(pod.target_node()).or_default().push(Arc::clone(pod));
     }
-    let is_new = |pod: &Value| meta::label(pod, HASH_LABEL) == Some(observed.hash);
+    let order = |pod: &Pod| (pod.node.is_empty(), pod.created, pod.labels.get(HASH_LABEL) == Some(observed.hash));
     for pods in by_node.values_mut() {
-        let waits = |pod: &Value| tree::str_at(pod, &["spec", "nodeName"]).is_empty();
         // Timestamps have one-second resolution, so break ties in favor of the old revision.
-        pods.sort_by_key(|p| (waits(p), meta::creation_timestamp(p).to_owned(), is_new(p), meta::name(p).to_owned()));
+        pods.sort_by(|a, b| (order(a), &a.name).cmp(&(order(b), &b.name)));
     }
+    let fit = fit(observed.set);
     let mut planner = Planner {
         observed,
         min_ready: tree::int_at(observed.set, &["spec", "minReadySeconds"]).unwrap_or(0),
-        fits: observed.nodes.iter().map(|node| (meta::name(node), fit(observed.set, node))).collect(),
+        fits: observed.nodes.iter().map(|node| (meta::name(node), fit(node))).collect(),
         by_node,
         plan: Plan::default(),
     };
@@ -112,12 +114,12 @@ pub(super) fn plan(observed: &Observed<'_>) -> Plan {
 }
 
 impl Planner<'_> {
-    fn is_new(&self, pod: &Value) -> bool {
-        meta::label(pod, HASH_LABEL) == Some(self.observed.hash)
+    fn is_new(&self, pod: &Pod) -> bool {
+        pod.labels.get(HASH_LABEL) == Some(self.observed.hash)
     }
 
-    fn is_available(&self, pod: &Value) -> bool {
-        pods::availability(pod, self.min_ready, self.observed.now) == Availability::Now
+    fn is_available(&self, pod: &Pod) -> bool {
+        pod.availability(self.min_ready, self.observed.now) == Availability::Now
     }
 
     /// Resolves maxSurge and maxUnavailable to pod counts. Exactly one of them is positive.
@@ -135,15 +137,15 @@ impl Planner<'_> {
         for (name, fit) in &self.fits {
             let here = self.by_node.get(name).map(Vec::as_slice).unwrap_or_default();
             if !fit.should_continue_running {
-                self.plan.delete.extend(here.iter().filter(|pod| !pods::is_terminating(pod)).cloned());
+                self.plan.delete.extend(here.iter().filter(|pod| !pod.is_terminating).cloned());
                 continue;
             }
             let mut running = Vec::new();
             let mut leaving = 0;
             for pod in here {
-                if pods::is_terminating(pod) {
+                if pod.is_terminating {
                     leaving += 1;
-                } else if pods::is_finished(pod) {
+                } else if pod.is_finished() {
                     leaving += 1;
                     self.plan.replace.push(Arc::clone(pod));
                 } else {
@@ -159,17 +161,17 @@ impl Planner<'_> {
         }
         // The pod garbage collector deletes pods bound to deleted nodes, so handle only unscheduled ones.
         let gone = self.by_node.iter().filter(|(name, _)| !self.fits.contains_key(*name)).flat_map(|(_, pods)| pods);
-        let unplaced = gone.filter(|p| tree::str_at(p, &["spec", "nodeName"]).is_empty() && !pods::is_terminating(p));
+        let unplaced = gone.filter(|p| p.node.is_empty() && !p.is_terminating);
         self.plan.delete.extend(unplaced.cloned());
     }
 
     /// Returns a node's surplus pods under maxSurge. An old and a new pod coexist until the new one is available or the
     /// old one is unready.
-    fn surplus_of_surge(&self, running: &[Arc<Value>]) -> Vec<Arc<Value>> {
+    fn surplus_of_surge(&self, running: &[Arc<Pod>]) -> Vec<Arc<Pod>> {
         let (new, old): (Vec<_>, Vec<_>) = running.iter().cloned().partition(|pod| self.is_new(pod));
-        let mut surplus: Vec<Arc<Value>> = new.iter().skip(1).chain(old.iter().skip(1)).cloned().collect();
+        let mut surplus: Vec<Arc<Pod>> = new.iter().skip(1).chain(old.iter().skip(1)).cloned().collect();
         if let (Some(new), Some(old)) = (new.first(), old.first())
-            && (self.is_available(new) || !pods::is_ready(old))
+            && (self.is_available(new) || !old.is_ready)
         {
             surplus.push(Arc::clone(old));
         }
@@ -177,9 +179,9 @@ impl Planner<'_> {
     }
 
     /// Returns a node's old and new pod, ignoring terminating ones.
-    fn pair(&self, name: &str) -> (Option<Arc<Value>>, Option<Arc<Value>>) {
+    fn pair(&self, name: &str) -> (Option<Arc<Pod>>, Option<Arc<Pod>>) {
         let here = self.by_node.get(name).map(Vec::as_slice).unwrap_or_default();
-        let mut staying = here.iter().filter(|pod| !pods::is_terminating(pod));
+        let mut staying = here.iter().filter(|pod| !pod.is_terminating);
         let old = staying.clone().find(|pod| !self.is_new(pod)).cloned();
         (old, staying.find(|pod| self.is_new(pod)).cloned())
     }
@@ -206,7 +208,7 @@ impl Planner<'_> {
         for (name, old) in at_once.into_iter().chain(in_turn.into_iter().take(room)) {
             if surge > 0 {
                 self.plan.create.push(name.to_owned());
-            } else if !pods::is_finished(&old) {
+            } else if !old.is_finished() {
                 self.plan.delete.push(old);
             }
         }
@@ -215,7 +217,7 @@ impl Planner<'_> {
     }
 
     fn next(&self) -> Option<Duration> {
-        let available = |pod: &Arc<Value>| match pods::availability(pod, self.min_ready, self.observed.now) {
+        let available = |pod: &Arc<Pod>| match pod.availability(self.min_ready, self.observed.now) {
             Availability::At(then) => Some(clock::until(self.observed.now, then)),
             _ => None,
         };
@@ -240,7 +242,7 @@ impl Planner<'_> {
             // start.
             let Some(pod) = here.first() else { continue };
             current += 1;
-            ready += i64::from(pods::is_ready(pod));
+            ready += i64::from(pod.is_ready);
             available += i64::from(self.is_available(pod));
             updated += i64::from(self.is_new(pod));
         }

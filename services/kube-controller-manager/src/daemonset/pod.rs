@@ -4,11 +4,11 @@ use apimachinery::{meta, tree};
 use serde_json::{Value, json};
 
 use crate::pod_control;
+use crate::pods::REQUIRED_AFFINITY;
 use crate::revisions::HASH_LABEL;
 
 const GENERATION_ANNOTATION: &str = "deprecated.daemonset.template.generation";
 const GENERATION_LABEL: &str = "pod-template-generation";
-const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 
 /// Returns the template's tolerations plus those that all daemon pods get.
 pub(super) fn tolerations(spec: &Value) -> Vec<Value> {
@@ -53,18 +53,7 @@ pub(super) fn build(set: &Value, node: &str, hash: &str) -> Value {
     let spec = &mut pod["spec"];
     let by_name = json!({"key": "metadata.name", "operator": "In", "values": [node]});
     // The template's required affinity has already been checked. Replace it to pin the pod to the node.
-    spec["affinity"]["nodeAffinity"][REQUIRED] = json!({"nodeSelectorTerms": [{"matchFields": [by_name]}]});
+    spec["affinity"]["nodeAffinity"][REQUIRED_AFFINITY] = json!({"nodeSelectorTerms": [{"matchFields": [by_name]}]});
     spec["tolerations"] = tolerations(spec).into();
     pod
-}
-
-/// Returns the node that a pod is bound to, or else the one that its affinity targets.
-pub(super) fn node_of(pod: &Value) -> &str {
-    let placed = tree::str_at(pod, &["spec", "nodeName"]);
-    if !placed.is_empty() {
-        return placed;
-    }
-    let terms = tree::items(pod, &["spec", "affinity", "nodeAffinity", REQUIRED, "nodeSelectorTerms"]);
-    let mut fields = terms.iter().flat_map(|term| tree::items(term, &["matchFields"]));
-    fields.find(|f| f["key"] == "metadata.name").map_or("", |f| tree::str_at(&f["values"][0], &[]))
 }

@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 
 use super::plan::{Fit, Observed, Plan, fit, plan};
 use super::pod;
+use crate::pods::Pod;
 
 fn now() -> Timestamp {
     "2026-01-02T00:00:00Z".parse().unwrap()
@@ -28,7 +29,7 @@ fn nodes(names: &str) -> Vec<Arc<Value>> {
 }
 
 /// `a:old+`: on node a, in revision old; `+` available, `-` unready, `x` failed, `t` terminating.
-fn pods(all: &str) -> Vec<Arc<Value>> {
+fn pods(all: &str) -> Vec<Arc<Pod>> {
     let one = |text: &str| {
         let (node, rest) = text.split_once(':').unwrap();
         let (hash, state) = rest.split_at(rest.len() - 1);
@@ -43,7 +44,7 @@ fn pods(all: &str) -> Vec<Arc<Value>> {
         if state == "t" {
             pod["metadata"]["deletionTimestamp"] = "2026-01-02T00:00:00Z".into();
         }
-        Arc::new(pod)
+        Arc::new(Pod::from(&pod))
     };
     all.split_whitespace().map(one).collect()
 }
@@ -53,9 +54,7 @@ fn decide(set: &Value, nodes: &[Arc<Value>], all: &str) -> Plan {
 }
 
 fn text(plan: &Plan) -> String {
-    let names = |pods: &[Arc<Value>], sign: &str| {
-        pods.iter().map(|p| format!("{sign}{}", p["metadata"]["name"].as_str().unwrap())).collect::<Vec<_>>()
-    };
+    let names = |pods: &[Arc<Pod>], sign: &str| pods.iter().map(|p| format!("{sign}{}", p.name)).collect::<Vec<_>>();
     let mut all: Vec<String> = plan.create.iter().map(|node| format!("+{node}")).collect();
     all.extend(names(&plan.replace, "!"));
     all.extend(names(&plan.delete, "-"));
@@ -64,7 +63,7 @@ fn text(plan: &Plan) -> String {
 
 #[test]
 fn nodes_fit_by_labels_names_and_taints() {
-    let fit_of = |taints: Value, labels: Value| fit(&set(json!({})), &node("a", taints, labels));
+    let fit_of = |taints: Value, labels: Value| fit(&set(json!({})))(&node("a", taints, labels));
     let linux = json!({"os": "linux"});
     let taint = |key: &str, effect: &str| json!([{"key": key, "effect": effect}]);
     let cases = [
@@ -165,7 +164,7 @@ fn pods_are_bound_by_name() {
     with_affinity["spec"]["template"]["spec"]["affinity"]["nodeAffinity"]["preferredDuringSchedulingIgnoredDuringExecution"] =
         json!([1]);
     let built = pod::build(&with_affinity, "a", "h");
-    assert_eq!(pod::node_of(&built), "a");
+    assert_eq!(Pod::from(&built).target_node(), "a");
     assert_eq!(built["metadata"]["labels"], json!({"app": "d", "controller-revision-hash": "h"}));
     let affinity = &built["spec"]["affinity"]["nodeAffinity"];
     assert_eq!(affinity["preferredDuringSchedulingIgnoredDuringExecution"], json!([1]));

@@ -7,7 +7,8 @@ use apimachinery::{meta, tree};
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 
-use crate::{clock, object, pods, services};
+use crate::pods::Pod;
+use crate::{clock, object, services};
 
 const MANAGED_BY: &str = "endpoints.kubernetes.io/managed-by";
 const CONTROLLER: &str = "endpoint-controller";
@@ -33,7 +34,7 @@ pub fn may_be_left_over(endpoints: &Value, now: Timestamp) -> bool {
 }
 
 /// Returns the desired Endpoints, or `None` if `found` is up to date.
-pub fn endpoints(service: &Value, pods: &[Arc<Value>], found: Option<&Value>, now: &str) -> Option<Value> {
+pub fn endpoints(service: &Value, pods: &[Arc<Pod>], found: Option<&Value>, now: &str) -> Option<Value> {
     let members = members(service, pods);
     let mut groups = groups(service, &members);
     let truncated = truncate(&mut groups, ADDRESSES_MAX).then_some("truncated");
@@ -78,7 +79,7 @@ struct Group<'a> {
 }
 
 struct Member<'a> {
-    pod: &'a Value,
+    pod: &'a Pod,
     is_ready: bool,
     address: Value,
 }
@@ -87,13 +88,13 @@ struct Member<'a> {
 type Addresses = Vec<usize>;
 
 /// Returns the pods to publish, in the order of their IPs, as text, and UIDs.
-fn members<'a>(service: &Value, pods: &'a [Arc<Value>]) -> Vec<Member<'a>> {
+fn members<'a>(service: &Value, pods: &'a [Arc<Pod>]) -> Vec<Member<'a>> {
     let unready_too = services::publishes_unready(service);
     let mut members = BTreeMap::new();
-    for pod in pods.iter().filter(|pod| unready_too || !pods::is_terminating(pod)) {
+    for pod in pods.iter().filter(|pod| unready_too || !pod.is_terminating) {
         let Some(ip) = primary_address(service, pod) else { continue };
-        let is_ready = unready_too || pods::is_ready(pod);
-        members.insert((ip, meta::uid(pod)), Member { pod, is_ready, address: address(service, pod, ip) });
+        let is_ready = unready_too || pod.is_ready;
+        members.insert((ip, &pod.uid), Member { pod, is_ready, address: address(service, pod, ip) });
     }
     members.into_values().collect()
 }
@@ -137,10 +138,10 @@ fn addresses_by_port(service: &Value, members: &[Member<'_>]) -> Vec<(Option<Val
 }
 
 /// Returns the pod's address of the Service's first family. Endpoints have no room for a second.
-fn primary_address<'a>(service: &Value, pod: &'a Value) -> Option<&'a str> {
+fn primary_address<'a>(service: &Value, pod: &'a Pod) -> Option<&'a str> {
     match service["spec"]["ipFamilies"][0].as_str() {
         Some(family) => services::address_of(pod, family),
-        None => pod["status"]["podIP"].as_str(),
+        None => pod.ips.first().map(|ip| &**ip),
     }
 }
 
@@ -181,9 +182,9 @@ fn subset(group: Group<'_>) -> Value {
     subset
 }
 
-fn address(service: &Value, pod: &Value, ip: &str) -> Value {
+fn address(service: &Value, pod: &Pod, ip: &str) -> Value {
     let mut address = json!({"ip": ip, "targetRef": services::target(pod)});
-    let node = tree::str_at(pod, &["spec", "nodeName"]);
+    let node = &*pod.node;
     if !node.is_empty() {
         address["nodeName"] = node.into();
     }
@@ -197,13 +198,13 @@ fn address(service: &Value, pod: &Value, ip: &str) -> Value {
 mod tests {
     use super::*;
 
-    fn pod(name: &str, ready: bool, port: i64) -> Arc<Value> {
+    fn pod(name: &str, ready: bool, port: i64) -> Arc<Pod> {
         let ready = if ready { "True" } else { "False" };
-        Arc::new(json!({
+        Arc::new(Pod::from(&json!({
             "metadata": {"name": name, "namespace": "n", "uid": name},
             "spec": {"nodeName": "a", "containers": [{"ports": [{"name": "http", "containerPort": port}]}]},
             "status": {"podIP": name, "conditions": [{"type": "Ready", "status": ready}]},
-        }))
+        })))
     }
 
     #[test]
@@ -222,9 +223,9 @@ mod tests {
 
     #[test]
     fn addresses_are_of_the_first_family_of_the_service() {
-        let mut both = (*pod("10.0.0.1", true, 80)).clone();
-        both["status"]["podIPs"] = json!([{"ip": "10.0.0.1"}, {"ip": "fd00::1"}]);
-        let pods = [Arc::new(both), pod("10.0.0.2", true, 80)];
+        let both = json!({"status": {"podIP": "10.0.0.1", "podIPs": [{"ip": "10.0.0.1"}, {"ip": "fd00::1"}],
+            "conditions": [{"type": "Ready", "status": "True"}]}});
+        let pods = [Arc::new(Pod::from(&both)), pod("10.0.0.2", true, 80)];
         for (families, expected) in [(["IPv4", "IPv6"], "10.0.0.1 10.0.0.2"), (["IPv6", "IPv4"], "fd00::1")] {
             let service =
                 json!({"metadata": {"name": "web"}, "spec": {"ipFamilies": families, "ports": [{"port": 80}]}});

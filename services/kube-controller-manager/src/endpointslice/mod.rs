@@ -17,6 +17,7 @@ use serde_json::Value;
 use crate::context::Context;
 use crate::error::{Error, ignore_not_found};
 use crate::expectations::Expectations;
+use crate::pods::Pod;
 use crate::services;
 use crate::worker::{self, Next};
 
@@ -91,8 +92,8 @@ impl Controller {
         slices
     }
 
-    fn zones(&self, pods: &[Arc<Value>]) -> BTreeMap<String, String> {
-        let names = pods.iter().filter_map(|pod| pod["spec"]["nodeName"].as_str());
+    fn zones(&self, pods: &[Arc<Pod>]) -> BTreeMap<String, String> {
+        let names = pods.iter().map(|pod| &*pod.node);
         let zone = |name: &str| {
             let node = self.nodes.get("", name)?;
             Some((name.to_owned(), meta::label(&node, "topology.kubernetes.io/zone")?.to_owned()))

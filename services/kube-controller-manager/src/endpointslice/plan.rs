@@ -6,7 +6,8 @@ use std::sync::Arc;
 use apimachinery::{meta, tree};
 use serde_json::{Map, Value, json};
 
-use crate::{pods, services};
+use crate::pods::Pod;
+use crate::services;
 
 const ENDPOINTS_MAX: usize = 100;
 const SERVICE_NAME: &str = "kubernetes.io/service-name";
@@ -36,7 +37,7 @@ type Groups = BTreeMap<String, (Vec<Value>, BTreeMap<String, Value>)>;
 /// Returns the writes that reconcile the existing slices with the pods.
 pub fn plan(
     service: &Value,
-    pods: &[Arc<Value>],
+    pods: &[Arc<Pod>],
     existing: &[Arc<Value>],
     zones: &BTreeMap<String, String>,
     now: &str,
@@ -59,7 +60,7 @@ fn families(service: &Value) -> Vec<String> {
     if families.is_empty() { vec!["IPv4".to_owned()] } else { families }
 }
 
-fn groups(service: &Value, pods: &[Arc<Value>], family: &str, zones: &BTreeMap<String, String>) -> Groups {
+fn groups(service: &Value, pods: &[Arc<Pod>], family: &str, zones: &BTreeMap<String, String>) -> Groups {
     let mut groups = Groups::new();
     let most = services::RESOLVED_PORTS_MAX.div_ceil(tree::items(service, &["spec", "ports"]).len().max(1));
     for pod in pods {
@@ -84,16 +85,16 @@ fn identity(endpoint: &Value) -> String {
     format!("{} {}", tree::str_at(&endpoint["addresses"][0], &[]), tree::str_at(endpoint, &["targetRef", "uid"]))
 }
 
-fn endpoint(service: &Value, pod: &Value, address: &str, zones: &BTreeMap<String, String>) -> Value {
-    let serving = pods::is_ready(pod);
-    let terminating = pods::is_terminating(pod);
+fn endpoint(service: &Value, pod: &Pod, address: &str, zones: &BTreeMap<String, String>) -> Value {
+    let serving = pod.is_ready;
+    let terminating = pod.is_terminating;
     let ready = services::publishes_unready(service) || serving && !terminating;
     let mut endpoint = json!({
         "addresses": [address],
         "conditions": {"ready": ready, "serving": serving, "terminating": terminating},
         "targetRef": services::target(pod),
     });
-    let node = tree::str_at(pod, &["spec", "nodeName"]);
+    let node = &*pod.node;
     if !node.is_empty() {
         endpoint["nodeName"] = node.into();
     }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use super::plan::{Change, plan, service_of};
+use crate::pods::Pod;
 
 fn service() -> Value {
     json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web", "namespace": "n", "uid": "s"},
@@ -21,7 +22,11 @@ fn pod(number: usize, ready: bool) -> Arc<Value> {
 }
 
 fn decide(service: &Value, pods: &[Arc<Value>], slices: &[Arc<Value>]) -> Vec<Change> {
-    plan(service, pods, slices, &BTreeMap::new(), "now")
+    plan(service, &typed(pods), slices, &BTreeMap::new(), "now")
+}
+
+fn typed(pods: &[Arc<Value>]) -> Vec<Arc<Pod>> {
+    pods.iter().map(|pod| Arc::new(Pod::from(&**pod))).collect()
 }
 
 /// Applies changes as the API server would.
@@ -139,7 +144,7 @@ fn hints_follow_traffic_distribution() {
     for (distribution, ready, expected) in cases {
         let mut service = service();
         service["spec"]["trafficDistribution"] = distribution.into();
-        let changes = plan(&service, &[pod(1, ready)], &[], &zones, "now");
+        let changes = plan(&service, &typed(&[pod(1, ready)]), &[], &zones, "now");
         let [Change::Create(slice)] = &changes[..] else { panic!("{changes:?}") };
         assert_eq!(slice["endpoints"][0]["hints"], expected, "{distribution:?}, ready: {ready}");
     }
@@ -159,5 +164,5 @@ fn resolved_ports_are_bounded() {
     };
     let service = json!({"spec": {"ports": ports}});
     let pods = (1..30).map(pod).collect::<Vec<_>>();
-    assert_eq!(super::plan::plan(&service, &pods, &[], &Default::default(), "now").len(), 20);
+    assert_eq!(decide(&service, &pods, &[]).len(), 20);
 }

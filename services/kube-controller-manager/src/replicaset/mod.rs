@@ -17,9 +17,11 @@ use serde_json::Value;
 
 use crate::context::Context;
 use crate::error::Error;
-use crate::owners;
+use crate::object::Object as _;
 use crate::pod_control::{self, PodControl};
+use crate::pods::Pod;
 use crate::worker::{self, Next};
+use crate::{index, owners};
 
 use plan::Action;
 
@@ -73,7 +75,7 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
     let (namespace, name) = meta::split_key(&key);
     let Some(set) = controller.sets.get(namespace, name) else { return Ok(Next::Done) };
     let selector = selector(&set)?;
-    let claim = owners::claim(&set, controller.pods.candidates(&set), |pod| selector.matches(meta::labels(pod)));
+    let claim = owners::claim(&set, controller.pods.candidates(&set), |pod: &Pod| pod.is_selected_by(&selector));
     let pods = owners::apply(&controller.client, &set, controller.resource, PODS, claim).await?;
 
     let now = Timestamp::now();
@@ -109,10 +111,10 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
 
 impl Controller {
     /// Returns the pods of all ReplicaSets with the same controller, for ranking during scale-down.
-    fn related_pods(&self, set: &Value) -> Vec<Arc<Value>> {
+    fn related_pods(&self, set: &Value) -> Vec<Arc<Pod>> {
         let pods = self.pods.pods();
-        let Some(controller) = meta::controller_of(set) else { return pods.by_owner_uid(meta::uid(set)) };
+        let Some(controller) = meta::controller_of(set) else { return index::dependents(pods, set) };
         let siblings = self.sets.by_owner_uid(tree::str_at(controller, &["uid"]));
-        siblings.iter().flat_map(|sibling| pods.by_owner_uid(meta::uid(sibling))).collect()
+        siblings.iter().flat_map(|sibling| index::dependents(pods, sibling)).collect()
     }
 }

@@ -10,7 +10,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use crate::pod_control::{BURST, burst};
-use crate::pods::{self, Availability};
+use crate::pods::{Availability, Pod};
 use crate::{clock, object};
 
 /// The number of pods to create or delete.
@@ -22,9 +22,9 @@ pub(super) enum Action {
 }
 
 /// Compares `spec.replicas` with the number of active pods.
-pub(super) fn manage(set: &Value, owned: &[Arc<Value>]) -> Action {
+pub(super) fn manage(set: &Value, owned: &[Arc<Pod>]) -> Action {
     let desired = usize::try_from(replicas(set)).unwrap_or(0);
-    let active = owned.iter().filter(|pod| pods::is_active(pod)).count();
+    let active = owned.iter().filter(|pod| pod.is_active()).count();
     match desired.checked_sub(active) {
         Some(0) => Action::Nothing,
         Some(missing) => Action::Create(missing.min(burst(&set["spec"]["template"]))),
@@ -44,7 +44,7 @@ pub(super) struct Outcome {
 }
 
 /// Computes the status. `failure` is the reason and message for the ReplicaFailure condition.
-pub(super) fn status(set: &Value, owned: &[Arc<Value>], failure: Option<(&str, String)>, now: Timestamp) -> Outcome {
+pub(super) fn status(set: &Value, owned: &[Arc<Pod>], failure: Option<(&str, String)>, now: Timestamp) -> Outcome {
     let min_ready = tree::int_at(set, &["spec", "minReadySeconds"]).unwrap_or(0);
     let template =
         LabelSelector::from_map(tree::map_at(set, &["spec", "template", "metadata", "labels"]).unwrap_or(&NO_LABELS));
@@ -54,15 +54,15 @@ pub(super) fn status(set: &Value, owned: &[Arc<Value>], failure: Option<(&str, S
     let mut available = 0;
     let mut terminating = 0;
     let mut next: Option<Timestamp> = None;
-    for pod in owned.iter().filter(|pod| !pods::is_finished(pod)) {
-        if pods::is_terminating(pod) {
+    for pod in owned.iter().filter(|pod| !pod.is_finished()) {
+        if pod.is_terminating {
             terminating += 1;
             continue;
         }
         active += 1;
-        labelled += i64::from(template.matches(meta::labels(pod)));
-        ready += i64::from(pods::is_ready(pod));
-        match pods::availability(pod, min_ready, now) {
+        labelled += i64::from(pod.labels.are_selected_by(&template));
+        ready += i64::from(pod.is_ready);
+        match pod.availability(min_ready, now) {
             Availability::Now => available += 1,
             Availability::At(then) => next = Some(next.map_or(then, |n| n.min(then))),
             Availability::No => {}

@@ -4,35 +4,27 @@ use std::cmp::Ordering;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use apimachinery::{meta, tree};
 use jiff::Timestamp;
-use serde_json::Value;
 
-use crate::{clock, pods};
-
-const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
+use crate::pods::{Phase, Pod};
 
 /// Selects `count` active pods to delete. `related` are the pods of all ReplicaSets with the same controller.
-pub(super) fn victims(owned: &[Arc<Value>], related: &[Arc<Value>], count: usize, now: Timestamp) -> Vec<Arc<Value>> {
+pub(super) fn victims(owned: &[Arc<Pod>], related: &[Arc<Pod>], count: usize, now: Timestamp) -> Vec<Arc<Pod>> {
     let mut per_node: HashMap<&str, usize> = HashMap::new();
-    for pod in related.iter().filter(|pod| pods::is_active(pod)) {
-        *per_node.entry(node(pod)).or_default() += 1;
+    for pod in related.iter().filter(|pod| pod.is_active()) {
+        *per_node.entry(&pod.node).or_default() += 1;
     }
-    let active = owned.iter().filter(|pod| pods::is_active(pod));
-    let rank = |pod: &Arc<Value>| Rank::of(pod, per_node.get(node(pod)).copied().unwrap_or(0), now);
-    let mut ranked: Vec<(Rank, Arc<Value>)> = active.map(|pod| (rank(pod), Arc::clone(pod))).collect();
+    let active = owned.iter().filter(|pod| pod.is_active());
+    let colocated = |pod: &Pod| per_node.get(&*pod.node).copied().unwrap_or(0);
+    let mut ranked: Vec<(Rank, &Arc<Pod>)> = active.map(|pod| (Rank::of(pod, colocated(pod), now), pod)).collect();
     ranked.sort_by(|a, b| a.0.compare(&b.0));
-    ranked.into_iter().take(count).map(|(_, pod)| pod).collect()
-}
-
-fn node(pod: &Value) -> &str {
-    tree::str_at(pod, &["spec", "nodeName"])
+    ranked.into_iter().take(count).map(|(_, pod)| Arc::clone(pod)).collect()
 }
 
 /// The sort criteria, most significant first.
-struct Rank {
+struct Rank<'a> {
     assigned: bool,
-    phase: u8,
+    phase: Phase,
     ready: bool,
     cost: i32,
     colocated: usize,
@@ -40,30 +32,21 @@ struct Rank {
     ready_age: Option<u32>,
     restarts: i64,
     age: Option<u32>,
-    uid: String,
+    uid: &'a str,
 }
 
-impl Rank {
-    fn of(pod: &Value, colocated: usize, now: Timestamp) -> Rank {
-        let created = clock::parse(tree::str_at(pod, &["metadata", "creationTimestamp"]));
+impl<'a> Rank<'a> {
+    fn of(pod: &'a Pod, colocated: usize, now: Timestamp) -> Self {
         Rank {
-            assigned: !node(pod).is_empty(),
-            phase: match tree::str_at(pod, &["status", "phase"]) {
-                "Running" => 2,
-                "Unknown" => 1,
-                _ => 0,
-            },
-            ready: pods::is_ready(pod),
-            cost: meta::annotation(pod, DELETION_COST).and_then(|cost| cost.parse().ok()).unwrap_or(0),
+            assigned: !pod.node.is_empty(),
+            phase: pod.phase,
+            ready: pod.is_ready,
+            cost: pod.deletion_cost,
             colocated,
-            ready_age: pods::ready_since(pod).map(|since| bucket(since, now)),
-            restarts: tree::items(pod, &["status", "containerStatuses"])
-                .iter()
-                .filter_map(|c| tree::int_at(c, &["restartCount"]))
-                .max()
-                .unwrap_or(0),
-            age: created.map(|created| bucket(created, now)),
-            uid: meta::uid(pod).to_owned(),
+            ready_age: pod.ready_since.map(|since| bucket(since, now)),
+            restarts: pod.restarts,
+            age: pod.created.map(|created| bucket(created, now)),
+            uid: &pod.uid,
         }
     }
 
@@ -78,7 +61,7 @@ impl Rank {
             .then(younger_first(self.ready_age, other.ready_age))
             .then(other.restarts.cmp(&self.restarts))
             .then(younger_first(self.age, other.age))
-            .then(self.uid.cmp(&other.uid))
+            .then(self.uid.cmp(other.uid))
     }
 }
 

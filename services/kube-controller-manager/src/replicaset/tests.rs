@@ -7,12 +7,17 @@ use serde_json::{Value, json};
 use super::plan::{self, Action};
 use super::ranking;
 use crate::expectations::Expectations;
+use crate::pods::Pod;
 
 fn now() -> Timestamp {
     "2026-01-02T00:00:00Z".parse().unwrap()
 }
 
-fn pod(name: &str, change: impl Fn(&mut Value)) -> Arc<Value> {
+fn pod(name: &str, change: impl Fn(&mut Value)) -> Arc<Pod> {
+    Arc::new(Pod::from(&tree(name, change)))
+}
+
+fn tree(name: &str, change: impl Fn(&mut Value)) -> Value {
     let mut pod = json!({
         "metadata": {"name": name, "uid": name, "namespace": "n", "creationTimestamp": "2026-01-01T00:00:00Z",
                      "labels": {"app": "web"}},
@@ -21,7 +26,7 @@ fn pod(name: &str, change: impl Fn(&mut Value)) -> Arc<Value> {
             {"type": "Ready", "status": "True", "lastTransitionTime": "2026-01-01T00:00:00Z"}]},
     });
     change(&mut pod);
-    Arc::new(pod)
+    pod
 }
 
 fn set(replicas: i64) -> Value {
@@ -53,7 +58,7 @@ fn scale_down_deletion_order() {
         let mut related = pods.to_vec();
         related.extend((0..5).map(|i| pod(&format!("c{i}"), |p| p["spec"]["nodeName"] = "crowded".into())));
         let victims = ranking::victims(&pods, &related, 1, now());
-        assert_eq!(victims[0]["metadata"]["name"], "victim", "{case}");
+        assert_eq!(&*victims[0].name, "victim", "{case}");
     }
 }
 
@@ -62,7 +67,7 @@ fn ages_of_the_same_magnitude_are_equal() {
     let older = pod("1", |p| p["metadata"]["creationTimestamp"] = "2026-01-01T00:00:00Z".into());
     let younger = pod("2", |p| p["metadata"]["creationTimestamp"] = "2026-01-01T00:10:00Z".into());
     let victims = ranking::victims(&[younger, older], &[], 1, now());
-    assert_eq!(victims[0]["metadata"]["name"], "1");
+    assert_eq!(&*victims[0].name, "1");
 }
 
 #[test]
@@ -115,10 +120,10 @@ fn expectations_are_exact() {
     assert!(expected.pending("set", start).is_some());
     assert!(expected.pending("other", start).is_none());
 
-    expected.observe(&pod("b", |_| {}));
-    expected.observe(&pod("a", |_| {}));
+    expected.observe(&tree("b", |_| {}));
+    expected.observe(&tree("a", |_| {}));
     assert!(expected.pending("set", start).is_some(), "b is there, but not yet terminating");
-    expected.observe(&pod("b", |p| p["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into()));
+    expected.observe(&tree("b", |p| p["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into()));
     assert!(expected.pending("set", start).is_none());
 
     expected.expect_creation("set", "missed", start);
