@@ -23,7 +23,7 @@ pub async fn run(stack: Stack) -> Result<()> {
     let node = create(&admin, "a", "192.0.2.1").await?;
     create(&admin, "b", "192.0.2.10").await?;
     let path = NODES.path(None, None, None);
-    for (hosts, expected) in [("192.0.2.1", "a"), ("b", "b"), ("192.0.2.10,a", "a b"), ("192.0.2", "")] {
+    for (hosts, expected) in [("192.0.2.1", "a"), ("b", "b"), ("192.0.2.10,a,b", "a b"), ("192.0.2", "")] {
         let list = admin.with_node_view().get_raw(&format!("{path}?host={hosts}")).await?;
         let names: Vec<&str> = list["items"].as_array().into_iter().flatten().map(apimachinery::meta::name).collect();
         ensure!(names.join(" ") == expected, "{hosts} are {list}");

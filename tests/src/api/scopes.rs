@@ -1,8 +1,9 @@
-//! Lists and watches that the watch cache serves from its indexes: further pages, and the pods of one node.
+//! Lists and watches that the watch cache serves from its indexes: further pages, and the objects of one node.
 
 use anyhow::{Context as _, Result, ensure};
+use apimachinery::meta;
 use client::resource::{PODS, SERVICEACCOUNTS};
-use client::{Client, DeleteParams, ListParams, Patch};
+use client::{Client, DeleteParams, ListParams, Patch, Resource};
 use serde_json::{Value, json};
 
 use super::session::Server;
@@ -18,7 +19,8 @@ pub async fn run(stack: Stack) -> Result<()> {
     }
     pages_show_one_version_without_the_store(&client).await.context("pages")?;
     let server = Server { address: stack.api_address(), tls: stack.tls_of("root", &["system:masters"])? };
-    a_node_sees_its_pods_and_the_progress_of_others(&server, &client).await.context("the watch of a node")
+    a_node_sees_its_pods_and_the_progress_of_others(&server, &client).await.context("the watch of a node")?;
+    a_custom_object_moves_between_nodes(&server, &client).await.context("a custom kind")
 }
 
 async fn pages_show_one_version_without_the_store(client: &Client) -> Result<()> {
@@ -61,6 +63,34 @@ async fn a_node_sees_its_pods_and_the_progress_of_others(server: &Server, client
     let bookmark = events.next().await?;
     let is_current = bookmark["type"] == "BOOKMARK" && version(&bookmark["object"])? >= version(&elsewhere)?;
     ensure!(is_current, "{bookmark} follows version {}", version(&elsewhere)?);
+    Ok(())
+}
+
+async fn a_custom_object_moves_between_nodes(server: &Server, client: &Client) -> Result<()> {
+    const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+    const DISKS: Resource = Resource::new("example.com", "v1", "disks", "Disk", false);
+    let spec = json!({"type": "object", "properties": {"model": {"type": "string"}, "nodeName": {"type": "string"}}});
+    let version = json!({"name": "v1", "served": true, "storage": true,
+        "selectableFields": [{"jsonPath": ".spec.model"}, {"jsonPath": ".spec.nodeName"}],
+        "schema": {"openAPIV3Schema": {"type": "object", "properties": {"spec": spec}}}});
+    let spec = json!({"group": DISKS.group, "scope": "Cluster", "names": {"kind": DISKS.kind, "plural": DISKS.plural},
+        "versions": [version]});
+    server.open().await?.create(DEFINITIONS, &json!({"metadata": {"name": "disks.example.com"}, "spec": spec})).await?;
+    let disk = json!({"apiVersion": "example.com/v1", "kind": "Disk", "metadata": {"name": "d"},
+        "spec": {"model": "other", "nodeName": "n"}});
+    let mut definitions = server.open().await?.watch(&format!("{DEFINITIONS}?watch=1")).await?;
+    while !meta::is_condition_true(&definitions.next().await?["object"], "Established") {}
+    client.create(DISKS, None, &disk).await?;
+    let mut events =
+        server.open().await?.watch("/apis/example.com/v1/disks?watch=1&fieldSelector=spec.nodeName%3Dn").await?;
+    let mut seen = vec![events.next().await?["type"].take()];
+    for node in ["other", "n"] {
+        client.patch(DISKS, None, "d", None, &Patch::Merge(json!({"spec": {"nodeName": node}}))).await?;
+        seen.push(events.next().await?["type"].take());
+        let params = ListParams { field_selector: "spec.nodeName=other".to_owned(), ..ListParams::default() };
+        ensure!(client.list(DISKS, None, &params).await?.items.len() == usize::from(node == "other"), "on {node}");
+    }
+    ensure!(seen == ["ADDED", "DELETED", "ADDED"], "{seen:?}");
     Ok(())
 }
 

@@ -15,7 +15,7 @@ pub mod field_manager;
 mod fuzz;
 pub mod list;
 pub mod list_stream;
-mod network_view;
+pub mod network_view;
 pub mod pagination;
 pub mod read;
 pub mod sub;

@@ -7,11 +7,13 @@
 //!   they would be most of a node's traffic. As a media type it needs no grant, and other servers take the client's
 //!   next choice. With `host=A,B`, a list has only the Nodes with such a name or address.
 
+use super::encode::ListMeta;
 use super::list::{self, ListOptions};
 use super::{Target, watch};
 use crate::context::Call;
 use crate::storage::Stored;
 use crate::storage::cache::{Event, EventKind, Frame};
+use crate::storage::scope::Scope;
 use crate::transport::body::{Request, Response, full};
 use crate::transport::respond;
 use api_resources::errors::ApiError;
@@ -20,6 +22,7 @@ use apimachinery::meta;
 use bytes::Bytes;
 use serde_json::{Value, json};
 use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
 
 const GROUP: &str = "network.corten.dev";
 
@@ -123,11 +126,11 @@ pub async fn serve(view: &View, call: Call, request: Request) -> Result<Response
     match a.verb.as_str() {
         "watch" => watch::watch(call, target, request).await,
         "list" => {
-            let (mut all, meta) = list::read(&call, &target, &ListOptions::parse(&target.res, &call.query)?).await?;
-            if call.query.has("host") {
-                let hosts: HashSet<&str> = call.query.get("host").split(',').collect();
-                all.retain(|object| view.hosts(object).any(|host| hosts.contains(host)));
-            }
+            let options = ListOptions::parse(&target.res, &call.query)?;
+            let (all, meta) = match is_by_host(&call) {
+                true => by_host(&call, &target, &options).await?,
+                false => list::read(&call, &target, &options).await?,
+            };
             let items =
                 all.iter().map(|object| view.text(object, object.revision, ["", ""])).collect::<Vec<_>>().join(",");
             let (meta, version) = (meta.to_value(), target.res.api_version());
@@ -137,6 +140,27 @@ pub async fn serve(view: &View, call: Call, request: Request) -> Result<Response
         }
         _ => Err(ApiError::method_not_allowed(GROUP, plural)),
     }
+}
+
+pub fn is_by_host(call: &Call) -> bool {
+    call.query.has("host") && requested(call).is_some_and(|view| view.kind == "Node")
+}
+
+/// Finds Nodes through the cache's indexes, so that a join costs the same in any cluster. The list is always the
+/// most recent, and has one page.
+async fn by_host(
+    call: &Call,
+    target: &Target,
+    options: &ListOptions,
+) -> Result<(Vec<Arc<Stored>>, ListMeta), ApiError> {
+    let hosts: HashSet<&str> = call.query.get("host").split(',').collect();
+    let scopes: Vec<_> =
+        hosts.into_iter().flat_map(|host| [Scope::Key(host.into()), Scope::Node(host.into())]).collect();
+    let cacher = call.state.storage.cache(&target.res);
+    cacher.wait_until_fresh().await?;
+    let (mut nodes, revision) = cacher.union(&scopes);
+    nodes.retain(|node| options.selection.matches(node));
+    Ok((nodes, ListMeta { revision, ..ListMeta::default() }))
 }
 
 impl View {
@@ -200,12 +224,6 @@ impl View {
             let (metadata, rest) = (metadata.to_string(), rest.to_string());
             [&metadata[1..], if rest == "{}" { "" } else { "," }, &rest[1..]].concat().into()
         })
-    }
-
-    /// Lists a Node's name and addresses without parsing it, since every joining machine has all Nodes searched.
-    fn hosts<'a>(&self, node: &'a Stored) -> impl Iterator<Item = &'a str> {
-        let addresses = self.cached(node).split(r#"{"address":""#).skip(1);
-        addresses.filter_map(|rest| rest.split('"').next()).chain([node.name.as_str()])
     }
 }
 

@@ -315,7 +315,7 @@ fn work(call: &Call) -> Work {
     Work::List {
         stats,
         limit,
-        single: !a.name.is_empty(),
+        single: !a.name.is_empty() || endpoints::network_view::is_by_host(call),
         selective: !query.get("labelSelector").is_empty() || !query.get("fieldSelector").is_empty(),
         cached: storage::is_cached(res) && (a.verb == "watch" || !exact),
     }

@@ -1,6 +1,7 @@
 //! Serialization of stored objects. One JSON text serves both clients and the store. It is stored without a
 //! resourceVersion; the key's revision is spliced in for clients.
 
+use super::scope::{NODE_ADDRESS, NODE_NAME};
 use super::text::Text;
 use api_resources::custom::Custom;
 use api_resources::errors::ApiError;
@@ -8,7 +9,7 @@ use api_resources::protobuf;
 use api_resources::resource::Resource;
 use apimachinery::field_mask::FieldMask::{self, Except, Skip};
 use apimachinery::field_mask::METADATA;
-use apimachinery::{go_json, meta};
+use apimachinery::{go_json, meta, tree};
 use bytes::Bytes;
 use client::Labels;
 use serde::Deserialize;
@@ -31,7 +32,8 @@ pub struct Stored {
     /// The object has a deletionTimestamp.
     pub terminating: bool,
     pub labels: Labels,
-    /// The kind's selectable fields besides name and namespace. Those of a custom kind are nameless, in its order.
+    /// The kind's selectable fields besides name and namespace, and a Node's addresses. Those of a custom kind are in
+    /// its order, and nameless unless they are indexed.
     pub fields: Vec<(&'static str, String)>,
     /// The JSON text, resourceVersion included.
     pub text: Text,
@@ -272,10 +274,7 @@ fn describe(res: &Resource, object: &Value, text: Vec<u8>, metadata_offset: usiz
         uid: uuid(meta::uid(object)),
         terminating: meta::deletion_timestamp(object).is_some(),
         labels: Labels::new(meta::labels(object)),
-        fields: match &res.custom {
-            Some(custom) => custom.field_values(object).map(|value| ("", value)).collect(),
-            None => (res.strategy.selectable_fields)(object),
-        },
+        fields: fields(res, object),
         text: Text::Plain(text.into()),
         metadata_offset,
         stale: false,
@@ -284,6 +283,23 @@ fn describe(res: &Resource, object: &Value, text: Vec<u8>, metadata_offset: usiz
         edges: OnceLock::new(),
         gateway_weight: OnceLock::new(),
     }
+}
+
+/// The addresses of a Node that are indexed. A kubelet reports a few, but nothing limits them.
+const MAX_ADDRESSES: usize = 64;
+
+fn fields(res: &Resource, object: &Value) -> Vec<(&'static str, String)> {
+    if let Some(custom) = &res.custom {
+        let names =
+            custom.version().selectable_fields.iter().map(|name| if name == NODE_NAME { NODE_NAME } else { "" });
+        return names.zip(custom.field_values(object)).collect();
+    }
+    let mut fields = (res.strategy.selectable_fields)(object);
+    if res.kind() == "Node" {
+        let addresses = tree::items(object, &["status", "addresses"]).iter().take(MAX_ADDRESSES);
+        fields.extend(addresses.map(|entry| (NODE_ADDRESS, tree::str_at(entry, &["address"]).to_owned())));
+    }
+    fields
 }
 
 /// Formats the resourceVersion member with a trailing comma; empty for revision 0.

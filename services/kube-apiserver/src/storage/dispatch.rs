@@ -2,7 +2,7 @@
 //! read no others. Without IO.
 
 use super::codec::Stored;
-use super::scope::{Scope, node_of};
+use super::scope::{Scope, nodes_of};
 use std::collections::{HashMap, VecDeque};
 use tokio::sync::watch;
 
@@ -60,7 +60,7 @@ impl Dispatcher {
     /// Notes the event at `cursor` for the scopes of one of its two states. `first` is the history's oldest cursor.
     pub fn dispatch(&mut self, key: &str, state: &Stored, cursor: u64, first: u64) {
         let scopes = [(ALL, ""), (NAMESPACE, state.namespace.as_str()), (KEY, key)];
-        for (kind, name) in scopes.into_iter().chain(node_of(state).map(|node| (NODE, node))) {
+        for (kind, name) in scopes.into_iter().chain(nodes_of(state).map(|node| (NODE, node))) {
             let Some(feed) = self.feeds[kind].get_mut(name).filter(|feed| feed.cursors.back() != Some(&cursor)) else {
                 continue;
             };

@@ -7,14 +7,16 @@ use super::selection::Selection;
 use api_resources::resource::Resource;
 
 /// The selectable field by which kubelets ask for their objects.
-const NODE_NAME: &str = "spec.nodeName";
+pub const NODE_NAME: &str = "spec.nodeName";
+/// Stands among a Node's fields for each of its addresses. No selector can name it.
+pub const NODE_ADDRESS: &str = "status.addresses";
 
 /// Holds all objects that a request selects, and possibly more. It never leaves the request's namespace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Scope {
     All,
     Namespace(String),
-    /// The objects of all namespaces whose `spec.nodeName` is this.
+    /// The objects of all namespaces whose `spec.nodeName` is this, or the Nodes that have this address.
     Node(String),
     /// One object, by its key below the resource's prefix.
     Key(String),
@@ -25,8 +27,7 @@ impl Scope {
     pub fn of(res: &Resource, namespace: &str, selection: &Selection) -> Scope {
         let namespace = if res.namespaced { namespace } else { "" };
         let name = selection.single_name().filter(|_| !res.namespaced || !namespace.is_empty());
-        // The fields of custom objects are nameless, so they are not indexed.
-        let node = selection.exact(NODE_NAME).filter(|node| !node.is_empty() && res.custom.is_none());
+        let node = selection.exact(NODE_NAME).filter(|node| !node.is_empty());
         match (name, node) {
             (Some(name), _) => Scope::Key(keys::relative(res, namespace, name)),
             _ if !namespace.is_empty() => Scope::Namespace(namespace.to_owned()),
@@ -39,15 +40,17 @@ impl Scope {
         match self {
             Scope::All => true,
             Scope::Namespace(namespace) => object.namespace == *namespace,
-            Scope::Node(node) => node_of(object) == Some(node),
+            Scope::Node(node) => nodes_of(object).any(|own| own == node),
             Scope::Key(key) => key_of(object).eq(key.bytes()),
         }
     }
 }
 
-/// Returns the node that an object is bound to.
-pub fn node_of(object: &Stored) -> Option<&str> {
-    Some(object.field(NODE_NAME)).filter(|node| !node.is_empty())
+/// Returns the names of the [node scopes](Scope::Node) that hold an object.
+pub fn nodes_of(object: &Stored) -> impl Iterator<Item = &str> {
+    let indexed =
+        object.fields.iter().filter(|(field, value)| [NODE_NAME, NODE_ADDRESS].contains(field) && !value.is_empty());
+    indexed.map(|(_, value)| value.as_str())
 }
 
 /// Returns the bytes of [`Stored::key`] without allocating. Lists are in their order, which is not that of the

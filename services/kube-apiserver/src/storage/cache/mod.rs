@@ -7,7 +7,7 @@
 use super::codec::Stored;
 use super::dispatch::Dispatcher;
 use super::etcd::RangeSummary;
-use super::scope::{Scope, key_of, node_of};
+use super::scope::{Scope, key_of, nodes_of};
 use super::weight::Weights;
 use api_resources::protobuf;
 use api_resources::resource::Resource;
@@ -321,7 +321,7 @@ impl Cache {
     fn index(&mut self, object: &Arc<Stored>) {
         self.bytes += object.text.len() as u64;
         self.weights.add(object);
-        if let Some(node) = node_of(object) {
+        for node in nodes_of(object) {
             self.by_node.entry(node.to_owned()).or_default().insert(ByKey(object.clone()));
         }
     }
@@ -329,9 +329,8 @@ impl Cache {
     fn unindex(&mut self, object: &Arc<Stored>) {
         self.bytes -= object.text.len() as u64;
         self.weights.remove(object);
-        if let Some(node) = node_of(object)
-            && let Some(bound) = self.by_node.get_mut(node)
-        {
+        for node in nodes_of(object) {
+            let Some(bound) = self.by_node.get_mut(node) else { continue };
             bound.remove(&ByKey(object.clone()));
             if bound.is_empty() {
                 self.by_node.remove(node);

@@ -7,7 +7,7 @@ use super::codec::Stored;
 use super::encryption::Encryption;
 use super::etcd::{Entry, Store, StoreError, next_chunk};
 use super::pending_writes::PendingWrites;
-use super::scope::Scope;
+use super::scope::{Scope, key_of};
 use super::{Stats, is_cached, keys};
 use api_resources::errors::ApiError;
 use api_resources::resource::Resource;
@@ -284,6 +284,15 @@ impl Cacher {
     pub fn snapshot_and_cursor(&self, scope: &Scope) -> (Vec<Arc<Stored>>, i64, u64) {
         let cache = self.cache.read();
         (cache.objects(scope, "").cloned().collect(), cache.revision(), cache.end_cursor())
+    }
+
+    /// The objects that are in any of the scopes, in key order, and the revision they were seen at.
+    pub fn union(&self, scopes: &[Scope]) -> (Vec<Arc<Stored>>, i64) {
+        let cache = self.cache.read();
+        let mut objects: Vec<_> = scopes.iter().flat_map(|scope| cache.objects(scope, "")).cloned().collect();
+        objects.sort_by(|a, b| key_of(a).cmp(key_of(b)));
+        objects.dedup_by(|a, b| Arc::ptr_eq(a, b));
+        (objects, cache.revision())
     }
 
     /// Returns the cursor of the next event. Unlike the revision, it ignores progress notifications.
