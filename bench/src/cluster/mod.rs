@@ -113,7 +113,7 @@ pub async fn run(options: Options) -> Result<()> {
     if options.incidents {
         return incidents::run(&mut test, &mut report).await;
     }
-    report.read_latencies(&test.admin).await?;
+    report.latencies(&test.admin).await?;
     test.stop_control_plane()?;
     report.restart("kube-");
     test.resume().await?;
@@ -125,7 +125,7 @@ pub async fn run(options: Options) -> Result<()> {
         report.phase("update", &test.stack);
         test.delete().await?;
         report.phase("delete", &test.stack);
-        report.read_latencies(&test.admin).await?;
+        report.latencies(&test.admin).await?;
     }
     report.finish(&test.admin).await
 }

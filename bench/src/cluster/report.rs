@@ -6,13 +6,16 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use ::tests::support::stack::{Stack, cpu_seconds};
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use client::resource::EVENTS;
 use client::{Client, ListParams};
 
 use super::node::Fleet;
 
-const HISTOGRAM: &str = "apiserver_request_sli_duration_seconds_bucket{";
+/// What the SLOs are about. It leaves out the wait for a seat.
+const SLI: &str = "apiserver_request_sli_duration_seconds_bucket{";
+/// What clients see.
+const DURATION: &str = "apiserver_request_duration_seconds_bucket{";
 /// Limits of the 99th percentile, in seconds.
 pub const CALL_SLO: f64 = 1.0;
 const LIST_SLO: f64 = 30.0;
@@ -32,8 +35,7 @@ pub struct Report {
     since: Instant,
     processes: BTreeMap<&'static str, Costs>,
     own_seconds: f64,
-    /// The worst 99th percentile of a call and of a list, each with the labels of its series.
-    latencies: [(f64, String); 2],
+    has_missed_slo: bool,
 }
 
 impl Report {
@@ -41,13 +43,7 @@ impl Report {
     pub fn new(stack: &Stack, fleet: &Arc<Fleet>) -> Report {
         let started = |(name, seen_seconds)| (name, Costs { seen_seconds, ..Costs::default() });
         let processes = stack.cpu_usage().into_iter().map(started).collect();
-        Report {
-            fleet: Arc::clone(fleet),
-            since: Instant::now(),
-            processes,
-            own_seconds: 0.0,
-            latencies: Default::default(),
-        }
+        Report { fleet: Arc::clone(fleet), since: Instant::now(), processes, own_seconds: 0.0, has_missed_slo: false }
     }
 
     /// Ends a phase and prints it.
@@ -80,16 +76,29 @@ impl Report {
             .for_each(|(_, it)| it.seen_seconds = 0.0);
     }
 
-    /// Reads what the API server has measured since its start.
-    pub async fn read_latencies(&mut self, admin: &Client) -> Result<()> {
+    /// Prints the latencies since the API server's start, which must be when this was last called.
+    pub async fn latencies(&mut self, admin: &Client) -> Result<()> {
         let metrics = admin.get_text("/metrics").await?;
-        let percentiles = percentiles(&metrics);
-        ensure!(!percentiles.is_empty(), "the API server's metrics have no line that begins with {HISTOGRAM}");
-        for (series, seconds) in percentiles {
-            let worst = &mut self.latencies[usize::from(series.contains("verb=\"LIST\""))];
-            if seconds > worst.0 {
-                *worst = (seconds, series.to_owned());
-            }
+        let slowest = |histogram, of_lists: bool| {
+            let series = percentiles(&metrics, histogram).into_iter();
+            let alike = series.filter(|(labels, _)| labels.contains("verb=\"LIST\"") == of_lists);
+            alike.max_by(|a, b| a.1.total_cmp(&b.1))
+        };
+        let call = slowest(SLI, false).with_context(|| format!("the API server's metrics have no {SLI}"))?;
+        // A creationTimestamp is rounded down to a second, here as in upstream's test.
+        let mut startups = std::mem::take(&mut *self.fleet.startups.lock());
+        startups.sort_by(f64::total_cmp);
+        let latencies = [
+            ("an API call", Some(call), Some(CALL_SLO)),
+            ("with its wait for a seat it", slowest(DURATION, false), None),
+            ("a list", slowest(SLI, true), Some(LIST_SLO)),
+            ("a pod's start", startups.get(startups.len() * 99 / 100).map(|it| ("", *it)), Some(STARTUP_SLO)),
+        ];
+        for (what, found, slo) in latencies {
+            let Some((series, seconds)) = found else { continue };
+            let limit = slo.map(|slo| format!(" (SLO: {slo} s)")).unwrap_or_default();
+            println!("  {what} takes up to {seconds:.2} s at the 99th percentile{limit} {series}");
+            self.has_missed_slo |= slo.is_some_and(|slo| seconds > slo);
         }
         Ok(())
     }
@@ -99,34 +108,21 @@ impl Report {
         for (name, Costs { processor_seconds, most_mib, .. }) in &self.processes {
             println!("  {name:<24} {processor_seconds:>8.1} s of processor {most_mib:>6} MiB anonymous");
         }
-        let mut startups = std::mem::take(&mut *self.fleet.startups.lock());
-        startups.sort_by(f64::total_cmp);
-        let startup = startups.get(startups.len() * 99 / 100).copied().unwrap_or(f64::INFINITY);
-        let [call, list] = self.latencies;
-        // A creationTimestamp is rounded down to a second, here as in upstream's test.
-        let slos = [
-            ("an API call", call, CALL_SLO),
-            ("a list", list, LIST_SLO),
-            ("a pod's start", (startup, String::new()), STARTUP_SLO),
-        ];
-        for (what, (seconds, series), limit) in &slos {
-            println!("{what} takes up to {seconds:.2} s at the 99th percentile (SLO: {limit} s) {series}");
-        }
         // Those of Nodes are in this namespace. The others are a million.
         let params = ListParams { field_selector: "reason=NodeNotReady".to_owned(), ..ListParams::default() };
         let lost = admin.list(EVENTS, Some("default"), &params).await?.items.len();
         ensure!(lost == 0, "{lost} Events say that a node was not ready");
-        ensure!(slos.iter().all(|(_, (seconds, _), limit)| seconds <= limit), "an SLO was missed");
+        ensure!(!self.has_missed_slo, "an SLO was missed");
         Ok(())
     }
 }
 
 /// Returns the upper bound of the bucket with the 99th percentile, for each series of requests that end by themselves.
-fn percentiles(metrics: &str) -> Vec<(&str, f64)> {
+fn percentiles<'a>(metrics: &'a str, histogram: &str) -> Vec<(&'a str, f64)> {
     let mut buckets: BTreeMap<&str, Vec<(f64, f64)>> = BTreeMap::new();
     for line in metrics.lines().filter(|line| !line.contains("verb=\"WATCH\"") && !line.contains("resource=\"\",scope"))
     {
-        let parsed = line.strip_prefix(HISTOGRAM).and_then(|rest| {
+        let parsed = line.strip_prefix(histogram).and_then(|rest| {
             let (series, rest) = rest.split_once(",le=\"")?;
             let (bound, count) = rest.split_once("\"} ")?;
             Some((series, (bound.parse().ok()?, count.parse().ok()?)))
@@ -147,10 +143,10 @@ mod tests {
     #[test]
     fn the_percentile_is_the_bound_of_its_bucket() {
         let series = |verb: &str, counts: [u32; 3]| {
-            let line = |(bound, count)| format!("{HISTOGRAM}verb=\"{verb}\",le=\"{bound}\"}} {count}\n");
+            let line = |(bound, count)| format!("{SLI}verb=\"{verb}\",le=\"{bound}\"}} {count}\n");
             ["0.05", "1", "+Inf"].into_iter().zip(counts).map(line).collect::<String>()
         };
         let metrics = [series("GET", [98, 99, 100]), series("LIST", [1, 1, 2]), series("WATCH", [0, 0, 1])].concat();
-        assert_eq!(percentiles(&metrics), [("verb=\"GET\"", 1.0), ("verb=\"LIST\"", f64::INFINITY)]);
+        assert_eq!(percentiles(&metrics, SLI), [("verb=\"GET\"", 1.0), ("verb=\"LIST\"", f64::INFINITY)]);
     }
 }

@@ -2,6 +2,7 @@
 
 use crate::allocator;
 use crate::audit::Record;
+use crate::metrics::Waits;
 use crate::request_info::{Attributes, RequestInfo};
 use crate::state::{Shared, State};
 use crate::transport::negotiate::{self, Accepted, Form};
@@ -75,6 +76,7 @@ pub struct Call {
     pub warnings: Arc<Mutex<Vec<String>>>,
     /// Quota usage charged so far. Outlives the call, so that it can be refunded if the request is rejected.
     pub charges: Arc<Mutex<Charges>>,
+    pub waits: Arc<Waits>,
 }
 
 impl Call {

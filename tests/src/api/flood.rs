@@ -56,6 +56,13 @@ pub async fn run(stack: Stack) -> Result<()> {
     let text = String::from_utf8_lossy(&metrics.body).into_owned();
     let refusals = "apiserver_flowcontrol_rejected_requests_total{flow_schema=\"global-default\",priority_level=\"global-default\",reason=\"queue-full\"}";
     ensure!(text.contains(refusals), "the metrics do not show {refusals}");
+    let seconds = |name: &str| -> f64 {
+        let sums = text.lines().filter(|line| line.starts_with(name) && line.contains("serviceaccounts"));
+        sums.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum()
+    };
+    let (own, all) =
+        (seconds("apiserver_request_sli_duration_seconds_sum"), seconds("apiserver_request_duration_seconds_sum"));
+    ensure!(0.0 < own && own < all / 2.0, "the SLI should leave out the wait for a seat: {own} of {all} s");
     ensure!(counts.marked.load(Ordering::Relaxed), "a refusal lacks Retry-After or the uids of schema and level");
     ensure!(beside < MAX_LATENCY, "the other user's write took {beside:?}");
     Ok(())

@@ -162,10 +162,7 @@ pub async fn watch(call: Call, target: Target, request: Request) -> Result<Respo
     let watching = counted.then(|| call.state.watchers.register(&target.res.gvr, &target.namespace, name));
     let watcher = Watcher {
         _watching: watching,
-        _running: LongRunningGuard::begin(
-            &call.state.metrics,
-            Labels::of(&call.state.storage.registry(), call.attributes(), false),
-        ),
+        _running: call.state.metrics.begin(Labels::of(&call.state.storage.registry(), call.attributes(), false)),
         sizes: call.state.metrics.events(&target.res),
         form: accepted.form,
         view,

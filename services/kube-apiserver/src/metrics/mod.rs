@@ -23,7 +23,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Latency buckets in seconds. Alerting rules refer to individual bounds.
 pub const LATENCY_BUCKETS: [f64; 23] = [
@@ -67,7 +67,7 @@ pub struct Metrics {
     pub health_checks: HealthChecks,
     requests: Mutex<BTreeMap<Labels, Series>>,
     terminated: Mutex<BTreeMap<Labels, u64>>,
-    running: Mutex<BTreeMap<Labels, u64>>,
+    running: Mutex<BTreeMap<Labels, LongRunningGuard>>,
     events: Mutex<BTreeMap<GroupVersionResource, Arc<EventSizes>>>,
     /// Name and latencies of each plugin, indexed by phase, operation and rejection.
     admission: Vec<(&'static str, Mutex<[Histogram<6>; 16]>)>,
@@ -126,6 +126,8 @@ pub struct Labels {
 #[derive(Default)]
 struct Series {
     durations: Histogram<23>,
+    /// Without [`Waits`].
+    own_durations: Histogram<23>,
     sizes: Histogram<7>,
 }
 
@@ -200,13 +202,18 @@ impl Metrics {
     }
 
     /// Records a completed request. `size` is in bytes, or `None` for a streamed response.
-    pub fn record(&self, labels: &Labels, code: u16, elapsed: Duration, size: Option<u64>) {
+    pub fn record(&self, labels: &Labels, code: u16, elapsed: Duration, waited: Duration, size: Option<u64>) {
         let mut requests = self.requests.lock();
         let series = requests.entry(Labels { code, ..labels.clone() }).or_default();
         series.durations.observe(&LATENCY_BUCKETS, elapsed.as_secs_f64());
+        series.own_durations.observe(&LATENCY_BUCKETS, elapsed.saturating_sub(waited).as_secs_f64());
         if let Some(size) = size.filter(|_| labels.is_sized()) {
             series.sizes.observe(&SIZE_BUCKETS, size as f64);
         }
+    }
+
+    pub fn begin(&self, labels: Labels) -> LongRunningGuard {
+        self.running.lock().entry(labels).or_default().clone()
     }
 
     /// Counts a request that was throttled, timed out or panicked.
@@ -283,24 +290,25 @@ impl Drop for ResponseSize {
     }
 }
 
-/// Counts a long-running request until dropped.
-pub struct LongRunningGuard {
-    metrics: Arc<Metrics>,
-    labels: Labels,
-}
+/// Counts a long-running request until dropped, as one reference to its series.
+#[derive(Clone, Default)]
+pub struct LongRunningGuard(Arc<()>);
 
-impl LongRunningGuard {
-    pub fn begin(metrics: &Arc<Metrics>, labels: Labels) -> Self {
-        *metrics.running.lock().entry(labels.clone()).or_default() += 1;
-        Self { metrics: metrics.clone(), labels }
+/// The time that a request has waited for a seat or for admission webhooks. Upstream's SLI leaves it out, since the
+/// cluster's administrator configures both.
+#[derive(Default)]
+pub struct Waits(Mutex<(Duration, Option<Instant>)>);
+
+impl Waits {
+    /// Adds a wait that ends now. Waits that began together count once.
+    pub fn add(&self, begun: Instant) {
+        let (total, counted_until) = &mut *self.0.lock();
+        let now = Instant::now();
+        *total += now.saturating_duration_since(counted_until.replace(now).map_or(begun, |until| until.max(begun)));
     }
-}
 
-impl Drop for LongRunningGuard {
-    fn drop(&mut self) {
-        if let Some(count) = self.metrics.running.lock().get_mut(&self.labels) {
-            *count -= 1;
-        }
+    pub fn total(&self) -> Duration {
+        self.0.lock().0
     }
 }
 
@@ -320,6 +328,14 @@ pub fn line(out: &mut String, name: &str, labels: &str, value: impl std::fmt::Di
 mod tests {
     use super::*;
     use crate::testing::REGISTRY;
+
+    #[test]
+    fn waits_that_began_together_count_once() {
+        let (waits, begun) = (Waits::default(), Instant::now() - Duration::from_secs(10));
+        waits.add(begun);
+        waits.add(begun);
+        assert_eq!(waits.total().as_secs() / 10, 1);
+    }
 
     #[test]
     fn labels_come_from_registered_resources() {

@@ -7,6 +7,7 @@ use super::{
 use crate::request_info::Operation;
 use api_resources::warnings;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Buckets of the SLI histogram: [`LATENCY_BUCKETS`] without the two smallest.
@@ -40,8 +41,8 @@ pub fn text(m: &Metrics) -> String {
         line(&mut out, "apiserver_current_inflight_requests", &format!("request_kind=\"{kind}\""), load(gauge));
     }
     family(&mut out, "apiserver_longrunning_requests", "gauge", "Open watches, logs and other streams.");
-    for (labels, count) in m.running.lock().iter() {
-        line(&mut out, "apiserver_longrunning_requests", &labels.text(), count);
+    for (labels, guard) in m.running.lock().iter() {
+        line(&mut out, "apiserver_longrunning_requests", &labels.text(), Arc::strong_count(&guard.0) - 1);
     }
     requests(&mut out, &m.requests.lock());
     family(
@@ -85,16 +86,17 @@ fn requests(out: &mut String, series: &BTreeMap<Labels, Series>) {
     for (labels, one) in series {
         let sum = merged.entry(Labels { code: 0, ..labels.clone() }).or_default();
         sum.durations.add(&one.durations);
+        sum.own_durations.add(&one.own_durations);
         sum.sizes.add(&one.sizes);
     }
     let help = "Time that requests take.";
     histograms(out, ("apiserver_request_duration_seconds", help), &LATENCY_BUCKETS, &merged, |labels, one| {
         Some((labels.text_with_dry_run(), one.durations.clone()))
     });
-    // Upstream subtracts the time spent in webhooks; this server calls none.
-    let help = "Time that requests take, without watches and other streams.";
+    let help =
+        "Time that requests take, without their waits for a seat and for admission webhooks. Streams are left out.";
     histograms(out, ("apiserver_request_sli_duration_seconds", help), SLI_BUCKETS, &merged, |labels, one| {
-        (!labels.is_long_running()).then(|| (labels.text(), one.durations.coarser()))
+        (!labels.is_long_running()).then(|| (labels.text(), one.own_durations.coarser()))
     });
     histograms(
         out,
@@ -171,11 +173,11 @@ mod tests {
     fn one_request_feeds_all_request_metrics() {
         let metrics = Metrics::default();
         let get = Labels { verb: "GET", ..Labels::default() };
-        for (code, millis) in [(200, 1), (200, 30), (404, 70_000)] {
-            metrics.record(&get, code, Duration::from_millis(millis), Some(5000));
+        for (code, millis, waited) in [(200, 1, 0), (200, 9030, 9000), (404, 70_000, 0)] {
+            metrics.record(&get, code, Duration::from_millis(millis), Duration::from_millis(waited), Some(5000));
         }
         let watch = Labels { verb: "WATCH", version: "v1".into(), resource: "endpoints".into(), ..Labels::default() };
-        metrics.record(&watch, 200, Duration::from_millis(1), None);
+        metrics.record(&watch, 200, Duration::from_millis(1), Duration::ZERO, None);
         let mut out = String::new();
         requests(&mut out, &metrics.requests.lock());
         let series =

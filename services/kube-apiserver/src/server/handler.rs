@@ -10,7 +10,7 @@ use crate::authn::{Caller, Peer, front_proxy};
 use crate::authz::{Decision, impersonate};
 use crate::context::Call;
 use crate::flowcontrol::{self, Classification, Seat, Work};
-use crate::metrics::{AuthenticationResult, Labels};
+use crate::metrics::{AuthenticationResult, Labels, Waits};
 use crate::request_info::{Attributes, RequestInfo};
 use crate::state::Shared;
 use crate::transport::body::{Body, Request, Response};
@@ -46,6 +46,7 @@ struct RequestState {
     class: Option<Arc<Classification>>,
     deprecated: Option<&'static Deprecation>,
     warnings: Arc<Mutex<Vec<String>>>,
+    waits: Arc<Waits>,
     /// The token of a long-running request, which must not outlast it.
     bearer: Option<Bearer>,
     /// The request was throttled, timed out or panicked.
@@ -89,7 +90,7 @@ pub async fn handle(state: Shared, peer: Peer, request: Request) -> Response {
     let code = response.status().as_u16();
     let size = response.body().size_hint().exact();
     metrics.in_flight(&labels).fetch_sub(1, Ordering::Relaxed);
-    metrics.record(&labels, code, started.elapsed(), size);
+    metrics.record(&labels, code, started.elapsed(), request_state.waits.total(), size);
     if request_state.terminated {
         metrics.record_termination(labels.clone(), code);
     }
@@ -175,6 +176,7 @@ async fn chain(
         audit: request_state.record.clone(),
         warnings: request_state.warnings.clone(),
         charges: Arc::default(),
+        waits: request_state.waits.clone(),
         state,
     };
     let needs_authorization = impersonate(&mut call).await?;
@@ -286,7 +288,10 @@ async fn acquire_seat(
     if is_long_running(a) && a.verb != "watch" {
         return Ok(None);
     }
-    call.state.limiter.acquire(&call.user, a, work(call), class).await.map(Some)
+    let (work, begun) = (work(call), Instant::now());
+    let seat = call.state.limiter.acquire(&call.user, a, work, class).await;
+    call.waits.add(begun);
+    seat.map(Some)
 }
 
 /// Describes the request for the work estimator.

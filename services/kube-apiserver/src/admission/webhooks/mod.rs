@@ -179,6 +179,7 @@ impl Webhook {
             }
         };
         cx.state.metrics.webhooks.record(&self.name, self.phase, request.operation, outcome, code, begun.elapsed());
+        cx.call.inspect(|call| call.waits.add(begun));
         result
     }
 }
