@@ -30,13 +30,11 @@ pub async fn token_request(
         let error = FieldError::invalid("metadata.name", given, detail);
         return Err(ApiError::invalid("authentication.k8s.io", "TokenRequest", name, &[error]));
     }
-    let account = get_object(cx, "serviceaccounts", namespace, name).await?;
-    let uid = str_at(&request, &["metadata", "uid"]);
-    let own = account.uid();
-    if !uid.is_empty() && uid != own {
-        let reason =
-            format!("the UID in the token request ({uid}) does not match the UID of the service account ({own})");
-        return Err(ApiError::conflict("authentication.k8s.io", "TokenRequest", name, &reason));
+    let uid = str_at(&request, &["metadata", "uid"]).to_owned();
+    let read_account = || get_account(cx, namespace, name, &uid);
+    // Its errors should precede those of admission. Where none is to be expected, one read below is enough.
+    if !uid.is_empty() || cx.state.storage.peek(row(cx, "serviceaccounts")?, namespace, name).is_none() {
+        read_account().await?;
     }
     // Policies that limit the lifetime expect the default to be there.
     request["spec"]["expirationSeconds"] =
@@ -56,8 +54,11 @@ pub async fn token_request(
     if audiences.is_empty() {
         audiences = cx.state.tokens.audiences().to_vec();
     }
-    let mut bound = Bound { namespace: namespace.to_owned(), service_account: reference(&account), ..Bound::default() };
-    bind(cx, namespace, name, &request, &mut bound).await?;
+    let mut bound = Bound { namespace: namespace.to_owned(), ..Bound::default() };
+    let (account, binding) = tokio::join!(read_account(), bind(cx, namespace, name, &request, &mut bound));
+    let account = account?;
+    binding?;
+    bound.service_account = reference(&account);
     let seconds = shortened(cx, &bound, seconds);
     let now = time::parse_rfc3339(&cx.now)
         .map_or_else(|_| jsonwebtoken::get_current_timestamp().cast_signed(), |t| t.as_second());
@@ -69,7 +70,8 @@ pub async fn token_request(
     }
     request["kind"] = json!("TokenRequest");
     request["apiVersion"] = json!("authentication.k8s.io/v1");
-    request["metadata"] = json!({"name": name, "namespace": namespace, "uid": own, "creationTimestamp": cx.now});
+    request["metadata"] =
+        json!({"name": name, "namespace": namespace, "uid": account.uid(), "creationTimestamp": cx.now});
     let reference = at(&request, &["spec", "boundObjectRef"]).cloned();
     request["spec"] = json!({"audiences": audiences, "expirationSeconds": seconds});
     if let Some(reference) = reference {
@@ -77,6 +79,18 @@ pub async fn token_request(
     }
     request["status"] = json!({"token": token, "expirationTimestamp": time::rfc3339(expires)});
     Ok(request)
+}
+
+/// Reads a ServiceAccount, which must have this UID unless that is empty.
+async fn get_account(cx: &Context<'_>, namespace: &str, name: &str, uid: &str) -> Result<Arc<Stored>, ApiError> {
+    let account = get_object(cx, "serviceaccounts", namespace, name).await?;
+    let own = account.uid();
+    if !uid.is_empty() && uid != own {
+        let reason =
+            format!("the UID in the token request ({uid}) does not match the UID of the service account ({own})");
+        return Err(ApiError::conflict("authentication.k8s.io", "TokenRequest", name, &reason));
+    }
+    Ok(account)
 }
 
 /// Applies `--service-account-max-token-expiration`. As upstream, the tokens in Secrets do not expire.
