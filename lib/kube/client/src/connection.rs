@@ -201,6 +201,9 @@ fn http(access: &Access) -> Result<Http, Error> {
         .timer(TokioTimer::new())
         .http2_keep_alive_interval(KEEP_ALIVE)
         .http2_keep_alive_timeout(KEEP_ALIVE)
+        // Responses have few headers, and unique ones. A table of them costs a server with thousands of connections
+        // more memory and time than it saves bytes.
+        .http2_header_table_size(0)
         .http2_initial_stream_window_size(STREAM_WINDOW)
         .http2_initial_connection_window_size(CONNECTION_WINDOW)
         .build(BoxCloneSyncService::new(https)))

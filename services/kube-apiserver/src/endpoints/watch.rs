@@ -10,6 +10,7 @@ use crate::context::Call;
 use crate::flowcontrol::watchers::WatchGuard;
 use crate::metrics;
 use crate::metrics::{EventSizes, Labels, LongRunningGuard};
+use crate::server::beat::Beat;
 use crate::storage::cache::{Event, EventKind, Frame, TooOld, frame};
 use crate::storage::cacher::{Batch, Subscription};
 use crate::storage::scope::Scope;
@@ -34,7 +35,7 @@ use tokio::time::Instant;
 
 /// Maximum number of events read from the history at a time.
 const BATCH: usize = 256;
-/// Interval between bookmark events.
+/// Interval between bookmark events. It is a multiple of every [`pause`], so a node gets them when it gets batches.
 const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
 /// A final bookmark is sent this long before the watch times out.
 const BOOKMARK_BEFORE_END: Duration = Duration::from_secs(2);
@@ -137,9 +138,9 @@ pub async fn watch(call: Call, target: Target, request: Request) -> Result<Respo
     let cacher = call.state.storage.cache(&target.res);
     cacher.check_watchable()?;
     let subscription = cacher.subscribe_to(Scope::of(&target.res, &target.namespace, &options.selection));
-    let is_node = NodeIdentity::of(&call.user).is_some();
+    let beat = NodeIdentity::of(&call.user).map(|identity| Beat::of(identity.node));
     // Most watches of a large cluster are of what pods mount. They need no history, and so no bookmarks either.
-    let is_of_one_object = is_node && matches!(subscription.scope(), Scope::Key(_));
+    let is_of_one_object = beat.is_some() && matches!(subscription.scope(), Scope::Key(_));
     let begun = match is_cached(&target.res) {
         true if is_of_one_object => begin_one(&cacher, subscription.scope(), options.from).await,
         true => begin(&cacher, subscription.scope(), options.from).await,
@@ -168,13 +169,13 @@ pub async fn watch(call: Call, target: Target, request: Request) -> Result<Respo
         view,
         columns_sent: AtomicBool::default(),
         encoding,
-        bookmark_at: (options.bookmarks && !is_of_one_object).then(|| next_bookmark(now, now + options.limit)),
+        bookmark_at: (options.bookmarks && !is_of_one_object).then(|| next_bookmark(beat, now + options.limit)),
         deadline: now + options.limit,
         initial: initial.into_iter(),
         end_bookmark: options.send_end_bookmark,
         selection: options.selection,
         after: reached,
-        is_node,
+        beat,
         paused_until: None,
         ended: false,
         failure,
@@ -288,18 +289,20 @@ fn too_old(revision: i64, cacher: &Cacher) -> ApiError {
     ApiError::expired(format!("too old resource version: {revision} ({})", cacher.oldest_revision()))
 }
 
-fn next_bookmark(now: Instant, deadline: Instant) -> Instant {
+fn next_bookmark(beat: Option<Beat>, deadline: Instant) -> Instant {
+    let now = Instant::now();
     let last = deadline.checked_sub(BOOKMARK_BEFORE_END).unwrap_or(now);
-    let next = now + BOOKMARK_INTERVAL;
+    let next = beat.map_or(now + BOOKMARK_INTERVAL, |beat| beat.next(BOOKMARK_INTERVAL));
     if now < last { next.min(last) } else { next }
 }
 
-/// Returns the time for which events are collected after some were sent. One after a quiet time is sent at once, to
-/// all watchers. The pause after that is cut short at random, or they would go on in step and hold up requests.
-fn pause(watchers: usize, threads: usize, was_quiet: bool) -> Option<Duration> {
-    let pause = PAUSE_PER_WATCHER.saturating_mul((watchers / threads).try_into().unwrap_or(u32::MAX));
-    let share = || if was_quiet { rand::random() } else { 1.0 };
-    (pause >= *PAUSES.start()).then(|| pause.min(*PAUSES.end()).mul_f64(share()))
+/// Returns the period in which a node's events are collected after some were sent. One after a quiet time is sent at
+/// once. Each period is half of the next longer one, so that the batches of a node's watches coincide: it costs both
+/// ends more to turn to a connection than to send another batch on it.
+fn pause(watchers: usize, threads: usize) -> Option<Duration> {
+    let needed = PAUSE_PER_WATCHER.saturating_mul((watchers / threads).try_into().unwrap_or(u32::MAX));
+    let periods = std::iter::successors(Some(*PAUSES.end()), |period| Some(*period / 2).filter(|half| *half >= needed));
+    (needed >= *PAUSES.start()).then(|| periods.last()).flatten()
 }
 
 struct Watcher {
@@ -308,6 +311,7 @@ struct Watcher {
     sizes: Arc<EventSizes>,
     /// Its last stage is logged when the watch ends.
     _audit: Option<Arc<Record>>,
+    /// Only a pause waits for it. The idle watchers are many more, and are woken through their caches.
     closing: Shutdown,
     /// The request, if objects are converted to its form. It would be most of the memory of a node's many watches.
     converting: Option<Box<Call>>,
@@ -332,7 +336,7 @@ struct Watcher {
     bookmark_at: Option<Instant>,
     deadline: Instant,
     /// Only nodes get their events in [batches](pause): controllers act on theirs, and must not lag.
-    is_node: bool,
+    beat: Option<Beat>,
     paused_until: Option<Instant>,
     ended: bool,
     /// An error to send as the only event.
@@ -353,21 +357,16 @@ impl Watcher {
         if let Some(chunks) = self.initial_chunks() {
             return Some(chunks);
         }
-        let mut was_quiet = false;
         loop {
             if let Some(until) = self.paused_until.take() {
-                tokio::select! {
-                    biased;
-                    () = self.closing.wait() => return None,
-                    () = tokio::time::sleep_until(until) => {}
-                }
+                let _ = tokio::time::timeout_at(until, self.closing.wait()).await;
             }
             if self.ended || Instant::now() >= self.deadline {
                 return None;
             }
             // Mark as seen before reading the history, so that no wakeup is lost.
             self.subscription.changed.borrow_and_update();
-            if self.cacher.is_cut_off() {
+            if self.cacher.is_cut_off() || self.closing.triggered() {
                 return None;
             }
             let exhausted = self.cacher.has_ended();
@@ -382,10 +381,9 @@ impl Watcher {
             self.reached = self.reached.max(batch.reached);
             let chunks = self.encode(&batch);
             // Also after events that it does not see, such as most updates of Nodes: they too wake all nodes.
-            if self.is_node && !batch.more && !batch.events.is_empty() {
+            if let Some(beat) = self.beat.filter(|_| !batch.more && !batch.events.is_empty()) {
                 let threads = tokio::runtime::Handle::current().metrics().num_workers();
-                self.paused_until =
-                    pause(batch.watchers, threads, std::mem::take(&mut was_quiet)).map(|pause| Instant::now() + pause);
+                self.paused_until = pause(batch.watchers, threads).map(|period| beat.next(period));
             }
             if !chunks.is_empty() {
                 return Some(chunks);
@@ -401,27 +399,20 @@ impl Watcher {
             }
             // Only now is `reached` the cache's revision: events of other scopes have not woken this watcher.
             if self.bookmark_at.is_some_and(|at| at <= Instant::now()) {
-                self.bookmark_at = Some(next_bookmark(Instant::now(), self.deadline));
+                self.bookmark_at = Some(next_bookmark(self.beat, self.deadline));
                 self.cacher.request_progress_for_bookmarks();
                 return Some(coalesce(self.bookmark(false)));
             }
             if self.paused_until.is_none() {
                 self.wait().await?;
-                was_quiet = true;
             }
         }
     }
 
-    /// Waits for a change, a due bookmark or the timeout. Returns `None` if the server closes.
+    /// Waits for a change, a due bookmark or the timeout. Returns `None` if there can be no more changes.
     async fn wait(&mut self) -> Option<()> {
         let until = self.bookmark_at.map_or(self.deadline, |at| at.min(self.deadline));
-        tokio::select! {
-            // Check for the end first, or a busy resource could keep the server open.
-            biased;
-            () = self.closing.wait() => None,
-            () = tokio::time::sleep_until(until) => Some(()),
-            changed = self.subscription.changed.changed() => changed.ok(),
-        }
+        tokio::time::timeout_at(until, self.subscription.changed.changed()).await.unwrap_or(Ok(())).ok()
     }
 
     fn initial_chunks(&mut self) -> Option<Vec<Bytes>> {
@@ -541,19 +532,9 @@ mod tests {
 
     #[test]
     fn only_a_crowd_of_watchers_is_paced() {
-        let cases = [(49, 2, 0), (50, 2, 50), (1000, 2, 1000), (20_000, 2, 5000), (300, 16, 0), (5000, 16, 624)];
+        let cases = [(49, 2, 0), (50, 2, 78), (1000, 2, 1250), (20_000, 2, 5000), (300, 16, 0), (5000, 16, 625)];
         for (watchers, threads, millis) in cases {
-            let pause = pause(watchers, threads, false).unwrap_or_default();
-            assert_eq!(pause.as_millis(), millis, "{watchers} on {threads}");
+            assert_eq!(pause(watchers, threads).unwrap_or_default().as_millis(), millis, "{watchers} on {threads}");
         }
-    }
-
-    #[test]
-    fn watchers_that_one_event_woke_spread_over_the_pause() {
-        let mut by_second = [0; 5];
-        for pause in (0..5000).filter_map(|_| pause(5000, 2, true)) {
-            by_second[usize::try_from(pause.as_secs()).unwrap().min(4)] += 1;
-        }
-        assert!(by_second.iter().all(|count| (500..1500).contains(count)), "{by_second:?}");
     }
 }

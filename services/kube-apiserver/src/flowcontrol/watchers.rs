@@ -10,19 +10,22 @@ type WatchKey = (Name, Name, String, String);
 
 /// Number of active watches per key.
 #[derive(Clone, Default)]
-pub struct Watchers(Arc<Mutex<HashMap<WatchKey, usize>>>);
+pub struct Watchers(Arc<Mutex<HashMap<Arc<WatchKey>, usize>>>);
 
 /// Unregisters a watch when dropped.
 pub struct WatchGuard {
     watchers: Watchers,
-    key: WatchKey,
+    key: Arc<WatchKey>,
 }
 
 impl Watchers {
     /// Counts a watch until the guard is dropped.
     pub fn register(&self, gvr: &GroupVersionResource, namespace: &str, name: &str) -> WatchGuard {
         let key = (gvr.group.clone(), gvr.resource.clone(), namespace.to_owned(), name.to_owned());
-        *self.0.lock().entry(key.clone()).or_default() += 1;
+        let mut counts = self.0.lock();
+        let entry = counts.entry(Arc::new(key));
+        let key = Arc::clone(entry.key());
+        *entry.or_default() += 1;
         WatchGuard { watchers: self.clone(), key }
     }
 

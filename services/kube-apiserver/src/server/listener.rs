@@ -12,6 +12,7 @@ use crate::transport::body::Request;
 use daemon::accept::Connection;
 use daemon::secure_serving::{ClientCertificate, SecureServing};
 use daemon::socket::{AbortHandle, Listener};
+use daemon::task;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
@@ -35,7 +36,10 @@ pub async fn serve(state: Shared, long_running: Arc<LongRunning>, listener: TcpL
     let tracker = tokio_util::task::TaskTracker::new();
     let connections = tracker.clone();
     tls.accept(Listener::busy(listener), closing, move |stream, address, verdicts| {
-        connections.track_future(until_revoked(state.clone(), long_running.clone(), stream, address, verdicts))
+        // Boxed and in a task of its own, or each future that it passes through would keep room for it.
+        let serving = until_revoked(state.clone(), long_running.clone(), Box::new(stream), address, verdicts);
+        connections.spawn(task::isolated(serving));
+        std::future::ready(())
     })
     .await;
     tracker.close();
@@ -46,7 +50,7 @@ pub async fn serve(state: Shared, long_running: Arc<LongRunning>, listener: TcpL
 async fn until_revoked(
     state: Shared,
     long_running: Arc<LongRunning>,
-    stream: Connection,
+    stream: Box<Connection>,
     address: SocketAddr,
     [as_client, as_proxy]: [ClientCertificate; 2],
 ) {
@@ -63,7 +67,7 @@ async fn until_revoked(
     tokio::select! { () = connection(state.clone(), long_running, stream, peer) => {}, Some(()) = revoked => {} }
 }
 
-async fn connection(state: Shared, long_running: Arc<LongRunning>, stream: Connection, peer: Peer) {
+async fn connection(state: Shared, long_running: Arc<LongRunning>, stream: Box<Connection>, peer: Peer) {
     let address = peer.address;
     let has_bad_certificate = peer.refusal.is_some() && !peer.is_front_proxy;
     let closing = state.closing.clone();

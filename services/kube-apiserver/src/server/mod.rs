@@ -4,6 +4,7 @@
 //! non-resource paths.
 
 mod activity;
+pub mod beat;
 mod handler;
 mod health;
 mod linger;

@@ -145,6 +145,7 @@ fn delayed(shutdown: &daemon::Shutdown, config: &Config, storage: &Storage) -> d
         let has_peers = addresses.any(|address| address["ip"].as_str() != own.as_deref());
         tokio::time::sleep(if has_peers { delay.max(WITHDRAWAL_DELAY) } else { delay }).await;
         close.trigger();
+        storage.wake_watchers();
     }));
     closing
 }

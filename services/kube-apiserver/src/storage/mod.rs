@@ -455,6 +455,12 @@ impl Storage {
         self.0.caches.lock().values().any(|cacher| cacher.is_cut_off())
     }
 
+    /// Makes every watcher look at its cache and at the server's state.
+    pub fn wake_watchers(&self) {
+        let caches: Vec<_> = self.0.caches.lock().values().cloned().collect();
+        caches.iter().for_each(|cacher| cacher.wake_all());
+    }
+
     /// Returns the object count of every running watch cache.
     pub fn sizes(&self) -> Vec<(Arc<Resource>, usize)> {
         let caches = self.0.caches.lock();

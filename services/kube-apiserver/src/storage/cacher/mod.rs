@@ -379,7 +379,7 @@ impl Cacher {
         self.wake_due();
     }
 
-    fn wake_all(&self) {
+    pub(super) fn wake_all(&self) {
         self.revision.send_modify(|_| {});
         self.cache.write().dispatcher.make_all_due();
         self.wake_due();
