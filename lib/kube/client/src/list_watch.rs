@@ -177,7 +177,7 @@ async fn watch_list<S: Sink>(
     // A list would add to the load of a busy server, and find an absent one just as absent.
     let give_up = |error: Error| match &error {
         Error::Connection { .. } => Err(error),
-        Error::Api(status) if matches!(status.code, 404 | 429) => Err(error),
+        Error::Api(status) if matches!(status.code, 404 | 429 | 503) => Err(error),
         _ => Ok(None),
     };
     let params = selection.watch_from("");

@@ -14,7 +14,7 @@ use crate::error::{Error, Status};
 use crate::params::{WatchEvent, WatchKind};
 
 /// Far above the size of any valid event. It bounds the memory that a broken server can consume.
-const LINE_LIMIT_BYTES: usize = 16 << 20;
+pub const LINE_LIMIT_BYTES: usize = 16 << 20;
 
 /// Turns the JSON of one object into what its reader keeps.
 pub(crate) type Decode<T> = Arc<dyn Fn(&[u8]) -> serde_json::Result<T> + Send + Sync>;

@@ -12,6 +12,7 @@ use hyper_util::rt::TokioIo;
 use tokio::net::UnixStream;
 
 use crate::metrics;
+pub use crate::watch::LINE_LIMIT_BYTES;
 
 pub const SOCKET: &str = "/run/corten/watch-proxy.sock";
 /// The proxy's status while it cannot reach an API server.

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use client::watch_proxy::{SOCKET, UNREACHABLE};
+use client::watch_proxy::{LINE_LIMIT_BYTES, SOCKET, UNREACHABLE};
 use client::{Client, Status};
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt as _, TryStreamExt as _};
@@ -20,7 +20,7 @@ use http_body_util::StreamBody;
 use hyper::body::{Frame, Incoming};
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use tokio::io::AsyncBufReadExt as _;
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _};
 use tokio::net::UnixStream;
 use tokio_util::io::StreamReader;
 
@@ -92,12 +92,12 @@ fn parse(uri: &Uri) -> Option<(String, Option<u64>)> {
     rest.contains(&"watch=true").then(|| (format!("{}?{}", uri.path(), rest.join("&")), revision))
 }
 
-/// Splits a response into its events, up to the last whole one.
+/// Splits a response into its events, up to the last whole one that its client would accept.
 fn events(chunks: BoxStream<'static, Result<Bytes, client::Error>>) -> Events {
     let reader = StreamReader::new(chunks.map_err(std::io::Error::other));
     let next = stream::unfold(reader, |mut reader| async move {
         let mut line = Vec::new();
-        reader.read_until(b'\n', &mut line).await.ok()?;
+        (&mut reader).take(LINE_LIMIT_BYTES as u64).read_until(b'\n', &mut line).await.ok()?;
         line.ends_with(b"\n").then(|| (Event::new(line.into()), reader))
     });
     next.boxed()
@@ -119,6 +119,12 @@ fn respond(outcome: Result<Lines, Status>) -> Response<Body> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn an_endless_line_ends_the_watch() {
+        let endless = stream::repeat(Bytes::from(vec![b' '; 1 << 20]));
+        assert_eq!(events(stream::iter([Bytes::from("{}\n")]).chain(endless).map(Ok).boxed()).count().await, 1);
+    }
 
     #[test]
     fn watches_are_the_same_wherever_they_begin() {
