@@ -119,6 +119,7 @@ pub async fn run(options: Options) -> Result<()> {
     test.resume().await?;
     report.phase("restart", &test.stack);
     if !options.create_only {
+        report.reset_latencies(&test.admin).await?;
         test.rescale().await?;
         report.phase("rescale", &test.stack);
         test.update().await?;

@@ -35,6 +35,8 @@ pub struct Report {
     since: Instant,
     processes: BTreeMap<&'static str, Costs>,
     own_seconds: f64,
+    /// The API server's metrics from before what is measured.
+    baseline: String,
     has_missed_slo: bool,
 }
 
@@ -43,7 +45,14 @@ impl Report {
     pub fn new(stack: &Stack, fleet: &Arc<Fleet>) -> Report {
         let started = |(name, seen_seconds)| (name, Costs { seen_seconds, ..Costs::default() });
         let processes = stack.cpu_usage().into_iter().map(started).collect();
-        Report { fleet: Arc::clone(fleet), since: Instant::now(), processes, own_seconds: 0.0, has_missed_slo: false }
+        Report {
+            fleet: Arc::clone(fleet),
+            since: Instant::now(),
+            processes,
+            own_seconds: 0.0,
+            baseline: String::new(),
+            has_missed_slo: false,
+        }
     }
 
     /// Ends a phase and prints it.
@@ -76,11 +85,18 @@ impl Report {
             .for_each(|(_, it)| it.seen_seconds = 0.0);
     }
 
-    /// Prints the latencies since the API server's start, which must be when this was last called.
+    /// Leaves the requests so far out of the latencies. The SLOs are not about an outage.
+    pub async fn reset_latencies(&mut self, admin: &Client) -> Result<()> {
+        self.baseline = admin.get_text("/metrics").await?;
+        self.fleet.startups.lock().clear();
+        Ok(())
+    }
+
+    /// Prints the latencies since the start, or since they were reset.
     pub async fn latencies(&mut self, admin: &Client) -> Result<()> {
         let metrics = admin.get_text("/metrics").await?;
         let slowest = |histogram, of_lists: bool| {
-            let series = percentiles(&metrics, histogram).into_iter();
+            let series = percentiles(&metrics, &self.baseline, histogram).into_iter();
             let alike = series.filter(|(labels, _)| labels.contains("verb=\"LIST\"") == of_lists);
             alike.max_by(|a, b| a.1.total_cmp(&b.1))
         };
@@ -118,22 +134,29 @@ impl Report {
 }
 
 /// Returns the upper bound of the bucket with the 99th percentile, for each series of requests that end by themselves.
-fn percentiles<'a>(metrics: &'a str, histogram: &str) -> Vec<(&'a str, f64)> {
-    let mut buckets: BTreeMap<&str, Vec<(f64, f64)>> = BTreeMap::new();
-    for line in metrics.lines().filter(|line| !line.contains("verb=\"WATCH\"") && !line.contains("resource=\"\",scope"))
-    {
-        let parsed = line.strip_prefix(histogram).and_then(|rest| {
-            let (series, rest) = rest.split_once(",le=\"")?;
-            let (bound, count) = rest.split_once("\"} ")?;
-            Some((series, (bound.parse().ok()?, count.parse().ok()?)))
-        });
-        parsed.into_iter().for_each(|(series, bucket)| buckets.entry(series).or_default().push(bucket));
+/// Those that `baseline` has counted are left out.
+fn percentiles<'a>(metrics: &'a str, baseline: &str, histogram: &str) -> Vec<(&'a str, f64)> {
+    let before: BTreeMap<_, _> = buckets(baseline, histogram).collect();
+    let mut by_series: BTreeMap<&str, Vec<(f64, f64)>> = BTreeMap::new();
+    for (bucket @ (series, bound), count) in buckets(metrics, histogram) {
+        let count = count - before.get(&bucket).unwrap_or(&0.0);
+        by_series.entry(series).or_default().extend(bound.parse().map(|bound| (bound, count)));
     }
     let percentile = |(series, buckets): (_, Vec<(f64, f64)>)| {
         let (_, all) = buckets.last()?;
         buckets.iter().find(|(_, count)| *count >= 0.99 * all).map(|(bound, _)| (series, *bound))
     };
-    buckets.into_iter().filter_map(percentile).collect()
+    by_series.into_iter().filter_map(percentile).collect()
+}
+
+/// Returns the series and bound of each bucket, and its count.
+fn buckets<'a>(metrics: &'a str, histogram: &str) -> impl Iterator<Item = ((&'a str, &'a str), f64)> {
+    let lines =
+        metrics.lines().filter(|line| !line.contains("verb=\"WATCH\"") && !line.contains("resource=\"\",scope"));
+    lines.filter_map(move |line| {
+        let (bucket, count) = line.strip_prefix(histogram)?.split_once("\"} ")?;
+        Some((bucket.split_once(",le=\"")?, count.parse().ok()?))
+    })
 }
 
 #[cfg(test)]
@@ -147,6 +170,7 @@ mod tests {
             ["0.05", "1", "+Inf"].into_iter().zip(counts).map(line).collect::<String>()
         };
         let metrics = [series("GET", [98, 99, 100]), series("LIST", [1, 1, 2]), series("WATCH", [0, 0, 1])].concat();
-        assert_eq!(percentiles(&metrics, SLI), [("verb=\"GET\"", 1.0), ("verb=\"LIST\"", f64::INFINITY)]);
+        assert_eq!(percentiles(&metrics, "", SLI), [("verb=\"GET\"", 1.0), ("verb=\"LIST\"", f64::INFINITY)]);
+        assert_eq!(percentiles(&metrics, &series("GET", [0, 1, 2]), SLI)[0].1, 0.05);
     }
 }
