@@ -19,6 +19,7 @@ mod apiextensions;
 mod audit;
 mod authn;
 mod authz;
+mod beat;
 mod bootstrap;
 mod change_queue;
 mod config;

@@ -201,9 +201,8 @@ async fn chain(
         return Box::pin(forward(&call, &server, request, id, limit)).await;
     }
     request_state.deprecated = warnings::deprecation(&a.group, &a.version, &a.resource);
-    if let Some(text) = load_definitions(&call).await? {
-        call.warnings.lock().push(text);
-    }
+    let warning = load_definitions(&call).await?;
+    call.warnings.lock().extend(warning);
     let Some(limit) = limit else { return Box::pin(endpoints::dispatch(call, request)).await };
     if call.attributes().path.is_some() {
         return Box::pin(routes::serve(&call)).await;

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use tokio::time::sleep_until;
 
-use super::beat::Beat;
 use crate::authz::node_identity::NodeIdentity;
+use crate::beat::Beat;
 use crate::context::Call;
 
 /// The longest wait.

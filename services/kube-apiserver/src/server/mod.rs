@@ -4,7 +4,6 @@
 //! non-resource paths.
 
 mod activity;
-pub mod beat;
 mod handler;
 mod health;
 mod linger;
