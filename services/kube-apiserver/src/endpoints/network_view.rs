@@ -142,8 +142,11 @@ pub async fn serve(view: &View, call: Call, request: Request) -> Result<Response
     }
 }
 
+/// Tells whether only the Nodes of some hosts are asked for. A watch ignores `host`, and costs what it always does.
 pub fn is_by_host(call: &Call) -> bool {
-    call.query.has("host") && requested(call).is_some_and(|view| view.kind == "Node")
+    call.attributes().verb == "list"
+        && call.query.has("host")
+        && requested(call).is_some_and(|view| view.kind == "Node")
 }
 
 /// Finds Nodes through the cache's indexes, so that a join costs the same in any cluster. The list is always the

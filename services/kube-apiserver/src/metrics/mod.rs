@@ -212,6 +212,7 @@ impl Metrics {
         }
     }
 
+    /// Counts a long-running request until the guard is dropped.
     pub fn begin(&self, labels: Labels) -> LongRunningGuard {
         self.running.lock().entry(labels).or_default().clone()
     }
