@@ -74,7 +74,7 @@ fn answers(command: &mut Command) -> bool {
 
 /// Returns a cache directory, running `fill` on first use.
 fn once(name: &str, fill: impl FnOnce(&Path) -> Command) -> Result<PathBuf> {
-    let cache = image::workspace_root().join(".corten");
+    let cache = image::workspace_root().join(".corten/cache/tools");
     std::fs::create_dir_all(&cache)?;
     // Suites that run at the same time may need the same package.
     let lock = std::fs::File::create(cache.join("packages.lock"))?;
