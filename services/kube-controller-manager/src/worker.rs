@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use apimachinery::meta;
 use client::{Change, Changes, Informer, WorkQueue};
+use daemon::backoff::rest_after;
 use daemon::clock::thread_time;
 use daemon::task;
 use futures_util::future::join_all;
@@ -20,11 +21,9 @@ use tracing::{debug, warn};
 use crate::error::Error;
 use crate::metrics;
 
-/// After a costly sync its key rests for this many times the processor time that it took. A sync reads all pods of its
-/// object, so without a rest each change of one pod of a large DaemonSet or Service would cost as much as all of them.
-const REST_FACTOR: u32 = 9;
+/// After a sync that took this much processor time, its key rests. A sync reads all pods of its object, so without a
+/// rest each change of one pod of a large DaemonSet or Service would cost as much as all of them.
 const COSTLY: Duration = Duration::from_millis(2);
-const MAX_REST: Duration = Duration::from_secs(5);
 
 /// The result of a successful sync.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -144,7 +143,7 @@ where
             }
             let queue = queue.clone();
             tokio::spawn(task::isolated(async move {
-                tokio::time::sleep((cost * REST_FACTOR).min(MAX_REST)).await;
+                tokio::time::sleep(rest_after(cost)).await;
                 queue.done(&key);
             }));
         }
@@ -201,7 +200,7 @@ mod tests {
                 queue.add("large");
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
-            tokio::time::sleep(2 * MAX_REST).await;
+            tokio::time::sleep(2 * rest_after(Duration::MAX)).await;
             queue.close();
         };
         tokio::join!(run("test", queue.clone(), 1, sync), changes);

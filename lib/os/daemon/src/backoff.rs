@@ -70,6 +70,11 @@ impl Default for Backoff {
     }
 }
 
+/// Returns the pause that keeps recurring work of this cost to a tenth of the time, but delays it by 5 s at most.
+pub fn rest_after(cost: Duration) -> Duration {
+    cost.saturating_mul(9).min(Duration::from_secs(5))
+}
+
 /// Adds a random duration of at most `factor * delay`.
 pub fn jitter(delay: Duration, factor: f64) -> Duration {
     lengthen(delay, factor * rand::random::<f64>())

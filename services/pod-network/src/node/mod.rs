@@ -22,7 +22,7 @@ use clap::Parser;
 use client::follow::{Delta, follow};
 use client::{Client, EventQueue, EventRecorder, resource};
 use config::Config;
-use daemon::backoff::Backoff;
+use daemon::backoff::{Backoff, rest_after};
 use daemon::{Outcome, Shutdown};
 use keys::Keys;
 use members::{Node, NodeCache};
@@ -40,6 +40,8 @@ const KEY_FILE: &str = "/run/corten/pod-network.key";
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(20));
 /// The window in which changes are coalesced into one reconciliation.
 const COALESCE_WINDOW: Duration = Duration::from_millis(10);
+/// From this many nodes on, a [`rest`] follows each reconciliation.
+const MANY_NODES: usize = 100;
 
 /// Runs until `shutdown`.
 ///
@@ -88,6 +90,12 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     Ok(())
 }
 
+/// Returns the time for which changes are only collected after a reconciliation. Each one plans the routes to all
+/// nodes, so one for each join would keep a growing cluster busy. `cost` is elapsed time, which includes that of `nft`.
+fn rest(nodes: usize, cost: Duration) -> Duration {
+    if nodes < MANY_NODES { Duration::ZERO } else { rest_after(cost) }
+}
+
 struct Process {
     config: Config,
     deltas: mpsc::Receiver<Delta<Node>>,
@@ -115,9 +123,11 @@ impl Process {
         let mut backoff = RETRY;
         let mut retry = None;
         loop {
-            let is_retry = retry.take_if(|at| *at <= Instant::now()).is_some();
+            let started = Instant::now();
+            let is_retry = retry.take_if(|at| *at <= started).is_some();
             let mut failures = Failures::default();
             let outcome = self.reconcile(&mut failures).await;
+            let rested = Instant::now() + rest(self.members.by_name.len(), started.elapsed());
             failures.record("read the kernel's tables", outcome);
             if failures.any {
                 retry.get_or_insert_with(|| Instant::now() + backoff.next_delay());
@@ -133,7 +143,7 @@ impl Process {
                 Some(due) => drop(tokio::time::timeout_at(due.into(), self.changed()).await),
                 None => self.changed().await,
             }
-            let end = Instant::now() + COALESCE_WINDOW;
+            let end = rested.max(Instant::now() + COALESCE_WINDOW);
             while Instant::now() < end && tokio::time::timeout_at(end.into(), self.changed()).await.is_ok() {}
         }
     }
@@ -190,6 +200,18 @@ impl Process {
             let message = format!("{} has no route to the pods of this node: {reason}", self.config.node_name);
             // The reason that upstream's route controller gives.
             self.events.note(&self.recorder, &self.members.reference(node), "Warning", "FailedToCreateRoute", message);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_large_cluster_rests_between_reconciliations() {
+        for (nodes, cost, millis) in [(99, 500, 0), (100, 10, 90), (5000, 200, 1800), (5000, 60_000, 5000)] {
+            assert_eq!(rest(nodes, Duration::from_millis(cost)).as_millis(), millis, "{nodes} nodes, {cost} ms");
         }
     }
 }
