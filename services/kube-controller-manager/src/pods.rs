@@ -1,10 +1,11 @@
 //! Pod predicates and accessors that several controllers share, on trees and as a [`Pod`].
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock, OnceLock};
 
 use apimachinery::selector::LabelSelector;
 use apimachinery::{meta, time, tree};
-use client::{CachedObject, Labels};
+use client::{CachedObject, Informer, Labels};
+use component_helpers::resource::{ResourceList, pod_totals, resource_list};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
@@ -14,9 +15,14 @@ use crate::object::Object;
 /// The node affinity by which a DaemonSet assigns its pods.
 pub const REQUIRED_AFFINITY: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
+/// The finalizer of every pod that its Job has not counted yet.
+pub const JOB_TRACKING: &str = "batch.kubernetes.io/job-tracking";
+pub const JOB_INDEX: &str = "batch.kubernetes.io/job-completion-index";
+pub const JOB_FAILURES: &str = "batch.kubernetes.io/job-index-failure-count";
+pub const JOB_IGNORED_FAILURES: &str = "batch.kubernetes.io/job-index-ignored-failure-count";
 
-/// What ReplicaSets, DaemonSets and Services read of all their pods when one changes. The cache keeps it, so a pod is
-/// parsed once. Texts are empty if the pod lacks them.
+/// What workloads, Services, budgets and autoscalers read of all their pods in a sync. The cache keeps it, so a pod is
+/// parsed once, and what few pods need is behind a pointer. Texts are empty if the pod lacks them.
 #[derive(Debug)]
 pub struct Pod {
     pub namespace: Box<str>,
@@ -42,6 +48,53 @@ pub struct Pod {
     pub ready_since: Option<Timestamp>,
     /// The most restarts of a container.
     pub restarts: i64,
+    job: Option<Box<JobPod>>,
+    scaled: OnceLock<Arc<ScaledPod>>,
+}
+
+/// What only a Job reads.
+#[derive(Debug, Default)]
+pub struct JobPod {
+    /// It has [`JOB_TRACKING`].
+    pub is_tracked: bool,
+    pub index: Option<i64>,
+    /// Of the earlier pods with that index.
+    pub failures: i64,
+    pub ignored_failures: i64,
+    /// The sum over all containers.
+    pub restarts: i64,
+    /// The time at which the last container terminated, or else the pod's creation time.
+    pub ended_at: Option<Timestamp>,
+    /// Those other than zero, by container.
+    pub exit_codes: Box<[(Box<str>, i64)]>,
+    /// Type and status, if the pod has failed: failure policies judge no others.
+    pub conditions: Box<[[Box<str>; 2]]>,
+}
+
+/// What only an autoscaler reads.
+#[derive(Debug)]
+pub struct ScaledPod {
+    pub started: Option<Timestamp>,
+    /// The last transition of Ready, in either direction.
+    pub ready_changed: Option<Timestamp>,
+    /// The effective requests of the whole pod, if `spec.resources` has any.
+    pub pod_level: Option<Requests>,
+    /// Of the containers that keep running, by name.
+    pub containers: Box<[(Box<str>, Requests)]>,
+}
+
+/// Milli-units by resource. A map would take several times the memory.
+#[derive(Debug)]
+pub struct Requests(Box<[(Box<str>, i128)]>);
+
+impl Requests {
+    fn new(list: ResourceList) -> Self {
+        Requests(list.into_iter().map(|(name, amount)| (name.into(), amount.milli())).collect())
+    }
+
+    pub fn get(&self, resource: &str) -> Option<i128> {
+        self.0.iter().find_map(|(name, milli)| (**name == *resource).then_some(*milli))
+    }
 }
 
 #[derive(Debug)]
@@ -92,8 +145,51 @@ impl From<&Value> for Pod {
             },
             ips: listed.chain(unlisted).filter(|_| !primary.is_empty()).map(Box::from).collect(),
             is_ready: is_ready(pod),
-            ready_since: ready_since(pod),
+            ready_since: ready_changed(pod).filter(|_| is_ready(pod)),
             restarts: restarts.filter_map(|status| tree::int_at(status, &["restartCount"])).max().unwrap_or(0),
+            job: JobPod::of(pod).map(Box::new),
+            scaled: OnceLock::new(),
+        }
+    }
+}
+
+impl JobPod {
+    fn of(pod: &Value) -> Option<Self> {
+        let is_tracked = is_tracked(pod);
+        if !is_tracked && meta::controller_of(pod).is_none_or(|owner| owner["kind"] != "Job") {
+            return None;
+        }
+        let number = |annotation: &str| meta::annotation(pod, annotation)?.parse::<i64>().ok();
+        let ends = tree::items(pod, &["status", "containerStatuses"]).iter();
+        let ends = ends.filter_map(|status| clock::parse(status["state"]["terminated"]["finishedAt"].as_str()?));
+        let exit_codes = container_statuses(pod).filter_map(|status| {
+            let code = tree::int_at(status, &["state", "terminated", "exitCode"]).filter(|code| *code != 0)?;
+            Some((tree::str_at(status, &["name"]).into(), code))
+        });
+        let has_failed = pod["status"]["phase"] == "Failed";
+        let conditions = tree::items(pod, &["status", "conditions"]).iter().filter(|_| has_failed);
+        Some(JobPod {
+            is_tracked,
+            index: number(JOB_INDEX),
+            failures: number(JOB_FAILURES).unwrap_or(0),
+            ignored_failures: number(JOB_IGNORED_FAILURES).unwrap_or(0),
+            restarts: container_statuses(pod).filter_map(|status| tree::int_at(status, &["restartCount"])).sum(),
+            ended_at: ends.max().or_else(|| clock::parse(meta::creation_timestamp(pod))),
+            exit_codes: exit_codes.collect(),
+            conditions: conditions.map(|c| ["type", "status"].map(|field| tree::str_at(c, &[field]).into())).collect(),
+        })
+    }
+}
+
+impl From<&Value> for ScaledPod {
+    fn from(pod: &Value) -> Self {
+        let requests = |of: &Value| resource_list(tree::at(of, &["resources", "requests"]));
+        let container = |each: &Value| (tree::str_at(each, &["name"]).into(), Requests::new(requests(each)));
+        ScaledPod {
+            started: clock::parse(tree::str_at(pod, &["status", "startTime"])),
+            ready_changed: ready_changed(pod),
+            pod_level: (!requests(&pod["spec"]).is_empty()).then(|| Requests::new(pod_totals(pod, "requests"))),
+            containers: lasting_containers(pod).map(container).collect(),
         }
     }
 }
@@ -104,10 +200,13 @@ fn named_node(pod: &Value) -> &str {
     fields.find(|f| f["key"] == "metadata.name").map_or("", |f| tree::str_at(&f["values"][0], &[]))
 }
 
-fn named_ports(pod: &Value) -> impl Iterator<Item = Port> {
+fn lasting_containers(pod: &Value) -> impl Iterator<Item = &Value> {
     let restartable = tree::items(pod, &["spec", "initContainers"]).iter().filter(|c| c["restartPolicy"] == "Always");
-    let containers = tree::items(pod, &["spec", "containers"]).iter().chain(restartable);
-    containers.flat_map(|container| tree::items(container, &["ports"])).filter_map(|port| {
+    tree::items(pod, &["spec", "containers"]).iter().chain(restartable)
+}
+
+fn named_ports(pod: &Value) -> impl Iterator<Item = Port> {
+    lasting_containers(pod).flat_map(|container| tree::items(container, &["ports"])).filter_map(|port| {
         let protocol = port["protocol"].as_str().unwrap_or("TCP").into();
         Some(Port { name: port["name"].as_str()?.into(), protocol, number: tree::int_at(port, &["containerPort"])? })
     })
@@ -128,9 +227,36 @@ impl Pod {
         if self.node.is_empty() { &self.named_node } else { &self.node }
     }
 
-    /// See [`availability`].
+    pub fn is_running_and_ready(&self) -> bool {
+        self.phase == Phase::Running && self.is_ready
+    }
+
+    /// Determines whether the pod has been ready for `min_ready_seconds`.
     pub fn availability(&self, min_ready_seconds: i64, now: Timestamp) -> Availability {
-        Availability::of(self.is_ready, self.ready_since, min_ready_seconds, now)
+        if self.is_ready && min_ready_seconds <= 0 {
+            return Availability::Now;
+        }
+        let Some(since) = self.ready_since else { return Availability::No };
+        let then = clock::plus(since, min_ready_seconds);
+        if then <= now { Availability::Now } else { Availability::At(then) }
+    }
+
+    pub fn key(&self) -> String {
+        format!("{}/{}", self.namespace, self.name)
+    }
+
+    /// Empty unless a Job controls or tracks the pod.
+    pub fn job(&self) -> &JobPod {
+        static NONE: LazyLock<JobPod> = LazyLock::new(JobPod::default);
+        self.job.as_deref().unwrap_or(&NONE)
+    }
+
+    /// Nothing in a pod tells that it is autoscaled, so this is parsed on first use. `None` if the pod is gone by then.
+    pub fn scaled(&self, pods: &Informer) -> Option<Arc<ScaledPod>> {
+        self.scaled.get().cloned().or_else(|| {
+            let tree = pods.get(&self.namespace, &self.name)?;
+            Some(Arc::clone(self.scaled.get_or_init(|| Arc::new(ScaledPod::from(&*tree)))))
+        })
     }
 }
 
@@ -183,19 +309,17 @@ pub fn is_active(pod: &Value) -> bool {
     !is_finished(pod) && !is_terminating(pod)
 }
 
-/// Returns the Ready condition, regardless of its status.
-pub fn ready_condition(pod: &Value) -> Option<&Value> {
-    meta::condition(pod, "Ready")
+/// Tells whether the pod has [`JOB_TRACKING`].
+pub fn is_tracked(pod: &Value) -> bool {
+    meta::finalizers(pod).contains(&JOB_TRACKING)
 }
 
 pub fn is_ready(pod: &Value) -> bool {
     meta::is_condition_true(pod, "Ready")
 }
 
-/// Returns the time at which the pod became ready, or `None` if it is not ready.
-fn ready_since(pod: &Value) -> Option<Timestamp> {
-    let condition = ready_condition(pod).filter(|c| c["status"] == "True")?;
-    clock::parse(condition["lastTransitionTime"].as_str()?)
+fn ready_changed(pod: &Value) -> Option<Timestamp> {
+    clock::parse(meta::condition(pod, "Ready")?["lastTransitionTime"].as_str()?)
 }
 
 /// A pod's availability with respect to minReadySeconds.
@@ -207,35 +331,10 @@ pub enum Availability {
     No,
 }
 
-impl Availability {
-    fn of(is_ready: bool, since: Option<Timestamp>, min_ready_seconds: i64, now: Timestamp) -> Self {
-        if is_ready && min_ready_seconds <= 0 {
-            return Availability::Now;
-        }
-        let Some(since) = since else { return Availability::No };
-        let then = clock::plus(since, min_ready_seconds);
-        if then <= now { Availability::Now } else { Availability::At(then) }
-    }
-}
-
-/// Determines whether the pod has been ready for `min_ready_seconds`.
-pub fn availability(pod: &Value, min_ready_seconds: i64, now: Timestamp) -> Availability {
-    Availability::of(is_ready(pod), ready_since(pod), min_ready_seconds, now)
-}
-
 /// Builds the DisruptionTarget condition, which explains why the control plane terminates a pod.
 pub fn disruption_target(pod: &Value, reason: &str, message: &str, now: Timestamp) -> Value {
     json!({"type": "DisruptionTarget", "status": "True", "reason": reason, "message": message,
            "lastTransitionTime": time::rfc3339(now), "observedGeneration": meta::generation(pod)})
-}
-
-/// Tells whether the API server has stored the pod, which gives it a phase.
-pub fn is_created(pod: &Value) -> bool {
-    !tree::str_at(pod, &["status", "phase"]).is_empty()
-}
-
-pub fn is_running_and_ready(pod: &Value) -> bool {
-    tree::str_at(pod, &["status", "phase"]) == "Running" && is_ready(pod)
 }
 
 /// Iterates over the names of a pod's PVCs, including `<pod>-<volume>` for ephemeral volumes.

@@ -5,7 +5,7 @@ mod plan;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use apimachinery::selector::LabelSelector;
@@ -19,7 +19,8 @@ use crate::context::Context;
 use crate::error::{Error, ignore_not_found};
 use crate::events::Events;
 use crate::index;
-use crate::pods;
+use crate::object::Object as _;
+use crate::pods::{self, Pod};
 use crate::resource::{PODDISRUPTIONBUDGETS, REPLICATIONCONTROLLERS, STATEFULSETS};
 use crate::resources::Resources;
 use crate::worker::{self, Next};
@@ -134,13 +135,13 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
         return Ok(Next::Done);
     }
     let selector = selector(&budget)?;
-    let mut pods = index::selected(&controller.pods, namespace, &selector);
-    pods.retain(|pod| !pods::is_finished(pod));
+    let mut pods = index::selected::<Pod>(&controller.pods, namespace, &selector);
+    pods.retain(|pod| !pod.is_finished());
     if pods.is_empty() {
         controller.events.record(&budget, "Normal", "NoPods", "No matching pods found".to_owned());
     }
-    let scale = if plan::needs_scale(&budget) { controller.scale(&pods).await? } else { Scale::Known(0) };
-    let is_unmanaged = |pod: &Arc<Value>| meta::controller_of(pod).is_none();
+    let scale = if plan::needs_scale(&budget) { controller.scale(&mut pods).await? } else { Scale::Known(0) };
+    let is_unmanaged = |pod: &Arc<Pod>| pod.controller().is_none();
     if plan::needs_scale(&budget) && matches!(scale, Scale::Known(_)) && pods.iter().any(is_unmanaged) {
         controller.events.record(&budget, "Warning", "UnmanagedPods", plan::unmanaged(&budget));
     }
@@ -175,19 +176,31 @@ impl Controller {
         }
     }
 
-    /// Sums the scales of the pods' distinct controllers.
-    async fn scale(&self, pods: &[Arc<Value>]) -> Result<Scale, Error> {
-        let mut sizes: BTreeMap<String, i64> = BTreeMap::new();
-        for pod in pods {
-            let Some(owner) = meta::controller_of(pod) else { continue };
-            let uid = tree::str_at(owner, &["uid"]);
-            if sizes.contains_key(uid) {
-                continue;
+    /// Returns the distinct controllers of the pods, each with one pod, which is the only one decoded. If that has just
+    /// gone, it is dropped from `pods`: it must not count as healthy while its controller's scale is left out.
+    fn controllers(&self, pods: &mut Vec<Arc<Pod>>) -> Vec<(Arc<Pod>, Value)> {
+        let mut seen: HashSet<String> = HashSet::new();
+        let mut found = Vec::new();
+        pods.retain(|pod| {
+            if pod.controller().is_none_or(|uid| seen.contains(uid)) {
+                return true;
             }
-            match self.controller_scale(meta::namespace(pod), owner).await? {
+            let Some(whole) = self.pods.get(&pod.namespace, &pod.name) else { return false };
+            seen.extend(whole.controller().map(str::to_owned));
+            found.extend(meta::controller_of(&whole).map(|owner| (Arc::clone(pod), owner.clone())));
+            true
+        });
+        found
+    }
+
+    /// Sums the scales of the pods' distinct controllers.
+    async fn scale(&self, pods: &mut Vec<Arc<Pod>>) -> Result<Scale, Error> {
+        let mut sizes: BTreeMap<String, i64> = BTreeMap::new();
+        for (pod, owner) in self.controllers(pods) {
+            match self.controller_scale(&pod.namespace, &owner).await? {
                 ControllerScale::Known(uid, size) => drop(sizes.insert(uid, size)),
                 ControllerScale::Gone => {
-                    return Ok(Scale::Unknown(format!("found no controllers for pod {:?}", meta::name(pod))));
+                    return Ok(Scale::Unknown(format!("found no controllers for pod {:?}", pod.name)));
                 }
                 ControllerScale::None(resource) => {
                     return Ok(Scale::Unknown(format!("{resource} does not implement the scale subresource")));

@@ -8,7 +8,8 @@ use apimachinery::{meta, time, tree};
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 
-use crate::{clock, object, pods};
+use crate::pods::{self, Pod};
+use crate::{clock, object};
 
 /// Seconds after which an eviction that has not led to a deletion expires.
 const DELETION_TIMEOUT: i64 = 120;
@@ -42,7 +43,7 @@ pub(super) fn needs_scale(budget: &Value) -> bool {
 }
 
 /// Plans one sync. `pods` are the pods that the budget selects.
-pub(super) fn plan(budget: &Value, pods: &[Arc<Value>], scale: &Scale, now: Timestamp) -> Plan {
+pub(super) fn plan(budget: &Value, pods: &[Arc<Pod>], scale: &Scale, now: Timestamp) -> Plan {
     let mut plan = Plan::default();
     let disrupted = plan.still_disrupted(budget, pods, now);
     let counted = match expected_pod_count(budget, pods, scale) {
@@ -58,9 +59,7 @@ pub(super) fn plan(budget: &Value, pods: &[Arc<Value>], scale: &Scale, now: Time
         }
     };
     let (expected, desired) = counted;
-    let healthy = |pod: &&Arc<Value>| {
-        pods::is_ready(pod) && !pods::is_terminating(pod) && !disrupted.contains_key(meta::name(pod))
-    };
+    let healthy = |pod: &&Arc<Pod>| pod.is_ready && !pod.is_terminating && !disrupted.contains_key(&*pod.name);
     let current = i64::try_from(pods.iter().filter(healthy).count()).unwrap_or(i64::MAX);
     let allowed = if expected > 0 { (current - desired).max(0) } else { 0 };
     let condition = if allowed > 0 {
@@ -97,7 +96,7 @@ pub(super) fn unmanaged(budget: &Value) -> String {
 }
 
 /// Returns the values of expectedPods and desiredHealthy.
-fn expected_pod_count(budget: &Value, pods: &[Arc<Value>], scale: &Scale) -> Result<(i64, i64), String> {
+fn expected_pod_count(budget: &Value, pods: &[Arc<Pod>], scale: &Scale) -> Result<(i64, i64), String> {
     let spec = &budget["spec"];
     let selected = i64::try_from(pods.len()).unwrap_or(i64::MAX);
     let of_scale = |field: &str| {
@@ -122,11 +121,11 @@ fn expected_pod_count(budget: &Value, pods: &[Arc<Value>], scale: &Scale) -> Res
 
 impl Plan {
     /// Returns the unexpired entries of `status.disruptedPods` whose deletion the informer has not observed yet.
-    fn still_disrupted(&mut self, budget: &Value, pods: &[Arc<Value>], now: Timestamp) -> Map<String, Value> {
+    fn still_disrupted(&mut self, budget: &Value, pods: &[Arc<Pod>], now: Timestamp) -> Map<String, Value> {
         let mut kept = Map::new();
         for (name, since) in tree::map_at(budget, &["status", "disruptedPods"]).into_iter().flatten() {
-            let Some(pod) = pods.iter().find(|pod| meta::name(pod) == name) else { continue };
-            if pods::is_terminating(pod) {
+            let Some(pod) = pods.iter().find(|pod| *pod.name == **name) else { continue };
+            if pod.is_terminating {
                 continue;
             }
             let until = since.as_str().and_then(clock::parse).map_or(now, |since| clock::plus(since, DELETION_TIMEOUT));

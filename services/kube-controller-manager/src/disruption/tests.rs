@@ -5,6 +5,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::plan::{Scale, needs_scale, plan, stale_in, unmanaged};
+use crate::pods::Pod;
 
 fn now() -> Timestamp {
     "2026-01-02T00:00:00Z".parse().unwrap()
@@ -15,7 +16,7 @@ fn budget(spec: Value) -> Value {
 }
 
 /// `+` healthy, `-` unready, `t` terminating.
-fn pods(all: &str) -> Vec<Arc<Value>> {
+fn pods(all: &str) -> Vec<Arc<Pod>> {
     let one = |(index, state): (usize, char)| {
         let ready = if state == '-' { "False" } else { "True" };
         let mut pod = json!({"metadata": {"name": format!("p{index}"), "namespace": "n"},
@@ -23,7 +24,7 @@ fn pods(all: &str) -> Vec<Arc<Value>> {
         if state == 't' {
             pod["metadata"]["deletionTimestamp"] = "2026-01-02T00:00:00Z".into();
         }
-        Arc::new(pod)
+        Arc::new(Pod::from(&pod))
     };
     all.chars().enumerate().map(one).collect()
 }

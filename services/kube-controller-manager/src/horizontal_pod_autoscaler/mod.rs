@@ -26,16 +26,17 @@ use crate::context::Context;
 use crate::error::Error;
 use crate::events::Events;
 use crate::index;
+use crate::object;
+use crate::pods::Pod;
 use crate::resource::HORIZONTALPODAUTOSCALERS;
 use crate::resources::Resources;
 use crate::worker::{self, Next};
 use crate::written::Written;
-use crate::{object, pods};
 
 use behavior::History;
 use metrics::CustomError;
 use plan::{Decision, Failure, Outcome};
-use replicas::{Parameters, Proposal};
+use replicas::{Parameters, Proposal, Replica};
 use requests::Subject;
 
 const CUSTOM_FAILED: &str = "unable to fetch metrics from custom metrics API";
@@ -229,8 +230,9 @@ impl Controller {
         }
     }
 
-    fn pods_of(&self, hpa: &Value, selector: &LabelSelector) -> Vec<Arc<Value>> {
-        index::selected(&self.pods, meta::namespace(hpa), selector)
+    fn pods_of(&self, hpa: &Value, selector: &LabelSelector) -> Vec<Replica> {
+        let selected = index::selected::<Pod>(&self.pods, meta::namespace(hpa), selector);
+        selected.into_iter().filter_map(|pod| pod.scaled(&self.pods).map(|scaled| (pod, scaled))).collect()
     }
 
     async fn custom(
@@ -351,7 +353,7 @@ impl Controller {
         let average = target["averageValue"].is_string();
         let target_value = plan::amount(&target[if average { "averageValue" } else { "value" }]);
         let target_value = target_value.filter(|milli| *milli > 0).ok_or("invalid metric target")?;
-        let ready = self.pods_of(hpa, selector).iter().filter(|pod| pods::is_running_and_ready(pod)).count();
+        let ready = self.pods_of(hpa, selector).iter().filter(|(pod, _)| pod.is_running_and_ready()).count();
         let ready = i64::try_from(ready).unwrap_or(i64::MAX);
         Ok(replicas::for_single_value((current, ready), value, target_value, average, parameters))
     }

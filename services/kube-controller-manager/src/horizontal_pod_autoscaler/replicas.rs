@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use apimachinery::quantity::Quantity;
-use apimachinery::{meta, tree};
 use jiff::Timestamp;
-use serde_json::Value;
 
-use crate::{clock, pods};
+use crate::clock;
+use crate::object::Object as _;
+use crate::pods::{Phase, Pod, ScaledPod};
+
+/// A pod of the target.
+pub(super) type Replica = (Arc<Pod>, Arc<ScaledPod>);
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Parameters {
@@ -72,60 +74,47 @@ fn ratio(a: i128, b: i128) -> f64 {
     if b == 0 { 0.0 } else { a as f64 / b as f64 }
 }
 
-fn groups<'a>(all: &'a [Arc<Value>], samples: &Samples, cpu: bool, parameters: &Parameters) -> Groups<'a> {
+fn groups<'a>(all: &'a [Replica], samples: &Samples, cpu: bool, parameters: &Parameters) -> Groups<'a> {
     let mut groups = Groups::default();
-    for pod in all.iter().filter(|pod| pods::is_active(pod)) {
-        let name = meta::name(pod);
-        if tree::str_at(pod, &["status", "phase"]) == "Pending" {
+    for (pod, scaled) in all.iter().filter(|(pod, _)| pod.is_active()) {
+        let name = pod.name();
+        if pod.phase == Phase::Pending {
             groups.unready.push(name);
             continue;
         }
         match samples.get(name) {
             None => groups.missing.push(name),
-            Some(sample) if cpu && is_starting(pod, *sample, parameters) => groups.unready.push(name),
+            Some(sample) if cpu && is_starting(pod, scaled, *sample, parameters) => groups.unready.push(name),
             Some(_) => groups.ready.push(name),
         }
     }
     groups
 }
 
-fn is_starting(pod: &Value, sample: Sample, parameters: &Parameters) -> bool {
-    let Some(ready) = pods::ready_condition(pod) else { return true };
-    let started = tree::str_at(pod, &["status", "startTime"]);
-    let (Some(started), Some(changed)) =
-        (clock::parse(started), ready["lastTransitionTime"].as_str().and_then(clock::parse))
-    else {
-        return true;
-    };
-    let unready = ready["status"] != "True";
+fn is_starting(pod: &Pod, scaled: &ScaledPod, sample: Sample, parameters: &Parameters) -> bool {
+    let (Some(started), Some(changed)) = (scaled.started, scaled.ready_changed) else { return true };
+    let unready = !pod.is_ready;
     if clock::plus(started, parameters.cpu_initialization) > parameters.now {
         return unready || sample.at < clock::plus(changed, sample.window);
     }
     unready && clock::plus(started, parameters.readiness_delay) > changed
 }
 
-/// Returns a pod's request in milli-units, for one container or summed over all.
-fn request(pod: &Value, resource: &str, container: Option<&str>) -> Result<i128, String> {
-    let sidecars = tree::items(pod, &["spec", "initContainers"]).iter().filter(|c| c["restartPolicy"] == "Always");
-    let all = tree::items(pod, &["spec", "containers"]).iter().chain(sidecars);
-    let mut sum = 0;
-    for each in all.filter(|c| container.is_none_or(|name| c["name"] == name)) {
-        let text = tree::str_at(each, &["resources", "requests", resource]);
-        let Ok(amount) = Quantity::parse(text) else {
-            let name = tree::str_at(each, &["name"]);
-            let pod = meta::name(pod);
-            return Err(format!("missing request for {resource} in container {name} of Pod {pod}"));
-        };
-        sum += amount.milli();
+/// Returns a request in milli-units: that of the named container, or else the pod's own, or else its containers' sum.
+fn request(pod: &str, scaled: &ScaledPod, resource: &str, container: Option<&str>) -> Result<i128, String> {
+    if let (Some(requests), None) = (&scaled.pod_level, container) {
+        return requests.get(resource).ok_or_else(|| format!("missing pod-level request for {resource} in Pod {pod}"));
     }
-    Ok(sum)
+    let chosen = scaled.containers.iter().filter(|(name, _)| container.is_none_or(|wanted| **name == *wanted));
+    let missing = |name: &str| format!("missing request for {resource} in container {name} of Pod {pod}");
+    chosen.map(|(name, requests)| requests.get(resource).ok_or_else(|| missing(name))).sum()
 }
 
 /// Computes the replicas for a Resource, ContainerResource or Pods metric.
 pub(super) fn per_pod(
     current: i64,
     goal: Target,
-    all: &[Arc<Value>],
+    all: &[Replica],
     samples: &Samples,
     resource: Option<(&str, Option<&str>)>,
     parameters: &Parameters,
@@ -139,13 +128,13 @@ pub(super) fn per_pod(
     }
     // The value that counts as 100% for each pod: its request, or the target average.
     let mut goals: BTreeMap<&str, i128> = BTreeMap::new();
-    for pod in all.iter().filter(|pod| pods::is_active(pod)) {
+    for (pod, scaled) in all.iter().filter(|(pod, _)| pod.is_active()) {
         let whole = match (goal, resource) {
-            (Target::Utilization(_), Some((name, container))) => request(pod, name, container)?,
+            (Target::Utilization(_), Some((name, container))) => request(pod.name(), scaled, name, container)?,
             (Target::Average(milli), _) => milli,
             (Target::Utilization(_), None) => return Err("utilization needs a resource".to_owned()),
         };
-        goals.insert(meta::name(pod), whole);
+        goals.insert(pod.name(), whole);
     }
     let target = match goal {
         Target::Utilization(percent) => i128::from(percent),

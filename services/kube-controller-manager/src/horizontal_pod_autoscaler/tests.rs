@@ -7,9 +7,10 @@ use serde_json::{Value, json};
 
 use super::behavior::History;
 use super::plan::{self, decide};
-use super::replicas::{Parameters, Proposal, Sample, Samples, Target, for_single_value, per_pod};
+use super::replicas::{Parameters, Proposal, Replica, Sample, Samples, Target, for_single_value, per_pod};
 use crate::clock;
 use crate::config::HpaConfig;
+use crate::pods::{Pod, ScaledPod};
 
 fn now() -> Timestamp {
     "2026-01-02T00:00:00Z".parse().unwrap()
@@ -41,12 +42,17 @@ fn hpa(min_replicas: i64, max_replicas: i64, behavior: Value) -> Value {
            "spec": {"minReplicas": min_replicas, "maxReplicas": max_replicas, "behavior": behavior}})
 }
 
+fn replica(pod: &Value) -> Replica {
+    let cached = crate::trim::cached_pod(pod);
+    (Arc::new(Pod::from(&cached)), Arc::new(ScaledPod::from(&cached)))
+}
+
 /// Pods that request one CPU: `+` ready, `-` never ready, `p` pending.
-fn pods(states: &str) -> Vec<Arc<Value>> {
+fn pods(states: &str) -> Vec<Replica> {
     let one = |(index, state): (usize, char)| {
         let ready = if state == '+' { "True" } else { "False" };
         let phase = if state == 'p' { "Pending" } else { "Running" };
-        Arc::new(json!({
+        replica(&json!({
             "metadata": {"name": index.to_string()},
             "spec": {"containers": [{"name": "c", "resources": {"requests": {"cpu": "1"}}}]},
             "status": {"phase": phase, "startTime": "2026-01-01T00:00:00Z", "conditions": [
@@ -89,6 +95,25 @@ fn replicas_by_utilization() {
     assert!(error("+", &[-1], "cpu").contains("did not receive metrics"));
     assert!(error("+", &[1], "memory").contains("missing request for memory in container c of Pod 0"));
     assert!(error("", &[], "cpu").contains("no pods"));
+}
+
+#[test]
+fn pod_level_requests_count_unless_a_container_is_named() {
+    let cases = [
+        (json!({"memory": "4"}), "memory", None, Ok(25)),
+        (json!({"memory": "4"}), "memory", Some("a"), Ok(50)),
+        (json!({"cpu": "4"}), "memory", None, Ok(50)),
+        (json!({"cpu": "4"}), "other", None, Err("missing pod-level request for other in Pod 0")),
+        (json!({}), "memory", None, Err("missing request for memory in container b of Pod 0")),
+    ];
+    for (requests, resource, container, expected) in cases {
+        let containers = json!([{"name": "a", "resources": {"requests": {"memory": "2"}}}, {"name": "b"}]);
+        let spec = json!({"resources": {"requests": requests}, "containers": containers});
+        let all = [replica(&json!({"metadata": {"name": "0"}, "spec": spec, "status": {"phase": "Running"}}))];
+        let metric = Some((resource, container));
+        let got = per_pod(1, Target::Utilization(50), &all, &samples(&[1000]), metric, &parameters());
+        assert_eq!(got.map(|it| it.utilization.unwrap()), expected.map_err(str::to_owned), "{requests} {metric:?}");
+    }
 }
 
 #[test]

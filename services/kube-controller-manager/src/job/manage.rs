@@ -11,8 +11,9 @@ use serde_json::Value;
 
 use super::plan::{Plan, SyncState, is_indexed};
 use super::pod::{self, Outcome};
+use crate::clock;
 use crate::pod_control::{BURST, burst};
-use crate::{clock, pods};
+use crate::pods::Pod;
 
 /// Seconds before a failed pod is replaced. The delay doubles with each further failure.
 const BACKOFF_FIRST: i64 = 10;
@@ -60,9 +61,9 @@ fn waiting(count: &SyncState<'_>) -> i64 {
 }
 
 /// Selects pods to delete: unready ones first, then the youngest.
-fn pods_to_delete(active: &[Arc<Value>], surplus: usize) -> Vec<Arc<Value>> {
+fn pods_to_delete(active: &[Arc<Pod>], surplus: usize) -> Vec<Arc<Pod>> {
     let mut ranked = active.to_vec();
-    ranked.sort_by_key(|p| (pods::is_ready(p), Reverse(meta::creation_timestamp(p).to_owned())));
+    ranked.sort_by_key(|p| (p.is_ready, Reverse(p.created)));
     ranked.truncate(surplus.min(BURST));
     ranked
 }
@@ -70,9 +71,9 @@ fn pods_to_delete(active: &[Arc<Value>], surplus: usize) -> Vec<Arc<Value>> {
 fn by_index(count: &SyncState<'_>, parallelism: i64, plan: &mut Plan) {
     let completions = count.completions.unwrap_or(0);
     let done = |index: &i64| count.completed.contains(index) || count.failed_indexes.contains(index);
-    let mut running: BTreeMap<i64, Arc<Value>> = BTreeMap::new();
+    let mut running: BTreeMap<i64, Arc<Pod>> = BTreeMap::new();
     for pod in &count.active {
-        match pod::index(pod).filter(|index| (0..completions).contains(index) && !done(index)) {
+        match pod.job().index.filter(|index| (0..completions).contains(index) && !done(index)) {
             Some(index) if !running.contains_key(&index) => drop(running.insert(index, Arc::clone(pod))),
             _ => plan.delete.push(Arc::clone(pod)),
         }
@@ -80,13 +81,13 @@ fn by_index(count: &SyncState<'_>, parallelism: i64, plan: &mut Plan) {
     let open = count.completed.union(&count.failed_indexes).complement(completions);
     let desired = open.len().min(usize::try_from(parallelism).unwrap_or(0));
     if running.len() > desired {
-        let active: Vec<Arc<Value>> = running.values().cloned().collect();
+        let active: Vec<Arc<Pod>> = running.values().cloned().collect();
         plan.delete.extend(pods_to_delete(&active, running.len() - desired));
         return;
     }
     let terminating: BTreeSet<i64> = if pod::replaces_only_failed(count.job) {
-        let not_ended = |pod: &&Arc<Value>| pods::is_terminating(pod) && !pods::is_finished(pod);
-        count.all.iter().filter(not_ended).filter_map(|pod| pod::index(pod)).collect()
+        let not_ended = |pod: &&Arc<Pod>| pod.is_terminating && !pod.is_finished();
+        count.all.iter().filter(not_ended).filter_map(|pod| pod.job().index).collect()
     } else {
         BTreeSet::new()
     };
@@ -95,12 +96,13 @@ fn by_index(count: &SyncState<'_>, parallelism: i64, plan: &mut Plan) {
     let per_index = tree::has(&count.job["spec"], "backoffLimitPerIndex");
     let common = if per_index { Duration::ZERO } else { backoff(count.all, count.job, count.now) };
     let mut wait = common;
+    let failed = failed_by_index(count);
     for index in open.iter().filter(|index| !running.contains_key(index) && !terminating.contains(index)) {
         if plan.create.len() == room || !common.is_zero() {
             break;
         }
-        let earlier: Vec<Arc<Value>> = of_index(count, index);
-        let own = if per_index { backoff(&earlier, count.job, count.now) } else { Duration::ZERO };
+        let earlier = failed.get(&index).map(Vec::as_slice).unwrap_or_default();
+        let own = if per_index { backoff(earlier, count.job, count.now) } else { Duration::ZERO };
         if own.is_zero() {
             plan.create.push(pod::build(count.job, Some(index), earlier.last().map(|pod| &**pod)));
         } else {
@@ -112,11 +114,15 @@ fn by_index(count: &SyncState<'_>, parallelism: i64, plan: &mut Plan) {
     }
 }
 
-/// Returns the failed pods of an index in order of termination.
-fn of_index(count: &SyncState<'_>, index: i64) -> Vec<Arc<Value>> {
-    let failed = |p: &&Arc<Value>| pod::index(p) == Some(index) && pod::outcome(count.job, p) == Outcome::Failed;
-    let mut failed: Vec<Arc<Value>> = count.all.iter().filter(failed).cloned().collect();
-    failed.sort_by_key(|pod| (pod::ended_at(pod), meta::creation_timestamp(pod).to_owned()));
+/// Returns the failed pods of each index in order of termination.
+fn failed_by_index(count: &SyncState<'_>) -> BTreeMap<i64, Vec<Arc<Pod>>> {
+    let mut failed: BTreeMap<i64, Vec<Arc<Pod>>> = BTreeMap::new();
+    for pod in count.all.iter().filter(|pod| pod::outcome(count.job, pod) == Outcome::Failed) {
+        if let Some(index) = pod.job().index {
+            failed.entry(index).or_default().push(Arc::clone(pod));
+        }
+    }
+    failed.values_mut().for_each(|pods| pods.sort_by_key(|pod| (pod.job().ended_at, pod.created)));
     failed
 }
 
@@ -128,29 +134,29 @@ pub(super) fn deferred(count: &SyncState<'_>) -> HashSet<String> {
     if meta::deletion_timestamp(count.job).is_some() || count.concluding {
         return deferred;
     }
-    let indexes: BTreeSet<i64> = count.all.iter().filter_map(|pod| pod::index(pod)).collect();
-    for index in indexes {
+    let others = count.all.iter().filter(|pod| pod::outcome(count.job, pod) != Outcome::Failed);
+    let replaced: HashSet<i64> = others.filter_map(|pod| pod.job().index).collect();
+    for (index, mut failed) in failed_by_index(count) {
         let settled = count.completed.contains(&index) || count.failed_indexes.contains(&index);
-        let succeeded = |p: &Arc<Value>| pod::outcome(count.job, p) != Outcome::Failed && pod::index(p) == Some(index);
-        if settled || count.all.iter().any(succeeded) || Some(index) >= count.completions {
+        if settled || replaced.contains(&index) || Some(index) >= count.completions {
             continue;
         }
-        let Some(last) = of_index(count, index).pop() else { continue };
+        let Some(last) = failed.pop() else { continue };
         let judged = super::policy::match_failure_policy(count.job, &last);
         let final_verdict =
             matches!(judged, super::policy::FailureAction::FailIndex | super::policy::FailureAction::FailJob(_));
         if !final_verdict && pod::failures_after(count.job, &last) <= limit {
-            deferred.insert(meta::uid(&last).to_owned());
+            deferred.insert(last.uid.to_string());
         }
     }
     deferred
 }
 
 /// Returns the remaining backoff for the failures since the last success.
-fn backoff(all: &[Arc<Value>], job: &Value, now: Timestamp) -> Duration {
+fn backoff(all: &[Arc<Pod>], job: &Value, now: Timestamp) -> Duration {
     let ended = |outcome: Outcome| {
-        let of = move |pod: &&Arc<Value>| pod::outcome(job, pod) == outcome && pods::is_finished(pod);
-        all.iter().filter(of).filter_map(|pod| pod::ended_at(pod))
+        let of = move |pod: &&Arc<Pod>| pod::outcome(job, pod) == outcome && pod.is_finished();
+        all.iter().filter(of).filter_map(|pod| pod.job().ended_at)
     };
     let last_success = ended(Outcome::Succeeded).max();
     let failures: Vec<Timestamp> = ended(Outcome::Failed).filter(|at| Some(*at) > last_success).collect();

@@ -20,11 +20,13 @@ use serde_json::{Value, json};
 use crate::context::Context;
 use crate::error::{Error, ignore_not_found};
 use crate::events::Events;
-use crate::owners;
+use crate::object::Object;
 use crate::pod_control::{PodControl, send_all};
+use crate::pods::{self, JOB_TRACKING, Pod};
 use crate::resource::JOBS;
 use crate::worker::{self, Next};
 use crate::written::Written;
+use crate::{index, owners};
 
 const WORKERS: usize = 5;
 
@@ -55,16 +57,15 @@ pub async fn run(context: Context) {
         if let Change::Deleted(job) = change {
             this.pods.forget(job);
             this.written.forget(job);
-            for pod in this.pods.pods().by_owner_uid(meta::uid(job)) {
-                lost.add(meta::key(&pod));
-            }
+            let owned = index::dependents::<Pod>(this.pods.pods(), job);
+            owned.iter().filter(|pod| pod.job().is_tracked).for_each(|pod| lost.add(pod.key()));
         }
     });
     let this = Arc::clone(&controller);
     let lost = orphans.clone();
     worker::on_change(controller.pods.pods(), move |change| {
         if let Change::Applied { new, .. } = &change
-            && pod::is_tracked(new)
+            && pods::is_tracked(new)
             && this.job_of(new).is_none()
         {
             lost.add(meta::key(new));
@@ -95,13 +96,13 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
         return Ok(Next::Done);
     }
     let selector = selector(&job)?;
-    let claim = owners::claim(&job, controller.pods.candidates(&job), |pod| selector.matches(meta::labels(pod)));
+    let claim = owners::claim(&job, controller.pods.candidates(&job), |pod: &Pod| pod.is_selected_by(&selector));
     let pods = owners::apply(&controller.client, &job, JOBS, PODS, claim).await?;
     if let Some(left) = controller.pods.pending(&job) {
         return Ok(Next::After(left));
     }
     let plan = plan::plan(&job, &pods, Timestamp::now());
-    send_all(plan.untrack.iter().map(|pod| controller.release(pod)).collect()).await?;
+    send_all(plan.untrack.iter().map(|pod| controller.release(&**pod)).collect()).await?;
     let deleted = controller.pods.delete(&job, &plan.delete).await;
     let created = controller.pods.create(&job, &plan.create).await;
     if let Some(status) = plan.status {
@@ -113,7 +114,7 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
     for (kind, reason, message) in plan.events {
         controller.events.record(&job, kind, &reason, message);
     }
-    send_all(plan.release.iter().map(|pod| controller.release(pod)).collect()).await?;
+    send_all(plan.release.iter().map(|pod| controller.release(&**pod)).collect()).await?;
     deleted.and(created)?;
     Ok(plan.next.map_or(Next::Done, Next::After))
 }
@@ -122,7 +123,7 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
 async fn sync_orphan(controller: &Controller, key: String) -> Result<Next, Error> {
     let (namespace, name) = meta::split_key(&key);
     let Some(pod) = controller.pods.pods().get(namespace, name) else { return Ok(Next::Done) };
-    if !pod::is_tracked(&pod) || controller.job_of(&pod).is_some() {
+    if !pods::is_tracked(&pod) || controller.job_of(&pod).is_some() {
         return Ok(Next::Done);
     }
     if let Some(owner) = meta::controller_of(&pod) {
@@ -132,7 +133,7 @@ async fn sync_orphan(controller: &Controller, key: String) -> Result<Next, Error
             return Ok(Next::Done);
         }
     }
-    controller.release(&pod).await?;
+    controller.release(&*pod).await?;
     Ok(Next::Done)
 }
 
@@ -144,12 +145,10 @@ impl Controller {
         (owner["uid"] == meta::uid(&job)).then_some(job)
     }
 
-    async fn release(&self, pod: &Value) -> Result<(), Error> {
-        let metadata = json!({"uid": meta::uid(pod), "$deleteFromPrimitiveList/finalizers": [pod::FINALIZER]});
+    async fn release(&self, pod: &impl Object) -> Result<(), Error> {
+        let metadata = json!({"uid": pod.uid(), "$deleteFromPrimitiveList/finalizers": [JOB_TRACKING]});
         let patch = Patch::Strategic(json!({"metadata": metadata}));
-        let namespace = Some(meta::namespace(pod));
-        let name = meta::name(pod);
-        ignore_not_found(self.client.patch(PODS, namespace, name, None, &patch).await)?;
+        ignore_not_found(self.client.patch(PODS, Some(pod.namespace()), pod.name(), None, &patch).await)?;
         Ok(())
     }
 }

@@ -16,7 +16,9 @@ use super::indexes::{self, Indexes};
 use super::manage;
 use super::pod::{self, Outcome};
 use super::policy::{self, FailureAction};
-use crate::{clock, object, pods};
+use crate::clock;
+use crate::object::{self, Object as _};
+use crate::pods::Pod;
 
 const MANAGER: &str = "kubernetes.io/job-controller";
 
@@ -24,14 +26,14 @@ const MANAGER: &str = "kubernetes.io/job-controller";
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     pub(super) create: Vec<Value>,
-    pub(super) delete: Vec<Arc<Value>>,
+    pub(super) delete: Vec<Arc<Pod>>,
     /// Pods whose finalizer is removed before their deletion, so that they do not count as failed: the Job only needs
     /// fewer. As in upstream's `deleteJobPods`.
-    pub(super) untrack: Vec<Arc<Value>>,
+    pub(super) untrack: Vec<Arc<Pod>>,
     /// The new status, or `None` if it is unchanged.
     pub(super) status: Option<Value>,
     /// Pods whose finalizer is removed after the status has been written.
-    pub(super) release: Vec<Arc<Value>>,
+    pub(super) release: Vec<Arc<Pod>>,
     /// Events: type, reason and message.
     pub(super) events: Vec<(&'static str, String, String)>,
     /// Delay after which to sync again even if nothing changes.
@@ -50,8 +52,8 @@ struct Conclusion {
 pub(super) struct SyncState<'a> {
     pub(super) job: &'a Value,
     pub(super) now: Timestamp,
-    pub(super) all: &'a [Arc<Value>],
-    pub(super) active: Vec<Arc<Value>>,
+    pub(super) all: &'a [Arc<Pod>],
+    pub(super) active: Vec<Arc<Pod>>,
     pub(super) terminating: usize,
     /// `spec.completions`, which is unset for a work queue Job.
     pub(super) completions: Option<i64>,
@@ -63,7 +65,7 @@ pub(super) struct SyncState<'a> {
     succeeded: i64,
     failed: i64,
     uncounted: [Vec<String>; 2],
-    release: Vec<Arc<Value>>,
+    release: Vec<Arc<Pod>>,
     fail_job: Option<String>,
 }
 
@@ -82,12 +84,12 @@ pub(super) fn is_indexed(job: &Value) -> bool {
 }
 
 /// Plans one sync. `owned` are the Job's pods.
-pub(super) fn plan(job: &Value, owned: &[Arc<Value>], now: Timestamp) -> Plan {
+pub(super) fn plan(job: &Value, owned: &[Arc<Pod>], now: Timestamp) -> Plan {
     if is_managed_externally(job) {
         return Plan::default();
     }
     if is_finished(job) {
-        let release = owned.iter().filter(|pod| pod::is_tracked(pod)).cloned().collect();
+        let release = owned.iter().filter(|pod| pod.job().is_tracked).cloned().collect();
         return Plan { release, ..Plan::default() };
     }
     let count = SyncState::new(job, owned, now);
@@ -102,7 +104,7 @@ pub(super) fn plan(job: &Value, owned: &[Arc<Value>], now: Timestamp) -> Plan {
         count.conclude(conclusion, &mut conditions, &mut plan);
     } else if meta::deletion_timestamp(job).is_none() {
         count.run_or_suspend(&mut conditions, &mut start, &mut plan);
-        plan.untrack = plan.delete.iter().filter(|pod| pod::is_tracked(pod)).cloned().collect();
+        plan.untrack = plan.delete.iter().filter(|pod| pod.job().is_tracked).cloned().collect();
     }
     let status = count.status(conditions, start);
     plan.status = (!same(&status, &job["status"])).then_some(status);
@@ -111,7 +113,7 @@ pub(super) fn plan(job: &Value, owned: &[Arc<Value>], now: Timestamp) -> Plan {
 }
 
 impl<'a> SyncState<'a> {
-    fn new(job: &'a Value, all: &'a [Arc<Value>], now: Timestamp) -> Self {
+    fn new(job: &'a Value, all: &'a [Arc<Pod>], now: Timestamp) -> Self {
         let completions = tree::int_at(job, &["spec", "completions"]);
         let indexes = |text| indexes::parse(text, completions.unwrap_or(0));
         let uids = |list: &str| {
@@ -122,8 +124,8 @@ impl<'a> SyncState<'a> {
             job,
             now,
             all,
-            active: all.iter().filter(|pod| pods::is_active(pod)).cloned().collect(),
-            terminating: all.iter().filter(|p| pods::is_terminating(p) && !pods::is_finished(p)).count(),
+            active: all.iter().filter(|pod| pod.is_active()).cloned().collect(),
+            terminating: all.iter().filter(|p| p.is_terminating && !p.is_finished()).count(),
             completions,
             completed: indexes(tree::str_at(job, &["status", "completedIndexes"])),
             failed_indexes: indexes(tree::str_at(job, &["status", "failedIndexes"])),
@@ -136,7 +138,7 @@ impl<'a> SyncState<'a> {
         };
         count.count_released();
         let deferred = manage::deferred(&count);
-        for pod in all.iter().filter(|pod| !deferred.contains(meta::uid(pod))) {
+        for pod in all.iter().filter(|pod| !deferred.contains(pod.uid())) {
             count.account(pod);
         }
         count
@@ -144,8 +146,7 @@ impl<'a> SyncState<'a> {
 
     /// Moves pods that have lost their finalizer from the uncounted lists to the counters.
     fn count_released(&mut self) {
-        let tracked: HashSet<&str> =
-            self.all.iter().filter(|pod| pod::is_tracked(pod)).map(|pod| meta::uid(pod)).collect();
+        let tracked: HashSet<&str> = self.all.iter().filter(|pod| pod.job().is_tracked).map(|pod| pod.uid()).collect();
         let [succeeded, failed] = &mut self.uncounted;
         for (list, number) in [(succeeded, &mut self.succeeded), (failed, &mut self.failed)] {
             let before = list.len();
@@ -162,12 +163,11 @@ impl<'a> SyncState<'a> {
     }
 
     /// Accounts for a pod if it has terminated and still has the finalizer.
-    fn account(&mut self, pod: &Arc<Value>) {
-        let outcome = pod::outcome(self.job, pod);
-        if !pod::is_tracked(pod) {
+    fn account(&mut self, pod: &Arc<Pod>) {
+        if !pod.job().is_tracked {
             return;
         }
-        match outcome {
+        match pod::outcome(self.job, pod) {
             Outcome::Unknown if meta::deletion_timestamp(self.job).is_none() => return,
             Outcome::Unknown => {}
             Outcome::Succeeded => self.account_success(pod),
@@ -176,16 +176,17 @@ impl<'a> SyncState<'a> {
         self.release.push(Arc::clone(pod));
     }
 
-    fn account_success(&mut self, pod: &Value) {
-        let uid = meta::uid(pod).to_owned();
+    fn account_success(&mut self, pod: &Pod) {
+        let uid = pod.uid().to_owned();
         if !is_indexed(self.job) {
             if !self.uncounted[0].contains(&uid) && !self.uncounted[1].contains(&uid) {
                 self.uncounted[0].push(uid);
             }
             return;
         }
-        // The set of completed indexes prevents double counting.
-        if let Some(index) = pod::index(pod).filter(|index| Some(*index) < self.completions)
+        // The set of completed indexes prevents double counting. A pod that counted as failed while it terminated still
+        // completes its index if it succeeds before it is released, as in upstream's `calculateSucceededIndexes`.
+        if let Some(index) = pod.job().index.filter(|index| Some(*index) < self.completions)
             && !self.failed_indexes.contains(&index)
             && self.completed.insert(index)
         {
@@ -193,17 +194,17 @@ impl<'a> SyncState<'a> {
         }
     }
 
-    fn account_failure(&mut self, pod: &Value) {
-        if self.is_suspended() && !pods::is_finished(pod) {
+    fn account_failure(&mut self, pod: &Pod) {
+        if self.is_suspended() && !pod.is_finished() {
             // A pod deleted by suspension does not count as failed.
             return;
         }
-        let uid = meta::uid(pod).to_owned();
+        let uid = pod.uid().to_owned();
         let verdict = policy::match_failure_policy(self.job, pod);
         if let FailureAction::FailJob(reason) = &verdict {
             self.fail_job.get_or_insert_with(|| reason.clone());
         }
-        if let Some(index) = pod::index(pod).filter(|_| is_indexed(self.job)) {
+        if let Some(index) = pod.job().index.filter(|_| is_indexed(self.job)) {
             if Some(index) >= self.completions {
                 return;
             }
@@ -275,7 +276,7 @@ impl<'a> SyncState<'a> {
         if tree::str_at(self.job, &["spec", "template", "spec", "restartPolicy"]) != "OnFailure" {
             return false;
         }
-        let restarts: i64 = self.active.iter().map(|pod| pod::restarts(pod)).sum();
+        let restarts: i64 = self.active.iter().map(|pod| pod.job().restarts).sum();
         if limit == 0 { restarts > 0 } else { restarts >= limit }
     }
 
@@ -360,7 +361,7 @@ impl<'a> SyncState<'a> {
     }
 
     fn status(&self, conditions: Vec<Value>, start: Option<Value>) -> Value {
-        let ready = self.active.iter().filter(|pod| pods::is_ready(pod)).count();
+        let ready = self.active.iter().filter(|pod| pod.is_ready).count();
         let mut status = json!({
             "active": self.active.len(), "ready": ready, "terminating": self.terminating,
             "succeeded": self.succeeded, "failed": self.failed,

@@ -1,10 +1,10 @@
 //! Evaluates `spec.podFailurePolicy` and `spec.successPolicy`. Pure.
 
-use apimachinery::{meta, tree};
+use apimachinery::tree;
 use serde_json::Value;
 
 use super::indexes::{self, Indexes};
-use crate::pods;
+use crate::pods::Pod;
 
 /// The action of a pod failure policy rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,7 +19,7 @@ pub(super) enum FailureAction {
 }
 
 /// Returns the action of the first matching rule, or `Count`.
-pub(super) fn match_failure_policy(job: &Value, pod: &Value) -> FailureAction {
+pub(super) fn match_failure_policy(job: &Value, pod: &Pod) -> FailureAction {
     for (index, rule) in tree::items(job, &["spec", "podFailurePolicy", "rules"]).iter().enumerate() {
         let Some(reason) = by_exit_code(rule, pod).or_else(|| by_condition(rule, pod)) else { continue };
         let action = tree::str_at(rule, &["action"]);
@@ -33,33 +33,29 @@ pub(super) fn match_failure_policy(job: &Value, pod: &Value) -> FailureAction {
     FailureAction::Count
 }
 
-fn by_exit_code(rule: &Value, pod: &Value) -> Option<String> {
+fn by_exit_code(rule: &Value, pod: &Pod) -> Option<String> {
     let required = rule.get("onExitCodes").filter(|w| !w.is_null())?;
     let name = required["containerName"].as_str();
     let values = tree::items(required, &["values"]);
-    for status in pods::container_statuses(pod) {
-        let Some(code) = tree::int_at(status, &["state", "terminated", "exitCode"]).filter(|code| *code != 0) else {
-            continue;
-        };
-        if name.is_some_and(|name| status["name"] != name) {
+    for (container, code) in &pod.job().exit_codes {
+        if name.is_some_and(|name| **container != *name) {
             continue;
         }
-        if values.contains(&code.into()) == (tree::str_at(required, &["operator"]) == "In") {
-            let container = tree::str_at(status, &["name"]);
-            return Some(format!("Container {container} for pod {} failed with exit code {code}", meta::key(pod)));
+        if values.contains(&Value::from(*code)) == (tree::str_at(required, &["operator"]) == "In") {
+            return Some(format!("Container {container} for pod {} failed with exit code {code}", pod.key()));
         }
     }
     None
 }
 
-fn by_condition(rule: &Value, pod: &Value) -> Option<String> {
+fn by_condition(rule: &Value, pod: &Pod) -> Option<String> {
     let required = tree::items(rule, &["onPodConditions"]).iter();
     let holds = |w: &&Value| {
         let status = w["status"].as_str().unwrap_or("True");
-        meta::condition(pod, tree::str_at(w, &["type"])).is_some_and(|c| c["status"] == status)
+        pod.job().conditions.iter().any(|[kind, actual]| w["type"] == **kind && **actual == *status)
     };
     let found = required.clone().find(holds)?;
-    Some(format!("Pod {} has condition {}", meta::key(pod), tree::str_at(found, &["type"])))
+    Some(format!("Pod {} has condition {}", pod.key(), tree::str_at(found, &["type"])))
 }
 
 /// Returns the condition message for the first success policy rule that is satisfied.
@@ -92,7 +88,8 @@ mod tests {
         ]}}});
         let pod = |code: i64, name: &str, disrupted: bool| {
             let condition = json!({"type": "DisruptionTarget", "status": if disrupted { "True" } else { "False" }});
-            json!({"metadata": {"name": "p", "namespace": "n"}, "status": {"conditions": [condition],
+            json!({"metadata": {"name": "p", "namespace": "n", "finalizers": [crate::pods::JOB_TRACKING]},
+                "status": {"phase": "Failed", "conditions": [condition],
                 "containerStatuses": [{"name": name, "state": {"terminated": {"exitCode": code}}}]}})
         };
         let fail = "Container c for pod n/p failed with exit code 42 matching FailJob rule at index 1".to_owned();
@@ -105,7 +102,7 @@ mod tests {
             (pod(0, "main", false), FailureAction::Count),
         ];
         for (pod, expected) in cases {
-            assert_eq!(match_failure_policy(&job, &pod), expected, "{pod}");
+            assert_eq!(match_failure_policy(&job, &Pod::from(&pod)), expected, "{pod}");
         }
     }
 

@@ -4,8 +4,14 @@ use std::time::Duration;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::plan::{Plan, plan};
+use super::plan::Plan;
 use super::pod;
+use crate::pods::{Pod, is_tracked};
+
+fn plan(job: &Value, pods: &[Arc<Value>], now: Timestamp) -> Plan {
+    let pods: Vec<_> = pods.iter().map(|pod| Arc::new(Pod::from(&**pod))).collect();
+    super::plan::plan(job, &pods, now)
+}
 
 fn now() -> Timestamp {
     "2026-01-02T00:00:00Z".parse().unwrap()
@@ -66,8 +72,8 @@ fn decide(job: &Value, all: &str) -> Plan {
     plan(job, &pods(job, all), now())
 }
 
-fn names(pods: &[Arc<Value>]) -> String {
-    pods.iter().map(|p| p["metadata"]["name"].as_str().unwrap()).collect::<Vec<_>>().join(" ")
+fn names(pods: &[Arc<Pod>]) -> String {
+    pods.iter().map(|p| &*p.name).collect::<Vec<_>>().join(" ")
 }
 
 fn indexes(plan: &Plan) -> String {
@@ -136,7 +142,7 @@ fn settle(mut job: Value, all: &str) -> (Value, Vec<String>) {
             }
         }
         job["status"] = status;
-        let gone: Vec<&str> = plan.delete.iter().map(|p| p["metadata"]["uid"].as_str().unwrap()).collect();
+        let gone: Vec<&str> = plan.delete.iter().map(|p| &*p.uid).collect();
         for pod in &mut pods {
             let mut new = Value::clone(pod);
             let uid = new["metadata"]["uid"].clone();
@@ -144,12 +150,12 @@ fn settle(mut job: Value, all: &str) -> (Value, Vec<String>) {
                 new["metadata"]["deletionTimestamp"] = "2026-01-02T00:00:00Z".into();
                 new["status"]["phase"] = "Failed".into();
             }
-            if plan.release.iter().any(|r| r["metadata"]["uid"] == uid) {
+            if plan.release.iter().any(|r| uid == *r.uid) {
                 new["metadata"]["finalizers"] = json!([]);
             }
             *pod = Arc::new(new);
         }
-        pods.retain(|p| p["metadata"].get("deletionTimestamp").is_none() || pod::is_tracked(p));
+        pods.retain(|p| p["metadata"].get("deletionTimestamp").is_none() || is_tracked(p));
     }
     panic!("never settles");
 }
@@ -281,6 +287,7 @@ fn failures_back_off_pod_creation() {
         (plan.create.len(), plan.next)
     };
     assert_eq!(decide(&[("af", 4)]), (0, Some(Duration::from_secs(6))));
+    assert_eq!(decide(&[(".af", 4)]), (0, Some(Duration::from_secs(6))), "also once it is counted");
     assert_eq!(decide(&[("af", 10)]), (1, None));
     assert_eq!(decide(&[("af", 60), ("bf", 15)]), (0, Some(Duration::from_secs(5))));
     assert_eq!(decide(&[("af", 60), ("bf", 30), ("cs", 20)]), (1, None), "a success resets the back-off");

@@ -18,11 +18,13 @@ use serde_json::Value;
 use crate::context::Context;
 use crate::error::{Error, ignore_not_found};
 use crate::events::Events;
+use crate::object::Object;
+use crate::owners;
 use crate::pod_control::PodControl;
+use crate::pods::Pod;
 use crate::resource::{CONTROLLERREVISIONS, STATEFULSETS};
 use crate::revisions::{HASH_LABEL, History};
 use crate::worker::{self, Next};
-use crate::{owners, pods};
 
 use plan::{Action, Observed, Spec};
 
@@ -58,8 +60,7 @@ pub async fn run(context: Context) {
         }
     });
     controller.pods.watch(&controller.sets, STATEFULSETS.kind, &queue, |set, pod| {
-        pod::ordinal(meta::name(set), meta::name(pod)).is_some()
-            && selector(set).is_ok_and(|s| s.matches(meta::labels(pod)))
+        pod::ordinal(meta::name(set), pod.name()).is_some() && selector(set).is_ok_and(|s| s.matches(meta::labels(pod)))
     });
     worker::run("statefulset", queue, WORKERS, |key| sync(&controller, key)).await;
 }
@@ -73,8 +74,8 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
     let (namespace, name) = meta::split_key(&key);
     let Some(set) = controller.sets.get(namespace, name) else { return Ok(Next::Done) };
     let selector = selector(&set)?;
-    let claim = owners::claim(&set, controller.pods.candidates(&set), |pod| {
-        selector.matches(meta::labels(pod)) && pod::ordinal(name, meta::name(pod)).is_some()
+    let claim = owners::claim(&set, controller.pods.candidates(&set), |pod: &Pod| {
+        pod.is_selected_by(&selector) && pod::ordinal(name, pod.name()).is_some()
     });
     let pods = owners::apply(&controller.client, &set, STATEFULSETS, PODS, claim).await?;
     if let Some(left) = controller.pods.pending(&set) {
@@ -95,7 +96,7 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
     }
     done?;
     let mut live = BTreeSet::from([meta::name(current).to_owned(), meta::name(&update).to_owned()]);
-    live.extend(pods.iter().filter_map(|pod| meta::label(pod, HASH_LABEL)).map(str::to_owned));
+    live.extend(pods.iter().filter_map(|pod| pod.labels.get(HASH_LABEL)).map(str::to_owned));
     controller.history.truncate(&set, &revisions, &live).await?;
     Ok(plan.next.map_or(Next::Done, Next::After))
 }
@@ -108,36 +109,36 @@ impl Controller {
                     self.create_claims(set, &pod).await?;
                     self.pods.create_one(set, &pod).await?;
                 }
-                Action::Claims(pod) => self.create_claims(set, &pod).await?,
+                Action::Claims(pod) => self.create_claims(set, &*pod).await?,
                 Action::Replace(pod) | Action::Delete(pod) => self.pods.delete(set, &[pod]).await?,
             }
         }
         Ok(())
     }
 
-    async fn create_claims(&self, set: &Value, pod: &Value) -> Result<(), Error> {
+    async fn create_claims(&self, set: &Value, pod: &impl Object) -> Result<(), Error> {
         let namespace = meta::namespace(set);
         for template in tree::items(set, &["spec", "volumeClaimTemplates"]) {
-            let mut claim = pod::claim(set, template, meta::name(pod));
+            let mut claim = pod::claim(set, template, pod.name());
             if let Some(owners) = pod::claim_owners(set, &claim, pod, false) {
                 claim["metadata"]["ownerReferences"] = owners.into();
             }
             let name = meta::name(&claim);
             match self.claims.get(namespace, name) {
-                Some(found) if pods::is_terminating(&found) => {
+                Some(found) if found.is_terminating() => {
                     return Err(Error::Object(format!("pvc {namespace}/{name} is being deleted")));
                 }
                 Some(_) => {}
                 None => match self.client.create(PERSISTENTVOLUMECLAIMS, Some(namespace), &claim).await {
                     Ok(_) => {
-                        let pod = meta::name(pod);
+                        let pod = pod.name();
                         let set_name = meta::name(set);
                         let message = format!("create Claim {name} Pod {pod} in StatefulSet {set_name} success");
                         self.events.record(set, "Normal", "SuccessfulCreate", message);
                     }
                     Err(error) if error.is_already_exists() => {}
                     Err(error) => {
-                        let pod = meta::name(pod);
+                        let pod = pod.name();
                         let set_name = meta::name(set);
                         let message = format!(
                             "create Claim {name} for Pod {pod} in StatefulSet {set_name} failed error: {error}"
@@ -153,16 +154,16 @@ impl Controller {
 
     /// Sets the owners of PVCs according to the retention policy. This must precede a scale-down, so that a pod's PVCs
     /// are deleted with it.
-    async fn apply_retention_policy(&self, set: &Value, pods: &[Arc<Value>]) -> Result<(), Error> {
+    async fn apply_retention_policy(&self, set: &Value, pods: &[Arc<Pod>]) -> Result<(), Error> {
         let spec = Spec::of(set);
         let terminating = meta::deletion_timestamp(set).is_some();
         for pod in pods {
-            let Some(ordinal) = pod::ordinal(meta::name(set), meta::name(pod)) else { continue };
+            let Some(ordinal) = pod::ordinal(meta::name(set), pod.name()) else { continue };
             for template in tree::items(set, &["spec", "volumeClaimTemplates"]) {
-                let name = pod::claim_name(template, meta::name(pod));
+                let name = pod::claim_name(template, pod.name());
                 let Some(claim) = self.claims.get(meta::namespace(set), &name) else { continue };
                 let scaled_down = !terminating && !spec.wants(ordinal);
-                let Some(owners) = pod::claim_owners(set, &claim, pod, scaled_down) else { continue };
+                let Some(owners) = pod::claim_owners(set, &claim, &**pod, scaled_down) else { continue };
                 let mut new = Value::clone(&claim);
                 new["metadata"]["ownerReferences"] = owners.into();
                 let namespace = Some(meta::namespace(set));

@@ -14,13 +14,14 @@ use serde_json::{Value, json};
 
 use super::pod;
 use crate::clock;
+use crate::object::Object as _;
 use crate::pod_control::burst;
-use crate::pods::{self, Availability};
+use crate::pods::{Availability, Phase, Pod};
 use crate::revisions::HASH_LABEL;
 
 pub(super) struct Observed<'a> {
     pub(super) set: &'a Value,
-    pub(super) pods: &'a [Arc<Value>],
+    pub(super) pods: &'a [Arc<Pod>],
     /// The revision that pods below the partition have.
     pub(super) current: &'a Value,
     /// The revision of the set's template.
@@ -29,16 +30,16 @@ pub(super) struct Observed<'a> {
     pub(super) now: Timestamp,
 }
 
-#[derive(Debug, PartialEq)]
+#[derive(Debug)]
 pub(super) enum Action {
     /// Create the pod, after its claims.
     Create(Value),
     /// Create the missing PVCs of a pending pod.
-    Claims(Arc<Value>),
+    Claims(Arc<Pod>),
     /// Delete a terminated pod so that it can be recreated.
-    Replace(Arc<Value>),
+    Replace(Arc<Pod>),
     /// Delete a pod that is scaled away or outdated.
-    Delete(Arc<Value>),
+    Delete(Arc<Pod>),
 }
 
 /// The writes that one sync should perform.
@@ -86,13 +87,13 @@ impl Spec {
 struct Planner<'a> {
     observed: &'a Observed<'a>,
     spec: Spec,
-    by_ordinal: BTreeMap<i64, Arc<Value>>,
+    by_ordinal: BTreeMap<i64, Arc<Pod>>,
     actions: Vec<Action>,
 }
 
 pub(super) fn plan(observed: &Observed<'_>) -> Plan {
     let name = meta::name(observed.set);
-    let numbered = observed.pods.iter().filter_map(|p| Some((pod::ordinal(name, meta::name(p))?, Arc::clone(p))));
+    let numbered = observed.pods.iter().filter_map(|p| Some((pod::ordinal(name, p.name())?, Arc::clone(p))));
     let mut planner =
         Planner { observed, spec: Spec::of(observed.set), by_ordinal: numbered.collect(), actions: Vec::new() };
     let status = planner.status();
@@ -105,13 +106,12 @@ pub(super) fn plan(observed: &Observed<'_>) -> Plan {
 }
 
 impl Planner<'_> {
-    fn is_available(&self, pod: &Value) -> bool {
-        tree::str_at(pod, &["status", "phase"]) == "Running"
-            && pods::availability(pod, self.spec.min_ready, self.observed.now) == Availability::Now
+    fn is_available(&self, pod: &Pod) -> bool {
+        pod.phase == Phase::Running && pod.availability(self.spec.min_ready, self.observed.now) == Availability::Now
     }
 
-    fn is_healthy(&self, pod: &Value) -> bool {
-        self.is_available(pod) && !pods::is_terminating(pod)
+    fn is_healthy(&self, pod: &Pod) -> bool {
+        self.is_available(pod) && !pod.is_terminating
     }
 
     /// Returns the wanted ordinals that have a pod, and one burst of those that have none.
@@ -134,8 +134,8 @@ impl Planner<'_> {
                 }
                 continue;
             };
-            if pods::is_finished(&pod) {
-                if !pods::is_terminating(&pod) {
+            if pod.is_finished() {
+                if !pod.is_terminating {
                     self.actions.push(Action::Replace(pod));
                 }
                 if self.spec.ordered {
@@ -143,7 +143,7 @@ impl Planner<'_> {
                 }
                 continue;
             }
-            if tree::str_at(&pod, &["status", "phase"]) == "Pending" {
+            if pod.phase == Phase::Pending {
                 self.actions.push(Action::Claims(Arc::clone(&pod)));
             }
             if self.spec.ordered && !self.is_healthy(&pod) {
@@ -161,13 +161,13 @@ impl Planner<'_> {
 
     /// Deletes condemned pods in descending order. Returns whether the rolling update can proceed.
     fn scale_down(&mut self) -> bool {
-        let condemned = |(ordinal, _): &(&i64, &Arc<Value>)| !self.spec.wants(**ordinal);
-        let condemned: Vec<Arc<Value>> =
+        let condemned = |(ordinal, _): &(&i64, &Arc<Pod>)| !self.spec.wants(**ordinal);
+        let condemned: Vec<Arc<Pod>> =
             self.by_ordinal.iter().rev().filter(condemned).map(|(_, pod)| Arc::clone(pod)).collect();
-        let lowest_unhealthy = self.by_ordinal.values().find(|pod| !self.is_healthy(pod)).map(|p| meta::uid(p));
+        let lowest_unhealthy = self.by_ordinal.values().find(|pod| !self.is_healthy(pod)).map(|p| p.uid());
         let mut victims = Vec::new();
         for pod in &condemned {
-            let terminating = pods::is_terminating(pod);
+            let terminating = pod.is_terminating;
             if !self.spec.ordered {
                 if !terminating {
                     victims.push(Arc::clone(pod));
@@ -175,7 +175,7 @@ impl Planner<'_> {
                 continue;
             }
             // An unhealthy pod blocks the scale-down, unless it is the unhealthy pod with the lowest ordinal.
-            let at_fault = lowest_unhealthy == Some(meta::uid(pod));
+            let at_fault = lowest_unhealthy == Some(pod.uid());
             if !terminating && (self.is_available(pod) || at_fault) {
                 victims.push(Arc::clone(pod));
             }
@@ -190,7 +190,7 @@ impl Planner<'_> {
         if !self.spec.rolls {
             return;
         }
-        let desired: Vec<(i64, Arc<Value>)> = self.by_ordinal.iter().map(|(o, pod)| (*o, Arc::clone(pod))).collect();
+        let desired: Vec<(i64, Arc<Pod>)> = self.by_ordinal.iter().map(|(o, pod)| (*o, Arc::clone(pod))).collect();
         let desired: Vec<_> = desired.into_iter().filter(|(ordinal, _)| self.spec.wants(*ordinal)).collect();
         let mut room = self.spec.max_unavailable;
         if room > 1 {
@@ -201,9 +201,9 @@ impl Planner<'_> {
             if *ordinal < self.spec.start + self.spec.partition || room <= 0 && self.spec.max_unavailable == 1 {
                 break;
             }
-            let stale = meta::label(pod, HASH_LABEL) != Some(update);
+            let stale = pod.labels.get(HASH_LABEL) != Some(update);
             let healthy = self.is_healthy(pod);
-            if stale && !pods::is_terminating(pod) {
+            if stale && !pod.is_terminating {
                 // With maxUnavailable above 1, unhealthy pods are already counted, so replacing them is free.
                 if room > 0 || !healthy {
                     self.actions.push(Action::Delete(Arc::clone(pod)));
@@ -216,7 +216,7 @@ impl Planner<'_> {
     }
 
     fn next(&self) -> Option<Duration> {
-        let available = |pod: &Arc<Value>| match pods::availability(pod, self.spec.min_ready, self.observed.now) {
+        let available = |pod: &Arc<Pod>| match pod.availability(self.spec.min_ready, self.observed.now) {
             Availability::At(then) => Some(clock::until(self.observed.now, then)),
             _ => None,
         };
@@ -227,13 +227,10 @@ impl Planner<'_> {
         let observed = self.observed;
         let current = meta::name(observed.current);
         let update = meta::name(observed.update);
-        let count = |matches: &dyn Fn(&Value) -> bool| {
-            self.by_ordinal.values().filter(|pod| pods::is_created(pod) && matches(pod)).count()
-        };
-        let of =
-            |pod: &Value, revision: &str| !pods::is_terminating(pod) && meta::label(pod, HASH_LABEL) == Some(revision);
+        let count = |matches: &dyn Fn(&Pod) -> bool| self.by_ordinal.values().filter(|pod| matches(pod)).count();
+        let of = |pod: &Pod, revision: &str| !pod.is_terminating && pod.labels.get(HASH_LABEL) == Some(revision);
         let replicas = count(&|_| true);
-        let ready = count(&pods::is_running_and_ready);
+        let ready = count(&Pod::is_running_and_ready);
         let mut status = json!({
             "observedGeneration": meta::generation(observed.set),
             "replicas": replicas, "readyReplicas": ready, "availableReplicas": count(&|pod| self.is_available(pod)),

@@ -5,6 +5,7 @@ use std::collections::HashSet;
 use apimachinery::{meta, tree};
 use serde_json::{Value, json};
 
+use crate::object::Object;
 use crate::pod_control;
 use crate::revisions::{self, HASH_LABEL};
 
@@ -66,34 +67,34 @@ pub(super) fn claim(set: &Value, template: &Value, pod: &str) -> Value {
 
 /// Returns a PVC's owner references under the retention policy, or `None` if they are unchanged. The set owns it for
 /// whenDeleted, and a condemned pod for whenScaled. Other owners are kept.
-pub(super) fn claim_owners(set: &Value, claim: &Value, pod: &Value, scaled_down: bool) -> Option<Vec<Value>> {
+pub(super) fn claim_owners(set: &Value, claim: &Value, pod: &impl Object, scaled_down: bool) -> Option<Vec<Value>> {
     let policy = |field: &str| set["spec"]["persistentVolumeClaimRetentionPolicy"][field] == "Delete";
     let with_set = policy("whenDeleted");
     let with_scale = policy("whenScaled");
     let by_pod = with_scale && scaled_down;
     let by_set = with_set && !by_pod;
-    let reference = |owner: &Value, kind: &str| {
-        json!({"apiVersion": if kind == "Pod" { "v1" } else { "apps/v1" }, "kind": kind, "name": meta::name(owner),
-               "uid": meta::uid(owner), "controller": kind != "Pod", "blockOwnerDeletion": kind != "Pod"})
+    let reference = |kind: &str, name: &str, uid: &str| {
+        json!({"apiVersion": if kind == "Pod" { "v1" } else { "apps/v1" }, "kind": kind, "name": name,
+               "uid": uid, "controller": kind != "Pod", "blockOwnerDeletion": kind != "Pod"})
     };
     let before = meta::owner_references(claim);
     // Match pods by name, to drop stale references to earlier incarnations.
     let ours = |r: &Value| {
-        r["uid"] == meta::uid(set) || (r["kind"] == "Pod" && r["apiVersion"] == "v1" && r["name"] == meta::name(pod))
+        r["uid"] == meta::uid(set) || (r["kind"] == "Pod" && r["apiVersion"] == "v1" && r["name"] == pod.name())
     };
-    let has = |owner: &Value| before.iter().any(|r| r["uid"] == meta::uid(owner));
-    let settled = has(set) == by_set
-        && has(pod) == by_pod
+    let has = |uid: &str| before.iter().any(|r| r["uid"] == uid);
+    let settled = has(set.uid()) == by_set
+        && has(pod.uid()) == by_pod
         && before.iter().filter(|r| ours(r)).count() == usize::from(by_set) + usize::from(by_pod);
     if settled {
         return None;
     }
     let mut owners: Vec<Value> = before.iter().filter(|r| !ours(r)).cloned().collect();
     if by_set {
-        owners.push(reference(set, "StatefulSet"));
+        owners.push(reference("StatefulSet", set.name(), set.uid()));
     }
     if by_pod {
-        owners.push(reference(pod, "Pod"));
+        owners.push(reference("Pod", pod.name(), pod.uid()));
     }
     Some(owners)
 }

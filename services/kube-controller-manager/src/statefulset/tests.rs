@@ -5,6 +5,8 @@ use serde_json::{Value, json};
 
 use super::plan::{Action, Observed, Plan, plan};
 use super::pod;
+use crate::object::Object as _;
+use crate::pods::Pod;
 use crate::revisions;
 
 fn now() -> Timestamp {
@@ -35,7 +37,7 @@ fn revision(name: &str) -> Value {
 }
 
 /// `what` is the pod's revision and its state: `+` healthy, `-` unready, `x` failed, `p` pending, `t` terminating.
-fn pods(all: &[(i64, &str)]) -> Vec<Arc<Value>> {
+fn pods(all: &[(i64, &str)]) -> Vec<Arc<Pod>> {
     let one = |(ordinal, description): &(i64, &str)| {
         let (revision, state) = description.split_at(description.len() - 1);
         let mut pod = pod::build(&set(1, |_| {}), *ordinal, &self::revision(revision));
@@ -51,7 +53,7 @@ fn pods(all: &[(i64, &str)]) -> Vec<Arc<Value>> {
         }
         let ready = json!({"type": "Ready", "status": ready, "lastTransitionTime": "2026-01-01T23:59:55Z"});
         pod["status"] = json!({"phase": phase, "conditions": [ready]});
-        Arc::new(pod)
+        Arc::new(Pod::from(&pod))
     };
     all.iter().map(one).collect()
 }
@@ -65,14 +67,18 @@ fn decide(set: &Value, all: &[(i64, &str)]) -> Plan {
 
 /// `+2new`: create ordinal 2 in revision new; `-2`: delete it; `!2`: replace it; `?2`: see to its claims.
 fn text(plan: &Plan) -> Vec<String> {
-    let ordinal = |pod: &Value| pod["metadata"]["name"].as_str().unwrap().trim_start_matches("web-").to_owned();
+    let ordinal = |name: &str| name.trim_start_matches("web-").to_owned();
     let one = |action: &Action| match action {
         Action::Create(pod) => {
-            format!("+{}{}", ordinal(pod), pod["metadata"]["labels"]["controller-revision-hash"].as_str().unwrap())
+            format!(
+                "+{}{}",
+                ordinal(pod.name()),
+                pod["metadata"]["labels"]["controller-revision-hash"].as_str().unwrap()
+            )
         }
-        Action::Claims(pod) => format!("?{}", ordinal(pod)),
-        Action::Replace(pod) => format!("!{}", ordinal(pod)),
-        Action::Delete(pod) => format!("-{}", ordinal(pod)),
+        Action::Claims(pod) => format!("?{}", ordinal(pod.name())),
+        Action::Replace(pod) => format!("!{}", ordinal(pod.name())),
+        Action::Delete(pod) => format!("-{}", ordinal(pod.name())),
     };
     plan.actions.iter().map(one).collect()
 }
