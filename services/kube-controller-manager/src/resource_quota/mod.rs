@@ -2,6 +2,7 @@
 //! objects. This controller accounts for deletions, terminated pods and manual edits of the status.
 
 mod plan;
+mod tally;
 #[cfg(test)]
 mod tests;
 
@@ -10,8 +11,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use apimachinery::{meta, tree};
-use client::resource::PODS;
-use client::{Change, Client, Informer, WorkQueue};
+use client::resource::{PERSISTENTVOLUMECLAIMS, PODS};
+use client::{Change, Client, Informer, Resource, WorkQueue};
+use component_helpers::devices::EXTENDED_CLAIM;
 use component_helpers::resource::{Amount as _, ResourceList};
 use component_helpers::{quota, storage};
 use daemon::task;
@@ -19,15 +21,16 @@ use jiff::Timestamp;
 use parking_lot::Mutex;
 use serde_json::Value;
 
-use crate::clock;
 use crate::context::Context;
 use crate::error::Error;
 use crate::informers::Informers;
 use crate::resource::{DEVICECLASSES, RESOURCECLAIMS, RESOURCEQUOTAS};
 use crate::resources::Resources;
 use crate::worker::{self, Next};
+use crate::{clock, trim};
 
-use plan::Charged;
+use plan::{Charged, Count};
+use tally::Tally;
 
 /// Changes are coalesced for this long, so that a burst of pods causes only a few recounts.
 const COALESCE_DELAY: Duration = Duration::from_millis(200);
@@ -43,6 +46,60 @@ struct Ledger {
     counted: Timestamp,
     /// Usage released by deleted or shrunk objects.
     released: ResourceList,
+    /// The names of the objects whose usage has changed, for each resource that has a tally.
+    changed: Changed,
+    tallies: Tallies,
+}
+
+type Changed = HashMap<Resource<'static>, HashSet<String>>;
+
+#[derive(Default)]
+struct Tallies {
+    /// The state of the quota for which they were made.
+    quota: Arc<Value>,
+    by_resource: HashMap<Resource<'static>, Tally>,
+}
+
+impl Tallies {
+    /// Recounts a quota. It reads all objects only of the resources for which `changed` has no entry.
+    fn count(
+        &mut self,
+        quota: &Arc<Value>,
+        sources: &[(Resource<'static>, Informer)],
+        mut changed: Changed,
+        mut sum: ResourceList,
+        charged: Option<Charged>,
+        now: Timestamp,
+    ) -> Count {
+        if meta::uid(&self.quota) != meta::uid(quota) || self.quota["spec"] != quota["spec"] {
+            *self = Tallies { quota: Arc::clone(quota), ..Tallies::default() };
+        }
+        let namespace = meta::namespace(quota);
+        let mut left_out = Vec::new();
+        for (resource, informer) in sources {
+            let (mut tally, objects): (_, Box<dyn Iterator<Item = Arc<Value>>>) =
+                match self.by_resource.remove(resource).zip(changed.remove(resource)) {
+                    Some((mut tally, mut names)) => {
+                        names.extend(tally.left_out.drain());
+                        names.iter().for_each(|name| tally.remove(name));
+                        (tally, Box::new(names.into_iter().filter_map(|name| informer.get(namespace, &name))))
+                    }
+                    None => (Tally::default(), Box::new(informer.iter_namespace(namespace))),
+                };
+            objects.for_each(|object| tally.add(quota, *resource, &object, now));
+            sum.add(&tally.sum);
+            let objects = tally.left_out.clone().into_iter().filter_map(move |name| informer.get(namespace, &name));
+            left_out.push(((resource.group.to_owned(), resource.plural.to_owned()), objects));
+            self.by_resource.insert(*resource, tally);
+        }
+        plan::count(quota, left_out, sum, charged, now)
+    }
+}
+
+/// Tells whether a resource is numerous, and all its changes reach the ledgers. That is not so for Events, or for a
+/// resource that can cease to be served.
+fn is_followed(resource: Resource<'static>) -> bool {
+    trim::COMPACT.contains(&resource) || [PERSISTENTVOLUMECLAIMS, RESOURCECLAIMS].contains(&resource)
 }
 
 struct Controller {
@@ -93,7 +150,7 @@ pub async fn run(context: Context) {
                 for quota in quotas {
                     let key = meta::key(&quota);
                     let released = freed(&quota, resource.group, resource.plural, &change);
-                    this.ledgers.lock().entry(key.clone()).or_default().released.add(&released);
+                    this.record(&key, resource, meta::name(change.object()), &released);
                     this.enqueue_coalesced(key);
                 }
             }
@@ -134,6 +191,15 @@ fn counts_claimed_devices(quota: &Value) -> bool {
 }
 
 impl Controller {
+    fn record(&self, key: &str, resource: Resource<'static>, name: &str, released: &ResourceList) {
+        let mut ledgers = self.ledgers.lock();
+        let ledger = ledgers.entry(key.to_owned()).or_default();
+        ledger.released.add(released);
+        if let Some(names) = ledger.changed.get_mut(&resource) {
+            names.insert(name.to_owned());
+        }
+    }
+
     /// Sums up what the ResourceClaims under a quota use of extended resources.
     async fn claimed(&self, quota: &Value) -> ResourceList {
         let mut sum = ResourceList::new();
@@ -147,8 +213,8 @@ impl Controller {
         let (namespace, classes) = (meta::namespace(quota), classes.list());
         let in_scope = |claim: &Arc<Value>| quota::in_scope(quota, RESOURCECLAIMS.group, RESOURCECLAIMS.plural, claim);
         for claim in claims.iter_namespace(namespace).filter(in_scope) {
-            let owner =
-                meta::controller_of(&claim).and_then(|owner| pods.get(namespace, tree::str_at(owner, &["name"])));
+            let owner = meta::controller_of(&claim).filter(|_| meta::annotation(&claim, EXTENDED_CLAIM).is_some());
+            let owner = owner.and_then(|owner| pods.get(namespace, tree::str_at(owner, &["name"])));
             let classes = classes.iter().map(AsRef::as_ref);
             sum.add(&quota::extended_usage(&claim, classes, owner.as_deref(), Timestamp::now()));
         }
@@ -175,23 +241,32 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
         return Ok(Next::Done);
     }
     let claimed = controller.claimed(&quota).await;
-    let mut objects = Vec::new();
+    let mut sources = Vec::new();
     for (group, plural) in plan::kinds(&quota) {
         // A resource that is not served has no objects.
         let Some(resource) = controller.resources.of_plural(&group, &plural) else { continue };
         let informer = controller.informers.get(resource);
         informer.synced().await;
-        objects.push(((group, plural), informer.iter_namespace(namespace)));
+        sources.push((resource, informer));
     }
     let now = Timestamp::now();
-    let (released, counted, charged) = {
+    let (released, counted, charged, changed, mut tallies) = {
         let mut ledgers = controller.ledgers.lock();
         let ledger = ledgers.entry(key.clone()).or_default();
         let charged = ledger.charged.map(|at| at + CHARGE_TIMEOUT).filter(|arrived| *arrived > Instant::now());
-        (ledger.released.clone(), ledger.counted, charged)
+        let followed = sources.iter().map(|(resource, _)| *resource).filter(|resource| is_followed(*resource));
+        let changed = std::mem::replace(&mut ledger.changed, followed.map(|kind| (kind, HashSet::new())).collect());
+        (ledger.released.clone(), ledger.counted, charged, changed, std::mem::take(&mut ledger.tallies))
     };
-    let recent = charged.map(|_| Charged { released: released.clone(), counted });
-    let count = plan::count(&quota, objects, claimed, recent, now);
+    let since = Charged { released: released.clone(), counted };
+    let mut count = tallies.count(&quota, &sources, changed, claimed.clone(), Some(since), now);
+    if count.has_pending_charges && charged.is_none() {
+        // The ledger may lag behind the caches, so only they can say that a charged object was never created.
+        count = tallies.count(&quota, &sources, Changed::new(), claimed, None, now);
+    }
+    if let Some(ledger) = controller.ledgers.lock().get_mut(&key) {
+        ledger.tallies = tallies;
+    }
     if let Some(status) = count.status {
         let mut new = Value::clone(&quota);
         new["status"] = status;

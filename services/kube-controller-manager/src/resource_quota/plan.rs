@@ -45,19 +45,17 @@ pub(super) fn uses(quota: &Value, group: &str, plural: &str, object: &Value, now
     if in_scope(quota, group, plural, object) { object_usage(group, plural, object, now) } else { ResourceList::new() }
 }
 
-/// Recounts a quota. `objects` covers each of [`kinds`], `claimed` is what ResourceClaims use of extended resources,
-/// and `charged` is set if admission charged it recently.
+/// Recounts a quota. `sum` is what all but `objects` use. With `charged`, charges that no object explains are kept.
 pub(super) fn count<Objects>(
     quota: &Value,
     objects: impl IntoIterator<Item = (Kind, Objects)>,
-    claimed: ResourceList,
+    mut sum: ResourceList,
     charged: Option<Charged>,
     now: Timestamp,
 ) -> Count
 where
     Objects: IntoIterator<Item = Arc<Value>>,
 {
-    let mut sum = claimed;
     let mut next = None;
     let mut charged = charged;
     for ((group, plural), all) in objects {
