@@ -20,6 +20,7 @@ mod csr_signing;
 mod daemonset;
 mod deployment;
 mod device_taint_eviction;
+mod devices;
 mod discovery;
 mod disruption;
 mod endpoints;

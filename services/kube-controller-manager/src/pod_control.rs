@@ -89,7 +89,7 @@ impl PodControl {
         }
     }
 
-    /// Returns the owner's pods and the orphans of its namespace, sorted by name.
+    /// Returns the owner's pods and the orphans that it may select, sorted by name.
     pub fn candidates<T: Object>(&self, owner: &Value) -> Vec<Arc<T>> {
         index::candidates(&self.pods, owner)
     }

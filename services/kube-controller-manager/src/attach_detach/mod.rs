@@ -114,8 +114,9 @@ fn watch_users(controller: &Arc<Controller>, queue: &WorkQueue<String>) {
     });
     let this = Arc::clone(controller);
     let to = queue.clone();
-    worker::on_change(&controller.drivers, move |_| {
-        this.volumes.list().iter().for_each(|volume| to.add(format!("{VOLUME}{}", meta::name(volume))));
+    worker::on_change(&controller.drivers, move |change| {
+        let volumes = index::find(&this.volumes, Key::Driver(meta::name(change.object())));
+        volumes.for_each(|volume| to.add(format!("{VOLUME}{}", meta::name(&volume))));
     });
 }
 

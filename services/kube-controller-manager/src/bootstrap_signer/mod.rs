@@ -14,7 +14,8 @@ use serde_json::{Map, Value, json};
 use crate::clock;
 use crate::context::Context;
 use crate::error::Error;
-use crate::token_cleaner::{entry, expiry, is_token};
+use crate::index::{self, Key};
+use crate::token_cleaner::{self, entry, expiry, is_token};
 use crate::worker::{self, Next};
 
 const NAMESPACE: &str = "kube-public";
@@ -42,8 +43,8 @@ pub async fn run(context: Context) {
     let sync = async |_: String| -> Result<Next, Error> {
         let Some(info) = maps.get(NAMESPACE, NAME) else { return Ok(Next::Done) };
         let now = Timestamp::now();
-        let tokens: BTreeMap<String, String> =
-            secrets.list().iter().filter_map(|secret| signing_token(secret, now)).collect();
+        let tokens = index::find(&secrets, Key::BootstrapToken(token_cleaner::NAMESPACE));
+        let tokens: BTreeMap<String, String> = tokens.filter_map(|secret| signing_token(&secret, now)).collect();
         let Some(changes) = plan(&info, &tokens) else { return Ok(Next::Done) };
         let metadata = json!({"uid": meta::uid(&info), "resourceVersion": meta::resource_version(&info)});
         let patch = Patch::Merge(json!({"metadata": metadata, "data": changes}));

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use crate::context::Context;
 use crate::error::{Error, ignore_not_found};
+use crate::index::{self, Key};
 use crate::worker::{self, Next};
 
 pub async fn run(context: Context) {
@@ -20,11 +21,14 @@ pub async fn run(context: Context) {
     let to = queue.clone();
     worker::on_change(&roles, move |_| {
         // Any role can contribute to any aggregated role, and there are few of those.
-        all.list().iter().filter(|role| is_aggregated(role)).for_each(|role| to.add(meta::name(role).to_owned()));
+        index::find(&all, Key::Aggregated).for_each(|role| to.add(meta::name(&role).to_owned()));
     });
     let sync = async |name: String| -> Result<Next, Error> {
         let Some(role) = roles.get("", &name) else { return Ok(Next::Done) };
-        let Some(rules) = plan(&role, roles.list())? else { return Ok(Next::Done) };
+        let selectors = tree::items(&role, &["aggregationRule", "clusterRoleSelectors"]).iter();
+        let selectors = selectors.filter_map(|selector| LabelSelector::from_object(selector).ok());
+        let parts = selectors.flat_map(|selector| index::selected(&roles, "", &selector)).collect();
+        let Some(rules) = plan(&role, parts)? else { return Ok(Next::Done) };
         let metadata = json!({"uid": meta::uid(&role), "resourceVersion": meta::resource_version(&role)});
         let patch = Patch::Merge(json!({"metadata": metadata, "rules": rules}));
         ignore_not_found(context.client.patch(CLUSTERROLES, None, &name, None, &patch).await)?;
@@ -43,6 +47,7 @@ fn plan(role: &Value, mut all: Vec<Arc<Value>>) -> Result<Option<Vec<Value>>, Er
         return Ok(None);
     }
     all.sort_by(|a, b| meta::name(a).cmp(meta::name(b)));
+    all.dedup_by(|a, b| meta::name(a) == meta::name(b));
     let mut rules: Vec<Value> = Vec::new();
     for selector in tree::items(role, &["aggregationRule", "clusterRoleSelectors"]) {
         let selector = LabelSelector::from_object(selector)

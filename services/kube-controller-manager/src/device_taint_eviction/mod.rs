@@ -5,7 +5,7 @@
 mod plan;
 mod rule_status;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,11 +19,12 @@ use serde_json::{Value, json};
 use crate::context::Context;
 use crate::error::{Error, ignore_not_found};
 use crate::events::Events;
+use crate::index::{self, Key};
 use crate::resource::{DEVICETAINTRULES, RESOURCECLAIMS, RESOURCESLICES};
 use crate::worker::{self, Next};
-use crate::{clock, pods, resource_claim, taint_eviction};
+use crate::{clock, devices, pods, taint_eviction};
 
-/// Changes are coalesced for this long, since the status of a rule takes a look at all claims.
+/// Changes are coalesced for this long, since the status of a rule takes a look at all that it selects.
 const STATUS_DELAY: Duration = Duration::from_secs(1);
 const WORKERS: usize = 8;
 const EVENT_REASON: &str = "DeviceTaintManagerEviction";
@@ -72,7 +73,7 @@ pub async fn run(context: Context) {
     worker::on_change(&controller.slices, move |change| {
         let was_evicting = matches!(&change, Change::Applied { old: Some(old), .. } if plan::is_evicting(old));
         if was_evicting || plan::is_evicting(change.object()) {
-            let affected = this.claims.iter().filter(|claim| plan::uses_pool(claim, change.object()));
+            let affected = index::find(&this.claims, Key::of_slice(change.object()));
             affected.for_each(|claim| enqueue_consumers(&to, &claim));
         }
     });
@@ -81,7 +82,10 @@ pub async fn run(context: Context) {
     let this = Arc::clone(&controller);
     worker::on_change(&controller.claims, move |change| {
         enqueue_consumers(&this.queue, change.object());
-        this.enqueue_evicting_rules();
+        this.enqueue_evicting_rules(std::slice::from_ref(change.object()));
+        if let Change::Applied { old: Some(old), .. } = change {
+            this.enqueue_evicting_rules(&[old]);
+        }
     });
     let this = Arc::clone(&controller);
     let to = queue.clone();
@@ -91,9 +95,9 @@ pub async fn run(context: Context) {
             this.counted.lock().remove(meta::uid(pod));
         }
         Change::Applied { new, .. } => {
-            if resource_claim::claims_of(new).next().is_some() {
+            if devices::claims_of(new).next().is_some() {
                 to.add(meta::key(new));
-                this.enqueue_evicting_rules();
+                this.enqueue_evicting_rules(&this.reserved_for(new));
             }
         }
     });
@@ -104,6 +108,11 @@ fn enqueue_consumers(queue: &WorkQueue<String>, claim: &Value) {
     for consumer in plan::consumers(claim) {
         queue.add(format!("{}/{}", meta::namespace(claim), tree::str_at(consumer, &["name"])));
     }
+}
+
+/// Iterates over the slices or claims with devices of the driver and pool that a rule selects.
+fn in_reach(informer: &Informer, rule: &Value) -> impl Iterator<Item = Arc<Value>> + use<> {
+    Key::of_rule(rule).map(|key| index::find(informer, key)).into_iter().flatten()
 }
 
 fn is_evictable(pod: &Value) -> bool {
@@ -126,17 +135,24 @@ impl Controller {
             return;
         }
         for rule in old.into_iter().chain([rule]).filter(|rule| plan::is_evicting_rule(rule)) {
-            let affected = self.claims.iter().filter(|c| plan::results(c).iter().any(|r| plan::selects(rule, r)));
-            affected.for_each(|claim| enqueue_consumers(&self.queue, &claim));
+            in_reach(&self.claims, rule).for_each(|claim| enqueue_consumers(&self.queue, &claim));
         }
     }
 
-    fn evicting_rules(&self) -> impl Iterator<Item = Arc<Value>> {
-        self.rules.iter().filter(|rule| plan::is_evicting_rule(rule))
+    fn reserved_for(&self, pod: &Value) -> Vec<Arc<Value>> {
+        let claims = devices::claims_of(pod).filter_map(|claim| self.claims.get(meta::namespace(pod), claim));
+        claims.filter(|claim| plan::consumers(claim).any(|user| user["uid"] == meta::uid(pod))).collect()
     }
 
-    fn enqueue_evicting_rules(&self) {
-        self.evicting_rules().for_each(|rule| self.enqueue_rule(&rule));
+    /// Returns the evicting rules that may select a device of these claims.
+    fn evicting_rules(&self, claims: &[Arc<Value>]) -> Vec<Arc<Value>> {
+        let keys: BTreeSet<_> = claims.iter().flat_map(|claim| Key::of_allocation(claim)).collect();
+        let rules = keys.into_iter().flat_map(|key| index::find(&self.rules, key));
+        rules.filter(|rule| plan::is_evicting_rule(rule)).collect()
+    }
+
+    fn enqueue_evicting_rules(&self, claims: &[Arc<Value>]) {
+        self.evicting_rules(claims).iter().for_each(|rule| self.enqueue_rule(rule));
     }
 
     fn enqueue_rule(&self, rule: &Value) {
@@ -153,7 +169,8 @@ impl Controller {
             pod.is_some_and(|pod| consumer["uid"] == meta::uid(&pod) && is_evictable(&pod))
         };
         let now = Timestamp::now();
-        let mut counts = rule_status::count(&rule, &self.slices.list(), self.claims.iter(), is_running, now);
+        let slices: Vec<_> = in_reach(&self.slices, &rule).collect();
+        let mut counts = rule_status::count(&rule, &slices, in_reach(&self.claims, &rule), is_running, now);
         counts.evicted = self.evicted.lock().get(meta::uid(&rule)).copied().unwrap_or(0);
         if let Some(condition) = rule_status::condition(&rule, &counts, now) {
             let patch = json!({"metadata": {"uid": meta::uid(&rule)}, "status": {"conditions": [condition]}});
@@ -171,15 +188,15 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
     }
     let Some(pod) = controller.pods.get(namespace, name).filter(|pod| is_evictable(pod)) else { return Ok(Next::Done) };
     let uid = meta::uid(&pod);
-    let slices = controller.slices.list();
     let now = Timestamp::now();
-    let claims = resource_claim::claims_of(&pod).filter_map(|claim| controller.claims.get(namespace, claim));
-    let reserved: Vec<_> = claims.filter(|claim| plan::consumers(claim).any(|user| user["uid"] == uid)).collect();
+    let reserved = controller.reserved_for(&pod);
+    let pools: BTreeSet<_> = reserved.iter().flat_map(|claim| devices::results(claim)).map(Key::of_device).collect();
+    let slices: Vec<_> = pools.into_iter().flat_map(|pool| index::find(&controller.slices, pool)).collect();
     let by_rule = |rule: Arc<Value>| {
         let due = reserved.iter().filter_map(|claim| plan::eviction_time_by_rule(claim, &rule, now)).min()?;
         Some((meta::uid(&rule).to_owned(), due))
     };
-    let by_rules: Vec<(String, Timestamp)> = controller.evicting_rules().filter_map(by_rule).collect();
+    let by_rules: Vec<_> = controller.evicting_rules(&reserved).into_iter().filter_map(by_rule).collect();
     let by_slices = reserved.iter().filter_map(|claim| plan::eviction_time(claim, &slices, now));
     let Some(due) = by_slices.chain(by_rules.iter().map(|(_, due)| *due)).min() else {
         if controller.scheduled.lock().remove(uid).is_some() {
@@ -203,6 +220,6 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
             *controller.evicted.lock().entry(rule).or_default() += 1;
         }
     }
-    controller.enqueue_evicting_rules();
+    controller.enqueue_evicting_rules(&reserved);
     Ok(Next::Done)
 }

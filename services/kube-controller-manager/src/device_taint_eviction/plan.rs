@@ -9,6 +9,7 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use crate::clock;
+use crate::devices::results;
 
 fn no_execute_taints(device: &Value) -> impl Iterator<Item = &Value> {
     tree::items(device, &["taints"]).iter().filter(|taint| taint["effect"] == "NoExecute")
@@ -19,17 +20,8 @@ pub fn is_evicting(slice: &Value) -> bool {
     tree::items(slice, &["spec", "devices"]).iter().flat_map(no_execute_taints).next().is_some()
 }
 
-pub fn results(claim: &Value) -> &[Value] {
-    tree::items(claim, &["status", "allocation", "devices", "results"])
-}
-
 fn is_from_pool(result: &Value, slice: &Value) -> bool {
     result["pool"] == slice["spec"]["pool"]["name"] && result["driver"] == slice["spec"]["driver"]
-}
-
-/// Tells whether the claim has a device from the slice's pool.
-pub fn uses_pool(claim: &Value, slice: &Value) -> bool {
-    results(claim).iter().any(|result| is_from_pool(result, slice))
 }
 
 /// Lists the entries of `status.reservedFor` that are pods.

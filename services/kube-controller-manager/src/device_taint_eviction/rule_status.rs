@@ -9,6 +9,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::plan;
+use crate::devices;
 
 const CONDITION: &str = "EvictionInProgress";
 
@@ -33,7 +34,7 @@ pub fn count(
     let mut allocated = 0;
     let mut pods = BTreeSet::new();
     for claim in claims {
-        allocated += plan::results(&claim).iter().filter(|result| plan::selects(rule, result)).count();
+        allocated += devices::results(&claim).iter().filter(|result| plan::selects(rule, result)).count();
         if plan::eviction_time_by_rule(&claim, rule, now).is_some() {
             let namespace = meta::namespace(&claim);
             let running = plan::consumers(&claim).filter(|consumer| is_running(namespace, consumer));

@@ -18,6 +18,7 @@ use self::plan::Step;
 use crate::clock;
 use crate::context::Context;
 use crate::error::{Error, ignore_not_found};
+use crate::index::{self, Key};
 use crate::trim::LEGACY_TOKEN_TRACKING;
 use crate::worker::{self, Next};
 
@@ -52,7 +53,7 @@ pub async fn run(context: Context) {
     let to = queue.clone();
     worker::on_change(&controller.config_maps, move |change| {
         if meta::name(change.object()) == LEGACY_TOKEN_TRACKING && meta::namespace(change.object()) == plan::NAMESPACE {
-            this.secrets.iter().filter(|secret| plan::is_token(secret)).for_each(|secret| to.add(meta::key(&secret)));
+            index::find(&this.secrets, Key::AccountToken).for_each(|secret| to.add(meta::key(&secret)));
         }
     });
     worker::run("legacy-service-account-token-cleaner", queue, 1, |key| sync(&controller, key)).await;

@@ -32,6 +32,7 @@ struct Controller {
     pods: Informer,
     /// Number of terminated pods to keep; 0 keeps all.
     threshold: usize,
+    finished: Mutex<plan::Finished>,
     /// The time at which each node was first found missing.
     absent: Mutex<HashMap<String, Instant>>,
 }
@@ -42,6 +43,7 @@ pub async fn run(context: Context) {
         pods: context.informers.get(PODS),
         client: context.client,
         threshold: context.terminated_pod_gc_threshold,
+        finished: Mutex::default(),
         absent: Mutex::default(),
     });
     controller.nodes.synced().await;
@@ -62,14 +64,14 @@ pub async fn run(context: Context) {
     let this = Arc::clone(&controller);
     let to = queue.clone();
     worker::on_change(&controller.pods, move |change| {
-        let Change::Applied { old, new } = &change else { return };
+        if this.finished.lock().observe(&change) {
+            to.add(FINISHED.to_owned());
+        }
+        let Change::Applied { new, .. } = &change else { return };
         let node = tree::str_at(new, &["spec", "nodeName"]);
         let lost = || this.nodes.get("", node).is_none_or(|node| plan::is_out_of_service(&node));
         if node.is_empty() && pods::is_terminating(new) || !node.is_empty() && lost() {
             to.add(meta::key(new));
-        }
-        if pods::is_finished(new) && !old.as_ref().is_some_and(|old| pods::is_finished(old)) {
-            to.add(FINISHED.to_owned());
         }
     });
     worker::run("pod-garbage-collector", queue, 4, |key| sync(&controller, key)).await;
@@ -77,11 +79,11 @@ pub async fn run(context: Context) {
 
 async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
     if key == FINISHED {
-        if index::count(&controller.pods, Key::Finished) <= controller.threshold {
-            return Ok(Next::Done);
-        }
-        for pod in plan::surplus(index::find(&controller.pods, Key::Finished), controller.threshold) {
-            controller.remove(&pod).await?;
+        let surplus = controller.finished.lock().surplus(controller.threshold);
+        for plan::Entry { namespace, name, uid, .. } in surplus {
+            if let Some(pod) = controller.pods.get(&namespace, &name).filter(|pod| meta::uid(pod) == uid) {
+                controller.remove(&pod).await?;
+            }
         }
         return Ok(Next::Done);
     }

@@ -1,9 +1,9 @@
 //! Selects terminated pods for deletion and detects out-of-service nodes. Pure.
 
-use std::cmp::Reverse;
-use std::sync::Arc;
+use std::collections::BTreeSet;
 
 use apimachinery::{meta, tree};
+use client::Change;
 use serde_json::Value;
 
 use crate::pods;
@@ -14,24 +14,60 @@ pub fn is_out_of_service(node: &Value) -> bool {
     !meta::is_condition_true(node, "Ready") && taints.any(|taint| taint["key"] == "node.kubernetes.io/out-of-service")
 }
 
-/// Returns the terminated pods beyond `limit`: evicted ones first, then the oldest. A limit of 0 keeps all.
-pub fn surplus(all: impl IntoIterator<Item = Arc<Value>>, limit: usize) -> Vec<Arc<Value>> {
-    if limit == 0 {
-        return Vec::new();
+/// A terminated pod. Evicted ones sort first, then the oldest.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Entry {
+    is_not_evicted: bool,
+    created: String,
+    pub name: String,
+    pub namespace: String,
+    pub uid: String,
+}
+
+impl Entry {
+    fn of(pod: &Value) -> Self {
+        Entry {
+            is_not_evicted: pod["status"]["phase"] != "Failed" || pod["status"]["reason"] != "Evicted",
+            created: meta::creation_timestamp(pod).to_owned(),
+            name: meta::name(pod).to_owned(),
+            namespace: meta::namespace(pod).to_owned(),
+            uid: meta::uid(pod).to_owned(),
+        }
     }
-    let mut finished: Vec<Arc<Value>> =
-        all.into_iter().filter(|pod| pods::is_finished(pod) && !pods::is_terminating(pod)).collect();
-    let is_evicted = |pod: &Value| pod["status"]["phase"] == "Failed" && pod["status"]["reason"] == "Evicted";
-    let order = |pod: &Arc<Value>| {
-        (Reverse(is_evicted(pod)), meta::creation_timestamp(pod).to_owned(), meta::name(pod).to_owned())
-    };
-    finished.sort_by_cached_key(order);
-    finished.truncate(finished.len().saturating_sub(limit));
-    finished
+}
+
+/// The terminated pods that are not being deleted. They are kept in order, since a cluster that has reached the
+/// threshold stays there, and needs the first whenever another terminates.
+#[derive(Default)]
+pub struct Finished(BTreeSet<Entry>);
+
+impl Finished {
+    /// Returns true if the pod is one of them now.
+    pub fn observe(&mut self, change: &Change) -> bool {
+        let pod = change.object();
+        let (was_finished, exists) = match change {
+            Change::Applied { old, .. } => (old.as_deref().is_some_and(pods::is_finished), true),
+            Change::Deleted(_) => (true, false),
+        };
+        if was_finished {
+            for is_not_evicted in [false, true] {
+                self.0.remove(&Entry { is_not_evicted, ..Entry::of(pod) });
+            }
+        }
+        exists && pods::is_finished(pod) && !pods::is_terminating(pod) && self.0.insert(Entry::of(pod))
+    }
+
+    /// Returns those beyond `limit`. A limit of 0 keeps all.
+    pub fn surplus(&self, limit: usize) -> Vec<Entry> {
+        let count = if limit == 0 { 0 } else { self.0.len().saturating_sub(limit) };
+        self.0.iter().take(count).cloned().collect()
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
     use serde_json::json;
 
@@ -48,13 +84,17 @@ mod tests {
             pod("2", "Failed", ""),
             pod("4", "Failed", "Evicted"),
         ];
-        let names = |limit| {
-            let surplus = surplus(pods.clone(), limit);
-            surplus.iter().map(|p| meta::name(p).to_owned()).collect::<Vec<_>>()
-        };
-        assert_eq!(names(1), ["4", "1", "2"]);
-        assert_eq!(names(3), ["4"]);
-        assert!(names(0).is_empty(), "a threshold of 0 deletes nothing");
+        let mut all = Finished::default();
+        for new in pods.clone() {
+            all.observe(&Change::Applied { old: None, new });
+        }
+        let names = |all: &Finished, limit| all.surplus(limit).into_iter().map(|pod| pod.name).collect::<Vec<_>>();
+        assert_eq!(names(&all, 1), ["4", "1", "2"]);
+        assert_eq!(names(&all, 3), ["4"]);
+        assert!(names(&all, 0).is_empty(), "a threshold of 0 deletes nothing");
+        all.observe(&Change::Deleted(pod("4", "Failed", "")));
+        all.observe(&Change::Applied { old: Some(Arc::clone(&pods[0])), new: pod("3", "Failed", "Evicted") });
+        assert_eq!(names(&all, 1), ["3", "1"]);
     }
 
     #[test]

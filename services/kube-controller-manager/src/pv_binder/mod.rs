@@ -15,6 +15,7 @@ use serde_json::Value;
 use crate::context::Context;
 use crate::error::{Error, ignore_not_found};
 use crate::events::Events;
+use crate::index::{self, Key};
 use crate::resource::STORAGECLASSES;
 use crate::worker::{self, Next};
 
@@ -52,7 +53,7 @@ pub async fn run(context: Context) {
         }
         // A volume may have been made for the claim that the claim does not name.
         if strands_volumes(&change) {
-            let held = this.volumes.iter().filter(|volume| volume["spec"]["claimRef"]["uid"] == meta::uid(claim));
+            let held = index::find(&this.volumes, Key::VolumeClaim(meta::namespace(claim), meta::name(claim)));
             held.for_each(|volume| this.queue.add(meta::name(&volume).to_owned()));
         }
     });
@@ -60,10 +61,24 @@ pub async fn run(context: Context) {
     worker::on_change(&controller.volumes, move |change| {
         let volume = change.object();
         this.queue.add(meta::name(volume).to_owned());
-        this.enqueue_claims(|claim| plan::concerns(volume, claim));
+        this.enqueue_claims(Key::Volume(meta::name(volume)));
+        match &volume["spec"]["claimRef"] {
+            Value::Null => this.enqueue_claims(Key::Unbound(storage::class_of(volume))),
+            held => {
+                let claim = this.claims.get(tree::str_at(held, &["namespace"]), tree::str_at(held, &["name"]));
+                if let Some(claim) = claim.filter(|claim| plan::volume_name(claim).is_empty()) {
+                    this.queue.add(meta::key(&claim));
+                }
+            }
+        }
     });
     let this = Arc::clone(&controller);
-    worker::on_change(&controller.classes, move |_| this.enqueue_claims(|claim| plan::volume_name(claim).is_empty()));
+    worker::on_change(&controller.classes, move |change| {
+        this.enqueue_claims(Key::Unbound(meta::name(change.object())));
+        if storage::is_default_class(change.object()) {
+            this.enqueue_claims(Key::Unbound(""));
+        }
+    });
     worker::run("persistentvolume-binder", controller.queue.clone(), 1, |key| sync(&controller, key)).await;
 }
 
@@ -76,8 +91,8 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
     };
     let Some(claim) = controller.claims.get(namespace, name) else { return Ok(Next::Done) };
     let class = controller.classes.get("", storage::class_of(&claim));
-    let volumes = controller.volumes.list();
-    let classes = controller.classes.list();
+    let volumes = controller.candidates(&claim, class.as_deref());
+    let classes = index::find(&controller.classes, Key::DefaultClass).collect::<Vec<_>>();
     let observed =
         Observed { volumes: &volumes, class: class.as_deref(), default_class: plan::default_class(&classes) };
     let steps = plan::claim(&claim, &observed);
@@ -94,8 +109,23 @@ fn strands_volumes(change: &Change) -> bool {
 }
 
 impl Controller {
-    fn enqueue_claims(&self, is_concerned: impl Fn(&Value) -> bool) {
-        self.claims.iter().filter(|claim| is_concerned(claim)).for_each(|claim| self.queue.add(meta::key(&claim)));
+    fn enqueue_claims(&self, key: Key<'_>) {
+        index::find(&self.claims, key).for_each(|claim| self.queue.add(meta::key(&claim)));
+    }
+
+    /// Returns the volumes that a claim has or may take.
+    fn candidates(&self, claim: &Value, class: Option<&Value>) -> Vec<Arc<Value>> {
+        let named = plan::volume_name(claim);
+        if !named.is_empty() {
+            return self.volumes.get("", named).into_iter().collect();
+        }
+        let mut found = Vec::new();
+        // Free ones first: one that is reserved for the claim between the two reads is then never missed.
+        if !plan::delays_binding(class) {
+            found.extend(index::find(&self.volumes, Key::Unbound(storage::class_of(claim))));
+        }
+        found.extend(index::find(&self.volumes, Key::VolumeClaim(meta::namespace(claim), meta::name(claim))));
+        found
     }
 
     /// Finds the claim in a volume's claimRef. A released volume may be deleted with its data, so only the server can

@@ -97,12 +97,8 @@ pub(super) fn is_released(volume: &Value) -> bool {
     matches!(phase(volume), "Released" | "Failed")
 }
 
-/// Tells whether a change of the volume can change the plan for the claim.
-pub(super) fn concerns(volume: &Value, claim: &Value) -> bool {
-    match volume_name(claim) {
-        "" => volume["spec"]["claimRef"].is_null() || is_bound_to(volume, claim),
-        named => named == meta::name(volume),
-    }
+pub(super) fn delays_binding(class: Option<&Value>) -> bool {
+    class.is_some_and(|class| class["volumeBindingMode"] == "WaitForFirstConsumer")
 }
 
 /// Plans one sync of a claim.
@@ -114,7 +110,7 @@ pub(super) fn claim(claim: &Value, observed: &Observed<'_>) -> Vec<Step> {
     if !named.is_empty() {
         return prebound_claim(claim, named, observed);
     }
-    let waits = observed.class.is_some_and(|c| c["volumeBindingMode"] == "WaitForFirstConsumer");
+    let waits = delays_binding(observed.class);
     let held = observed.volumes.iter().find(|v| is_bound_to(v, claim) && check_usable(v, claim).is_ok());
     // With delayed binding, only the scheduler or a provisioner chooses the volume, even after a node is selected.
     if let Some(volume) = held.or_else(|| if waits { None } else { smallest(claim, observed) }) {

@@ -3,9 +3,11 @@
 
 mod unused;
 
+use std::collections::BTreeMap;
+
 use apimachinery::{meta, tree};
 use client::resource::{PERSISTENTVOLUMECLAIMS, PODS};
-use client::{Change, ListParams, WorkQueue};
+use client::{Change, Client, Informer, ListParams, WorkQueue};
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -44,18 +46,15 @@ pub async fn run(context: Context) {
         }
     };
     let sync = async |key: String| -> Result<Next, Error> {
-        let (namespace, name) = meta::split_key(&key);
+        // A key without a slash is a namespace.
+        let Some((namespace, name)) = key.split_once('/') else {
+            return release(&context.client, &claims, &all, &key).await;
+        };
         let Some(claim) = claims.get(namespace, name) else { return Ok(Next::Done) };
-        let mut in_use = false;
-        if meta::deletion_timestamp(&claim).is_some() && meta::finalizers(&claim).contains(&FINALIZER) {
-            in_use = index::find(&all, Key::VolumeClaim(namespace, name)).any(|pod| uses(&pod, &claim));
-            if !in_use {
-                // The cache may not show yet that a pod has got a node.
-                let listed = context.client.list(PODS, Some(namespace), &ListParams::default()).await?;
-                in_use = listed.items.iter().any(|pod| uses(pod, &claim));
-            }
+        if seems_released(&claim, &all) {
+            queue.add(namespace.to_owned());
         }
-        let plan = protection::plan(&claim, FINALIZER, in_use);
+        let plan = protection::plan(&claim, FINALIZER, true);
         if plan.is_some() {
             // This write causes the next sync.
             protection::apply(&context.client, PERSISTENTVOLUMECLAIMS, &claim, plan).await?;
@@ -70,6 +69,38 @@ pub async fn run(context: Context) {
         Ok(Next::Done)
     };
     tokio::join!(follow, worker::run("pvc-protection", queue.clone(), 2, sync));
+}
+
+/// Tells whether a deleted claim waits for this controller, and no cached pod uses it.
+fn seems_released(claim: &Value, all: &Informer) -> bool {
+    let key = Key::VolumeClaim(meta::namespace(claim), meta::name(claim));
+    meta::deletion_timestamp(claim).is_some()
+        && meta::finalizers(claim).contains(&FINALIZER)
+        && !index::find(all, key).any(|pod| uses(&pod, claim))
+}
+
+/// Removes the finalizer from a namespace's deleted claims that are not in use. The cache may not show yet that a pod
+/// has got a node, so the server is asked: as upstream does, once for all claims that were deleted until then.
+async fn release(client: &Client, claims: &Informer, all: &Informer, namespace: &str) -> Result<Next, Error> {
+    let released = index::find(claims, Key::Terminating(namespace)).filter(|claim| seems_released(claim, all));
+    let mut released: BTreeMap<_, _> = released.map(|claim| (meta::name(&claim).to_owned(), claim)).collect();
+    if released.is_empty() {
+        return Ok(Next::Done);
+    }
+    for pod in client.list(PODS, Some(namespace), &ListParams::default()).await?.items {
+        for name in pods::claims(&pod) {
+            if released.get(&name).is_some_and(|claim| uses(&pod, claim)) {
+                released.remove(&name);
+            }
+        }
+    }
+    // A claim that cannot be written must not hold up the others.
+    let mut outcome = Ok(Next::Done);
+    for claim in released.values() {
+        let plan = protection::plan(claim, FINALIZER, false);
+        outcome = protection::apply(client, PERSISTENTVOLUMECLAIMS, claim, plan).await.and(outcome);
+    }
+    outcome
 }
 
 fn claim_keys(pod: &Value) -> impl Iterator<Item = String> + '_ {

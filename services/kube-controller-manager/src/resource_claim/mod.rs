@@ -13,9 +13,9 @@ use client::resource::PODS;
 use client::{Client, DeleteParams, Informer, Patch, WorkQueue};
 use serde_json::{Value, json};
 
-pub use self::plan::claims_of;
 use self::plan::{Claim, Step};
 use crate::context::Context;
+use crate::devices::claims_of;
 use crate::error::{Error, ignore_not_found};
 use crate::events::Events;
 use crate::expectations::Expectations;
@@ -53,11 +53,11 @@ pub async fn run(context: Context) {
     let to = queue.clone();
     worker::on_change(&controller.pods, move |change| {
         let pod = change.object();
-        if tree::items(pod, &["spec", "resourceClaims"]).is_empty() && plan::claims_of(pod).next().is_none() {
+        if tree::items(pod, &["spec", "resourceClaims"]).is_empty() && claims_of(pod).next().is_none() {
             return;
         }
         to.add(format!("{POD}{}", meta::key(pod)));
-        for claim in plan::claims_of(pod) {
+        for claim in claims_of(pod) {
             to.add(format!("{CLAIM}{}/{claim}", meta::namespace(pod)));
         }
     });
@@ -75,11 +75,8 @@ pub async fn run(context: Context) {
     let to = queue.clone();
     worker::on_change(&controller.templates, move |change| {
         let template = change.object();
-        for pod in index::find(&this.pods, Key::ResourceClaims(meta::namespace(template))) {
-            if plan::templates_of(&pod).any(|name| name == meta::name(template)) {
-                to.add(format!("{POD}{}", meta::key(&pod)));
-            }
-        }
+        let users = index::find(&this.pods, Key::ClaimTemplate(meta::namespace(template), meta::name(template)));
+        users.for_each(|pod| to.add(format!("{POD}{}", meta::key(&pod))));
     });
     // A single worker serializes the syncs of a pod and its claims, which avoids duplicate claims.
     worker::run("resource-claim", queue, 1, |key| sync(&controller, key)).await;
@@ -151,8 +148,7 @@ impl Controller {
     async fn claim(&self, key: &str) -> Result<(), Error> {
         let (namespace, name) = meta::split_key(key);
         let Some(claim) = self.claims.get(namespace, name) else { return Ok(()) };
-        let users =
-            index::find(&self.pods, Key::ResourceClaims(namespace)).filter(|pod| plan::claims_of(pod).next().is_some());
+        let users = index::find(&self.pods, Key::ResourceClaim(namespace, name));
         match plan::step(&claim, |name| self.pods.get(namespace, name), &users.collect::<Vec<_>>()) {
             None => {}
             Some(Step::Status(status)) => {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use apimachinery::{meta, tree};
 use serde_json::{Value, json};
 
+use crate::devices::claims_of;
 use crate::pods;
 
 /// Blocks the deletion of a claim until it is deallocated.
@@ -68,20 +69,6 @@ fn generated(pod: &Value, entry: &str, template: &Value) -> Value {
     claim
 }
 
-/// Iterates over the names of the templates that a pod refers to.
-pub(super) fn templates_of(pod: &Value) -> impl Iterator<Item = &str> {
-    let entries = tree::items(pod, &["spec", "resourceClaims"]).iter();
-    entries.map(|entry| tree::str_at(entry, &["resourceClaimTemplateName"])).filter(|name| !name.is_empty())
-}
-
-/// Iterates over the names of a pod's claims, both referenced and generated.
-pub fn claims_of(pod: &Value) -> impl Iterator<Item = &str> {
-    let entries = tree::items(pod, &["spec", "resourceClaims"]).iter();
-    let statuses = tree::items(pod, &["status", "resourceClaimStatuses"]).iter();
-    let statuses = statuses.chain([&pod["status"]["extendedResourceClaimStatus"]]);
-    entries.chain(statuses).map(|entry| tree::str_at(entry, &["resourceClaimName"])).filter(|name| !name.is_empty())
-}
-
 /// Tells whether a pod no longer needs its claims: it has terminated, or was deleted before being scheduled.
 pub(super) fn is_done(pod: &Value) -> bool {
     pods::is_finished(pod) || pods::is_terminating(pod) && tree::str_at(pod, &["spec", "nodeName"]).is_empty()
@@ -95,8 +82,8 @@ pub(super) enum Step {
     Delete,
 }
 
-/// Plans one sync of a claim. `pod` looks up a pod in its namespace, and `candidates` are the pods there that have
-/// claims.
+/// Plans one sync of a claim. `pod` looks up a pod in its namespace, and `candidates` are the pods there that refer
+/// to it.
 pub(super) fn step(claim: &Value, pod: impl Fn(&str) -> Option<Arc<Value>>, candidates: &[Arc<Value>]) -> Option<Step> {
     let reserved = tree::items(claim, &["status", "reservedFor"]);
     let holds = |entry: &&Value| {

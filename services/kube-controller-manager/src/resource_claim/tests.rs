@@ -6,6 +6,7 @@ use apimachinery::meta;
 use serde_json::{Value, json};
 
 use super::plan::*;
+use crate::devices::claims_of;
 
 fn pod(phase: &str, node: &str, going: bool) -> Arc<Value> {
     let mut pod = json!({"apiVersion": "v1", "kind": "Pod",

@@ -17,6 +17,7 @@ use serde_json::json;
 use self::plan::Step;
 use crate::context::Context;
 use crate::error::{Error, ignore_not_found};
+use crate::index::{self, Key};
 use crate::worker::{self, Next};
 
 /// Maximum lifetime of a TokenRequest in seconds, about 136 years.
@@ -53,11 +54,8 @@ pub async fn run(context: Context) {
             return;
         }
         let account = change.object();
-        for secret in this.secrets.list_namespace(meta::namespace(account)) {
-            if plan::is_token(&secret) && plan::account_of(&secret) == meta::name(account) {
-                to.add(meta::key(&secret));
-            }
-        }
+        let tokens = index::find(&this.secrets, Key::TokenOf(meta::namespace(account), meta::name(account)));
+        tokens.for_each(|secret| to.add(meta::key(&secret)));
     });
     worker::run("serviceaccount-token", queue, 5, |key| sync(&controller, key)).await;
 }

@@ -30,12 +30,13 @@ pub async fn run(context: Context) {
     controller.ranges.synced().await;
     controller.addresses.synced().await;
     let queue = WorkQueue::new();
-    // ServiceCIDRs are few and can overlap, so enqueue all of them. IPAddresses affect only terminating ones.
+    // ServiceCIDRs are few and can overlap, so enqueue all of them. IPAddresses affect only their terminating ones.
     for (informer, all) in [(&controller.ranges, true), (&controller.addresses, false)] {
         let ranges = controller.ranges.clone();
         let to = queue.clone();
-        worker::on_change(informer, move |_| {
-            let concerned = ranges.list().into_iter().filter(|r| all || meta::deletion_timestamp(r).is_some());
+        worker::on_change(informer, move |change| {
+            let holds = |range: &Value| meta::name(change.object()).parse().is_ok_and(|ip| plan::contains(range, ip));
+            let concerned = ranges.iter().filter(|r| all || meta::deletion_timestamp(r).is_some() && holds(r));
             concerned.for_each(|range| to.add(meta::name(&range).to_owned()));
         });
     }
@@ -44,7 +45,7 @@ pub async fn run(context: Context) {
 
 async fn sync(controller: &Controller, name: String) -> Result<Next, Error> {
     let Some(range) = controller.ranges.get("", &name) else { return Ok(Next::Done) };
-    let addresses = controller.addresses.list();
+    let addresses = if meta::deletion_timestamp(&range).is_some() { controller.addresses.list() } else { Vec::new() };
     let used: Vec<&str> = addresses.iter().map(|address| meta::name(address)).collect();
     let plan = plan::plan(&range, &controller.ranges.list(), &used, Timestamp::now());
     if let Some(finalizers) = plan.finalizers {

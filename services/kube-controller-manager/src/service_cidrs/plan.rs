@@ -51,7 +51,7 @@ pub(super) fn plan(range: &Value, all: &[Arc<Value>], used: &[&str], now: Timest
     Plan { finalizers, status: changed.then(|| json!({"conditions": conditions})), next: None }
 }
 
-fn contains(range: &Value, address: IpAddr) -> bool {
+pub(super) fn contains(range: &Value, address: IpAddr) -> bool {
     tree::items(range, &["spec", "cidrs"]).iter().filter_map(Value::as_str).any(|cidr| within(cidr, address))
 }
 

@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use crate::context::Context;
 use crate::error::Error;
+use crate::index::{self, Key};
 use crate::protection;
 use crate::resource::VOLUMEATTRIBUTESCLASSES;
 use crate::worker::{self, Next};
@@ -36,9 +37,7 @@ pub async fn run(context: Context) {
     }
     let sync = async |name: String| -> Result<Next, Error> {
         let Some(class) = classes.get("", &name) else { return Ok(Next::Done) };
-        let uses = |user: &Value| named(user).any(|class| class == name);
-        let in_use = meta::deletion_timestamp(&class).is_some()
-            && users.iter().any(|informer| informer.list().iter().any(|user| uses(user)));
+        let in_use = users.iter().any(|informer| index::count(informer, Key::AttributesClass(&name)) > 0);
         let plan = protection::plan(&class, FINALIZER, in_use);
         protection::apply(&context.client, VOLUMEATTRIBUTESCLASSES, &class, plan).await?;
         Ok(Next::Done)

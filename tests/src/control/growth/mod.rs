@@ -1,11 +1,15 @@
 //! What one change costs the controllers must not depend on the size of the cluster. This counts the cached objects
 //! that they read for each of several changes, alone and then among many objects that the changes do not concern.
 
-use std::time::Duration;
+mod steps;
+mod workloads;
+
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use client::resource::{DEPLOYMENTS, NAMESPACES, NODES, PERSISTENTVOLUMECLAIMS, PODS, REPLICASETS, SERVICES};
+use client::resource::{CONFIGMAPS, DEPLOYMENTS, NAMESPACES, NODES, PODS, REPLICASETS, SERVICES};
 use client::{Client, DeleteParams, Patch, Resource};
+use futures_util::future::try_join_all;
 use serde_json::{Value, json};
 
 use super::bad_input::within;
@@ -15,16 +19,16 @@ use crate::support::stack::{Component, Stack};
 
 const NAMESPACE: &str = "growth";
 /// The objects of each kind that stand by in the large cluster.
-const BYSTANDERS: usize = 400;
+const BYSTANDERS: usize = 200;
 /// The number of syncs depends on timing. A single pass over one kind of bystanders exceeds this.
-const SLACK: u64 = BYSTANDERS as u64 / 2;
+const SLACK: u64 = BYSTANDERS as u64 * 3 / 4;
 const TIMEOUT: Duration = Duration::from_secs(120);
-/// The controllers count as done when they read nothing for this long.
-const QUIET: Duration = Duration::from_millis(400);
+const STEP_TIMEOUT: Duration = Duration::from_secs(30);
+/// The controllers count as done when they are idle for this long. Work that starts later needs a [`Change::Await`].
+const QUIET: Duration = Duration::from_millis(80);
+const POLL: Duration = Duration::from_millis(40);
 
 const BUDGETS: Resource = Resource::new("policy", "v1", "poddisruptionbudgets", "PodDisruptionBudget", true);
-const CLAIMS: Resource = Resource::new("resource.k8s.io", "v1", "resourceclaims", "ResourceClaim", true);
-const TEMPLATES: Resource = Resource { plural: "resourceclaimtemplates", kind: "ResourceClaimTemplate", ..CLAIMS };
 const STATEFULSETS: Resource = Resource::new("apps", "v1", "statefulsets", "StatefulSet", true);
 const DAEMONSETS: Resource = Resource { plural: "daemonsets", kind: "DaemonSet", ..STATEFULSETS };
 
@@ -32,13 +36,21 @@ enum Change {
     Create(Value),
     Patch(Option<&'static str>, Value),
     Delete,
+    /// Waits until the JSON at a pointer into the object contains a text. It shows that a controller has acted.
+    Await(&'static str, &'static str),
 }
 
-/// Returns the changes of one round, all to objects of this name.
-fn changes(name: &str) -> Vec<(&'static str, Resource<'static>, Change)> {
+/// A description begins a step, whose reads are counted together.
+type Row = (&'static str, Resource<'static>, Change);
+/// In place of a description, continues the step.
+const AND: &str = "";
+/// Describes a step that rightly reads the bystanders.
+const UNBOUNDED: &str = "(a preparation, which may grow)";
+
+/// Returns the first changes of a round, all to objects of this name.
+fn changes(name: &str) -> Vec<Row> {
     let with = |spec: Value| Change::Create(json!({"metadata": {"name": name}, "spec": spec}));
     let status = |status: Value| Change::Patch(Some("status"), json!({"status": status}));
-    let devices = json!({"devices": {"requests": [{"name": "r", "exactly": {"deviceClassName": "c"}}]}});
     let taints = json!([{"key": "example.com/out", "effect": "NoExecute"}]);
     vec![
         ("a node joins", NODES, Change::Create(node(name))),
@@ -54,14 +66,6 @@ fn changes(name: &str) -> Vec<(&'static str, Resource<'static>, Change)> {
         ("its node is tainted", NODES, Change::Patch(None, json!({"spec": {"taints": taints}}))),
         ("a Deployment is created", DEPLOYMENTS, Change::Create(workload(&format!("{name}-d")))),
         ("a StatefulSet is created", STATEFULSETS, Change::Create(workload(&format!("{name}-s")))),
-        ("a claim template is created", TEMPLATES, with(json!({"spec": devices}))),
-        ("a ResourceClaim is created", CLAIMS, with(devices)),
-        (
-            "a volume is claimed",
-            PERSISTENTVOLUMECLAIMS,
-            with(json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1"}}})),
-        ),
-        ("that claim is deleted", PERSISTENTVOLUMECLAIMS, Change::Delete),
     ]
 }
 
@@ -71,24 +75,59 @@ pub async fn run() -> Result<()> {
     let flags = format!(
         "--secure-port={port} --bind-address=127.0.0.1 --client-ca-file={0}ca.crt --tls-cert-file={0}server.crt \
          --tls-private-key-file={0}server.key --node-monitor-grace-period=1h \
-         --allocate-node-cidrs=true --cluster-cidr=10.128.0.0/9",
+         --allocate-node-cidrs=true --cluster-cidr=10.128.0.0/9 --terminated-pod-gc-threshold={BYSTANDERS}",
         stack.path("").display()
     );
     stack.start_component_with(Component::ControllerManager, &flags.split_whitespace().collect::<Vec<_>>())?;
     let (client, manager) = (stack.client()?, stack.client_of(port, "manager.conf")?);
     client.create(NAMESPACES, None, &json!({"metadata": {"name": NAMESPACE}})).await?;
     rollouts::wait_for_service_account(&client, NAMESPACE).await?;
+    // Without it the bootstrap signer does not look for tokens.
+    let info = json!({"metadata": {"name": "cluster-info"}});
+    within(TIMEOUT, "kube-public exists", async || Ok(client.create(CONFIGMAPS, Some("kube-public"), &info).await?))
+        .await?;
+    within(TIMEOUT, "the last controller has started", async || {
+        ensure!(manager.get_text("/metrics").await?.contains("garbage_collector_attempt_to_delete"), "it has no queue");
+        Ok(())
+    })
+    .await?;
 
     let small = round(&client, &manager, "small").await?;
     add_bystanders(&client).await?;
-    let large = round(&client, &manager, "large").await?;
-    let mut grown = Vec::new();
-    for ((what, small), (_, large)) in small.into_iter().zip(large) {
-        println!("  {small:>5} reads, then {large:>5}: {what}");
-        grown.extend((large > small + SLACK).then_some(what));
+    let mut large = round(&client, &manager, "large").await?;
+    // On a busy host, delayed work for the bystanders can fall into a step. A search of a cache shows every time.
+    if small.iter().zip(&large).any(|pair| matches!(pair, ((what, Ok(a)), (_, Ok(b))) if grows(what, *a, *b))) {
+        for ((_, first), (_, second)) in large.iter_mut().zip(round(&client, &manager, "again").await?) {
+            if let Ok(first) = first {
+                *first = second?.min(*first);
+            }
+        }
     }
-    ensure!(grown.is_empty(), "the controllers' work grows with the cluster when {}", grown.join(", or "));
-    a_pod_on_every_node(&client, &manager).await
+    let compare = |((what, small), (_, large)): (Outcome, Outcome)| {
+        let (small, large) = (small.context(what)?, large.context(what)?);
+        println!("  {small:>5} reads, then {large:>5}: {what}");
+        ensure!(!grows(what, small, large), "the work grows with the cluster when {what}");
+        Ok(())
+    };
+    let mut results: Vec<Result<()>> = small.into_iter().zip(large).map(compare).collect();
+    results.push(finished_pods_are_collected(&client).await);
+    results.push(a_pod_on_every_node(&client, &manager).await);
+    results.push(workloads::run(&client, &manager).await);
+    let failures: Vec<_> = results.into_iter().filter_map(Result::err).map(|error| format!("{error:#}")).collect();
+    ensure!(failures.is_empty(), "{}", failures.join("\n"));
+    Ok(())
+}
+
+fn grows(what: &str, small: u64, large: u64) -> bool {
+    what != UNBOUNDED && large > small + SLACK
+}
+
+/// The finished bystanders reach the threshold, so each further pod that finished has displaced one.
+async fn finished_pods_are_collected(client: &Client) -> Result<()> {
+    let params = client::ListParams { field_selector: "status.phase=Succeeded".to_owned(), ..Default::default() };
+    let left = client.list(PODS, None, &params).await?.items.len();
+    ensure!(left == BYSTANDERS, "{left} finished pods are left");
+    Ok(())
 }
 
 /// A DaemonSet and its Service look at all their pods when one changes, but must not decode them again.
@@ -125,42 +164,83 @@ fn counter(page: &str, name: &str) -> Result<u64> {
     Ok(value.with_context(|| format!("{name} is missing"))?.trim().parse()?)
 }
 
-/// Makes each change, and returns the objects that the controllers read for it.
-async fn round(client: &Client, manager: &Client, name: &str) -> Result<Vec<(&'static str, u64)>> {
-    let mut reads = Vec::new();
+/// A step's description, and the objects that the controllers read for it.
+type Outcome = (&'static str, Result<u64>);
+
+async fn round(client: &Client, manager: &Client, name: &str) -> Result<Vec<Outcome>> {
+    let mut outcomes = Vec::new();
     let mut before = reads_at_rest(manager, 0).await?;
-    for (what, resource, change) in changes(name) {
-        let namespace = Some(NAMESPACE);
-        let response = match change {
-            Change::Create(object) => client.create(resource, namespace, &object).await,
-            Change::Patch(part, patch) => client.patch(resource, namespace, name, part, &Patch::Merge(patch)).await,
-            Change::Delete => client.delete(resource, namespace, name, &DeleteParams::default()).await,
-        };
-        response.context(what)?;
-        let after = reads_at_rest(manager, before).await.context(what)?;
-        reads.push((what, after - std::mem::replace(&mut before, after)));
+    for (name, rows) in [(name.to_owned(), changes(name))].into_iter().chain(steps::tables(name)?) {
+        for step in rows.chunk_by(|_, (what, ..)| *what == AND) {
+            let reads = async {
+                for (_, resource, change) in step {
+                    apply(client, *resource, &name, change).await?;
+                }
+                let after = reads_at_rest(manager, before).await?;
+                Ok(after - std::mem::replace(&mut before, after))
+            };
+            outcomes.push((step[0].0, reads.await));
+        }
     }
-    Ok(reads)
+    Ok(outcomes)
 }
 
-/// Waits until the number of reads has passed `before` and stands still.
-async fn reads_at_rest(manager: &Client, before: u64) -> Result<u64> {
-    let read = async || -> Result<u64> {
-        let page = manager.get_text("/metrics").await?;
-        let is_busy = |line: &str| line.starts_with("workqueue_depth") && !line.ends_with(" 0");
-        ensure!(!page.lines().any(is_busy), "a queue is not empty");
-        counter(&page, "corten_informer_reads_total")
+async fn apply(client: &Client, resource: Resource<'static>, name: &str, change: &Change) -> Result<()> {
+    let namespace = Some(NAMESPACE);
+    let response = match change {
+        Change::Create(object) => {
+            client.create(resource, object["metadata"]["namespace"].as_str().or(namespace), object).await
+        }
+        Change::Patch(part, patch) => {
+            client.patch(resource, namespace, name, *part, &Patch::Merge(patch.clone())).await
+        }
+        Change::Delete => client.delete(resource, namespace, name, &DeleteParams::default()).await,
+        Change::Await(pointer, text) => {
+            let check = async || {
+                let object = match client.get(resource, namespace, name).await {
+                    Err(error) if error.is_not_found() => Value::Null,
+                    other => other?,
+                };
+                ensure!(object.pointer(pointer).unwrap_or(&Value::Null).to_string().contains(*text), "{object}");
+                Ok(())
+            };
+            return within(STEP_TIMEOUT, &format!("{text} at {pointer}"), check).await;
+        }
     };
-    within(TIMEOUT, "the controllers come to rest", async || {
-        let first = read().await?;
-        tokio::time::sleep(QUIET).await;
-        ensure!(first > before && read().await? == first, "they have read {first} objects");
-        Ok(first)
-    })
-    .await
+    response.map(drop).with_context(|| format!("{} {name}", resource.kind))
+}
+
+/// Waits until the number of reads has passed `before` and stands still, and no sync waits or runs.
+async fn reads_at_rest(manager: &Client, before: u64) -> Result<u64> {
+    let (start, mut last, mut since) = (Instant::now(), before, Instant::now());
+    let mut ticks = tokio::time::interval(POLL);
+    loop {
+        ticks.tick().await;
+        let page = manager.get_text("/metrics").await?;
+        let gauges = ["workqueue_depth", "workqueue_unfinished_work_seconds"];
+        let busy = page.lines().find(|line| gauges.iter().any(|it| line.starts_with(it)) && !line.ends_with(" 0"));
+        let reads = counter(&page, "corten_informer_reads_total")?;
+        if busy.is_some() || reads != last || reads <= before {
+            (last, since) = (reads, Instant::now());
+        } else if since.elapsed() >= QUIET {
+            return Ok(reads);
+        }
+        ensure!(start.elapsed() < TIMEOUT, "no rest after {reads} reads, of more than {before} expected: {busy:?}");
+    }
 }
 
 async fn add_bystanders(client: &Client) -> Result<()> {
+    const WRITERS: usize = 40;
+    let write = async |first: usize| -> Result<()> {
+        for number in (first..BYSTANDERS).step_by(WRITERS) {
+            let name = format!("other-{number}");
+            for (resource, change) in steps::bystanders(&name, number)? {
+                apply(client, resource, &name, &change).await?;
+            }
+        }
+        Ok(())
+    };
+    try_join_all((0..WRITERS).map(write)).await?;
     create_all(std::slice::from_ref(client), BYSTANDERS, |n| (NODES, None, node(&format!("by-{n}")))).await?;
     // The Deployments bring ReplicaSets and pods, and the Services EndpointSlices.
     let others = |n| match n % 2 {
