@@ -76,8 +76,15 @@ impl Caches {
         let (sender, events) = mpsc::unbounded_channel();
         let referents = Referents::new(kubeconfig);
         let mut caches = Caches { client, kinds: BTreeMap::new(), definitions: Vec::new(), referents, sender, events };
-        for resource in [resource::NAMESPACES, resource::SERVICES, resource::ENDPOINTSLICES, INGRESSES] {
-            let watched = caches.watch(&caches.client, resource, trim::params(resource));
+        // A watch is shared only if it is asked for in the same form as by the node's other services.
+        let shared = caches.client.with_watch_proxy();
+        for (client, resource) in [
+            (shared.with_node_view(), resource::SERVICES),
+            (shared.with_node_view(), resource::ENDPOINTSLICES),
+            (shared, resource::NAMESPACES),
+            (caches.client.clone(), INGRESSES),
+        ] {
+            let watched = caches.watch(&client, resource, trim::params(resource));
             caches.kinds.insert(resource.kind, watched);
         }
         for resource in GATEWAY_API {

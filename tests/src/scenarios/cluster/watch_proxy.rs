@@ -13,9 +13,12 @@ const CLUSTER: &str = "e2ewatches";
 const NODES: usize = 2;
 /// The watches of the controller manager and the scheduler.
 const CONTROL_PLANE: [(&str, usize); 2] = [("endpointslices", 1), ("pods", 2)];
+/// A gateway watches the definition of each kind of Gateway API by itself, which shows that it has started.
+const DEFINITIONS: usize = 6;
 
 pub fn run(context: &Context) -> Result<()> {
     context.on_cluster(CLUSTER, Size { control_planes: 1, workers: 1 }, |cluster| {
+        cluster.patch_configs(&json!({"cluster": {"gateway": {"enabled": true}}}))?;
         up::boot(&cluster.cluster, &cluster.artifacts, Instant::now())?;
         let pods = Pods::start(cluster, &[DIRECT])?;
         let worker = &cluster.cluster.nodes[1];
@@ -58,6 +61,8 @@ fn reads_immutable_objects_once(pods: &Pods<'_>, node: &Node) -> Result<()> {
 
 fn has_one_watch_per_node(cluster: &Context) -> Result<()> {
     cluster.eventually("one watch for each node", || {
+        let found = watches(cluster, "customresourcedefinitions", "resource")?;
+        ensure!(found >= NODES * DEFINITIONS, "the gateways have only {found} watches of definitions");
         for (resource, others) in CONTROL_PLANE {
             let found = watches(cluster, resource, "cluster")?;
             ensure!(found == others + NODES, "{found} watches of {resource}");
