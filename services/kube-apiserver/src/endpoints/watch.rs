@@ -160,7 +160,8 @@ pub async fn watch(call: Call, target: Target, request: Request) -> Result<Respo
     // As upstream, kubelets' per-node pod watches do not add to the cost of writes. Most writes change no view.
     let counted = options.selection.exact("spec.nodeName").is_none() && view.is_none();
     let name = options.selection.single_name().unwrap_or_default();
-    let watching = counted.then(|| call.state.watchers.register(&target.res.gvr, &target.namespace, name));
+    let watching =
+        counted.then(|| call.state.watchers.register(&target.res.gvr, &target.namespace, name, beat.is_some()));
     let watcher = Watcher {
         _watching: watching,
         _running: call.state.metrics.begin(Labels::of(&call.state.storage.registry(), call.attributes(), false)),
@@ -305,6 +306,15 @@ fn pause(watchers: usize, threads: usize) -> Option<Duration> {
     (needed >= *PAUSES.start()).then(|| periods.last()).flatten()
 }
 
+/// Returns the number of watchers of one scope from which on nodes get a [`pause`].
+pub fn batched_from() -> usize {
+    threads() * (PAUSES.start().as_micros() / PAUSE_PER_WATCHER.as_micros()) as usize
+}
+
+fn threads() -> usize {
+    tokio::runtime::Handle::current().metrics().num_workers()
+}
+
 struct Watcher {
     _watching: Option<WatchGuard>,
     _running: LongRunningGuard,
@@ -382,8 +392,7 @@ impl Watcher {
             let chunks = self.encode(&batch);
             // Also after events that it does not see, such as most updates of Nodes: they too wake all nodes.
             if let Some(beat) = self.beat.filter(|_| !batch.more && !batch.events.is_empty()) {
-                let threads = tokio::runtime::Handle::current().metrics().num_workers();
-                self.paused_until = pause(batch.watchers, threads).map(|period| beat.next(period));
+                self.paused_until = pause(batch.watchers, threads()).map(|period| beat.next(period));
             }
             if !chunks.is_empty() {
                 return Some(chunks);
@@ -529,6 +538,11 @@ fn supports_protobuf(target: &Target) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn writes_are_charged_less_from_where_pauses_begin() {
+        assert!(pause(batched_from() - 1, threads()).is_none() && pause(batched_from(), threads()).is_some());
+    }
 
     #[test]
     fn only_a_crowd_of_watchers_is_paced() {

@@ -308,7 +308,8 @@ fn work(call: &Call) -> Work {
         return Work::Plain;
     };
     if writes {
-        return Work::Write(call.state.watchers.interested(&res.gvr, &a.namespace, &a.name));
+        let batched_from = endpoints::watch::batched_from();
+        return Work::Write(call.state.watchers.interested(&res.gvr, &a.namespace, &a.name, batched_from));
     }
     let Some(stats) = call.state.storage.stats(res) else { return Work::Plain };
     let version = query.get("resourceVersion");
