@@ -1,8 +1,6 @@
 use serde_json::{Value, json};
 
-use super::{escalation, service_account, tolerations};
-use crate::authz::rbac::Rule;
-use api_resources::strategy::tree::items;
+use super::{service_account, tolerations};
 
 #[test]
 fn pods_get_a_token_where_the_field_expects_it() {
@@ -56,59 +54,4 @@ fn tolerations_are_added_once() {
     let mut all = json!({"spec": {"tolerations": [{"operator": "Exists"}]}});
     tolerations::apply(&mut all, [30, 300]);
     assert_eq!(all["spec"]["tolerations"].as_array().map(Vec::len), Some(1));
-}
-
-/// Parses the rules of a role.
-fn rules(role: &Value) -> Vec<Rule> {
-    items(role, &["rules"]).iter().map(Rule::from_object).collect()
-}
-
-#[test]
-fn privilege_escalation_is_denied() {
-    let rule = |verbs: Value, groups: Value, resources: Value, names: Value| json!({"verbs": verbs, "apiGroups": groups, "resources": resources, "resourceNames": names});
-    let own = rules(&json!({"rules": [
-        rule(json!(["get", "list"]), json!([""]), json!(["pods", "*/status"]), json!([])),
-        rule(json!(["get"]), json!([""]), json!(["secrets"]), json!(["a"])),
-        rule(json!(["get"]), json!([""]), json!(["secrets"]), json!(["b"])),
-        {"verbs": ["get"], "nonResourceURLs": ["/healthz/*"]}]}));
-    let table = [
-        (rule(json!(["get"]), json!([""]), json!(["pods"]), json!([])), true),
-        (rule(json!(["get"]), json!([""]), json!(["pods"]), json!(["x"])), true),
-        (rule(json!(["get", "delete"]), json!([""]), json!(["pods"]), json!([])), false),
-        (rule(json!(["get"]), json!(["apps"]), json!(["pods"]), json!([])), false),
-        (rule(json!(["get"]), json!([""]), json!(["nodes/status"]), json!([])), true),
-        (rule(json!(["get"]), json!([""]), json!(["pods/log"]), json!([])), false),
-        (rule(json!(["*"]), json!([""]), json!(["pods"]), json!([])), false),
-        (rule(json!(["get"]), json!([""]), json!(["secrets"]), json!([])), false),
-        (rule(json!(["get"]), json!([""]), json!(["secrets"]), json!(["a", "b"])), true),
-        (rule(json!(["get"]), json!([""]), json!(["secrets"]), json!(["a", "c"])), false),
-        (json!({"verbs": ["get"], "nonResourceURLs": ["/healthz/x"]}), true),
-        (json!({"verbs": ["get"], "nonResourceURLs": ["/metrics"]}), false),
-    ];
-    for (requested, ok) in table {
-        let missing = escalation::uncovered_rules(&own, &rules(&json!({"rules": [requested]})));
-        assert_eq!(missing.is_empty(), ok, "{requested}: {missing:?}");
-    }
-}
-
-#[test]
-fn missing_permissions_are_compacted() {
-    let requested = rules(&json!({"rules": [
-        {"verbs": ["get", "list"], "apiGroups": [""], "resources": ["pods", "bindings"]},
-        {"verbs": ["watch"], "apiGroups": [""], "resources": ["bindings"]},
-        {"verbs": ["get"], "apiGroups": [""], "resources": ["secrets"], "resourceNames": ["a", "b"]},
-        {"verbs": ["get", "put"], "nonResourceURLs": ["/x"]}]}));
-    let own = rules(&json!({"rules": [
-        {"verbs": ["get"], "apiGroups": [""], "resources": ["pods"]},
-        {"verbs": ["get"], "apiGroups": [""], "resources": ["secrets"], "resourceNames": ["a"]}]}));
-    let texts: Vec<String> =
-        escalation::compact(escalation::uncovered_rules(&own, &requested)).iter().map(ToString::to_string).collect();
-    let want = [
-        r#"{APIGroups:[""], Resources:["pods"], Verbs:["list"]}"#,
-        r#"{APIGroups:[""], Resources:["bindings"], Verbs:["get" "list" "watch"]}"#,
-        r#"{APIGroups:[""], Resources:["secrets"], ResourceNames:["b"], Verbs:["get"]}"#,
-        r#"{NonResourceURLs:["/x"], Verbs:["get"]}"#,
-        r#"{NonResourceURLs:["/x"], Verbs:["put"]}"#,
-    ];
-    assert_eq!(texts, want);
 }

@@ -2,8 +2,9 @@
 //! [`gateway`] adds the certificates of Ingresses and Gateways.
 //!
 //! Those modules are pure; this one feeds them from the watch caches. [`reviews`] serves the review APIs,
-//! and [`impersonate`] decides whom a caller may act as.
+//! and [`impersonate`] decides whom a caller may act as. [`coverage`] tells what a caller may grant.
 
+pub mod coverage;
 pub mod gateway;
 pub mod impersonate;
 pub mod node;
@@ -18,9 +19,8 @@ use crate::storage::{Cacher, Storage, Stored};
 use crate::user::UserInfo;
 use api_resources::errors::ApiError;
 use apimachinery::field_mask::WITHOUT_MANAGED_FIELDS;
-use arc_swap::ArcSwap;
 use node_identity::NodeIdentity;
-use parking_lot::Mutex;
+use parking_lot::{RwLock, RwLockWriteGuard};
 use serde_json::Value;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -39,15 +39,14 @@ impl Decision {
     }
 }
 
-/// Union of the authorizers. Its RBAC rules are rebuilt when a role or binding changes.
+/// Union of the authorizers.
 pub struct Authorizer {
     node: bool,
     gateway: bool,
+    /// In the order of [`rbac::Kind::ALL`].
     caches: Option<[Arc<Cacher>; 4]>,
     storage: Storage,
-    rules: ArcSwap<(Vec<u64>, rbac::Rules)>,
-    /// Held while the rules are rebuilt, which all requests would otherwise do at once.
-    rebuilding: Mutex<()>,
+    rules: RwLock<rbac::Rules>,
     /// True once the caches contain the default roles and bindings.
     ready: watch::Sender<bool>,
 }
@@ -61,8 +60,7 @@ impl Authorizer {
             _ => None,
         };
         let node = modes.iter().any(|m| m == "Node");
-        let (rules, rebuilding) = Default::default();
-        Self { node, gateway, caches, storage, rules, rebuilding, ready: watch::Sender::new(false) }
+        Self { node, gateway, caches, storage, rules: RwLock::default(), ready: watch::Sender::new(false) }
     }
 
     /// Waits until all caches that authorization reads have synced.
@@ -108,24 +106,20 @@ impl Authorizer {
         let _ = self.ready.subscribe().wait_for(|ready| *ready).await;
     }
 
-    /// Returns the current RBAC rules, rebuilding them if a cache has changed.
-    pub fn rules(&self) -> Arc<(Vec<u64>, rbac::Rules)> {
-        let Some(caches) = &self.caches else { return self.rules.load_full() };
-        let cursors = || caches.iter().map(|c| c.end_cursor());
-        let current = || Some(self.rules.load_full()).filter(|rules| rules.0.iter().copied().eq(cursors()));
-        if let Some(rules) = current() {
-            return rules;
+    /// Returns the user's roles, with every change that the caches had when the call began.
+    pub fn grants(&self, user: &UserInfo, namespace: &str) -> rbac::Grants {
+        let caches = || rbac::Kind::ALL.into_iter().zip(self.caches.iter().flatten());
+        let mut rules = self.rules.read();
+        if caches().any(|(kind, cache)| rules.cursor(kind) != cache.end_cursor()) {
+            drop(rules);
+            let mut stale = self.rules.write();
+            for (kind, cache) in caches() {
+                let delta = cache.delta(stale.cursor(kind));
+                stale.apply(kind, delta);
+            }
+            rules = RwLockWriteGuard::downgrade(stale);
         }
-        let _rebuilding = self.rebuilding.lock();
-        if let Some(rules) = current() {
-            return rules;
-        }
-        let now = cursors().collect();
-        let objects: Vec<Vec<Value>> =
-            caches.iter().map(|c| c.snapshot("").0.iter().map(|s| s.object()).collect()).collect();
-        let built = Arc::new((now, rbac::Rules::build(&objects[0], &objects[1], &objects[2], &objects[3])));
-        self.rules.store(built.clone());
-        built
+        rules.grants(user, namespace)
     }
 
     /// Lists the cached objects of a resource, in any version. A new cache is empty, which allows less.
@@ -164,13 +158,12 @@ impl Authorizer {
             },
             None => String::new(),
         };
-        let rules = self.rules();
-        match rules.1.find(user, attributes) {
+        let grants = self.grants(user, &attributes.namespace);
+        match grants.find(user, attributes) {
             Some(reason) => Decision::Allow(reason),
             // One line for each authorizer that gave a reason.
             None => {
-                let unresolved = rules.1.unresolved(user, &attributes.namespace);
-                let reasons = [node_reason, unresolved].into_iter().filter(|reason| !reason.is_empty());
+                let reasons = [node_reason, grants.unresolved()].into_iter().filter(|reason| !reason.is_empty());
                 Decision::Deny(reasons.collect::<Vec<_>>().join("\n"))
             }
         }

@@ -1,7 +1,7 @@
 //! Token, access and rules reviews, which are evaluated and never stored.
 
 use super::node_identity::NodeIdentity;
-use super::rbac::Rule;
+use super::rbac::{Resolved, Rule};
 use super::{Authorizer, Decision, review_validation};
 use crate::authn::{Authenticator, bearer};
 use crate::request_info::Attributes;
@@ -115,16 +115,19 @@ fn rules_review(reviewer: &Reviewer<'_>, spec: &Value) -> Result<Value, ApiError
     if namespace.is_empty() {
         return Err(ApiError::bad_request("no namespace on request"));
     }
-    let mut all = reviewer.authorizer.rules().1.all_for(reviewer.user, &namespace);
+    let grants = reviewer.authorizer.grants(reviewer.user, &namespace);
+    let everything = Rule::everything();
+    let Resolved { mut rules, incomplete } = grants.resolve();
     if reviewer.user.in_group("system:masters") {
-        let any = || vec!["*".to_string()];
-        all.push(Rule { verbs: any(), api_groups: any(), resources: any(), ..Rule::default() });
-        all.push(Rule { verbs: any(), non_resource_urls: any(), ..Rule::default() });
+        rules.extend(&everything);
     }
-    let (paths, resources): (Vec<Rule>, Vec<Rule>) = all.into_iter().partition(|r| !r.non_resource_urls.is_empty());
-    let values = |rules: Vec<Rule>| rules.iter().map(Rule::to_object).collect::<Vec<_>>();
+    let (paths, resources): (Vec<&Rule>, Vec<&Rule>) = rules.into_iter().partition(|r| !r.non_resource_urls.is_empty());
+    let values = |rules: Vec<&Rule>| rules.into_iter().map(Rule::to_object).collect::<Vec<_>>();
     let mut status =
-        json!({"resourceRules": values(resources), "nonResourceRules": values(paths), "incomplete": false});
+        json!({"resourceRules": values(resources), "nonResourceRules": values(paths), "incomplete": incomplete});
+    if incomplete {
+        status["evaluationError"] = json!("the user's roles are too large to list in full");
+    }
     if reviewer.authorizer.node && NodeIdentity::of(reviewer.user).is_some() {
         status["incomplete"] = json!(true);
         status["evaluationError"] = json!("node authorizer does not support user rule resolution");

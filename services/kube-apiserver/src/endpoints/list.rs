@@ -1,9 +1,10 @@
 //! GET of a collection: from the watch cache, or from the store at a version that the cache's history does not cover.
 
 use super::encode::{self, ListMeta};
-use super::pagination::{self, ContinueToken, LATEST, Page};
+use super::pagination::{self, ContinueToken, Page};
 use super::{Target, read};
 use crate::context::Call;
+use crate::storage::cache::Listing;
 use crate::storage::scope::Scope;
 use crate::storage::selection::Selection;
 use crate::storage::{self, Cacher, StoreError, Stored};
@@ -113,8 +114,7 @@ pub async fn read(
 ) -> Result<(Vec<Arc<Stored>>, ListMeta), ApiError> {
     match (&options.token, options.at) {
         (Some(token), _) => {
-            let revision = if token.rv == LATEST { 0 } else { token.rv };
-            let page = at_revision(call, target, options, &token.start, revision).await;
+            let page = at_revision(call, target, options, &token.start, token.rv.max(0)).await;
             page.map_err(|e| if e.code() == 410 { pagination::expired(token) } else { e })
         }
         (None, VersionMatch::MostRecent | VersionMatch::NotOlderThan(_)) if !storage::is_cached(&target.res) => {
@@ -210,24 +210,41 @@ fn cached_page(
     (start, revision): (&str, Option<i64>),
     limit: usize,
 ) -> Option<(Vec<Arc<Stored>>, ListMeta)> {
-    let selection = &options.selection;
-    let scope = Scope::of(&target.res, &target.namespace, selection);
-    // One more shows whether another page follows. Selectors can be costly, and must not run under the cache's lock.
-    let wanted = if limit > 0 && selection.is_everything() { limit.saturating_add(1) } else { usize::MAX };
-    let mut listing = cacher.list(&scope, &format!("{}{start}", namespace_prefix(target)), revision, wanted)?;
-    if limit == 0 || listing.objects.len() <= limit {
-        if !selection.is_everything() {
-            listing.objects.retain(|object| selection.matches(object));
+    let scope = Scope::of(&target.res, &target.namespace, &options.selection);
+    let prefix = namespace_prefix(target);
+    let list = |start: &str, wanted, count| cacher.list(&scope, &format!("{prefix}{start}"), revision, wanted, count);
+    if limit == 0 {
+        let mut listing = list(start, usize::MAX, false)?;
+        if !options.selection.is_everything() {
+            listing.objects.retain(|object| options.selection.matches(object));
         }
         return Some((listing.objects, ListMeta { revision: listing.revision, ..ListMeta::default() }));
     }
-    let mut page = Page::new(limit);
-    for object in listing.objects {
-        if !page.offer(|| relative(target, &object), object.clone(), selection.matches(&object)) {
-            break;
+    fill_page(options, list, |object| relative(target, object))
+}
+
+/// Fills a page of limited size. `list` takes the start, limit and count of [`Cacher::list`].
+fn fill_page(
+    options: &ListOptions,
+    mut list: impl FnMut(&str, usize, bool) -> Option<Listing>,
+    key: impl Fn(&Stored) -> String,
+) -> Option<(Vec<Arc<Stored>>, ListMeta)> {
+    let ListOptions { selection, limit, token, .. } = options;
+    let known = token.as_ref().and_then(|token| token.remaining);
+    let mut start = token.as_ref().map(|token| token.start.clone()).unwrap_or_default();
+    // One more shows whether another page follows. Selectors can be costly, and must not run under the cache's lock,
+    // so they get growing chunks; or all at once, if no token keeps the chunks at one revision.
+    let mut wanted = if token.is_some() || selection.is_everything() { limit.saturating_add(1) } else { usize::MAX };
+    let mut page = Page::new(*limit);
+    loop {
+        let Listing { objects, total, revision } = list(&start, wanted, known.is_none() && selection.is_everything())?;
+        let has_room = objects.iter().all(|it| page.offer(|| key(it), it.clone(), selection.matches(it)));
+        match objects.last() {
+            Some(last) if has_room && objects.len() == wanted => start = format!("{}\0", key(last)),
+            _ => return Some(finish(page, options, revision, known.or_else(|| total?.try_into().ok()))),
         }
+        wanted = wanted.saturating_mul(2);
     }
-    Some(finish(page, options, listing.revision, i64::try_from(listing.total).unwrap_or(i64::MAX)))
 }
 
 /// The key of an object below its collection's prefix.
@@ -236,12 +253,18 @@ fn relative(target: &Target, object: &Stored) -> String {
     key.strip_prefix(&namespace_prefix(target)).map(str::to_string).unwrap_or(key)
 }
 
-fn finish(page: Page<Arc<Stored>>, options: &ListOptions, revision: i64, total: i64) -> (Vec<Arc<Stored>>, ListMeta) {
+/// `total` counts the page and all that follows. It may come from a forged token.
+fn finish(
+    page: Page<Arc<Stored>>,
+    options: &ListOptions,
+    revision: i64,
+    total: Option<i64>,
+) -> (Vec<Arc<Stored>>, ListMeta) {
     let mut meta = ListMeta { revision, ..ListMeta::default() };
     if page.more {
-        meta.continue_token = ContinueToken::after(&page.last, revision).encode();
-        let left = total - i64::try_from(page.items.len()).unwrap_or(i64::MAX);
-        meta.remaining = options.selection.is_everything().then_some(left);
+        let left = total.and_then(|total| total.checked_sub_unsigned(page.items.len() as u64));
+        meta.remaining = left.filter(|left| *left > 0 && options.selection.is_everything());
+        meta.continue_token = ContinueToken::after(&page.last, revision, meta.remaining).encode();
     }
     (page.items, meta)
 }
@@ -260,7 +283,8 @@ async fn from_store(
     let mut revision = revision;
     let mut total = None;
     let mut page = Page::new(options.limit);
-    let chunk = if options.limit == 0 { CHUNK } else { CHUNK.min(i64::try_from(options.limit).unwrap_or(CHUNK) + 1) };
+    let chunk =
+        if options.limit == 0 { CHUNK } else { i64::try_from(options.limit).unwrap_or(CHUNK).min(CHUNK - 1) + 1 };
     loop {
         let read = match store.timed("list", &target.res, store.page(&prefix, &start, chunk, revision)).await {
             Err(StoreError::FutureRevision) => {
@@ -294,12 +318,14 @@ async fn from_store(
             _ => break,
         }
     }
-    Ok(finish(page, options, revision, total.unwrap_or(0)))
+    Ok(finish(page, options, revision, total))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::storage::{cache::Cache, codec};
+    use serde_json::json;
 
     #[test]
     fn versions() {
@@ -319,6 +345,56 @@ mod tests {
         ];
         for ((v, m, limited, continued), want) in table {
             assert_eq!(version_match(v, m, limited, continued).ok(), want, "{v:?} {m:?} {limited} {continued}");
+        }
+    }
+
+    /// Pages through 100 Nodes, every other of them odd. Returns their names, each `remainingItemCount`, and the
+    /// number of objects that were copied or counted.
+    fn read_pages(labels: &str, limit: usize, token: Option<ContinueToken>) -> (Vec<String>, Vec<Option<i64>>, usize) {
+        let res = crate::testing::lookup("", "v1", "nodes").expect("a built-in resource");
+        let node = |n: i32| json!({"metadata": {"name": format!("{n:02}"), "labels": {"odd": (n % 2).to_string()}}});
+        let mut cache = Cache::default();
+        cache.reset((0..100).map(|n| (format!("{n:02}"), Arc::new(codec::encode(res, node(n), 1)))), 1);
+        let selection = Selection::parse(res, labels, "").expect("valid");
+        let mut options = ListOptions { selection, limit, token, at: VersionMatch::MostRecent };
+        let (mut names, mut remaining, mut visited) = (Vec::new(), Vec::new(), 0);
+        loop {
+            let list = |start: &str, wanted, count| {
+                let listing = cache.list(&Scope::All, start, Some(1), wanted, count);
+                listing.inspect(|listing| visited += listing.objects.len() + listing.total.unwrap_or(0))
+            };
+            let (items, meta) = fill_page(&options, list, |node| node.name.clone()).expect("in the history");
+            names.extend(items.iter().map(|node| node.name.clone()));
+            remaining.push(meta.remaining);
+            if meta.continue_token.is_empty() {
+                return (names, remaining, visited);
+            }
+            options.token = Some(ContinueToken::decode(&meta.continue_token).expect("valid"));
+        }
+    }
+
+    #[test]
+    fn only_the_first_page_visits_all_objects() {
+        for (labels, step) in [("", 1), ("odd=0", 2)] {
+            let (names, remaining, visited) = read_pages(labels, 5, None);
+            assert_eq!(names, (0..100).step_by(step).map(|n| format!("{n:02}")).collect::<Vec<_>>());
+            let expected = (1..20).rev().map(|pages| pages * 5).filter(|_| labels.is_empty());
+            assert_eq!(remaining.into_iter().flatten().collect::<Vec<_>>(), expected.collect::<Vec<i64>>());
+            assert!(visited < 300, "{labels:?}: {visited}");
+        }
+    }
+
+    #[test]
+    fn a_missing_or_forged_count_changes_no_page() {
+        let table = [
+            (None, [Some(50), Some(10), None]),
+            (Some(i64::MIN), [None, Some(10), None]),
+            (Some(1), [None, Some(10), None]),
+            (Some(i64::MAX), [Some(i64::MAX - 40), Some(i64::MAX - 80), None]),
+        ];
+        for (count, expected) in table {
+            let (names, remaining, _) = read_pages("", 40, Some(ContinueToken::after("09", 1, count)));
+            assert_eq!((names.len(), remaining), (90, expected.to_vec()));
         }
     }
 }

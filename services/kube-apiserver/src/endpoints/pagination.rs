@@ -6,25 +6,30 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::{Deserialize, Serialize};
 
 /// A decoded continue token.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct ContinueToken {
     /// Version of the token format.
     v: String,
-    /// Revision that all pages are read at, or [`LATEST`].
+    /// Revision that all pages are read at; negative for the latest.
     pub rv: i64,
     /// The first key of the page, below the list's prefix.
     pub start: String,
+    /// The number of objects from `start` on at `rv`, which saves counting them again. Upstream ignores this field.
+    /// A client can forge it, so it must decide nothing but that client's `remainingItemCount`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub remaining: Option<i64>,
 }
 
 const VERSION: &str = "meta.k8s.io/v1";
 
 /// Continues at the latest revision, after the original one was compacted.
-pub const LATEST: i64 = -1;
+const LATEST: i64 = -1;
 
 impl ContinueToken {
     /// Creates a token for the keys after `last`.
-    pub fn after(last: &str, rv: i64) -> Self {
-        Self { v: VERSION.into(), rv, start: format!("{last}\0") }
+    pub fn after(last: &str, rv: i64, remaining: Option<i64>) -> Self {
+        Self { v: VERSION.into(), rv, start: format!("{last}\0"), remaining }
     }
 
     pub fn encode(&self) -> String {
@@ -32,13 +37,21 @@ impl ContinueToken {
     }
 
     pub fn decode(text: &str) -> Result<Self, ApiError> {
-        let bad = || ApiError::bad_request("invalid continue token: continue key is not valid");
-        let bytes = URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).map_err(|_| bad())?;
-        let token: ContinueToken = serde_json::from_slice(&bytes).map_err(|_| bad())?;
-        if token.v != VERSION || token.start.is_empty() || token.start.starts_with('/') || token.rv < LATEST {
-            Err(bad())
+        let bad =
+            |why: String| ApiError::bad_request(format!("invalid continue token: continue key is not valid: {why}"));
+        let bytes = URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).map_err(|e| bad(e.to_string()))?;
+        let token: ContinueToken = serde_json::from_slice(&bytes).map_err(|e| bad(e.to_string()))?;
+        let start = token.start.strip_prefix('/').unwrap_or(&token.start).to_owned();
+        if token.v != VERSION {
+            Err(bad(format!("server does not recognize this encoded version {}", token.v)))
+        } else if token.rv == 0 {
+            Err(bad(format!("incorrect encoded start resourceVersion (version {VERSION})")))
+        } else if token.start.is_empty() {
+            Err(bad(format!("encoded start key empty (version {VERSION})")))
+        } else if !start.is_empty() && start.split('/').any(|part| matches!(part, "" | "." | "..")) {
+            Err(bad(token.start))
         } else {
-            Ok(token)
+            Ok(Self { start, ..token })
         }
     }
 }
@@ -50,7 +63,7 @@ pub fn expired(token: &ContinueToken) -> ApiError {
          or use the continue token in this response to retrieve the remainder of the results. Continuing with the provided token results in an \
          inconsistent list - objects that were created, modified, or deleted between the time the first chunk was returned and now may show up in the list.",
     );
-    error.0.continue_token = Some(ContinueToken { rv: LATEST, ..token.clone() }.encode());
+    error.0.continue_token = Some(ContinueToken { rv: LATEST, remaining: None, ..token.clone() }.encode());
     error
 }
 
@@ -91,13 +104,34 @@ mod tests {
 
     #[test]
     fn continue_tokens_round_trip() {
-        let token = ContinueToken::after("ns/name", 7);
+        let token = ContinueToken::after("ns/name", 7, Some(3));
         assert_eq!(ContinueToken::decode(&token.encode()), Ok(token.clone()));
-        for bad in ["", "x", "e30", &URL_SAFE_NO_PAD.encode(r#"{"v":"meta.k8s.io/v1","rv":1,"start":"/etc"}"#)] {
+        for bad in ["", "x", "e30"] {
             assert!(ContinueToken::decode(bad).is_err(), "{bad}");
         }
         let fresh = expired(&token).0.continue_token.expect("a token");
-        assert_eq!(ContinueToken::decode(&fresh).map(|t| (t.rv, t.start)), Ok((LATEST, "ns/name\0".to_string())));
+        assert_eq!(ContinueToken::decode(&fresh), Ok(ContinueToken::after("ns/name", LATEST, None)));
+    }
+
+    #[test]
+    fn forged_tokens_get_upstreams_errors() {
+        let table = [
+            ("v2", 1, "a", Err("server does not recognize this encoded version v2")),
+            (VERSION, 0, "a", Err("incorrect encoded start resourceVersion (version meta.k8s.io/v1)")),
+            (VERSION, 1, "", Err("encoded start key empty (version meta.k8s.io/v1)")),
+            (VERSION, 1, "../a", Err("../a")),
+            (VERSION, 1, "a/./b", Err("a/./b")),
+            (VERSION, 1, "//a", Err("//a")),
+            (VERSION, 1, "a/", Err("a/")),
+            (VERSION, 1, "/a", Ok("a")),
+            (VERSION, i64::MIN, "a/..b", Ok("a/..b")),
+        ];
+        for (v, rv, start, want) in table {
+            let text = ContinueToken { v: v.into(), rv, start: start.into(), remaining: None }.encode();
+            let want = want.map_err(|why| format!("invalid continue token: continue key is not valid: {why}"));
+            let found = ContinueToken::decode(&text).map(|token| token.start);
+            assert_eq!(found, want.map(str::to_owned).map_err(ApiError::bad_request));
+        }
     }
 
     #[test]

@@ -186,9 +186,16 @@ pub struct TooOld;
 #[derive(Debug)]
 pub struct Listing {
     pub objects: Vec<Arc<Stored>>,
-    /// Their number without a limit.
-    pub total: usize,
+    /// Their number without a limit, if it was asked for.
+    pub total: Option<usize>,
     pub revision: i64,
+}
+
+/// What brings a copy of the cache up to date.
+pub enum Delta {
+    Events(Vec<Arc<Event>>),
+    /// All objects, because the history does not reach back far enough.
+    Replaced(Vec<Arc<Stored>>),
 }
 
 /// Orders objects by their keys, without a copy of those.
@@ -428,31 +435,48 @@ impl Cache {
         }
     }
 
-    /// Returns up to `limit` of [`Self::objects`] as they were at `revision`, or are now.
+    /// Returns up to `limit` of [`Self::objects`] as they were at `revision`, or are now. To `count` the others
+    /// takes a visit to each.
     ///
     /// The history gives what upstream keeps snapshots for: an object is either unchanged since then, or its state is
     /// the `previous` of a later event. `None` if the history does not cover the revision.
-    pub fn list(&self, scope: &Scope, start: &str, revision: Option<i64>, limit: usize) -> Option<Listing> {
+    pub fn list(
+        &self,
+        scope: &Scope,
+        start: &str,
+        revision: Option<i64>,
+        limit: usize,
+        count: bool,
+    ) -> Option<Listing> {
         let revision = revision.unwrap_or(self.revision);
         if !(self.floor..=self.revision).contains(&revision) {
             return None;
         }
         let is_listed = |object: &&Arc<Stored>| scope.contains(object) && key_of(object).ge(start.bytes());
         let later = self.history.range(self.history.partition_point(|event| event.revision <= revision)..);
-        let added = later.clone().filter_map(|event| event.object.as_ref()).filter(is_listed).count();
+        let added = later.clone().filter_map(|event| event.object.as_ref()).filter(is_listed);
         let replaced: Vec<_> = later.filter_map(|event| event.previous.as_ref()).filter(is_listed).collect();
         let existed = |object: &&Arc<Stored>| object.revision <= revision;
         let mut objects: Vec<_> = self.objects(scope, start).filter(existed).take(limit).cloned().collect();
-        let total = match objects.len() < limit {
+        let total = count.then(|| match objects.len() < limit {
             true => objects.len() + replaced.iter().copied().filter(existed).count(),
-            false => self.objects(scope, start).count() + replaced.len() - added,
-        };
+            false => self.objects(scope, start).count() + replaced.len() - added.count(),
+        });
         if !replaced.is_empty() {
             objects.extend(replaced.into_iter().filter(existed).cloned());
             objects.sort_by(|a, b| key_of(a).cmp(key_of(b)));
             objects.truncate(limit);
         }
         Some(Listing { objects, total, revision })
+    }
+
+    /// Returns what has changed from `cursor` on, and the next cursor. An empty copy starts at 0.
+    pub fn delta(&self, cursor: u64) -> (Delta, u64) {
+        let delta = match cursor.checked_sub(self.first).and_then(|seen| usize::try_from(seen).ok()) {
+            Some(seen) => Delta::Events(self.history.iter().skip(seen).cloned().collect()),
+            None => Delta::Replaced(self.items.values().cloned().collect()),
+        };
+        (delta, self.end_cursor())
     }
 
     /// Returns the cursor after the newest event.

@@ -270,13 +270,13 @@ fn lists_of_earlier_revisions_show_that_state() {
             for (start, limit) in pages {
                 let is_listed = |pod: &&Arc<Stored>| scope.contains(pod) && key_of(pod).ge(start.bytes());
                 let all: Vec<_> = state.iter().filter(is_listed).map(Arc::as_ptr).collect();
-                let listing = cache.list(scope, start, Some(revision), limit).expect("in the history");
+                let listing = cache.list(scope, start, Some(revision), limit, true).expect("in the history");
                 let found: Vec<_> = listing.objects.iter().map(Arc::as_ptr).collect();
-                let expected = (&all[..limit.min(all.len())], all.len());
+                let expected = (&all[..limit.min(all.len())], Some(all.len()));
                 assert_eq!((&*found, listing.total), expected, "{history} at {revision}: {scope:?} {start:?}");
             }
         }
-        assert!([0, 6].iter().all(|at| cache.list(&Scope::All, "", Some(*at), 1).is_none()));
+        assert!([0, 6].iter().all(|at| cache.list(&Scope::All, "", Some(*at), 1, false).is_none()));
     }
 }
 
@@ -294,7 +294,7 @@ fn earlier_events_are_put_before_the_history_without_reviving_old_cursors() {
     cache.prepend(3..7, earlier(), now);
     let (events, _) = cache.events(&Scope::All, cache.cursor_after(3).expect("known now"), 9).expect("known");
     assert_eq!(events.iter().map(|event| event.revision).collect::<Vec<_>>(), [5, 8]);
-    assert_eq!(cache.list(&Scope::All, "", Some(4), 9).expect("covered").objects[0].revision, 2);
+    assert_eq!(cache.list(&Scope::All, "", Some(4), 9, false).expect("covered").objects[0].revision, 2);
     assert!(cache.cursor_after(2).is_err() && cache.events(&Scope::All, stale, 9).is_err());
     cache.clear_history();
     cache.prepend(7..8, Vec::new(), now);

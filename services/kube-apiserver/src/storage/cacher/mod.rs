@@ -2,7 +2,7 @@
 
 mod backfill;
 
-use super::cache::{Cache, Change, Event, Listing, TooOld};
+use super::cache::{Cache, Change, Delta, Event, Listing, TooOld};
 use super::codec::Stored;
 use super::encryption::Encryption;
 use super::etcd::{Entry, Store, StoreError, next_chunk};
@@ -265,8 +265,20 @@ impl Cacher {
     }
 
     /// See [`Cache::list`].
-    pub fn list(&self, scope: &Scope, start: &str, revision: Option<i64>, limit: usize) -> Option<Listing> {
-        self.cache.read().list(scope, start, revision, limit)
+    pub fn list(
+        &self,
+        scope: &Scope,
+        start: &str,
+        revision: Option<i64>,
+        limit: usize,
+        count: bool,
+    ) -> Option<Listing> {
+        self.cache.read().list(scope, start, revision, limit, count)
+    }
+
+    /// See [`Cache::delta`].
+    pub fn delta(&self, cursor: u64) -> (Delta, u64) {
+        self.cache.read().delta(cursor)
     }
 
     /// The objects below a key prefix and the revision they were seen at.
