@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::ops::{Bound, RangeInclusive};
 use std::sync::Arc;
 
+use parking_lot::Mutex;
+
 use super::KeyRange;
 use crate::schema::Revision;
 
@@ -11,6 +13,8 @@ use crate::schema::Revision;
 const MAX_SEARCHED_KEYS: usize = 100_000;
 /// Beyond this many, reading records one by one is no longer much cheaper than reading all.
 const FEW_CHANGES: usize = 1000;
+/// The number of lists that can be read in pages at once without counting again.
+const MAX_COUNTS: usize = 128;
 
 /// A change of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,10 +77,21 @@ pub struct Written {
     pub previous: Option<Revision>,
 }
 
+/// The number of keys that a range had at a revision.
+#[derive(Debug)]
+struct Count {
+    at: i64,
+    start: Vec<u8>,
+    end: Bound<Vec<u8>>,
+    keys: usize,
+}
+
 /// The index of all keys.
 #[derive(Debug, Default)]
 pub struct Index {
     keys: BTreeMap<Arc<[u8]>, KeyIndex>,
+    /// The latest results of [`Self::count_live`], oldest first.
+    counts: Mutex<Vec<Count>>,
 }
 
 impl Index {
@@ -106,6 +121,38 @@ impl Index {
         keys.into_iter().flatten().filter_map(move |(key, history)| Some((&key[..], history.live_at(at)?)))
     }
 
+    /// Counts the same keys. Each page of a list must tell how many follow, so the result is kept: the next page only
+    /// subtracts the keys between the two starts.
+    pub fn count_live(&self, range: &KeyRange, at: i64) -> usize {
+        let start = match range {
+            KeyRange::From(start) | KeyRange::Between(start, _) if !range.is_empty() => start,
+            _ => return self.live(range, at).count(),
+        };
+        let end = range.bounds().1.map(<[u8]>::to_vec);
+        let earlier = {
+            let mut counts = self.counts.lock();
+            let fitting =
+                counts.iter().zip(0..).filter(|(c, _)| c.at == at && c.end == end && c.start[..] <= start[..]);
+            let nearest = fitting.max_by_key(|&(count, _)| &count.start).map(|(_, position)| position);
+            nearest.map(|position| counts.remove(position))
+        };
+        let keys = match earlier {
+            Some(count) => count.keys - self.live(&KeyRange::Between(count.start.into(), start.clone()), at).count(),
+            None => self.live(range, at).count(),
+        };
+        let mut counts = self.counts.lock();
+        if counts.len() == MAX_COUNTS {
+            counts.remove(0);
+        }
+        counts.push(Count { at, start: start.to_vec(), end, keys });
+        keys
+    }
+
+    /// A transaction can read the revision that it is still writing. Earlier ones never change.
+    fn forget_counts(&mut self, changed: Revision) {
+        self.counts.get_mut().retain(|count| count.at < changed.main);
+    }
+
     /// Lists the changes of a key range within `revisions` in their order. `None` if finding them would cost more
     /// than to read all records of those revisions.
     pub fn few_changes(&self, range: &KeyRange, revisions: RangeInclusive<i64>) -> Option<Vec<Found>> {
@@ -127,6 +174,7 @@ impl Index {
 
     /// Records a put and returns the key's new counters.
     pub fn put(&mut self, key: &[u8], revision: Revision) -> Written {
+        self.forget_counts(revision);
         let history = match self.keys.get_mut(key) {
             Some(history) => history,
             None => self.keys.entry(key.into()).or_default(),
@@ -143,6 +191,7 @@ impl Index {
 
     /// Records a delete and returns the revision of the deleted value; `None` if there was no value.
     pub fn delete(&mut self, key: &[u8], revision: Revision) -> Option<Revision> {
+        self.forget_counts(revision);
         let history = self.keys.get_mut(key)?;
         let previous = history.live_at(i64::MAX)?;
         history.created = 0;
@@ -299,5 +348,39 @@ mod tests {
         assert_eq!(index.compact(3, None, 9).0, [Revision::first(2)]);
         assert_eq!(index.compact(4, None, 9).0, [Revision::first(3)]);
         assert!(index.keys.is_empty());
+    }
+
+    #[test]
+    fn later_pages_do_not_visit_the_rest() {
+        let mut index = Index::default();
+        for key in b'a'..=b'j' {
+            index.put(&[key], Revision::first(2));
+        }
+        let from = |start: &'static str| KeyRange::Between(start.into(), "z".into());
+        assert_eq!(index.count_live(&from("a"), 2), 10);
+        index.delete(b"b", Revision::first(3));
+        // Only a visit would notice this.
+        index.keys.pop_last();
+        assert_eq!(["c", "e\0"].map(|start| index.count_live(&from(start), 2)), [8, 5]);
+    }
+
+    proptest! {
+        /// Several changes share a revision, as in a transaction.
+        #[test]
+        fn kept_counts_stay_right(steps in prop::collection::vec((0..10u8, 0..6u8, 4..7u8, 0..2i64), 1..80)) {
+            let mut index = Index::default();
+            let mut now = 2;
+            for (sub, (action, key, end, age)) in (0..).zip(steps) {
+                match action {
+                    0 => now += 1,
+                    1 => _ = compact_all(&mut index, now - 1, 9),
+                    2 | 3 => _ = index.delete(&[key], Revision { main: now, sub }),
+                    4..8 => _ = index.put(&[key], Revision { main: now, sub }),
+                    _ => {}
+                }
+                let range = KeyRange::new(&vec![key].into(), &vec![end % 6].into());
+                prop_assert_eq!(index.count_live(&range, now - age), index.live(&range, now - age).count());
+            }
+        }
     }
 }

@@ -36,14 +36,11 @@ pub fn select(index: &Index, request: &pb::RangeRequest, at: i64) -> Selected {
         Ok(limit) if limit > 0 && !needs_all(request) => limit,
         _ => usize::MAX,
     };
-    let mut selected = Selected { revisions: Vec::new(), count: 0 };
-    index.visit(&KeyRange::new(&request.key, &request.range_end), at, |_, revision| {
-        selected.count += 1;
-        if selected.revisions.len() < wanted {
-            selected.revisions.push(revision);
-        }
-    });
-    selected
+    let range = KeyRange::new(&request.key, &request.range_end);
+    let mut live = index.live(&range, at);
+    let revisions: Vec<_> = live.by_ref().take(wanted).map(|(_, revision)| revision).collect();
+    let count = if live.next().is_some() { index.count_live(&range, at) } else { revisions.len() };
+    Selected { revisions, count: i64::try_from(count).unwrap_or(i64::MAX) }
 }
 
 /// Loads the selected records and builds the response without its header.
