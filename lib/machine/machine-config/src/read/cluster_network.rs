@@ -1,6 +1,6 @@
 //! The sections `cluster.network` and `cluster.proxy`, and the node IPs that must fit them.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::ops::RangeInclusive;
 
 use ipnet::IpNet;
@@ -14,6 +14,13 @@ use crate::values::{self, Invalid};
 const POD_PREFIXES: Prefixes = Prefixes { ipv4: 8..=24, ipv6: 48..=64 };
 /// The cluster IP allocator supports at most 20 host bits.
 const SERVICE_PREFIXES: Prefixes = Prefixes { ipv4: 12..=24, ipv6: 108..=120 };
+/// "This network", loopback, link-local and multicast. 240.0.0.0/4 is not among them, since Linux routes it.
+const RESERVED_IPV4: [IpNet; 4] = [
+    IpNet::new_assert(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 8),
+    IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(127, 0, 0, 0)), 8),
+    IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(169, 254, 0, 0)), 16),
+    IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(224, 0, 0, 0)), 4),
+];
 /// The default comes first.
 const ENCAPSULATIONS: [&str; 5] = ["auto", "none", "vxlan", "wireguard", "wireguard-cross-subnet"];
 
@@ -117,6 +124,9 @@ fn subnet(text: &str, prefixes: &Prefixes) -> Result<IpNet, Invalid> {
     let allowed = if net.addr().is_ipv4() { &prefixes.ipv4 } else { &prefixes.ipv6 };
     if !allowed.contains(&net.prefix_len()) {
         return Err(format!("must have a prefix from /{} to /{}", allowed.start(), allowed.end()).into());
+    }
+    if let Some(reserved) = overlapping(&net, &RESERVED_IPV4) {
+        return Err(format!("overlaps the reserved network {reserved}").into());
     }
     // IPv6 addresses that begin with a zero are loopback, IPv4-mapped or reserved.
     if let IpAddr::V6(first) = net.addr()
@@ -247,6 +257,10 @@ mod tests {
             (pods("10.1.0.0/16, 10.97.0.0/16"), "network", "the service subnet 10.96.0.0/12 overlap"),
             (network("serviceSubnets: [10.1.0.0/16, 10.2.0.0/16]"), "network.serviceSubnets", "one of each family"),
             (pods("10.1.0.0/16, 'fd00::/40'"), "network.podSubnets[1]", "from /48 to /64"),
+            (pods("0.1.0.0/16"), "network.podSubnets[0]", "overlaps the reserved network 0.0.0.0/8"),
+            (pods("10.1.0.0/16, 127.1.0.0/16"), "network.podSubnets[1]", "reserved network 127.0.0.0/8"),
+            (pods("169.0.0.0/8"), "network.podSubnets[0]", "reserved network 169.254.0.0/16"),
+            (network("serviceSubnets: [239.1.0.0/16]"), "network.serviceSubnets[0]", "reserved network 224.0.0.0/4"),
             (pods("'fe80::/64'"), "network.podSubnets[0]", "neither a global nor a unique local"),
             (pods("'fd00::/56'"), "network", "podSubnets (IPv6) and serviceSubnets (IPv4) must have the same"),
             (network("serviceSubnets: ['fd00::/64']"), "network.serviceSubnets[0]", "from /108 to /120"),

@@ -23,6 +23,9 @@ pub(crate) fn unchanged(proposal: &Proposal) -> Verdict {
         return Err(refuse(format!("{ENCRYPTION_PATH} {reason}")));
     }
     match plan::fields(&proposal.changes, Effect::Never).filter(|_| proposal.is_member) {
+        Some(fields) if fields == "cluster.network.podSubnets" => Err(refuse(format!(
+            "{fields} cannot change in this way on a member of a cluster: subnets can only be appended"
+        ))),
         Some(fields) => Err(refuse(format!(
             "{fields} cannot change on a member of a cluster: reset the machine first (for CAs, see cortenctl rotate-ca)"
         ))),
@@ -50,6 +53,7 @@ mod tests {
             (&other, false, ""),
             (&other, true, "belongs to another cluster"),
             ("cluster: {network: {dnsDomain: c}}", true, "cluster.network.dnsDomain cannot change"),
+            ("cluster: {network: {podSubnets: [10.8.0.0/16, 10.244.0.0/16]}}", true, "subnets can only be appended"),
             ("machine: {systemDiskEncryption: {tpm: true}}", false, "when the disk is formatted"),
         ] {
             assert_verdict(unchanged(&Proposal { is_member, ..patched("{}", patch) }), expected);

@@ -15,7 +15,8 @@ fn judge(proposal: &Proposal, own: &[IpNet]) -> Verdict {
     let Some(old) = proposal.old.as_ref().filter(|_| proposal.is_member) else { return Ok(Vec::new()) };
     let (old, new) = (&old.cluster.pod_subnets, &proposal.new.config.cluster.pod_subnets);
     if let Some(gone) = old.iter().find(|subnet| !new.contains(subnet)) {
-        return Err(refuse(format!("cluster.network.podSubnets: {gone} is removed, but Nodes may have a part of it")));
+        let reason = format!("{gone} is removed, but subnets can only be appended: Nodes may have a part of it");
+        return Err(refuse(format!("cluster.network.podSubnets: {reason}")));
     }
     for added in new.iter().filter(|subnet| !old.contains(subnet)) {
         if let Some(net) = own.iter().find(|net| net.contains(added) || added.contains(*net)) {
@@ -38,7 +39,7 @@ mod tests {
             ("", "10.8.0.0/16", ""),
             ("", "192.0.0.0/16", "192.0.0.0/16 overlaps 192.0.2.0/23"),
             ("", "192.0.3.0/24", "192.0.3.0/24 overlaps 192.0.2.0/23"),
-            ("10.8.0.0/16", "", "10.8.0.0/16 is removed"),
+            ("10.8.0.0/16", "", "10.8.0.0/16 is removed, but subnets can only be appended"),
         ] {
             assert_verdict(
                 judge(&patched(&patch(before), &patch(after)), &["192.0.2.7/23".parse().unwrap()]),
