@@ -89,14 +89,12 @@ impl PodControl {
         }
     }
 
-    /// Returns the owner's pods and the orphans that it may select, sorted by name.
-    pub fn candidates<T: Object>(&self, owner: &Value) -> Vec<Arc<T>> {
-        index::candidates(&self.pods, owner)
-    }
-
-    /// Returns the time until the owner's expectations expire, or `None` if they are satisfied.
-    pub fn pending(&self, owner: &Value) -> Option<Duration> {
-        self.expectations.pending(meta::uid(owner), Instant::now())
+    /// Returns the owner's pods and the orphans that it may select, sorted by name. If they may lack the owner's own
+    /// writes, it also returns the time until those expectations expire.
+    pub fn candidates<T: Object>(&self, owner: &Value) -> (Vec<Arc<T>>, Option<Duration>) {
+        // In the other order, a pod that arrives in between would be neither listed nor expected, and be made again.
+        let waiting = self.expectations.pending(meta::uid(owner), Instant::now());
+        (index::candidates(&self.pods, owner), waiting)
     }
 
     /// Removes the expectations of a deleted owner.

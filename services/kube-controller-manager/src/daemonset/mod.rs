@@ -105,9 +105,10 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
         controller.events.record(&set, "Warning", "SelectingAll", message);
         return Ok(Next::Done);
     }
-    let claim = owners::claim(&set, controller.pods.candidates(&set), |pod: &Pod| pod.is_selected_by(&selector));
+    let (candidates, waiting) = controller.pods.candidates(&set);
+    let claim = owners::claim(&set, candidates, |pod: &Pod| pod.is_selected_by(&selector));
     let pods = owners::apply(&controller.client, &set, DAEMONSETS, PODS, claim).await?;
-    if let Some(left) = controller.pods.pending(&set) {
+    if let Some(left) = waiting {
         return Ok(Next::After(left));
     }
     // The garbage collector deletes revisions and pods in any order, so no accurate status can be computed.

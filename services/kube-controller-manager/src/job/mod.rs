@@ -96,9 +96,10 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
         return Ok(Next::Done);
     }
     let selector = selector(&job)?;
-    let claim = owners::claim(&job, controller.pods.candidates(&job), |pod: &Pod| pod.is_selected_by(&selector));
+    let (candidates, waiting) = controller.pods.candidates(&job);
+    let claim = owners::claim(&job, candidates, |pod: &Pod| pod.is_selected_by(&selector));
     let pods = owners::apply(&controller.client, &job, JOBS, PODS, claim).await?;
-    if let Some(left) = controller.pods.pending(&job) {
+    if let Some(left) = waiting {
         return Ok(Next::After(left));
     }
     let plan = plan::plan(&job, &pods, Timestamp::now());

@@ -75,12 +75,12 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
     let (namespace, name) = meta::split_key(&key);
     let Some(set) = controller.sets.get(namespace, name) else { return Ok(Next::Done) };
     let selector = selector(&set)?;
-    let claim = owners::claim(&set, controller.pods.candidates(&set), |pod: &Pod| pod.is_selected_by(&selector));
+    let (candidates, waiting) = controller.pods.candidates(&set);
+    let claim = owners::claim(&set, candidates, |pod: &Pod| pod.is_selected_by(&selector));
     let pods = owners::apply(&controller.client, &set, controller.resource, PODS, claim).await?;
 
     let now = Timestamp::now();
     let mut failure = None;
-    let waiting = controller.pods.pending(&set);
     if waiting.is_none() && meta::deletion_timestamp(&set).is_none() {
         failure = match plan::manage(&set, &pods) {
             Action::Nothing => None,

@@ -74,11 +74,12 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
     let (namespace, name) = meta::split_key(&key);
     let Some(set) = controller.sets.get(namespace, name) else { return Ok(Next::Done) };
     let selector = selector(&set)?;
-    let claim = owners::claim(&set, controller.pods.candidates(&set), |pod: &Pod| {
+    let (candidates, waiting) = controller.pods.candidates(&set);
+    let claim = owners::claim(&set, candidates, |pod: &Pod| {
         pod.is_selected_by(&selector) && pod::ordinal(name, pod.name()).is_some()
     });
     let pods = owners::apply(&controller.client, &set, STATEFULSETS, PODS, claim).await?;
-    if let Some(left) = controller.pods.pending(&set) {
+    if let Some(left) = waiting {
         return Ok(Next::After(left));
     }
     let revisions = controller.history.of(&set, &selector).await?;
