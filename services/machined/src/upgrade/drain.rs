@@ -13,6 +13,9 @@ use tokio::time::Instant;
 
 /// Marks a cordon that an upgrade has made, and so may lift. A Node cannot give itself a label with this prefix.
 const LABEL: &str = "node-restriction.kubernetes.io/cordoned-for-upgrade";
+/// Time for the scheduler to see a cordon. Until then it may still bind pods here, above all those that the other
+/// drains of a batch evict, and one that is missed would go down with the machine whatever its budget says.
+const CORDON_DELAY: Duration = Duration::from_secs(2);
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
@@ -27,7 +30,6 @@ pub(crate) enum Error {
 /// # Errors
 /// The Node cannot be read or cordoned, or pods remain after `timeout`. A cordon stays.
 pub(crate) async fn drain(api: &Client, name: &str, timeout: Duration) -> Result<String, Error> {
-    let deadline = Instant::now() + timeout;
     let own = match api.get(NODES, None, name).await {
         Err(error) if error.is_not_found() => Value::Null,
         found => found?,
@@ -37,7 +39,9 @@ pub(crate) async fn drain(api: &Client, name: &str, timeout: Duration) -> Result
     }
     if !is_cordoned(&own) {
         cordon(api, name, Some(true)).await?;
+        tokio::time::sleep(CORDON_DELAY).await;
     }
+    let deadline = Instant::now() + timeout;
     // Only these are awaited: a pod that tolerates the cordon may be replaced on the same node.
     let mut pods = pods_on(api, name).await?;
     pods.retain(must_leave);
@@ -138,7 +142,81 @@ fn must_leave(pod: &Value) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::OnceLock;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use daemon::tls::{ClientAuth, server_config};
+    use hyper::server::conn::http2;
+    use hyper_util::rt::{TokioExecutor, TokioIo};
+
     use super::*;
+
+    /// Stands in for a cluster that binds a pod just after the cordon, and whose budget another drain gets first.
+    #[derive(Default)]
+    struct Contended {
+        cordoned: OnceLock<Instant>,
+        evictions: AtomicUsize,
+    }
+
+    impl Contended {
+        fn answer(&self, method: &str, path: &str) -> (u16, Value) {
+            let is_bound = self.cordoned.get().is_some_and(|at| at.elapsed() > Duration::from_millis(500));
+            match (method, path) {
+                ("PATCH", _) => {
+                    self.cordoned.get_or_init(Instant::now);
+                    (200, json!({}))
+                }
+                ("POST", _) if self.evictions.fetch_add(1, Ordering::Relaxed) == 0 => (429, json!({})),
+                (_, "/api/v1/nodes") => (200, json!({"items": [{"metadata": {"name": "other"}}]})),
+                (_, "/api/v1/pods") if is_bound && self.evictions.load(Ordering::Relaxed) < 2 => {
+                    let owners = json!([{"kind": "ReplicaSet", "controller": true}]);
+                    let metadata = json!({"namespace": "a", "name": "late", "uid": "1", "ownerReferences": owners});
+                    (200, json!({"items": [{"metadata": metadata}]}))
+                }
+                _ => (200, json!({"items": []})),
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn a_pod_from_another_drain_is_evicted_when_the_budget_allows() {
+        let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+        let (ca, folder) = (pki::Ca::generate("ca").unwrap(), tempfile::tempdir().unwrap());
+        let write = |name: &str, text: &str| {
+            std::fs::write(folder.path().join(name), text).unwrap();
+            folder.path().join(name)
+        };
+        let (ips, usage) = (vec!["127.0.0.1".parse().unwrap()], pki::Usage::Server);
+        let own = ca.issue(pki::IssueRequest { ips, usage, valid_for_days: 1, ..Default::default() }).unwrap();
+        let pem = write("server.pem", &[own.cert_pem, own.key_pem].concat());
+        let tls = server_config(&pem, &pem, None, ClientAuth::None, &[b"h2"]).unwrap();
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let server = format!("https://{}", listener.local_addr().unwrap());
+        let access = json!({"server": server, "certificate-authority": write("ca.pem", ca.cert_pem())});
+        let kubeconfig = json!({
+            "current-context": "x",
+            "contexts": [{"name": "x", "context": {"cluster": "x", "user": "x"}}],
+            "clusters": [{"name": "x", "cluster": access}],
+            "users": [{"name": "x", "user": {"token": "x"}}],
+        });
+        let (_running, shutdown) = daemon::Shutdown::pair();
+        // The client makes one connection.
+        tokio::spawn(daemon::accept::tls(listener, tls, shutdown, async |stream, _| {
+            stream.get_ref().0.pass().admit();
+            let cluster = Contended::default();
+            let service = hyper::service::service_fn(move |request: http::Request<hyper::body::Incoming>| {
+                let (code, body) = cluster.answer(request.method().as_str(), request.uri().path());
+                async move {
+                    let _ = http_body_util::BodyExt::collect(request.into_body()).await;
+                    http::Response::builder().status(code).body(body.to_string())
+                }
+            });
+            let _ = http2::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), service).await;
+        }));
+        let api = Client::from_kubeconfig(&write("kubeconfig", &kubeconfig.to_string())).unwrap();
+        let said = drain(&api, "own", Duration::from_secs(30)).await.unwrap();
+        assert_eq!(said, "cordoned and drained (evicted pods: 1)");
+    }
 
     #[test]
     fn only_pods_that_are_recreated_elsewhere_leave() {
