@@ -41,12 +41,22 @@ pub(crate) async fn run(args: Health, global: &Global) -> anyhow::Result<()> {
         }
         tokio::time::sleep(RETRY_AFTER).await;
     };
-    if results.0.len() <= MAX_DETAILED || !args.output.is_table() {
+    if results.0.len() <= MAX_DETAILED {
         return listing::show(args.output, HEADING, results).and(verdict);
     }
-    let (answers, outcome) = results.split();
-    output::print(args.output, &["CHECK", "STATUS", "MACHINES", "EXAMPLE"], &summary(&answers))?;
-    outcome.and(verdict)
+    let (all, silent) = (results.0.len(), results.0.iter().filter(|(_, rows)| rows.is_err()).count());
+    // An error cannot name so many machines, so those without an answer get a row.
+    let row = |error| vec![vec!["machine-api".to_owned(), FAILED.to_owned(), output::one_line(&error)]];
+    let answers = results.0.into_iter().map(|(node, rows)| (node, rows.unwrap_or_else(row)));
+    if args.output.is_table() {
+        let rows = summary(&answers.collect::<Vec<_>>());
+        output::print(args.output, &["CHECK", "STATUS", "MACHINES", "EXAMPLE"], &rows)?;
+    } else {
+        listing::show(args.output, HEADING, Results(answers.map(|(node, rows)| (node, Ok(rows))).collect()))?;
+    }
+    let others = verdict.as_ref().err().map(|error| format!("; {error}")).unwrap_or_default();
+    ensure!(silent == 0, "no answer from {silent} of {all} machines (-o json has a row for each){others}");
+    verdict
 }
 
 /// Counts the machines by check and status. The worst come last, where a terminal shows them.

@@ -31,6 +31,13 @@ pub fn run(context: &Context) -> Result<()> {
     Ok(())
 }
 
+/// Runs the `console` block of a page in `docs/` that contains `word`: one that would spoil a shared cluster.
+pub fn follow_recipe(context: &Context, page: &str, word: &str) -> Result<()> {
+    let text = fs::read_to_string(image::workspace_root().join("docs").join(page))?;
+    let block = text.split("```").filter_map(|part| part.strip_prefix("console")).find(|block| block.contains(word));
+    shell(context, &block.with_context(|| format!("{page} has no recipe with {word}"))?.replace("\n$ ", "\n"))
+}
+
 /// Concatenates the page's `sh` blocks.
 fn commands(page: &str) -> String {
     let mut script = String::new();

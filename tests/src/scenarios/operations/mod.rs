@@ -4,6 +4,7 @@ pub mod autoscaling;
 pub mod commands;
 pub mod dashboard;
 pub mod documents;
+pub mod fleet;
 pub mod health;
 pub mod inspect;
 pub mod machine;

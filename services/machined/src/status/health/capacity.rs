@@ -37,7 +37,7 @@ struct Usage {
     what: String,
     used: u128,
     limit: u128,
-    remedy: &'static str,
+    remedy: String,
 }
 
 pub(super) async fn check(machine: &Machine, running: &Running) -> Option<Verdict> {
@@ -67,7 +67,7 @@ async fn of_cluster(machine: &Machine, running: &Running) -> Option<Vec<Usage>> 
         what: format!("{} pod CIDRs", family.name),
         used: nodes,
         limit: blocks(subnets, family, node_mask_size(&own.controller_manager_args, family)),
-        remedy: "append a subnet to cluster.network.podSubnets",
+        remedy: "append a subnet to cluster.network.podSubnets on every machine".to_owned(),
     }));
     all.extend(service_addresses(&api).await.unwrap_or_default());
     all.retain(|usage| usage.limit > 0);
@@ -97,7 +97,7 @@ async fn service_addresses(api: &Client) -> Option<Vec<Usage>> {
             what: format!("{} Service addresses", family.name),
             used,
             limit,
-            remedy: "add a ServiceCIDR",
+            remedy: "create another ServiceCIDR with kubectl".to_owned(),
         });
     }
     Some(all)
@@ -132,21 +132,31 @@ async fn descriptors(machine: &Machine) -> Option<Vec<Usage>> {
             // Since Linux 6.2 that is their number.
             used: std::fs::metadata(process.join("fd")).ok()?.len().into(),
             limit: limit.parse().ok()?,
-            remedy: "spread its clients over more machines",
+            remedy: more_descriptors(&service.name),
         })
     };
     Some(services.iter().filter_map(usage).collect())
 }
 
+/// The limit has no setting of its own: PID 1 derives it from the service's size.
+fn more_descriptors(service: &str) -> String {
+    match service {
+        "kube-apiserver" => "add control planes, or give this one more memory".to_owned(),
+        "gateway" => "raise machine.sizing.gateway.connections, or spread its clients over more machines".to_owned(),
+        _ => format!("look for its clients with `cortenctl netstat`, or run `cortenctl services restart {service}`"),
+    }
+}
+
 fn neighbours(paths: &Paths, family: Family) -> Option<Usage> {
     let read = |path: String| std::fs::read_to_string(paths.at(path)).ok();
     let statistics = read(format!("/proc/net/stat/{}", family.neighbours))?;
-    let limit = read(format!("/proc/sys/net/{}/neigh/default/gc_thresh3", family.name.to_lowercase()))?;
+    let sysctl = format!("net.{}.neigh.default.gc_thresh3", family.name.to_lowercase());
+    let limit = read(format!("/proc/sys/{}", sysctl.replace('.', "/")))?;
     Some(Usage {
         what: format!("{} neighbour entries", family.name),
         used: u128::from_str_radix(statistics.lines().nth(1)?.split_whitespace().next()?, 16).ok()?,
         limit: limit.trim().parse().ok()?,
-        remedy: "raise gc_thresh3 in machine.sysctls",
+        remedy: format!("raise {sysctl} in machine.sysctls"),
     })
 }
 
@@ -177,7 +187,8 @@ mod tests {
             (
                 "00000050",
                 Status::Warning,
-                "80 of 100 IPv4 neighbour entries are used: raise gc_thresh3 in machine.sysctls",
+                "80 of 100 IPv4 neighbour entries are used: raise net.ipv4.neigh.default.gc_thresh3 in \
+                 machine.sysctls",
             ),
         ] {
             write("/proc/net/stat/arp_cache", &format!("entries  allocs\n{entries} 00000007\n"));

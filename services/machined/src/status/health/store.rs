@@ -12,6 +12,9 @@ use crate::config::Running;
 use crate::machine::Machine;
 use crate::subsystems::membership::peers;
 
+/// Leaves time to act before Events are refused.
+const WARN_AT_PERCENT: i64 = STORE_PERCENT_FOR_EVENTS - 10;
+
 /// Says nothing about a member that does not answer, which the check of the membership reports.
 pub(super) async fn check(machine: &Machine, running: &Running) -> Option<Verdict> {
     if running.config.role == Role::Worker {
@@ -24,14 +27,24 @@ pub(super) async fn check(machine: &Machine, running: &Running) -> Option<Verdic
 }
 
 fn judge(status: &StatusResponse, sync: Duration) -> Verdict {
-    let takes = format!("its log is synced in {:.1} ms", sync.as_secs_f64() * 1e3);
-    let slow = (sync >= disk::SLOW).then(|| (Status::Warning, format!("the disk is too slow for the store: {takes}")));
     let percent = status.db_size.saturating_mul(100).checked_div(status.db_size_quota).unwrap_or_default();
-    let large = (percent >= STORE_PERCENT_FOR_EVENTS).then(|| {
-        let remedy = "delete objects, or raise quota-backend-bytes in cluster.etcd.extraArgs";
-        (Status::Warning, format!("it uses {percent} % of its quota, so Events are refused: {remedy}"))
-    });
-    worst(status.errors.iter().map(|error| (Status::Failed, error.clone())).chain(slow).chain(large), takes)
+    let uses = match status.db_size_quota {
+        0 | i64::MAX => "it has no quota".to_owned(),
+        quota => format!("it uses {percent} % of its quota of {} MiB", quota >> 20),
+    };
+    let size = if percent >= WARN_AT_PERCENT {
+        let remedy = "delete objects, or raise quota-backend-bytes in cluster.etcd.extraArgs on every control plane";
+        (Status::Warning, format!("{uses}, and Events are refused from {STORE_PERCENT_FOR_EVENTS} %: {remedy}"))
+    } else {
+        (Status::Ok, uses)
+    };
+    let takes = format!("its log is synced in {:.1} ms", sync.as_secs_f64() * 1e3);
+    let speed = if sync >= disk::SLOW {
+        (Status::Warning, format!("the disk is too slow for the store: {takes}"))
+    } else {
+        (Status::Ok, takes)
+    };
+    worst(status.errors.iter().map(|error| (Status::Failed, error.clone())).chain([speed, size]), "")
 }
 
 #[cfg(test)]
@@ -41,13 +54,13 @@ mod tests {
     #[test]
     fn alarms_slow_syncs_and_lack_of_space_are_named() {
         for (errors, millis, db_size, status, reason) in [
-            (vec![], 2, 69, Status::Ok, "synced in 2.0 ms"),
-            (vec![], 2, 70, Status::Warning, "70 % of its quota"),
+            (vec![], 2, 59 << 20, Status::Ok, "synced in 2.0 ms; it uses 59 % of its quota of 100 MiB"),
+            (vec![], 2, 60 << 20, Status::Warning, "Events are refused from 70 %: delete objects"),
             (vec![], 300, 0, Status::Warning, "too slow for the store"),
             (vec!["alarm:NOSPACE".to_owned()], 2, 0, Status::Failed, "NOSPACE"),
         ] {
             let verdict = judge(
-                &StatusResponse { errors, db_size, db_size_quota: 100, ..StatusResponse::default() },
+                &StatusResponse { errors, db_size, db_size_quota: 100 << 20, ..StatusResponse::default() },
                 Duration::from_millis(millis),
             );
             assert!(verdict.0 == status && verdict.1.contains(reason), "{verdict:?}");

@@ -1,4 +1,5 @@
 //! A cluster that has used up its pod subnets gets another while it runs. Its two nodes are in different ones.
+//! Then it meets the other limits of a large cluster.
 
 use std::time::Instant;
 
@@ -10,7 +11,7 @@ use super::pods::{DIRECT, Pods};
 use super::segments::explain;
 use crate::context::Context;
 use crate::scenarios::config::apply::refused;
-use crate::scenarios::operations::health;
+use crate::scenarios::operations::{fleet, health};
 
 const CLUSTER: &str = "e2esubnets";
 const SUBNETS: [&str; 3] = ["10.244.0.0/24", "10.250.7.0/24", "10.8.0.0/22"];
@@ -25,8 +26,10 @@ pub fn run(context: &Context) -> Result<()> {
     let cluster = up::configure(CLUSTER, context.cluster.driver, 2, &context.artifacts)?;
     Context { cluster, artifacts: context.artifacts.clone() }.run_and_remove(|pair| {
         pair.patch_configs(&patch(&SUBNETS[..2]))?;
+        pair.patch_configs(&json!({"cluster": {"network": {"serviceSubnets": [fleet::SERVICE_SUBNET]}}}))?;
         up::boot(&pair.cluster, &pair.artifacts, Instant::now())?;
-        explain(pair, grow(pair))
+        explain(pair, grow(pair))?;
+        fleet::outgrow(pair)
     })
 }
 
