@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::Once;
+use std::sync::{Arc, Once};
 
 use anyhow::{Context as _, bail};
+use futures_util::future::join_all;
 use rustls::ClientConfig;
+use tokio::sync::Semaphore;
 
 use crate::Global;
 use crate::context::{self, Context};
@@ -13,6 +15,31 @@ use crate::context::{self, Context};
 pub(crate) use machine_client::Client;
 
 const DAY: i64 = 24 * 3600;
+/// The most machines that are dialled or asked at once. Thousands of handshakes on one thread would time out together.
+pub(crate) const CONCURRENCY: usize = 128;
+/// The turns to dial, for commands that keep a connection to every machine and so cannot use [`bounded`].
+pub(crate) static DIALS: Semaphore = Semaphore::const_new(CONCURRENCY);
+
+/// Like `join_all`, with [`CONCURRENCY`] calls at once. Unlike in `buffered`, a silent machine holds only its own turn.
+pub(crate) async fn bounded<T>(calls: impl Iterator<Item = impl Future<Output = T>>) -> Vec<T> {
+    let turns = &Semaphore::new(CONCURRENCY);
+    let calls = calls.map(|call| async move {
+        let _turn = turns.acquire().await;
+        call.await
+    });
+    join_all(calls).await
+}
+
+/// Makes room for a connection to every machine, as far as the system allows: a shell gives 256 or 1,024 descriptors.
+#[cfg(unix)]
+pub(crate) fn raise_descriptor_limit() {
+    use nix::sys::resource::{Resource, getrlimit, setrlimit};
+    if let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) {
+        let raise = |limit| setrlimit(Resource::RLIMIT_NOFILE, limit, hard);
+        // macOS may refuse more than its OPEN_MAX, whatever the hard limit is.
+        let _ = raise(hard).or_else(|_| raise(soft.max(10_240)));
+    }
+}
 
 /// Makes aws-lc-rs the cryptography provider.
 pub(crate) fn install_provider() {
@@ -23,7 +50,8 @@ pub(crate) fn install_provider() {
 #[derive(Debug, Clone)]
 pub(crate) struct Credentials {
     pub(crate) tls: ClientConfig,
-    pub(crate) server_names: BTreeMap<String, String>,
+    /// Shared, since each machine has a copy of the credentials, and `-n` may name thousands.
+    pub(crate) server_names: Arc<BTreeMap<String, String>>,
 }
 
 impl Credentials {
@@ -63,7 +91,7 @@ pub(crate) fn insecure(global: &Global) -> anyhow::Result<Credentials> {
     if context::exists(global) {
         tls.client_auth_cert_resolver = credentials(&context::load(global)?)?.tls.client_auth_cert_resolver;
     }
-    Ok(Credentials { tls, server_names: BTreeMap::new() })
+    Ok(Credentials { tls, server_names: Arc::default() })
 }
 
 /// Connects to the first reachable endpoint. Each has a head start on the next, so a dead one costs only that.
@@ -90,7 +118,7 @@ pub(crate) fn credentials(context: &Context) -> anyhow::Result<Credentials> {
     let mut tls = pki::Roots::from_pem(context.ca.as_bytes()).context("the context's ca")?.client();
     let identity = pki::certified_key(context.crt.as_bytes(), context.key.as_bytes());
     pki::present(&mut tls, identity.context("the context's crt and key")?);
-    Ok(Credentials { tls, server_names: context.server_names.clone() })
+    Ok(Credentials { tls, server_names: Arc::new(context.server_names.clone()) })
 }
 
 /// Warns in the last third of a certificate's life, but for no more than 30 days.

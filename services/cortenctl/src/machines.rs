@@ -1,19 +1,13 @@
 //! Selects a command's target machines: those given with `-n`, else the context's nodes, else the whole cluster.
 
-use std::collections::HashMap;
-
 use anyhow::{anyhow, bail};
 use futures_util::future::join_all;
 use machine_api::v1::VersionRequest;
-use tokio::sync::Semaphore;
 
 use crate::connect::{self, Client, Credentials};
 use crate::context::{self, Context};
 use crate::output::{abridged, one_line};
 use crate::{Global, confirm, names};
-
-/// The most machines that are asked at once: a shell allows 256 or 1,024 descriptors.
-pub(crate) const CONCURRENCY: usize = 128;
 
 #[derive(Debug)]
 pub(crate) struct Machines {
@@ -22,8 +16,6 @@ pub(crate) struct Machines {
     is_explicit: bool,
     /// The discovery error, if the list may be incomplete.
     incomplete: Option<String>,
-    /// The zone of each machine that discovery has shown to be a worker, by address.
-    pub(crate) workers: HashMap<String, String>,
 }
 
 /// The outcome of a command on each machine, by address.
@@ -124,20 +116,19 @@ impl Machines {
             credentials: credentials.clone(),
             client: None,
         };
-        Self { list: addresses.iter().map(machine).collect(), is_explicit, incomplete: None, workers: HashMap::new() }
+        Self { list: addresses.iter().map(machine).collect(), is_explicit, incomplete: None }
     }
 
     async fn of_cluster(endpoints: &[String], credentials: &Credentials) -> anyhow::Result<Self> {
         let (endpoint, mut client, response) = names::discover(endpoints, credentials).await?;
         let endpoint = names::own_address(&endpoint, &mut client).await;
         let tunnel = |name: &str| credentials.server_names.iter().find(|(_, it)| *it == name).map(|(at, _)| at.clone());
-        let mut found = Self { list: Vec::new(), is_explicit: false, incomplete: None, workers: HashMap::new() };
+        let mut found = Self { list: Vec::new(), is_explicit: false, incomplete: None };
         match response {
             Ok(response) => {
                 for machine in response {
                     let address = tunnel(&machine.name).filter(|_| names::is_forwarded(&endpoint));
                     let address = address.unwrap_or(machine.address);
-                    found.workers.extend(machine.is_worker.then(|| (address.clone(), machine.zone)));
                     found.list.push(Machine {
                         address,
                         endpoint: machine.answering.then(|| endpoint.clone()),
@@ -262,12 +253,7 @@ impl Machines {
 
     /// Runs `work` on many machines at once, so that those that are down do not delay the command one after another.
     pub(crate) async fn together<T>(self, work: impl AsyncFn(&str, Client) -> anyhow::Result<T>) -> Results<T> {
-        let turns = Semaphore::new(CONCURRENCY);
-        let run = async |machine: Machine| {
-            let _turn = turns.acquire().await;
-            machine.run(&work).await
-        };
-        Results(join_all(self.list.into_iter().map(&run)).await)
+        Results(connect::bounded(self.list.into_iter().map(|machine| machine.run(&work))).await)
     }
 
     /// Runs `work`, which prints a stream, on each machine in turn or, if the streams are endless, on all at once.
@@ -324,6 +310,7 @@ impl Machine {
         if let Some(client) = self.client.take() {
             return client;
         }
+        let _turn = connect::DIALS.acquire().await;
         let mut client = self.credentials.open(&self.address).await?;
         if !self.name.is_empty() {
             let found = client.version(VersionRequest {}).await?.into_inner().hostname;
@@ -350,6 +337,9 @@ fn failure(failed: &[(String, String)], all: usize) -> anyhow::Result<()> {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
+    use std::time::Duration;
+
+    use tokio::time::timeout;
 
     use super::*;
 
@@ -420,6 +410,33 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn silent_machines_are_dialled_neither_in_turn_nor_all_at_once() {
+        connect::install_provider();
+        let credentials = Credentials { tls: pki::unverified_client(), server_names: Default::default() };
+        for keeps_connections in [false, true] {
+            let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let machines = Machines::known(&vec![silent.local_addr().unwrap().to_string(); 300], &credentials, true);
+            let command = async {
+                match keeps_connections {
+                    true => machines.stream(true, async |_, _| Ok(())).await,
+                    false => machines.together(async |_, _| Ok(())).await.split().1,
+                }
+            };
+            let count = async {
+                let mut held = Vec::new();
+                for _ in 0..connect::CONCURRENCY {
+                    held.push(timeout(Duration::from_secs(8), silent.accept()).await.unwrap().unwrap());
+                }
+                assert!(timeout(Duration::from_millis(100), silent.accept()).await.is_err(), "{}", held.len());
+            };
+            tokio::select! {
+                outcome = command => panic!("{outcome:?}"),
+                () = count => {}
+            }
+        }
+    }
+
+    #[tokio::test]
     async fn single_machine_commands_list_candidates() {
         connect::install_provider();
         let machines = |names: &[&str], is_explicit| Machines {
@@ -429,13 +446,12 @@ mod tests {
                     address: format!("{name}.example"),
                     name: (*name).to_owned(),
                     endpoint: Some("shared.example".to_owned()),
-                    credentials: Credentials { tls: pki::unverified_client(), server_names: BTreeMap::new() },
+                    credentials: Credentials { tls: pki::unverified_client(), server_names: Default::default() },
                     client: None,
                 })
                 .collect(),
             is_explicit,
             incomplete: None,
-            workers: HashMap::new(),
         };
         assert_eq!(machines(&["a"], false).targets()[0].0, "shared.example");
         assert_eq!(machines(&["a", "b"], false).targets()[0].0, "a.example");

@@ -211,6 +211,8 @@ fn main() -> ExitCode {
 fn run(mut cli: Cli) -> anyhow::Result<()> {
     cli.global.insecure |= cli.global.fingerprint.is_some();
     connect::install_provider();
+    #[cfg(unix)]
+    connect::raise_descriptor_limit();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         names::resolve(&mut cli.global).await?;

@@ -10,7 +10,7 @@ use tokio::net::lookup_host;
 use tokio::time::timeout;
 
 use crate::connect::{self, Client, Credentials};
-use crate::output::one_line;
+use crate::output::{abridged, one_line};
 use crate::{Global, context};
 
 /// Keeps a machine that is down from delaying a command twice as long.
@@ -33,7 +33,7 @@ pub(crate) async fn resolve(global: &mut Global) -> anyhow::Result<()> {
         hint = match directory(global).await {
             Ok(found) => {
                 known = found.into_iter().chain(known).collect();
-                format!("; found {}", known.keys().cloned().collect::<Vec<_>>().join(", "))
+                format!("; found {}", abridged(&known.keys().cloned().collect::<Vec<_>>(), ", "))
             }
             Err(error) => format!("; the control plane cannot be asked: {}", one_line(&error)),
         };
@@ -41,7 +41,7 @@ pub(crate) async fn resolve(global: &mut Global) -> anyhow::Result<()> {
     for node in global.nodes.iter_mut().filter(|node| is_name(node)) {
         if let Some(address) = known.get(node.as_str()) {
             let name = std::mem::replace(node, address.clone());
-            if let Some(other) = known.keys().find(|other| **other != name && known[*other] == *address) {
+            if let Some((other, _)) = known.iter().find(|(other, at)| *at == address && **other != name) {
                 bail!("both {other} and {name} claim the address {address}: use an address, or delete the stale Node");
             }
             global.server_names.insert(address.clone(), name);
@@ -123,11 +123,12 @@ pub(crate) async fn refuse_virtual_ip(global: &Global) -> anyhow::Result<()> {
     let Ok(context) = context::load(global) else { return Ok(()) };
     let credentials = connect::credentials(&context)?;
     let nodes = if global.nodes.is_empty() && global.endpoints.is_empty() { &context.nodes } else { &global.nodes };
-    for node in nodes.iter().filter(|node| !is_forwarded(node)) {
+    let check = async |node: &String| {
         let asked = timeout(HOLDER_TIMEOUT, async { holder(node, &mut credentials.open(node).await.ok()?).await });
         if let Ok(Some(VersionResponse { hostname, own_address, .. })) = asked.await {
             bail!("{node} is the virtual IP, which {hostname} ({own_address}) holds for now: name a machine with -n");
         }
-    }
-    Ok(())
+        anyhow::Ok(())
+    };
+    connect::bounded(nodes.iter().filter(|node| !is_forwarded(node)).map(&check)).await.into_iter().collect()
 }

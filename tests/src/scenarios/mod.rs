@@ -247,6 +247,7 @@ pub const SCENARIOS: &[Scenario] = &[
     own_machine("upgrade_loader", NO_DISKS, boot::upgrade::loader::run),
     own_machine("upgrade_cuts", NO_DISKS, boot::upgrade::cuts::run),
     own_machine("upgrade_cluster", NO_DISKS, boot::upgrade::cluster::run),
+    own_machine("upgrade_batches", NO_DISKS, boot::upgrade::batches::run),
     own_machine("upgrade_worker", NO_DISKS, boot::upgrade::worker::run),
     own_machine("guide", NO_DISKS, boot::install_guide::on_virtual_server),
     own_machine("guide_short", NO_DISKS, boot::install_guide::short_way),

@@ -24,7 +24,7 @@ const MACOS: System = System {
     crates: &[],
     gates: &["#[cfg(test)]"],
     lacks: &["os::linux", "libc::", " nix::", "(nix::"],
-    has: &["nix::sys::termios"],
+    has: &["nix::sys::resource", "nix::sys::termios"],
 };
 
 const WINDOWS: System = System {

@@ -13,6 +13,8 @@ use crate::output::one_line;
 use crate::{Global, names};
 
 const POLL: Duration = Duration::from_millis(500);
+/// Time before each look for a new address. That lists all Nodes, and most machines answer at their old one.
+const DIRECTORY_DELAY: Duration = Duration::from_secs(3);
 /// Ends an attempt whose connection has gone silent with the old network.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time for a shutdown and a server's firmware.
@@ -84,7 +86,10 @@ impl Follower<'_> {
         let name = self.transition.hostname.as_str();
         let address = match address {
             Some(address) => address.to_owned(),
-            None => names::directory(self.global).await.ok()?.remove(name)?,
+            None => {
+                sleep(DIRECTORY_DELAY).await;
+                names::directory(self.global).await.ok()?.remove(name)?
+            }
         };
         let client = match name {
             "" => self.credentials.open(&address).await,

@@ -8,8 +8,9 @@ use machine_api::v1::{ApplyConfigRequest, ApplyConfigResponse, ApplyMode};
 
 use super::follow::{Follower, Goal};
 use crate::Global;
-use crate::connect::Credentials;
-use crate::output::printable;
+use crate::connect::{self, Credentials};
+use crate::machines::Results;
+use crate::output::{abridged, printable};
 
 pub(super) struct Rollout<'a> {
     pub(super) global: &'a Global,
@@ -22,11 +23,16 @@ impl Rollout<'_> {
     pub(super) async fn run(&self) -> anyhow::Result<()> {
         super::consent::ask(self.global, &self.request, &self.targets).await?;
         if self.targets.len() > 1 {
+            let checks = self.targets.iter().map(|(address, credentials)| async move {
+                let request = ApplyConfigRequest { dry_run: true, ..self.request.clone() };
+                (address.clone(), send(address, credentials, request).await)
+            });
+            let (checked, outcome) = Results(connect::bounded(checks).await).split();
+            outcome.context("no machine was changed")?;
             let mut owners = BTreeMap::new();
-            for (address, credentials) in &self.targets {
-                let checked = send(address, credentials, ApplyConfigRequest { dry_run: true, ..self.request.clone() });
-                for claim in checked.await.with_context(|| format!("no machine was changed: {address}"))?.claims {
-                    let owner = *owners.entry(claim.clone()).or_insert(address);
+            for (address, response) in &checked {
+                for claim in &response.claims {
+                    let owner = *owners.entry(claim).or_insert(address);
                     ensure!(
                         owner == address || self.request.force,
                         "no machine was changed: {owner} and {address} would both get {claim} (--force overrides this)"
@@ -35,9 +41,10 @@ impl Rollout<'_> {
             }
         }
         let mut concerns_cluster = false;
+        let addresses: Vec<String> = self.targets.iter().map(|(address, _)| address.clone()).collect();
         for (index, (address, credentials)) in self.targets.iter().enumerate() {
-            let rest: Vec<&str> = self.targets[index + 1..].iter().map(|(address, _)| address.as_str()).collect();
-            let left = if rest.is_empty() { String::new() } else { format!("stopped before {}: ", rest.join(", ")) };
+            let rest = abridged(&addresses[index + 1..], ", ");
+            let left = if rest.is_empty() { rest } else { format!("stopped before {rest}: ") };
             let changes = self.change(address, credentials).await.with_context(|| format!("{left}{address}"))?;
             concerns_cluster |= changes.iter().any(|change| change.starts_with("cluster."));
         }

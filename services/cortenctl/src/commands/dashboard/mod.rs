@@ -11,7 +11,7 @@ use anyhow::{Context as _, ensure};
 use machine_api::dashboard::{self, Entry, Size};
 use machine_api::v1::SummaryRequest;
 
-use crate::connect::{Client, Credentials};
+use crate::connect::{Client, Credentials, DIALS};
 use crate::machines::Machines;
 use crate::{Global, output};
 
@@ -36,7 +36,7 @@ pub(crate) async fn run(global: &Global) -> anyhow::Result<()> {
     output::text(&(lines.join("\n") + "\n"))?;
     let failed = entries.iter().filter(|entry| entry.summary.is_none());
     let errors: Vec<String> = failed.map(|entry| format!("{}: {}", entry.address, entry.error)).collect();
-    ensure!(errors.is_empty(), "{}", errors.join("; "));
+    ensure!(errors.is_empty(), "{}", output::abridged(&errors, "; "));
     Ok(())
 }
 
@@ -49,6 +49,7 @@ struct Source {
 
 impl Source {
     async fn fetch(&mut self) -> Entry {
+        let _turn = if self.client.is_none() { DIALS.acquire().await.ok() } else { None };
         let call = async {
             let mut client = match self.client.take() {
                 Some(client) => client,

@@ -45,7 +45,13 @@ pub(super) async fn run(sources: Vec<Source>) -> anyhow::Result<()> {
         write(&dashboard::update(&shown, &lines).concat())?;
         shown = lines;
         tokio::select! {
-            Some((index, entry)) = answers.recv() => entries[index] = entry,
+            Some((index, entry)) = answers.recv() => {
+                entries[index] = entry;
+                // A frame reads all machines, so the answers that have queued up share one.
+                while let Ok((index, entry)) = answers.try_recv() {
+                    entries[index] = entry;
+                }
+            }
             _ = resized.recv() => write(ASK_SIZE)?,
             _ = terminated.recv() => return Ok(()),
             _ = interrupted.recv() => return Ok(()),
@@ -73,7 +79,7 @@ fn frame(entries: &[Entry], selected: usize, size: Size) -> Vec<String> {
 /// Asks each machine in a task of its own, so that a silent one delays no other. The tasks end with the returned set.
 fn poll(sources: Vec<Source>) -> (JoinSet<()>, mpsc::Receiver<(usize, Entry)>) {
     let mut tasks = JoinSet::new();
-    let (sender, receiver) = mpsc::channel(1);
+    let (sender, receiver) = mpsc::channel(sources.len().max(1));
     for (index, mut source) in sources.into_iter().enumerate() {
         let sender = sender.clone();
         tasks.spawn(async move {

@@ -6,25 +6,25 @@ mod batches;
 mod levels;
 mod plan;
 pub(crate) mod preflight;
+mod roster;
 mod step;
 
-use std::collections::HashMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use apimachinery::duration;
-use futures_util::{StreamExt as _, stream};
 use machine_api::v1::upgrade_options::Source;
 use machine_api::v1::{UpgradeOptions, UpgradeStageRequest};
 use release::{Level, MANIFEST_SUFFIX, Release};
 
-use crate::machines::{CONCURRENCY, Machines};
-use crate::{Global, confirm, output, progress};
+use crate::machines::Machines;
+use crate::{Global, confirm, connect, output, progress};
 use batches::{Amount, Failures, Turn};
 use plan::Outage;
 use preflight::{Preflight, Survey};
+use roster::Roster;
 use step::{Plan, Step};
 
 #[derive(Debug, clap::Args)]
@@ -156,16 +156,16 @@ async fn run(upgrade: Option<&Upgrade>, options: &Options, global: &Global) -> a
     ensure!(machine_api::TRIAL_SECONDS.contains(&seconds), "--health-timeout must be from 10s to 12h");
     ensure!(options.max_unavailable.of(1) > 0, "--max-unavailable must be more than 0");
     let machines = Machines::find(global).await?;
-    let mut machines =
+    let machines =
         if options.cluster { machines.require_complete().map(|()| machines) } else { machines.require_explicit() }?;
     let outage = match (options.allow_outage, options.cluster) {
         (true, _) => Outage::Accepted,
         (false, true) => Outage::Refused,
         (false, false) => Outage::OfOnlyMember,
     };
-    let zones = std::mem::take(&mut machines.workers);
     let step = |(address, credentials)| Step { address, credentials, image, options, outage, global };
-    let (steps, mut failures) = check_all(machines.targets().into_iter().map(step).collect(), &zones, options).await?;
+    let Checked { steps, size, mut failures } =
+        check_all(machines.targets().into_iter().map(step), options, global).await?;
     let plans = || steps.iter().map(|(_, (_, plan))| plan);
     plans().for_each(Plan::print);
     let changes: Vec<&Plan> = plans().filter(|plan| plan.next_level != plan.level).collect();
@@ -181,37 +181,52 @@ async fn run(upgrade: Option<&Upgrade>, options: &Options, global: &Global) -> a
         progress::println("the checks have passed; nothing was changed");
         return Ok(());
     }
-    let size = options.max_unavailable.of(steps.iter().filter(|(turn, _)| turn.is_worker()).count());
     let perform =
         async |(step, plan): &(Step<'_>, Plan)| step.perform(plan).await.context(plan.status.hostname.clone());
     batches::run(&steps, size, &mut failures, perform).await
 }
 
-/// Checks every machine before the first one is changed, and puts those that pass in their order. One that fails can
-/// be set aside only if it is known to be a worker, and thus has an entry in `zones`.
+/// The machines that have passed their checks, in their order.
+struct Checked<'a> {
+    steps: Vec<(Turn, (Step<'a>, Plan))>,
+    /// The most workers in a batch.
+    size: usize,
+    failures: Failures,
+}
+
+/// Checks every machine before the first one is changed. One that fails can be set aside only if the control plane
+/// knows it as a worker.
 async fn check_all<'a>(
-    steps: Vec<Step<'a>>,
-    zones: &HashMap<String, String>,
+    steps: impl Iterator<Item = Step<'a>>,
     options: &Options,
-) -> anyhow::Result<(Vec<(Turn, (Step<'a>, Plan))>, Failures)> {
-    let workers = if zones.is_empty() { steps.len() } else { zones.len() };
+    global: &Global,
+) -> anyhow::Result<Checked<'a>> {
+    let checked = connect::bounded(steps.map(|step| async { (step.check().await, step) })).await;
+    // A plain run must not wait for the control plane, since it may be its repair.
+    let is_plain = options.max_unavailable.of(checked.len()) <= 1 && options.max_failures.of(checked.len()) == 0;
+    let roster = if is_plain { Roster::default() } else { Roster::fetch(global).await };
+    let is_worker = |plan: &anyhow::Result<Plan>, step: &Step<'_>| match plan {
+        Ok(plan) => !plan.status.is_control_plane,
+        Err(_) => roster.is_worker(&step.address, step.credentials.server_names.get(&step.address).map(String::as_str)),
+    };
+    let workers = checked.iter().filter(|(plan, step)| is_worker(plan, step)).count();
+    let size = options.max_unavailable.of(workers).min(workers);
     let mut failures = Failures::allowing(options.max_failures.of(workers));
-    let mut checked = stream::iter(steps).map(|step| async { (step.check().await, step) }).buffered(CONCURRENCY);
-    let mut passed = Vec::new();
-    while let Some((plan, step)) = checked.next().await {
-        let zone = zones.get(&step.address);
+    let mut steps = Vec::new();
+    for (plan, step) in checked {
+        let is_worker = is_worker(&plan, &step);
         match plan {
             Ok(plan) => {
                 let (status, next) = (&plan.status, plan.version.as_deref());
                 let (rank, goes_back) = (plan::rank(status, next), plan::goes_back(status, next));
-                let turn = Turn { rank, reboots: next.is_some(), goes_back, zone: zone.cloned().unwrap_or_default() };
-                passed.push((turn, (step, plan)));
+                let zone = if is_worker && size > 1 { roster.zone(&status.hostname)? } else { "" };
+                steps.push((Turn { rank, reboots: next.is_some(), goes_back, zone: zone.to_owned() }, (step, plan)));
             }
-            Err(error) => failures.add(zone.is_some(), vec![error.context(step.address)])?,
+            Err(error) => failures.add(is_worker, vec![error.context(step.address)])?,
         }
     }
-    passed.sort_by(|(one, _), (other, _)| one.cmp(other));
-    Ok((passed, failures))
+    steps.sort_by(|(one, _), (other, _)| one.cmp(other));
+    Ok(Checked { steps, size, failures })
 }
 
 /// Checks the whole cluster for a run in which these machines change their level of Kubernetes.

@@ -1,0 +1,90 @@
+//! The roles and zones of machines as the control plane knows them, however the machines were selected.
+
+use anyhow::bail;
+use machine_api::v1::ClusterMachine;
+
+use crate::{Global, connect, context, names, output, progress};
+
+/// `None` if the control plane has not listed the machines.
+#[derive(Default)]
+pub(super) struct Roster(Option<Vec<ClusterMachine>>);
+
+impl Roster {
+    /// Only warns of a failure, because the run may turn out not to need the answer.
+    pub(super) async fn fetch(global: &Global) -> Self {
+        let listed = async {
+            let context = context::load(global)?;
+            let endpoints = if global.endpoints.is_empty() { &context.endpoints } else { &global.endpoints };
+            anyhow::ensure!(!endpoints.is_empty(), "name a control plane with -e");
+            anyhow::Ok(names::discover(endpoints, &connect::credentials(&context)?).await?.2?)
+        };
+        let warn = |error| progress::warn(&format!("cannot list the cluster's machines: {}", output::one_line(&error)));
+        Self(listed.await.map_err(warn).ok())
+    }
+
+    /// Judges a machine that cannot speak for itself. A stale Node may share its address with a control plane.
+    pub(super) fn is_worker(&self, address: &str, server_name: Option<&str>) -> bool {
+        let host = machine_client::split(address).ok().filter(|_| !names::is_forwarded(address));
+        let host = server_name.or(host.as_ref().map(|(host, _)| host.as_str())).unwrap_or(address);
+        let mut found = self.0.iter().flatten().filter(|it| it.name == host || it.address == host).peekable();
+        found.peek().is_some() && found.all(|it| it.is_worker)
+    }
+
+    /// Returns the zone of a worker's Node, which is empty without the label.
+    pub(super) fn zone(&self, name: &str) -> anyhow::Result<&str> {
+        let reason = match self.0.as_ref().map(|all| all.iter().find(|it| it.name == name)) {
+            Some(Some(machine)) if machine.is_worker => return Ok(&machine.zone),
+            // A control plane from before batches reports neither roles nor zones.
+            Some(Some(_)) => "the control plane does not list it as a worker, and may need its upgrade first",
+            Some(None) => "it has no Node with an address",
+            None => "the cluster's machines cannot be listed",
+        };
+        bail!(
+            "a batch must stay in one zone, but that of {name} is unknown: {reason}; nothing was changed \
+             (--max-unavailable 1 needs no zones)"
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn roster() -> Roster {
+        let machine = |(name, last, zone): (&str, u8, &str)| ClusterMachine {
+            name: name.to_owned(),
+            address: format!("10.0.0.{last}"),
+            answering: false,
+            is_worker: name != "control",
+            zone: zone.to_owned(),
+        };
+        Roster(Some([("stale", 1, ""), ("control", 1, ""), ("worker", 2, "a")].map(machine).into()))
+    }
+
+    #[test]
+    fn a_listed_worker_is_known_by_address_or_name() {
+        for (address, server_name, expected) in [
+            ("10.0.0.2", None, true),
+            ("10.0.0.2:50000", None, true),
+            ("worker", None, true),
+            ("127.0.0.1:7", Some("worker"), true),
+            ("10.0.0.2:7", None, false),
+            ("10.0.0.1", None, false),
+            ("10.0.0.3", None, false),
+        ] {
+            assert_eq!(roster().is_worker(address, server_name), expected, "{address}");
+        }
+    }
+
+    #[test]
+    fn an_unknown_zone_is_refused_unlike_a_missing_label() {
+        assert_eq!([roster().zone("worker").unwrap(), roster().zone("stale").unwrap()], ["a", ""]);
+        for (roster, name, reason) in [
+            (roster(), "absent", "has no Node"),
+            (roster(), "control", "does not list it as a worker"),
+            (Roster::default(), "worker", "cannot be listed"),
+        ] {
+            assert!(roster.zone(name).unwrap_err().to_string().contains(reason), "{name}");
+        }
+    }
+}
