@@ -31,8 +31,10 @@ const BUDGETS: [(&str, &str, usize, usize); 9] = [
 const PODS_FOR_EACH_NODE: usize = 512 << 10;
 /// The weight that may be written to a namespace in a second.
 const RATE: usize = 4 << 20;
-/// The API groups that count toward [`RATE`] besides [`BUDGETS`]: workloads, and what the gateway reads.
-const PACED_GROUPS: [&str; 4] = ["apps", "batch", "networking.k8s.io", gateway_class::GROUP];
+/// The API groups that count toward [`RATE`] besides [`BUDGETS`]: workloads, what the gateway reads, and roles, whose
+/// check for escalation can be costly.
+const PACED_GROUPS: [&str; 5] =
+    ["apps", "batch", "networking.k8s.io", gateway_class::GROUP, "rbac.authorization.k8s.io"];
 type Count = fn(&Value) -> usize;
 /// The parts of a pod that cost more than they weigh, and how many it may have.
 const POD_PARTS: [(&str, Count, usize); 3] = [
@@ -164,6 +166,12 @@ fn count_labels(object: &Value) -> usize {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn a_tenants_roles_and_bindings_are_paced() {
+        let tenant = UserInfo::authenticated("tenant", []);
+        assert!(["roles", "rolebindings"].iter().all(|plural| is_paced(&tenant, "rbac.authorization.k8s.io", plural)));
+    }
 
     #[test]
     fn terms_count_together_and_only_when_they_grow() {
