@@ -3,7 +3,7 @@
 //! A rule grants the product of its lists, so a small role can stand for billions of permissions. Upstream lists them
 //! all. Here a rule is broken down only if no single held rule covers it, and work and answer are bounded.
 
-use super::rbac::{Resolved, Rule, weight};
+use super::rbac::{Resolved, Rule, covers_path, weight};
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -97,10 +97,8 @@ impl<'a> Search<'a> {
         let any_parent = |resource: &str| {
             resource.split_once('/').is_some_and(|(_, sub)| own_resources.contains(["*/", sub].concat().as_str()))
         };
-        let has_prefix = |path: &str| {
-            let affordable = own_paths.iter().take_while(|own| self.spend(weight(own)));
-            affordable.filter_map(|own| own.strip_suffix('*')).any(|prefix| path.starts_with(prefix))
-        };
+        let has_prefix =
+            |path: &str| own_paths.iter().take_while(|own| self.spend(weight(own))).any(|own| covers_path(own, path));
         (own_groups.contains("*") || all(groups, &|group| own_groups.contains(group)))
             && (own_resources.contains("*") || all(resources, &|it| own_resources.contains(it) || any_parent(it)))
             && (own_verbs.contains("*") || all(verbs, &|verb| own_verbs.contains(verb)))

@@ -86,10 +86,7 @@ impl Rule {
             return false;
         }
         if let Some(path) = &a.path {
-            return self.non_resource_urls.iter().any(|url| match url.strip_suffix('*') {
-                Some(prefix) => path.starts_with(prefix),
-                None => url == path,
-            });
+            return self.non_resource_urls.iter().any(|url| covers_path(url, path));
         }
         has(&self.api_groups, &a.group)
             && self.covers_resource(a)
@@ -108,6 +105,11 @@ impl Rule {
             }
         })
     }
+}
+
+/// As in upstream's `NonResourceURLMatches`, several stars at the end count as one.
+pub(super) fn covers_path(url: &str, path: &str) -> bool {
+    url == path || (url.ends_with('*') && path.starts_with(url.trim_end_matches('*')))
 }
 
 /// Estimates the cost to compare or copy an item of a rule, whose length validation does not limit.
@@ -424,6 +426,13 @@ mod tests {
         }
         let api = Attributes { group: "apps".into(), ..a("get", "pods", "", "") };
         assert!(rules.grants(&viewer, "").find(&viewer, &api).is_none(), "another group's pods");
+    }
+
+    #[test]
+    fn only_the_stars_at_the_end_of_a_url_are_a_wildcard() {
+        for (url, want) in [("*", true), ("/a*", true), ("/a**", true), ("/a", false), ("/*/b", false)] {
+            assert_eq!(covers_path(url, "/a/b"), want, "{url}");
+        }
     }
 
     /// Has the fields of both a role and a binding.
