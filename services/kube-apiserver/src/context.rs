@@ -2,6 +2,7 @@
 
 use crate::allocator;
 use crate::audit::Record;
+use crate::flowcontrol::large_lists;
 use crate::metrics::Waits;
 use crate::request_info::{Attributes, RequestInfo};
 use crate::state::{Shared, State};
@@ -77,6 +78,7 @@ pub struct Call {
     /// Quota usage charged so far. Outlives the call, so that it can be refunded if the request is rejected.
     pub charges: Arc<Mutex<Charges>>,
     pub waits: Arc<Waits>,
+    pub large_list: large_lists::Permit,
 }
 
 impl Call {

@@ -137,6 +137,13 @@ impl Session {
         self.request(Method::GET, path, "application/json", Bytes::new()).await
     }
 
+    /// Reads a response without keeping its body.
+    pub async fn discard(&mut self, path: &str, headers: &[(&str, &str)]) -> Result<Reply> {
+        let (head, mut body) = self.send(Method::GET, path, headers, Bytes::new()).await?.into_parts();
+        while body.frame().await.transpose()?.is_some() {}
+        Ok(Reply { status: head.status.as_u16(), headers: head.headers, body: Bytes::new() })
+    }
+
     /// Starts a watch, which occupies the connection.
     pub async fn watch(&mut self, path: &str) -> Result<Events> {
         let response = self.send(Method::GET, path, &[], Bytes::new()).await?;

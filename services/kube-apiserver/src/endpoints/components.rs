@@ -131,7 +131,7 @@ pub async fn list(call: &Call, target: &Target) -> Result<Response, ApiError> {
     let all = Component::all(&call.state.config);
     let probe = all.iter().map(|c| async { Arc::new(status(res, &c.name(), c.health(call).await)) });
     let items = join_all(probe).await.into_iter().filter(|item| selection.matches(item)).collect();
-    encode::list(call, res, items, &ListMeta::default())
+    super::encode_list::respond(call, res, items, ListMeta::default()).await
 }
 
 #[cfg(test)]

@@ -313,7 +313,7 @@ pub async fn collection(call: &Call, target: &Target, request: Request) -> Resul
     let deleted: Vec<Option<Arc<Stored>>> =
         futures_util::stream::iter(deletions).buffered(WORKERS).try_collect().await?;
     let deleted: Vec<Arc<Stored>> = deleted.into_iter().flatten().collect();
-    encode::list(call, &target.res, deleted, &meta)
+    super::encode_list::respond(call, &target.res, deleted, meta).await
 }
 
 #[cfg(test)]

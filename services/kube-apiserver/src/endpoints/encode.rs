@@ -1,21 +1,23 @@
-//! Objects and lists as responses, in the form and encoding the client asked for.
+//! Objects as responses, in the form and encoding the client asked for.
 
-use super::list_stream::{GzipListEncoder, ListEncoder};
 use crate::context::Call;
 use crate::storage::Stored;
-use crate::transport::body::{Response, StreamError, full, stream};
+use crate::transport::body::{Response, full};
 use crate::transport::negotiate::{Accepted, Encoding, Form, RESPONSE_MEDIA_TYPES, Version};
 use crate::transport::{negotiate, respond};
 use api_resources::errors::ApiError;
 use api_resources::resource::Resource;
 use api_resources::{printers, protobuf};
+use apimachinery::field_mask::FieldMask;
 use bytes::Bytes;
 use http::header::{ACCEPT, CONTENT_ENCODING, HeaderValue, VARY};
 use serde_json::{Value, json};
-use std::sync::Arc;
 
 /// Responses larger than this many bytes are gzipped if the client accepts it, as upstream.
 const GZIP_THRESHOLD: usize = 128 * 1024;
+pub const JSON: &str = "application/json";
+pub const YAML: &str = "application/yaml";
+pub const METADATA: FieldMask = FieldMask::Only(&[("metadata", FieldMask::Keep)]);
 
 #[derive(Clone, Debug, Default)]
 pub struct ListMeta {
@@ -65,14 +67,13 @@ pub fn one(call: &Call, res: &Resource, status: u16, object: &Stored) -> Result<
     })
 }
 
-const JSON: &str = "application/json";
-
 /// Responds with the Scale of an object at `revision`, which can also be printed as a Table.
 pub fn scale(call: &Call, scale: &Value, revision: i64) -> Result<Response, ApiError> {
     let accepted = call.accepted()?;
     let Form::Table(version) = accepted.form else { return value(call, 200, scale) };
     let meta = ListMeta { revision, ..ListMeta::default() };
-    let table = complete_table(call, printers::scale_table(scale), std::slice::from_ref(scale), &meta, version);
+    let table =
+        complete_table(include_object(call), printers::scale_table(scale), std::slice::from_ref(scale), &meta, version);
     audit(call, || table.clone());
     write(call, 200, accepted.encoding, &table)
 }
@@ -85,7 +86,7 @@ pub fn table_if_asked(
 ) -> Result<Option<Response>, ApiError> {
     let accepted = call.accepted()?;
     let Form::Table(version) = accepted.form else { return Ok(None) };
-    let table = complete_table(call, table(), objects, &ListMeta::default(), version);
+    let table = complete_table(include_object(call), table(), objects, &ListMeta::default(), version);
     audit(call, || table.clone());
     write(call, 200, accepted.encoding, &table).map(Some)
 }
@@ -130,7 +131,7 @@ fn write(call: &Call, status: u16, encoding: Encoding, value: &Value) -> Result<
     match encoding {
         Encoding::Yaml => {
             let text = serde_saphyr::to_string(value).map_err(ApiError::internal)?;
-            Ok(send(call, status, "application/yaml", text))
+            Ok(send(call, status, YAML, text))
         }
         _ => Ok(send(call, status, JSON, respond::document(value, is_pretty(call)))),
     }
@@ -144,18 +145,22 @@ pub fn audit_status(call: &Call, status: &Value) {
 }
 
 /// Gives the audit log the response as a tree, whichever encoding the client gets.
-fn audit(call: &Call, tree: impl FnOnce() -> Value) {
+pub fn audit(call: &Call, tree: impl FnOnce() -> Value) {
     if let Some(record) = &call.audit {
         record.set_response_object(tree);
     }
 }
 
-fn is_pretty(call: &Call) -> bool {
+pub fn include_object(call: &Call) -> &str {
+    call.query.get("includeObject")
+}
+
+pub fn is_pretty(call: &Call) -> bool {
     negotiate::is_pretty(&call.query, &call.headers)
 }
 
 /// Builds the response, gzipped if it is large and the client accepts that.
-fn send(call: &Call, status: u16, media_type: &'static str, body: impl Into<Bytes>) -> Response {
+pub fn send(call: &Call, status: u16, media_type: &'static str, body: impl Into<Bytes>) -> Response {
     let body = body.into();
     let compressed =
         (body.len() > GZIP_THRESHOLD && may_compress(call)).then(|| daemon::http::gzip(&body).ok()).flatten();
@@ -166,7 +171,7 @@ fn send(call: &Call, status: u16, media_type: &'static str, body: impl Into<Byte
 }
 
 /// Marks the response as gzip-encoded.
-fn mark_gzipped(mut response: Response) -> Response {
+pub fn mark_gzipped(mut response: Response) -> Response {
     response.headers_mut().insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     response.headers_mut().append(VARY, HeaderValue::from_static("Accept-Encoding"));
     response
@@ -176,96 +181,36 @@ pub fn accepts_gzip(call: &Call) -> bool {
     daemon::http::accepts_gzip(&call.headers)
 }
 
-fn may_compress(call: &Call) -> bool {
+pub fn may_compress(call: &Call) -> bool {
     accepts_gzip(call) && feature_gates::API_RESPONSE_COMPRESSION.is_on(&call.state.config.feature_gates)
 }
 
 /// Converts one object to the negotiated form.
 pub fn transformed(call: &Call, res: &Resource, form: Form, object: &Value, meta: &ListMeta) -> Value {
     match form {
-        Form::Table(version) => table(call, res, std::slice::from_ref(object), meta, version),
+        Form::Table(version) => table(include_object(call), res, std::slice::from_ref(object), meta, version),
         Form::Metadata(version) => partial(object, version),
         Form::Object => object.clone(),
     }
 }
 
-pub fn list(call: &Call, res: &Resource, items: Vec<Arc<Stored>>, meta: &ListMeta) -> Result<Response, ApiError> {
-    let accepted = call.accepted()?;
-    audit(call, || list_tree(call, res, accepted.form, items.clone(), meta));
-    match (accepted.encoding, accepted.form) {
-        (Encoding::Json, Form::Object) if !is_pretty(call) => Ok(send_list(call, ListEncoder::new(res, items, meta))),
-        (Encoding::Protobuf, form) => match list_message(res, form, &items, meta) {
-            Some(body) => Ok(send(call, 200, protobuf::MEDIA_TYPE, body)),
-            None => json_fallback(call, 200, accepted, || list_tree(call, res, accepted.form, items, meta)),
-        },
-        (encoding, form) => write(call, 200, encoding, &list_tree(call, res, form, items, meta)),
-    }
+pub fn partial_message(object: &Stored) -> Option<Vec<u8>> {
+    protobuf::metadata(&object.masked(&METADATA)).ok()
 }
 
-/// Responds with a JSON list. Large lists are streamed.
-fn send_list(call: &Call, text: ListEncoder) -> Response {
-    if text.size() <= GZIP_THRESHOLD {
-        return send(call, 200, JSON, text.into_vec());
-    }
-    if may_compress(call) {
-        let chunks = GzipListEncoder::new(text).map(|chunk| chunk.map_err(StreamError::from));
-        mark_gzipped(respond::with_type(200, JSON, stream(futures_util::stream::iter(chunks))))
-    } else {
-        respond::with_type(200, JSON, stream(futures_util::stream::iter(text.map(Ok))))
-    }
-}
-
-fn list_tree(call: &Call, res: &Resource, form: Form, items: Vec<Arc<Stored>>, meta: &ListMeta) -> Value {
-    match form {
-        // Our own JSON always parses.
-        Form::Object => serde_json::from_slice(&ListEncoder::new(res, items, meta).into_vec()).unwrap_or_default(),
-        Form::Table(version) => {
-            let objects: Vec<Value> = items.iter().map(|i| i.object()).collect();
-            table(call, res, &objects, meta, version)
-        }
-        Form::Metadata(version) => {
-            let items: Vec<Value> = items.iter().map(|i| partial(&i.object(), version)).collect();
-            let kind = "PartialObjectMetadataList";
-            let api_version = version.api_version();
-            json!({"kind": kind, "apiVersion": api_version, "metadata": meta.to_value(), "items": items})
-        }
-    }
-}
-
-fn list_message(res: &Resource, form: Form, items: &[Arc<Stored>], meta: &ListMeta) -> Option<Vec<u8>> {
-    let (api_version, kind) = match form {
-        Form::Object if res.custom.is_some() => return None,
-        Form::Object => (res.api_version(), format!("{}List", res.kind())),
-        Form::Metadata(version) | Form::Table(version) => {
-            (version.api_version().to_string(), "PartialObjectMetadataList".to_string())
-        }
-    };
-    let message = |item: &Arc<Stored>| match form {
-        Form::Object => item.message(res),
-        _ => partial_message(item).map(Bytes::from),
-    };
-    let messages: Vec<Bytes> = items.iter().map(message).collect::<Option<_>>()?;
-    protobuf::list(&api_version, &kind, &meta.to_value(), &messages).ok()
-}
-
-fn partial_message(object: &Stored) -> Option<Vec<u8>> {
-    protobuf::metadata(&object.object()).ok()
-}
-
-fn partial(object: &Value, version: Version) -> Value {
+pub fn partial(object: &Value, version: Version) -> Value {
     json!({"kind": "PartialObjectMetadata", "apiVersion": version.api_version(), "metadata": object["metadata"]})
 }
 
-fn table(call: &Call, res: &Resource, objects: &[Value], meta: &ListMeta, version: Version) -> Value {
+pub fn table(include: &str, res: &Resource, objects: &[Value], meta: &ListMeta, version: Version) -> Value {
     // Not `call.now`: a watch keeps printing ages long after it started.
-    complete_table(call, printers::table(res, objects, &apimachinery::time::now_rfc3339()), objects, meta, version)
+    complete_table(include, printers::table(res, objects, &apimachinery::time::now_rfc3339()), objects, meta, version)
 }
 
 /// Sets a Table's version and metadata, and embeds the objects in its rows according to `includeObject`.
-fn complete_table(call: &Call, mut table: Value, objects: &[Value], meta: &ListMeta, version: Version) -> Value {
+fn complete_table(include: &str, mut table: Value, objects: &[Value], meta: &ListMeta, version: Version) -> Value {
     table["apiVersion"] = version.api_version().into();
     table["metadata"] = meta.to_value();
-    let include = call.query.get("includeObject");
     if let Some(rows) = table.get_mut("rows").and_then(Value::as_array_mut) {
         for (row, object) in rows.iter_mut().zip(objects) {
             match include {

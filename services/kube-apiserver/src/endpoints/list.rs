@@ -1,8 +1,8 @@
 //! GET of a collection: from the watch cache, or from the store at a version that the cache's history does not cover.
 
-use super::encode::{self, ListMeta};
+use super::encode::ListMeta;
 use super::pagination::{self, ContinueToken, Page};
-use super::{Target, read};
+use super::{Target, encode_list, read};
 use crate::context::Call;
 use crate::storage::cache::Listing;
 use crate::storage::scope::Scope;
@@ -104,7 +104,7 @@ pub async fn list(call: &Call, target: &Target) -> Result<Response, ApiError> {
     call.accepted()?;
     let options = ListOptions::parse(&target.res, &call.query)?;
     let (items, meta) = read(call, target, &options).await?;
-    encode::list(call, &target.res, items, &meta)
+    encode_list::respond(call, &target.res, items, meta).await
 }
 
 pub async fn read(

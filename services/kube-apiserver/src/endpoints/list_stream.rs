@@ -1,173 +1,121 @@
-//! Streaming JSON encoder for lists. Besides the objects themselves, at most one chunk of a large list is in memory,
-//! whether compressed or not.
+//! Encodes lists piece by piece, as upstream does since KEP-5116, but in every form. Besides the objects themselves,
+//! one [`Batch`] of a large list is in memory, whether compressed or not.
 
-use std::io::Write;
+use std::io::{self, Write};
 use std::sync::Arc;
 
-use bytes::Bytes;
+use api_resources::resource::Resource;
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use serde_json::Value;
 
-use super::encode::ListMeta;
 use crate::storage::{Stored, codec};
-use api_resources::resource::Resource;
 
-/// Target chunk size in bytes: large enough to fill TLS records, small enough for the CPU cache.
-const CHUNK_SIZE: usize = 128 * 1024;
+/// The stored bytes of a batch: enough to fill TLS records, and few enough for the CPU cache.
+pub const BATCH_BYTES: usize = 128 * 1024;
 
-/// Yields a list's JSON in chunks, reusing the items' serialized form.
-pub struct ListEncoder {
-    items: Vec<Arc<Stored>>,
-    /// Index of the next item to write.
-    next: usize,
-    done: bool,
-    /// JSON that precedes the first item.
-    opening: String,
-    /// The `kind` and `apiVersion` prefix to strip from each item. The items of a custom resource keep theirs.
-    head: Option<Vec<u8>>,
+/// Consecutive items of a list.
+#[derive(Clone, Copy)]
+pub struct Batch<'a> {
+    pub items: &'a [Arc<Stored>],
+    pub is_first: bool,
+    pub is_last: bool,
 }
 
-impl ListEncoder {
-    pub fn new(res: &Resource, items: Vec<Arc<Stored>>, meta: &ListMeta) -> Self {
-        let mut metadata = meta.to_value();
-        let (kind, head) = match &res.custom {
-            Some(custom) => {
-                // Upstream's custom lists have the field even on the last page.
-                metadata["continue"] = meta.continue_token.as_str().into();
-                (custom.definition.list_kind.clone(), None)
-            }
-            None => (format!("{}List", res.kind()), Some(codec::head(res))),
-        };
-        let api_version = res.api_version();
-        let opening =
-            format!("{{\"kind\":\"{kind}\",\"apiVersion\":\"{api_version}\",\"metadata\":{metadata},\"items\":[");
-        Self { items, next: 0, done: false, opening, head }
+impl<'a> Batch<'a> {
+    pub fn whole(items: &'a [Arc<Stored>]) -> Self {
+        Batch { items, is_first: true, is_last: true }
     }
 
-    /// Returns an upper bound of the total size in bytes.
-    pub fn size(&self) -> usize {
-        self.items.iter().map(|i| i.text.len() + 1).sum::<usize>() + self.opening.len() + 2
+    pub fn bytes(&self) -> usize {
+        self.items.iter().map(|item| item.text.len()).sum()
     }
+}
 
-    pub fn into_vec(mut self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(self.size());
-        while self.write(&mut out, usize::MAX) {}
-        out
-    }
+/// Returns a batch's part of the response.
+pub type Encoder = Box<dyn Fn(Batch<'_>) -> io::Result<Vec<u8>> + Send>;
 
-    /// Appends items until `out` holds `limit` bytes. Returns false if the list was already complete.
-    fn write(&mut self, out: &mut Vec<u8>, limit: usize) -> bool {
-        if self.done {
-            return false;
+/// Yields a list that has items, in one chunk for each batch.
+pub fn chunks(items: Vec<Arc<Stored>>, encode: Encoder) -> impl Iterator<Item = io::Result<Vec<u8>>> {
+    let mut end = 0;
+    std::iter::from_fn(move || {
+        let (start, mut bytes) = (end, 0);
+        while let Some(item) = items.get(end).filter(|_| bytes < BATCH_BYTES) {
+            bytes += item.text.len();
+            end += 1;
         }
-        if self.next == 0 {
-            out.extend_from_slice(self.opening.as_bytes());
+        let batch = Batch { items: &items[start..end], is_first: start == 0, is_last: end == items.len() };
+        (start < end).then(|| encode(batch))
+    })
+}
+
+/// Compresses at the fastest level, as upstream does. Chunks may be empty.
+pub fn gzip(mut chunks: impl Iterator<Item = io::Result<Vec<u8>>>) -> impl Iterator<Item = io::Result<Vec<u8>>> {
+    let mut encoder = Some(GzEncoder::new(Vec::new(), Compression::fast()));
+    std::iter::from_fn(move || {
+        let Some(chunk) = chunks.next() else { return encoder.take().map(GzEncoder::finish) };
+        let encoder = encoder.as_mut()?;
+        Some(chunk.and_then(|chunk| encoder.write_all(&chunk)).map(|()| std::mem::take(encoder.get_mut())))
+    })
+}
+
+/// Encodes whole objects as compact JSON, from their stored text.
+pub fn objects(res: &Resource, mut metadata: Value) -> Encoder {
+    let Some(custom) = &res.custom else {
+        let head = codec::head(res);
+        return json(res, &format!("{}List", res.kind()), &metadata, move |item, out| item.write_item(&head, out));
+    };
+    // Upstream's custom lists have the field even on the last page, and their items keep `kind` and `apiVersion`.
+    metadata["continue"] = metadata["continue"].as_str().unwrap_or_default().into();
+    json(res, &custom.definition.list_kind, &metadata, |item, out| out.extend_from_slice(&item.json()))
+}
+
+/// Encodes compact JSON, with the items that `write` appends.
+pub fn json(
+    res: &Resource,
+    kind: &str,
+    metadata: &Value,
+    write: impl Fn(&Stored, &mut Vec<u8>) + Send + 'static,
+) -> Encoder {
+    let opening = format!(r#"{{"kind":"{kind}","apiVersion":"{}","metadata":{metadata},"items":["#, res.api_version());
+    Box::new(move |batch| {
+        let mut out = Vec::with_capacity(opening.len() + batch.bytes() + batch.items.len() + 2);
+        if batch.is_first {
+            out.extend_from_slice(opening.as_bytes());
         }
-        while out.len() < limit
-            && let Some(item) = self.items.get(self.next)
-        {
-            if self.next > 0 {
+        for (index, item) in batch.items.iter().enumerate() {
+            if index > 0 {
                 out.push(b',');
             }
-            match &self.head {
-                Some(head) => item.write_item(head, out),
-                None => out.extend_from_slice(&item.json()),
-            }
-            self.next += 1;
+            write(item, &mut out);
         }
-        if self.next == self.items.len() {
-            out.extend_from_slice(b"]}");
-            self.done = true;
+        out.extend_from_slice(if batch.is_last { b"]}" } else { b"," });
+        Ok(out)
+    })
+}
+
+/// Encodes what `document` makes of all items, from what it makes of each batch. It writes JSON or YAML whose last
+/// array has an entry for each item.
+pub fn spliced(document: impl Fn(&[Arc<Stored>]) -> io::Result<Vec<u8>> + Send + 'static) -> Encoder {
+    Box::new(move |Batch { items, is_first, is_last }| {
+        let mut text = document(items)?;
+        if is_first && is_last {
+            return Ok(text);
         }
-        true
-    }
-}
-
-impl Iterator for ListEncoder {
-    type Item = Bytes;
-
-    fn next(&mut self) -> Option<Bytes> {
-        let mut out = Vec::with_capacity(CHUNK_SIZE + CHUNK_SIZE / 8);
-        self.write(&mut out, CHUNK_SIZE).then(|| out.into())
-    }
-}
-
-/// Yields a list's JSON in gzip-compressed chunks.
-pub struct GzipListEncoder {
-    text: ListEncoder,
-    /// `None` once the stream has ended.
-    encoder: Option<GzEncoder<Vec<u8>>>,
-}
-
-impl GzipListEncoder {
-    /// Uses the fastest compression level, as upstream does.
-    pub fn new(text: ListEncoder) -> Self {
-        Self { text, encoder: Some(GzEncoder::new(Vec::new(), Compression::fast())) }
-    }
-}
-
-impl Iterator for GzipListEncoder {
-    type Item = std::io::Result<Bytes>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        while let Some(encoder) = &mut self.encoder {
-            let Some(chunk) = self.text.next() else {
-                return self.encoder.take().map(|p| p.finish().map(Bytes::from));
-            };
-            if let Err(error) = encoder.write_all(&chunk) {
-                self.encoder = None;
-                return Some(Err(error));
-            }
-            let out = std::mem::take(encoder.get_mut());
-            if !out.is_empty() {
-                return Some(Ok(out.into()));
-            }
+        let empty = document(&[])?;
+        let array = empty.windows(2).rposition(|pair| pair == b"[]").ok_or_else(|| io::Error::other("no array"))?;
+        let after = empty.len() - array - 2;
+        // YAML has `key: []` only without entries. Otherwise each begins with a new line.
+        let is_json = empty.starts_with(b"{");
+        if !is_last && is_json {
+            text.truncate(text[..text.len() - after - 1].trim_ascii_end().len());
+            text.push(b',');
+        } else if !is_last {
+            text.truncate(text.len() - after);
         }
-        None
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::io::Read;
-
-    use flate2::read::GzDecoder;
-    use serde_json::{Value, json};
-
-    use super::*;
-    use crate::testing::lookup;
-
-    fn list(count: usize, size: usize) -> ListEncoder {
-        let res = lookup("", "v1", "configmaps").expect("a built-in resource");
-        let item = |i: usize| {
-            let text = json!({"kind": "ConfigMap", "apiVersion": "v1", "metadata": {"name": format!("c{i}")},
-                "data": {"k": "x".repeat(size)}});
-            Arc::new(codec::decode(res, text.to_string().as_bytes(), 7).expect("decodes"))
-        };
-        ListEncoder::new(res, (0..count).map(item).collect(), &ListMeta { revision: 9, ..ListMeta::default() })
-    }
-
-    #[test]
-    fn chunks_add_up_to_the_list() {
-        for (count, size, chunks) in
-            [(0, 0, 1), (1, 10, 1), (1000, 1000, 8), (3, CHUNK_SIZE, 3), (2, CHUNK_SIZE * 3, 2)]
-        {
-            let whole = list(count, size).into_vec();
-            assert!(whole.len() <= list(count, size).size(), "{count} x {size}");
-            let parsed: Value = serde_json::from_slice(&whole).expect("parses");
-            assert_eq!(parsed["items"].as_array().map(Vec::len), Some(count));
-            assert_eq!(
-                (&parsed["kind"], &parsed["metadata"]["resourceVersion"]),
-                (&json!("ConfigMapList"), &json!("9"))
-            );
-            let parts: Vec<Bytes> = list(count, size).collect();
-            assert_eq!(parts.concat(), whole);
-            assert!(parts.len().abs_diff(chunks) <= 1, "{count} x {size}: {} pieces", parts.len());
-            let compressed: Vec<Bytes> =
-                GzipListEncoder::new(list(count, size)).collect::<Result<_, _>>().expect("packs");
-            let mut unpacked = Vec::new();
-            GzDecoder::new(compressed.concat().as_slice()).read_to_end(&mut unpacked).expect("unpacks");
-            assert_eq!(unpacked, whole);
+        if !is_first {
+            text.drain(..if is_json { array + 1 } else { array - 1 });
         }
-    }
+        Ok(text)
+    })
 }

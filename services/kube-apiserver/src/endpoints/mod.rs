@@ -1,8 +1,8 @@
 //! Generic handlers for the verbs of every resource. Requests arrive here already authorized.
 //!
 //! The verbs are in [`create`], [`read`], [`list`], [`watch`], [`update`] (PUT and PATCH), [`apply`] and [`delete`];
-//! [`sub`] has the subresources with handlers of their own. [`decode`] reads requests, [`encode`] writes responses and
-//! [`field_manager`] maintains managedFields.
+//! [`sub`] has the subresources with handlers of their own. [`decode`] reads requests, [`encode`] and [`encode_list`]
+//! write responses and [`field_manager`] maintains managedFields.
 
 pub mod apply;
 mod components;
@@ -10,6 +10,7 @@ pub mod create;
 pub mod decode;
 pub mod delete;
 pub mod encode;
+mod encode_list;
 pub mod field_manager;
 #[cfg(test)]
 mod fuzz;

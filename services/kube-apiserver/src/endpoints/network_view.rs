@@ -7,15 +7,14 @@
 //!   they would be most of a node's traffic. As a media type it needs no grant, and other servers take the client's
 //!   next choice. With `host=A,B`, a list has only the Nodes with such a name or address.
 
-use super::encode::ListMeta;
+use super::encode::{JSON, ListMeta};
 use super::list::{self, ListOptions};
-use super::{Target, watch};
+use super::{Target, encode_list, list_stream, watch};
 use crate::context::Call;
 use crate::storage::Stored;
 use crate::storage::cache::{Event, EventKind, Frame};
 use crate::storage::scope::Scope;
-use crate::transport::body::{Request, Response, full};
-use crate::transport::respond;
+use crate::transport::body::{Request, Response};
 use api_resources::errors::ApiError;
 use apimachinery::field_mask::FieldMask::{self, Except, Keep, Only, Skip};
 use apimachinery::meta;
@@ -113,7 +112,7 @@ pub fn requested(call: &Call) -> Option<&'static View> {
     }
 }
 
-pub async fn serve(view: &View, call: Call, request: Request) -> Result<Response, ApiError> {
+pub async fn serve(view: &'static View, call: Call, request: Request) -> Result<Response, ApiError> {
     let View { group, plural, kind, .. } = view;
     let a = call.attributes();
     // A selector would tell the values of fields that the view omits.
@@ -131,12 +130,10 @@ pub async fn serve(view: &View, call: Call, request: Request) -> Result<Response
                 true => by_host(&call, &target, &options).await?,
                 false => list::read(&call, &target, &options).await?,
             };
-            let items =
-                all.iter().map(|object| view.text(object, object.revision, ["", ""])).collect::<Vec<_>>().join(",");
-            let (meta, version) = (meta.to_value(), target.res.api_version());
-            let body =
-                format!(r#"{{"kind":"{kind}List","apiVersion":"{version}","metadata":{meta},"items":[{items}]}}"#);
-            Ok(respond::with_type(200, "application/json", full(body)))
+            let encoder = list_stream::json(&target.res, &format!("{kind}List"), &meta.to_value(), |object, out| {
+                out.extend_from_slice(view.text(object, object.revision, ["", ""]).as_bytes());
+            });
+            encode_list::send(&call, JSON, all, encoder)
         }
         _ => Err(ApiError::method_not_allowed(GROUP, plural)),
     }

@@ -8,6 +8,8 @@ use crate::audit::Record;
 use crate::authz::node_identity::NodeIdentity;
 use crate::beat::Beat;
 use crate::context::Call;
+use crate::flowcontrol::large_lists::Permit;
+use crate::flowcontrol::time_slice::TimeSlice;
 use crate::flowcontrol::watchers::WatchGuard;
 use crate::metrics;
 use crate::metrics::{EventSizes, Labels, LongRunningGuard};
@@ -130,7 +132,7 @@ impl Options {
     }
 }
 
-pub async fn watch(call: Call, target: Target, request: Request) -> Result<Response, ApiError> {
+pub async fn watch(mut call: Call, target: Target, request: Request) -> Result<Response, ApiError> {
     let view = network_view::requested(&call);
     let accepted = if view.is_some() { negotiate::accept(None)? } else { call.accepted()? };
     let (encoding, media_type) = encoding(&accepted, &target)?;
@@ -172,8 +174,12 @@ pub async fn watch(call: Call, target: Target, request: Request) -> Result<Respo
         encoding,
         bookmark_at: (options.bookmarks && !is_of_one_object).then(|| next_bookmark(beat, now + options.limit)),
         deadline: now + options.limit,
-        initial: initial.into_iter(),
-        end_bookmark: options.send_end_bookmark,
+        initial: Some(Box::new(Initial {
+            objects: initial.into_iter(),
+            end_bookmark: options.send_end_bookmark,
+            slice: TimeSlice::default(),
+            _permit: std::mem::take(&mut call.large_list),
+        })),
         selection: options.selection,
         after: reached,
         beat,
@@ -315,6 +321,14 @@ fn threads() -> usize {
     tokio::runtime::Handle::current().metrics().num_workers()
 }
 
+/// The initial events that are still to be sent.
+struct Initial {
+    objects: std::vec::IntoIter<Arc<Stored>>,
+    end_bookmark: bool,
+    slice: TimeSlice,
+    _permit: Permit,
+}
+
 struct Watcher {
     _watching: Option<WatchGuard>,
     _running: LongRunningGuard,
@@ -336,8 +350,7 @@ struct Watcher {
     /// Set after the first Table event; later ones omit the column definitions.
     columns_sent: AtomicBool,
     encoding: Encoding,
-    initial: std::vec::IntoIter<Arc<Stored>>,
-    end_bookmark: bool,
+    initial: Option<Box<Initial>>,
     cursor: u64,
     /// Events up to this revision predate the watch and are skipped.
     after: i64,
@@ -361,11 +374,19 @@ impl Watcher {
     /// Returns the next chunks, which together hold only complete events, or `None` when the watch ends.
     async fn next(&mut self) -> Option<Vec<Bytes>> {
         if let Some(error) = self.failure.take() {
-            self.ended = true;
+            (self.ended, self.initial) = (true, None);
             return Some(coalesce(self.line("ERROR", &error.to_value())));
         }
-        if let Some(chunks) = self.initial_chunks() {
-            return Some(chunks);
+        while let Some(mut initial) = self.initial.take() {
+            let mut parts = initial.slice.run(|| self.initial_frames(&mut initial.objects)).await;
+            if initial.objects.len() > 0 {
+                self.initial = Some(initial);
+            } else if initial.end_bookmark {
+                parts.extend(self.bookmark(true));
+            }
+            if !parts.is_empty() {
+                return Some(coalesce(parts));
+            }
         }
         loop {
             if let Some(until) = self.paused_until.take() {
@@ -424,29 +445,32 @@ impl Watcher {
         tokio::time::timeout_at(until, self.subscription.changed.changed()).await.unwrap_or(Ok(())).ok()
     }
 
-    fn initial_chunks(&mut self) -> Option<Vec<Bytes>> {
+    fn initial_frames(&self, objects: impl Iterator<Item = Arc<Stored>>) -> Vec<Bytes> {
         let mut parts = Vec::new();
         let mut size = 0;
-        while size < CHUNK_SIZE
-            && let Some(object) = self.initial.next()
-        {
-            if self.matches(&object) {
-                let frame = match self.view {
-                    Some(view) => view.initial_frame(&object),
-                    None => self.frame(EventKind::Added, object.json()),
-                };
-                size += metrics::record_events(&self.sizes, [&frame]);
-                parts.extend(frame);
+        for object in objects.take(BATCH).filter(|object| self.matches(object)) {
+            let frame = match self.view {
+                Some(view) => view.initial_frame(&object),
+                None => self.added_message(&object).unwrap_or_else(|| self.frame(EventKind::Added, object.json())),
+            };
+            let sent = metrics::record_events(&self.sizes, [&frame]);
+            // Other forms cost by what they are made from.
+            size += if self.view.is_some() { sent } else { object.text.len() };
+            parts.extend(frame);
+            if size >= CHUNK_SIZE {
+                break;
             }
         }
-        if self.initial.as_slice().is_empty() {
-            // Free the vector's allocation.
-            self.initial = Vec::new().into_iter();
-            if std::mem::take(&mut self.end_bookmark) {
-                parts.extend(self.bookmark(true));
-            }
-        }
-        Some(coalesce(parts)).filter(|chunks| !chunks.is_empty())
+        parts
+    }
+
+    /// Frames the object's cached protobuf message, which is how client-go's informers begin.
+    fn added_message(&self, object: &Stored) -> Option<Frame> {
+        let res = Some(&self.res).filter(|_| (self.form, self.encoding) == (Form::Object, Encoding::Protobuf))?;
+        let message = object.message(res)?;
+        let [head, tail] =
+            protobuf::watch_framing(EventKind::Added.name(), &res.api_version(), res.kind(), message.len());
+        Some([head.into(), message, tail.into()])
     }
 
     fn encode(&self, batch: &Batch) -> Vec<Bytes> {

@@ -8,14 +8,18 @@
 //! As upstream, a watch holds its seats until its initial events are collected, and other long-running requests need
 //! none. A write that notifies many [`watchers`] keeps its seats for a while after the response. [`retry`] computes
 //! Retry-After for rejected requests.
+//!
+//! Seats do not bound the sending of lists. [`large_lists`] limits their number, and [`time_slice`] their share.
 
 pub mod classify;
 pub mod dump;
 pub mod inflight;
+pub mod large_lists;
 pub mod metrics;
 pub mod queues;
 mod retry;
 pub mod shares;
+pub mod time_slice;
 pub mod watchers;
 mod work_estimator;
 
@@ -92,19 +96,25 @@ impl RequestLimiter {
         a: &Attributes,
         work: Work,
         class: &mut Option<Arc<Classification>>,
-    ) -> Result<Seat, RejectReason> {
+    ) -> Result<(Seat, large_lists::Permit), RejectReason> {
         match self {
             Self::PriorityAndFairness(control) => match control.classify(user, a) {
                 Some(found) => {
                     *class = Some(found.clone());
-                    found.acquire(user, a, work).await.map(Seat::PriorityAndFairness)
+                    let permit = match found.is_exempt {
+                        true => large_lists::Permit::default(),
+                        false => {
+                            large_lists::acquire(user, work).await.inspect_err(|why| found.counts.rejected(*why))?
+                        }
+                    };
+                    Ok((Seat::PriorityAndFairness(found.acquire(user, a, work).await?), permit))
                 }
                 // Only a user who is neither authenticated nor anonymous matches no schema.
                 None => Err(RejectReason::ConcurrencyLimit),
             },
             Self::MaxInFlight(limits) => {
                 let reads = matches!(a.verb.as_str(), "get" | "list" | "watch");
-                limits.acquire(user, reads).map(Seat::MaxInFlight)
+                Ok((Seat::MaxInFlight(limits.acquire(user, reads)?), large_lists::Permit::default()))
             }
         }
     }
@@ -155,6 +165,7 @@ pub struct Classification {
     level: Arc<Level>,
     /// Seat limit for one request.
     max_seats: u32,
+    is_exempt: bool,
     headers: [Option<HeaderValue>; 2],
     counts: Arc<Counts>,
     start: Instant,
@@ -220,6 +231,7 @@ impl FlowControl {
                     .map(|uid| HeaderValue::from_str(uid).ok().filter(|u| !u.is_empty())),
                 level: configured.level.clone(),
                 max_seats: work_estimator::max_seats(configured.bounds.nominal),
+                is_exempt: configured.share.exempt,
                 counts: known.map(|c| c.counts.clone()).unwrap_or_default(),
                 start: self.start,
                 schema,

@@ -9,6 +9,7 @@ use crate::audit::{Record, RequestMetadata};
 use crate::authn::{Caller, Peer, front_proxy};
 use crate::authz::{Decision, impersonate};
 use crate::context::Call;
+use crate::flowcontrol::large_lists::Permit;
 use crate::flowcontrol::{self, Classification, Seat, Work};
 use crate::metrics::{AuthenticationResult, Labels, Waits};
 use crate::request_info::{Attributes, RequestInfo};
@@ -160,9 +161,7 @@ async fn chain(
     let user = authenticated.as_ref().ok().map(|(_, caller)| &caller.user);
     request_state.record = begin_audit(&state, &peer, id, &request, &info.attributes, user);
     let (limit, Caller { user, token }) = authenticated?;
-    if limit.is_none() {
-        request_state.bearer = token.map(|token| Bearer(token.into()));
-    }
+    request_state.bearer = token.filter(|_| limit.is_none()).map(|token| Bearer(token.into()));
     front_proxy::clear(request.headers_mut(), &state.config.front_proxy);
     let mut call = Call {
         peer: peer.address,
@@ -177,6 +176,7 @@ async fn chain(
         warnings: request_state.warnings.clone(),
         charges: Arc::default(),
         waits: request_state.waits.clone(),
+        large_list: Permit::default(),
         state,
     };
     let needs_authorization = impersonate(&mut call).await?;
@@ -184,7 +184,7 @@ async fn chain(
     linger::wait(&call).await;
     resumption::wait(&call).await;
     let write = processor_share::Write::delay(&call).await;
-    let Ok(seat) = acquire_seat(&call, &mut request_state.class).await else {
+    let Ok(seat) = acquire_seat(&mut call, &mut request_state.class).await else {
         request_state.terminated = true;
         return Ok(too_many_requests(request_state.class.as_ref()));
     };
@@ -280,7 +280,7 @@ async fn forward(
 
 /// Waits for flow control to admit the request. Long-running requests are exempt, except for watch initialization.
 async fn acquire_seat(
-    call: &Call,
+    call: &mut Call,
     class: &mut Option<Arc<Classification>>,
 ) -> Result<Option<Seat>, flowcontrol::queues::RejectReason> {
     let a = call.attributes();
@@ -288,19 +288,22 @@ async fn acquire_seat(
         return Ok(None);
     }
     let (work, begun) = (work(call), Instant::now());
-    let seat = call.state.limiter.acquire(&call.user, a, work, class).await;
+    let admitted = call.state.limiter.acquire(&call.user, a, work, class).await;
     call.waits.add(begun);
-    seat.map(Some)
+    let (seat, permit) = admitted?;
+    call.large_list = permit;
+    Ok(Some(seat))
 }
 
 /// Describes the request for the work estimator.
 fn work(call: &Call) -> Work {
     let a = call.attributes();
     let query = &call.query;
-    // Events are read from the store, so their initial ones are costly however they are asked for.
-    let reads_events = || a.resource == "events" && matches!(query.get("resourceVersion"), "" | "0");
-    let begins_with_list =
-        a.verb == "list" || (a.verb == "watch" && (query.flag("sendInitialEvents") || reads_events()));
+    let has_initial_events = || match query.has("sendInitialEvents") {
+        true => query.flag("sendInitialEvents"),
+        false => matches!(query.get("resourceVersion"), "" | "0"),
+    };
+    let begins_with_list = a.verb == "list" || (a.verb == "watch" && has_initial_events());
     let writes = matches!(a.verb.as_str(), "create" | "update" | "patch" | "delete");
     let registry = call.state.storage.registry();
     let Some(res) = (begins_with_list || writes).then(|| registry.lookup(&a.group, &a.version, &a.resource)).flatten()
@@ -317,12 +320,14 @@ fn work(call: &Call) -> Work {
     let exact = query.get("resourceVersionMatch") == "Exact"
         || !query.get("continue").is_empty()
         || (limit > 0 && !matches!(version, "" | "0") && query.get("resourceVersionMatch").is_empty());
+    let cached = storage::is_cached(res) && (a.verb == "watch" || !exact);
     Work::List {
         stats,
-        limit,
+        // These get everything. client-go's informers send a limit with version 0.
+        limit: if a.verb == "watch" || (cached && version == "0") { 0 } else { limit },
         single: !a.name.is_empty() || endpoints::network_view::is_by_host(call),
         selective: !query.get("labelSelector").is_empty() || !query.get("fieldSelector").is_empty(),
-        cached: storage::is_cached(res) && (a.verb == "watch" || !exact),
+        cached,
     }
 }
 

@@ -115,23 +115,22 @@ pub fn metadata(object: &Value) -> Result<Vec<u8>, Error> {
     Ok(out.into_vec())
 }
 
-/// Assembles a list with its envelope from already encoded items.
+/// The field number of a list's items.
+pub const LIST_ITEMS: u32 = 2;
+
+/// Returns the bytes of an enveloped list before and after its [`LIST_ITEMS`], which take `size` bytes as fields.
 ///
 /// # Errors
-/// [`Error::Value`] if a value in `list_meta` does not fit its field. The items are not checked.
-pub fn list(api_version: &str, kind: &str, list_meta: &Value, items: &[impl AsRef<[u8]>]) -> Result<Vec<u8>, Error> {
+/// [`Error::Value`] if a value in `list_meta` does not fit its field.
+pub fn list_framing(api_version: &str, kind: &str, list_meta: &Value, size: usize) -> Result<[Vec<u8>; 2], Error> {
     const NAME: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ListMeta";
     let ty = builtin().named(NAME).ok_or_else(|| Error::UnknownType(NAME.into()))?;
     let meta = message(list_meta, ty)?;
-    let size: usize = items.iter().map(|item| wire::field_size(item.as_ref().len())).sum();
-    let mut out = wire::Writer::with_capacity(size + meta.len() + 128);
-    open(&mut out, api_version, kind, size + wire::field_size(meta.len()));
-    out.bytes(1, &meta);
-    for item in items {
-        out.bytes(2, item.as_ref());
-    }
-    close(&mut out);
-    Ok(out.into_vec())
+    let (mut head, mut tail) = (wire::Writer::default(), wire::Writer::default());
+    open(&mut head, api_version, kind, size + wire::field_size(meta.len()));
+    head.bytes(1, &meta);
+    close(&mut tail);
+    Ok([head.into_vec(), tail.into_vec()])
 }
 
 /// Wraps the concatenated `parts` in the magic prefix and a `runtime.Unknown`.

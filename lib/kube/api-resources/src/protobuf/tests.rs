@@ -153,7 +153,11 @@ fn every_kind_survives_the_round_trip() {
 fn lists_and_watch_frames() {
     let ty = builtin().kind("", "v1", "ConfigMap").expect("a kind");
     let item = message(&json!({"metadata": {"name": "a"}, "data": {"k": "v"}}), ty).expect("encodes");
-    let bytes = list("v1", "ConfigMapList", &json!({"resourceVersion": "5"}), &[&item, &item]).expect("encodes");
+    let mut items = wire::Writer::default();
+    items.bytes(LIST_ITEMS, &item);
+    items.bytes(LIST_ITEMS, &item);
+    let framing = list_framing("v1", "ConfigMapList", &json!({"resourceVersion": "5"}), items.len());
+    let bytes = framing.expect("encodes").join(items.as_slice());
     let got = decode(&bytes, builtin().kind("", "v1", "ConfigMapList").expect("a kind")).expect("decodes");
     let one = json!({"metadata": {"name": "a"}, "data": {"k": "v"}});
     let want =
