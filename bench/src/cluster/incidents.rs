@@ -1,7 +1,7 @@
 //! Incidents that brought large clusters down, one after another on a full cluster. In none may a healthy node be taken
 //! for lost or a pod be evicted, and an administrator's writes must stay within the SLO of an API call.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -10,11 +10,12 @@ use apimachinery::meta;
 use client::resource::{CLUSTERROLES, EVENTS, NAMESPACES, NODES, SERVICES};
 use client::{Client, ListParams, Patch, Resource};
 use daemon::backoff::jitter;
-use futures_util::future::{LocalBoxFuture, join_all};
-use futures_util::{FutureExt as _, TryStreamExt as _};
+use futures_util::FutureExt as _;
+use futures_util::future::{LocalBoxFuture, try_join_all};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::json;
+use tests::api::session::Server;
 use tests::support::shapes;
 use tests::support::stack::Component;
 
@@ -23,6 +24,14 @@ use super::report::{CALL_SLO, Report};
 use super::workloads::{DAEMON_SET, DAEMONSETS, FIRST_NAMESPACE};
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
+const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
+/// The ways in which agents list: query, Accept and Accept-Encoding.
+const REQUESTS: [(&str, &str, &str); 4] = [
+    ("", "application/json", "identity"),
+    ("limit=500", PROTOBUF, "gzip"),
+    ("watch=true&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&timeoutSeconds=1", PROTOBUF, "gzip"),
+    ("", "application/json;as=Table;g=meta.k8s.io;v=v1", "gzip"),
+];
 
 /// Causes an outage and ends it. The administrator is measured only afterwards.
 type Outage = for<'a> fn(&'a mut Test, &'a mut Report) -> LocalBoxFuture<'a, Result<()>>;
@@ -53,7 +62,7 @@ pub async fn run(test: &mut Test, report: &mut Report) -> Result<()> {
     test.admin.create(CLUSTERROLES, None, &json!({"metadata": metadata, "rules": [rule]})).await?;
     let bindings = Resource { plural: "clusterrolebindings", kind: "ClusterRoleBinding", ..CLUSTERROLES };
     test.admin.create(bindings, None, &binding).await?;
-    let mut missed = Vec::new();
+    let (mut missed, mut earlier_harm) = (Vec::new(), (0, 0));
     for (name, outage, load) in INCIDENTS {
         outage(test, report).await.context(name)?;
         let (admin, latencies) = (test.stack.client()?, RefCell::new(Vec::new()));
@@ -66,10 +75,12 @@ pub async fn run(test: &mut Test, report: &mut Report) -> Result<()> {
         latencies.sort_by(f64::total_cmp);
         let slow = latencies.get(latencies.len() * 99 / 100).copied().unwrap_or(f64::INFINITY);
         println!("  an administrator's write takes {slow:.2} s at the 99th percentile");
-        missed.extend((slow > CALL_SLO).then_some(name));
-        check_unharmed(test).await.context(name)?;
+        let harm = harm(test).await.context(name)?;
+        println!("  so far, {} healthy nodes were taken for lost, and {} pods were evicted", harm.0, harm.1);
+        missed.extend((slow > CALL_SLO || harm != earlier_harm).then_some(name));
+        earlier_harm = harm;
     }
-    ensure!(missed.is_empty(), "the SLO was missed while {}", missed.join("; "));
+    ensure!(missed.is_empty(), "harm was done or the SLO missed while {}", missed.join("; "));
     Ok(())
 }
 
@@ -90,17 +101,16 @@ async fn probe(admin: &Client, latencies: &RefCell<Vec<f64>>) -> Result<()> {
     }
 }
 
-async fn check_unharmed(test: &Test) -> Result<()> {
+/// Counts the healthy nodes that were taken for lost, and the evicted pods.
+async fn harm(test: &Test) -> Result<(usize, usize)> {
     let params = ListParams { field_selector: "reason=NodeNotReady".to_owned(), ..ListParams::default() };
-    let events = test.admin.list(EVENTS, None, &params).await?.items;
+    let events = test.admin.list(EVENTS, Some("default"), &params).await?.items;
     let is_lost = |number: &usize| {
         let node = shapes::node(*number);
         events.iter().any(|event| event["involvedObject"]["name"] == meta::name(&node))
     };
     let lost = (0..test.running_nodes.len()).filter(is_lost).count();
-    let evicted = test.fleet.ended.load(Ordering::Relaxed);
-    ensure!(lost == 0 && evicted == 0, "{lost} healthy nodes were taken for lost, and {evicted} pods were evicted");
-    Ok(())
+    Ok((lost, test.fleet.ended.load(Ordering::Relaxed)))
 }
 
 async fn restart_api_server(test: &mut Test, report: &mut Report) -> Result<()> {
@@ -117,24 +127,35 @@ async fn restart_manager(test: &mut Test, report: &mut Report) -> Result<()> {
 
 /// Lists a resource from every node, as one ServiceAccount, and again until `duration` is over. An agent that is
 /// refused tries again within that time, like client-go.
-async fn agents(test: &mut Test, plural: &str, duration: Duration) -> Result<()> {
-    let (path, started) = (format!("/api/v1/{plural}?resourceVersion=0"), Instant::now());
-    let length = length(test);
-    let list = async |client: &Client| client.get_stream(&path).await?.try_for_each(async |_| Ok(())).await;
-    let agent = async |client: Client| {
-        while started.elapsed() < length {
-            match list(&client).await {
-                Ok(()) if started.elapsed() >= duration => return,
-                Ok(()) => {}
-                Err(error) => tokio::time::sleep(jitter(error.retry_after().unwrap_or(PROBE_INTERVAL), 0.5)).await,
-            }
-        }
-    };
+async fn agents(test: &mut Test, plural: &'static str, duration: Duration) -> Result<()> {
     let user = format!("system:serviceaccount:{FIRST_NAMESPACE}:{DAEMON_SET}");
-    let clients = (0..test.nodes).map(|_| test.stack.client_as(&user, "system:serviceaccounts"));
-    let clients: Vec<Client> = clients.collect::<Result<_>>()?;
-    let _ = tokio::time::timeout(length, join_all(clients.into_iter().map(&agent))).await;
-    Ok(())
+    let tls = test.stack.tls_of(&user, &["system:serviceaccounts"])?;
+    let (server, nodes, length) = (Server { address: test.stack.api_address(), tls }, test.nodes, length(test));
+    let run = async move || {
+        let (started, served) = (Instant::now(), Cell::new(0));
+        let agent = async |(query, accept, encoding)| {
+            let (mut session, path) = (server.open().await?, format!("/api/v1/{plural}?resourceVersion=0&{query}"));
+            loop {
+                let reply = session.discard(&path, &[("accept", accept), ("accept-encoding", encoding)]).await?;
+                if let Some(seconds) = reply.headers.get("retry-after") {
+                    tokio::time::sleep(jitter(Duration::from_secs(seconds.to_str()?.parse()?), 0.5)).await;
+                    continue;
+                }
+                ensure!(reply.status == 200, "GET {path}: status {}", reply.status);
+                served.set(served.get() + 1);
+                if started.elapsed() >= duration {
+                    return Ok(());
+                }
+            }
+        };
+        let agents = REQUESTS.into_iter().cycle().take(nodes).map(agent);
+        tokio::time::timeout(length, try_join_all(agents)).await.ok().transpose()?;
+        println!("the agents got {} lists", served.get());
+        anyhow::Ok(())
+    };
+    // Real agents do not hold up their kubelets or the administrator, so these get a thread of their own.
+    let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build();
+    tokio::task::spawn_blocking(move || runtime()?.block_on(run())).await?
 }
 
 async fn freeze_store(test: &mut Test) -> Result<()> {

@@ -62,12 +62,18 @@ pub struct Options {
     /// Pods that are created, added or deleted per second; the default is that of upstream's largest job.
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..))]
     rate: u32,
-    /// After creating the pods, replay incidents that brought large clusters down, instead of the other phases.
+    /// Another rate for the final deletion.
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
+    delete_rate: Option<u32>,
+    /// After the restart, replay incidents that brought large clusters down, instead of the other phases.
     #[arg(long)]
     incidents: bool,
     /// Stop after the restart, without the rescaling, update and deletion. They take longer than the creation.
     #[arg(long, conflicts_with = "incidents")]
     create_only: bool,
+    /// Let the nodes follow all pods, as they do while any NetworkPolicy exists.
+    #[arg(long, conflicts_with = "peer")]
+    policies: bool,
     /// Seconds after which a silent node is given up. The period of Leases and the length of incidents follow it.
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u64).range(10..=600))]
     grace: u64,
@@ -100,7 +106,7 @@ pub async fn run(options: Options) -> Result<()> {
     let workloads = workloads::mix(nodes);
     println!("{}: {nodes} nodes, {} workloads", programs.display(), workloads.len());
     let grace = Duration::from_secs(options.grace);
-    let fleet = Arc::new(Fleet { lease_period: grace / 5, ..Fleet::default() });
+    let fleet = Arc::new(Fleet { lease_period: grace / 5, has_policies: options.policies, ..Fleet::default() });
     let mut test =
         Test { stack, admin, fleet, nodes, running_nodes: Vec::new(), rate: options.rate.into(), grace, workloads };
     test.start_components()?;
@@ -110,20 +116,24 @@ pub async fn run(options: Options) -> Result<()> {
     report.phase("join", &test.stack);
     test.create().await.inspect_err(|_| report.phase("create, unfinished", &test.stack))?;
     report.phase("create", &test.stack);
-    if options.incidents {
-        return incidents::run(&mut test, &mut report).await;
-    }
     report.latencies(&test.admin).await?;
     test.stop_control_plane()?;
     report.restart("kube-");
     test.resume().await?;
     report.phase("restart", &test.stack);
+    if options.incidents {
+        test.until_available().await?;
+        return incidents::run(&mut test, &mut report).await;
+    }
     if !options.create_only {
         report.reset_latencies(&test.admin).await?;
         test.rescale().await?;
         report.phase("rescale", &test.stack);
         test.update().await?;
         report.phase("update", &test.stack);
+        report.latencies(&test.admin).await?;
+        report.reset_latencies(&test.admin).await?;
+        test.rate = options.delete_rate.unwrap_or(options.rate).into();
         test.delete().await?;
         report.phase("delete", &test.stack);
         report.latencies(&test.admin).await?;

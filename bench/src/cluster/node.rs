@@ -34,6 +34,7 @@ const IMAGES: usize = 50;
 #[derive(Default)]
 pub struct Fleet {
     pub lease_period: Duration,
+    pub has_policies: bool,
     /// The nodes that have got their pod range.
     pub joined: AtomicUsize,
     pub running: AtomicUsize,
@@ -94,7 +95,8 @@ pub fn start(stack: &Stack, number: usize, fleet: &Arc<Fleet>) -> Result<JoinSet
     let kubelet = stack.client_as(&format!("system:node:{name}"), "system:nodes")?.with_serial_resumption();
     let proxy = stack.client_as(&format!("{WATCH_PROXY}:{name}"), WATCH_PROXY)?.with_serial_resumption();
     let views = VIEWS.map(|path| (proxy.with_node_view(), path));
-    for (client, path) in views.into_iter().chain(COLLECTIONS.map(|path| (proxy.clone(), path))) {
+    let collections = COLLECTIONS.into_iter().chain(fleet.has_policies.then_some(watches::ALL_PODS));
+    for (client, path) in views.into_iter().chain(collections.map(|path| (proxy.clone(), path))) {
         let (path, fleet) = (path.replace("{node}", &name), Arc::clone(fleet));
         tasks.spawn(async move { watches::reflect(client, path, &fleet, |_| {}).await });
     }

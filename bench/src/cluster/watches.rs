@@ -19,6 +19,8 @@ use super::node::Fleet;
 
 /// For the kubelet and telemetry.
 pub const OWN_PODS: &str = "/api/v1/pods?fieldSelector=spec.nodeName%3D{node}";
+/// For pod-network, while any NetworkPolicy exists.
+pub const ALL_PODS: &str = "/apis/network.corten.dev/v1/pods?";
 
 /// What is watched in the view for nodes.
 pub const VIEWS: [&str; 3] = [
