@@ -17,8 +17,8 @@ use serde_json::Value;
 
 use crate::object::Object;
 use crate::resource::{
-    CONTROLLERREVISIONS, DAEMONSETS, DEVICETAINTRULES, JOBS, PODDISRUPTIONBUDGETS, REPLICATIONCONTROLLERS,
-    RESOURCECLAIMS, RESOURCESLICES, STATEFULSETS, STORAGECLASSES, VOLUMEATTACHMENTS,
+    CLUSTERTRUSTBUNDLES, CONTROLLERREVISIONS, DAEMONSETS, DEVICETAINTRULES, JOBS, PODDISRUPTIONBUDGETS,
+    REPLICATIONCONTROLLERS, RESOURCECLAIMS, RESOURCESLICES, STATEFULSETS, STORAGECLASSES, VOLUMEATTACHMENTS,
 };
 use crate::{devices, pods};
 
@@ -68,6 +68,8 @@ pub enum Key<'a> {
     Aggregated,
     /// VolumeAttachments and claims that name a PersistentVolume.
     Volume(&'a str),
+    /// ClusterTrustBundles of a signer.
+    Signer(&'a str),
 }
 
 impl<'a> Key<'a> {
@@ -116,6 +118,7 @@ impl<'a> Key<'a> {
             Key::BootstrapToken(namespace) => ["bootstrap", namespace].join(" "),
             Key::Aggregated => "aggregated".to_owned(),
             Key::Volume(name) => ["volume", name].join(" "),
+            Key::Signer(name) => ["signer", name].join(" "),
         }
     }
 }
@@ -142,6 +145,7 @@ pub fn of(resource: Resource<'_>) -> Option<IndexFunc> {
         (DEVICETAINTRULES, |rule| texts(Key::of_rule(rule))),
         (STORAGECLASSES, |class| texts(storage::is_default_class(class).then_some(Key::DefaultClass))),
         (SECRETS, secret),
+        (CLUSTERTRUSTBUNDLES, |bundle| texts(bundle["spec"]["signerName"].as_str().map(Key::Signer))),
         (CLUSTERROLES, |role| texts(labels(role).chain(role.get("aggregationRule").map(|_| Key::Aggregated)))),
     ];
     table.into_iter().find_map(|(kind, index)| (kind == resource).then_some(index))

@@ -9,6 +9,7 @@ use tracing::info;
 
 use crate::context::Context;
 use crate::error::{Error, ignore_not_found};
+use crate::index::{self, Key};
 use crate::resource::CLUSTERTRUSTBUNDLES;
 use crate::worker::{self, Next};
 
@@ -47,7 +48,7 @@ pub async fn publish(context: &Context, queue_name: &'static str, signer: &'stat
             Some(_) => {}
         }
         // Only now, so that a pod which selects by signer always finds one.
-        for old in bundles.iter().filter(|old| old["spec"]["signerName"] == signer && meta::name(old) != name) {
+        for old in index::find(&bundles, Key::Signer(signer)).filter(|old| meta::name(old) != name) {
             let deleted =
                 context.client.delete(CLUSTERTRUSTBUNDLES, None, meta::name(&old), &DeleteParams::default()).await;
             ignore_not_found(deleted)?;

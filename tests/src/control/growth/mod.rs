@@ -70,11 +70,15 @@ fn changes(name: &str) -> Vec<Row> {
 }
 
 pub async fn run() -> Result<()> {
-    let mut stack = Stack::start_api(&Stack::corten()?, &[], &[]).await?;
+    let signer = pki::Ca::generate("signer")?;
+    let files = [("signer.crt", signer.cert_pem()), ("signer.key", signer.key_pem())];
+    let mut stack = Stack::start_api(&Stack::corten()?, &[], &files).await?;
     let port = qemu::ports::free()?;
     let flags = format!(
         "--secure-port={port} --bind-address=127.0.0.1 --client-ca-file={0}ca.crt --tls-cert-file={0}server.crt \
          --tls-private-key-file={0}server.key --node-monitor-grace-period=1h \
+         --cluster-signing-cert-file={0}signer.crt --cluster-signing-key-file={0}signer.key \
+         --spiffe-ca-file={0}signer.crt --spiffe-ca-key-file={0}signer.key \
          --allocate-node-cidrs=true --cluster-cidr=10.128.0.0/9 --terminated-pod-gc-threshold={BYSTANDERS}",
         stack.path("").display()
     );

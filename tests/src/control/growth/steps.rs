@@ -1,4 +1,7 @@
 //! The changes for the controllers beyond those of nodes, pods and Services, and the objects that stand by.
+//!
+//! Three controllers have no row. Those of DaemonSets and autoscalers read all their pods, so the check counts what
+//! they decode. The garbage collector of StorageVersions reads nothing, since our API server does not serve them.
 
 use anyhow::Result;
 use base64::Engine as _;
@@ -19,6 +22,7 @@ const fn v1(group: &'static str, plural: &'static str, kind: &'static str, names
 
 const ADDRESSES: Resource = v1("networking.k8s.io", "ipaddresses", "IPAddress", false);
 const ATTRIBUTES: Resource = v1("storage.k8s.io", "volumeattributesclasses", "VolumeAttributesClass", false);
+const BUNDLES: Resource = v1("certificates.k8s.io", "clustertrustbundles", "ClusterTrustBundle", false);
 const CIDRS: Resource = v1("networking.k8s.io", "servicecidrs", "ServiceCIDR", false);
 const CLAIMS: Resource = v1("resource.k8s.io", "resourceclaims", "ResourceClaim", true);
 const CLASSES: Resource = v1("storage.k8s.io", "storageclasses", "StorageClass", false);
@@ -29,6 +33,7 @@ const DRIVERS: Resource = v1("storage.k8s.io", "csidrivers", "CSIDriver", false)
 const JOBS: Resource = v1("batch", "jobs", "Job", true);
 const MIGRATIONS: Resource =
     v1("storagemigration.k8s.io", "storageversionmigrations", "StorageVersionMigration", false);
+const POD_REQUESTS: Resource = v1("certificates.k8s.io", "podcertificaterequests", "PodCertificateRequest", true);
 const POLICIES: Resource =
     v1("admissionregistration.k8s.io", "validatingadmissionpolicies", "ValidatingAdmissionPolicy", false);
 const QUOTAS: Resource = v1("", "resourcequotas", "ResourceQuota", true);
@@ -47,7 +52,10 @@ pub(super) fn tables(round: &str) -> Result<Vec<(String, Vec<Row>)>> {
     let all: [Table; _] = [volumes, unused_volumes, devices, generated_claims, quotas, accounts, owners, cluster];
     let names = (0..).map(|number| format!("{round}-{number}"));
     let mut tables: Vec<_> = names.zip(all).map(|(name, table)| (name.clone(), table(&name))).collect();
-    tables.push((round.to_owned(), vec![("a certificate is requested", CSRS, signing_request(round)?)]));
+    tables.push((round.to_owned(), certificates(round)?));
+    let stale = format!("kubernetes.io:kube-apiserver-serving:{round}");
+    let bundle = trust_bundle(&stale, "kubernetes.io/kube-apiserver-serving")?;
+    tables.push((stale, vec![("a stale trust bundle is removed", BUNDLES, bundle), (AND, BUNDLES, GONE)]));
     Ok(tables)
 }
 
@@ -66,7 +74,9 @@ pub(super) fn bystanders(name: &str, number: usize) -> Result<Vec<(Resource<'sta
         (NAMESPACES, named(name)),
         (SECRETS, named(name)),
         (CLUSTERROLES, named(name)),
-        (CSRS, signing_request(name)?),
+        (CSRS, signing_request(name, "kubernetes.io/kube-apiserver-client")?),
+        (POD_REQUESTS, pod_request(name, "example.com/s")?),
+        (BUNDLES, trust_bundle(&format!("example.com:s:{name}"), "example.com/s")?),
         (CRONJOBS, cron_job(name)),
         (ADDRESSES, with(&format!("198.18.{}.{}", number / 256, number % 256), parent)),
     ])
@@ -210,6 +220,17 @@ fn cluster(name: &str) -> Vec<Row> {
     ]
 }
 
+/// The cleaners of both kinds of requests sync with each change, too.
+fn certificates(name: &str) -> Result<Vec<Row>> {
+    let request = signing_request(name, "kubernetes.io/kube-apiserver-client-kubelet")?;
+    Ok(vec![
+        ("a kubelet's certificate is approved and signed", CSRS, request),
+        (AND, CSRS, Await("/status", "\"certificate\":")),
+        ("a pod's certificate is issued", POD_REQUESTS, pod_request(name, "corten.dev/spiffe")?),
+        (AND, POD_REQUESTS, Await("/status/conditions", "Issued")),
+    ])
+}
+
 fn named(name: &str) -> Change {
     Create(json!({"metadata": {"name": name}}))
 }
@@ -263,8 +284,21 @@ fn cron_job(name: &str) -> Change {
     with(name, json!({"schedule": "0 0 1 1 *", "suspend": true, "jobTemplate": {"spec": {"template": job_template()}}}))
 }
 
-fn signing_request(name: &str) -> Result<Change> {
-    let request = STANDARD.encode(pki::csr(&pki::KeyPair::generate()?, name)?);
-    let signer = "kubernetes.io/kube-apiserver-client";
-    Ok(with(name, json!({"signerName": signer, "request": request, "usages": ["client auth"]})))
+fn signing_request(name: &str, signer: &str) -> Result<Change> {
+    let (common_name, organizations) = (format!("system:node:{name}"), vec!["system:nodes".to_owned()]);
+    let subject = pki::IssueRequest { common_name, organizations, ..Default::default() };
+    let request = STANDARD.encode(pki::csr_for(&pki::KeyPair::generate()?, &subject)?);
+    Ok(with(name, json!({"signerName": signer, "request": request, "usages": ["digital signature", "client auth"]})))
+}
+
+fn pod_request(name: &str, signer: &str) -> Result<Change> {
+    let stub = STANDARD.encode(pki::PodKey::generate("ED25519")?.stub_request);
+    let spec = json!({"signerName": signer, "stubPKCS10Request": stub, "podName": name, "podUID": "1",
+        "serviceAccountName": "default", "serviceAccountUID": "2", "nodeName": name, "nodeUID": "3"});
+    Ok(with(name, spec))
+}
+
+fn trust_bundle(name: &str, signer: &str) -> Result<Change> {
+    let ca = pki::Ca::generate("anchor")?;
+    Ok(with(name, json!({"signerName": signer, "trustBundle": ca.cert_pem()})))
 }
