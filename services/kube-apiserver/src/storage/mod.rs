@@ -286,7 +286,7 @@ impl Storage {
         let draft = codec::draft(res, &mut object);
         // An Event must always be able to lose its finalizers.
         if res.has_ttl && !draft.terminating {
-            Box::pin(self.0.event_space.take(&self.0.store, &draft.name, draft.text.len())).await?;
+            Box::pin(self.0.event_space.take(self.0.store.size_and_quota(), &draft.name, draft.text.len())).await?;
         }
         let key = self.0.store.key(res, &draft.namespace, &draft.name);
         // The cache can reuse the draft only if the served version is also the storage version.
