@@ -172,12 +172,14 @@ impl View {
     /// Encodes a batch of events, without those that change nothing in the view, like most updates of a status, and
     /// with only the last state of an object that changes often.
     pub fn frames<'a>(&self, events: impl Iterator<Item = (&'a Event, EventKind)>) -> Vec<Frame> {
-        let mut sent: Vec<Option<(EventKind, &Stored, &Event)>> = Vec::new();
-        let mut places: HashMap<(&str, &str), usize> = HashMap::new();
+        let most = events.size_hint().1.unwrap_or(0);
+        let mut sent: Vec<Option<(EventKind, &Stored, &Event)>> = Vec::with_capacity(most);
+        let mut places: HashMap<(&str, &str), usize> = HashMap::with_capacity(most);
         for (event, mut kind) in events {
             let (old, new) = (event.previous.as_deref(), event.object.as_deref());
             let Some(object) = (if kind == EventKind::Deleted { old } else { new }) else { continue };
-            if kind == EventKind::Modified && old.map(|old| self.cached(old)) == Some(self.cached(object)) {
+            let differs = || old.map(|old| self.cached(old)) != Some(self.cached(object));
+            if kind == EventKind::Modified && !event.changes_view.get_or_init(differs) {
                 continue;
             }
             let earlier = places.insert((&object.namespace, &object.name), sent.len());

@@ -48,6 +48,12 @@ const CHUNK_SIZE: usize = 64 * 1024;
 const PAUSE_PER_WATCHER: Duration = Duration::from_millis(2);
 /// A pause is left out if it would be shorter, and is never longer than upstream's SLO for the start of a pod.
 const PAUSES: RangeInclusive<Duration> = Duration::from_millis(50)..=Duration::from_secs(5);
+/// A pause that ends this late shows that the server has more work than processors.
+const LATE: Duration = Duration::from_millis(20);
+/// It is then repeated, up to so many times.
+const MAX_REPEATED_PAUSES: usize = 2;
+/// But not with so many events waiting: a watcher that falls out of the history lists again, which costs far more.
+const MAX_DEFERRED_EVENTS: u64 = 512;
 /// Up to this many watchers each encode an event for themselves, which is cheaper than keeping a copy in the history.
 const FEW_WATCHERS: usize = 4;
 /// A restore takes objects back to older revisions, and makes the store's leap by ten times this.
@@ -312,6 +318,19 @@ fn pause(watchers: usize, threads: usize) -> Option<Duration> {
     (needed >= *PAUSES.start()).then(|| periods.last()).flatten()
 }
 
+/// Waits for the end of a pause. An overloaded server sends fewer batches, and so keeps its requests from queueing
+/// behind them. Otherwise pods start slowly, each in a batch of its own, which makes the overload last.
+async fn rest(mut until: Instant, period: Duration, can_defer: impl Fn() -> bool, closing: &Shutdown) {
+    for _ in 0..=MAX_REPEATED_PAUSES {
+        // An end that has passed already tells of a slow client.
+        let has_slept = Instant::now() < until && tokio::time::timeout_at(until, closing.wait()).await.is_err();
+        if !has_slept || until.elapsed() < LATE || !can_defer() {
+            return;
+        }
+        until += period;
+    }
+}
+
 /// Returns the number of watchers of one scope from which on nodes get a [`pause`].
 pub fn batched_from() -> usize {
     threads() * (PAUSES.start().as_micros() / PAUSE_PER_WATCHER.as_micros()) as usize
@@ -360,7 +379,8 @@ struct Watcher {
     deadline: Instant,
     /// Only nodes get their events in [batches](pause): controllers act on theirs, and must not lag.
     beat: Option<Beat>,
-    paused_until: Option<Instant>,
+    /// The end of a pause, and its period.
+    paused_until: Option<(Instant, Duration)>,
     ended: bool,
     /// An error to send as the only event.
     failure: Option<ApiError>,
@@ -389,8 +409,9 @@ impl Watcher {
             }
         }
         loop {
-            if let Some(until) = self.paused_until.take() {
-                let _ = tokio::time::timeout_at(until, self.closing.wait()).await;
+            if let Some((until, period)) = self.paused_until.take() {
+                let can_defer = || self.cacher.now().1.saturating_sub(self.cursor) < MAX_DEFERRED_EVENTS;
+                rest(until, period, can_defer, &self.closing).await;
             }
             if self.ended || Instant::now() >= self.deadline {
                 return None;
@@ -413,7 +434,7 @@ impl Watcher {
             let chunks = self.encode(&batch);
             // Also after events that it does not see, such as most updates of Nodes: they too wake all nodes.
             if let Some(beat) = self.beat.filter(|_| !batch.more && !batch.events.is_empty()) {
-                self.paused_until = pause(batch.watchers, threads()).map(|period| beat.next(period));
+                self.paused_until = pause(batch.watchers, threads()).map(|period| (beat.next(period), period));
             }
             if !chunks.is_empty() {
                 return Some(chunks);
@@ -566,6 +587,21 @@ mod tests {
     #[tokio::test]
     async fn writes_are_charged_less_from_where_pauses_begin() {
         assert!(pause(batched_from() - 1, threads()).is_none() && pause(batched_from(), threads()).is_some());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_an_overloaded_server_repeats_a_pause_and_only_twice() {
+        use futures_util::FutureExt as _;
+        let (period, (_trigger, closing)) = (*PAUSES.end(), Shutdown::pair());
+        for (delay, can_defer, pauses) in [(LATE / 2, true, 1), (LATE * 2, true, 3), (LATE * 2, false, 1)] {
+            let mut resting = Box::pin(rest(Instant::now() + period, period, || can_defer, &closing));
+            tokio::time::advance(delay).await;
+            for _ in 0..pauses {
+                assert!(resting.as_mut().now_or_never().is_none(), "{delay:?}");
+                tokio::time::advance(period).await;
+            }
+            assert!(resting.now_or_never().is_some(), "{delay:?}");
+        }
     }
 
     #[test]

@@ -71,6 +71,8 @@ pub struct Event {
     frames: [OnceLock<Bytes>; 3],
     messages: [OnceLock<Bytes>; 3],
     views: [OnceLock<Bytes>; 3],
+    /// Whether the two states differ in the view for nodes.
+    pub changes_view: OnceLock<bool>,
     at: Instant,
     /// Bytes retained by this event alone.
     size: AtomicUsize,
@@ -86,8 +88,9 @@ impl Event {
         at: Instant,
         held: Arc<AtomicUsize>,
     ) -> Arc<Self> {
-        let (tombstone, frames, messages, views, size) = Default::default();
-        let event = Self { revision, object, previous, tombstone, frames, messages, views, at, size, held };
+        let (tombstone, frames, messages, views, changes_view, size) = Default::default();
+        let event =
+            Self { revision, object, previous, tombstone, frames, messages, views, changes_view, at, size, held };
         // The new state is in the cache anyway. Once replaced, it is charged to the next event as `previous`.
         event.charge(OVERHEAD + event.previous.as_ref().map_or(0, |previous| previous.size()));
         Arc::new(event)
