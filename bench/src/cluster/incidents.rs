@@ -10,8 +10,9 @@ use apimachinery::meta;
 use client::resource::{CLUSTERROLES, EVENTS, NAMESPACES, NODES, SERVICES};
 use client::{Client, ListParams, Patch, Resource};
 use daemon::backoff::jitter;
-use futures_util::FutureExt as _;
-use futures_util::future::{LocalBoxFuture, try_join_all};
+use futures_util::future::LocalBoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, TryStreamExt as _};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::json;
@@ -58,7 +59,7 @@ pub async fn run(test: &mut Test, report: &mut Report) -> Result<()> {
     let metadata = json!({"name": "agents"});
     let binding = json!({"metadata": metadata, "roleRef": {"kind": "ClusterRole", "name": "agents"},
         "subjects": [{"kind": "Group", "name": "system:serviceaccounts"}]});
-    let rule = json!({"apiGroups": [""], "resources": ["nodes", "pods"], "verbs": ["list"]});
+    let rule = json!({"apiGroups": [""], "resources": ["nodes", "pods"], "verbs": ["list", "watch"]});
     test.admin.create(CLUSTERROLES, None, &json!({"metadata": metadata, "rules": [rule]})).await?;
     let bindings = Resource { plural: "clusterrolebindings", kind: "ClusterRoleBinding", ..CLUSTERROLES };
     test.admin.create(bindings, None, &binding).await?;
@@ -148,8 +149,9 @@ async fn agents(test: &mut Test, plural: &'static str, duration: Duration) -> Re
                 }
             }
         };
-        let agents = REQUESTS.into_iter().cycle().take(nodes).map(agent);
-        tokio::time::timeout(length, try_join_all(agents)).await.ok().transpose()?;
+        // With many futures, `try_join_all` reports an error only when all before it have ended.
+        let agents: FuturesUnordered<_> = REQUESTS.into_iter().cycle().take(nodes).map(agent).collect();
+        tokio::time::timeout(length, agents.try_collect::<()>()).await.ok().transpose()?;
         println!("the agents got {} lists", served.get());
         anyhow::Ok(())
     };
