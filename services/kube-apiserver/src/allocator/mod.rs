@@ -131,7 +131,14 @@ async fn assign_addresses(cx: &Context<'_>, svc: &mut Value, old: Option<&Value>
         items(svc, &["spec", "ipFamilies"]).iter().filter_map(Value::as_str).map(str::to_owned).collect();
     let held: Vec<Value> = old.map(|o| items(o, &["spec", "clusterIPs"]).to_vec()).unwrap_or_default();
     let requested: Vec<Value> = items(svc, &["spec", "clusterIPs"]).to_vec();
-    let (objects, _) = cx.storage.list(cx.storage.require("networking.k8s.io", "servicecidrs")?, None).await?;
+    let cidrs = cx.storage.require("networking.k8s.io", "servicecidrs")?;
+    // A consistent read takes longer than the allocation, so upstream never makes one. A chosen address gets one here,
+    // since its range may have been created a moment ago.
+    let is_chosen = requested.iter().any(|ip| *ip != "" && !held.contains(ip));
+    let objects = match is_chosen || !cx.storage.cache(cidrs).is_ready() {
+        true => cx.storage.list(cidrs, None).await?.0,
+        false => cx.storage.cached(cidrs),
+    };
     let objects: Vec<Value> = objects.iter().map(|o| o.object()).collect();
     let open = open_ranges(&cx.allocators.ranges, &objects);
     let mut given: Vec<Value> = Vec::new();
