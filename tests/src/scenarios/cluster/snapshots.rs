@@ -61,9 +61,7 @@ pub fn run(context: &Context) -> Result<()> {
         }
         patch(context, &section)?;
         folders.iter().try_for_each(|folder| appear_and_expire(context, folder))?;
-        // In two steps, because rclone lists an upload that is being abandoned.
-        patch(context, &json!({"schedule": "@yearly"}))?;
-        patch(context, &json!({"retention": 1}))?;
+        patch(context, &json!({"schedule": "@yearly", "retention": 1}))?;
         let files: Vec<PathBuf> = folders.iter().map(|folder| the_last_one(context, folder)).collect::<Result<_>>()?;
         if server.is_some() {
             wrong_credentials(context)?;

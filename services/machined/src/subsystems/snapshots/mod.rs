@@ -26,7 +26,7 @@ use machine_config::{Bucket, Role, Snapshots};
 use store_api::etcdserverpb as pb;
 use store_api::etcdserverpb::cluster_client::ClusterClient;
 use store_api::etcdserverpb::maintenance_client::MaintenanceClient;
-use tokio::sync::watch;
+use tokio::sync::{RwLock, watch};
 use tonic::Status;
 use tonic::transport::Channel;
 
@@ -45,6 +45,9 @@ const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(
 /// Time for the store to start or the leader to upload, before a missing snapshot counts as overdue.
 const GRACE_PERIOD: Duration = Duration::from_secs(300);
 const STORE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time for a snapshot that is being written when the settings change. A server may complete an abandoned upload after
+/// the next job has listed the bucket, and that snapshot would be neither counted nor reported for a whole period.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Debug, thiserror::Error)]
 enum Error {
@@ -58,7 +61,7 @@ enum Error {
     Destination(Failure),
 }
 
-/// Follows the configuration. A change of the section abandons a snapshot that is being written.
+/// Follows the configuration. A change of the section starts the jobs anew.
 pub(crate) async fn run(machine: Arc<Machine>, mut running: watch::Receiver<Arc<Running>>) {
     let of = |running: &Running| {
         let cluster = &running.config.cluster;
@@ -69,18 +72,24 @@ pub(crate) async fn run(machine: Arc<Machine>, mut running: watch::Receiver<Arc<
         let current = running.borrow_and_update().clone();
         let wanted = of(&current);
         machine.reports.snapshots.send_replace(BTreeMap::new());
+        let writing = &RwLock::new(());
         let working = async {
             if let Some((identity, settings)) = &wanted {
                 let cluster = &identity.name;
-                let job = |destination| Job { machine: &machine, running: &current, cluster, settings, destination };
+                let job =
+                    |destination| Job { machine: &machine, running: &current, cluster, settings, destination, writing };
                 let jobs: Vec<_> = Destination::all(settings).into_iter().map(job).map(Job::run).collect();
                 join_all(jobs).await;
             }
             std::future::pending().await
         };
+        let changed = async {
+            running.wait_for(|new| of(new) != wanted).await.map(drop).ok()?;
+            Some(tokio::time::timeout(FINISH_TIMEOUT, writing.write()).await)
+        };
         tokio::select! {
             () = working => {}
-            true = async { running.wait_for(|new| of(new) != wanted).await.is_ok() } => {}
+            Some(_) = changed => {}
         }
     }
 }
@@ -91,6 +100,8 @@ struct Job<'a> {
     cluster: &'a str,
     settings: &'a Snapshots,
     destination: Destination<'a>,
+    /// Shared by the jobs that are writing a snapshot.
+    writing: &'a RwLock<()>,
 }
 
 impl Job<'_> {
@@ -161,6 +172,7 @@ impl Job<'_> {
                     .map_err(|e| Error::Destination(e.into()))?;
             }
             let message = format!("saved snapshot {name} of {} bytes in {destination}", snapshot.bytes);
+            let _writing = self.writing.read().await;
             destination.put(paths, &name, snapshot).await.map_err(Error::Destination)?;
             *newest = Some(time);
             tracing::info!("{message}");
