@@ -20,6 +20,7 @@ use client::{Client, DeleteParams, ListParams, Patch};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::{Value, json};
 use tests::support::stack::{Component, Stack, Store};
+use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 use self::node::Fleet;
@@ -40,6 +41,9 @@ const NODES_PER_SECOND: f64 = 50.0;
 const JOINING: usize = 25;
 /// Workloads that are being written at once, when the control plane is slower than the pace.
 const CONCURRENCY: usize = 16;
+/// Late watches that get their first objects at once, and the time for all of them.
+const LATE_WATCHES: u16 = 64;
+const LATE_WATCHES_TIMEOUT: Duration = Duration::from_secs(3600);
 /// How often the test tries to write a workload.
 const ATTEMPTS: usize = 5;
 /// The pods by which the nodes may lag before the test slows down, so that it swamps no slower control plane.
@@ -71,6 +75,10 @@ pub struct Options {
     /// Stop after the restart, without the rescaling, update and deletion. They take longer than the creation.
     #[arg(long, conflicts_with = "incidents")]
     create_only: bool,
+    /// Let the nodes watch only their pods and mounts until all pods run. This gets a slow control plane to the restart
+    /// sooner, but makes the figures before that too small.
+    #[arg(long)]
+    late_watches: bool,
     /// Let the nodes follow all pods, as they do while any NetworkPolicy exists.
     #[arg(long, conflicts_with = "peer")]
     policies: bool,
@@ -106,7 +114,12 @@ pub async fn run(options: Options) -> Result<()> {
     let workloads = workloads::mix(nodes);
     println!("{}: {nodes} nodes, {} workloads", programs.display(), workloads.len());
     let grace = Duration::from_secs(options.grace);
-    let fleet = Arc::new(Fleet { lease_period: grace / 5, has_policies: options.policies, ..Fleet::default() });
+    let fleet = Arc::new(Fleet {
+        lease_period: grace / 5,
+        has_policies: options.policies,
+        late_watches: options.late_watches.then(|| Semaphore::new(0)),
+        ..Fleet::default()
+    });
     let mut test =
         Test { stack, admin, fleet, nodes, running_nodes: Vec::new(), rate: options.rate.into(), grace, workloads };
     test.start_components()?;
@@ -117,6 +130,12 @@ pub async fn run(options: Options) -> Result<()> {
     test.create().await.inspect_err(|_| report.phase("create, unfinished", &test.stack))?;
     report.phase("create", &test.stack);
     report.latencies(&test.admin).await?;
+    if let Some(turns) = &test.fleet.late_watches {
+        turns.add_permits(LATE_WATCHES.into());
+        let all_have_begun = tokio::time::timeout(LATE_WATCHES_TIMEOUT, turns.acquire_many(LATE_WATCHES.into()));
+        drop(all_have_begun.await.context("the late watches")??);
+        report.phase("late watches", &test.stack);
+    }
     test.stop_control_plane()?;
     report.restart("kube-");
     test.resume().await?;

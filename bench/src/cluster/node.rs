@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tests::support::shapes;
 use tests::support::stack::Stack;
+use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 use super::pod::Kubelet;
@@ -35,6 +36,8 @@ const IMAGES: usize = 50;
 pub struct Fleet {
     pub lease_period: Duration,
     pub has_policies: bool,
+    /// With `--late-watches`, the turns in which the watch proxies get their first objects.
+    pub late_watches: Option<Semaphore>,
     /// The nodes that have got their pod range.
     pub joined: AtomicUsize,
     pub running: AtomicUsize,
@@ -98,7 +101,7 @@ pub fn start(stack: &Stack, number: usize, fleet: &Arc<Fleet>) -> Result<JoinSet
     let collections = COLLECTIONS.into_iter().chain(fleet.has_policies.then_some(watches::ALL_PODS));
     for (client, path) in views.into_iter().chain(collections.map(|path| (proxy.clone(), path))) {
         let (path, fleet) = (path.replace("{node}", &name), Arc::clone(fleet));
-        tasks.spawn(async move { watches::reflect(client, path, &fleet, |_| {}).await });
+        tasks.spawn(async move { watches::reflect_in_turn(client, path, &fleet).await });
     }
     tasks.spawn(run_kubelet(kubelet, proxy, node, Arc::clone(fleet)));
     Ok(tasks)

@@ -80,6 +80,15 @@ pub async fn reflect(client: Client, path: String, fleet: &Fleet, mut receive: i
     }
 }
 
+/// Like [`reflect`], for events that nothing reads. Under `--late-watches` it first waits for its turn.
+pub async fn reflect_in_turn(client: Client, path: String, fleet: &Fleet) {
+    let mut turn = match &fleet.late_watches {
+        Some(turns) => turns.acquire().await.ok(),
+        None => None,
+    };
+    reflect(client, path, fleet, |events| drop(turn.take_if(|_| memmem::find(events, BOOKMARK).is_some()))).await;
+}
+
 /// Advances `version` until the watch ends. It is empty until all objects have come, and when it has expired.
 async fn watch(
     client: &Client,
