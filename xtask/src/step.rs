@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 /// How long output may still arrive after the command has ended. A process that a failed test has left behind can keep
 /// the pipe open for ever.
 const LINGER: Duration = Duration::from_secs(2);
-/// Characters of a failure in the summary, which may be all that one sees of a hosted run.
-const FAILURE_LENGTH: usize = 500;
+/// Characters from each end of a failure in the summary, which may be all that one sees of a hosted run.
+const FAILURE_LENGTH: usize = 400;
 
 #[derive(Debug, Default)]
 pub struct Outcome {
@@ -20,7 +20,7 @@ pub struct Outcome {
     pub passed: usize,
     pub failed: usize,
     pub skipped: usize,
-    /// The failed tests, each with the beginning of its report.
+    /// The failed tests, each with its report.
     pub failures: Vec<String>,
     /// Whether the lines being read belong to the last failure.
     pub is_in_report: bool,
@@ -47,8 +47,7 @@ impl Outcome {
         } else if line == "failures:" {
             self.is_in_report = false;
         } else if let Some(failure) = self.failures.last_mut().filter(|_| self.is_in_report && !line.is_empty()) {
-            let room = FAILURE_LENGTH.saturating_sub(failure.len());
-            failure.extend(" ".chars().chain(line.trim().chars()).take(room));
+            failure.extend([" ", line.trim()]);
         }
     }
 
@@ -99,7 +98,7 @@ pub fn summary(outcomes: &[Outcome]) -> String {
     for Outcome { name, succeeded, seconds, passed, failed, skipped, failures, skips, gaps, .. } in outcomes {
         let result = if *succeeded { "ok" } else { "FAILED" };
         lines.push(format!("{result:6} {seconds:7} {passed:6} {failed:6} {skipped:7}  {name}"));
-        lines.extend(failures.iter().map(|failure| format!("{:40}failed {failure}", "")));
+        lines.extend(failures.iter().map(|failure| format!("{:40}failed {}", "", abridged(failure))));
         lines.extend(skips.iter().map(|skip| format!("{:40}skipped {skip}", "")));
         lines.extend(gaps.iter().map(|gap| format!("{:40}not covered: {gap}", "")));
     }
@@ -108,9 +107,24 @@ pub fn summary(outcomes: &[Outcome]) -> String {
     lines.join("\n")
 }
 
+/// Keeps the end too: the cause of an error comes after its context, which can be a whole log.
+fn abridged(report: &str) -> String {
+    let head = report.floor_char_boundary(FAILURE_LENGTH);
+    let tail = report.floor_char_boundary(report.len().saturating_sub(FAILURE_LENGTH));
+    if tail <= head { report.to_owned() } else { format!("{} … {}", &report[..head], &report[tail..]) }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_summary_has_the_cause_behind_a_long_log() {
+        let mut outcome = Outcome::default();
+        ["---- a ----", &"log ".repeat(1000), "the cause"].iter().for_each(|line| outcome.read(line));
+        let summary = summary(&[outcome]);
+        assert!(summary.contains("failed a: log") && summary.contains("the cause") && summary.len() < 1100);
+    }
 
     #[test]
     fn the_summary_says_what_was_not_covered() {
