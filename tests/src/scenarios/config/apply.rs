@@ -81,7 +81,7 @@ fn from_url(node: &Context) -> Result<()> {
 /// A dry run and a refusal change nothing, and a kubelet setting restarts only the kubelet.
 fn live(node: &Context) -> Result<()> {
     let config = node.cortenctl(&["get", "config"])?;
-    let before = processes(node)?;
+    let before = settled_processes(node)?;
     let expected = "\n  machine.kubelet.extraConfig.maxPods: added\n  restarts: kubelet\n";
     contains(&patch(node, &max_pods(77), &["--dry-run"])?, expected)?;
     let login = "machine: {registries: {config: {r.example: {auth: {username: u, password: hunter2}}}}}";
@@ -122,8 +122,12 @@ fn renumbered(node: &Context) -> Result<()> {
     has_room_at(node, 77)?;
     at_other_address(node, &["apply-config", "--revert"])?;
     has_room_for(node, 77)?;
-    ensure!(!fs::read_to_string(&resolver)?.contains(dhcp_server::DOMAIN), "the search domain outlives its lease");
-    Ok(())
+    node.eventually("the search domain to go", || {
+        ensure!(!fs::read_to_string(&resolver)?.contains(dhcp_server::DOMAIN), "it outlives its lease");
+        Ok(())
+    })?;
+    // The address is back before the services have been restarted for it.
+    node.eventually("the end of the trial", || contains(&node.cortenctl(&["events"])?, "on trial reverted")).map(drop)
 }
 
 fn comes_back(node: &Context, change: &str) -> Result<()> {
@@ -179,9 +183,11 @@ fn cut_off_at_boot(node: &Context) -> Result<()> {
 fn staged(node: &Context) -> Result<()> {
     patch(node, "machine: {network: {nameservers: [192.0.2.53]}}", &["--mode=try"])?;
     node.cortenctl(&["apply-config", "--confirm"])?;
-    let before = processes(node)?;
+    let before = settled_processes(node)?;
     contains(&patch(node, &max_pods(99), &["--mode=staged"])?, "stored for the next boot")?;
-    ensure!(processes(node)? == before && !node.cortenctl(&["get", "config"])?.contains("maxPods: 99"), "it applied");
+    let after = processes(node)?;
+    ensure!(after == before, "a staged change has turned {before:?} into {after:?}");
+    ensure!(!node.cortenctl(&["get", "config"])?.contains("maxPods: 99"), "a staged change is in effect");
     refused(patch(node, "machine: {certSANs: [other]}", &[]), "changes are staged")?;
     patch(node, "{}", &["--mode=reboot"])?;
     node.eventually("the machine to power off", || {
@@ -230,6 +236,12 @@ fn has_room_at(node: &Context, pods: u32) -> Result<()> {
     let expected = format!("{pods} {OTHER_ADDRESS}");
     let look = || contains(&linux::netns::run_in(&segment(node), status)??, &expected);
     node.eventually("the Node's new capacity and address", look).map(drop)
+}
+
+/// Like [`processes`], once none is starting: PID 1 answers an order to restart a service before that is done.
+fn settled_processes(node: &Context) -> Result<BTreeMap<String, String>> {
+    node.cortenctl(&["health", "--wait", "2m"])?;
+    processes(node)
 }
 
 /// Returns the PIDs of the running services by name.
