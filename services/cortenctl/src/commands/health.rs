@@ -30,6 +30,10 @@ pub(super) const HEADING: &[&str] = &["CHECK", "STATUS", "REASON"];
 
 /// Fails if a check fails or a machine does not answer. Warnings do not count.
 pub(crate) async fn run(args: Health, global: &Global) -> anyhow::Result<()> {
+    if !global.insecure {
+        // Waiting does not bring credentials.
+        crate::context::load(global)?;
+    }
     let end = Instant::now() + args.wait.unwrap_or_default();
     let (results, verdict) = loop {
         let seen = check_all(global).await;

@@ -22,7 +22,7 @@ impl Amount {
             None => text.parse().map(Self::Count),
         };
         let is_valid = |amount: &Self| !matches!(amount, Self::Percent(101..));
-        parsed.ok().filter(is_valid).ok_or_else(|| anyhow!("expected a number, or a share from 0% to 100%"))
+        parsed.ok().filter(is_valid).ok_or_else(|| anyhow!("expected a number, or a share of at most 100%"))
     }
 
     /// Rounds a share up, as a DaemonSet's `maxUnavailable` does.

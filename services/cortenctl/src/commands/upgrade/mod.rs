@@ -149,12 +149,12 @@ pub(crate) async fn rollback(options: &Options, global: &Global) -> anyhow::Resu
 
 /// Without an upgrade, each machine returns to its previous system.
 async fn run(upgrade: Option<&Upgrade>, options: &Options, global: &Global) -> anyhow::Result<()> {
-    let image = upgrade.map(Image::open).transpose()?;
-    let image = image.as_ref();
     ensure!(!options.cluster || global.nodes.is_empty(), "--cluster takes all machines; leave out -n");
     let seconds = options.health_timeout.as_secs();
     ensure!(machine_api::TRIAL_SECONDS.contains(&seconds), "--health-timeout must be from 10s to 12h");
     ensure!(options.max_unavailable.of(1) > 0, "--max-unavailable must be more than 0");
+    let image = upgrade.map(Image::open).transpose()?;
+    let image = image.as_ref();
     let machines = Machines::find(global).await?;
     let machines =
         if options.cluster { machines.require_complete().map(|()| machines) } else { machines.require_explicit() }?;
