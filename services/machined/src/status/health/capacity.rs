@@ -41,24 +41,30 @@ struct Usage {
 }
 
 pub(super) async fn check(machine: &Machine, running: &Running) -> Option<Verdict> {
+    let mut overlaps = Vec::new();
     let (cluster, descriptors) = tokio::join!(
-        tokio::time::timeout(TIMEOUT, of_cluster(machine, running)),
+        tokio::time::timeout(TIMEOUT, of_cluster(machine, running, &mut overlaps)),
         tokio::time::timeout(TIMEOUT, descriptors(machine))
     );
     let counted = [cluster, descriptors].into_iter().flatten().flatten().flatten();
-    judge(counted.chain(FAMILIES.into_iter().filter_map(|family| neighbours(&machine.paths, family))).collect())
+    let neighbours = FAMILIES.into_iter().filter_map(|family| neighbours(&machine.paths, family));
+    judge(counted.chain(neighbours).collect(), overlaps)
 }
 
-/// Names all that is scarce, or else what is scarcest.
-fn judge(mut all: Vec<Usage>) -> Option<Verdict> {
+/// Names the overlaps and all that is scarce, or else what is scarcest.
+fn judge(mut all: Vec<Usage>, overlaps: Vec<String>) -> Option<Verdict> {
     let per_million = |usage: &Usage| (usage.used * 1_000_000).checked_div(usage.limit).unwrap_or_default();
-    let text = |Usage { what, used, limit, .. }: &Usage| format!("{used} of {limit} {what} are used");
+    let text = |Usage { what, used, limit, .. }: &Usage| match used > limit {
+        true => format!("{used} {what} are needed, but there are only {limit}"),
+        false => format!("{used} of {limit} {what} are used"),
+    };
     all.sort_by_key(|usage| std::cmp::Reverse(per_million(usage)));
     let scarce = all.iter().filter(|usage| per_million(usage) >= WARN_AT_PERCENT * 10_000);
-    Some(worst(scarce.map(|usage| (Status::Warning, format!("{}: {}", text(usage), usage.remedy))), text(all.first()?)))
+    let warnings = scarce.map(|usage| format!("{}: {}", text(usage), usage.remedy)).chain(overlaps);
+    Some(worst(warnings.map(|warning| (Status::Warning, warning)), text(all.first()?)))
 }
 
-async fn of_cluster(machine: &Machine, running: &Running) -> Option<Vec<Usage>> {
+async fn of_cluster(machine: &Machine, running: &Running, overlaps: &mut Vec<String>) -> Option<Vec<Usage>> {
     let Role::ControlPlane(own) = &running.config.role else { return None };
     let api = Client::from_kubeconfig(&machine.paths.at(KUBECONFIG)).ok()?;
     let nodes = count(&api, resource::NODES).await?;
@@ -69,19 +75,27 @@ async fn of_cluster(machine: &Machine, running: &Running) -> Option<Vec<Usage>> 
         limit: blocks(subnets, family, node_mask_size(&own.controller_manager_args, family)),
         remedy: "append a subnet to cluster.network.podSubnets on every machine".to_owned(),
     }));
-    all.extend(service_addresses(&api).await.unwrap_or_default());
+    let ranges = service_ranges(&api).await.unwrap_or_default();
+    overlaps.extend(ranges.iter().filter_map(|range| {
+        let subnet = subnets.iter().find(|subnet| subnet.contains(range) || range.contains(*subnet))?;
+        Some(format!("the ServiceCIDR {range} overlaps the pod subnet {subnet}: remove the one that was added last"))
+    }));
+    all.extend(service_addresses(&api, &IpNet::aggregate(&ranges)).await.unwrap_or_default());
     all.retain(|usage| usage.limit > 0);
     Some(all)
 }
 
-async fn service_addresses(api: &Client) -> Option<Vec<Usage>> {
+async fn service_ranges(api: &Client) -> Option<Vec<IpNet>> {
     let cidrs = api.list(SERVICE_CIDRS, None, &ListParams::default()).await.ok()?.items;
     let ranges = cidrs.iter().filter_map(|it| it["spec"]["cidrs"].as_array()).flatten();
-    let ranges = IpNet::aggregate(&ranges.filter_map(|range| range.as_str()?.parse().ok()).collect());
+    Some(ranges.filter_map(|range| range.as_str()?.parse().ok()).collect())
+}
+
+async fn service_addresses(api: &Client, ranges: &[IpNet]) -> Option<Vec<Usage>> {
     let total = count(api, ADDRESSES).await?;
     let mut all = Vec::new();
     for family in FAMILIES {
-        let limit = blocks(&ranges, family, family.bits);
+        let limit = blocks(ranges, family, family.bits);
         let is_dual_stack = ranges.iter().any(|range| range.max_prefix_len() != family.bits);
         let used = match is_dual_stack {
             false => total,
@@ -192,7 +206,8 @@ mod tests {
             ),
         ] {
             write("/proc/net/stat/arp_cache", &format!("entries  allocs\n{entries} 00000007\n"));
-            assert_eq!(judge(neighbours(&paths, FAMILIES[0]).into_iter().collect()), Some((status, reason.to_owned())));
+            let usage = neighbours(&paths, FAMILIES[0]).into_iter().collect();
+            assert_eq!(judge(usage, Vec::new()), Some((status, reason.to_owned())));
         }
     }
 }

@@ -14,8 +14,9 @@ pub(crate) fn check(machine: &Machine, proposal: &Proposal) -> Verdict {
 fn judge(proposal: &Proposal, own: &[IpNet]) -> Verdict {
     let Some(old) = proposal.old.as_ref().filter(|_| proposal.is_member) else { return Ok(Vec::new()) };
     let (old, new) = (&old.cluster.pod_subnets, &proposal.new.config.cluster.pod_subnets);
-    if let Some(gone) = old.iter().find(|subnet| !new.contains(subnet)) {
-        let reason = format!("{gone} is removed, but subnets can only be appended: Nodes may have a part of it");
+    let gone: Vec<String> = old.iter().filter(|subnet| !new.contains(subnet)).map(ToString::to_string).collect();
+    if !gone.is_empty() {
+        let reason = format!("this removes {}, but subnets can only be appended: Nodes may use them", gone.join(", "));
         return Err(refuse(format!("cluster.network.podSubnets: {reason}")));
     }
     for added in new.iter().filter(|subnet| !old.contains(subnet)) {
@@ -39,7 +40,7 @@ mod tests {
             ("", "10.8.0.0/16", ""),
             ("", "192.0.0.0/16", "192.0.0.0/16 overlaps 192.0.2.0/23"),
             ("", "192.0.3.0/24", "192.0.3.0/24 overlaps 192.0.2.0/23"),
-            ("10.8.0.0/16", "", "10.8.0.0/16 is removed, but subnets can only be appended"),
+            ("10.8.0.0/16, 10.9.0.0/16", "", "removes 10.8.0.0/16, 10.9.0.0/16, but subnets can only be appended"),
         ] {
             assert_verdict(
                 judge(&patched(&patch(before), &patch(after)), &["192.0.2.7/23".parse().unwrap()]),

@@ -14,6 +14,8 @@ use crate::scenarios::config::apply::refused;
 use crate::scenarios::operations::{fleet, health};
 
 const CLUSTER: &str = "e2esubnets";
+const OVERLAPPING: &str =
+    "apiVersion: networking.k8s.io/v1\nkind: ServiceCIDR\nmetadata: {name: overlap}\nspec: {cidrs: [10.8.1.0/24]}";
 const SUBNETS: [&str; 3] = ["10.244.0.0/24", "10.250.7.0/24", "10.8.0.0/22"];
 const THIRD_NODE: &str = r#"{"apiVersion": "v1", "kind": "Node", "metadata": {"name": "third"}}"#;
 
@@ -29,7 +31,9 @@ pub fn run(context: &Context) -> Result<()> {
         pair.patch_configs(&json!({"cluster": {"network": {"serviceSubnets": [fleet::SERVICE_SUBNET]}}}))?;
         up::boot(&pair.cluster, &pair.artifacts, Instant::now())?;
         explain(pair, grow(pair))?;
-        fleet::outgrow(pair)
+        fleet::outgrow(pair)?;
+        pair.apply(OVERLAPPING)?;
+        health::expect(pair, "capacity", "Warning", "the ServiceCIDR 10.8.1.0/24 overlaps the pod subnet 10.8.0.0/22")
     })
 }
 
@@ -38,9 +42,10 @@ fn grow(pair: &Context) -> Result<()> {
     pods.all_reach_all(1500)?;
     health::expect(pair, "capacity", "Warning", "2 of 2 IPv4 pod CIDRs are used")?;
     pair.apply(THIRD_NODE)?;
+    health::expect(pair, "capacity", "Warning", "3 IPv4 pod CIDRs are needed, but there are only 2")?;
 
     let change = |node, subnets: &[&str]| pair.cortenctl_on(node, &["patch", "--patch", &patch(subnets).to_string()]);
-    refused(change(pair.node(), &SUBNETS[..1]), "10.250.7.0/24 is removed")?;
+    refused(change(pair.node(), &SUBNETS[..1]), "removes 10.250.7.0/24")?;
     refused(change(pair.node(), &[SUBNETS[1], SUBNETS[0]]), "cluster.network.podSubnets cannot change")?;
     refused(change(pair.node(), &[SUBNETS[0], SUBNETS[1], "10.5.0.0/16"]), "a network of this machine")?;
     for node in pair.cluster.nodes.iter().rev() {
