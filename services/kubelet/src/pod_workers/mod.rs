@@ -89,6 +89,7 @@ impl PodWorkers {
         }
         match Pod::from_value(object) {
             Ok(pod) => {
+                self.shared.status_manager.reconcile(&pod.metadata.uid, object);
                 let pod = Arc::new(pod);
                 self.dispatch(Arc::clone(&pod), Message::Pod(pod));
             }

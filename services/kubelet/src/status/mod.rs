@@ -60,6 +60,8 @@ struct Entry {
     name: String,
     /// The last known status on the API server.
     base: Value,
+    /// The resource version from which `base` has its conditions.
+    version: u64,
     /// Null until something is published.
     desired: Value,
     /// Delete the pod once this status is written.
@@ -70,7 +72,8 @@ struct Entry {
 
 impl Entry {
     fn new(namespace: &str, name: &str, base: Value, object: Option<String>) -> Self {
-        Self { namespace: namespace.to_owned(), name: name.to_owned(), base, desired: Value::Null, last: false, object }
+        let namespace = namespace.to_owned();
+        Self { namespace, name: name.to_owned(), base, version: 0, desired: Value::Null, last: false, object }
     }
 
     /// Returns the pending patch, if any. A static pod has none until its mirror exists.
@@ -78,6 +81,10 @@ impl Entry {
         let object = self.object.as_ref().filter(|_| !self.desired.is_null())?;
         patch::build(&self.base, &self.desired, object)
     }
+}
+
+fn version(object: &Value) -> u64 {
+    apimachinery::meta::resource_version(object).parse().unwrap_or_default()
 }
 
 /// Sends pod statuses in the background, coalescing updates per pod.
@@ -127,6 +134,21 @@ impl StatusManager {
         if entry.object != object {
             entry.object = object;
             entry.base = mirror["status"].clone();
+            self.0.queue.add(uid.to_owned());
+        }
+        drop(entries);
+        self.reconcile(uid, mirror);
+    }
+
+    /// Restores the kubelet's conditions if another has changed them, like upstream's `needsReconcile`. The node
+    /// lifecycle controller marks the pods of a silent node not ready, and only the kubelet takes that back.
+    pub fn reconcile(&self, uid: &str, object: &Value) {
+        let mut entries = self.0.entries.lock();
+        let Some(entry) = entries.get_mut(uid).filter(|entry| entry.version < version(object)) else { return };
+        entry.version = version(object);
+        let conditions = &object["status"]["conditions"];
+        if entry.base["conditions"] != *conditions {
+            entry.base["conditions"] = conditions.clone();
             self.0.queue.add(uid.to_owned());
         }
     }
@@ -188,8 +210,14 @@ impl Inner {
                 .await;
             match response {
                 Ok(mut response) => {
-                    let base = response["status"].take();
+                    let mut base = response["status"].take();
                     if let Some(current) = self.entries.lock().get_mut(uid) {
+                        if current.version > entry.version.max(version(&response)) {
+                            // The watch has overtaken this answer.
+                            base["conditions"] = current.base["conditions"].take();
+                        } else {
+                            current.version = version(&response);
+                        }
                         current.base = base;
                     }
                 }

@@ -159,6 +159,10 @@ pub fn run(context: &Context) -> Result<()> {
     order(&context.get("pod life")?)?;
     let colour = context.kubectl("exec life -c main -- /test-web env COLOUR")?;
     ensure!(colour.trim() == "deep blue", "the file's variable is {colour:?}");
+    // What the node lifecycle controller does to the pods of a node that is cut off for a while.
+    let not_ready = r#"{"status":{"conditions":[{"type":"Ready","status":"False"}]}}"#;
+    context.kubectl(&format!("patch pod life --subresource=status -p {not_ready}"))?;
+    context.kubectl("wait --for=condition=Ready pod/life --timeout=100s")?;
     own_signal(context)?;
     leaving(context)?;
     for pod in ["sick", "hung", "sick-parent"] {
