@@ -110,6 +110,11 @@ pub fn install() -> Result<()> {
     let fixtures =
         image::package_folder_of_next("golang-k8s-api-dev", "usr/share/gocode/src/k8s.io/api/testdata/HEAD")?;
     link(&fixtures, "wire-fixtures")?;
+    // For the crate `bgp`. Installed, they would run on the host.
+    let routers = image::workspace_root().join(".corten/routers");
+    let _ = fs::remove_dir_all(&routers);
+    fs::create_dir_all(&routers)?;
+    image::unpack_packages(&["dash", "frr", "bird2", "openbgpd"], &routers)?;
     // Not among the tools: installed, it would serve the host's metrics to the network.
     let exporter = image::files_of(&["prometheus-node-exporter"], &["usr/bin/prometheus-node-exporter"])?;
     exporter.iter().try_for_each(|(_, program)| link(program, "prometheus-node-exporter"))

@@ -1,0 +1,151 @@
+//! Single-hop BFD with one peer. It has a thread, so that a busy runtime does not look like a dead node.
+//!
+//! A router drops the routes when BFD fails, graceful restart or not. So a session ends with `AdminDown`, which is no
+//! failure. It also begins with that: after a crash the router's side may still be up, and `Down` would make it fail.
+
+mod packet;
+mod session;
+#[cfg(test)]
+mod tests;
+
+use std::io::{self, PipeReader, PipeWriter, Read, Write};
+use std::net::{SocketAddr, UdpSocket};
+use std::os::fd::AsFd;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use daemon::task;
+use nix::poll::{PollFd, PollFlags, ppoll};
+use socket2::{Domain, Protocol, SockAddr, Socket, Type};
+use tokio::sync::watch;
+
+use self::packet::Packet;
+use self::session::Session;
+use crate::config::Bfd;
+use crate::socket;
+use crate::status::{BfdState, Shared};
+
+const PORT: u16 = 3784;
+const FIRST_SOURCE_PORT: u16 = 49152;
+/// How long BGP waits for a new session. Some routers start BFD only after BGP.
+const HEAD_START: Duration = Duration::from_secs(2);
+
+/// A running session. If dropped, it just falls silent.
+pub struct Monitor {
+    orders: PipeWriter,
+    /// The state and the number of failures. It is closed when the thread ends.
+    reports: watch::Receiver<(BfdState, u64)>,
+    /// Our address and the peer's.
+    ends: (SocketAddr, SocketAddr),
+}
+
+impl Monitor {
+    /// Leaves a session with `remote` in `slot`: the same as before, unless an address has changed.
+    pub async fn ensure(slot: &mut Option<Self>, config: Bfd, remote: SocketAddr, status: &Shared) -> io::Result<()> {
+        let ends = (socket::source_for(remote)?, remote);
+        if slot.as_ref().is_some_and(|monitor| monitor.ends == ends) {
+            return Ok(());
+        }
+        *slot = None;
+        let (sockets, status) = (Sockets::open(ends.0, remote)?, status.clone());
+        let (reader, orders) = io::pipe()?;
+        let (reporter, reports) = watch::channel((BfdState::Down, 0));
+        thread::Builder::new().name("bfd".into()).spawn(task::thread("bfd", move |fault_point| {
+            run(config, sockets, reader, |session| {
+                fault_point();
+                status.lock().bfd = Some(session.state);
+                let failures = reporter.borrow().1 + u64::from(std::mem::take(&mut session.has_failed));
+                let report = (session.state, failures);
+                reporter.send_if_modified(|last| std::mem::replace(last, report) != report);
+            });
+            status.lock().bfd = Some(BfdState::Down);
+        }))?;
+        let monitor = slot.insert(Monitor { orders, reports, ends });
+        // The end of an earlier process's session must not hit the new connection.
+        let _ = tokio::time::timeout(HEAD_START, monitor.reports.wait_for(|(state, _)| *state == BfdState::Up)).await;
+        Ok(())
+    }
+
+    pub async fn next_failure(&mut self) {
+        let before = self.reports.borrow().1;
+        let _ = self.reports.wait_for(|(_, failures)| *failures != before).await;
+    }
+
+    pub async fn stop(mut self) {
+        if self.orders.write_all(&[0]).is_ok() {
+            while self.reports.changed().await.is_ok() {}
+        }
+    }
+}
+
+fn run(config: Bfd, sockets: Sockets, mut orders: PipeReader, report: impl Fn(&mut Session)) {
+    let mut session = Session::new(config, rand::random_range(1..=u32::MAX), Instant::now());
+    sockets.repeat(session.admin_down());
+    loop {
+        let mut events = [orders.as_fd(), sockets.receiver.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN));
+        let timeout = session.deadline().map(|time| time.saturating_duration_since(Instant::now()).into());
+        if ppoll(&mut events, timeout, None).is_ok() && events[0].any() == Some(true) {
+            if orders.read_exact(&mut [0]).is_ok() {
+                sockets.repeat(session.admin_down());
+            }
+            return;
+        }
+        // Taken before reading, so that a pause of this thread is not held against the peer.
+        let now = Instant::now();
+        let answers = sockets.arrived().filter_map(|packet| session.receive(packet, Instant::now()));
+        answers.for_each(|answer| sockets.send(answer));
+        if let Some(packet) = session.advance(now, rand::random()) {
+            sockets.send(packet);
+        }
+        report(&mut session);
+    }
+}
+
+struct Sockets {
+    receiver: UdpSocket,
+    sender: Socket,
+    remote: SockAddr,
+}
+
+impl Sockets {
+    fn open(local: SocketAddr, remote: SocketAddr) -> io::Result<Self> {
+        let at = |mut address: SocketAddr, port: u16| {
+            address.set_port(port);
+            SockAddr::from(address)
+        };
+        let open = || socket::open(Domain::for_address(local), Type::DGRAM, Protocol::UDP);
+        let (receiver, sender) = (open()?, open()?);
+        socket::hear_only_neighbours(&receiver)?;
+        // Sessions share the port. Connected to port 0, each gets what its own peer sends from any port.
+        receiver.set_reuse_address(true)?;
+        receiver.bind(&at(local, PORT))?;
+        receiver.connect(&at(remote, 0))?;
+        let bind = || sender.bind(&at(local, rand::random_range(FIRST_SOURCE_PORT..=u16::MAX)));
+        if !(0..100).any(|_| bind().is_ok()) {
+            bind()?;
+        }
+        Ok(Sockets { receiver: receiver.into(), sender, remote: at(remote, PORT) })
+    }
+
+    /// Reads the waiting packets, but not so many that a flood keeps us from sending.
+    fn arrived(&self) -> impl Iterator<Item = Packet> {
+        let read = |_| {
+            let mut buffer = [0; 256];
+            self.receiver.recv(&mut buffer).ok().map(|length| Packet::decode(&buffer[..length]))
+        };
+        (0..256).map_while(read).flatten()
+    }
+
+    fn send(&self, packet: Packet) {
+        // An error is a lost packet, which is for the protocol to judge.
+        let _ = self.sender.send_to(&packet.encode(), &self.remote);
+    }
+
+    /// Sends a packet that nobody confirms, and gives the peer time to act on it.
+    fn repeat(&self, packet: Packet) {
+        for _ in 0..3 {
+            self.send(packet);
+            thread::sleep(Duration::from_millis(50));
+        }
+    }
+}

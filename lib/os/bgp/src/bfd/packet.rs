@@ -1,0 +1,63 @@
+//! The control packet of RFC 5880, without authentication.
+
+use std::time::Duration;
+
+use crate::status::BfdState;
+
+const VERSION: u8 = 1;
+const LENGTH: usize = 24;
+
+pub const POLL: u8 = 0x20;
+pub const FINAL: u8 = 0x10;
+const AUTHENTICATION: u8 = 0x04;
+pub const DEMAND: u8 = 0x02;
+const MULTIPOINT: u8 = 0x01;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Packet {
+    pub diagnostic: u8,
+    pub state: BfdState,
+    pub flags: u8,
+    pub multiplier: u8,
+    pub my_discriminator: u32,
+    pub your_discriminator: u32,
+    pub desired_tx: Duration,
+    pub required_rx: Duration,
+}
+
+impl Packet {
+    pub fn encode(&self) -> Vec<u8> {
+        let micros = |time: Duration| u32::try_from(time.as_micros()).unwrap_or(u32::MAX);
+        let head =
+            [(VERSION << 5) | self.diagnostic, ((self.state as u8) << 6) | self.flags, self.multiplier, LENGTH as u8];
+        // The last word refuses echo packets.
+        let words =
+            [self.my_discriminator, self.your_discriminator, micros(self.desired_tx), micros(self.required_rx), 0];
+        head.into_iter().chain(words.into_iter().flat_map(u32::to_be_bytes)).collect()
+    }
+
+    /// Returns nothing for a packet that section 6.8.6 discards.
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        use BfdState::{AdminDown, Down, Init, Up};
+        let &[[first, second, multiplier, length], my, your, tx, rx, ..] = bytes.as_chunks::<4>().0 else {
+            return None;
+        };
+        let packet = Packet {
+            diagnostic: first & 0x1f,
+            state: [AdminDown, Down, Init, Up][usize::from(second >> 6)],
+            flags: second & 0x3f,
+            multiplier,
+            my_discriminator: u32::from_be_bytes(my),
+            your_discriminator: u32::from_be_bytes(your),
+            desired_tx: Duration::from_micros(u32::from_be_bytes(tx).into()),
+            required_rx: Duration::from_micros(u32::from_be_bytes(rx).into()),
+        };
+        let is_valid = first >> 5 == VERSION
+            && (LENGTH..=bytes.len()).contains(&usize::from(length))
+            && multiplier != 0
+            && packet.flags & (AUTHENTICATION | MULTIPOINT) == 0
+            && packet.my_discriminator != 0
+            && (packet.your_discriminator != 0 || matches!(packet.state, AdminDown | Down));
+        is_valid.then_some(packet)
+    }
+}

@@ -1,0 +1,112 @@
+use super::packet::{DEMAND, FINAL, POLL};
+use super::*;
+use crate::status::BfdState::{AdminDown, Down, Init, Up};
+use crate::tests::lab::{new_namespace, on_node};
+use crate::tests::{hex, ip};
+
+const CONFIG: Bfd = Bfd { interval: Duration::from_millis(300), multiplier: 3 };
+/// Up, from 9 to 1; it would send every 100 ms, five of which may be lost, and receive every 400 ms.
+const PACKET: &str = "21c00518 00000009 00000001 000186a0 00061a80 00000000";
+
+fn packet(state: BfdState, flags: u8) -> Packet {
+    Packet { state, flags, ..Packet::decode(&hex(PACKET)).unwrap() }
+}
+
+#[test]
+fn invalid_packets_are_discarded() {
+    assert_eq!(packet(Up, 0).encode(), hex(PACKET));
+    assert_eq!(Packet::decode(&hex(PACKET)[..23]), None);
+    for (at, value) in [(0, 0x40), (1, 0xc4), (1, 0xc1), (2, 0), (3, 23), (3, 25), (7, 0), (11, 0)] {
+        let mut bytes = hex(PACKET);
+        bytes[at] = value;
+        assert_eq!(Packet::decode(&bytes), None, "byte {at}: {value}");
+    }
+}
+
+#[test]
+fn states_follow_the_peer() {
+    let now = Instant::now();
+    // What is heard, the state after it, and whether that is a failure: at once, and after a silence.
+    for (heard, state, failures) in [
+        (vec![], Down, [false, false]),
+        (vec![Up], Down, [false, false]),
+        (vec![Down, Down], Init, [false, false]),
+        (vec![Down, AdminDown], Down, [false, false]),
+        (vec![Down, Init], Up, [false, true]),
+        (vec![Down, Up], Up, [false, true]),
+        (vec![Init, Down], Down, [true, true]),
+        (vec![Init, AdminDown], Down, [false, false]),
+    ] {
+        let mut session = Session::new(CONFIG, 1, now);
+        heard.iter().for_each(|state| assert_eq!(session.receive(packet(*state, 0), now), None));
+        session.receive(Packet { your_discriminator: 2, ..packet(Down, 0) }, now);
+        assert_eq!((session.state, session.has_failed), (state, failures[0]), "{heard:?}");
+        let last = session.advance(now + Duration::from_millis(1500), 0.0).unwrap();
+        assert_eq!((last.state, last.your_discriminator, session.has_failed), (Down, 0, failures[1]), "{heard:?}");
+    }
+}
+
+#[test]
+fn a_restart_of_either_side_is_no_failure() {
+    let now = Instant::now();
+    let answer = Session::new(CONFIG, 2, now).receive(packet(Up, 0), now).unwrap();
+    assert_eq!((answer.state, answer.my_discriminator, answer.your_discriminator), (AdminDown, 1, 9));
+    let mut session = Session::new(CONFIG, 1, now);
+    session.receive(packet(Init, 0), now);
+    session.receive(Packet { diagnostic: 0, your_discriminator: 0, ..packet(Down, 0) }, now);
+    assert_eq!((session.state, session.has_failed), (Down, false));
+}
+
+#[test]
+fn intervals_are_negotiated() {
+    let start = Instant::now();
+    let at = |millis| start + Duration::from_millis(millis);
+    let mut session = Session::new(CONFIG, 1, start);
+    assert_eq!(session.advance(start, 0.0).unwrap().desired_tx, Duration::from_secs(1));
+    assert_eq!(session.deadline(), Some(at(750)));
+    assert_eq!(session.receive(packet(Init, POLL), start).unwrap().flags, FINAL);
+    let first = session.advance(start, 0.0).unwrap();
+    assert_eq!((first.flags, first.desired_tx), (POLL, CONFIG.interval));
+    session.receive(packet(Up, FINAL), start);
+    assert_eq!(session.advance(at(299), 0.0), None);
+    assert_eq!(session.advance(at(301), 0.0).unwrap().flags, 0);
+    for silencer in [packet(Up, DEMAND), Packet { required_rx: Duration::ZERO, ..packet(Up, 0) }] {
+        session.receive(silencer, at(400));
+        assert_eq!(session.deadline(), Some(at(1900)));
+    }
+}
+
+#[tokio::test]
+async fn each_session_hears_only_its_peer_and_only_from_one_hop() {
+    new_namespace();
+    on_node("ip link set lo up; for n in 1 2 3; do ip address add fd00::$n dev lo nodad; done").await;
+    for prefix in ["127.0.0.", "fd00::"] {
+        let address = |host: u8| SocketAddr::new(ip(&format!("{prefix}{host}")), PORT);
+        let sessions = [2, 3].map(|host| (host, Sockets::open(address(1), address(host)).unwrap()));
+        for (host, ours) in &sessions {
+            UdpSocket::bind((address(*host).ip(), 0)).unwrap().send_to(&hex(PACKET), address(1)).unwrap();
+            let wanted = Packet { multiplier: *host, ..packet(Up, 0) };
+            Sockets::open(address(*host), address(1)).unwrap().send(wanted);
+            nix::poll::poll(&mut [PollFd::new(ours.receiver.as_fd(), PollFlags::POLLIN)], 30_000_u16).unwrap();
+            assert_eq!(Vec::from_iter(ours.arrived()), [wanted]);
+        }
+    }
+}
+
+#[test]
+fn fuzz_packets() {
+    let seed = [packet(Down, 0), packet(Up, POLL), packet(Up, FINAL)].map(|packet| packet.encode()).concat();
+    fuzzing::check(10_000, &[seed], |input| {
+        let mut now = Instant::now();
+        let mut session = Session::new(CONFIG, 1, now);
+        for packet in input.chunks(24).filter_map(Packet::decode) {
+            assert_eq!(Packet::decode(&packet.encode()), Some(packet));
+            session.receive(packet, now);
+            session.advance(now, 0.5);
+            let next = session.deadline().unwrap();
+            assert!(next > now, "a busy loop");
+            now = next;
+        }
+        session.state == Up
+    });
+}

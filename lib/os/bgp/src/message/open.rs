@@ -1,0 +1,114 @@
+//! The first message of a session, with its capabilities (RFC 5492).
+
+use std::net::Ipv4Addr;
+
+use super::{Notification, OPEN, UNICAST, frame, short_asn};
+use crate::route::Family;
+
+const VERSION: u8 = 4;
+const CAPABILITIES: u8 = 2;
+
+const MULTIPROTOCOL: u8 = 1;
+const ROUTE_REFRESH: u8 = 2;
+const EXTENDED_NEXT_HOP: u8 = 5;
+const GRACEFUL_RESTART: u8 = 64;
+const FOUR_BYTE_AS: u8 = 65;
+
+const IPV4_OVER_IPV6: [u8; 6] = [0, Family::IPv4 as u8, 0, UNICAST, 0, Family::IPv6 as u8];
+const RESTART_TIME_MAX: u16 = 0xfff;
+const FORWARDING_PRESERVED: u8 = 0x80;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Open {
+    pub asn: u32,
+    /// In seconds.
+    pub hold_time: u16,
+    pub router_id: Ipv4Addr,
+    pub families: Vec<Family>,
+    pub four_byte_as: bool,
+    /// IPv4 routes may have an IPv6 next hop (RFC 8950).
+    pub extended_next_hop: bool,
+    /// In seconds.
+    pub restart_time: Option<u16>,
+}
+
+impl Open {
+    pub fn encode(&self, output: &mut Vec<u8>) {
+        let mut all = Vec::new();
+        let mut offer = |code: u8, value: &[u8]| all.extend([&[code, value.len() as u8], value].concat());
+        for &family in &self.families {
+            offer(MULTIPROTOCOL, &[0, family as u8, 0, UNICAST]);
+        }
+        offer(ROUTE_REFRESH, &[]);
+        if self.extended_next_hop {
+            offer(EXTENDED_NEXT_HOP, &IPV4_OVER_IPV6);
+        }
+        if let Some(time) = self.restart_time {
+            // No flags. With N, FRR would keep a dead node's routes. R asks the peer not to wait for our End-of-RIB,
+            // to break a deadlock that cannot arise: we never wait for its routes.
+            let mut value = time.min(RESTART_TIME_MAX).to_be_bytes().to_vec();
+            value.extend(self.families.iter().flat_map(|&family| [0, family as u8, UNICAST, FORWARDING_PRESERVED]));
+            offer(GRACEFUL_RESTART, &value);
+        }
+        if self.four_byte_as {
+            offer(FOUR_BYTE_AS, &self.asn.to_be_bytes());
+        }
+        let lengths = [all.len() as u8 + 2, CAPABILITIES, all.len() as u8];
+        let (asn, hold_time) = (short_asn(self.asn), self.hold_time.to_be_bytes());
+        frame(output, OPEN, &[&[VERSION], &asn, &hold_time, &self.router_id.octets(), &lengths, &all]);
+    }
+
+    pub fn decode(body: &[u8]) -> Result<Self, Notification> {
+        let &[VERSION, asn_high, asn_low, hold_high, hold_low, a, b, c, d, ref parameters @ ..] = body else {
+            return Err(Notification::BAD_VERSION.with(&[0, VERSION]));
+        };
+        let capabilities = capabilities(parameters)?;
+        let values = |wanted: u8| capabilities.iter().filter(move |(code, _)| *code == wanted).map(|(_, value)| *value);
+        let is_offered = |family: &Family| match values(MULTIPROTOCOL).next() {
+            Some(_) => {
+                values(MULTIPROTOCOL).any(|value| matches!(value, [0, afi, _, UNICAST] if *afi == *family as u8))
+            }
+            None => *family == Family::IPv4,
+        };
+        let long_asn = values(FOUR_BYTE_AS).next().map(<[u8; 4]>::try_from).transpose();
+        let long_asn = long_asn.map_err(|_| Notification::MALFORMED_OPEN)?;
+        let restart = values(GRACEFUL_RESTART).find_map(|value| value.first_chunk::<2>());
+        Ok(Open {
+            asn: u32::from_be_bytes(long_asn.unwrap_or([0, 0, asn_high, asn_low])),
+            hold_time: u16::from_be_bytes([hold_high, hold_low]),
+            router_id: Ipv4Addr::new(a, b, c, d),
+            families: Family::ALL.into_iter().filter(is_offered).collect(),
+            four_byte_as: long_asn.is_some(),
+            extended_next_hop: values(EXTENDED_NEXT_HOP).any(|value| value.as_chunks().0.contains(&IPV4_OVER_IPV6)),
+            restart_time: restart.map(|bytes| u16::from_be_bytes(*bytes) & RESTART_TIME_MAX),
+        })
+    }
+}
+
+/// Returns the code and value of each capability.
+fn capabilities(input: &[u8]) -> Result<Vec<(u8, &[u8])>, Notification> {
+    let (width, mut input) = match input {
+        // The long form of RFC 9072.
+        [1..=255, 255, rest @ ..] => (2, rest),
+        _ => (1, input),
+    };
+    let mut parameters = take_value(&mut input, width)?;
+    let mut found = Vec::new();
+    while let Some(&kind) = parameters.split_off_first() {
+        if kind != CAPABILITIES {
+            return Err(Notification::BAD_PARAMETER);
+        }
+        let mut list = take_value(&mut parameters, width)?;
+        while let Some(&code) = list.split_off_first() {
+            found.push((code, take_value(&mut list, 1)?));
+        }
+    }
+    if input.is_empty() { Ok(found) } else { Err(Notification::MALFORMED_OPEN) }
+}
+
+/// Takes a length of `width` bytes and the value behind it.
+fn take_value<'a>(input: &mut &'a [u8], width: usize) -> Result<&'a [u8], Notification> {
+    let length = input.split_off(..width).ok_or(Notification::MALFORMED_OPEN)?;
+    let length = length.iter().fold(0, |sum, byte| sum * 256 + usize::from(*byte));
+    input.split_off(..length).ok_or(Notification::MALFORMED_OPEN)
+}

@@ -1,0 +1,75 @@
+use std::iter::{once, repeat_n};
+
+use super::update::{Attributes, Path, announce, withdraw};
+use super::*;
+use crate::route::Community::{Large, Standard};
+use crate::route::Family::{IPv4, IPv6};
+use crate::tests::{framed, ip};
+
+#[test]
+fn malformed_messages_get_their_notification() {
+    let header = |length: u16| [&MARKER[..], &length.to_be_bytes(), &[UPDATE]].concat();
+    for (bytes, expected) in [
+        (vec![0; 19], "03 0101"),
+        (header(18), "03 0102 0012"),
+        (header(4097), "03 0102 1001"),
+        (framed("04 00"), "03 0102 0014"),
+        (framed("01 04"), "03 0102 0014"),
+        (framed("09"), "03 0103 09"),
+        (framed("01 03 fde8 005a 0a090001 00"), "03 0201 0004"),
+        (framed("01 04 fde8 005a 0a090001 02 0100"), "03 0204"),
+        (framed("01 04 fde8 005a 0a090001 04 0202 4104"), "03 0200"),
+        (framed("01 04 fde8 005a 0a090001 05 0203 410100"), "03 0200"),
+    ] {
+        let mut answer = Vec::new();
+        take(&mut bytes.as_slice()).unwrap_err().encode(&mut answer);
+        assert_eq!(answer, framed(expected), "{bytes:x?}");
+    }
+}
+
+#[test]
+fn capabilities_are_read_in_each_form() {
+    for (parameters, asn, families) in [
+        ("00", 65000, vec![IPv4]),
+        ("0a 0208 0104 00020001 9900", 65000, vec![IPv6]),
+        ("10 0206 0104 00010080 0206 4104 00010000", 65536, vec![]),
+        ("ff ff 0009 02 0006 4104 00010000", 65536, vec![IPv4]),
+    ] {
+        let bytes = framed(&format!("01 04 fde8 005a 0a090001 {parameters}"));
+        let Ok(Some(Message::Open(open))) = take(&mut bytes.as_slice()) else { panic!("{parameters}") };
+        assert_eq!((open.asn, open.families), (asn, families));
+    }
+}
+
+#[test]
+fn attributes_suit_the_peer() {
+    let external = |asn, four_byte_as| Path::External { asn, four_byte_as };
+    for (path, communities, expected) in [
+        (Path::Internal, vec![], "0015 40010100 400200 4003040a090002 40050400000064"),
+        (external(65536, true), vec![], "0014 40010100 400206020100010000 4003040a090002"),
+        (external(65536, false), vec![], "001b 40010100 40020402015ba0 4003040a090002 c01106020100010000"),
+        (
+            external(7, false),
+            vec![Large(1, 2, 3), Standard(65535, 0), Large(1, 2, 3)],
+            "0028 40010100 40020402010007 4003040a090002 c00804ffff0000 c0200c000000010000000200000003",
+        ),
+    ] {
+        let mut output = Vec::new();
+        let attributes = Attributes { path, next_hop: ip("10.9.0.2"), communities: &communities };
+        announce(&mut output, IPv4, &attributes, once("10.128.0.0/9".parse().unwrap()));
+        assert_eq!(output, framed(&format!("02 0000 {expected} 090a80")), "{expected}");
+    }
+}
+
+#[test]
+fn full_messages_are_not_too_long() {
+    let communities: Vec<_> = (0..256).map(|n| Large(1, 2, n)).collect();
+    let attributes = Attributes { path: Path::Internal, next_hop: ip("fd09::2"), communities: &communities };
+    // A prefix of one byte fills a message to its end.
+    let (mut output, prefixes) = (Vec::new(), repeat_n("::/0".parse().unwrap(), 5000));
+    announce(&mut output, IPv6, &attributes, prefixes.clone());
+    withdraw(&mut output, IPv6, prefixes);
+    let mut rest = output.as_slice();
+    assert_eq!(std::iter::from_fn(|| take(&mut rest).unwrap()).count(), 6 + 2);
+    assert!(rest.is_empty());
+}

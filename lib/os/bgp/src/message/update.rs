@@ -1,0 +1,139 @@
+//! Writes UPDATE messages, each with as many prefixes as fit.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+
+use super::{LENGTH_MAX, UNICAST, UPDATE, frame, short_asn};
+use crate::route::{Community, Family};
+
+const OPTIONAL: u8 = 0x80;
+const TRANSITIVE: u8 = 0x40;
+const EXTENDED_LENGTH: u8 = 0x10;
+
+// The flags and type of each attribute.
+const ORIGIN: [u8; 2] = [TRANSITIVE, 1];
+const AS_PATH: [u8; 2] = [TRANSITIVE, 2];
+const NEXT_HOP: [u8; 2] = [TRANSITIVE, 3];
+const LOCAL_PREF: [u8; 2] = [TRANSITIVE, 5];
+const COMMUNITIES: [u8; 2] = [OPTIONAL | TRANSITIVE, 8];
+const MP_REACH_NLRI: [u8; 2] = [OPTIONAL, 14];
+const MP_UNREACH_NLRI: [u8; 2] = [OPTIONAL, 15];
+const AS4_PATH: [u8; 2] = [OPTIONAL | TRANSITIVE, 17];
+const LARGE_COMMUNITIES: [u8; 2] = [OPTIONAL | TRANSITIVE, 32];
+
+const IGP: u8 = 0;
+const AS_SEQUENCE: u8 = 2;
+const DEFAULT_PREFERENCE: u32 = 100;
+
+/// What the header, the lengths and the fixed part of `MP_REACH_NLRI` leave of a message.
+const ROOM: usize = LENGTH_MAX - 48;
+
+#[derive(Clone, Copy)]
+pub enum Path {
+    Internal,
+    External { asn: u32, four_byte_as: bool },
+}
+
+pub struct Attributes<'a> {
+    pub path: Path,
+    pub next_hop: IpAddr,
+    pub communities: &'a [Community],
+}
+
+impl Attributes<'_> {
+    /// Encodes all but an IPv6 next hop, in the order of their types.
+    fn encode(&self) -> Vec<u8> {
+        let sequence = |asn: &[u8]| [&[AS_SEQUENCE, 1], asn].concat();
+        let mut all = vec![(ORIGIN, vec![IGP])];
+        match self.path {
+            Path::Internal => all.extend([(AS_PATH, vec![]), (LOCAL_PREF, DEFAULT_PREFERENCE.to_be_bytes().to_vec())]),
+            Path::External { asn, four_byte_as: true } => all.push((AS_PATH, sequence(&asn.to_be_bytes()))),
+            Path::External { asn, four_byte_as: false } => {
+                all.push((AS_PATH, sequence(&short_asn(asn))));
+                all.extend((asn > u32::from(u16::MAX)).then(|| (AS4_PATH, sequence(&asn.to_be_bytes()))));
+            }
+        }
+        if let IpAddr::V4(address) = self.next_hop {
+            all.push((NEXT_HOP, address.octets().to_vec()));
+        }
+        let (mut standard, mut large) = (Vec::new(), Vec::new());
+        // RFC 8092 forbids duplicates.
+        for community in BTreeSet::from_iter(self.communities) {
+            match *community {
+                Community::Standard(a, b) => standard.extend([a, b].into_iter().flat_map(u16::to_be_bytes)),
+                Community::Large(a, b, c) => large.extend([a, b, c].into_iter().flat_map(u32::to_be_bytes)),
+            }
+        }
+        all.extend([(COMMUNITIES, standard), (LARGE_COMMUNITIES, large)].into_iter().filter(|(_, v)| !v.is_empty()));
+        all.sort_unstable_by_key(|([_, kind], _)| *kind);
+        all.iter().flat_map(|(kind, value)| attribute(*kind, &[value])).collect()
+    }
+}
+
+pub fn announce(
+    output: &mut Vec<u8>,
+    family: Family,
+    attributes: &Attributes<'_>,
+    prefixes: impl Iterator<Item = IpNet>,
+) {
+    let common = attributes.encode();
+    pack(prefixes, ROOM - common.len(), |packed| match attributes.next_hop {
+        IpAddr::V4(_) => update(output, &[], &common, packed),
+        IpAddr::V6(address) => {
+            let reach = attribute(MP_REACH_NLRI, &[&[0, family as u8, UNICAST, 16], &address.octets(), &[0], packed]);
+            // It goes first (RFC 7606).
+            update(output, &[], &[reach.as_slice(), &common].concat(), &[]);
+        }
+    });
+}
+
+pub fn withdraw(output: &mut Vec<u8>, family: Family, prefixes: impl Iterator<Item = IpNet>) {
+    pack(prefixes, ROOM, |packed| withdrawal(output, family, packed));
+}
+
+pub fn end_of_rib(output: &mut Vec<u8>, family: Family) {
+    withdrawal(output, family, &[]);
+}
+
+fn withdrawal(output: &mut Vec<u8>, family: Family, packed: &[u8]) {
+    match family {
+        Family::IPv4 => update(output, packed, &[], &[]),
+        Family::IPv6 => update(output, &[], &attribute(MP_UNREACH_NLRI, &[&[0, family as u8, UNICAST], packed]), &[]),
+    }
+}
+
+fn update(output: &mut Vec<u8>, withdrawn: &[u8], attributes: &[u8], reachable: &[u8]) {
+    let length = |part: &[u8]| (part.len() as u16).to_be_bytes();
+    frame(output, UPDATE, &[&length(withdrawn), withdrawn, &length(attributes), attributes, reachable]);
+}
+
+fn attribute([flags, kind]: [u8; 2], parts: &[&[u8]]) -> Vec<u8> {
+    let value = parts.concat();
+    let header = match (value.len() as u16).to_be_bytes() {
+        [0, length] => vec![flags, kind, length],
+        [high, low] => vec![flags | EXTENDED_LENGTH, kind, high, low],
+    };
+    [header, value].concat()
+}
+
+/// Encodes prefixes in batches of 1 to `room` bytes.
+fn pack(prefixes: impl Iterator<Item = IpNet>, room: usize, mut emit: impl FnMut(&[u8])) {
+    let mut packed = Vec::new();
+    for prefix in prefixes {
+        let length = usize::from(prefix.prefix_len().div_ceil(8));
+        if packed.len() + 1 + length > room {
+            emit(&packed);
+            packed.clear();
+        }
+        packed.push(prefix.prefix_len());
+        match prefix.addr() {
+            IpAddr::V4(address) => packed.extend_from_slice(&address.octets()[..length]),
+            IpAddr::V6(address) => packed.extend_from_slice(&address.octets()[..length]),
+        }
+    }
+    if !packed.is_empty() {
+        emit(&packed);
+    }
+}

@@ -1,0 +1,106 @@
+//! Unnumbered peers find each other by router advertisements (RFC 4861).
+
+use std::convert::Infallible;
+use std::io;
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
+
+use netlink::Link;
+use socket2::{Domain, Protocol, Type};
+use tokio::net::UdpSocket;
+
+use crate::socket;
+
+const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
+const ALL_ROUTERS: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 2);
+const SOLICITATION: [u8; 8] = [133, 0, 0, 0, 0, 0, 0, 0];
+/// It sets nothing, and with a lifetime of 0 nobody takes us for a default router. The kernel adds the checksum.
+const ADVERTISEMENT: [u8; 16] = [134, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
+/// The type and length of the option with an Ethernet address.
+const SOURCE_ADDRESS: [u8; 2] = [1, 1];
+const INTERVAL: Duration = Duration::from_secs(10);
+
+pub struct Discovery {
+    /// A raw socket, which takes the same calls.
+    socket: UdpSocket,
+    advertisement: Vec<u8>,
+}
+
+impl Discovery {
+    pub fn open(link: &Link) -> io::Result<Self> {
+        let socket = socket::open(Domain::IPV6, Type::RAW, Protocol::ICMPV6)?;
+        socket.bind_device(Some(link.name.as_bytes()))?;
+        socket::hear_only_neighbours(&socket)?;
+        socket.set_multicast_hops_v6(socket::TTL)?;
+        socket.set_multicast_loop_v6(false)?;
+        // Until now it has heard all links, those of pods too.
+        let socket = std::net::UdpSocket::from(socket);
+        while socket.recv(&mut [0]).is_ok() {}
+        Ok(Discovery { socket: UdpSocket::from_std(socket)?, advertisement: advertisement(&link.address) })
+    }
+
+    /// Asks for a router and waits for it. Its address has the link as its scope.
+    pub async fn find(&self) -> io::Result<SocketAddr> {
+        self.socket.send_to(&SOLICITATION, (ALL_ROUTERS, 0)).await?;
+        // FRR refuses connections until it has seen one.
+        self.socket.send_to(&self.advertisement, (ALL_NODES, 0)).await?;
+        let mut buffer = vec![0; 9000];
+        loop {
+            let (length, sender) = self.socket.recv_from(&mut buffer).await?;
+            if is_advertisement(sender.ip(), &buffer[..length]) {
+                return Ok(sender);
+            }
+        }
+    }
+
+    pub async fn keep_advertising(&self) -> Infallible {
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            // The session notices a broken link.
+            let _ = self.socket.send_to(&self.advertisement, (ALL_NODES, 0)).await;
+        }
+    }
+}
+
+fn advertisement(mac: &[u8]) -> Vec<u8> {
+    if mac.len() == 6 { [&ADVERTISEMENT[..], &SOURCE_ADDRESS, mac].concat() } else { ADVERTISEMENT.to_vec() }
+}
+
+fn is_advertisement(sender: IpAddr, packet: &[u8]) -> bool {
+    let Some(mut options) = packet.get(ADVERTISEMENT.len()..) else { return false };
+    while let [_, length @ 1..=255, ..] = options
+        && let Some(rest) = options.get(usize::from(*length) * 8..)
+    {
+        options = rest;
+    }
+    let is_on_link = matches!(sender, IpAddr::V6(address) if address.is_unicast_link_local());
+    is_on_link && packet.starts_with(&ADVERTISEMENT[..2]) && options.is_empty()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::{hex, ip};
+
+    #[test]
+    fn only_valid_advertisements_name_a_router() {
+        for (sender, packet, is_valid) in [
+            ("fe80::1", "8600 1234 40 00 0708 00000000 00000000", true),
+            ("fe80::1", "8600 1234 40 00 0000 00000000 00000000 0101 020000000001", true),
+            ("fd00::1", "8600 1234 40 00 0708 00000000 00000000", false),
+            ("fe80::1", "8601 1234 40 00 0708 00000000 00000000", false),
+            ("fe80::1", "8700 1234 40 00 0708 00000000 00000000", false),
+            ("fe80::1", "8600 1234 40 00 0708 00000000", false),
+            ("fe80::1", "8600 1234 40 00 0708 00000000 00000000 0100 020000000001", false),
+            ("fe80::1", "8600 1234 40 00 0708 00000000 00000000 0102 020000000001", false),
+        ] {
+            assert_eq!(is_advertisement(ip(sender), &hex(packet)), is_valid, "{sender} {packet}");
+        }
+    }
+
+    #[test]
+    fn fuzz_advertisements() {
+        let seeds = [advertisement(&[]), advertisement(&[2; 6])];
+        fuzzing::check(5000, &seeds, |packet| is_advertisement(ip("fe80::1"), packet));
+    }
+}

@@ -1,0 +1,191 @@
+//! The task of one peer: connects, drives a session, and begins again.
+
+use std::convert::Infallible;
+use std::future::pending;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::time::{Duration, Instant};
+
+use daemon::backoff::Backoff;
+use netlink::{Handle, LinkMonitor};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::sync::{oneshot, watch};
+use tokio::time::{sleep, sleep_until, timeout};
+
+use crate::bfd::Monitor;
+use crate::config::{Peering, Remote, Stop};
+use crate::error::Error;
+use crate::message::{LENGTH_MAX, Notification};
+use crate::neighbour::Discovery;
+use crate::route::Table;
+use crate::session::{Session, other_address};
+use crate::socket;
+use crate::status::{Shared, State};
+
+const PORT: u16 = 179;
+/// Short, since a router refuses a rebooted node until the old session has timed out, and cannot call us.
+const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_millis(1300));
+/// A router may delay an advertisement by 3.5 s.
+const ANSWER_TIME: Duration = Duration::from_secs(4);
+const CLOSE_TIME: Duration = Duration::from_millis(1500);
+
+pub struct Task {
+    pub peering: Peering,
+    pub table: watch::Receiver<Table>,
+    pub status: Shared,
+    /// Outlasts connections, since some routers, such as FRR 10.3, take none until BFD is up.
+    pub bfd: Option<Monitor>,
+}
+
+struct Connection {
+    stream: TcpStream,
+    local: SocketAddr,
+    session: Session,
+    discovery: Option<Discovery>,
+}
+
+impl Task {
+    pub async fn run(mut self, stop: oneshot::Receiver<Stop>) {
+        let mut connection = None;
+        let how = tokio::select! {
+            never = self.keep_connected(&mut connection) => match never {},
+            how = stop => how,
+        };
+        let is_orderly = match (how, &mut connection) {
+            (Ok(Stop::Restart), None) => true,
+            // FRR 10.3 answers even AdminDown with Cease, unless it has seen the connection close before.
+            (Ok(Stop::Restart), Some(connection)) => {
+                let _ = connection.stream.shutdown().await;
+                connection.flush().await;
+                true
+            }
+            (Ok(Stop::Shutdown), Some(connection)) => {
+                connection.session.shut_down();
+                connection.flush().await
+            }
+            _ => false,
+        };
+        // Otherwise BFD falls silent, so that the peer may drop the routes that we could not withdraw.
+        if is_orderly && let Some(bfd) = self.bfd {
+            bfd.stop().await;
+        }
+    }
+
+    async fn keep_connected(&mut self, slot: &mut Option<Connection>) -> Infallible {
+        let (mut backoff, mut cause) = (RETRY, None);
+        loop {
+            let Err(error) = match self.connect().await {
+                Ok(connection) => self.drive(slot.insert(connection)).await,
+                Err(error) => Err(error),
+            };
+            self.record(&error, &mut cause);
+            if let (Some(mut connection), Some(notification)) = (slot.take(), error.notification()) {
+                notification.encode(&mut connection.session.output);
+                connection.flush().await;
+            }
+            sleep(backoff.next_delay()).await;
+        }
+    }
+
+    /// After an error, routers turn connections away for a while. That must not hide the `cause`.
+    fn record(&self, error: &Error, cause: &mut Option<String>) {
+        let mut status = self.status.lock();
+        let mut text = error.to_string();
+        if status.state == State::Established
+            || matches!(error, Error::PeerAs { .. } | Error::Sent(_) | Error::Received(_))
+        {
+            *cause = Some(text.clone());
+        } else if let Some(cause) = cause.as_ref().filter(|cause| **cause != text) {
+            text = format!("{text}; before that, {cause}");
+        }
+        status.fail(text);
+        status.enter(State::Idle);
+    }
+
+    async fn connect(&mut self) -> Result<Connection, Error> {
+        let peer = &self.peering.peer;
+        self.status.lock().enter(State::Connect);
+        let (remote, discovery) = locate(&peer.remote).await?;
+        self.status.lock().address = Some(remote.ip());
+        let bfd = match peer.bfd {
+            Some(config) => Monitor::ensure(&mut self.bfd, config, remote, &self.status).await,
+            None => Ok(()),
+        };
+        let stream = timeout(ANSWER_TIME, socket::connect(remote, peer.password.as_deref())).await;
+        let stream = stream.map_err(|_| Error::Timeout)?.map_err(Error::Connect)?;
+        let local = stream.local_addr()?;
+        // Routes without BFD are better than none.
+        if let Err(error) = bfd {
+            self.status.lock().fail(format!("cannot start BFD: {error}"));
+        }
+        let session = Session::new(&self.peering, local.ip(), Instant::now());
+        Ok(Connection { stream, local, session, discovery })
+    }
+
+    async fn drive(&mut self, connection: &mut Connection) -> Result<Infallible, Error> {
+        let Connection { stream, local, session, discovery } = connection;
+        let (mut links, netlink) = (LinkMonitor::new()?, Handle::new()?);
+        let scope = if let SocketAddr::V6(local) = local { local.scope_id() } else { 0 };
+        session.set_other_address(other_address(local.ip(), scope, &netlink.address_entries().await?));
+        session.set_table(self.table.borrow_and_update().clone());
+        let mut bfd_failure = pin!(or_never(self.bfd.as_mut().map(Monitor::next_failure)));
+        let mut advertising = pin!(or_never(discovery.as_ref().map(Discovery::keep_advertising)));
+        let (mut reader, mut writer) = stream.split();
+        let mut buffer = vec![0; LENGTH_MAX];
+        loop {
+            let deadline = session.advance(Instant::now())?;
+            session.report(&mut self.status.lock());
+            tokio::select! {
+                length = reader.read(&mut buffer) => match length? {
+                    0 => return Err(Error::Closed),
+                    length => session.receive(&buffer[..length], Instant::now())?,
+                },
+                length = writer.write(&session.output), if !session.output.is_empty() => match length {
+                    Ok(length) => session.output = session.output[length..].to_vec(),
+                    // The reader gets to the end too, and may find the peer's reason on the way.
+                    Err(_) => session.output.clear(),
+                },
+                Ok(()) = self.table.changed() => session.set_table(self.table.borrow_and_update().clone()),
+                link = links.changed() => if link.is_none() {
+                    session.set_other_address(other_address(local.ip(), scope, &netlink.address_entries().await?));
+                },
+                () = or_never(deadline.map(|time| sleep_until(time.into()))) => {}
+                () = &mut bfd_failure => return Err(Error::Sent(Notification::BFD_DOWN)),
+                never = &mut advertising => match never {},
+            }
+        }
+    }
+}
+
+impl Connection {
+    /// Sends the last messages, and tells whether the peer has closed in time. If we closed first, a reset could
+    /// overtake them, and the peer would see a restart.
+    async fn flush(&mut self) -> bool {
+        let (mut reader, mut writer) = self.stream.split();
+        let mut sink = tokio::io::sink();
+        let both =
+            async { tokio::join!(writer.write_all(&self.session.output), tokio::io::copy(&mut reader, &mut sink)) };
+        timeout(CLOSE_TIME, both).await.is_ok()
+    }
+}
+
+async fn locate(remote: &Remote) -> Result<(SocketAddr, Option<Discovery>), Error> {
+    let name = match remote {
+        Remote::Address(address) => return Ok((SocketAddr::new(*address, PORT), None)),
+        Remote::Link(name) => name,
+    };
+    let link = Handle::new()?.link_by_name(name).await?.ok_or(Error::NoLink)?;
+    let discovery = Discovery::open(&link).map_err(Error::Discovery)?;
+    let found = timeout(ANSWER_TIME, discovery.find()).await;
+    let mut address = found.map_err(|_| Error::NoRouter)?.map_err(Error::Discovery)?;
+    address.set_port(PORT);
+    Ok((address, Some(discovery)))
+}
+
+async fn or_never<F: Future>(future: Option<F>) -> F::Output {
+    match future {
+        Some(future) => future.await,
+        None => pending().await,
+    }
+}

@@ -1,0 +1,181 @@
+//! The state machine of one connection, without clock or I/O.
+
+mod export;
+#[cfg(test)]
+mod tests;
+
+use std::net::IpAddr;
+use std::time::{Duration, Instant};
+
+use self::export::Export;
+pub use self::export::other_address;
+use crate::config::Peering;
+use crate::error::Error;
+use crate::message::update::Path;
+use crate::message::{self, Message, Notification, Open};
+use crate::route::{Family, Table};
+use crate::status::{State, Status};
+
+const HANDSHAKE_TIME: Duration = Duration::from_secs(30);
+
+pub struct Session {
+    /// Bytes for the peer. The caller removes those that it has written.
+    pub output: Vec<u8>,
+    input: Vec<u8>,
+    state: State,
+    ours: Open,
+    theirs: Option<Open>,
+    peer_asn: u32,
+    local: IpAddr,
+    /// The next hop for the family that `local` does not have.
+    other: Option<IpAddr>,
+    table: Table,
+    exports: [Export; 2],
+    is_dirty: bool,
+    /// The agreed one, unless it is zero.
+    hold_time: Option<Duration>,
+    expires: Option<Instant>,
+    next_keepalive: Option<Instant>,
+}
+
+impl Session {
+    pub fn new(peering: &Peering, local: IpAddr, now: Instant) -> Self {
+        let seconds = |time: Duration| u16::try_from(time.as_secs()).unwrap_or(u16::MAX);
+        let ours = Open {
+            asn: peering.asn,
+            hold_time: seconds(peering.peer.hold_time),
+            router_id: peering.router_id,
+            families: Family::ALL.to_vec(),
+            four_byte_as: true,
+            extended_next_hop: local.is_ipv6(),
+            restart_time: peering.peer.restart_time.map(seconds),
+        };
+        let mut output = Vec::new();
+        ours.encode(&mut output);
+        Session {
+            output,
+            input: Vec::new(),
+            state: State::OpenSent,
+            ours,
+            theirs: None,
+            peer_asn: peering.peer.asn,
+            local,
+            other: None,
+            table: Table::default(),
+            exports: Default::default(),
+            is_dirty: true,
+            hold_time: None,
+            expires: Some(now + HANDSHAKE_TIME),
+            next_keepalive: None,
+        }
+    }
+
+    pub fn set_table(&mut self, table: Table) {
+        (self.table, self.is_dirty) = (table, true);
+    }
+
+    pub fn set_other_address(&mut self, address: Option<IpAddr>) {
+        self.is_dirty |= self.other != address;
+        self.other = address;
+    }
+
+    pub fn receive(&mut self, bytes: &[u8], now: Instant) -> Result<(), Error> {
+        let input = [self.input.as_slice(), bytes].concat();
+        let mut rest = input.as_slice();
+        while let Some(message) = message::take(&mut rest).map_err(Error::Sent)? {
+            match (self.state, message) {
+                (_, Message::Notification(notification)) => return Err(Error::Received(notification)),
+                (State::OpenSent, Message::Open(open)) => self.accept(open, now)?,
+                (State::OpenConfirm, Message::Keepalive) => self.state = State::Established,
+                (State::Established, Message::Keepalive | Message::Update) => {}
+                (State::Established, Message::RouteRefresh) => {
+                    self.exports.iter_mut().for_each(Export::refresh);
+                    self.is_dirty = true;
+                }
+                _ => return Err(Error::Sent(Notification::UNEXPECTED)),
+            }
+            if self.state == State::Established {
+                self.expires = self.hold_time.map(|time| now + time);
+            }
+        }
+        self.input = rest.to_vec();
+        Ok(())
+    }
+
+    fn accept(&mut self, open: Open, now: Instant) -> Result<(), Error> {
+        if open.asn != self.peer_asn {
+            return Err(Error::PeerAs { found: open.asn, expected: self.peer_asn });
+        }
+        if open.router_id.is_unspecified() || (open.asn, open.router_id) == (self.ours.asn, self.ours.router_id) {
+            return Err(Error::Sent(Notification::BAD_ROUTER_ID));
+        }
+        if matches!(open.hold_time, 1 | 2) {
+            return Err(Error::Sent(Notification::BAD_HOLD_TIME));
+        }
+        let seconds = open.hold_time.min(self.ours.hold_time);
+        self.hold_time = (seconds > 0).then(|| Duration::from_secs(seconds.into()));
+        self.next_keepalive = self.hold_time.map(|time| now + time / 3);
+        message::keepalive(&mut self.output);
+        (self.state, self.theirs) = (State::OpenConfirm, Some(open));
+        Ok(())
+    }
+
+    /// Does what is due, and returns the time at which more will be. Nothing is added to a waiting output, so a slow
+    /// peer costs one table at most and skips the versions in between.
+    pub fn advance(&mut self, now: Instant) -> Result<Option<Instant>, Error> {
+        if self.expires.is_some_and(|time| time <= now) {
+            return Err(Error::Sent(Notification::HOLD_TIMER_EXPIRED));
+        }
+        if self.is_dirty && self.output.is_empty() {
+            self.export();
+        }
+        if self.next_keepalive.is_some_and(|time| time <= now) {
+            self.next_keepalive = self.hold_time.map(|time| now + time / 3);
+            if self.output.is_empty() {
+                message::keepalive(&mut self.output);
+            }
+        }
+        Ok(self.expires.into_iter().chain(self.next_keepalive).min())
+    }
+
+    pub fn shut_down(&mut self) {
+        self.set_table(Table::new(Vec::new(), true));
+        self.export();
+        Notification::SHUTDOWN.encode(&mut self.output);
+    }
+
+    fn export(&mut self) {
+        let (State::Established, Some(theirs)) = (self.state, &self.theirs) else { return };
+        let external = Path::External { asn: self.ours.asn, four_byte_as: theirs.four_byte_as };
+        let path = if theirs.asn == self.ours.asn { Path::Internal } else { external };
+        for (index, &family) in theirs.families.iter().enumerate() {
+            let next_hop = self.next_hop(theirs, family);
+            self.exports[index].update(&mut self.output, family, &self.table, path, next_hop);
+        }
+        self.is_dirty = false;
+    }
+
+    fn next_hop(&self, theirs: &Open, family: Family) -> Option<IpAddr> {
+        let local_fits = match family {
+            Family::IPv4 => self.local.is_ipv4() || theirs.extended_next_hop,
+            Family::IPv6 => self.local.is_ipv6(),
+        };
+        if local_fits { Some(self.local) } else { self.other }
+    }
+
+    pub fn report(&self, status: &mut Status) {
+        status.enter(self.state);
+        let (false, Some(theirs)) = (self.is_dirty, &self.theirs) else { return };
+        status.graceful_restart = self.ours.restart_time.and(theirs.restart_time).is_some();
+        (status.advertised, status.withheld) = (0, None);
+        for family in Family::ALL.into_iter().filter(|family| !self.table.of(*family).is_empty()) {
+            if !theirs.families.contains(&family) {
+                status.withheld = Some(format!("the peer has not enabled {family:?} routes"));
+            } else if self.next_hop(theirs, family).is_none() {
+                status.withheld = Some(format!("the link to the peer has no {family:?} address for a next hop"));
+            } else {
+                status.advertised += self.table.of(family).len();
+            }
+        }
+    }
+}

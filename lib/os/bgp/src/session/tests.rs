@@ -1,0 +1,137 @@
+use netlink::AddressEntry;
+
+use super::*;
+use crate::route::Community;
+use crate::tests::{framed, ip, peer, routes};
+
+/// From AS 65000, with a hold time of 9 s and no capabilities.
+const HANDSHAKE: &str = "01 04 fde8 0009 0a090001 00, 04";
+const ATTRIBUTES: &str = "40010100 400200 4003040a090002 40050400000064";
+
+fn session(local: &str, now: Instant) -> Session {
+    Session::new(&Peering { asn: 65000, router_id: [10, 9, 0, 2].into(), peer: peer("10.9.0.1") }, ip(local), now)
+}
+
+fn established(now: Instant) -> Session {
+    let mut session = session("10.9.0.2", now);
+    framed(HANDSHAKE).chunks(1).for_each(|byte| session.receive(byte, now).unwrap());
+    session.output.clear();
+    session
+}
+
+fn sent(session: &mut Session, now: Instant) -> Vec<u8> {
+    session.advance(now).unwrap();
+    std::mem::take(&mut session.output)
+}
+
+#[test]
+fn open_offers_both_families_and_restart_with_forwarding_but_without_the_n_bit() {
+    let capabilities = "0104 00010001 0104 00020001 0200 0506 000100010002 400a 012c 00010180 00020180 4104 0000fde8";
+    let expected = framed(&format!("01 04 fde8 00b4 0a090002 2a 0228 {capabilities}"));
+    assert_eq!(session("fd09::2", Instant::now()).output, expected);
+}
+
+#[test]
+fn bad_handshakes_fail() {
+    for (messages, expected) in [
+        ("01 04 0007 0009 0a090001 00", "the peer has AS 7, not 65000"),
+        ("01 04 fde8 0002 0a090001 00", "unacceptable hold time"),
+        ("01 04 fde8 0009 00000000 00", "bad router ID"),
+        ("01 04 fde8 0009 0a090002 00", "bad router ID"),
+        ("04", "unexpected message"),
+        ("01 04 fde8 0009 0a090001 00, 02 00000000", "unexpected message"),
+        ("03 0602 02 411b", r#"administrative shutdown (6/2): "A\u{1b}""#),
+    ] {
+        let now = Instant::now();
+        let error = session("10.9.0.2", now).receive(&framed(messages), now).unwrap_err().to_string();
+        assert!(error.contains(expected), "{messages}: {error}");
+    }
+}
+
+#[test]
+fn timers_follow_the_shorter_hold_time() {
+    let start = Instant::now();
+    let at = |seconds| start + Duration::from_secs(seconds);
+    assert!(session("10.9.0.2", start).advance(at(30)).is_err());
+    let mut timeless = session("10.9.0.2", start);
+    timeless.receive(&framed(&HANDSHAKE.replace("0009", "0000")), start).unwrap();
+    assert_eq!(timeless.advance(at(1000)).unwrap(), None);
+
+    let mut session = established(start);
+    assert_eq!(session.advance(start).unwrap(), Some(at(3)));
+    assert_eq!(sent(&mut session, at(3)), framed("04"));
+    session.receive(&framed("02 00000000"), at(5)).unwrap();
+    assert_eq!(session.advance(at(13)).unwrap(), Some(at(14)));
+    assert_eq!(session.advance(at(14)).unwrap_err().notification(), Some(Notification::HOLD_TIMER_EXPIRED));
+}
+
+#[test]
+fn only_differences_are_sent_and_end_of_rib_once() {
+    let now = Instant::now();
+    let mut session = established(now);
+    let tagged = format!("02 0000 001c {ATTRIBUTES} c0080400010002 0802");
+    for (routes, is_complete, expected) in [
+        (routes("2.0.0.0/8 1.0.0.0/8 1.2.3.4/8", &[]), false, format!("02 0000 0015 {ATTRIBUTES} 0801 0802")),
+        (routes("1.0.0.0/8 2.0.0.0/8", &[]), true, "02 0000 0000".to_owned()),
+        (routes("2.0.0.0/8", &[]), true, "02 0002 0801 0000".to_owned()),
+        (routes("2.0.0.0/8 fd00::/8", &[Community::Standard(1, 2)]), true, tagged.clone()),
+    ] {
+        session.set_table(Table::new(routes, is_complete));
+        assert_eq!(sent(&mut session, now), framed(&expected), "{expected}");
+    }
+    let mut status = Status::new(&peer("10.9.0.1"));
+    session.report(&mut status);
+    assert_eq!((status.advertised, status.withheld.as_deref()), (1, Some("the peer has not enabled IPv6 routes")));
+    session.receive(&framed("05 00010001"), now).unwrap();
+    assert_eq!(sent(&mut session, now), framed(&tagged));
+    session.shut_down();
+    assert_eq!(session.output, framed("02 0002 0802 0000, 03 0602"));
+}
+
+#[test]
+fn a_peer_that_does_not_read_skips_versions() {
+    let now = Instant::now();
+    let mut session = established(now);
+    for n in 1..=9 {
+        session.set_table(Table::new(routes(&format!("{n}.0.0.0/8"), &[]), false));
+        session.advance(now).unwrap();
+    }
+    assert_eq!(sent(&mut session, now), framed(&format!("02 0000 0015 {ATTRIBUTES} 0801")));
+    assert_eq!(sent(&mut session, now), framed(&format!("02 0002 0801 0000, 02 0000 0015 {ATTRIBUTES} 0809")));
+}
+
+#[test]
+fn the_other_next_hop_is_on_the_same_link() {
+    let links = ["10.1.0.2/24 fe80::2/64 fd01::1/128 fd01::2/64", "10.2.0.2/32 fe80::2/64"];
+    let mut all = Vec::new();
+    for (interface, addresses) in (1..).zip(links) {
+        for text in addresses.split(' ') {
+            let global = !text.starts_with("fe80");
+            all.push(AddressEntry { interface, address: text.parse().unwrap(), global, tentative: false });
+        }
+    }
+    for (local, scope, other) in
+        [("10.1.0.2", 0, Some("fd01::2")), ("10.2.0.2", 0, None), ("fe80::2", 2, Some("10.2.0.2"))]
+    {
+        assert_eq!(other_address(ip(local), scope, &all), other.map(ip), "{local}");
+    }
+}
+
+#[test]
+fn fuzz_messages() {
+    let now = Instant::now();
+    let mut capable = Vec::new();
+    Open { router_id: [10, 9, 0, 1].into(), ..session("fd09::1", now).ours }.encode(&mut capable);
+    capable.extend(framed("04, 02 00000000, 05 00010001"));
+    let seeds = [capable, framed("01 04 fde8 0009 0a090001 ffff0005 020002 0200"), framed("03 0602 02 4142")];
+    fuzzing::check(10_000, &seeds, |input| {
+        let mut session = session("fd09::2", now);
+        session.set_table(Table::new(routes("1.0.0.0/8 fd00::/8", &[]), true));
+        session.output.clear();
+        let error = session.receive(input, now).err();
+        sent(&mut session, now);
+        sent(&mut session, now);
+        assert!(session.input.len() < message::LENGTH_MAX);
+        error.is_none_or(|error| error.to_string().starts_with("received"))
+    });
+}

@@ -1,0 +1,94 @@
+//! The set of peers and their common table.
+
+use std::sync::Arc;
+
+use daemon::task;
+use parking_lot::Mutex;
+use tokio::sync::{oneshot, watch};
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::config::{Config, Peering, Stop};
+use crate::peer::Task;
+use crate::route::{Route, Table};
+use crate::status::{Shared, Status};
+
+/// Begins without peers and routes. Failures are retried, and show in [`Speaker::status`]. To its peers, dropping it
+/// looks like a crash.
+#[derive(Default)]
+pub struct Speaker {
+    table: watch::Sender<Table>,
+    /// Locked while sessions end, since a router takes only one from an address.
+    running: tokio::sync::Mutex<Vec<Running>>,
+    statuses: Mutex<Vec<Shared>>,
+}
+
+struct Running {
+    peering: Peering,
+    status: Shared,
+    stop: oneshot::Sender<Stop>,
+    task: AbortOnDropHandle<()>,
+}
+
+impl Speaker {
+    /// Shuts down the sessions of removed peers, restarts those whose settings have changed, and leaves the others.
+    pub async fn configure(&self, config: &Config) {
+        let mut wanted: Vec<Peering> = Vec::new();
+        for peer in &config.peers {
+            if wanted.iter().all(|other| other.peer.remote != peer.remote) {
+                wanted.push(Peering { asn: config.asn, router_id: config.router_id, peer: peer.clone() });
+            }
+        }
+        self.converge(&wanted, Stop::Shutdown).await;
+    }
+
+    /// Replaces all routes. Once they are complete, peers get End-of-RIB, and drop what else they have kept from before
+    /// a restart.
+    ///
+    /// The next hop is a session's local address. For the other family it is an address of the same link, unless the
+    /// peer takes IPv4 routes with an IPv6 next hop.
+    pub fn announce(&self, routes: Vec<Route>, is_complete: bool) {
+        let table = Table::new(routes, is_complete || self.table.borrow().is_complete);
+        if *self.table.borrow() != table {
+            self.table.send_replace(table);
+        }
+    }
+
+    /// Returns the sessions in the order of their peers.
+    pub fn status(&self) -> Vec<Status> {
+        self.statuses.lock().iter().map(|status| status.lock().clone()).collect()
+    }
+
+    /// Ends all sessions, within 2 s.
+    pub async fn stop(&self, how: Stop) {
+        self.converge(&[], how).await;
+    }
+
+    async fn converge(&self, wanted: &[Peering], for_removed: Stop) {
+        let position = |one: &Running| wanted.iter().position(|other| other.peer.remote == one.peering.peer.remote);
+        let mut running = self.running.lock().await;
+        let mut ending = Vec::new();
+        for old in running.extract_if(.., |one| !wanted.contains(&one.peering)) {
+            let how = if position(&old).is_some() { Stop::Restart } else { for_removed };
+            let _ = old.stop.send(how);
+            ending.push(old.task);
+        }
+        for task in ending {
+            let _ = task.await;
+        }
+        for peering in wanted {
+            if running.iter().all(|one| one.peering != *peering) {
+                running.push(self.start(peering.clone()));
+            }
+        }
+        running.sort_by_key(position);
+        *self.statuses.lock() = running.iter().map(|one| one.status.clone()).collect();
+    }
+
+    fn start(&self, peering: Peering) -> Running {
+        let status = Arc::new(Mutex::new(Status::new(&peering.peer)));
+        let (stop, stopped) = oneshot::channel();
+        let work = Task { peering: peering.clone(), table: self.table.subscribe(), status: status.clone(), bfd: None };
+        let task = AbortOnDropHandle::new(tokio::spawn(task::finite("bgp peer", work.run(stopped))));
+        Running { peering, status, stop, task }
+    }
+}

@@ -1,0 +1,87 @@
+//! What a speaker tells about its sessions.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use parking_lot::Mutex;
+
+use crate::config::{Peer, Remote};
+
+pub type Shared = Arc<Mutex<Status>>;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Status {
+    pub remote: Remote,
+    /// The peer's. An unnumbered one has none until it is found.
+    pub address: Option<IpAddr>,
+    /// The peer's.
+    pub asn: u32,
+    pub state: State,
+    /// When the session was configured, or last entered or left `Established`.
+    pub since: SystemTime,
+    /// The number of routes sent. BGP does not tell whether the peer took them.
+    pub advertised: usize,
+    /// Why other routes are not sent now.
+    pub withheld: Option<String>,
+    /// Whether both sides have offered graceful restart.
+    pub graceful_restart: bool,
+    pub bfd: Option<BfdState>,
+    /// Stays after the session has recovered.
+    pub last_error: Option<(SystemTime, String)>,
+}
+
+impl Status {
+    pub(crate) fn new(peer: &Peer) -> Self {
+        Status {
+            remote: peer.remote.clone(),
+            address: if let Remote::Address(address) = peer.remote { Some(address) } else { None },
+            asn: peer.asn,
+            state: State::Idle,
+            since: SystemTime::now(),
+            advertised: 0,
+            withheld: None,
+            graceful_restart: false,
+            bfd: peer.bfd.map(|_| BfdState::Down),
+            last_error: None,
+        }
+    }
+
+    pub(crate) fn enter(&mut self, state: State) {
+        let is_up = state == State::Established;
+        if is_up != (self.state == State::Established) {
+            tracing::info!("BGP peer {}: {state:?}", self.remote);
+            self.since = SystemTime::now();
+        }
+        if !is_up {
+            (self.advertised, self.withheld, self.graceful_restart) = (0, None, false);
+        }
+        self.state = state;
+    }
+
+    pub(crate) fn fail(&mut self, error: String) {
+        if self.state == State::Established || self.last_error.as_ref().is_none_or(|(_, last)| *last != error) {
+            tracing::warn!("BGP peer {}: {error}", self.remote);
+        }
+        self.last_error = Some((SystemTime::now(), error));
+    }
+}
+
+/// `Debug` gives the names of RFC 4271.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum State {
+    Idle,
+    Connect,
+    OpenSent,
+    OpenConfirm,
+    Established,
+}
+
+/// `Debug` gives the names of RFC 5880.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BfdState {
+    AdminDown = 0,
+    Down = 1,
+    Init = 2,
+    Up = 3,
+}

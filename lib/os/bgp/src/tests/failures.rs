@@ -1,0 +1,75 @@
+//! Mistakes in the configuration, and dead nodes.
+
+use std::time::{Duration, Instant};
+
+use super::lab::{Lab, on_node};
+use super::routers::Router::{self, Bird, Frr};
+use super::{peer, routes};
+use crate::{Bfd, Peer, State};
+
+/// The link keeps its carrier, as with a frozen machine. Both ways, or the router's close could be the first error.
+const CUT: &str = "nft 'add table inet cut
+    add chain inet cut arriving { type filter hook input priority 0; policy drop; }
+    add chain inet cut leaving { type filter hook output priority 0; policy drop; }'";
+const MEND: &str = "nft delete table inet cut";
+
+#[tokio::test]
+async fn mistakes_are_named() {
+    let right = Peer { password: Some("secret".into()), ..peer("10.9.0.1") };
+    let mut lab = Lab::new(Bird, 65001, right.clone()).await;
+    lab.start_speaker().await;
+    lab.until_status("a session", |status| status.state == State::Established).await;
+    lab.on_router(r#"birdc 'disable node "for repairs"'"#).await;
+    lab.until_error(r#"before that, received notification: administrative shutdown (6/2): "for repairs""#).await;
+    lab.on_router("birdc enable node").await;
+    for (asn, peer, error) in [
+        (65001, Peer { asn: 7, ..right.clone() }, "the peer has AS 65000, not 7"),
+        (65001, Peer { password: Some("wrong".into()), ..right.clone() }, "the password is wrong"),
+        (65002, right, "received notification: bad peer AS"),
+    ] {
+        (lab.config.asn, lab.config.peers[0]) = (asn, peer);
+        lab.speaker.configure(&lab.config).await;
+        lab.until_error(error).await;
+    }
+}
+
+async fn watched(router: Router, multiplier: u8) -> Lab {
+    let bfd = Some(Bfd { interval: Duration::from_millis(300), multiplier });
+    let mut lab = Lab::new(router, 65001, Peer { bfd, ..peer("10.9.0.1") }).await;
+    lab.start_speaker().await;
+    lab.speaker.announce(routes("192.0.2.1/32", &[]), true);
+    lab
+}
+
+#[tokio::test]
+async fn bfd_ends_a_silent_session_on_both_sides() {
+    let lab = watched(Bird, 15).await;
+    lab.until_routes(1).await;
+    lab.until_bfd(true).await;
+    on_node(CUT).await;
+    lab.until_routes(0).await;
+    lab.until_error("BFD down").await;
+    on_node(MEND).await;
+    lab.until_routes(1).await;
+}
+
+#[tokio::test]
+#[ignore = "measures time"]
+async fn soak_bfd_takes_a_dead_nodes_route_away_within_a_second() {
+    for router in [Frr, Bird] {
+        let lab = watched(router, 3).await;
+        for _ in 0..5 {
+            lab.until_routes(1).await;
+            lab.until_bfd(true).await;
+            assert!(tokio::time::timeout(Duration::from_secs(3), lab.until_routes(0)).await.is_err(), "it flaps");
+            on_node(CUT).await;
+            let start = Instant::now();
+            while !lab.routes().await.is_empty() && start.elapsed().as_secs() < 10 {}
+            let time = start.elapsed();
+            println!("{router:?}: {time:?}");
+            assert!(time < Duration::from_secs(1));
+            lab.until_bfd(false).await;
+            on_node(MEND).await;
+        }
+    }
+}

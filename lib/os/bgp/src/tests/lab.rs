@@ -1,0 +1,148 @@
+//! A node and a router in network namespaces of their own. The test's thread is in the node's.
+
+use std::fs::{self, File};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::symlink;
+use std::path::Path;
+use std::process::Stdio;
+use std::time::{Duration, Instant};
+
+use nix::sched::{CloneFlags, unshare};
+use tempfile::TempDir;
+use tokio::process::{Child, Command};
+
+use super::routers::Router;
+use crate::{BfdState, Config, Peer, Speaker, Status};
+
+const PROGRAMS: &str = concat!(env!("CARGO_WORKSPACE_DIR"), ".corten/routers/usr");
+const FOLDERS: &str = "usr dev proc tmp etc/frr etc/pam.d run/bird run/openbgpd var/run/frr var/tmp var/lib/frr";
+const FILES: [(&str, &str); 4] = [
+    ("etc/passwd", "root:x:0:0::/:/bin/sh\n_openbgpd:x:1:1::/tmp:/bin/sh\n"),
+    ("etc/group", "root:x:0:\nfrrvty:x:0:root\n"),
+    ("etc/pam.d/frr", "auth sufficient pam_permit.so\naccount sufficient pam_permit.so\n"),
+    ("etc/frr/vtysh.conf", ""),
+];
+
+pub struct Lab {
+    pub speaker: Speaker,
+    pub config: Config,
+    router: Router,
+    process: Option<Child>,
+    network: File,
+    root: TempDir,
+}
+
+/// Moves this thread to a new network namespace.
+pub fn new_namespace() -> File {
+    unshare(CloneFlags::CLONE_NEWNET).expect("this test needs root");
+    linux::sysctl::set("net.ipv6.conf.default.accept_dad", "0").unwrap();
+    linux::sysctl::set("net.ipv6.conf.all.forwarding", "1").unwrap();
+    File::open("/proc/thread-self/ns/net").unwrap()
+}
+
+pub async fn on_node(line: &str) -> String {
+    let output = Command::new("sh").args(["-ec", line]).output().await.unwrap();
+    assert!(output.status.success(), "{line}: {output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+impl Lab {
+    /// Starts the router. The speaker is not configured yet.
+    pub async fn new(router: Router, asn: u32, peer: Peer) -> Self {
+        assert!(Path::new(PROGRAMS).exists(), "cargo verify makes {PROGRAMS}");
+        let config = Config { asn, router_id: [10, 9, 0, 2].into(), peers: vec![peer] };
+        let root = TempDir::new().unwrap();
+        let path = |name: &str| root.path().join(name);
+        FOLDERS.split(' ').for_each(|name| fs::create_dir_all(path(name)).unwrap());
+        ["bin", "lib", "lib64"].iter().for_each(|name| symlink(format!("usr/{name}"), path(name)).unwrap());
+        FILES.iter().for_each(|(name, text)| fs::write(path(name), text).unwrap());
+        fs::write(path("conf"), router.configuration(&config)).unwrap();
+        let log = File::options().create(true).append(true).open(path("log")).unwrap();
+        let mut lab =
+            Lab { speaker: Speaker::default(), config, router, process: None, network: new_namespace(), root };
+        new_namespace();
+        let namespace = lab.namespace();
+        on_node(&format!("ip link add up0 address 02:00:00:00:00:02 type veth peer down0 netns {namespace}")).await;
+        for (ip, link, host) in [(format!("nsenter --net={namespace} ip"), "down0", 1), ("ip".to_owned(), "up0", 2)] {
+            on_node(&format!("{ip} link set lo up; {ip} link set {link} up")).await;
+            on_node(&format!("for a in 10.9.0.{host}/24 fd09::{host}/64; do {ip} address add $a dev {link}; done"))
+                .await;
+        }
+        // The router ends with its input, even if the test is killed.
+        let mut command = lab.command(&format!("({}) & read line", router.start()));
+        lab.process = Some(command.stdin(Stdio::piped()).stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap());
+        lab
+    }
+
+    fn namespace(&self) -> String {
+        format!("/proc/{}/fd/{}", std::process::id(), self.network.as_raw_fd())
+    }
+
+    fn command(&self, line: &str) -> Command {
+        const ENTER: &str = r#"mount --bind -r "$1" usr && mount --bind /dev dev && chroot . sh -c "$0" 2>&1; exit"#;
+        let mut command = Command::new("nsenter");
+        command.arg(format!("--net={}", self.namespace())).current_dir(self.root.path()).kill_on_drop(true);
+        command.args(["unshare", "--pid", "--kill-child", "--mount-proc=proc", "sh", "-c", ENTER, line, PROGRAMS]);
+        command.env_clear().env("PATH", "/usr/sbin:/usr/bin");
+        command
+    }
+
+    pub async fn on_router(&self, line: &str) -> String {
+        String::from_utf8(self.command(line).output().await.unwrap().stdout).unwrap()
+    }
+
+    /// Replaces the speaker. One that was not stopped crashes.
+    pub async fn start_speaker(&mut self) {
+        self.speaker = Speaker::default();
+        self.speaker.configure(&self.config).await;
+    }
+
+    /// Returns what the router's kernel forwards to the node, as `PREFIX via ADDRESS`.
+    pub async fn routes(&self) -> Vec<String> {
+        let table = on_node(&format!("nsenter --net={} ip route show table all", self.namespace())).await;
+        let route = |line: &str| {
+            let next_hop = line.split_once(" via ")?.1.trim_start_matches("inet6 ").split(' ').next()?;
+            Some(format!("{} via {next_hop}", line.split(' ').next()?))
+        };
+        table.lines().filter_map(route).collect()
+    }
+
+    pub async fn until_routes(&self, count: usize) {
+        self.until(&format!("{count} routes"), async || self.routes().await.len() == count).await;
+    }
+
+    pub async fn until_status(&self, what: &str, holds: impl Fn(&Status) -> bool) {
+        self.until(what, async || holds(&self.speaker.status()[0])).await;
+    }
+
+    pub async fn until_error(&self, part: &str) {
+        self.until_status(part, |status| status.last_error.as_ref().is_some_and(|(_, text)| text.contains(part))).await;
+    }
+
+    /// Waits until both sides agree, if there is BFD.
+    pub async fn until_bfd(&self, is_up: bool) {
+        let agree = async || {
+            let ours = self.speaker.status().iter().any(|status| status.bfd == Some(BfdState::Up));
+            let theirs = self.on_router(self.router.queries()[1]).await.to_lowercase();
+            ours == is_up && theirs.split_whitespace().any(|word| word == "up") == is_up
+        };
+        if self.config.peers[0].bfd.is_some() {
+            self.until(&format!("BFD up: {is_up}"), agree).await;
+        }
+    }
+
+    pub async fn until(&self, what: &str, holds: impl AsyncFn() -> bool) {
+        let (start, mut ticks) = (Instant::now(), tokio::time::interval(Duration::from_millis(200)));
+        while !holds().await {
+            if start.elapsed() > Duration::from_secs(60) {
+                let log = fs::read_to_string(self.root.path().join("log")).unwrap();
+                let log = Vec::from_iter(log.lines().rev().take(25)).join("\n");
+                let view = self.on_router(&self.router.queries()[1..].join("\n")).await;
+                let routes = self.routes().await.join(", ");
+                panic!("timed out: {what}\n{:?}\n{routes:.300}\n{view}\nnewest first:\n{log}", self.speaker.status());
+            }
+            ticks.reset();
+            ticks.tick().await;
+        }
+    }
+}

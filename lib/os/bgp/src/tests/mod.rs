@@ -1,0 +1,43 @@
+//! The speaker against real routers, and what all tests share.
+
+mod failures;
+pub mod lab;
+mod routers;
+mod stories;
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use crate::{Community, Peer, Remote, Route};
+
+pub fn hex(text: &str) -> Vec<u8> {
+    let digits = text.replace(' ', "");
+    (0..digits.len()).step_by(2).map(|at| u8::from_str_radix(&digits[at..at + 2], 16).unwrap()).collect()
+}
+
+/// Puts a header before each message. They are given in hex from their type on, and separated by commas.
+pub fn framed(messages: &str) -> Vec<u8> {
+    let frame = |body: Vec<u8>| [&[0xff; 16][..], &(body.len() as u16 + 18).to_be_bytes(), &body].concat();
+    messages.split_terminator(',').map(hex).flat_map(frame).collect()
+}
+
+pub fn ip(text: &str) -> IpAddr {
+    text.parse().unwrap()
+}
+
+pub fn routes(prefixes: &str, communities: &[Community]) -> Vec<Route> {
+    let route = |prefix: &str| Route { prefix: prefix.parse().unwrap(), communities: communities.into() };
+    prefixes.split_whitespace().map(route).collect()
+}
+
+/// Its times are longer than any test waits.
+pub fn peer(remote: &str) -> Peer {
+    Peer {
+        remote: remote.parse().map_or_else(|_| Remote::Link(remote.to_owned()), Remote::Address),
+        asn: 65000,
+        password: None,
+        hold_time: Duration::from_secs(180),
+        restart_time: Some(Duration::from_secs(300)),
+        bfd: None,
+    }
+}

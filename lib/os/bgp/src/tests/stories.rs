@@ -1,0 +1,118 @@
+//! The life of a speaker, with each router and each kind of session.
+
+use std::time::Duration;
+
+use super::lab::{Lab, on_node};
+use super::routers::Router::{self, Bird, Frr, OpenBgpd};
+use super::{peer, routes};
+use crate::{Bfd, Community, Peer, Stop};
+
+const INTERNAL: u32 = 65000;
+const EXTERNAL: u32 = 4_200_000_001;
+const NUMBERED: [&str; 2] = ["10.9.0.2", "fd09::2"];
+const LINK_LOCAL: [&str; 2] = ["fe80::ff:fe00:2"; 2];
+
+/// `next_hops` are those that the router should use for IPv4 and IPv6.
+async fn story(router: Router, asn: u32, remote: &str, next_hops: [&str; 2]) {
+    // So patient that an overloaded host does not make it fail.
+    let bfd = (router != OpenBgpd).then_some(Bfd { interval: Duration::from_millis(300), multiplier: 250 });
+    let mut lab = Lab::new(router, asn, Peer { bfd, password: Some("secret".into()), ..peer(remote) }).await;
+    lab.start_speaker().await;
+    let communities = [Community::Standard(64512, 7), Community::Large(EXTERNAL, 8, 9)];
+    lab.speaker.announce(routes("192.0.2.1/32 2001:db8::/60", &communities), true);
+    let expected = [format!("192.0.2.1 via {}", next_hops[0]), format!("2001:db8::/60 via {}", next_hops[1])];
+    lab.until("the first routes", async || lab.routes().await == expected).await;
+    // FRR replaces its first BFD session, and may reset the connection over that.
+    lab.until_bfd(true).await;
+    let has_communities = async || {
+        let shown = lab.on_router(router.queries()[0]).await.replace(", ", ":").replace(',', ":");
+        shown.contains("64512:7") && shown.contains("4200000001:8:9")
+    };
+    lab.until("the communities", has_communities).await;
+    lab.until_routes(2).await;
+    lab.until_status("the count", |status| status.advertised == 2 && status.graceful_restart).await;
+
+    // A restart keeps the old routes until the new ones are complete.
+    lab.speaker.stop(Stop::Restart).await;
+    lab.until_bfd(false).await;
+    lab.start_speaker().await;
+    lab.speaker.announce(routes("192.0.2.2/32", &[]), false);
+    lab.until_bfd(true).await;
+    lab.until_routes(3).await;
+    lab.speaker.announce(routes("192.0.2.2/32", &[]), true);
+    lab.until_routes(1).await;
+
+    // So does a crash that is shorter than BFD's detection time.
+    if bfd.is_some() {
+        lab.start_speaker().await;
+        lab.speaker.announce(routes("192.0.2.3/32", &[]), false);
+        lab.until_bfd(true).await;
+        lab.until_routes(2).await;
+    }
+
+    // These fill a message. Thousands of routes would too, but can take a busy kernel a minute.
+    let communities: Vec<_> = (0..256).map(|n| Community::Large(1, 2, n)).collect();
+    let many = (0..60).map(|n| format!("10.50.0.{n}/32 2001:db8:1::{n}/128"));
+    let many: Vec<_> = many.flat_map(|pair| routes(&pair, &communities)).collect();
+    for count in [120, 4] {
+        lab.speaker.announce(many[..count].to_vec(), true);
+        lab.until_routes(count).await;
+    }
+    lab.speaker.stop(Stop::Shutdown).await;
+    lab.until_routes(0).await;
+}
+
+#[tokio::test]
+async fn frr_external_over_ipv4() {
+    story(Frr, EXTERNAL, "10.9.0.1", NUMBERED).await;
+}
+
+#[tokio::test]
+async fn frr_unnumbered() {
+    story(Frr, EXTERNAL, "up0", LINK_LOCAL).await;
+}
+
+#[tokio::test]
+async fn bird_internal_over_ipv6() {
+    story(Bird, INTERNAL, "fd09::1", ["fd09::2"; 2]).await;
+}
+
+#[tokio::test]
+async fn bird_unnumbered() {
+    story(Bird, EXTERNAL, "up0", LINK_LOCAL).await;
+}
+
+#[tokio::test]
+async fn openbgpd_internal_over_ipv4() {
+    story(OpenBgpd, INTERNAL, "10.9.0.1", NUMBERED).await;
+}
+
+#[tokio::test]
+async fn openbgpd_external_over_ipv6() {
+    story(OpenBgpd, EXTERNAL, "fd09::1", NUMBERED).await;
+}
+
+#[tokio::test]
+async fn addresses_and_peers_change_at_run_time() {
+    let mut lab = Lab::new(Bird, EXTERNAL, Peer { hold_time: Duration::ZERO, ..peer("10.9.0.1") }).await;
+    // The router has no BFD, which must not hold up the routes.
+    lab.config.peers[0].bfd = Some(Bfd { interval: Duration::from_millis(300), multiplier: 3 });
+    lab.start_speaker().await;
+    lab.speaker.announce(routes("192.0.2.1/32 2001:db8::/60", &[]), true);
+    lab.until_routes(2).await;
+    let before = lab.speaker.status().remove(0);
+
+    on_node("ip address del fd09::2/64 dev up0").await;
+    lab.until_routes(1).await;
+    assert!(lab.speaker.status()[0].withheld.as_ref().unwrap().contains("no IPv6 address"));
+    on_node("ip address add fd09::3/64 dev up0").await;
+    lab.until("the new next hop", async || lab.routes().await.concat().contains("via fd09::3")).await;
+
+    lab.config.peers.insert(0, peer("missing0"));
+    lab.speaker.configure(&lab.config).await;
+    lab.until_error("no such link").await;
+    assert_eq!(lab.speaker.status()[1], before);
+    lab.config.peers.pop();
+    lab.speaker.configure(&lab.config).await;
+    lab.until_routes(0).await;
+}
