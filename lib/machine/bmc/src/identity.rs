@@ -1,0 +1,35 @@
+//! What a BMC knows of the server that it switches.
+
+use uuid::Uuid;
+
+/// What firmware reports if the maker has set no UUID. The last is AMI's.
+const PLACEHOLDERS: [u128; 3] = [0, u128::MAX, 0x0300_0200_0400_0500_0006_0007_0008_0009];
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Identity {
+    /// The system's one UUID in lower case, in each byte order that BMCs use. Empty if it has none or a placeholder.
+    pub uuids: Vec<String>,
+    /// Of the server's cards, in lower case with colons. Redfish may list only some, and IPMI lists none.
+    pub macs: Vec<String>,
+}
+
+/// Reads a UUID in the orders of RFC 9562, SMBIOS and IPMI. Nothing in an answer tells which one it has.
+pub fn byte_orders(bytes: [u8; 16]) -> Vec<String> {
+    let orders = [Uuid::from_bytes(bytes), Uuid::from_bytes_le(bytes), Uuid::from_u128(u128::from_le_bytes(bytes))];
+    if orders.iter().any(|uuid| PLACEHOLDERS.contains(&uuid.as_u128())) {
+        return Vec::new();
+    }
+    orders.iter().map(Uuid::to_string).collect()
+}
+
+/// Parses the address of a card, with colons, dashes or neither.
+pub fn mac(text: &str) -> Option<[u8; 6]> {
+    let [_, _, mac @ ..] = u64::from_str_radix(&hex_digits(text, 12)?, 16).ok()?.to_be_bytes();
+    (mac != [0; 6] && mac != [0xff; 6]).then_some(mac)
+}
+
+/// Returns exactly `count` digits in lower case, without their separators.
+pub fn hex_digits(text: &str, count: usize) -> Option<String> {
+    let digits = text.replace([':', '-'], "").to_ascii_lowercase();
+    (digits.len() == count && digits.bytes().all(|digit| digit.is_ascii_hexdigit())).then_some(digits)
+}

@@ -1,0 +1,56 @@
+//! IPMI 2.0 over LAN (RMCP+). Numbers of sections are those of its specification, revision 1.1.
+
+mod packet;
+mod rakp;
+mod session;
+
+use self::packet::Command;
+use self::session::Session;
+use crate::{Action, Address, Error, Identity, Power, Settings, identity};
+
+/// The completion codes of a BMC that lacks a command, or the data for it.
+const ABSENT: [u8; 2] = [0xc1, 0xcb];
+
+#[derive(Clone)]
+pub struct Ipmi {
+    address: Address,
+    username: String,
+    password: String,
+}
+
+impl Ipmi {
+    pub fn new(address: Address, settings: &Settings) -> Result<Self, Error> {
+        if !(1..=16).contains(&settings.username.len()) {
+            return Err(Error::Invalid { field: "username", reason: "IPMI takes 1 to 16 bytes" });
+        }
+        if settings.password.len() > 20 {
+            return Err(Error::Invalid { field: "password", reason: "IPMI takes at most 20 bytes" });
+        }
+        Ok(Self { address, username: settings.username.clone(), password: settings.password.clone() })
+    }
+
+    pub async fn power(&self) -> Result<Power, Error> {
+        match Session::open(self).await?.call(Command::GET_CHASSIS_STATUS, &[]).await?.success()?[..] {
+            [state, _, _, ..] => Ok(if state & 1 == 1 { Power::On } else { Power::Off }),
+            _ => Err(Error::Malformed("has no chassis status")),
+        }
+    }
+
+    pub async fn order(&self, action: Action) -> Result<(), Error> {
+        let control = match action {
+            Action::ForceOff => 0,
+            Action::On => 1,
+            Action::SoftOff => 5,
+        };
+        Session::open(self).await?.call(Command::CHASSIS_CONTROL, &[control]).await?.success().map(drop)
+    }
+
+    pub async fn identity(&self) -> Result<Identity, Error> {
+        let response = Session::open(self).await?.call(Command::GET_SYSTEM_GUID, &[]).await?;
+        if ABSENT.contains(&response.code) {
+            return Ok(Identity::default());
+        }
+        let guid = *response.success()?.first_chunk().ok_or(Error::Malformed("has no GUID"))?;
+        Ok(Identity { uuids: identity::byte_orders(guid), macs: Vec::new() })
+    }
+}

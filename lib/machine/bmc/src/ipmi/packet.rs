@@ -1,0 +1,155 @@
+//! Datagrams (section 13.6), their protection (13.28, 13.29), and the messages in them (13.8).
+
+use aws_lc_rs::cipher::{
+    AES_128, DecryptingKey, DecryptionContext, EncryptingKey, EncryptionContext, UnboundCipherKey,
+};
+use aws_lc_rs::constant_time::verify_slices_are_equal;
+use aws_lc_rs::hmac;
+
+use crate::Error;
+
+pub const RMCP: &[u8] = &[6, 0, 0xff, 7];
+const RMCP_PLUS: u8 = 6;
+/// The payload type of a message that is encrypted and authenticated.
+const SEALED: u8 = 0xc0;
+const BMC: u8 = 0x20;
+const CONSOLE: u8 = 0x81;
+
+/// A network function, and a command of it.
+#[derive(Clone, Copy)]
+pub struct Command(u8, u8);
+
+impl Command {
+    pub const GET_CHASSIS_STATUS: Self = Self(0, 1);
+    pub const CHASSIS_CONTROL: Self = Self(0, 2);
+    pub const GET_SYSTEM_GUID: Self = Self(6, 0x37);
+    pub const GET_CHANNEL_AUTHENTICATION_CAPABILITIES: Self = Self(6, 0x38);
+    pub const SET_SESSION_PRIVILEGE_LEVEL: Self = Self(6, 0x3b);
+    pub const CLOSE_SESSION: Self = Self(6, 0x3c);
+
+    pub fn request(self, sequence: u8, data: &[u8]) -> Vec<u8> {
+        let checksum = |bytes: &[u8]| [bytes.iter().fold(0_u8, |sum, byte| sum.wrapping_sub(*byte))];
+        let (head, rest) = ([BMC, self.0 << 2], [&[CONSOLE, sequence << 2, self.1], data].concat());
+        [&head[..], &checksum(&head), &rest, &checksum(&rest)].concat()
+    }
+
+    /// Returns `None` unless the message answers this request. Its checksums add nothing to the datagram's HMAC.
+    pub fn response(self, sequence: u8, message: &[u8]) -> Option<Response> {
+        let [_, function, _, _, number, command, code, data @ .., _] = message else { return None };
+        let is_ours = (function >> 2, number >> 2, *command) == (self.0 + 1, sequence, self.1);
+        is_ours.then(|| Response { code: *code, data: data.to_vec() })
+    }
+}
+
+pub struct Response {
+    pub code: u8,
+    data: Vec<u8>,
+}
+
+impl Response {
+    pub fn success(self) -> Result<Vec<u8>, Error> {
+        let meaning = match self.code {
+            0 => return Ok(self.data),
+            0x80 | 0x81 | 0xd4 => return Err(Error::Unauthorized),
+            0xc0 => "it is busy",
+            0xc1 | 0xcc => "it lacks the command",
+            0xd5 => "not in the present state",
+            _ => "the command failed",
+        };
+        Err(Error::Refused(format!("{meaning} (completion code {:#04x})", self.code)))
+    }
+}
+
+/// Frames a message outside a session, in the format of IPMI 1.5.
+pub fn sessionless(message: &[u8]) -> Vec<u8> {
+    [RMCP, &[0; 9], &[message.len() as u8], message].concat()
+}
+
+pub fn frame(kind: u8, session: [u8; 4], sequence: u32, payload: &[u8]) -> Vec<u8> {
+    let length = (payload.len() as u16).to_le_bytes();
+    [RMCP, &[RMCP_PLUS, kind], &session, &sequence.to_le_bytes(), &length, payload].concat()
+}
+
+/// Returns the payload of a datagram of this type.
+pub fn payload(kind: u8, datagram: &[u8]) -> Option<&[u8]> {
+    let rest = datagram.strip_prefix(RMCP)?.strip_prefix(&[RMCP_PLUS, kind])?;
+    let (length, rest) = rest.get(8..)?.split_first_chunk()?;
+    rest.get(..usize::from(u16::from_le_bytes(*length)))
+}
+
+/// The keys of one session.
+pub struct Keys {
+    integrity: hmac::Key,
+    confidentiality: hmac::Tag,
+    code_length: usize,
+}
+
+impl Keys {
+    /// Derives them from the session integrity key (13.32). The constants have 20 bytes with SHA-256 too.
+    pub fn new(session_key: &hmac::Key, code_length: usize) -> Self {
+        let integrity = hmac::Key::new(session_key.algorithm(), hmac::sign(session_key, &[1; 20]).as_ref());
+        Self { integrity, confidentiality: hmac::sign(session_key, &[2; 20]), code_length }
+    }
+
+    pub fn seal(&self, session: [u8; 4], sequence: u32, message: &[u8]) -> Option<Vec<u8>> {
+        let padding = 15 - (message.len() % 16) as u8;
+        let mut text: Vec<u8> = message.iter().copied().chain(1..=padding).chain([padding]).collect();
+        let iv: [u8; 16] = rand::random();
+        let key = EncryptingKey::cbc(self.cipher()?).ok()?;
+        key.less_safe_encrypt(&mut text, EncryptionContext::Iv128(iv.into())).ok()?;
+        Some(self.sign(frame(SEALED, session, sequence, &[&iv[..], &text].concat())))
+    }
+
+    fn sign(&self, mut datagram: Vec<u8>) -> Vec<u8> {
+        // Padding to whole words, which is always the same after whole blocks; its length; the next header.
+        datagram.extend([0xff, 0xff, 2, 7]);
+        let code = hmac::sign(&self.integrity, &datagram[RMCP.len()..]);
+        [&datagram, &code.as_ref()[..self.code_length]].concat()
+    }
+
+    /// Returns the message of a datagram that was sealed with these keys.
+    pub fn unseal(&self, datagram: &[u8]) -> Option<Vec<u8>> {
+        let (signed, code) = datagram.split_at(datagram.len().checked_sub(self.code_length)?);
+        let expected = hmac::sign(&self.integrity, signed.strip_prefix(RMCP)?);
+        verify_slices_are_equal(&expected.as_ref()[..self.code_length], code).ok()?;
+        let (iv, text) = payload(SEALED, signed)?.split_first_chunk::<16>()?;
+        let mut text = text.to_vec();
+        DecryptingKey::cbc(self.cipher()?).ok()?.decrypt(&mut text, DecryptionContext::Iv128(iv.into())).ok()?;
+        let padding = text.pop()?;
+        text.truncate(text.len().checked_sub(padding.into())?);
+        Some(text)
+    }
+
+    fn cipher(&self) -> Option<UnboundCipherKey> {
+        UnboundCipherKey::new(&AES_128, &self.confidentiality.as_ref()[..16]).ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const OFF: &[u8] = &[CONSOLE, 4, 0x7b, BMC, 8, 1, 0, 0, 0, 0, 0xd7];
+
+    #[test]
+    fn only_the_answer_to_the_request_counts() {
+        let status = Command::GET_CHASSIS_STATUS;
+        assert_eq!(status.response(2, OFF).unwrap().success().unwrap(), [0; 3]);
+        assert!(status.response(3, OFF).is_none());
+        assert!(Command::CHASSIS_CONTROL.response(2, OFF).is_none());
+        assert!(status.response(2, &status.request(2, &[0; 4])).is_none(), "a reflected request");
+    }
+
+    #[test]
+    fn fuzz_datagrams() {
+        let keys = Keys::new(&hmac::Key::new(hmac::HMAC_SHA256, b"key"), 16);
+        let sealed = keys.seal([1; 4], 1, OFF).unwrap();
+        assert_eq!(keys.unseal(&frame(0, [1; 4], 1, OFF)), None);
+        fuzzing::check(10_000, &[&sealed], |input| {
+            assert_eq!(keys.unseal(input).as_deref(), (input == sealed).then_some(OFF));
+            Command::GET_CHASSIS_STATUS.response(2, input);
+            // The BMC itself can sign anything.
+            input.starts_with(RMCP) && keys.unseal(&keys.sign(input.to_vec())).is_some()
+        });
+    }
+}

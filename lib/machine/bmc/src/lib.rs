@@ -1,0 +1,171 @@
+//! The power of a server, through its baseboard management controller (BMC): Redfish, IPMI 2.0 and Wake-on-LAN.
+//!
+//! Owns the three protocols and the vendors' deviations from them. Must never know of Kubernetes, send a password to a
+//! server whose certificate is not the pinned one, or report `Off` unless a BMC said so. Start reading at [`Bmc`].
+
+mod address;
+mod identity;
+mod ipmi;
+mod redfish;
+#[cfg(test)]
+mod tests;
+mod wol;
+
+use std::time::Duration;
+
+use daemon::backoff::Backoff;
+
+pub use address::Address;
+use address::Protocol;
+pub use identity::Identity;
+
+/// How often a refused order is repeated.
+const RETRIES: usize = 3;
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(4));
+
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct Settings {
+    /// See [`Address`].
+    pub url: String,
+    pub username: String,
+    pub password: String,
+    /// For Redfish, the SHA-256 of the certificate in hexadecimal, with or without colons. While it is empty, every
+    /// operation fails with [`Error::Fingerprint`].
+    pub fingerprint: String,
+    /// The cards that Wake-on-LAN wakes.
+    pub macs: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Power {
+    On,
+    Off,
+    /// On the way to either, so programs may still run.
+    Changing,
+}
+
+/// There is no restart, since vendors disagree on what that is: switch off, read `Off`, and switch on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Action {
+    On,
+    ForceOff,
+    /// Asks the operating system to shut down.
+    SoftOff,
+}
+
+/// Every message is short, and holds no credentials.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    #[error("{field}: {reason}")]
+    Invalid { field: &'static str, reason: &'static str },
+    #[error("cannot reach the BMC: {0}")]
+    Unreachable(String),
+    #[error("the BMC did not answer in time")]
+    Timeout,
+    #[error("fingerprint: the BMC's certificate is not pinned; its SHA-256 fingerprint is {seen}")]
+    Fingerprint { seen: String },
+    /// Do not retry soon: BMCs lock an account after a few failures.
+    #[error("the BMC refuses the user name or the password, or the user is not an operator")]
+    Unauthorized,
+    #[error("the BMC refuses: {0}")]
+    Refused(String),
+    #[error("the BMC's answer {0}")]
+    Malformed(&'static str),
+    #[error("Wake-on-LAN can only switch a machine on")]
+    Unsupported,
+}
+
+impl From<std::io::Error> for Error {
+    fn from(error: std::io::Error) -> Self {
+        Self::Unreachable(error.to_string())
+    }
+}
+
+/// One server's BMC. Nothing stays open between operations, since a BMC has only a few sessions for all its users.
+#[derive(Clone)]
+pub struct Bmc {
+    driver: Driver,
+    timeout: Duration,
+}
+
+#[derive(Clone)]
+enum Driver {
+    Redfish(redfish::Redfish),
+    Ipmi(ipmi::Ipmi),
+    Wol(wol::Wol),
+}
+
+impl Bmc {
+    /// Checks the settings, without I/O. `timeout` bounds each operation as a whole.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`].
+    pub fn new(settings: &Settings, timeout: Duration) -> Result<Self, Error> {
+        let address: Address = settings.url.parse()?;
+        let driver = match address.protocol {
+            Protocol::Redfish => Driver::Redfish(redfish::Redfish::new(address, settings)?),
+            _ if !settings.fingerprint.is_empty() => {
+                return Err(Error::Invalid { field: "fingerprint", reason: "only redfish:// has a certificate" });
+            }
+            Protocol::Ipmi => Driver::Ipmi(ipmi::Ipmi::new(address, settings)?),
+            Protocol::Wol => Driver::Wol(wol::Wol::new(address, &settings.macs)?),
+        };
+        Ok(Self { driver, timeout })
+    }
+
+    /// # Errors
+    /// The BMC does not tell the state. Wake-on-LAN never does.
+    pub async fn power(&self) -> Result<Power, Error> {
+        match &self.driver {
+            Driver::Redfish(redfish) => self.in_time(redfish.power()).await,
+            Driver::Ipmi(ipmi) => self.in_time(ipmi.power()).await,
+            Driver::Wol(_) => Err(Error::Unsupported),
+        }
+    }
+
+    /// # Errors
+    /// The BMC cannot be asked. One that has nothing to tell gives an empty identity.
+    pub async fn identity(&self) -> Result<Identity, Error> {
+        match &self.driver {
+            Driver::Redfish(redfish) => self.in_time(redfish.identity()).await,
+            Driver::Ipmi(ipmi) => self.in_time(ipmi.identity()).await,
+            Driver::Wol(_) => Err(Error::Unsupported),
+        }
+    }
+
+    /// Gives an order. Success confirms nothing: a BMC may act many seconds later or never, so read [`Self::power`].
+    ///
+    /// # Errors
+    /// The order was not acknowledged. It may have arrived all the same.
+    pub async fn set_power(&self, action: Action) -> Result<(), Error> {
+        let wanted = if action == Action::On { Power::On } else { Power::Off };
+        self.in_time(async {
+            let mut backoff = BACKOFF;
+            for _ in 0..RETRIES {
+                // The same refusal can mean "it is so already" and "not yet".
+                match self.order(action).await {
+                    Err(Error::Refused(_)) if self.power().await == Ok(wanted) => return Ok(()),
+                    Err(Error::Refused(_)) => tokio::time::sleep(backoff.next_delay()).await,
+                    outcome => return outcome,
+                }
+            }
+            self.order(action).await
+        })
+        .await
+    }
+
+    async fn order(&self, action: Action) -> Result<(), Error> {
+        match &self.driver {
+            Driver::Redfish(redfish) => redfish.order(action).await,
+            Driver::Ipmi(ipmi) => ipmi.order(action).await,
+            Driver::Wol(wol) if action == Action::On => wol.wake().await,
+            Driver::Wol(_) => Err(Error::Unsupported),
+        }
+    }
+
+    fn in_time<T>(&self, operation: impl Future<Output = Result<T, Error>>) -> impl Future<Output = Result<T, Error>> {
+        // Boxed, so that a caller's task for each machine is small while it waits.
+        let operation = tokio::time::timeout(self.timeout, Box::pin(operation));
+        async { operation.await.unwrap_or(Err(Error::Timeout)) }
+    }
+}

@@ -1,0 +1,96 @@
+//! The HTTP requests of one operation.
+
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use daemon::web;
+use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, ETAG, IF_MATCH};
+use http::{Method, Request, StatusCode, request};
+use serde_json::Value;
+
+use super::pin::Pin;
+use super::{Redfish, resource};
+use crate::Error;
+
+const ANSWER_MAX: usize = 256 << 10;
+const JSON: &str = "application/json";
+
+pub struct Connection<'a> {
+    bmc: &'a Redfish,
+    client: web::Client,
+    pin: Arc<Pin>,
+}
+
+pub struct Answer {
+    pub status: StatusCode,
+    pub etag: Option<String>,
+    /// Null unless it is JSON.
+    pub body: Value,
+}
+
+impl Answer {
+    /// Goes by the status alone: iLO reports success in an object named `error`.
+    pub fn success(self) -> Result<Self, Error> {
+        match self.status {
+            status if status.is_success() => Ok(self),
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Err(Error::Unauthorized),
+            status => Err(Error::Refused(resource::complaint(status, &self.body))),
+        }
+    }
+
+    /// Returns null for a resource that the BMC links to, but does not have.
+    pub fn optional(self) -> Result<Value, Error> {
+        match self.status {
+            StatusCode::NOT_FOUND | StatusCode::NOT_IMPLEMENTED => Ok(Value::Null),
+            _ => Ok(self.success()?.body),
+        }
+    }
+}
+
+impl<'a> Connection<'a> {
+    pub fn new(bmc: &'a Redfish) -> Self {
+        let pin = Arc::new(Pin { fingerprint: bmc.fingerprint.clone(), refused: OnceLock::new() });
+        let tls = rustls::ClientConfig::builder().dangerous().with_custom_certificate_verifier(pin.clone());
+        Self { bmc, client: web::Client::new(tls.with_no_client_auth()), pin }
+    }
+
+    pub async fn get(&self, path: &str) -> Result<Answer, Error> {
+        self.exchange(Request::builder(), path, Bytes::new()).await
+    }
+
+    pub async fn post(&self, path: &str, body: &Value, etag: Option<&str>) -> Result<Answer, Error> {
+        let mut head = Request::builder().method(Method::POST).header(CONTENT_TYPE, JSON);
+        if let Some(etag) = etag {
+            head = head.header(IF_MATCH, etag);
+        }
+        self.exchange(head, path, body.to_string().into()).await
+    }
+
+    async fn exchange(&self, head: request::Builder, path: &str, body: Bytes) -> Result<Answer, Error> {
+        let head = head.uri(format!("https://{}{path}", self.bmc.address.authority));
+        let head = head.header(AUTHORIZATION, &self.bmc.authorization).header(ACCEPT, JSON);
+        // Anything but a path could name another host, and whole series of BMCs share a certificate.
+        let request = head.header("OData-Version", "4.0").body(body).ok().filter(|_| path.starts_with('/'));
+        let request = request.ok_or(Error::Malformed("has an invalid link or ETag"))?;
+        let method = request.method().clone();
+        let send = |request: Request<Bytes>| {
+            // A redirect that turns an order into a GET would look like success.
+            let response = (request.method() == method).then(|| self.client.send(request.map(web::body)));
+            async { response.ok_or(web::Error::Url)?.await }
+        };
+        let response = web::fetch(request, ANSWER_MAX, send).await.map_err(|error| self.explain(&error))?;
+        let body: Value = serde_json::from_slice(response.body()).unwrap_or_default();
+        let etag = response.headers().get(ETAG).and_then(|etag| etag.to_str().ok());
+        let etag = etag.or(body["@odata.etag"].as_str()).map(str::to_owned);
+        Ok(Answer { status: response.status(), etag, body })
+    }
+
+    fn explain(&self, error: &web::Error) -> Error {
+        match (self.pin.refused.get(), error) {
+            (Some(seen), _) => Error::Fingerprint { seen: seen.clone() },
+            (_, web::Error::TooLarge(_)) => Error::Malformed("is too large"),
+            (_, web::Error::Url | web::Error::Scheme(..)) => Error::Malformed("is a redirect that cannot be followed"),
+            _ => Error::Unreachable(error.to_string()),
+        }
+    }
+}

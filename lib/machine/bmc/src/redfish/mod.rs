@@ -1,0 +1,80 @@
+//! Redfish (DMTF DSP0266), with Basic authentication: sessions that a crash left open would use up the BMC's few.
+
+mod connection;
+mod pin;
+mod resource;
+
+use std::collections::BTreeSet;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use http::StatusCode;
+use serde_json::json;
+
+use self::connection::{Answer, Connection};
+use crate::{Action, Address, Error, Identity, Power, Settings, identity};
+
+/// Each costs a request.
+const INTERFACES_MAX: usize = 32;
+
+#[derive(Clone)]
+pub struct Redfish {
+    address: Address,
+    authorization: String,
+    fingerprint: String,
+}
+
+impl Redfish {
+    pub fn new(address: Address, settings: &Settings) -> Result<Self, Error> {
+        let Settings { username, password, .. } = settings;
+        if username.is_empty() || username.contains(':') {
+            return Err(Error::Invalid { field: "username", reason: "must not be empty or hold a colon" });
+        }
+        let fingerprint = identity::hex_digits(&settings.fingerprint, 64).unwrap_or_default();
+        if fingerprint.is_empty() && !settings.fingerprint.is_empty() {
+            return Err(Error::Invalid { field: "fingerprint", reason: "must be a SHA-256: 64 hexadecimal digits" });
+        }
+        let authorization = format!("Basic {}", STANDARD.encode(format!("{username}:{password}")));
+        Ok(Self { address, authorization, fingerprint })
+    }
+
+    pub async fn power(&self) -> Result<Power, Error> {
+        resource::power(&self.system().await?.1.body)
+    }
+
+    pub async fn order(&self, action: Action) -> Result<(), Error> {
+        let (connection, system) = self.system().await?;
+        let (target, kind) = resource::reset(&system.body, action)?;
+        let order = json!({"ResetType": kind});
+        let mut answer = connection.post(target, &order, None).await?;
+        for etag in resource::preconditions(system.etag.as_deref()) {
+            if matches!(answer.status, StatusCode::PRECONDITION_FAILED | StatusCode::PRECONDITION_REQUIRED) {
+                answer = connection.post(target, &order, Some(etag)).await?;
+            }
+        }
+        answer.success().map(drop)
+    }
+
+    pub async fn identity(&self) -> Result<Identity, Error> {
+        let (connection, system) = self.system().await?;
+        let mut macs = BTreeSet::new();
+        if let Some(path) = resource::link(&system.body["EthernetInterfaces"]) {
+            let interfaces = connection.get(path).await?.optional()?;
+            for path in resource::members(&interfaces).into_iter().take(INTERFACES_MAX) {
+                macs.extend(resource::macs(&connection.get(path).await?.optional()?));
+            }
+        }
+        Ok(Identity { uuids: resource::uuids(&system.body), macs: macs.into_iter().collect() })
+    }
+
+    async fn system(&self) -> Result<(Connection<'_>, Answer), Error> {
+        let connection = Connection::new(self);
+        let system = if self.address.path.is_empty() {
+            let systems = connection.get("/redfish/v1/Systems").await?.success()?;
+            connection.get(resource::only_system(&systems.body)?).await?
+        } else {
+            connection.get(&self.address.path).await?
+        };
+        Ok((connection, system.success()?))
+    }
+}

@@ -1,0 +1,154 @@
+//! sushy-tools for Redfish, OpenIPMI's `ipmi_sim` for cipher suite 3, and pyghmi for suite 17.
+
+use std::fs::{self, File};
+use std::net::Ipv4Addr;
+use std::process::{Child, Command, Stdio};
+use std::sync::mpsc;
+use std::time::Instant;
+
+use super::*;
+
+/// `cargo verify` fills it.
+const PEERS: &str = concat!(env!("CARGO_WORKSPACE_DIR"), ".corten/cache/bmcs");
+/// Below the ephemeral ports. Each peer has a loopback address of its own.
+const PORT: u16 = 6230;
+
+struct Peer {
+    process: Child,
+    folder: tempfile::TempDir,
+    address: String,
+}
+
+impl Peer {
+    fn start(name: &str, pem: &str) -> Self {
+        let host = Ipv4Addr::new(127, 62, rand::random(), rand::random()).to_string();
+        let folder = tempfile::tempdir().unwrap();
+        let log = File::create(folder.path().join("log")).unwrap();
+        let mut shell = Command::new("sh");
+        shell.args(["-c", include_str!("peers.sh"), name]).current_dir(&folder).env("PORT", PORT.to_string());
+        shell.envs([("PEERS", PEERS), ("HOST", &host), ("UUID", UUID), ("MAC", MAC), ("PEM", pem)]);
+        let process = shell.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap();
+        Self { process, folder, address: format!("{host}:{PORT}") }
+    }
+
+    fn file(&self, name: &str) -> String {
+        fs::read_to_string(self.folder.path().join(name)).unwrap_or_default()
+    }
+
+    /// Polls, since a BMC has no events.
+    async fn reaches(&mut self, bmc: &Bmc, wanted: Power) {
+        let (start, mut ticks) = (Instant::now(), tokio::time::interval(Duration::from_millis(250)));
+        loop {
+            ticks.tick().await;
+            match bmc.power().await {
+                Ok(power) if power == wanted => return,
+                Ok(_) | Err(Error::Unreachable(_)) if start.elapsed() < DEADLINE => {}
+                other => panic!("{other:?} instead of {wanted:?}"),
+            }
+            assert_eq!(self.process.try_wait().unwrap(), None);
+        }
+    }
+
+    /// Runs every operation, and returns the MACs.
+    async fn exercise(&mut self, settings: &Settings, offs: &[Action]) -> Vec<String> {
+        let stranger = bmc(&Settings { password: "wrong".into(), ..settings.clone() });
+        let bmc = bmc(settings);
+        self.reaches(&bmc, Power::Off).await;
+        assert_eq!(stranger.set_power(Action::On).await, Err(Error::Unauthorized));
+        for (action, power) in offs.iter().flat_map(|off| [(Action::On, Power::On), (*off, Power::Off)]) {
+            bmc.set_power(action).await.unwrap();
+            self.reaches(&bmc, power).await;
+        }
+        let identity = bmc.identity().await.unwrap();
+        assert!(identity.uuids.contains(&UUID.to_owned()), "{identity:?}");
+        identity.macs
+    }
+
+    /// Relays IPMI, and doubles every answer. Returns its settings, and the authentication algorithms offered.
+    async fn relay(&self, mut loses: impl FnMut(&[u8]) -> bool + Send + 'static) -> (Settings, mpsc::Receiver<u8>) {
+        let front = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let back = UdpSocket::bind("127.0.0.2:0").await.unwrap();
+        back.connect(&self.address).await.unwrap();
+        let settings = settings(&format!("ipmi://{}", front.local_addr().unwrap()));
+        let (log, offers) = mpsc::channel();
+        tokio::spawn(async move {
+            let (mut request, mut answer) = ([0; 512], [0; 512]);
+            front.connect(front.peek_sender().await.unwrap()).await.unwrap();
+            loop {
+                tokio::select! {
+                    Ok(length) = front.recv(&mut request) => {
+                        if request[5] == 0x10 {
+                            let _ = log.send(request[28]);
+                        }
+                        let _ = back.send(&request[..length]).await;
+                    }
+                    Ok(length) = back.recv(&mut answer) => if !loses(&answer[..length]) {
+                        let _ = (front.send(&answer[..length]).await, front.send(&answer[..length]).await);
+                    },
+                    else => break,
+                }
+            }
+        });
+        (settings, offers)
+    }
+}
+
+impl Drop for Peer {
+    fn drop(&mut self) {
+        let _ = (self.process.kill(), self.process.wait());
+        println!("{}", self.file("log"));
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs the emulators that cargo verify unpacks"]
+async fn sushy_tools() {
+    let (pem, fingerprint) = certificate();
+    let mut peer = Peer::start("sushy", &pem);
+    let root = Settings { fingerprint, ..settings(&format!("redfish://{}", peer.address)) };
+    // It redirects a system's name to its UUID.
+    let system = Settings { url: format!("{}/redfish/v1/Systems/one", root.url), ..root.clone() };
+    assert_eq!(peer.exercise(&system, &[Action::ForceOff]).await, [MAC]);
+    assert_eq!(bmc(&root).set_power(Action::SoftOff).await, Ok(()));
+}
+
+#[tokio::test]
+#[ignore = "needs the emulators that cargo verify unpacks"]
+async fn pyghmi() {
+    let mut peer = Peer::start("pyghmi", "");
+    peer.exercise(&settings(&format!("ipmi://{}", peer.address)), &[Action::ForceOff, Action::SoftOff]).await;
+    // Without suite 3, which it has too.
+    let (settings, offers) = peer.relay(|answer| answer[5] == 0x11 && answer[32] == 1).await;
+    assert_eq!(bmc(&settings).power().await, Ok(Power::Off));
+    assert_eq!(offers.try_recv(), Ok(3));
+}
+
+#[tokio::test]
+#[ignore = "needs the emulators that cargo verify unpacks"]
+async fn ipmi_sim() {
+    let mut peer = Peer::start("ipmi_sim", "");
+    let settings = settings(&format!("ipmi://{}", peer.address));
+    peer.exercise(&settings, &[Action::ForceOff, Action::SoftOff]).await;
+    let mut orders = Vec::from_iter(peer.file("orders").lines().map(str::to_owned));
+    orders.dedup();
+    assert_eq!(orders, ["power 1", "power 0", "power 1", "shutdown 1"]);
+    let stranger = bmc(&Settings { username: "nobody".into(), ..settings.clone() });
+    assert_eq!(stranger.power().await, Err(Error::Unauthorized));
+    // More than its 63 sessions, so each must have been closed.
+    for _ in 0..70 {
+        bmc(&settings).identity().await.unwrap();
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs the emulators that cargo verify unpacks"]
+async fn ipmi_sim_with_lost_answers() {
+    let mut peer = Peer::start("ipmi_sim", "");
+    peer.reaches(&bmc(&settings(&format!("ipmi://{}", peer.address))), Power::Off).await;
+    let mut kinds = std::collections::BTreeSet::new();
+    // Every refusal of suite 17, and the first answer of each type.
+    let (settings, offers) =
+        peer.relay(move |answer| (answer[5] == 0x11 && answer[17] != 0) || kinds.insert(answer[5])).await;
+    assert_eq!(bmc(&settings).power().await, Ok(Power::Off));
+    assert_eq!((offers.try_recv(), offers.try_iter().last()), (Ok(3), Some(1)));
+}

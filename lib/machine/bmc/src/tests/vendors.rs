@@ -1,0 +1,141 @@
+//! What vendors' Redfish services are reported to do, and what a hostile one could.
+
+use serde_json::{Value, json};
+
+use super::fake::{Fake, RESET, Reply, SYSTEM, SYSTEMS, collection, system};
+use super::*;
+
+fn answering(power: &str, path: &'static str, reply: Reply) -> Fake {
+    Fake::start(system(power), move |request| (request.path == path).then(|| reply.clone()))
+}
+
+#[tokio::test]
+async fn nothing_is_sent_before_the_pin_matches() {
+    let fake = Fake::start(system("On"), |_| None);
+    let seen = fake.settings.fingerprint.clone();
+    let pinned = |fingerprint| bmc(&Settings { fingerprint, ..fake.settings.clone() });
+    for wrong in [String::new(), seen[..32].repeat(2)] {
+        assert_eq!(pinned(wrong).power().await, Err(Error::Fingerprint { seen: seen.clone() }));
+    }
+    let as_openssl_prints = Vec::from_iter((0..32).map(|at| seen[2 * at..][..2].to_uppercase())).join(":");
+    assert_eq!(pinned(as_openssl_prints).power().await, Ok(Power::On));
+    assert_eq!(fake.requests.try_iter().count(), 2);
+}
+
+#[tokio::test]
+async fn a_copy_of_the_certificate_without_its_key_gets_nothing() {
+    let [real, own] = [(); 2].map(|()| daemon::tls::certified_key(&certificate().0).unwrap());
+    let fake = Fake::with_key(rustls::sign::CertifiedKey::new(real.cert, own.key), system("Off"), |_| None);
+    assert!(matches!(bmc(&fake.settings).power().await, Err(Error::Unreachable(_))));
+    assert_eq!(fake.requests.try_iter().count(), 0);
+}
+
+#[tokio::test]
+async fn only_off_is_off() {
+    let changing = Some(Power::Changing);
+    let cases = [("Off", Some(Power::Off)), ("PoweringOff", changing), ("Paused", Some(Power::On)), ("Unknown", None)];
+    for (state, power) in cases {
+        assert_eq!(bmc(&Fake::start(system(state), |_| None).settings).power().await.ok(), power, "{state}");
+    }
+}
+
+#[tokio::test]
+async fn some_failures_are_successes() {
+    let success = json!({"error": {"@Message.ExtendedInfo": [{"MessageId": "Base.1.4.Success"}]}});
+    for (habit, power, action, reply, order) in [
+        ("iLO's success", "On", Action::SoftOff, ("200 OK", success), "GracefulShutdown"),
+        ("iLO when off", "Off", Action::ForceOff, ("400 Bad Request", Value::Null), "ForceOff"),
+        ("iDRAC when on", "On", Action::On, ("409 Conflict", Value::Null), "On"),
+    ] {
+        let fake = answering(power, RESET, reply);
+        assert_eq!(bmc(&fake.settings).set_power(action).await, Ok(()), "{habit}");
+        assert_eq!(fake.orders(), [order], "{habit}");
+    }
+}
+
+#[tokio::test]
+async fn idrac_10_is_asked_again_just_after_a_power_off() {
+    let mut refusal = Some(("409 Conflict", Value::Null));
+    let fake = Fake::start(system("Off"), move |request| refusal.take_if(|_| request.path == RESET));
+    assert_eq!(bmc(&fake.settings).set_power(Action::On).await, Ok(()));
+    assert_eq!(fake.orders(), ["On", "On"]);
+}
+
+#[tokio::test]
+async fn a_lasting_refusal_is_told_in_few_words() {
+    let fake = answering("PoweringOff", RESET, ("409 Conflict", json!({"error": {"message": "no\n".repeat(500)}})));
+    let expected = Error::Refused(format!("409 Conflict: {}", "no".repeat(100)));
+    assert_eq!(bmc(&fake.settings).set_power(Action::ForceOff).await, Err(expected));
+    assert_eq!(fake.orders().len(), 1 + RETRIES);
+}
+
+#[tokio::test]
+async fn a_wrong_password_is_tried_once() {
+    let fake = answering("On", SYSTEMS, ("401 Unauthorized", Value::Null));
+    assert_eq!(bmc(&fake.settings).set_power(Action::ForceOff).await, Err(Error::Unauthorized));
+    assert_eq!(fake.requests.try_iter().count(), 1);
+}
+
+#[tokio::test]
+async fn each_vendor_gets_the_precondition_that_it_wants() {
+    for (tries, wanted) in (1..).zip([None, Some("W/\"1\""), Some("\"1\""), Some("*")]) {
+        let fake = Fake::start(system("On"), move |request| {
+            let status = if request.if_match.is_some() { "412 Failed" } else { "428 Required" };
+            (request.path == RESET && request.if_match.as_deref() != wanted).then_some((status, Value::Null))
+        });
+        assert_eq!(bmc(&fake.settings).set_power(Action::ForceOff).await, Ok(()));
+        assert_eq!(fake.orders().len(), tries);
+    }
+}
+
+#[tokio::test]
+async fn force_on_stands_in_for_on() {
+    let mut system = system("Off");
+    system["Actions"]["#ComputerSystem.Reset"]["ResetType@Redfish.AllowableValues"] = json!(["ForceOn"]);
+    let fake = Fake::start(system, |_| None);
+    bmc(&fake.settings).set_power(Action::On).await.unwrap();
+    assert_eq!(fake.orders(), ["ForceOn"]);
+}
+
+#[tokio::test]
+async fn unusable_answers_are_errors() {
+    let paged = json!({"Members": [{"@odata.id": SYSTEM}], "Members@odata.nextLink": "/more"});
+    for (path, reply, expected) in [
+        (SYSTEMS, ("200 OK", collection(&[SYSTEM, "/2"])), "url: the BMC has several systems"),
+        (SYSTEMS, ("200 OK", paged), "several systems"),
+        (SYSTEMS, ("200 OK", json!({"Members": null})), "lists no system"),
+        (SYSTEMS, ("200 OK", collection(&["@127.0.0.2/"])), "invalid link"),
+        (SYSTEM, ("200 OK", json!("x".repeat(300_000))), "too large"),
+        (SYSTEM, ("200 OK", json!([])), "no action"),
+        (SYSTEM, ("308 Moved\r\nLocation: http://127.0.0.1:1/", Value::Null), "redirect"),
+        (RESET, ("302 Found\r\nLocation: /redfish/v1/Systems", Value::Null), "redirect"),
+    ] {
+        let error = bmc(&answering("On", path, reply).settings).set_power(Action::ForceOff).await.unwrap_err();
+        assert!(error.to_string().contains(expected), "{expected}: {error}");
+    }
+}
+
+#[tokio::test]
+async fn an_identity_has_what_the_bmc_tells() {
+    let bare = Fake::start(json!({"UUID": ""}), |_| None);
+    assert_eq!(bmc(&bare.settings).identity().await, Ok(Identity::default()));
+    for (cards, macs) in [
+        (("404 Not Found", Value::Null), Some("")),
+        (("200 OK", json!({"Members": null})), Some("")),
+        (("200 OK", collection(&["/gone", "/card"])), Some(MAC)),
+        (("200 OK", collection(&["/card"; 1000])), Some(MAC)),
+        // Taken for an empty list, a passing failure could hide that this is another machine.
+        (("503 Busy", Value::Null), None),
+    ] {
+        let system = json!({"UUID": UUID.to_uppercase(), "EthernetInterfaces": {"@odata.id": "/cards"}});
+        let card = json!({"MACAddress": "00:00:00:00:00:00", "PermanentMACAddress": "52-54-00-AB-CD-EF"});
+        let fake = Fake::start(system, move |request| match request.path.as_str() {
+            "/cards" => Some(cards.clone()),
+            path => (path == "/card").then(|| ("200 OK", card.clone())),
+        });
+        let identity = bmc(&fake.settings).identity().await.ok();
+        assert!(identity.iter().all(|identity| identity.uuids[0] == UUID));
+        assert_eq!(identity.map(|identity| identity.macs.concat()).as_deref(), macs);
+        assert!(fake.requests.try_iter().count() < 40);
+    }
+}

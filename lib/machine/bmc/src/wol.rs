@@ -1,0 +1,26 @@
+//! Wake-on-LAN: a datagram that nobody answers.
+
+use crate::{Address, Error, identity};
+
+#[derive(Clone)]
+pub struct Wol {
+    address: Address,
+    macs: Vec<[u8; 6]>,
+}
+
+impl Wol {
+    pub fn new(address: Address, macs: &[String]) -> Result<Self, Error> {
+        match macs.iter().map(|mac| identity::mac(mac)).collect::<Option<Vec<_>>>() {
+            Some(macs) if !macs.is_empty() => Ok(Self { address, macs }),
+            _ => Err(Error::Invalid { field: "macs", reason: "wol:// needs addresses such as 52:54:00:12:34:56" }),
+        }
+    }
+
+    pub async fn wake(&self) -> Result<(), Error> {
+        for mac in &self.macs {
+            // A socket for each, or an ICMP error about one packet would keep the next from being sent.
+            self.address.connect_udp().await?.send(&[vec![0xff; 6], mac.repeat(16)].concat()).await?;
+        }
+        Ok(())
+    }
+}
