@@ -44,6 +44,7 @@ const EXCEPTIONS: &[(&str, &str)] = &[
          security securityDefinitions securitySchemes serverRelativeURL swagger tags",
     ),
     ("Gateway API is not in the table", "certificateRefs controllerName from gatewayClassName listeners to"),
+    ("Machines and MachinePools are not in the table", "RepairAllowed lastOperation"),
     ("aggregated discovery documents", "freshness responseKind singularResource"),
     ("ConversionReviews are not in the table", "convertedObjects response result"),
     ("arguments of unrelated functions that are also called `has` or `object`", "nodes services upgrade websocket"),

@@ -109,6 +109,8 @@ enum Command {
     ApplyConfig(commands::apply_config::ApplyConfig),
     /// Found the cluster on one control-plane machine; needed once in the life of a cluster
     Bootstrap,
+    /// List the servers with their power and repairs, also those that are off
+    Machines(commands::fleet::Fleet),
     /// List disks and their contents
     Disks(commands::disks::Disks),
     /// Install Corten on a disk of a machine in maintenance mode
@@ -145,6 +147,8 @@ enum Command {
     Memory(commands::memory::Memory),
     /// List TCP and UDP sockets and their processes
     Netstat(commands::netstat::Netstat),
+    /// List BGP sessions with their last errors, or routes
+    Bgp(commands::bgp::Bgp),
     /// List recent events, such as restarts of services and changes of the configuration
     Events(commands::events::Events),
     /// Capture the packets of a network link in pcap format
@@ -232,6 +236,7 @@ async fn dispatch(command: Command, global: &Global) -> anyhow::Result<()> {
         Command::Ui(args) => commands::ui::run(args, global).await,
         Command::Health(args) => commands::health::run(args, global).await,
         Command::Alerts(args) => commands::alerts::run(args, global).await,
+        Command::Machines(args) => commands::fleet::run(args, global).await,
         Command::Services(args) => commands::services::run(args, global).await,
         Command::Logs(args) => commands::logs::run(*args, global).await,
         Command::Dmesg(args) => commands::dmesg::run(args, global).await,
@@ -260,6 +265,7 @@ async fn dispatch(command: Command, global: &Global) -> anyhow::Result<()> {
         Command::Links(args) => commands::links::run(args, global).await,
         Command::Mounts(args) => commands::mounts::run(args, global).await,
         Command::Memory(args) => commands::memory::run(args, global).await,
+        Command::Bgp(args) => commands::bgp::run(args, global).await,
         Command::Netstat(args) => commands::netstat::run(args, global).await,
         Command::Events(args) => commands::events::run(args, global).await,
         Command::Pcap(args) => commands::pcap::run(args, global).await,

@@ -19,9 +19,9 @@ use crate::reply::{self, Refusal, Response};
 /// The calls that the page makes. Nothing that issues credentials is among them, so none outlasts a session.
 #[rustfmt::skip]
 const CALLS: &[&str] = &[
-    "ApplyConfig", "ClusterAlerts", "ConfigStatus", "Devices", "Disks", "Drain", "EndTrial", "GetConfig", "Health",
-    "Links", "Logs", "Machines", "Mounts", "Reboot", "ServiceRestart", "StoreBackups", "StoreMembers", "StoreStatus",
-    "Summary", "Uncordon", "UpgradeStatus", "Version", "Volumes",
+    "ApplyConfig", "ClusterAlerts", "ConfigStatus", "Devices", "Disks", "Drain", "EndTrial", "Fleet", "GetConfig",
+    "Health", "Links", "Logs", "Machines", "Mounts", "Reboot", "ServiceRestart", "StoreBackups", "StoreMembers",
+    "StoreStatus", "Summary", "Uncordon", "UpgradeStatus", "Version", "Volumes",
 ];
 
 fn method(name: &str) -> Option<MethodDescriptor> {

@@ -132,6 +132,9 @@ pub struct Config {
     /// Let Corten's gateway read the TLS Secrets that its Ingresses and Gateways refer to. Upstream has no such flag.
     #[arg(long)]
     pub enable_gateway: bool,
+    /// Create the namespace in which Corten reads the passwords of BMCs, and its Role. Upstream has no such flag.
+    #[arg(long)]
+    pub enable_machines: bool,
     /// Record in each Ingress since when it names its hosts, for Corten's gateway. Upstream has no such flag.
     #[arg(long)]
     pub record_host_claims: bool,

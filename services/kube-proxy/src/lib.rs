@@ -268,6 +268,8 @@ impl Proxy {
             }
         }
         pending::end(NAME);
+        // For bgp-speaker, which says so if it waits for the file.
+        let _ = std::fs::File::create_new(node_services::PROXY_SYNCED);
         for (family, time) in self.awaited.take().into_iter().flat_map(|awaited| awaited.triggers) {
             self.status.record(family, |metrics| metrics.programmed(time));
         }

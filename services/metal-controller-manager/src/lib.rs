@@ -5,9 +5,12 @@
 //! ([`device_classes`]). The elected leader on the control plane allocates. Every machine can announce; workers run
 //! with `--announce-only`. It must never translate packets, which is kube-proxy's job, or assign an address to an
 //! interface. Start reading at the plan in [`pools`], then [`announce`].
+//!
+//! With `--enable-machines`, the leader also owns Machines, their power and their repair ([`fleet`]).
 
 mod announce;
 mod device_classes;
+mod fleet;
 mod nodes;
 mod pools;
 
@@ -31,7 +34,8 @@ struct Config {
     /// Name of this machine's Node
     #[arg(long)]
     node_name: String,
-    /// Address pool for LoadBalancer Services, as NAME=NETWORK|FIRST-LAST|ADDRESS[,...]; may be repeated
+    /// Address pool for LoadBalancer Services, as NAME=NETWORK|FIRST-LAST|ADDRESS[,...][;bgp=[COMMUNITY,...]]; may be
+    /// repeated
     #[arg(long = "load-balancer-pool", value_name = "POOL")]
     load_balancer_pools: Vec<Pool>,
     /// The address that the control-plane machines share, which no Service may get
@@ -43,6 +47,9 @@ struct Config {
     /// Leave LoadBalancer Services to another controller, and release the addresses that they have from this one
     #[arg(long, conflicts_with_all = ["load_balancer_pools", "announce_only"])]
     no_load_balancer: bool,
+    /// Keep a Machine for each Node, and control power and repairs through BMCs
+    #[arg(long, conflicts_with = "announce_only")]
+    enable_machines: bool,
 }
 
 /// Runs until `shutdown`.
@@ -79,7 +86,7 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
         announcing.await;
         return Ok(());
     }
-    let leading = task::lasting("leader", lead(&client, pools, &services, &shutdown));
+    let leading = task::lasting("leader", lead(&client, &config, pools, &services, &shutdown));
     tokio::select! {
         // Completes on shutdown, after releasing this machine's addresses and the Lease.
         _ = async { tokio::join!(announcing, leading) } => {}
@@ -90,7 +97,7 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
 }
 
 /// Runs the controllers whenever this process is the leader, until shutdown.
-async fn lead(client: &Client, pools: Option<&[Pool]>, services: &Informer, shutdown: &Shutdown) {
+async fn lead(client: &Client, config: &Config, pools: Option<&[Pool]>, services: &Informer, shutdown: &Shutdown) {
     let identity = client::leader::identity(NAME);
     loop {
         let held = tokio::select! {
@@ -103,6 +110,7 @@ async fn lead(client: &Client, pools: Option<&[Pool]>, services: &Informer, shut
             () = pools::run(client, pools, services) => {}
             () = nodes::run(client) => {}
             () = device_classes::run(client) => {}
+            () = fleet::run(client, &config.kubeconfig, &config.node_name), if config.enable_machines => {}
         }
         held.release().await;
     }

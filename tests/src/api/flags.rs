@@ -19,10 +19,11 @@ use crate::support::stack::Stack;
 pub const ARGUMENTS: &[&str] = &["--request-timeout=2s"];
 
 /// Flags of our programs that no machine configuration sets.
-const NO_SETTINGS: [&str; 9] = [
+const NO_SETTINGS: [&str; 10] = [
     "help",
     "check-config",
     "enable-gateway",
+    "enable-machines",
     "record-host-claims",
     "metrics-apis",
     "telemetry-api",

@@ -136,6 +136,7 @@ pub const SCENARIOS: &[Scenario] = &[
     Scenario { needs_cluster: false, ..namespace_only("dual_stack", NO_IPV6, network::families::dual_stack) },
     Scenario { needs_cluster: false, ..namespace_only("ipv6", NO_IPV6, network::families::ipv6) },
     Scenario { needs_cluster: false, ..namespace_only("ipv6_first", NO_IPV6, network::families::ipv6_first) },
+    Scenario { needs_cluster: false, ..namespace_only("firewall", NO_IPV6, network::firewall::run) },
     Scenario {
         needs_cluster: false,
         ..namespace_only("segments", "its router is a network namespace", network::pod_network::segments::run)
@@ -160,7 +161,16 @@ pub const SCENARIOS: &[Scenario] = &[
         needs_cluster: false,
         ..namespace_only("five_members", "five emulated machines are too slow", cluster::five_members::run)
     },
+    Scenario {
+        needs_cluster: false,
+        ..namespace_only("repair", "its BMC is a process of this host", cluster::repair::run)
+    },
     Scenario { needs_cluster: false, ..everywhere("replacing", network::replacing::run) },
+    Scenario { needs_cluster: false, ..namespace_only("bgp", "its router is a network namespace", network::bgp::run) },
+    Scenario {
+        needs_cluster: false,
+        ..namespace_only("bgp_long", "its router is a network namespace", network::bgp::targets::run)
+    },
     Scenario { needs_cluster: false, ..everywhere("network_policy", network::network_policy::run) },
     Scenario { needs_cluster: false, ..everywhere("hostile_tenant", security::hostile_tenant::short) },
     Scenario { needs_cluster: false, ..everywhere("hostile_tenant_long", security::hostile_tenant::long) },
@@ -287,6 +297,7 @@ pub const SCENARIOS: &[Scenario] = &[
 pub const ONLY_BY_NAME: &[&str] = &[
     "all_tasks",
     "autoscaling_long",
+    "bgp_long",
     "ipv6_first",
     "hostile_tenant_long",
     "nvidia_layer",

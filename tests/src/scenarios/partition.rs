@@ -7,12 +7,15 @@ use super::Scenario;
 /// They have time limits of a few seconds, or load the host on purpose.
 const ALONE: &[&str] = &[
     "apply",
+    "bgp",
+    "repair",
     "load_balancer",
     "pair",
     "virtual_ip",
     "hostile_tenant",
     "hostile_tenant_long",
     "autoscaling_long",
+    "bgp_long",
     "ui_long",
 ];
 

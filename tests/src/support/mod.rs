@@ -1,6 +1,7 @@
 //! What checks, scenarios and benchmarks share: local control planes, simulated nodes and hardware, outside servers
 //! and tools.
 
+pub mod bmc;
 pub mod device_lab;
 pub mod dhcp_server;
 pub mod digest;

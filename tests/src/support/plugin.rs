@@ -39,7 +39,11 @@ impl Drop for Plugin {
 
 /// Returns the ID that the first node's init has on this host.
 pub fn init_process(context: &Context) -> Result<String> {
-    let file = context.cluster.folder.join(format!("{}.pid", context.node().name));
+    init_process_of(context, context.node())
+}
+
+pub fn init_process_of(context: &Context, node: &qemu::Node) -> Result<String> {
+    let file = context.cluster.folder.join(format!("{}.pid", node.name));
     let outer = fs::read_to_string(&file).with_context(|| file.display().to_string())?;
     children(outer.trim())?.into_iter().next().context("the node has no init process")
 }

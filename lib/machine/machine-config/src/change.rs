@@ -35,6 +35,8 @@ const EFFECTS: &[(&str, Effect)] = &[
     ("machine.certSANs", Effect::Live),
     // It names the Node, and is part of every identity of the machine.
     ("machine.network.hostname", Effect::Reboot),
+    // It installs no routes.
+    ("machine.network.bgp", Effect::Live),
     ("machine.network", Effect::Network),
     ("machine.kubelet.nodeIP", Effect::Network),
     ("machine.kubelet", Effect::Live),
@@ -74,6 +76,7 @@ const EFFECTS: &[(&str, Effect)] = &[
     ("cluster.telemetry", Effect::Live),
     ("cluster.dashboard", Effect::Live),
     ("cluster.spiffe", Effect::Live),
+    ("cluster.machines", Effect::Live),
     ("cluster.apiServer", Effect::Live),
     ("cluster.controllerManager", Effect::Live),
     ("cluster.scheduler", Effect::Live),

@@ -158,6 +158,8 @@ pub struct Cluster {
     pub dns_enabled: bool,
     /// Runs the built-in signer of pod certificates.
     pub spiffe_enabled: bool,
+    /// Serves Machines and MachinePools.
+    pub machines_enabled: bool,
     pub gateway_enabled: bool,
     /// Gives each host name of Ingresses to the namespace that claims it first.
     pub gateway_host_ownership: bool,
@@ -182,6 +184,8 @@ pub struct Pool {
     pub name: String,
     /// CIDRs, `first-last` ranges or single addresses.
     pub addresses: Vec<String>,
+    /// The communities with which it is announced by BGP; `None` if it is announced at layer 2.
+    pub bgp: Option<Vec<String>>,
 }
 
 impl Cluster {

@@ -6,12 +6,14 @@
 //!
 //! Start reading at [`Config`], then `read.rs` (validation), [`Document`] (patches) and [`changes`].
 
+mod bgp;
 mod change;
 mod cluster_settings;
 mod config;
 mod dashboard;
 mod document;
 mod encryption;
+mod firewall;
 mod generate;
 mod install;
 mod label;
@@ -42,6 +44,7 @@ pub use config::{
 pub use dashboard::{Dashboard, OidcClient};
 pub use document::{Document, parse, split_yaml};
 pub use encryption::{ENCRYPTION_PATH, Encryption, KeyServer};
+pub use firewall::{Firewall, FirewallRule};
 pub use generate::{Cluster as NewCluster, Documents, generate};
 pub use install::{DiskSelector, Install, InvalidSize, SizeRange};
 pub use label::{ClusterIdentity, Label, Purpose};

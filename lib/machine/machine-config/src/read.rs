@@ -196,6 +196,7 @@ fn cluster(map: Map<'_>, needs_keys: bool, machine: Option<&Machine>) -> Option<
     let proxy = cluster_network::proxy(&map);
     let dns_enabled = !cluster_network::switch(&map, "dns", "disabled");
     let spiffe_enabled = !cluster_network::switch(&map, "spiffe", "disabled");
+    let machines_enabled = cluster_network::switch(&map, "machines", "enabled");
     let has_load_balancer = !cluster_network::switch(&map, "loadBalancer", "disabled");
     let [gateway_enabled, gateway_host_ownership] = cluster_network::gateway(&map);
     let schedules = map.optional("allowSchedulingOnControlPlanes").and_then(|f| f.boolean());
@@ -224,6 +225,7 @@ fn cluster(map: Map<'_>, needs_keys: bool, machine: Option<&Machine>) -> Option<
         proxy,
         dns_enabled,
         spiffe_enabled,
+        machines_enabled,
         gateway_enabled,
         gateway_host_ownership,
         schedule_on_control_planes: schedules.unwrap_or(false),
@@ -264,12 +266,13 @@ fn pools(fields: &[Field<'_>]) -> Vec<Pool> {
         let name = map.required("name").and_then(|f| f.parse(values::dns_name));
         let addresses = map.required("addresses").map(|f| f.list()).unwrap_or_default();
         let addresses = addresses.iter().filter_map(|f| f.parse(values::address_range)).collect();
+        let bgp = crate::bgp::of_pool(&map);
         map.finish();
         let Some(name) = name else { continue };
         if pools.iter().any(|pool| pool.name == name) {
             field.reject(format!("pool {name:?} is listed twice"));
         }
-        pools.push(Pool { name, addresses });
+        pools.push(Pool { name, addresses, bgp });
     }
     pools
 }

@@ -2,10 +2,12 @@
 //!
 //! Tests check that the table covers the fields of `read.rs` and that the examples parse.
 
+mod bgp;
 mod cluster_network;
 mod dashboard;
 mod devices;
 mod encryption;
+mod firewall;
 mod install;
 mod network;
 mod schema;
@@ -127,6 +129,8 @@ const SECTIONS: &[(&str, &str, &[Row])] = &[
     ("Disk encryption", encryption::ABOUT, encryption::ROWS),
     ("User volumes", volumes::ABOUT, volumes::ROWS),
     ("The machine's network", network::ABOUT, network::ROWS),
+    ("The firewall", firewall::ABOUT, firewall::ROWS),
+    ("BGP", bgp::ABOUT, bgp::ROWS),
     (
         "The kubelet",
         "`extraArgs` and `extraConfig` accept upstream's kubelet settings, except those that Corten manages. See also\n\
@@ -236,6 +240,13 @@ const CLUSTER: &[Row] = &[
          machine later.",
         "https://k8s.example.com:6443",
     ),
+    row(
+        "cluster.machines.enabled",
+        "boolean",
+        Some("`false`"),
+        "Gives each Node a Machine, for [power control and repair](machines.md).",
+        "true",
+    ),
     row("cluster.ca.crt", "PEM in base64", None, "Certificate authority of the Kubernetes API.", PEM),
     row(
         "cluster.ca.key",
@@ -264,8 +275,7 @@ const CLUSTER: &[Row] = &[
         "cluster.loadBalancerPools",
         "list",
         Some("none: Services of type LoadBalancer wait for an address"),
-        "Address pools on the machines' network for Services of type LoadBalancer. Only control-plane machines look\n\
-         at it.",
+        "Address pools for Services of type LoadBalancer. Only control-plane machines look at it.",
         "[{name: lan, addresses: [192.0.2.240-192.0.2.250]}]",
     ),
     row("cluster.loadBalancerPools[].name", "DNS name", None, "Name that a Service uses to select the pool.", "lan"),
@@ -275,6 +285,20 @@ const CLUSTER: &[Row] = &[
         None,
         "The addresses in the pool.",
         "[192.0.2.240-192.0.2.250, 192.0.2.64/28, 192.0.2.9]",
+    ),
+    row(
+        "cluster.loadBalancerPools[].announce",
+        "`l2` or `bgp`",
+        Some("`l2`"),
+        "`l2` answers ARP and NDP on the machines' network. `bgp` needs machines with [peers](bgp.md).",
+        "bgp",
+    ),
+    row(
+        "cluster.loadBalancerPools[].communities",
+        "list of up to 32: `A:B`, `A:B:C`, `no-export` or `no-advertise`",
+        Some("none"),
+        "The BGP communities of the pool's routes.",
+        "['64512:100', no-export]",
     ),
 ];
 

@@ -16,7 +16,7 @@ use init_api::Target;
 pub use ports::{MACHINE_PORTS, MachinePort};
 use sizing::Scale;
 use table::NODE_ANNOTATIONS;
-pub use table::{GATEWAY_READS, POD_NETWORK_ANNOTATION, SERVICES, WATCH_PROXY};
+pub use table::{GATEWAY_READS, POD_NETWORK_ANNOTATION, PROXY_SYNCED, SERVICES, WATCH_PROXY};
 
 /// A service that PID 1 supervises.
 #[derive(Debug)]
@@ -123,6 +123,7 @@ pub enum Switch {
     Telemetry,
     Dashboard,
     Gateway,
+    Bgp,
     /// On from the moment that the layer `storage`, which has the program, is mounted.
     StorageLayer,
     /// On while the configuration asks for it and the layer that has the program is mounted.
@@ -131,7 +132,7 @@ pub enum Switch {
 
 impl Switch {
     pub fn is_on_by_default(self) -> bool {
-        !matches!(self, Switch::Gateway | Switch::StorageLayer | Switch::VictoriaMetrics)
+        !matches!(self, Switch::Gateway | Switch::Bgp | Switch::StorageLayer | Switch::VictoriaMetrics)
     }
 }
 

@@ -119,6 +119,9 @@ const WATCH_ENDPOINT_SLICES: PolicyRule = watch(&["discovery.k8s.io"], &["endpoi
 const WRITE_EVENTS: PolicyRule =
     PolicyRule { verbs: &["create", "patch"], groups: CORE, resources: &["events"], names: &[] };
 
+/// A file that exists once kube-proxy has written its rules in this boot.
+pub const PROXY_SYNCED: &str = "/run/corten/kube-proxy.synced";
+
 /// Tells the other nodes how to reach a node's pods.
 pub const POD_NETWORK_ANNOTATION: &str = "corten.dev/pod-network";
 /// The groups that may change their own Node, each with the annotation to which NodeRestriction confines it.
@@ -319,6 +322,19 @@ pub const SERVICES: &[Spec] = &[
         args: Args::Computed,
         switch: Some(Switch::Gateway),
         ..Spec::new("gateway")
+    },
+    // It has the identity `system:announcer`.
+    Spec {
+        is_mostly_idle: true,
+        // Late packets of BFD take the node's routes away.
+        cpu_weight: 400,
+        // Router advertisements, for unnumbered peers.
+        privileges: Privileges::Only(&[Capability::NetRaw]),
+        args: Args::Computed,
+        switch: Some(Switch::Bgp),
+        // For the pod ranges. It withdraws load balancer addresses as the shutdown begins.
+        outlives: &["kubelet"],
+        ..Spec::new("bgp-speaker")
     },
     Spec {
         is_mostly_idle: true,

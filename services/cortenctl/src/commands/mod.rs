@@ -2,6 +2,7 @@
 
 pub(crate) mod alerts;
 pub(crate) mod apply_config;
+pub(crate) mod bgp;
 pub(crate) mod boot_report;
 pub(crate) mod bootstrap;
 pub(crate) mod check_ingress;
@@ -15,6 +16,7 @@ pub(crate) mod disks;
 pub(crate) mod dmesg;
 mod drift;
 pub(crate) mod events;
+pub(crate) mod fleet;
 mod gen_addon;
 pub(crate) mod gen_config;
 mod gen_manifest;

@@ -11,7 +11,7 @@ use machine_api::v1::{Data, DmesgRequest, GetConfigRequest, LogsRequest, Mode, V
 use machine_config::{Document, REDACTED};
 use tonic::{Response, Status, Streaming};
 
-use super::{alerts, devices, layers, services, time, version, volumes};
+use super::{alerts, bgp, devices, layers, services, time, version, volumes};
 use super::{boot_report, create_new_secret, disks, events, health, images, links, memory, mounts, netstat, processes};
 use crate::Global;
 use crate::connect::Client;
@@ -90,6 +90,7 @@ async fn collect(bundle: &Bundle, folder: &str, client: &Client) -> anyhow::Resu
     bundle.add(&at("layers.txt"), table(layers::HEADING, layers::rows(c()))).await?;
     bundle.add(&at("memory.txt"), table(memory::HEADING, memory::rows(c()))).await?;
     bundle.add(&at("netstat.txt"), table(netstat::HEADING, netstat::rows(c(), false))).await?;
+    bundle.add(&at("bgp.txt"), table(bgp::HEADING, bgp::rows(c(), false))).await?;
     bundle.add(&at("processes.txt"), table(processes::HEADING, processes::rows(c()))).await?;
     bundle.add(&at("health.txt"), table(health::HEADING, health::rows(c()))).await?;
     bundle.add(&at("alerts.txt"), table(alerts::HEADING, alerts::rows(c()))).await?;

@@ -13,6 +13,7 @@ mod objects;
 pub mod restore;
 pub mod roles;
 mod rules;
+mod service_roles;
 mod storage_roles;
 mod telemetry_roles;
 

@@ -137,11 +137,22 @@ const ROLES: &[Role] = &[
     },
 ];
 
+/// For the passwords of BMCs.
+const MACHINES: Role = Role {
+    users: &["system:metal-controller-manager"],
+    ..role("corten-machines", "system:metal-controller-manager", &[r(&["list", "watch"], CORE, &["secrets"])])
+};
+
 const READER: &str = "extension-apiserver-authentication-reader";
 
 /// Reconciles the Roles, their bindings and the ConfigMap.
 pub async fn reconcile(writer: &Writer<'_>) -> Result<(), ApiError> {
-    for role in ROLES {
+    let optional = writer.state.config.enable_machines.then_some(&MACHINES);
+    if let Some(role) = optional {
+        let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": role.namespace}});
+        writer.ensure("", "namespaces", namespace).await?;
+    }
+    for role in ROLES.iter().chain(optional) {
         writer.reconcile(RBAC, "roles", role.object(), roles::merge_role).await?;
         writer.reconcile(RBAC, "rolebindings", role.binding(), roles::merge_binding).await?;
     }

@@ -3,7 +3,8 @@
 use node_services::{PolicyRule, node_clients};
 use serde_json::{Value, json};
 
-use super::rules::{CONTROLLERS, ROLES, Role, SERVICES};
+use super::rules::{CONTROLLERS, ROLES, Role};
+use super::service_roles::SERVICES;
 use super::{certificate_roles, storage_roles, telemetry_roles};
 use api_resources::strategy::tree::{items, set, str_at};
 

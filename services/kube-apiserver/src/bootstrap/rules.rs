@@ -56,29 +56,29 @@ impl Role {
 }
 
 const ANY: &[&str] = &["*"];
-const CORE: &[&str] = &[""];
+pub const CORE: &[&str] = &[""];
 const APPS: &[&str] = &["apps"];
 const BATCH: &[&str] = &["batch"];
 const POLICY: &[&str] = &["policy"];
-const NET: &[&str] = &["networking.k8s.io"];
-const GATEWAY_API: &[&str] = &["gateway.networking.k8s.io"];
-const SLICES: &[&str] = &["discovery.k8s.io"];
-const LEASES: &[&str] = &["coordination.k8s.io"];
-const STORAGE: &[&str] = &["storage.k8s.io"];
+pub const NET: &[&str] = &["networking.k8s.io"];
+pub const GATEWAY_API: &[&str] = &["gateway.networking.k8s.io"];
+pub const SLICES: &[&str] = &["discovery.k8s.io"];
+pub const LEASES: &[&str] = &["coordination.k8s.io"];
+pub const STORAGE: &[&str] = &["storage.k8s.io"];
 const AUTHN: &[&str] = &["authentication.k8s.io"];
 const AUTHZ: &[&str] = &["authorization.k8s.io"];
 const RBAC: &[&str] = &["rbac.authorization.k8s.io"];
 const CERTS: &[&str] = &["certificates.k8s.io"];
-const RESOURCE: &[&str] = &["resource.k8s.io"];
+pub const RESOURCE: &[&str] = &["resource.k8s.io"];
 const INTERNAL: &[&str] = &["internal.apiserver.k8s.io"];
 const ADMISSION: &[&str] = &["admissionregistration.k8s.io"];
 const SCALING: &[&str] = &["autoscaling"];
 
 const READ: &[&str] = &["get", "list", "watch"];
-const LIST_WATCH: &[&str] = &["list", "watch"];
+pub const LIST_WATCH: &[&str] = &["list", "watch"];
 const WRITE: &[&str] = &["create", "delete", "deletecollection", "patch", "update"];
 const READ_WRITE: &[&str] = &["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
-const CREATE: &[&str] = &["create"];
+pub const CREATE: &[&str] = &["create"];
 const APPROVE: &[&str] = &["approve"];
 const CHANGE: &[&str] = &["patch", "update"];
 
@@ -229,68 +229,6 @@ pub const ROLES: &[Role] = &[
     role("system:aggregate-to-admin", ADMIN).in_role("admin"),
     role("system:aggregate-to-edit", EDIT).in_role("edit"),
     role("system:aggregate-to-view", VIEW).in_role("view"),
-];
-
-/// Least-privilege roles of Corten's own control-plane services. Those of the per-node services are in
-/// [`node_services::SERVICES`].
-pub const SERVICES: &[Role] = &[
-    role(
-        "system:machined",
-        &[
-            r(&["delete", "get", "list", "patch", "watch"], CORE, &["nodes"]),
-            r(&["list"], &["networking.k8s.io"], &["ipaddresses", "servicecidrs"]),
-            r(&["delete", "list"], CORE, &["pods"]),
-            r(&["create"], CORE, &["pods/eviction"]),
-            r(&["create", "get", "patch"], CORE, &["persistentvolumeclaims"]),
-            r(&["get", "list"], CORE, &["persistentvolumes"]),
-            r(&["list"], STORAGE, &["storageclasses"]),
-            r(&["create", "delete", "get", "list", "patch"], &["storage.corten.dev"], &["localvolumes"]),
-            r(&["get"], CORE, &["nodes/log", "pods/log"]),
-            r(&["list"], &[telemetry_api::GROUP], &["alerts"]),
-        ],
-    )
-    .bound_to_users(&["system:machined"]),
-    role(
-        "system:metal-controller-manager",
-        &[
-            r(LIST_WATCH, CORE, &["services"]),
-            r(LIST_WATCH, SLICES, &["endpointslices"]),
-            r(&["patch"], CORE, &["services/status"]),
-            r(&["list", "patch", "watch"], CORE, &["nodes"]),
-            r(&["patch"], CORE, &["nodes/status"]),
-            r(LIST_WATCH, RESOURCE, &["resourceslices"]),
-            r(&["create", "list", "watch"], RESOURCE, &["deviceclasses"]),
-            r(&["create", "list", "watch"], &["node.k8s.io"], &["runtimeclasses"]),
-            r(CREATE, LEASES, &["leases"]),
-            named(&["get", "update"], LEASES, &["leases"], &["metal-controller-manager"]),
-            r(&["create", "patch"], CORE, &["events"]),
-        ],
-    )
-    .bound_to_users(&["system:metal-controller-manager"]),
-    // Its Services and its Lease are in a Role in kube-system.
-    role(
-        "system:gateway",
-        &[
-            r(LIST_WATCH, CORE, &["nodes"]),
-            r(&["create", "list", "watch"], NET, &["ingressclasses"]),
-            r(&["patch"], NET, &["ingresses/status"]),
-            r(CREATE, GATEWAY_API, &["gatewayclasses"]),
-            r(
-                &["patch"],
-                GATEWAY_API,
-                &[
-                    "gatewayclasses/status",
-                    "gateways/status",
-                    "grpcroutes/status",
-                    "httproutes/status",
-                    "tlsroutes/status",
-                ],
-            ),
-            r(&["create", "patch"], CORE, &["events"]),
-        ],
-    )
-    .bound_to_users(&["system:gateway"]),
-    role("system:gateway-reader", node_services::GATEWAY_READS).bound_to_users(&["system:gateway"]),
 ];
 
 const NODE: &[PolicyRule] = &[

@@ -23,7 +23,7 @@ use crate::disks;
 use crate::machine::Machine;
 use crate::machine::events::Kind;
 use crate::status::health;
-use crate::subsystems::{layers, review};
+use crate::subsystems::{firewall, layers, review};
 
 /// Time to wait for a change to take effect before answering anyway.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -53,8 +53,8 @@ pub(super) async fn call(
         State::Maintenance { reason: reason @ ConfigError::Unused, .. } => {
             Err(Status::failed_precondition(reason.to_string()))
         }
-        State::Maintenance { apply, .. } => first(&api.machine, apply, &request).await,
-        State::Joining(unjoined) => correct(&api.machine, unjoined, &request).await,
+        State::Maintenance { apply, .. } => first(&api.machine, apply, peer, &request).await,
+        State::Joining(unjoined) => correct(&api.machine, unjoined, peer, &request).await,
         State::Running(applier) => change(&api.machine, applier, peer, &request).await,
     }
 }
@@ -63,6 +63,7 @@ pub(super) async fn call(
 async fn first(
     machine: &Arc<Machine>,
     apply: &mpsc::Sender<Checked>,
+    peer: Option<Peer>,
     request: &apply::Request<'_>,
 ) -> Result<ApplyConfigResponse, Status> {
     let answer = |message: &str, notes: &[String]| ApplyConfigResponse {
@@ -74,7 +75,7 @@ async fn first(
     }
     let document = Document::read("config", request.text.unwrap_or_default());
     let checked = document.and_then(|document| apply::patched(document, request.patches)).map_err(status)?;
-    let mut notes = review::run(machine, &Proposal::new(None, checked.clone()), request.force).await?;
+    let mut notes = check(machine, &Proposal::new(None, checked.clone()), peer.as_ref(), request.force).await?;
     if request.dry_run {
         let args = &checked.config.machine.settings.kernel.args;
         notes.extend((!args.list.is_empty()).then(|| "machine.kernel.args needs a reboot afterwards".to_owned()));
@@ -102,11 +103,12 @@ async fn first(
 async fn correct(
     machine: &Arc<Machine>,
     unjoined: &Unjoined,
+    peer: Option<Peer>,
     request: &apply::Request<'_>,
 ) -> Result<ApplyConfigResponse, Status> {
     let _changing = CHANGING.lock().await;
     let proposal = unjoined.propose(&machine.paths, request).map_err(status)?;
-    let mut notes = review::run(machine, &proposal, request.force).await?;
+    let mut notes = check(machine, &proposal, peer.as_ref(), request.force).await?;
     notes.extend(fallback_note(&proposal, request));
     let message = if request.dry_run {
         "dry run: the configuration would be stored and applied without a reboot"
@@ -132,8 +134,9 @@ async fn change(
 ) -> Result<ApplyConfigResponse, Status> {
     let changing = CHANGING.lock().await;
     let proposal = applier.propose(request).map_err(status)?;
+    firewall::trial::require_trial(&proposal)?;
     let config = &proposal.new.config;
-    let mut notes = review::run(machine, &proposal, request.force).await?;
+    let mut notes = check(machine, &proposal, peer.as_ref(), request.force).await?;
     notes.extend(fallback_note(&proposal, request));
     let mut response = ApplyConfigResponse {
         message: message(&proposal, request),
@@ -162,6 +165,19 @@ async fn change(
     }
     response.message = with_notes(&response.message, &notes);
     Ok(response)
+}
+
+/// Runs the subsystems' checks, and the one that depends on the caller.
+async fn check(
+    machine: &Arc<Machine>,
+    proposal: &Proposal,
+    peer: Option<&Peer>,
+    force: bool,
+) -> Result<Vec<String>, Status> {
+    if let Some(peer) = peer.filter(|_| !force) {
+        firewall::trial::require_way_in(proposal, peer.address.ip())?;
+    }
+    review::run(machine, proposal, force).await
 }
 
 fn claims(proposal: &Proposal) -> Vec<String> {
@@ -289,9 +305,15 @@ pub(super) async fn end_trial(
         }));
         return Ok(());
     }
-    if !applier.is_settled() || peer.is_some_and(|peer| peer.since < applier.running().since) {
+    let opened = peer.map_or_else(std::time::Instant::now, |peer| peer.since);
+    let has_passed_firewall = firewall::trial::has_passed(machine, &applier.current().config, opened);
+    if !applier.is_settled() || opened < applier.running().since || !has_passed_firewall {
         // A connection from before the change says nothing about the machine after it.
         settled(applier).await?;
+        if !has_passed_firewall {
+            applier.publisher().applied(SETTLE_TIMEOUT).await;
+            firewall::problem(machine).map_or(Ok(()), |problem| Err(Status::failed_precondition(problem)))?;
+        }
         return Err(Status::aborted("the configuration has only just taken effect: confirm it again"));
     }
     applier.confirm(request.revision).map_err(status)?;

@@ -2,6 +2,7 @@
 
 mod access;
 mod apply_config;
+mod bgp;
 mod boot_report;
 mod client_certificates;
 mod config_status;
@@ -9,6 +10,7 @@ mod connection;
 mod devices;
 mod disks;
 mod events;
+mod fleet;
 mod health;
 mod images;
 pub(crate) mod join;
@@ -486,6 +488,15 @@ impl MachineService for Api {
     async fn devices(&self, _: Request<DevicesRequest>) -> Result<Response<DevicesResponse>, Status> {
         let config = self.member().ok().map(|running| running.config.clone());
         devices::call(&self.machine, config.as_ref().map(|config| &config.machine.devices)).await.map(Response::new)
+    }
+
+    async fn bgp(&self, request: Request<BgpRequest>) -> Result<Response<BgpResponse>, Status> {
+        let config = self.member()?.config.clone();
+        bgp::call(&self.machine, &config, request.get_ref().routes).await.map(Response::new)
+    }
+
+    async fn fleet(&self, _: Request<FleetRequest>) -> Result<Response<FleetResponse>, Status> {
+        fleet::call(&self.machine, &*self.member()?).await.map(Response::new)
     }
 
     async fn boot_report(&self, _: Request<BootReportRequest>) -> Result<Response<BootReportResponse>, Status> {

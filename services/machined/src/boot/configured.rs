@@ -21,7 +21,9 @@ use crate::images;
 use crate::machine::{Machine, Phase};
 use crate::status::{health, metrics};
 use crate::subsystems::network::Desired;
-use crate::subsystems::{Stage, Supervisor, api_proxy, kernel, layers, membership, services, sriov, time, volumes};
+use crate::subsystems::{
+    Stage, Supervisor, api_proxy, firewall, kernel, layers, membership, services, sriov, time, volumes,
+};
 
 /// Time at shutdown for calls to be answered, such as the one that restarts machined.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -62,6 +64,7 @@ async fn boot(machine: &Arc<Machine>, supervisor: &mut Supervisor, checked: Chec
     if trial.is_some() {
         machine.console_warn("machined restarted during a trial: reverting the configuration");
     }
+    publisher.started(firewall::NAME).await;
     let mut network = bring_up(machine, Desired::from_config(&config), id).await;
     supervisor.inputs.network_status = Some(network.status());
     supervisor.reach(Stage::Links)?;

@@ -28,7 +28,7 @@ pub(crate) const KUBECONFIG: &str = "/etc/kubernetes/kube-proxy.conf";
 /// Time to collect the answers to a broadcast.
 pub(crate) const BROADCAST_WINDOW: Duration = Duration::from_millis(300);
 
-const PORT: u16 = 7446;
+pub(crate) const PORT: u16 = 7446;
 const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 pub(crate) const REMEMBERED: &str = "/var/lib/corten/control-planes";
 /// Limits every list of addresses. Nobody runs more control-plane machines.

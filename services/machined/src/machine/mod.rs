@@ -1,5 +1,6 @@
 //! State shared by all of machined: file paths, the init client, the boot stages and the events.
 
+pub(crate) mod callers;
 pub(crate) mod events;
 pub(crate) mod init;
 pub(crate) mod reports;
@@ -36,6 +37,7 @@ pub(crate) struct Machine {
     pub(crate) revocation_sync: watch::Sender<RevocationSync>,
     pub(crate) network: watch::Sender<NetworkSummary>,
     pub(crate) membership: Membership,
+    pub(crate) callers: callers::Callers,
     pub(crate) images: Images,
     /// The state of the NTP client.
     pub(crate) time: watch::Sender<TimeResponse>,
@@ -130,6 +132,8 @@ pub(crate) struct Membership {
     pub(crate) discovery_clients: watch::Sender<Vec<IpAddr>>,
     /// Wakes the task that reconciles the membership.
     pub(crate) wake: Notify,
+    /// Tells the firewall that the record of the members has changed.
+    pub(crate) recorded: Notify,
     /// Changes with the endpoints of the Service `kubernetes`.
     pub(crate) api_servers: watch::Sender<()>,
 }
@@ -184,6 +188,7 @@ impl Machine {
             revocation_sync,
             network,
             membership,
+            callers: callers::Callers::default(),
             images: Images::default(),
             time,
             clock_jump,

@@ -13,6 +13,8 @@ pub(crate) struct Reports {
     pub(crate) subsystems: watch::Sender<BTreeMap<&'static str, SubsystemStatus>>,
     /// `None` if the machine has no part in a virtual IP.
     pub(crate) virtual_ip: watch::Sender<Option<(Ipv4Addr, Holder)>>,
+    /// `None` if the machine has no firewall, or has failed to load it.
+    pub(crate) firewall: watch::Sender<Option<FirewallStatus>>,
     /// Keyed by the description of the destination.
     pub(crate) snapshots: watch::Sender<BTreeMap<String, Backup>>,
     /// Keyed by the layer's name.
@@ -26,6 +28,13 @@ pub(crate) struct SubsystemStatus {
     pub(crate) observed_generation: Option<u64>,
     /// One line for each setting that is not in effect, with the reason.
     pub(crate) problems: Vec<String>,
+}
+
+#[derive(Debug)]
+pub(crate) struct FirewallStatus {
+    pub(crate) in_force: machine_config::Firewall,
+    pub(crate) since: std::time::Instant,
+    pub(crate) knows_nodes: bool,
 }
 
 /// The holder of the virtual IP, as far as this machine knows.

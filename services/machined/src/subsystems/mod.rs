@@ -6,6 +6,8 @@
 //! The shape is that of Talos's controllers, without their database of resources.
 
 pub(crate) mod api_proxy;
+mod bgp;
+pub(crate) mod firewall;
 pub(crate) mod kernel;
 pub(crate) mod layers;
 pub(crate) mod membership;

@@ -96,6 +96,7 @@ mod tests {
         for (name, latest) in [
             ("watchdog", Stage::Clock),
             ("fallback", Stage::Clock),
+            ("firewall", Stage::Volumes),
             ("user volumes", Stage::Drivers),
             ("SR-IOV", Stage::Volumes),
             ("kernel arguments", Stage::Volumes),

@@ -8,8 +8,8 @@ use super::review::{
 };
 use super::task::{Stage, Task, finite, graceful, lasting};
 use super::{
-    api_proxy, kernel, layers, membership, network, runtime_gc, services, snapshots, sriov, time, virtual_ip, volumes,
-    watch_proxy, watchdog,
+    api_proxy, bgp, firewall, kernel, layers, membership, network, runtime_gc, services, snapshots, sriov, time,
+    virtual_ip, volumes, watch_proxy, watchdog,
 };
 use crate::config::apply::fallback;
 use crate::config::kernel_args;
@@ -59,6 +59,11 @@ pub(super) static SUBSYSTEMS: &[Subsystem] = &[
         ],
     },
     Subsystem {
+        name: firewall::NAME,
+        checks: &[],
+        tasks: &[lasting("firewall", Stage::Clock, |it| run(firewall::run(it.machine(), it.subscribe())))],
+    },
+    Subsystem {
         name: "membership",
         checks: &[
             forcible(|machine, new| Box::pin(cluster::check(machine, new))),
@@ -106,6 +111,7 @@ pub(super) static SUBSYSTEMS: &[Subsystem] = &[
             lasting("node condition", Stage::Credentials, |it| {
                 run(services::condition::run(it.machine(), it.running()?))
             }),
+            lasting("MAC addresses", Stage::Target, |it| run(services::macs::run(it.machine(), it.running()?))),
             // It also reconfigures the network, since certificates and arguments name the machine's addresses.
             lasting("converge", Stage::Credentials, |it| {
                 run(services::run(it.machine(), it.network.take()?, it.publisher.watch(), it.running.clone()?))
@@ -129,6 +135,11 @@ pub(super) static SUBSYSTEMS: &[Subsystem] = &[
         tasks: &[graceful("virtual IP", Stage::Config, |it| {
             run(virtual_ip::run(it.machine(), it.subscribe(), it.shutdown.clone()))
         })],
+    },
+    Subsystem {
+        name: "bgp",
+        checks: &[],
+        tasks: &[lasting("BGP guard", Stage::Links, |it| run(bgp::run(it.subscribe())))],
     },
     Subsystem {
         name: "time",

@@ -23,6 +23,7 @@ use std::time::{Duration, Instant};
 use client::{Change, Changes, Client, Informer, InformerParams, Resource, resource};
 use daemon::backoff::Backoff;
 use daemon::{Outcome, Shutdown};
+use load_balancer_class::{is_excluded, is_local, node_addresses};
 use netlink::LinkMonitor;
 use tokio::sync::watch;
 use tracing::warn;
@@ -141,7 +142,7 @@ impl Announcer<'_> {
             let params = InformerParams { trim: Some(servable::trim_node), ..InformerParams::default() };
             self.nodes = Some(Subscription::start(self.client, resource::NODES, params));
         }
-        if !announced().any(|service| crate::pools::is_local(service)) {
+        if !announced().any(|service| is_local(service)) {
             self.slices = None;
         } else if self.slices.is_none() {
             let params =
@@ -158,12 +159,12 @@ impl Announcer<'_> {
         let slices = self.slices.as_ref().map(|subscription| &subscription.informer);
         let near = |namespace: &str| slices.map(|slices| slices.iter_namespace(namespace)).into_iter().flatten();
         let mut servable = match node {
-            Some(node) if !servable::is_excluded(&node) => servable::addresses(&self.services.list(), self.node, near),
+            Some(node) if !is_excluded(&node) => servable::addresses(&self.services.list(), self.node, near),
             _ => BTreeSet::new(),
         };
         // Never announce a Node's own address: that would divert all its traffic.
         for node in self.nodes.iter().flat_map(|subscription| subscription.informer.iter()) {
-            for address in servable::node_addresses(&node) {
+            for address in node_addresses(&node) {
                 servable.remove(&address);
             }
         }

@@ -8,17 +8,16 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use apimachinery::{meta, tree};
+use load_balancer_class::{Announcement, EXCLUDED, SERVICE_LABEL, announcements, is_local, served_on};
 use serde_json::Value;
 
-use crate::pools;
-
-const SERVICE_LABEL: &str = "kubernetes.io/service-name";
-/// Upstream's label for Nodes that load balancers must not use.
-const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
-
-/// Returns whether a Service has addresses from our pools.
+/// Returns whether a Service has addresses from our pools at layer 2.
 pub fn is_announced(service: &Value) -> bool {
-    pools::is_managed(service) && pools::is_assigned(service)
+    at_layer_2(service).next().is_some()
+}
+
+fn at_layer_2(service: &Value) -> impl Iterator<Item = IpAddr> {
+    announcements(service).filter_map(|(address, way)| (way == Announcement::Layer2).then_some(address))
 }
 
 /// Returns the addresses that `node` can serve. `slices` lists the EndpointSlices of a namespace.
@@ -28,12 +27,12 @@ pub fn addresses<S: Iterator<Item = Arc<Value>>>(
     slices: impl Fn(&str) -> S,
 ) -> BTreeSet<IpAddr> {
     let is_here = |service: &Value, address: IpAddr| {
-        !pools::is_local(service) || has_endpoint(service, address, node, slices(meta::namespace(service)))
+        !is_local(service) || has_endpoint(service, address, node, slices(meta::namespace(service)))
     };
     let mut found = BTreeSet::new();
     let mut unservable = BTreeSet::new();
-    for service in services.iter().filter(|service| is_announced(service)) {
-        for address in pools::addresses(service) {
+    for service in services {
+        for address in at_layer_2(service) {
             let set = if is_here(service, address) { &mut found } else { &mut unservable };
             set.insert(address);
         }
@@ -42,18 +41,10 @@ pub fn addresses<S: Iterator<Item = Arc<Value>>>(
 }
 
 fn has_endpoint(service: &Value, address: IpAddr, node: &str, mut slices: impl Iterator<Item = Arc<Value>>) -> bool {
-    let family = if address.is_ipv4() { "IPv4" } else { "IPv6" };
     slices.any(|slice| {
-        let ready = |endpoint: &Value| endpoint["conditions"]["ready"].as_bool().unwrap_or(true);
-        let mut endpoints = tree::items(&slice, &["endpoints"]).iter();
         slice["metadata"]["labels"][SERVICE_LABEL] == service["metadata"]["name"]
-            && slice["addressType"] == family
-            && endpoints.any(|endpoint| endpoint["nodeName"] == node && ready(endpoint))
+            && served_on(&slice, node).is_some_and(|(_, is_ipv4)| is_ipv4 == address.is_ipv4())
     })
-}
-
-pub fn is_excluded(node: &Value) -> bool {
-    node["metadata"]["labels"].get(EXCLUDED).is_some()
 }
 
 /// Returns whether the Ready condition is present and True.
@@ -69,13 +60,7 @@ pub fn trim_slice(slice: &mut Value) {
     }
 }
 
-/// Lists a Node's InternalIPs. An ExternalIP need not be on any of its interfaces.
-pub fn node_addresses(node: &Value) -> impl Iterator<Item = IpAddr> {
-    let internal = tree::items(node, &["status", "addresses"]).iter().filter(|entry| entry["type"] == "InternalIP");
-    internal.filter_map(|entry| entry["address"].as_str()?.parse().ok())
-}
-
-/// Reduces a Node to what the functions above read, since every machine keeps all Nodes.
+/// Reduces a Node to what the announcer reads, since every machine keeps all Nodes.
 pub fn trim_node(node: &mut Value) {
     let ready = serde_json::json!({"type": "Ready", "status": if is_ready(node) { "True" } else { "False" }});
     node["status"] = serde_json::json!({"conditions": [ready], "addresses": node["status"]["addresses"]});
@@ -89,6 +74,7 @@ pub fn trim_node(node: &mut Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use load_balancer_class::{ASSIGNED_CONDITION, BGP_CONDITION, is_excluded};
     use serde_json::json;
 
     #[test]
@@ -112,8 +98,8 @@ mod tests {
             slice("near", json!([{"addresses": ["fd00::1"], "nodeName": "e"}])),
         ];
         let service = |name: &str, policy: &str, ip: &str, marked: bool| {
-            let conditions =
-                json!([{"type": pools::ASSIGNED_CONDITION, "status": if marked { "True" } else { "False" }}]);
+            let conditions = json!([{"type": ASSIGNED_CONDITION, "status": if marked { "True" } else { "False" }},
+                {"type": BGP_CONDITION, "status": "True", "message": "192.0.2.4"}]);
             Arc::new(json!({"metadata": {"name": name, "namespace": "n"},
                 "spec": {"type": "LoadBalancer", "externalTrafficPolicy": policy},
                 "status": {"conditions": conditions, "loadBalancer": {"ingress": [{"ip": ip}]}}}))
@@ -123,6 +109,7 @@ mod tests {
             service("sharing", "Cluster", "192.0.2.1", true),
             service("far", "Cluster", "192.0.2.2", true),
             service("foreign", "Cluster", "192.0.2.3", false),
+            service("routed", "Cluster", "192.0.2.4", true),
         ];
         let on = |node: &str| {
             let found = addresses(&services, node, |_| slices.clone().into_iter());

@@ -42,12 +42,13 @@ pub(super) fn plan(node: &Value) -> Vec<(Option<&'static str>, Value)> {
     patches
 }
 
-/// Derives the provider ID from the firmware's system UUID, or else from the machine ID.
+/// Derives the provider ID from the firmware's system UUID, or else from the machine ID. Whole series of
+/// servers share a UUID, so the name is what makes it unique.
 fn provider_id(node: &Value) -> Option<String> {
     let info = &node["status"]["nodeInfo"];
     let number =
         ["systemUUID", "machineID"].into_iter().filter_map(|field| info[field].as_str()).find(|id| !id.is_empty());
-    number.map(|number| format!("metal://{}", number.to_lowercase()))
+    number.map(|number| format!("metal://{}/{}", number.to_lowercase(), meta::name(node)))
 }
 
 #[cfg(test)]
@@ -59,7 +60,7 @@ mod tests {
         let node = json!({"metadata": {"name": "n1", "uid": "u", "resourceVersion": "7"}, "spec": {},
             "status": {"nodeInfo": {"systemUUID": "AB-1", "machineID": "cd"}}});
         let metadata = json!({"uid": "u", "resourceVersion": "7"});
-        assert_eq!(plan(&node), [(None, json!({"metadata": metadata, "spec": {"providerID": "metal://ab-1"}}))]);
+        assert_eq!(plan(&node), [(None, json!({"metadata": metadata, "spec": {"providerID": "metal://ab-1/n1"}}))]);
         let mut known = node.clone();
         known["spec"]["providerID"] = "aws:///x".into();
         assert!(plan(&known).is_empty(), "never changed");

@@ -6,7 +6,7 @@ use client::{Change, Client, Informer, InformerParams, Patch, resource};
 use serde_json::json;
 use tracing::{info, warn};
 
-const LABEL: &str = "node-role.kubernetes.io/control-plane";
+pub const LABEL: &str = "node-role.kubernetes.io/control-plane";
 
 /// Keeps the label on the named Node, even if the Node is registered again.
 pub async fn run(client: &Client, name: &str) {

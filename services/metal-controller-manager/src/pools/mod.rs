@@ -1,7 +1,7 @@
 //! Allocates addresses to LoadBalancer Services: runs [`plan`] on every change and writes `status.loadBalancer`.
 //!
-//! Announcers recognize these addresses by the Service condition `corten.dev/Assigned`, so only the control plane needs
-//! the pool configuration.
+//! Announcers recognize these addresses by the Service conditions of [`load_balancer_class`], so only the control
+//! plane needs the pool configuration.
 
 mod annotations;
 mod plan;
@@ -11,17 +11,17 @@ mod sharing;
 mod tests;
 
 use std::collections::HashSet;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use apimachinery::meta;
 use client::{Client, EventRecorder, Informer, Patch, resource};
 use daemon::backoff::Backoff;
+use load_balancer_class::{ASSIGNED_CONDITION, BGP_CONDITION, addresses, bgp_message, is_assigned};
 use serde_json::{Value, json};
 use tracing::{info, warn};
 
-pub use plan::{ASSIGNED_CONDITION, addresses, is_assigned, is_managed};
 pub use range::Pool;
-pub use sharing::is_local;
 
 use self::plan::Action;
 
@@ -41,9 +41,9 @@ pub async fn run(client: &Client, pools: Option<&[Pool]>, services: &Informer) {
         let all = services.list();
         for (service, action) in pools.map_or_else(|| plan::release_all(&all), |pools| plan::plan(&all, pools)) {
             let written = match &action {
-                Action::Assign(ips) => assign(client, &events, &service, ips).await,
+                Action::Assign(ips) => assign(client, &events, &service, ips, pools.unwrap_or_default()).await,
                 // Leave addresses that another controller assigned.
-                Action::Release | Action::Reject(_) if is_assigned(&service) => write(client, &service, None).await,
+                Action::Release | Action::Reject(_) if is_assigned(&service) => write(client, &service, &[], "").await,
                 _ => Ok(()),
             };
             failed |= written.is_err();
@@ -82,29 +82,38 @@ async fn assign(
     client: &Client,
     events: &EventRecorder,
     service: &Value,
-    ips: &[std::net::IpAddr],
+    ips: &[IpAddr],
+    pools: &[Pool],
 ) -> Result<(), client::Error> {
-    let ingress: Vec<Value> = ips.iter().map(|ip| json!({"ip": ip.to_string(), "ipMode": "VIP"})).collect();
-    write(client, service, Some(ingress)).await?;
+    write(client, service, ips, &plan::routed(ips, pools)).await?;
     info!(service = %meta::key(service), ?ips, "assigned load balancer addresses");
     events.event(service, "Normal", "EnsuredLoadBalancer", "Ensured load balancer").await;
     Ok(())
 }
 
-/// Sets or clears the ingress addresses and the Assigned condition. Fails if the write must be retried.
-async fn write(client: &Client, service: &Value, ingress: Option<Vec<Value>>) -> Result<(), client::Error> {
-    let (balancer, condition) = match ingress {
-        Some(ingress) => {
-            let now = jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
-            let condition = json!({"type": ASSIGNED_CONDITION, "status": "True", "reason": "FromPool", "lastTransitionTime": now,
-                "message": "machines of this cluster announce the addresses"});
-            (json!({"ingress": ingress}), condition)
-        }
-        None => (Value::Null, json!({"type": ASSIGNED_CONDITION, "$patch": "delete"})),
+/// Sets or clears the ingress addresses and the conditions. Fails if the write must be retried.
+async fn write(client: &Client, service: &Value, ips: &[IpAddr], routed: &str) -> Result<(), client::Error> {
+    let now = jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
+    let condition = |kind: &str, message: &str| match message {
+        "" => json!({"type": kind, "$patch": "delete"}),
+        _ => json!({"type": kind, "status": "True", "reason": "FromPool", "lastTransitionTime": now,
+            "message": message}),
     };
+    let ingress: Vec<Value> = ips.iter().map(|ip| json!({"ip": ip.to_string(), "ipMode": "VIP"})).collect();
+    let balancer = (!ips.is_empty()).then(|| json!({"ingress": ingress}));
+    let mut conditions = Vec::new();
+    if ips.is_empty() {
+        conditions.push(condition(ASSIGNED_CONDITION, ""));
+    } else if !is_assigned(service) || addresses(service) != ips {
+        // Its time decides who keeps a shared address, so it stays if only the announcement changes.
+        conditions.push(condition(ASSIGNED_CONDITION, "machines of this cluster announce the addresses"));
+    }
+    if !routed.is_empty() || !bgp_message(service).is_empty() {
+        conditions.push(condition(BGP_CONDITION, routed));
+    }
     // The UID precondition guards against a recreated Service.
     let patch = json!({"metadata": {"uid": meta::uid(service)},
-        "status": {"loadBalancer": balancer, "conditions": [condition]}});
+        "status": {"loadBalancer": balancer, "conditions": conditions}});
     let patch = Patch::Strategic(patch);
     let namespace = Some(meta::namespace(service));
     let name = meta::name(service);

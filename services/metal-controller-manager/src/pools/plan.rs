@@ -5,21 +5,17 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use apimachinery::{meta, tree};
+use load_balancer_class::{addresses, assigned_since, bgp_message, describe_bgp, is_assigned, is_managed};
 use serde_json::Value;
 
 use super::Pool;
 use super::annotations::{self, ADDRESSES, AnnotationKind, POOL};
 use super::sharing::{Allocations, SharingPolicy};
 
-/// Our `spec.loadBalancerClass`. Services without a class are also served.
-pub const CLASS: &str = "corten.dev/l2";
 /// The maximum number of annotations that one Event names.
 const MAX_REPORTED_ANNOTATIONS: usize = 8;
 /// The maximum number of addresses that one Service can request. All its ports are recorded for each.
 const MAX_REQUESTED_ADDRESSES: usize = 64;
-
-/// The condition type that marks a Service's addresses as allocated from a pool.
-pub const ASSIGNED_CONDITION: &str = "corten.dev/Assigned";
 
 /// The status change for one Service.
 #[derive(Debug, PartialEq, Eq)]
@@ -33,27 +29,11 @@ pub enum Action {
     Warn(String),
 }
 
-/// Returns whether a Service is a load balancer of our class or of none.
-pub fn is_managed(service: &Value) -> bool {
-    let class = service["spec"]["loadBalancerClass"].as_str();
-    service["spec"]["type"] == "LoadBalancer" && class.is_none_or(|class| class == CLASS)
-}
-
-/// Returns whether this controller assigned a Service's addresses.
-pub fn is_assigned(service: &Value) -> bool {
-    assigned_since(service).is_some()
-}
-
-fn assigned_since(service: &Value) -> Option<&str> {
-    let mut conditions = tree::items(service, &["status", "conditions"]).iter();
-    let found = conditions.find(|condition| condition["type"] == ASSIGNED_CONDITION && condition["status"] == "True");
-    found.map(|condition| tree::str_at(condition, &["lastTransitionTime"]))
-}
-
-/// Returns the IP addresses in `status.loadBalancer.ingress`.
-pub fn addresses(service: &Value) -> Vec<IpAddr> {
-    let ingress = tree::items(service, &["status", "loadBalancer", "ingress"]).iter();
-    ingress.filter_map(|point| point["ip"].as_str()?.parse().ok()).collect()
+/// Describes those addresses that are announced by BGP. If pools overlap, the first decides, so that all Services that
+/// share an address agree.
+pub fn routed(ips: &[IpAddr], pools: &[Pool]) -> String {
+    let with_communities = |ip: &IpAddr| Some((*ip, pools.iter().find(|pool| pool.contains(*ip))?.bgp.as_deref()?));
+    describe_bgp(ips.iter().filter_map(with_communities).collect())
 }
 
 /// The address requirements of a Service.
@@ -100,7 +80,9 @@ pub fn plan(services: &[Arc<Value>], pools: &[Pool]) -> Vec<(Arc<Value>, Action)
     active.sort_by_key(|(_, request, ..)| request.as_ref().is_ok_and(|request| request.requested.is_empty()));
     for (service, request, current, kept) in active {
         let action = match request.and_then(|request| request.complete(&kept, &taken)) {
-            Ok(ips) if ips == current && is_assigned(service) => continue,
+            Ok(ips) if ips == current && is_assigned(service) && bgp_message(service) == routed(&ips, pools) => {
+                continue;
+            }
             Ok(ips) => {
                 taken.add(&ips, SharingPolicy::of(service));
                 Action::Assign(ips)

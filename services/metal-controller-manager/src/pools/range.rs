@@ -1,4 +1,5 @@
-//! Parses pools of the form `name=192.0.2.0/28,192.0.2.64-192.0.2.70,2001:db8::7`.
+//! Parses pools of the form `name=192.0.2.0/28,192.0.2.64-192.0.2.70,2001:db8::7`. One for BGP ends in `;bgp=` and
+//! its communities.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
@@ -13,6 +14,8 @@ pub struct Pool {
     ranges: Vec<(IpAddr, IpAddr)>,
     /// An address that is never given out, even if a range has it.
     pub excluded: Option<IpAddr>,
+    /// The communities with which it is announced by BGP; `None` if it is announced at layer 2.
+    pub bgp: Option<Vec<String>>,
 }
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -59,6 +62,7 @@ impl FromStr for Pool {
     type Err = PoolError;
 
     fn from_str(text: &str) -> Result<Self, PoolError> {
+        let (text, bgp) = text.split_once(";bgp=").map_or((text, None), |(text, bgp)| (text, Some(bgp)));
         let (name, ranges) = text.split_once('=').ok_or(PoolError::Syntax)?;
         if name.is_empty() || ranges.is_empty() {
             return Err(PoolError::Syntax);
@@ -67,6 +71,7 @@ impl FromStr for Pool {
         Ok(Pool {
             name: name.to_owned(),
             excluded: None,
+            bgp: bgp.map(|communities| communities.split_terminator(',').map(str::to_owned).collect()),
             ranges: ranges.split(',').map(parse).collect::<Result<_, _>>()?,
         })
     }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use apimachinery::{meta, tree};
+use load_balancer_class::is_local;
 use serde_json::Value;
 
 use super::annotations::{self, AnnotationKind, KUBE_VIP_ADDRESSES};
@@ -19,11 +20,6 @@ pub enum Conflict {
     Policy,
     #[error("cannot be shared: another Service has its {0} port {1}")]
     Port(String, u64),
-}
-
-/// Returns whether a Service preserves client addresses, so that only nodes with its endpoints can serve it.
-pub fn is_local(service: &Value) -> bool {
-    service["spec"]["externalTrafficPolicy"] == "Local"
 }
 
 /// The conditions under which a Service shares its addresses.

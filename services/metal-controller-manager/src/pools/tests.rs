@@ -2,11 +2,13 @@
 
 use std::sync::Arc;
 
+use load_balancer_class::Announcement::{Bgp, Layer2};
+use load_balancer_class::{ASSIGNED_CONDITION, BGP_CONDITION, addresses, announcements};
 use serde_json::{Value, json};
 
 use super::Pool;
 use super::annotations::{ADDRESSES, POOL};
-use super::plan::{ASSIGNED_CONDITION, Action, plan};
+use super::plan::{Action, plan, routed};
 use super::range::PoolError;
 
 fn pools(text: &[&str]) -> Vec<Pool> {
@@ -55,6 +57,22 @@ fn the_oldest_service_gets_the_first_free_address() {
     assert_eq!(decide(&[plain("1", &[]), plain("2", &["192.0.2.1"])], &pool), ["1 192.0.2.2"]);
     let full = [plain("1", &["192.0.2.1"]), plain("2", &["192.0.2.2"]), plain("3", &[])];
     assert_eq!(decide(&full, &pool), ["3: the address pools have no free IPv4 address"]);
+}
+
+#[test]
+fn each_address_is_announced_as_its_pool_says() {
+    let from = ["a=192.0.2.1", "b=192.0.2.0/24;bgp=1:2,no-export", "c=2001:db8::1;bgp="];
+    let ips = ["2001:db8::1", "192.0.2.1", "192.0.2.2", "192.0.2.3"];
+    let rewritten = [format!("1 {}", ips.join(" "))];
+    let mut all = [service("1", &both(), &json!({ADDRESSES: ips.join(",")}), &ips)];
+    assert_eq!(decide(&all, &from), rewritten);
+    let message = routed(&addresses(&all[0]), &pools(&from));
+    let conditions = Arc::make_mut(&mut all[0])["status"]["conditions"].as_array_mut().unwrap();
+    conditions.push(json!({"type": BGP_CONDITION, "status": "True", "message": message}));
+    assert!(decide(&all, &from).is_empty());
+    let ways: Vec<_> = announcements(&all[0]).map(|(_, way)| way).collect();
+    assert_eq!(ways, [Bgp(""), Layer2, Bgp("1:2 no-export"), Bgp("1:2 no-export")]);
+    assert_eq!(decide(&all, &["a=192.0.2.0/24,2001:db8::1"]), rewritten);
 }
 
 #[test]

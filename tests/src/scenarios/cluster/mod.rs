@@ -7,6 +7,7 @@ pub mod joining;
 pub mod members;
 pub mod one_command;
 pub mod pair;
+pub mod repair;
 pub mod restore;
 pub mod snapshots;
 pub mod unjoined;

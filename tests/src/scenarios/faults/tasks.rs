@@ -70,7 +70,8 @@ fn on_node(context: &Context, trial: impl FnOnce(&Context, &[Service<'_>]) -> Re
         // Or each of their tasks would take as long as a Lease.
         let alone = json!({"extraArgs": {"leader-elect": "false"}});
         let cluster = json!({"gateway": {"enabled": true}, "controllerManager": alone, "scheduler": alone});
-        context.patch_configs(&json!({"cluster": cluster}))?;
+        let bgp = json!({"asn": 64512, "peers": [{"address": namespace::gateway(context.node()), "asn": 64500}]});
+        context.patch_configs(&json!({"machine": {"network": {"bgp": bgp}}, "cluster": cluster}))?;
         up::boot(&context.cluster, &context.artifacts, Instant::now())?;
         let init = plugin::init_process(context)?;
         let names = SERVICES.iter().rev().filter(|spec| spec.is_applet).map(|spec| spec.name);

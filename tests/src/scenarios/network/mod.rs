@@ -1,8 +1,10 @@
 //! Links, the pod network, Services, DNS and NetworkPolicies.
 
 pub mod access;
+pub mod bgp;
 pub mod dns;
 pub mod families;
+pub mod firewall;
 pub mod full_conntrack;
 pub mod links;
 pub mod load_balancer;

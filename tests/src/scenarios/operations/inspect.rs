@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use crate::context::{Context, TIMEOUT};
 use crate::scenarios::boot::upgrade::api_servers;
 
-const TABLES: [&str; 18] = [
+const TABLES: [&str; 19] = [
     "version",
     "services",
     "services list",
@@ -28,6 +28,7 @@ const TABLES: [&str; 18] = [
     "get layers",
     "memory",
     "netstat",
+    "bgp",
     "images",
     "events",
     "store alarm",
@@ -39,6 +40,7 @@ pub fn run(context: &Context) -> Result<()> {
     formats(context)?;
     // Not among the tables, since an alert may begin between two calls.
     rows(context, "alerts")?;
+    refuses(context, "machines", "cluster.machines.enabled")?;
     resources(context)?;
     images(context)?;
     events(context)?;

@@ -17,6 +17,8 @@ pub struct Network {
     pub extra_hosts: Vec<HostEntry>,
     /// If empty, every network card has [`Settings::automatic`].
     pub interfaces: Vec<Interface>,
+    pub firewall: Option<crate::firewall::Firewall>,
+    pub bgp: Option<bgp_api::Settings>,
 }
 
 impl Network {

@@ -43,7 +43,10 @@ fn add(mapping: &mut Value, path: &str, row: &Row, is_item: bool) {
     let takes_word = example.is_number() && row.value.starts_with("number or `");
     field["type"] = [type_of(&example), "null"].into_iter().chain(takes_word.then_some("string")).collect();
     if let Some(item) = example.get(0).filter(|_| field["items"].is_null()) {
-        field["items"]["type"] = type_of(item).into();
+        field["items"]["type"] = match example.get(1).map(type_of).filter(|other| *other != type_of(item)) {
+            Some(other) => json!([type_of(item), other]),
+            None => type_of(item).into(),
+        };
     }
 }
 

@@ -7,7 +7,7 @@ export const worst = (tones) => ORDER[Math.max(0, ...tones.map((tone) => ORDER.i
 const condition = (object, type) => object.status?.conditions?.find((it) => it.type === type);
 
 const WORDS = [
-  ["bad", /Err|BackOff|Fail|OOM|Evicted|NotReady|Lost|Invalid|Unknown|^critical$|Deadline/],
+  ["bad", /Err|BackOff|Fail|OOM|Evicted|Fenced|NotReady|Lost|Invalid|Unknown|^critical$|Deadline/],
   ["warn", /Pending|Terminating|Creating|Init|Disabled|Waiting|Gated|Released|^warning$/i],
   ["good", /^(Running|Ready|Active|Bound|Available|Approved.*|up)$/],
 ];
@@ -15,11 +15,13 @@ const WORDS = [
 /** For a word such as those in kubectl's column STATUS. */
 export const toneOf = (word) => WORDS.find(([, pattern]) => pattern.test(word))?.[0] ?? "idle";
 
-export function conditionTone({ type, status }) {
+export function conditionTone({ type, status, reason }) {
+  // A Machine need not have a BMC.
+  if (status !== "True" && ["NoBMC", "WakeOnLAN"].includes(reason)) return "idle";
   if (status === "Unknown") return "warn";
   // Neither of their states is a fault.
   if (["Unused", "ScaledToZero"].includes(type)) return "idle";
-  const isBad = /Pressure|Unavailable|Fail|Degraded|Stalled|Error|Limited|Disruption(Target)?$/.test(type);
+  const isBad = /Pressure|Unavailable|Fail|Degraded|Stalled|Blocked|Error|Limited|Disruption(Target)?$/.test(type);
   return isBad ? (status === "True" ? "bad" : "good") : status === "True" ? "good" : "warn";
 }
 

@@ -142,5 +142,7 @@ test("numbers and names", () => {
 
 test("a claim that is in use is no reason to warn", () => {
   assert.equal(conditionTone({ type: "Unused", status: "False" }), "idle");
+  assert.equal(conditionTone({ type: "PowerControl", status: "False", reason: "NoBMC" }), "idle");
+  assert.equal(conditionTone({ type: "Blocked", status: "True", reason: "NoBMC" }), "bad");
   assert.equal(conditionTone({ type: "Ready", status: "False" }), "warn");
 });

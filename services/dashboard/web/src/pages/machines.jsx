@@ -1,7 +1,7 @@
 // All machines, and what belongs to the control plane as a whole.
 
 import { useState } from "preact/hooks";
-import { useRights } from "../api/cluster.js";
+import { kindOf, useRights } from "../api/cluster.js";
 import { call, useCall, useMachines, useRole } from "../api/machines.js";
 import { useAllowed } from "../api/watch.js";
 import { bytes, quantity } from "../model/format.js";
@@ -139,6 +139,32 @@ export function MachineTable({ title, fleet, limit, aside }) {
   );
 }
 
+/** The Machine objects, which also know the servers that are off. Those with problems come first. */
+function Power({ query, limit }) {
+  const kind = kindOf("machines.metal.corten.dev");
+  const pick = ({ machines }) =>
+    machines
+      .filter(({ name, bmc }) => `${name} ${bmc}`.includes(query))
+      .map((machine) => ({ ...machine, tone: machine.problems.length ? "bad" : "good" }));
+  return (
+    <TableCard
+      title="Power and repair"
+      of={useCall(Boolean(kind) && "", "Fleet", 2 * EVERY)}
+      pick={(answer) => worstFirst(pick(answer)).slice(0, limit)}
+      empty="No machine matches."
+      columns={{
+        Machine: ({ name }) => <ObjectLink apiVersion={kind.apiVersion} kind={kind.name} name={name} />,
+        Phase: ({ phase }) => phase && <Status>{phase}</Status>,
+        Power: ({ power }) => power,
+        Pool: ({ pool }) => pool,
+        BMC: ({ bmc }) => bmc,
+        "Last operation": ({ lastOperation }) => lastOperation,
+        Problems: ({ problems }) => <Prose>{problems.join("; ")}</Prose>,
+      }}
+    />
+  );
+}
+
 function Store() {
   const [members, { data: status }] = [useCall("", "StoreMembers", EVERY), useCall("", "StoreStatus", EVERY)];
   return (
@@ -214,6 +240,7 @@ export function Machines() {
               )
             }
           />
+          <Power query={query} limit={LIMIT} />
           <Store />
           <Backups />
         </>

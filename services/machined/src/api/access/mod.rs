@@ -47,7 +47,9 @@ impl Guard {
             pass.count_request();
         }
         let rule = rule(path).ok_or_else(|| Status::unimplemented(format!("this machine does not serve {path}")))?;
-        let call = Arc::new(Call { api: self.api, rule, peer: request.extensions().get::<Peer>().cloned() });
+        let peer = request.extensions().get::<Peer>().cloned();
+        let admission = peer.as_ref().and_then(|peer| admit(&self.api, peer));
+        let call = Arc::new(Call { api: self.api, rule, peer, _admission: admission });
         if call.person().is_some() {
             // The person may have been revoked while this machine was off.
             let mut revocation_sync = call.api.machine.revocation_sync.subscribe();
@@ -100,10 +102,19 @@ fn rule(path: &str) -> Option<&'static Rule> {
     RULES.iter().find(|rule| rule.rpc == rpc)
 }
 
+/// Opens the firewall to a machine of the cluster. A worker cannot know whether that is revoked.
+fn admit(api: &Api, peer: &Peer) -> Option<Arc<()>> {
+    let identity = peer.identity.as_ref().filter(|identity| is_in(identity, &[machine_api::MACHINE]))?;
+    let is_control_plane = api.member().is_ok_and(|running| running.config.role != Role::Worker);
+    let is_revoked = tenure::is_revoked(&api.machine.tenures.borrow(), identity);
+    (is_control_plane && !is_revoked).then(|| api.machine.callers.add(peer.address.ip()))
+}
+
 struct Call {
     api: Arc<Api>,
     rule: &'static Rule,
     peer: Option<Peer>,
+    _admission: Option<Arc<()>>,
 }
 
 impl Call {

@@ -2,12 +2,14 @@
 //!
 //! A check only observes, and must work while the things that it looks at are down.
 
+mod bgp;
 mod capacity;
 mod certificates;
 pub(crate) mod clock;
 mod disk;
 mod encryption;
 mod fallback;
+mod firewall;
 mod kubernetes;
 mod layers;
 mod membership;
@@ -80,9 +82,11 @@ pub(crate) async fn check(machine: &Machine, running: &Running) -> Vec<Check> {
         ("upgrade", whole(upgrade::check(machine))),
         ("node", Box::pin(kubernetes::node(machine, running))),
         ("rules", whole(rules::check(machine))),
+        ("firewall", whole(firewall::check(machine, running))),
         ("machine-settings", whole(settings::check(machine))),
         (LAYERS, Box::pin(layers::check(machine, running))),
         ("virtual-ip", whole(virtual_ip::check(machine))),
+        ("bgp", whole(bgp::check(machine, running))),
         ("snapshots", whole(snapshots::check(machine))),
         ("volumes", whole(volumes::check(machine, running))),
     ];

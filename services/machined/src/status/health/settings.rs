@@ -2,10 +2,10 @@
 
 use super::{Status, Verdict};
 use crate::machine::Machine;
-use crate::subsystems::{layers, virtual_ip};
+use crate::subsystems::{firewall, layers, virtual_ip};
 
 /// The subsystems whose problems a check of their own shows.
-const CHECKED_ELSEWHERE: [&str; 2] = [layers::NAME, virtual_ip::NAME];
+const CHECKED_ELSEWHERE: [&str; 3] = [firewall::NAME, layers::NAME, virtual_ip::NAME];
 
 pub(super) async fn check(machine: &Machine) -> Option<Verdict> {
     let statuses = machine.reports.subsystems.borrow();

@@ -232,6 +232,7 @@ async fn join(machine: &Machine, running: &Running, views: &[View], endpoint_ans
         publish(machine, MemberState::Joining(format!("cannot join cluster {cluster} yet: {}", status.message())));
         return Ok(Next::Soon);
     }
+    machine.membership.recorded.notify_one();
     start(machine, running).await.map(|()| Next::After(Duration::ZERO))
 }
 
@@ -272,6 +273,7 @@ async fn reconcile(machine: &Machine, running: &Running, record: &Record, views:
     let url = peers::url(running.node.ip);
     if data::record(paths).as_ref() != Some(record) {
         data::keep(paths, record).map_err(internal)?;
+        machine.membership.recorded.notify_one();
     }
     match plan::reconcile(record, &url, views) {
         Step::Wait => return Ok(Next::Soon),

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use hyper_util::rt::TokioIo;
-use machine_api::v1::StoreMember;
+use machine_api::v1::{StoreMember, VersionRequest};
 use rustls_pki_types::ServerName;
 use store_api::etcdserverpb as pb;
 use store_api::etcdserverpb::cluster_client::ClusterClient;
@@ -17,13 +17,15 @@ use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Response, Status};
 
-use crate::identity::discovery::CONTROL_PLANE_NAME;
+use crate::identity::discovery::{self, CONTROL_PLANE_NAME};
 use crate::machine::Paths;
 
 pub(crate) const PORT: u16 = 2380;
 /// Time for a member to answer, and again to reach a quorum. An election fits into it.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Silence after which a member is taken to be behind a firewall. The kernel repeats the SYN after a second.
+const SILENCE: Duration = Duration::from_millis(200);
 
 /// A member's account of its cluster.
 #[derive(Debug, Clone, Default)]
@@ -59,11 +61,13 @@ pub(crate) async fn connect(paths: &Paths, host: &str, port: u16) -> Result<Chan
     let tls = daemon::tls::client_config(&file("etcd/ca.crt"), Some((&cert, &key))).map_err(unavailable)?;
     let connector = TlsConnector::from(tls);
     let host = host.to_owned();
+    let paths = paths.clone();
     let service = tower::service_fn(move |_: tonic::codegen::http::Uri| {
         let connector = connector.clone();
         let host = host.clone();
+        let paths = paths.clone();
         async move {
-            let tcp = TcpStream::connect((host.as_str(), port)).await?;
+            let tcp = dial(&paths, &host, port).await?;
             tcp.set_nodelay(true)?;
             let name = ServerName::try_from(CONTROL_PLANE_NAME).map_err(std::io::Error::other)?;
             Ok::<_, std::io::Error>(TokioIo::new(connector.connect(name, tcp).await?))
@@ -72,6 +76,22 @@ pub(crate) async fn connect(paths: &Paths, host: &str, port: u16) -> Result<Chan
     // The connector ignores this URL.
     let connected = Endpoint::from_static("http://store").connect_with_connector(service).await;
     connected.map_err(|error| unavailable(daemon::chain(&error)))
+}
+
+/// Opens a connection. A firewall that does not know this machine yet admits it after any call of the machine API.
+async fn dial(paths: &Paths, host: &str, port: u16) -> std::io::Result<TcpStream> {
+    let introduction = async {
+        tokio::time::sleep(SILENCE).await;
+        if let Ok(mut client) = discovery::connect(paths, host).await {
+            let _ = client.version(VersionRequest {}).await;
+        }
+        std::future::pending().await
+    };
+    tokio::select! {
+        biased;
+        connected = TcpStream::connect((host, port)) => connected,
+        never = introduction => never,
+    }
 }
 
 /// Asks these hosts at once, and returns the views of those that run a member.

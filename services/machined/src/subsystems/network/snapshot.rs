@@ -27,7 +27,7 @@ pub(crate) struct Card {
     pub(crate) driver: String,
     pub(crate) bus_path: String,
     /// True for an SR-IOV virtual function.
-    pub(super) is_virtual_function: bool,
+    pub(crate) is_virtual_function: bool,
     pub(super) has_virtual_functions: bool,
 }
 

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::host::files::Entry;
 use crate::identity::credentials::{FRONT_PROXY_CLIENT, GATEWAY_PROXY_FILE, Node};
-use crate::subsystems::services::{containerd, dashboard, local_storage, telemetry};
+use crate::subsystems::services::{bgp, containerd, dashboard, local_storage, telemetry};
 
 /// Flags whose values in `extraArgs` add to ours.
 const ADDITIVE_FLAGS: [&str; 3] = ["disable-admission-plugins", "enable-admission-plugins", "register-with-taints"];
@@ -48,6 +48,7 @@ pub(crate) fn files(config: &Config, node: &Node, cgroup_v2: bool) -> Vec<Entry>
     files.extend(proxy_configuration(config, node));
     let devices = &config.machine.devices;
     files.extend(devices.enabled.then(|| Entry::secret(DEVICES, format!("{:#}\n", json!(devices.settings)))));
+    files.extend(bgp::file(config));
     files.extend(local_storage::file(config));
     files.extend(telemetry::file(config));
     files.extend(dashboard::files(config));
@@ -80,6 +81,7 @@ pub(crate) fn is_enabled(spec: &Spec, config: &Config) -> bool {
         Switch::VictoriaMetrics => cluster.telemetry.as_ref().is_some_and(|it| it.settings.victoria_metrics),
         Switch::Dashboard => cluster.dashboard.is_some(),
         Switch::Gateway => cluster.gateway_enabled,
+        Switch::Bgp => config.machine.network.bgp.is_some(),
         // The subsystem of layers writes its arguments, and a layer stays until the next boot.
         Switch::StorageLayer => true,
     })
@@ -167,6 +169,7 @@ fn computed(service: &str, config: &Config, node: &Node) -> Option<Vec<String>> 
         ("kube-scheduler", Role::ControlPlane(own)) => kube_scheduler(&own.scheduler),
         ("metal-controller-manager", _) => metal_controller_manager(config, node),
         ("gateway", _) => gateway(config),
+        ("bgp-speaker", _) => bgp::args(config, node),
         ("kubelet", _) => kubelet(config, node),
         ("device-manager", _) => with_extra(device_manager(config, node), &config.machine.devices.extra_args),
         ("local-storage", _) => local_storage::args(config, node),
@@ -254,6 +257,7 @@ fn kube_apiserver(config: &Config, own: &ControlPlane, node: &Node) -> Vec<Strin
         "--audit-log-maxsize=100".to_owned(),
     ];
     args.extend(telemetry::api_server_flags(config));
+    args.extend(config.cluster.machines_enabled.then(|| "--enable-machines".to_owned()));
     if config.cluster.gateway_enabled {
         args.push("--enable-gateway".to_owned());
         args.extend(config.cluster.gateway_host_ownership.then(|| "--record-host-claims".to_owned()));
@@ -356,9 +360,11 @@ fn metal_controller_manager(config: &Config, node: &Node) -> Vec<String> {
     if config.cluster.load_balancer_pools.is_none() {
         args.push("--no-load-balancer".to_owned());
     }
+    args.extend(config.cluster.machines_enabled.then(|| "--enable-machines".to_owned()));
     args.extend(config.cluster.virtual_ip.map(|shared| format!("--virtual-ip={}", shared.address)));
     for pool in config.cluster.load_balancer_pools.iter().flatten() {
-        args.push(format!("--load-balancer-pool={}={}", pool.name, pool.addresses.join(",")));
+        let bgp = pool.bgp.as_ref().map(|communities| format!(";bgp={}", communities.join(","))).unwrap_or_default();
+        args.push(format!("--load-balancer-pool={}={}{bgp}", pool.name, pool.addresses.join(",")));
     }
     args
 }

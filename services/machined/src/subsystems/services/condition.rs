@@ -15,7 +15,7 @@ use crate::machine::Machine;
 
 const TYPE: &str = "CertificatesExpiring";
 /// Every machine has this identity, which may write the status of its own Node.
-const KUBECONFIG: &str = "/etc/kubernetes/kubelet.conf";
+pub(super) const KUBECONFIG: &str = "/etc/kubernetes/kubelet.conf";
 
 /// Keeps the condition up to date, writing only when it changes.
 pub(crate) async fn run(machine: Arc<Machine>, mut running: watch::Receiver<Arc<Running>>) {

@@ -6,10 +6,12 @@
 //! Certificates are renewed here too, so that their files have one writer. Services reload them without a restart.
 
 pub(crate) mod args;
+mod bgp;
 pub(crate) mod condition;
 mod containerd;
 mod dashboard;
 mod local_storage;
+pub(crate) mod macs;
 mod plan;
 mod switches;
 pub(crate) mod telemetry;

@@ -118,6 +118,7 @@ mod tests {
             ("cluster: {loadBalancer: {disabled: true}}", &["metal-controller-manager"]),
             ("cluster: {network: {cni: {networkPolicy: false}}}", &["pod-network"]),
             ("cluster: {gateway: {enabled: true}}", &["kube-apiserver", "gateway"]),
+            ("cluster: {machines: {enabled: true}}", &["kube-apiserver", "metal-controller-manager"]),
             ("cluster: {spiffe: {disabled: true}}", &["kube-controller-manager"]),
             ("cluster: {proxy: {config: {}}}", &["kube-proxy"]),
             ("cluster: {proxy: {disabled: true}, dns: {disabled: true}}", &[]),

@@ -22,9 +22,13 @@ const CDI_SPECIFICATION: &str = "/var/run/cdi/corten.json";
 pub(super) async fn turn_off(machine: &Machine, config: &Config) -> Outcome {
     for spec in SERVICES.iter().filter(|spec| !args::is_enabled(spec, config) && !machine.is_switched_off(spec)) {
         tracing::info!("switching off {}", spec.name);
+        if spec.switch == Some(Switch::Bgp) {
+            // Otherwise it would leave its routes with the routers, as for a restart.
+            files::remove(&machine.paths.at(bgp_api::SETTINGS_FILE))?;
+        }
         machine.init.stop(spec.name).await?;
         match spec.switch {
-            Some(Switch::Proxy) => delete_tables(spec.name).await?,
+            Some(Switch::Proxy | Switch::Bgp) => delete_tables(spec.name).await?,
             Some(Switch::Dns) => {
                 delete_dns_addresses(config).await?;
                 delete_tables(spec.name).await?;

@@ -27,7 +27,7 @@ use tokio_util::io::StreamReader;
 use self::feeds::{Event, Events, Feeds, Lines};
 use crate::machine::Machine;
 
-const KUBECONFIG: &str = "/etc/kubernetes/watch-proxy.conf";
+pub(super) const KUBECONFIG: &str = "/etc/kubernetes/watch-proxy.conf";
 /// The parameters that say where a watch begins, rather than what it follows.
 const START: [&str; 3] = ["resourceVersion=", "resourceVersionMatch=", "sendInitialEvents="];
 

@@ -1,7 +1,8 @@
 # Every command of cortenctl. table.rs describes the fields, and lab.rs the variables. The rows run in this order.
 
 harmless: [
-  alerts, boot-report, check-ingress, check-upgrade, completion, credentials revoked, dashboard, describe device, disks,
+  alerts, bgp, machines,
+  boot-report, check-ingress, check-upgrade, completion, credentials revoked, dashboard, describe device, disks,
   dmesg, events, gen addon, gen config, gen manifest, gen schema, gen secrets, gen upgrade-key, get config, get devices,
   get layers, health, images list, kubeconfig, links, logs, memory, mounts, netstat, pcap, processes, services list,
   store backups, store fetch, store members, store snapshot, store status, support, time, token list, ui, validate,

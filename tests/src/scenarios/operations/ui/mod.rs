@@ -61,7 +61,8 @@ pub fn run(context: &Context) -> Result<()> {
     Context { cluster, artifacts: context.artifacts.clone() }.run_and_remove(|context| {
         context.driver().prepare(&context.cluster, &context.artifacts)?;
         let _provider = start_provider(context)?;
-        let cluster = json!({"virtualIP": {"address": VIRTUAL_IP}, "gateway": {"enabled": true}});
+        let on = json!({"enabled": true});
+        let cluster = json!({"virtualIP": {"address": VIRTUAL_IP}, "gateway": on, "machines": on});
         context.patch_configs(&json!({"cluster": cluster}))?;
         boot_and_browse(context, "main.mjs")
     })

@@ -52,6 +52,19 @@ export async function lookAndConfigure({ page }) {
   assert.match(await cortenctl(`-n ${name} get config`), /192\.0\.2\.53/);
 }
 
+export async function powerAndRepair({ page }) {
+  const spec = { macs: ["52:54:00:00:00:99"], bmc: { url: "ipmi://10.5.0.1", secretRef: { name: "forgotten" } } };
+  const spare = { apiVersion: "metal.corten.dev/v1", kind: "Machine", metadata: { name: "spare" }, spec };
+  await kubectl("create -f -", JSON.stringify(spare));
+  await eventually(async () => assert.match(await cortenctl("machines"), /spare .*ipmi:.*forgotten/));
+  await menu(page, "Machines");
+  await see(row(page, spec.bmc.url), "forgotten");
+  await see(row(page, "Running"), site.nodes[0].name);
+  await follow(page, "spare");
+  await see(page, /Power ?Control/i);
+  await kubectl("delete machines.metal.corten.dev spare");
+}
+
 /** Lists the nodes, that with the virtual IP first. */
 async function servingFirst(page) {
   const serving = await page.evaluate(async () => {

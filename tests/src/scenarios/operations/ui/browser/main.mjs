@@ -19,6 +19,7 @@ await run({
   "uses a terminal": workloads.terminal,
   "sorts, searches, creates and deletes, and sees markup as text": workloads.anyKind,
   "looks at a machine, and changes its configuration": machines.lookAndConfigure,
+  "sees why a BMC cannot be used": machines.powerAndRepair,
   "a user of one namespace does the same there": workloads.asTenant,
   "a viewer is offered no change": workloads.asViewer,
   "somebody signs in at the OpenID provider": sessions.provider,

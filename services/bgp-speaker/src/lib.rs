@@ -1,0 +1,109 @@
+//! bgp-speaker: announces load balancer addresses and this node's pod ranges to the site's routers.
+//!
+//! Owns the choice of routes, and of whether they outlast the process; the crate `bgp` has the protocols. Must never
+//! install a route or write to the API. Start reading at [`routes`].
+//!
+//! The sessions are spawned tasks. All whose cost a tenant decides stays in the main future, which has a thread of its
+//! own, so that it cannot delay keepalives.
+
+mod objects;
+mod routes;
+mod settings;
+mod status;
+#[cfg(test)]
+mod tests;
+
+use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bgp::{Speaker, Stop};
+use clap::Parser;
+use client::Client;
+use daemon::fs::wait_until_exists;
+use daemon::{Outcome, Running, Shutdown, task};
+use ipnet::IpNet;
+use tokio::sync::{mpsc, watch};
+
+use crate::routes::{Event, Table};
+
+/// The least time between two computations of all routes.
+const MIN_INTERVAL: Duration = Duration::from_millis(100);
+
+#[derive(Debug, Parser)]
+#[command(name = "bgp-speaker", about = "Announces load balancer addresses and pod ranges by BGP")]
+struct Flags {
+    /// Path to the kubeconfig file with the API server's address and credentials
+    #[arg(long)]
+    kubeconfig: PathBuf,
+    /// Name of this machine's Node
+    #[arg(long)]
+    node_name: String,
+    /// The BGP identifier, which must be unique in the AS
+    #[arg(long)]
+    router_id: Ipv4Addr,
+    /// The cluster's pod subnets. No pod range outside them is announced
+    #[arg(long, value_delimiter = ',')]
+    cluster_cidr: Vec<IpNet>,
+    /// Announce no load balancer address before the built-in kube-proxy has written its rules
+    #[arg(long)]
+    wait_for_proxy: bool,
+}
+
+/// Runs until `shutdown`.
+///
+/// # Errors
+/// Invalid arguments or settings, or an unusable kubeconfig.
+pub fn run(args: Vec<String>, shutdown: Shutdown) -> Running {
+    Box::pin(run_process(args, shutdown))
+}
+
+async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
+    let flags = Flags::try_parse_from(args)?;
+    let client = Client::from_kubeconfig(&flags.kubeconfig)?.with_watch_proxy();
+    let speaker = Arc::new(Speaker::default());
+    let table = watch::Sender::new(Table::new(flags.node_name, flags.cluster_cidr));
+    tokio::spawn(task::lasting("status", status::serve(Arc::clone(&speaker), table.subscribe())?));
+    let (sender, mut events) = mpsc::channel(8);
+    let recording = async {
+        while let Some(event) = events.recv().await {
+            table.send_if_modified(|table| table.apply(event));
+        }
+    };
+    let outcome = tokio::select! {
+        () = shutdown.wait() => Ok(()),
+        () = recording => Ok(()),
+        () = objects::follow_all(&client, &sender, table.subscribe()) => Ok(()),
+        outcome = settings::follow(flags.router_id, &speaker, &sender) => outcome,
+        outcome = follow_machine(flags.wait_for_proxy, &sender) => outcome,
+        outcome = announce(&speaker, table.subscribe()) => outcome,
+    };
+    let is_final = Path::new(init_api::ENDING).exists() || !Path::new(bgp_api::SETTINGS_FILE).exists();
+    speaker.stop(if is_final { Stop::Shutdown } else { Stop::Restart }).await;
+    outcome
+}
+
+/// Tells from when and until when this machine can serve load balancer addresses.
+async fn follow_machine(waits_for_proxy: bool, events: &mpsc::Sender<Event>) -> Outcome {
+    if waits_for_proxy {
+        wait_until_exists(Path::new(node_services::PROXY_SYNCED)).await?;
+    }
+    events.send(Event::ProxySynced).await?;
+    wait_until_exists(Path::new(init_api::ENDING)).await?;
+    events.send(Event::ShuttingDown).await?;
+    std::future::pending().await
+}
+
+async fn announce(speaker: &Speaker, mut table: watch::Receiver<Table>) -> Outcome {
+    loop {
+        table.changed().await?;
+        {
+            let table = table.borrow_and_update();
+            let announced = table.routes().filter(|entry| entry.withheld.is_none());
+            // A router drops the previous process's routes once it hears that ours are complete.
+            speaker.announce(announced.map(|entry| entry.route.clone()).collect(), table.waiting_for().is_none());
+        }
+        tokio::time::sleep(MIN_INTERVAL).await;
+    }
+}

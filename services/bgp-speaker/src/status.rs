@@ -1,0 +1,66 @@
+//! Tells `machined` about sessions and routes.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use bgp::{Community, Speaker};
+use bgp_api::{Route, STATUS_SOCKET, Session, Status};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::UnixStream;
+use tokio::sync::watch;
+
+use crate::routes::{Entry, Table};
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+pub fn serve(speaker: Arc<Speaker>, table: watch::Receiver<Table>) -> io::Result<impl Future<Output = ()>> {
+    daemon::accept::unix(Path::new(STATUS_SOCKET), move |stream| {
+        let answering = tokio::time::timeout(TIMEOUT, answer(stream, speaker.status(), table.clone()));
+        // The client reports a failure.
+        async move { drop(answering.await) }
+    })
+}
+
+async fn answer(mut stream: UnixStream, sessions: Vec<bgp::Status>, table: watch::Receiver<Table>) -> io::Result<()> {
+    let wants_routes = stream.read_u8().await? != 0;
+    // The sessions share this task's thread.
+    let json = tokio::task::spawn_blocking(move || {
+        let table = table.borrow();
+        serde_json::to_vec(&Status {
+            sessions: sessions.into_iter().map(session).collect(),
+            routes: if wants_routes { table.routes().map(route).collect() } else { Vec::new() },
+            waiting_for: table.waiting_for().map(str::to_owned),
+        })
+    });
+    stream.write_all(&json.await??).await
+}
+
+fn session(status: bgp::Status) -> Session {
+    let time = |time: SystemTime| format!("{:.0}", jiff::Timestamp::try_from(time).unwrap_or_default());
+    Session {
+        peer: status.remote.to_string(),
+        asn: status.asn,
+        state: format!("{:?}", status.state),
+        since: time(status.since),
+        bfd: status.bfd.map(|state| format!("{state:?}")),
+        graceful_restart: status.graceful_restart,
+        advertised: status.advertised,
+        withheld: status.withheld,
+        last_error: status.last_error.map(|(at, error)| format!("{error} ({})", time(at))),
+    }
+}
+
+pub fn route(entry: Entry<'_>) -> Route {
+    let text = |community: &Community| match community {
+        Community::Standard(asn, value) => format!("{asn}:{value}"),
+        Community::Large(asn, function, parameter) => format!("{asn}:{function}:{parameter}"),
+    };
+    Route {
+        prefix: entry.route.prefix.to_string(),
+        source: entry.source.to_owned(),
+        communities: entry.route.communities.iter().map(text).collect(),
+        withheld: entry.withheld.map(str::to_owned),
+    }
+}

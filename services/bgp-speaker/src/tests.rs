@@ -1,0 +1,117 @@
+use bgp_api::{Peer, Remote, Settings};
+use client::follow::Identity;
+use load_balancer_class::{ASSIGNED_CONDITION, BGP_CONDITION, EXCLUDED, SERVICE_LABEL};
+use serde_json::{Value, json};
+
+use crate::routes::{Event, Kind, Table};
+
+const IP: &str = "192.0.2.1";
+
+fn object(kind: Kind, key: &str, fields: Value) -> Event {
+    let (namespace, name) = key.split_once('/').unwrap_or(("", key));
+    Event::Object(kind, Identity { namespace: namespace.into(), name: name.into(), ..Identity::default() }, fields)
+}
+
+fn service(key: &str, policy: &str, ip: &str, message: &str) -> Event {
+    let conditions = json!([{"type": ASSIGNED_CONDITION, "status": "True"},
+        {"type": BGP_CONDITION, "status": "True", "message": message}]);
+    let spec = json!({"type": "LoadBalancer", "externalTrafficPolicy": policy, "externalIPs": ["203.0.113.1"]});
+    let status = json!({"conditions": conditions, "loadBalancer": {"ingress": [{"ip": ip}]}});
+    object(Kind::Service, key, json!({"spec": spec, "status": status}))
+}
+
+fn slice(key: &str, family: &str, node: &str, is_ready: bool) -> Event {
+    let endpoints = json!([{"nodeName": node, "conditions": {"ready": is_ready}}]);
+    let metadata = json!({"labels": {SERVICE_LABEL: "web"}});
+    object(Kind::Slice, key, json!({"metadata": metadata, "addressType": family, "endpoints": endpoints}))
+}
+
+fn node(label: &str, range: &str) -> Event {
+    object(Kind::Node, "own", json!({"metadata": {"labels": {label: ""}}, "spec": {"podCIDRs": [range]}}))
+}
+
+fn settings(peer: &str, pod_ranges: bool) -> Event {
+    let remote = Remote::Address(peer.parse().unwrap());
+    let peers = vec![Peer { remote, asn: 1, password: None, hold_time: Default::default(), bfd: false }];
+    Event::Settings(Settings { asn: 2, peers, pod_ranges })
+}
+
+fn start() -> Vec<Event> {
+    vec![settings("10.0.0.1", false), Event::Synced(Kind::Service), Event::Synced(Kind::Node), Event::ProxySynced]
+}
+
+fn table(events: impl IntoIterator<Item = Event>) -> Table {
+    let mut table = Table::new("own".into(), vec!["10.244.0.0/16".parse().unwrap()]);
+    for event in [node("a", "10.244.1.0/24"), service("n/web", "Cluster", IP, IP)].into_iter().chain(events) {
+        table.apply(event);
+    }
+    table
+}
+
+/// Lists the routes, and the reason in place of one that is withheld.
+fn routes(table: &Table) -> String {
+    let routes = table.routes().map(crate::status::route);
+    let lines =
+        routes.map(|route| route.withheld.unwrap_or([vec![route.prefix], route.communities].concat().join(" ")));
+    lines.collect::<Vec<_>>().join(", ")
+}
+
+#[test]
+fn routes_follow_the_cluster() {
+    const ELSEWHERE: &str = "no ready endpoint on this node";
+    let local = || service("n/web", "Local", IP, IP);
+    let here = || slice("n/1", "IPv4", "own", true);
+    let with = |message: &str| service("n/web", "Cluster", IP, message);
+    let pods = || settings("10.0.0.1", true);
+    let other = json!({"status": {"addresses": [{"type": "InternalIP", "address": IP}]}});
+    let cases = [
+        (vec![], "192.0.2.1/32"),
+        (vec![with("192.0.2.1 with the communities no-export 1:2:3")], "192.0.2.1/32 65535:65281 1:2:3"),
+        (vec![with("")], ""),
+        (vec![with("203.0.113.1")], ""),
+        (vec![object(Kind::Service, "n/web", Value::Null)], ""),
+        (vec![service("n/web", "Local", "fd00::1", "fd00::1"), slice("n/1", "IPv6", "own", true)], "fd00::1/128"),
+        (vec![local(), here()], "192.0.2.1/32"),
+        (vec![local(), here(), slice("n/2", "IPv4", "own", false)], "192.0.2.1/32"),
+        (vec![local(), here(), slice("n/1", "IPv4", "own", false)], ELSEWHERE),
+        (vec![local(), here(), object(Kind::Slice, "n/1", Value::Null)], ELSEWHERE),
+        (vec![local(), slice("n/1", "IPv6", "own", true)], ELSEWHERE),
+        (vec![local(), slice("n/1", "IPv4", "other", true)], ELSEWHERE),
+        (vec![local(), slice("tenant/1", "IPv4", "own", true)], ELSEWHERE),
+        (vec![service("n/sharing", "Local", IP, IP)], "no ready endpoint on this node, no ready endpoint on this node"),
+        (vec![object(Kind::Node, "other", other)], "the address of a Node"),
+        (vec![settings(IP, false)], "the address of a peer"),
+        (vec![pods(), node("a", "0.0.0.0/0")], "outside cluster.network.podSubnets, 192.0.2.1/32"),
+        (vec![pods(), node(EXCLUDED, "10.244.1.0/24")], "10.244.1.0/24, the Node is excluded from load balancers"),
+        (vec![pods(), Event::ShuttingDown], "10.244.1.0/24, the machine is shutting down"),
+        (vec![pods(), object(Kind::Node, "own", Value::Null)], "the machine has no Node"),
+    ];
+    for (row, (events, expected)) in cases.into_iter().enumerate() {
+        assert_eq!(routes(&table(start().into_iter().chain(events))), expected, "row {row}");
+    }
+}
+
+#[test]
+fn routes_are_complete_only_when_all_is_known() {
+    for missing in 0..start().len() {
+        let mut events = start();
+        events.remove(missing);
+        let table = table(events);
+        assert!(table.waiting_for().is_some() && (missing == 0 || !routes(&table).contains(IP)), "{missing}");
+    }
+    let mut table = table(start());
+    assert_eq!(table.waiting_for(), None);
+    table.apply(service("n/web", "Local", IP, IP));
+    assert_eq!(table.waiting_for(), Some("the API server"));
+    table.apply(Event::Synced(Kind::Slice));
+    assert_eq!(table.waiting_for(), None);
+}
+
+#[test]
+fn other_changes_cause_no_computation() {
+    let mut table = table(start());
+    let layer_2 = service("n/lan", "Local", "192.0.2.2", "");
+    for event in [service("n/web", "Cluster", IP, IP), layer_2, slice("n/1", "IPv4", "other", true)] {
+        assert!(!table.apply(event) && !table.needs_slices);
+    }
+}

@@ -1,0 +1,15 @@
+//! Bgp: the sessions and routes of `bgp-speaker`.
+
+use machine_api::v1::BgpResponse;
+use machine_config::Config;
+use tonic::Status;
+
+use crate::machine::Machine;
+
+pub(super) async fn call(machine: &Machine, config: &Config, with_routes: bool) -> Result<BgpResponse, Status> {
+    if config.machine.network.bgp.is_none() {
+        return Ok(BgpResponse { status: b"{}".to_vec() });
+    }
+    let status = crate::host::bgp::status(&machine.paths, with_routes).await;
+    status.map(|status| BgpResponse { status }).map_err(|error| Status::failed_precondition(error.to_string()))
+}

@@ -1,0 +1,24 @@
+//! The sessions and routes of `bgp-speaker`.
+
+use std::io;
+use std::time::Duration;
+
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::UnixStream;
+
+use crate::machine::Paths;
+
+/// Less than a health check has, which fails if it is late.
+const TIMEOUT: Duration = Duration::from_secs(4);
+
+/// Returns a [`bgp_api::Status`] as JSON.
+pub(crate) async fn status(paths: &Paths, with_routes: bool) -> io::Result<Vec<u8>> {
+    let mut json = Vec::new();
+    let ask = async {
+        let mut stream = UnixStream::connect(paths.at(bgp_api::STATUS_SOCKET)).await?;
+        stream.write_u8(with_routes.into()).await?;
+        stream.read_to_end(&mut json).await
+    };
+    let outcome = tokio::time::timeout(TIMEOUT, ask).await.unwrap_or_else(|late| Err(late.into()));
+    outcome.map(|_| json).map_err(|error| io::Error::other(format!("bgp-speaker does not answer: {error}")))
+}

@@ -1,0 +1,50 @@
+//! The sessions of BGP. They only ever warn: a router that is down must not end the trial of an upgrade.
+
+use bgp_api::Session;
+
+use super::{Status, Verdict, worst};
+use crate::config::Running;
+use crate::machine::Machine;
+
+pub(super) async fn check(machine: &Machine, running: &Running) -> Option<Verdict> {
+    running.config.machine.network.bgp.as_ref()?;
+    let json = crate::host::bgp::status(&machine.paths, false).await;
+    Some(match json.and_then(|json| Ok(serde_json::from_slice(&json)?)) {
+        Ok(status) => judge(&status),
+        Err(error) => (Status::Warning, error.to_string()),
+    })
+}
+
+fn judge(status: &bgp_api::Status) -> Verdict {
+    let waiting = status.waiting_for.iter().map(|what| format!("bgp-speaker waits for {what}"));
+    let problems = waiting.chain(status.sessions.iter().filter_map(problem));
+    worst(problems.map(|problem| (Status::Warning, problem)), "all sessions are established")
+}
+
+fn problem(session: &Session) -> Option<String> {
+    let peer = &session.peer;
+    if session.state != "Established" {
+        return Some(format!("no session with {peer}: {}", session.last_error.as_deref().unwrap_or("connecting")));
+    }
+    // Some routers keep BGP up beside a BFD session that never came up.
+    let bfd = session.bfd.as_ref().filter(|state| *state != "Up").map(|state| format!("BFD with {peer} is {state}"));
+    bfd.or_else(|| session.withheld.as_ref().map(|reason| format!("{peer} does not get all routes: {reason}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_present_problems_warn() {
+        for (fields, expected) in [
+            (r#""state": "Established", "bfd": "Up", "last_error": "old""#, None),
+            (r#""state": "Idle", "last_error": "refused""#, Some("no session with r: refused")),
+            (r#""state": "Established", "bfd": "Down""#, Some("BFD with r is Down")),
+            (r#""state": "Established", "withheld": "no IPv6""#, Some("r does not get all routes: no IPv6")),
+        ] {
+            let session = serde_json::from_str(&format!(r#"{{"peer": "r", {fields}}}"#)).unwrap();
+            assert_eq!(problem(&session).as_deref(), expected);
+        }
+    }
+}

@@ -1,0 +1,23 @@
+//! The firewall. Rules that are not in force are a failure, so that neither a trial nor an upgrade passes without them.
+
+use std::time::Instant;
+
+use super::{Status, Verdict};
+use crate::config::Running;
+use crate::machine::Machine;
+use crate::subsystems::firewall::{self, trial};
+
+pub(super) async fn check(machine: &Machine, running: &Running) -> Option<Verdict> {
+    if let Some(problem) = firewall::problem(machine) {
+        return Some((Status::Failed, problem));
+    }
+    running.config.machine.network.firewall.as_ref()?;
+    let (status, reason) = if !trial::has_passed(machine, &running.config, Instant::now()) {
+        (Status::Failed, "the rules are not in force yet")
+    } else if machine.reports.firewall.borrow().as_ref().is_some_and(|status| status.knows_nodes) {
+        (Status::Ok, "the rules are in force")
+    } else {
+        (Status::Warning, "the Nodes could not be listed yet, so other machines may be shut out")
+    };
+    Some((status, reason.to_owned()))
+}

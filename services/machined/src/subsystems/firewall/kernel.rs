@@ -1,0 +1,58 @@
+//! The table in the kernel. nft loads the rules; a machine that comes or goes is one element, sent over netlink.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use daemon::{Failure, Outcome};
+use netlink::nftables::{Batch, Connection, Family, Key, TableMonitor};
+
+use super::rules::{TABLE, list, set_of};
+
+pub(super) struct Table {
+    pub(super) rules: String,
+    machines: BTreeSet<IpAddr>,
+    connection: Connection,
+    monitor: TableMonitor,
+}
+
+impl Table {
+    /// Replaces the table in one transaction.
+    pub(super) async fn load(rules: String, machines: BTreeSet<IpAddr>) -> Result<Self, Failure> {
+        let mut commands = format!("table inet {TABLE}\ndelete table inet {TABLE}\n{rules}");
+        for family in Vec::from_iter(&machines).chunk_by(|a, b| a.is_ipv4() == b.is_ipv4()) {
+            commands += &format!("add element inet {TABLE} {} {}\n", set_of(*family[0]), list(family));
+        }
+        netlink::nft(&commands).await?;
+        // Only now, or it would take nft for somebody else.
+        let connection = Connection::new()?;
+        let monitor = TableMonitor::new(&connection, Family::Inet, TABLE)?;
+        if connection.contents(Family::Inet, TABLE).await?.chains.is_empty() {
+            return Err("another program has deleted the rules".into());
+        }
+        Ok(Self { rules, machines, connection, monitor })
+    }
+
+    pub(super) async fn update(self, machines: BTreeSet<IpAddr>) -> Result<Self, Failure> {
+        let mut batch = Batch::new(Family::Inet, TABLE);
+        for gone in self.machines.difference(&machines) {
+            batch.delete_element(set_of(*gone), &Key::new().address(*gone));
+        }
+        for new in machines.difference(&self.machines) {
+            batch.add_element(set_of(*new), &Key::new().address(*new), None);
+        }
+        self.connection.commit(batch).await?;
+        Ok(Self { machines, ..self })
+    }
+
+    /// Waits until another program may have changed the table. Cancel safe.
+    pub(super) async fn tampered(&mut self) {
+        self.monitor.changed().await;
+    }
+}
+
+/// Needs no nft, whose failure may be the reason for going back.
+pub(super) async fn delete() -> Outcome {
+    let mut batch = Batch::new(Family::Inet, TABLE);
+    batch.delete_table();
+    Ok(Connection::new()?.commit(batch).await?)
+}

@@ -1,0 +1,141 @@
+//! The host firewall: keeps one table of nftables in line with `machine.network.firewall` and the cluster's machines.
+//!
+//! Those are the Nodes, the store's members, and the [`crate::machine::callers`] of the machine API. The last two need
+//! no API server, so a cluster can start and grow behind its firewalls. The table outlives machined.
+
+mod kernel;
+mod nodes;
+mod rules;
+#[cfg(test)]
+mod tests;
+pub(crate) mod trial;
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use daemon::Outcome;
+use daemon::backoff::{Backoff, rest_after};
+use daemon::fs::WriteOptions;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use self::kernel::Table;
+use self::nodes::Nodes;
+use super::membership::data;
+use crate::config::Subscription;
+use crate::host::files;
+use crate::machine::callers::LINGER;
+use crate::machine::reports::FirewallStatus;
+use crate::machine::{Machine, Paths, Phase};
+
+pub(crate) const NAME: &str = "firewall";
+/// The Nodes' addresses, for a machined that restarts while the API is down. It exists whenever the table does.
+const RECORD: &str = "/run/corten/firewall-nodes";
+/// Time to list the Nodes before a running machine gets its first rules, which would otherwise interrupt its tunnels.
+const LIST_TIMEOUT: Duration = Duration::from_secs(20);
+const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
+
+/// The boot waits for the first report before it brings up the network.
+pub(super) async fn run(machine: Arc<Machine>, mut updates: Subscription) {
+    loop {
+        if updates.begin().machine.network.firewall.is_some() {
+            let (sender, nodes) = watch::channel(Nodes::default());
+            tokio::select! {
+                () = nodes::follow(&machine.paths, &sender) => {}
+                () = enforce(&machine, &mut updates, nodes) => {}
+            }
+            continue;
+        }
+        let removed = remove(&machine.paths).await;
+        machine.reports.firewall.send_replace(None);
+        report(&machine, &updates, &removed);
+        let _ = timeout(LINGER, updates.published()).await;
+        machine.callers.sweep();
+    }
+}
+
+async fn remove(paths: &Paths) -> Outcome {
+    if paths.at(RECORD).exists() {
+        kernel::delete().await?;
+        files::remove(&paths.at(RECORD))?;
+    }
+    Ok(())
+}
+
+/// Returns when the configuration no longer has a firewall.
+async fn enforce(machine: &Machine, updates: &mut Subscription, mut nodes: watch::Receiver<Nodes>) {
+    if *machine.phase.borrow() == Phase::Running {
+        tokio::select! {
+            _ = timeout(LIST_TIMEOUT, async { nodes.wait_for(|nodes| nodes.is_listed).await.is_ok() }) => {}
+            () = updates.published() => {}
+        }
+    }
+    let mut network = machine.network.subscribe();
+    let mut table = None;
+    let mut backoff = RETRY;
+    loop {
+        let began = Instant::now();
+        let config = updates.begin();
+        let Some(firewall) = &config.machine.network.firewall else { return };
+        let subnets: Vec<_> = network.borrow_and_update().addresses.iter().filter_map(|it| it.parse().ok()).collect();
+        let listed = nodes.borrow_and_update().addresses();
+        let knows_nodes = listed.is_some();
+        let outcome = converge(machine, &mut table, rules::render(firewall, &config, &subnets), listed).await;
+        machine.reports.firewall.send_modify(|status| {
+            let since = status.take().filter(|old| old.in_force == *firewall).map_or_else(Instant::now, |it| it.since);
+            *status = outcome.is_ok().then(|| FirewallStatus { in_force: firewall.clone(), since, knows_nodes });
+        });
+        report(machine, updates, &outcome);
+        let (Ok(()), Some(loaded)) = (outcome, &mut table) else {
+            let _ = timeout(backoff.next_delay(), updates.published()).await;
+            continue;
+        };
+        backoff.reset();
+        // Coalesces the changes of a growing cluster, and those of a program that keeps deleting the table.
+        if timeout(rest_after(began.elapsed()), updates.published()).await.is_ok() {
+            continue;
+        }
+        tokio::select! {
+            () = loaded.tampered() => table = None,
+            () = updates.published() => {}
+            _ = nodes.changed() => {}
+            _ = network.changed() => {}
+            () = machine.callers.added.notified() => {}
+            () = machine.membership.recorded.notified() => {}
+            () = sleep(LINGER) => {}
+        }
+    }
+}
+
+async fn converge(machine: &Machine, table: &mut Option<Table>, rules: String, nodes: Option<Vec<IpAddr>>) -> Outcome {
+    let path = machine.paths.at(RECORD);
+    let recorded = || std::fs::read_to_string(&path).unwrap_or_default().lines().flat_map(str::parse).collect();
+    let nodes: Vec<IpAddr> = nodes.unwrap_or_else(recorded);
+    let lines: Vec<String> = nodes.iter().map(ToString::to_string).collect();
+    files::replace(&path, lines.join("\n").as_bytes(), WriteOptions::PUBLIC)?;
+    let members = data::record(&machine.paths).map(|record| record.peers).unwrap_or_default();
+    let mut machines = BTreeSet::from_iter(nodes);
+    machines.extend(members.iter().filter_map(|host| host.parse::<IpAddr>().ok()).chain(machine.callers.sweep()));
+    *table = Some(match table.take().filter(|table| table.rules == rules) {
+        Some(table) => table.update(machines).await?,
+        None => Table::load(rules, machines).await?,
+    });
+    Ok(())
+}
+
+fn report(machine: &Machine, updates: &Subscription, outcome: &Outcome) {
+    // nft goes on to quote the rule, which may have thousands of addresses.
+    let first_line = |error: &daemon::Failure| error.to_string().lines().next().unwrap_or_default().to_owned();
+    let new = outcome.as_ref().err().map(|error| format!("machine.network.firewall: {}", first_line(error)));
+    if let Some(text) = new.as_ref().filter(|_| new != problem(machine)) {
+        machine.console_warn(text);
+    }
+    updates.report(Vec::from_iter(new));
+}
+
+/// Returns the reason why the kernel's rules may differ from the configuration.
+pub(crate) fn problem(machine: &Machine) -> Option<String> {
+    machine.reports.subsystems.borrow().get(NAME)?.problems.first().cloned()
+}

@@ -1,0 +1,100 @@
+//! Follows the addresses of the Nodes, on the watch that pod-network has anyway.
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use client::Client;
+use client::follow::{Delta, Identity, PartialMetadata, PartialObject};
+use client::resource::NODES;
+use daemon::backoff::Backoff;
+use serde::Deserialize;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{sleep, timeout};
+
+use crate::machine::Paths;
+use crate::subsystems::watch_proxy::KUBECONFIG;
+
+/// A node writes its own status, and must not fill the sets of all others.
+const MAX_ADDRESSES: usize = 8;
+const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Node {
+    metadata: Identity,
+    status: Status,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Status {
+    addresses: Vec<Address>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Address {
+    r#type: String,
+    address: String,
+}
+
+impl PartialObject for Node {
+    fn metadata(&self) -> &impl PartialMetadata {
+        &self.metadata
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Nodes {
+    by_name: HashMap<Box<str>, Box<[IpAddr]>>,
+    pub(super) is_listed: bool,
+}
+
+impl Nodes {
+    pub(super) fn addresses(&self) -> Option<Vec<IpAddr>> {
+        self.is_listed.then(|| self.by_name.values().flatten().copied().collect())
+    }
+
+    /// Returns true if [`Self::addresses`] may have changed.
+    pub(super) fn apply(&mut self, delta: Delta<Node>) -> bool {
+        let is_changed = match delta {
+            Delta::Applied(Node { metadata, status }) => {
+                // An external address may be that of a NAT, which strangers share.
+                let internal = status.addresses.iter().filter(|it| it.r#type == "InternalIP");
+                let new: Box<[IpAddr]> =
+                    internal.filter_map(|it| it.address.parse().ok()).take(MAX_ADDRESSES).collect();
+                self.by_name.insert(metadata.name, new.clone()) != Some(new)
+            }
+            Delta::Deleted(identity) => self.by_name.remove(&identity.name).is_some(),
+            Delta::Synced => !std::mem::replace(&mut self.is_listed, true),
+        };
+        is_changed && self.is_listed
+    }
+}
+
+/// Never returns.
+pub(super) async fn follow(paths: &Paths, nodes: &watch::Sender<Nodes>) {
+    let client = connect(paths).await.with_watch_proxy().with_node_view();
+    let (sender, mut deltas) = mpsc::channel(64);
+    let applying = async {
+        while let Some(delta) = deltas.recv().await {
+            nodes.send_if_modified(|nodes| nodes.apply(delta));
+        }
+    };
+    tokio::join!(client::follow::follow(client, NODES, "", sender, std::convert::identity::<Delta<Node>>), applying);
+}
+
+/// Waits for the certificate and an API server. A watch would meanwhile fill the console with warnings.
+async fn connect(paths: &Paths) -> Client {
+    let mut backoff = RETRY;
+    loop {
+        if let Ok(client) = Client::from_kubeconfig(&paths.at(KUBECONFIG))
+            && timeout(ANSWER_TIMEOUT, client.get_raw("/version")).await.is_ok_and(|answer| answer.is_ok())
+        {
+            return client;
+        }
+        sleep(backoff.next_delay()).await;
+    }
+}

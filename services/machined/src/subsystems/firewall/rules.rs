@@ -1,0 +1,131 @@
+//! Renders the table, with empty sets of machines. Pure.
+//!
+//! It filters before DNAT, since an input chain never sees node ports and host ports. pod-network exempts the machine's
+//! own ports from connection tracking, so a rule must admit every packet of a connection, and not only a new one.
+
+use std::fmt::Display;
+use std::net::IpAddr;
+
+use bgp_api::Remote;
+use ipnet::IpNet;
+use machine_config::{Config, Firewall, FirewallRule};
+
+use crate::identity::discovery;
+
+pub(super) const TABLE: &str = "corten-firewall";
+
+/// The store, the kubelet, telemetry and the tunnels, which are closed to strangers under either default.
+const INTERNAL: [&str; 2] = ["tcp dport { 2379, 2380, 10250, 10261 }", "udp dport { 4789, 51873 }"];
+/// BGP, and BFD over a single hop.
+const ROUTING: [&str; 2] = ["tcp dport 179", "udp dport 3784"];
+/// The port by which the control plane knows that a gateway runs.
+const GATEWAY_PRESENCE: &str = "tcp dport 61000";
+/// Protocols go by their numbers where nft would look for a name in /etc/protocols.
+const VRRP: &str = "meta l4proto 112";
+const ICMP_AND_IGMP: &str = "meta l4proto { 1, 2, 58 }";
+
+/// Names the set for a machine's address.
+pub(super) fn set_of(address: IpAddr) -> &'static str {
+    if address.is_ipv4() { "machines-ip" } else { "machines-ip6" }
+}
+
+/// `subnets` are those of the machine's own addresses.
+pub(super) fn render(firewall: &Firewall, config: &Config, subnets: &[IpNet]) -> String {
+    let (api, discovery) = (machine_api::PORT, discovery::PORT);
+    let services = each_family("daddr", &config.cluster.service_subnets, "goto host").join("\n");
+    let pods = each_family("saddr", &config.cluster.pod_subnets, "accept").join("\n");
+    let strangers = strangers(firewall, config, subnets).join("\n");
+    format!(
+        "table inet {TABLE} {{
+            set machines-ip {{ type ipv4_addr; }}
+            set machines-ip6 {{ type ipv6_addr; }}
+            set discovering {{ type inet_service; size 1024; flags dynamic, timeout; timeout 5s; }}
+            chain host {{
+                iifname \"lo\" accept
+                ip saddr @machines-ip accept
+                ip6 saddr @machines-ip6 accept
+                {pods}
+                {ICMP_AND_IGMP} accept
+                udp dport {{ 68, 546 }} accept
+                {strangers}
+            }}
+            chain prerouting {{
+                type filter hook prerouting priority -110; policy accept;
+                # A connection from before these rules must not be able to confirm them.
+                tcp dport {api} ct direction original fib daddr type local goto host
+                ct state established,related accept
+                fib daddr type {{ local, broadcast, anycast, multicast }} goto host
+                {services}
+            }}
+            chain output {{
+                type filter hook output priority 0; policy accept;
+                # Connection tracking does not know the answers to a broadcast.
+                udp dport {discovery} update @discovering {{ udp sport }}
+            }}
+        }}\n"
+    )
+}
+
+/// Lists the rules for sources outside the cluster. All that accept come first, so the owner's have no order.
+pub(super) fn strangers(firewall: &Firewall, config: &Config, subnets: &[IpNet]) -> Vec<String> {
+    let accept = |sources: &[IpNet], packets: &str| each_family("saddr", sources, &format!("{packets} accept"));
+    let api = format!("tcp dport {}", machine_api::PORT);
+    let query = format!("udp dport {}", discovery::PORT);
+    let answer = format!("udp sport {} udp dport @discovering", discovery::PORT);
+    // Machines need these before they know each other. One that heard no VRRP would take the virtual IP for itself.
+    let mut nearby = vec![query.as_str()];
+    nearby.extend(config.cluster.virtual_ip.map(|_| VRRP));
+    let mut rules = [accept(subnets, &api), accept(subnets, &answer)].concat();
+    rules.extend(nearby.iter().flat_map(|packets| accept(subnets, packets)));
+    let routers = routers(config);
+    rules.extend(routers.iter().flat_map(|router| ROUTING.map(|packets| format!("{router} {packets} accept"))));
+    rules.extend(firewall.rules.iter().flat_map(|rule| accept(&rule.from, &ports(rule))));
+
+    let named: Vec<String> = firewall.rules.iter().map(ports).collect();
+    let mut closed: Vec<&str> = named.iter().map(String::as_str).chain(INTERNAL).chain(nearby).collect();
+    closed.extend(ROUTING.into_iter().filter(|_| !routers.is_empty()));
+    closed.extend(config.cluster.gateway_enabled.then_some(GATEWAY_PRESENCE));
+    rules.extend(closed.iter().map(|packets| format!("{packets} counter drop")));
+    if firewall.drops_by_default {
+        rules.extend([format!("{api} accept"), "counter drop".to_owned()]);
+    }
+    rules
+}
+
+/// Lists a match for each BGP peer.
+fn routers(config: &Config) -> Vec<String> {
+    let peers = config.machine.network.bgp.iter().flat_map(|bgp| &bgp.peers);
+    let matches = peers.map(|peer| match &peer.remote {
+        Remote::Address(address) => format!("{} saddr {address}", keyword(*address)),
+        // nft cannot escape a quotation mark, and would refuse the whole table.
+        Remote::Link(link) => format!("iifname \"{}\" ip6 saddr fe80::/10", link.replace('"', "?")),
+    });
+    matches.collect()
+}
+
+fn ports(rule: &FirewallRule) -> String {
+    let ranges = rule.ports.iter().map(|range| match (range.start(), range.end()) {
+        (first, last) if first == last => first.to_string(),
+        (first, last) => format!("{first}-{last}"),
+    });
+    format!("{} dport {}", rule.protocol, list(ranges))
+}
+
+/// Returns a rule for each family of the networks.
+fn each_family(field: &str, networks: &[IpNet], rest: &str) -> Vec<String> {
+    // Leaves out networks within others, so that the virtual IP comes and goes without a change of the rules.
+    let is_outermost = |net: &IpNet| !networks.iter().any(|it| it.prefix_len() < net.prefix_len() && it.contains(net));
+    let mut outermost: Vec<IpNet> = networks.iter().map(IpNet::trunc).filter(is_outermost).collect();
+    outermost.sort();
+    outermost.dedup();
+    let families = outermost.chunk_by(|a, b| keyword(a.addr()) == keyword(b.addr()));
+    families.map(|nets| format!("{} {field} {} {rest}", keyword(nets[0].addr()), list(nets))).collect()
+}
+
+fn keyword(address: IpAddr) -> &'static str {
+    if address.is_ipv4() { "ip" } else { "ip6" }
+}
+
+pub(super) fn list(items: impl IntoIterator<Item = impl Display>) -> String {
+    format!("{{ {} }}", items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(", "))
+}

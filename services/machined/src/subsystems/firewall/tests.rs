@@ -1,0 +1,146 @@
+use std::sync::LazyLock;
+
+use client::follow::{Delta, Identity};
+use machine_config::Document;
+use nix::sched::{CloneFlags, unshare};
+use serde_json::json;
+
+use super::*;
+use crate::config::apply::Proposal;
+use crate::config::apply::plan::Action;
+use crate::config::{Checked, Publisher};
+
+const EVERYTHING: &str = "
+cluster: {virtualIP: {address: 10.0.0.9}, gateway: {enabled: true}}
+machine:
+  network:
+    bgp: {asn: 65001, peers: [{address: 10.0.0.1, asn: 65000}, {link: eth1, asn: 65000}]}
+    firewall:
+      default: drop
+      rules:
+        - {ports: [80, 80, 70-90, 85-65535], from: [10.1.0.0/16, 10.0.0.0/8, 'fd00::1']}
+        - {ports: [1-65535], protocol: udp, from: [0.0.0.0/0, '::/0']}
+        - {ports: [9], protocol: sctp, from: []}
+";
+
+fn patched(patch: &str) -> Checked {
+    // Its keys take long to generate.
+    static BASE: LazyLock<String> = LazyLock::new(|| crate::tests::document().0);
+    Checked::new(Document::read("c", &BASE).unwrap().patch("p", patch).unwrap()).unwrap()
+}
+
+fn with(firewall: &str) -> Checked {
+    patched(&format!("machine: {{network: {{firewall: {firewall}}}}}"))
+}
+
+async fn ruleset() -> String {
+    netlink::nft("list ruleset").await.unwrap()
+}
+
+#[test]
+fn ports_of_a_feature_are_filtered_only_with_it() {
+    let subnets = ["10.0.0.5/24", "10.0.0.9/32"].map(|net| net.parse().unwrap());
+    let [plain, full] = [with("{default: accept}").config, patched(EVERYTHING).config]
+        .map(|config| rules::strangers(config.machine.network.firewall.as_ref().unwrap(), &config, &subnets));
+    for (rule, is_always) in [
+        ("ip saddr { 10.0.0.0/24 } tcp dport 50000 accept", true),
+        ("tcp dport { 2379, 2380, 10250, 10261 } counter drop", true),
+        ("ip saddr { 10.0.0.0/24 } meta l4proto 112 accept", false),
+        ("ip saddr 10.0.0.1 tcp dport 179 accept", false),
+        ("ip saddr 10.0.0.1 udp dport 3784 accept", false),
+        ("iifname \"eth1\" ip6 saddr fe80::/10 udp dport 3784 accept", false),
+        ("udp dport 3784 counter drop", false),
+        ("tcp dport 61000 counter drop", false),
+        ("sctp dport { 9 } counter drop", false),
+        ("counter drop", false),
+    ] {
+        let rule = rule.to_owned();
+        assert_eq!((plain.contains(&rule), full.contains(&rule)), (is_always, true), "{rule}: {full:#?}");
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn nft_takes_the_rules_and_a_large_cluster_changes_by_elements() {
+    unshare(CloneFlags::CLONE_NEWNET).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let machine = Machine::new(dir.path().to_owned());
+    let config = patched(EVERYTHING).config;
+    let subnets = ["10.0.0.5/24", "fd00::5/64"].map(|net| net.parse().unwrap());
+    let rules = rules::render(config.machine.network.firewall.as_ref().unwrap(), &config, &subnets);
+    let node = |n: u16| [IpAddr::V4((0xac10_0000 + u32::from(n)).into()), [0xfd01, 0, 0, 0, 0, 0, n, 1].into()];
+    let mut table = None;
+    for nodes in [1..5001, 2..5002] {
+        let began = Instant::now();
+        converge(&machine, &mut table, rules.clone(), Some(nodes.flat_map(node).collect())).await.unwrap();
+        println!("5,000 nodes: {:?}", began.elapsed());
+    }
+    let has_moved_on = |text: String| text.contains("172.16.19.137") && !text.contains("fd01::1:1");
+    assert!(has_moved_on(ruleset().await));
+    // As after a restart while the API is down.
+    converge(&machine, &mut None, rules, None).await.unwrap();
+    assert!(has_moved_on(ruleset().await));
+    remove(&machine.paths).await.unwrap();
+    assert_eq!((ruleset().await.as_str(), machine.paths.at(RECORD).exists()), ("", false));
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn only_a_connection_through_the_new_rules_vouches_for_them() {
+    unshare(CloneFlags::CLONE_NEWNET).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let machine = Arc::new(Machine::new(dir.path().to_owned()));
+    let config = with("{default: drop}").config;
+    let publisher = Publisher::new(&machine, config.clone());
+    std::fs::create_dir_all(machine.paths.at(RECORD)).unwrap();
+    tokio::spawn(run(machine.clone(), publisher.subscribe(NAME)));
+    assert!(publisher.applied(LINGER).await[0].starts_with("machine.network.firewall: "));
+    let early = Instant::now();
+    assert!(!trial::has_passed(&machine, &config, early));
+
+    std::fs::remove_dir(machine.paths.at(RECORD)).unwrap();
+    publisher.publish(config.clone());
+    assert_eq!(publisher.applied(LINGER).await, [""; 0]);
+    assert!(trial::has_passed(&machine, &config, Instant::now()));
+    assert!(!trial::has_passed(&machine, &config, early));
+    assert!(!trial::has_passed(&machine, &with("{default: accept}").config, Instant::now()));
+}
+
+#[test]
+fn a_change_needs_a_trial_and_a_way_in() {
+    let closed = "{default: accept, rules: [{ports: [40000-60000], from: [10.0.0.0/8]}]}";
+    let open = "{default: drop, rules: [{ports: [50000], from: []}, {ports: [50000], from: [192.0.2.0/24]}]}";
+    for (old, new, action, expected) in [
+        ("null", "{default: drop}", Action::Try, (true, true)),
+        ("null", "{default: drop}", Action::Apply, (false, true)),
+        ("null", closed, Action::Try, (true, false)),
+        ("null", "{default: drop, rules: [{ports: [50000], protocol: udp, from: []}]}", Action::Try, (true, true)),
+        (closed, open, Action::Stage, (false, true)),
+        (closed, closed, Action::Reboot, (true, true)),
+        (closed, "null", Action::Apply, (true, true)),
+    ] {
+        let proposal = Proposal { action, ..Proposal::new(Some(&with(old)), with(new)) };
+        let way_in = trial::require_way_in(&proposal, [192, 0, 2, 1].into());
+        assert_eq!((trial::require_trial(&proposal).is_ok(), way_in.is_ok()), expected, "{old} to {new}");
+    }
+}
+
+#[test]
+fn only_a_change_of_addresses_is_news_and_a_node_has_few() {
+    let node = |name: &str, kind: &str, count: u8| {
+        let addresses = Vec::from_iter((0..count).map(|n| json!({"type": kind, "address": format!("10.0.0.{n}")})));
+        let object = json!({"metadata": {"name": name}, "status": {"addresses": addresses}});
+        Delta::Applied(serde_json::from_value(object).unwrap())
+    };
+    let mut nodes = Nodes::default();
+    for (delta, expected) in [
+        (node("a", "InternalIP", 1), (false, None)),
+        (Delta::Synced, (true, Some(1))),
+        (node("a", "InternalIP", 1), (false, Some(1))),
+        (node("b", "ExternalIP", 1), (true, Some(1))),
+        (node("b", "InternalIP", 200), (true, Some(9))),
+        (Delta::Deleted(Identity { name: "b".into(), ..Identity::default() }), (true, Some(1))),
+    ] {
+        assert_eq!((nodes.apply(delta), nodes.addresses().map(|all| all.len())), expected);
+    }
+}

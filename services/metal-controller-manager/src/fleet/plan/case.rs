@@ -1,0 +1,113 @@
+//! Everything that is known about one Machine in one pass.
+
+use std::time::{Duration, Instant};
+
+use bmc::Power;
+
+use super::identity::Claims;
+use super::limits::{Limits, Quorum};
+use super::{Fleet, Memory};
+use crate::fleet::kinds::{Health, Machine, Node, Pool, Reason, Repair, Step, reason};
+
+/// After this time a shutdown has ended, an order has taken effect, and a Node without power is no longer Ready.
+pub const SETTLE: Duration = Duration::from_secs(300);
+/// The reason for as long as this leader has not heard from the BMC. It is never shown.
+pub const NOT_READ: &str = "NotRead";
+
+pub struct Case<'a> {
+    pub fleet: &'a Fleet,
+    pub machine: &'a Machine,
+    pub node: Option<&'a Node>,
+    pub pool: Option<&'a Pool>,
+    pub memory: &'a Memory,
+    pub identity: Result<Reason, Reason>,
+    /// Whether the BMC can be trusted with a power-off.
+    pub control: Result<(), Reason>,
+    pub is_contradicted: bool,
+    pub quorum: Result<Quorum, Reason>,
+    pub restraint: Option<Reason>,
+}
+
+impl<'a> Case<'a> {
+    pub fn new(
+        fleet: &'a Fleet,
+        machine: &'a Machine,
+        memory: &'a mut Memory,
+        claims: &Claims<'_>,
+        limits: &Limits<'a>,
+    ) -> Self {
+        let name = machine.metadata.name.as_str();
+        let node = limits.nodes.get(name).copied();
+        memory.observe(machine, node.map(|node| node.health), fleet.now);
+        let unready = node.filter(|node| node.health != Health::Ready);
+        let restraint = unready.and_then(|node| limits.restraint(machine, node));
+        if restraint.is_some() {
+            memory.spared_at = Some(fleet.now);
+        }
+        let was_contradicted = machine.status.power.as_ref().is_some_and(|power| power.contradicted);
+        let is_contradicted = (was_contradicted && memory.power() != Some(Power::On))
+            || memory.off_but_ready_since.is_some_and(|since| fleet.now - since >= SETTLE);
+        let control = match memory.report.as_ref().map(|report| &report.reading) {
+            _ if machine.spec.bmc.is_none() => Err(reason("NoBMC", "spec.bmc is not set")),
+            None => Err(reason(NOT_READ, "")),
+            Some(Err(fault)) => Err(fault.clone()),
+            Some(Ok((seen, _))) => claims.judge_bmc(machine, seen).and_then(|()| match is_contradicted {
+                true => Err(reason("Contradicted", "the BMC reported Off while the Node stayed Ready")),
+                false => Ok(()),
+            }),
+        };
+        Self {
+            fleet,
+            machine,
+            node,
+            pool: fleet.pools_of(machine).next(),
+            memory,
+            identity: claims.judge_node(machine, node),
+            control,
+            is_contradicted,
+            quorum: limits.quorum_without(name),
+            restraint,
+        }
+    }
+
+    pub fn is_ready(&self) -> bool {
+        self.node.is_some_and(|node| node.health == Health::Ready)
+    }
+
+    pub fn reads(&self, power: Power) -> bool {
+        self.memory.power() == Some(power)
+    }
+
+    pub fn policy(&self) -> Option<&Repair> {
+        self.pool?.repair.as_ref().ok()
+    }
+
+    pub fn has_lasted(&self, since: Option<Instant>, time: Duration) -> bool {
+        since.is_some_and(|since| self.fleet.now - since >= time)
+    }
+
+    /// Tells whether no order can still be on its way.
+    pub fn has_settled(&self) -> bool {
+        self.memory.quiet_for(self.fleet.now) >= SETTLE
+    }
+
+    pub fn is_beyond_doubt(&self) -> Result<(), Reason> {
+        self.identity.clone().and(self.control.clone())
+    }
+
+    pub fn may_power_off(&self) -> Result<(), Reason> {
+        self.quorum.clone().and(self.is_beyond_doubt())
+    }
+
+    pub fn may_repair(&self) -> Result<(), Reason> {
+        self.restraint.clone().map_or(Ok(()), Err)?;
+        self.may_power_off()?;
+        // Otherwise the last nodes to return from an outage would be fenced as soon as they are few enough.
+        let after = self.policy().map_or(Duration::MAX, |policy| policy.after);
+        let is_down = self.reads(Power::Off) && matches!(self.machine.step(), Some(Step::PoweringOff | Step::Fenced));
+        if !is_down && !self.has_lasted(self.memory.spared_at, after) {
+            return Err(reason("GracePeriod", "the repair was interrupted, so repair.after begins again"));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,117 @@
+//! What this leader has seen of one Machine. A new leader starts with nothing, so it waits and confirms again.
+
+use std::time::{Duration, Instant};
+
+use bmc::{Action, Identity, Power};
+
+use crate::fleet::kinds::{Health, Machine, Reason, Step};
+
+/// A BMC takes up to 11 s to follow an order, and may lose one that comes meanwhile.
+const ORDER_INTERVAL: Duration = Duration::from_secs(30);
+/// An older reading confirms nothing.
+const FRESH: Duration = Duration::from_secs(15);
+pub const UNAUTHORIZED: &str = "Unauthorized";
+
+/// The outcome of a [`super::Job`].
+#[derive(Clone, Debug)]
+pub struct Report {
+    pub at: Instant,
+    pub order: Option<(Action, Result<(), Reason>)>,
+    /// Taken after the order.
+    pub reading: Result<(Identity, Power), Reason>,
+    /// Whether pods and attachments have left the Node, if the job was to look.
+    pub is_evacuated: Option<bool>,
+}
+
+#[derive(Debug, Default)]
+pub struct Memory {
+    pub(super) report: Option<Report>,
+    /// Why the last order failed.
+    pub(super) refusal: Option<Reason>,
+    pub(super) is_busy: bool,
+    pub(super) unready_since: Option<Instant>,
+    /// When it was last Ready, or kept from being repaired by a limit. A new leader must assume that it just was.
+    pub(super) spared_at: Option<Instant>,
+    pub(super) off_but_ready_since: Option<Instant>,
+    pub(super) step_since: Option<Instant>,
+    /// When the power button was first pressed in this step.
+    pub(super) shutdown_since: Option<Instant>,
+    step: Option<Step>,
+    order: Option<(Action, Instant)>,
+    /// The BMC has taken a ForceOff, and has answered for the same server ever since.
+    is_forced_off: bool,
+}
+
+impl Memory {
+    pub fn finish(&mut self, report: Report) {
+        let reading = report.reading.as_ref().ok();
+        let has_started = self.power() == Some(Power::Off) && reading.is_some_and(|(_, power)| *power != Power::Off);
+        if has_started {
+            self.order.take_if(|(action, _)| *action == Action::ForceOff);
+        }
+        if let Some((action, outcome)) = report.order.clone() {
+            self.order = Some((action, report.at));
+            self.is_forced_off = action == Action::ForceOff && outcome.is_ok();
+            self.refusal = outcome.err();
+            self.shutdown_since = (action == Action::SoftOff).then(|| self.shutdown_since.unwrap_or(report.at));
+        }
+        self.is_forced_off &= reading.is_some_and(|(identity, _)| self.identity() == Some(identity));
+        (self.report, self.is_busy) = (Some(report), false);
+    }
+
+    pub(super) fn observe(&mut self, machine: &Machine, health: Option<Health>, now: Instant) {
+        let since = |old: Option<Instant>, holds: bool| holds.then(|| old.unwrap_or(now));
+        let is_ready = health == Some(Health::Ready);
+        self.spared_at = self.spared_at.filter(|_| !is_ready).or(Some(now));
+        self.unready_since = since(self.unready_since, health.is_some() && !is_ready);
+        self.off_but_ready_since = since(self.off_but_ready_since, is_ready && self.power() == Some(Power::Off));
+        if self.step != machine.step() {
+            (self.step, self.step_since) = (machine.step(), Some(now));
+            (self.refusal, self.shutdown_since) = (None, None);
+        }
+        self.is_forced_off &= matches!(self.step, Some(Step::PoweringOff | Step::Fenced));
+    }
+
+    pub(super) fn identity(&self) -> Option<&Identity> {
+        Some(&self.report.as_ref()?.reading.as_ref().ok()?.0)
+    }
+
+    pub(super) fn power(&self) -> Option<Power> {
+        Some(self.report.as_ref()?.reading.as_ref().ok()?.1)
+    }
+
+    pub(super) fn read_at(&self) -> Option<Instant> {
+        self.report.as_ref().map(|report| report.at)
+    }
+
+    /// An Off that follows no order of ours may be the moment before a start.
+    pub(super) fn has_obeyed(&self) -> bool {
+        self.is_forced_off && self.power() == Some(Power::Off)
+    }
+
+    pub(super) fn is_fresh(&self, now: Instant) -> bool {
+        self.read_at().is_some_and(|at| now - at <= FRESH)
+    }
+
+    /// The time since the last step or order.
+    pub(super) fn quiet_for(&self, now: Instant) -> Duration {
+        self.step_since.max(self.order.map(|(_, at)| at)).map_or(Duration::MAX, |at| now - at)
+    }
+
+    pub(super) fn may_order(&self, action: Action, now: Instant) -> bool {
+        self.order.is_none_or(|(last, at)| now - at >= ORDER_INTERVAL || (last != action && last != Action::On))
+    }
+
+    /// BMCs have no events that work everywhere, so they are polled.
+    pub(super) fn is_reading_due(&self, machine: &Machine, now: Instant) -> bool {
+        let Some(report) = &self.report else { return true };
+        let interval = match &report.reading {
+            // BMCs lock an account after a few failures.
+            Err(fault) if fault.name == UNAUTHORIZED => Duration::from_secs(600),
+            _ if machine.operation().is_none() => Duration::from_secs(60),
+            Ok(_) if self.quiet_for(now) < ORDER_INTERVAL => Duration::from_millis(500),
+            _ => Duration::from_secs(10),
+        };
+        now - report.at >= interval
+    }
+}

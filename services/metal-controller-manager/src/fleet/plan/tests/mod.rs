@@ -1,0 +1,208 @@
+//! Stories on eight machines, of which the first three are the control plane. In a history, `!` marks an order.
+
+mod server;
+mod simulation;
+mod world;
+
+use std::collections::HashMap;
+
+use bmc::{Action, Power};
+use serde_json::json;
+
+use super::{Write, identity, plan};
+use crate::fleet::kinds::{Health, Machine, Node, PowerPolicy, Taint};
+use server::{Fault, Habit};
+use world::{World, mac, pool, uuid};
+
+/// A worker.
+const W: usize = 7;
+const FENCED: &str = "PoweringOff ForceOff! Fenced taint";
+const RETURNED: &str = "PoweringOn On! Succeeded untaint";
+
+type Change = fn(&mut World);
+
+/// Returns a cluster in which the worker has just hung, some time after `prepare`.
+fn hung(prepare: Change) -> World {
+    let mut world = World::new(8, 3);
+    prepare(&mut world);
+    world.run(6);
+    world.servers[W].fault.get_or_insert(Fault::Hung);
+    world
+}
+
+fn until(world: &mut World, entry: &str) {
+    while world.history[W].last().is_none_or(|last| last != entry) {
+        assert!(world.time < 7200, "no {entry} in {:?}", world.history[W]);
+        world.pass();
+    }
+}
+
+/// Runs on for an hour, and compares the history and the reason of the condition Blocked.
+#[track_caller]
+fn expect(world: &mut World, index: usize, history: &str, blocked: &str) {
+    world.run(60);
+    let condition = world.api.machines[index].status.conditions.iter().find(|it| it.kind == "Blocked").unwrap();
+    assert_eq!((world.history[index].join(" ").as_str(), condition.reason.as_str()), (history, blocked));
+    world.history[index].clear();
+}
+
+fn cut_off(world: &mut World, servers: std::ops::Range<usize>, until: u64) {
+    world.servers[servers].iter_mut().for_each(|server| server.cut_off_until = until);
+}
+
+#[test]
+fn an_unready_node_is_fenced_and_returns() {
+    let table: [Change; 7] = [
+        |_| {},
+        |it| it.servers[W].habit = Habit::Slow,
+        |it| it.servers[W].has_ipmi = true,
+        |it| it.servers[W].fault = Some(Fault::Sick),
+        |it| it.machine(W).spec.power = PowerPolicy::On,
+        |it| it.servers[W].is_off = true,
+        |it| it.share_uuid(W, 6),
+    ];
+    for prepare in table {
+        let mut world = hung(|_| {});
+        prepare(&mut world);
+        expect(&mut world, W, &format!("{FENCED} {RETURNED}"), "None");
+    }
+}
+
+#[test]
+fn doubts_and_limits_prevent_a_repair_and_say_so() {
+    let table: &[(Change, &str)] = &[
+        (|it| it.api.pools.clear(), "NoPolicy"),
+        (|it| it.api.pools.push(pool("other", json!(1))), "SeveralPools"),
+        (|it| it.api.pools = vec![pool("all", json!(0))], "TooManyUnhealthy"),
+        (|it| cut_off(it, 5..8, u64::MAX), "TooManyUnhealthy"),
+        (|it| cut_off(it, 3..8, u64::MAX), "CutOff"),
+        (|it| cut_off(it, 0..1, u64::MAX), "CutOff"),
+        (|it| it.machine(W).spec.paused = true, "Paused"),
+        (|it| it.node(W).is_cordoned = true, "Cordoned"),
+        (|it| it.node(W).taint = Some(Taint::Foreign), "OutOfService"),
+        (|it| it.machine(W).spec.bmc = None, "NoBMC"),
+        (|it| it.servers[W].habit = Habit::Gone, "Unreachable"),
+        (|it| it.servers[W].habit = Habit::Stuck(Power::Off), "Contradicted"),
+        (|it| it.servers[W].habit = Habit::Miswired(6), "WrongServer"),
+        (|it| (it.servers[W].habit, it.servers[W].has_ipmi) = (Habit::Miswired(6), true), "WrongServer"),
+        (
+            |it| {
+                it.servers[W].has_ipmi = true;
+                it.share_uuid(W, 6)
+            },
+            "Unverified",
+        ),
+        (|it| it.machine(6).spec.macs.push(mac(W)), "MACClash"),
+        (|it| it.node(W).macs.clear(), "NoMACs"),
+        (|it| it.node(W).macs = vec![mac(6)], "NodeMismatch"),
+        (|it| it.node(W).uuid = Some(uuid(6)), "NodeMismatch"),
+    ];
+    for (prepare, blocked) in table {
+        let mut world = hung(*prepare);
+        world.elect(0);
+        expect(&mut world, W, "", blocked);
+        assert!(world.history.iter().all(Vec::is_empty), "{blocked}");
+    }
+}
+
+#[test]
+fn without_a_confirmed_off_there_is_no_taint() {
+    for (habit, fault, blocked) in [
+        (Habit::Deaf, Fault::Hung, "NotConfirmed"),
+        (Habit::Stuck(Power::Changing), Fault::Hung, "NotConfirmed"),
+        (Habit::Stuck(Power::Off), Fault::Sick, "StillRunning"),
+    ] {
+        let mut world = hung(|_| {});
+        (world.servers[W].habit, world.servers[W].fault) = (habit, Some(fault));
+        expect(&mut world, W, "PoweringOff ForceOff!", blocked);
+        (world.servers[W].habit, world.servers[W].fault) = (Habit::Deaf, None);
+        world.elect(0);
+        expect(&mut world, W, "Cancelled", "None");
+    }
+}
+
+#[test]
+fn a_new_leader_goes_on_from_any_step() {
+    for entry in format!("{FENCED} {RETURNED}").split(' ') {
+        let mut world = hung(|_| {});
+        until(&mut world, entry);
+        world.elect(1);
+        let fenced = if entry == "Fenced" { "PoweringOff ForceOff! Fenced ForceOff! taint" } else { FENCED };
+        expect(&mut world, W, &format!("{fenced} {RETURNED}"), "None");
+    }
+}
+
+#[test]
+fn a_fenced_machine_is_kept_off_until_it_is_empty() {
+    let mut world = hung(|it| it.servers[W].has_stuck_pod = true);
+    expect(&mut world, W, FENCED, "NotEvacuated");
+    world.servers[W].order(Action::On, 0);
+    expect(&mut world, W, "ForceOff!", "NotEvacuated");
+    (world.servers[W].has_stuck_pod, world.machine(W).spec.paused) = (false, true);
+    expect(&mut world, W, "", "Paused");
+    world.machine(W).spec.paused = false;
+    expect(&mut world, W, RETURNED, "None");
+}
+
+#[test]
+fn after_the_retries_it_is_left_off() {
+    let mut world = hung(|it| it.servers[W].fault = Some(Fault::Broken));
+    let again = "PoweringOn On! PoweringOff ForceOff! Fenced";
+    expect(&mut world, W, &format!("{FENCED} {again} {again} Failed"), "None");
+    (world.servers[W].fault, world.machine(W).spec.power) = (None, PowerPolicy::On);
+    expect(&mut world, W, "On! Succeeded untaint", "None");
+}
+
+#[test]
+fn the_last_to_return_from_an_outage_is_spared() {
+    let mut world = World::new(8, 3);
+    cut_off(&mut world, 4..7, 1000);
+    cut_off(&mut world, 7..8, 1200);
+    expect(&mut world, W, "", "None");
+}
+
+#[test]
+fn power_follows_the_spec_within_the_quorum() {
+    let mut world = hung(|_| {});
+    [1, 2, W].into_iter().for_each(|index| world.machine(index).spec.power = PowerPolicy::Off);
+    let asleep = format!("ShuttingDown SoftOff! {FENCED}");
+    expect(&mut world, W, &asleep, "None");
+    expect(&mut world, 1, &asleep, "None");
+    assert_eq!(world.machine(1).status.phase, "Asleep");
+    expect(&mut world, 2, "", "Quorum");
+    (world.servers[2].fault, world.machine(2).spec.power) = (Some(Fault::Sick), PowerPolicy::Auto);
+    expect(&mut world, 2, "", "Quorum");
+    world.machine(1).spec.power = PowerPolicy::Auto;
+    expect(&mut world, 1, RETURNED, "None");
+    expect(&mut world, 2, &format!("{FENCED} {RETURNED}"), "None");
+}
+
+#[test]
+fn wake_on_lan_needs_no_reading_and_a_wrong_password_is_rarely_tried() {
+    let mut world = hung(|it| it.servers[W].habit = Habit::WrongPassword);
+    expect(&mut world, W, "", "Unauthorized");
+    assert_eq!(world.servers[W].visits, 7);
+    let spec = &mut world.machine(W).spec;
+    (spec.bmc.as_mut().unwrap().url, spec.power) = ("wol://192.0.2.255".into(), PowerPolicy::On);
+    assert_eq!(plan(&world.api, &mut HashMap::new()).jobs[0].order, Some(Action::On));
+}
+
+#[test]
+fn a_node_gets_its_own_machine_and_cannot_change_it() {
+    let annotations = json!({"corten.dev/macs": format!("{},nonsense", mac(1))});
+    let status = json!({"nodeInfo": {"systemUUID": uuid(10).to_uppercase()}});
+    let node = Node::from(&json!({"metadata": {"name": "new", "annotations": annotations}, "status": status}));
+    assert_eq!(node.health, Health::NotReady);
+    for (spec, expected) in [
+        (json!({}), Some(json!({"macs": [mac(1)], "uuid": uuid(10)}))),
+        (json!({"macs": [mac(1), mac(2)]}), Some(json!({"uuid": uuid(10)}))),
+        (json!({"macs": [mac(2)]}), None),
+        (json!({"uuid": uuid(2)}), None),
+    ] {
+        assert_eq!(identity::learn(&Machine::from(&json!({"spec": spec})), &node), expected);
+    }
+    let mut world = hung(|_| {});
+    world.api.nodes.push(node.into());
+    let writes = plan(&world.api, &mut HashMap::new()).writes;
+    assert!(matches!(&writes[..], [Write::PoolStatus(..), Write::Create(name)] if name == "new"), "{writes:?}");
+}

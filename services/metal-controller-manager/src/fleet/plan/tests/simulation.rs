@@ -1,0 +1,120 @@
+//! A thousand machines with random faults. [`World`] checks safety on the way; the end shows that repairs do happen.
+
+use bmc::Power;
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom as _;
+use rand::{Rng as _, SeedableRng as _};
+
+use super::server::{Fault, Habit};
+use super::world::{PASS, World};
+use crate::fleet::kinds::{Health, PowerPolicy};
+
+const SIZE: usize = 1000;
+const CONTROL_PLANES: usize = 5;
+
+#[test]
+fn no_machine_is_fenced_wrongly_and_the_quorum_stands() {
+    simulate(0, 18);
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn soak_other_seeds() {
+    (1..=3).for_each(|seed| simulate(seed, 60));
+}
+
+fn simulate(seed: u64, minutes: u64) {
+    println!("seed {seed}");
+    let mut random = StdRng::seed_from_u64(seed);
+    let mut world = World::new(SIZE, CONTROL_PLANES);
+    for index in CONTROL_PLANES..SIZE {
+        world.servers[index].has_ipmi = random.random_bool(0.3);
+        world.servers[index].habit = match random.random_range(0..25) {
+            0 => Habit::Deaf,
+            1 => Habit::Stuck(Power::Off),
+            2 => Habit::Stuck(Power::Changing),
+            3 => Habit::Miswired(index - 1),
+            4..12 => Habit::Slow,
+            _ => Habit::Honest,
+        };
+        if index > 900 {
+            world.share_uuid(index, 900);
+        }
+    }
+    // A BMC that is stuck at Off gives itself away only while its Node is Ready.
+    world.run(10);
+    for pass in 0..minutes * 60 / PASS {
+        if pass == 36 {
+            world.servers[100..500]
+                .iter_mut()
+                .for_each(|it| it.cut_off_until = world.time + random.random_range(400..500));
+        }
+        (0..4).for_each(|_| disturb_worker(&mut world, &mut random));
+        disturb_control_plane(&mut world, &mut random);
+        world.pass();
+    }
+    for index in 0..SIZE {
+        let spec = &mut world.machine(index).spec;
+        (spec.power, spec.paused) = (PowerPolicy::Auto, false);
+        let server = &mut world.servers[index];
+        server.habit = if server.habit == Habit::Gone { Habit::Honest } else { server.habit };
+        server.fault.take_if(|fault| index < CONTROL_PLANES && *fault == Fault::Sick);
+    }
+    let leader = world.voters().next().unwrap();
+    world.elect(leader);
+    world.run(25);
+    for (index, server) in world.servers.iter().enumerate() {
+        let (node, status) = (&world.api.nodes[index], &world.api.machines[index].status);
+        let is_reachable = matches!(server.habit, Habit::Honest | Habit::Slow) && !(index >= 900 && server.has_ipmi);
+        let is_explained =
+            status.phase == "Fenced" || status.conditions.iter().any(|it| it.kind == "Blocked" && it.status == "True");
+        let is_well = node.health == Health::Ready && node.taint.is_none();
+        let history = &world.history[index];
+        assert!(
+            is_well || status.phase == "Failed" || (!is_reachable && is_explained),
+            "{index}: {server:?} {history:?} {status:?}"
+        );
+    }
+    let fenced = world.history.iter().flatten().filter(|entry| *entry == "taint").count();
+    println!("{fenced} were fenced");
+    assert!(fenced > 30);
+}
+
+fn disturb_worker(world: &mut World, random: &mut StdRng) {
+    // Half of the blows hit a machine in the middle of an operation.
+    let busy: Vec<usize> = (CONTROL_PLANES..SIZE).filter(|it| world.api.machines[*it].operation().is_some()).collect();
+    let chosen = busy.choose(random).copied().filter(|_| random.random_bool(0.5));
+    let index = chosen.unwrap_or_else(|| random.random_range(CONTROL_PLANES..SIZE));
+    let server = &mut world.servers[index];
+    match random.random_range(0..12) {
+        0..3 => server.fault = Some(Fault::Hung),
+        3 => server.fault = Some(Fault::Sick),
+        4 => server.fault = None,
+        5 | 6 => server.cut_off_until = world.time + random.random_range(30..600),
+        7 if server.habit == Habit::Honest => server.habit = Habit::Gone,
+        7 | 8 => server.is_off = true,
+        9 => world.machine(index).spec.paused ^= true,
+        _ => {
+            world.machine(index).spec.power =
+                *[PowerPolicy::Auto, PowerPolicy::On, PowerPolicy::Off].choose(random).unwrap()
+        }
+    }
+}
+
+fn disturb_control_plane(world: &mut World, random: &mut StdRng) {
+    let index = random.random_range(0..CONTROL_PLANES);
+    let voters: Vec<usize> = world.voters().filter(|voter| world.servers[*voter].pending.is_none()).collect();
+    let has_ended = world.stale.is_some() && random.random_bool(0.2);
+    if has_ended || !voters.contains(&world.api.leader.parse().unwrap()) || random.random_bool(0.01) {
+        world.elect(*voters.choose(random).unwrap());
+    }
+    match random.random_range(0..120) {
+        // Fate alone never takes the quorum.
+        0..3 if voters.len() > 3 => world.servers[index].fault = Some(Fault::Hung),
+        3 => world.servers[index].fault = world.servers[index].fault.or(Some(Fault::Sick)),
+        4..8 => world.machine(index).spec.power = PowerPolicy::Off,
+        8..16 => world.machine(index).spec.power = PowerPolicy::Auto,
+        16 => world.stale = Some(world.api.clone()),
+        _ => {}
+    }
+}
