@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
-use kube_scheduler::simulation::{SimulationError, Simulator};
+use scheduler_framework::simulation::{SimulationError, Simulator};
 use tests::support::shapes::{Shape, node, pod};
 
 use crate::sizes::Sizes;

@@ -10,6 +10,7 @@ mod binaries;
 mod cpio;
 mod cross;
 mod elf;
+mod emulators;
 mod host;
 mod kernel;
 mod layer;
@@ -32,6 +33,7 @@ mod workspace;
 
 pub use binaries::static_cortenctl;
 pub use cross::ensure_standard_library;
+pub use emulators::bmc_emulators;
 pub use host::{Tool, ensure_tools};
 pub use layer::storage::build as build_storage_layer;
 pub use layer::{BuiltLayer, build as build_layer};

@@ -101,6 +101,9 @@ pub struct Cluster {
     /// Under the namespace driver, gives each node an XFS of this many GiB as /var. Set it before the first boot.
     #[serde(default)]
     pub xfs_data: Option<u64>,
+    /// See [`Cluster::move_to_bridge`].
+    #[serde(default)]
+    pub is_bridged: bool,
     /// `.corten/<name>` below the workspace.
     #[serde(skip)]
     pub folder: PathBuf,
@@ -161,6 +164,7 @@ impl Cluster {
             config_argument: None,
             forwards: Vec::new(),
             xfs_data: None,
+            is_bridged: false,
             folder,
         };
         cluster.save()?;
@@ -170,6 +174,14 @@ impl Cluster {
     /// Gives all nodes this hardware from their next power-on.
     pub fn equip(&mut self, hardware: &Hardware) -> Result<()> {
         self.nodes.iter_mut().for_each(|node| node.hardware = hardware.clone());
+        self.save()
+    }
+
+    /// Connects QEMU machines to the bridge of the namespace driver instead of the switch, so that servers of this host
+    /// share their segment. It needs root and has no DHCP server. Call it before the configurations are written.
+    pub fn move_to_bridge(&mut self) -> Result<()> {
+        self.is_bridged = true;
+        self.nodes.iter_mut().zip(1..).for_each(|(node, index)| node.address = address(DriverName::Namespace, index));
         self.save()
     }
 

@@ -30,6 +30,8 @@ pub struct Hardware {
     pub cards: Vec<Card>,
     /// Withholds the machine configuration, so that a machine that has stored none waits in maintenance mode.
     pub maintenance: bool,
+    /// The UUID in SMBIOS.
+    pub uuid: Option<String>,
     /// Starts the RTC on January 1 of this year, instead of at the host's time.
     pub rtc_year: Option<u16>,
     /// Adds a hardware watchdog, which resets the machine.
@@ -62,6 +64,7 @@ impl Default for Hardware {
             disks: vec![Disk::new(Controller::Virtio)],
             cards: vec![Card::new(VIRTIO_CARD)],
             maintenance: false,
+            uuid: None,
             rtc_year: None,
             watchdog: false,
             tpm: false,

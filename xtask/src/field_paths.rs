@@ -44,7 +44,11 @@ const EXCEPTIONS: &[(&str, &str)] = &[
          security securityDefinitions securitySchemes serverRelativeURL swagger tags",
     ),
     ("Gateway API is not in the table", "certificateRefs controllerName from gatewayClassName listeners to"),
-    ("Machines and MachinePools are not in the table", "RepairAllowed lastOperation"),
+    (
+        "Machines and MachinePools are not in the table",
+        "Ready RepairAllowed accepted autoscaler hardware lastNode lastOperation maxOn minOn provisioning \
+         resourceSlices restored sleepAfter",
+    ),
     ("aggregated discovery documents", "freshness responseKind singularResource"),
     ("ConversionReviews are not in the table", "convertedObjects response result"),
     ("arguments of unrelated functions that are also called `has` or `object`", "nodes services upgrade websocket"),
@@ -75,6 +79,11 @@ const LOCAL_EXCEPTIONS: &[(&str, &str, &str)] = &[
         "services/machined",
         "configuration files of the services",
         "clientConnection clusterCIDR enforceNodeAllocatable failCgroupV1 providers",
+    ),
+    (
+        "services/machined/src/subsystems/provisioning",
+        "Machines and MachinePools",
+        "controlPlane install inventory mac patch uuid",
     ),
     ("services/machined", "OCI manifests and configurations", "Labels digest layers rootfs"),
     ("services/machined", "data of bootstrap tokens and LUKS2 tokens", "blob expiration"),

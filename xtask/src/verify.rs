@@ -22,6 +22,7 @@ const TOOLS: &[Tool] = &[
     Tool::new("pip3", "python3-pip"),
     // The other side of the seams that unit tests cover.
     Tool::new("dnsmasq", "dnsmasq-base"),
+    Tool::new("curl", "curl"),
     Tool::new("ip", "iproute2"),
     Tool::new("nft", "nftables"),
     Tool::new("fdisk", "fdisk"),
@@ -110,7 +111,7 @@ pub fn install() -> Result<()> {
     let fixtures =
         image::package_folder_of_next("golang-k8s-api-dev", "usr/share/gocode/src/k8s.io/api/testdata/HEAD")?;
     link(&fixtures, "wire-fixtures")?;
-    install_bmcs()?;
+    image::bmc_emulators()?;
     // For the crate `bgp`. Installed, they would run on the host.
     let routers = image::workspace_root().join(".corten/routers");
     let _ = fs::remove_dir_all(&routers);
@@ -119,23 +120,6 @@ pub fn install() -> Result<()> {
     // Not among the tools: installed, it would serve the host's metrics to the network.
     let exporter = image::files_of(&["prometheus-node-exporter"], &["usr/bin/prometheus-node-exporter"])?;
     exporter.iter().try_for_each(|(_, program)| link(program, "prometheus-node-exporter"))
-}
-
-/// Unpacks the emulators for the crate `bmc`. Installed, openipmi would load drivers on the host.
-fn install_bmcs() -> Result<()> {
-    const PYTHON: [&str; 2] = ["sushy-tools==2.2.0", "pyghmi==1.6.20"];
-    let folder = image::workspace_root().join(".corten/cache/bmcs");
-    let complete = folder.join(PYTHON.join(","));
-    if complete.exists() {
-        return Ok(());
-    }
-    let _ = fs::remove_dir_all(&folder);
-    fs::create_dir_all(&folder)?;
-    image::unpack_packages(&["openipmi"], &folder)?;
-    let mut pip = Command::new("python3");
-    let pip = pip.args(["-m", "pip", "install", "--target"]).arg(folder.join("python")).args(PYTHON).output()?;
-    ensure!(pip.status.success(), "pip: {}", String::from_utf8_lossy(&pip.stderr));
-    Ok(fs::write(complete, "")?)
 }
 
 fn link(target: &Path, name: &str) -> Result<()> {

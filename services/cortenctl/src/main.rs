@@ -15,6 +15,7 @@ mod machines;
 mod names;
 mod output;
 mod progress;
+mod sleepers;
 
 use std::path::PathBuf;
 use std::process::ExitCode;

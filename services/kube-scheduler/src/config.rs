@@ -7,15 +7,15 @@ use std::time::Duration;
 use apimachinery::{config_file, duration};
 use client::Client;
 use client::leader::ElectionConfig;
+use scheduler_framework::field_error::FieldError;
+use scheduler_framework::plugins;
+use scheduler_framework::plugins::args::{deny_unknown_fields, number};
+use scheduler_framework::profile::{EnabledPlugin, Profile};
+use scheduler_framework::spec::DEFAULT_SCHEDULER_NAME;
 use serde::Deserialize;
 use serde_json::Value;
 
 use crate::extender::{self, Extender};
-use crate::field_error::FieldError;
-use crate::plugins;
-use crate::plugins::args::{deny_unknown_fields, number};
-use crate::profile::{EnabledPlugin, Profile};
-use crate::spec::DEFAULT_SCHEDULER_NAME;
 
 const API_VERSION: &str = "kubescheduler.config.k8s.io/v1";
 const KIND: &str = "KubeSchedulerConfiguration";

@@ -2,44 +2,17 @@
 //!
 //! Owns the decision which node a pod gets; the API server's `binding` subresource makes it effective. Besides bindings
 //! it writes pod conditions and events, deletes victims of preemption, and binds volumes and resource claims. It must
-//! never decide on anything but what the API server reports. Start reading at [`scheduler`] (the loop), then [`cycle`]
-//! (one pure decision) and [`preemption`]. [`plugins`] has one file per plugin; [`index`] keeps the counts that they
-//! need.
+//! never decide on anything but what the API server reports. Start reading at [`scheduler`] (the loop); the
+//! decisions are those of [`scheduler_framework`].
 
-mod budgets;
-mod cache;
-mod candidate;
 mod config;
-mod cycle;
-mod devices;
-mod equivalence_cache;
 mod extender;
-mod field_error;
-mod framework;
-mod index;
 mod metrics;
-mod node;
-mod objects;
-mod plugins;
-mod pod;
-mod preemption;
-mod profile;
 mod queue;
-#[cfg(test)]
-mod reference_tests;
-mod resize;
-mod resource;
 mod resource_metrics;
 mod scheduler;
-mod selectors;
-pub mod simulation;
-mod spec;
-mod status;
-mod storage_capacity;
 #[cfg(test)]
 mod testing;
-mod topology;
-mod volumes;
 
 use std::net::IpAddr;
 use std::net::SocketAddr;

@@ -7,9 +7,9 @@ use std::time::Duration;
 use client::delegated_auth::server::Component;
 use daemon::metrics::{Histogram, Kind, Page};
 use parking_lot::Mutex;
+use scheduler_framework::pod::Pod;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::pod::Pod;
 use crate::queue::{History, PendingPods};
 use crate::resource_metrics;
 

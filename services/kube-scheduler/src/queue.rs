@@ -17,10 +17,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use daemon::backoff::Backoff;
-
-use crate::framework::ClusterEvent;
-use crate::plugins::VOLUME_BINDING;
-use crate::pod::Pod;
+use scheduler_framework::framework::ClusterEvent;
+use scheduler_framework::plugins::VOLUME_BINDING;
+use scheduler_framework::pod::Pod;
 
 /// Time after which an unschedulable pod is retried without an event; it covers events that hints misjudge. Upstream's
 /// `DefaultPodMaxInUnschedulablePodsDuration`.
@@ -359,7 +358,7 @@ mod tests {
 
     fn pod(name: &str, priority: i64, gated: bool) -> Arc<Pod> {
         let gates = if gated { json!([{"name": "g"}]) } else { json!([]) };
-        Arc::new(crate::pod::from_json(json!({
+        Arc::new(crate::testing::from_json(json!({
             "metadata": {"name": name, "uid": name}, "spec": {"priority": priority, "schedulingGates": gates},
         })))
     }

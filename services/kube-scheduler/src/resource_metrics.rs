@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use daemon::metrics::{Kind, Page};
-
-use crate::pod::Pod;
-use crate::resource::Resource;
-use crate::spec::Spec;
+use scheduler_framework::pod::Pod;
+use scheduler_framework::resource::Resource;
+use scheduler_framework::spec::Spec;
 
 /// Renders the page. Of two entries for one pod, as while it is being bound, the later one counts.
 pub fn render(pods: &[Arc<Pod>]) -> String {
@@ -55,7 +54,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::pod::from_json;
+    use crate::testing::from_json;
 
     #[test]
     fn a_pod_counts_once_with_its_effective_amounts() {

@@ -1,60 +1,8 @@
-//! Small clusters for tests of scheduling decisions.
+//! Pods for tests.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use scheduler_framework::pod::Pod;
+use scheduler_framework::spec::SpecInterner;
 
-use apimachinery::selector::LabelSelector;
-use serde_json::{Value, json};
-
-use crate::cache::Cache;
-use crate::cycle::{Attempt, FitError, Rotation, find_nodes_that_fit, select_host};
-use crate::node::Node;
-use crate::pod::{Pod, from_json};
-use crate::profile::Profile;
-
-pub fn node(name: &str, cpu: &str, change: impl Fn(&mut Value)) -> Arc<Node> {
-    let mut node = json!({
-        "metadata": {"name": name, "labels": {"kubernetes.io/hostname": name}}, "spec": {},
-        "status": {"allocatable": {"cpu": cpu, "memory": "4Gi", "pods": "110"}},
-    });
-    change(&mut node);
-    Arc::new(Node::read(serde_json::from_value(node).unwrap()))
-}
-
-pub fn pod(name: &str, change: impl Fn(&mut Value)) -> Pod {
-    let mut pod = json!({"metadata": {"name": name, "uid": name, "namespace": "n", "labels": {"app": "web"}},
-                         "spec": {"containers": [{}]}});
-    change(&mut pod);
-    from_json(pod)
-}
-
-pub fn request_cpu(pod: &mut Value, cpu: &str) {
-    pod["spec"]["containers"] = json!([{"resources": {"requests": {"cpu": cpu}}}]);
-}
-
-pub fn cluster(nodes: &[Arc<Node>]) -> Cache {
-    let mut cache = Cache::default();
-    for node in nodes {
-        cache.set_node(Arc::clone(node));
-    }
-    cache
-}
-
-pub fn assign(cache: &mut Cache, pod: &Pod, node: &str) {
-    cache.assume_pod(Arc::new(pod.assigned_to(node)));
-}
-
-pub fn profile() -> Profile {
-    Profile::with_args("default-scheduler", &BTreeMap::new()).unwrap()
-}
-
-/// Schedules a pod of a workload with these selectors and returns the name of the node.
-pub fn schedule(cache: &mut Cache, pod: &Pod, workload: &[LabelSelector]) -> Result<String, FitError> {
-    let profile = profile();
-    let default_constraints = profile.default_constraints(pod, workload);
-    let attempt = Attempt { pod, profile: &profile, default_constraints: &default_constraints };
-    let mut rotation = Rotation::default();
-    let feasible = find_nodes_that_fit(&attempt, cache, &mut rotation)?;
-    let slot = select_host(&attempt, cache, &feasible, &[], &mut rotation).unwrap();
-    Ok(cache.node_info(slot).node.name.to_string())
+pub fn from_json(object: serde_json::Value) -> Pod {
+    Pod::read(serde_json::from_value(object).unwrap(), &mut SpecInterner::default())
 }

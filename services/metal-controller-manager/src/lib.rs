@@ -6,9 +6,11 @@
 //! with `--announce-only`. It must never translate packets, which is kube-proxy's job, or assign an address to an
 //! interface. Start reading at the plan in [`pools`], then [`announce`].
 //!
-//! With `--enable-machines`, the leader also owns Machines, their power and their repair ([`fleet`]).
+//! With `--enable-machines`, the leader also owns Machines, their power and their repair ([`fleet`]), and decides which
+//! of them sleep ([`autoscaler`]).
 
 mod announce;
+mod autoscaler;
 mod device_classes;
 mod fleet;
 mod nodes;
@@ -111,6 +113,9 @@ async fn lead(client: &Client, config: &Config, pools: Option<&[Pool]>, services
             () = nodes::run(client) => {}
             () = device_classes::run(client) => {}
             () = fleet::run(client, &config.kubeconfig, &config.node_name), if config.enable_machines => {}
+            // An error ends the process.
+            _ = async { task::lasting("autoscaler thread", autoscaler::run(&config.kubeconfig)).await },
+                if config.enable_machines => {}
         }
         held.release().await;
     }

@@ -17,6 +17,9 @@ pub struct Options {
     /// Run the slow cases of `twin` and `identity` too.
     #[arg(long, global = true)]
     pub thorough: bool,
+    /// When a step of the scenario `rack` fails, keep everything running, and go on after a line on the input.
+    #[arg(long, global = true)]
+    pub pause: bool,
     /// Run only these files of the check `extension`, or faults of the scenario `rollback`.
     #[arg(long, global = true, value_delimiter = ',')]
     pub cases: Vec<String>,

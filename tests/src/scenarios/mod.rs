@@ -165,6 +165,22 @@ pub const SCENARIOS: &[Scenario] = &[
         needs_cluster: false,
         ..namespace_only("repair", "its BMC is a process of this host", cluster::repair::run)
     },
+    Scenario {
+        needs_cluster: false,
+        ..namespace_only("sleep", "its BMC is a process of this host", cluster::sleep::run)
+    },
+    Scenario {
+        needs_cluster: false,
+        ..namespace_only("sleep_long", "its BMC is a process of this host", cluster::sleep::long::run)
+    },
+    Scenario {
+        needs_cluster: false,
+        ..namespace_only("redfish", "its BMC is a process of this host", cluster::redfish::run)
+    },
+    Scenario {
+        needs_cluster: false,
+        ..namespace_only("netboot", "scenario rack does it there", cluster::netboot::run)
+    },
     Scenario { needs_cluster: false, ..everywhere("replacing", network::replacing::run) },
     Scenario { needs_cluster: false, ..namespace_only("bgp", "its router is a network namespace", network::bgp::run) },
     Scenario {
@@ -250,6 +266,7 @@ pub const SCENARIOS: &[Scenario] = &[
     own_machine("usb_install", NO_DISKS, boot::install::from_stick),
     own_machine("http_install", NO_DISKS, boot::install::from_http),
     own_machine("ipxe_install", NO_DISKS, boot::install::from_ipxe),
+    own_machine("rack", "a node in namespaces has no firmware", cluster::rack::run),
     own_machine("upgrade", NO_DISKS, boot::upgrade::run),
     own_machine("rollback", NO_DISKS, boot::upgrade::rollback::run),
     own_machine("upgrade_from", NO_DISKS, boot::upgrade::earlier::run),
@@ -298,9 +315,11 @@ pub const ONLY_BY_NAME: &[&str] = &[
     "all_tasks",
     "autoscaling_long",
     "bgp_long",
+    "sleep_long",
     "ipv6_first",
     "hostile_tenant_long",
     "nvidia_layer",
+    "redfish",
     "ui_long",
     "upgrade_from",
     "upgrade_level",

@@ -16,6 +16,7 @@ const ALONE: &[&str] = &[
     "hostile_tenant_long",
     "autoscaling_long",
     "bgp_long",
+    "sleep_long",
     "ui_long",
 ];
 

@@ -27,6 +27,12 @@ class Chassis(Bmc):
     def power_off(self):
         ask("off")
 
+    def power_shutdown(self):
+        ask("shutdown")
+
+    def set_boot_device(self, device):
+        ask(device)
+
 
 # Where it sends the datagram that wakes its own thread; the default is the loopback.
 session.myself = address

@@ -9,6 +9,7 @@ use crate::step;
 /// Longer forms of tests that `cargo verify` runs.
 const VARIATIONS: &[&str] = &[
     "test --tests --quiet --no-fail-fast -- --ignored soak_",
+    "test --profile dev -p metal-controller-manager --lib -- --ignored --nocapture soak_a_decision",
     "api history --rounds 4000",
     "api identity --thorough",
     "api twin --thorough",

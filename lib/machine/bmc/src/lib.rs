@@ -139,19 +139,26 @@ impl Bmc {
     /// The order was not acknowledged. It may have arrived all the same.
     pub async fn set_power(&self, action: Action) -> Result<(), Error> {
         let wanted = if action == Action::On { Power::On } else { Power::Off };
-        self.in_time(async {
-            let mut backoff = BACKOFF;
-            for _ in 0..RETRIES {
-                // The same refusal can mean "it is so already" and "not yet".
-                match self.order(action).await {
-                    Err(Error::Refused(_)) if self.power().await == Ok(wanted) => return Ok(()),
-                    Err(Error::Refused(_)) => tokio::time::sleep(backoff.next_delay()).await,
-                    outcome => return outcome,
-                }
+        self.in_time(insist(|| async move {
+            // The same refusal can mean "it is so already" and "not yet".
+            match self.order(action).await {
+                Err(Error::Refused(_)) if self.power().await == Ok(wanted) => Ok(()),
+                outcome => outcome,
             }
-            self.order(action).await
-        })
+        }))
         .await
+    }
+
+    /// Makes the next start a network boot with UEFI. Call it while the server is off, and before each such start.
+    ///
+    /// # Errors
+    /// The BMC has not taken the override.
+    pub async fn boot_from_network(&self) -> Result<(), Error> {
+        match &self.driver {
+            Driver::Redfish(redfish) => self.in_time(insist(|| redfish.boot_from_network())).await,
+            Driver::Ipmi(ipmi) => self.in_time(insist(|| ipmi.boot_from_network())).await,
+            Driver::Wol(_) => Err(Error::Unsupported),
+        }
     }
 
     async fn order(&self, action: Action) -> Result<(), Error> {
@@ -168,4 +175,16 @@ impl Bmc {
         let operation = tokio::time::timeout(self.timeout, Box::pin(operation));
         async { operation.await.unwrap_or(Err(Error::Timeout)) }
     }
+}
+
+/// BMCs refuse orders for a while after a change of power, and during the self-test.
+async fn insist<F: Future<Output = Result<(), Error>>>(attempt: impl Fn() -> F) -> Result<(), Error> {
+    let mut backoff = BACKOFF;
+    for _ in 0..RETRIES {
+        match attempt().await {
+            Err(Error::Refused(_)) => tokio::time::sleep(backoff.next_delay()).await,
+            outcome => return outcome,
+        }
+    }
+    attempt().await
 }

@@ -3,6 +3,9 @@
 
 use crate::v1::Disk;
 
+/// The description of a disk without a partition table, a file system or RAID metadata.
+pub const BLANK: &str = "blank";
+
 /// The description of a disk with Corten's partitions, of which STATE and DATA are not formatted.
 pub const WITHOUT_DATA: &str = "Corten without data";
 

@@ -99,6 +99,7 @@ pub(crate) const CONTROL_PLANE_ONLY: &[&str] = &[
     "cluster.telemetry.metricsAPIs",
     "cluster.dashboard",
     "cluster.spiffe",
+    "cluster.machines.netboot",
     "cluster.apiServer",
     "cluster.controllerManager",
     "cluster.scheduler",

@@ -38,6 +38,8 @@ impl Document {
         let is_unused =
             |path: &str| reason_to_ignore(path, false).is_some() || (is_worker && is_for_control_planes(path));
         settings.retain(|path, _| !is_unused(path));
+        // Each machine has its own names for its cards.
+        settings.remove("cluster.machines.netboot.link");
         settings
     }
 }
@@ -63,8 +65,8 @@ fn leaves(path: &str, value: &Value) -> Vec<(String, String)> {
 }
 
 fn is_switch(path: &str) -> bool {
-    let depth = if covers("cluster.telemetry", path) { 4 } else { 3 };
-    matches!(path.splitn(depth, '.').last(), Some("disabled" | "enabled"))
+    let depth = if covers("cluster.telemetry", path) || covers("cluster.machines.netboot", path) { 4 } else { 3 };
+    matches!(path.splitn(depth, '.').last(), Some("disabled" | "enabled" | "discovery"))
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use serde_json::Value;
 use crate::dashboard::Dashboard;
 use crate::encryption::Encryption;
 use crate::install::Install;
+use crate::machines::Netboot;
 use crate::settings::Settings;
 use crate::snapshots::Snapshots;
 use crate::storage::Storage;
@@ -160,6 +161,7 @@ pub struct Cluster {
     pub spiffe_enabled: bool,
     /// Serves Machines and MachinePools.
     pub machines_enabled: bool,
+    pub netboot: Option<Netboot>,
     pub gateway_enabled: bool,
     /// Gives each host name of Ingresses to the namespace that claims it first.
     pub gateway_host_ownership: bool,

@@ -196,7 +196,7 @@ fn cluster(map: Map<'_>, needs_keys: bool, machine: Option<&Machine>) -> Option<
     let proxy = cluster_network::proxy(&map);
     let dns_enabled = !cluster_network::switch(&map, "dns", "disabled");
     let spiffe_enabled = !cluster_network::switch(&map, "spiffe", "disabled");
-    let machines_enabled = cluster_network::switch(&map, "machines", "enabled");
+    let (machines_enabled, netboot) = crate::machines::read(&map);
     let has_load_balancer = !cluster_network::switch(&map, "loadBalancer", "disabled");
     let [gateway_enabled, gateway_host_ownership] = cluster_network::gateway(&map);
     let schedules = map.optional("allowSchedulingOnControlPlanes").and_then(|f| f.boolean());
@@ -226,6 +226,7 @@ fn cluster(map: Map<'_>, needs_keys: bool, machine: Option<&Machine>) -> Option<
         dns_enabled,
         spiffe_enabled,
         machines_enabled,
+        netboot,
         gateway_enabled,
         gateway_host_ownership,
         schedule_on_control_planes: schedules.unwrap_or(false),

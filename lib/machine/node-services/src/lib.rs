@@ -124,6 +124,7 @@ pub enum Switch {
     Dashboard,
     Gateway,
     Bgp,
+    Netboot,
     /// On from the moment that the layer `storage`, which has the program, is mounted.
     StorageLayer,
     /// On while the configuration asks for it and the layer that has the program is mounted.
@@ -132,7 +133,10 @@ pub enum Switch {
 
 impl Switch {
     pub fn is_on_by_default(self) -> bool {
-        !matches!(self, Switch::Gateway | Switch::Bgp | Switch::StorageLayer | Switch::VictoriaMetrics)
+        !matches!(
+            self,
+            Switch::Gateway | Switch::Bgp | Switch::Netboot | Switch::StorageLayer | Switch::VictoriaMetrics
+        )
     }
 }
 

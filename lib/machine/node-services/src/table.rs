@@ -384,6 +384,19 @@ pub const SERVICES: &[Spec] = &[
         switch: Some(Switch::Dashboard),
         ..Spec::new("dashboard")
     },
+    // It has no identity: machined tells it whom to answer.
+    Spec {
+        is_mostly_idle: true,
+        target: Target::ControlPlane,
+        // Strangers decide how busy it is, and no pod depends on it.
+        cpu_weight: 50,
+        oom_score_adj: OBSERVER_OOM_SCORE,
+        // DHCP and TFTP.
+        privileges: Privileges::Only(&[Capability::NetBindService]),
+        args: Args::Computed,
+        switch: Some(Switch::Netboot),
+        ..Spec::new("netboot")
+    },
     Spec {
         is_applet: false,
         target: Target::ControlPlane,

@@ -45,6 +45,11 @@ impl Tenure {
     }
 
     #[must_use]
+    pub fn is_vacant(&self) -> bool {
+        self.holder.is_empty()
+    }
+
+    #[must_use]
     pub fn has_revoked(&self, machine: &str) -> bool {
         self.revoked.iter().any(|other| other == machine)
     }

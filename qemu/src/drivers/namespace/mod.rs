@@ -9,7 +9,7 @@
 mod cgroups;
 mod data;
 mod loop_devices;
-mod network;
+pub(super) mod network;
 pub mod node;
 
 use std::collections::BTreeSet;

@@ -75,6 +75,15 @@ pub fn attach_node(segment: &Path, node: &Path, address: Ipv4Addr) -> Result<()>
     })
 }
 
+/// Attaches the tap of a virtual machine to the bridge.
+pub fn attach_tap(segment: &Path, tap: String, address: Ipv4Addr) -> Result<()> {
+    inside(segment, async move |handle| {
+        let port = link(&handle, &tap).await?.index;
+        handle.set_master(port, Some(link(&handle, &bridge(address)).await?.index)).await?;
+        Ok(handle.set_up(port).await?)
+    })
+}
+
 fn hardware_address(address: Ipv4Addr) -> [u8; 6] {
     let [a, b, c, d] = address.octets();
     [2, 0, a, b, c, d]

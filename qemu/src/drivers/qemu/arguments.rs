@@ -23,6 +23,10 @@ const LOW_MEMORY_MIB: u32 = 2560;
 const EMULATED: &str = "corten.emulated tsc=reliable";
 /// Path of the fw_cfg file in the guest's sysfs.
 const CONFIG_IN_GUEST: &str = "/sys/firmware/qemu_fw_cfg/by_name/opt/corten/config/raw";
+/// The device from which the firmware boots over the network.
+pub const BOOT_CARD: &str = "boot-card";
+/// A boot index behind those of all disks.
+pub const AFTER_DISKS: usize = 100;
 
 /// Options with their values.
 type Options = Vec<(&'static str, String)>;
@@ -70,6 +74,7 @@ fn machine(cluster: &Cluster, node: &Node, qemu: &arch::Qemu) -> Options {
     options.extend(node.hardware.iommu.then(|| ("-device", "intel-iommu,intremap=on".to_owned())));
     options.push(("-device", "virtio-rng-pci".to_owned()));
     options.extend(Tpm::of(cluster, node).into_iter().flat_map(|tpm| tpm.options(qemu.tpm)));
+    options.extend(node.hardware.uuid.clone().map(|uuid| ("-uuid", uuid)));
     options.extend(node.hardware.rtc_year.map(|year| ("-rtc", format!("base={year}-01-01"))));
     options.extend(node.hardware.watchdog.then(|| ("-device", "i6300esb".to_owned())));
     for n in (0..PROCESSORS).filter(|_| node.hardware.numa) {
@@ -144,7 +149,7 @@ fn boot(cluster: &Cluster, node: &Node, image: &Artifacts) -> Result<Options> {
 
 /// Returns the boot index of a CD, a stick or the network. Those of the disks start at 1.
 fn medium_index(node: &Node) -> usize {
-    if node.hardware.prefers_medium { 0 } else { 100 }
+    if node.hardware.prefers_medium { 0 } else { AFTER_DISKS }
 }
 
 /// Connects the drive `name` to a new controller. The name is also its serial number.
@@ -183,7 +188,7 @@ fn cards(cluster: &Cluster, node: &Node, image: &Artifacts) -> Result<Options> {
             device += ",romfile=";
         }
         if index == 0 && node.hardware.boot == Boot::Network {
-            device += &format!(",bootindex={}", medium_index(node));
+            device += &format!(",id={BOOT_CARD},bootindex={}", medium_index(node));
         }
         if card.is_in_slot {
             let bus = format!("card{index}");

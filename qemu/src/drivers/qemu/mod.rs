@@ -39,6 +39,27 @@ impl Qemu {
         qmp::execute(&cluster.node_file(node, "qmp"), "system_powerdown")
     }
 
+    /// Stops the processors, while the power stays on.
+    pub fn freeze(cluster: &Cluster, node: &Node) -> Result<()> {
+        qmp::execute(&cluster.node_file(node, "qmp"), "stop")
+    }
+
+    /// Powers on a machine of [`Boot::Network`] with the network before its disks, for this one boot.
+    pub fn power_on_from_network(cluster: &Cluster, node: &Node, image: &Artifacts) -> Result<()> {
+        let mut once = node.clone();
+        once.hardware.prefers_medium = true;
+        Qemu.power_on(cluster, &once, image)?;
+        // The firmware is told the new order only at the next reset.
+        let order =
+            serde_json::json!({"path": arguments::BOOT_CARD, "property": "bootindex", "value": arguments::AFTER_DISKS});
+        qmp::execute_with(&cluster.node_file(node, "qmp"), "qom-set", &order)
+    }
+
+    /// Returns the address of the first card of a machine on the switch or the bridge.
+    pub fn mac(node: &Node) -> String {
+        network::mac_text(node, 0)
+    }
+
     /// Presses the NMI button. With `kernel.unknown_nmi_panic`, the kernel panics.
     pub fn inject_nmi(cluster: &Cluster, node: &Node) -> Result<()> {
         qmp::execute(&cluster.node_file(node, "qmp"), "inject-nmi")
@@ -149,8 +170,7 @@ impl Driver for Qemu {
         let arguments = arguments::of(cluster, node, image)?;
         disks(cluster, node).try_for_each(|disk| disk.power_on())?;
         Tpm::of(cluster, node).map(|tpm| tpm.power_on()).transpose()?;
-        launch(image.image.board.arch, &arguments)?;
-        network::update_carriers(cluster, node)
+        network::connect(cluster, node, || launch(image.image.board.arch, &arguments))
     }
 
     fn power_off(&self, cluster: &Cluster, node: &Node) -> Result<()> {

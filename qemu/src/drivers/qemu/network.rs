@@ -3,6 +3,7 @@
 //! A single machine's first card is wired to QEMU's user-mode network, which provides DHCP, TFTP, NAT and the forwarded
 //! ports. As soon as there is a second machine or a named network, the cards go to the [`crate::switch`], and the
 //! user-mode network moves to the gateway: a QEMU without a machine, on a port of the main network.
+//! In a bridged cluster there is neither: each first card is a tap on the bridge of the namespace driver.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -12,7 +13,10 @@ use anyhow::{Result, ensure};
 use super::{launch, lease, qmp};
 use crate::artifacts::Artifacts;
 use crate::cluster::{Cluster, Node};
+use crate::driver::Driver as _;
 use crate::drivers::PidFile;
+use crate::drivers::namespace::network::attach_tap;
+use crate::drivers::namespace::{Namespace, segment};
 use crate::hardware::{Boot, MAIN_NETWORK};
 use crate::switch::{Faults, Status, control};
 use crate::wait::{Deadline, EXIT_TIMEOUT};
@@ -20,10 +24,11 @@ use crate::wait::{Deadline, EXIT_TIMEOUT};
 /// Returns the value of `-netdev` for a card, and the properties that its device needs.
 pub fn card(cluster: &Cluster, node: &Node, index: usize, image: &Artifacts) -> Result<(String, String)> {
     let id = netdev(index);
+    let with_mac = format!("netdev={id},mac={}", mac_text(node, index));
     let backend = match switched(cluster, node).find(|(card, _)| *card == index) {
-        Some(_) => {
-            let mac = mac(node, index).map(|byte| format!("{byte:02x}")).join(":");
-            return Ok((cable(&id, port(cluster, node, index)), format!("netdev={id},mac={mac}")));
+        Some(_) => return Ok((cable(&id, port(cluster, node, index)), with_mac)),
+        None if index == 0 && cluster.is_bridged => {
+            return Ok((format!("tap,id={id},ifname={},script=no,downscript=no", tap(node)), with_mac));
         }
         None if index == 0 => user_network(&id, cluster, image)?,
         None => format!("user,id={id},net=10.0.{}.0/24,restrict=on", 2 + index),
@@ -33,6 +38,9 @@ pub fn card(cluster: &Cluster, node: &Node, index: usize, image: &Artifacts) -> 
 
 /// Starts the switch and the gateway, if the cluster needs them and they do not run.
 pub fn start(cluster: &Cluster, image: &Artifacts) -> Result<()> {
+    if cluster.is_bridged {
+        return Namespace.prepare(cluster, image);
+    }
     if !has_switch(cluster) || processes(cluster).iter().all(|process| process.pid().is_some()) {
         return Ok(());
     }
@@ -65,13 +73,25 @@ pub fn start(cluster: &Cluster, image: &Artifacts) -> Result<()> {
     cluster.nodes.iter().try_for_each(|node| lease::reserve(&port(cluster, node, 0), mac(node, 0), node.address))
 }
 
+/// Runs `launch` where the machine's network is, and connects its cables.
+pub fn connect(cluster: &Cluster, node: &Node, launch: impl FnOnce() -> Result<()> + Send) -> Result<()> {
+    if !cluster.is_bridged {
+        return launch().and_then(|()| update_carriers(cluster, node));
+    }
+    linux::netns::run_in(&segment(cluster), launch)??;
+    attach_tap(&segment(cluster), tap(node), node.address)
+}
+
 pub fn stop(cluster: &Cluster) -> Result<()> {
+    if cluster.is_bridged {
+        return Namespace.clean_up(cluster);
+    }
     processes(cluster).iter().try_for_each(PidFile::kill)
 }
 
 /// Returns the status of a card's port, after replacing its faults if there are new ones.
 pub fn link(cluster: &Cluster, node: &Node, card: usize, faults: Option<Faults>) -> Result<Status> {
-    ensure!(has_switch(cluster), "cluster {} has no switch, because it has only one machine", cluster.name);
+    ensure!(has_switch(cluster), "cluster {} has no switch, because it has one machine or a bridge", cluster.name);
     let is_switched = switched(cluster, node).any(|(index, _)| index == card);
     ensure!(is_switched, "{} has no card {card} on the switch", node.name);
     control::call(&control_socket(cluster), &port(cluster, node, card), faults)
@@ -88,7 +108,8 @@ pub fn update_carriers(cluster: &Cluster, node: &Node) -> Result<()> {
 }
 
 fn has_switch(cluster: &Cluster) -> bool {
-    cluster.nodes.len() > 1 || cluster.control_plane().hardware.cards.iter().any(|card| card.network.is_some())
+    let has_networks = cluster.control_plane().hardware.cards.iter().any(|card| card.network.is_some());
+    !cluster.is_bridged && (cluster.nodes.len() > 1 || has_networks)
 }
 
 /// Lists the indexes of the cards that are on the switch, each with its network.
@@ -127,6 +148,14 @@ fn netdev(card: usize) -> String {
 
 fn mac(node: &Node, card: usize) -> [u8; 6] {
     [0x52, 0x54, 0, 0, node.address.octets()[3], card.to_le_bytes()[0]]
+}
+
+pub fn mac_text(node: &Node, card: usize) -> String {
+    mac(node, card).map(|byte| format!("{byte:02x}")).join(":")
+}
+
+fn tap(node: &Node) -> String {
+    format!("tap{}", node.address.octets()[3])
 }
 
 fn port(cluster: &Cluster, node: &Node, card: usize) -> PathBuf {

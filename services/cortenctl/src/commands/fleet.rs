@@ -14,7 +14,7 @@ const HEADING: &[&str] = &["NAME", "PHASE", "POWER", "POOL", "BMC", "LAST OPERAT
 
 pub(crate) async fn run(args: Fleet, global: &Global) -> anyhow::Result<()> {
     let machines = connect::control_plane(global).await?.fleet(FleetRequest {}).await?.into_inner().machines;
-    let row = |FleetMachine { name, phase, power, pool, bmc, last_operation, problems }| {
+    let row = |FleetMachine { name, phase, power, pool, bmc, last_operation, problems, .. }| {
         vec![name, phase, power, pool, bmc, last_operation, problems.join("; ")]
     };
     output::print(args.output, HEADING, &Vec::from_iter(machines.into_iter().map(row)))

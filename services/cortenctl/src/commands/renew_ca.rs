@@ -57,6 +57,9 @@ pub(crate) async fn run(global: &Global) -> anyhow::Result<()> {
         super::replace_secret(&path, &text).with_context(|| path.display().to_string())?;
         println!("updated {}", path.display());
     }
+    if members[0].config.cluster.machines_enabled {
+        println!("Machines that sleep still have the expired CAs: see `cortenctl machines`.");
+    }
     println!("Next: download kubeconfigs again, and replace the old keys with rotate-ca.");
     Ok(())
 }

@@ -123,7 +123,7 @@ const ROLES: &[Role] = &[
             "system:machined",
             &[
                 r(&["create", "delete", "list"], CORE, &["secrets"]),
-                r(&["create", "get", "list", "patch", "watch"], &["coordination.k8s.io"], &["leases"]),
+                r(&["create", "get", "list", "patch", "update", "watch"], &["coordination.k8s.io"], &["leases"]),
             ],
         )
     },

@@ -12,15 +12,15 @@ use bytes::Bytes;
 use client::Client;
 use client::resource::PODS;
 use http::{Method, Request, header};
+use scheduler_framework::cache::Cache;
+use scheduler_framework::cycle::FitError;
+use scheduler_framework::framework::MAX_NODE_SCORE;
+use scheduler_framework::pod::Pod;
+use scheduler_framework::status::Status;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use crate::cache::Cache;
-use crate::cycle::FitError;
-use crate::framework::MAX_NODE_SCORE;
-use crate::pod::Pod;
-use crate::status::Status;
 pub use tls::TlsConfig;
 
 /// Upper bound of an extender's scores.

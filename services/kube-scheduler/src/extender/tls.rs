@@ -3,9 +3,8 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use daemon::web::Client;
+use scheduler_framework::field_error::FieldError;
 use serde::Deserialize;
-
-use crate::field_error::FieldError;
 
 /// Data is PEM in Base64, and takes precedence over the file.
 #[derive(Clone, Debug, Default, Deserialize)]

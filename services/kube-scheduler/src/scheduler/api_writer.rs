@@ -12,18 +12,18 @@ use apimachinery::{meta, time};
 use client::resource::{PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, PODS};
 use client::{Client, DeleteParams, Error, EventQueue, EventRecorder, Patch};
 use daemon::task;
+use scheduler_framework::candidate::Candidate;
+use scheduler_framework::devices::{MAX_RESERVED_FOR, Reservation, ResourceClaim};
+use scheduler_framework::informers::RESOURCECLAIMS;
+use scheduler_framework::objects::Condition;
+use scheduler_framework::pod::Pod;
+use scheduler_framework::volumes::{ClaimKey, PodVolumes, SELECTED_NODE, WrittenVersions};
 use serde_json::{Value, json};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::{AbortHandle, JoinHandle};
 use tracing::warn;
 
-use super::informers::RESOURCECLAIMS;
-use crate::candidate::Candidate;
-use crate::devices::{MAX_RESERVED_FOR, Reservation, ResourceClaim};
 use crate::extender::{self, Extender, ExtenderError};
-use crate::objects::Condition;
-use crate::pod::Pod;
-use crate::volumes::{ClaimKey, PodVolumes, SELECTED_NODE, WrittenVersions};
 
 /// Limit of concurrent requests, which share few connections.
 const MAX_REQUESTS: usize = 128;
@@ -521,7 +521,7 @@ fn status_patch(pod: &Pod, failure: &SchedulingFailure) -> Option<Patch> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pod::from_json;
+    use crate::testing::from_json;
 
     #[tokio::test]
     async fn a_binding_is_sent_again_after_errors_that_may_pass() {

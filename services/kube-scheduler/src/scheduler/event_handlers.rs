@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use client::follow::Delta;
+use scheduler_framework::framework::ClusterEvent;
+use scheduler_framework::informers::Update;
+use scheduler_framework::node::Node;
+use scheduler_framework::objects::{NodeObject, PodObject};
+use scheduler_framework::pod::Pod;
 
-use super::informers::Update;
 use super::{Scheduler, workloads};
-use crate::framework::ClusterEvent;
-use crate::node::Node;
-use crate::objects::{NodeObject, PodObject};
-use crate::pod::Pod;
 
 impl Scheduler {
     pub(super) fn handle_update(&mut self, update: Update) {

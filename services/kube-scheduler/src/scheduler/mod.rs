@@ -5,7 +5,6 @@
 
 mod api_writer;
 mod event_handlers;
-mod informers;
 mod resource_claims;
 mod volume_binding;
 mod workloads;
@@ -16,24 +15,25 @@ use std::time::{Duration, Instant};
 
 use client::{Client, EventRecorder};
 use daemon::backoff::Backoff;
+use scheduler_framework::cache::Cache;
+use scheduler_framework::candidate::Candidate;
+use scheduler_framework::cycle::{self, Attempt, FitError, Rotation};
+use scheduler_framework::framework::ClusterEvent;
+use scheduler_framework::informers;
+use scheduler_framework::plugins::DYNAMIC_RESOURCES;
+use scheduler_framework::pod::Pod;
+use scheduler_framework::preemption::{self, NoCandidate};
+use scheduler_framework::profile::Profile;
+use scheduler_framework::spec::SpecInterner;
+use scheduler_framework::volumes::PodVolumes;
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinHandle};
 use tracing::{debug, info, warn};
 
-use crate::cache::Cache;
-use crate::candidate::Candidate;
 use crate::config::Settings;
-use crate::cycle::{self, Attempt, FitError, Rotation};
 use crate::extender::{self, Extender};
-use crate::framework::ClusterEvent;
 use crate::metrics::{AttemptResult, Metrics, PodsRequest};
-use crate::plugins::DYNAMIC_RESOURCES;
-use crate::pod::Pod;
-use crate::preemption::{self, NoCandidate};
-use crate::profile::Profile;
 use crate::queue::SchedulingQueue;
-use crate::spec::SpecInterner;
-use crate::volumes::PodVolumes;
 use api_writer::{ApiWriter, Completion, SchedulingFailure};
 use resource_claims::ClaimWrites;
 use volume_binding::VolumeBinds;
@@ -71,7 +71,7 @@ struct CachedFitError {
 /// Schedules pods until the future is dropped.
 pub async fn run(client: Client, settings: Settings, metrics: Arc<Metrics>) {
     let (completion_sender, mut completions) = mpsc::unbounded_channel();
-    let (mut updates, _watches, mut unsynced) = informers::start(&client);
+    let (mut updates, _watches, mut unsynced) = informers::start(&client, true);
     let backoff = Backoff::new(settings.pod_initial_backoff, settings.pod_max_backoff);
     let profiles = settings.profiles;
     let recorder = |name: &String| (name.clone(), EventRecorder::new(client.clone(), name, None));

@@ -5,14 +5,12 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Instant;
 
-use client::follow::Delta;
-
 use super::Scheduler;
-use super::informers::Update;
-use crate::devices::{DeviceBindingError, Reservation, ResourceClaim};
-use crate::framework::ClusterEvent;
-use crate::pod::Pod;
-use crate::volumes::PodVolumes;
+use scheduler_framework::devices::{DeviceBindingError, Reservation, ResourceClaim};
+use scheduler_framework::framework::ClusterEvent;
+use scheduler_framework::informers::Update;
+use scheduler_framework::pod::Pod;
+use scheduler_framework::volumes::PodVolumes;
 
 /// A pod whose claims are being written.
 #[derive(Debug)]
@@ -44,19 +42,8 @@ impl ClaimWrites {
 
 impl Scheduler {
     pub(super) fn handle_device_update(&mut self, update: Update) {
-        let devices = &mut self.cache.devices;
-        match update {
-            Update::ResourceSlice(Delta::Applied(slice)) => {
-                devices.set_slice(&slice.metadata.name.clone(), Some(slice));
-            }
-            Update::ResourceSlice(Delta::Deleted(id)) => devices.set_slice(&id.name, None),
-            Update::DeviceClass(Delta::Applied(class)) => devices.set_class(&class.metadata.name.clone(), Some(class)),
-            Update::DeviceClass(Delta::Deleted(id)) => devices.set_class(&id.name, None),
-            Update::TaintRule(Delta::Applied(rule)) => devices.set_rule(&rule.metadata.name, Some(rule.spec)),
-            Update::TaintRule(Delta::Deleted(id)) => devices.set_rule(&id.name, None),
-            Update::ResourceClaim(Delta::Applied(claim)) => devices.set_claim(claim),
-            Update::ResourceClaim(Delta::Deleted(id)) => devices.remove_claim(&id.namespace, &id.name),
-            _ => return,
+        if !update.store(&mut self.cache) {
+            return;
         }
         self.requeue_pods(ClusterEvent::Devices);
         self.check_device_bindings();

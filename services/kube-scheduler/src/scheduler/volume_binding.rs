@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use client::follow::Delta;
+use scheduler_framework::framework::ClusterEvent;
+use scheduler_framework::informers::Update;
+use scheduler_framework::node::Node;
+use scheduler_framework::pod::Pod;
+use scheduler_framework::volumes::{BindingError, PodVolumes, Volumes, WrittenVersions};
 
 use super::Scheduler;
-use super::informers::Update;
-use crate::framework::ClusterEvent;
-use crate::node::Node;
-use crate::pod::Pod;
-use crate::volumes::{BindingError, PodVolumes, Volumes, WrittenVersions};
 
 /// A pod whose volumes are being bound.
 #[derive(Debug)]
@@ -56,27 +56,8 @@ impl Scheduler {
             }
             _ => None,
         };
-        let volumes = &mut self.cache.volumes;
-        match update {
-            Update::PersistentVolumeClaim(Delta::Applied(claim)) => volumes.set_claim(claim),
-            Update::PersistentVolumeClaim(Delta::Deleted(id)) => volumes.remove_claim(&id.namespace, &id.name),
-            Update::PersistentVolume(Delta::Applied(volume)) => volumes.set_volume(volume),
-            Update::PersistentVolume(Delta::Deleted(id)) => volumes.remove_volume(&id.name),
-            Update::StorageClass(Delta::Applied(class)) => volumes.set_class(&class.metadata.name.clone(), Some(class)),
-            Update::StorageClass(Delta::Deleted(id)) => volumes.set_class(&id.name, None),
-            Update::CsiNode(Delta::Applied(node)) => volumes.set_limits(&node.metadata.name, Some(&node)),
-            Update::CsiNode(Delta::Deleted(id)) => volumes.set_limits(&id.name, None),
-            Update::CsiDriver(Delta::Applied(driver)) => {
-                volumes.set_driver(&driver.metadata.name, Some(driver.spec));
-            }
-            Update::CsiDriver(Delta::Deleted(id)) => volumes.set_driver(&id.name, None),
-            Update::StorageCapacity(Delta::Applied(capacity)) => {
-                if !volumes.set_capacity(&capacity) {
-                    return;
-                }
-            }
-            Update::StorageCapacity(Delta::Deleted(id)) => return volumes.remove_capacity(&id.namespace, &id.name),
-            _ => return,
+        if !update.store(&mut self.cache) {
+            return;
         }
         self.requeue_pods(ClusterEvent::Storage { claim });
         self.check_volume_binds();

@@ -4,10 +4,9 @@ use std::collections::HashMap;
 
 use apimachinery::selector::LabelSelector;
 use client::follow::Delta;
+use scheduler_framework::objects::SelectingObject;
+use scheduler_framework::pod::Pod;
 use serde_json::Value;
-
-use crate::objects::SelectingObject;
-use crate::pod::Pod;
 
 pub const SERVICE: &str = "Service";
 pub const REPLICA_SET: &str = "ReplicaSet";
@@ -76,7 +75,7 @@ fn read_selector(kind: &str, selector: &Value) -> Option<LabelSelector> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pod::from_json;
+    use crate::testing::from_json;
     use serde_json::json;
 
     #[test]

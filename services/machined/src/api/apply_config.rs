@@ -20,8 +20,8 @@ use crate::config::apply::plan::{self, Action};
 use crate::config::apply::{self, Applier, Error, Proposal, Unjoined};
 use crate::config::{self, Checked, ConfigError, Running, kernel_args};
 use crate::disks;
-use crate::machine::Machine;
 use crate::machine::events::Kind;
+use crate::machine::{Machine, Phase};
 use crate::status::health;
 use crate::subsystems::{firewall, layers, review};
 
@@ -70,7 +70,7 @@ async fn first(
         message: with_notes(message, notes),
         ..ApplyConfigResponse::default()
     };
-    if !matches!(request.mode, ApplyMode::Auto | ApplyMode::NoReboot) {
+    if !matches!(request.mode, ApplyMode::Auto | ApplyMode::NoReboot | ApplyMode::Reboot) {
         return Err(Status::failed_precondition("a first configuration takes effect at once: omit --mode"));
     }
     let document = Document::read("config", request.text.unwrap_or_default());
@@ -88,15 +88,26 @@ async fn first(
         apply.clone().try_reserve_owned().map_err(|_| Status::aborted("another configuration is being applied"))?;
     config::store_first(machine, &checked).await.map_err(|e| Status::failed_precondition(e.to_string()))?;
     let machine = machine.clone();
+    let reboots = request.mode == ApplyMode::Reboot;
     let finish = tokio::spawn(task::isolated(async move {
         // A failure stops nothing: the boot sequence tries again.
         let note = kernel_args::sync(&machine).await;
+        if reboots {
+            // The machine has an owner now, so strangers are refused until it is down.
+            machine.phase.send_replace(Phase::Booting);
+            if power::call(&machine, init_api::Request::Reboot).await.is_ok() {
+                return note.map(|_| None);
+            }
+        }
         permit.send(checked);
         note
     }));
     let note = finish.await.map_err(disks::Error::from)?;
     notes.extend(note.map_or_else(|error| Some(error.to_string()), |note| note.map(str::to_owned)));
-    Ok(answer("configuration stored; applying it now", &notes))
+    Ok(answer(
+        if reboots { "configuration stored; rebooting" } else { "configuration stored; applying it now" },
+        &notes,
+    ))
 }
 
 /// Accepts another configuration for a worker that cannot join. Any field may differ, so machined starts over.

@@ -6,18 +6,21 @@ use serde_json::Value;
 use tonic::Status;
 
 use super::{Running, api_client, api_status};
+use crate::identity::standing::Standing;
 use crate::machine::Machine;
 
 const MACHINES: &str = "/apis/metal.corten.dev/v1/machines";
 /// Reasons of conditions that only repeat the owner's choice.
 const CHOSEN: [&str; 2] = ["NoBMC", "WakeOnLAN"];
+/// Reasons of provisioning and of the autoscaler that need the owner, besides those of the step Failed.
+const FAULTS: [&str; 3] = ["EraseRefused", "ScaleDownFailed", "WakeTimedOut"];
 
 pub(super) async fn call(machine: &Machine, running: &Running) -> Result<FleetResponse, Status> {
-    let client = api_client(machine, running)?;
     // Objects that remain from earlier would tell of the past.
     if !running.config.cluster.machines_enabled {
         return Err(Status::failed_precondition("the cluster keeps no Machines: set cluster.machines.enabled"));
     }
+    let client = api_client(machine, running)?;
     let (mut machines, mut token) = (Vec::new(), String::new());
     loop {
         let query = client::query_string(&[("limit", "200"), ("continue", &token)]);
@@ -32,10 +35,16 @@ pub(super) async fn call(machine: &Machine, running: &Running) -> Result<FleetRe
 
 fn summary(machine: &Value) -> FleetMachine {
     let text = |path: &[&str]| str_at(machine, path).to_owned();
-    let operation = ["cause", "step"].map(|field| str_at(machine, &["status", "lastOperation", field]));
+    let (operations, faults): (Vec<_>, Vec<_>) = activities(&machine["status"]).unzip();
     let url = text(&["spec", "bmc", "url"]);
-    let should_run = !matches!(str_at(machine, &["status", "phase"]), "Asleep" | "Available");
+    let should_run =
+        !matches!(text(&["status", "phase"]).as_str(), "Asleep" | "Available" | "Discovered" | "Installing");
     let conditions = items(machine, &["status", "conditions"]).iter().filter(|it| should_run || it["type"] != "Ready");
+    let mut problems: Vec<String> = conditions.filter_map(problem).collect();
+    problems.extend(Vec::from_iter(faults.into_iter().flatten().filter(|fault| !problems.contains(fault))));
+    if machine["spec"]["accepted"] == true && is_unattended(&machine["status"]) {
+        problems.push("no control plane serves network boot; see cluster.machines.netboot and their health".to_owned());
+    }
     FleetMachine {
         name: text(&["metadata", "name"]),
         phase: text(&["status", "phase"]),
@@ -43,9 +52,29 @@ fn summary(machine: &Value) -> FleetMachine {
         pool: text(&["status", "pool"]),
         // Such a URL is never used, but it may hold a real password.
         bmc: if url.contains(['@', '?']) { "(invalid)".to_owned() } else { url },
-        last_operation: if operation[0].is_empty() { String::new() } else { operation.join(": ") },
-        problems: conditions.filter_map(problem).collect(),
+        last_operation: operations.join("; "),
+        problems,
+        is_sleeping: Standing::of(machine) == Standing::Sleeping,
     }
+}
+
+/// Tests for a Machine that has never had a Node, and that provisioning has not looked at.
+fn is_unattended(status: &Value) -> bool {
+    status["phase"] == "Available"
+        && status["provisioning"].is_null()
+        && str_at(status, &["hardware", "cpu"]).is_empty()
+}
+
+/// Says what power control, provisioning and the autoscaler are at, each with its message if that tells of a fault.
+fn activities(status: &Value) -> impl Iterator<Item = (String, Option<String>)> {
+    let [cause, step] = ["cause", "step"].map(|field| str_at(status, &["lastOperation", field]));
+    let others = [("Provisioning", "provisioning"), ("Autoscaler", "autoscaler")].map(|(title, part)| {
+        let [step, reason, message] = ["step", "reason", "message"].map(|field| str_at(&status[part], &[field]));
+        let fault = (step == "Failed" || FAULTS.contains(&reason)).then(|| message.to_owned());
+        let detail = if fault.is_some() || message.is_empty() { String::new() } else { format!(" ({message})") };
+        (!matches!(reason, "" | "Joined")).then(|| (format!("{title}: {reason}{detail}"), fault))
+    });
+    [(!cause.is_empty()).then(|| (format!("{cause}: {step}"), None))].into_iter().chain(others).flatten()
 }
 
 fn problem(condition: &Value) -> Option<String> {
@@ -81,6 +110,28 @@ mod tests {
         for (phase, problems) in [("Asleep", 0), ("Fenced", 1)] {
             let status = json!({"phase": phase, "conditions": [{"type": "Ready", "status": "False"}]});
             assert_eq!(summary(&json!({"status": status})).problems.len(), problems);
+        }
+    }
+
+    #[test]
+    fn provisioning_and_the_autoscaler_give_their_reasons() {
+        for (part, step, reason, operation, problems) in [
+            ("provisioning", "Booting", "NotFound", "Provisioning: NotFound (why)", ""),
+            ("provisioning", "Failed", "NoDisk", "Provisioning: NoDisk", "why"),
+            ("provisioning", "Provisioned", "Joined", "", ""),
+            ("autoscaler", "", "MinOn", "Autoscaler: MinOn (why)", ""),
+            ("autoscaler", "", "WakeTimedOut", "Autoscaler: WakeTimedOut", "why"),
+        ] {
+            let found = summary(&json!({"status": {part: {"step": step, "reason": reason, "message": "why"}}}));
+            assert_eq!((found.last_operation.as_str(), found.problems.concat().as_str()), (operation, problems));
+        }
+    }
+
+    #[test]
+    fn an_accepted_machine_needs_network_boot_unless_it_had_a_node() {
+        for (accepted, cpu, problems) in [(true, "", 1), (false, "", 0), (true, "8", 0)] {
+            let status = json!({"phase": "Available", "hardware": {"cpu": cpu}});
+            assert_eq!(summary(&json!({"spec": {"accepted": accepted}, "status": status})).problems.len(), problems);
         }
     }
 

@@ -106,6 +106,12 @@ pub(crate) fn maintenance(machine: &Machine) -> Result<Arc<rustls::ServerConfig>
     self_signed(machine, Arc::new(NoClientAuth))
 }
 
+/// Returns the fingerprint of the certificate of [`maintenance`].
+pub(super) fn fingerprint(machine: &Machine) -> Option<String> {
+    let pem = std::fs::read(machine.paths.at(MAINTENANCE_CRT)).ok()?;
+    Some(pki::pin(&CertificateDer::from_pem_slice(&pem).ok()?))
+}
+
 /// Accepts only clients with a certificate from the PEM bundle `ca`, of which `signer` is the machine CA.
 pub(crate) fn joining(machine: &Machine, ca: &str, signer: &str) -> Result<Arc<rustls::ServerConfig>, daemon::Failure> {
     files::write_all(&machine.paths, &[Entry::public(MACHINE_CA, ca)])?;

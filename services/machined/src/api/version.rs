@@ -19,7 +19,15 @@ pub(super) fn call(api: &Api) -> VersionResponse {
     };
     let running = api.member().ok().filter(|_| membership::has_store(&api.machine));
     let shared = api.member().ok().and_then(|running| Some((running.config.cluster.virtual_ip?, running.node.ip)));
+    let is_open = mode == Mode::Maintenance;
+    let smbios = |name: &str| {
+        let text = is_open.then(|| std::fs::read_to_string(api.machine.paths.at("/sys/class/dmi/id").join(name)));
+        text.and_then(Result::ok).unwrap_or_default().trim().to_owned()
+    };
     VersionResponse {
+        uuid: smbios("product_uuid"),
+        model: ["sys_vendor", "product_name"].map(smbios).join(" ").trim().to_owned(),
+        fingerprint: is_open.then(|| super::tls::fingerprint(&api.machine)).flatten().unwrap_or_default(),
         virtual_ip: shared.map(|(shared, _)| shared.address.to_string()).unwrap_or_default(),
         own_address: shared.map(|(_, own)| own.to_string()).unwrap_or_default(),
         version: crate::upgrade::version(&api.machine),

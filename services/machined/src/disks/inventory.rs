@@ -62,7 +62,7 @@ impl Disk {
 
     pub(crate) fn describe_contents(&self) -> String {
         let contents = match &self.contents {
-            Contents::Blank => "blank".to_owned(),
+            Contents::Blank => disk_contents::BLANK.to_owned(),
             Contents::Corten(table) if table.is_encrypted() => "Corten with encrypted data".to_owned(),
             Contents::Corten(_) | Contents::Legacy { .. } if self.has_data() => "Corten with data".to_owned(),
             Contents::Corten(_) | Contents::Legacy { .. } => disk_contents::WITHOUT_DATA.to_owned(),

@@ -31,9 +31,11 @@ pub(crate) use efi::is_secure_boot;
 pub(crate) use error::Error;
 pub(crate) use inventory::{Changes, Disk};
 use plan::Plan;
-pub(crate) use plan::unattended;
+pub(crate) use plan::{selects, unattended};
 pub(crate) use uki::MAX_BYTES as MAX_IMAGE_BYTES;
 use uki::Uki;
+#[cfg(test)]
+pub(crate) use uki::tests::native as native_program;
 use write::Writer;
 
 /// Runs blocking work on the disks, one piece at a time. It runs to its end even if the caller goes away.

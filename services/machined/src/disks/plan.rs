@@ -107,13 +107,18 @@ fn prepared(disks: &[Disk]) -> Result<&Disk, Error> {
 }
 
 pub(super) fn fits(disk: &Disk, selector: &DiskSelector) -> bool {
+    selects(selector, disk.block.size, [&disk.block.device, disk.kind, &disk.serial, &disk.model, &disk.wwid])
+}
+
+/// Like [`fits`], for a disk of any machine.
+pub(crate) fn selects(selector: &DiskSelector, size: u64, [device, kind, serial, model, wwid]: [&str; 5]) -> bool {
     let like = |pattern: &Option<String>, text| pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, text));
-    selector.device.as_ref().is_none_or(|device| *device == disk.block.device)
-        && selector.size.as_ref().is_none_or(|range| range.contains(disk.block.size))
-        && like(&selector.kind, disk.kind)
-        && like(&selector.serial, &disk.serial)
-        && like(&selector.model, &disk.model)
-        && like(&selector.wwid, &disk.wwid)
+    selector.device.as_ref().is_none_or(|wanted| wanted == device)
+        && selector.size.as_ref().is_none_or(|range| range.contains(size))
+        && like(&selector.kind, kind)
+        && like(&selector.serial, serial)
+        && like(&selector.model, model)
+        && like(&selector.wwid, wwid)
 }
 
 pub(super) fn select<'a>(disks: &'a [Disk], selector: &DiskSelector) -> Result<&'a Disk, Error> {

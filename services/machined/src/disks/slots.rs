@@ -87,6 +87,22 @@ pub(crate) async fn spare(machine: &Arc<Machine>) -> Result<Slot, Error> {
     exclusively(machine, |machine| Ok(Esp::find(machine)?.running.other())).await
 }
 
+/// Copies the image of the running slot. A power cut cannot leave a part of it under the new name.
+pub(crate) async fn copy_running(machine: &Arc<Machine>, to: PathBuf) -> Result<(), Error> {
+    exclusively(machine, move |machine| {
+        let esp = Esp::find(machine)?;
+        let folder = Folder(Mounted::new(&machine.paths, &esp.device, "vfat", MsFlags::MS_RDONLY)?);
+        let files = folder.files()?;
+        let image = esp.running.image(&files).ok_or(Error::Slots("the image that it runs is no longer on its disk"))?;
+        let partial = to.with_extension("new");
+        let copied = fs::copy(folder.path(image), &partial).and_then(|_| File::open(&partial)?.sync_all());
+        let renamed = copied.and_then(|()| fs::rename(&partial, &to));
+        files::remove(&partial)?;
+        renamed.map_err(Error::at(&to))
+    })
+    .await
+}
+
 /// Makes the running slot the good one, and cancels any trial.
 pub(crate) async fn keep_running(machine: &Arc<Machine>) -> Result<(), Error> {
     exclusively(machine, |machine| Esp::find(machine)?.keep_running()).await

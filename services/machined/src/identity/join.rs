@@ -23,7 +23,7 @@ use tonic::Code;
 use crate::host::files::{self, Entry};
 use crate::identity::certificates::time;
 use crate::identity::credentials::{Identity, MACHINE, MACHINE_CA, Node, PerIdentity, node_requests};
-use crate::identity::discovery;
+use crate::identity::{discovery, proof};
 use crate::machine::{Machine, Paths, Phase};
 
 const PKI_DIR: &str = "/var/lib/corten/pki";
@@ -116,12 +116,13 @@ async fn request_certificates(paths: &Paths, config: &Config, node: &Node) -> Re
         csrs.insert(identity.name.to_owned(), pki::csr(&key, &wanted.common_name)?);
         keys.push((identity, key));
     }
-    let request = JoinRequest {
+    let mut request = JoinRequest {
         token: config.machine.token.clone().unwrap_or_default(),
         hostname: node.hostname.clone(),
         addresses: node.addresses.iter().map(ToString::to_string).collect(),
         csrs,
     };
+    proof::sign(&mut request, &machine_key(paths)?)?;
     let mut granted = ask(paths, config, node, request).await?.certificates;
     let mut issued = PerIdentity::new();
     for (identity, key) in keys {

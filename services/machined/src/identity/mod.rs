@@ -5,6 +5,8 @@ pub(crate) mod credentials;
 pub(crate) mod discovery;
 pub(crate) mod join;
 pub(crate) mod kubeconfig;
+pub(crate) mod proof;
 pub(crate) mod revocations;
+pub(crate) mod standing;
 pub(crate) mod tenure;
 pub(crate) mod tokens;

@@ -15,6 +15,7 @@ use tokio_stream::StreamExt as _;
 
 use crate::identity::credentials::OWN_API;
 use crate::identity::join;
+use crate::identity::standing::Standing;
 use crate::machine::{Machine, Paths};
 
 const LABEL: &str = "corten.dev/node-certificates";
@@ -112,12 +113,16 @@ async fn follow(machine: &Machine, name: &str) -> Result<(), client::Error> {
     let all = api.list(LEASES, Some(NAMESPACE), &labelled).await?;
     machine.tenures.send_replace(all.items.iter().filter_map(entry).collect());
     let own = own_fingerprint(&machine.paths);
+    let record = Record::get(&api, name).await?;
+    let is_taken = !record.tenure.is_vacant() && !record.tenure.is_held_by(&own);
     // A host name that was mistyped must not revoke a worker.
-    if lease(&api, &join::lease_name(name)).await?.is_some() {
+    if lease(&api, &join::lease_name(name)).await?.is_some()
+        || (is_taken && matches!(Standing::get(&api, name).await, Ok(Standing::Sleeping)))
+    {
         return Ok(());
     }
     let since = machine_id_time(&machine.paths).unwrap_or_default();
-    Record::get(&api, name).await?.change(&api, |tenure| tenure.hand_to(&own, since)).await?;
+    record.change(&api, |tenure| tenure.hand_to(&own, since)).await?;
     let params = WatchParams {
         label_selector: LABEL.to_owned(),
         resource_version: all.resource_version,

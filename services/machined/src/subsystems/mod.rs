@@ -6,12 +6,13 @@
 //! The shape is that of Talos's controllers, without their database of resources.
 
 pub(crate) mod api_proxy;
-mod bgp;
 pub(crate) mod firewall;
+mod guards;
 pub(crate) mod kernel;
 pub(crate) mod layers;
 pub(crate) mod membership;
 pub(crate) mod network;
+mod provisioning;
 pub(crate) mod review;
 mod runtime_gc;
 pub(crate) mod services;

@@ -8,8 +8,8 @@ use super::review::{
 };
 use super::task::{Stage, Task, finite, graceful, lasting};
 use super::{
-    api_proxy, bgp, firewall, kernel, layers, membership, network, runtime_gc, services, snapshots, sriov, time,
-    virtual_ip, volumes, watch_proxy, watchdog,
+    api_proxy, firewall, guards, kernel, layers, membership, network, provisioning, runtime_gc, services, snapshots,
+    sriov, time, virtual_ip, volumes, watch_proxy, watchdog,
 };
 use crate::config::apply::fallback;
 use crate::config::kernel_args;
@@ -112,6 +112,7 @@ pub(super) static SUBSYSTEMS: &[Subsystem] = &[
                 run(services::condition::run(it.machine(), it.running()?))
             }),
             lasting("MAC addresses", Stage::Target, |it| run(services::macs::run(it.machine(), it.running()?))),
+            lasting("sleep", Stage::Target, |it| run(services::sleep::run(it.machine(), it.running()?))),
             // It also reconfigures the network, since certificates and arguments name the machine's addresses.
             lasting("converge", Stage::Credentials, |it| {
                 run(services::run(it.machine(), it.network.take()?, it.publisher.watch(), it.running.clone()?))
@@ -137,9 +138,9 @@ pub(super) static SUBSYSTEMS: &[Subsystem] = &[
         })],
     },
     Subsystem {
-        name: "bgp",
+        name: "guards",
         checks: &[],
-        tasks: &[lasting("BGP guard", Stage::Links, |it| run(bgp::run(it.subscribe())))],
+        tasks: &[lasting("guards", Stage::Links, |it| run(guards::run(it.subscribe())))],
     },
     Subsystem {
         name: "time",
@@ -157,6 +158,14 @@ pub(super) static SUBSYSTEMS: &[Subsystem] = &[
         name: "snapshots",
         checks: &[],
         tasks: &[lasting("snapshots", Stage::Credentials, |it| run(snapshots::run(it.machine(), it.running()?)))],
+    },
+    Subsystem {
+        name: provisioning::NAME,
+        checks: &[],
+        tasks: &[lasting("provisioning", Stage::Target, |it| {
+            run(provisioning::run(it.machine(), it.running()?, it.subscribe()))
+        })
+        .control_plane_only()],
     },
     Subsystem {
         name: "container runtime",

@@ -21,7 +21,7 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use client::{Change, Changes, Client, Informer, InformerParams, Resource, resource};
-use daemon::backoff::Backoff;
+use daemon::backoff::{Backoff, rest_after};
 use daemon::{Outcome, Shutdown};
 use load_balancer_class::{is_excluded, is_local, node_addresses};
 use netlink::LinkMonitor;
@@ -91,13 +91,17 @@ pub async fn run(client: &Client, node: &str, services: &Informer, shutdown: &Sh
         backoff: RETRY,
     };
     let mut links = LinkMonitor::new().inspect_err(|error| warn!(%error, "not following changes of links")).ok();
+    // A pass reads all Services, of which a tenant can make thousands.
+    let mut rested = tokio::time::Instant::now();
     loop {
         let due = announcer.retry;
         let more = tokio::select! {
             () = shutdown.wait() => break,
-            change = changes.recv() => {
+            change = async { tokio::time::sleep_until(rested).await; changes.recv().await } => {
                 while changes.try_recv().is_ok() {}
+                let start = Instant::now();
                 announcer.update_informers();
+                rested = tokio::time::Instant::now() + rest_after(start.elapsed());
                 change
             }
             change = next(&mut announcer.slices) => {

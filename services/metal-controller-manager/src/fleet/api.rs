@@ -6,13 +6,15 @@ use std::time::{Duration, Instant};
 use apimachinery::field_mask::{FieldMask, METADATA};
 use apimachinery::{meta, time, tree};
 use client::resource::{NODES, SECRETS};
-use client::{CachedObject, Client, Error, EventQueue, EventRecorder, Informer, InformerParams, Patch, Resource};
+use client::{
+    CachedObject, Client, DeleteParams, Error, EventQueue, EventRecorder, Informer, InformerParams, Patch, Resource,
+};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 use tracing::info;
 
 use super::job::NAMESPACE;
-use super::kinds::{MACHINES, Machine, Metadata, POOLS, Pool, Taint, out_of_service};
+use super::kinds::{MACHINES, Machine, Metadata, POOLS, Pool, SHUTDOWN, Taint, out_of_service};
 use super::plan::{Event, Fleet, Write};
 
 static NODE: FieldMask = FieldMask::Except(&[METADATA, ("status", FieldMask::Except(&[("images", FieldMask::Skip)]))]);
@@ -95,6 +97,17 @@ impl Api {
                 }
                 self.patch_spec(NODES, &node, &version, json!({"taints": taints})).await
             }
+            Write::Shutdown { node, version, boot_id } => {
+                let patch = json!({"metadata": {"resourceVersion": version, "annotations": {SHUTDOWN: boot_id}}});
+                self.client.patch(NODES, None, &node, None, &Patch::Merge(patch)).await.map(drop)
+            }
+            Write::DeleteNode { node, version } => {
+                let params = DeleteParams { resource_version: Some(version), ..DeleteParams::default() };
+                match self.client.delete(NODES, None, &node, &params).await {
+                    Err(error) if !error.is_not_found() => Err(error),
+                    _ => Ok(()),
+                }
+            }
         }
     }
 
@@ -110,10 +123,8 @@ impl Api {
         status: Value,
         events: Vec<Event>,
     ) -> Result<(), Error> {
-        let patch = Patch::Json(json!([
-            {"op": "replace", "path": "/metadata/resourceVersion", "value": old.version},
-            {"op": "add", "path": "/status", "value": status},
-        ]));
+        // A merge keeps the fields of the autoscaler and of machined.
+        let patch = Patch::Merge(json!({"metadata": {"resourceVersion": old.version}, "status": status}));
         self.client.patch(resource, None, &old.name, Some("status"), &patch).await?;
         events.into_iter().for_each(|event| self.note(resource, old, event));
         Ok(())

@@ -1,4 +1,5 @@
 //! Tells whether a fenced Node's pods and volumes have left. No tenant's pod may keep a machine off.
+//! Of a Node that goes to sleep, it tells whether it has only the pods that a drain leaves.
 
 use apimachinery::field_mask::FieldMask::{self, Keep, Only};
 use apimachinery::{meta, tree};
@@ -6,13 +7,18 @@ use client::{Client, ListParams, Resource, resource};
 use component_helpers::taints::tolerates;
 use serde_json::Value;
 
-use super::kinds::{Machine, out_of_service};
+use super::kinds::{Cause, Machine, out_of_service};
 
 const ATTACHMENTS: Resource = Resource::new("storage.k8s.io", "v1", "volumeattachments", "VolumeAttachment", false);
 const ITEM: FieldMask = Only(&[
     (
         "metadata",
-        Only(&[("creationTimestamp", Keep), ("deletionTimestamp", Keep), ("deletionGracePeriodSeconds", Keep)]),
+        Only(&[
+            ("creationTimestamp", Keep),
+            ("deletionTimestamp", Keep),
+            ("deletionGracePeriodSeconds", Keep),
+            ("ownerReferences", Keep),
+        ]),
     ),
     ("spec", Only(&[("nodeName", Keep), ("tolerations", Keep), ("volumes", Keep)])),
     ("status", Only(&[("phase", Keep)])),
@@ -25,10 +31,11 @@ pub async fn is_complete(client: &Client, machine: &Machine) -> Result<bool, cli
     let fenced_at = machine.operation().map_or("", |operation| &operation.since);
     let mut params =
         ListParams { field_selector: format!("spec.nodeName={node}"), limit: 250, ..ListParams::default() };
+    let is_sleeper = machine.cause() == Some(Cause::Sleep);
     let mut keeps_volumes = false;
     loop {
         let page = client.list(resource::PODS, None, &params).await?;
-        if page.items.iter().any(|pod| must_leave(pod, fenced_at)) {
+        if page.items.iter().any(|pod| if is_sleeper { is_workload(pod) } else { must_leave(pod, fenced_at) }) {
             return Ok(false);
         }
         keeps_volumes |= page.items.iter().any(uses_claims);
@@ -37,12 +44,21 @@ pub async fn is_complete(client: &Client, machine: &Machine) -> Result<bool, cli
             break;
         }
     }
+    if is_sleeper {
+        return Ok(true);
+    }
     let attachments = client.list(ATTACHMENTS, None, &ListParams::default()).await?.items;
     Ok(!attachments.iter().any(|attachment| must_detach(attachment, node, keeps_volumes)))
 }
 
 fn is_finished(pod: &Value) -> bool {
     matches!(tree::str_at(pod, &["status", "phase"]), "Succeeded" | "Failed")
+}
+
+/// The Node owns the mirrors of its static pods.
+fn is_workload(pod: &Value) -> bool {
+    let owners = tree::items(pod, &["metadata", "ownerReferences"]);
+    !is_finished(pod) && !owners.iter().any(|owner| owner["kind"] == "DaemonSet" || owner["kind"] == "Node")
 }
 
 /// A pod that is younger than the fence never ran there, and one without a grace period waits only for finalizers.
@@ -68,6 +84,16 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_drained_node_has_no_workload() {
+        for (owner, phase, expected) in
+            [("StatefulSet", "Pending", true), ("Job", "Failed", false), ("DaemonSet", "", false), ("Node", "", false)]
+        {
+            let pod = json!({"metadata": {"ownerReferences": [{"kind": owner}]}, "status": {"phase": phase}});
+            assert_eq!(is_workload(&pod), expected, "{pod}");
+        }
+    }
 
     #[test]
     fn only_what_will_leave_is_awaited() {

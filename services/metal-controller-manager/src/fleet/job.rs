@@ -13,7 +13,7 @@ use tracing::{info, warn};
 
 use super::evacuation;
 use super::kinds::{MACHINES, Machine, Node, Reason, reason};
-use super::plan::{Job, Report, UNAUTHORIZED};
+use super::plan::{Job, NO_NETWORK_BOOT, Report, UNAUTHORIZED, WAKE_ON_LAN};
 
 /// The only namespace whose Secrets this process may read.
 pub const NAMESPACE: &str = "corten-machines";
@@ -56,7 +56,7 @@ impl Runner {
     pub async fn run(&self, job: &Job, access: Access) -> Report {
         let machine = job.machine.metadata.name.as_str();
         let mut is_evacuated = None;
-        if job.checks_evacuation && job.order.is_none() {
+        if job.checks_evacuation {
             let found = evacuation::is_complete(&self.client, &job.machine).await;
             is_evacuated = Some(found.inspect_err(|error| warn!(machine, %error, "failed to list")).unwrap_or(false));
         }
@@ -64,11 +64,13 @@ impl Runner {
         let identity = match (&bmc, &job.identity, job.order) {
             (Err(why), ..) => Err(why.clone()),
             (_, Some(known), None) => Ok(known.clone()),
+            // It takes a real BMC seconds to list its cards, while pods wait.
+            (_, Some(known), Some(Action::On)) if job.machine.is_waking() => Ok(known.clone()),
             // Its address may have passed to another server's BMC.
             (Ok(bmc), ..) => bmc.identity().await.map_err(fault),
         };
         let mut order = None;
-        if let Some(action) = job.order {
+        if let Some(action) = job.order.filter(|_| is_evacuated != Some(false)) {
             let outcome = async { self.order(job, &bmc.clone()?, action, &identity).await }.await;
             info!(machine, ?action, ?outcome, "power order");
             order = Some((action, outcome));
@@ -78,7 +80,7 @@ impl Runner {
     }
 
     async fn order(&self, job: &Job, bmc: &Bmc, action: Action, seen: &Result<Identity, Reason>) -> Result<(), Reason> {
-        if action != Action::On {
+        if action != Action::On || (job.boots_from_network && job.identity.is_some()) {
             if job.identity != Some(seen.clone()?) {
                 return Err(reason("Outdated", "the BMC reports another identity than before"));
             }
@@ -88,6 +90,7 @@ impl Runner {
             }
         }
         match timeout(API_TIMEOUT, self.is_current(job)).await {
+            Ok(Ok(true)) if job.boots_from_network => start_from_network(bmc).await,
             Ok(Ok(true)) => bmc.set_power(action).await.map_err(fault),
             Ok(Ok(false)) => Err(reason("Outdated", "the Machine or its Node changed just before the order")),
             _ => Err(reason("CutOff", "the API server did not answer just before the order")),
@@ -109,8 +112,24 @@ impl Runner {
             Err(error) if error.is_not_found() => None,
             node => Some(Node::from(&node?).health),
         };
-        Ok(health == job.health && machine.spec == job.machine.spec && machine.operation() == job.machine.operation())
+        let wishes = |machine: &Machine| (machine.should_sleep, machine.stage(), machine.is_to_be_erased());
+        Ok(health == job.health
+            && machine.spec == job.machine.spec
+            && machine.operation() == job.machine.operation()
+            && wishes(&machine) == wishes(&job.machine))
     }
+}
+
+/// A refused override does not keep the server off: with blank disks, most boot from the network by themselves.
+async fn start_from_network(bmc: &Bmc) -> Result<(), Reason> {
+    let outcome = match bmc.boot_from_network().await {
+        Ok(()) => Ok(()),
+        Err(error @ (Error::Refused(_) | Error::Malformed(_) | Error::Unauthorized)) => {
+            Err(reason(NO_NETWORK_BOOT, format!("started without a boot override: {error}")))
+        }
+        Err(error) => return Err(fault(error)),
+    };
+    bmc.set_power(Action::On).await.map_err(fault).and(outcome)
 }
 
 fn fault(error: Error) -> Reason {
@@ -120,7 +139,7 @@ fn fault(error: Error) -> Reason {
         Error::Fingerprint { .. } => "UnknownCertificate",
         Error::Unauthorized => UNAUTHORIZED,
         Error::Refused(_) | Error::Malformed(_) => "BMCError",
-        Error::Unsupported => "WakeOnLAN",
+        Error::Unsupported => WAKE_ON_LAN,
     };
     reason(name, error.to_string())
 }

@@ -6,7 +6,7 @@
 mod api;
 mod evacuation;
 mod job;
-mod kinds;
+pub mod kinds;
 mod plan;
 
 use std::collections::{HashMap, HashSet};
@@ -63,7 +63,8 @@ pub async fn run(client: &Client, kubeconfig: &Path, node_name: &str) {
             None => retry.reset(),
         }
         rest.await;
-        let is_urgent = fleet.machines.iter().any(|machine| machine.operation().is_some() && !machine.is_excused());
+        let is_urgent =
+            fleet.machines.iter().any(|it| it.is_waking() || (it.operation().is_some() && !it.is_excused()));
         tokio::select! {
             _ = machines.recv() => {}
             _ = nodes.recv() => {}
@@ -120,6 +121,7 @@ impl Jobs {
     fn start(&mut self, runner: &Runner, job: Job) {
         let Some(contact) = self.bmcs.get_mut(&job.machine.metadata.uid) else { return };
         let (runner, access) = (runner.clone(), contact.access.clone());
+        contact.job.iter().for_each(AbortHandle::abort);
         contact.job = Some(self.running.spawn(task::finite("BMC", async move {
             let report = runner.run(&job, access).await;
             (job, report)

@@ -12,11 +12,11 @@ mod tests;
 
 use std::collections::HashSet;
 use std::net::IpAddr;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use apimachinery::meta;
 use client::{Client, EventRecorder, Informer, Patch, resource};
-use daemon::backoff::Backoff;
+use daemon::backoff::{Backoff, rest_after};
 use load_balancer_class::{ASSIGNED_CONDITION, BGP_CONDITION, addresses, bgp_message, is_assigned};
 use serde_json::{Value, json};
 use tracing::{info, warn};
@@ -38,8 +38,11 @@ pub async fn run(client: &Client, pools: Option<&[Pool]>, services: &Informer) {
     loop {
         let mut failed = false;
         let known = std::mem::take(&mut reported);
-        let all = services.list();
-        for (service, action) in pools.map_or_else(|| plan::release_all(&all), |pools| plan::plan(&all, pools)) {
+        let (start, all) = (Instant::now(), services.list());
+        let actions = pools.map_or_else(|| plan::release_all(&all), |pools| plan::plan(&all, pools));
+        // A pass reads all Services, of which a tenant can make thousands.
+        let rest = tokio::time::sleep(rest_after(start.elapsed()));
+        for (service, action) in actions {
             let written = match &action {
                 Action::Assign(ips) => assign(client, &events, &service, ips, pools.unwrap_or_default()).await,
                 // Leave addresses that another controller assigned.
@@ -57,6 +60,7 @@ pub async fn run(client: &Client, pools: Option<&[Pool]>, services: &Informer) {
             }
             reported.insert(entry);
         }
+        rest.await;
         tokio::select! {
             change = changes.recv() => if change.is_none() { return },
             () = retry.wait_after(!failed) => {}

@@ -141,11 +141,11 @@ fn stateful_set(node: &Node) -> Value {
     }})
 }
 
-fn set(context: &Context, node: &Node, spec: Value) -> Result<()> {
+pub(super) fn set(context: &Context, node: &Node, spec: Value) -> Result<()> {
     context.kubectl(&format!("patch machine {} --type=merge --patch={}", node.name, json!({"spec": spec}))).map(drop)
 }
 
-fn wait_for(context: &Context, node: &Node, kind: &str, reason: &str) -> Result<Duration> {
+pub(super) fn wait_for(context: &Context, node: &Node, kind: &str, reason: &str) -> Result<Duration> {
     context.within(PATIENCE, &format!("{kind} to be {reason}"), || {
         let machine = context.get(&format!("machine {}", node.name))?;
         ensure!(condition(&machine, kind).is_some_and(|it| it["reason"] == reason), "{}", machine["status"]);
@@ -153,7 +153,7 @@ fn wait_for(context: &Context, node: &Node, kind: &str, reason: &str) -> Result<
     })
 }
 
-fn is_tainted(context: &Context, node: &Node) -> Result<bool> {
+pub(super) fn is_tainted(context: &Context, node: &Node) -> Result<bool> {
     Ok(context.get(&format!("node {}", node.name))?["spec"]["taints"].to_string().contains("out-of-service"))
 }
 
@@ -183,7 +183,7 @@ fn instances() -> Vec<Pid> {
 }
 
 /// Signals the node's own processes whose names begin with `prefix`. Its pods have other namespaces, and run on.
-fn signal(context: &Context, node: &Node, prefix: &str, signal: Signal) -> Result<()> {
+pub(super) fn signal(context: &Context, node: &Node, prefix: &str, signal: Signal) -> Result<()> {
     let namespace = fs::metadata(node_namespace(&context.cluster, node))?.ino();
     for (pid, path) in processes() {
         let is_inside = fs::metadata(path.join("ns/net")).is_ok_and(|file| file.ino() == namespace);

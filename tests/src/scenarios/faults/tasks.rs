@@ -69,7 +69,8 @@ fn on_node(context: &Context, trial: impl FnOnce(&Context, &[Service<'_>]) -> Re
     context.on_cluster("e2etasks", 1.into(), |context| {
         // Or each of their tasks would take as long as a Lease.
         let alone = json!({"extraArgs": {"leader-elect": "false"}});
-        let cluster = json!({"gateway": {"enabled": true}, "controllerManager": alone, "scheduler": alone});
+        let mut cluster = json!({"gateway": {"enabled": true}, "controllerManager": alone, "scheduler": alone});
+        cluster["machines"] = json!({"enabled": true, "netboot": {"enabled": true}});
         let bgp = json!({"asn": 64512, "peers": [{"address": namespace::gateway(context.node()), "asn": 64500}]});
         context.patch_configs(&json!({"machine": {"network": {"bgp": bgp}}, "cluster": cluster}))?;
         up::boot(&context.cluster, &context.artifacts, Instant::now())?;

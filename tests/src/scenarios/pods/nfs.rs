@@ -1,6 +1,7 @@
 //! NFS volumes served from this host: pods share data, and an unresponsive server does not block other pods.
 
 use std::fs::{self, Permissions};
+use std::net::Ipv4Addr;
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Child, Command, Stdio};
 
@@ -12,7 +13,7 @@ use nix::unistd::Pid;
 use crate::context::Context;
 use crate::support::inspector;
 
-const SERVER: Tool = Tool::new("ganesha.nfsd", "nfs-ganesha-vfs");
+pub const SERVER: Tool = Tool::new("ganesha.nfsd", "nfs-ganesha-vfs");
 /// Address of this host in QEMU's user-mode network.
 const HOST: &str = "10.0.2.2";
 /// The standard NFS port, since inline volumes have no mount options.
@@ -163,6 +164,11 @@ pub struct Server(Child);
 
 impl Server {
     pub fn start(context: &Context) -> Result<Server> {
+        Server::start_at(context, Ipv4Addr::LOCALHOST)
+    }
+
+    /// Exports `nfs/share` of the cluster's folder as `/share`.
+    pub fn start_at(context: &Context, address: Ipv4Addr) -> Result<Server> {
         image::ensure_tools(&[SERVER])?;
         let folder = context.cluster.folder.join("nfs");
         let share = folder.join("share");
@@ -170,7 +176,7 @@ impl Server {
         fs::set_permissions(&share, Permissions::from_mode(0o777))?;
         let configuration = folder.join("ganesha.conf");
         let text = format!(
-            "NFS_CORE_PARAM {{ Protocols = 4; NFS_Port = {PORT}; Bind_addr = 127.0.0.1; Enable_RQUOTA = false; Enable_NLM = false; }}\n\
+            "NFS_CORE_PARAM {{ Protocols = 4; NFS_Port = {PORT}; Bind_addr = {address}; Enable_RQUOTA = false; Enable_NLM = false; }}\n\
              NFSv4 {{ Graceless = true; RecoveryBackend = fs; RecoveryRoot = \"{0}\"; Only_Numeric_Owners = true; }}\n\
              EXPORT {{ Export_Id = 1; Path = \"{0}/share\"; Pseudo = /share; Access_Type = RW; Squash = No_root_squash; FSAL {{ Name = VFS; }} }}\n",
             folder.display()
@@ -187,7 +193,7 @@ impl Server {
             .arg(folder.join("pid"));
         let process = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().context("ganesha.nfsd")?;
         let server = Server(process);
-        context.eventually("the NFS server", || Ok(std::net::TcpStream::connect(("127.0.0.1", PORT)).map(drop)?))?;
+        context.eventually("the NFS server", || Ok(std::net::TcpStream::connect((address, PORT)).map(drop)?))?;
         Ok(server)
     }
 

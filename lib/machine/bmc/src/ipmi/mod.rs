@@ -10,6 +10,10 @@ use crate::{Action, Address, Error, Identity, Power, Settings, identity};
 
 /// The completion codes of a BMC that lacks a command, or the data for it.
 const ABSENT: [u8; 2] = [0xc1, 0xcb];
+/// Boot option 3 (28.13). Without it, the flags lapse after 60 s.
+const KEEP_BOOT_FLAGS: [u8; 2] = [3, 0x08];
+/// Boot option 5: valid, for one start, with UEFI; from the network.
+const NETWORK_BOOT_FLAGS: [u8; 6] = [5, 0xa0, 0x04, 0, 0, 0];
 
 #[derive(Clone)]
 pub struct Ipmi {
@@ -43,6 +47,18 @@ impl Ipmi {
             Action::SoftOff => 5,
         };
         Session::open(self).await?.call(Command::CHASSIS_CONTROL, &[control]).await?.success().map(drop)
+    }
+
+    pub async fn boot_from_network(&self) -> Result<(), Error> {
+        let mut session = Session::open(self).await?;
+        // A BMC that refuses this still has a minute for the start.
+        session.call(Command::SET_SYSTEM_BOOT_OPTIONS, &KEEP_BOOT_FLAGS).await?;
+        let response = session.call(Command::SET_SYSTEM_BOOT_OPTIONS, &NETWORK_BOOT_FLAGS).await?;
+        match response.code {
+            // Each command gives these codes its own meaning. Here they say nothing of the account.
+            0x80..=0x82 => Err(Error::Refused("its boot flags cannot be set".to_owned())),
+            _ => response.success().map(drop),
+        }
     }
 
     pub async fn identity(&self) -> Result<Identity, Error> {

@@ -22,6 +22,7 @@ pub struct Command(u8, u8);
 impl Command {
     pub const GET_CHASSIS_STATUS: Self = Self(0, 1);
     pub const CHASSIS_CONTROL: Self = Self(0, 2);
+    pub const SET_SYSTEM_BOOT_OPTIONS: Self = Self(0, 8);
     pub const GET_SYSTEM_GUID: Self = Self(6, 0x37);
     pub const GET_CHANNEL_AUTHENTICATION_CAPABILITIES: Self = Self(6, 0x38);
     pub const SET_SESSION_PRIVILEGE_LEVEL: Self = Self(6, 0x3b);

@@ -58,12 +58,16 @@ impl<'a> Connection<'a> {
         self.exchange(Request::builder(), path, Bytes::new()).await
     }
 
-    pub async fn post(&self, path: &str, body: &Value, etag: Option<&str>) -> Result<Answer, Error> {
-        let mut head = Request::builder().method(Method::POST).header(CONTENT_TYPE, JSON);
-        if let Some(etag) = etag {
-            head = head.header(IF_MATCH, etag);
+    /// Tries without `If-Match`, and then with each form of `etag` for as long as the BMC asks for another.
+    pub async fn write(&self, method: Method, path: &str, body: &Value, etag: Option<&str>) -> Result<(), Error> {
+        let head = || Request::builder().method(method.clone()).header(CONTENT_TYPE, JSON);
+        let mut answer = self.exchange(head(), path, body.to_string().into()).await?;
+        for etag in resource::preconditions(etag) {
+            if matches!(answer.status, StatusCode::PRECONDITION_FAILED | StatusCode::PRECONDITION_REQUIRED) {
+                answer = self.exchange(head().header(IF_MATCH, etag), path, body.to_string().into()).await?;
+            }
         }
-        self.exchange(head, path, body.to_string().into()).await
+        answer.success().map(drop)
     }
 
     async fn exchange(&self, head: request::Builder, path: &str, body: Bytes) -> Result<Answer, Error> {

@@ -1,5 +1,6 @@
 //! Redfish (DMTF DSP0266), with Basic authentication: sessions that a crash left open would use up the BMC's few.
 
+mod boot;
 mod connection;
 mod pin;
 mod resource;
@@ -8,7 +9,7 @@ use std::collections::BTreeSet;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use http::StatusCode;
+use http::Method;
 use serde_json::json;
 
 use self::connection::{Answer, Connection};
@@ -45,14 +46,12 @@ impl Redfish {
     pub async fn order(&self, action: Action) -> Result<(), Error> {
         let (connection, system) = self.system().await?;
         let (target, kind) = resource::reset(&system.body, action)?;
-        let order = json!({"ResetType": kind});
-        let mut answer = connection.post(target, &order, None).await?;
-        for etag in resource::preconditions(system.etag.as_deref()) {
-            if matches!(answer.status, StatusCode::PRECONDITION_FAILED | StatusCode::PRECONDITION_REQUIRED) {
-                answer = connection.post(target, &order, Some(etag)).await?;
-            }
-        }
-        answer.success().map(drop)
+        connection.write(Method::POST, target, &json!({"ResetType": kind}), system.etag.as_deref()).await
+    }
+
+    pub async fn boot_from_network(&self) -> Result<(), Error> {
+        let (connection, system) = self.system().await?;
+        boot::from_network(&connection, &system.body).await
     }
 
     pub async fn identity(&self) -> Result<Identity, Error> {

@@ -1,5 +1,6 @@
-//! The public interface against real emulators (`peers`), and against the habits that they lack (`vendors`).
+//! The public interface against real emulators (`peers`), and against the habits that they lack (`vendors`, `boot`).
 
+mod boot;
 mod fake;
 mod peers;
 mod vendors;
@@ -90,6 +91,7 @@ async fn wake_on_lan_wakes_each_card_and_confirms_nothing() {
         assert!(packet[6..].chunks(6).all(|mac| mac == [0x52, 0x54, 0, 0xab, 0xcd, last]));
     }
     assert_eq!(bmc.power().await, Err(Error::Unsupported));
+    assert_eq!(bmc.boot_from_network().await, Err(Error::Unsupported));
     assert_eq!(bmc.set_power(Action::ForceOff).await, Err(Error::Unsupported));
 }
 

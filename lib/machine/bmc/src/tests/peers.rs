@@ -35,6 +35,13 @@ impl Peer {
         fs::read_to_string(self.folder.path().join(name)).unwrap_or_default()
     }
 
+    /// IPMI retransmits, so a repeated one counts once.
+    fn orders(&self) -> Vec<String> {
+        let mut orders = Vec::from_iter(self.file("orders").lines().map(str::to_owned));
+        orders.dedup();
+        orders
+    }
+
     /// Polls, since a BMC has no events.
     async fn reaches(&mut self, bmc: &Bmc, wanted: Power) {
         let (start, mut ticks) = (Instant::now(), tokio::time::interval(Duration::from_millis(250)));
@@ -55,6 +62,7 @@ impl Peer {
         let bmc = bmc(settings);
         self.reaches(&bmc, Power::Off).await;
         assert_eq!(stranger.set_power(Action::On).await, Err(Error::Unauthorized));
+        bmc.boot_from_network().await.unwrap();
         for (action, power) in offs.iter().flat_map(|off| [(Action::On, Power::On), (*off, Power::Off)]) {
             bmc.set_power(action).await.unwrap();
             self.reaches(&bmc, power).await;
@@ -117,6 +125,8 @@ async fn sushy_tools() {
 async fn pyghmi() {
     let mut peer = Peer::start("pyghmi", "");
     peer.exercise(&settings(&format!("ipmi://{}", peer.address)), &[Action::ForceOff, Action::SoftOff]).await;
+    // No emulator gives the UEFI bit back, or lets the flags lapse.
+    assert_eq!(peer.orders(), ["03 08", "05 a0 04 00 00 00", "network"]);
     // Without suite 3, which it has too.
     let (settings, offers) = peer.relay(|answer| answer[5] == 0x11 && answer[32] == 1).await;
     assert_eq!(bmc(&settings).power().await, Ok(Power::Off));
@@ -129,9 +139,7 @@ async fn ipmi_sim() {
     let mut peer = Peer::start("ipmi_sim", "");
     let settings = settings(&format!("ipmi://{}", peer.address));
     peer.exercise(&settings, &[Action::ForceOff, Action::SoftOff]).await;
-    let mut orders = Vec::from_iter(peer.file("orders").lines().map(str::to_owned));
-    orders.dedup();
-    assert_eq!(orders, ["power 1", "power 0", "power 1", "shutdown 1"]);
+    assert_eq!(peer.orders(), ["boot pxe", "power 1", "power 0", "power 1", "shutdown 1"]);
     let stranger = bmc(&Settings { username: "nobody".into(), ..settings.clone() });
     assert_eq!(stranger.power().await, Err(Error::Unauthorized));
     // More than its 63 sessions, so each must have been closed.

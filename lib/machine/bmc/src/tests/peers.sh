@@ -27,7 +27,12 @@ class Machine(Bmc):
     def power_on(self): self.power = "on"
     def power_off(self): self.power = "off"
     power_shutdown = power_off
+    def set_boot_device(self, device): print(device, file=orders)
+    def set_system_boot_options(self, request, session):
+        print(bytes(request["data"]).hex(" "), file=orders)
+        super().set_system_boot_options(request, session)
 
+orders = open("orders", "w", buffering=1)
 session.myself = "$HOST"
 Machine({"admin": "password"}, port=$PORT, address="$HOST").listen()
 END

@@ -15,7 +15,7 @@ use tonic::Code;
 
 use crate::connect::Client;
 use crate::machines::Machines;
-use crate::{Global, documents};
+use crate::{Global, documents, sleepers};
 use rollout::Rollout;
 
 /// Covers a connection that goes silent because the machine's address has changed.
@@ -130,6 +130,10 @@ pub(crate) async fn run(args: ApplyConfig, global: &Global) -> anyhow::Result<()
 pub(crate) async fn patch(args: Patch, global: &Global) -> anyhow::Result<()> {
     let request = args.options.request("", documents::patches(&args.patch)?);
     let targets = Machines::find(global).await?.require_explicit()?.targets();
+    // Before the change, which may restart the API servers.
+    if targets.len() > 1 || request.patches.iter().any(|patch| patch.text.contains("cluster")) {
+        sleepers::warn(global).await;
+    }
     Rollout { global, request, targets, health_timeout: args.health_timeout }.run().await
 }
 

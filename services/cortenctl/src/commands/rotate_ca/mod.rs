@@ -21,7 +21,7 @@ use pki::{Ca, CertInfo, Issued, KeyPair, Requested, Uses};
 use super::{create_new_secret, gen_config};
 use crate::connect::{self, Credentials};
 use crate::machines::Machines;
-use crate::{Global, confirm, context, documents, labels, output};
+use crate::{Global, confirm, context, documents, labels, output, sleepers};
 
 const RETRY_AFTER: Duration = Duration::from_millis(500);
 /// The health checks that a rotation can break.
@@ -156,6 +156,7 @@ async fn members(global: &Global) -> anyhow::Result<Vec<Member>> {
             let secrets = Secrets::of(document.check()?);
             if secrets.is_some() && nodes.is_none() {
                 nodes = Some(client.machines(MachinesRequest {}).await?.into_inner().machines);
+                sleepers::require_none(&mut client).await?;
             }
             anyhow::Ok(Member { address: address.clone(), name, document, secrets })
         };

@@ -20,7 +20,7 @@ use machine_api::v1::{UpgradeOptions, UpgradeStageRequest};
 use release::{Level, MANIFEST_SUFFIX, Release};
 
 use crate::machines::Machines;
-use crate::{Global, confirm, connect, output, progress};
+use crate::{Global, confirm, connect, output, progress, sleepers};
 use batches::{Amount, Failures, Turn};
 use plan::Outage;
 use preflight::{Preflight, Survey};
@@ -158,6 +158,14 @@ async fn run(upgrade: Option<&Upgrade>, options: &Options, global: &Global) -> a
     let machines = Machines::find(global).await?;
     let machines =
         if options.cluster { machines.require_complete().map(|()| machines) } else { machines.require_explicit() }?;
+    // A context may list its machines and no endpoint.
+    if options.cluster
+        && let Ok(mut control_plane) = connect::control_plane(global).await
+    {
+        sleepers::require_none(&mut control_plane).await?;
+    } else if machines.are_several() {
+        sleepers::warn(global).await;
+    }
     let outage = match (options.allow_outage, options.cluster) {
         (true, _) => Outage::Accepted,
         (false, true) => Outage::Refused,

@@ -5,6 +5,7 @@
 //! The Lease `kube-system/machine-NAME` records which machine key holds a name. The Node owns the Lease once it
 //! registers, so deleting the Node frees the name. Only an administrator may do that: the Node carries the taints
 //! and the cordon that confine its machine. The machine's certificates hold until [`tenure`] revokes them.
+//! A sleeper has neither Node nor Lease: its [`Standing`] keeps the name for the holder of the tenure.
 
 mod leave;
 mod plan;
@@ -27,8 +28,9 @@ use super::connection::Peer;
 use super::{Running, api_client, api_status};
 use crate::identity::credentials::{self, Authorities, node_requests};
 use crate::identity::join::lease_name;
+use crate::identity::standing::Standing;
 use crate::identity::tenure::{self, Record};
-use crate::identity::tokens;
+use crate::identity::{proof, tokens};
 use crate::machine::Machine;
 use crate::subsystems::membership::roster::{self, CONTROL_PLANE};
 pub(super) use leave::leave;
@@ -53,7 +55,10 @@ pub(super) async fn call(
     };
     let peer = peer.ok_or_else(|| Status::internal("the request has no peer address"))?;
     let certificate = certificate(peer, &request);
-    if certificate.is_none() && !machine_config::is_token(&request.token) {
+    let has_machines = running.config.cluster.machines_enabled;
+    let is_proven = has_machines && is_signed_by_holder(machine, &request);
+    let is_stranger = certificate.is_none() && !is_proven;
+    if is_stranger && !machine_config::is_token(&request.token) {
         (if request.token.is_empty() { Token::Missing } else { Token::Rejected }).require()?;
     }
     if machine.membership.state.borrow().inactive_reason().is_some() {
@@ -71,18 +76,19 @@ pub(super) async fn call(
         tracing::debug!("checking a bootstrap token: {error}");
         Status::unavailable("the API server cannot check the token")
     })?;
-    if certificate.is_none() {
+    if is_stranger {
         token.require()?;
     }
     peer.pass.admit();
     plan::check_host_name(name)?;
     let lease = tenure::lease(&api, &lease_name(name)).await.map_err(api_status)?;
     let recorded = Record::get(&api, name).await.map_err(api_status)?;
-    let requester = requester(peer, &request, certificate, token)?;
+    let requester = requester(peer, &request, certificate, token, is_proven)?;
     let in_use = InUse {
         nodes: nodes(&api, name, &requester.addresses).await.map_err(api_status)?,
         holder: lease.as_ref().and_then(holder),
         tenure: recorded.tenure.clone(),
+        standing: if has_machines { Standing::get(&api, name).await.map_err(api_status)? } else { Standing::Ordinary },
         ..reserved(running)
     };
     let grant = plan::decide(&requester, &in_use, Timestamp::now()).inspect_err(|rejection| {
@@ -109,6 +115,12 @@ fn certificate(peer: &Peer, request: &JoinRequest) -> Option<Certificate> {
     fits.then(|| Certificate { issued_at: identity.issued_at(), names_machine: identity.unit == key })
 }
 
+/// Judges from memory, so that a stranger costs the API server nothing. `plan` looks at the stored record.
+fn is_signed_by_holder(machine: &Machine, request: &JoinRequest) -> bool {
+    let holds = |key: String| machine.tenures.borrow().get(&request.hostname).is_some_and(|it| it.is_held_by(&key));
+    proof::signer(request).is_some_and(holds)
+}
+
 /// Returns the names, addresses and networks that no joining machine may claim.
 fn reserved(running: &Running) -> InUse {
     let api_server = credentials::api_server(&running.config, &running.node);
@@ -125,6 +137,7 @@ fn requester(
     request: &JoinRequest,
     certificate: Option<Certificate>,
     token: Token,
+    is_proven: bool,
 ) -> Result<Requester, Status> {
     let address = |text: &String| {
         // Canonicalize, or an IPv4-mapped IPv6 address would bypass the checks.
@@ -141,6 +154,7 @@ fn requester(
         certificate,
         certified_addresses: peer.identity.as_ref().map(|identity| identity.ips.clone()).unwrap_or_default(),
         token,
+        is_proven,
     })
 }
 

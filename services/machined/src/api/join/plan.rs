@@ -8,6 +8,8 @@ use jiff::Timestamp;
 use node_services::tenure::Tenure;
 use tonic::{Code, Status};
 
+use crate::identity::standing::Standing;
+
 /// Time for which a name stays reserved between issuing certificates and Node registration.
 pub(super) const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The seconds by which a machine's first certificates may seem older than its Lease.
@@ -28,6 +30,8 @@ pub(super) struct Requester {
     /// The addresses in that certificate.
     pub(super) certified_addresses: Vec<IpAddr>,
     pub(super) token: Token,
+    /// True if the key has signed the whole request; see [`crate::identity::proof`].
+    pub(super) is_proven: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -69,6 +73,7 @@ pub(super) struct InUse {
     /// The latest holder of the requested name.
     pub(super) holder: Option<Holder>,
     pub(super) tenure: Tenure,
+    pub(super) standing: Standing,
 }
 
 /// A Node of the cluster.
@@ -120,6 +125,8 @@ pub(super) enum Rejection {
          kubectl delete lease -n kube-system {lease}", lease = crate::identity::join::lease_name(.0)
     )]
     NameReserved(String),
+    #[error("the name {0} belongs to a machine that sleeps; if that machine is gone: kubectl delete machine {0}")]
+    Sleeping(String),
 }
 
 impl From<Rejection> for Status {
@@ -149,9 +156,13 @@ pub(super) fn decide(requester: &Requester, in_use: &InUse, now: Timestamp) -> R
     let certificate = requester.certificate.filter(|own| !tenure.revokes(&requester.key, own.issued_at));
     let node = in_use.nodes.iter().find(|node| node.name == requester.name);
     let holder = in_use.holder.as_ref().filter(|holder| holder.holds(node, now) && !tenure.has_revoked(&holder.key));
+    let is_erased = |holder: &Holder| matches!(in_use.standing, Standing::Installed(at) if holder.since < at);
+    let holder = holder.filter(|holder| node.is_some() || !is_erased(holder));
     let is_holder = holder.is_some_and(|holder| holder.key == requester.key);
     let latest = certificate.filter(|own| holder.is_none_or(|holder| holder.since.as_second() < own.issued_at));
-    let renews = if is_holder { certificate.is_some() } else { latest.is_some_and(|own| own.names_machine) };
+    let is_sleeping = in_use.standing == Standing::Sleeping && !tenure.is_vacant();
+    let wakes = is_sleeping && requester.is_proven && tenure.is_held_by(&requester.key);
+    let renews = wakes || if is_holder { certificate.is_some() } else { latest.is_some_and(|own| own.names_machine) };
     // Every later rejection tells something about the cluster.
     if !renews {
         requester.token.require()?;
@@ -171,6 +182,7 @@ pub(super) fn decide(requester: &Requester, in_use: &InUse, now: Timestamp) -> R
         (true, ..) => Ok(Grant::Renewal),
         (false, _, None) if latest.is_some() || tenure.is_held_by(&requester.key) => Ok(Grant::Return),
         (false, Some(_), _) => Err(Rejection::NodeExists(requester.name.clone())),
+        (false, None, _) if is_sleeping => Err(Rejection::Sleeping(requester.name.clone())),
         (false, None, Some(_)) => Err(Rejection::NameReserved(requester.name.clone())),
         (false, None, None) => Ok(Grant::Joining),
     }
@@ -272,7 +284,7 @@ mod tests {
             networks: vec!["10.96.0.0/12".parse().unwrap(), "10.244.0.0/16".parse().unwrap()],
             nodes: vec![node("c2", "10.0.0.2"), node("w1", "10.0.0.11"), node("w2", "10.0.0.12")],
             holder: Some(Holder { key: "old".into(), since: now(), node: Some("w1-uid".into()) }),
-            tenure: Tenure::default(),
+            ..InUse::default()
         }
     }
 
@@ -287,6 +299,7 @@ mod tests {
             certificate: None,
             certified_addresses: vec![own],
             token: Token::Valid,
+            is_proven: true,
         }
     }
 
@@ -405,6 +418,32 @@ mod tests {
     }
 
     #[test]
+    fn a_sleeper_keeps_its_name_and_needs_only_its_key() {
+        use Standing::{Installed, Ordinary, Sleeping};
+        let ask = |standing, key: &str, is_proven, token, tenure: &Tenure| {
+            let in_use = InUse { standing, holder: None, tenure: tenure.clone(), ..in_use() };
+            decide(&Requester { key: key.into(), is_proven, token, ..requester("w3") }, &in_use, now())
+        };
+        let mut tenure = Tenure::default();
+        tenure.hand_to("old", 0);
+        for (standing, key, is_proven, token, expected) in [
+            (Sleeping, "old", true, Token::Rejected, Ok(Grant::Return)),
+            (Sleeping, "old", false, Token::Missing, Err(Rejection::TokenMissing)),
+            (Sleeping, "new", true, Token::Missing, Err(Rejection::TokenMissing)),
+            (Sleeping, "new", true, Token::Valid, Err(Rejection::Sleeping("w3".into()))),
+            (Ordinary, "old", true, Token::Missing, Err(Rejection::TokenMissing)),
+            (Ordinary, "new", true, Token::Valid, Ok(Grant::Joining)),
+            (Installed(now()), "old", true, Token::Missing, Err(Rejection::TokenMissing)),
+            (Installed(now()), "new", true, Token::Valid, Ok(Grant::Joining)),
+        ] {
+            assert_eq!(ask(standing, key, is_proven, token, &tenure), expected, "{standing:?} {key} {token:?}");
+        }
+        tenure.vacate(0);
+        assert_eq!(ask(Sleeping, "old", true, Token::Valid, &tenure), Err(Rejection::Revoked));
+        assert_eq!(ask(Sleeping, "new", true, Token::Valid, &tenure), Ok(Grant::Joining));
+    }
+
+    #[test]
     fn a_name_is_kept_until_its_machine_registers() {
         let since = |ago: i64| InUse {
             holder: Some(Holder {
@@ -416,6 +455,9 @@ mod tests {
         };
         assert_eq!(decide(&requester("w3"), &since(60), now()), Err(Rejection::NameReserved("w3".into())));
         assert_eq!(decide(&requester("w3"), &since(3601), now()), Ok(Grant::Joining));
+        let installed = |ago| InUse { standing: Standing::Installed(now()), ..since(ago) };
+        assert_eq!(decide(&requester("w3"), &installed(60), now()), Ok(Grant::Joining), "the holder was erased");
+        assert_eq!(decide(&requester("w3"), &installed(0), now()), Err(Rejection::NameReserved("w3".into())));
         let again = Requester { key: "first".into(), ..requester("w3") };
         assert_eq!(decide(&again, &since(60), now()), Ok(Grant::Renewal), "its first answer was lost");
     }

@@ -13,6 +13,7 @@ mod firewall;
 mod kubernetes;
 mod layers;
 mod membership;
+mod netboot;
 mod rules;
 mod services;
 mod settings;
@@ -87,6 +88,7 @@ pub(crate) async fn check(machine: &Machine, running: &Running) -> Vec<Check> {
         (LAYERS, Box::pin(layers::check(machine, running))),
         ("virtual-ip", whole(virtual_ip::check(machine))),
         ("bgp", whole(bgp::check(machine, running))),
+        ("netboot", whole(netboot::check(machine, running))),
         ("snapshots", whole(snapshots::check(machine))),
         ("volumes", whole(volumes::check(machine, running))),
     ];

@@ -4,11 +4,12 @@
 //! own ports from connection tracking, so a rule must admit every packet of a connection, and not only a new one.
 
 use std::fmt::Display;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use bgp_api::Remote;
 use ipnet::IpNet;
-use machine_config::{Config, Firewall, FirewallRule};
+use machine_config::{Config, Firewall, FirewallRule, Role};
+use netboot_api::{DHCP_PORT, HTTP_PORT, PXE_PORT, TFTP_PORT};
 
 use crate::identity::discovery;
 
@@ -72,10 +73,17 @@ pub(super) fn strangers(firewall: &Firewall, config: &Config, subnets: &[IpNet])
     let api = format!("tcp dport {}", machine_api::PORT);
     let query = format!("udp dport {}", discovery::PORT);
     let answer = format!("udp sport {} udp dport @discovering", discovery::PORT);
+    let boot = [format!("udp dport {}", list([DHCP_PORT, TFTP_PORT, PXE_PORT])), format!("tcp dport {HTTP_PORT}")];
     // Machines need these before they know each other. One that heard no VRRP would take the virtual IP for itself.
     let mut nearby = vec![query.as_str()];
     nearby.extend(config.cluster.virtual_ip.map(|_| VRRP));
     let mut rules = [accept(subnets, &api), accept(subnets, &answer)].concat();
+    if let Some(netboot) = config.cluster.netboot.as_ref().filter(|_| config.role != Role::Worker) {
+        nearby.extend(boot.iter().map(String::as_str));
+        // Firmware has no address when it first asks.
+        let sources = list(netboot.relays.iter().chain([&Ipv4Addr::UNSPECIFIED]));
+        rules.push(format!("ip saddr {sources} udp dport {DHCP_PORT} accept"));
+    }
     rules.extend(nearby.iter().flat_map(|packets| accept(subnets, packets)));
     let routers = routers(config);
     rules.extend(routers.iter().flat_map(|router| ROUTING.map(|packets| format!("{router} {packets} accept"))));

@@ -11,7 +11,10 @@ use crate::config::apply::plan::Action;
 use crate::config::{Checked, Publisher};
 
 const EVERYTHING: &str = "
-cluster: {virtualIP: {address: 10.0.0.9}, gateway: {enabled: true}}
+cluster:
+  virtualIP: {address: 10.0.0.9}
+  gateway: {enabled: true}
+  machines: {enabled: true, netboot: {enabled: true, relays: [10.8.0.1]}}
 machine:
   network:
     bgp: {asn: 65001, peers: [{address: 10.0.0.1, asn: 65000}, {link: eth1, asn: 65000}]}
@@ -50,6 +53,9 @@ fn ports_of_a_feature_are_filtered_only_with_it() {
         ("ip saddr 10.0.0.1 udp dport 3784 accept", false),
         ("iifname \"eth1\" ip6 saddr fe80::/10 udp dport 3784 accept", false),
         ("udp dport 3784 counter drop", false),
+        ("ip saddr { 10.8.0.1, 0.0.0.0 } udp dport 67 accept", false),
+        ("ip saddr { 10.0.0.0/24 } udp dport { 67, 69, 4011 } accept", false),
+        ("tcp dport 10269 counter drop", false),
         ("tcp dport 61000 counter drop", false),
         ("sctp dport { 9 } counter drop", false),
         ("counter drop", false),

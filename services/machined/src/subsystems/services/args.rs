@@ -82,6 +82,7 @@ pub(crate) fn is_enabled(spec: &Spec, config: &Config) -> bool {
         Switch::Dashboard => cluster.dashboard.is_some(),
         Switch::Gateway => cluster.gateway_enabled,
         Switch::Bgp => config.machine.network.bgp.is_some(),
+        Switch::Netboot => cluster.netboot.is_some(),
         // The subsystem of layers writes its arguments, and a layer stays until the next boot.
         Switch::StorageLayer => true,
     })
@@ -157,6 +158,15 @@ fn gateway(config: &Config) -> Vec<String> {
     args
 }
 
+fn netboot(config: &Config, node: &Node) -> Vec<String> {
+    let mut args: Vec<String> = node.ips().map(|ip| format!("--node-ip={ip}")).collect();
+    if let Some(netboot) = &config.cluster.netboot {
+        args.extend(netboot.link.iter().map(|link| format!("--link={link}")));
+        args.extend(netboot.relays.iter().map(|relay| format!("--relay={relay}")));
+    }
+    args
+}
+
 /// Builds the arguments of a service with [`Args::Computed`]. A test checks that none is missing here.
 fn computed(service: &str, config: &Config, node: &Node) -> Option<Vec<String>> {
     Some(match (service, &config.role) {
@@ -170,6 +180,7 @@ fn computed(service: &str, config: &Config, node: &Node) -> Option<Vec<String>> 
         ("metal-controller-manager", _) => metal_controller_manager(config, node),
         ("gateway", _) => gateway(config),
         ("bgp-speaker", _) => bgp::args(config, node),
+        ("netboot", _) => netboot(config, node),
         ("kubelet", _) => kubelet(config, node),
         ("device-manager", _) => with_extra(device_manager(config, node), &config.machine.devices.extra_args),
         ("local-storage", _) => local_storage::args(config, node),

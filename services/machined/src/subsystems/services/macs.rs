@@ -15,9 +15,9 @@ use super::condition::KUBECONFIG;
 use crate::machine::Machine;
 use crate::subsystems::network::snapshot::{Card, Snapshot};
 
-const ANNOTATION: &str = "corten.dev/macs";
+pub(crate) const ANNOTATION: &str = "corten.dev/macs";
 /// Drivers of the USB link from a host to its BMC, whose address is the same in whole series of servers.
-const BMC_LINKS: [&str; 4] = ["cdc_eem", "cdc_ether", "cdc_ncm", "rndis_host"];
+pub(crate) const BMC_LINKS: [&str; 4] = ["cdc_eem", "cdc_ether", "cdc_ncm", "rndis_host"];
 
 #[derive(Debug, thiserror::Error)]
 enum Error {

@@ -13,6 +13,7 @@ mod dashboard;
 mod local_storage;
 pub(crate) mod macs;
 mod plan;
+pub(crate) mod sleep;
 mod switches;
 pub(crate) mod telemetry;
 

@@ -119,6 +119,10 @@ mod tests {
             ("cluster: {network: {cni: {networkPolicy: false}}}", &["pod-network"]),
             ("cluster: {gateway: {enabled: true}}", &["kube-apiserver", "gateway"]),
             ("cluster: {machines: {enabled: true}}", &["kube-apiserver", "metal-controller-manager"]),
+            (
+                "cluster: {machines: {enabled: true, netboot: {enabled: true}}}",
+                &["kube-apiserver", "metal-controller-manager", "netboot"],
+            ),
             ("cluster: {spiffe: {disabled: true}}", &["kube-controller-manager"]),
             ("cluster: {proxy: {config: {}}}", &["kube-proxy"]),
             ("cluster: {proxy: {disabled: true}, dns: {disabled: true}}", &[]),

@@ -29,6 +29,10 @@ pub(super) async fn turn_off(machine: &Machine, config: &Config) -> Outcome {
         machine.init.stop(spec.name).await?;
         match spec.switch {
             Some(Switch::Proxy | Switch::Bgp) => delete_tables(spec.name).await?,
+            Some(Switch::Netboot) => {
+                files::remove(&machine.paths.at(netboot_api::STATUS_FILE))?;
+                delete_tables(spec.name).await?;
+            }
             Some(Switch::Dns) => {
                 delete_dns_addresses(config).await?;
                 delete_tables(spec.name).await?;

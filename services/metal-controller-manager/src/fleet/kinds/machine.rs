@@ -9,7 +9,13 @@ use super::{Condition, Metadata};
 pub struct Machine {
     pub metadata: Metadata,
     pub spec: Spec,
+    /// The fields that this controller writes.
     pub status: Status,
+    /// `status.autoscaler.sleep`.
+    pub should_sleep: bool,
+    /// The autoscaler has ended its sleep, and waits for its Node.
+    pub should_wake: bool,
+    pub provisioning: Option<Provisioning>,
 }
 
 impl From<&Value> for Machine {
@@ -18,7 +24,10 @@ impl From<&Value> for Machine {
         let status = object.get("status").map_or(Some(Status::default()), |status| Status::deserialize(status).ok());
         // Only another release's schema admits what fails here. Without a BMC, nothing is done to the server.
         let (spec, status) = spec.zip(status).unwrap_or_default();
-        Self { metadata: object.into(), spec, status }
+        let should_sleep = object["status"]["autoscaler"]["sleep"] == true;
+        let should_wake = !should_sleep && object["status"]["lastNode"].is_object();
+        let provisioning = Provisioning::deserialize(&object["status"]["provisioning"]).ok();
+        Self { metadata: object.into(), spec, status, should_sleep, should_wake, provisioning }
     }
 }
 
@@ -35,9 +44,35 @@ impl Machine {
             .filter(|it| !matches!(it.step, Step::Succeeded | Step::Cancelled | Step::Failed))
     }
 
-    /// Tells whether `spec.power` is why it may be down.
+    /// Of the last operation, even if that has ended.
+    pub fn cause(&self) -> Option<Cause> {
+        self.status.last_operation.as_ref().map(|operation| operation.cause)
+    }
+
+    pub fn stage(&self) -> Option<Stage> {
+        self.provisioning.as_ref().map(|provisioning| provisioning.step)
+    }
+
+    pub fn is_provisioning(&self) -> bool {
+        matches!(self.stage(), Some(Stage::Booting | Stage::Installing | Stage::Joining))
+    }
+
+    /// An order that is used up may stay in the spec.
+    pub fn is_to_be_erased(&self) -> bool {
+        self.spec
+            .erase
+            .as_ref()
+            .zip(self.provisioning.as_ref())
+            .is_some_and(|(order, it)| !it.spent_orders.contains(order))
+    }
+
+    pub fn is_waking(&self) -> bool {
+        (self.cause(), self.step()) == (Some(Cause::Sleep), Some(Step::PoweringOn))
+    }
+
+    /// Tells whether it may be down on purpose.
     pub fn is_excused(&self) -> bool {
-        self.operation().is_some_and(|it| it.cause == Cause::Request || self.spec.power == PowerPolicy::Off)
+        self.operation().is_some_and(|it| it.cause != Cause::Repair || self.spec.power == PowerPolicy::Off)
     }
 
     pub fn wakes_on_lan(&self) -> bool {
@@ -48,6 +83,8 @@ impl Machine {
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
 pub struct Spec {
+    pub accepted: bool,
+    pub erase: Option<String>,
     pub macs: Vec<String>,
     pub uuid: Option<String>,
     pub bmc: Option<Bmc>,
@@ -76,19 +113,16 @@ pub enum PowerPolicy {
     Off,
 }
 
+/// It is written as a merge patch, in which null removes a field.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Status {
     pub phase: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub node_name: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub pool: Option<String>,
     pub control_plane: bool,
     pub hardware: Hardware,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub power: Option<PowerStatus>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub last_operation: Option<Operation>,
     pub conditions: Vec<Condition>,
 }
@@ -115,12 +149,15 @@ pub struct Operation {
     pub step: Step,
     pub since: String,
     pub attempts: u32,
+    pub erase: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Deserialize, Serialize)]
 pub enum Cause {
     Repair,
     Request,
+    Sleep,
+    Install,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Deserialize, Serialize)]
@@ -128,8 +165,29 @@ pub enum Step {
     ShuttingDown,
     PoweringOff,
     Fenced,
+    Asleep,
     PoweringOn,
     Succeeded,
     Cancelled,
+    Failed,
+}
+
+/// `status.provisioning`, which machined writes.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Provisioning {
+    pub step: Stage,
+    pub message: String,
+    pub spent_orders: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Deserialize)]
+pub enum Stage {
+    #[default]
+    Discovered,
+    Booting,
+    Installing,
+    Joining,
+    Provisioned,
     Failed,
 }

@@ -10,6 +10,10 @@ use crate::nodes::role;
 
 /// machined lists the permanent addresses of the network cards here.
 const MACS: &str = "corten.dev/macs";
+/// machined shuts a worker down when this annotation is its boot ID.
+pub const SHUTDOWN: &str = "metal.corten.dev/shutdown";
+/// The autoscaler's taint.
+const TO_BE_DELETED: &str = "ToBeDeletedByClusterAutoscaler";
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 /// Tells our taint from an administrator's.
 const FENCED: &str = "fenced";
@@ -26,6 +30,11 @@ pub struct Node {
     pub health: Health,
     pub taint: Option<Taint>,
     pub is_cordoned: bool,
+    pub is_to_be_deleted: bool,
+    pub boot_id: String,
+    pub is_told_to_shut_down: bool,
+    /// The kubelet's last word before the power goes.
+    pub is_shutting_down: bool,
     pub is_control_plane: bool,
     pub address: Option<IpAddr>,
     pub macs: Vec<String>,
@@ -62,15 +71,22 @@ impl From<&Value> for Node {
         let macs = meta::annotation(node, MACS).unwrap_or_default().split(',').take(64);
         let internal = tree::items(node, &["status", "addresses"]).iter().find(|it| it["type"] == "InternalIP");
         let uuid = text(&status["nodeInfo"]["systemUUID"]).to_lowercase();
+        let boot_id = text(&status["nodeInfo"]["bootID"]);
+        let ready = meta::condition(node, "Ready");
+        let taints = tree::items(node, &["spec", "taints"]);
         Self {
             name: meta::name(node).to_owned(),
             version: meta::resource_version(node).to_owned(),
-            health: match meta::condition(node, "Ready").and_then(|ready| ready["status"].as_str()) {
+            health: match ready.and_then(|ready| ready["status"].as_str()) {
                 Some("True") => Health::Ready,
                 Some("Unknown") => Health::Silent,
                 _ => Health::NotReady,
             },
-            taint: tree::items(node, &["spec", "taints"]).iter().find_map(Taint::read),
+            taint: taints.iter().find_map(Taint::read),
+            is_to_be_deleted: taints.iter().any(|taint| taint["key"] == TO_BE_DELETED),
+            is_told_to_shut_down: meta::annotation(node, SHUTDOWN) == Some(boot_id.as_str()),
+            boot_id,
+            is_shutting_down: ready.is_some_and(|it| tree::str_at(it, &["message"]).contains("node is shutting down")),
             is_cordoned: tree::bool_at(node, &["spec", "unschedulable"]),
             is_control_plane: meta::label(node, role::LABEL).is_some(),
             address: internal.and_then(|it| it["address"].as_str()?.parse().ok()),

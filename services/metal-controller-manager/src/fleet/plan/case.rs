@@ -11,6 +11,8 @@ use crate::fleet::kinds::{Health, Machine, Node, Pool, Reason, Repair, Step, rea
 
 /// After this time a shutdown has ended, an order has taken effect, and a Node without power is no longer Ready.
 pub const SETTLE: Duration = Duration::from_secs(300);
+/// Large servers test their memory for many minutes.
+const BOOT: Duration = Duration::from_secs(900);
 /// The reason for as long as this leader has not heard from the BMC. It is never shown.
 pub const NOT_READ: &str = "NotRead";
 
@@ -38,7 +40,7 @@ impl<'a> Case<'a> {
     ) -> Self {
         let name = machine.metadata.name.as_str();
         let node = limits.nodes.get(name).copied();
-        memory.observe(machine, node.map(|node| node.health), fleet.now);
+        memory.observe(machine, node, fleet.now);
         let unready = node.filter(|node| node.health != Health::Ready);
         let restraint = unready.and_then(|node| limits.restraint(machine, node));
         if restraint.is_some() {
@@ -84,6 +86,15 @@ impl<'a> Case<'a> {
 
     pub fn has_lasted(&self, since: Option<Instant>, time: Duration) -> bool {
         since.is_some_and(|since| self.fleet.now - since >= time)
+    }
+
+    pub fn boot_time(&self) -> Duration {
+        self.policy().map_or(BOOT, |policy| policy.after.max(BOOT))
+    }
+
+    /// Tells whether neither the step nor the Node's readiness has changed.
+    pub fn is_steady_for(&self, time: Duration) -> bool {
+        self.has_lasted(self.memory.step_since.max(self.memory.readiness.map(|(_, since)| since)), time)
     }
 
     /// Tells whether no order can still be on its way.

@@ -43,8 +43,10 @@ impl<'a> Claims<'a> {
             return Err(reason("NodeMismatch", message));
         }
         if machine.spec.macs.is_empty() || node.is_some_and(|node| node.macs.is_empty()) {
-            let message =
-                "no Node has reported MAC addresses; that takes cluster.machines.enabled in its configuration";
+            let message = match node {
+                Some(_) => "its Node reports no MAC addresses; that takes cluster.machines.enabled on that machine",
+                None => "spec.macs is empty, and no Node has this Machine's name",
+            };
             return Err(reason("NoMACs", message));
         }
         if let Some(clash) = self.clash(machine, &machine.spec.macs) {

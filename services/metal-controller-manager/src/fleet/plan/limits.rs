@@ -47,7 +47,7 @@ impl<'a> Limits<'a> {
             if machine.status.control_plane || members.contains_key(name) {
                 members.entry(name).or_default().take_if(|_| machine.operation().is_some());
             }
-            let node = nodes.get(name).filter(|_| !machine.is_excused());
+            let node = nodes.get(name).filter(|_| !machine.is_excused() && !machine.is_provisioning());
             let add = |count: &mut Count| {
                 count.machines += 1;
                 count.expected += i64::from(node.is_some());
@@ -112,6 +112,7 @@ impl<'a> Limits<'a> {
         }
         let table = [
             (machine.spec.paused, "Paused", "spec.paused is set"),
+            (machine.is_provisioning(), "Provisioning", "its installation has not ended"),
             (node.is_cordoned, "Cordoned", "the Node is cordoned, as for an upgrade or maintenance"),
             (node.taint == Some(Taint::Foreign), "OutOfService", "somebody else has taken the Node out of service"),
         ];

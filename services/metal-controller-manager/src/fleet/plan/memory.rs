@@ -4,13 +4,17 @@ use std::time::{Duration, Instant};
 
 use bmc::{Action, Identity, Power};
 
-use crate::fleet::kinds::{Health, Machine, Reason, Step};
+use crate::fleet::kinds::{Health, Machine, Node, Reason, Stage, Step};
 
 /// A BMC takes up to 11 s to follow an order, and may lose one that comes meanwhile.
 const ORDER_INTERVAL: Duration = Duration::from_secs(30);
+/// Wake-on-LAN is lost on a server that has not finished its shutdown.
+const PACKET_INTERVAL: Duration = Duration::from_secs(5);
 /// An older reading confirms nothing.
 const FRESH: Duration = Duration::from_secs(15);
 pub const UNAUTHORIZED: &str = "Unauthorized";
+pub const NO_NETWORK_BOOT: &str = "NoNetworkBoot";
+pub const WAKE_ON_LAN: &str = "WakeOnLAN";
 
 /// The outcome of a [`super::Job`].
 #[derive(Clone, Debug)]
@@ -29,6 +33,10 @@ pub struct Memory {
     /// Why the last order failed.
     pub(super) refusal: Option<Reason>,
     pub(super) is_busy: bool,
+    /// The job that runs has an order.
+    pub(super) is_ordering: bool,
+    /// Whether the Node is Ready, if there is one, and since when.
+    pub(super) readiness: Option<(Option<bool>, Instant)>,
     pub(super) unready_since: Option<Instant>,
     /// When it was last Ready, or kept from being repaired by a limit. A new leader must assume that it just was.
     pub(super) spared_at: Option<Instant>,
@@ -36,6 +44,8 @@ pub struct Memory {
     pub(super) step_since: Option<Instant>,
     /// When the power button was first pressed in this step.
     pub(super) shutdown_since: Option<Instant>,
+    /// The kubelet has reported a shutdown, and nothing since.
+    pub(super) has_seen_shutdown: bool,
     step: Option<Step>,
     order: Option<(Action, Instant)>,
     /// The BMC has taken a ForceOff, and has answered for the same server ever since.
@@ -56,18 +66,26 @@ impl Memory {
             self.shutdown_since = (action == Action::SoftOff).then(|| self.shutdown_since.unwrap_or(report.at));
         }
         self.is_forced_off &= reading.is_some_and(|(identity, _)| self.identity() == Some(identity));
-        (self.report, self.is_busy) = (Some(report), false);
+        (self.report, self.is_busy, self.is_ordering) = (Some(report), false, false);
     }
 
-    pub(super) fn observe(&mut self, machine: &Machine, health: Option<Health>, now: Instant) {
+    pub(super) fn observe(&mut self, machine: &Machine, node: Option<&Node>, now: Instant) {
+        let health = node.map(|node| node.health);
+        if health != Some(Health::Silent) {
+            self.has_seen_shutdown = node.is_some_and(|node| node.is_shutting_down);
+        }
         let since = |old: Option<Instant>, holds: bool| holds.then(|| old.unwrap_or(now));
         let is_ready = health == Some(Health::Ready);
         self.spared_at = self.spared_at.filter(|_| !is_ready).or(Some(now));
         self.unready_since = since(self.unready_since, health.is_some() && !is_ready);
         self.off_but_ready_since = since(self.off_but_ready_since, is_ready && self.power() == Some(Power::Off));
+        let readiness = health.map(|_| is_ready);
+        self.readiness = self.readiness.filter(|(old, _)| *old == readiness).or(Some((readiness, now)));
         if self.step != machine.step() {
             (self.step, self.step_since) = (machine.step(), Some(now));
             (self.refusal, self.shutdown_since) = (None, None);
+            // That order has been followed, and must not delay the next start.
+            self.order.take_if(|(action, _)| *action == Action::On && self.step == Some(Step::Succeeded));
         }
         self.is_forced_off &= matches!(self.step, Some(Step::PoweringOff | Step::Fenced));
     }
@@ -78,6 +96,10 @@ impl Memory {
 
     pub(super) fn power(&self) -> Option<Power> {
         Some(self.report.as_ref()?.reading.as_ref().ok()?.1)
+    }
+
+    pub(super) fn is_evacuated(&self) -> Option<bool> {
+        self.report.as_ref()?.is_evacuated
     }
 
     pub(super) fn read_at(&self) -> Option<Instant> {
@@ -98,17 +120,19 @@ impl Memory {
         self.step_since.max(self.order.map(|(_, at)| at)).map_or(Duration::MAX, |at| now - at)
     }
 
-    pub(super) fn may_order(&self, action: Action, now: Instant) -> bool {
-        self.order.is_none_or(|(last, at)| now - at >= ORDER_INTERVAL || (last != action && last != Action::On))
+    pub(super) fn may_order(&self, machine: &Machine, action: Action, now: Instant) -> bool {
+        let interval = if machine.wakes_on_lan() && machine.is_waking() { PACKET_INTERVAL } else { ORDER_INTERVAL };
+        self.order.is_none_or(|(last, at)| now - at >= interval || (last != action && last != Action::On))
     }
 
     /// BMCs have no events that work everywhere, so they are polled.
     pub(super) fn is_reading_due(&self, machine: &Machine, now: Instant) -> bool {
         let Some(report) = &self.report else { return true };
+        let is_at_rest = machine.operation().is_none_or(|operation| operation.step == Step::Asleep);
         let interval = match &report.reading {
             // BMCs lock an account after a few failures.
             Err(fault) if fault.name == UNAUTHORIZED => Duration::from_secs(600),
-            _ if machine.operation().is_none() => Duration::from_secs(60),
+            _ if is_at_rest && machine.stage() != Some(Stage::Booting) => Duration::from_secs(60),
             Ok(_) if self.quiet_for(now) < ORDER_INTERVAL => Duration::from_millis(500),
             _ => Duration::from_secs(10),
         };

@@ -2,8 +2,11 @@
 
 mod case;
 mod identity;
+mod install;
 mod limits;
 mod memory;
+mod phase;
+mod sleep;
 mod status;
 mod steps;
 #[cfg(test)]
@@ -15,13 +18,13 @@ use std::time::{Duration, Instant};
 
 use bmc::{Action, Identity};
 use jiff::Timestamp;
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use super::kinds::{Health, Machine, Node, Pool, PoolStatus, PowerPolicy, Status, Step};
+use super::kinds::{Cause, Health, Machine, Node, Pool, PoolStatus, PowerPolicy, Status, Step};
 use case::Case;
 use identity::Claims;
 use limits::{Limits, Quorum};
-pub use memory::{Memory, Report, UNAUTHORIZED};
+pub use memory::{Memory, NO_NETWORK_BOOT, Report, UNAUTHORIZED, WAKE_ON_LAN};
 pub use status::Event;
 use steps::{Move, Next};
 
@@ -64,13 +67,24 @@ pub enum Write {
         version: String,
         is_wanted: bool,
     },
+    /// Orders the shutdown of this boot, or removes the order.
+    Shutdown {
+        node: String,
+        version: String,
+        boot_id: Option<String>,
+    },
+    DeleteNode {
+        node: String,
+        version: String,
+    },
 }
 
-/// A visit to a BMC: perhaps an order, and then a reading. A Machine has one at a time.
+/// A visit to a BMC: perhaps an order, and then a reading. It replaces any other of its Machine.
 #[derive(Debug)]
 pub struct Job {
     pub machine: Arc<Machine>,
     pub order: Option<Action>,
+    pub boots_from_network: bool,
     /// What the plan relied on. A power-off is dropped unless these three still hold just before it.
     pub identity: Option<Identity>,
     pub health: Option<Health>,
@@ -84,7 +98,7 @@ pub struct Plan {
     pub jobs: Vec<Job>,
 }
 
-/// `memories` are by the Machine's UID. Each job must end in [`Memory::finish`].
+/// `memories` are by the Machine's UID. Each job that is not replaced must end in [`Memory::finish`].
 pub fn plan(fleet: &Fleet, memories: &mut HashMap<String, Memory>) -> Plan {
     let claims = Claims::new(&fleet.machines);
     let mut limits = Limits::new(fleet);
@@ -97,10 +111,10 @@ pub fn plan(fleet: &Fleet, memories: &mut HashMap<String, Memory>) -> Plan {
         let case = Case::new(fleet, machine, memory, &claims, &limits);
         let next = steps::next(&case);
         plan.writes.extend(write(machine, &case, &next));
+        let is_urgent = (machine.operation().is_some() && !machine.is_excused())
+            || (machine.is_waking() && case.memory.read_at().is_none());
         match job(machine, &case, &next) {
-            Some(job) if job.order.is_some() || (machine.operation().is_some() && !machine.is_excused()) => {
-                plan.jobs.push(job)
-            }
+            Some(job) if job.order.is_some() || is_urgent => plan.jobs.push(job),
             job => routine.extend(job.map(|job| (case.memory.read_at(), job))),
         }
         if matches!(next, Ok(Move::Begin(..))) {
@@ -111,7 +125,8 @@ pub fn plan(fleet: &Fleet, memories: &mut HashMap<String, Memory>) -> Plan {
     let room = MAX_JOBS.saturating_sub(memories.values().filter(|memory| memory.is_busy).count());
     plan.jobs.extend(routine.into_iter().take(room).map(|(_, job)| job));
     for job in &plan.jobs {
-        memories.entry(job.machine.metadata.uid.clone()).or_default().is_busy = true;
+        let memory = memories.entry(job.machine.metadata.uid.clone()).or_default();
+        (memory.is_busy, memory.is_ordering) = (true, job.order.is_some());
     }
     for pool in &fleet.pools {
         let (status, events) = status::of_pool(fleet, pool, &limits);
@@ -125,30 +140,45 @@ fn write(machine: &Arc<Machine>, case: &Case<'_>, next: &Next) -> Option<Write> 
     if let Some(fields) = case.node.and_then(|node| identity::learn(machine, node)) {
         return Some(Write::Learn(Arc::clone(machine), fields));
     }
-    if let (Some(node), Ok(change @ (Move::Taint | Move::Untaint))) = (case.node, next) {
-        let is_wanted = *change == Move::Taint;
-        return Some(Write::Taint { node: node.name.clone(), version: node.version.clone(), is_wanted });
+    if let (Some(found), Ok(change @ (Move::Taint | Move::Untaint | Move::Shutdown(_) | Move::DeleteNode))) =
+        (case.node, next)
+    {
+        let (node, version) = (found.name.clone(), found.version.clone());
+        return Some(match change {
+            Move::Shutdown(is_due) => Write::Shutdown { node, version, boot_id: is_due.then(|| found.boot_id.clone()) },
+            Move::DeleteNode => Write::DeleteNode { node, version },
+            _ => Write::Taint { node, version, is_wanted: *change == Move::Taint },
+        });
     }
     let (status, events) = status::of_machine(case, next);
-    (status != machine.status).then(|| Write::Status(Arc::clone(machine), Box::new(status), events))
+    if status != machine.status {
+        return Some(Write::Status(Arc::clone(machine), Box::new(status), events));
+    }
+    // Only once the status tells of its Node, or it would look like a new server that is to be installed.
+    let is_member = status.node_name.is_some() && !machine.spec.accepted;
+    is_member.then(|| Write::Learn(Arc::clone(machine), json!({"accepted": true})))
 }
 
 fn job(machine: &Arc<Machine>, case: &Case<'_>, next: &Next) -> Option<Job> {
     let (memory, now) = (case.memory, case.fleet.now);
     let order = match *next {
-        Ok(Move::Order(action)) if memory.may_order(action, now) => Some(action),
+        Ok(Move::Order(action)) if memory.may_order(machine, action, now) => Some(action),
         _ => None,
     };
-    let is_due =
-        machine.spec.bmc.is_some() && !memory.is_busy && (order.is_some() || memory.is_reading_due(machine, now));
+    // Pods wait for a waking machine, so its order does not wait for a reading that is under way.
+    let is_free = !memory.is_busy || (order.is_some() && machine.is_waking() && !memory.is_ordering);
+    let is_due = machine.spec.bmc.is_some() && is_free && (order.is_some() || memory.is_reading_due(machine, now));
     is_due.then(|| Job {
         machine: Arc::clone(machine),
         order,
+        boots_from_network: order == Some(Action::On) && install::is_wanted(case) && !machine.wakes_on_lan(),
         identity: memory.identity().filter(|_| case.control.is_ok()).cloned(),
         health: case.node.map(|node| node.health),
         quorum: case.quorum.clone().unwrap_or_default(),
-        checks_evacuation: machine.step() == Some(Step::Fenced)
-            && machine.spec.power != PowerPolicy::Off
-            && case.node.is_some_and(|node| node.taint.is_some()),
+        checks_evacuation: case.node.is_some_and(|node| match machine.step() {
+            Some(Step::Fenced) => order.is_none() && machine.spec.power != PowerPolicy::Off && node.taint.is_some(),
+            Some(Step::ShuttingDown | Step::PoweringOff) => machine.cause() == Some(Cause::Sleep),
+            _ => false,
+        }),
     })
 }

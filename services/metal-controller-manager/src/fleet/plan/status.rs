@@ -4,17 +4,18 @@ use std::time::Duration;
 
 use apimachinery::time::rfc3339;
 
-use super::Fleet;
 use super::case::{Case, NOT_READ, SETTLE};
 use super::identity::{self, SHARED_UUID};
 use super::limits::Limits;
+use super::memory::NO_NETWORK_BOOT;
 use super::steps::{Move, Next};
+use super::{Fleet, phase};
 use crate::fleet::kinds::{Cause, Condition, Operation, Pool, PoolStatus, PowerStatus, Reason, Status, Step, reason};
 
 /// Writing every reading would cost a large cluster many writes a second.
 const READ_TIME_INTERVAL: Duration = Duration::from_secs(600);
 /// Reasons that are a choice or a passing state, and so get no Event.
-const QUIET: [&str; 6] = ["NoBMC", "WakeOnLAN", "NoPolicy", "NoMACs", "NoNode", "NodeNotReady"];
+const QUIET: [&str; 5] = ["NoBMC", "WakeOnLAN", "NoPolicy", "NoMACs", "Provisioning"];
 
 /// Its type, and what it says.
 pub type Event = (&'static str, Reason);
@@ -23,7 +24,7 @@ pub fn of_machine(case: &Case<'_>, next: &Next) -> (Status, Vec<Event>) {
     let mut status = case.machine.status.clone();
     let mut events = Vec::new();
     if let Some(operation) = operation(case, next) {
-        events.push(announce(&operation));
+        events.push(phase::announce(&operation));
         status.last_operation = Some(operation);
     }
     let node = case.node.filter(|node| identity::mismatch(case.machine, node).is_none());
@@ -35,23 +36,11 @@ pub fn of_machine(case: &Case<'_>, next: &Next) -> (Status, Vec<Event>) {
         status.hardware.clone_from(&node.hardware);
     }
     status.power = power(case);
-    let is_tainted = case.node.is_some_and(|node| node.taint.is_some());
-    let phase = match status.last_operation.as_ref().map(|operation| operation.step) {
-        Some(Step::Failed) => "Failed",
-        Some(Step::Fenced | Step::PoweringOn) if case.machine.is_excused() => "Asleep",
-        Some(Step::Fenced) => "Fenced",
-        Some(Step::PoweringOff | Step::PoweringOn) if is_tainted => "Fenced",
-        _ if node.is_some() => "Running",
-        _ => "Available",
-    };
+    let (phase, ready) = phase::of(case, &status);
     phase.clone_into(&mut status.phase);
-    let ready = match node {
-        Some(_) if case.is_ready() => Ok(reason("NodeReady", "")),
-        Some(_) => Err(reason("NodeNotReady", "its Node is not Ready")),
-        None => Err(reason("NoNode", "it has no Node")),
-    };
+    // Whatever changes this one has an Event of its own.
+    set(&mut status.conditions, "Ready", true, ready, case.fleet);
     for (kind, good, verdict) in [
-        ("Ready", true, ready),
         ("Identified", true, case.identity.clone()),
         ("PowerControl", true, case.control.clone().map(|()| reason("Verified", ""))),
         ("Blocked", false, obstacle(case, next).map_or_else(|| Ok(reason("None", "")), Err)),
@@ -71,35 +60,28 @@ pub fn of_pool(fleet: &Fleet, pool: &Pool, limits: &Limits<'_>) -> (PoolStatus, 
 }
 
 fn obstacle(case: &Case<'_>, next: &Next) -> Option<Reason> {
-    let Ok(Move::Order(action)) = next else { return next.clone().err() };
-    let is_switching = matches!(case.machine.step(), Some(Step::PoweringOff | Step::PoweringOn));
-    let is_late = is_switching && case.has_lasted(case.memory.step_since, SETTLE);
+    let Ok(Move::Order(action)) = next else {
+        // The server was started all the same, but this may be why it is not found.
+        let refusal = case.memory.refusal.as_ref().filter(|why| why.name == NO_NETWORK_BOOT);
+        return next.as_ref().err().or(refusal).cloned();
+    };
+    let is_switching = matches!(case.machine.step(), Some(Step::PoweringOff | Step::PoweringOn))
+        || case.machine.cause() == Some(Cause::Sleep);
+    let is_late = is_switching && !case.machine.wakes_on_lan() && case.has_lasted(case.memory.step_since, SETTLE);
     let ignored = is_late.then(|| reason("NotConfirmed", format!("the BMC has not followed the order {action:?}")));
     case.memory.refusal.clone().or(ignored)
 }
 
 fn operation(case: &Case<'_>, next: &Next) -> Option<Operation> {
-    let (cause, step, attempts) = match *next {
-        Ok(Move::Begin(Cause::Repair, attempts)) => (Cause::Repair, Step::PoweringOff, attempts),
-        Ok(Move::Begin(Cause::Request, attempts)) => (Cause::Request, Step::ShuttingDown, attempts),
-        Ok(Move::Enter(step)) => case.machine.status.last_operation.as_ref().map(|it| (it.cause, step, it.attempts))?,
-        _ => return None,
-    };
-    Some(Operation { cause, step, since: rfc3339(case.fleet.time), attempts })
-}
-
-fn announce(operation: &Operation) -> Event {
-    let (kind, name, message) = match (operation.step, operation.cause) {
-        (Step::ShuttingDown, _) => ("Normal", "ShuttingDown", "spec.power is Off"),
-        (Step::PoweringOff, Cause::Repair) => ("Warning", "Repairing", "the Node stays unready, so its power is cut"),
-        (Step::PoweringOff, Cause::Request) => ("Normal", "PoweringOff", "making sure that it is off"),
-        (Step::Fenced, _) => ("Normal", "Fenced", "it is confirmed off, so its pods and volumes may move"),
-        (Step::PoweringOn, _) => ("Normal", "PoweringOn", "starting it again"),
-        (Step::Succeeded, _) => ("Normal", "Returned", "it runs again"),
-        (Step::Cancelled, _) => ("Normal", "Cancelled", "it no longer needs to be powered off"),
-        (Step::Failed, _) => ("Warning", "RepairFailed", "repairs have not helped; only spec.power On starts it again"),
-    };
-    (kind, reason(name, message))
+    let (machine, since) = (case.machine, || rfc3339(case.fleet.time));
+    match *next {
+        Ok(Move::Begin(cause, step, attempts)) => {
+            let erase = machine.spec.erase.clone().filter(|_| cause == Cause::Install);
+            Some(Operation { cause, step, since: since(), attempts, erase })
+        }
+        Ok(Move::Enter(step)) => Some(Operation { step, since: since(), ..machine.status.last_operation.clone()? }),
+        _ => None,
+    }
 }
 
 fn power(case: &Case<'_>) -> Option<PowerStatus> {

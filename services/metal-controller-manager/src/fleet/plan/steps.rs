@@ -1,4 +1,5 @@
 //! The state machine: ShuttingDown (on request only), PoweringOff, Fenced, PoweringOn, and an end.
+//! Those are the steps of repairs and of `spec.power`; [`sleep`] and [`install`] have their own.
 //!
 //! A pass either records a step or acts on the recorded one, so a new leader always finds what the old one was doing.
 
@@ -8,10 +9,9 @@ use bmc::{Action, Power};
 
 use super::case::{Case, SETTLE};
 use super::identity::WRONG_SERVER;
+use super::{install, sleep};
 use crate::fleet::kinds::{Cause, Health, PowerPolicy, Reason, Step, Taint, reason};
 
-/// Large servers test their memory for many minutes.
-const BOOT: Duration = Duration::from_secs(900);
 /// A repair that is needed again within this time has not helped.
 const PROBATION: Duration = Duration::from_secs(3600);
 
@@ -19,26 +19,33 @@ const PROBATION: Duration = Duration::from_secs(3600);
 pub enum Move {
     Wait,
     /// With the number of the attempt.
-    Begin(Cause, u32),
+    Begin(Cause, Step, u32),
     Enter(Step),
     Order(Action),
     Taint,
     Untaint,
+    /// Sets or removes the Node's annotation.
+    Shutdown(bool),
+    DeleteNode,
 }
 
 /// The error says why a move that is due cannot be made.
 pub type Next = Result<Move, Reason>;
 
 pub fn next(case: &Case<'_>) -> Next {
-    let next = match case.machine.step() {
+    let next = match case.machine.operation().map(|operation| (operation.cause, operation.step)) {
+        Some((Cause::Sleep | Cause::Install, _)) if wants_off(case) => begin_request(case),
+        Some((Cause::Sleep, _)) if install::is_wanted(case) => install::begin(case),
+        Some((Cause::Sleep, step)) => sleep::next(case, step),
+        Some((Cause::Install, step)) => install::next(case, step),
         // Whoever has deleted the Node has taken over.
         _ if is_repair(case) && case.node.is_none() => Ok(Move::Enter(Step::Cancelled)),
-        Some(Step::ShuttingDown) => shutting_down(case),
-        Some(Step::PoweringOff) => powering_off(case, Move::Enter(Step::Fenced)),
-        Some(Step::Fenced) => fenced(case),
-        Some(Step::PoweringOn) => powering_on(case),
-        Some(Step::Failed) if case.is_ready() => Ok(Move::Enter(Step::Succeeded)),
-        Some(Step::Succeeded | Step::Cancelled | Step::Failed) | None => idle(case),
+        Some((_, Step::ShuttingDown)) => shutting_down(case),
+        Some((_, Step::PoweringOff)) => powering_off(case, Move::Enter(Step::Fenced)),
+        Some((_, Step::Fenced)) => fenced(case),
+        Some((_, Step::PoweringOn)) => powering_on(case),
+        _ if case.machine.step() == Some(Step::Failed) && case.is_ready() => Ok(Move::Enter(Step::Succeeded)),
+        _ => idle(case),
     };
     if case.machine.spec.paused && next != Ok(Move::Wait) {
         return Err(reason("Paused", "spec.paused is set"));
@@ -59,10 +66,31 @@ fn idle(case: &Case<'_>) -> Next {
         return Ok(Move::Untaint);
     }
     if wants_off(case) {
-        return case.may_power_off().map(|()| Move::Begin(Cause::Request, 0));
+        return begin_request(case);
     }
-    let repair = if case.machine.step() == Some(Step::Failed) { Ok(Move::Wait) } else { begin_repair(case) };
-    if case.machine.spec.power == PowerPolicy::On && !case.is_ready() { or_power_on(case, repair) } else { repair }
+    if install::is_wanted(case) {
+        return install::begin(case);
+    }
+    if sleep::is_wanted(case) && case.is_ready() {
+        return sleep::begin(case);
+    }
+    // The order has outlived its operation, as when the cache showed it late. Somebody must start the server again.
+    if case.node.is_some_and(|node| node.is_told_to_shut_down && (case.is_ready() || node.is_shutting_down))
+        && case.machine.cause() == Some(Cause::Sleep)
+    {
+        return Ok(Move::Enter(Step::PoweringOn));
+    }
+    let failed = case.machine.cause().filter(|_| case.machine.step() == Some(Step::Failed));
+    let repair = if failed == Some(Cause::Repair) { Ok(Move::Wait) } else { begin_repair(case) };
+    // Another operation may have replaced its sleep, as for an order to erase that was then withdrawn.
+    let is_missed = case.machine.should_wake && case.node.is_none() && !case.machine.is_provisioning();
+    let is_awaited = is_missed || (failed == Some(Cause::Sleep) && !sleep::is_wanted(case));
+    let wants_on = case.machine.spec.power == PowerPolicy::On || is_awaited;
+    if wants_on && !case.is_ready() { or_power_on(case, repair) } else { repair }
+}
+
+fn begin_request(case: &Case<'_>) -> Next {
+    case.may_power_off().map(|()| Move::Begin(Cause::Request, Step::ShuttingDown, 0))
 }
 
 fn begin_repair(case: &Case<'_>) -> Next {
@@ -72,17 +100,20 @@ fn begin_repair(case: &Case<'_>) -> Next {
     case.may_repair()?;
     let last = case.machine.status.last_operation.as_ref();
     let recent = last.filter(|last| last.step == Step::PoweringOn || !case.fleet.is_older(&last.since, PROBATION));
-    Ok(Move::Begin(Cause::Repair, recent.map_or(0, |last| last.attempts) + 1))
+    Ok(Move::Begin(Cause::Repair, Step::PoweringOff, recent.map_or(0, |last| last.attempts) + 1))
 }
 
 /// A repair goes first, since the pods of a server that cannot start must move too.
-fn or_power_on(case: &Case<'_>, repair: Next) -> Next {
+pub fn or_power_on(case: &Case<'_>, repair: Next) -> Next {
     match &case.control {
         _ if matches!(repair, Ok(Move::Begin(..))) => repair,
         _ if case.machine.wakes_on_lan() => Ok(Move::Order(Action::On)),
         // A lesser doubt does not keep a server off.
         Err(fault) if fault.name == WRONG_SERVER || case.memory.power().is_none() => Err(fault.clone()),
         _ if case.reads(Power::Off) => Ok(Move::Order(Action::On)),
+        _ if case.reads(Power::Changing) && case.is_steady_for(SETTLE) => {
+            repair.and(Err(reason("NotConfirmed", "the BMC reports neither On nor Off")))
+        }
         _ => repair,
     }
 }
@@ -117,7 +148,7 @@ fn powering_off(case: &Case<'_>, confirmed: Move) -> Next {
 }
 
 /// An order cannot be recalled, so the operation stays open until it is clear what became of it.
-fn turn_back(case: &Case<'_>) -> Move {
+pub fn turn_back(case: &Case<'_>) -> Move {
     match (case.reads(Power::Off), case.has_settled()) {
         (true, _) => Move::Enter(Step::PoweringOn),
         (false, true) => Move::Enter(Step::Cancelled),
@@ -133,7 +164,7 @@ fn fenced(case: &Case<'_>) -> Next {
     if case.node.is_some_and(|node| node.taint.is_none()) {
         return powering_off(case, Move::Taint);
     }
-    let is_evacuated = case.memory.report.as_ref().and_then(|report| report.is_evacuated);
+    let is_evacuated = case.memory.is_evacuated();
     if (case.node.is_none() || is_evacuated == Some(true)) && !wants_off(case) {
         let attempts = case.machine.operation().map_or(0, |operation| operation.attempts);
         let is_hopeless = case.policy().is_some_and(|policy| attempts > policy.retries + 1);
@@ -152,7 +183,7 @@ fn fenced(case: &Case<'_>) -> Next {
 
 fn powering_on(case: &Case<'_>) -> Next {
     if wants_off(case) {
-        return case.may_power_off().map(|()| Move::Begin(Cause::Request, 0));
+        return begin_request(case);
     }
     // A Node stays Ready for a while without power.
     let is_on = case.reads(Power::On);
@@ -160,6 +191,6 @@ fn powering_on(case: &Case<'_>) -> Next {
     {
         return Ok(Move::Enter(Step::Succeeded));
     }
-    let boot = case.policy().map_or(BOOT, |policy| policy.after.max(BOOT));
+    let boot = case.boot_time();
     or_power_on(case, if case.has_lasted(case.memory.step_since, boot) { begin_repair(case) } else { Ok(Move::Wait) })
 }

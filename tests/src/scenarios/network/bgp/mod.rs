@@ -1,6 +1,6 @@
 //! Two dual-stack nodes announce load balancer addresses and pod ranges to FRR, which forwards a client's requests.
 
-mod router;
+pub mod router;
 pub mod targets;
 
 use std::collections::BTreeSet;
@@ -70,7 +70,7 @@ fn patch(router: &Router<'_>, node: &Node, patch: &Value) -> Result<()> {
     router.context.cortenctl_on(node, &["patch", "--mode", "no-reboot", "-p", &patch.to_string()]).map(drop)
 }
 
-fn peering(node: &Node, asn: u32) -> Value {
+pub fn peering(node: &Node, asn: u32) -> Value {
     let peer = json!({"address": gateway(node), "asn": asn, "password": PASSWORD, "holdTime": "60s", "bfd": true});
     json!({"machine": {"network": {"bgp": {"asn": 64512, "peers": [peer], "podRanges": true}}}})
 }

@@ -45,8 +45,14 @@ pub(crate) async fn run(args: &Preflight, global: &Global) -> anyhow::Result<()>
 
 impl Survey {
     pub(super) async fn take(global: &Global) -> anyhow::Result<Self> {
-        let machines = Machines::find(&Global { nodes: Vec::new(), ..global.clone() }).await?;
-        let complete = machines.require_complete();
+        let cluster = Global { nodes: Vec::new(), ..global.clone() };
+        let machines = Machines::find(&cluster).await?;
+        let mut complete = machines.require_complete();
+        if complete.is_ok()
+            && let Ok(mut control_plane) = connect::control_plane(&cluster).await
+        {
+            complete = crate::sleepers::require_none(&mut control_plane).await;
+        }
         let ask = async |_: &str, mut client: connect::Client| {
             let version = client.version(VersionRequest {}).await?.into_inner();
             let config = client.get_config(GetConfigRequest {}).await?.into_inner().stored;

@@ -1,7 +1,9 @@
 //! Stories on eight machines, of which the first three are the control plane. In a history, `!` marks an order.
 
+mod install;
 mod server;
 mod simulation;
+mod sleep;
 mod world;
 
 use std::collections::HashMap;

@@ -2,7 +2,7 @@
 
 use bmc::{Action, Power};
 
-use crate::fleet::kinds::Health;
+use crate::fleet::kinds::{Health, Node};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub enum Habit {
@@ -38,10 +38,20 @@ pub struct Server {
     /// Its BMC tells no MAC addresses.
     pub has_ipmi: bool,
     pub has_stuck_pod: bool,
+    /// It runs a pod that must not run twice.
+    pub has_workload: bool,
+    pub has_no_node: bool,
+    pub ignores_annotation: bool,
+    /// A start makes no Node of it.
+    pub is_blank: bool,
+    pub boots_from_network: bool,
+    /// When its shutdown will have ended.
+    pub halts_at: Option<u64>,
     pub pending: Option<(Action, u64)>,
     pub visits: usize,
     pub ready_at: u64,
     boots_at: u64,
+    reported_boot: u64,
     heartbeat: u64,
 }
 
@@ -66,14 +76,39 @@ impl Server {
         }
     }
 
-    /// Returns the health of its Node, which lags by the grace period.
-    pub fn advance(&mut self, time: u64, before: Health) -> Health {
+    /// Plays the firmware, machined and the kubelet.
+    pub fn advance(&mut self, time: u64, node: &mut Node) {
+        let (is_off, is_hung) = (self.is_off, self.fault == Some(Fault::Hung));
+        self.is_off |= self.halts_at.take_if(|due| is_off || (*due <= time && !is_hung)).is_some();
+        node.health = self.health(time, node.health);
+        node.is_shutting_down &= node.health != Health::Silent;
+        if self.heartbeat != time {
+            return;
+        }
+        if std::mem::take(&mut self.has_no_node) {
+            (node.is_to_be_deleted, node.is_told_to_shut_down, node.taint) = (false, false, None);
+            self.has_workload = true;
+        }
+        node.is_told_to_shut_down &= std::mem::replace(&mut self.reported_boot, self.boots_at) == self.boots_at;
+        node.is_shutting_down = node.is_told_to_shut_down && !self.ignores_annotation;
+        if node.is_shutting_down {
+            (node.health, self.halts_at) = (Health::NotReady, Some(time + 30));
+        }
+    }
+
+    /// That of its Node, which lags by the grace period.
+    fn health(&mut self, time: u64, before: Health) -> Health {
         match self.pending.take_if(|(_, due)| *due <= time) {
             Some((Action::On, _)) if self.is_off => (self.is_off, self.boots_at) = (false, time + 120),
             Some((Action::On, _)) | None => {}
             Some(_) => (self.is_off, self.fault) = (true, self.fault.filter(|fault| *fault == Fault::Broken)),
         }
-        if !self.runs(time) || time < self.cut_off_until {
+        if !self.runs(time)
+            || time < self.cut_off_until
+            || self.halts_at.is_some()
+            || self.is_blank
+            || self.boots_from_network
+        {
             return if time - self.heartbeat > 50 { Health::Silent } else { before };
         }
         self.heartbeat = time;

@@ -1,16 +1,19 @@
-//! A thousand machines with random faults. [`World`] checks safety on the way; the end shows that repairs do happen.
+//! A thousand machines with random faults. [`World`] checks safety on the way; the end shows progress.
 
-use bmc::Power;
+use bmc::{Action, Power};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 
 use super::server::{Fault, Habit};
 use super::world::{PASS, World};
-use crate::fleet::kinds::{Health, PowerPolicy};
+use crate::fleet::kinds::{Cause, Health, PowerPolicy, Stage};
 
 const SIZE: usize = 1000;
 const CONTROL_PLANES: usize = 5;
+/// Servers that are not installed yet.
+const NEW: std::ops::Range<usize> = 800..860;
+const AUTOSCALED: std::ops::Range<usize> = 400..700;
 
 #[test]
 fn no_machine_is_fenced_wrongly_and_the_quorum_stands() {
@@ -23,9 +26,7 @@ fn soak_other_seeds() {
     (1..=3).for_each(|seed| simulate(seed, 60));
 }
 
-fn simulate(seed: u64, minutes: u64) {
-    println!("seed {seed}");
-    let mut random = StdRng::seed_from_u64(seed);
+fn build(random: &mut StdRng) -> World {
     let mut world = World::new(SIZE, CONTROL_PLANES);
     for index in CONTROL_PLANES..SIZE {
         world.servers[index].has_ipmi = random.random_bool(0.3);
@@ -40,7 +41,21 @@ fn simulate(seed: u64, minutes: u64) {
         if index > 900 {
             world.share_uuid(index, 900);
         }
+        let server = &mut world.servers[index];
+        server.ignores_annotation = random.random_bool(0.1);
+        if NEW.contains(&index) {
+            (server.is_blank, server.has_no_node, server.is_off) = (true, true, index % 2 == 0);
+        } else if AUTOSCALED.contains(&index) && server.habit == Habit::Honest && index % 4 == 0 {
+            world.use_wake_on_lan(index);
+        }
     }
+    world
+}
+
+fn simulate(seed: u64, minutes: u64) {
+    println!("seed {seed}");
+    let mut random = StdRng::seed_from_u64(seed);
+    let mut world = build(&mut random);
     // A BMC that is stuck at Off gives itself away only while its Node is Ready.
     world.run(10);
     for pass in 0..minutes * 60 / PASS {
@@ -50,10 +65,13 @@ fn simulate(seed: u64, minutes: u64) {
                 .for_each(|it| it.cut_off_until = world.time + random.random_range(400..500));
         }
         (0..4).for_each(|_| disturb_worker(&mut world, &mut random));
+        (0..6).for_each(|_| autoscale(&mut world, &mut random));
+        provision(&mut world, &mut random);
         disturb_control_plane(&mut world, &mut random);
         world.pass();
     }
     for index in 0..SIZE {
+        world.set_sleep(index, false);
         let spec = &mut world.machine(index).spec;
         (spec.power, spec.paused) = (PowerPolicy::Auto, false);
         let server = &mut world.servers[index];
@@ -62,22 +80,85 @@ fn simulate(seed: u64, minutes: u64) {
     }
     let leader = world.voters().next().unwrap();
     world.elect(leader);
-    world.run(25);
+    for _ in 0..30 {
+        world.run(1);
+        install(&mut world);
+    }
+    check(&world);
+}
+
+fn check(world: &World) {
     for (index, server) in world.servers.iter().enumerate() {
-        let (node, status) = (&world.api.nodes[index], &world.api.machines[index].status);
-        let is_reachable = matches!(server.habit, Habit::Honest | Habit::Slow) && !(index >= 900 && server.has_ipmi);
+        let machine = &world.api.machines[index];
+        let (node, status) = (&world.api.nodes[index], &machine.status);
+        let is_reachable = matches!(server.habit, Habit::Honest | Habit::Slow)
+            && !(index >= 900 && server.has_ipmi)
+            && !machine.wakes_on_lan();
         let is_explained =
             status.phase == "Fenced" || status.conditions.iter().any(|it| it.kind == "Blocked" && it.status == "True");
-        let is_well = node.health == Health::Ready && node.taint.is_none();
+        let is_well = if server.has_no_node {
+            // An installation that was ordered needs power, and the rest is machined's.
+            match machine.stage() {
+                Some(Stage::Booting) => !server.is_off,
+                // Without a Node, a cycle of `spec.power` ends as soon as the server is on.
+                _ if machine.cause() == Some(Cause::Request) => machine.operation().is_none(),
+                _ => NEW.contains(&index),
+            }
+        } else {
+            node.health == Health::Ready && node.taint.is_none()
+        };
         let history = &world.history[index];
         assert!(
             is_well || status.phase == "Failed" || (!is_reachable && is_explained),
             "{index}: {server:?} {history:?} {status:?}"
         );
     }
-    let fenced = world.history.iter().flatten().filter(|entry| *entry == "taint").count();
-    println!("{fenced} were fenced");
-    assert!(fenced > 30);
+    for (entry, least) in [("taint", 30), ("Asleep", 30), ("untell", 5), ("Network!", 10)] {
+        let count = world.history.iter().flatten().filter(|it| *it == entry).count();
+        println!("{entry}: {count}");
+        assert!(count > least);
+    }
+}
+
+fn autoscale(world: &mut World, random: &mut StdRng) {
+    let leaving = Vec::from_iter(AUTOSCALED.filter(|it| world.api.nodes[*it].is_shutting_down));
+    let chosen = leaving.choose(random).copied().filter(|_| random.random_bool(0.1));
+    let index = chosen.unwrap_or_else(|| random.random_range(AUTOSCALED));
+    let (server, node) = (&mut world.servers[index], &world.api.nodes[index]);
+    match random.random_range(0..10) {
+        // A hand, or the return of mains power.
+        0 if server.has_no_node => server.order(Action::On, world.time),
+        0..7 if node.health == Health::Ready && !server.has_no_node => {
+            world.set_sleep(index, true);
+            world.servers[index].has_workload = random.random_bool(0.1);
+        }
+        _ => world.set_sleep(index, false),
+    }
+}
+
+fn provision(world: &mut World, random: &mut StdRng) {
+    let index = random.random_range(NEW);
+    if world.machine(index).provisioning.is_none() {
+        world.machine(index).spec.erase = random.random_bool(0.5).then(|| "serial".into());
+        world.set_stage(index, Stage::Booting);
+    }
+    install(world);
+    // Not even machined's mistake may send a healthy machine to its installation.
+    let healthy = random.random_range(0..100);
+    world.machine(healthy).spec.erase = Some("serial".into());
+    world.set_stage(healthy, Stage::Booting);
+}
+
+fn install(world: &mut World) {
+    for index in (0..100).chain(NEW) {
+        let server = &mut world.servers[index];
+        if !server.has_no_node {
+            world.set_stage(index, Stage::Provisioned);
+        } else if server.boots_from_network && server.runs(world.time) {
+            (server.boots_from_network, server.is_blank) = (false, false);
+            world.set_stage(index, Stage::Joining);
+        }
+    }
 }
 
 fn disturb_worker(world: &mut World, random: &mut StdRng) {
@@ -114,7 +195,7 @@ fn disturb_control_plane(world: &mut World, random: &mut StdRng) {
         3 => world.servers[index].fault = world.servers[index].fault.or(Some(Fault::Sick)),
         4..8 => world.machine(index).spec.power = PowerPolicy::Off,
         8..16 => world.machine(index).spec.power = PowerPolicy::Auto,
-        16 => world.stale = Some(world.api.clone()),
+        16 => world.stale = Some(world.view()),
         _ => {}
     }
 }

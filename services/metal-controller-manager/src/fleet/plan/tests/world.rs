@@ -8,8 +8,8 @@ use bmc::{Action, Identity};
 use serde_json::{Value, json};
 
 use super::server::{Habit, Server};
-use crate::fleet::kinds::{Health, Machine, Node, Pool, PowerPolicy, Step, Taint, reason};
-use crate::fleet::plan::{Fleet, Job, Memory, Report, UNAUTHORIZED, Write, plan};
+use crate::fleet::kinds::{Cause, Health, Machine, Node, Pool, PowerPolicy, Stage, Step, Taint, reason};
+use crate::fleet::plan::{Fleet, Job, Memory, Report, UNAUTHORIZED, WAKE_ON_LAN, Write, plan};
 
 /// Seconds from one pass to the next.
 pub const PASS: u64 = 15;
@@ -24,7 +24,7 @@ pub struct World {
     /// Steps, orders and taints by server.
     pub history: Vec<Vec<String>>,
     control_planes: usize,
-    memories: HashMap<String, Memory>,
+    pub memories: HashMap<String, Memory>,
     reports: Vec<(String, Report)>,
 }
 
@@ -44,7 +44,8 @@ pub fn pool(name: &str, max_unhealthy: Value) -> Arc<Pool> {
 impl World {
     pub fn new(size: usize, control_planes: usize) -> Self {
         let machine = |index: usize| {
-            let spec = json!({"macs": [mac(index)], "uuid": uuid(index), "bmc": {"url": "redfish://a"}});
+            let spec =
+                json!({"accepted": true, "macs": [mac(index)], "uuid": uuid(index), "bmc": {"url": "redfish://a"}});
             Machine::from(&json!({"metadata": {"name": index.to_string(), "uid": index.to_string()}, "spec": spec}))
         };
         let node = |index: usize| Node {
@@ -82,6 +83,29 @@ impl World {
         self.node(index).uuid = Some(uuid(with));
     }
 
+    /// [`Self::api`] without the deleted Nodes.
+    pub fn view(&self) -> Fleet {
+        let (mut view, mut servers) = (self.api.clone(), self.servers.iter());
+        view.nodes.retain(|_| !servers.next().unwrap().has_no_node);
+        view
+    }
+
+    /// Plays the autoscaler, and the pods that come at once to a Node without its taint.
+    pub fn set_sleep(&mut self, index: usize, sleep: bool) {
+        (self.machine(index).should_sleep, self.node(index).is_to_be_deleted) = (sleep, sleep);
+        self.servers[index].has_workload = !sleep && !self.servers[index].has_no_node;
+    }
+
+    pub fn set_stage(&mut self, index: usize, stage: Stage) {
+        self.machine(index).provisioning.get_or_insert_default().step = stage;
+    }
+
+    pub fn use_wake_on_lan(&mut self, index: usize) {
+        self.machine(index).spec.bmc.as_mut().unwrap().url = "wol://192.0.2.255".into();
+        self.memories.remove(&index.to_string());
+        self.reports.retain(|(uid, _)| *uid != index.to_string());
+    }
+
     pub fn elect(&mut self, leader: usize) {
         self.api.leader = leader.to_string();
         (self.memories, self.reports, self.stale) = Default::default();
@@ -100,17 +124,17 @@ impl World {
         self.api.now += Duration::from_secs(PASS);
         self.api.time += Duration::from_secs(PASS);
         for (node, server) in self.api.nodes.iter_mut().zip(&mut self.servers) {
-            let health = server.advance(self.time, node.health);
-            Arc::make_mut(node).health = health;
+            server.advance(self.time, Arc::make_mut(node));
         }
         assert!(2 * self.voters().count() > self.control_planes, "the quorum is lost at {}", self.time);
         for (uid, report) in self.reports.drain(..) {
             self.memories.get_mut(&uid).unwrap().finish(report);
         }
         let stale = self.stale.clone().map(|stale| Fleet { now: self.api.now, time: self.api.time, ..stale });
-        let plan = plan(stale.as_ref().unwrap_or(&self.api), &mut self.memories);
+        let is_cut_off = stale.is_some();
+        let plan = plan(&stale.unwrap_or_else(|| self.view()), &mut self.memories);
         plan.jobs.iter().for_each(|job| self.visit(job));
-        plan.writes.into_iter().filter(|_| stale.is_none()).for_each(|write| self.write(write));
+        plan.writes.into_iter().filter(|_| !is_cut_off).for_each(|write| self.write(write));
     }
 
     fn write(&mut self, write: Write) {
@@ -133,6 +157,19 @@ impl World {
                 self.history[index].push(if is_wanted { "taint" } else { "untaint" }.into());
                 self.node(index).taint = is_wanted.then_some(Taint::Ours);
             }
+            Write::Shutdown { node, boot_id, .. } => {
+                let index: usize = node.parse().unwrap();
+                assert!(boot_id.is_none() || (self.node(index).is_to_be_deleted && index >= self.control_planes));
+                self.history[index].push(if boot_id.is_some() { "tell" } else { "untell" }.into());
+                self.node(index).is_told_to_shut_down = boot_id.is_some();
+            }
+            Write::DeleteNode { node, .. } => {
+                let index: usize = node.parse().unwrap();
+                let server = &mut self.servers[index];
+                assert!(!server.runs(self.time) || !server.has_workload, "{index} has pods: {:?}", self.history[index]);
+                server.has_no_node = true;
+                self.history[index].push("delete".into());
+            }
             Write::PoolStatus(..) => {}
             other => panic!("{other:?}"),
         }
@@ -140,7 +177,7 @@ impl World {
 
     fn visit(&mut self, job: &Job) {
         let index: usize = job.machine.metadata.name.parse().unwrap();
-        let Server { habit, has_ipmi, has_stuck_pod, .. } = self.servers[index];
+        let Server { habit, has_ipmi, has_stuck_pod, has_workload, .. } = self.servers[index];
         self.servers[index].visits += 1;
         let target = if let Habit::Miswired(other) = habit { other } else { index };
         let uuids = Vec::from_iter(self.api.machines[target].spec.uuid.clone());
@@ -149,7 +186,9 @@ impl World {
             Habit::WrongPassword => Err(reason(UNAUTHORIZED, "")),
             _ => Ok(Identity { uuids, macs: Vec::from_iter((!has_ipmi).then(|| mac(target))) }),
         };
-        let order = job.order.map(|action| {
+        let has_pods = if job.machine.cause() == Some(Cause::Sleep) { has_workload } else { has_stuck_pod };
+        let is_evacuated = job.checks_evacuation.then_some(!has_pods);
+        let order = job.order.filter(|_| is_evacuated != Some(false)).map(|action| {
             (
                 action,
                 identity.clone().and_then(|_| {
@@ -160,20 +199,26 @@ impl World {
                         return Err(reason("Dropped", ""));
                     }
                     assert_eq!(target, index, "an order reaches another server");
-                    self.order(index, action);
+                    self.order(index, action, job.boots_from_network);
                     Ok(())
                 }),
             )
         });
         let reading = identity.map(|identity| (identity, self.servers[target].power()));
-        let is_evacuated = job.checks_evacuation.then_some(!has_stuck_pod);
+        let reading = if job.machine.wakes_on_lan() { Err(reason(WAKE_ON_LAN, "")) } else { reading };
         self.reports.push((index.to_string(), Report { at: self.api.now, order, reading, is_evacuated }));
     }
 
-    fn order(&mut self, index: usize, action: Action) {
+    fn order(&mut self, index: usize, action: Action, from_network: bool) {
         let (machine, server) = (&self.api.machines[index], &mut self.servers[index]);
         assert!(!machine.spec.paused);
-        if action != Action::On {
+        assert!(!from_network || server.has_no_node, "{index} has a Node, and boots from the network");
+        server.boots_from_network |= from_network && server.is_off;
+        if action != Action::On && machine.cause() == Some(Cause::Install) {
+            assert!(server.has_no_node && machine.spec.erase.is_some(), "{index} loses power without an order");
+        } else if action != Action::On && machine.cause() == Some(Cause::Sleep) {
+            assert!(!server.has_workload, "{index} loses power under its pods: {:?}", self.history[index]);
+        } else if action != Action::On {
             assert!(machine.operation().is_some(), "{index} gets an order that is not recorded");
             let is_out = machine.spec.power == PowerPolicy::Off || self.api.nodes[index].taint.is_some();
             assert!(
@@ -183,7 +228,7 @@ impl World {
             );
         }
         server.order(action, self.time);
-        self.history[index].push(format!("{action:?}!"));
+        self.history[index].push(if from_network { "Network!".into() } else { format!("{action:?}!") });
         self.history[index].dedup();
     }
 }

@@ -1,0 +1,344 @@
+//! The scheduling cycle: selects a node for one pod, or explains why there is none. Pure.
+//!
+//! As upstream: pre-filter, filter, score, select host. [`find_nodes_that_fit`] stops when it has found enough feasible
+//! nodes; [`select_host`] picks the one with the highest score.
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::cache::Cache;
+use crate::equivalence_cache::{EquivalenceCache, FilterResult};
+use crate::framework::{Cycle, Filter};
+use crate::node::NodeInfo;
+use crate::pod::Pod;
+use crate::profile::Profile;
+use crate::status::Status;
+use crate::topology::TopologySpreadConstraint;
+
+/// Clusters with at most this many nodes are searched completely, and at least this many feasible nodes are scored.
+const MIN_FEASIBLE_NODES_TO_FIND: usize = 100;
+
+/// No node fits the pod; upstream's `FitError` with its `Diagnosis`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct FitError {
+    num_all_nodes: usize,
+    /// Reason of a plugin that rejected the pod before any node was evaluated.
+    pre_filter_message: Option<String>,
+    /// Number of nodes per reason; a node can have several.
+    reasons: BTreeMap<Cow<'static, str>, usize>,
+    /// Plugins that rejected the pod on some node. Their queueing hints decide when to retry.
+    pub unschedulable_plugins: BTreeSet<&'static str>,
+    /// Slots of the nodes where preemption may help.
+    pub resolvable: Vec<usize>,
+}
+
+impl FitError {
+    pub fn new(num_all_nodes: usize) -> FitError {
+        FitError { num_all_nodes, ..FitError::default() }
+    }
+
+    /// Formats the error as users see it in events and conditions, which is exactly as upstream does.
+    pub fn message(&self) -> String {
+        if self.num_all_nodes == 0 {
+            return "no nodes available to schedule pods".to_owned();
+        }
+        let head = format!("0/{} nodes are available:", self.num_all_nodes);
+        if let Some(reason) = &self.pre_filter_message {
+            return format!("{head} {reason}.");
+        }
+        let mut reasons: Vec<String> = self.reasons.iter().map(|(reason, count)| format!("{count} {reason}")).collect();
+        reasons.sort();
+        format!("{head} {}.", reasons.join(", "))
+    }
+
+    /// Adds a number of nodes to a reason.
+    pub fn add_reason(&mut self, reason: impl Into<Cow<'static, str>>, nodes: usize) {
+        if nodes > 0 {
+            *self.reasons.entry(reason.into()).or_default() += nodes;
+        }
+    }
+
+    /// Adds one node that was rejected by a plugin or extender.
+    pub fn add_node(&mut self, slot: usize, plugin: &'static str, status: Status) {
+        if status.is_resolvable() {
+            self.resolvable.push(slot);
+        }
+        self.add_status(&(plugin, status), 1);
+    }
+
+    fn add_status(&mut self, (plugin, status): &(&'static str, Status), nodes: usize) {
+        if nodes > 0 {
+            self.unschedulable_plugins.insert(plugin);
+            status.reasons.iter().for_each(|reason| self.add_reason(reason.clone(), nodes));
+        }
+    }
+}
+
+/// State that carries over from one pod to the next: the start of the search, so that in a large cluster all nodes get
+/// their turn, and the sequence of tie-breaks.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Rotation {
+    pub next_start_node_index: usize,
+    count: u64,
+}
+
+impl Rotation {
+    /// Picks a pseudo-random number below `limit`. The sequence is the same in every run, which makes tests repeatable.
+    pub fn pick(&mut self, limit: usize) -> usize {
+        self.count = self.count.wrapping_add(1);
+        let mut x = self.count.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        usize::try_from(x ^ (x >> 31)).unwrap_or(0) % limit.max(1)
+    }
+}
+
+/// An attempt to schedule one pod with the plugins of its profile.
+#[derive(Clone, Copy)]
+pub struct Attempt<'t> {
+    pub pod: &'t Pod,
+    pub profile: &'t Profile,
+    /// Spread constraints if the pod has none of its own; see [`Profile::default_constraints`].
+    pub default_constraints: &'t [TopologySpreadConstraint],
+}
+
+impl<'t> Attempt<'t> {
+    fn cycle<'a>(&self, cache: &'a Cache) -> Cycle<'a>
+    where
+        't: 'a,
+    {
+        Cycle { pod: self.pod, cache, default_constraints: self.default_constraints }
+    }
+
+    fn filters<'a>(&self, cycle: &Cycle<'a>) -> Vec<(&'static str, Filter<'a>)>
+    where
+        't: 'a,
+    {
+        self.profile.filter_plugins().filter_map(|plugin| Some((plugin.name(), plugin.filter(cycle)?))).collect()
+    }
+
+    /// Prepares the topology index and the equivalence cache for this pod.
+    pub fn prepare(&self, cache: &mut Cache) {
+        cache.ensure_counts(&self.profile.count_queries(self.pod, self.default_constraints));
+        let is_cacheable = {
+            let cycle = self.cycle(cache);
+            self.profile.filter_plugins().all(|plugin| plugin.is_node_local() || plugin.filter(&cycle).is_none())
+        };
+        let nominated_slot = cache.slot(self.pod.nominated_node_name());
+        cache.equivalence_cache.begin(is_cacheable.then_some(self.pod.spec.id), nominated_slot);
+    }
+
+    /// Runs all filters on one node. If pods of equal or higher priority are nominated to it, the node must fit with
+    /// and without them: they may still go elsewhere, and affinity to them must not be relied on.
+    ///
+    /// # Errors
+    /// The first plugin that rejects the node, with its verdict.
+    pub fn run_filters_with_nominated_pods(
+        &self,
+        cache: &mut Cache,
+        slot: usize,
+    ) -> Result<(), (&'static str, Status)> {
+        let run_filters = |cache: &Cache| {
+            let cycle = self.cycle(cache);
+            let reject = |(name, filter): &(&'static str, Filter<'_>)| Some((*name, filter(cache.node_info(slot))?));
+            self.filters(&cycle).iter().find_map(reject).map_or(Ok(()), Err)
+        };
+        let nominated = cache.nominated_pods(&cache.node_info(slot).node.name);
+        let nominated: Vec<_> = nominated.iter().filter(|other| self.must_respect(other)).cloned().collect();
+        if nominated.is_empty() {
+            return run_filters(cache);
+        }
+        let with_nominated = cache.simulate(slot, |cache| {
+            nominated.iter().for_each(|pod| cache.add_pod(pod.clone()));
+            let outcome = run_filters(cache);
+            nominated.iter().for_each(|pod| drop(cache.remove_pod(&pod.uid)));
+            outcome
+        });
+        with_nominated.and_then(|()| run_filters(cache))
+    }
+
+    /// Tells whether the nomination of another pod takes precedence over this pod.
+    fn must_respect(&self, nominated: &Pod) -> bool {
+        nominated.uid != self.pod.uid && nominated.spec.priority >= self.pod.spec.priority
+    }
+}
+
+/// Finds feasible nodes and returns their slots: all of them, or enough to choose from.
+///
+/// # Errors
+/// No node fits the pod.
+pub fn find_nodes_that_fit(
+    attempt: &Attempt<'_>,
+    cache: &mut Cache,
+    rotation: &mut Rotation,
+) -> Result<Vec<usize>, FitError> {
+    attempt.prepare(cache);
+    let num_all_nodes = cache.order().len();
+    let mut fit_error = FitError::new(num_all_nodes);
+    if num_all_nodes == 0 {
+        return Err(fit_error);
+    }
+    for plugin in attempt.profile.filter_plugins() {
+        if let Err(status) = plugin.pre_filter(&attempt.cycle(cache)) {
+            fit_error.unschedulable_plugins.insert(plugin.name());
+            fit_error.pre_filter_message = Some(status.reasons.join(", "));
+            return Err(fit_error);
+        }
+    }
+    if let Some(nominated) = cache.slot(attempt.pod.nominated_node_name())
+        && attempt.run_filters_with_nominated_pods(cache, nominated).is_ok()
+    {
+        return Ok(vec![nominated]);
+    }
+    let slots = nodes_to_evaluate(attempt, cache, &mut fit_error);
+    let enough = num_feasible_nodes_to_find(slots.len(), attempt.profile.percentage_of_nodes_to_score);
+    let mut results = std::mem::take(&mut cache.equivalence_cache);
+    let mut search =
+        Search { attempt, results: &mut results, rejected: Vec::new(), resolvable: Vec::new(), feasible: Vec::new() };
+    let evaluated = search.run(cache, &slots, rotation.next_start_node_index, enough);
+    let Search { rejected, resolvable, feasible, .. } = search;
+    if slots.len() == num_all_nodes {
+        rotation.next_start_node_index = (rotation.next_start_node_index + evaluated) % slots.len();
+    }
+    if feasible.is_empty() {
+        rejected.iter().enumerate().for_each(|(index, nodes)| fit_error.add_status(results.status(index), *nodes));
+        fit_error.resolvable = resolvable;
+    }
+    cache.equivalence_cache = results;
+    if feasible.is_empty() { Err(fit_error) } else { Ok(feasible) }
+}
+
+/// Evaluates nodes until enough feasible ones have been found.
+struct Search<'s, 't> {
+    attempt: &'s Attempt<'t>,
+    results: &'s mut EquivalenceCache,
+    /// Number of rejected nodes by index of the status.
+    rejected: Vec<usize>,
+    /// Slots of rejected nodes where preemption may help.
+    resolvable: Vec<usize>,
+    feasible: Vec<usize>,
+}
+
+impl Search<'_, '_> {
+    /// Returns the number of evaluated nodes.
+    fn run(&mut self, cache: &mut Cache, slots: &[usize], start: usize, enough: usize) -> usize {
+        let attempt = self.attempt;
+        let mut evaluated = 0;
+        // Filters borrow the cache. Nodes with nominated pods need a simulation, which changes it, so they come after.
+        while evaluated < slots.len() && self.feasible.len() < enough {
+            let mut with_nominated_pods = Vec::new();
+            {
+                let cycle = attempt.cycle(cache);
+                let filters = attempt.filters(&cycle);
+                while evaluated < slots.len() && self.feasible.len() + with_nominated_pods.len() < enough {
+                    let slot = slots[(start + evaluated) % slots.len()];
+                    evaluated += 1;
+                    let info = cache.node_info(slot);
+                    if let Some(result) = self.results.get(slot, info) {
+                        self.count(slot, result);
+                        continue;
+                    }
+                    // Like upstream, report only the first plugin that rejects a node.
+                    match filters.iter().find_map(|(name, filter)| Some((*name, filter(info)?))) {
+                        None if cache.nominated_pods(&info.node.name).iter().any(|pod| attempt.must_respect(pod)) => {
+                            with_nominated_pods.push(slot);
+                        }
+                        rejection => self.record(slot, info, rejection.map_or(Ok(()), Err)),
+                    }
+                }
+            }
+            for slot in with_nominated_pods {
+                let outcome = attempt.run_filters_with_nominated_pods(cache, slot);
+                self.record(slot, cache.node_info(slot), outcome);
+            }
+        }
+        evaluated
+    }
+
+    fn record(&mut self, slot: usize, info: &NodeInfo, outcome: Result<(), (&'static str, Status)>) {
+        let result = self.results.insert(slot, info, outcome);
+        self.count(slot, result);
+    }
+
+    fn count(&mut self, slot: usize, result: FilterResult) {
+        match result {
+            FilterResult::Feasible => self.feasible.push(slot),
+            FilterResult::Rejected(index) => {
+                if self.rejected.len() <= index {
+                    self.rejected.resize(index + 1, 0);
+                }
+                self.rejected[index] += 1;
+                if self.results.status(index).1.is_resolvable() {
+                    self.resolvable.push(slot);
+                }
+            }
+        }
+    }
+}
+
+/// Lists the slots of all nodes, or of those that the pre-filters leave over.
+fn nodes_to_evaluate(attempt: &Attempt<'_>, cache: &mut Cache, fit_error: &mut FitError) -> Vec<usize> {
+    let plugins = attempt.profile.filter_plugins();
+    let named: Vec<_> = plugins.filter_map(|p| Some((p.name(), p.pre_filter_nodes(attempt.pod)?))).collect();
+    if named.is_empty() {
+        return cache.order().to_vec();
+    }
+    let names = named.iter().map(|(_, names)| names.clone()).reduce(|a, b| &a & &b).unwrap_or_default();
+    let slots: Vec<usize> = names.iter().filter_map(|name| cache.slot(name)).collect();
+    let plugins: Vec<&'static str> = named.iter().map(|(plugin, _)| *plugin).collect();
+    let reason = format!("node(s) didn't satisfy plugin(s) [{}]", plugins.join(" "));
+    fit_error.add_reason(reason, cache.order().len() - slots.len());
+    fit_error.unschedulable_plugins.extend(plugins);
+    slots
+}
+
+/// Number of feasible nodes after which the search stops. Without a configured percentage it falls from 50 % in small
+/// clusters to 5 % in large ones.
+fn num_feasible_nodes_to_find(num_nodes: usize, percentage: usize) -> usize {
+    let adaptive = 50_usize.saturating_sub(num_nodes / 125).max(5);
+    let percentage = if percentage == 0 { adaptive } else { percentage };
+    if num_nodes <= MIN_FEASIBLE_NODES_TO_FIND || percentage >= 100 {
+        num_nodes
+    } else {
+        (num_nodes * percentage / 100).max(MIN_FEASIBLE_NODES_TO_FIND)
+    }
+}
+
+/// Selects the feasible node with the highest score; ties are broken at random. `extender_scores` has one entry for
+/// each feasible node, or none.
+pub fn select_host(
+    attempt: &Attempt<'_>,
+    cache: &Cache,
+    feasible: &[usize],
+    extender_scores: &[i64],
+    rotation: &mut Rotation,
+) -> Option<usize> {
+    let totals = prioritize_nodes(attempt, cache, feasible, extender_scores);
+    let highest = totals.iter().copied().max()?;
+    let best: Vec<usize> =
+        feasible.iter().zip(&totals).filter(|(_, t)| **t == highest).map(|(slot, _)| *slot).collect();
+    best.get(rotation.pick(best.len())).copied()
+}
+
+/// Computes the weighted sum of all scores for each feasible node.
+pub fn prioritize_nodes(attempt: &Attempt<'_>, cache: &Cache, feasible: &[usize], extender_scores: &[i64]) -> Vec<i64> {
+    let mut totals = vec![0_i64; feasible.len()];
+    if feasible.len() < 2 {
+        return totals;
+    }
+    let nodes: Vec<&NodeInfo> = feasible.iter().map(|slot| cache.node_info(*slot)).collect();
+    let cycle = attempt.cycle(cache);
+    for enabled in attempt.profile.plugins.iter().filter(|enabled| enabled.scores) {
+        let Some(score) = enabled.plugin.score(&cycle, &nodes) else { continue };
+        let mut scores: Vec<i64> = nodes.iter().map(|info| (score.of)(info)).collect();
+        score.normalize.apply(&mut scores);
+        for (total, score) in totals.iter_mut().zip(scores) {
+            *total += score * enabled.weight;
+        }
+    }
+    totals.iter_mut().zip(extender_scores).for_each(|(total, score)| *total += score);
+    totals
+}
+
+#[cfg(test)]
+#[path = "cycle_tests.rs"]
+mod tests;

@@ -1,0 +1,51 @@
+//! The boot override. Vendors disagree on where it is set and with which properties, so only reading it back counts.
+
+use http::Method;
+use serde_json::{Value, json};
+
+use super::connection::Connection;
+use super::resource;
+use crate::Error;
+
+const TARGET: &str = "BootSourceOverrideTarget";
+const ENABLED: &str = "BootSourceOverrideEnabled";
+const MODE: &str = "BootSourceOverrideMode";
+/// Never Continuous, which some lack, and which would outlast the installation.
+const WANTED: [(&str, &str); 3] = [(TARGET, "Pxe"), (ENABLED, "Once"), (MODE, "UEFI")];
+
+pub async fn from_network(connection: &Connection<'_>, system: &Value) -> Result<(), Error> {
+    let path = resource::link(system).ok_or(Error::Malformed("has no @odata.id"))?;
+    let outcome = set(connection, path).await;
+    // AMI has a settings resource without always linking to it.
+    let unlinked = format!("{}/SD", path.trim_end_matches('/'));
+    let settings = resource::link(&system["@Redfish.Settings"]["SettingsObject"]).unwrap_or(&unlinked);
+    match outcome {
+        Err(Error::Refused(_)) => set(connection, settings).await.or(outcome),
+        _ => outcome,
+    }
+}
+
+async fn set(connection: &Connection<'_>, path: &str) -> Result<(), Error> {
+    let mut current = connection.get(path).await?.success()?;
+    let mut refusal = None;
+    // AMI and ASRock want all together, and HPE refuses some. Others fall back to Legacy when they get a target.
+    for part in [0..3, 0..2, 0..1, 2..3] {
+        let boot: Value = WANTED[part].iter().copied().collect();
+        match connection.write(Method::PATCH, path, &json!({"Boot": boot}), current.etag.as_deref()).await {
+            Ok(()) => {
+                current = connection.get(path).await?.success()?;
+                if is_set(&current.body["Boot"]) {
+                    return Ok(());
+                }
+            }
+            Err(Error::Refused(why)) => refusal = refusal.or(Some(why)),
+            Err(error) => return Err(error),
+        }
+    }
+    Err(Error::Refused(refusal.unwrap_or_else(|| "it does not keep a network boot with UEFI".to_owned())))
+}
+
+/// Once may read back as Continuous, and a server without a legacy BIOS may have no mode.
+fn is_set(boot: &Value) -> bool {
+    boot[TARGET] == "Pxe" && boot[ENABLED] != "Disabled" && boot[MODE] != "Legacy"
+}

@@ -1,0 +1,76 @@
+//! What a Machine object says about its name while that has no Node.
+
+use apimachinery::tree::{bool_at, str_at};
+use client::{Client, Resource};
+use jiff::Timestamp;
+use serde_json::Value;
+
+pub(crate) const MACHINES: Resource = Resource::new("metal.corten.dev", "v1", "machines", "Machine", false);
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Standing {
+    #[default]
+    Ordinary,
+    /// From the autoscaler's order to sleep until the Node is back.
+    Sleeping,
+    /// Provisioning has configured a new installation at this time, so all earlier keys are gone.
+    Installed(Timestamp),
+}
+
+impl Standing {
+    pub(crate) async fn get(api: &Client, name: &str) -> Result<Self, client::Error> {
+        match api.get(MACHINES, None, name).await {
+            Err(error) if error.is_not_found() => Ok(Self::Ordinary),
+            found => Ok(Self::of(&found?)),
+        }
+    }
+
+    pub(crate) fn of(machine: &Value) -> Self {
+        let text = |path: &[&str]| str_at(&machine["status"], path);
+        if apimachinery::meta::deletion_timestamp(machine).is_some() {
+            return Self::Ordinary;
+        }
+        if text(&["provisioning", "step"]) == "Joining" {
+            return text(&["provisioning", "since"]).parse().map_or(Self::Ordinary, Self::Installed);
+        }
+        // Either may end first: `spec.power` replaces the operation, and a Machine can leave its pool.
+        let is_awaited = matches!(text(&["autoscaler", "reason"]), "Waking" | "WakeTimedOut")
+            || (text(&["lastOperation", "cause"]) == "Sleep"
+                && !matches!(text(&["lastOperation", "step"]), "Succeeded" | "Cancelled"));
+        if bool_at(machine, &["status", "autoscaler", "sleep"]) || (is_awaited && text(&["nodeName"]).is_empty()) {
+            Self::Sleeping
+        } else {
+            Self::Ordinary
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::Standing::{Installed, Ordinary, Sleeping};
+    use super::*;
+
+    #[test]
+    fn only_the_autoscaler_makes_a_sleeper() {
+        let operation = |cause: &str, step: &str| json!({"lastOperation": {"cause": cause, "step": step}});
+        let joining = json!({"step": "Joining", "since": "1970-01-01T00:00:00Z"});
+        for (status, expected) in [
+            (json!(null), Ordinary),
+            (json!({"autoscaler": {"sleep": true}, "nodeName": "a"}), Sleeping),
+            (json!({"autoscaler": {"reason": "WakeTimedOut"}}), Sleeping),
+            (json!({"autoscaler": {"reason": "Waking"}, "nodeName": "a"}), Ordinary),
+            (operation("Sleep", "PoweringOn"), Sleeping),
+            (operation("Sleep", "Failed"), Sleeping),
+            (operation("Sleep", "Succeeded"), Ordinary),
+            (operation("Request", "Fenced"), Ordinary),
+            (json!({"autoscaler": {"sleep": true}, "provisioning": joining}), Installed(Timestamp::UNIX_EPOCH)),
+        ] {
+            let mut machine = json!({"status": status});
+            assert_eq!(Standing::of(&machine), expected, "{status}");
+            machine["metadata"] = json!({"deletionTimestamp": "2026-01-01T00:00:00Z"});
+            assert_eq!(Standing::of(&machine), Ordinary, "deleted: {status}");
+        }
+    }
+}

@@ -1,0 +1,39 @@
+//! The server for network boot. It only ever warns: the cluster runs without it.
+
+use machine_config::Role;
+use netboot_api::{CLIENTS_FILE, STATUS_FILE};
+
+use super::{Status, Verdict};
+use crate::config::Running;
+use crate::machine::Machine;
+
+pub(super) async fn check(machine: &Machine, running: &Running) -> Option<Verdict> {
+    running.config.cluster.netboot.as_ref().filter(|_| running.config.role != Role::Worker)?;
+    let json = tokio::fs::read(machine.paths.at(STATUS_FILE)).await.unwrap_or_default();
+    Some(judge(&json, machine.paths.at(CLIENTS_FILE).exists()))
+}
+
+fn judge(json: &[u8], has_clients: bool) -> Verdict {
+    match serde_json::from_slice(json).map(|status: netboot_api::Status| status.error) {
+        Err(_) => (Status::Warning, "netboot has not started".to_owned()),
+        Ok(Some(error)) => (Status::Warning, format!("cannot serve: {error}")),
+        Ok(None) => (Status::Ok, if has_clients { "serving" } else { "standing by" }.to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_servers_own_problems_warn() {
+        for (json, has_clients, status, reason) in [
+            ("", true, Status::Warning, "netboot has not started"),
+            (r#"{"error": "no link"}"#, false, Status::Warning, "cannot serve: no link"),
+            (r#"{"clients": {"stranger": {"error": "BIOS"}}}"#, true, Status::Ok, "serving"),
+            ("{}", false, Status::Ok, "standing by"),
+        ] {
+            assert_eq!(judge(json.as_bytes(), has_clients), (status, reason.to_owned()));
+        }
+    }
+}

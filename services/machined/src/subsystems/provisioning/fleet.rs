@@ -1,0 +1,103 @@
+//! The decisions that take all Machines: whom `netboot` answers, and which stranger gets a Machine. Pure.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use netboot_api::{Client, Clients};
+use serde_json::{Value, json};
+
+use super::kinds::{MACHINES, Machine, Node, Pool, Reason, reason};
+use super::plan::{Case, Claims};
+use super::server::Server;
+
+/// Anybody on the segment can make up servers.
+pub(super) const MAX_WAITING: usize = 100;
+
+pub(super) struct Fleet {
+    pub(super) cases: Vec<Case>,
+    /// The MAC addresses that have tried a network boot and belong to no Machine or Node.
+    pub(super) strangers: Vec<(String, Ipv4Addr, Client)>,
+    known: BTreeSet<String>,
+}
+
+impl Fleet {
+    pub(super) fn new(
+        machines: Vec<Arc<Machine>>,
+        pools: &[Arc<Pool>],
+        nodes: &[Arc<Node>],
+        heard: &BTreeMap<String, Client>,
+    ) -> Self {
+        let mut claims = Claims::new();
+        let mut known: BTreeSet<String> = nodes.iter().flat_map(|node| &node.macs).cloned().collect();
+        for machine in &machines {
+            known.extend(machine.spec.macs.iter().chain(&machine.seen_macs).cloned());
+            for mac in &machine.spec.macs {
+                claims.entry(mac.clone()).or_default().push(machine.name.clone());
+            }
+        }
+        let claims = Arc::new(claims);
+        let nodes: HashMap<&str, &Arc<Node>> = nodes.iter().map(|node| (node.name.as_str(), node)).collect();
+        let case = |machine: Arc<Machine>| Case {
+            node: nodes.get(machine.name.as_str()).copied().cloned(),
+            pools: pools.iter().filter(|pool| pool.selector.matches(machine.labels.as_ref())).cloned().collect(),
+            heard: machine.spec.macs.iter().filter_map(|mac| heard.get(mac)).cloned().collect(),
+            claims: claims.clone(),
+            machine,
+        };
+        let unknown = heard.iter().filter(|(mac, _)| !known.contains(*mac));
+        let strangers = unknown.filter_map(|(mac, it)| Some((mac.clone(), it.address?, it.clone()))).collect();
+        Self { cases: machines.into_iter().map(case).collect(), strangers, known }
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        let waits = |case: &&Case| case.machine.name.starts_with("m-") && !case.machine.spec.accepted;
+        self.cases.iter().filter(waits).count() >= MAX_WAITING
+    }
+
+    /// Names the Machines that may have a token.
+    pub(super) fn joining(&self) -> BTreeSet<String> {
+        self.cases.iter().filter(|case| case.machine.needs_token()).map(|case| case.machine.name.clone()).collect()
+    }
+
+    /// Lists the MAC addresses that must boot without their disks. It ends with the first write, so that a server that
+    /// prefers the network gets an image that can be configured afterwards.
+    pub(super) fn to_erase(&self) -> impl Iterator<Item = &String> {
+        let machines = self.cases.iter().filter(|case| case.may_boot()).map(|case| &case.machine);
+        // A Machine that was deleted and made again has lost its spent orders, so its server keeps its system.
+        let machines = machines.filter(|it| it.had_node || it.record.had_node || it.record.awaits_node);
+        machines.filter(|it| it.spec.accepted && it.new_order().is_some()).flat_map(|it| &it.spec.macs)
+    }
+
+    /// Returns the clients file without the image.
+    pub(super) fn clients(&self, discovery: bool) -> Clients {
+        let boot = self.cases.iter().filter(|case| case.may_boot()).flat_map(|case| &case.machine.spec.macs);
+        Clients {
+            discovery: discovery && !self.is_full(),
+            boot: boot.cloned().collect(),
+            known: self.known.clone(),
+            ..Clients::default()
+        }
+    }
+
+    /// Makes the Machine of a stranger. It gets nothing that another has, since a clash would prevent that one's
+    /// repair.
+    pub(super) fn discover(&self, mac: &str, server: &Server) -> Result<Value, Reason> {
+        let macs = server.macs();
+        if self.is_full() {
+            return Err(reason("TooMany", "too many Machines wait already"));
+        }
+        if !macs.iter().any(|own| own == mac) {
+            return Err(reason("NotFound", format!("another server is at {}", server.address)));
+        }
+        if let Some(taken) = macs.iter().find(|mac| self.known.contains(*mac)) {
+            return Err(reason("MACClash", format!("its card {taken} belongs to a Machine or a Node")));
+        }
+        let mut spec = json!({"macs": macs});
+        if server.uuid.is_some() && self.cases.iter().all(|case| case.machine.spec.uuid != server.uuid) {
+            spec["uuid"] = json!(server.uuid);
+        }
+        let metadata = json!({"name": format!("m-{}", mac.replace(':', ""))});
+        Ok(json!({"apiVersion": MACHINES.api_version(), "kind": MACHINES.kind, "metadata": metadata, "spec": spec}))
+    }
+}

@@ -1,0 +1,76 @@
+//! The copy of the running image on DATA. The ESP is not kept mounted, since upgrades rely on unmounting it.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use daemon::Failure;
+use daemon::fs::with_path;
+use disk_layout::MAINTENANCE_ARGUMENT;
+use pe::{CMDLINE, Program};
+
+use crate::disks::slots;
+use crate::host::files;
+use crate::machine::Machine;
+
+const FOLDER: &str = "/var/lib/netboot";
+const NO_IMAGE: &str =
+    "this machine has no image to serve, because it did not boot from an installed disk through UEFI";
+
+/// Returns the path of the image. A boot from another medium makes do with an earlier copy of the same version.
+pub(super) async fn provide(machine: &Arc<Machine>) -> Result<PathBuf, Failure> {
+    let folder = machine.paths.at(FOLDER);
+    let image = folder.join(format!("corten-{}.efi", crate::upgrade::version(machine)));
+    fs::create_dir_all(&folder).map_err(with_path(&folder))?;
+    let copies = fs::read_dir(&folder).map_err(with_path(&folder))?.flatten().map(|entry| entry.path());
+    copies.filter(|path| *path != image).try_for_each(|path| files::remove(&path))?;
+    if slots::spare(machine).await.is_ok() {
+        slots::copy_running(machine, image.clone()).await?;
+    }
+    if image.exists() { Ok(image) } else { Err(NO_IMAGE.into()) }
+}
+
+/// Returns the image for servers that are to be erased. With the ordinary one, they would start with their old data.
+/// It has to do all the same if it is signed, and does for all disks but Corten's.
+pub(super) async fn for_erasing(image: &Path) -> Result<PathBuf, Failure> {
+    let (image, copy) = (image.to_owned(), image.with_file_name("maintenance.efi"));
+    let write = move || match in_maintenance(fs::read(&image).map_err(with_path(&image))?) {
+        Ok(file) => fs::write(&copy, file).map_err(with_path(&copy)).map(|()| copy.clone()),
+        Err(error) => {
+            tracing::warn!("provisioning: spec.erase cannot free a configured disk, because the image {error}");
+            Ok(image.clone())
+        }
+    };
+    Ok(tokio::task::spawn_blocking(write).await??)
+}
+
+/// Adds the kernel argument. A section cannot grow, so the old one gives up its name.
+fn in_maintenance(mut file: Vec<u8>) -> Result<Vec<u8>, pe::Error> {
+    let old = String::from_utf8_lossy(Program::parse(&file)?.section(CMDLINE).ok_or(pe::Error::NotAProgram)?);
+    let new = format!("{MAINTENANCE_ARGUMENT} {old}");
+    // The table of sections precedes all contents.
+    let name = file.windows(CMDLINE.len()).position(|it| it == CMDLINE.as_bytes()).ok_or(pe::Error::NotAProgram)?;
+    file[name] = b'_';
+    Program::parse(&file)?.with_section(CMDLINE, new.as_bytes())
+}
+
+pub(super) fn remove(machine: &Machine) {
+    // Mostly there is none.
+    let _ = fs::remove_dir_all(machine.paths.at(FOLDER));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_arguments_of_an_unsigned_image_change() {
+        let mut file = crate::disks::native_program(&[(".text", CMDLINE), (CMDLINE, "quiet")]);
+        let changed = in_maintenance(file.clone()).unwrap();
+        let sections = [".text", CMDLINE].map(|name| Program::parse(&changed).unwrap().section(name).unwrap());
+        assert_eq!(sections, [CMDLINE, "corten.maintenance quiet"].map(str::as_bytes));
+        // The size of its certificates.
+        file[236] = 8;
+        assert_eq!(in_maintenance(file), Err(pe::Error::Signed));
+    }
+}

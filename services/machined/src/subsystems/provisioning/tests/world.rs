@@ -1,0 +1,121 @@
+//! Made servers and their objects. A server does whatever it is told, and the test fails if that does harm.
+
+use std::cell::{Cell, RefCell};
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use jiff::Timestamp;
+use machine_api::disk_contents::{BLANK, WITHOUT_DATA};
+use machine_config::DiskSelector;
+
+use super::super::disk::Target;
+use super::super::kinds::{Machine, Reason, Record, reason};
+use super::super::plan::Case;
+use super::super::server::{Server, UNREACHABLE};
+use super::super::visit::{Halt, Site};
+
+pub(super) const DATA: &str = "ext4";
+
+/// Its number is its MAC address. All have the same UUID, and disks with the same serial number.
+#[derive(Debug, Default)]
+pub(super) struct Host {
+    pub(super) machine: Option<Arc<Machine>>,
+    pub(super) has_node: bool,
+    pub(super) address: usize,
+    pub(super) boots: u32,
+    pub(super) is_in_maintenance: bool,
+    pub(super) only_installs: bool,
+    pub(super) contents: &'static str,
+    pub(super) is_configured: bool,
+    pub(super) has_token: bool,
+    /// The last tick in which it was accepted.
+    pub(super) accepted_at: Option<i64>,
+    /// Its owner has given up what is on the disk now.
+    pub(super) is_given_up: bool,
+    /// It has had a Node, and no order since.
+    pub(super) is_retired: bool,
+    pub(super) erasures: u32,
+}
+
+#[derive(Default)]
+pub(super) struct World {
+    pub(super) hosts: RefCell<Vec<Host>>,
+    pub(super) tick: Cell<i64>,
+}
+
+impl World {
+    pub(super) fn at(&self, address: Ipv4Addr) -> Result<Server, Reason> {
+        let hosts = self.hosts.borrow();
+        let found = hosts.iter().position(|it| it.address == address.to_bits() as usize && it.is_in_maintenance);
+        let number = found.ok_or_else(|| reason(UNREACHABLE, ""))?;
+        let made = super::server(&number.to_string(), &format!("disk={}", hosts[number].contents));
+        let Host { boots, only_installs, .. } = hosts[number];
+        Ok(Server { address, fingerprint: format!("{number} {boots}"), only_installs, ..made })
+    }
+
+    /// The call and its answer each take a tick, in which anything can happen.
+    async fn call(&self, server: &Server, act: impl FnOnce(&mut Host)) -> Result<(), Reason> {
+        futures_util::pending!();
+        if self.at(server.address)?.fingerprint != server.fingerprint {
+            return Err(reason(UNREACHABLE, "another fingerprint"));
+        }
+        {
+            let host = &mut self.hosts.borrow_mut()[server.macs()[0].parse::<usize>().unwrap()];
+            assert!(host.accepted_at >= Some(self.tick.get() - 1), "not accepted: {host:?}");
+            assert!(!host.is_retired && !host.has_node, "not ordered: {host:?}");
+            act(host);
+        }
+        futures_util::pending!();
+        Ok(())
+    }
+}
+
+impl Site for World {
+    fn now(&self) -> Timestamp {
+        Timestamp::from_second(self.tick.get() * 60).unwrap()
+    }
+
+    async fn record(&self, case: &Case, record: &Record, server: Option<&Server>) -> Result<(), Halt> {
+        futures_util::pending!();
+        let host = &mut self.hosts.borrow_mut()[case.machine.uid.parse::<usize>().unwrap()];
+        let is_current = host.machine.as_ref() == Some(&case.machine) && host.has_node == case.node.is_some();
+        let machine = Arc::make_mut(host.machine.as_mut().filter(|_| is_current).ok_or(Halt::Stale)?);
+        machine.record = record.clone();
+        machine.seen_macs = server.map_or(machine.seen_macs.clone(), Server::macs);
+        Ok(())
+    }
+
+    fn selector(&self, _: &Case) -> Result<DiskSelector, Reason> {
+        Ok(DiskSelector::default())
+    }
+
+    async fn probe(&self, address: Ipv4Addr) -> Result<Server, Reason> {
+        futures_util::pending!();
+        self.at(address)
+    }
+
+    async fn dry_run(&self, _: &Case, server: &Server, _: &Target) -> Result<(), Reason> {
+        self.call(server, |host| assert!(!host.only_installs)).await
+    }
+
+    async fn install(&self, server: &Server, _: &str) -> Result<(), Reason> {
+        let write = |host: &mut Host| {
+            if ![BLANK, WITHOUT_DATA].contains(&host.contents) {
+                assert!(host.is_given_up, "data is lost: {host:?}");
+                host.erasures += 1;
+            }
+            (host.contents, host.is_given_up) = (WITHOUT_DATA, false);
+            host.is_in_maintenance = !host.only_installs;
+        };
+        self.call(server, write).await
+    }
+
+    async fn configure(&self, case: &Case, server: &Server, _: &Target) -> Result<(), Reason> {
+        let store = |host: &mut Host| {
+            assert_eq!(host.machine.as_ref().unwrap().name, case.machine.name);
+            assert_eq!(host.contents, WITHOUT_DATA);
+            (host.contents, host.is_configured, host.has_token, host.is_in_maintenance) = (DATA, true, true, false);
+        };
+        self.call(server, store).await
+    }
+}

@@ -1,0 +1,115 @@
+use std::cell::Cell;
+
+use rand::rngs::StdRng;
+use rand::{Rng as _, SeedableRng as _};
+
+use super::*;
+use crate::autoscaler::kinds::LastNode;
+use crate::autoscaler::notices::Notices;
+use crate::autoscaler::processor_time;
+
+#[test]
+fn a_costly_namespace_holds_up_only_itself() {
+    let mut cluster = Cluster::new(&["a"]).night();
+    (0..1000).for_each(|it| cluster.pod(&format!("p{it}"), "", &format!("{}", 5 + it), &PLAIN));
+    cluster.pod("modest", "", "1", &json!({"metadata": {"namespace": "other"}}));
+    let (fleet, time) = (cluster.fleet(), Cell::new(Duration::ZERO));
+    let meter = || time.replace(time.get() + Duration::from_millis(10));
+    let plan = cluster.planner.plan(&fleet, &mut cluster.world, &meter);
+    assert!(time.get() < Duration::from_secs(1));
+    assert!(outlooks(&plan).starts_with("1 Insufficient cpu; "));
+    assert!(outlooks(&plan).ends_with("it waits for those before it; a"));
+
+    let mut notices = Notices::default();
+    let mut told = |seconds| {
+        notices.replace(cluster.after(seconds).notices, cluster.now);
+        Vec::from_iter(std::iter::from_fn(|| notices.pop(cluster.now)).map(|notice| notice.pod.name.to_string()))
+    };
+    assert!(told(0)[..2].contains(&"modest".to_owned()));
+    assert_eq!([told(1).len(), told(1800).len()], [0, 1001]);
+}
+
+/// 1,000 machines of four sizes in three zones, a tenth with GPUs, and five DaemonSets. 300 run 20 pods each.
+fn site() -> Cluster {
+    let mut cluster = Cluster::new(&[]);
+    for index in 0..1000 {
+        let (name, cpu) = (format!("m{index}"), 16 << (index % 4));
+        cluster.add(&name);
+        let mut labels = Value::from_iter((0..20).map(|it| (format!("feature.node.kubernetes.io/{it}"), "true")));
+        (labels["zone"], labels["rack"]) = ((index % 3).to_string().into(), (index % 25).to_string().into());
+        let gpus = if index % 20 == 1 { "4" } else { "0" };
+        let size = json!({"cpu": cpu.to_string(), "memory": format!("{}Gi", 4 * cpu), "x/gpu": gpus});
+        cluster.node(&name, json!({"metadata": {"labels": labels}, "status": {"allocatable": size}}));
+        cluster.capacity(&name, "500Gi");
+        if index % 20 == 2 {
+            cluster.slice(&name);
+        }
+        if index < 300 {
+            let owner = json!({"metadata": {"namespace": format!("n{}", index % 50)}});
+            (0..20).for_each(|it| {
+                cluster.pod(&format!("{name}-{it}"), &name, &format!("{}m", cpu * (20 + index % 30)), &owner)
+            });
+        } else {
+            let World { facts, cache, .. } = &cluster.world;
+            let record = LastNode::record(&facts.nodes[&*name], &facts.offers(cache, &name));
+            cluster.machine(&name, json!({"status": {"autoscaler": {"sleep": true}, "lastNode": record}}));
+            cluster.world.apply(Update::Node(deleted(&name)));
+        }
+    }
+    for set in ["a", "b", "c", "d", "e"] {
+        cluster.world.set_daemon(identity(set), serde_json::from_value(requesting(json!({"cpu": "50m"}))).unwrap());
+    }
+    cluster
+}
+
+/// Adds 10,000 pending pods, half of them with a constraint.
+fn load(cluster: &mut Cluster, replicas: usize, is_hopeless: bool) {
+    let mut random = StdRng::seed_from_u64(1);
+    for workload in 0..10_000 / replicas {
+        let (app, kind) = (format!("w{workload}"), random.random_range(0..100));
+        let (cpu, memory) = (random.random_range(100..8000), random.random_range(128..24_000));
+        let requests = requesting(json!({"cpu": format!("{cpu}m"), "memory": format!("{memory}Mi")}));
+        let own =
+            with(requests, &json!({"metadata": {"namespace": format!("n{}", workload % 50), "labels": {"app": app}}}));
+        for name in (0..replicas).map(|it| format!("{app}-{it}")) {
+            let beside_claims = json!({"metadata": {"namespace": "n"}});
+            let patch = match kind {
+                _ if is_hopeless => json!({"spec": {"nodeSelector": {"rack": app}}}),
+                0..10 => apart(&app),
+                10..20 => spread(&app, "zone"),
+                20..35 => json!({"spec": {"nodeSelector": {"rack": (workload % 26).to_string()}}}),
+                35..39 => requesting(json!({"cpu": "2", "x/gpu": "1"})),
+                39 => with(cluster.device_claim(&name, PLAIN), &beside_claims),
+                40..50 => with(cluster.volume_claim(&name, "10Gi"), &beside_claims),
+                _ => PLAIN,
+            };
+            cluster.pod(&name, "", "1", &with(own.clone(), &patch));
+        }
+    }
+}
+
+/// The target holds for optimized code: run it with `--profile dev`.
+#[test]
+#[ignore = "a benchmark"]
+fn soak_a_decision_for_a_thousand_machines() {
+    let mut outcomes = Vec::new();
+    let cases = [
+        ("no pending pods", 20_000, false),
+        ("500 workloads", 20, false),
+        ("all distinct", 1, false),
+        ("all distinct, none fits", 1, true),
+    ];
+    for (name, replicas, is_hopeless) in cases {
+        let mut cluster = site();
+        load(&mut cluster, replicas, is_hopeless);
+        let (fleet, began) = (cluster.fleet(), processor_time());
+        let plan = cluster.planner.plan(&fleet, &mut cluster.world, &processor_time);
+        let cost = processor_time() - began;
+        let woken = plan.writes.iter().filter(|write| write.is_urgent).count();
+        let waiting = plan.notices.iter().filter(|notice| matches!(notice.outlook, Outlook::Waits(_))).count();
+        let skipped = outlooks(&plan).matches("too long").count();
+        println!("{name}: {cost:.2?}, {woken} woken, {waiting} pods wait, {skipped} of them not judged");
+        outcomes.push(cost < Duration::from_secs(1) && skipped == 0);
+    }
+    assert!(cfg!(debug_assertions) || outcomes[1]);
+}

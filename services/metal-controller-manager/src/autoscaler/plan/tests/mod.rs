@@ -1,0 +1,199 @@
+//! A cluster of JSON objects to which the plan's patches are applied.
+
+mod cost;
+mod sleeping;
+mod waking;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use apimachinery::patch::merge;
+use client::follow::{Delta, Identity};
+use scheduler_framework::informers::Update;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use super::{Fleet, Outlook, Plan, Planner};
+use crate::autoscaler::world::World;
+
+const HOST: &str = "kubernetes.io/hostname";
+const PLAIN: Value = Value::Null;
+
+fn with(object: Value, patch: &Value) -> Value {
+    if patch.is_null() { object } else { merge(object, patch).unwrap() }
+}
+
+fn applied<T: DeserializeOwned>(name: &str, fields: Value) -> Delta<T> {
+    let object = with(json!({"metadata": {"namespace": "n", "name": name, "uid": name}}), &fields);
+    Delta::Applied(serde_json::from_value(object).unwrap())
+}
+
+fn identity(name: &str) -> Identity {
+    Identity { namespace: "n".into(), name: name.into(), uid: name.into(), ..Identity::default() }
+}
+
+fn deleted<T>(name: &str) -> Delta<T> {
+    Delta::Deleted(identity(name))
+}
+
+fn requesting(requests: Value) -> Value {
+    json!({"spec": {"containers": [{"resources": {"requests": requests}}]}})
+}
+
+struct Cluster {
+    world: World,
+    planner: Planner,
+    pool: Value,
+    machines: BTreeMap<String, Value>,
+    nodes: BTreeMap<String, Value>,
+    now: Instant,
+    events: Vec<&'static str>,
+}
+
+impl Cluster {
+    /// Each machine has four processors.
+    fn new(names: &[&str]) -> Self {
+        let (world, planner, machines, nodes, events) = Default::default();
+        let pool = json!({"selector": {}, "sleepAfter": "1m"});
+        let mut cluster = Self { world, planner, pool, machines, nodes, now: Instant::now(), events };
+        names.iter().for_each(|name| cluster.add(name));
+        cluster
+    }
+
+    fn add(&mut self, name: &str) {
+        let conditions = ["Ready", "Identified", "PowerControl"].map(|it| json!({"type": it, "status": "True"}));
+        let machine =
+            json!({"metadata": {"name": name, "uid": name}, "spec": {}, "status": {"conditions": conditions}});
+        self.machines.insert(name.to_owned(), machine);
+        self.node(name, PLAIN);
+    }
+
+    fn machine(&mut self, name: &str, patch: Value) {
+        self.machines.insert(name.to_owned(), with(self.machines[name].clone(), &patch));
+    }
+
+    /// Patches a Node, or registers a new one.
+    fn node(&mut self, name: &str, patch: Value) {
+        let new = json!({"metadata": {"uid": format!("{name} {:?}", self.now), "labels": {HOST: name}},
+            "status": {"allocatable": {"cpu": "4", "memory": "16Gi", "pods": "110"}}});
+        let node = with(self.nodes.remove(name).unwrap_or(new), &patch);
+        self.world.apply(Update::Node(applied(name, node.clone())));
+        self.nodes.insert(name.to_owned(), node);
+    }
+
+    /// Without a node, it is unschedulable.
+    fn pod(&mut self, name: &str, node: &str, cpu: &str, patch: &Value) {
+        let pod = json!({
+            "metadata": {"labels": {"app": "web"}, "ownerReferences": [{"kind": "ReplicaSet", "controller": true}]},
+            "spec": {"nodeName": node},
+            "status": {"conditions": [{"type": "PodScheduled", "reason": "Unschedulable"}]},
+        });
+        let pod = with(with(pod, &requesting(json!({"cpu": cpu}))), patch);
+        self.world.apply(Update::Pod(Box::new(applied(name, pod))));
+    }
+
+    fn fleet(&self) -> Fleet {
+        let members = self.machines.values().map(|machine| Arc::new(machine.into())).collect();
+        let pools = vec![Arc::new((&json!({"spec": self.pool})).into())];
+        Fleet { members, pools, now: self.now, time: jiff::Timestamp::UNIX_EPOCH }
+    }
+
+    /// Lets time go by, and makes passes until nothing is left to write.
+    fn after(&mut self, seconds: u64) -> Plan {
+        self.now += Duration::from_secs(seconds);
+        for _ in 0..10 {
+            let fleet = self.fleet();
+            let plan = self.planner.plan(&fleet, &mut self.world, &Duration::default);
+            let cache = &self.world.cache;
+            let sizes = (cache.nodes().count(), cache.num_assigned_pods());
+            assert_eq!(sizes, (self.nodes.len(), self.world.facts.residents.len()), "the trial is taken back");
+            if plan.writes.is_empty() {
+                return plan;
+            }
+            for write in plan.writes {
+                write.node.into_iter().for_each(|patch| self.node(write.member.name(), patch));
+                write.status.into_iter().for_each(|it| self.machine(write.member.name(), json!({"status": it})));
+                self.events.extend(write.event.map(|(_, why)| why.name));
+            }
+        }
+        panic!("the writes do not end: {}", self.reasons());
+    }
+
+    /// Waits until all that can sleep do, and have lost their Nodes.
+    fn night(mut self) -> Self {
+        for _ in 0..=2 * self.machines.len() {
+            self.after(60);
+            for (name, _) in self.machines.iter().filter(|(_, it)| it["status"]["autoscaler"]["sleep"] == true) {
+                self.nodes.remove(name);
+                self.world.apply(Update::Node(deleted(name)));
+            }
+        }
+        self
+    }
+
+    fn reasons(&self) -> String {
+        let all = self.machines.values().map(|it| it["status"]["autoscaler"]["reason"].as_str().unwrap_or("-"));
+        Vec::from_iter(all).join(" ")
+    }
+
+    #[track_caller]
+    fn expect(&mut self, seconds: u64, reasons: &str) -> Plan {
+        let plan = self.after(seconds);
+        assert_eq!(self.reasons(), reasons, "{}", outlooks(&plan));
+        plan
+    }
+
+    fn taints(&self, node: &str) -> Vec<&str> {
+        self.world.facts.nodes[node].node.taints.iter().map(|taint| taint.key.as_str()).collect()
+    }
+
+    /// Gives a node one device of the class `gpu`.
+    fn slice(&mut self, node: &str) {
+        let pool = json!({"name": node, "resourceSliceCount": 1});
+        let spec = json!({"driver": "d", "nodeName": node, "pool": pool, "devices": [{"name": "0"}]});
+        self.world.apply(Update::ResourceSlice(applied(node, json!({"spec": spec}))));
+        self.world.apply(Update::DeviceClass(applied("gpu", PLAIN)));
+    }
+
+    /// Returns the patch of a pod that uses it.
+    fn device_claim(&mut self, name: &str, status: Value) -> Value {
+        let exactly = json!({"deviceClassName": "gpu", "allocationMode": "ExactCount", "count": 1});
+        let spec = json!({"devices": {"requests": [{"name": "r", "exactly": exactly}]}});
+        self.world.apply(Update::ResourceClaim(applied(name, json!({"spec": spec, "status": status}))));
+        json!({"spec": {"resourceClaims": [{"name": "c", "resourceClaimName": name}]}})
+    }
+
+    fn capacity(&mut self, node: &str, size: &str) {
+        let class = json!({"provisioner": "d", "volumeBindingMode": "WaitForFirstConsumer"});
+        self.world.apply(Update::StorageClass(applied("local", class)));
+        self.world.apply(Update::CsiDriver(applied("d", json!({"spec": {"storageCapacity": true}}))));
+        let room =
+            json!({"storageClassName": "local", "nodeTopology": {"matchLabels": {HOST: node}}, "capacity": size});
+        self.world.apply(Update::StorageCapacity(applied(node, room)));
+    }
+
+    fn volume_claim(&mut self, name: &str, size: &str) -> Value {
+        let spec = json!({"storageClassName": "local", "resources": {"requests": {"storage": size}}});
+        self.world.apply(Update::PersistentVolumeClaim(applied(name, json!({"spec": spec}))));
+        json!({"spec": {"volumes": [{"persistentVolumeClaim": {"claimName": name}}]}})
+    }
+}
+
+fn outlooks(plan: &Plan) -> String {
+    let all = plan.notices.iter().map(|notice| match &notice.outlook {
+        Outlook::Wakes(text) | Outlook::Waits(text) => &**text,
+        Outlook::Fits => "fits",
+    });
+    Vec::from_iter(all).join("; ")
+}
+
+fn apart(app: &str) -> Value {
+    let term = json!({"topologyKey": HOST, "labelSelector": {"matchLabels": {"app": app}}});
+    json!({"spec": {"affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}}})
+}
+
+fn spread(app: &str, key: &str) -> Value {
+    json!({"spec": {"topologySpreadConstraints": [{"maxSkew": 1, "topologyKey": key,
+        "whenUnsatisfiable": "DoNotSchedule", "labelSelector": {"matchLabels": {"app": app}}}]}})
+}

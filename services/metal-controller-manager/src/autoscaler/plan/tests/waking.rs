@@ -1,0 +1,158 @@
+use super::*;
+
+#[test]
+fn pods_wake_the_smallest_machines_that_fit_and_no_more() {
+    let tolerant = json!({"spec": {"tolerations": [{"key": "gpu", "operator": "Exists"}]}});
+    for (replicas, cpu, patch, expected) in [
+        (3, "2", PLAIN, "small; small; big"),
+        (1, "6", PLAIN, "big"),
+        (1, "9", PLAIN, "3 Insufficient cpu"),
+        (2, "1", apart("web"), "small; big"),
+        (2, "1", spread("web", HOST), "small; small"),
+        (1, "1", json!({"spec": {"nodeSelector": {HOST: "big"}}}), "big"),
+        (1, "1", tolerant.clone(), "small"),
+        (2, "1", with(tolerant, &requesting(json!({"x/gpu": "1"}))), "gpu; 2 Insufficient x/gpu"),
+        (1, "1", json!({"spec": {"priority": -10}}), "small"),
+        (1, "1", json!({"spec": {"priority": -11}}), "its priority is below -10"),
+        (1, "1", json!({"status": null}), ""),
+        (1, "1", json!({"metadata": {"ownerReferences": [{"kind": "DaemonSet", "controller": true}]}}), ""),
+    ] {
+        let mut cluster = Cluster::new(&["big", "gpu", "small"]);
+        cluster.node("big", json!({"status": {"allocatable": {"cpu": "8"}}}));
+        let taints = json!([{"key": "gpu", "effect": "NoSchedule"}]);
+        cluster.node("gpu", json!({"spec": {"taints": taints}, "status": {"allocatable": {"x/gpu": "1"}}}));
+        let mut cluster = cluster.night();
+        (0..replicas).for_each(|it| cluster.pod(&format!("p{it}"), "", cpu, &patch));
+        assert_eq!(outlooks(&cluster.after(0)), expected, "{patch}");
+        let states = ["big", "gpu", "small"].map(|name| if expected.contains(name) { "Waking" } else { "Asleep" });
+        cluster.expect(60, &states.join(" "));
+    }
+}
+
+#[test]
+fn daemon_sets_take_their_room_once() {
+    let mut cluster = Cluster::new(&["a", "b"]).night();
+    let spec = json!({"nodeSelector": {HOST: "a"}, "containers": [{"resources": {"limits": {"cpu": "2"}}}]});
+    cluster.world.set_daemon(identity("set"), serde_json::from_value(json!({"spec": spec})).unwrap());
+    cluster.pod("p", "", "3", &PLAIN);
+    cluster.expect(0, "Asleep Waking");
+    cluster.pod("q", "", "2", &PLAIN);
+    cluster.expect(0, "Waking Waking");
+    let owner = json!({"kind": "DaemonSet", "controller": true, "uid": "set"});
+    cluster.pod("daemon", "a", "2", &json!({"metadata": {"ownerReferences": [owner]}}));
+    assert_eq!(outlooks(&cluster.after(0)), "b; a");
+}
+
+#[test]
+fn devices_count_while_asleep_and_until_their_driver_is_back() {
+    let mut cluster = Cluster::new(&["a", "b", "c"]);
+    ["b", "c"].into_iter().for_each(|node| cluster.slice(node));
+    let mut cluster = cluster.night();
+    cluster.world.apply(Update::ResourceSlice(deleted("b")));
+    let [p, q, r] = ["p", "q", "r"].map(|name| cluster.device_claim(name, PLAIN));
+    cluster.pod("p", "", "1", &p);
+    cluster.expect(0, "Asleep Waking Asleep");
+    cluster.node("b", PLAIN);
+    cluster.expect(60, "Asleep Waking Asleep");
+    cluster.slice("b");
+    cluster.expect(0, "Asleep PodsExpected Asleep");
+    cluster.pod("q", "", "1", &q);
+    cluster.pod("r", "", "1", &r);
+    assert_eq!(outlooks(&cluster.after(0)), "c; fits; 1 cannot allocate all claims");
+}
+
+#[test]
+fn storage_counts_while_asleep() {
+    let mut cluster = Cluster::new(&["a", "b"]);
+    cluster.capacity("a", "1Gi");
+    cluster.capacity("b", "9Gi");
+    let mut cluster = cluster.night();
+    cluster.world.apply(Update::StorageCapacity(deleted("b")));
+    let patch = cluster.volume_claim("data", "5Gi");
+    cluster.pod("p", "", "1", &patch);
+    cluster.expect(0, "Asleep Waking");
+}
+
+#[test]
+fn another_is_tried_when_one_does_not_come() {
+    let mut cluster = Cluster::new(&["a", "b", "c"]).night();
+    cluster.pool["maxOn"] = 1.into();
+    cluster.machine("a", json!({"status": {"conditions": []}}));
+    ["p", "q"].into_iter().for_each(|name| cluster.pod(name, "", "3", &PLAIN));
+    let plan = cluster.expect(0, "CannotWake Waking Asleep");
+    assert_eq!(outlooks(&plan), "b; 1 machine(s) cannot be woken, 1 max node group size reached");
+    assert_eq!(cluster.expect(899, "CannotWake Waking Asleep").due, cluster.now + Duration::from_secs(1));
+    cluster.expect(1, "CannotWake WakeTimedOut Waking");
+    cluster.planner = Planner::default();
+    cluster.expect(1, "CannotWake WakeTimedOut Waking");
+    cluster.node("b", PLAIN);
+    cluster.expect(1, "CannotWake PodsExpected Waking");
+}
+
+#[test]
+fn a_nominated_pod_wakes_nothing_but_holds_its_room() {
+    let mut cluster = Cluster::new(&["a", "b"]);
+    cluster.pod("victim", "a", "2", &PLAIN);
+    let mut cluster = cluster.night();
+    cluster.pod("p", "", "3", &json!({"status": {"nominatedNodeName": "a"}}));
+    cluster.expect(0, "PodsExpected Asleep");
+    cluster.pod("q", "", "2", &PLAIN);
+    cluster.expect(0, "PodsExpected Waking");
+}
+
+#[test]
+fn sleepers_wake_without_pods() {
+    let causes: [fn(&mut Cluster); 4] = [
+        |cluster| cluster.pool["minOn"] = 1.into(),
+        |cluster| cluster.pool["sleepAfter"] = Value::Null,
+        |cluster| cluster.pool["selector"] = json!({"matchLabels": {"other": "pool"}}),
+        |cluster| cluster.machine("a", json!({"spec": {"power": "On"}})),
+    ];
+    for (cause, end) in causes.into_iter().zip(["MinOn", "-", "-", "PowerPolicy"]) {
+        let mut cluster = Cluster::new(&["a"]).night();
+        cause(&mut cluster);
+        cluster.expect(1, "Waking");
+        cluster.node("a", PLAIN);
+        cluster.expect(1, end);
+        assert!(cluster.machines["a"]["status"]["lastNode"].is_null());
+    }
+}
+
+#[test]
+fn labels_and_taints_come_back_once_even_after_a_start_by_hand() {
+    let mut cluster = Cluster::new(&["a"]);
+    let taints = ["mine", "node.kubernetes.io/disk-pressure"].map(|key| json!({"key": key, "effect": "NoSchedule"}));
+    let labels = json!({"team": "x", "rack": "1", "feature.node.kubernetes.io/y": "true"});
+    cluster.node("a", json!({"metadata": {"labels": labels}, "spec": {"taints": taints}}));
+    let mut cluster = cluster.night();
+    cluster.node("a", json!({"metadata": {"labels": {"rack": "2"}}}));
+    cluster.expect(0, "Waking");
+    assert_eq!(cluster.nodes["a"]["metadata"]["labels"], json!({HOST: "a", "team": "x", "rack": "2"}));
+    assert_eq!(cluster.taints("a"), ["mine"]);
+    cluster.node("a", json!({"spec": {"taints": []}}));
+    cluster.after(0);
+    assert!(cluster.taints("a").is_empty());
+    cluster.expect(900, "Unneeded");
+}
+
+#[test]
+fn a_pod_that_does_not_fit_after_all_causes_no_cycle() {
+    let mut cluster = Cluster::new(&["a"]).night();
+    cluster.pod("p", "", "3", &PLAIN);
+    cluster.expect(0, "Waking");
+    cluster.node("a", json!({"status": {"allocatable": {"cpu": "2"}}}));
+    cluster.expect(60, "PodsExpected");
+    cluster.world.apply(Update::Pod(Box::new(deleted("p"))));
+    cluster.expect(0, "Unneeded");
+}
+
+#[test]
+fn a_paused_machine_gets_its_labels_back() {
+    let mut cluster = Cluster::new(&["a"]);
+    cluster.node("a", json!({"metadata": {"labels": {"team": "x"}}}));
+    let mut cluster = cluster.night();
+    cluster.machine("a", json!({"spec": {"paused": true}}));
+    cluster.node("a", PLAIN);
+    cluster.after(0);
+    assert_eq!(cluster.nodes["a"]["metadata"]["labels"]["team"], "x");
+}

@@ -1,0 +1,64 @@
+//! ProxyDHCP (PXE 2.1, section 2.2.3): an offer without an address, which firmware combines with that of the site.
+
+mod packet;
+#[cfg(test)]
+pub mod tests;
+
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+
+use dhcproto::v4::{CLIENT_PORT, MessageType, SERVER_PORT};
+use tokio::net::UdpSocket;
+
+use self::packet::Request;
+use crate::state::State;
+use crate::table::Table;
+
+/// The way by which a request has come.
+#[derive(Debug, Clone, Copy)]
+pub enum Via<'a> {
+    Broadcast,
+    /// To our address. Only these senders are believed, or a pod could name its own address as that of a new machine.
+    Relay(&'a [Ipv4Addr]),
+    /// To port 4011.
+    Pxe,
+}
+
+pub async fn serve(socket: UdpSocket, via: Via<'_>, own: Ipv4Addr, state: &State) -> io::Result<()> {
+    let mut buffer = vec![0; 1500];
+    loop {
+        let (length, peer) = socket.recv_from(&mut buffer).await?;
+        let Some(request) = Request::decode(&buffer[..length]) else { continue };
+        let Some((kind, to)) = state.update(|table| answer(table, &request, via, peer)) else { continue };
+        if let Some(reply) = request.reply(kind, own)
+            && let Err(error) = socket.send_to(&reply, to).await
+        {
+            state.update(|table| table.failed(&request.mac, format!("cannot answer to {to}: {error}")));
+        }
+    }
+}
+
+/// Returns the kind of the reply and its destination.
+fn answer(
+    table: &mut Table,
+    request: &Request<'_>,
+    via: Via<'_>,
+    peer: SocketAddr,
+) -> Option<(MessageType, SocketAddr)> {
+    let to = match (via, request.relay()) {
+        (Via::Pxe, _) => {
+            let is_due = matches!(request.kind, MessageType::Request | MessageType::Inform);
+            // To the source port, which for UEFI is 4011 and not 68.
+            return (is_due && table.has_offer(&request.mac, peer.ip())).then_some((MessageType::Ack, peer));
+        }
+        (Via::Broadcast, None) => (Ipv4Addr::BROADCAST, CLIENT_PORT),
+        (Via::Relay(relays), Some(relay)) if relays.iter().any(|it| *it == peer.ip()) => (relay, SERVER_PORT),
+        _ => return None,
+    };
+    if request.kind == MessageType::Request {
+        table.lease(&request.mac, request.address()?);
+    }
+    let is_asking = request.kind == MessageType::Discover && request.class().is_some();
+    let is_offered = is_asking && table.ask(&request.mac, request.uuid(), request.architecture());
+    is_offered.then_some((MessageType::Offer, to.into()))
+}

@@ -1,0 +1,111 @@
+//! Reads what firmware tells in DHCP (RFC 4578), and writes the reply.
+
+use std::net::Ipv4Addr;
+
+use dhcproto::v4::borrowed::{self, DhcpOptionIterator};
+use dhcproto::v4::{DhcpOption, Encodable as _, Flags, HType, Message, MessageType, Opcode, OptionCode};
+use netboot_api::HTTP_PORT;
+use uuid::Uuid;
+
+use crate::table::file_name;
+
+const PXE: &[u8] = b"PXEClient";
+const HTTP: &[u8] = b"HTTPClient";
+/// The option in which iPXE lists its features, and the one for HTTP among them.
+const IPXE_FEATURES: u8 = 175;
+const IPXE_HTTP: u8 = 19;
+/// Relays may discard shorter messages (RFC 1542, section 2.1).
+const MIN_BYTES: usize = 300;
+
+/// Options stay bytes until they are needed, so that an odd one does not hide the others.
+pub struct Request<'a> {
+    message: borrowed::Message<'a>,
+    pub kind: MessageType,
+    pub mac: String,
+}
+
+fn find(mut options: DhcpOptionIterator<'_>, code: impl Into<u8>) -> Option<Vec<u8>> {
+    let code: u8 = code.into();
+    options.find(|option| u8::from(option.code()) == code).map(|option| option.data().to_vec())
+}
+
+impl<'a> Request<'a> {
+    pub fn decode(packet: &'a [u8]) -> Option<Self> {
+        let message = borrowed::Message::new(packet).ok()?;
+        if (message.opcode(), message.htype(), message.hlen()) != (Opcode::BootRequest, HType::Eth, 6) {
+            return None;
+        }
+        let kind = MessageType::from(*find(message.opts(), OptionCode::MessageType)?.first()?);
+        let mac = Vec::from_iter(message.chaddr().iter().map(|byte| format!("{byte:02x}"))).join(":");
+        Some(Request { message, kind, mac })
+    }
+
+    /// Returns no bytes for an option that is missing.
+    fn option(&self, code: impl Into<u8>) -> Vec<u8> {
+        find(self.message.opts(), code).unwrap_or_default()
+    }
+
+    pub fn relay(&self) -> Option<Ipv4Addr> {
+        Some(self.message.giaddr()).filter(|address| !address.is_unspecified())
+    }
+
+    /// Returns the address that it asks for or wants to keep, if another machine can have that.
+    pub fn address(&self) -> Option<Ipv4Addr> {
+        let requested = <[u8; 4]>::try_from(self.option(OptionCode::RequestedIpAddress));
+        let address = requested.map_or(self.message.ciaddr(), Ipv4Addr::from);
+        matches!(address.octets()[0], 1..=126 | 128..=223).then_some(address)
+    }
+
+    /// `None` unless it wants to boot.
+    pub fn class(&self) -> Option<&'static [u8]> {
+        let identifier = self.option(OptionCode::ClassIdentifier);
+        [PXE, HTTP].into_iter().find(|class| identifier.starts_with(class))
+    }
+
+    /// The numbers are IANA's processor architecture types. RFC 4578 has 7 and 9 swapped, so both occur.
+    pub fn architecture(&self) -> &'static str {
+        match self.option(OptionCode::ClientSystemArchitecture)[..] {
+            [] | [0, 0 | 20, ..] => "bios",
+            [0, 7 | 9 | 16, ..] => "amd64",
+            [0, 11 | 19, ..] => "arm64",
+            _ => "other",
+        }
+    }
+
+    /// It comes in the order of SMBIOS, for which all zeros and all ones mean that there is none.
+    pub fn uuid(&self) -> Option<String> {
+        let uuid = Uuid::from_slice_le(self.option(OptionCode::ClientMachineIdentifier).strip_prefix(&[0])?).ok()?;
+        (!uuid.is_nil() && !uuid.is_max()).then(|| uuid.to_string())
+    }
+
+    /// Has no option 43, which would spare the request to port 4011: the plain exchange is the one that PXE requires.
+    pub fn reply(&self, kind: MessageType, own: Ipv4Addr) -> Option<Vec<u8>> {
+        let (asked, class) = (&self.message, self.class()?);
+        let no_address = Ipv4Addr::UNSPECIFIED;
+        let mut reply =
+            Message::new_with_id(asked.xid(), asked.ciaddr(), no_address, own, asked.giaddr(), asked.chaddr());
+        // A relay has no address to send an offer to.
+        let flags = if kind == MessageType::Offer { Flags::default().set_broadcast() } else { asked.flags() };
+        let mut file = file_name(&self.mac);
+        // iPXE's TFTP has no windows.
+        if class == HTTP || find(DhcpOptionIterator::new(&self.option(IPXE_FEATURES)), IPXE_HTTP).is_some() {
+            file = format!("http://{own}:{HTTP_PORT}/{file}");
+        }
+        let options = reply.set_opcode(Opcode::BootReply).set_flags(flags).set_fname_str(file).opts_mut();
+        options.insert(DhcpOption::MessageType(kind));
+        options.insert(DhcpOption::ServerIdentifier(own));
+        options.insert(DhcpOption::ClassIdentifier(class.to_vec()));
+        let mut bytes = reply.to_vec().ok()?;
+        let end = bytes.pop()?;
+        // These go back byte for byte, and the relay's as the last (RFC 3046).
+        for code in [OptionCode::ClientMachineIdentifier, OptionCode::RelayAgentInformation] {
+            let value = self.option(code);
+            if let Ok(length @ 1..) = u8::try_from(value.len()) {
+                bytes.extend([u8::from(code), length].into_iter().chain(value));
+            }
+        }
+        bytes.push(end);
+        bytes.resize(bytes.len().max(MIN_BYTES), 0);
+        Some(bytes)
+    }
+}

@@ -1,0 +1,100 @@
+//! The server for HTTP boot. Firmware asks for the size with HEAD, and then sends GET on the same connection.
+
+use std::io::{self, ErrorKind};
+use std::net::IpAddr;
+use std::os::unix::fs::FileExt as _;
+use std::sync::Arc;
+use std::time::Duration;
+
+use daemon::socket::{Listener, Socket};
+use daemon::task;
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::TcpListener;
+use tokio::task::JoinSet;
+
+use crate::state::{Image, State, within};
+
+const CHUNK: usize = 32 << 10;
+/// A client that takes nothing for this long is gone.
+const STALL_TIME: Duration = Duration::from_secs(60);
+
+pub async fn serve(listener: TcpListener, state: &Arc<State>) {
+    let listener = Listener::from(listener);
+    let mut connections = JoinSet::new();
+    loop {
+        let (socket, peer) = listener.accept().await;
+        while connections.try_join_next().is_some() {}
+        connections.spawn(task::isolated(connection(BufReader::new(socket), peer.ip(), Arc::clone(state))));
+    }
+}
+
+/// The listener bounds the connection's time and bytes until it has the place of a transfer, with which it ends.
+async fn connection(mut socket: BufReader<Socket>, peer: IpAddr, state: Arc<State>) -> io::Result<()> {
+    loop {
+        let mut head = Vec::new();
+        while socket.read_until(b'\n', &mut head).await? > "\r\n".len() {}
+        let (method, path) = decode(&head).ok_or(ErrorKind::InvalidData)?;
+        let (mac, image) = match find(method, path, peer, &state) {
+            Ok(found) => found,
+            Err(status) => {
+                let refusal = format!("HTTP/1.1 {status}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
+                return socket.write_all(refusal.as_bytes()).await;
+            }
+        };
+        let size = image.size;
+        let found = format!("HTTP/1.1 200 OK\r\nContent-Type: application/efi\r\nContent-Length: {size}\r\n");
+        if method == "GET" {
+            socket.write_all(format!("{found}Connection: close\r\n\r\n").as_bytes()).await?;
+            socket.get_ref().pass().admit();
+            state.transfer(&mac, "HTTP", send(&image, &mut socket)).await;
+            // The client closes first, so that the place also counts for what the kernel has yet to send.
+            return within(STALL_TIME, socket.read_u8()).await.map(drop);
+        }
+        socket.write_all(format!("{found}\r\n").as_bytes()).await?;
+    }
+}
+
+/// Returns the method and the path.
+fn decode(head: &[u8]) -> Option<(&str, &str)> {
+    let mut headers = [httparse::EMPTY_HEADER; 32];
+    let mut request = httparse::Request::new(&mut headers);
+    let is_complete = request.parse(head).ok()?.is_complete();
+    request.method.zip(request.path).filter(|_| is_complete)
+}
+
+/// Returns the client's MAC and the image, or the status of the refusal.
+fn find(method: &str, path: &str, peer: IpAddr, state: &State) -> Result<(String, Image), &'static str> {
+    if !["GET", "HEAD"].contains(&method) {
+        return Err("501 Not Implemented");
+    }
+    let mac = state.update(|table| table.reader(path, peer)).ok_or("404 Not Found")?;
+    let image = state.image(&mac, peer).ok_or("503 Service Unavailable")?;
+    Ok((mac, image))
+}
+
+async fn send(image: &Image, socket: &mut BufReader<Socket>) -> io::Result<()> {
+    let mut chunk = vec![0; CHUNK];
+    for offset in (0..image.size).step_by(CHUNK) {
+        chunk.truncate((image.size - offset) as usize);
+        image.file.read_exact_at(&mut chunk, offset)?;
+        within(STALL_TIME, socket.write_all(&chunk)).await?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::table::tests::{MAC, table};
+
+    #[test]
+    fn fuzz_http_boot() {
+        let state = State::default();
+        state.update(|it| *it = table(false));
+        state.update(|it| it.ask(MAC, None, "amd64"));
+        fuzzing::check(5000, &["HEAD /02-00-00-00-00-0a/corten.efi HTTP/1.1\r\nHost: a\r\n\r\n"], |head| {
+            let found = decode(head).and_then(|(method, path)| find(method, path, [10, 0, 0, 7].into(), &state).ok());
+            found.inspect(|(mac, _)| assert_eq!(mac, MAC)).is_some()
+        });
+    }
+}

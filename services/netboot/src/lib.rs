@@ -1,0 +1,110 @@
+//! netboot: gives UEFI firmware the image that the cluster runs, beside the site's DHCP server.
+//!
+//! Owns ProxyDHCP, TFTP and HTTP on one link, and the record of who has asked. Must never hand out an address or a
+//! credential, call an API, or open a path that a client names. Start reading at [`table`].
+
+mod dhcp;
+mod http;
+mod link;
+mod state;
+mod table;
+#[cfg(test)]
+mod tests;
+mod tftp;
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::Parser;
+use daemon::{Outcome, Running, Shutdown};
+use netboot_api::{CLIENTS_FILE, DHCP_PORT, HTTP_PORT, PXE_PORT, STATUS_FILE, TFTP_PORT};
+use netlink::LinkMonitor;
+
+use crate::dhcp::Via;
+use crate::link::Link;
+use crate::state::State;
+
+/// No event tells that a port has become free.
+const RETRY: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Parser)]
+#[command(name = "netboot", about = "Serves network boot by ProxyDHCP, TFTP and HTTP")]
+struct Flags {
+    /// This machine's addresses in the cluster
+    #[arg(long)]
+    node_ip: Vec<IpAddr>,
+    /// The link to serve, by default that of the node IP
+    #[arg(long)]
+    link: Option<String>,
+    /// The source address of a DHCP relay whose requests are answered
+    #[arg(long)]
+    relay: Vec<Ipv4Addr>,
+    /// Names the image, and whom to answer
+    #[arg(long, default_value = CLIENTS_FILE)]
+    clients_file: PathBuf,
+    /// Records who has asked
+    #[arg(long, default_value = STATUS_FILE)]
+    status_file: PathBuf,
+}
+
+/// Runs until `shutdown`.
+///
+/// # Errors
+/// Invalid arguments, or the folder of one of its files is unusable.
+pub fn run(args: Vec<String>, shutdown: Shutdown) -> Running {
+    Box::pin(async move {
+        let flags = Flags::try_parse_from(args)?;
+        let state = Arc::new(State::restore(&flags.status_file));
+        tokio::select! {
+            // The first status must tell whether the ports are open.
+            biased;
+            () = shutdown.wait() => Ok(state.save(&flags.status_file)?),
+            outcome = state.follow(&flags.clients_file) => outcome,
+            outcome = follow_link(&flags, &state) => outcome,
+            outcome = state.publish(&flags.status_file) => outcome,
+        }
+    })
+}
+
+/// A missing link or a taken port is reported and not fatal: a failing service would end the trial of an upgrade.
+async fn follow_link(flags: &Flags, state: &Arc<State>) -> Outcome {
+    let mut monitor = LinkMonitor::new()?;
+    loop {
+        if let Err(error) = serve(flags, state, &mut monitor).await {
+            state.update(|table| table.link_error = Some(error.to_string()));
+            tokio::time::sleep(RETRY).await;
+            // Its unread messages would pile up.
+            monitor = LinkMonitor::new()?;
+        }
+    }
+}
+
+/// Serves until the link is replaced or its address changes.
+async fn serve(flags: &Flags, state: &Arc<State>, monitor: &mut LinkMonitor) -> io::Result<()> {
+    let find = || Link::find(flags.link.as_deref(), &flags.node_ip);
+    let link = find()?;
+    let own = link.address;
+    // Pods can reach the machine's address, but cannot broadcast on its link.
+    let broadcast = link.udp(Ipv4Addr::BROADCAST, DHCP_PORT)?;
+    let (relayed, pxe, tftp) = (link.udp(own, DHCP_PORT)?, link.udp(own, PXE_PORT)?, link.udp(own, TFTP_PORT)?);
+    let http = link.tcp(HTTP_PORT)?;
+    tracing::info!("serving on {} at {own}", link.name);
+    state.update(|table| table.link_error = None);
+    let changed = async {
+        while find()? == link {
+            monitor.changed().await;
+        }
+        Ok(())
+    };
+    tokio::select! {
+        result = changed => result,
+        result = dhcp::serve(broadcast, Via::Broadcast, own, state) => result,
+        result = dhcp::serve(relayed, Via::Relay(&flags.relay), own, state) => result,
+        result = dhcp::serve(pxe, Via::Pxe, own, state) => result,
+        result = tftp::serve(tftp, &link, state) => result,
+        () = http::serve(http, state) => Ok(()),
+    }
+}

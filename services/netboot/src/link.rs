@@ -1,0 +1,93 @@
+//! The link that is served, and sockets that hear only it.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use nix::ifaddrs::getifaddrs;
+use nix::net::if_::if_nametoindex;
+use nix::sys::socket::SockaddrStorage;
+use socket2::{Domain, Socket, Type};
+use tokio::net::{TcpListener, UdpSocket};
+
+#[derive(Debug, PartialEq)]
+pub struct Link {
+    pub name: String,
+    /// Sockets are bound to this, so they are deaf on a new link of the same name.
+    index: u32,
+    pub address: Ipv4Addr,
+}
+
+/// A link's name, one of its addresses, and the mask.
+type Assigned = (String, IpAddr, IpAddr);
+
+impl Link {
+    pub fn find(name: Option<&str>, node_ips: &[IpAddr]) -> io::Result<Link> {
+        let all = getifaddrs()?.filter_map(|it| Some((it.interface_name, ip(&it.address?)?, ip(&it.netmask?)?)));
+        let (name, address) = choose(&Vec::from_iter(all), name, node_ips).ok_or_else(|| {
+            let link = name.unwrap_or("the link of the node IP");
+            io::Error::other(format!("{link} is missing or has no IPv4 address: see cluster.machines.netboot.link"))
+        })?;
+        Ok(Link { index: if_nametoindex(name.as_str())?, name, address })
+    }
+
+    pub fn udp(&self, address: Ipv4Addr, port: u16) -> io::Result<UdpSocket> {
+        let socket = self.bind(Type::DGRAM, (address, port).into())?;
+        socket.set_broadcast(address.is_broadcast())?;
+        UdpSocket::from_std(socket.into())
+    }
+
+    pub fn tcp(&self, port: u16) -> io::Result<TcpListener> {
+        let socket = self.bind(Type::STREAM, (self.address, port).into())?;
+        socket.listen(128)?;
+        TcpListener::from_std(socket.into())
+    }
+
+    fn bind(&self, kind: Type, address: SocketAddr) -> io::Result<Socket> {
+        let socket = Socket::new(Domain::IPV4, kind.nonblocking(), None)?;
+        // For UDP it would share the port with another server, unnoticed.
+        socket.set_reuse_address(kind == Type::STREAM)?;
+        let bound = socket.bind_device(Some(self.name.as_bytes())).and_then(|()| socket.bind(&address.into()));
+        bound.map_err(|error| io::Error::other(format!("port {} on {}: {error}", address.port(), self.name)))?;
+        Ok(socket)
+    }
+}
+
+fn ip(address: &SockaddrStorage) -> Option<IpAddr> {
+    address.as_sockaddr_in().map(|v4| v4.ip().into()).or_else(|| Some(address.as_sockaddr_in6()?.ip().into()))
+}
+
+/// Prefers the node IP, and then an address with a subnet: one without, such as the virtual IP, may move away.
+fn choose(all: &[Assigned], name: Option<&str>, node_ips: &[IpAddr]) -> Option<(String, Ipv4Addr)> {
+    let of_node = all.iter().find(|(_, address, _)| node_ips.contains(address));
+    let name = name.or(of_node.map(|(link, ..)| link.as_str()))?;
+    let own = all.iter().filter(|(link, address, _)| link == name && address.is_ipv4());
+    match own.min_by_key(|(_, address, mask)| (!node_ips.contains(address), *mask == Ipv4Addr::BROADCAST))? {
+        (link, IpAddr::V4(address), _) => Some((link.clone(), *address)),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_address_is_one_that_stays() {
+        let all = [
+            ("a", "10.0.0.9", "255.255.255.255"),
+            ("a", "10.0.0.1", "255.0.0.0"),
+            ("a", "10.0.0.2", "255.0.0.0"),
+            ("a", "fd00::1", "ffff::"),
+            ("b", "fd01::1", "ffff::"),
+        ];
+        let all = all.map(|(link, address, mask)| (link.to_owned(), address.parse().unwrap(), mask.parse().unwrap()));
+        for (link, node_ip, expected) in [
+            (None, "10.0.0.2", Some(2)),
+            (None, "fd00::1", Some(1)),
+            (None, "fd01::1", None),
+            (Some("a"), "fd01::1", Some(1)),
+            (Some("c"), "10.0.0.1", None),
+        ] {
+            let found = super::choose(&all, link, &[node_ip.parse().unwrap()]);
+            assert_eq!(found.map(|(_, address)| address.octets()[3]), expected, "{link:?} {node_ip}");
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! What the protocols share: the table with its two files, and the places for transfers.
+
+use std::fs::{self, File};
+use std::io;
+use std::net::IpAddr;
+use std::path::Path;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, UNIX_EPOCH};
+
+use daemon::Outcome;
+use daemon::fs::{Events, Watcher, WriteOptions, with_path, write_atomic};
+use netboot_api::{Clients, Status};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use crate::table::Table;
+
+const STATUS_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_LINES_PER_INTERVAL: usize = 20;
+const MAX_TRANSFERS: usize = 256;
+/// More than one, because a repeated request leaves a transfer behind that nobody answers.
+const MAX_TRANSFERS_PER_ADDRESS: usize = 4;
+const TRANSFER_TIME: Duration = Duration::from_secs(30 * 60);
+
+#[derive(Default)]
+pub struct State {
+    table: Mutex<Table>,
+    changed: Notify,
+    saved: Mutex<Option<Status>>,
+    places: Mutex<Vec<Weak<IpAddr>>>,
+}
+
+/// The open image, which holds the place of a transfer.
+pub struct Image {
+    pub file: File,
+    pub size: u64,
+    _place: Arc<IpAddr>,
+}
+
+impl State {
+    /// A machine that waits in maintenance mode does not tell its address again.
+    pub fn restore(path: &Path) -> State {
+        let status: Status = serde_json::from_slice(&fs::read(path).unwrap_or_default()).unwrap_or_default();
+        State { table: Mutex::new(Table { clients: status.clients, ..Table::default() }), ..State::default() }
+    }
+
+    pub fn update<T>(&self, change: impl FnOnce(&mut Table) -> T) -> T {
+        let mut table = self.table.lock();
+        table.now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+        self.changed.notify_one();
+        change(&mut table)
+    }
+
+    pub async fn follow(&self, path: &Path) -> Outcome {
+        let watcher = Watcher::new(path.parent().unwrap_or(path), Events::Complete).map_err(with_path(path))?;
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        loop {
+            let read = fs::read(path).and_then(|json| Ok(serde_json::from_slice::<Clients>(&json)?));
+            let error = read.as_ref().err().filter(|error| error.kind() != io::ErrorKind::NotFound);
+            let error = error.map(|error| format!("{}: {error}", path.display()));
+            self.update(|table| (table.settings, table.settings_error) = (read.ok(), error));
+            watcher.entry_changed(&name).await?;
+        }
+    }
+
+    pub async fn publish(&self, path: &Path) -> Outcome {
+        loop {
+            self.changed.notified().await;
+            self.save(path)?;
+            tokio::time::sleep(STATUS_INTERVAL).await;
+        }
+    }
+
+    pub fn save(&self, path: &Path) -> io::Result<()> {
+        let (table, mut saved) = (self.table.lock(), self.saved.lock());
+        let unreadable = || open(&table.settings.as_ref()?.image).err().map(|error| error.to_string());
+        let error = table.link_error.as_ref().or(table.settings_error.as_ref()).cloned().or_else(unreadable);
+        let status = Status { clients: table.clients.clone(), error };
+        if saved.as_ref() != Some(&status) {
+            write_atomic(path, &serde_json::to_vec(&status)?, WriteOptions::PRIVATE).map_err(with_path(path))?;
+            log_changes(&saved.take().unwrap_or_default(), &status);
+            *saved = Some(status);
+        }
+        Ok(())
+    }
+
+    /// Opens the image for a client, or records why that fails.
+    pub fn image(&self, mac: &str, peer: IpAddr) -> Option<Image> {
+        self.update(|table| {
+            let settings = table.settings.as_ref()?;
+            let image = self.place(peer).and_then(|place| {
+                let file = open(settings.other_images.get(mac).unwrap_or(&settings.image))?;
+                Ok(Image { size: file.metadata()?.len(), file, _place: place })
+            });
+            image.inspect_err(|error| table.failed(mac, error.to_string())).ok()
+        })
+    }
+
+    fn place(&self, peer: IpAddr) -> io::Result<Arc<IpAddr>> {
+        let mut places = self.places.lock();
+        places.retain(|place| place.strong_count() > 0);
+        let own = places.iter().filter_map(Weak::upgrade).filter(|holder| **holder == peer).count();
+        if places.len() >= MAX_TRANSFERS || own >= MAX_TRANSFERS_PER_ADDRESS {
+            return Err(io::Error::other("too many transfers at once"));
+        }
+        let place = Arc::new(peer);
+        places.push(Arc::downgrade(&place));
+        Ok(place)
+    }
+
+    /// Gives a transfer its deadline, and records how it ends.
+    pub async fn transfer(&self, mac: &str, protocol: &str, work: impl Future<Output = io::Result<()>>) {
+        match within(TRANSFER_TIME, work).await {
+            Ok(()) => self.update(|table| table.loaded(mac)),
+            Err(error) => self.update(|table| table.failed(mac, format!("{protocol}: {error}"))),
+        }
+    }
+}
+
+/// The log is the only place where the owner sees a server that has no Machine.
+fn log_changes(old: &Status, new: &Status) {
+    if let Some(error) = new.error.as_ref().filter(|_| new.error != old.error) {
+        tracing::warn!("cannot serve: {error}");
+    }
+    let changed = new.clients.iter().filter(|(mac, client)| old.clients.get(*mac) != Some(*client));
+    for (mac, client) in changed.take(MAX_LINES_PER_INTERVAL) {
+        let address = client.address.map(tracing::field::display);
+        tracing::info!(address, error = client.error.as_deref(), "{mac}: {:?}", client.progress);
+    }
+}
+
+pub async fn within<T>(time: Duration, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    tokio::time::timeout(time, work).await?
+}
+
+fn open(image: &Path) -> io::Result<File> {
+    File::open(image).map_err(with_path(image))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_can_have_an_image_of_its_own() {
+        let other_images = [("a".to_owned(), "/dev/null".into())].into();
+        let state = State::default();
+        state.update(|table| table.settings = Some(Clients { other_images, ..Clients::default() }));
+        assert_eq!(["a", "b"].map(|mac| state.image(mac, [10, 0, 0, 7].into()).is_some()), [true, false]);
+    }
+
+    #[test]
+    fn transfers_are_bounded_for_each_address_and_in_all() {
+        let state = State::default();
+        let take = |host: u8| state.place([10, 0, 0, host].into()).ok();
+        let greedy: Vec<_> = (0..9).filter_map(|_| take(0)).collect();
+        let others: Vec<_> = (1..=255).filter_map(take).collect();
+        assert_eq!((greedy.len(), others.len()), (4, 252));
+        drop(greedy);
+        assert!(take(0).is_some());
+    }
+}

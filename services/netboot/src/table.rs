@@ -1,0 +1,157 @@
+//! Decides who is answered and who may load the image, and remembers the clients. Pure.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr};
+
+use netboot_api::{Client, Clients, Progress};
+
+const MAX_CLIENTS: usize = 2048;
+/// An offer holds for this long after the client was last heard, even if the lists change meanwhile: a discovered
+/// machine becomes a known one before it has loaded the image.
+const OFFER_SECONDS: u64 = 300;
+/// HTTP boot wants a name that ends in `.efi`.
+const SUFFIX: &str = "/corten.efi";
+
+#[derive(Default)]
+pub struct Table {
+    /// `None` while another machine provisions.
+    pub settings: Option<Clients>,
+    pub clients: BTreeMap<String, Client>,
+    pub link_error: Option<String>,
+    pub settings_error: Option<String>,
+    /// Seconds since 1970.
+    pub now: u64,
+}
+
+/// Each client has its own name for the image, since neither TFTP nor HTTP tells the MAC.
+pub fn file_name(mac: &str) -> String {
+    mac.replace(':', "-") + SUFFIX
+}
+
+impl Table {
+    /// Records that firmware looks for a boot server. Returns true if it gets an offer.
+    pub fn ask(&mut self, mac: &str, uuid: Option<String>, architecture: &str) -> bool {
+        let is_wanted = |it: &&Clients| it.boot.contains(mac) || (it.discovery && !it.known.contains(mac));
+        let ours = self.settings.as_ref().filter(is_wanted).map(|it| it.architecture.as_str());
+        let is_offered = ours == Some(architecture);
+        let error = ours.filter(|_| !is_offered).map(|ours| match architecture {
+            "bios" => "it boots as a legacy BIOS: switch its firmware to UEFI".to_owned(),
+            theirs => format!("the image is for {ours}, but its architecture is {theirs}"),
+        });
+        let progress = if is_offered { Progress::Offered } else { Progress::Asked };
+        let architecture = Some(architecture.to_owned());
+        *self.entry(mac) = Client { uuid, architecture, progress, time: self.now, error, address: None };
+        is_offered
+    }
+
+    /// Records the address that a client requests from the site's server. Printers and laptops are left out.
+    pub fn lease(&mut self, mac: &str, address: Ipv4Addr) {
+        if self.clients.contains_key(mac) || self.settings.as_ref().is_some_and(|it| it.boot.contains(mac)) {
+            self.entry(mac).address = Some(address);
+        }
+    }
+
+    /// Tells whether `peer` is the holder of an offer. Its address is unknown if we have missed its request.
+    pub fn has_offer(&self, mac: &str, peer: IpAddr) -> bool {
+        self.clients.get(mac).filter(|_| self.settings.is_some()).is_some_and(|client| {
+            client.progress >= Progress::Offered
+                && client.time.abs_diff(self.now) <= OFFER_SECONDS
+                && client.address.is_none_or(|address| address == peer)
+        })
+    }
+
+    /// Returns the MAC of the client, if `peer` may load this file.
+    pub fn reader(&self, file: &str, peer: IpAddr) -> Option<String> {
+        let mac = file.trim_start_matches('/').strip_suffix(SUFFIX)?.replace('-', ":");
+        self.has_offer(&mac, peer).then_some(mac)
+    }
+
+    pub fn loaded(&mut self, mac: &str) {
+        let client = self.entry(mac);
+        (client.progress, client.error) = (Progress::Loaded, None);
+    }
+
+    /// A transfer that was given up can fail after a later one has succeeded.
+    pub fn failed(&mut self, mac: &str, error: String) {
+        if let Some(client) = self.clients.get_mut(mac).filter(|client| client.progress == Progress::Offered) {
+            client.error = Some(error);
+        }
+    }
+
+    fn entry(&mut self, mac: &str) -> &mut Client {
+        if self.clients.len() >= MAX_CLIENTS && !self.clients.contains_key(mac) {
+            self.evict();
+        }
+        let client = self.clients.entry(mac.to_owned()).or_default();
+        client.time = self.now;
+        client
+    }
+
+    /// Frees many places at once, so that a flood does not cost a search for each packet.
+    fn evict(&mut self) {
+        let listed = |mac: &str| self.settings.as_ref().map(|it| (it.boot.contains(mac), it.known.contains(mac)));
+        let mut ranked: Vec<_> = self.clients.iter().map(|(mac, it)| (listed(mac), it.time, mac.clone())).collect();
+        ranked.sort_unstable();
+        for (.., mac) in &ranked[..MAX_CLIENTS / 8] {
+            self.clients.remove(mac);
+        }
+    }
+}
+
+#[cfg(test)]
+pub mod tests {
+    use super::*;
+
+    pub const MAC: &str = "02:00:00:00:00:0a";
+
+    pub fn table(discovery: bool) -> Table {
+        let (boot, known) = ([MAC.to_owned()].into(), [MAC.to_owned(), "known".to_owned()].into());
+        let (image, architecture) = ("/dev/null".into(), "amd64".to_owned());
+        let settings = Clients { image, architecture, discovery, boot, known, ..Clients::default() };
+        Table { settings: Some(settings), ..Table::default() }
+    }
+
+    #[test]
+    fn only_listed_machines_are_answered_unless_discovery_is_on() {
+        for (mut table, expected) in
+            [(Table::default(), [false; 3]), (table(false), [true, false, false]), (table(true), [true, false, true])]
+        {
+            let macs = [MAC, "known", "stranger"];
+            assert_eq!(macs.map(|mac| table.ask(mac, None, "amd64")), expected);
+            assert_eq!(macs.map(|mac| table.has_offer(mac, [10, 0, 0, 7].into())), expected);
+            assert_eq!(table.clients.len(), 3);
+        }
+    }
+
+    #[test]
+    fn an_offer_is_for_one_file_and_address_and_outlasts_the_lists_for_a_while() {
+        let (mut table, own) = (table(false), file_name(MAC));
+        table.ask(MAC, None, "amd64");
+        table.lease(MAC, [10, 0, 0, 7].into());
+        table.settings = Some(Clients::default());
+        for (file, host, now, expected) in [
+            (own.as_str(), 7, 300, true),
+            (&format!("/{own}"), 7, 0, true),
+            (&own, 8, 0, false),
+            (&own, 7, 301, false),
+            (&format!("../{own}"), 7, 0, false),
+            ("autoexec.ipxe", 7, 0, false),
+        ] {
+            table.now = now;
+            assert_eq!(table.reader(file, [10, 0, 0, host].into()).is_some(), expected, "{file} {host} {now}");
+        }
+    }
+
+    #[test]
+    fn a_flood_displaces_only_strangers() {
+        let mut table = table(true);
+        table.lease("printer", Ipv4Addr::LOCALHOST);
+        table.lease(MAC, Ipv4Addr::LOCALHOST);
+        assert_eq!(table.clients.len(), 1);
+        for number in 0..3 * MAX_CLIENTS {
+            table.now += 1;
+            table.ask(&number.to_string(), None, "amd64");
+            assert!(table.clients.len() <= MAX_CLIENTS && table.clients.contains_key(MAC));
+        }
+    }
+}

@@ -1,0 +1,183 @@
+//! The whole server in a network namespace. The test's thread is in another, with curl and the site's dnsmasq.
+
+use std::fs;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+use daemon::fs::{Events, Watcher, WriteOptions, write_atomic};
+use daemon::{Shutdown, ShutdownTrigger};
+use dhcproto::v4::MessageType;
+use dhcproto::v4::borrowed::Message;
+use netboot_api::{Clients, Progress, Status};
+use nix::sched::{CloneFlags, unshare};
+use tempfile::TempDir;
+use tokio::net::UdpSocket;
+use tokio::process::Command;
+use tokio::time::timeout;
+
+use crate::dhcp::tests::{AMD64, HTTP, PXE, packet};
+use crate::state::State;
+use crate::table::tests::{MAC, table};
+use crate::tftp::packet::tests::read;
+
+const DEADLINE: Duration = Duration::from_secs(120);
+
+struct Lab {
+    folder: TempDir,
+    /// The ID of the server's thread.
+    server: i32,
+    _running: ShutdownTrigger,
+}
+
+impl Lab {
+    /// The server starts without its link, its clients and its image, and must notice each.
+    async fn new() -> Lab {
+        let (folder, (trigger, shutdown)) = (TempDir::new().unwrap(), Shutdown::pair());
+        let path = |name: &str| folder.path().join(name);
+        let [clients, status] = ["clients", "status"].map(|it| format!("--{it}-file={}", path(it).display()));
+        let args = vec!["netboot".to_owned(), "--node-ip=10.9.0.1".to_owned(), clients, status];
+        let settings = Clients { image: path("image"), ..table(false).settings.unwrap() };
+        let (sender, thread) = std::sync::mpsc::channel();
+        unshare(CloneFlags::CLONE_NEWNET).unwrap();
+        std::thread::spawn(move || {
+            unshare(CloneFlags::CLONE_NEWNET).unwrap();
+            sender.send(nix::unistd::gettid().as_raw()).unwrap();
+            tokio::runtime::Runtime::new().unwrap().block_on(crate::run(args, shutdown))
+        });
+        let lab = Lab { folder, server: thread.recv().unwrap(), _running: trigger };
+        lab.until(|status| status.error.as_ref().is_some_and(|it| it.contains("netboot.link"))).await;
+        lab.plug().await;
+        let json = serde_json::to_vec(&settings).unwrap();
+        write_atomic(&lab.folder.path().join("clients"), &json, WriteOptions::PRIVATE).unwrap();
+        lab.until(|status| status.error.as_ref().is_some_and(|it| it.contains("image: No such file"))).await;
+        // More than 65,536 blocks of 8 bytes.
+        lab.sh("head -c 530000 /dev/urandom >image").await;
+        lab
+    }
+
+    async fn plug(&self) {
+        let (server, up) = (self.server, "ip link set lo up; ip link set eth0 up; ip address add dev eth0");
+        self.sh(&format!("ip link add eth0 type veth peer eth0 netns {server}; {up} 10.9.0.2/24")).await;
+        self.sh(&format!("nsenter -n -t {server} sh -ec '{up} 10.9.0.1/24'; ip route add default dev eth0")).await;
+    }
+
+    async fn sh(&self, line: &str) -> String {
+        let mut command = Command::new("sh");
+        command.args(["-ec", line]).current_dir(&self.folder).env("no_proxy", "*").kill_on_drop(true);
+        let output = timeout(DEADLINE, command.output()).await.expect(line).unwrap();
+        assert!(output.status.success(), "{line}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    async fn until(&self, holds: impl Fn(&Status) -> bool) {
+        let watcher = Watcher::new(self.folder.path(), Events::Complete).unwrap();
+        loop {
+            let json = fs::read_to_string(self.folder.path().join("status")).unwrap_or_default();
+            if serde_json::from_str(&json).is_ok_and(|status| holds(&status)) {
+                return;
+            }
+            timeout(DEADLINE, watcher.entry_changed("status")).await.expect(&json).unwrap();
+        }
+    }
+
+    async fn reaches(&self, progress: Progress) {
+        self.until(|all| all.clients.get(MAC).is_some_and(|it| it.progress == progress && it.error.is_none())).await;
+    }
+}
+
+async fn client(port: u16) -> UdpSocket {
+    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)).await.unwrap();
+    socket.set_broadcast(true).unwrap();
+    socket
+}
+
+async fn receive(socket: &UdpSocket, fits: impl Fn(&[u8]) -> bool) -> (Vec<u8>, SocketAddr) {
+    loop {
+        let mut bytes = Vec::with_capacity(1500);
+        let (_, peer) = timeout(DEADLINE, socket.recv_buf_from(&mut bytes)).await.unwrap().unwrap();
+        if fits(&bytes) {
+            return (bytes, peer);
+        }
+    }
+}
+
+/// Repeats a broadcast until a reply names this address, and returns its file.
+async fn ask(socket: &UdpSocket, request: &[u8], address: [u8; 4]) -> String {
+    for _ in 0..DEADLINE.as_secs() {
+        socket.send_to(request, "255.255.255.255:67").await.unwrap();
+        if let Ok((reply, _)) = timeout(Duration::from_secs(1), receive(socket, |it| it[16..20] == address)).await {
+            return String::from_utf8_lossy(Message::new(&reply).unwrap().fname()).into_owned();
+        }
+    }
+    panic!("no reply with {address:?}");
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn curl_loads_by_tftp_with_an_address_from_dnsmasq() {
+    let lab = Lab::new().await;
+    let flags = "-d -C /dev/null -p0 -K --no-ping --leasefile-ro --quiet-dhcp --dhcp-range=10.9.0.7,10.9.0.7";
+    let _site = Command::new("dnsmasq").args(flags.split(' ')).kill_on_drop(true).spawn().unwrap();
+    let (socket, discover) = (client(68).await, packet(MessageType::Discover, &[PXE, AMD64]));
+    let file = ask(&socket, &discover, [0; 4]).await;
+    ask(&socket, &discover, [10, 9, 0, 7]).await;
+    let request = packet(MessageType::Request, &[PXE, AMD64, (50, &[10, 9, 0, 7])]);
+    socket.send_to(&request, "255.255.255.255:67").await.unwrap();
+    lab.until(|status| status.clients.get(MAC).is_some_and(|it| it.address == Some([10, 9, 0, 7].into()))).await;
+    let curl = format!("curl -sS tftp://10.9.0.1/{file}");
+    assert_eq!(lab.sh(&format!("{curl} || echo $?")).await, "68\n", "another address must find no file");
+
+    lab.sh("ip address flush dev eth0; ip address add 10.9.0.7/24 dev eth0").await;
+    let pxe = client(4011).await;
+    pxe.send_to(&request, "10.9.0.1:4011").await.unwrap();
+    assert_eq!(Message::new(&receive(&pxe, |_| true).await.0).unwrap().fname(), file.as_bytes());
+    for options in ["--tftp-no-options", "--tftp-blksize 9000", "--tftp-blksize 8"] {
+        lab.sh(&format!("{curl} {options} | cmp - image")).await;
+    }
+    lab.reaches(Progress::Loaded).await;
+    let restarted = State::restore(&lab.folder.path().join("status"));
+    assert!(restarted.update(|table| table.clients[MAC].address.is_some()));
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn curl_loads_by_http_after_the_link_is_replaced() {
+    let lab = Lab::new().await;
+    lab.sh("ip link delete eth0").await;
+    lab.plug().await;
+    let url = ask(&client(68).await, &packet(MessageType::Discover, &[HTTP, (93, &[0, 16])]), [0; 4]).await;
+    let head = lab.sh(&format!("curl -sSI {url}")).await;
+    assert!(head.contains("200 OK\r\nContent-Type: application/efi\r\nContent-Length: 530000\r\n"), "{head}");
+    lab.reaches(Progress::Offered).await;
+    let both = format!("curl -sSI -o head {url} --next -sS -o got -w '%{{num_connects}}' {url}; cmp got image");
+    assert_eq!(lab.sh(&both).await, "0", "GET must use the connection of HEAD");
+    lab.reaches(Progress::Loaded).await;
+    for (rest, status) in [(".sig", "404"), (" -X PUT", "501")] {
+        assert_eq!(lab.sh(&format!("curl -s -w '%{{http_code}}' {url}{rest}")).await, status);
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn a_window_resumes_after_a_loss_and_only_a_real_failure_is_reported() {
+    let lab = Lab::new().await;
+    let file = ask(&client(68).await, &packet(MessageType::Discover, &[PXE, AMD64]), [0; 4]).await;
+    let socket = client(0).await;
+    let open = async |options: &str| {
+        socket.send_to(&read(&format!("{file} octet {options}")), "10.9.0.1:69").await.unwrap();
+        receive(&socket, |it| it[1] == 6).await.1
+    };
+    socket.send_to(&[0, 5, 0, 8, 0], open("tsize 0").await).await.unwrap();
+    let server = open("blksize 1468 windowsize 4").await;
+    // Block 3 is lost, and then a whole window.
+    for (ack, blocks) in [(0, vec![1, 4]), (2, vec![3, 6]), (6, vec![7, 10, 7, 10])] {
+        socket.send_to(&[0, 4, 0, ack], server).await.unwrap();
+        for block in blocks {
+            assert_eq!(receive(&socket, |it| it[3] == block).await.0.len(), 1472);
+        }
+    }
+    lab.reaches(Progress::Offered).await;
+    socket.send_to(&[0, 5, 0, 3, 0], server).await.unwrap();
+    let expected = Some("TFTP: after block 6: the client sent error 3");
+    lab.until(|status| status.clients[MAC].error.as_deref() == expected).await;
+}

@@ -1,0 +1,115 @@
+//! The TFTP server. Each transfer has a port of its own, and holds one block in memory.
+
+pub mod packet;
+
+use std::io::{self, ErrorKind};
+use std::ops::RangeInclusive;
+use std::os::unix::fs::FileExt as _;
+use std::sync::Arc;
+use std::time::Duration;
+
+use daemon::task;
+use tokio::net::UdpSocket;
+use tokio::task::JoinSet;
+
+use self::packet::{DATA, NOT_FOUND, Reply, Request, on_wire};
+use crate::link::Link;
+use crate::state::{Image, State, within};
+
+/// Longer than firmware waits before it repeats its first ACK.
+const FIRST_ACK_TIME: Duration = Duration::from_secs(10);
+const RESEND_AFTER: Duration = Duration::from_millis(500);
+const REST_OF_WINDOW_TIME: Duration = Duration::from_millis(20);
+const TRIES: usize = 60;
+
+pub async fn serve(listener: UdpSocket, link: &Link, state: &Arc<State>) -> io::Result<()> {
+    let mut transfers = JoinSet::new();
+    let mut buffer = [0; 512];
+    loop {
+        let (length, peer) = listener.recv_from(&mut buffer).await?;
+        while transfers.try_join_next().is_some() {}
+        let Some(request) = Request::decode(&buffer[..length]) else { continue };
+        let Some(mac) = state.update(|table| table.reader(&request.file, peer.ip())) else {
+            let _ = listener.send_to(NOT_FOUND, peer).await;
+            continue;
+        };
+        // After an error the client would give up. Without an answer it asks again.
+        let Some(image) = state.image(&mac, peer.ip()) else { continue };
+        let socket = link.udp(link.address, 0)?;
+        if socket.connect(peer).await.is_ok() {
+            transfers.spawn(task::isolated(Transfer { socket, request, image }.run(mac, Arc::clone(state))));
+        }
+    }
+}
+
+struct Transfer {
+    socket: UdpSocket,
+    request: Request,
+    image: Image,
+}
+
+impl Transfer {
+    async fn run(self, mac: String, state: Arc<State>) {
+        // An end at this point is normal: firmware first asks only for the size, and then sends error 8.
+        if let Ok(acknowledged) = within(FIRST_ACK_TIME, self.begin()).await {
+            state.transfer(&mac, "TFTP", self.finish(acknowledged)).await;
+        }
+    }
+
+    /// Sends the first packet only once, since the source of a request can be forged.
+    async fn begin(&self) -> io::Result<u64> {
+        let Some(options) = self.request.option_ack(self.image.size) else { return self.exchange(1..=1).await };
+        self.socket.send(&options).await?;
+        self.ack(0..=0).await
+    }
+
+    async fn finish(&self, mut acknowledged: u64) -> io::Result<()> {
+        let after = |number| self.request.window_after(number, self.image.size);
+        let mut tries = 1;
+        while !after(acknowledged).is_empty() {
+            let window = after(acknowledged);
+            let is_last = after(*window.end()).is_empty();
+            match within(RESEND_AFTER, self.exchange(window)).await {
+                Ok(number) => (acknowledged, tries) = (number, 1),
+                Err(error) if error.kind() == ErrorKind::TimedOut && tries < TRIES => tries += 1,
+                // Nobody repeats the last ACK: the firmware has started the image.
+                Err(error) if is_last && matches!(error.kind(), ErrorKind::TimedOut | ErrorKind::ConnectionRefused) => {
+                    break;
+                }
+                Err(error) => return Err(io::Error::other(format!("after block {acknowledged}: {error}"))),
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends blocks, and returns the one up to which they have arrived.
+    async fn exchange(&self, window: RangeInclusive<u64>) -> io::Result<u64> {
+        for number in window.clone() {
+            let (offset, length) = self.request.extent(number, self.image.size);
+            let mut packet = vec![0; 4 + length];
+            packet[..4].copy_from_slice([DATA, on_wire(number)].as_flattened());
+            self.image.file.read_exact_at(&mut packet[4..], offset)?;
+            self.socket.send(&packet).await?;
+        }
+        let (last, mut number) = (*window.end(), self.ack(window).await?);
+        // An ACK within the window may be the echo of a duplicate. To resend at once would make the next duplicates.
+        while number < last
+            && let Ok(later) = tokio::time::timeout(REST_OF_WINDOW_TIME, self.ack(number + 1..=last)).await
+        {
+            number = later?;
+        }
+        Ok(number)
+    }
+
+    async fn ack(&self, in_flight: RangeInclusive<u64>) -> io::Result<u64> {
+        let mut header = [0; 4];
+        loop {
+            let length = self.socket.recv(&mut header).await?;
+            match Reply::decode(&header[..length], in_flight.clone()) {
+                Some(Reply::Ack(number)) => return Ok(number),
+                Some(Reply::Error(code)) => return Err(io::Error::other(format!("the client sent error {code}"))),
+                None => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! The packets of TFTP (RFC 1350) with its options (RFC 2347 to 2349, and 7440), and the count of blocks. Pure.
+
+use std::ops::RangeInclusive;
+
+const READ: [u8; 2] = [0, 1];
+pub const DATA: [u8; 2] = [0, 3];
+const OPTION_ACK: [u8; 2] = [0, 6];
+/// Without a text, so that it is shorter than any request.
+pub const NOT_FOUND: &[u8] = &[0, 5, 0, 1, 0];
+
+/// Fills an Ethernet frame.
+const MAX_BLOCK: u64 = 1468;
+const MAX_WINDOW: u64 = 16;
+
+pub struct Request {
+    pub file: String,
+    block: Option<u64>,
+    window: Option<u64>,
+    wants_size: bool,
+}
+
+impl Request {
+    /// Takes only requests to read octets. Options that are unknown or invalid count as missing.
+    pub fn decode(packet: &[u8]) -> Option<Request> {
+        let text = String::from_utf8_lossy(packet.strip_prefix(&READ)?).to_ascii_lowercase();
+        let words: Vec<&str> = text.split('\0').collect();
+        let [file, "octet", options @ ..] = &words[..] else { return None };
+        let (options, _) = options.as_chunks::<2>();
+        let option = |name: &str| options.iter().find(|pair| pair[0] == name)?[1].parse::<u64>().ok();
+        Some(Request {
+            file: (*file).to_owned(),
+            block: option("blksize").filter(|bytes| *bytes >= 8).map(|bytes| bytes.min(MAX_BLOCK)),
+            window: option("windowsize").filter(|blocks| *blocks > 0).map(|blocks| blocks.min(MAX_WINDOW)),
+            wants_size: option("tsize").is_some(),
+        })
+    }
+
+    /// `None` if the transfer begins with its first block.
+    pub fn option_ack(&self, size: u64) -> Option<Vec<u8>> {
+        let all = [("tsize", self.wants_size.then_some(size)), ("blksize", self.block), ("windowsize", self.window)];
+        let text: String = all.iter().filter_map(|(name, value)| Some(format!("{name}\0{}\0", (*value)?))).collect();
+        (!text.is_empty()).then(|| [&OPTION_ACK, text.as_bytes()].concat())
+    }
+
+    /// Returns the offset and the length of a block. They count from 1, and the last is short, if need be empty.
+    pub fn extent(&self, number: u64, size: u64) -> (u64, usize) {
+        let offset = (number - 1) * self.block_bytes();
+        (offset, self.block_bytes().min(size - offset) as usize)
+    }
+
+    /// Returns the blocks to send after this one is acknowledged; none at the end.
+    pub fn window_after(&self, acknowledged: u64, size: u64) -> RangeInclusive<u64> {
+        acknowledged + 1..=(acknowledged + self.window.unwrap_or(1)).min(size / self.block_bytes() + 1)
+    }
+
+    fn block_bytes(&self) -> u64 {
+        self.block.unwrap_or(512)
+    }
+}
+
+#[derive(Debug, PartialEq)]
+pub enum Reply {
+    Ack(u64),
+    Error(u16),
+}
+
+impl Reply {
+    /// Ignores the ACK of a block that is not in flight. Firmware repeats its ACK after a loss, and to send a window
+    /// for each would multiply the traffic.
+    pub fn decode(packet: &[u8], mut in_flight: RangeInclusive<u64>) -> Option<Reply> {
+        match *packet {
+            [0, 4, high, low, ..] => in_flight.find(|number| on_wire(*number) == [high, low]).map(Reply::Ack),
+            [0, 5, high, low, ..] => Some(Reply::Error(u16::from_be_bytes([high, low]))),
+            _ => None,
+        }
+    }
+}
+
+/// Block 65,535 is followed by block 0.
+pub fn on_wire(number: u64) -> [u8; 2] {
+    (number as u16).to_be_bytes()
+}
+
+#[cfg(test)]
+pub mod tests {
+    use super::*;
+
+    pub fn read(words: &str) -> Vec<u8> {
+        format!("\0\x01{words} ").replace(' ', "\0").into_bytes()
+    }
+
+    #[test]
+    fn options_are_bounded_and_only_those_asked_for_are_acknowledged() {
+        for (asked, expected) in [
+            ("octet", None),
+            ("octet tsize 0 blksize 1468 windowsize 4", Some("tsize 99 blksize 1468 windowsize 4")),
+            ("OCTET BlkSize 65464 windowsize 65535 timeout 5", Some("blksize 1468 windowsize 16")),
+            ("octet blksize 0 windowsize 0 tsize", None),
+        ] {
+            let ack = Request::decode(&read(&format!("f {asked}"))).unwrap().option_ack(99);
+            assert_eq!(ack.map(|it| it[2..].to_vec()), expected.map(|it| read(it)[2..].to_vec()), "{asked}");
+        }
+        assert!(Request::decode(&read("f netascii")).is_none() && Request::decode(b"\0\x02f\0octet\0").is_none());
+    }
+
+    #[test]
+    fn the_last_block_is_short() {
+        let request = Request::decode(&read("f octet blksize 10 windowsize 4")).unwrap();
+        for (size, after, lengths) in [(99, 0, vec![10; 4]), (25, 1, vec![10, 5]), (20, 2, vec![0]), (20, 3, vec![])] {
+            let window = request.window_after(after, size);
+            assert_eq!(Vec::from_iter(window.map(|number| request.extent(number, size).1)), lengths);
+        }
+    }
+
+    #[test]
+    fn numbers_wrap_to_zero_and_repeated_acks_are_ignored() {
+        for (number, expected) in [(65_534, None), (65_535, Some(65_535)), (0, Some(65_536)), (3, None)] {
+            let ack = [[0, 4], u16::to_be_bytes(number)].concat();
+            assert_eq!(Reply::decode(&ack, 65_535..=65_538), expected.map(Reply::Ack));
+        }
+    }
+
+    #[test]
+    fn fuzz_tftp() {
+        fuzzing::check(5000, &[read("f octet tsize 0 blksize 1468 windowsize 4"), vec![0, 4, 0, 1]], |packet| {
+            let Some(request) = Request::decode(packet) else { return Reply::decode(packet, 1..=4).is_some() };
+            assert!(request.option_ack(5000).unwrap_or_default().len().max(NOT_FOUND.len()) <= packet.len());
+            assert!(request.window_after(0, 5000).all(|number| request.extent(number, 5000).1 <= 1468));
+            true
+        });
+    }
+}
