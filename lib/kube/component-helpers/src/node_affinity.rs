@@ -6,6 +6,9 @@ use apimachinery::selector::{LabelSelector, Operator, Requirement};
 use apimachinery::{Map, tree};
 use serde_json::Value;
 
+/// The only key of `matchFields`.
+pub const NAME_FIELD: &str = "metadata.name";
+
 /// A NodeSelectorTerm, whose requirements must all be met. An empty or invalid term matches no node.
 #[derive(Clone, Debug, Default)]
 pub struct NodeSelectorTerm {
@@ -63,7 +66,7 @@ struct NameRequirement {
 impl NameRequirement {
     fn read(field: &Value) -> Option<Self> {
         match (tree::str_at(field, &["key"]), tree::str_at(field, &["operator"]), tree::items(field, &["values"])) {
-            ("metadata.name", operator @ ("In" | "NotIn"), [Value::String(name)]) => {
+            (NAME_FIELD, operator @ ("In" | "NotIn"), [Value::String(name)]) => {
                 Some(Self { name: name.clone(), is_in: operator == "In" })
             }
             _ => None,
@@ -107,6 +110,13 @@ impl RequiredNodeAffinity {
     /// Returns a text that is equal for equal requirements and empty for none. The scheduler asks in every cycle.
     pub fn id(&self) -> &str {
         if self.is_empty() { "" } else { self.id.get_or_init(|| format!("({}){:?}", self.labels, self.selector)) }
+    }
+
+    /// Lists the keys of the labels and fields on which a match depends.
+    pub fn keys(&self) -> impl Iterator<Item = &str> {
+        let terms = || self.selector.iter().flat_map(|selector| &selector.terms);
+        let labels = self.labels.requirements().into_iter().flatten().chain(terms().flat_map(|term| &term.labels));
+        labels.map(Requirement::key).chain(terms().flat_map(|term| &term.fields).map(|_| NAME_FIELD))
     }
 
     /// Returns true if there are no requirements, so that every node matches.

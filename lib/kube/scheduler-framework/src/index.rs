@@ -128,13 +128,18 @@ pub struct ExistingTerm {
     pods: usize,
 }
 
-/// The affinity terms of all assigned pods; equal ones are merged.
+/// The affinity terms of all assigned pods, by the only namespace that they select, or else under the empty name.
 #[derive(Debug, Default)]
-pub struct ExistingTerms(HashMap<(TermKind, Arc<str>), ExistingTerm>);
+pub struct ExistingTerms(HashMap<Box<str>, Terms>);
+
+/// Equal ones are merged.
+type Terms = HashMap<(TermKind, Arc<str>), ExistingTerm>;
 
 impl ExistingTerms {
-    pub fn of_kind(&self, kind: TermKind) -> impl Iterator<Item = &ExistingTerm> {
-        self.0.iter().filter(move |((k, _), _)| *k == kind).map(|(_, existing)| existing)
+    /// Returns those that may select pods of this namespace.
+    pub fn of_kind(&self, kind: TermKind, namespace: &str) -> impl Iterator<Item = &ExistingTerm> {
+        let terms = [self.0.get(namespace), self.0.get("")].into_iter().flatten().flatten();
+        terms.filter(move |((k, _), _)| *k == kind).map(|(_, existing)| existing)
     }
 
     fn update_pod(&mut self, pod: &Pod, node: &Node, sign: i64) {
@@ -146,7 +151,9 @@ impl ExistingTerms {
         for (kind, weight, term) in repelling.chain(attracting).chain(near).chain(away) {
             let id = (kind, Arc::clone(&term.id));
             let new = || ExistingTerm { term: Arc::clone(term), domains: HashMap::new(), pods: 0 };
-            let existing = self.0.entry(id.clone()).or_insert_with(new);
+            let namespace = term.only_namespace().unwrap_or_default();
+            let terms = self.0.entry(namespace.into()).or_default();
+            let existing = terms.entry(id.clone()).or_insert_with(new);
             existing.pods = existing.pods.saturating_add_signed(if sign > 0 { 1 } else { -1 });
             if let Some(domain) = label(&node.labels, &term.topology_key) {
                 let sum = existing.domains.entry(domain.into()).or_default();
@@ -156,7 +163,10 @@ impl ExistingTerms {
                 }
             }
             if existing.pods == 0 {
-                self.0.remove(&id);
+                terms.remove(&id);
+            }
+            if terms.is_empty() {
+                self.0.remove(namespace);
             }
         }
     }
@@ -197,9 +207,9 @@ impl Placements {
 
     /// Returns the nodes that may have matching pods.
     fn slots(&self, pods: &PodMatcher, namespace_labels: NamespaceLabels<'_>) -> BTreeSet<usize> {
-        let namespaces: Vec<_> = match pods {
-            PodMatcher::Selectors { namespace, .. } => self.0.get(namespace.as_str()).into_iter().collect(),
-            PodMatcher::AffinityTerms(_) => self.0.values().collect(),
+        let namespaces: Vec<_> = match pods.only_namespace() {
+            Some(namespace) => self.0.get(namespace).into_iter().collect(),
+            None => self.0.values().collect(),
         };
         let all = namespaces.into_iter().flat_map(HashMap::values);
         let matching = all.filter(|it| pods.matches(&it.spec.namespace, &it.spec.labels, false, namespace_labels));

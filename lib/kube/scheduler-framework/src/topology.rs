@@ -47,6 +47,14 @@ impl PodMatcher {
         }
     }
 
+    /// Returns the namespace of all matching pods, if it is sure to be a single one.
+    pub fn only_namespace(&self) -> Option<&str> {
+        match self {
+            PodMatcher::AffinityTerms(terms) => terms.iter().find_map(PodAffinityTerm::only_namespace),
+            PodMatcher::Selectors { namespace, .. } => Some(namespace),
+        }
+    }
+
     fn id(&self) -> String {
         match self {
             PodMatcher::AffinityTerms(terms) => terms.iter().map(|term| format!("{}&", term.id)).collect(),
@@ -220,6 +228,14 @@ impl PodAffinityTerm {
         let mut term = PodAffinityTerm { topology_key, selector, namespaces, namespace_selector, id, count: None };
         term.count = Some(Arc::new(CountQuery::for_terms(Arc::new([term.clone()]), &term.topology_key)));
         term
+    }
+
+    /// Returns the term's namespace, unless it has several or selects them by labels.
+    pub fn only_namespace(&self) -> Option<&str> {
+        match (&self.namespaces[..], &self.namespace_selector) {
+            ([namespace], None) => Some(namespace),
+            _ => None,
+        }
     }
 
     /// Tells whether the result of [`PodAffinityTerm::matches`] depends on labels of namespaces.

@@ -76,7 +76,7 @@ impl Plugin for InterPodAffinity {
         let cycle = *cycle;
         let affinity = &cycle.pod.spec.pod_affinity;
         let anti_affinity = &cycle.pod.spec.pod_anti_affinity;
-        let existing = cycle.cache.index().terms.of_kind(TermKind::RequiredAntiAffinity);
+        let existing = cycle.cache.index().terms.of_kind(TermKind::RequiredAntiAffinity, &cycle.pod.spec.namespace);
         let existing: Vec<_> = existing.filter(|existing| cycle.is_matched_by(&existing.term)).collect();
         if existing.is_empty() && affinity.required.is_empty() && anti_affinity.required.is_empty() {
             return None;
@@ -123,7 +123,7 @@ impl Plugin for InterPodAffinity {
             if weight == 0 || ignore_existing {
                 continue;
             }
-            let matching = terms.of_kind(kind).filter(|existing| cycle.is_matched_by(&existing.term));
+            let matching = terms.of_kind(kind, &spec.namespace).filter(|existing| cycle.is_matched_by(&existing.term));
             scores.extend(matching.map(|existing| TermScore {
                 topology_key: &existing.term.topology_key,
                 weight,

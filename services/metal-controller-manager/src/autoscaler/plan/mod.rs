@@ -6,6 +6,7 @@
 mod blockers;
 mod case;
 mod down;
+mod node_groups;
 mod search;
 mod spares;
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Finds the first node that the scheduler's filters accept, within a namespace's share of processor time.
 
 use std::borrow::Cow;
+use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
@@ -9,6 +10,9 @@ use scheduler_framework::framework::Cycle;
 use scheduler_framework::node::NodeInfo;
 use scheduler_framework::pod::Pod;
 use scheduler_framework::profile::Profile;
+use scheduler_framework::status::Status;
+
+use super::node_groups::{GROUP_FILTERS, NodeGroups};
 
 /// Counting pods would not do: one with many terms or with selectors of devices costs as much as thousands.
 const SHARE: Duration = Duration::from_millis(300);
@@ -56,11 +60,13 @@ pub struct Search<'a> {
     spent: HashMap<String, Duration>,
     /// The reading at which the current namespace has had its share.
     limit: Duration,
+    /// Those of the cache, and of the spares.
+    groups: [RefCell<NodeGroups>; 2],
 }
 
 impl<'a> Search<'a> {
     pub fn new(profile: &'a Profile, meter: &'a dyn Fn() -> Duration) -> Self {
-        Self { profile, meter, spent: HashMap::new(), limit: Duration::ZERO }
+        Self { profile, meter, spent: HashMap::new(), limit: Duration::ZERO, groups: Default::default() }
     }
 
     /// Does work at the cost of a pod's namespace, unless that has had its share.
@@ -93,11 +99,20 @@ impl<'a> Search<'a> {
         for plugin in self.profile.filter_plugins() {
             plugin.pre_filter(&cycle).map_err(|status| Miss::Hopeless(status.reasons.join(", ")))?;
         }
-        let filters: Vec<_> = self.profile.filter_plugins().filter_map(|plugin| plugin.filter(&cycle)).collect();
+        let plugins = self.profile.filter_plugins();
+        let filters = Vec::from_iter(plugins.filter_map(|plugin| Some((plugin.name(), plugin.filter(&cycle)?))));
+        let mut groups = self.groups[usize::from(spares.is_some())].borrow_mut();
+        let grouping = groups.for_pod(pod);
+        // By group, with the number of its hosts.
+        let mut refusals: Vec<Option<(Status, usize)>> = Vec::new();
         let requests = &pod.spec.requests;
         let extended = requests.scalar_resources.iter().find(|(name, _)| cache.devices.class_of(name).is_none());
         let (extended, amount) = extended.map_or(("", 0), |(name, amount)| (&**name, *amount));
         let (mut tally, mut short, mut runs) = (Tally::new(), [0; 4], 0);
+        let mut count = |status: Status, hosts: usize| {
+            let reasons = status.reasons.into_iter().filter(|_| spares.is_some());
+            reasons.for_each(|reason| *tally.entry(reason).or_default() += hosts);
+        };
         for (position, host) in hosts.iter().enumerate() {
             match host.free {
                 [0, ..] => short[0] += 1,
@@ -106,18 +121,28 @@ impl<'a> Search<'a> {
                 [.., others] if others < amount => short[3] += 1,
                 _ => {
                     let info = spares.map_or_else(|| cache.node_info(host.index), |spares| &spares[host.index]);
-                    let Some(status) = filters.iter().find_map(|filter| filter(info)) else { return Ok(position) };
+                    let group = grouping.of(host.index, &info.node);
+                    if let Some(Some((_, hosts))) = refusals.get_mut(group) {
+                        *hosts += 1;
+                        continue;
+                    }
+                    let refusal = filters.iter().find_map(|(plugin, filter)| Some((plugin, filter(info)?)));
+                    let Some((plugin, status)) = refusal else { return Ok(position) };
                     // A search for devices can be long, so the meter is read after each.
                     runs = if pod.spec.num_resource_claims > 0 { 1 } else { runs + 1 };
                     if self.is_exhausted(runs) {
                         return Err(Miss::TooCostly);
                     }
-                    if spares.is_some() {
-                        status.reasons.into_iter().for_each(|reason| *tally.entry(reason).or_default() += 1);
+                    if GROUP_FILTERS.contains(plugin) {
+                        refusals.resize(refusals.len().max(group + 1), None);
+                        refusals[group] = Some((status, 1));
+                    } else {
+                        count(status, 1);
                     }
                 }
             }
         }
+        refusals.into_iter().flatten().for_each(|(status, hosts)| count(status, hosts));
         for (name, count) in ["pods", "cpu", "memory", extended].into_iter().zip(short) {
             if count > 0 && spares.is_some() {
                 *tally.entry(format!("Insufficient {name}").into()).or_default() += count;

@@ -111,5 +111,5 @@ fn soak_a_decision_for_a_thousand_machines() {
         println!("{name}: {cost:.2?}, {woken} woken, {waiting} pods wait, {skipped} of them not judged");
         outcomes.push(cost < Duration::from_secs(1) && skipped == 0);
     }
-    assert!(cfg!(debug_assertions) || outcomes[1]);
+    assert!(cfg!(debug_assertions) || !outcomes.contains(&false));
 }

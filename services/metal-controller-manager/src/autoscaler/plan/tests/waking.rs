@@ -30,6 +30,32 @@ fn pods_wake_the_smallest_machines_that_fit_and_no_more() {
 }
 
 #[test]
+fn a_refusal_stands_only_for_machines_that_are_alike() {
+    let requiring = |field: &str, key: &str, operator: &str, value: &str| {
+        let terms = json!({"nodeSelectorTerms": [{field: [{"key": key, "operator": operator, "values": [value]}]}]});
+        json!({"affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": terms}}})
+    };
+    let nowhere = "3 node(s) didn't match Pod's node affinity/selector, 1 node(s) had untolerated taint(s)";
+    for (spec, expected) in [
+        (json!({}), "b"),
+        (json!({"nodeSelector": {"rack": "1"}}), "b"),
+        (json!({"nodeSelector": {"rack": "2"}}), "d"),
+        (json!({"nodeSelector": {"rack": "3"}}), nowhere),
+        (requiring("matchExpressions", "rack", "NotIn", "1"), "d"),
+        (requiring("matchFields", "metadata.name", "In", "c"), "c"),
+    ] {
+        let mut cluster = Cluster::new(&["a", "b", "c", "d"]);
+        for (name, rack) in [("a", "1"), ("b", "1"), ("c", "1"), ("d", "2")] {
+            cluster.node(name, json!({"metadata": {"labels": {"rack": rack}}}));
+        }
+        cluster.node("a", json!({"spec": {"taints": [{"key": "gpu", "effect": "NoSchedule"}]}}));
+        let mut cluster = cluster.night();
+        cluster.pod("p", "", "1", &json!({"spec": spec}));
+        assert_eq!(outlooks(&cluster.after(0)), expected, "{spec}");
+    }
+}
+
+#[test]
 fn daemon_sets_take_their_room_once() {
     let mut cluster = Cluster::new(&["a", "b"]).night();
     let spec = json!({"nodeSelector": {HOST: "a"}, "containers": [{"resources": {"limits": {"cpu": "2"}}}]});
