@@ -16,7 +16,6 @@ use daemon::backoff::{Backoff, rest_after};
 use daemon::fs::{Events, Watcher, WriteOptions};
 use netboot_api::{Clients, STATUS_FILE, Status};
 use serde_json::Value;
-use tokio::sync::OnceCell;
 use tokio::time::{sleep, timeout};
 
 use super::fleet::{Fleet, MAX_WAITING};
@@ -49,17 +48,14 @@ pub(super) async fn run(
     // Strangers have their own places, so that a flood of them delays no Machine.
     let (mut visits, mut probes) = (Schedule::new(32), Schedule::new(8));
     let (mut written, mut swept, mut retry) = (None, None, SOON);
-    let for_erasing = OnceCell::new();
+    let without_disks = super::image::without_disks(&site.image).await?;
     loop {
         let began = Instant::now();
         while machines.try_recv().is_ok() || pools.try_recv().is_ok() || nodes.try_recv().is_ok() {}
         let fleet = caches.read(site);
         let architecture = arch::NATIVE.oci.to_owned();
-        let mut clients = Clients { image: site.image.clone(), architecture, ..fleet.clients(discovery) };
-        for mac in Vec::from_iter(fleet.to_erase().cloned()) {
-            let image = for_erasing.get_or_try_init(|| super::image::for_erasing(&site.image)).await?;
-            clients.other_images.insert(mac, image.clone());
-        }
+        let other_images = fleet.with_disks().map(|mac| (mac.clone(), site.image.clone())).collect();
+        let clients = Clients { image: without_disks.clone(), other_images, architecture, ..fleet.clients(discovery) };
         let full = format!("discovery rests while {MAX_WAITING} Machines wait: accept or delete some");
         problems.send_replace(Some(Vec::from_iter((discovery && !clients.discovery).then_some(full))));
         start_visits(site, &fleet, &mut visits);

@@ -60,13 +60,10 @@ impl Fleet {
         self.cases.iter().filter(|case| case.machine.needs_token()).map(|case| case.machine.name.clone()).collect()
     }
 
-    /// Lists the MAC addresses that must boot without their disks. It ends with the first write, so that a server that
-    /// prefers the network gets an image that can be configured afterwards.
-    pub(super) fn to_erase(&self) -> impl Iterator<Item = &String> {
-        let machines = self.cases.iter().filter(|case| case.may_boot()).map(|case| &case.machine);
-        // A Machine that was deleted and made again has lost its spent orders, so its server keeps its system.
-        let machines = machines.filter(|it| it.had_node || it.record.had_node || it.record.awaits_node);
-        machines.filter(|it| it.spec.accepted && it.new_order().is_some()).flat_map(|it| &it.spec.macs)
+    /// Lists the MAC addresses that get the ordinary image. All others get the one that mounts no disk.
+    pub(super) fn with_disks(&self) -> impl Iterator<Item = &String> {
+        let cases = self.cases.iter().filter(|case| case.may_boot() && case.machine.boots_with_disks());
+        cases.flat_map(|case| &case.machine.spec.macs)
     }
 
     /// Returns the clients file without the image.

@@ -30,14 +30,14 @@ pub(super) async fn provide(machine: &Arc<Machine>) -> Result<PathBuf, Failure> 
     if image.exists() { Ok(image) } else { Err(NO_IMAGE.into()) }
 }
 
-/// Returns the image for servers that are to be erased. With the ordinary one, they would start with their old data.
-/// It has to do all the same if it is signed, and does for all disks but Corten's.
-pub(super) async fn for_erasing(image: &Path) -> Result<PathBuf, Failure> {
+/// Returns the image for servers that are not accepted, or are to be erased. With the ordinary one, they would start
+/// with their old data. That has to do all the same if it is signed, and does for all disks but Corten's.
+pub(super) async fn without_disks(image: &Path) -> Result<PathBuf, Failure> {
     let (image, copy) = (image.to_owned(), image.with_file_name("maintenance.efi"));
     let write = move || match in_maintenance(fs::read(&image).map_err(with_path(&image))?) {
         Ok(file) => fs::write(&copy, file).map_err(with_path(&copy)).map(|()| copy.clone()),
         Err(error) => {
-            tracing::warn!("provisioning: spec.erase cannot free a configured disk, because the image {error}");
+            tracing::warn!("provisioning: a server with Corten's data will start with it, because the image {error}");
             Ok(image.clone())
         }
     };

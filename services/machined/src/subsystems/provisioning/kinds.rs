@@ -97,6 +97,14 @@ impl Machine {
     pub(super) fn needs_token(&self) -> bool {
         self.spec.accepted && self.record.awaits_node
     }
+
+    /// Tells whether its server may start with Corten's data, if a disk has any. An order counts only until the first
+    /// write, so that a server that prefers the network then gets an image that can be configured.
+    pub(super) fn boots_with_disks(&self) -> bool {
+        let was_configured = self.had_node || self.record.had_node || self.record.awaits_node;
+        // A Machine that was deleted and made again has lost its spent orders, so its server keeps its system.
+        if was_configured { !self.spec.accepted || self.new_order().is_none() } else { self.spec.accepted }
+    }
 }
 
 #[derive(Debug)]

@@ -55,8 +55,8 @@ impl Case {
 
     /// A server still answers for a moment after an installation that ends with a reboot.
     pub(super) fn awaits_reboot_of(&self, server: &Server) -> bool {
-        let Record { step, erasing_on, .. } = &self.machine.record;
-        server.only_installs && *step == Step::Installing && erasing_on.as_ref() == Some(&server.fingerprint)
+        let Record { step, fingerprint, .. } = &self.machine.record;
+        server.only_installs && *step == Step::Installing && fingerprint.as_ref() == Some(&server.fingerprint)
     }
 
     pub(super) fn needs_visit(&self, now: Timestamp) -> bool {

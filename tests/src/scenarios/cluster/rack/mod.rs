@@ -28,6 +28,7 @@ const STEPS: &[(&str, Step)] = &[
     ("it is idle, and sleeps", power::idleness),
     ("load wakes it", power::load),
     ("it is erased and installed again", provisioning::erasure),
+    ("it is forgotten, and comes back as a stranger with data", provisioning::rediscovery),
 ];
 
 pub fn run(context: &Context) -> Result<()> {

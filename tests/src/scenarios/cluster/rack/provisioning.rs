@@ -70,6 +70,22 @@ pub fn erasure(rack: &Rack<'_>) -> Result<()> {
     rack.expect_orders(earlier, &["network", "on"])
 }
 
+/// With the ordinary image, it would start with its data, as would a server of another cluster.
+pub fn rediscovery(rack: &Rack<'_>) -> Result<()> {
+    let (context @ Context { cluster, artifacts }, machine) = (rack.context, rack.machine());
+    rack.bmc.ignore_orders(true);
+    context.driver().power_off(cluster, rack.worker)?;
+    context.kubectl(&format!("delete node/{} {machine}", rack.worker.name))?;
+    File::open(cluster.disk_image(rack.worker, 0))?.set_modified(SystemTime::UNIX_EPOCH)?;
+    Qemu::power_on_from_network(cluster, rack.worker, artifacts)?;
+    rack.wait_for(&machine, STEP, "Discovered")?;
+    rack.set(&machine, json!({"accepted": true}))?;
+    rack.wait_for(&machine, ".status.provisioning.reason", "DiskHasData")?;
+    expect_untouched(rack, 0)?;
+    rack.set(&machine, json!({"erase": serial(0)}))?;
+    joins(rack)
+}
+
 fn joins(rack: &Rack<'_>) -> Result<()> {
     let machine = rack.machine();
     ["Installing", "Provisioned"].iter().try_for_each(|step| rack.wait_for(&machine, STEP, step))?;

@@ -110,11 +110,22 @@ fn only_unfinished_machines_are_answered() {
 }
 
 #[test]
-fn an_order_does_not_lie_in_wait() {
-    let spec = "macs: [a], accepted: true, erase: a";
-    for (status, expected) in [("", 0), ("lastNode: {}", 1), ("provisioning: {step: Failed, awaitsNode: true}", 1)] {
-        assert_eq!(fleet(vec![machine("m", spec, status)]).to_erase().count(), expected, "{status}");
+fn disks_stay_unmounted_before_acceptance_and_before_erasure() {
+    for (spec, status, expected) in [
+        ("accepted: false", "", 0),
+        ("accepted: true", "", 1),
+        ("accepted: true, erase: a", "", 1),
+        ("accepted: false, erase: a", "lastNode: {}", 1),
+        ("accepted: true, erase: a", "lastNode: {}", 0),
+        ("accepted: true, erase: a", "provisioning: {step: Failed, awaitsNode: true}", 0),
+    ] {
+        let fleet = fleet(vec![machine("m", &format!("macs: [a], {spec}"), status)]);
+        assert_eq!(fleet.with_disks().count(), expected, "{spec} | {status}");
     }
+}
+
+#[test]
+fn an_order_does_not_lie_in_wait() {
     let paused = machine("m", "paused: true, erase: a", "");
     let case = Case { machine: paused, node: Some(Arc::default()), ..Case::default() };
     assert!(case.needs_visit(Timestamp::UNIX_EPOCH));

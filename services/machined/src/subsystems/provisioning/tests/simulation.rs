@@ -127,8 +127,7 @@ fn live(host: &mut Host, mac: &str, clients: &Clients, tick: i64) {
     let is_answered = clients.boot.contains(mac) || (clients.discovery && !clients.known.contains(mac));
     let is_installed = ![DATA, BLANK].contains(&host.contents);
     if !host.is_in_maintenance && !host.is_configured && (is_answered || is_installed) {
-        host.only_installs =
-            host.machine.as_ref().is_some_and(|it| it.had_node && it.spec.accepted && it.new_order().is_some());
+        host.only_installs = host.machine.as_ref().is_none_or(|it| !it.boots_with_disks());
         (host.is_in_maintenance, host.boots) = (true, host.boots + 1);
     }
     let Some(machine) = &mut host.machine else { return };
