@@ -76,11 +76,10 @@ fn memory(router: &Router<'_>, [first, worker]: [&Node; 2]) -> Result<()> {
         ensure!(count == ADDRESSES + 3, "the router has {count}");
         Ok(())
     })?;
-    // The target of a fifth is missed, and docs/bgp.md has the profile; this bound only keeps what was reached. The
-    // allocator takes a few seconds to return what was freed.
-    let verdict = context.within(Duration::from_secs(15), "two fifths of bgpd's memory", || {
+    // The allocator takes a few seconds to return what was freed.
+    let verdict = context.within(Duration::from_secs(15), "a fifth of bgpd's memory", || {
         let (ours, theirs) = measure()?;
-        ensure!(ours * 5 <= theirs * 2, "{ours} of {theirs} KiB");
+        ensure!(ours * 5 <= theirs, "{ours} of {theirs} KiB");
         Ok(())
     });
     println!("  with {ADDRESSES} more: {:?}", measure()?);
