@@ -50,7 +50,8 @@ pub(super) fn choose(machine: &Machine, selector: &DiskSelector, server: &Server
         format!("install.disk ({})", if conditions.is_empty() { "any" } else { &conditions })
     };
     let list = Vec::from_iter(found.iter().map(|it| format!("{} ({})", name(it), it.contents))).join(", ");
-    let is_written = record.awaits_node && machine.new_order().is_none();
+    // A boot that takes no configuration is ended only by another installation.
+    let is_written = record.awaits_node && machine.new_order().is_none() && !server.only_installs;
     match found[..] {
         [] => Err(reason("NoDisk", format!("{field} matches no disk that is large enough"))),
         [disk] if is_prepared(disk) && (disk.is_system_disk() || is_written) => {
