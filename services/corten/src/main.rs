@@ -30,6 +30,10 @@ fn main() -> ExitCode {
         args.remove(0);
     }
     let name = file_name(args.first());
+    if name == "store" {
+        // Those of RocksDB; see `constructors.ld`.
+        linux::constructors::run_deferred();
+    }
     match SERVICES.iter().find(|(spec, _)| spec.name == name) {
         Some((spec, run)) => run_service(spec, *run, args).unwrap_or_else(|error| {
             eprintln!("{name}: {error}");
