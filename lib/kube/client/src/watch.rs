@@ -17,7 +17,7 @@ use crate::params::{WatchEvent, WatchKind};
 pub const LINE_LIMIT_BYTES: usize = 16 << 20;
 
 /// Turns the JSON of one object into what its reader keeps.
-pub(crate) type Decode<T> = Arc<dyn Fn(&[u8]) -> serde_json::Result<T> + Send + Sync>;
+pub type Decode<T> = Arc<dyn Fn(&[u8]) -> serde_json::Result<T> + Send + Sync>;
 
 #[derive(Deserialize)]
 struct Line<'a> {
@@ -69,6 +69,10 @@ impl<T> State<T> {
             scanned = self.buffer.len();
             if scanned > LINE_LIMIT_BYTES {
                 return Some(Err(self.error("an event is larger than 16 MiB")));
+            }
+            if scanned == 0 {
+                // Or a quiet watch would keep the room for its largest event.
+                self.buffer = BytesMut::new();
             }
             match self.response.frame().await {
                 None if self.buffer.is_empty() => return None,
