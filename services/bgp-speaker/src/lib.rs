@@ -6,6 +6,7 @@
 //! The sessions are spawned tasks. All whose cost a tenant decides stays in the main future, which has a thread of its
 //! own, so that it cannot delay keepalives.
 
+mod addresses;
 mod objects;
 mod routes;
 mod settings;
@@ -24,7 +25,7 @@ use client::Client;
 use daemon::fs::wait_until_exists;
 use daemon::{Outcome, Running, Shutdown, task};
 use ipnet::IpNet;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 
 use crate::routes::{Event, Table};
 
@@ -65,18 +66,11 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     let speaker = Arc::new(Speaker::default());
     let table = watch::Sender::new(Table::new(flags.node_name, flags.cluster_cidr));
     tokio::spawn(task::lasting("status", status::serve(Arc::clone(&speaker), table.subscribe())?));
-    let (sender, mut events) = mpsc::channel(8);
-    let recording = async {
-        while let Some(event) = events.recv().await {
-            table.send_if_modified(|table| table.apply(event));
-        }
-    };
     let outcome = tokio::select! {
         () = shutdown.wait() => Ok(()),
-        () = recording => Ok(()),
-        () = objects::follow_all(&client, &sender, table.subscribe()) => Ok(()),
-        outcome = settings::follow(flags.router_id, &speaker, &sender) => outcome,
-        outcome = follow_machine(flags.wait_for_proxy, &sender) => outcome,
+        () = objects::follow_all(&client, &table) => Ok(()),
+        outcome = settings::follow(flags.router_id, &speaker, &table) => outcome,
+        outcome = follow_machine(flags.wait_for_proxy, &table) => outcome,
         outcome = announce(&speaker, table.subscribe()) => outcome,
     };
     let is_final = Path::new(init_api::ENDING).exists() || !Path::new(bgp_api::SETTINGS_FILE).exists();
@@ -84,14 +78,18 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     outcome
 }
 
+fn apply(table: &watch::Sender<Table>, event: Event) {
+    table.send_if_modified(|table| table.apply(event));
+}
+
 /// Tells from when and until when this machine can serve load balancer addresses.
-async fn follow_machine(waits_for_proxy: bool, events: &mpsc::Sender<Event>) -> Outcome {
+async fn follow_machine(waits_for_proxy: bool, table: &watch::Sender<Table>) -> Outcome {
     if waits_for_proxy {
         wait_until_exists(Path::new(node_services::PROXY_SYNCED)).await?;
     }
-    events.send(Event::ProxySynced).await?;
+    apply(table, Event::ProxySynced);
     wait_until_exists(Path::new(init_api::ENDING)).await?;
-    events.send(Event::ShuttingDown).await?;
+    apply(table, Event::ShuttingDown);
     std::future::pending().await
 }
 
@@ -102,7 +100,7 @@ async fn announce(speaker: &Speaker, mut table: watch::Receiver<Table>) -> Outco
             let table = table.borrow_and_update();
             let announced = table.routes().filter(|entry| entry.withheld.is_none());
             // A router drops the previous process's routes once it hears that ours are complete.
-            speaker.announce(announced.map(|entry| entry.route.clone()).collect(), table.waiting_for().is_none());
+            speaker.announce(announced.map(|entry| entry.route).collect(), table.waiting_for().is_none());
         }
         tokio::time::sleep(MIN_INTERVAL).await;
     }

@@ -8,12 +8,13 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use apimachinery::tree;
-use bgp::{Community, Route};
+use bgp::Route;
 use bgp_api::{Remote, Settings};
-use client::follow::Identity;
 use ipnet::IpNet;
-use load_balancer_class::{Announcement, announcements, is_excluded, is_local, node_addresses, served_on};
+use load_balancer_class::{is_excluded, is_local, node_addresses, served_on};
 use serde_json::Value;
+
+use crate::addresses::Addresses;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
@@ -24,21 +25,18 @@ pub enum Kind {
 
 pub enum Event {
     /// The object is null if it was deleted.
-    Object(Kind, Identity, Value),
+    Object(Kind, Key, Value),
+    /// A list begins. What it has not named by [`Event::Synced`] was deleted.
+    Listing(Kind),
     Synced(Kind),
     Settings(Settings),
     ProxySynced,
     ShuttingDown,
 }
 
-/// Objects by `NAMESPACE/NAME`.
-type Objects<T> = BTreeMap<Box<str>, T>;
-
-#[derive(PartialEq)]
-struct Service {
-    is_local: bool,
-    routes: Box<[Route]>,
-}
+/// A namespace and a name.
+pub type Key = (Box<str>, Box<str>);
+type Objects<T> = BTreeMap<Key, T>;
 
 struct OwnNode {
     is_excluded: bool,
@@ -53,12 +51,11 @@ pub struct Table {
     settings: Option<Settings>,
     node: Option<OwnNode>,
     node_addresses: Objects<Vec<IpAddr>>,
-    /// Those with addresses of BGP pools.
-    services: Objects<Service>,
-    /// Those with a ready endpoint on this node, each with the key of its Service and true for IPv4.
+    addresses: Addresses,
+    /// Those with a ready endpoint on this node, each with the name of its Service and true for IPv4.
     slices: Objects<(String, bool)>,
-    /// The communities of the pools, which their routes share.
-    communities: BTreeMap<String, Arc<[Community]>>,
+    /// The objects that were known when the present list began, and have not appeared in it yet.
+    unlisted: BTreeMap<Kind, BTreeSet<Key>>,
     synced: BTreeSet<Kind>,
     /// True from the first Service with externalTrafficPolicy Local on.
     pub needs_slices: bool,
@@ -67,8 +64,9 @@ pub struct Table {
 }
 
 pub struct Entry<'a> {
-    pub route: &'a Route,
-    pub source: &'a str,
+    pub route: Route,
+    /// The namespace and the name, unless the route is to pods.
+    pub service: Option<[&'a str; 2]>,
     pub withheld: Option<&'static str>,
 }
 
@@ -80,8 +78,17 @@ impl Table {
     /// Returns false if the event changes nothing.
     pub fn apply(&mut self, event: Event) -> bool {
         match event {
-            Event::Object(kind, identity, object) => return self.record(kind, &identity, &object),
-            Event::Synced(kind) => return self.synced.insert(kind),
+            Event::Object(kind, key, object) => return self.record(kind, &key, &object),
+            Event::Listing(kind) => {
+                self.unlisted.insert(kind, self.keys(kind));
+                return false;
+            }
+            Event::Synced(kind) => {
+                for key in self.unlisted.remove(&kind).unwrap_or_default() {
+                    self.record(kind, &key, &Value::Null);
+                }
+                self.synced.insert(kind);
+            }
             Event::Settings(settings) => self.settings = Some(settings),
             Event::ProxySynced => self.is_proxy_synced = true,
             Event::ShuttingDown => self.is_shutting_down = true,
@@ -89,36 +96,40 @@ impl Table {
         true
     }
 
-    fn record(&mut self, kind: Kind, identity: &Identity, object: &Value) -> bool {
-        let key_of = |name: &str| format!("{}/{name}", identity.namespace);
-        let key = key_of(&identity.name);
+    fn keys(&self, kind: Kind) -> BTreeSet<Key> {
         match kind {
             Kind::Service => {
-                let routes: Box<[Route]> = announcements(object).filter_map(|(ip, how)| self.route(ip, how)).collect();
-                let service = (!routes.is_empty()).then(|| Service { is_local: is_local(object), routes });
-                self.needs_slices |= service.as_ref().is_some_and(|service| service.is_local);
-                set(&mut self.services, &key, service)
+                self.addresses.iter().map(|(namespace, one)| (namespace.into(), one.service.clone())).collect()
+            }
+            Kind::Slice => self.slices.keys().cloned().collect(),
+            Kind::Node => self.node_addresses.keys().cloned().collect(),
+        }
+    }
+
+    fn record(&mut self, kind: Kind, key: &Key, object: &Value) -> bool {
+        if let Some(unlisted) = self.unlisted.get_mut(&kind) {
+            unlisted.remove(key);
+        }
+        let (namespace, name) = key;
+        match kind {
+            Kind::Service => {
+                let is_changed = self.addresses.set(namespace, name, object);
+                self.needs_slices |= is_changed && is_local(object);
+                is_changed
             }
             Kind::Slice => {
-                let served = served_on(object, &self.node_name).map(|(service, is_ipv4)| (key_of(service), is_ipv4));
-                set(&mut self.slices, &key, served)
+                let served = served_on(object, &self.node_name).map(|(service, is_ipv4)| (service.to_owned(), is_ipv4));
+                set(&mut self.slices, key, served)
             }
             Kind::Node => {
-                let is_own = *identity.name == *self.node_name;
+                let is_own = **name == *self.node_name;
                 if is_own {
                     self.node = object.is_object().then(|| own_node(object));
                 }
                 let addresses = object.is_object().then(|| node_addresses(object).collect());
-                set(&mut self.node_addresses, &key, addresses) || is_own
+                set(&mut self.node_addresses, key, addresses) || is_own
             }
         }
-    }
-
-    fn route(&mut self, ip: IpAddr, announcement: Announcement<'_>) -> Option<Route> {
-        let Announcement::Bgp(text) = announcement else { return None };
-        let parse = || text.split(' ').filter_map(community).collect();
-        let communities = Arc::clone(self.communities.entry(text.to_owned()).or_insert_with(parse));
-        Some(Route { prefix: ip.into(), communities })
     }
 
     /// Names what may still add to the routes of a process that has just started.
@@ -135,7 +146,8 @@ impl Table {
         let node = self.node.as_ref().filter(|_| self.settings.as_ref().is_some_and(|settings| settings.pod_ranges));
         let pods = node.into_iter().flat_map(|node| &node.pod_ranges).map(|route| {
             let is_foreign = !self.pod_subnets.iter().any(|subnet| subnet.contains(&route.prefix));
-            Entry { route, source: "pods", withheld: is_foreign.then_some("outside cluster.network.podSubnets") }
+            let withheld = is_foreign.then_some("outside cluster.network.podSubnets");
+            Entry { route: route.clone(), service: None, withheld }
         });
         let all = first([
             (self.is_shutting_down, "the machine is shutting down"),
@@ -145,24 +157,21 @@ impl Table {
             (self.node.as_ref().is_some_and(|node| node.is_excluded), "the Node is excluded from load balancers"),
         ]);
         let some = self.withheld_addresses();
-        pods.chain(self.balanced().map(move |(source, _, route)| Entry {
-            route,
-            source,
-            withheld: all.or_else(|| some.get(&route.prefix.addr()).copied()),
+        pods.chain(self.addresses.iter().map(move |(namespace, address)| Entry {
+            route: self.addresses.route(address),
+            service: Some([namespace, &address.service]),
+            withheld: all.or_else(|| some.get(&address.ip).copied()),
         }))
-    }
-
-    fn balanced(&self) -> impl Iterator<Item = (&str, &Service, &Route)> {
-        self.services.iter().flat_map(|(key, service)| service.routes.iter().map(move |route| (&**key, service, route)))
     }
 
     /// Goes by address, since one that is shared must be served for each of its Services.
     fn withheld_addresses(&self) -> BTreeMap<IpAddr, &'static str> {
-        let served: BTreeSet<(&str, bool)> = self.slices.values().map(|(key, v4)| (key.as_str(), *v4)).collect();
+        let served: BTreeSet<(&str, &str, bool)> =
+            self.slices.iter().map(|((namespace, _), (service, v4))| (&**namespace, &**service, *v4)).collect();
         let mut withheld = BTreeMap::new();
-        for (key, service, route) in self.balanced() {
-            if service.is_local && !served.contains(&(key, route.prefix.addr().is_ipv4())) {
-                withheld.insert(route.prefix.addr(), "no ready endpoint on this node");
+        for (namespace, address) in self.addresses.iter() {
+            if address.is_local && !served.contains(&(namespace, &address.service, address.ip.is_ipv4())) {
+                withheld.insert(address.ip, "no ready endpoint on this node");
             }
         }
         // A route to one of these would divert all its traffic.
@@ -187,18 +196,10 @@ fn first<const N: usize>(reasons: [(bool, &'static str); N]) -> Option<&'static 
 }
 
 /// Returns true if that is a change.
-fn set<T: PartialEq>(objects: &mut Objects<T>, key: &str, new: Option<T>) -> bool {
+fn set<T: PartialEq>(objects: &mut Objects<T>, key: &Key, new: Option<T>) -> bool {
     let old = match new {
-        Some(new) => objects.insert(key.into(), new),
+        Some(new) => objects.insert(key.clone(), new),
         None => objects.remove(key),
     };
     old.as_ref() != objects.get(key)
-}
-
-fn community(text: &str) -> Option<Community> {
-    match bgp_api::community(text)?[..] {
-        [asn, value] => Some(Community::Standard(asn.try_into().ok()?, value.try_into().ok()?)),
-        [asn, function, parameter] => Some(Community::Large(asn, function, parameter)),
-        _ => None,
-    }
 }

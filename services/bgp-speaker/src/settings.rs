@@ -8,16 +8,17 @@ use bgp::{Bfd, Config, Peer, Remote, Speaker};
 use bgp_api::{SETTINGS_FILE, Settings};
 use daemon::Outcome;
 use daemon::fs::{Events, Watcher, with_path};
-use tokio::sync::mpsc;
+use tokio::sync::watch;
 
-use crate::routes::Event;
+use crate::apply;
+use crate::routes::{Event, Table};
 
 /// Routers keep the routes this long for a speaker that has ended. A machine that dies meanwhile is not noticed sooner.
 const RESTART_TIME: Duration = Duration::from_secs(30);
 /// The slowest of the usual settings that notices a failure within a second.
 const BFD: Bfd = Bfd { interval: Duration::from_millis(300), multiplier: 3 };
 
-pub async fn follow(router_id: Ipv4Addr, speaker: &Speaker, events: &mpsc::Sender<Event>) -> Outcome {
+pub async fn follow(router_id: Ipv4Addr, speaker: &Speaker, table: &watch::Sender<Table>) -> Outcome {
     let (folder, name) = SETTINGS_FILE.rsplit_once('/').unwrap_or_default();
     let watcher = Watcher::new(Path::new(folder), Events::Complete)?;
     loop {
@@ -27,7 +28,7 @@ pub async fn follow(router_id: Ipv4Addr, speaker: &Speaker, events: &mpsc::Sende
             json => {
                 let settings: Settings = serde_json::from_slice(&json.map_err(with_path(Path::new(SETTINGS_FILE)))?)?;
                 let config = Config { asn: settings.asn, router_id, peers: settings.peers.iter().map(peer).collect() };
-                events.send(Event::Settings(settings)).await?;
+                apply(table, Event::Settings(settings));
                 speaker.configure(&config).await;
             }
         }

@@ -59,7 +59,7 @@ pub fn route(entry: Entry<'_>) -> Route {
     };
     Route {
         prefix: entry.route.prefix.to_string(),
-        source: entry.source.to_owned(),
+        source: entry.service.map_or_else(|| "pods".to_owned(), |service| service.join("/")),
         communities: entry.route.communities.iter().map(text).collect(),
         withheld: entry.withheld.map(str::to_owned),
     }

@@ -1,5 +1,4 @@
 use bgp_api::{Peer, Remote, Settings};
-use client::follow::Identity;
 use load_balancer_class::{ASSIGNED_CONDITION, BGP_CONDITION, EXCLUDED, SERVICE_LABEL};
 use serde_json::{Value, json};
 
@@ -9,7 +8,7 @@ const IP: &str = "192.0.2.1";
 
 fn object(kind: Kind, key: &str, fields: Value) -> Event {
     let (namespace, name) = key.split_once('/').unwrap_or(("", key));
-    Event::Object(kind, Identity { namespace: namespace.into(), name: name.into(), ..Identity::default() }, fields)
+    Event::Object(kind, (namespace.into(), name.into()), fields)
 }
 
 fn service(key: &str, policy: &str, ip: &str, message: &str) -> Event {
@@ -89,6 +88,42 @@ fn routes_follow_the_cluster() {
     for (row, (events, expected)) in cases.into_iter().enumerate() {
         assert_eq!(routes(&table(start().into_iter().chain(events))), expected, "row {row}");
     }
+}
+
+#[test]
+fn a_complete_list_deletes_what_it_lacks() {
+    use Event::{Listing, Synced};
+    use Kind::{Node, Service, Slice};
+    let web = || service("n/web", "Local", IP, IP);
+    let here = || slice("n/1", "IPv4", "own", true);
+    let cases = [
+        (vec![Listing(Service), Listing(Node), Listing(Slice)], "192.0.2.1/32"),
+        (vec![Listing(Service), web(), Synced(Service)], "192.0.2.1/32"),
+        (vec![Listing(Service), Listing(Slice), here(), Synced(Slice)], "192.0.2.1/32"),
+        (vec![Listing(Service), Synced(Service)], ""),
+        (vec![Listing(Service), web(), Listing(Service), Synced(Service)], ""),
+        (vec![Listing(Slice), Synced(Slice)], "no ready endpoint on this node"),
+        (vec![Listing(Node), Synced(Node)], "the machine has no Node"),
+    ];
+    for (row, (events, expected)) in cases.into_iter().enumerate() {
+        assert_eq!(routes(&table(start().into_iter().chain([web(), here()]).chain(events))), expected, "row {row}");
+    }
+}
+
+#[test]
+fn a_change_leaves_the_addresses_of_other_services() {
+    let at = |key, ip: &str, community| service(key, "Cluster", ip, &format!("{ip} with the communities {community}"));
+    let table = table([
+        at("n/web2", "192.0.2.2", "1:2"),
+        at("n/we", "192.0.2.3", "1:3"),
+        at("m/web", "192.0.2.4", "1:2"),
+        object(Kind::Service, "n/web", Value::Null),
+        at("n/we", "192.0.2.5", "1:5"),
+    ]);
+    let routes = table.routes().map(crate::status::route);
+    let lines: Vec<_> =
+        routes.map(|route| [route.source, route.prefix, route.communities.concat()].join(" ")).collect();
+    assert_eq!(lines, ["m/web 192.0.2.4/32 1:2", "n/we 192.0.2.5/32 1:5", "n/web2 192.0.2.2/32 1:2"]);
 }
 
 #[test]

@@ -18,7 +18,7 @@ mod informer;
 mod kubeconfig;
 mod labels;
 pub mod leader;
-mod list_watch;
+pub mod list_watch;
 pub mod metrics;
 mod nulls;
 mod params;

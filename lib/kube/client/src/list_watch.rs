@@ -23,7 +23,7 @@ use crate::error::Error;
 use crate::params::{ListParams, WatchEvent, WatchKind, WatchParams};
 use crate::requests::Client;
 use crate::resource::Resource;
-use crate::watch::Decode;
+pub use crate::watch::Decode;
 
 const PAGE_SIZE: u32 = 500;
 /// Jitter factor, as in client-go's reflector. All nodes watch the same resources and must not retry in step.
@@ -46,8 +46,9 @@ trait Events<T>: Stream<Item = Result<WatchEvent<T>, Error>> + Send + Unpin {}
 
 impl<T, S: Stream<Item = Result<WatchEvent<T>, Error>> + Send + Unpin> Events<T> for S {}
 
+/// The objects to list and watch; by default all.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Selection {
+pub struct Selection {
     /// `None` selects all namespaces.
     pub namespace: Option<String>,
     /// Label selector in query syntax.
@@ -67,7 +68,9 @@ impl Selection {
 }
 
 /// The consumer of list pages and watch events.
-pub(crate) trait Sink: Send {
+///
+/// [`crate::Informer`] and [`crate::follow`] are easier to use, but keep something of every object.
+pub trait Sink: Send {
     /// The type into which objects are deserialized.
     type Object: Send;
     fn decoder(&self) -> Decode<Self::Object>;
@@ -88,7 +91,7 @@ pub(crate) trait Sink: Send {
 }
 
 /// Lists and watches until the sink is closed.
-pub(crate) async fn run<S: Sink>(client: &Client, resource: Resource<'_>, selection: &Selection, sink: &mut S) {
+pub async fn run<S: Sink>(client: &Client, resource: Resource<'_>, selection: &Selection, sink: &mut S) {
     let mut retry = RETRY;
     let mut absent = ABSENT_RETRY;
     while !sink.is_closed() {

@@ -125,9 +125,9 @@ impl Task {
 
     async fn drive(&mut self, connection: &mut Connection) -> Result<Infallible, Error> {
         let Connection { stream, local, session, discovery } = connection;
-        let (mut links, netlink) = (LinkMonitor::new()?, Handle::new()?);
+        let mut links = LinkMonitor::new()?;
         let scope = if let SocketAddr::V6(local) = local { local.scope_id() } else { 0 };
-        session.set_other_address(other_address(local.ip(), scope, &netlink.address_entries().await?));
+        session.set_other_address(other_address(local.ip(), scope, &Handle::new()?.address_entries().await?));
         session.set_table(self.table.borrow_and_update().clone());
         let mut bfd_failure = pin!(or_never(self.bfd.as_mut().map(Monitor::next_failure)));
         let mut advertising = pin!(or_never(discovery.as_ref().map(Discovery::keep_advertising)));
@@ -148,7 +148,7 @@ impl Task {
                 },
                 Ok(()) = self.table.changed() => session.set_table(self.table.borrow_and_update().clone()),
                 link = links.changed() => if link.is_none() {
-                    session.set_other_address(other_address(local.ip(), scope, &netlink.address_entries().await?));
+                    session.set_other_address(other_address(local.ip(), scope, &Handle::new()?.address_entries().await?));
                 },
                 () = or_never(deadline.map(|time| sleep_until(time.into()))) => {}
                 () = &mut bfd_failure => return Err(Error::Sent(Notification::BFD_DOWN)),

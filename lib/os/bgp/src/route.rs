@@ -1,5 +1,6 @@
 //! The routes to announce. All sessions share one table, and each remembers only which version it has sent.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use ipnet::IpNet;
@@ -32,8 +33,10 @@ impl Family {
 
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Table {
-    /// Sorted by prefix, which puts IPv4 first.
-    routes: Arc<Vec<Route>>,
+    /// Sorted by prefix, which puts IPv4 first. Each has an index into `communities`.
+    routes: Arc<[(IpNet, u32)]>,
+    /// The distinct lists, sorted.
+    communities: Arc<[Arc<[Community]>]>,
     pub is_complete: bool,
 }
 
@@ -45,13 +48,22 @@ impl Table {
         routes.iter_mut().for_each(|route| route.prefix = route.prefix.trunc());
         routes.sort_unstable_by(|a, b| (a.prefix, &a.communities).cmp(&(b.prefix, &b.communities)));
         routes.dedup_by_key(|route| route.prefix);
-        routes.shrink_to_fit();
-        Table { routes: Arc::new(routes), is_complete }
+        let distinct: BTreeSet<_> = routes.iter().map(|route| &route.communities).collect();
+        let communities: Arc<[_]> = distinct.into_iter().cloned().collect();
+        let index = |route: &Route| communities.partition_point(|other| *other < route.communities) as u32;
+        Table { routes: routes.iter().map(|route| (route.prefix, index(route))).collect(), communities, is_complete }
     }
 
-    /// Returns the routes of a family, sorted by prefix.
-    pub fn of(&self, family: Family) -> &[Route] {
-        let (v4, v6) = self.routes.split_at(self.routes.partition_point(|route| route.prefix.addr().is_ipv4()));
-        if family == Family::IPv4 { v4 } else { v6 }
+    /// Returns the prefixes of a family in order, with their communities.
+    pub fn of(&self, family: Family) -> impl ExactSizeIterator<Item = (IpNet, &[Community])> {
+        let (v4, v6) = self.routes.split_at(self.routes.partition_point(|(prefix, _)| prefix.addr().is_ipv4()));
+        let routes = if family == Family::IPv4 { v4 } else { v6 };
+        routes.iter().map(|&(prefix, index)| (prefix, &*self.communities[index as usize]))
+    }
+
+    /// Returns the communities of the route to exactly this prefix, if there is one.
+    pub fn get(&self, prefix: IpNet) -> Option<&[Community]> {
+        let (_, index) = self.routes[self.routes.binary_search_by_key(&prefix, |(other, _)| *other).ok()?];
+        Some(&self.communities[index as usize])
     }
 }

@@ -1,11 +1,12 @@
 //! What a peer has been told about one family (its Adj-RIB-Out), and the choice of next hops.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use netlink::AddressEntry;
 
 use crate::message::update::{self, Attributes, Path};
-use crate::route::{Family, Route, Table};
+use crate::route::{Family, Table};
 
 #[derive(Default)]
 pub struct Export {
@@ -30,17 +31,18 @@ impl Export {
         next_hop: Option<IpAddr>,
     ) {
         let wanted = if next_hop.is_some() { table.clone() } else { Table::default() };
-        let (old, new) = (self.sent.of(family), wanted.of(family));
         // Withdrawals go first, to stay within the peer's limit of prefixes.
-        let gone = old.iter().filter(|route| find(new, route).is_none());
-        update::withdraw(output, family, gone.map(|route| route.prefix));
+        let sent = self.sent.of(family).map(|(prefix, _)| prefix);
+        update::withdraw(output, family, sent.filter(|prefix| wanted.get(*prefix).is_none()));
         if let Some(next_hop) = next_hop {
-            let known = if self.next_hop == Some(next_hop) { old } else { &[] };
-            let mut changed: Vec<&Route> = new.iter().filter(|route| find(known, route) != Some(route)).collect();
-            changed.sort_by(|a, b| a.communities.cmp(&b.communities));
-            for group in changed.chunk_by(|a, b| a.communities == b.communities) {
-                let attributes = Attributes { path, next_hop, communities: &group[0].communities };
-                update::announce(output, family, &attributes, group.iter().map(|route| route.prefix));
+            let mut changed: BTreeMap<_, Vec<_>> = BTreeMap::new();
+            for (prefix, communities) in wanted.of(family) {
+                if self.next_hop != Some(next_hop) || self.sent.get(prefix) != Some(communities) {
+                    changed.entry(communities).or_default().push(prefix);
+                }
+            }
+            for (communities, prefixes) in changed {
+                update::announce(output, family, &Attributes { path, next_hop, communities }, prefixes.into_iter());
             }
         }
         if table.is_complete && !self.has_sent_end {
@@ -49,10 +51,6 @@ impl Export {
         }
         (self.sent, self.next_hop) = (wanted, next_hop);
     }
-}
-
-fn find<'a>(sorted: &'a [Route], route: &Route) -> Option<&'a Route> {
-    sorted.get(sorted.binary_search_by_key(&route.prefix, |other| other.prefix).ok()?)
 }
 
 /// Chooses an address of the other family on the link of `local`. A link-local address needs its `scope`, since VLANs

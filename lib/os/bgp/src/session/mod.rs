@@ -168,7 +168,7 @@ impl Session {
         let (false, Some(theirs)) = (self.is_dirty, &self.theirs) else { return };
         status.graceful_restart = self.ours.restart_time.and(theirs.restart_time).is_some();
         (status.advertised, status.withheld) = (0, None);
-        for family in Family::ALL.into_iter().filter(|family| !self.table.of(*family).is_empty()) {
+        for family in Family::ALL.into_iter().filter(|family| self.table.of(*family).len() > 0) {
             if !theirs.families.contains(&family) {
                 status.withheld = Some(format!("the peer has not enabled {family:?} routes"));
             } else if self.next_hop(theirs, family).is_none() {
