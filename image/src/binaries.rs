@@ -34,6 +34,14 @@ pub fn build(arch: &Arch, release: bool, corten: Option<&Path>) -> Result<Binari
     Ok(Binaries { corten, init: statically("init")?, pause: statically("pause")?, test_web: statically("test-web")? })
 }
 
+/// Builds the multi-call binary for this host as a release does, and returns its path.
+///
+/// # Errors
+/// The build fails.
+pub fn release_corten() -> Result<PathBuf> {
+    compile(arch::NATIVE, true, "corten", &[])
+}
+
 /// Builds the `cortenctl` of a release, which needs no library of its host, and returns its path.
 ///
 /// # Errors

@@ -31,7 +31,7 @@ mod tree;
 mod verity;
 mod workspace;
 
-pub use binaries::static_cortenctl;
+pub use binaries::{release_corten, static_cortenctl};
 pub use cross::ensure_standard_library;
 pub use emulators::bmc_emulators;
 pub use host::{Tool, ensure_tools};

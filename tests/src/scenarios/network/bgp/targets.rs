@@ -1,4 +1,4 @@
-//! Measures failover and memory, with FRR's default timers. It needs a quiet host.
+//! Measures failover and memory of the release build, with FRR's default timers. It needs a quiet host.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -6,20 +6,23 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use qemu::Node;
 use qemu::drivers::namespace::{node_namespace, segment};
+use qemu::{Artifacts, Hardware, Node};
 use serde_json::{Value, json};
 
 use super::router::{PATIENCE, Router, ip};
 use super::{CLUSTER, LOCAL, Step, is_healthy, on_cluster, patch, restart};
 use crate::context::Context;
 
+const NAME: &str = "e2ebgplong";
 const ADDRESSES: usize = 5000;
 const ROUNDS: usize = 5;
 
 pub fn run(context: &Context) -> Result<()> {
+    let artifacts = Artifacts::build_named(&Hardware::default(), NAME, Some(image::release_corten()?))?;
+    let context = &Context { cluster: context.cluster.clone(), artifacts };
     let restarts: Step = |router, nodes| (0..ROUNDS).try_for_each(|_| restart(router, nodes));
-    on_cluster(context, "e2ebgplong", 300, &[("restarts", restarts), ("a dead node", dead_node), ("memory", memory)])
+    on_cluster(context, NAME, 300, &[("restarts", restarts), ("a dead node", dead_node), ("memory", memory)])
 }
 
 /// Pulls the cable behind the bridge, so that only BFD can tell. Killed processes would close their connections.
@@ -76,16 +79,19 @@ fn memory(router: &Router<'_>, [first, worker]: [&Node; 2]) -> Result<()> {
         ensure!(count == ADDRESSES + 3, "the router has {count}");
         Ok(())
     })?;
-    // The allocator takes a few seconds to return what was freed.
-    let verdict = context.within(Duration::from_secs(15), "a fifth of bgpd's memory", || {
-        let (ours, theirs) = measure()?;
-        ensure!(ours * 5 <= theirs, "{ours} of {theirs} KiB");
-        Ok(())
-    });
-    println!("  with {ADDRESSES} more: {:?}", measure()?);
+    let is_a_fifth = |when: &str| {
+        // The allocator takes a few seconds to return what was freed.
+        context.within(Duration::from_secs(15), &format!("a fifth of bgpd's memory {when}"), || {
+            let (ours, theirs) = measure()?;
+            ensure!(ours * 5 <= theirs, "{ours} of {theirs} KiB");
+            println!("  {when}: {:?}", (ours, theirs));
+            Ok(())
+        })
+    };
+    is_a_fifth(&format!("with {ADDRESSES} more"))?;
+    // Now they come all at once.
     restart(router, [first, worker])?;
-    println!("  after that restart: {:?}", measure()?);
-    verdict.map(drop)
+    is_a_fifth("after that restart").map(drop)
 }
 
 /// Reads the anonymous memory of the process with this name in a network namespace.
