@@ -7,7 +7,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use daemon::{Outcome, Running, task};
-use tikv_jemalloc_ctl::{Access as _, AsName as _};
+use tikv_jemalloc_ctl::{Access as _, AsName as _, opt};
 use tikv_jemallocator::Jemalloc;
 
 /// Also used by the linked C++ code. With glibc's malloc, a multi-threaded server with short-lived buffers spends a
@@ -23,6 +23,10 @@ const FLUSH_PERIOD: Duration = Duration::from_secs(5);
 /// jemalloc shrinks a thread's cache only as that thread allocates. After a burst of work, the freed objects in it
 /// would hold on to their pages for good. Of several workers, each has its turn by chance.
 pub async fn trimming(process: Running) -> Outcome {
+    // init switches the caches of a mostly idle service off, and a flush would switch them on.
+    if opt::tcache::read() == Ok(false) {
+        return process.await;
+    }
     tokio::spawn(task::lasting("allocator", flush_periodically()));
     tokio::select! {
         outcome = process => outcome,
