@@ -22,8 +22,8 @@ pub struct Address {
 pub struct Addresses {
     /// Each sorted by Service.
     by_namespace: BTreeMap<Box<str>, Vec<Address>>,
-    /// The distinct lists that pools have had.
-    communities: Vec<Arc<[Community]>>,
+    /// The distinct lists, each with the number of its addresses. A slot without any is free.
+    communities: Vec<(Arc<[Community]>, usize)>,
 }
 
 impl Addresses {
@@ -38,7 +38,13 @@ impl Addresses {
         let old = all.partition_point(|one| *one.service < *name)..all.partition_point(|one| *one.service <= *name);
         let is_changed = all[old.clone()] != new;
         all.reserve_exact(new.len().saturating_sub(old.len()));
-        all.splice(old, new);
+        for gone in all.splice(old, new) {
+            let (list, users) = &mut self.communities[gone.communities as usize];
+            *users -= 1;
+            if *users == 0 {
+                *list = Arc::default();
+            }
+        }
         all.shrink_to_fit();
         if all.is_empty() {
             self.by_namespace.remove(namespace);
@@ -52,15 +58,18 @@ impl Addresses {
     }
 
     pub fn route(&self, address: &Address) -> Route {
-        Route { prefix: address.ip.into(), communities: Arc::clone(&self.communities[address.communities as usize]) }
+        Route { prefix: address.ip.into(), communities: Arc::clone(&self.communities[address.communities as usize].0) }
     }
 
     fn intern(&mut self, text: &str) -> u32 {
         let list: Arc<[Community]> = text.split(' ').filter_map(community).collect();
-        let index = self.communities.iter().position(|known| *known == list).unwrap_or_else(|| {
-            self.communities.push(list);
-            self.communities.len() - 1
+        let slots = &mut self.communities;
+        let known = slots.iter().position(|(known, users)| *users > 0 && *known == list);
+        let index = known.or_else(|| slots.iter().position(|(_, users)| *users == 0)).unwrap_or_else(|| {
+            slots.push(Default::default());
+            slots.len() - 1
         });
+        slots[index] = (list, slots[index].1 + 1);
         index as u32
     }
 }

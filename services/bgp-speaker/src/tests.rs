@@ -127,6 +127,17 @@ fn a_change_leaves_the_addresses_of_other_services() {
 }
 
 #[test]
+fn communities_are_freed_with_their_last_address() {
+    let with = |key, community| service(key, "Cluster", IP, &format!("{IP} with the communities {community}"));
+    let mut table = table(start().into_iter().chain([with("n/web", "1:1"), with("n/web2", "1:1")]));
+    let list = std::sync::Arc::downgrade(&table.routes().next().unwrap().route.communities);
+    assert!(table.apply(with("n/web", "1:2")));
+    assert_eq!(routes(&table), "192.0.2.1/32 1:2, 192.0.2.1/32 1:1");
+    assert!(table.apply(with("n/web2", "1:3")));
+    assert_eq!((routes(&table).as_str(), list.upgrade()), ("192.0.2.1/32 1:2, 192.0.2.1/32 1:3", None));
+}
+
+#[test]
 fn routes_are_complete_only_when_all_is_known() {
     for missing in 0..start().len() {
         let mut events = start();
