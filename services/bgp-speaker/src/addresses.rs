@@ -8,9 +8,8 @@ use bgp::{Community, Route};
 use load_balancer_class::{Announcement, announcements, is_local};
 use serde_json::Value;
 
-#[derive(PartialEq)]
+#[derive(Clone, Copy, PartialEq)]
 pub struct Address {
-    pub service: Box<str>,
     pub ip: IpAddr,
     /// True with externalTrafficPolicy Local.
     pub is_local: bool,
@@ -19,9 +18,38 @@ pub struct Address {
 }
 
 #[derive(Default)]
+struct Namespace {
+    /// A string table: the names of the Services in order, each followed by a slash, which no name has.
+    names: String,
+    /// In the same order, each with the offset of its Service's name.
+    addresses: Vec<(u32, Address)>,
+}
+
+impl Namespace {
+    fn name(&self, offset: u32) -> &str {
+        self.names[offset as usize..].split('/').next().unwrap_or_default()
+    }
+
+    /// Replaces the addresses of a Service, and returns the old ones.
+    fn replace(&mut self, name: &str, new: &[Address]) -> Vec<Address> {
+        let first = self.addresses.partition_point(|(offset, _)| self.name(*offset) < name);
+        let next = self.addresses.partition_point(|(offset, _)| self.name(*offset) <= name);
+        let [start, end] = [first, next].map(|at| self.addresses.get(at).map_or(self.names.len() as u32, |one| one.0));
+        let text = if new.is_empty() { String::new() } else { format!("{name}/") };
+        self.names.replace_range(start as usize..end as usize, &text);
+        for (offset, _) in &mut self.addresses[next..] {
+            *offset = *offset - (end - start) + text.len() as u32;
+        }
+        let old = self.addresses.splice(first..next, new.iter().map(|one| (start, *one))).map(|one| one.1).collect();
+        self.names.shrink_to_fit();
+        self.addresses.shrink_to_fit();
+        old
+    }
+}
+
+#[derive(Default)]
 pub struct Addresses {
-    /// Each sorted by Service.
-    by_namespace: BTreeMap<Box<str>, Vec<Address>>,
+    by_namespace: BTreeMap<Box<str>, Namespace>,
     /// The distinct lists, each with the number of its addresses. A slot without any is free.
     communities: Vec<(Arc<[Community]>, usize)>,
 }
@@ -31,30 +59,29 @@ impl Addresses {
     pub fn set(&mut self, namespace: &str, name: &str, service: &Value) -> bool {
         let routed = announcements(service).filter_map(|(ip, announcement)| {
             let Announcement::Bgp(text) = announcement else { return None };
-            Some(Address { service: name.into(), ip, is_local: is_local(service), communities: self.intern(text) })
+            Some(Address { ip, is_local: is_local(service), communities: self.intern(text) })
         });
         let new: Vec<Address> = routed.collect();
         let all = self.by_namespace.entry(namespace.into()).or_default();
-        let old = all.partition_point(|one| *one.service < *name)..all.partition_point(|one| *one.service <= *name);
-        let is_changed = all[old.clone()] != new;
-        all.reserve_exact(new.len().saturating_sub(old.len()));
-        for gone in all.splice(old, new) {
+        let old = all.replace(name, &new);
+        for gone in &old {
             let (list, users) = &mut self.communities[gone.communities as usize];
             *users -= 1;
             if *users == 0 {
                 *list = Arc::default();
             }
         }
-        all.shrink_to_fit();
-        if all.is_empty() {
+        if all.addresses.is_empty() {
             self.by_namespace.remove(namespace);
         }
-        is_changed
+        old != new
     }
 
-    /// Lists them with their namespaces.
-    pub fn iter(&self) -> impl Iterator<Item = (&str, &Address)> {
-        self.by_namespace.iter().flat_map(|(namespace, all)| all.iter().map(|address| (&**namespace, address)))
+    /// Lists them with the namespaces and names of their Services.
+    pub fn iter(&self) -> impl Iterator<Item = ([&str; 2], &Address)> {
+        self.by_namespace.iter().flat_map(|(namespace, all)| {
+            all.addresses.iter().map(move |(offset, address)| ([&**namespace, all.name(*offset)], address))
+        })
     }
 
     pub fn route(&self, address: &Address) -> Route {

@@ -99,7 +99,7 @@ impl Table {
     fn keys(&self, kind: Kind) -> BTreeSet<Key> {
         match kind {
             Kind::Service => {
-                self.addresses.iter().map(|(namespace, one)| (namespace.into(), one.service.clone())).collect()
+                self.addresses.iter().map(|([namespace, name], _)| (namespace.into(), name.into())).collect()
             }
             Kind::Slice => self.slices.keys().cloned().collect(),
             Kind::Node => self.node_addresses.keys().cloned().collect(),
@@ -157,9 +157,9 @@ impl Table {
             (self.node.as_ref().is_some_and(|node| node.is_excluded), "the Node is excluded from load balancers"),
         ]);
         let some = self.withheld_addresses();
-        pods.chain(self.addresses.iter().map(move |(namespace, address)| Entry {
+        pods.chain(self.addresses.iter().map(move |(service, address)| Entry {
             route: self.addresses.route(address),
-            service: Some([namespace, &address.service]),
+            service: Some(service),
             withheld: all.or_else(|| some.get(&address.ip).copied()),
         }))
     }
@@ -169,8 +169,8 @@ impl Table {
         let served: BTreeSet<(&str, &str, bool)> =
             self.slices.iter().map(|((namespace, _), (service, v4))| (&**namespace, &**service, *v4)).collect();
         let mut withheld = BTreeMap::new();
-        for (namespace, address) in self.addresses.iter() {
-            if address.is_local && !served.contains(&(namespace, &address.service, address.ip.is_ipv4())) {
+        for ([namespace, name], address) in self.addresses.iter() {
+            if address.is_local && !served.contains(&(namespace, name, address.ip.is_ipv4())) {
                 withheld.insert(address.ip, "no ready endpoint on this node");
             }
         }

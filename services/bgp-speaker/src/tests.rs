@@ -1,3 +1,5 @@
+use std::collections::BTreeMap;
+
 use bgp_api::{Peer, Remote, Settings};
 use load_balancer_class::{ASSIGNED_CONDITION, BGP_CONDITION, EXCLUDED, SERVICE_LABEL};
 use serde_json::{Value, json};
@@ -11,11 +13,12 @@ fn object(kind: Kind, key: &str, fields: Value) -> Event {
     Event::Object(kind, (namespace.into(), name.into()), fields)
 }
 
-fn service(key: &str, policy: &str, ip: &str, message: &str) -> Event {
+fn service(key: &str, policy: &str, ips: &str, message: &str) -> Event {
     let conditions = json!([{"type": ASSIGNED_CONDITION, "status": "True"},
         {"type": BGP_CONDITION, "status": "True", "message": message}]);
     let spec = json!({"type": "LoadBalancer", "externalTrafficPolicy": policy, "externalIPs": ["203.0.113.1"]});
-    let status = json!({"conditions": conditions, "loadBalancer": {"ingress": [{"ip": ip}]}});
+    let ingress: Vec<Value> = ips.split_whitespace().map(|ip| json!({"ip": ip})).collect();
+    let status = json!({"conditions": conditions, "loadBalancer": {"ingress": ingress}});
     object(Kind::Service, key, json!({"spec": spec, "status": status}))
 }
 
@@ -111,19 +114,23 @@ fn a_complete_list_deletes_what_it_lacks() {
 }
 
 #[test]
-fn a_change_leaves_the_addresses_of_other_services() {
-    let at = |key, ip: &str, community| service(key, "Cluster", ip, &format!("{ip} with the communities {community}"));
-    let table = table([
-        at("n/web2", "192.0.2.2", "1:2"),
-        at("n/we", "192.0.2.3", "1:3"),
-        at("m/web", "192.0.2.4", "1:2"),
-        object(Kind::Service, "n/web", Value::Null),
-        at("n/we", "192.0.2.5", "1:5"),
-    ]);
-    let routes = table.routes().map(crate::status::route);
-    let lines: Vec<_> =
-        routes.map(|route| [route.source, route.prefix, route.communities.concat()].join(" ")).collect();
-    assert_eq!(lines, ["m/web 192.0.2.4/32 1:2", "n/we 192.0.2.5/32 1:5", "n/web2 192.0.2.2/32 1:2"]);
+fn any_four_changes_leave_what_a_map_would_hold() {
+    const KEYS: [&str; 4] = ["m/web", "n/we", "n/web", "n/web-2"];
+    // A change gives one of the Services up to two addresses.
+    for case in 0..12_usize.pow(4) {
+        let (mut table, mut model) = (Table::default(), BTreeMap::new());
+        for step in 0..4 {
+            let change = case / 12_usize.pow(step) % 12;
+            let (key, community) = (KEYS[change / 3], format!("1:{}", step % 3));
+            let ips: Vec<String> = (0..change % 3).map(|host| format!("10.0.{step}.{host}")).collect();
+            let all = ips.join(" ");
+            table.apply(service(key, "Cluster", &all, &format!("{all} with the communities {community}")));
+            model.insert(key, ips.iter().map(|ip| format!("{key} {ip}/32 {community}")).collect::<Vec<_>>());
+        }
+        let routes = table.routes().map(crate::status::route);
+        let lines = routes.map(|route| [route.source, route.prefix, route.communities.concat()].join(" "));
+        assert_eq!(Vec::from_iter(lines), Vec::from_iter(model.into_values().flatten()), "case {case}");
+    }
 }
 
 #[test]

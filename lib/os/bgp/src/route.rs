@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use ipnet::IpNet;
+use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Community {
@@ -33,8 +33,9 @@ impl Family {
 
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Table {
-    /// Sorted by prefix, which puts IPv4 first. Each has an index into `communities`.
-    routes: Arc<[(IpNet, u32)]>,
+    /// Sorted by prefix. Each has an index into `communities`.
+    v4: Arc<[(Ipv4Net, u32)]>,
+    v6: Arc<[(Ipv6Net, u32)]>,
     /// The distinct lists, sorted.
     communities: Arc<[Arc<[Community]>]>,
     pub is_complete: bool,
@@ -50,20 +51,39 @@ impl Table {
         routes.dedup_by_key(|route| route.prefix);
         let distinct: BTreeSet<_> = routes.iter().map(|route| &route.communities).collect();
         let communities: Arc<[_]> = distinct.into_iter().cloned().collect();
-        let index = |route: &Route| communities.partition_point(|other| *other < route.communities) as u32;
-        Table { routes: routes.iter().map(|route| (route.prefix, index(route))).collect(), communities, is_complete }
+        let (mut v4, mut v6) = (Vec::new(), Vec::new());
+        for route in routes {
+            let index = communities.partition_point(|other| *other < route.communities) as u32;
+            match route.prefix {
+                IpNet::V4(prefix) => v4.push((prefix, index)),
+                IpNet::V6(prefix) => v6.push((prefix, index)),
+            }
+        }
+        Table { v4: v4.into(), v6: v6.into(), communities, is_complete }
     }
 
     /// Returns the prefixes of a family in order, with their communities.
     pub fn of(&self, family: Family) -> impl ExactSizeIterator<Item = (IpNet, &[Community])> {
-        let (v4, v6) = self.routes.split_at(self.routes.partition_point(|(prefix, _)| prefix.addr().is_ipv4()));
-        let routes = if family == Family::IPv4 { v4 } else { v6 };
-        routes.iter().map(|&(prefix, index)| (prefix, &*self.communities[index as usize]))
+        let count = if family == Family::IPv4 { self.v4.len() } else { self.v6.len() };
+        (0..count).map(move |at| {
+            let (prefix, index) = match family {
+                Family::IPv4 => (self.v4[at].0.into(), self.v4[at].1),
+                Family::IPv6 => (self.v6[at].0.into(), self.v6[at].1),
+            };
+            (prefix, &*self.communities[index as usize])
+        })
     }
 
     /// Returns the communities of the route to exactly this prefix, if there is one.
     pub fn get(&self, prefix: IpNet) -> Option<&[Community]> {
-        let (_, index) = self.routes[self.routes.binary_search_by_key(&prefix, |(other, _)| *other).ok()?];
+        let index = match prefix {
+            IpNet::V4(prefix) => find(&self.v4, prefix)?,
+            IpNet::V6(prefix) => find(&self.v6, prefix)?,
+        };
         Some(&self.communities[index as usize])
     }
+}
+
+fn find<P: Ord>(sorted: &[(P, u32)], prefix: P) -> Option<u32> {
+    Some(sorted[sorted.binary_search_by(|(other, _)| other.cmp(&prefix)).ok()?].1)
 }
