@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use apimachinery::field_mask::FieldMask::{self, Keep, Only};
+use apimachinery::tree;
 use client::list_watch::{self, Decode, Selection, Sink};
 use client::{Client, resource};
 use load_balancer_class::{EXCLUDED, SERVICE_LABEL};
@@ -26,12 +27,8 @@ const FIELDS: &FieldMask = &Only(&[
 /// Records one kind of objects in the table. `client::follow` would hold the names of all a second time.
 struct Recorder<'a>(Kind, &'a watch::Sender<Table>);
 
-fn metadata<'a>(object: &'a Value, field: &str) -> &'a str {
-    object["metadata"][field].as_str().unwrap_or_default()
-}
-
 fn key(object: &Value) -> Key {
-    (metadata(object, "namespace").into(), metadata(object, "name").into())
+    (tree::str_at(object, &["metadata", "namespace"]).into(), tree::str_at(object, &["metadata", "name"]).into())
 }
 
 impl Sink for Recorder<'_> {
@@ -42,7 +39,7 @@ impl Sink for Recorder<'_> {
     }
 
     fn version(object: &Value) -> &str {
-        metadata(object, "resourceVersion")
+        tree::str_at(object, &["metadata", "resourceVersion"])
     }
 
     fn begin(&mut self) {

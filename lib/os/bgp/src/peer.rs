@@ -148,7 +148,8 @@ impl Task {
                 },
                 Ok(()) = self.table.changed() => session.set_table(self.table.borrow_and_update().clone()),
                 link = links.changed() => if link.is_none() {
-                    session.set_other_address(other_address(local.ip(), scope, &Handle::new()?.address_entries().await?));
+                    let addresses = Handle::new()?.address_entries().await?;
+                    session.set_other_address(other_address(local.ip(), scope, &addresses));
                 },
                 () = or_never(deadline.map(|time| sleep_until(time.into()))) => {}
                 () = &mut bfd_failure => return Err(Error::Sent(Notification::BFD_DOWN)),
