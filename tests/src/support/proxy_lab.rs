@@ -184,7 +184,7 @@ impl Lab {
             let index = index(handle, name).await?;
             handle.set_up(index).await?;
             for (host, family) in hosts.iter().flat_map(|host| FAMILIES.map(|family| (host, family))) {
-                handle.add_address(index, host.on_link(family)?).await?;
+                handle.add_unique_address(index, host.on_link(family)?).await?;
             }
         }
         far.set_up(1).await?;

@@ -31,7 +31,7 @@ pub fn add_bridge(path: &Path, address: Ipv4Addr, ipv6: Option<Ipv6Addr>) -> Res
         handle.add_address(index, IpNet::V4(Ipv4Net::new(address, 24)?)).await?;
         if let Some(address) = ipv6 {
             linux::sysctl::set(&format!("net.ipv6.conf.{name}.accept_dad"), "0")?;
-            handle.add_address(index, IpNet::new(address.into(), 64)?).await?;
+            handle.add_unique_address(index, IpNet::new(address.into(), 64)?).await?;
         }
         Ok(())
     })

@@ -65,8 +65,8 @@ impl Lab {
         on_node(&format!("ip link add up0 address 02:00:00:00:00:02 type veth peer down0 netns {namespace}")).await;
         for (ip, link, host) in [(format!("nsenter --net={namespace} ip"), "down0", 1), ("ip".to_owned(), "up0", 2)] {
             on_node(&format!("{ip} link set lo up; {ip} link set {link} up")).await;
-            on_node(&format!("for a in 10.9.0.{host}/24 fd09::{host}/64; do {ip} address add $a dev {link}; done"))
-                .await;
+            on_node(&format!("{ip} address add 10.9.0.{host}/24 dev {link}")).await;
+            on_node(&format!("{ip} address add fd09::{host}/64 dev {link} nodad")).await;
         }
         // The router ends with its input, even if the test is killed.
         let mut command = lab.command(&format!("({}) & read line", router.start()));

@@ -83,7 +83,7 @@ impl Lab {
         let lan = switch.link_by_name("lan").await.unwrap().unwrap().index;
         switch.set_up(lan).await.unwrap();
         for address in ["10.7.0.1/24", "fd00:6::1/64", "fd00:a::1/64"] {
-            switch.add_address(lan, address.parse().unwrap()).await.unwrap();
+            switch.add_unique_address(lan, address.parse().unwrap()).await.unwrap();
         }
         let dnsmasq = dnsmasq(flags);
         Self { paths, machine: new_namespaces(), switch, lan, dnsmasq }
@@ -275,7 +275,7 @@ fn addresses_in_use_are_declined() {
             lab.switch.set_up(index(name).await).await.unwrap();
         }
         for address in ["10.7.0.60/32", "fd00:6::60/128"] {
-            lab.switch.add_address(index("other").await, address.parse().unwrap()).await.unwrap();
+            lab.switch.add_unique_address(index("other").await, address.parse().unwrap()).await.unwrap();
         }
         lab.plug("eth0", "0000:03:00.0").await;
         let _network = lab.start("{interface: eth0, dhcp: true, dhcpOptions: {ipv6: true}}").await;

@@ -320,7 +320,7 @@ fn node_port_addresses(web: &Service<'_>) -> Result<()> {
     web.expect("nodePortAddresses", &rows)?;
     lab.runtime.block_on(async {
         for family in FAMILIES {
-            netlink::Handle::new()?.add_address(1, later.address(family).into()).await?;
+            netlink::Handle::new()?.add_unique_address(1, later.address(family).into()).await?;
         }
         anyhow::Ok(())
     })?;
