@@ -88,13 +88,15 @@ impl DomainCounts {
         self.query.pods.matches(namespace, labels, pod.terminating, namespace_labels)
     }
 
-    fn update_node(&mut self, info: &NodeInfo, sign: i64, namespace_labels: NamespaceLabels<'_>) {
-        if !self.counts_node(&info.node) {
-            return;
-        }
+    fn pods_on(&self, info: &NodeInfo, namespace_labels: NamespaceLabels<'_>) -> i64 {
         let pods = info.pods.iter().filter(|pod| self.counts_pod(pod, namespace_labels)).count();
-        let pods = i64::try_from(pods).unwrap_or(i64::MAX);
-        self.add(&info.node, if sign > 0 { 1 } else { -1 }, sign * pods);
+        i64::try_from(pods).unwrap_or(i64::MAX)
+    }
+
+    fn update_node(&mut self, info: &NodeInfo, sign: i64, namespace_labels: NamespaceLabels<'_>) {
+        if self.counts_node(&info.node) {
+            self.add(&info.node, if sign > 0 { 1 } else { -1 }, sign * self.pods_on(info, namespace_labels));
+        }
     }
 }
 
@@ -242,25 +244,43 @@ impl TopologyIndex {
                 known.last_used = self.clock;
                 continue;
             }
-            let mut counts = DomainCounts {
-                query: Arc::clone(query),
-                domains: HashMap::new(),
-                domains_by_pods: BTreeMap::new(),
-                total: 0,
-                last_used: self.clock,
-            };
+            let mut counts = self.without_pods(query, nodes);
             let slots = self.placements.slots(&query.pods, namespace_labels);
-            for info in slots.iter().map(|slot| &nodes[*slot]).filter(|info| info.exists) {
-                counts.update_node(info, 1, namespace_labels);
-            }
-            for (slot, info) in nodes.iter().enumerate().take_while(|_| query.has_empty_domains) {
-                if info.exists && !slots.contains(&slot) && counts.counts_node(&info.node) {
-                    counts.add(&info.node, 1, 0);
+            for info in slots.iter().map(|slot| &nodes[*slot]) {
+                if info.exists && counts.counts_node(&info.node) {
+                    counts.add(&info.node, 0, counts.pods_on(info, namespace_labels));
                 }
             }
             self.counts.insert(Arc::clone(&query.id), counts);
         }
         self.evict();
+    }
+
+    /// Returns a query's result for a cluster without pods. Most workloads spread over the same domains, so those of
+    /// another query usually spare the look at every node.
+    fn without_pods(&self, query: &Arc<CountQuery>, nodes: &[NodeInfo]) -> DomainCounts {
+        let mut counts = DomainCounts {
+            query: Arc::clone(query),
+            domains: HashMap::new(),
+            domains_by_pods: BTreeMap::new(),
+            total: 0,
+            last_used: self.clock,
+        };
+        if !query.has_empty_domains {
+            return counts;
+        }
+        if let Some(other) = self.counts.values().find(|other| other.query.domains_id == query.domains_id) {
+            counts.domains.clone_from(&other.domains);
+            counts.domains.values_mut().for_each(|tally| tally.pods = 0);
+            counts.domains_by_pods.extend((other.num_domains() > 0).then_some((0, other.num_domains())));
+            return counts;
+        }
+        for info in nodes {
+            if info.exists && counts.counts_node(&info.node) {
+                counts.add(&info.node, 1, 0);
+            }
+        }
+        counts
     }
 
     /// Drops the least recently used counts, but none of the current decision.

@@ -90,11 +90,13 @@ impl NodeMatcher {
 pub struct CountQuery {
     /// Identifies the query: equal queries share one count.
     pub id: Arc<str>,
+    /// Equal for queries that differ only in their pods.
+    pub domains_id: Arc<str>,
     /// Node label whose values are the domains.
     pub topology_key: String,
     pub pods: PodMatcher,
     pub nodes: NodeMatcher,
-    /// Domains without matching pods count too, as for the global minimum. That takes a look at every node.
+    /// Domains without matching pods count too, as for the global minimum. That may take a look at every node.
     pub has_empty_domains: bool,
 }
 
@@ -102,12 +104,10 @@ impl CountQuery {
     pub fn new(topology_key: String, pods: PodMatcher, nodes: NodeMatcher, has_empty_domains: bool) -> CountQuery {
         let affinity = nodes.node_affinity.as_ref().map_or("", |affinity| affinity.id());
         let tolerations = nodes.tolerations.as_ref().map(|t| format!("{t:?}")).unwrap_or_default();
-        let id = format!(
-            "{topology_key}|{}|{:?}|{affinity}|{tolerations}|{has_empty_domains}",
-            pods.id(),
-            nodes.topology_keys
-        );
-        CountQuery { id: digest(&id), topology_key, pods, nodes, has_empty_domains }
+        let keys = &nodes.topology_keys;
+        let domains_id = digest(&format!("{topology_key}|{keys:?}|{affinity}|{tolerations}|{has_empty_domains}"));
+        let id = digest(&format!("{domains_id}|{}", pods.id()));
+        CountQuery { id, domains_id, topology_key, pods, nodes, has_empty_domains }
     }
 
     /// Counts the pods that match all of the terms.
