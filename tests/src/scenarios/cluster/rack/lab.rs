@@ -1,4 +1,4 @@
-//! Two machines and their site: a DHCP server that knows nothing of booting, a router, an NFS server and a BMC.
+//! Two machines and their site: a DHCP server that knows nothing of booting, a router, an NFS server and their BMCs.
 
 use std::fs::File;
 use std::process::{Child, Command};
@@ -16,11 +16,12 @@ use crate::context::Context;
 use crate::scenarios::network::bgp::peering;
 use crate::scenarios::network::bgp::router::Router;
 use crate::scenarios::pods::nfs;
-use crate::support::bmc::Bmc;
+use crate::support::bmc::{Bmc, PASSWORD, USERNAME};
 
 const NAME: &str = "e2erack";
 /// The worker's. It reads differently in each order of bytes.
 pub const UUID: &str = "00112233-4455-4677-8899-aabbccddeeff";
+const CONTROL_PLANE_UUID: &str = "10112233-4455-4677-8899-aabbccddee00";
 const PATIENCE: Duration = Duration::from_secs(600);
 /// So slow that BFD stays up between emulated machines.
 const BFD_INTERVAL_MS: u32 = 5000;
@@ -29,7 +30,9 @@ pub struct Rack<'a> {
     pub context: &'a Context,
     /// Has the name that its Machine and its Node will get.
     pub worker: &'a Node,
+    /// The worker's.
     pub bmc: Bmc,
+    pub control_plane_bmc: Bmc,
     pub router: Router<'a>,
     start: Instant,
     dnsmasq: Child,
@@ -45,6 +48,7 @@ pub fn configure(context: &Context) -> Result<Context> {
     let mut cluster = Cluster::create(NAME, DriverName::Qemu, 2)?;
     cluster.equip(&flashed)?;
     cluster.move_to_bridge()?;
+    cluster.nodes[0].hardware.uuid = Some(CONTROL_PLANE_UUID.into());
     let worker = &mut cluster.nodes[1];
     worker.name = format!("m-{}", Qemu::mac(worker).replace(':', ""));
     let disks = vec![Disk::new(Controller::Virtio); 2];
@@ -85,6 +89,7 @@ impl<'a> Rack<'a> {
             worker,
             router,
             bmc: Bmc::start(context, worker, UUID)?,
+            control_plane_bmc: Bmc::start(context, context.node(), CONTROL_PLANE_UUID)?,
             start: Instant::now(),
             _nfs: linux::netns::run_in(&segment(cluster), || nfs::Server::start_at(context, BRIDGE_ADDRESS))??,
             dnsmasq: linux::netns::run_in(&segment(cluster), || dnsmasq.spawn())?.context("dnsmasq")?,
@@ -114,7 +119,17 @@ impl<'a> Rack<'a> {
         self.context.kubectl(&format!("patch {object} --type=merge --patch={}", json!({"spec": spec}))).map(drop)
     }
 
-    /// Checks what the BMC was told after its first `earlier` orders.
+    /// Puts a Machine into the pool, and gives it its BMC.
+    pub fn connect(&self, Node { name, .. }: &Node, bmc: &Bmc) -> Result<()> {
+        let machine = format!("machine/{name}");
+        let keys = format!("--from-literal=username={USERNAME} --from-literal=password={PASSWORD}");
+        self.context.kubectl(&format!("create secret generic {name} -n corten-machines {keys}"))?;
+        self.context.kubectl(&format!("label {machine} rack=1"))?;
+        self.set(&machine, json!({"bmc": {"url": bmc.url, "secretRef": {"name": name}}}))?;
+        self.wait_for(&machine, r#".status.conditions[?(@.type=="PowerControl")].reason"#, "Verified")
+    }
+
+    /// Checks what the worker's BMC was told after its first `earlier` orders.
     pub fn expect_orders(&self, earlier: usize, expected: &[&str]) -> Result<()> {
         let orders = self.bmc.orders().split_off(earlier);
         ensure!(orders == expected, "the BMC was told {orders:?} instead of {expected:?}");
@@ -133,7 +148,7 @@ impl<'a> Rack<'a> {
         for service in ["netboot", "machined", "metal-controller-manager"] {
             print(service, context.cortenctl_on(context.node(), &["logs", service, "--tail", "40"]));
         }
-        println!("--- orders to the BMC\n{:?}", self.bmc.orders());
+        println!("--- orders to the BMCs\n{:?}\n{:?}", self.control_plane_bmc.orders(), self.bmc.orders());
     }
 }
 

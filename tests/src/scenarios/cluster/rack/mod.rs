@@ -29,6 +29,7 @@ const STEPS: &[(&str, Step)] = &[
     ("load wakes it", power::load),
     ("it is erased and installed again", provisioning::erasure),
     ("it is forgotten, and comes back as a stranger with data", provisioning::rediscovery),
+    ("the control plane was never switched, and refuses Off", power::quorum),
 ];
 
 pub fn run(context: &Context) -> Result<()> {
@@ -59,7 +60,9 @@ fn control_plane(rack: &Rack<'_>) -> Result<()> {
     up::boot(&alone, artifacts, Instant::now())?;
     let image = artifacts.image.test_web.display().to_string();
     rack.context.cortenctl_on(rack.context.node(), &["image", "import", &image])?;
-    rack.context.kubectl("label namespace default pod-security.kubernetes.io/enforce=privileged").map(drop)
+    rack.context.kubectl("label namespace default pod-security.kubernetes.io/enforce=privileged")?;
+    rack.wait_for(&format!("machine/{}", rack.context.node().name), ".status.phase", "Running")?;
+    rack.connect(rack.context.node(), &rack.control_plane_bmc)
 }
 
 /// The worker has both from its pool's patch.

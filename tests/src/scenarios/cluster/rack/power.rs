@@ -99,6 +99,16 @@ pub fn load(rack: &Rack<'_>) -> Result<()> {
     sleeps(rack)
 }
 
+/// The control plane has been in the worker's pool all along.
+pub fn quorum(rack: &Rack<'_>) -> Result<()> {
+    let machine = format!("machine/{}", rack.context.node().name);
+    rack.set(&machine, json!({"power": "Off"}))?;
+    rack.wait_for(&machine, r#".status.conditions[?(@.type=="Blocked")].reason"#, "Quorum")?;
+    let orders = rack.control_plane_bmc.orders();
+    ensure!(orders.is_empty(), "its BMC was told {orders:?}");
+    Ok(())
+}
+
 fn sleeps(rack: &Rack<'_>) -> Result<()> {
     rack.wait_for(&rack.machine(), ".status.phase", "Asleep")?;
     expect_power(rack, false)?;

@@ -12,7 +12,6 @@ use serde_json::json;
 use super::lab::{Rack, UUID, site_patch};
 use crate::context::Context;
 use crate::scenarios::config::apply::contains;
-use crate::support::bmc::{PASSWORD, USERNAME};
 
 const STEP: &str = ".status.provisioning.step";
 
@@ -42,11 +41,7 @@ pub fn discovery(rack: &Rack<'_>) -> Result<()> {
 
 pub fn acceptance(rack: &Rack<'_>) -> Result<()> {
     let (context, machine) = (rack.context, rack.machine());
-    let keys = format!("--from-literal=username={USERNAME} --from-literal=password={PASSWORD}");
-    context.kubectl(&format!("create secret generic bmc -n corten-machines {keys}"))?;
-    context.kubectl(&format!("label {machine} rack=1"))?;
-    rack.set(&machine, json!({"bmc": {"url": rack.bmc.url, "secretRef": {"name": "bmc"}}}))?;
-    rack.wait_for(&machine, r#".status.conditions[?(@.type=="PowerControl")].reason"#, "Verified")?;
+    rack.connect(rack.worker, &rack.bmc)?;
     // Neither a pool nor a BMC is consent.
     contains(&context.cortenctl_on(rack.worker, &["version", "--insecure"])?, "maintenance")?;
     expect_untouched(rack, 0)?;
