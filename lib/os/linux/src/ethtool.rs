@@ -1,4 +1,4 @@
-//! The driver information of a network interface, as `ethtool -i` shows it. Netlink has no request for it.
+//! A network interface's driver information and Wake-on-LAN, by ethtool's ioctl. Netlink has no request for the first.
 #![allow(unsafe_code)]
 
 use std::os::fd::AsRawFd;
@@ -8,8 +8,11 @@ use nix::errno::Errno;
 
 use crate::{Error, Result};
 
-/// The command of this name in linux/ethtool.h.
+// From linux/ethtool.h.
 const ETHTOOL_GDRVINFO: u32 = 3;
+const ETHTOOL_GWOL: u32 = 5;
+const ETHTOOL_SWOL: u32 = 6;
+const WAKE_MAGIC: u32 = 1 << 5;
 
 /// The layout of struct ethtool_drvinfo.
 #[repr(C)]
@@ -22,31 +25,73 @@ struct DriverInfo {
     rest: [u32; 24],
 }
 
-const _: () = assert!(size_of::<DriverInfo>() == 196);
+/// The layout of struct ethtool_wolinfo.
+#[repr(C)]
+#[derive(Default)]
+struct WolInfo {
+    command: u32,
+    supported: u32,
+    enabled: u32,
+    password: [u8; 6],
+}
+
+const _: () = assert!(size_of::<DriverInfo>() == 196 && size_of::<WolInfo>() == 20);
 
 /// Returns the version of the firmware behind an interface, which is empty if the driver does not tell.
 ///
 /// # Errors
 /// ENODEV if there is no such interface, EOPNOTSUPP if it has no driver information at all.
 pub fn firmware(interface: &str) -> Result<String> {
+    let mut info = DriverInfo { command: ETHTOOL_GDRVINFO, ..DriverInfo::default() };
+    // SAFETY: this command takes a struct ethtool_drvinfo.
+    unsafe { ioctl("ETHTOOL_GDRVINFO", interface, &mut info) }?;
+    let text = info.firmware.split(|byte| *byte == 0).next().unwrap_or_default();
+    Ok(String::from_utf8_lossy(text).trim().to_owned())
+}
+
+/// Adds the magic packet to what wakes the machine through an interface. Returns false if the card cannot do that.
+///
+/// # Errors
+/// ENODEV if there is no such interface, EPERM without `CAP_NET_ADMIN`, or the driver's refusal.
+pub fn arm_wake_on_lan(interface: &str) -> Result<bool> {
+    let mut info = wake_on_lan(interface)?;
+    if info.supported & !info.enabled & WAKE_MAGIC != 0 {
+        info.command = ETHTOOL_SWOL;
+        info.enabled |= WAKE_MAGIC;
+        // SAFETY: this command takes a struct ethtool_wolinfo.
+        unsafe { ioctl("ETHTOOL_SWOL", interface, &mut info) }?;
+    }
+    Ok(wake_on_lan(interface)?.enabled & WAKE_MAGIC != 0)
+}
+
+fn wake_on_lan(interface: &str) -> Result<WolInfo> {
+    let mut info = WolInfo { command: ETHTOOL_GWOL, ..WolInfo::default() };
+    // SAFETY: this command takes a struct ethtool_wolinfo.
+    match unsafe { ioctl("ETHTOOL_GWOL", interface, &mut info) } {
+        Err(error) if !error.is(Errno::EOPNOTSUPP) => Err(error),
+        _ => Ok(info),
+    }
+}
+
+/// # Safety
+/// `data` must begin with a command, and be the whole structure that this command reads and writes.
+unsafe fn ioctl<T>(op: &'static str, interface: &str, data: &mut T) -> Result<()> {
     if interface.len() >= libc::IFNAMSIZ {
-        return Err(Error::new("ETHTOOL_GDRVINFO", interface, Errno::ENODEV));
+        return Err(Error::new(op, interface, Errno::ENODEV));
     }
     // Any socket leads to the interfaces of its network namespace.
     let socket = UnixDatagram::unbound().map_err(|e| Error::new("socket", interface, e))?;
-    let mut info = DriverInfo { command: ETHTOOL_GDRVINFO, ..DriverInfo::default() };
     // SAFETY: ifreq is numbers and a pointer, for which zeros are valid.
     let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
     for (place, byte) in request.ifr_name.iter_mut().zip(interface.bytes()) {
         *place = libc::c_char::from_ne_bytes([byte]);
     }
-    request.ifr_ifru.ifru_data = (&raw mut info).cast();
-    // SAFETY: the request points to a whole struct ethtool_drvinfo, and both outlive the call.
+    request.ifr_ifru.ifru_data = std::ptr::from_mut(data).cast();
+    // SAFETY: the request points to the command's structure, and both outlive the call.
     if unsafe { libc::ioctl(socket.as_raw_fd(), libc::SIOCETHTOOL as _, &raw mut request) } == -1 {
-        return Err(Error::last("ETHTOOL_GDRVINFO", interface));
+        return Err(Error::last(op, interface));
     }
-    let text = info.firmware.split(|byte| *byte == 0).next().unwrap_or_default();
-    Ok(String::from_utf8_lossy(text).trim().to_owned())
+    Ok(())
 }
 
 #[cfg(test)]

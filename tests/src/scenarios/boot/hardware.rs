@@ -53,7 +53,8 @@ pub fn run(context: &Context) -> Result<()> {
         server.prepare()?;
         smart(server)?;
         hotplug_restarts(server)?;
-        modules::run(server)
+        modules::run(server)?;
+        wake_on_lan(server)
     })
 }
 
@@ -108,6 +109,15 @@ fn all_are_used(server: &Context) -> Result<()> {
     server.cortenctl(&["patch", "--patch", &json!({"machine": {"volumes": volumes}}).to_string()])?;
     let is_mounted = |name| contains(&server.cortenctl(&["disks"])?, &format!("volume {name}, in use"));
     server.eventually("a volume on each disk", || names.iter().try_for_each(is_mounted)).map(drop)
+}
+
+/// The log has what each driver says when it is asked afterwards. vmxnet3 starts with Wake-on-LAN off.
+fn wake_on_lan(server: &Context) -> Result<()> {
+    let log = || server.cortenctl(&["logs", "machined"]);
+    ensure!(!log()?.contains("Wake-on-LAN"), "cards were armed while Machines were off");
+    server.cortenctl(&["patch", "--patch", &json!({"cluster": {"machines": {"enabled": true}}}).to_string()])?;
+    server.eventually("the last card's answer", || contains(&log()?, "eth3 has no Wake-on-LAN"))?;
+    contains(&log()?, "eth2 is armed for Wake-on-LAN")
 }
 
 /// Drivers take their firmware as optional, so a package that loses a file would go unnoticed.

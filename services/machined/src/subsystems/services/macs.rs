@@ -1,4 +1,5 @@
 //! The Node's annotation with its MAC addresses, by which metal-controller-manager checks its Machine and its BMC.
+//! It also sends Wake-on-LAN to them, so their cards are armed for that.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -51,8 +52,14 @@ async fn annotate(machine: &Machine, name: &str) -> Result<(), Error> {
         InformerParams { field_selector: format!("metadata.name={name}"), compact: true, ..InformerParams::default() };
     let own = Informer::start(api.with_watch_proxy(), NODES, params);
     let mut changes = own.subscribe();
+    let mut known = String::new();
     while changes.recv().await.is_some() {
-        let macs = list(Snapshot::read(&netlink::Handle::new()?, &machine.paths).await?.cards.values());
+        let snapshot = Snapshot::read(&netlink::Handle::new()?, &machine.paths).await?;
+        let macs = list(snapshot.cards.values());
+        if macs != known {
+            arm_wake_on_lan(&snapshot);
+            known.clone_from(&macs);
+        }
         if own.get("", name).is_some_and(|node| apimachinery::meta::annotation(&node, ANNOTATION) != Some(&macs)) {
             let patch = Patch::Merge(json!({"metadata": {"annotations": {ANNOTATION: macs}}}));
             api.patch(NODES, None, name, None, &patch).await?;
@@ -61,7 +68,22 @@ async fn annotate(machine: &Machine, name: &str) -> Result<(), Error> {
     Ok(())
 }
 
+/// Many drivers start with it off, whatever the firmware says.
+fn arm_wake_on_lan(snapshot: &Snapshot) {
+    for link in snapshot.links.iter().filter(|link| snapshot.cards.get(&link.index).is_some_and(is_own)) {
+        match linux::ethtool::arm_wake_on_lan(&link.name) {
+            Ok(true) => tracing::info!("{} is armed for Wake-on-LAN", link.name),
+            Ok(false) => tracing::info!("{} has no Wake-on-LAN", link.name),
+            Err(error) => tracing::warn!("cannot arm Wake-on-LAN: {error}"),
+        }
+    }
+}
+
+fn is_own(card: &Card) -> bool {
+    !card.is_virtual_function && !BMC_LINKS.contains(&card.driver.as_str())
+}
+
 fn list<'a>(cards: impl Iterator<Item = &'a Card>) -> String {
-    let own = cards.filter(|card| !card.is_virtual_function && !BMC_LINKS.contains(&card.driver.as_str()));
+    let own = cards.filter(|card| is_own(card));
     Vec::from_iter(own.map(|card| card.hardware_address.as_str()).collect::<BTreeSet<_>>()).join(",")
 }
