@@ -209,7 +209,7 @@ impl Cluster {
     }
 
     /// Returns the path of one of the node's files.
-    pub(crate) fn node_file(&self, node: &Node, extension: &str) -> PathBuf {
+    pub fn node_file(&self, node: &Node, extension: &str) -> PathBuf {
         self.folder.join(format!("{}.{extension}", node.name))
     }
 

@@ -267,6 +267,7 @@ pub const SCENARIOS: &[Scenario] = &[
     own_machine("http_install", NO_DISKS, boot::install::from_http),
     own_machine("ipxe_install", NO_DISKS, boot::install::from_ipxe),
     own_machine("rack", "a node in namespaces has no firmware", cluster::rack::run),
+    own_machine("rack_signed", "a node in namespaces has no firmware", cluster::rack::signed),
     own_machine("upgrade", NO_DISKS, boot::upgrade::run),
     own_machine("rollback", NO_DISKS, boot::upgrade::rollback::run),
     own_machine("upgrade_from", NO_DISKS, boot::upgrade::earlier::run),

@@ -25,6 +25,7 @@ const FILE_ALIGNMENT: usize = OPTIONAL_HEADER + 36;
 const IMAGE_SIZE: usize = OPTIONAL_HEADER + 56;
 const HEADERS_SIZE: usize = OPTIONAL_HEADER + 60;
 const CHECKSUM: usize = OPTIONAL_HEADER + 64;
+const CERTIFICATES_OFFSET: usize = OPTIONAL_HEADER + 144;
 const CERTIFICATES_SIZE: usize = OPTIONAL_HEADER + 148;
 
 const PE32_PLUS: usize = 0x20B;
@@ -167,6 +168,20 @@ impl<'a> Program<'a> {
     }
 }
 
+/// Takes the signature out of a file's headers, so that it can get new sections. Returns true if there was one.
+///
+/// # Errors
+/// [`Program::parse`] refuses the file.
+pub fn remove_signature(file: &mut [u8]) -> Result<bool, Error> {
+    let program = Program::parse(file)?;
+    let (header, is_signed) = (program.header, program.is_signed());
+    if is_signed {
+        put::<4>(file, header + CERTIFICATES_OFFSET, 0)?;
+        put::<4>(file, header + CERTIFICATES_SIZE, 0)?;
+    }
+    Ok(is_signed)
+}
+
 /// Makes an addon for systemd-stub with these kernel arguments. `stub` is systemd's empty addon.
 ///
 /// # Errors
@@ -261,6 +276,7 @@ mod tests {
             assert_eq!(program.section(CMDLINE), located.map(|range| &file[range]));
             assert_eq!(program.machine().len(), 2);
             assert!(signed_addon(file, "quiet").is_err() || program.is_signed());
+            assert_eq!(remove_signature(&mut file.to_vec()), Ok(program.is_signed()));
             true
         });
     }

@@ -10,6 +10,7 @@ use anyhow::{Context as _, Result, ensure};
 use dhcproto::v4::{
     Architecture, CLIENT_PORT, DhcpOption, Encodable as _, Message, MessageType, SERVER_PORT, borrowed,
 };
+use disk_layout::esp::ADDON_STUB;
 use nix::sys::socket::{setsockopt, sockopt};
 use qemu::drivers::namespace::segment;
 use qemu::kubectl::output;
@@ -21,7 +22,8 @@ use crate::scenarios::config::apply::contains;
 use crate::support::dhcp_server;
 
 const PATIENCE: Duration = Duration::from_secs(180);
-const IMAGE: &str = "stands for corten.efi";
+/// The command line of an addon that stands for corten.efi.
+const ARGUMENTS: &str = "console=ttyS0";
 
 pub fn run(context: &Context) -> Result<()> {
     context.on_cluster("e2enetboot", 2.into(), |context| {
@@ -87,7 +89,8 @@ impl Server<'_> {
         let versions: Value = serde_json::from_str(&self.cortenctl(&["version", "-o", "json"])?)?;
         let version = versions[0]["corten"].as_str().with_context(|| versions.to_string())?;
         let copy = format!("{}.var/lib/netboot/corten-{version}.efi", self.context.node().name);
-        fs::write(self.context.cluster.folder.join(copy), IMAGE)?;
+        let stub = fs::read(self.context.artifacts.image.root_folder.join(ADDON_STUB.trim_start_matches('/')))?;
+        fs::write(self.context.cluster.folder.join(copy), pe::addon(&stub, ARGUMENTS)?)?;
         self.cortenctl(&["patch", "--patch", patch]).map(drop)
     }
 
@@ -146,7 +149,9 @@ impl Server<'_> {
     fn load(&self) -> Result<()> {
         let url = self.ask(self.node.address)?;
         let network = format!("--net={}", segment(&self.context.cluster).display());
-        contains(&output(Command::new("nsenter").args([&network, "curl", "-sSm10", "--noproxy", "*", &url]))?, IMAGE)
+        let image = output(Command::new("nsenter").args([&network, "curl", "-sSm10", "--noproxy", "*", &url]))?;
+        ensure!(image.contains(&format!("corten.maintenance {ARGUMENTS}")), "{url} is not the image without disks");
+        Ok(())
     }
 
     fn wait_for(&self, reason: &str) -> Result<Value> {

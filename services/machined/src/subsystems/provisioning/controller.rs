@@ -48,14 +48,16 @@ pub(super) async fn run(
     // Strangers have their own places, so that a flood of them delays no Machine.
     let (mut visits, mut probes) = (Schedule::new(32), Schedule::new(8));
     let (mut written, mut swept, mut retry) = (None, None, SOON);
-    let without_disks = super::image::without_disks(&site.image).await?;
+    let maintenance = super::image::without_disks(&site.image).await?;
     loop {
         let began = Instant::now();
         while machines.try_recv().is_ok() || pools.try_recv().is_ok() || nodes.try_recv().is_ok() {}
         let fleet = caches.read(site);
         let architecture = arch::NATIVE.oci.to_owned();
-        let other_images = fleet.with_disks().map(|mac| (mac.clone(), site.image.clone())).collect();
-        let clients = Clients { image: without_disks.clone(), other_images, architecture, ..fleet.clients(discovery) };
+        let with_disks = fleet.with_disks(maintenance.has_lost_signature);
+        let other_images = with_disks.map(|mac| (mac.clone(), site.image.clone())).collect();
+        let clients =
+            Clients { image: maintenance.path.clone(), other_images, architecture, ..fleet.clients(discovery) };
         let full = format!("discovery rests while {MAX_WAITING} Machines wait: accept or delete some");
         problems.send_replace(Some(Vec::from_iter((discovery && !clients.discovery).then_some(full))));
         start_visits(site, &fleet, &mut visits);

@@ -61,8 +61,11 @@ impl Fleet {
     }
 
     /// Lists the MAC addresses that get the ordinary image. All others get the one that mounts no disk.
-    pub(super) fn with_disks(&self) -> impl Iterator<Item = &String> {
-        let cases = self.cases.iter().filter(|case| case.may_boot() && case.machine.boots_with_disks());
+    ///
+    /// A signed one also goes to those that are to be erased, since their firmware may refuse any other.
+    pub(super) fn with_disks(&self, is_signed: bool) -> impl Iterator<Item = &String> {
+        let is_ordinary = move |machine: &Machine| machine.boots_with_disks() || (is_signed && machine.spec.accepted);
+        let cases = self.cases.iter().filter(move |case| case.may_boot() && is_ordinary(&case.machine));
         cases.flat_map(|case| &case.machine.spec.macs)
     }
 

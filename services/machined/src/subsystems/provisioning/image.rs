@@ -30,28 +30,37 @@ pub(super) async fn provide(machine: &Arc<Machine>) -> Result<PathBuf, Failure> 
     if image.exists() { Ok(image) } else { Err(NO_IMAGE.into()) }
 }
 
-/// Returns the image for servers that are not accepted, or are to be erased. With the ordinary one, they would start
-/// with their old data. That has to do all the same if it is signed, and does for all disks but Corten's.
-pub(super) async fn without_disks(image: &Path) -> Result<PathBuf, Failure> {
-    let (image, copy) = (image.to_owned(), image.with_file_name("maintenance.efi"));
-    let write = move || match in_maintenance(fs::read(&image).map_err(with_path(&image))?) {
-        Ok(file) => fs::write(&copy, file).map_err(with_path(&copy)).map(|()| copy.clone()),
-        Err(error) => {
-            tracing::warn!("provisioning: a server with Corten's data will start with it, because the image {error}");
-            Ok(image.clone())
-        }
-    };
-    Ok(tokio::task::spawn_blocking(write).await??)
+/// The image that mounts no disk. With the ordinary one, a server starts with its old data.
+pub(super) struct Maintenance {
+    pub(super) path: PathBuf,
+    /// Firmware that enforces Secure Boot starts the ordinary image, but not this one.
+    pub(super) has_lost_signature: bool,
 }
 
-/// Adds the kernel argument. A section cannot grow, so the old one gives up its name.
-fn in_maintenance(mut file: Vec<u8>) -> Result<Vec<u8>, pe::Error> {
+pub(super) async fn without_disks(image: &Path) -> Result<Maintenance, Failure> {
+    let (image, path) = (image.to_owned(), image.with_file_name("maintenance.efi"));
+    let write = move || -> Result<Maintenance, Failure> {
+        let changed = in_maintenance(fs::read(&image).map_err(with_path(&image))?);
+        let (file, has_lost_signature) = changed.map_err(|error| format!("{} {error}", image.display()))?;
+        fs::write(&path, file).map_err(with_path(&path))?;
+        if has_lost_signature {
+            tracing::info!("provisioning: until it is accepted, a server gets an image that Secure Boot refuses");
+        }
+        Ok(Maintenance { path, has_lost_signature })
+    };
+    tokio::task::spawn_blocking(write).await?
+}
+
+/// Adds the kernel argument, and tells whether that cost a signature. A section cannot grow, so the old one gives up
+/// its name.
+fn in_maintenance(mut file: Vec<u8>) -> Result<(Vec<u8>, bool), pe::Error> {
+    let was_signed = pe::remove_signature(&mut file)?;
     let old = String::from_utf8_lossy(Program::parse(&file)?.section(CMDLINE).ok_or(pe::Error::NotAProgram)?);
     let new = format!("{MAINTENANCE_ARGUMENT} {old}");
     // The table of sections precedes all contents.
     let name = file.windows(CMDLINE.len()).position(|it| it == CMDLINE.as_bytes()).ok_or(pe::Error::NotAProgram)?;
     file[name] = b'_';
-    Program::parse(&file)?.with_section(CMDLINE, new.as_bytes())
+    Ok((Program::parse(&file)?.with_section(CMDLINE, new.as_bytes())?, was_signed))
 }
 
 pub(super) fn remove(machine: &Machine) {
@@ -64,13 +73,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_arguments_of_an_unsigned_image_change() {
+    fn only_the_arguments_and_the_signature_change() {
         let mut file = crate::disks::native_program(&[(".text", CMDLINE), (CMDLINE, "quiet")]);
-        let changed = in_maintenance(file.clone()).unwrap();
+        let (changed, was_signed) = in_maintenance(file.clone()).unwrap();
+        assert!(!was_signed);
         let sections = [".text", CMDLINE].map(|name| Program::parse(&changed).unwrap().section(name).unwrap());
         assert_eq!(sections, [CMDLINE, "corten.maintenance quiet"].map(str::as_bytes));
         // The size of its certificates.
         file[236] = 8;
-        assert_eq!(in_maintenance(file), Err(pe::Error::Signed));
+        assert_eq!(in_maintenance(file), Ok((changed, true)));
     }
 }

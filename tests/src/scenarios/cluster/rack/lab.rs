@@ -40,9 +40,9 @@ pub struct Rack<'a> {
 }
 
 /// Describes a control plane that has the image on its disk, and a worker that has nothing.
-pub fn configure(context: &Context) -> Result<Context> {
+pub fn configure(context: &Context, secure_boot: bool) -> Result<Context> {
     image::ensure_tools(&[Tool::new("dnsmasq", "dnsmasq-base"), nfs::SERVER])?;
-    let flashed = Hardware { boot: Boot::Disk, ..Hardware::default() };
+    let flashed = Hardware { boot: Boot::Disk, secure_boot, ..Hardware::default() };
     let artifacts = context.artifacts.for_hardware(&flashed)?;
     down::down(NAME)?;
     let mut cluster = Cluster::create(NAME, DriverName::Qemu, 2)?;

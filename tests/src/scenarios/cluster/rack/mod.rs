@@ -32,11 +32,29 @@ const STEPS: &[(&str, Step)] = &[
     ("the control plane was never switched, and refuses Off", power::quorum),
 ];
 
+/// With a signed image, and firmware in setup mode.
+const SIGNED_STEPS: &[(&str, Step)] = &[
+    ("the control plane starts", control_plane),
+    ("a blank server is discovered", provisioning::discovery),
+    ("it is accepted, and joins", provisioning::acceptance),
+    ("it is installed on a new disk, under Secure Boot", provisioning::new_disk),
+    ("its firmware loses the keys", provisioning::setup_mode),
+    ("it is forgotten, and comes back as a stranger with data", provisioning::rediscovery),
+];
+
 pub fn run(context: &Context) -> Result<()> {
-    lab::configure(context)?.run_and_remove(|context| {
+    run_steps(context, false, STEPS)
+}
+
+pub fn signed(context: &Context) -> Result<()> {
+    run_steps(context, true, SIGNED_STEPS)
+}
+
+fn run_steps(context: &Context, secure_boot: bool, steps: &[(&'static str, Step)]) -> Result<()> {
+    lab::configure(context, secure_boot)?.run_and_remove(|context| {
         let rack = Rack::start(context)?;
         let mut outcome = Ok(());
-        for (name, step) in STEPS {
+        for (name, step) in steps {
             rack.say(name);
             let Err(error) = step(&rack).context(*name) else { continue };
             rack.explain();

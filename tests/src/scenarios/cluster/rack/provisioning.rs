@@ -7,7 +7,7 @@ use std::time::SystemTime;
 use anyhow::{Result, ensure};
 use qemu::drivers::Qemu;
 use qemu::hardware::serial;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::lab::{Rack, UUID, site_patch};
 use crate::context::Context;
@@ -63,6 +63,24 @@ pub fn erasure(rack: &Rack<'_>) -> Result<()> {
     joins(rack)?;
     contains(&run_pod(rack, &["cat", "/host/mark"], "Failed")?, "No such file")?;
     rack.expect_orders(earlier, &["network", "on"])
+}
+
+/// The first installation has enrolled the keys, so the firmware now takes only the signed image.
+pub fn new_disk(rack: &Rack<'_>) -> Result<()> {
+    let context @ Context { cluster, .. } = rack.context;
+    let version: Value = serde_json::from_str(&context.cortenctl_on(rack.worker, &["version", "-o", "json"])?)?;
+    ensure!(version[0]["secureboot"] == "on", "version says {version}");
+    context.driver().power_off(cluster, rack.worker)?;
+    fs::remove_file(cluster.disk_image(rack.worker, 0))?;
+    context.kubectl(&format!("delete node {}", rack.worker.name))?;
+    rack.wait_for(&rack.machine(), ".status.phase", "Available")?;
+    rack.set(&rack.machine(), json!({"erase": serial(0)}))?;
+    joins(rack)
+}
+
+/// At its next power-on, the firmware has the factory's variables again.
+pub fn setup_mode(rack: &Rack<'_>) -> Result<()> {
+    Ok(fs::remove_file(rack.context.cluster.node_file(rack.worker, "efivars"))?)
 }
 
 /// With the ordinary image, it would start with its data, as would a server of another cluster.

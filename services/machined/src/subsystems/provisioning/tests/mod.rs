@@ -112,15 +112,15 @@ fn only_unfinished_machines_are_answered() {
 #[test]
 fn disks_stay_unmounted_before_acceptance_and_before_erasure() {
     for (spec, status, expected) in [
-        ("accepted: false", "", 0),
-        ("accepted: true", "", 1),
-        ("accepted: true, erase: a", "", 1),
-        ("accepted: false, erase: a", "lastNode: {}", 1),
-        ("accepted: true, erase: a", "lastNode: {}", 0),
-        ("accepted: true, erase: a", "provisioning: {step: Failed, awaitsNode: true}", 0),
+        ("accepted: false", "", [0, 0]),
+        ("accepted: true", "", [1, 1]),
+        ("accepted: true, erase: a", "", [1, 1]),
+        ("accepted: false, erase: a", "lastNode: {}", [1, 1]),
+        ("accepted: true, erase: a", "lastNode: {}", [0, 1]),
+        ("accepted: true, erase: a", "provisioning: {step: Failed, awaitsNode: true}", [0, 1]),
     ] {
         let fleet = fleet(vec![machine("m", &format!("macs: [a], {spec}"), status)]);
-        assert_eq!(fleet.with_disks().count(), expected, "{spec} | {status}");
+        assert_eq!([false, true].map(|is_signed| fleet.with_disks(is_signed).count()), expected, "{spec} | {status}");
     }
 }
 
