@@ -7,8 +7,6 @@ fn main() -> Result<(), Box<dyn Error>> {
     // About 100,000 relative relocations are applied at each start. Packed (DT_RELR, glibc 2.36 and later) they take 60
     // KB per process instead of 3 MB.
     println!("cargo::rustc-link-arg-bins=-Wl,-z,pack-relative-relocs");
-    println!("cargo::rustc-link-arg-bins=-T{}services/corten/constructors.ld", env!("CARGO_WORKSPACE_DIR"));
-    println!("cargo::rerun-if-changed=constructors.ld");
     build_version::emit();
     Ok(std::fs::write(Path::new(&std::env::var("OUT_DIR")?).join("applets.rs"), applets())?)
 }

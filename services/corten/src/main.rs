@@ -2,8 +2,6 @@
 //!
 //! Owns the dispatch on the program name or the first argument. Must never contain behaviour of its own.
 
-mod allocator;
-
 use std::io::Write as _;
 use std::path::Path;
 use std::process::ExitCode;
@@ -11,6 +9,12 @@ use std::process::ExitCode;
 use daemon::{Failure, Running, Shutdown};
 use node_services::Spec;
 use node_services::sizing::{self, Capacity, Overrides};
+
+/// With glibc's malloc, a multi-threaded server with short-lived buffers spends a third of its CPU time allocating.
+/// `.cargo/config.toml` has jemalloc return freed pages to the kernel after a second, and init sets the number of arenas
+/// through `MALLOC_CONF`. The linked C++ code uses this allocator too.
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// The entry point of a service.
 type Run = fn(Vec<String>, Shutdown) -> Running;
@@ -30,10 +34,6 @@ fn main() -> ExitCode {
         args.remove(0);
     }
     let name = file_name(args.first());
-    if name == "store" {
-        // Those of RocksDB; see `constructors.ld`.
-        linux::constructors::run_deferred();
-    }
     match SERVICES.iter().find(|(spec, _)| spec.name == name) {
         Some((spec, run)) => run_service(spec, *run, args).unwrap_or_else(|error| {
             eprintln!("{name}: {error}");
@@ -62,7 +62,7 @@ fn run_service(spec: &Spec, run: Run, args: Vec<String>) -> Result<ExitCode, Fai
     sizing::set_current(size);
     let threads = if spec.starts_own_threads { 1 } else { size.threads };
     let wants_help = args.iter().any(|arg| arg == "--help" || arg == "-h");
-    let code = daemon::main(spec.name, threads, |shutdown| allocator::trimming(run(args, shutdown)));
+    let code = daemon::main(spec.name, threads, |shutdown| run(args, shutdown));
     if wants_help && code == ExitCode::SUCCESS {
         // The reader may have closed the pipe.
         let _ = writeln!(std::io::stdout(), "\n{}", sizing::help(spec));

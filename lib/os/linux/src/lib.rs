@@ -14,7 +14,6 @@ pub mod backtrace;
 pub mod block;
 pub mod cgroup;
 pub mod clock;
-pub mod constructors;
 pub mod dm;
 pub mod ethtool;
 pub mod filesystem;
