@@ -34,6 +34,7 @@ use tests::support::stack::Stack;
 use crate::sizes::Sizes;
 
 /// The load shares the processors with what it measures, and much of its work is allocation.
+#[cfg(feature = "jemalloc")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 

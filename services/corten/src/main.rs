@@ -11,8 +11,9 @@ use node_services::Spec;
 use node_services::sizing::{self, Capacity, Overrides};
 
 /// With glibc's malloc, a multi-threaded server with short-lived buffers spends a third of its CPU time allocating.
-/// `.cargo/config.toml` has jemalloc return freed pages to the kernel after a second, and init sets the number of arenas
-/// through `MALLOC_CONF`. The linked C++ code uses this allocator too.
+/// `.cargo/config.toml` has jemalloc return freed pages to the kernel after a second, and init sets the number of
+/// arenas through `MALLOC_CONF`. The linked C++ code uses this allocator too.
+#[cfg(feature = "jemalloc")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 

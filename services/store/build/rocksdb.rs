@@ -42,7 +42,14 @@ pub fn provide() -> Result<(), Box<dyn Error>> {
         return Err(format!("librocksdb-sys has a new version: compare its build.rs with {}", file!()).into());
     }
     let mut build = cc::Build::new();
-    build.cpp(true).std("c++20").opt_level(2).debug(false).warnings(false).cargo_metadata(false);
+    build.cpp(true).std("c++20").debug(false).warnings(false).cargo_metadata(false);
+    // Cargo's own level would differ between programs and unit tests, which are meant to share the library.
+    if env::var("PROFILE")? == "release" {
+        build.opt_level(2);
+    } else {
+        // -Og compiles as quickly as -O0, in 0.6 of the time of -O2. GCC cannot force xxHash's inlining at that level.
+        build.opt_level_str("g").define("XXH_NO_INLINE_HINTS", "1");
+    }
     build.flags(["-include", "cstdint"]).flags(DEFINES.iter().map(|name| format!("-D{name}")));
     build.includes(["rocksdb/include", "rocksdb", "rocksdb/third-party/gtest-1.8.1/fused-src", "."]);
 
