@@ -303,9 +303,10 @@ fn bare_spawns(text: &str) -> impl Iterator<Item = usize> {
             depth == 0
         };
         let argument = text[at + call.len()..].split(is_end).next()?.trim().trim_start_matches("daemon::");
-        let is_wrapped = ["lasting", "finite", "thread", "isolated"].iter().any(|wrapper| {
+        let is_wrapped = ["lasting", "finite", "thread", "isolated", "isolated_blocking"].iter().any(|wrapper| {
             argument.starts_with(&format!("task::{wrapper}("))
-                || argument.contains(&format!("block_on(task::{wrapper}("))
+                || argument.starts_with(&format!("task::local::{wrapper}("))
+                || argument.contains(&format!("block_on(task::local::{wrapper}("))
         });
         // Without an argument, it starts a child process.
         (!is_wrapped && !argument.is_empty()).then(|| text[..at].matches('\n').count() + 1)

@@ -11,13 +11,12 @@ use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::client::conn::{http1, http2};
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
 use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio::sync::Mutex;
 use tokio_rustls::TlsConnector;
-use tokio_rustls::client::TlsStream;
 
 use crate::reply::{self, Refusal, Request, Response};
 
@@ -56,7 +55,7 @@ impl Api {
         Ok(Api { address, tls, authorization, connection: Mutex::default() })
     }
 
-    async fn dial(&self, protocol: &[u8]) -> Result<TokioIo<TlsStream<TcpStream>>, Refusal> {
+    async fn dial(&self, protocol: &[u8]) -> Result<Box<dyn web::Stream>, Refusal> {
         let mut tls = self.tls.clone();
         tls.alpn_protocols = vec![protocol.to_vec()];
         let connect = async {
@@ -64,9 +63,7 @@ impl Api {
             stream.set_nodelay(true)?;
             TlsConnector::from(Arc::new(tls)).connect(self.address.ip().into(), stream).await
         };
-        Ok(TokioIo::new(
-            tokio::time::timeout(CONNECT_TIMEOUT, connect).await.map_err(unreachable)?.map_err(unreachable)?,
-        ))
+        Ok(Box::new(tokio::time::timeout(CONNECT_TIMEOUT, connect).await.map_err(unreachable)?.map_err(unreachable)?))
     }
 
     async fn send(&self, mut request: http::Request<Body>) -> Result<http::Response<Incoming>, Refusal> {
@@ -75,10 +72,9 @@ impl Api {
         let mut sender = match kept.clone().filter(|sender| !sender.is_closed()) {
             Some(sender) => sender,
             None => {
-                let mut builder = http2::Builder::new(TokioExecutor::new());
+                let mut builder = web::http2();
                 builder.initial_stream_window_size(STREAM_WINDOW).initial_connection_window_size(CONNECTION_WINDOW);
-                let (sender, connection) = builder.handshake(self.dial(b"h2").await?).await.map_err(unreachable)?;
-                tokio::spawn(task::isolated(connection));
+                let (sender, _) = web::handshake_http2(&builder, self.dial(b"h2").await?).await.map_err(unreachable)?;
                 kept.insert(sender).clone()
             }
         };
@@ -141,8 +137,8 @@ impl Api {
         let added: [Result<(_, HeaderValue), Refusal>; 2] =
             [header(SEC_WEBSOCKET_PROTOCOL, protocols.join(", ")), header(HOST, self.address.to_string())];
         own.headers_mut().extend(added.into_iter().collect::<Result<Vec<_>, _>>()?);
-        let (mut sender, connection) = http1::handshake(self.dial(b"http/1.1").await?).await.map_err(unreachable)?;
-        tokio::spawn(task::isolated(connection.with_upgrades()));
+        let stream = self.dial(b"http/1.1").await?;
+        let mut sender = web::handshake_http1(&http1::Builder::new(), stream).await.map_err(unreachable)?;
         let mut answer = sender.send_request(own).await.map_err(unreachable)?;
         if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
             return Ok(returned(answer));

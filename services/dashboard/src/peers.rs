@@ -72,7 +72,7 @@ impl Peers {
                 _ = changes.changed() => {
                     told.clear();
                     let ended = Arc::clone(ended);
-                    let _ = tokio::task::spawn_blocking(task::isolated(move || ended.save())).await;
+                    let _ = tokio::task::spawn_blocking(task::isolated_blocking(move || ended.save())).await;
                     sleep(PAUSE).await;
                 }
                 // Adding nothing drops what has expired.

@@ -1,17 +1,16 @@
 //! The HTTPS port, and the headers of every response.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use daemon::http::connection::{self, Handler};
 use daemon::{Shutdown, accept};
+use futures_util::FutureExt as _;
 use http::HeaderValue;
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use hyper_util::server::conn::auto;
+use hyper_util::rt::TokioTimer;
 use tokio::net::TcpListener;
-use tokio::time::timeout;
+use tokio::time::sleep;
 
 use crate::reply::{Refusal, Request, Response};
 use crate::routes::{Browser, Routes};
@@ -38,12 +37,11 @@ pub async fn serve(listener: TcpListener, tls: Arc<rustls::ServerConfig>, routes
 async fn connection(stream: accept::Connection, peer: SocketAddr, routes: Arc<Routes>) {
     let browser = Arc::new(Browser::new(peer.ip().to_canonical(), stream.get_ref().0.pass()));
     let served = Arc::clone(&browser);
-    let service = service_fn(move |request| {
+    let handler = Handler::new(move |request| {
         let (routes, browser) = (Arc::clone(&routes), Arc::clone(&served));
-        // Boxed, or a watch would keep the room of this large future for as long as it lasts.
-        Box::pin(async move { Ok::<_, Infallible>(answer(&routes, &browser, request).await) })
+        async move { answer(&routes, &browser, request).await }
     });
-    let mut builder = auto::Builder::new(TokioExecutor::new());
+    let mut builder = connection::settings();
     builder.http1().max_buf_size(SEND_BUFFER);
     builder
         .http2()
@@ -55,13 +53,17 @@ async fn connection(stream: accept::Connection, peer: SocketAddr, routes: Arc<Ro
         // An ID token with many groups.
         .max_header_list_size(64 << 10)
         .keep_alive_interval(Duration::from_secs(30));
-    let mut serving = std::pin::pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
-    // A browser that leaves is no error.
-    while timeout(PATIENCE, &mut serving).await.is_err() {
-        if !browser.is_signed_in() {
-            serving.as_mut().graceful_shutdown();
-            return drop(timeout(PATIENCE, serving).await);
+    let signed_out = async {
+        sleep(PATIENCE).await;
+        while browser.is_signed_in() {
+            sleep(PATIENCE).await;
         }
+    };
+    let signed_out = signed_out.shared();
+    tokio::select! {
+        // A browser that leaves is no error.
+        _ = connection::serve_until(builder, Box::new(stream), handler, signed_out.clone().boxed()) => {}
+        () = signed_out.then(|()| sleep(PATIENCE)) => {}
     }
 }
 

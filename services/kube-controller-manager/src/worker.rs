@@ -13,7 +13,7 @@ use client::{Change, Changes, Informer, WorkQueue};
 use daemon::backoff::rest_after;
 use daemon::clock::thread_time;
 use daemon::task;
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 use tracing::{debug, warn};
@@ -44,13 +44,13 @@ pub fn set_concurrency(by_queue: HashMap<&'static str, usize>) {
 
 /// Spawns a task that calls `handler` for all cached objects and for every later change.
 pub fn on_change(informer: &Informer, handler: impl FnMut(Change) + Send + 'static) {
-    handle(informer.subscribe(), handler);
+    handle(informer.subscribe(), Box::new(handler));
 }
 
 /// Like [`on_change`], without the cached objects. It is for dependents, whose owners are all synced at the start
 /// anyway. Each of 150,000 pods would otherwise make its owner read all its pods again.
 pub fn on_later_change(informer: &Informer, handler: impl FnMut(Change) + Send + 'static) {
-    handle(informer.subscribe_from_now(), handler);
+    handle(informer.subscribe_from_now(), Box::new(handler));
 }
 
 /// Like [`on_later_change`], for a controller's own kind, whose cache must have synced. The cached objects are enqueued
@@ -75,7 +75,7 @@ pub fn on_own_change(
     }
 }
 
-fn handle(mut changes: Changes, mut handler: impl FnMut(Change) + Send + 'static) {
+fn handle(mut changes: Changes, mut handler: Box<dyn FnMut(Change) + Send>) {
     tokio::spawn(task::finite("event handler", async move {
         while let Some(change) = changes.recv().await {
             handler(change);
@@ -106,9 +106,19 @@ impl<K: Clone + Eq + Hash + Display + Send + 'static> Deadlines<K> {
 pub async fn run<K, F, Fut>(controller: &'static str, queue: WorkQueue<K>, workers: usize, sync: F)
 where
     K: Clone + Eq + Hash + Display + Send + 'static,
-    F: Fn(K) -> Fut,
-    Fut: Future<Output = Result<Next, Error>>,
+    F: Fn(K) -> Fut + Sync,
+    Fut: Future<Output = Result<Next, Error>> + Send,
 {
+    run_boxed(controller, queue, workers, &|key| Box::pin(sync(key))).await;
+}
+
+/// The loop of [`run`], which is compiled once for each type of key instead of once for each controller.
+async fn run_boxed<'a, K: Clone + Eq + Hash + Display + Send + 'static>(
+    controller: &'static str,
+    queue: WorkQueue<K>,
+    workers: usize,
+    sync: &(dyn Fn(K) -> BoxFuture<'a, Result<Next, Error>> + Sync),
+) {
     let workers = CONCURRENCY.get().and_then(|by_queue| by_queue.get(controller)).copied().unwrap_or(workers);
     metrics::watch(controller, &queue);
     let deadlines = Deadlines { queue: queue.clone(), timers: Mutex::default() };
@@ -164,35 +174,36 @@ async fn with_processor_time<T>(work: impl Future<Output = T>) -> (T, Duration) 
 
 #[cfg(test)]
 mod tests {
-    use std::cell::Cell;
+    use std::sync::atomic::AtomicU32;
+    use std::sync::atomic::Ordering::Relaxed;
 
     use super::*;
 
     #[tokio::test]
     async fn a_sync_that_waits_ends_before_a_backlog_of_idle_ones() {
         const BACKLOG: u32 = 1000;
-        let (queue, idle, overtaken_by) = (WorkQueue::new(), Cell::new(0), Cell::new(BACKLOG));
+        let (queue, idle, overtaken_by) = (WorkQueue::new(), AtomicU32::new(0), AtomicU32::new(BACKLOG));
         (0..=BACKLOG).for_each(|key| queue.add(key));
         queue.close();
         let sync = async |key| {
             if key == 0 {
                 tokio::spawn(async {}).await.unwrap();
-                overtaken_by.set(idle.get());
+                overtaken_by.store(idle.load(Relaxed), Relaxed);
             }
-            idle.set(idle.get() + 1);
+            idle.fetch_add(1, Relaxed);
             Ok(Next::Done)
         };
         run("backlog", queue, 2, sync).await;
-        assert!(overtaken_by.get() < BACKLOG / 10, "{}", overtaken_by.get());
+        assert!(overtaken_by.load(Relaxed) < BACKLOG / 10, "{}", overtaken_by.load(Relaxed));
     }
 
     #[tokio::test(start_paused = true)]
     async fn changes_of_a_costly_key_are_synced_together() {
-        let (queue, syncs) = (WorkQueue::new(), Cell::new(0));
+        let (queue, syncs) = (WorkQueue::new(), AtomicU32::new(0));
         let sync = async |_: &str| {
             let end = thread_time() + Duration::from_millis(20);
             while thread_time() < end {}
-            syncs.set(syncs.get() + 1);
+            syncs.fetch_add(1, Relaxed);
             Ok(Next::Done)
         };
         let changes = async {
@@ -204,6 +215,6 @@ mod tests {
             queue.close();
         };
         tokio::join!(run("test", queue.clone(), 1, sync), changes);
-        assert_eq!(syncs.get(), 2, "the first change at once, and all others after the rest");
+        assert_eq!(syncs.load(Relaxed), 2, "the first change at once, and all others after the rest");
     }
 }

@@ -119,7 +119,7 @@ impl Cleaner {
     pub fn start(self: Arc<Self>, family: Family, status: Arc<Status>) -> std::io::Result<()> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let thread = std::thread::Builder::new().name("conntrack".to_owned());
-        thread.spawn(move || runtime.block_on(task::lasting("conntrack", self.run(family, &status)))).map(drop)
+        thread.spawn(move || runtime.block_on(task::local::lasting("conntrack", self.run(family, &status)))).map(drop)
     }
 
     async fn run(&self, family: Family, status: &Status) -> Outcome {

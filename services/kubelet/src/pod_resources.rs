@@ -12,10 +12,8 @@ use std::sync::Arc;
 use cri_api::pod_resources as api;
 use cri_api::pod_resources::pod_resources_lister_server::{PodResourcesLister, PodResourcesListerServer};
 use daemon::Shutdown;
-use futures_util::TryStreamExt as _;
 use tokio::net::UnixListener;
-use tokio_stream::wrappers::UnixListenerStream;
-use tonic::transport::Server;
+use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 
 use crate::allocation::devices::pool::Pool;
@@ -31,12 +29,8 @@ struct Service(Arc<Shared>);
 pub async fn serve(shared: Arc<Shared>, shutdown: Shutdown) -> daemon::Outcome {
     let dir = shared.root.join("pod-resources");
     let listener = listen(&dir).map_err(|e| format!("{}: {e}", dir.display()))?;
-    let incoming = UnixListenerStream::new(listener).map_ok(cri_api::with_valid_authority);
-    Server::builder()
-        .add_service(PodResourcesListerServer::new(Service(shared)))
-        .serve_with_incoming_shutdown(incoming, shutdown.wait())
-        .await?;
-    Ok(())
+    let routes = Routes::new(PodResourcesListerServer::new(Service(shared)));
+    Ok(cri_api::serve_until(routes, listener, Box::pin(shutdown.wait())).await?)
 }
 
 fn listen(dir: &Path) -> io::Result<UnixListener> {

@@ -12,8 +12,8 @@ use http::{Method, Request, Response, Uri};
 use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper_rustls::{HttpsConnectorBuilder, MaybeHttpsStream};
-use hyper_util::client::legacy::Client as HttpClient;
 use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::client::legacy::{Client as HttpClient, ResponseFuture};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use parking_lot::{Mutex, RwLock};
 use tokio::net::TcpStream;
@@ -167,7 +167,7 @@ impl Connection {
         let request = builder.body(Full::new(bytes)).map_err(|e| Error::Request(e.to_string()))?;
         let stream = self.pool().reserve_stream()?;
         let started = Instant::now();
-        let response = stream.request(request).await.map(|mut response| {
+        let response = start(&stream, request).await.map(|mut response| {
             response.extensions_mut().insert(stream);
             response
         });
@@ -175,6 +175,12 @@ impl Connection {
         metrics::observe_request(self.server.trim_start_matches("https://"), &method, code, started.elapsed());
         response.map_err(|error| Error::Connection { server: self.server.clone(), reason: with_causes(&error) })
     }
+}
+
+/// Starts a request. An `async fn` is compiled in each crate that awaits it, so this call would otherwise bring a copy
+/// of hyper's client into every service.
+fn start(http: &Http, request: Request<Full<Bytes>>) -> ResponseFuture {
+    http.request(request)
 }
 
 /// Creates a client with the TLS credentials of `access`.

@@ -2,14 +2,11 @@
 
 use std::time::Instant;
 
-use bytes::Bytes;
-use daemon::task;
+use daemon::web;
 use http::header::ACCEPT;
 use http::{Method, Request, Response, StatusCode};
-use http_body_util::Empty;
 use hyper::body::Incoming;
 use hyper::client::conn::http1::Builder;
-use hyper_util::rt::TokioIo;
 use tokio::net::UnixStream;
 
 use crate::metrics;
@@ -26,11 +23,8 @@ const BUFFER_BYTES: usize = 16 << 10;
 pub(crate) async fn send(path: &str, accept: &str) -> Option<Response<Incoming>> {
     let started = Instant::now();
     let stream = UnixStream::connect(SOCKET).await.ok()?;
-    let (mut sender, connection) =
-        Builder::new().max_buf_size(BUFFER_BYTES).handshake(TokioIo::new(stream)).await.ok()?;
-    // The response's body reports a failure.
-    tokio::spawn(task::isolated(async { drop(connection.await) }));
-    let request = Request::get(path).header(ACCEPT, accept).body(Empty::<Bytes>::new()).ok()?;
+    let mut sender = web::handshake_http1(Builder::new().max_buf_size(BUFFER_BYTES), Box::new(stream)).await.ok()?;
+    let request = Request::get(path).header(ACCEPT, accept).body(web::body("")).ok()?;
     let response = sender.send_request(request).await.ok()?;
     metrics::observe_request(SOCKET, &Method::GET, Some(response.status()), started.elapsed());
     (![StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN].contains(&response.status())).then_some(response)

@@ -10,6 +10,7 @@ pub mod logins;
 
 use std::path::{Path, PathBuf};
 
+use futures_util::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use tokio::net::{UnixListener, UnixStream};
 use tokio_stream::StreamExt as _;
@@ -128,13 +129,23 @@ pub fn connect_unix(path: impl AsRef<Path>) -> Channel {
     }))
 }
 
-/// Serves a plugin's socket, also to upstream's kubelet. One concrete type for all keeps the code small.
+/// Serves a plugin's socket, also to upstream's kubelet.
 ///
 /// # Errors
 /// The server cannot go on.
 pub async fn serve(routes: Routes, listener: UnixListener) -> Result<(), tonic::transport::Error> {
+    serve_until(routes, listener, Box::pin(std::future::pending())).await
+}
+
+/// Like [`serve`], but once `shutdown` completes, it finishes the running calls and returns. The futures are boxed so
+/// that all callers share one copy of the server.
+pub fn serve_until(
+    routes: Routes,
+    listener: UnixListener,
+    shutdown: BoxFuture<'_, ()>,
+) -> BoxFuture<'_, Result<(), tonic::transport::Error>> {
     let incoming = UnixListenerStream::new(listener).map(|accepted| accepted.map(with_valid_authority));
-    Server::builder().serve_with_incoming(routes, incoming).await
+    Box::pin(Server::builder().serve_with_incoming_shutdown(routes, incoming, shutdown))
 }
 
 /// Strips the `unix://` that `--container-runtime-endpoint` carries.

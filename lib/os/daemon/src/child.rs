@@ -64,7 +64,7 @@ fn start(
         }
         Err(error) => drop(sender.send(Err(error))),
     };
-    std::thread::Builder::new().spawn(task::isolated(parent))?;
+    std::thread::Builder::new().spawn(task::isolated_blocking(parent))?;
     started.recv().map_err(io::Error::other)?
 }
 

@@ -65,7 +65,7 @@ where
     let outcome = runtime.block_on(async {
         task::supervise();
         let shutdown = Shutdown::on_signals()?;
-        task::finite("main", process(shutdown)).await
+        task::local::finite("main", process(shutdown)).await
     });
     task::begin_shutdown();
     // Don't wait for remaining tasks: `process` has awaited everything that must finish.

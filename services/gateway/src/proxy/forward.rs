@@ -217,7 +217,7 @@ fn mirror(client: &Client, upstream: &Arc<Upstream>, head: &Parts, upload: &mut 
     let mut head = head.clone();
     let body = upload.copy();
     head.headers.remove(EXPECT);
-    tokio::task::spawn_local(task::isolated(tokio::time::timeout(MIRROR_TIMEOUT, async move {
+    tokio::task::spawn_local(task::local::isolated(tokio::time::timeout(MIRROR_TIMEOUT, async move {
         let _slot = slot;
         let mut upload = RequestBody::new(Source::Whole(body.await.ok()?), Rc::default());
         let transport = &Transport::default();

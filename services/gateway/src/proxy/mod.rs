@@ -99,7 +99,7 @@ fn start_thread<F: Future<Output = ()>>(
         match tokio::runtime::Builder::new_current_thread().enable_all().build_local(LocalOptions::default()) {
             Ok(runtime) => {
                 let _ = report.send(Ok(()));
-                runtime.block_on(task::lasting(name, work()));
+                runtime.block_on(task::local::lasting(name, work()));
             }
             Err(error) => drop(report.send(Err(error))),
         }

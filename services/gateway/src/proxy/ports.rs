@@ -81,7 +81,7 @@ impl Ports {
                     info!(port = number, ?purpose, service = port.frontend, "listening");
                     let bound = Arc::new(BoundPort::new(*purpose, Arc::clone(port)));
                     let accepting = accept(listener, Arc::clone(&bound), Rc::clone(&self.workers));
-                    let task = tokio::task::spawn_local(task::lasting("listener", accepting));
+                    let task = tokio::task::spawn_local(task::local::lasting("listener", accepting));
                     self.bound.insert(*number, (bound, AbortOnDropHandle::new(task)));
                 }
                 Err(_) if is_retry => {}

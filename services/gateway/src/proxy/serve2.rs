@@ -62,7 +62,7 @@ pub async fn serve(socket: Socket, client: Rc<Client>) {
             }
             let client = Rc::clone(&client);
             let slots = (slot, streams.clone(), window);
-            tokio::task::spawn_local(task::isolated(async move {
+            tokio::task::spawn_local(task::local::isolated(async move {
                 let watchdog = client.watchdogs.start(None);
                 watchdog.guard(handle(&client, &watchdog, request, respond)).await;
                 client.watchdog.enter(Phase::Idle);

@@ -129,7 +129,7 @@ impl Worker {
             server_name: None,
             upgraded: Cell::new(None),
         };
-        let task = tokio::task::spawn_local(task::isolated(async move {
+        let task = tokio::task::spawn_local(task::local::isolated(async move {
             match TcpStream::from_std(stream) {
                 Ok(stream) => accept::serve(stream, client).await,
                 Err(error) => tracing::warn!(%error, "cannot register a connection"),

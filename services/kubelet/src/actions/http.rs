@@ -6,19 +6,15 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use daemon::task;
 use daemon::web::{self, LenientEof};
 use http::header::{
     ACCEPT, AUTHORIZATION, CONNECTION, CONTENT_LENGTH, HOST, HeaderMap, HeaderName, HeaderValue, LOCATION, REFERER,
     TRAILER, TRANSFER_ENCODING, USER_AGENT,
 };
 use http::{Request, Response, StatusCode};
-use http_body_util::{BodyExt, Empty};
+use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use hyper::client::conn::http2;
-use hyper_util::rt::{TokioExecutor, TokioIo};
 use rustls::pki_types::ServerName;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 use tokio_rustls::TlsConnector;
@@ -196,9 +192,7 @@ async fn send(request_url: &RequestUrl, headers: &HeaderMap) -> Result<Response<
         return exchange(stream, request(request_url, headers, false)?, &endpoints).await;
     }
 
-    let (mut sender, connection) =
-        http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await.map_err(HttpError::Protocol)?;
-    tokio::spawn(task::isolated(connection));
+    let (mut sender, _) = web::handshake_http2(&web::http2(), Box::new(stream)).await.map_err(HttpError::Protocol)?;
     sender.send_request(request(request_url, headers, true)?).await.map_err(HttpError::Protocol)
 }
 
@@ -258,12 +252,8 @@ fn headers(action: &HttpGet, agent: &'static str) -> Result<HeaderMap, HttpError
     Ok(headers)
 }
 
-fn request(
-    request_url: &RequestUrl,
-    headers: &HeaderMap,
-    http2: bool,
-) -> Result<Request<Empty<bytes::Bytes>>, HttpError> {
-    let mut request = Request::new(Empty::new());
+fn request(request_url: &RequestUrl, headers: &HeaderMap, http2: bool) -> Result<Request<web::Body>, HttpError> {
+    let mut request = Request::new(web::body(""));
     let mut headers = headers.clone();
     let own = HeaderValue::try_from(address(&request_url.host, request_url.port))?;
     let host = headers.remove(HOST).filter(|host| !host.is_empty()).unwrap_or(own);
@@ -280,14 +270,11 @@ fn request(
     Ok(request)
 }
 
-async fn exchange<S>(
-    stream: S,
-    request: Request<Empty<bytes::Bytes>>,
+async fn exchange(
+    stream: impl web::Stream,
+    request: Request<web::Body>,
     endpoints: &str,
-) -> Result<Response<Incoming>, HttpError>
-where
-    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-{
+) -> Result<Response<Incoming>, HttpError> {
     let response = RecordedPrefix::default();
     let explain = |error: hyper::Error| {
         let cause = error.source().and_then(|cause| cause.downcast_ref::<io::Error>());
@@ -298,9 +285,7 @@ where
         }
     };
     let stream = RecordingStream::new(LenientEof(stream), &response);
-    let (mut sender, connection) = web::http1().handshake(TokioIo::new(stream)).await.map_err(explain)?;
-    // The connection closes once the response is read or dropped.
-    tokio::spawn(task::isolated(connection));
+    let mut sender = web::handshake_http1(&web::http1(), Box::new(stream)).await.map_err(explain)?;
     sender.send_request(request).await.map_err(explain)
 }
 

@@ -23,8 +23,10 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use client::zpages;
 use daemon::Shutdown;
+use daemon::http::connection::{self, Handler};
 use daemon::secure_serving::SecureServing;
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use futures_util::FutureExt as _;
+use hyper::service::Service as _;
 use hyper_util::service::TowerToHyperService;
 use tokio::net::TcpListener;
 use url::form_urlencoded;
@@ -82,8 +84,8 @@ pub async fn run(shared: Arc<Shared>, serving: Arc<ServingCertificate>, shutdown
         let app = app.clone().layer(axum::Extension(peer));
         async move {
             let service = TowerToHyperService::new(app);
-            let server = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
-            if let Err(error) = server.serve_connection_with_upgrades(TokioIo::new(stream), service).await {
+            let handler = Handler::new(move |request| service.call(request).map(IntoResponse::into_response));
+            if let Err(error) = connection::serve(Box::new(stream), handler).await {
                 tracing::debug!(%error, "connection closed with an error");
             }
         }

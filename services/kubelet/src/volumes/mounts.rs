@@ -65,7 +65,7 @@ pub fn unmount_below(dir: &Path) -> io::Result<()> {
 fn unmount_share(target: &Path) -> io::Result<()> {
     let (done, outcome) = mpsc::channel();
     let unmounted = target.to_owned();
-    std::thread::spawn(task::isolated(move || done.send(umount2(&unmounted, MntFlags::UMOUNT_NOFOLLOW))));
+    std::thread::spawn(task::isolated_blocking(move || done.send(umount2(&unmounted, MntFlags::UMOUNT_NOFOLLOW))));
     let outcome = outcome.recv_timeout(NFS_UNMOUNT_TIMEOUT).unwrap_or_else(|_| {
         let forced = MntFlags::MNT_FORCE | MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW;
         match umount2(target, forced) {

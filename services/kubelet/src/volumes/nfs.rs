@@ -27,7 +27,7 @@ pub async fn mount(share: Share, target: PathBuf) -> Result<(), VolumeError> {
     let (done, result) = oneshot::channel();
     let work =
         move || done.send(share.mount(&target).map_err(|source| VolumeError::Nfs { export: share.name(), source }));
-    std::thread::Builder::new().name("nfs-mount".into()).spawn(task::isolated(work))?;
+    std::thread::Builder::new().name("nfs-mount".into()).spawn(task::isolated_blocking(work))?;
     result.await?
 }
 

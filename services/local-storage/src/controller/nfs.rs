@@ -94,7 +94,7 @@ impl Folder {
             let turn = turn.map_err(|_| "other folders are being made or removed")??;
             let (done, result) = oneshot::channel();
             let folder = self.clone();
-            std::thread::Builder::new().name("nfs".into()).spawn(task::isolated(move || {
+            std::thread::Builder::new().name("nfs".into()).spawn(task::isolated_blocking(move || {
                 let _ = done.send(folder.open().and_then(|share| work(&share, folder.name.as_ref())));
                 drop(turn);
             }))?;

@@ -67,7 +67,7 @@ async fn describe(mounted: Vec<Mounted>, usage: fn(&Path) -> io::Result<MountUsa
 fn measure(path: PathBuf, usage: fn(&Path) -> io::Result<MountUsage>) -> Measurement {
     let (sender, receiver) = oneshot::channel();
     // Not spawn_blocking: the runtime waits for those threads when it shuts down. A failure drops the sender.
-    let _ = std::thread::Builder::new().spawn(task::isolated(move || sender.send(usage(&path))));
+    let _ = std::thread::Builder::new().spawn(task::isolated_blocking(move || sender.send(usage(&path))));
     receiver
 }
 

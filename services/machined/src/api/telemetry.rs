@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use apimachinery::names;
-use daemon::{Failure, task, web};
+use daemon::{Failure, web};
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use http::header::{HOST, WARNING};
 use http::{Request, Response, StatusCode};
-use http_body_util::{BodyExt as _, Empty, Limited};
-use hyper::body::{Bytes, Incoming};
-use hyper_util::rt::TokioIo;
+use http_body_util::{BodyExt as _, Limited};
+use hyper::body::Incoming;
+use hyper::client::conn::http1;
 use machine_api::v1::{Alert, AlertsResponse, ClusterLogsRequest, Data};
 use node_services::SERVICES;
 use serde_json::Value;
@@ -50,10 +50,9 @@ pub(super) async fn cluster_alerts(machine: &Machine, running: &Running) -> Resu
 pub(super) async fn own_alerts(machine: &Machine, running: &Running) -> Result<AlertsResponse, Status> {
     require_alerts(running)?;
     let ask = async {
-        let socket = TokioIo::new(UnixStream::connect(machine.paths.at(SOCKET)).await?);
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(socket).await?;
-        tokio::spawn(task::isolated(connection));
-        let request = Request::get(path::ALERTS).header(HOST, "localhost").body(Empty::<Bytes>::new())?;
+        let socket = UnixStream::connect(machine.paths.at(SOCKET)).await?;
+        let mut sender = web::handshake_http1(&http1::Builder::new(), Box::new(socket)).await?;
+        let request = Request::get(path::ALERTS).header(HOST, "localhost").body(web::body(""))?;
         let response = sender.send_request(request).await?;
         if response.status() != StatusCode::OK {
             return Err(response.status().to_string().into());

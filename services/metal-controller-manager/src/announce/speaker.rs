@@ -35,7 +35,7 @@ pub fn start(candidate: watch::Receiver<Candidate>) -> std::io::Result<watch::Re
     let (sender, announcing) = watch::channel(false);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let thread = std::thread::Builder::new().name("speaker".to_owned());
-    thread.spawn(move || runtime.block_on(task::lasting("speaker", run(candidate, sender))))?;
+    thread.spawn(move || runtime.block_on(task::local::lasting("speaker", run(candidate, sender))))?;
     Ok(announcing)
 }
 

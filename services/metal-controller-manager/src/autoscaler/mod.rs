@@ -42,7 +42,7 @@ pub async fn run(kubeconfig: &Path) -> Outcome {
     let (mut report, ended) = oneshot::channel();
     std::thread::Builder::new().name("autoscaler".to_owned()).stack_size(STACK_SIZE).spawn(move || {
         match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-            Ok(runtime) => runtime.block_on(task::finite("autoscaler", async {
+            Ok(runtime) => runtime.block_on(task::local::finite("autoscaler", async {
                 tokio::select! {
                     biased;
                     () = report.closed() => {}

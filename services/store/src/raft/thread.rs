@@ -61,7 +61,7 @@ impl RaftThread {
         let handle = runtime.handle().clone();
         let thread = Thread::start("store-raft", move |_| {
             // A dropped sender also stops the thread.
-            let _ = runtime.block_on(task::finite("store-raft", stopped));
+            let _ = runtime.block_on(task::local::finite("store-raft", stopped));
             runtime.shutdown_background();
         })?;
         Ok(RaftThread { handle, stop, thread })

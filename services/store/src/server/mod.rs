@@ -15,14 +15,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use daemon::accept::Connection;
+use daemon::http::connection::{self, Handler};
 use daemon::socket::Listener;
 use daemon::tls::{ClientAuth, ServerOptions};
+use daemon::web::Stream;
 use daemon::{Shutdown, task};
 use http_body_util::Full;
 use hyper::body::Incoming;
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use hyper_util::server::conn::auto;
+use hyper_util::rt::TokioTimer;
 use store_api::etcdserverpb::auth_server::AuthServer;
 use store_api::etcdserverpb::cluster_server::ClusterServer;
 use store_api::etcdserverpb::kv_server::KvServer;
@@ -30,7 +30,6 @@ use store_api::etcdserverpb::lease_server::LeaseServer;
 use store_api::etcdserverpb::maintenance_server::MaintenanceServer;
 use store_api::etcdserverpb::watch_server::WatchServer;
 use store_api::health::health_server::HealthServer;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 use tonic::body::Body;
 use tonic::codegen::Service;
@@ -166,7 +165,7 @@ impl Server {
                     stream.get_ref().0.pass().admit();
                 }
                 let name = if required { common_name(&stream) } else { None };
-                self.clone().connection(stream, name)
+                self.clone().connection(Box::new(stream), name)
             };
             daemon::accept::tls(listener, tls, shutdown, serve).await;
             return Ok(());
@@ -179,30 +178,30 @@ impl Server {
             if admits_all {
                 stream.pass().admit();
             }
-            tokio::spawn(task::isolated(self.clone().connection(stream, None)));
+            tokio::spawn(task::isolated(self.clone().connection(Box::new(stream), None)));
         }
     }
 
-    async fn connection<S>(self, stream: S, name: Option<auth::CommonName>)
-    where
-        S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    {
+    async fn connection(self, stream: Box<dyn Stream>, name: Option<auth::CommonName>) {
         let streams = match self.audience {
             Audience::Clients => self.member.config.max_concurrent_streams,
             Audience::Members => u32::MAX,
             Audience::Monitors => MONITOR_STREAMS,
         };
         let shutdown = self.shutdown.clone();
-        let service = service_fn(move |mut request: Request<Incoming>| {
+        let handler = Handler::new(move |mut request| {
             let server = self.clone();
             if matches!(server.audience, Audience::Members) {
                 request.extensions_mut().insert(auth::FromMember);
             } else if let Some(name) = name.clone() {
                 request.extensions_mut().insert(name);
             }
-            async move { server.answer(request).await }
+            async move {
+                let Ok(response) = server.answer(request).await;
+                response
+            }
         });
-        let mut builder = auto::Builder::new(TokioExecutor::new());
+        let mut builder = connection::settings();
         builder
             .http2()
             .initial_stream_window_size(1 << 20)
@@ -211,17 +210,9 @@ impl Server {
             .max_concurrent_streams(streams)
             .keep_alive_interval(Duration::from_secs(30))
             .keep_alive_timeout(Duration::from_secs(20));
-        let connection = builder.serve_connection(TokioIo::new(authority::CorrectedStream::new(stream)), service);
-        tokio::pin!(connection);
-        let ended = tokio::select! {
-            ended = connection.as_mut() => ended,
-            () = shutdown.wait() => {
-                // Tells clients to reconnect elsewhere, and completes running calls.
-                connection.as_mut().graceful_shutdown();
-                connection.await
-            }
-        };
-        if let Err(error) = ended {
+        let stream = Box::new(authority::CorrectedStream::new(stream));
+        // A graceful shutdown tells clients to reconnect elsewhere.
+        if let Err(error) = connection::serve_until(builder, stream, handler, Box::pin(shutdown.wait())).await {
             tracing::debug!(%error, "connection ended");
         }
     }

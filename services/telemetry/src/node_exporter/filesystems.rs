@@ -58,7 +58,7 @@ impl Stuck {
         let (sender, measurement) = mpsc::channel();
         let target = path.to_owned();
         // A failure drops the sender.
-        let _ = std::thread::Builder::new().spawn(task::isolated(move || sender.send(usage(&target))));
+        let _ = std::thread::Builder::new().spawn(task::isolated_blocking(move || sender.send(usage(&target))));
         match measurement.recv_timeout(timeout) {
             Ok(usage) => usage,
             Err(RecvTimeoutError::Disconnected) => Err(Errno::EAGAIN),

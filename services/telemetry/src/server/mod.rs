@@ -4,20 +4,16 @@ mod access;
 mod routes;
 mod turns;
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use client::Client;
 use daemon::Shutdown;
+use daemon::http::connection::{self, Handler};
 use daemon::secure_serving::SecureServing;
 use daemon::web::{self, Body};
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Request, StatusCode};
 use hyper::body::Incoming;
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo};
-use hyper_util::server::conn::auto;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, UnixStream};
 
 use access::Access;
@@ -62,16 +58,12 @@ pub async fn serve_socket(stream: UnixStream, routes: Arc<Routes>) {
     .await;
 }
 
-async fn serve<F>(stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static, handle: impl Fn(Request<Incoming>) -> F)
+async fn serve<F>(stream: impl web::Stream, handle: impl Fn(Request<Incoming>) -> F + Send + 'static)
 where
     F: Future<Output = Response> + Send + 'static,
 {
-    let service = service_fn(move |request| {
-        let response = handle(request);
-        async move { Ok::<_, Infallible>(response.await) }
-    });
     // A client that disconnects early is not an error.
-    let _ = auto::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), service).await;
+    let _ = connection::serve(Box::new(stream), Handler::new(handle)).await;
 }
 
 fn response(status: StatusCode, content_type: &'static str, body: Body) -> Response {

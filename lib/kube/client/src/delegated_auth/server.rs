@@ -1,7 +1,6 @@
 //! The HTTPS port of the scheduler and the controller manager: `/healthz`, `/livez` and `/readyz` for everybody,
 //! `/statusz`, `/flagz`, `/metrics` and the pages below it for users that the API server authorizes.
 
-use std::convert::Infallible;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
@@ -9,16 +8,12 @@ use std::time::Duration;
 
 use daemon::Shutdown;
 use daemon::accept::Connection;
-use daemon::http::{HttpResponse, metrics_response, response};
+use daemon::http::{HttpResponse, connection, metrics_response, response};
 use daemon::secure_serving::{ClientCertificate, SecureServing};
 use daemon::socket::Pass;
 use daemon::tls::{self, ServerOptions, TlsError};
 use http::request::Parts;
-use http::{HeaderMap, Request, StatusCode};
-use hyper::body::Incoming;
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo};
-use hyper_util::server::conn::auto;
+use http::{HeaderMap, StatusCode};
 use tokio::net::TcpListener;
 
 use super::{Attributes, CacheTtls, DelegatedAuth, User, bearer_token};
@@ -107,13 +102,12 @@ struct Handler<C> {
 impl<C: Component> Handler<C> {
     async fn serve(self: Arc<Self>, stream: Connection, certificate: ClientCertificate) {
         let pass = stream.get_ref().0.pass();
-        let service = service_fn(move |request: Request<Incoming>| {
+        let handler = connection::Handler::new(move |request| {
             pass.count_request();
-            let response = Arc::clone(&self).handle(request.into_parts().0, certificate.clone(), pass.clone());
-            async move { Ok::<_, Infallible>(response.await) }
+            Arc::clone(&self).handle(request.into_parts().0, certificate.clone(), pass.clone())
         });
         // A client that disconnects early is not an error.
-        let _ = auto::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), service).await;
+        let _ = connection::serve(Box::new(stream), handler).await;
     }
 
     async fn handle(self: Arc<Self>, request: Parts, certificate: ClientCertificate, pass: Pass) -> HttpResponse {

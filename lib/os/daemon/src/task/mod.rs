@@ -10,7 +10,11 @@
 //! | [`isolated`] | one request or connection, or work that its caller awaits | only it ends | nothing happens |
 //!
 //! A task may always be aborted or dropped. Nothing counts once a shutdown has begun, or outside [`crate::main`].
+//!
+//! The wrappers also erase the type of the work. Tokio's task machinery is thus compiled once for each type of output,
+//! instead of once for each call of `spawn`.
 
+pub mod local;
 mod registry;
 #[cfg(test)]
 mod tests;
@@ -21,7 +25,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use futures_util::future::Abortable;
+use futures_util::future::BoxFuture;
 
 use self::registry::Entry;
 pub use self::registry::{FAULT_FILE, LIST_PREFIX};
@@ -54,38 +58,23 @@ impl Output for crate::Outcome {
 }
 
 /// Ends the process if `work` panics or returns. Tasks of one kind share their `name`.
-pub fn lasting<F: Future<Output: Output>>(name: &str, work: F) -> impl Future<Output = F::Output> + use<F> {
-    let work = finite(name, work);
-    let name = name.to_owned();
-    async move {
-        let output = work.await;
-        if let Some(error) = output.error() {
-            fail(&name, &format!("failed: {error}"));
-        } else if IS_SUPERVISING.load(Ordering::SeqCst) {
-            Box::pin(tokio::time::sleep(GRACE_PERIOD)).await;
-            fail(&name, "ended unexpectedly");
-        }
-        output
-    }
+pub fn lasting<'a, T: Output + Send + 'a>(name: &str, work: impl Future<Output = T> + Send + 'a) -> BoxFuture<'a, T> {
+    local::lasting(name, work.boxed()).boxed()
 }
 
 /// Ends the process if `work` panics. Tasks of one kind share their `name`.
-pub fn finite<F: Future>(name: &str, work: F) -> impl Future<Output = F::Output> + use<F> {
-    let (entry, fault) = Entry::new(name);
-    // Without the box, each enclosing future would reserve room for it again.
-    let mut work = Box::pin(work);
-    async move {
-        let work = Abortable::new(&mut work, fault).map(|output| output.unwrap_or_else(|_| registry::inject_fault()));
-        AssertUnwindSafe(work).catch_unwind().await.unwrap_or_else(|panic| {
-            fail(entry.name(), "panicked");
-            resume_unwind(panic)
-        })
-    }
+pub fn finite<'a, T: 'a>(name: &str, work: impl Future<Output = T> + Send + 'a) -> BoxFuture<'a, T> {
+    local::finite(name, work.boxed()).boxed()
 }
 
-/// Marks a future, or a thread's closure, as unsupervised on purpose: no client may be able to end the service.
-pub fn isolated<W>(work: W) -> W {
-    work
+/// Marks a future as unsupervised on purpose: no client may be able to end the service.
+pub fn isolated<'a, T>(work: impl Future<Output = T> + Send + 'a) -> BoxFuture<'a, T> {
+    work.boxed()
+}
+
+/// Like [`isolated`], for the closure of a thread or of `spawn_blocking`.
+pub fn isolated_blocking<T>(work: impl FnOnce() -> T + Send + 'static) -> Box<dyn FnOnce() -> T + Send> {
+    Box::new(work)
 }
 
 /// Like [`finite`], for the closure of a thread. Its owner must notice if it returns.

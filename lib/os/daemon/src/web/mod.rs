@@ -1,20 +1,22 @@
 //! The HTTP client for other people's servers. Those were tested with Go's client, so this one takes what that takes.
 //!
-//! [`Client`] is the whole. A caller that dials in its own way combines [`pool`] or [`http1()`], [`LenientEof`] and
-//! [`fetch`]. Nothing here has a time limit but connecting: the caller sets one.
+//! Most callers need only [`Client`]. One that dials in its own way combines [`pool`] or [`handshake_http1`] with
+//! [`LenientEof`] and [`fetch`]. Only connecting has a timeout here, so the caller sets one for the request.
 
 mod client;
 mod content;
+mod handshake;
 mod redirect;
 mod stream;
 
-use hyper::client::conn::http1;
+use hyper::client::conn::{http1, http2};
 use hyper_util::client::legacy;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 
 pub use client::{Body, Client, body};
 pub use content::fetch;
-pub use stream::LenientEof;
+pub use handshake::{handshake_http1, handshake_http2};
+pub use stream::{LenientEof, Stream};
 
 /// Go limits only the size of a response's head; hyper's default is 100 fields.
 const MAX_HEADERS: usize = 1000;
@@ -50,6 +52,12 @@ pub fn http1() -> http1::Builder {
         .allow_obsolete_multiline_headers_in_responses(true)
         .max_headers(MAX_HEADERS);
     builder
+}
+
+/// Prepares one HTTP/2 connection with hyper's default settings.
+#[must_use]
+pub fn http2() -> http2::Builder<TokioExecutor> {
+    http2::Builder::new(TokioExecutor::new())
 }
 
 /// Prepares a pool of connections like those of [`http1()`].

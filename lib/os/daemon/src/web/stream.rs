@@ -1,4 +1,4 @@
-//! The end of a TLS connection whose server just closes the socket, as Python's and many others do.
+//! The byte streams below HTTP.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -7,8 +7,13 @@ use std::task::{Context, Poll};
 use hyper_util::client::legacy::connect::{Connected, Connection};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Reads a close without the alert `close_notify` as the end of the stream. HTTP still notices a response that is cut
-/// short, unless that has neither a length nor chunks.
+/// Any connection, such as a Unix socket or TLS over TCP.
+pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Stream for S {}
+
+/// Reads a close without the alert `close_notify` as the end of the stream, since Python's servers and many others just
+/// close the socket. HTTP still notices a response that is cut short, unless that has neither a length nor chunks.
 #[derive(Debug)]
 pub struct LenientEof<S>(pub S);
 

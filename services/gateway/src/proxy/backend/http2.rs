@@ -103,7 +103,7 @@ async fn open(pool: &Pool, peer: &Peer, call: &mut Call<'_>) -> Result<Rc<Multip
     let (sender, driver) = handshake.await.map_err(|_| Failure::Unreachable)?;
     let connection = Rc::new(Multiplexed { sender, is_usable: Cell::new(true), idle: Cell::new(0) });
     let pooled = Rc::downgrade(&connection);
-    tokio::task::spawn_local(task::isolated(async move {
+    tokio::task::spawn_local(task::local::isolated(async move {
         let _ = driver.await;
         pooled.upgrade().inspect(|connection| connection.is_usable.set(false));
     }));

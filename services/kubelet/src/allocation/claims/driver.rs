@@ -6,9 +6,8 @@ use std::time::Duration;
 
 use cri_api::{dra, dra_health};
 use daemon::backoff::Backoff;
+use daemon::web;
 use http::uri::PathAndQuery;
-use hyper::client::conn::http2;
-use hyper_util::rt::{TokioExecutor, TokioIo};
 use parking_lot::Mutex;
 use tokio::net::UnixStream;
 use tokio::time::Instant;
@@ -122,8 +121,7 @@ impl Driver {
         loop {
             // Dropping the sender would close the connection.
             if let Ok(stream) = UnixStream::connect(&self.endpoint).await
-                && let Ok((_sender, connection)) =
-                    http2::handshake::<_, _, tonic::body::Body>(TokioExecutor::new(), TokioIo::new(stream)).await
+                && let Ok((_sender, connection)) = web::handshake_http2(&web::http2(), Box::new(stream)).await
             {
                 self.is_connected.store(true, Ordering::Relaxed);
                 changed();

@@ -11,10 +11,9 @@ use cri_api::device_plugin as api;
 use cri_api::device_plugin::device_plugin_client::DevicePluginClient;
 use cri_api::device_plugin::registration_server::{Registration, RegistrationServer};
 use daemon::{Shutdown, task};
-use futures_util::{StreamExt as _, TryStreamExt as _};
+use futures_util::StreamExt as _;
 use tokio::net::UnixListener;
-use tokio_stream::wrappers::UnixListenerStream;
-use tonic::transport::Server;
+use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 
 use super::pool::Resource;
@@ -32,12 +31,8 @@ struct RegistrationService(Arc<DeviceManager>);
 pub async fn serve(devices: Arc<DeviceManager>, shutdown: Shutdown) -> daemon::Outcome {
     let dir = devices.dir.clone();
     let listener = prepare(&dir).map_err(|e| PathError::new(&dir, e))?;
-    let incoming = UnixListenerStream::new(listener).map_ok(cri_api::with_valid_authority);
-    Server::builder()
-        .add_service(RegistrationServer::new(RegistrationService(devices)))
-        .serve_with_incoming_shutdown(incoming, shutdown.wait())
-        .await?;
-    Ok(())
+    let routes = Routes::new(RegistrationServer::new(RegistrationService(devices)));
+    Ok(cri_api::serve_until(routes, listener, Box::pin(shutdown.wait())).await?)
 }
 
 /// Removes old sockets and binds ours. Plugins watch the directory and take this as the signal to re-register.

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
+use tokio_stream::wrappers::UnixListenerStream;
+use tonic::transport::Server;
 
 use cri_api::device_plugin::device_plugin_server::{DevicePlugin, DevicePluginServer};
 use cri_api::device_plugin::registration_client::RegistrationClient;

@@ -4,9 +4,9 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::Response;
-use daemon::task;
-use http_body_util::Empty;
+use daemon::{task, web};
 use hyper::body::Incoming;
+use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use streaming::translate::{self, StreamOptions};
 use streaming::{tunnel, websocket};
@@ -78,12 +78,10 @@ async fn handshake(method: Method, url: &str, headers: HeaderMap) -> Result<Resp
     let authority = url.authority().ok_or_else(|| failed(&"its address is missing"))?.to_string();
     let tcp = TcpStream::connect(&authority).await.map_err(|e| failed(&e))?;
     tcp.set_nodelay(true).map_err(|e| failed(&e))?;
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(tcp)).await.map_err(|e| failed(&e))?;
-    tokio::spawn(task::isolated(connection.with_upgrades()));
+    let mut sender = web::handshake_http1(&http1::Builder::new(), Box::new(tcp)).await.map_err(|e| failed(&e))?;
 
     let path = url.path_and_query().map_or("/", |p| p.as_str());
-    let onward = http::Request::builder().method(method).uri(path).body(Empty::<bytes::Bytes>::new());
+    let onward = http::Request::builder().method(method).uri(path).body(web::body(""));
     let mut onward = onward.map_err(|e| failed(&e))?;
     *onward.headers_mut() = headers;
     onward.headers_mut().insert(header::HOST, authority.parse().map_err(|e| failed(&e))?);

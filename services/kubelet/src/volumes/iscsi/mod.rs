@@ -181,7 +181,7 @@ async fn on_thread(
         let _lock = Lock::take(&record.iqn);
         done.send(if file.exists() { work(&record) } else { Err(IscsiError::Ended) })
     };
-    std::thread::Builder::new().name("iscsi".into()).spawn(task::isolated(locked))?;
+    std::thread::Builder::new().name("iscsi".into()).spawn(task::isolated_blocking(locked))?;
     Ok(result.await??)
 }
 

@@ -63,7 +63,7 @@ async fn follow(paths: &Paths) -> Result<Infallible, Failure> {
                 let found = contents::read(&paths, &disk);
                 drop(sender.send((disk, found)));
             };
-            std::thread::Builder::new().name("read-disk".into()).spawn(task::isolated(work))?;
+            std::thread::Builder::new().name("read-disk".into()).spawn(task::isolated_blocking(work))?;
         }
         publish(paths, &mut published, state.files());
         tokio::time::sleep(PAUSE).await;

@@ -23,7 +23,7 @@ pub(super) async fn follow(machine: &Machine, text: &watch::Sender<String>) {
     let mut known = BTreeMap::new();
     loop {
         let directory = machine.paths.at("/sys/block");
-        let asking = tokio::task::spawn_blocking(task::isolated(move || ask(&directory, &known)));
+        let asking = tokio::task::spawn_blocking(task::isolated_blocking(move || ask(&directory, &known)));
         known = asking.await.unwrap_or_default();
         let mut page = Page::default();
         write(&mut page, &known);

@@ -13,13 +13,13 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use client::watch_proxy::{LINE_LIMIT_BYTES, SOCKET, UNREACHABLE};
 use client::{Client, Status};
+use daemon::http::connection::{self, Handler};
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use http::{Request, Response, StatusCode, Uri, header};
 use http_body_util::StreamBody;
 use hyper::body::{Frame, Incoming};
-use hyper::service::service_fn;
-use hyper_util::rt::TokioIo;
+use hyper::server::conn::http1;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _};
 use tokio::net::UnixStream;
 use tokio_util::io::StreamReader;
@@ -53,10 +53,12 @@ pub(crate) async fn run(machine: Arc<Machine>) {
 
 impl Proxy {
     async fn serve(self: Arc<Self>, stream: UnixStream) {
-        let proxy = &*self;
-        let service = service_fn(|request| async move { Ok::<_, Infallible>(respond(proxy.watch(request).await)) });
+        let handler = Handler::new(move |request| {
+            let proxy = Arc::clone(&self);
+            async move { respond(proxy.watch(request).await) }
+        });
         // A watch ends by its client's leaving.
-        let _ = hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service).await;
+        let _ = connection::serve_http1(&http1::Builder::new(), Box::new(stream), handler).await;
     }
 
     async fn watch(&self, request: Request<Incoming>) -> Result<Lines, Status> {

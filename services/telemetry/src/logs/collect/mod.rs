@@ -142,7 +142,7 @@ impl Collector {
             self.round(round);
             self
         };
-        Ok(tokio::task::spawn_blocking(task::isolated(work)).await?)
+        Ok(tokio::task::spawn_blocking(task::isolated_blocking(work)).await?)
     }
 
     fn round(&mut self, round: Round) {

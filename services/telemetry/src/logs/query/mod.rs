@@ -100,7 +100,7 @@ impl Answer {
                 (merge, lines, progress)
             };
             let lines;
-            (merge, lines, self.progress) = tokio::task::spawn_blocking(task::isolated(step)).await.ok()?;
+            (merge, lines, self.progress) = tokio::task::spawn_blocking(task::isolated_blocking(step)).await.ok()?;
             if !lines.is_empty() {
                 return Some((lines.into(), (self, merge)));
             }

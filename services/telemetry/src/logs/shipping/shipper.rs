@@ -120,7 +120,7 @@ impl Shipper {
             return Progress::Done;
         }
         let (store, batch) = (Arc::clone(&self.store), Batch::new(Arc::clone(&self.encoding)));
-        let filled = tokio::task::spawn_blocking(task::isolated(move || fill(&store, batch, due))).await;
+        let filled = tokio::task::spawn_blocking(task::isolated_blocking(move || fill(&store, batch, due))).await;
         let Ok(Filled { batch, cursors, progress, error }) = filled else { return Progress::Soon };
         let (name, counts) = (&self.destination.name, &self.destination.counts);
         if let Some(error) = error {
@@ -174,7 +174,7 @@ impl Shipper {
 
     async fn save(&mut self) {
         let destination = Arc::clone(&self.destination);
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(task::isolated(move || destination.save())).await {
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(task::isolated_blocking(move || destination.save())).await {
             let name = &self.destination.name;
             self.failures.warn(format_args!("after a restart, {name} will get lines again: {error}"));
         }

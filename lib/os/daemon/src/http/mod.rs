@@ -1,6 +1,7 @@
-//! A small HTTP server for health checks and metrics.
+//! The HTTP server of all services: a whole port for health checks and metrics, or a single [`connection`].
 
-use std::convert::Infallible;
+pub mod connection;
+
 use std::io::Write as _;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -8,11 +9,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header};
+use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use http_body_util::Full;
-use hyper::body::Incoming;
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::TokioTimer;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tracing::{info, warn};
@@ -107,19 +106,19 @@ pub async fn serve_metrics(address: SocketAddr, page: impl Fn() -> String + Clon
     serve(address, handler).await;
 }
 
-async fn serve_connection(stream: Socket, handler: impl Fn(&str, &HeaderMap) -> HttpResponse) {
+async fn serve_connection(stream: Socket, handler: impl Fn(&str, &HeaderMap) -> HttpResponse + Send + 'static) {
     let pass = stream.pass();
-    let service = service_fn(|request: Request<Incoming>| {
+    let handler = connection::Handler::new(move |request| {
         let mut response = handler(request.uri().path(), request.headers());
         if pass.is_half_spent() {
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
-        async move { Ok::<_, Infallible>(response) }
+        std::future::ready(response)
     });
     let mut server = hyper::server::conn::http1::Builder::new();
     let server = server.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
     // Client disconnects are not worth logging.
-    let _ = server.serve_connection(TokioIo::new(stream), service).await;
+    let _ = connection::serve_http1(server, Box::new(stream), handler).await;
 }
 
 #[cfg(test)]
