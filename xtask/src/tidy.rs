@@ -1,6 +1,7 @@
 //! The rules of the code base that a machine can check. Every list of exceptions here may only shrink: an entry that
 //! is no longer needed fails the test.
 
+mod features;
 mod portability;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -112,27 +113,6 @@ fn crates_depend_only_downwards() {
         }
     }
     assert!(violations.is_empty(), "{}", violations.join("\n"));
-}
-
-#[test]
-fn unit_tests_of_every_crate_have_the_checks_of_a_debug_build() {
-    let manifest = std::fs::read_to_string(root().join("Cargo.toml")).expect("the root manifest");
-    let (_, listed) = manifest.split_once("[profile.test.package]").expect("[profile.test.package]");
-    let metadata = metadata();
-    let names = metadata["packages"].as_array().into_iter().flatten().filter_map(|package| package["name"].as_str());
-    let missing: Vec<&str> = names.filter(|name| !listed.contains(&format!("\n{name} = {{"))).collect();
-    assert!(missing.is_empty(), "not in [profile.test.package]: {missing:?}");
-}
-
-/// In the tests of the whole workspace, any crate lends the feature to all others; `cargo test -p` has only its own.
-#[test]
-fn crates_that_pause_the_clock_ask_for_that_feature() {
-    let sources = sources();
-    let pausing = sources.iter().filter(|(name, text)| name != file!() && text.contains("start_paused"));
-    for (folder, _) in pausing.filter_map(|(name, _)| name.split_once("/src/")) {
-        let manifest = std::fs::read_to_string(root().join(folder).join("Cargo.toml")).expect(folder);
-        assert!(manifest.contains("\"test-util\""), "{folder} needs tokio's feature test-util for its tests");
-    }
 }
 
 #[test]
