@@ -58,6 +58,10 @@ fn compile(arch: &Arch, release: bool, name: &str, flags: &[&str]) -> Result<Pat
     let (profile, folder) = if release { ("release", "release") } else { ("dev", "debug") };
     say(&format!("building {name} for {} with the profile {profile}", arch.name));
     let mut command = cross::cargo_rustc(arch)?;
+    if release {
+        // The optional features, such as jemalloc, are those that development builds leave out to save time.
+        command.arg("--all-features");
+    }
     command.args(["--profile", profile, "--package", name, "--bin", name, "--"]).args(flags);
     ensure!(command.status().context("run cargo")?.success(), "the build of {name} for {} failed", arch.name);
     Ok(target_dir()?.join(arch.rust_target).join(folder).join(name))

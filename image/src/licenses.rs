@@ -2,7 +2,7 @@
 //! names of the source packages behind Debian's programs.
 
 use crate::tree::Tree;
-use crate::workspace::{metadata, root};
+use crate::workspace::root;
 use crate::{Built, BuiltLayer, cross, npm, packages, run, sbom};
 use anyhow::{Context, Result};
 use std::collections::{BTreeMap, BTreeSet};
@@ -55,7 +55,7 @@ pub fn write(images: &[Built], layers: &[BuiltLayer], folder: &Path) -> Result<(
 
 fn add_crates(tree: &mut Tree) -> Result<()> {
     // Of all platforms, since a release has cortenctl for macOS and Windows too.
-    let crates = sbom::crates(&metadata(&[])?, &[sbom::PROGRAMS, &["cortenctl"]].concat())?;
+    let crates = sbom::crates(&[sbom::PROGRAMS, &["cortenctl"]].concat(), "all")?;
     // Some crates are published without a text, so the index has what each declares.
     let mut index = String::from("crate\tlicence\tauthors\n");
     for package in crates.iter().filter(|package| !package["source"].is_null()) {

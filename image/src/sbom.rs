@@ -5,7 +5,7 @@ use crate::kernel::Kernel;
 use crate::npm::{self, Library};
 use crate::packages::{Package, Packages};
 use crate::tree::{Node, Source, Tree};
-use crate::workspace::{metadata, source_date_epoch, version};
+use crate::workspace::{cargo, metadata, root, source_date_epoch, version};
 use anyhow::{Context, Result};
 use boards::Board;
 use serde_json::{Value, json};
@@ -16,8 +16,7 @@ pub const PROGRAMS: &[&str] = &["corten", "init", "pause"];
 
 /// Renders the SBOM as JSON.
 pub fn document(board: &Board, packages: &[Package]) -> Result<Vec<u8>> {
-    let metadata = metadata(&["--filter-platform", board.arch.rust_target])?;
-    let mut others: Vec<_> = crates(&metadata, PROGRAMS)?.iter().map(crate_package).collect();
+    let mut others: Vec<_> = crates(PROGRAMS, board.arch.rust_target)?.iter().map(crate_package).collect();
     others.extend(npm::libraries()?.iter().map(npm_package));
     render(board, &board.name, packages, others)
 }
@@ -109,42 +108,23 @@ fn spdx_id(name: &str) -> String {
 /// Build dependencies whose content (the API descriptions) is embedded in our binaries.
 const EMBEDDED: [&str; 1] = ["k8s-openapi"];
 
-/// Picks from `cargo metadata` the programs, their transitive normal dependencies and [`EMBEDDED`].
-pub fn crates(metadata: &Value, programs: &[&str]) -> Result<Vec<Value>> {
-    let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
-    let packages = list(&metadata["packages"]);
-    let nodes: BTreeMap<String, Value> = list(&metadata["resolve"]["nodes"])
-        .into_iter()
-        .filter_map(|node| Some((node["id"].as_str()?.to_owned(), node)))
-        .collect();
-    let mut queue: Vec<String> = packages
-        .iter()
-        .filter(|p| p["source"].is_null() && p["name"].as_str().is_some_and(|name| programs.contains(&name)))
-        .filter_map(|p| p["id"].as_str().map(str::to_owned))
-        .collect();
-    let mut reached = BTreeSet::new();
-    while let Some(id) = queue.pop() {
-        if !reached.insert(id.clone()) {
-            continue;
-        }
-        let node = nodes.get(&id).with_context(|| format!("cargo metadata does not resolve {id}"))?;
-        let normal = |dep: &Value| list(&dep["dep_kinds"]).iter().any(|kind| kind["kind"].is_null());
-        queue.extend(
-            list(&node["deps"])
-                .iter()
-                .filter(|dep| normal(dep))
-                .filter_map(|dep| dep["pkg"].as_str().map(str::to_owned)),
-        );
-    }
-    let mut linked: Vec<Value> = packages
-        .into_iter()
-        .filter(|p| {
-            p["id"].as_str().is_some_and(|id| reached.contains(id))
-                || p["name"].as_str().is_some_and(|name| EMBEDDED.contains(&name))
-        })
-        .collect();
-    linked.sort_by_key(|package| [&package["name"], &package["version"]].map(Value::to_string));
-    Ok(linked)
+/// Returns cargo's metadata of the programs, of the crates that a release links into them, and of [`EMBEDDED`].
+/// `target` is a target triple, or `all`.
+pub fn crates(programs: &[&str], target: &str) -> Result<Vec<Value>> {
+    // The graph of `cargo metadata` has the features of the whole workspace, including those of tests and tools.
+    let mut command = cargo();
+    command.args(["tree", "--all-features", "--edges=normal", "--prefix=none", "--color=never", "--target", target]);
+    command.args(programs.iter().flat_map(|name| ["--package", name])).current_dir(root());
+    let tree = String::from_utf8(crate::run(&mut command)?)?;
+    let linked: BTreeSet<&str> = tree.lines().filter_map(|line| line.split(" (").next()).collect();
+
+    let mut packages: Vec<Value> = serde_json::from_value(metadata(&["--all-features"])?["packages"].take())?;
+    packages.retain(|package| {
+        let [name, version] = ["name", "version"].map(|field| package[field].as_str().unwrap_or_default());
+        linked.contains(format!("{name} v{version}").as_str()) || EMBEDDED.contains(&name)
+    });
+    packages.sort_by_key(|package| [&package["name"], &package["version"]].map(Value::to_string));
+    Ok(packages)
 }
 
 fn crate_package(package: &Value) -> Value {
@@ -179,19 +159,21 @@ mod tests {
 
     #[test]
     fn only_linked_crates_are_listed() {
-        let package = |name: &str, source: Value| json!({ "id": name, "name": name, "version": "1.0.0", "source": source, "license": "MIT/Apache-2.0" });
-        let dep = |name: &str, kind: Value| json!({ "pkg": name, "dep_kinds": [{ "kind": kind }] });
-        let metadata = json!({
-            "packages": [package("corten", Value::Null), package("tests", Value::Null), package("a", json!("r")), package("b", json!("r")), package("t", json!("r")), package("k8s-openapi", json!("r"))],
-            "resolve": { "nodes": [
-                { "id": "corten", "deps": [dep("a", Value::Null), dep("t", json!("dev"))] },
-                { "id": "a", "deps": [dep("b", json!("build"))] },
-                { "id": "b", "deps": [] }, { "id": "t", "deps": [] }, { "id": "tests", "deps": [dep("t", Value::Null)] },
-            ] },
-        });
-        let listed = crates(&metadata, PROGRAMS).unwrap();
-        let names: Vec<&str> = listed.iter().filter_map(|part| part["name"].as_str()).collect();
-        assert_eq!(names, ["a", "corten", "k8s-openapi"]);
+        let listed = crates(PROGRAMS, arch::NATIVE.rust_target).unwrap();
+        let is_listed = |name: &str| listed.iter().any(|package| package["name"] == name);
+        for name in ["corten", "tokio", "tikv-jemalloc-sys", "k8s-openapi"] {
+            assert!(is_listed(name), "{name} is missing");
+        }
+        for name in ["tests", "proptest", "bindgen", "miette", "workspace-hack"] {
+            assert!(!is_listed(name), "{name} is used only by tests or build scripts");
+        }
+    }
+
+    #[test]
+    fn crates_are_described_in_the_terms_of_spdx() {
+        let listed = [("a", Some("registry")), ("corten", None)].map(
+            |(name, source)| json!({"name": name, "version": "1.0.0", "source": source, "license": "MIT/Apache-2.0"}),
+        );
         assert_eq!(crate_package(&listed[0])["licenseDeclared"], "MIT OR Apache-2.0");
         let locator = |index: usize| crate_package(&listed[index])["externalRefs"][0]["referenceLocator"].clone();
         assert_eq!([locator(0), locator(1)], ["pkg:cargo/a@1.0.0", "pkg:generic/corten/corten@1.0.0"]);
