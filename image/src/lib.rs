@@ -27,6 +27,7 @@ mod sbom;
 mod secure_boot;
 mod size;
 mod squashfs;
+mod staging;
 mod tree;
 mod verity;
 mod workspace;
@@ -44,6 +45,7 @@ pub use program::{
     files_of, files_of_next, install_program, package_folder, package_folder_of_next, unpack_packages, with_libraries,
 };
 pub use secure_boot::Keys;
+pub use staging::lock;
 pub use tree::remove;
 pub use workspace::{cargo, host_binaries, root as workspace_root, source_date_epoch, target_dir, version};
 
@@ -149,13 +151,11 @@ fn build_in(request: &Request, out: &Path, programs: &[(&str, Vec<u8>)]) -> Resu
     let board = boards::board(&request.board)?;
     let arch = board.arch;
     ensure_tools(TOOLS)?;
-    std::fs::create_dir_all(out).with_context(|| format!("make {}", out.display()))?;
     let (packages, ours) = fetch_and_compile(request, &board)?;
-    let work = out.join("work");
-    tree::remove(&work)?;
-    std::fs::create_dir_all(&work)?;
-    ours.keep_symbols(arch, &out.join(SYMBOLS))?;
-    let ours = ours.stripped(arch, &work)?;
+    let staging = staging::Staging::begin(out)?;
+    let work = &staging.work;
+    staging.publish(SYMBOLS, |folder| ours.keep_symbols(arch, folder))?;
+    let ours = ours.stripped(arch, work)?;
 
     let kernel = kernel::find(&packages)?;
     let modules = kernel.files(&work.join("modules"), &board, &packages)?;
@@ -172,31 +172,25 @@ fn build_in(request: &Request, out: &Path, programs: &[(&str, Vec<u8>)]) -> Resu
     plan::add_emulation_list(&mut root_tree, "warm_up", &board.emulation_warm_up);
     programs.iter().for_each(|(path, bytes)| root_tree.bytes(path, 0o755, bytes.clone()));
     if let Some(keys) = &request.secure_boot {
-        keys.equip(&mut root_tree, arch, &work)?;
+        keys.equip(&mut root_tree, arch, work)?;
     }
-    let root_folder = out.join("root");
-    tree::remove(&root_folder)?;
-    root_tree.write_to(&root_folder)?;
+    let root_folder = staging.publish("root", |folder| root_tree.write_to(folder))?;
     let root_image = out.join("root.img");
-    squashfs::build(&root_tree, &root_folder, &root_image)?;
+    let level = if request.release || board.release { squashfs::RELEASE_LEVEL } else { squashfs::DEVELOPMENT_LEVEL };
+    squashfs::build(&root_tree, &root_folder, &root_image, level)?;
 
     let (protected, verity) = verity::protect(read(&root_image)?)?;
     let mut initramfs_tree = plan::initramfs(&ours.init, &modules.initramfs, protected);
     plan::add_emulation_list(&mut initramfs_tree, "debugfs", &board.emulation_debugfs);
-    let initramfs = out.join("initramfs.cpio");
-    cpio::write(&initramfs_tree, &initramfs)?;
-    let kernel_out = out.join("vmlinuz");
-    std::fs::copy(&kernel.image, &kernel_out)?;
+    let initramfs = staging.publish("initramfs.cpio", |file| cpio::write(&initramfs_tree, file))?;
+    let kernel_out = staging.publish_bytes("vmlinuz", &read(&kernel.image)?)?;
 
-    let test_web = out.join("test-web.tar");
     let image = oci::single_binary(plan::TEST_WEB_IMAGE, "/test-web", &ours.test_web, &["serve"]);
-    std::fs::write(&test_web, oci::archive(arch, &image)?)?;
-    let sbom = out.join("sbom.spdx.json");
+    let test_web = staging.publish_bytes("test-web.tar", &oci::archive(arch, &image)?)?;
     let shipped = sbom::debian(&board, &packages, &root_tree, &kernel);
-    std::fs::write(&sbom, sbom::document(&board, &shipped)?)?;
+    let sbom = staging.publish_bytes("sbom.spdx.json", &sbom::document(&board, &shipped)?)?;
     let finished: [(_, &Path); _] = [("kernel", &kernel_out), ("root image", &root_image), ("initramfs", &initramfs)];
     size::report(arch, &root_tree, &initramfs_tree, &finished)?;
-    tree::remove(&work)?;
     let stub = packages.file(arch.efi.stub)?;
     Ok(Built {
         board,

@@ -10,19 +10,25 @@ use anyhow::Result;
 use std::path::Path;
 use std::process::Command;
 
-const ARGUMENTS: &[&str] =
-    &["-comp", "zstd", "-Xcompression-level", "16", "-b", "128K", "-all-root", "-no-xattrs", "-no-exports", "-quiet"];
+const ARGUMENTS: &[&str] = &["-comp", "zstd", "-b", "128K", "-all-root", "-no-xattrs", "-no-exports", "-quiet"];
+
+/// The zstd level of everything that servers get.
+pub const RELEASE_LEVEL: u8 = 16;
+/// The zstd level of development images, which are compressed again after every change.
+pub const DEVELOPMENT_LEVEL: u8 = 6;
 
 /// Builds an image from a directory written from `tree`. Reuses an existing image of the same tree, because the output
 /// is deterministic.
-pub fn build(tree: &Tree, folder: &Path, image: &Path) -> Result<()> {
+pub fn build(tree: &Tree, folder: &Path, image: &Path, level: u8) -> Result<()> {
     let epoch = source_date_epoch();
     let inputs = image.with_extension("inputs");
-    let wanted = format!("{} {ARGUMENTS:?} {epoch}\n", tree.digest()?);
+    let wanted = format!("{} {ARGUMENTS:?} {level} {epoch}\n", tree.digest()?);
     if image.exists() && std::fs::read_to_string(&inputs).is_ok_and(|made| made == wanted) {
         return Ok(());
     }
-    for old in [image, &inputs] {
+    // A machine may be about to open the old image, so that stays until the new one is complete.
+    let partial = image.with_extension("partial");
+    for old in [&partial, &inputs] {
         if old.exists() {
             std::fs::remove_file(old)?;
         }
@@ -31,9 +37,11 @@ pub fn build(tree: &Tree, folder: &Path, image: &Path) -> Result<()> {
     // All files get the same timestamp.
     let mut command = Command::new("mksquashfs");
     let time = epoch.to_string();
-    command.arg(folder).arg(image).args(ARGUMENTS).args(["-all-time", &time, "-mkfs-time", &time]);
+    command.arg(folder).arg(&partial).args(ARGUMENTS).args(["-Xcompression-level", &level.to_string()]);
+    command.args(["-all-time", &time, "-mkfs-time", &time]);
     // mksquashfs refuses to take the time from both.
     run(command.env_remove("SOURCE_DATE_EPOCH"))?;
+    std::fs::rename(partial, image)?;
     std::fs::write(&inputs, wanted)?;
     Ok(())
 }
@@ -53,7 +61,7 @@ mod tests {
             let folder = base.join(name);
             let image = base.join(format!("{name}.img"));
             tree.write_to(&folder).unwrap();
-            build(&tree, &folder, &image).unwrap();
+            build(&tree, &folder, &image, RELEASE_LEVEL).unwrap();
             std::fs::read(image).unwrap()
         };
         crate::ensure_tools(crate::TOOLS).unwrap();

@@ -57,6 +57,7 @@ pub fn firmware(arch: &Arch) -> Result<PathBuf> {
 /// Returns the Secure Boot keys of all test machines, making them at first use.
 fn test_keys() -> Result<image::Keys> {
     let folder = image::workspace_root().join(".corten/test-keys");
+    let _lock = image::lock(&folder.with_file_name(""))?;
     if !folder.exists() {
         image::Keys::generate(&folder, &[])?;
     }

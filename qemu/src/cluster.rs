@@ -118,6 +118,11 @@ pub fn folder(name: &str) -> PathBuf {
     image::workspace_root().join(".corten").join(name)
 }
 
+/// Makes other commands for the named cluster wait until the returned file is dropped. The cluster need not exist.
+pub fn lock(name: &str) -> Result<fs::File> {
+    image::lock(&image::workspace_root().join(".corten/cluster-locks").join(name))
+}
+
 impl Cluster {
     /// Loads the named cluster, if it exists.
     pub fn load(name: &str) -> Result<Option<Cluster>> {

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail, ensure};
 use apimachinery::duration;
 
 use crate::artifacts::Artifacts;
-use crate::cluster::{Cluster, DriverName, Node};
+use crate::cluster::{self, Cluster, DriverName, Node};
 use crate::drivers::{Qemu, driver};
 use crate::switch::Faults;
 
@@ -81,6 +81,7 @@ pub fn link(target: &Target, card: usize, change: Option<Change>) -> Result<()> 
 /// Operates the power supply or a button, without waiting for the operating system.
 pub fn power(target: &Target, action: Power) -> Result<()> {
     let (cluster, node) = target.find()?;
+    let _lock = cluster::lock(&cluster.name)?;
     let driver = driver(cluster.driver);
     match (action, driver.is_on(&cluster, &node)) {
         (Power::On, true) => bail!("{} is already on", node.name),

@@ -34,6 +34,7 @@ pub fn up(
     if driver_name != DriverName::Namespace && xfs_data.is_some() {
         bail!("--xfs-data needs --driver namespace; a machine in QEMU has XFS anyway");
     }
+    let _lock = cluster::lock(name)?;
     if let Some(running) = already_running(name)? {
         return Ok(running);
     }

@@ -98,8 +98,6 @@ impl Shared {
         };
         let artifacts = match self.context.take() {
             Some(old) => old.artifacts,
-            // A build replaces files that the running nodes of another partition would have mounted.
-            None if self.partition.is_some() => Artifacts::build_named(&Hardware::default(), &name, None)?,
             None => Artifacts::build(&Hardware::default())?,
         };
         down::down(&name)?;

@@ -77,7 +77,7 @@ fn build_with_packages(request: &Request, file: &Path) -> Result<BuiltLayer> {
     if recipe.own_libraries {
         bind_libraries(&recipe, &board, &folder)?;
     }
-    squashfs::build(&tree, &folder, &image)?;
+    squashfs::build(&tree, &folder, &image, squashfs::RELEASE_LEVEL)?;
     let suffix = release.as_deref().map_or_else(|| board.arch.name.to_owned(), release::kernel_tag);
     let path = out.join(format!("{}-{suffix}.layer", recipe.name));
     let about = release::Layer { name: recipe.name.clone(), architecture: board.arch.name.to_owned(), kernel: release };

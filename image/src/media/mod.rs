@@ -4,7 +4,8 @@ mod fat;
 pub(crate) mod uki;
 
 use crate::host::{Tool, ensure_tools, on_path};
-use crate::tree::{self, Tree};
+use crate::staging::Staging;
+use crate::tree::Tree;
 use crate::workspace::source_date_epoch;
 use crate::{Built, run, say, size};
 use anyhow::{Context, Result};
@@ -51,23 +52,14 @@ impl Media {
 pub fn build(built: &Built) -> Result<Media> {
     ensure_tools(TOOLS)?;
     say("building boot media");
-    let beside = |name: &str| built.kernel.with_file_name(name);
-    let media =
-        Media { uki: beside(UKI_NAME), raw: beside("corten.raw"), iso: beside("corten.iso"), pxe: beside("pxe") };
-    // A running machine may have the old files open, so they are replaced instead of overwritten.
-    for file in media.files().iter().filter(|file| file.exists()) {
-        std::fs::remove_file(file).with_context(|| format!("remove {}", file.display()))?;
-    }
-    let work = beside("work");
-    tree::remove(&work)?;
-    std::fs::create_dir_all(&work)?;
-    uki::write(built, &media.uki)?;
-    let mut esp = esp_files(built, &media.uki);
-    raw(&esp, &work, &media.raw)?;
+    let staging = Staging::begin(&built.kernel.with_file_name(""))?;
+    let uki = staging.publish(UKI_NAME, |file| uki::write(built, file))?;
+    let mut esp = esp_files(built, &uki);
+    let raw = staging.publish("corten.raw", |file| raw(&esp, &staging.work, file))?;
     add_menu(built, &mut esp);
-    iso(&esp, &built.verity.hash, &work, &media.iso)?;
-    pxe(built, &media)?;
-    tree::remove(&work)?;
+    let iso = staging.publish("corten.iso", |file| iso(&esp, &built.verity.hash, &staging.work, file))?;
+    let pxe = staging.publish("pxe", |folder| pxe_files(built, &uki).write_to(folder))?;
+    let media = Media { uki, raw, iso, pxe };
     size::report_media(&media.uki, &[("raw disk image, sparse", &media.raw), ("ISO", &media.iso)])?;
     Ok(media)
 }
@@ -118,11 +110,11 @@ fn iso(esp: &Tree, root_hash: &str, work: &Path, iso: &Path) -> Result<()> {
     run(command.arg("-o").arg(iso).arg(folder)).map(drop)
 }
 
-fn pxe(built: &Built, media: &Media) -> Result<()> {
+fn pxe_files(built: &Built, uki_file: &Path) -> Tree {
     let [uki, boot, maintenance, kernel, initramfs] = PXE_FILES;
     let arguments = built.command_line();
     let mut tree = Tree::default();
-    tree.file(uki, 0o644, &media.uki);
+    tree.file(uki, 0o644, uki_file);
     tree.file(kernel, 0o644, &built.kernel);
     tree.file(initramfs, 0o644, &built.initramfs);
     for (script, arguments) in [(maintenance, format!("{arguments} {MAINTENANCE_ARGUMENT}")), (boot, arguments)] {
@@ -130,7 +122,7 @@ fn pxe(built: &Built, media: &Media) -> Result<()> {
         let text = format!("#!ipxe\nkernel {kernel} initrd={initramfs} {arguments}\ninitrd {initramfs}\nboot\n");
         tree.bytes(script, 0o644, text);
     }
-    tree.write_to(&media.pxe)
+    tree
 }
 
 fn epoch() -> i64 {
