@@ -55,6 +55,15 @@ pub(crate) struct Credentials {
 }
 
 impl Credentials {
+    /// Returns what to call a machine in output. That is its address, unless the address is only a forwarded port such
+    /// as `127.0.0.1:25368` and the context has the host name behind it.
+    pub(crate) fn display_name<'a>(&'a self, address: &'a str) -> &'a str {
+        match self.server_names.get(address) {
+            Some(name) if is_forwarded(address) => name,
+            _ => address,
+        }
+    }
+
     pub(crate) async fn open(&self, address: &str) -> Result<Client, machine_client::Error> {
         let server_name = self.server_names.get(address).map(String::as_str);
         machine_client::open_as(address, server_name, self.tls.clone()).await
@@ -64,6 +73,11 @@ impl Credentials {
     pub(crate) async fn open_as(&self, address: &str, hostname: &str) -> Result<Client, machine_client::Error> {
         machine_client::open_as(address, Some(hostname), self.tls.clone()).await
     }
+}
+
+/// Returns true for an address with another port than the machine API's, as a tunnel has.
+pub(crate) fn is_forwarded(address: &str) -> bool {
+    machine_client::split(address).is_ok_and(|(_, port)| port != machine_api::PORT)
 }
 
 /// Connects to a control-plane machine for a cluster-wide operation: the one given with `-n`, else the first reachable

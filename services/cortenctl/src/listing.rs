@@ -1,4 +1,4 @@
-//! Tables with rows from several machines, whose first column is the machine's address.
+//! Tables with rows from several machines, whose first column names the machine.
 
 use crate::Global;
 use crate::connect::Client;

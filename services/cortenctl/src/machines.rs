@@ -1,5 +1,7 @@
 //! Selects a command's target machines: those given with `-n`, else the context's nodes, else the whole cluster.
 
+use std::collections::BTreeMap;
+
 use anyhow::{anyhow, bail};
 use futures_util::future::join_all;
 use machine_api::v1::VersionRequest;
@@ -18,7 +20,7 @@ pub(crate) struct Machines {
     incomplete: Option<String>,
 }
 
-/// The outcome of a command on each machine, by address.
+/// The outcome of a command on each machine, by its [display name](Credentials::display_name).
 #[derive(Debug)]
 pub(crate) struct Results<T>(pub(crate) Vec<(String, anyhow::Result<T>)>);
 
@@ -31,14 +33,14 @@ impl<T> Results<T> {
         self
     }
 
-    /// Returns the values by address, and an error that lists the machines that failed.
+    /// Returns the values by machine, and an error that lists the machines that failed.
     pub(crate) fn split(self) -> (Vec<(String, T)>, anyhow::Result<()>) {
         let mut done = Vec::new();
         let mut failed = Vec::new();
-        for (address, result) in self.0 {
+        for (name, result) in self.0 {
             match result {
-                Ok(value) => done.push((address, value)),
-                Err(error) => failed.push((address, one_line(&error))),
+                Ok(value) => done.push((name, value)),
+                Err(error) => failed.push((name, one_line(&error))),
             }
         }
         let outcome = failure(&failed, failed.len() + done.len());
@@ -127,7 +129,7 @@ impl Machines {
         match response {
             Ok(response) => {
                 for machine in response {
-                    let address = tunnel(&machine.name).filter(|_| names::is_forwarded(&endpoint));
+                    let address = tunnel(&machine.name).filter(|_| connect::is_forwarded(&endpoint));
                     let address = address.unwrap_or(machine.address);
                     found.list.push(Machine {
                         address,
@@ -176,7 +178,7 @@ impl Machines {
         let one = async |machine: &mut Machine| {
             let client = machine.connect().await;
             if let Ok(client) = &client {
-                look(&machine.address, client.clone()).await;
+                look(machine.display_name(), client.clone()).await;
             }
             machine.client = Some(client);
         };
@@ -226,7 +228,7 @@ impl Machines {
 
     fn refuse(&self, rule: &str) -> anyhow::Error {
         let one = |machine: &Machine| match machine.name.as_str() {
-            "" => machine.address.clone(),
+            "" => machine.display_name().to_owned(),
             name => format!("{} ({name})", machine.address),
         };
         let list: Vec<String> = self.list.iter().map(one).collect();
@@ -235,7 +237,7 @@ impl Machines {
 
     /// Runs `work` on each machine in turn, continuing after failures.
     ///
-    /// Returns the results by address, and an error that lists the machines that failed.
+    /// Returns the results by machine, and an error that lists the machines that failed.
     pub(crate) async fn each<T>(
         self,
         work: impl AsyncFn(&str, Client) -> anyhow::Result<T>,
@@ -266,14 +268,19 @@ impl Machines {
             return self.in_turn(work).await.where_found().split().1;
         }
         let follow = async |machine: Machine| {
-            let (address, result) = machine.run(&work).await;
+            let (name, result) = machine.run(&work).await;
             // The other streams may go on forever, and the command's own error with them.
             if let Some(error) = result.as_ref().err().filter(|error| !is_not_found(error)) {
-                eprintln!("cortenctl: {address}: {}", one_line(error));
+                eprintln!("cortenctl: {name}: {}", one_line(error));
             }
-            (address, result)
+            (name, result)
         };
         Results(join_all(self.list.into_iter().map(&follow)).await).where_found().split().1
+    }
+
+    /// Returns the machines' addresses by their display names.
+    pub(crate) fn addresses(&self) -> BTreeMap<String, String> {
+        self.list.iter().map(|machine| (machine.display_name().to_owned(), machine.address.clone())).collect()
     }
 
     pub(crate) fn are_several(&self) -> bool {
@@ -282,15 +289,20 @@ impl Machines {
 }
 
 impl Machine {
+    fn display_name(&self) -> &str {
+        self.credentials.display_name(&self.address)
+    }
+
     async fn run<T>(mut self, work: &impl AsyncFn(&str, Client) -> anyhow::Result<T>) -> (String, anyhow::Result<T>) {
-        let mut address = self.address.clone();
+        let mut name = self.display_name().to_owned();
         let result = async {
             let mut client = self.connect().await?;
-            address = names::own_address(&address, &mut client).await;
-            work(&address, client).await
+            let address = names::own_address(&self.address, &mut client).await;
+            name = self.credentials.display_name(&address).to_owned();
+            work(&name, client).await
         };
         let result = result.await;
-        (address, result)
+        (name, result)
     }
 
     /// Keeps the connection, so that the step reaches the machine that was described.
@@ -324,8 +336,10 @@ fn failure(failed: &[(String, String)], all: usize) -> anyhow::Result<()> {
     if failed.is_empty() {
         return Ok(());
     }
-    let one = |(address, reason): &(String, String)| {
-        if reason.contains(address.as_str()) { reason.clone() } else { format!("{address}: {reason}") }
+    let one = |(name, reason): &(String, String)| {
+        // A connection error names the machine already, but `dev-10` is no mention of `dev-1`.
+        let is_named = reason.split(name.as_str()).skip(1).any(|rest| !rest.starts_with(char::is_alphanumeric));
+        if is_named { reason.clone() } else { format!("{name}: {reason}") }
     };
     let text = abridged(&failed.iter().map(one).collect::<Vec<_>>(), "; ");
     if all == 1 {

@@ -9,7 +9,7 @@ use machine_api::v1::{ClusterMachine, MachinesRequest, StoreRequest, VersionRequ
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 
-use crate::connect::{self, Client, Credentials};
+use crate::connect::{self, Client, Credentials, is_forwarded};
 use crate::output::{abridged, one_line};
 use crate::{Global, context};
 
@@ -94,11 +94,6 @@ pub(crate) async fn directory(global: &Global) -> anyhow::Result<BTreeMap<String
         found.insert(name, own_address(&endpoint, &mut client).await);
     }
     Ok(found)
-}
-
-/// Returns true for an address with another port than the machine API's, as a tunnel has.
-pub(crate) fn is_forwarded(address: &str) -> bool {
-    machine_client::split(address).is_ok_and(|(_, port)| port != machine_api::PORT)
 }
 
 /// Returns the machine that `client` is connected to, if `address` is the virtual IP or a name for it.

@@ -120,8 +120,8 @@ async fn revoke(user: &str, global: &Global) -> anyhow::Result<()> {
     };
     let action = format!("revoke the name {user} for good on all machines, beginning with");
     let (told, outcome) = Machines::find(global).await?.confirm(global, &action).await?.together(work).await.split();
-    for (address, _) in &told {
-        output::text(&format!("{address}: {user} revoked\n"))?;
+    for (node, _) in &told {
+        output::text(&format!("{node}: {user} revoked\n"))?;
     }
     if !told.iter().any(|(_, is_shared)| *is_shared) {
         outcome?;

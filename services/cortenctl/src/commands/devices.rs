@@ -79,7 +79,7 @@ pub(super) async fn fetch(mut client: Client) -> anyhow::Result<(Vec<DeviceStatu
     Ok((serde_json::from_slice(&response.devices).context("the list of devices")?, response.unmanaged))
 }
 
-/// Pairs each device with the address of its machine.
+/// Pairs each device with the name of its machine.
 pub(super) fn each(found: &[(String, Vec<DeviceStatus>)]) -> impl Iterator<Item = (&str, &DeviceStatus)> {
     found.iter().flat_map(|(node, devices)| devices.iter().map(move |status| (node.as_str(), status)))
 }

@@ -49,7 +49,7 @@ pub(crate) async fn run(global: &Global) -> anyhow::Result<()> {
     }
     for (member, patch) in patches {
         apply(member, &credentials, &patch).await.with_context(|| member.address.to_owned())?;
-        println!("{}: renewed", member.address);
+        println!("{}: renewed", credentials.display_name(member.address));
     }
     if trusted.is_some() {
         let bundle = read(members[0].address, &credentials).await?.config.machine.trusted_cas();

@@ -199,20 +199,20 @@ async fn follow(claim: &VolumeClaim, mut progress: Streaming<VolumeProgress>) ->
 
 /// Names the volumes that a reset would erase. A machine that cannot list them must still be able to reset.
 pub(super) async fn warn_of_erasure(machines: Machines) -> Machines {
-    let warn = async |address: &str, client: Client| {
+    let warn = async |node: &str, client: Client| {
         let late = |_| Err(tonic::Status::deadline_exceeded("no answer"));
         match tokio::time::timeout(EXTRA_TIMEOUT, on_disks(client)).await.unwrap_or_else(late) {
-            Ok(volumes) => eprint!("{}", printable(&erasure(address, &volumes))),
+            Ok(volumes) => eprint!("{}", printable(&erasure(node, &volumes))),
             // An older machine has no volumes, and one that refuses this call refuses the reset too.
             Err(status) if matches!(status.code(), Code::Unimplemented | Code::FailedPrecondition) => {}
-            Err(status) => eprintln!("cortenctl: cannot list the volumes of {address}: {}", one_line(&status.into())),
+            Err(status) => eprintln!("cortenctl: cannot list the volumes of {node}: {}", one_line(&status.into())),
         }
     };
     machines.preview(warn).await
 }
 
 /// A reset leaves user volumes alone.
-fn erasure(address: &str, volumes: &[Volume]) -> String {
+fn erasure(node: &str, volumes: &[Volume]) -> String {
     let line = |volume: &Volume| {
         let backup = match volume.last_backup_time.as_str() {
             "" => "no backup".to_owned(),
@@ -221,7 +221,7 @@ fn erasure(address: &str, volumes: &[Volume]) -> String {
         format!("  {}: {}, {backup}\n", path(volume.claim.as_ref()), format_size(volume.size_bytes))
     };
     let lines: String = volumes.iter().filter(|volume| volume.disk == DATA).map(line).collect();
-    if lines.is_empty() { lines } else { format!("A reset of {address} erases the volumes of these claims:\n{lines}") }
+    if lines.is_empty() { lines } else { format!("A reset of {node} erases the volumes of these claims:\n{lines}") }
 }
 
 #[cfg(test)]

@@ -179,6 +179,8 @@ fn events(context: &Context) -> Result<()> {
 fn several_machines(context: &Context) -> Result<()> {
     let nodes = ["", "0"].map(|padding| format!("127.0.0.1:{padding}{}", context.node().machine_port));
     let flag = format!("-n {}", nodes.join(","));
+    // The context has a host name only for the first spelling.
+    let nodes = [context.node().name.clone(), nodes[1].clone()];
     let answered: Vec<Value> = rows(context, &format!("{flag} memory"))?.iter().map(|r| r["node"].clone()).collect();
     ensure!(answered == nodes, "memory has rows of {answered:?}");
     let (_running, output) = Streaming::start(context, &format!("{flag} logs machined --follow --tail 1"))?;

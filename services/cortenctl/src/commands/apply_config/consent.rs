@@ -25,7 +25,7 @@ pub(super) async fn ask(
         let preview = client.apply_config(ApplyConfigRequest { dry_run: true, ..request.clone() }).await;
         let preview = preview.with_context(|| format!("no machine was changed: {address}"))?.into_inner();
         if request.force || global.insecure || preview.changes.iter().any(|one| one.starts_with("machine.volumes")) {
-            eprintln!("{address}: {}", crate::output::printable(&preview.message));
+            eprintln!("{}: {}", credentials.display_name(address), crate::output::printable(&preview.message));
             machines.push(confirm::identify(address, &mut client).await?);
         }
     }

@@ -8,7 +8,7 @@ use futures_util::future::select_all;
 use machine_api::v1::{ApplyMode, ConfigStatusRequest, EndTrialRequest, HealthRequest, HealthStatus, Transition};
 use tokio::time::{sleep, timeout};
 
-use crate::connect::{Client, Credentials};
+use crate::connect::{Client, Credentials, is_forwarded};
 use crate::output::one_line;
 use crate::{Global, names};
 
@@ -51,7 +51,7 @@ impl Follower<'_> {
     pub(super) async fn wait(&self, goal: Goal, limit: Duration) -> anyhow::Result<String> {
         // `None` stands for the address of its Node, which is the only way to learn one from DHCP.
         let mut addresses = vec![Some(self.address)];
-        if !names::is_forwarded(self.address) {
+        if !is_forwarded(self.address) {
             let others = self.transition.addresses.iter().map(String::as_str).filter(|other| *other != self.address);
             addresses.extend(others.map(Some).chain([None]));
         }

@@ -25,7 +25,7 @@ impl Rollout<'_> {
         if self.targets.len() > 1 {
             let checks = self.targets.iter().map(|(address, credentials)| async move {
                 let request = ApplyConfigRequest { dry_run: true, ..self.request.clone() };
-                (address.clone(), send(address, credentials, request).await)
+                (credentials.display_name(address).to_owned(), send(address, credentials, request).await)
             });
             let (checked, outcome) = Results(connect::bounded(checks).await).split();
             outcome.context("no machine was changed")?;
@@ -41,11 +41,12 @@ impl Rollout<'_> {
             }
         }
         let mut concerns_cluster = false;
-        let addresses: Vec<String> = self.targets.iter().map(|(address, _)| address.clone()).collect();
+        let names: Vec<String> =
+            self.targets.iter().map(|(address, credentials)| credentials.display_name(address).to_owned()).collect();
         for (index, (address, credentials)) in self.targets.iter().enumerate() {
-            let rest = abridged(&addresses[index + 1..], ", ");
+            let rest = abridged(&names[index + 1..], ", ");
             let left = if rest.is_empty() { rest } else { format!("stopped before {rest}: ") };
-            let changes = self.change(address, credentials).await.with_context(|| format!("{left}{address}"))?;
+            let changes = self.change(address, credentials).await.with_context(|| format!("{left}{}", names[index]))?;
             concerns_cluster |= changes.iter().any(|change| change.starts_with("cluster."));
         }
         if concerns_cluster {
@@ -57,7 +58,8 @@ impl Rollout<'_> {
     /// Sees one machine through the change, and returns the fields that differ.
     async fn change(&self, address: &str, credentials: &Credentials) -> anyhow::Result<Vec<String>> {
         let response = send(address, credentials, self.request.clone()).await?;
-        print(address, &response);
+        let name = credentials.display_name(address);
+        print(name, &response);
         let transition = response.transition.unwrap_or_default();
         let mode = transition.mode();
         let limit = Duration::from_secs(transition.timeout_seconds.into());
@@ -68,13 +70,13 @@ impl Rollout<'_> {
         if mode == ApplyMode::Try && self.request.mode() == ApplyMode::Auto {
             let confirmed = follower.wait(Goal::Confirmed, limit).await;
             let at = confirmed.context("not confirmed, so the machine returns to its previous configuration")?;
-            println!("{address}: configuration confirmed at {} and stored", printable(&at));
+            println!("{name}: configuration confirmed at {} and stored", printable(&at));
         } else if mode != ApplyMode::Try && !limit.is_zero() {
             follower.wait(Goal::Reached, limit).await.context("not reached after the change")?;
         }
         if self.targets.len() > 1 {
             follower.wait(Goal::Healthy, self.health_timeout).await.context("not healthy after the change")?;
-            println!("{address}: healthy");
+            println!("{name}: healthy");
         }
         Ok(response.changes)
     }
@@ -89,9 +91,9 @@ async fn send(
     Ok(credentials.open(address).await?.apply_config(request).await?.into_inner())
 }
 
-fn print(address: &str, response: &ApplyConfigResponse) {
+fn print(name: &str, response: &ApplyConfigResponse) {
     let print = |line: &str| println!("{}", printable(line));
-    print(&format!("{address}: {}", response.message));
+    print(&format!("{name}: {}", response.message));
     for change in &response.changes {
         print(&format!("  {change}"));
     }

@@ -8,7 +8,7 @@ use machine_config::Document;
 
 use super::patched;
 use crate::commands::gen_config::{Configs, Patches};
-use crate::{documents, names};
+use crate::{connect, documents};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct MachineFlags {
@@ -99,7 +99,7 @@ impl MachineFlags {
         // A machine's certificate has its addresses, but not every name that DNS may know it by.
         let host = machine_client::split(address)?.0;
         let ip: IpAddr = host.parse().ok().with_context(|| format!("{address:?} is not an IP address"))?;
-        let is_forwarded = ip.is_loopback() || names::is_forwarded(address);
+        let is_forwarded = ip.is_loopback() || connect::is_forwarded(address);
         ensure!(role == Role::ControlPlane || !is_forwarded, "{address}: a worker must be reached at its own address");
         let own = self.config_patch_for.iter().filter(|(at, _)| at == address).map(|(_, patch)| patch.clone());
         let patches = documents::patches(&own.collect::<Vec<_>>())?;

@@ -61,6 +61,6 @@ impl Source {
         };
         let outcome = tokio::time::timeout(TIMEOUT, call).await.context("timed out").and_then(|outcome| outcome);
         let error = outcome.as_ref().err().map(output::one_line).unwrap_or_default();
-        Entry { address: self.address.clone(), summary: outcome.ok(), error }
+        Entry { address: self.credentials.display_name(&self.address).to_owned(), summary: outcome.ok(), error }
     }
 }

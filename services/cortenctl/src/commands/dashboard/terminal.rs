@@ -30,8 +30,11 @@ pub(super) async fn run(sources: Vec<Source>) -> anyhow::Result<()> {
     let mut resized = signal(SignalKind::window_change())?;
     let mut terminated = signal(SignalKind::terminate())?;
     let mut interrupted = signal(SignalKind::interrupt())?;
-    let waiting =
-        |source: &Source| Entry { address: source.address.clone(), summary: None, error: "connecting".into() };
+    let waiting = |source: &Source| Entry {
+        address: source.credentials.display_name(&source.address).to_owned(),
+        summary: None,
+        error: "connecting".into(),
+    };
     let mut entries: Vec<Entry> = sources.iter().map(waiting).collect();
     let (_polling, mut answers) = poll(sources);
     let _raw = RawMode::enter()?;

@@ -32,14 +32,14 @@ impl Import {
         // Report a bad file once, not as a failure of each machine.
         let open = |path: &PathBuf| Archive::open(path).with_context(|| path.display().to_string());
         let archives = self.files.iter().map(open).collect::<anyhow::Result<Vec<_>>>()?;
-        let work = async |address: &str, mut client: Client| {
+        let work = async |node: &str, mut client: Client| {
             let mut rows = Rows::new();
             for (path, archive) in self.files.iter().zip(&archives) {
-                let label = format!("{address}: importing {}", path.file_name().unwrap_or_default().display());
+                let label = format!("{node}: importing {}", path.file_name().unwrap_or_default().display());
                 let progress = Progress::transfer(&label, Some(archive.size().await?));
                 let response =
                     self.send(&mut client, archive, &progress).await.with_context(|| path.display().to_string())?;
-                response.refused.iter().for_each(|reason| progress::warn(&format!("{address}: {reason}")));
+                response.refused.iter().for_each(|reason| progress::warn(&format!("{node}: {reason}")));
                 rows.extend(response.names.into_iter().map(|name| vec![name]));
             }
             Ok(rows)

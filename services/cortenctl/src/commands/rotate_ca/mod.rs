@@ -128,7 +128,9 @@ pub(crate) async fn run(args: RotateCa, global: &Global) -> anyhow::Result<()> {
             if !args.dry_run {
                 // Another member of the store may have failed meanwhile.
                 wait_until_healthy(member, &credentials, Phase::Trust, args.timeout).await?;
-                apply(member, &credentials, patch).await.with_context(|| member.address.clone())?;
+                apply(member, &credentials, patch)
+                    .await
+                    .with_context(|| credentials.display_name(&member.address).to_owned())?;
                 wait_until_healthy(member, &credentials, phase, args.timeout).await?;
             }
         }
@@ -272,7 +274,10 @@ async fn wait_until_healthy(
     let end = Instant::now() + timeout;
     while let Err(error) = look().await {
         if Instant::now() >= end {
-            return Err(error.context(format!("{} is not ready (repair the cause and run this again)", member.address)));
+            return Err(error.context(format!(
+                "{} is not ready (repair the cause and run this again)",
+                credentials.display_name(&member.address)
+            )));
         }
         tokio::time::sleep(RETRY_AFTER).await;
     }

@@ -230,7 +230,9 @@ async fn check_all<'a>(
                 let zone = if is_worker && size > 1 { roster.zone(&status.hostname)? } else { "" };
                 steps.push((Turn { rank, reboots: next.is_some(), goes_back, zone: zone.to_owned() }, (step, plan)));
             }
-            Err(error) => failures.add(is_worker, vec![error.context(step.address)])?,
+            Err(error) => {
+                failures.add(is_worker, vec![error.context(step.credentials.display_name(&step.address).to_owned())])?
+            }
         }
     }
     steps.sort_by(|(one, _), (other, _)| one.cmp(other));

@@ -24,7 +24,7 @@ impl Roster {
 
     /// Judges a machine that cannot speak for itself. A stale Node may share its address with a control plane.
     pub(super) fn is_worker(&self, address: &str, server_name: Option<&str>) -> bool {
-        let host = machine_client::split(address).ok().filter(|_| !names::is_forwarded(address));
+        let host = machine_client::split(address).ok().filter(|_| !connect::is_forwarded(address));
         let host = server_name.or(host.as_ref().map(|(host, _)| host.as_str())).unwrap_or(address);
         let mut found = self.0.iter().flatten().filter(|it| it.name == host || it.address == host).peekable();
         found.peek().is_some() && found.all(|it| it.is_worker)

@@ -60,14 +60,15 @@ impl Survey {
             let is_control_plane = version.mode() == Mode::ControlPlane;
             anyhow::Ok((Member { name: version.hostname, is_control_plane, now, next: now }, config))
         };
+        let addresses = machines.addresses();
         let (answers, answered) = machines.together(ask).await.split();
         let failures = [complete, answered].into_iter().filter_map(Result::err);
         let findings = failures.map(|error| Effect::Blocks.of("machines", not_checked(&error))).collect();
         let mut survey = Self { members: Vec::new(), api_servers: Vec::new(), findings };
-        for (address, (member, config)) in answers {
+        for (name, (member, config)) in answers {
             survey.findings.extend(findings::of_config(&member.name, &config));
             if member.is_control_plane {
-                let (host, _) = machine_client::split(&address)?;
+                let (host, _) = machine_client::split(addresses.get(&name).unwrap_or(&name))?;
                 let host = if host.contains(':') { format!("[{host}]") } else { host };
                 survey.api_servers.push(format!("{host}:{API_PORT}"));
             }
