@@ -69,10 +69,10 @@ fn first_uptime(console: &str) -> Option<f64> {
     Some(milliseconds / 1000.0)
 }
 
-/// Returns the seconds on the last progress line of the peer's `up`.
+/// Returns the seconds after which the peer's `up` reports Ready nodes.
 fn boot_peer(program: &Path) -> Result<f64> {
     let progress = output(Command::new(program).args(["up", "--name", CLUSTER]));
     output(Command::new(program).args(["down", "--name", CLUSTER]))?;
-    let seconds = |line: &str| line.split_once(" s  ")?.0.trim().parse().ok();
+    let seconds = |line: &str| line.split_once(" s  all nodes are Ready")?.0.trim().parse().ok();
     progress?.lines().rev().find_map(seconds).context("the peer printed no time")
 }

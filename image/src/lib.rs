@@ -6,6 +6,7 @@
 
 #![allow(clippy::missing_errors_doc, reason = "callers of this tool only print its errors")]
 
+pub mod assets;
 mod binaries;
 mod cpio;
 mod cross;
@@ -80,20 +81,32 @@ pub struct Built {
     pub root_folder: PathBuf,
     /// The test web server's OCI archive; it is not part of the OS.
     pub test_web: PathBuf,
-    /// The client of the image's containerd, for tests; it is not part of the OS either.
-    pub ctr: PathBuf,
     pub sbom: PathBuf,
-    /// All that was fetched from Debian, and the part of it that is in the image.
-    fetched: packages::Packages,
-    shipped: Vec<packages::Package>,
-    /// systemd-stub, from which [`build_media`] makes the UKI.
-    stub: PathBuf,
+    /// `None` if the image was unpacked from a release.
+    debian: Option<Debian>,
     verity: disk_layout::verity::Root,
     /// The keys of a signed image.
     pub secure_boot: Option<Keys>,
 }
 
+/// The Debian packages from which an image was built.
+#[derive(Debug, Clone)]
+struct Debian {
+    fetched: packages::Packages,
+    /// Those of which the image has files.
+    shipped: Vec<packages::Package>,
+}
+
 impl Built {
+    fn debian(&self) -> Result<&Debian> {
+        self.debian.as_ref().context("this needs an image that was built here, and not one of a release")
+    }
+
+    /// Returns the client of the image's containerd, for tests. It is not part of the OS.
+    pub fn ctr(&self) -> Result<PathBuf> {
+        self.debian()?.fetched.file("usr/bin/ctr")
+    }
+
     /// Returns the kernel's command line on the boot media. A direct boot has only the board's arguments.
     pub fn command_line(&self) -> String {
         // Debian's kernel locks itself down under Secure Boot; this keeps it so when Secure Boot is switched off.
@@ -191,7 +204,6 @@ fn build_in(request: &Request, out: &Path, programs: &[(&str, Vec<u8>)]) -> Resu
     let sbom = staging.publish_bytes("sbom.spdx.json", &sbom::document(&board, &shipped)?)?;
     let finished: [(_, &Path); _] = [("kernel", &kernel_out), ("root image", &root_image), ("initramfs", &initramfs)];
     size::report(arch, &root_tree, &initramfs_tree, &finished)?;
-    let stub = packages.file(arch.efi.stub)?;
     Ok(Built {
         board,
         kernel: kernel_out,
@@ -199,11 +211,8 @@ fn build_in(request: &Request, out: &Path, programs: &[(&str, Vec<u8>)]) -> Resu
         root_image,
         root_folder,
         test_web,
-        ctr: packages.file("usr/bin/ctr")?,
         sbom,
-        fetched: packages,
-        shipped,
-        stub,
+        debian: Some(Debian { fetched: packages, shipped }),
         verity,
         secure_boot: request.secure_boot.clone(),
     })

@@ -30,7 +30,8 @@ pub fn write(images: &[Built], layers: &[BuiltLayer], folder: &Path) -> Result<(
         tree.file(name, 0o644, &root().join(name));
     }
     let of_layers = layers.iter().map(|layer| (&layer.fetched, &layer.shipped));
-    for (fetched, shipped) in of_layers.chain(images.iter().map(|image| (&image.fetched, &image.shipped))) {
+    let of_images = images.iter().map(Built::debian).collect::<Result<Vec<_>>>()?;
+    for (fetched, shipped) in of_layers.chain(of_images.iter().map(|image| (&image.fetched, &image.shipped))) {
         for package in shipped {
             tree.file(&format!("debian/{}/copyright", package.name), 0o644, &fetched.copyright(package)?);
         }
@@ -55,7 +56,7 @@ pub fn write(images: &[Built], layers: &[BuiltLayer], folder: &Path) -> Result<(
 
 fn add_crates(tree: &mut Tree) -> Result<()> {
     // Of all platforms, since a release has cortenctl for macOS and Windows too.
-    let crates = sbom::crates(&[sbom::PROGRAMS, &["cortenctl"]].concat(), "all")?;
+    let crates = sbom::crates(&[sbom::PROGRAMS, &["cortenctl", "test-web"]].concat(), "all")?;
     // Some crates are published without a text, so the index has what each declares.
     let mut index = String::from("crate\tlicence\tauthors\n");
     for package in crates.iter().filter(|package| !package["source"].is_null()) {
@@ -90,7 +91,7 @@ pub fn source_packages(images: &[Built], layers: &[BuiltLayer]) -> Result<BTreeS
     let of_layers = layers.iter().flat_map(|layer| &layer.shipped);
     let mut fields: Vec<String> = of_layers.map(|package| package.show(SOURCE_FIELDS)).collect::<Result<_>>()?;
     for image in images {
-        for package in &image.shipped {
+        for package in &image.debian()?.shipped {
             fields.push(package.show(SOURCE_FIELDS)?);
         }
         for library in STATIC_LIBRARIES {

@@ -3,9 +3,10 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use arch::Arch;
 use image::Tool;
+use image::assets::Release;
 
 use crate::hardware::Hardware;
 
@@ -27,6 +28,8 @@ pub struct Artifacts {
     cortenctl: PathBuf,
     /// Built only for hardware that needs it.
     uefi: Option<Uefi>,
+    /// The source of the image and of `cortenctl`, unless they were built from this checkout.
+    release: Option<Release>,
 }
 
 /// Boot media and the firmware that starts them.
@@ -39,13 +42,13 @@ pub struct Uefi {
 }
 
 impl Uefi {
-    fn build(image: &image::Built) -> Result<Uefi> {
+    fn new(image: &image::Built, media: image::Media) -> Result<Uefi> {
         let files = &image.board.arch.qemu.firmware;
         let folder = firmware(image.board.arch)?;
         let code = if image.secure_boot.is_some() { files.secure_code } else { files.code };
         let firmware = folder.join(code);
         let variables = folder.join(files.variables);
-        Ok(Uefi { media: image::build_media(image)?, firmware, variables })
+        Ok(Uefi { media, firmware, variables })
     }
 }
 
@@ -96,20 +99,55 @@ impl Artifacts {
         let image = build_image(&request)?;
         let programs = image::host_binaries(&["cortenctl", "qemu"])?;
         let cortenctl = programs.join("cortenctl");
-        Artifacts { image, replaced: Vec::new(), programs, cortenctl, uefi: None }.for_hardware(hardware)
+        Artifacts { image, replaced: Vec::new(), programs, cortenctl, uefi: None, release: None }.for_hardware(hardware)
+    }
+
+    /// Takes the image and `cortenctl` from a release, and compiles nothing. The program `qemu` must be built already.
+    ///
+    /// # Errors
+    /// A tool is missing and cannot be installed, or the release lacks a file for this hardware or is damaged.
+    fn from_release(hardware: &Hardware, release: Release) -> Result<Artifacts> {
+        ensure!(!hardware.secure_boot, "the images of a release are not signed for Secure Boot");
+        let image = release.image(&hardware.board)?;
+        let cortenctl = release.cortenctl()?;
+        image::ensure_tools(&tools(image.board.arch))?;
+        ensure_kubectl()?;
+        let programs = image::target_dir()?.join("debug");
+        Artifacts { image, replaced: Vec::new(), programs, cortenctl, uefi: None, release: Some(release) }
+            .for_hardware(hardware)
+    }
+
+    /// Takes the artifacts from the release at this directory or URL, or builds them if there is none.
+    pub fn from_release_or_build(hardware: &Hardware, release: Option<&str>) -> Result<Artifacts> {
+        match release {
+            Some(source) => Artifacts::from_release(hardware, Release::open(source)?),
+            None => Artifacts::build(hardware),
+        }
+    }
+
+    /// Returns the local copy of the release that these artifacts are from.
+    pub fn release_folder(&self) -> Option<String> {
+        self.release.as_ref().map(|release| release.cache().display().to_string())
     }
 
     /// Returns the artifacts for other hardware, building only what is missing.
     pub fn for_hardware(&self, hardware: &Hardware) -> Result<Artifacts> {
         if hardware.board != self.image.board.name || hardware.secure_boot != self.image.secure_boot.is_some() {
-            return Artifacts::build(hardware);
+            return match &self.release {
+                Some(release) => Artifacts::from_release(hardware, release.clone()),
+                None => Artifacts::build(hardware),
+            };
         }
         if hardware.tpm {
             image::ensure_tools(&[Tool::new("swtpm", "swtpm")])?;
         }
         let mut artifacts = self.clone();
         if hardware.boot.is_uefi() && artifacts.uefi.is_none() {
-            artifacts.uefi = Some(Uefi::build(&self.image)?);
+            let media = match &self.release {
+                Some(release) => release.media(&hardware.board)?,
+                None => image::build_media(&self.image)?,
+            };
+            artifacts.uefi = Some(Uefi::new(&self.image, media)?);
         }
         Ok(artifacts)
     }
@@ -126,15 +164,6 @@ impl Artifacts {
     pub fn with_raw_image(mut self, raw: PathBuf) -> Result<Artifacts> {
         self.uefi.as_mut().context("a raw disk image needs UEFI")?.media.raw = raw;
         Ok(self)
-    }
-
-    /// Puts another ISO into the drives of machines.
-    ///
-    /// # Errors
-    /// These artifacts are for direct kernel boot.
-    pub fn use_iso(&mut self, iso: PathBuf) -> Result<()> {
-        self.uefi.as_mut().context("the artifacts have no boot media")?.media.iso = iso;
-        Ok(())
     }
 
     /// Has machines configured and managed by the `cortenctl` of another build.

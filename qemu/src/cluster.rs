@@ -104,6 +104,9 @@ pub struct Cluster {
     /// See [`Cluster::move_to_bridge`].
     #[serde(default)]
     pub is_bridged: bool,
+    /// The directory of the release that the nodes boot, or `None` if they boot a build of this checkout.
+    #[serde(default)]
+    pub release: Option<String>,
     /// `.corten/<name>` below the workspace.
     #[serde(skip)]
     pub folder: PathBuf,
@@ -170,6 +173,7 @@ impl Cluster {
             forwards: Vec::new(),
             xfs_data: None,
             is_bridged: false,
+            release: None,
             folder,
         };
         cluster.save()?;

@@ -2,7 +2,7 @@
 //!
 //! Owns a cluster's directory `.corten/<name>/`, the processes of its nodes, and its startup until all nodes are Ready.
 //! Must never access a node except through the machine API, the Kubernetes API, the console, its cables and its
-//! buttons. Start reading at [`up`], then [`driver`].
+//! buttons. Start reading at [`up_command`], then [`driver`].
 
 #![allow(clippy::missing_errors_doc, reason = "callers of this tool only print its errors")]
 
@@ -22,6 +22,7 @@ mod ready;
 pub mod setup;
 pub mod switch;
 pub mod up;
+pub mod up_command;
 pub mod wait;
 
 pub use artifacts::Artifacts;

@@ -6,9 +6,8 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use qemu::drivers::namespace::node;
-use qemu::hardware::{Boot, Card, DEFAULT_BOARD, Hardware, VIRTIO_CARD};
 use qemu::operate::{self, Change, Power, Target};
-use qemu::{DriverName, Size};
+use qemu::up_command::Up;
 
 /// Manage local test clusters.
 #[derive(Parser)]
@@ -20,7 +19,7 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Build the image, boot a cluster and print the path of its kubeconfig.
+    /// Build the image, boot a cluster and print how to reach it.
     Up(Up),
     /// Stop a cluster and delete its data.
     Down {
@@ -65,61 +64,6 @@ enum Command {
     },
 }
 
-#[derive(clap::Args)]
-struct Up {
-    /// Name of the cluster.
-    #[arg(long, default_value = "dev")]
-    name: String,
-    /// Backend that runs the nodes.
-    #[arg(long, value_enum, default_value = "qemu")]
-    driver: DriverName,
-    /// Number of nodes to start: one control plane, and workers.
-    #[arg(long, conflicts_with_all = ["control_planes", "workers"])]
-    nodes: Option<u8>,
-    /// Number of control-plane nodes.
-    #[arg(long, default_value_t = 1)]
-    control_planes: u8,
-    /// Number of nodes that only run pods.
-    #[arg(long, default_value_t = 0)]
-    workers: u8,
-    /// Board whose image the nodes boot.
-    #[arg(long, default_value = DEFAULT_BOARD)]
-    board: String,
-    /// Boot the raw disk image with UEFI firmware instead of loading the kernel directly.
-    #[arg(long)]
-    uefi: bool,
-    /// As --uefi, with a signed image and firmware that enrolls its test keys.
-    #[arg(long)]
-    secure_boot: bool,
-    /// Boot without a configuration and print the command that applies one.
-    #[arg(long)]
-    maintenance: bool,
-    /// Give each machine a software TPM.
-    #[arg(long)]
-    tpm: bool,
-    /// Give each machine a further card on this network, which has no DHCP; may be repeated.
-    #[arg(long, value_name = "NAME")]
-    network: Vec<String>,
-    /// Give each node of the namespace driver an XFS of this size as /var, instead of a directory of this host.
-    #[arg(long, value_name = "GIB", value_parser = clap::value_parser!(u64).range(1..=16384))]
-    xfs_data: Option<u64>,
-}
-
-impl Up {
-    fn size(&self) -> Size {
-        self.nodes.map_or(Size { control_planes: self.control_planes, workers: self.workers }, Size::from)
-    }
-
-    fn hardware(&self) -> Hardware {
-        let Up { secure_boot, maintenance, tpm, .. } = *self;
-        let boot = if self.uefi || secure_boot { Boot::Disk } else { Boot::Kernel };
-        let mut hardware =
-            Hardware { board: self.board.clone(), boot, secure_boot, maintenance, tpm, ..Hardware::default() };
-        hardware.cards.extend(self.network.iter().map(|name| Card::new(VIRTIO_CARD).on(name)));
-        hardware
-    }
-}
-
 fn parse_forward(text: &str) -> Result<(u16, SocketAddr), String> {
     let (port, target) = text.split_once('=').ok_or("must be port=address:port")?;
     let target: SocketAddr = target.parse().map_err(|_| "must be port=address:port")?;
@@ -131,7 +75,7 @@ fn parse_forward(text: &str) -> Result<(u16, SocketAddr), String> {
 
 fn main() -> ExitCode {
     let outcome = match Arguments::parse().command {
-        Command::Up(up) => qemu::up::up(&up.name, up.driver, up.size(), &up.hardware(), up.xfs_data).map(drop),
+        Command::Up(up) => up.run(),
         Command::Down { name } => qemu::down::down(&name).map(|removed| {
             println!(
                 "{}",
@@ -156,6 +100,8 @@ fn main() -> ExitCode {
 
 #[cfg(test)]
 mod tests {
+    use qemu::hardware::{Boot, Hardware};
+
     use super::*;
 
     #[test]

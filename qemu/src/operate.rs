@@ -43,7 +43,7 @@ pub enum Change {
 
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 pub enum Power {
-    /// Build the image again and boot it.
+    /// Boot the machine, from a new build unless its cluster runs a release.
     On,
     /// Cut the power; the disks lose what was not flushed.
     Off,
@@ -86,7 +86,7 @@ pub fn power(target: &Target, action: Power) -> Result<()> {
     match (action, driver.is_on(&cluster, &node)) {
         (Power::On, true) => bail!("{} is already on", node.name),
         (Power::On, false) => {
-            let image = Artifacts::build(&node.hardware)?;
+            let image = Artifacts::from_release_or_build(&node.hardware, cluster.release.as_deref())?;
             driver.prepare(&cluster, &image)?;
             driver.power_on(&cluster, &node, &image)
         }

@@ -17,60 +17,6 @@ use crate::{bootstrap, ready, setup};
 const MACHINE_API_LIMIT: Duration = Duration::from_secs(240);
 const READY_LIMIT: Duration = Duration::from_secs(600);
 
-/// Starts a cluster, or reports that it is already running.
-pub fn up(
-    name: &str,
-    driver_name: DriverName,
-    size: impl Into<Size>,
-    hardware: &Hardware,
-    xfs_data: Option<u64>,
-) -> Result<Cluster> {
-    let size: Size = size.into();
-    // Validate before the build, which takes minutes and replaces the image of running clusters.
-    cluster::check(name, driver_name, size)?;
-    if driver_name != DriverName::Qemu && *hardware != Hardware::default() {
-        bail!("--uefi, --secure-boot, --tpm, --maintenance, --network and --board need --driver qemu");
-    }
-    if driver_name != DriverName::Namespace && xfs_data.is_some() {
-        bail!("--xfs-data needs --driver namespace; a machine in QEMU has XFS anyway");
-    }
-    let _lock = cluster::lock(name)?;
-    if let Some(running) = already_running(name)? {
-        return Ok(running);
-    }
-    let image = Artifacts::build(hardware)?;
-    let start = Instant::now();
-    let cluster = Cluster { xfs_data, ..configure_with(name, driver_name, size, hardware, &image)? };
-    cluster.save()?;
-    setup::point_to_dashboard(&cluster)?;
-    boot(&cluster, &image, start)?;
-    if !hardware.maintenance {
-        // So that a first Deployment needs no registry.
-        output(cortenctl(&cluster, &image.cortenctl()).args(["image", "import"]).arg(&image.image.test_web))?;
-    }
-    let kubeconfig = cluster.kubeconfig();
-    let credentials = cluster.machine_credentials();
-    let kubeconfig = kubeconfig.display();
-    let credentials = credentials.display();
-    let state = if hardware.maintenance { "waits in maintenance mode" } else { "is ready" };
-    println!("\ncluster {name} {state}\n  export KUBECONFIG={kubeconfig}\n  export CORTENCONFIG={credentials}");
-    if hardware.maintenance {
-        for node in &cluster.nodes {
-            println!("  cortenctl {}", apply_config_arguments(&cluster, node).join(" "));
-        }
-        println!("  cortenctl -n {} bootstrap", cluster.control_plane().machine_endpoint());
-        println!("  cortenctl kubeconfig {kubeconfig}");
-        if cluster.nodes.len() > 1 {
-            let port = cluster.control_plane().kubernetes_port;
-            println!("  kubectl config set-cluster {name} --server=https://127.0.0.1:{port}");
-        }
-    } else {
-        let link = output(cortenctl(&cluster, &image.cortenctl()).arg("ui"))?;
-        println!("\nits dashboard (the link works once; `cortenctl ui` makes another)\n  {}", link.trim());
-    }
-    Ok(cluster)
-}
-
 /// Creates a cluster and waits until its nodes are Ready.
 pub fn start(name: &str, driver: DriverName, size: impl Into<Size>, image: &Artifacts) -> Result<Cluster> {
     let start = Instant::now();
@@ -183,23 +129,6 @@ fn on_loopback(kubeconfig: &str, cluster: &Cluster) -> Result<String> {
         config_file::parse_lenient(kubeconfig).map_err(Error::msg).context("kubeconfig from the machine API")?;
     config["clusters"][0]["cluster"]["server"] = format!("https://127.0.0.1:{port}").into();
     Ok(serde_json::to_string_pretty(&config)?)
-}
-
-/// Returns the named cluster if it is running. Fails if only some of its nodes are.
-fn already_running(name: &str) -> Result<Option<Cluster>> {
-    let Some(cluster) = Cluster::load(name)? else { return Ok(None) };
-    let driver = driver(cluster.driver);
-    let on: Vec<&str> = cluster.nodes.iter().filter(|n| driver.is_on(&cluster, n)).map(|n| n.name.as_str()).collect();
-    if on.len() < cluster.nodes.len() {
-        bail!(
-            "cluster {name} exists but {} of {} nodes run; `cargo down --name {name}` removes it",
-            on.len(),
-            cluster.nodes.len()
-        );
-    }
-    println!("cluster {name} is running ({:?} driver): {}", cluster.driver, on.join(", "));
-    println!("  export KUBECONFIG={}", cluster.kubeconfig().display());
-    Ok(Some(cluster))
 }
 
 /// Prints a progress line with the seconds since `start`.

@@ -98,7 +98,7 @@ impl Shared {
         };
         let artifacts = match self.context.take() {
             Some(old) => old.artifacts,
-            None => Artifacts::build(&Hardware::default())?,
+            None => Artifacts::from_release_or_build(&Hardware::default(), runner::options().from_release.as_deref())?,
         };
         down::down(&name)?;
         let cluster = up::configure(&name, self.driver, 1, &artifacts)?;

@@ -14,10 +14,11 @@ pub fn write(built: &Built, uki: &Path) -> Result<()> {
         (".initrd", read(&built.initramfs)?),
         (".linux", read(&built.kernel)?),
     ];
-    let mut file = read(&built.stub)?;
+    let stub = built.debian()?.fetched.file(built.board.arch.efi.stub)?;
+    let mut file = read(&stub)?;
     for (name, contents) in sections {
         let extended = pe::Program::parse(&file).and_then(|program| program.with_section(name, &contents));
-        file = extended.map_err(|error| anyhow!("{} {error}", built.stub.display()))?;
+        file = extended.map_err(|error| anyhow!("{} {error}", stub.display()))?;
     }
     std::fs::write(uki, file).with_context(|| format!("write {}", uki.display()))?;
     built.secure_boot.as_ref().map_or(Ok(()), |keys| keys.sign(uki))

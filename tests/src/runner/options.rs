@@ -26,9 +26,9 @@ pub struct Options {
     /// Published CustomResourceDefinitions for the check `corpus` or the scenario `gateway`.
     #[arg(long, global = true, value_name = "DIRECTORY")]
     pub crds: Option<PathBuf>,
-    /// A release, whose ISO and cortenctl the scenarios `guide_short` and `guide_resumed` take.
-    #[arg(long, global = true, value_name = "DIRECTORY")]
-    pub from_release: Option<PathBuf>,
+    /// Take the images and cortenctl of the scenarios from this release.
+    #[arg(long, global = true, value_name = "DIRECTORY|URL")]
+    pub from_release: Option<String>,
     /// The system that `upgrade_from` and `upgrade_level` begin with: a commit, or a directory with corten.raw and
     /// cortenctl.
     #[arg(long, global = true, value_name = "COMMIT|DIRECTORY")]

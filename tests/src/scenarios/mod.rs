@@ -252,6 +252,12 @@ pub const SCENARIOS: &[Scenario] = &[
     own_machine("pressure", "a node in namespaces has its host's memory and processors", pods::pressure::run),
     own_machine("links", "this host's kernel may have no bonds or VLANs", network::links::run),
     qemu_only("nfs", "a node in namespaces has its host's kernel, which may have no NFS client", pods::nfs::run),
+    Scenario { needs_cluster: false, ..everywhere("up", boot::quick_start::run) },
+    Scenario { needs_cluster: false, ..everywhere("up_from_release", boot::quick_start::from_release) },
+    Scenario {
+        needs_cluster: false,
+        ..namespace_only("up_concurrently", "four emulated machines are too slow", boot::quick_start::concurrently)
+    },
     own_machine("media", "a node in namespaces has no firmware", boot::media::run),
     own_machine("flash", NO_DISKS, boot::flash::run),
     own_machine("verity", "a node in namespaces has no kernel of its own", security::secure_boot::verity),

@@ -1,4 +1,4 @@
-//! Builds and names the files of a release that need no key. RELEASING.md describes them.
+//! Builds the files of a release that need no key. RELEASING.md describes them.
 
 use std::fs;
 use std::path::Path;
@@ -6,7 +6,8 @@ use std::process::Command;
 
 use anyhow::Result;
 use arch::Arch;
-use image::{Built, BuiltLayer, Tool, run};
+use image::assets::{archive, cortenctl, of_board};
+use image::{Built, BuiltLayer, run};
 
 use super::VERSION;
 
@@ -14,16 +15,6 @@ use super::VERSION;
 pub const FOLDER: &str = ".corten/assets";
 
 pub const STORAGE_LAYER: &str = "-storage.layer";
-
-const TOOLS: &[Tool] = &[Tool::new("tar", "tar"), Tool::new("zstd", "zstd")];
-
-pub fn of_board(board: &str, suffix: &str) -> String {
-    format!("corten-{VERSION}-{board}{suffix}")
-}
-
-pub fn cortenctl(arch: &Arch) -> String {
-    format!("cortenctl-{VERSION}-linux-{}", arch.name)
-}
 
 /// Lists the architectures of the boards, and the host's, whose `cortenctl` signs the manifests.
 pub fn architectures(boards: &[String]) -> Result<Vec<&'static Arch>> {
@@ -39,7 +30,6 @@ pub fn architectures(boards: &[String]) -> Result<Vec<&'static Arch>> {
 /// # Errors
 /// A tool cannot be installed, Debian is out of reach, or a build fails.
 pub fn write(boards: &[String]) -> Result<()> {
-    image::ensure_tools(TOOLS)?;
     let folder = image::workspace_root().join(FOLDER);
     image::remove(&folder)?;
     fs::create_dir_all(&folder)?;
@@ -64,14 +54,7 @@ pub fn write(boards: &[String]) -> Result<()> {
 
 fn write_board(board: &str, folder: &Path) -> Result<Built> {
     let built = image::build(&image::Request { board: board.to_owned(), release: true, ..Default::default() })?;
-    let media = image::build_media(&built)?;
-    let asset = |suffix| folder.join(of_board(board, suffix));
-    fs::copy(&media.iso, asset(".iso"))?;
-    fs::copy(&media.uki, asset(".efi"))?;
-    fs::copy(&built.sbom, asset(".spdx.json"))?;
-    run(Command::new("zstd").arg(&media.raw).arg("-o").arg(asset(".raw.zst")))?;
-    archive(&media.pxe, &asset("-pxe.tar"))?;
-    archive(&built.symbols(), &asset("-symbols.tar.zst"))?;
+    image::assets::write_board(&built, &image::build_media(&built)?, folder)?;
     Ok(built)
 }
 
@@ -80,12 +63,4 @@ fn write_storage_layer(board: &str, folder: &Path) -> Result<BuiltLayer> {
     fs::copy(&layer.file, folder.join(of_board(board, STORAGE_LAYER)))?;
     fs::write(folder.join(of_board(board, "-storage.spdx.json")), layer.sbom()?)?;
     Ok(layer)
-}
-
-/// Packs a directory in a fixed order and with the time of the commit. The ending of `to` chooses the compression.
-fn archive(directory: &Path, to: &Path) -> Result<()> {
-    let mut command = Command::new("tar");
-    command.args(["--create", "--auto-compress", "--sort=name", "--owner=0", "--group=0", "--numeric-owner"]);
-    command.arg(format!("--mtime=@{}", image::source_date_epoch())).arg("--file").arg(to);
-    run(command.arg("--directory").args(directory.parent()).args(directory.file_name())).map(drop)
 }

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
+use image::assets::{UKI, cortenctl, of_board, write_checksums};
 use image::run as output;
 use nix::sys::stat::{Mode, umask};
 
@@ -19,7 +20,6 @@ use build_root::BuildRoot;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const OUTPUT: &str = concat!(env!("CARGO_WORKSPACE_DIR"), ".corten/release/", env!("CARGO_PKG_VERSION"));
-const CHECKSUMS: &str = "SHA256SUMS";
 
 #[derive(clap::Args)]
 pub struct Options {
@@ -88,23 +88,16 @@ fn check_key(key: &Path) -> Result<()> {
 /// Writes a manifest for each kernel image and layer, and the patch with which machines trust them.
 fn sign(folder: &Path, boards: &[String], key: &Path) -> Result<()> {
     let generate = |what: &str| {
-        let mut command = Command::new(folder.join(assets::cortenctl(arch::NATIVE)));
+        let mut command = Command::new(folder.join(cortenctl(arch::NATIVE)));
         command.args(["gen", what, "--key"]).arg(key);
         command
     };
     for board in boards {
-        for suffix in [".efi", assets::STORAGE_LAYER] {
-            output(generate("manifest").arg(folder.join(assets::of_board(board, suffix))))?;
+        for suffix in [UKI, assets::STORAGE_LAYER] {
+            output(generate("manifest").arg(folder.join(of_board(board, suffix))))?;
         }
     }
     Ok(fs::write(folder.join("trust.yaml"), output(&mut generate("upgrade-key"))?)?)
-}
-
-fn write_checksums(folder: &Path) -> Result<()> {
-    let mut names = fs::read_dir(folder)?.map(|entry| Ok(entry?.file_name())).collect::<Result<Vec<_>>>()?;
-    names.sort();
-    let sums = output(Command::new("sha256sum").args(names).current_dir(folder))?;
-    Ok(fs::write(folder.join(CHECKSUMS), sums)?)
 }
 
 fn git(words: &[&str]) -> Result<String> {

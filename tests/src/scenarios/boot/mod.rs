@@ -8,4 +8,5 @@ pub mod install_guide;
 pub mod layers;
 pub mod media;
 pub mod modules;
+pub mod quick_start;
 pub mod upgrade;

@@ -91,7 +91,11 @@ pub(crate) async fn cluster(machine: &Machine, running: &Running) -> Result<Clus
     }
     let (record, views) = observe(machine, running).await;
     let cluster = record.and_then(|record| plan::cluster(&record, &views));
-    cluster.ok_or_else(|| Status::unavailable("no member of the store answers: see cortenctl logs store"))
+    cluster.ok_or_else(|| {
+        let seconds = peers::ANSWER_TIMEOUT.as_secs();
+        let advice = "check the machine's load, and see cortenctl logs store";
+        Status::unavailable(format!("no member of the store answers within {seconds} s: {advice}"))
+    })
 }
 
 /// Checks that a restore here would not split the cluster, and returns the revision that it must exceed.

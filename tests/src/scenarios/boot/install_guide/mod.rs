@@ -7,7 +7,7 @@ mod page;
 mod reader;
 
 use std::fs::{self, File};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
@@ -149,35 +149,20 @@ pub fn short_way_resumed(context: &Context) -> Result<()> {
 
 fn from_iso(context: &Context, steps: &[Step]) -> Result<()> {
     check_coverage()?;
-    let hardware = Hardware { boot: Boot::Cd, maintenance: true, ..Hardware::default() };
+    // A release has the guide's own board, which would take too long to build.
+    let board = if crate::runner::options().from_release.is_some() { BOARD.0 } else { BOARD.1 };
+    let hardware = Hardware { board: board.to_owned(), boot: Boot::Cd, maintenance: true, ..Hardware::default() };
     context.on_machines(CLUSTER, 3, &hardware, |servers| {
-        let mut servers = Context { cluster: servers.cluster.clone(), artifacts: servers.artifacts.clone() };
-        let mut cortenctl = servers.artifacts.cortenctl();
-        if let Some(release) = &crate::runner::options().from_release {
-            let iso_of = |board: &str| find(release, "corten", &format!("{board}.iso"));
-            let iso = iso_of(BOARD.0).or_else(|error| iso_of(BOARD.1).context(error))?;
-            println!("  booting {}", iso.display());
-            servers.artifacts.use_iso(iso)?;
-            cortenctl = find(release, "cortenctl", "linux-x86_64")?;
-        }
         let directory = servers.cluster.folder.join("reader");
         fs::create_dir_all(&directory)?;
-        std::os::unix::fs::symlink(cortenctl, directory.join("cortenctl"))?;
+        std::os::unix::fs::symlink(servers.artifacts.cortenctl(), directory.join("cortenctl"))?;
         let mut patch = serde_json::json!({});
         qemu::setup::allow_for_emulation(&mut patch["cluster"]);
         // The patch takes the place of the worker, since a fourth emulated machine is too much for a small host.
         let patch = format!("--config-patch-control-plane '{patch}'");
         let substitutions = [AGREED, ("--worker 192.0.2.13", &patch), ("/dev/nvme0n1", "/dev/vda")];
-        on_network(&servers, &substitutions, &format!("cd '{}'; export PATH=$PWD:$PATH", directory.display()), steps)
+        on_network(servers, &substitutions, &format!("cd '{}'; export PATH=$PWD:$PATH", directory.display()), steps)
     })
-}
-
-/// Finds a file of a release, whatever its version.
-fn find(release: &Path, prefix: &str, suffix: &str) -> Result<PathBuf> {
-    let entries = fs::read_dir(release).with_context(|| release.display().to_string())?;
-    let mut names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
-    let name = names.find(|name| name.starts_with(prefix) && name.ends_with(suffix));
-    Ok(release.canonicalize()?.join(name.with_context(|| format!("{} has no {prefix}*{suffix}", release.display()))?))
 }
 
 /// Follows the steps on a host that reaches the servers at their own addresses, in a shell that has run `prologue`.

@@ -126,7 +126,7 @@ impl<'a> Workshop<'a> {
         fs::write(self.folder.join("layout/index.json"), json!({"schemaVersion": 2, "manifests": [top]}).to_string())?;
         self.shell(&format!("copy --all --preserve-digests oci:layout oci-archive:all:{NAME}; images import all"))?;
 
-        let ctr = &self.context.artifacts.image.ctr;
+        let ctr = &self.context.artifacts.image.ctr()?;
         let socket = format!(
             "/proc/{}/root/run/containerd/containerd.sock",
             crate::support::plugin::init_process(self.context)?

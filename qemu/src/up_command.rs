@@ -1,0 +1,217 @@
+//! `cargo up`: its flags, its steps, and what it tells the user.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail};
+
+use crate::artifacts::Artifacts;
+use crate::cluster::{self, Cluster, DriverName, Size};
+use crate::drivers::driver;
+use crate::hardware::{Boot, Card, DEFAULT_BOARD, Hardware, VIRTIO_CARD};
+use crate::kubectl::{cortenctl, kubectl, output};
+use crate::wait::Deadline;
+use crate::{setup, up};
+
+/// What is left to compile on a new machine once this program runs.
+const FIRST_BUILD_CPU_MINUTES: usize = 30;
+/// The largest crates wait for each other, so further CPUs hardly shorten the build.
+const USEFUL_CPUS: usize = 6;
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(300);
+
+#[derive(clap::Args)]
+pub struct Up {
+    /// Name of the cluster.
+    #[arg(long, default_value = "dev")]
+    name: String,
+    /// Backend that runs the nodes.
+    #[arg(long, value_enum, default_value = "qemu")]
+    driver: DriverName,
+    /// Boot the files of a release instead of compiling Corten. Its cortenctl runs on this host.
+    #[arg(long, value_name = "DIRECTORY|URL", conflicts_with = "secure_boot")]
+    from_release: Option<String>,
+    /// Number of nodes to start: one control plane, and workers.
+    #[arg(long, conflicts_with_all = ["control_planes", "workers"])]
+    nodes: Option<u8>,
+    /// Number of control-plane nodes.
+    #[arg(long, default_value_t = 1)]
+    control_planes: u8,
+    /// Number of nodes that only run pods.
+    #[arg(long, default_value_t = 0)]
+    workers: u8,
+    /// Board whose image the nodes boot.
+    #[arg(long, default_value = DEFAULT_BOARD)]
+    board: String,
+    /// Boot the raw disk image with UEFI firmware instead of loading the kernel directly.
+    #[arg(long)]
+    uefi: bool,
+    /// As --uefi, with a signed image and firmware that enrolls its test keys.
+    #[arg(long)]
+    secure_boot: bool,
+    /// Boot without a configuration and print the command that applies one.
+    #[arg(long)]
+    maintenance: bool,
+    /// Give each machine a software TPM.
+    #[arg(long)]
+    tpm: bool,
+    /// Give each machine a further card on this network, which has no DHCP; may be repeated.
+    #[arg(long, value_name = "NAME")]
+    network: Vec<String>,
+    /// Give each node of the namespace driver an XFS of this size as /var, instead of a directory of this host.
+    #[arg(long, value_name = "GIB", value_parser = clap::value_parser!(u64).range(1..=16384))]
+    xfs_data: Option<u64>,
+}
+
+impl Up {
+    /// Starts the cluster, or reports that it is already running.
+    pub fn run(&self) -> Result<()> {
+        // Validate before the build, which takes minutes.
+        self.validate()?;
+        let _lock = cluster::lock(&self.name)?;
+        if let Some(cluster) = Cluster::load(&self.name)? {
+            return report_existing(&cluster);
+        }
+        let hardware = self.hardware();
+        match &self.from_release {
+            Some(source) => announce(1, &format!("unpacking the release {source}")),
+            None => {
+                announce(1, &format!("installing missing tools and building the image; {}", self.build_estimate()?))
+            }
+        }
+        let image = Artifacts::from_release_or_build(&hardware, self.from_release.as_deref())?;
+
+        let estimate = if self.driver == DriverName::Qemu { "up to a minute for each node" } else { "a few seconds" };
+        announce(2, &format!("booting, which takes {estimate}"));
+        let start = Instant::now();
+        let cluster = up::configure_with(&self.name, self.driver, self.size(), &hardware, &image)?;
+        let cluster = Cluster { xfs_data: self.xfs_data, release: image.release_folder(), ..cluster };
+        cluster.save()?;
+        setup::point_to_dashboard(&cluster)?;
+        link_cortenctl(&cluster, &image)?;
+        up::boot(&cluster, &image, start)?;
+        if hardware.maintenance {
+            announce(3, "configure the nodes with these commands");
+            print_maintenance_steps(&cluster);
+            return Ok(());
+        }
+
+        announce(3, "waiting for health checks and metrics, which takes less than a minute");
+        let cortenctl = || cortenctl(&cluster, &image.cortenctl());
+        // So that a first Deployment needs no registry.
+        output(cortenctl().args(["image", "import"]).arg(&image.image.test_web))?;
+        if let Err(error) = wait_until_healthy(&cluster, &image) {
+            print_exports(&cluster, "is running, but is not healthy");
+            return Err(error);
+        }
+        up::progress(start, "the cluster is healthy");
+        print_exports(&cluster, "is ready");
+        let link = output(cortenctl().arg("ui"))?;
+        println!("\nits dashboard (the link works once; `cortenctl ui` makes another)\n  {}", link.trim());
+        Ok(())
+    }
+
+    fn validate(&self) -> Result<()> {
+        cluster::check(&self.name, self.driver, self.size())?;
+        if self.driver != DriverName::Qemu && self.hardware() != Hardware::default() {
+            bail!("--uefi, --secure-boot, --tpm, --maintenance, --network and --board need --driver qemu");
+        }
+        if self.driver != DriverName::Namespace && self.xfs_data.is_some() {
+            bail!("--xfs-data needs --driver namespace; a machine in QEMU has XFS anyway");
+        }
+        Ok(())
+    }
+
+    fn build_estimate(&self) -> Result<String> {
+        if boards::board(&self.board)?.release {
+            return Ok("this board gets a release build, which can take an hour the first time".to_owned());
+        }
+        if image::target_dir()?.join("debug/corten").exists() {
+            return Ok("only what has changed is compiled again".to_owned());
+        }
+        let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+        let minutes = FIRST_BUILD_CPU_MINUTES.div_ceil(cpus.min(USEFUL_CPUS));
+        Ok(format!("the first build takes about {minutes} minutes on {cpus} CPUs"))
+    }
+
+    fn size(&self) -> Size {
+        self.nodes.map_or(Size { control_planes: self.control_planes, workers: self.workers }, Size::from)
+    }
+
+    pub fn hardware(&self) -> Hardware {
+        let Up { secure_boot, maintenance, tpm, .. } = *self;
+        let boot = if self.uefi || secure_boot { Boot::Disk } else { Boot::Kernel };
+        let mut hardware =
+            Hardware { board: self.board.clone(), boot, secure_boot, maintenance, tpm, ..Hardware::default() };
+        hardware.cards.extend(self.network.iter().map(|name| Card::new(VIRTIO_CARD).on(name)));
+        hardware
+    }
+}
+
+fn announce(step: u8, text: &str) {
+    println!("[{step}/3] {text}");
+}
+
+/// A node is Ready before its remaining services have started. On a busy host, they keep an emulated machine so busy
+/// that the user's first commands would time out.
+fn wait_until_healthy(cluster: &Cluster, image: &Artifacts) -> Result<()> {
+    Deadline::after(HEALTH_TIMEOUT).until("kubectl top nodes to show every node", || {
+        let table = output(kubectl(cluster).args(["top", "nodes", "--request-timeout=20s"]));
+        Ok(table.ok().filter(|table| !table.contains("<unknown>")))
+    })?;
+    let timeout = format!("{}s", HEALTH_TIMEOUT.as_secs());
+    output(cortenctl(cluster, &image.cortenctl()).args(["health", "--wait", &timeout])).map(drop)
+}
+
+/// The directory for the user's `PATH`. Cargo's own also has programs with names such as `init` and `image`.
+fn bin_folder(cluster: &Cluster) -> PathBuf {
+    cluster.folder.join("bin")
+}
+
+fn link_cortenctl(cluster: &Cluster, image: &Artifacts) -> Result<()> {
+    fs::create_dir_all(bin_folder(cluster))?;
+    let link = bin_folder(cluster).join("cortenctl");
+    std::os::unix::fs::symlink(image.cortenctl(), &link).with_context(|| link.display().to_string())
+}
+
+fn print_exports(cluster: &Cluster, state: &str) {
+    println!("\ncluster {} {state}", cluster.name);
+    println!("  export KUBECONFIG={}", quoted(&cluster.kubeconfig()));
+    println!("  export CORTENCONFIG={}", quoted(&cluster.machine_credentials()));
+    println!("  export PATH={}:\"$PATH\"", quoted(&bin_folder(cluster)));
+}
+
+/// Quotes a path for a POSIX shell.
+fn quoted(path: &Path) -> String {
+    format!("'{}'", path.display().to_string().replace('\'', r"'\''"))
+}
+
+fn print_maintenance_steps(cluster: &Cluster) {
+    print_exports(cluster, "waits in maintenance mode");
+    for node in &cluster.nodes {
+        println!("  cortenctl {}", up::apply_config_arguments(cluster, node).join(" "));
+    }
+    println!("  cortenctl -n {} bootstrap", cluster.control_plane().name);
+    println!("  cortenctl kubeconfig {}", quoted(&cluster.kubeconfig()));
+    if cluster.nodes.len() > 1 {
+        let port = cluster.control_plane().kubernetes_port;
+        println!("  kubectl config set-cluster {} --server=https://127.0.0.1:{port}", cluster.name);
+    }
+}
+
+/// Prints how to use a cluster that exists. Fails unless all of its nodes are on.
+fn report_existing(cluster: &Cluster) -> Result<()> {
+    let Cluster { name, nodes, .. } = cluster;
+    let driver = driver(cluster.driver);
+    let on: Vec<&str> =
+        nodes.iter().filter(|node| driver.is_on(cluster, node)).map(|node| node.name.as_str()).collect();
+    if on.len() < nodes.len() {
+        bail!(
+            "cluster {name} exists but {} of {} nodes run; `cargo down --name {name}` removes it",
+            on.len(),
+            nodes.len()
+        );
+    }
+    print_exports(cluster, &format!("is already running ({:?} driver): {}", cluster.driver, on.join(", ")));
+    Ok(())
+}
