@@ -59,7 +59,7 @@ pub async fn measured(stack: &Stack, arguments: &[String]) -> Result<Vec<(String
     let token_request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}});
     let reply = client.create_sub(ACCOUNTS, Some(NAMESPACE), "bench", "token", &token_request).await?;
     let token = reply["status"]["token"].as_str().context("the server gave no token")?;
-    let mut apibench = Command::new(Stack::corten()?.with_file_name("apibench"));
+    let mut apibench = Command::new(image::host_binaries(&["apibench"])?.join("apibench"));
     apibench.arg(format!("--server=https://{}", stack.api_address())).arg("--ca").arg(stack.path("ca.crt"));
     apibench.args(["--token", token, "--pid", &stack.pid("kube-apiserver")?.to_string()]).args(arguments);
     apibench.stderr(Stdio::inherit());

@@ -1,7 +1,7 @@
 //! Time from power-on to a Ready node on a blank disk, in QEMU without KVM.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::thread;
 use std::time::Instant;
@@ -19,9 +19,9 @@ use crate::api::median;
 const CLUSTER: &str = "bootbench";
 
 /// Boots directly, through UEFI and with the `qemu` program of another checkout, in turn.
-pub fn run(corten: Option<PathBuf>, peer: Option<&Path>, rounds: usize) -> Result<()> {
+pub fn run(peer: Option<&Path>, rounds: usize) -> Result<()> {
     let uefi = Hardware { boot: Boot::Disk, ..Hardware::default() };
-    let artifacts = Artifacts::build_named(&uefi, CLUSTER, corten)?;
+    let artifacts = crate::program::image(&uefi)?;
     let mut seen = Vec::new();
     for round in 1..=rounds {
         let direct = boot(&artifacts, &Hardware::default())?.from_power_on;

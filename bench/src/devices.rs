@@ -11,7 +11,7 @@ use client::{Informer, InformerParams, Resource};
 use cri_api::device_plugin as api;
 use cri_api::device_plugin::device_plugin_client::DevicePluginClient;
 use device_inventory::fixture::{Gpu, Tree};
-use qemu::{Artifacts, Hardware};
+use qemu::Hardware;
 use serde_json::Value;
 use tests::context::Context;
 use tests::report::{line, report_memory};
@@ -34,9 +34,10 @@ const CLASS: &str = "amd-gpu";
 const RESOURCE: &str = "amd.com/gpu";
 
 pub fn run(rounds: usize) -> Result<()> {
+    crate::program::warn_unless_release("the inventory")?;
     inventory()?;
     let equip = |_: &Context, tree: &Tree| Ok((0..GPUS).try_for_each(|number| add_gpu(tree, number))?);
-    with_lab("devicebench", Artifacts::build(&Hardware::default())?, equip, |lab| {
+    with_lab("devicebench", crate::program::image(&Hardware::default())?, equip, |lab| {
         lab.expect_offer(CLASS, RESOURCE, GPUS as usize)?;
         println!("a machine with {GPUS} GPUs; medians of {rounds} rounds");
         report_memory(lab.context, "device-manager", "after the boot", TARGET_MEMORY_MB)?;

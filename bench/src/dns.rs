@@ -75,7 +75,7 @@ pub fn run(runtime: &tokio::runtime::Runtime, options: &Options) -> Result<()> {
     let [our_port, their_port, our_metrics, their_metrics] =
         [ports::free()?, ports::free()?, ports::free()?, ports::free()?];
     let file = |name: &str| stack.path(name).display().to_string();
-    let mut ours = Command::new(Stack::corten()?);
+    let mut ours = Command::new(crate::program::corten()?);
     ours.args(["cluster-dns", "--cluster-ip=127.0.0.1", "--kubeconfig", &file("admin.conf")]);
     ours.args([format!("--dns-port={our_port}"), format!("--metrics-bind-address=127.0.0.1:{our_metrics}")]);
     ours.args(["--resolv-conf=/dev/null", "--checkpoint", &file("checkpoint.json")]);
@@ -121,7 +121,7 @@ fn compare(ours: &Server, theirs: &Server, options: &Options) -> Result<()> {
 
 async fn cluster(services: usize, upstream: &str) -> Result<Stack> {
     let range = "--service-cluster-ip-range=10.96.0.0/12".to_owned();
-    let stack = Stack::start_api(&Stack::corten()?, &[range], &[]).await?;
+    let stack = Stack::start_api(&crate::program::corten()?, &[range], &[]).await?;
     let clients = [stack.client()?];
     let config_map = json!({"metadata": {"name": "cluster-dns"}, "data": {"forward": format!(". {upstream}")}});
     clients[0].create(resource::CONFIGMAPS, Some("kube-system"), &config_map).await?;

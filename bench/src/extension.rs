@@ -59,7 +59,7 @@ struct Figures {
 
 pub fn run(options: &Options) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-    let ours = runtime.block_on(measure(&Stack::corten()?, options))?;
+    let ours = runtime.block_on(measure(&crate::program::corten()?, options))?;
     let theirs = runtime.block_on(measure(&options.peer, options))?;
     let row = |name: &str, ours: f64, other: f64, target: &str| {
         println!("{name:<40}{ours:>10.1}{other:>10.1}{:>8.2}   {target}", ours / other);

@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::io::{Read as _, Write as _};
 use std::net::TcpListener;
 use std::os::unix::fs::symlink;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, Command};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use nix::unistd::Pid;
 use qemu::drivers::namespace::node_namespace;
-use qemu::{Artifacts, DriverName, Hardware, down, up};
+use qemu::{DriverName, Hardware, down, up};
 use serde_json::json;
 use tests::context::Context;
 use tests::support::plugin;
@@ -28,9 +28,6 @@ const LIMIT: Duration = Duration::from_secs(120);
 
 #[derive(clap::Args)]
 pub struct Options {
-    /// The program `corten` to measure, such as a release build; by default this checkout's development build.
-    #[arg(long)]
-    corten: Option<PathBuf>,
     /// Lines a second, of all files together.
     #[arg(long, default_value_t = 20_000)]
     rate: u64,
@@ -51,7 +48,7 @@ impl Drop for Rsyslog {
 }
 
 pub fn run(options: &Options) -> Result<()> {
-    let artifacts = Artifacts::build_named(&Hardware::default(), CLUSTER, options.corten.clone())?;
+    let artifacts = crate::program::image(&Hardware::default())?;
     down::down(CLUSTER)?;
     let cluster = up::configure(CLUSTER, DriverName::Namespace, 1, &artifacts)?;
     Context { cluster, artifacts }.run_and_remove(|context| {

@@ -14,6 +14,7 @@ mod gateway;
 mod log_shipping;
 mod pods;
 mod policy;
+mod program;
 mod rejoin;
 mod scheduling;
 mod services;
@@ -25,11 +26,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
-use clap::{Args, Parser};
+use clap::{Parser, Subcommand};
 use client::Client;
 use tests::support::hollow;
 use tests::support::shapes::{SHAPES, Shape};
-use tests::support::stack::Stack;
 
 use crate::sizes::Sizes;
 
@@ -38,28 +38,20 @@ use crate::sizes::Sizes;
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// The build that is measured.
-#[derive(Args)]
-struct Program {
-    /// The program `corten` to measure, such as a release build; by default this checkout's development build.
-    #[arg(long)]
-    corten: Option<PathBuf>,
-}
-
-impl Program {
-    fn path(self) -> Result<PathBuf> {
-        self.corten.map_or_else(Stack::corten, Ok)
-    }
-}
-
 /// Run a performance benchmark.
 #[derive(Parser)]
 #[command(name = "benchmark", bin_name = "cargo benchmark", disable_help_subcommand = true)]
+struct Arguments {
+    #[command(subcommand)]
+    bench: Bench,
+    #[command(flatten)]
+    program: program::Choice,
+}
+
+#[derive(Subcommand)]
 enum Bench {
     /// Measure request throughput and latency of a local API server.
     Api {
-        #[command(flatten)]
-        program: Program,
         /// Directory with upstream's kube-apiserver to compare with; it runs on etcd.
         #[arg(long)]
         peer: Option<PathBuf>,
@@ -72,8 +64,6 @@ enum Bench {
     },
     /// Measure the time from power-on to a Ready node in QEMU, booted directly and through UEFI, and its memory.
     Boot {
-        #[command(flatten)]
-        program: Program,
         /// The program `qemu` of another checkout to compare with.
         #[arg(long)]
         peer: Option<PathBuf>,
@@ -85,7 +75,7 @@ enum Bench {
     Cluster(cluster::Options),
     /// Compare the processor time and memory of two builds for the same requests, scheduling and pods; needs root.
     Compare(compare::Options),
-    /// Measure the scheduling algorithm without an API server.
+    /// Measure the scheduling algorithm without an API server, in this program: run it with `cargo run --release`.
     Core {
         #[command(flatten)]
         sizes: Sizes,
@@ -210,14 +200,22 @@ enum Bench {
     },
     /// Measure HTTP requests per second of processor time through the gateway and through nginx; needs root.
     Gateway {
-        #[command(flatten)]
-        program: Program,
         /// Number of alternating rounds. The ratio is their median.
         #[arg(long, default_value_t = 25, value_parser = clap::value_parser!(u8).range(1..))]
         rounds: u8,
         /// Requests for each proxy in each round.
         #[arg(long, default_value_t = 20_000)]
         requests: usize,
+    },
+    /// Measure failover with BFD, and the BGP speaker's memory beside FRR's; needs root.
+    Bgp,
+    /// Measure the dashboard in Chromium with 10,000 pods and 5,000 nodes; needs root.
+    Dashboard,
+    /// Measure how long a tenant waits for new pods and policies while another overloads the cluster; needs root.
+    HostileTenant {
+        /// Backend that runs the nodes.
+        #[arg(long, value_enum, default_value = "namespace")]
+        driver: qemu::DriverName,
     },
     /// Run hollow (simulated) nodes until interrupted.
     Hollow {
@@ -234,35 +232,21 @@ enum Bench {
 }
 
 fn main() -> Result<()> {
-    let bench = Bench::parse();
-    image::host_binaries(&["corten", "apibench"])?;
+    let Arguments { bench, program } = Arguments::parse();
+    program.install();
+    // Some benchmarks use the development build for the servers around the one that they measure.
+    image::host_binaries(&["corten"])?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     match bench {
-        Bench::Api { program, peer, rounds, arguments } => {
-            runtime.block_on(api::run(&program.path()?, peer.as_deref(), rounds, &arguments))
+        Bench::Api { peer, rounds, arguments } => {
+            runtime.block_on(api::run(&program::corten()?, peer.as_deref(), rounds, &arguments))
         }
-        Bench::Boot { program, peer, rounds } => boot::run(program.corten, peer.as_deref(), rounds.into()),
+        Bench::Boot { peer, rounds } => boot::run(peer.as_deref(), rounds.into()),
         Bench::Cluster(options) => runtime.block_on(cluster::run(options)),
         Bench::Compare(options) => compare::run(&runtime, &options),
-        Bench::Core { sizes, shape } => {
-            println!(
-                "{:<38} {:>6} {:>6} {:>7} {:>10} {:>8} {:>8} {:>8} {:>9} {:>6} {:>9}",
-                "shape",
-                "nodes",
-                "before",
-                "pods",
-                "pods/s",
-                "p50 us",
-                "p99 us",
-                "refused",
-                "floor",
-                "MiB",
-                "anonymous"
-            );
-            named(&shape)?.into_iter().try_for_each(|shape| decisions::run(shape, &sizes))
-        }
+        Bench::Core { sizes, shape } => scheduler_core(&sizes, &shape),
         Bench::Scheduling { sizes, kubeconfig, peer, shape } => {
-            let corten = Stack::corten()?;
+            let corten = program::corten()?;
             for shape in named(&shape)? {
                 for programs in [Some(&corten), peer.as_ref()].into_iter().flatten() {
                     runtime.block_on(scheduling::run(shape, &sizes, kubeconfig.as_deref(), programs))?;
@@ -283,16 +267,19 @@ fn main() -> Result<()> {
         Bench::LogShipping(options) => log_shipping::run(&options),
         Bench::Telemetry(options) => telemetry::run(&options),
         Bench::Controllers { nodes, pods, deployments } => {
-            runtime.block_on(controllers::run(&Stack::corten()?, nodes, pods, deployments))
+            runtime.block_on(controllers::run(&program::corten()?, nodes, pods, deployments))
         }
         Bench::Churn { nodes, rate, seconds, life_seconds } => {
             let [seconds, lifetime] = [seconds, life_seconds].map(Duration::from_secs);
-            runtime.block_on(endurance::churn(&Stack::corten()?, nodes, rate, seconds, lifetime))
+            runtime.block_on(endurance::churn(&program::corten()?, nodes, rate, seconds, lifetime))
         }
         Bench::Loss { nodes, pods, percent } => {
-            runtime.block_on(endurance::loss(&Stack::corten()?, nodes, pods, percent))
+            runtime.block_on(endurance::loss(&program::corten()?, nodes, pods, percent))
         }
-        Bench::Gateway { program, rounds, requests } => gateway::run(&program.path()?, rounds.into(), requests),
+        Bench::Gateway { rounds, requests } => gateway::run(&program::corten()?, rounds.into(), requests),
+        Bench::Bgp => scenario("bgp_long", qemu::DriverName::Namespace),
+        Bench::Dashboard => scenario("ui_long", qemu::DriverName::Namespace),
+        Bench::HostileTenant { driver } => scenario("hostile_tenant_long", driver),
         Bench::Hollow { kubeconfig, nodes, delay_ms } => runtime.block_on(async {
             let client = Client::from_kubeconfig(&kubeconfig).with_context(|| kubeconfig.display().to_string())?;
             hollow::register(std::slice::from_ref(&client), nodes).await?;
@@ -301,6 +288,20 @@ fn main() -> Result<()> {
             Ok(())
         }),
     }
+}
+
+fn scheduler_core(sizes: &Sizes, shapes: &[String]) -> Result<()> {
+    program::warn_unless_release("the scheduler")?;
+    println!(
+        "{:<38} {:>6} {:>6} {:>7} {:>10} {:>8} {:>8} {:>8} {:>9} {:>6} {:>9}",
+        "shape", "nodes", "before", "pods", "pods/s", "p50 us", "p99 us", "refused", "floor", "MiB", "anonymous"
+    );
+    named(shapes)?.into_iter().try_for_each(|shape| decisions::run(shape, sizes))
+}
+
+/// Runs a scenario that prints figures, on the build that is measured.
+fn scenario(name: &str, driver: qemu::DriverName) -> Result<()> {
+    tests::e2e::run_on(name, driver, program::image(&qemu::Hardware::default())?)
 }
 
 fn named(names: &[String]) -> Result<Vec<&'static Shape>> {

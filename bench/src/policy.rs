@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result};
 use client::resource::{NODES, PODS};
 use client::{Client, Patch, Resource};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use qemu::{Artifacts, DriverName, Hardware, down, up};
+use qemu::{DriverName, Hardware, down, up};
 use serde_json::{Value, json};
 use tests::context::{Context, TIMEOUT};
 use tests::report::{line, report_memory};
@@ -27,7 +27,7 @@ const PORTS: [u16; 2] = [7000, 7001];
 const SILENCE: Duration = Duration::from_millis(100);
 
 pub fn run(runtime: &Runtime, pods: usize, policies: usize, changes: u16) -> Result<()> {
-    let artifacts = Artifacts::build(&Hardware::default())?;
+    let artifacts = crate::program::image(&Hardware::default())?;
     down::down(CLUSTER)?;
     let context = Context { cluster: up::configure(CLUSTER, DriverName::Namespace, 1, &artifacts)?, artifacts };
     let measure = || {

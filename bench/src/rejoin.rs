@@ -5,7 +5,7 @@
 use std::time::Instant;
 
 use anyhow::{Result, anyhow, ensure};
-use qemu::{Artifacts, DriverName, Hardware, Node, Size, down, up};
+use qemu::{DriverName, Hardware, Node, Size, down, up};
 use tests::context::{Context, condition};
 use tests::report::line;
 
@@ -13,7 +13,7 @@ const CLUSTER: &str = "rejoinbench";
 const TARGET_LATER_SECONDS: f64 = 5.0;
 
 pub fn run(driver: DriverName, rounds: u8) -> Result<()> {
-    let artifacts = Artifacts::build(&Hardware::default())?;
+    let artifacts = crate::program::image(&Hardware::default())?;
     let on_cluster = |control_planes, measure: &mut dyn FnMut(&Context) -> Result<()>| {
         down::down(CLUSTER)?;
         let cluster = up::configure(CLUSTER, driver, Size { control_planes, workers: 1 }, &artifacts)?;

@@ -14,7 +14,7 @@ use nix::sys::socket::{AddressFamily, SockFlag, SockType, SockaddrIn, connect, s
 use serde_json::json;
 use tests::support::proxy_lab::Family::IPv4;
 use tests::support::proxy_lab::{CLIENT_POD, CLUSTER_IPS, Host, LOCAL_ENDPOINTS, Lab, REMOTE_ENDPOINT, endpoints};
-use tests::support::stack::{Stack, memory_mb};
+use tests::support::stack::memory_mb;
 
 const TARGET_CHANGE_MS: f64 = 20.0;
 const TARGET_MEMORY_MB: u64 = 15;
@@ -33,7 +33,7 @@ const PROBE: Host = Host(CLUSTER_IPS, 2);
 
 pub fn run(counts: &[u32], changes: usize, peer: Option<&Path>) -> Result<()> {
     ensure!(changes > 0 && counts.is_sorted() && counts.first() > Some(&0), "counts must ascend from at least one");
-    let corten = Stack::corten()?;
+    let corten = crate::program::corten()?;
     let proxies = [Some(("corten", corten.as_path())), peer.map(|peer| ("upstream", peer))];
     Lab::run(|lab| {
         let raised = client::Patch::Merge(json!({"metadata": {"labels": {(node_services::budget::LABEL): "100"}}}));
@@ -82,7 +82,7 @@ async fn create(lab: &Lab, number: u32) -> Result<()> {
 
 /// Starts a proxy on an empty table and prints its row.
 fn measure(lab: &Lab, programs: &Path, count: u32, changes: usize) -> Result<()> {
-    lab.start_proxy(&Stack::corten()?, json!({}), &["--cleanup"])?.0.wait()?;
+    lab.start_proxy(&crate::program::corten()?, json!({}), &["--cleanup"])?.0.wait()?;
     lab.runtime.block_on(lab.set_endpoints("probe", IPv4, endpoints(&LOCAL_ENDPOINTS[..1], IPv4)))?;
     // Upstream would otherwise wait a second between changes, and each of them takes it long enough.
     let (config, changes) = if programs.is_dir() {

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use nix::unistd::Pid;
 use qemu::drivers::namespace::node_namespace;
-use qemu::{Artifacts, DriverName, Hardware, down, up};
+use qemu::{DriverName, Hardware, down, up};
 use serde_json::{Value, json};
 use tests::context::Context;
 use tests::support::plugin;
@@ -37,9 +37,6 @@ const PAGES: &[(u16, &str, &str)] = &[
 
 #[derive(clap::Args)]
 pub struct Options {
-    /// The program `corten` to measure, such as a release build; by default this checkout's development build.
-    #[arg(long)]
-    corten: Option<PathBuf>,
     /// Number of pods, all annotated for scraping.
     #[arg(long, default_value_t = 110)]
     pods: usize,
@@ -67,7 +64,7 @@ struct Subject {
 }
 
 pub fn run(options: &Options) -> Result<()> {
-    let artifacts = Artifacts::build_named(&Hardware::default(), CLUSTER, options.corten.clone())?;
+    let artifacts = crate::program::image(&Hardware::default())?;
     down::down(CLUSTER)?;
     let cluster = up::configure(CLUSTER, DriverName::Namespace, 1, &artifacts)?;
     Context { cluster, artifacts }.run_and_remove(|context| {

@@ -7,6 +7,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     // About 100,000 relative relocations are applied at each start. Packed (DT_RELR, glibc 2.36 and later) they take 60
     // KB per process instead of 3 MB.
     println!("cargo::rustc-link-arg-bins=-Wl,-z,pack-relative-relocs");
+    if std::env::var("PROFILE")? == "release" && !cfg!(feature = "jemalloc") {
+        println!("cargo::warning=this is slower than what servers get: add --features jemalloc");
+    }
     build_version::emit();
     Ok(std::fs::write(Path::new(&std::env::var("OUT_DIR")?).join("applets.rs"), applets())?)
 }

@@ -1,13 +1,12 @@
 //! Runs scenarios. They share a cluster, which is replaced when one of them has failed on it or has spoiled it.
 
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Context as _, Result, bail};
 use qemu::{Artifacts, DriverName, Hardware, down, up};
 
 use crate::context::Context;
-use crate::report;
 use crate::runner::{self, Selection};
 pub use crate::scenarios::Partition;
 use crate::scenarios::{ONLY_BY_NAME, SCENARIOS, Scenario};
@@ -24,7 +23,7 @@ pub fn run(driver: DriverName, keep: bool, partition: Option<Partition>, selecti
     scenarios.retain(|scenario| partition.is_none_or(|partition| partition == Partition::of(scenario)));
     // Machines of their own come before the shared cluster, since even an idle emulated one takes half a processor.
     scenarios.sort_by_key(|scenario| (scenario.needs_cluster, scenario.spoils_cluster));
-    let shared = Shared { driver, keep, partition, context: None, state: State::Off, boot_time: Duration::ZERO };
+    let shared = Shared { driver, keep, partition, context: None, state: State::Off };
     let shared = Arc::new(Mutex::new(shared));
     let tests = scenarios.into_iter().map(|scenario| {
         let shared = Arc::clone(&shared);
@@ -33,6 +32,18 @@ pub fn run(driver: DriverName, keep: bool, partition: Option<Partition>, selecti
     let outcome = runner::run(selection, PROGRAMS, tests.collect());
     let finished = shared.lock().unwrap_or_else(PoisonError::into_inner).finish();
     outcome.and(finished)
+}
+
+/// Runs one scenario that starts its own cluster, with another image than that of the tests.
+///
+/// # Errors
+/// There is no such scenario, or it has failed.
+pub fn run_on(name: &str, driver: DriverName, artifacts: Artifacts) -> Result<()> {
+    const CLUSTER: &str = "e2ebench";
+    let scenario = SCENARIOS.iter().find(|scenario| scenario.name == name && !scenario.needs_cluster);
+    let scenario = scenario.with_context(|| format!("there is no scenario {name} with a cluster of its own"))?;
+    down::down(CLUSTER)?;
+    Context { cluster: up::configure(CLUSTER, driver, 1, &artifacts)?, artifacts }.run_and_remove(scenario.run)
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -60,7 +71,6 @@ struct Shared {
     partition: Option<Partition>,
     context: Option<Context>,
     state: State,
-    boot_time: Duration,
 }
 
 impl Shared {
@@ -104,9 +114,7 @@ impl Shared {
         let cluster = up::configure(&name, self.driver, 1, &artifacts)?;
         let context = self.context.insert(Context { cluster, artifacts });
         if boot {
-            let start = Instant::now();
-            up::boot(&context.cluster, &context.artifacts, start).inspect_err(|_| explain(context))?;
-            self.boot_time = start.elapsed();
+            up::boot(&context.cluster, &context.artifacts, Instant::now()).inspect_err(|_| explain(context))?;
             context.prepare()?;
         }
         self.state = if boot { State::Clean } else { State::Off };
@@ -117,17 +125,14 @@ impl Shared {
         self.keep && matches!(self.state, State::Failed | State::Unavailable)
     }
 
-    /// Reports the figures of a working cluster, and removes it.
+    /// Removes the cluster, unless it is to be kept.
     fn finish(&self) -> Result<()> {
         let Some(context) = &self.context else { return Ok(()) };
         if self.is_kept() {
             println!("the cluster is left running: export KUBECONFIG={}", context.cluster.kubeconfig().display());
             return Ok(());
         }
-        let works = matches!(self.state, State::Clean | State::Spoiled);
-        let reported = if works { report::report(context, self.boot_time) } else { Ok(()) };
-        down::down(&context.cluster.name).context("removing the cluster")?;
-        reported
+        down::down(&context.cluster.name).map(drop).context("removing the cluster")
     }
 }
 

@@ -68,7 +68,7 @@ const STAGES: &[&[Lane]] = &[
     ],
     &[&[("namespace alone", "e2e --driver namespace --partition alone")]],
     // Alone, since it measures an administrator's requests.
-    &[&[("incidents", "benchmark cluster --incidents --nodes 20 --grace 20")]],
+    &[&[("incidents", "run --quiet --bin bench -- cluster --dev --incidents --nodes 20 --grace 20")]],
     // Alone: an emulated machine that shares its processors slows down so much that its components lose their leases.
     // `flash` includes an upgrade and a rollback. The other scenarios for QEMU are long runs.
     &[&[("qemu", "e2e --driver qemu flash machine resize full_conntrack power full_disk reset")]],

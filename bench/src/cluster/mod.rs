@@ -26,7 +26,7 @@ use tokio::task::JoinSet;
 use self::node::Fleet;
 use self::report::Report;
 use self::workloads::{DAEMONSETS, Workload};
-use crate::Program;
+use crate::program;
 
 const API_FLAGS: [&str; 3] = [
     "--authorization-mode=Node,RBAC",
@@ -55,8 +55,6 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 
 #[derive(Args)]
 pub struct Options {
-    #[command(flatten)]
-    program: Program,
     /// Directory with upstream's control plane, to measure instead. It runs on the `etcd` of the PATH.
     #[arg(long, conflicts_with = "corten")]
     peer: Option<PathBuf>,
@@ -101,7 +99,7 @@ struct Test {
 
 /// Runs all phases, and fails if an SLO is missed or a node was taken for lost.
 pub async fn run(options: Options) -> Result<()> {
-    let programs = options.peer.map_or_else(|| options.program.path(), Ok)?;
+    let programs = options.peer.map_or_else(program::corten, Ok)?;
     let nodes = usize::from(options.nodes);
     // The incidents add nodes, and an agent to each.
     node::reserve_descriptors(if options.incidents { nodes * 5 / 4 } else { nodes })?;

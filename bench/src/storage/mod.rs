@@ -4,12 +4,11 @@ mod files;
 mod pgbench;
 mod pods;
 
-use std::path::PathBuf;
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::ValueEnum;
-use qemu::{Artifacts, DriverName, Hardware, down, up};
+use qemu::{DriverName, Hardware, down, up};
 use serde_json::json;
 use tests::context::Context;
 use tests::support::seaweedfs::SeaweedFs;
@@ -24,9 +23,6 @@ const IDLE: &str = "exec sleep infinity";
 
 #[derive(clap::Args)]
 pub struct Options {
-    /// The program `corten` to measure, such as a release build; by default this checkout's development build.
-    #[arg(long)]
-    corten: Option<PathBuf>,
     /// GiB of data in the volume of 10 GiB whose snapshots are taken. This host needs that much free disk.
     #[arg(long, default_value_t = 9, value_parser = clap::value_parser!(u8).range(1..=9))]
     filled: u8,
@@ -53,7 +49,7 @@ pub fn run(runtime: &Runtime, options: &Options) -> Result<()> {
     let parts = if options.parts.is_empty() { Part::value_variants() } else { &options.parts[..] };
     let weed = parts.contains(&Part::Backup).then(|| SeaweedFs::program()?.context("backups need micromamba"));
     let weed = weed.transpose()?;
-    let artifacts = Artifacts::build_named(&Hardware::default(), CLUSTER, options.corten.clone())?;
+    let artifacts = crate::program::image(&Hardware::default())?;
     down::down(CLUSTER)?;
     let mut cluster = up::configure(CLUSTER, DriverName::Namespace, 2, &artifacts)?;
     cluster.xfs_data = Some(DATA_GIB);

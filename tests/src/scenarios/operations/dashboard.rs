@@ -3,9 +3,9 @@
 use std::fs::File;
 use std::io::{Read as _, Write as _};
 use std::os::fd::AsFd as _;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::pty::openpty;
 use nix::sys::signal::{Signal, kill};
@@ -13,7 +13,6 @@ use nix::sys::termios::tcgetattr;
 use nix::unistd::Pid;
 use qemu::wait::Deadline;
 use qemu::{Hardware, up};
-use serde_json::Value;
 
 use crate::context::{Context, TIMEOUT};
 use crate::support::inspector;
@@ -21,7 +20,6 @@ use crate::support::inspector;
 const ASKS_FOR_SIZE: &str = "\x1b[6n";
 /// Width of a virtual terminal in text mode, or without a graphics card.
 const COLUMNS: usize = 80;
-const MACHINED_BYTES_MAX: u64 = 12_000_000;
 
 pub fn run(context: &Context) -> Result<()> {
     let frame = context.cortenctl(&["dashboard"])?;
@@ -93,23 +91,8 @@ pub fn on_display(context: &Context) -> Result<()> {
         inspector::with_inspector(machine, || survives_kernel_messages(machine))?;
         ensure!(!machine.console().contains("Resolvers"), "the dashboard is on the serial console");
         run(machine)?;
-        stays_small(machine)
+        crate::report::report_memory(machine, "machined", "with the dashboard", 12.0)
     })
-}
-
-/// Checks the memory that the kernel cannot take back from machined while it draws the dashboard.
-///
-/// Like the other targets for memory, this counts a page that several services share proportionally.
-fn stays_small(machine: &Context) -> Result<()> {
-    let mut bytes = 0;
-    let outcome = Deadline::after(Duration::from_secs(45)).until("machined to shrink", || {
-        let processes: Vec<Value> = serde_json::from_str(&machine.cortenctl(&["processes", "-o", "json"])?)?;
-        let machined = processes.iter().find(|process| process["name"] == "machined");
-        bytes = machined.and_then(|process| process["anonymousBytes"].as_u64()).context("no machined")?;
-        Ok((bytes <= MACHINED_BYTES_MAX).then_some(()))
-    });
-    println!("  machined: {bytes} bytes of anonymous memory, of at most {MACHINED_BYTES_MAX}");
-    outcome
 }
 
 fn survives_kernel_messages(machine: &Context) -> Result<()> {

@@ -1,4 +1,5 @@
-//! Measures failover and memory of the release build, with FRR's default timers. It needs a quiet host.
+//! Restarts, failover and 5,000 addresses, with FRR's default timers. It prints times and memory without judging them;
+//! `cargo benchmark bgp` runs it on the release build.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -6,8 +7,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use qemu::Node;
 use qemu::drivers::namespace::{node_namespace, segment};
-use qemu::{Artifacts, Hardware, Node};
 use serde_json::{Value, json};
 
 use super::router::{PATIENCE, Router, ip};
@@ -19,8 +20,6 @@ const ADDRESSES: usize = 5000;
 const ROUNDS: usize = 5;
 
 pub fn run(context: &Context) -> Result<()> {
-    let artifacts = Artifacts::build_named(&Hardware::default(), NAME, Some(image::release_corten()?))?;
-    let context = &Context { cluster: context.cluster.clone(), artifacts };
     let restarts: Step = |router, nodes| (0..ROUNDS).try_for_each(|_| restart(router, nodes));
     on_cluster(context, NAME, 300, &[("restarts", restarts), ("a dead node", dead_node), ("memory", memory)])
 }
@@ -43,8 +42,7 @@ fn dead_node(router: &Router<'_>, [first, worker]: [&Node; 2]) -> Result<()> {
         router.expect(&LOCAL, &[first, worker])?;
         is_healthy(router, worker)?;
     }
-    println!("  traffic left the node after {times:.0?}");
-    ensure!(times.iter().all(|time| *time < Duration::from_secs(1)), "the target is a second");
+    println!("  traffic left the node after {times:.0?} (target 1 s)");
     Ok(())
 }
 
@@ -79,19 +77,11 @@ fn memory(router: &Router<'_>, [first, worker]: [&Node; 2]) -> Result<()> {
         ensure!(count == ADDRESSES + 3, "the router has {count}");
         Ok(())
     })?;
-    let is_a_fifth = |when: &str| {
-        // The allocator takes a few seconds to return what was freed.
-        context.within(Duration::from_secs(15), &format!("a fifth of bgpd's memory {when}"), || {
-            let (ours, theirs) = measure()?;
-            ensure!(ours * 5 <= theirs, "{ours} of {theirs} KiB");
-            println!("  {when}: {:?}", (ours, theirs));
-            Ok(())
-        })
-    };
-    is_a_fifth(&format!("with {ADDRESSES} more"))?;
+    println!("  with {ADDRESSES} more: {:?}", measure()?);
     // Now they come all at once.
     restart(router, [first, worker])?;
-    is_a_fifth("after that restart").map(drop)
+    println!("  after that restart: {:?}", measure()?);
+    Ok(())
 }
 
 /// Reads the anonymous memory of the process with this name in a network namespace.

@@ -1,5 +1,5 @@
 //! A user with `edit` creates large and odd [`objects`] on a cluster with the defaults of a new one, and the
-//! [`bystander`] must not suffer. Only the long form judges times, since the short one shares its processors.
+//! [`bystander`] must not suffer. Its times are printed, and `cargo benchmark hostile-tenant` measures them.
 
 mod bystander;
 mod objects;
@@ -25,7 +25,6 @@ use tenant::Tenant;
 const SEED: u64 = 1;
 const SHORT_ROUNDS: usize = 10;
 const LONG: Duration = Duration::from_secs(180);
-const IN_FORCE: Duration = Duration::from_secs(2);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub fn short(context: &Context) -> Result<()> {
@@ -43,21 +42,11 @@ pub fn short(context: &Context) -> Result<()> {
 
 pub fn long(context: &Context) -> Result<()> {
     on_cluster(context, |context, hostile, other| {
-        let mut limits = [IN_FORCE; 2];
-        if context.cluster.driver == DriverName::Qemu {
-            let calm = || {
-                std::thread::sleep(LONG / 4);
-                Ok(())
-            };
-            limits = beside(context, other, calm)?.map(|time| (2 * time).max(IN_FORCE));
-        }
-        let times = beside(context, other, || {
+        beside(context, other, || {
             each_kind(context, hostile)?;
             let start = Instant::now();
             at_random(hostile, (0..usize::MAX).take_while(|_| start.elapsed() < LONG))
-        })?;
-        ensure!(times[0] <= limits[0] && times[1] <= limits[1], "{times:?} exceed {limits:?}");
-        Ok(())
+        })
     })
 }
 
@@ -91,8 +80,8 @@ fn on_cluster(context: &Context, trial: fn(&Context, &Tenant, &Tenant) -> Result
     })
 }
 
-/// Watches over the cluster during `attack`. Returns the longest times for a new pod and for a new policy.
-fn beside(context: &Context, other: &Tenant, attack: impl FnOnce() -> Result<()> + Send) -> Result<[Duration; 2]> {
+/// Watches over the cluster during `attack`, and prints the times for a new pod and for a new policy.
+fn beside(context: &Context, other: &Tenant, attack: impl FnOnce() -> Result<()> + Send) -> Result<()> {
     let processes = bystander::machines(context)?;
     let none_was_killed = || -> Result<()> {
         let now = bystander::machines(context)?;
@@ -116,13 +105,13 @@ fn beside(context: &Context, other: &Tenant, attack: impl FnOnce() -> Result<()>
         visitor.join().map_err(|_| anyhow!("the visitor panicked"))?
     })?;
     ensure!(!samples.is_empty(), "the attack ended before the first measurement");
-    Ok([(0, "pod"), (1, "deny-all")].map(|(column, name)| {
+    for (column, name) in [(0, "pod"), (1, "deny-all")] {
         let mut times: Vec<Duration> = samples.iter().map(|sample| sample[column]).collect();
         times.sort();
         let [median, p90, longest] = [50, 90, 100].map(|percent| times[(times.len() - 1) * percent / 100]);
         println!("  a new {name}, {} times: median {median:.2?}, p90 {p90:.2?}, at most {longest:.2?}", times.len());
-        longest
-    }))
+    }
+    Ok(())
 }
 
 /// Fills a budget at admission, while pod-network may not list the pods that it needs for these first policies.

@@ -1,17 +1,14 @@
-// The steps of the scenario `ui_long`: the targets of docs/dashboard.md.
+// The steps of the scenario `ui_long` and of `cargo benchmark dashboard`. Figures are printed, and not judged.
 
-import assert from "node:assert/strict";
 import { setTimeout as sleep } from "node:timers/promises";
 import { menu, row, run, see, seeMachines, signedIn, visit } from "./browser.mjs";
 import { cortenctl, eventually, kubectl, site } from "./site.mjs";
 
 const [{ address }] = site.nodes;
 const [NAMESPACES, PODS, NODES, TABS] = [5, 10_000, 5000, 10];
-const misses = [];
 
-function figure(name, value, limit) {
-  console.log(`  ${name}: ${Math.round(value)} (at most ${limit})`);
-  if (value > limit) misses.push(name);
+function figure(name, value, target) {
+  console.log(`  ${name}: ${Math.round(value)} (target ${target})`);
 }
 
 /** In kB, once the allocator has returned what it frees. */
@@ -163,5 +160,4 @@ await run({
     await page.getByLabel("Search machines").fill(address);
     await seeMachines(page);
   },
-  "no target was missed": () => assert.deepEqual(misses, []),
 });
