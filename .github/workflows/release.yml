@@ -11,7 +11,7 @@ permissions:
 jobs:
   images:
     runs-on: ubuntu-24.04
-    timeout-minutes: 300
+    timeout-minutes: 360
     # Holds the secret, and can be set to wait for a maintainer's approval.
     environment: release
     # The release is built in a chroot with namespaces of its own.
@@ -24,7 +24,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-          # The record of the long runs names an earlier commit.
+          # The scenario upgrade_from builds an earlier commit.
           fetch-depth: 0
       - uses: ./.github/actions/prepare
       - name: Compare the tag with the version

@@ -18,9 +18,10 @@ const PROGRAMS: &[&str] = &["corten", "cortenctl", "qemu", "node-plugin"];
 /// # Errors
 /// A filter matches nothing, or the build or a scenario has failed.
 pub fn run(driver: DriverName, keep: bool, partition: Option<Partition>, selection: &Selection) -> Result<()> {
-    let mut scenarios = selection.choose(SCENARIOS, |scenario| scenario.name, ONLY_BY_NAME)?;
+    let ignored = if partition.is_some() { &[] } else { ONLY_BY_NAME };
+    let mut scenarios = selection.choose(SCENARIOS, |scenario| scenario.name, ignored)?;
     scenarios.retain(|scenario| scenario.drivers.contains(&driver) || selection.names(scenario.name));
-    scenarios.retain(|scenario| partition.is_none_or(|partition| partition == Partition::of(scenario)));
+    scenarios.retain(|scenario| partition.is_none() || partition == Partition::of(scenario, driver));
     // Machines of their own come before the shared cluster, since even an idle emulated one takes half a processor.
     scenarios.sort_by_key(|scenario| (scenario.needs_cluster, scenario.spoils_cluster));
     let shared = Shared { driver, keep, partition, context: None, state: State::Off };

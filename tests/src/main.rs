@@ -29,7 +29,7 @@ enum Command {
         /// After a failure on the shared cluster, leave it running and skip the rest.
         #[arg(long)]
         keep: bool,
-        /// Run only this part of the scenarios, with an image and a shared cluster that no other part uses.
+        /// Run only this part of the scenarios, with a shared cluster that no other part uses.
         #[arg(long, value_enum)]
         partition: Option<e2e::Partition>,
         #[command(flatten)]

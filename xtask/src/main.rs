@@ -5,6 +5,7 @@
 mod field_paths;
 mod long_runs;
 mod release;
+mod setup;
 mod step;
 #[cfg(test)]
 mod tidy;
@@ -20,7 +21,7 @@ use clap::Parser;
 enum Task {
     /// Run everything that continuous integration runs.
     Verify,
-    /// Run the tests that are too slow for `verify`, and record when each passed.
+    /// Run the tests that are too slow for `verify`, and record their results.
     LongRuns(long_runs::Options),
     /// Make the files of a release from the commit that is checked out; see RELEASING.md.
     Release(release::Options),

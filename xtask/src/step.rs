@@ -17,6 +17,8 @@ pub struct Outcome {
     /// Whether the command exited with 0.
     pub succeeded: bool,
     pub seconds: u64,
+    /// Whether the command has printed counts of tests. A benchmark has only its exit code.
+    pub has_counts: bool,
     pub passed: usize,
     pub failed: usize,
     pub skipped: usize,
@@ -28,15 +30,25 @@ pub struct Outcome {
     pub skips: Vec<String>,
     /// What tests left to a long run because the host's kernel lacks it.
     pub gaps: Vec<String>,
+    /// The checks and scenarios, each with its seconds.
+    pub timed_tests: Vec<(String, f64)>,
 }
 
 impl Outcome {
+    /// Counts the command as failed if it has skipped a test, or is a test suite that has run none.
+    pub fn without_skips(self) -> Outcome {
+        Outcome { succeeded: self.succeeded && (self.passed > 0 || !self.has_counts) && self.skipped == 0, ..self }
+    }
+
     fn read(&mut self, line: &str) {
         if let Some(counts) = line.strip_prefix("test result: ") {
             let count = |label: &str| counts.split_once(label)?.0.rsplit(' ').next()?.parse::<usize>().ok();
+            self.has_counts = true;
             self.passed += count(" passed;").unwrap_or(0);
             self.failed += count(" failed;").unwrap_or(0);
             self.skipped += count(" ignored;").unwrap_or(0);
+        } else if let Some(test) = timed_test(line) {
+            self.timed_tests.push(test);
         } else if let Some(skip) = line.strip_prefix("skipped ") {
             self.skips.push(skip.to_owned());
         } else if let Some(gap) = line.strip_prefix("not covered: ") {
@@ -51,13 +63,16 @@ impl Outcome {
         }
     }
 
-    fn follow(&mut self, command: &mut Command, prefix: &str) -> io::Result<()> {
+    fn follow(&mut self, command: &mut Command, prefix: &str, should_stop: &dyn Fn() -> bool) -> io::Result<()> {
         let mut child = command.stdout(Stdio::piped()).spawn()?;
         let output = BufReader::new(child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?);
         let (sender, lines) = mpsc::channel();
         std::thread::spawn(move || output.split(b'\n').map_while(Result::ok).try_for_each(|line| sender.send(line)));
         loop {
             let has_ended = child.try_wait()?.is_some();
+            if !has_ended && should_stop() {
+child.kill()?;
+}
             match lines.recv_timeout(LINGER) {
                 Ok(line) => {
                     let line = String::from_utf8_lossy(&line);
@@ -73,6 +88,12 @@ impl Outcome {
     }
 }
 
+/// Parses a line such as `test dns (12.3 s) ... ok`, with which the program `tests` ends each test.
+fn timed_test(line: &str) -> Option<(String, f64)> {
+    let (name, rest) = line.strip_prefix("test ")?.split_once(" (")?;
+    Some((name.to_owned(), rest.split_once(" s) ...")?.0.parse().ok()?))
+}
+
 /// Returns cargo with these arguments, which are separated by single spaces.
 pub fn cargo(words: &str) -> Command {
     let mut command = image::cargo();
@@ -84,10 +105,15 @@ pub fn cargo(words: &str) -> Command {
 
 /// Runs [`cargo`] and prints each line of its output after `prefix`.
 pub fn run(name: &str, prefix: &str, words: &str) -> Outcome {
+    run_command(name, prefix, cargo(words), &|| false)
+}
+
+/// Like [`run`], for any command. It is killed within a few seconds once `should_stop` returns true.
+pub fn run_command(name: &str, prefix: &str, mut command: Command, should_stop: &dyn Fn() -> bool) -> Outcome {
     let start = Instant::now();
     let mut outcome = Outcome { name: name.to_owned(), ..Outcome::default() };
-    if let Err(error) = outcome.follow(&mut cargo(words), prefix) {
-        println!("{prefix}cargo {words}: {error}");
+    if let Err(error) = outcome.follow(&mut command, prefix, should_stop) {
+        println!("{prefix}{command:?}: {error}");
     }
     Outcome { seconds: start.elapsed().as_secs(), ..outcome }
 }
@@ -107,6 +133,19 @@ pub fn summary(outcomes: &[Outcome]) -> String {
     lines.join("\n")
 }
 
+/// Lists the `count` slowest parts: single checks and scenarios, and the steps that have none, such as the build.
+pub fn slowest(outcomes: &[Outcome], count: usize) -> String {
+    let mut parts = Vec::new();
+    for step in outcomes {
+        if step.timed_tests.is_empty() {
+            parts.push((step.seconds as f64, step.name.clone()));
+        }
+        parts.extend(step.timed_tests.iter().map(|(test, seconds)| (*seconds, format!("{}: {test}", step.name))));
+    }
+    parts.sort_by(|a, b| b.0.total_cmp(&a.0));
+    parts.iter().take(count).map(|(seconds, name)| format!("{seconds:6.0} s  {name}\n")).collect()
+}
+
 /// Keeps the end too: the cause of an error comes after its context, which can be a whole log.
 fn abridged(report: &str) -> String {
     let head = report.floor_char_boundary(FAILURE_LENGTH);
@@ -124,6 +163,38 @@ mod tests {
         ["---- a ----", &"log ".repeat(1000), "the cause"].iter().for_each(|line| outcome.read(line));
         let summary = summary(&[outcome]);
         assert!(summary.contains("failed a: log") && summary.contains("the cause") && summary.len() < 1100);
+    }
+
+    #[test]
+    fn the_slowest_parts_are_tests_or_whole_steps() {
+        let step = |name: &str, seconds| Outcome { name: name.to_owned(), seconds, ..Outcome::default() };
+        let mut api = step("api", 100);
+        for line in ["test helm ... ", "test helm (9.6 s) ... ok", "test twin (90.2 s) ... FAILED"] {
+            api.read(line);
+        }
+        let listed = slowest(&[step("format", 3), step("build", 50), api], 3);
+        assert_eq!(listed, "    90 s  api: twin\n    50 s  build\n    10 s  api: helm\n");
+    }
+
+    #[test]
+    fn a_suite_must_run_a_test_and_skip_none() {
+        for (line, expected) in [
+            ("the output of a benchmark", true),
+            ("test result: ok. 1 passed; 0 failed; 0 ignored;", true),
+            ("test result: ok. 0 passed; 0 failed; 0 ignored;", false),
+            ("test result: ok. 1 passed; 0 failed; 1 ignored;", false),
+        ] {
+            let mut outcome = Outcome { succeeded: true, ..Outcome::default() };
+            outcome.read(line);
+            assert_eq!(outcome.without_skips().succeeded, expected, "{line}");
+        }
+    }
+
+    #[test]
+    fn a_command_that_is_stopped_has_failed() {
+        let mut command = Command::new("sleep");
+        command.arg("60");
+        assert!(!run_command("sleep", "", command, &|| true).succeeded);
     }
 
     #[test]
@@ -151,9 +222,9 @@ mod tests {
     fn the_output_of_libtest_itself_is_understood() {
         let mut outcome = Outcome::default();
         let mut command = Command::new(std::env::current_exe().unwrap());
-        outcome.follow(command.args(["--quiet", "the_counts_of_all_programs"]), "| ").unwrap();
+        outcome.follow(command.args(["--quiet", "the_counts_of_all_programs"]), "| ", &|| false).unwrap();
         assert_eq!((outcome.succeeded, outcome.passed), (true, 1));
-        outcome.follow(&mut Command::new("false"), "").unwrap();
+        outcome.follow(&mut Command::new("false"), "", &|| false).unwrap();
         assert!(!outcome.succeeded);
     }
 }

@@ -1,44 +1,15 @@
 //! `cargo verify`: everything that continuous integration runs. Only a failed build ends it early.
 
 use std::panic::resume_unwind;
-use std::path::Path;
 use std::process::Command;
+use std::thread;
 use std::time::Instant;
-use std::{fs, thread};
 
 use anyhow::{Result, ensure};
-use image::Tool;
 
+use crate::long_runs;
+use crate::setup::{self, BUILD};
 use crate::step::{self, Outcome};
-
-/// Host tools for the checks: git lists the files, etcd is the store's peer, faketime moves clocks, nbdkit drops
-/// unflushed writes, and pip installs the official Python client. The package names are the same in Debian 12 and 13.
-const TOOLS: &[Tool] = &[
-    Tool::new("git", "git"),
-    Tool::new("etcd", "etcd-server"),
-    Tool::new("etcdctl", "etcd-client"),
-    Tool::new("faketime", "faketime"),
-    Tool::new("nbdkit", "nbdkit"),
-    Tool::new("pip3", "python3-pip"),
-    // The other side of the seams that unit tests cover.
-    Tool::new("dnsmasq", "dnsmasq-base"),
-    Tool::new("curl", "curl"),
-    Tool::new("ip", "iproute2"),
-    Tool::new("nft", "nftables"),
-    Tool::new("fdisk", "fdisk"),
-    Tool::new("cryptsetup", "cryptsetup-bin"),
-    Tool::new("swtpm", "swtpm"),
-    Tool::new("tpm2", "tpm2-tools"),
-    Tool::new("tang-show-keys", "tang-common"),
-    Tool::new("jose", "jose"),
-    Tool::new("cloud-localds", "cloud-image-utils"),
-    Tool::new("mkfs.ext4", "e2fsprogs"),
-    Tool::new("mkfs.vfat", "dosfstools"),
-    Tool::new("mkfs.xfs", "xfsprogs"),
-    Tool::new("mlabel", "mtools"),
-    // Here, so that its download does not hold up a scenario.
-    Tool::new("chromium", "chromium"),
-];
 
 /// A name, and the arguments of cargo.
 type Step = (&'static str, &'static str);
@@ -49,10 +20,6 @@ type Lane = &'static [Step];
 const LINTS: &[Lane] =
     &[&[("format", "fmt --all --check")], &[("lints", "clippy --workspace --all-targets --quiet -- --deny warnings")]];
 
-/// Only the programs that the tests start, and in one call, which keeps all processors busy.
-const BUILD: Lane =
-    &[("build", "build --workspace --bin corten --bin cortenctl --bin qemu --bin tests --bin node-plugin --bin bench")];
-
 /// The lanes of a stage run at the same time, since they spend much of it waiting: for timeouts, leases and clients.
 const STAGES: &[&[Lane]] = &[
     &[
@@ -62,16 +29,16 @@ const STAGES: &[&[Lane]] = &[
         &[("repository", "run --quiet --bin tests -- repository")],
     ],
     &[
-        &[("namespace own", "e2e --driver namespace --partition own")],
-        &[("control", "control"), ("namespace shared", "e2e --driver namespace --partition shared")],
-        &[("api", "api"), ("namespace extra", "e2e --driver namespace --partition extra")],
+        &[("first lane", "e2e --driver namespace --partition first")],
+        &[("api", "api"), ("second lane", "e2e --driver namespace --partition second")],
+        &[("third lane", "e2e --driver namespace --partition third")],
+        &[("control", "control"), ("fourth lane", "e2e --driver namespace --partition fourth")],
     ],
     &[&[("namespace alone", "e2e --driver namespace --partition alone")]],
     // Alone, since it measures an administrator's requests.
     &[&[("incidents", "run --quiet --bin bench -- cluster --dev --incidents --nodes 20 --grace 20")]],
     // Alone: an emulated machine that shares its processors slows down so much that its components lose their leases.
-    // `flash` includes an upgrade and a rollback. The other scenarios for QEMU are long runs.
-    &[&[("qemu", "e2e --driver qemu flash machine resize full_conntrack power full_disk reset")]],
+    &[&[("qemu", "e2e --driver qemu --partition alone")]],
 ];
 
 /// The reason with which `tests` skips what comes from conda-forge.
@@ -82,15 +49,14 @@ const NO_MICROMAMBA: &str = ": needs micromamba";
 /// # Errors
 /// The user is not root, a step has failed, or a test was skipped for another reason than a missing micromamba.
 pub fn run() -> Result<()> {
-    ensure!(nix::unistd::geteuid().is_root(), "cargo verify needs root: many tests make namespaces and mounts");
     let start = Instant::now();
-    image::ensure_tools(image::COMPILERS)?;
+    setup::check_host()?;
     let mut outcomes = Vec::new();
     let (installed, built) = thread::scope(|scope| {
         // One waits for the network, the other for the compiler.
-        let installing = scope.spawn(install);
+        let installing = scope.spawn(setup::install);
         outcomes.extend(side_by_side(start, LINTS));
-        let built = side_by_side(start, &[BUILD]);
+        let built = side_by_side(start, &[&[("build", BUILD)]]);
         (installing.join().unwrap_or_else(|panic| resume_unwind(panic)), built)
     });
     let is_built = built.iter().all(|outcome| outcome.succeeded);
@@ -98,36 +64,15 @@ pub fn run() -> Result<()> {
     if is_built {
         outcomes.extend(STAGES.iter().flat_map(|stage| side_by_side(start, stage)));
     }
-    println!("\n== {} s: summary\n{}", start.elapsed().as_secs(), step::summary(&outcomes));
+    println!("\n== {} s: summary", start.elapsed().as_secs());
+    println!("The ten slowest steps:\n{}\n{}", step::slowest(&outcomes, 10), step::summary(&outcomes));
+    if is_built {
+        println!("{}", long_runs::overview()?);
+    }
     installed?;
     let has_micromamba = Command::new("micromamba").arg("--version").output().is_ok();
     println!("{}", verdict(&outcomes, has_micromamba)?);
     Ok(())
-}
-
-/// Installs what unit tests need. Checks and scenarios fetch the rest themselves.
-pub fn install() -> Result<()> {
-    image::ensure_tools(TOOLS)?;
-    let fixtures =
-        image::package_folder_of_next("golang-k8s-api-dev", "usr/share/gocode/src/k8s.io/api/testdata/HEAD")?;
-    link(&fixtures, "wire-fixtures")?;
-    image::bmc_emulators()?;
-    // For the crate `bgp`. Installed, they would run on the host.
-    let routers = image::workspace_root().join(".corten/routers");
-    let _ = fs::remove_dir_all(&routers);
-    fs::create_dir_all(&routers)?;
-    image::unpack_packages(&["dash", "frr", "bird2", "openbgpd"], &routers)?;
-    // Not among the tools: installed, it would serve the host's metrics to the network.
-    let exporter = image::files_of(&["prometheus-node-exporter"], &["usr/bin/prometheus-node-exporter"])?;
-    exporter.iter().try_for_each(|(_, program)| link(program, "prometheus-node-exporter"))
-}
-
-fn link(target: &Path, name: &str) -> Result<()> {
-    let link = image::workspace_root().join(".corten").join(name);
-    if link.is_symlink() {
-        fs::remove_file(&link)?;
-    }
-    Ok(std::os::unix::fs::symlink(target, link)?)
 }
 
 fn side_by_side(start: Instant, lanes: &[Lane]) -> Vec<Outcome> {

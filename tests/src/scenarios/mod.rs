@@ -91,7 +91,6 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     everywhere("streams", pods::streams::run),
     everywhere("extension", cluster::extension::run),
-    own_machine("extension_pair", "scenario pair does the same there", cluster::extension::on_two_machines),
     everywhere("refusals", operations::refusals::run),
     everywhere("configuration", config::configuration::run),
     namespace_only("apply", "it serves a file on the node's network", config::apply::run),

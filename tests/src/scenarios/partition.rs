@@ -1,61 +1,162 @@
-//! Divides the scenarios among processes that `cargo verify` runs side by side.
+//! Says which scenarios `cargo verify` runs, and in which of its lanes. All others are long runs.
 //!
-//! A cluster's files, cgroups and network go by its name, so scenarios of different partitions must not share one.
+//! A cluster's files, cgroups and network go by its name, so scenarios of different lanes must not share one.
+
+use qemu::DriverName;
 
 use super::Scenario;
 
-/// They have time limits of a few seconds, or load the host on purpose.
-const ALONE: &[&str] = &[
-    "apply",
-    "bgp",
-    "repair",
-    "load_balancer",
-    "pair",
-    "virtual_ip",
-    "hostile_tenant",
-    "hostile_tenant_long",
-    "autoscaling_long",
-    "bgp_long",
-    "sleep_long",
-    "ui_long",
+// These four lanes run at the same time. Balance them by the times that `cargo verify` prints.
+const FIRST: &[&str] = &[
+    "machine",
+    "inspect",
+    "dashboard",
+    "commands",
+    "hardening",
+    "documents",
+    "workload",
+    "access",
+    "kubelet",
+    "resize",
+    "resize_matrix",
+    "pod_certificates",
+    "pod_environment",
+    "dns",
+    "pod_failures",
+    "controllers",
+    "autoscaling",
+    "streams",
+    "extension",
+    "refusals",
+    "configuration",
+    "restarts",
+    "health",
+    "stored_config",
+    "restore",
+    "kills",
+    "leftovers",
+    "limits",
+    "node_faults",
+    "mistakes",
+    "tools",
+    "grace",
+    "power",
+];
+const SECOND: &[&str] =
+    &["upstream_control_plane", "roles", "rotation", "storage", "devices", "settings", "snapshots", "ui"];
+const THIRD: &[&str] = &[
+    "tasks",
+    "control_plane_faults",
+    "network_churn",
+    "services",
+    "gateway",
+    "dual_stack",
+    "ipv6",
+    "firewall",
+    "segments",
+    "pod_subnets",
+    "watch_proxy",
+    "images",
+    "peers",
+    "members",
+    "five_members",
+];
+const FOURTH: &[&str] = &[
+    "sleep",
+    "netboot",
+    "replacing",
+    "network_policy",
+    "one_command",
+    "local_storage",
+    "postgres",
+    "network_cards",
+    "device_classes",
+    "device_manager",
+    "upstream_kubelet",
+    "cri_twin",
+    "pull_secrets",
+    "site",
+    "monitoring",
+    "up",
+    "up_from_release",
+    "up_concurrently",
+    "layer_mounts",
 ];
 
-/// About three minutes' worth, so that the partitions end together. None relies on the shared cluster's name.
-const EXTRA: &[&str] =
-    &["upstream_control_plane", "roles", "rotation", "storage", "devices", "settings", "snapshots", "ui"];
+/// These have timeouts of a few seconds, or load the host on purpose.
+const ALONE: &[&str] = &["apply", "bgp", "repair", "load_balancer", "pair", "virtual_ip", "hostile_tenant"];
 
-/// Each scenario is in exactly one. `xtask/src/verify.rs` must have a step for each.
+/// `flash` includes an upgrade and a rollback.
+const ALONE_IN_QEMU: &[&str] = &["flash", "machine", "resize", "full_conntrack", "power", "full_disk", "reset"];
+
+/// Scenarios for both drivers that depend on the image's kernel, on disks or on power, so that running them in QEMU
+/// shows something new.
+const ALSO_IN_QEMU: &[&str] = &[
+    "access",
+    "grace",
+    "hardening",
+    "inspect",
+    "kubelet",
+    "machine",
+    "members",
+    "network_policy",
+    "pod_environment",
+    "postgres",
+    "power",
+    "replacing",
+    "resize",
+    "resize_matrix",
+    "restore",
+    "up",
+    "up_from_release",
+];
+
+/// Only a person can accept the licence of NVIDIA's driver.
+const BY_HAND: &[&str] = &["nvidia_layer"];
+
+/// A part of the scenarios. `xtask/src/verify.rs` must have a step for each but the last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Partition {
-    /// Scenarios that need no shared cluster.
-    Own,
-    /// Most scenarios of the shared cluster.
-    Shared,
-    /// The rest of them, on a second one.
-    Extra,
+    First,
+    Second,
+    Third,
+    Fourth,
     /// Scenarios beside which nothing else should run.
     Alone,
+    /// Scenarios that `cargo verify` leaves to `cargo long-runs`.
+    Long,
 }
 
+/// The scenarios of `cargo verify`.
+const VERIFIED: [(DriverName, Partition, &[&str]); 6] = [
+    (DriverName::Namespace, Partition::First, FIRST),
+    (DriverName::Namespace, Partition::Second, SECOND),
+    (DriverName::Namespace, Partition::Third, THIRD),
+    (DriverName::Namespace, Partition::Fourth, FOURTH),
+    (DriverName::Namespace, Partition::Alone, ALONE),
+    (DriverName::Qemu, Partition::Alone, ALONE_IN_QEMU),
+];
+
 impl Partition {
-    pub fn of(scenario: &Scenario) -> Partition {
-        if ALONE.contains(&scenario.name) {
-            Partition::Alone
-        } else if EXTRA.contains(&scenario.name) {
-            Partition::Extra
-        } else if scenario.needs_cluster {
-            Partition::Shared
-        } else {
-            Partition::Own
+    /// Returns `None` if neither `cargo verify` nor `cargo long-runs` runs the scenario with this driver.
+    pub fn of(scenario: &Scenario, driver: DriverName) -> Option<Partition> {
+        let Scenario { name, drivers, .. } = scenario;
+        for (lane_driver, partition, names) in VERIFIED {
+            if lane_driver == driver && names.contains(name) {
+                return Some(partition);
+            }
         }
+        let is_repetition = driver == DriverName::Qemu && drivers.len() > 1 && !ALSO_IN_QEMU.contains(name);
+        (drivers.contains(&driver) && !is_repetition && !BY_HAND.contains(name)).then_some(Partition::Long)
     }
 
     /// The end of its shared cluster's name. The scenario `mistakes` expects the plain name.
     pub fn suffix(self) -> &'static str {
         match self {
-            Partition::Own => "own",
-            Partition::Shared => "",
-            Partition::Extra => "extra",
+            Partition::First | Partition::Long => "",
+            Partition::Second => "second",
+            Partition::Third => "third",
+            Partition::Fourth => "fourth",
             Partition::Alone => "alone",
         }
     }
@@ -63,24 +164,57 @@ impl Partition {
 
 #[cfg(test)]
 mod tests {
-    use clap::ValueEnum as _;
+    use clap::ValueEnum;
 
     use super::*;
     use crate::scenarios::SCENARIOS;
 
+    fn scenario(name: &str) -> &'static Scenario {
+        SCENARIOS.iter().find(|scenario| scenario.name == name).expect(name)
+    }
+
     #[test]
-    fn the_lists_name_scenarios() {
-        for name in ALONE.iter().chain(EXTRA) {
-            assert!(SCENARIOS.iter().any(|scenario| scenario.name == *name), "{name}");
+    fn each_listed_scenario_supports_its_driver_and_is_in_one_lane() {
+        for (driver, partition, names) in VERIFIED {
+            for name in names {
+                assert!(scenario(name).drivers.contains(&driver), "{name}");
+                assert_eq!(Partition::of(scenario(name), driver), Some(partition), "{name}");
+            }
+        }
+        for name in ALSO_IN_QEMU {
+            assert_eq!(scenario(name).drivers.len(), 2, "{name}");
         }
     }
 
     #[test]
-    fn verify_runs_each_partition_once() {
+    fn no_scenario_is_forgotten() {
+        for scenario in SCENARIOS {
+            let is_run = scenario.drivers.iter().any(|driver| Partition::of(scenario, *driver).is_some());
+            assert_eq!(is_run, !BY_HAND.contains(&scenario.name), "{}", scenario.name);
+        }
+    }
+
+    #[test]
+    fn verify_has_a_scenario_of_each_subject() {
+        // A row of the table has the scenario's name, and then its function in the module of its subject.
+        let row = regex::Regex::new(r#"(?s)\(\s*"(\w+)",.*?(\w+)::"#).unwrap();
+        let rows: Vec<[&str; 2]> = row.captures_iter(include_str!("mod.rs")).map(|row| row.extract().1).collect();
+        assert_eq!(rows.len(), SCENARIOS.len());
+        let is_verified = |name| VERIFIED.iter().any(|(.., names)| names.contains(name));
+        for [_, subject] in &rows {
+            assert!(rows.iter().any(|[name, other]| other == subject && is_verified(name)), "{subject}");
+        }
+    }
+
+    #[test]
+    fn verify_runs_each_lane_once() {
+        fn word(value: impl ValueEnum) -> String {
+            value.to_possible_value().unwrap().get_name().to_owned()
+        }
         let steps = std::fs::read_to_string(image::workspace_root().join("xtask/src/verify.rs")).unwrap();
-        for partition in Partition::value_variants() {
-            let flag = format!("--partition {}\"", partition.to_possible_value().unwrap().get_name());
-            assert_eq!(steps.matches(flag.as_str()).count(), 1, "{flag}");
+        for (driver, partition, _) in VERIFIED {
+            let flags = format!("--driver {} --partition {}\"", word(driver), word(partition));
+            assert_eq!(steps.matches(flags.as_str()).count(), 1, "{flags}");
         }
     }
 }

@@ -1,56 +1,105 @@
-//! `cargo long-runs`: the tests that are too slow for `cargo verify`, and must pass before a release.
+//! `cargo long-runs`: the tests that are too slow for `cargo verify`, and must have passed recently for a release.
 
+mod interrupt;
+mod plan;
 mod record;
 mod table;
 
-use anyhow::{Result, ensure};
+use std::sync::atomic::Ordering;
 
-use crate::{step, verify};
-use record::{FILE, Record};
+use anyhow::{Result, ensure};
+use image::workspace_root;
+use jiff::{SignedDuration, Timestamp};
+
+use crate::{setup, step};
+use plan::Status;
+use record::{Entry, FILE, Record};
+
+/// A run that takes longer is recorded as failed. The longest ones begin with a release build.
+const RUN_TIMEOUT: SignedDuration = SignedDuration::from_mins(150);
 
 #[derive(clap::Args)]
 pub struct Options {
-    /// Run those whose commands contain one of these texts; by default all that have not passed on this code.
+    /// Select the runs whose commands contain one of these texts.
     filter: Vec<String>,
-    /// List the runs, with when and on which commit each last passed.
-    #[arg(long)]
+    /// Leave out the runs whose commands contain this text; may be repeated.
+    #[arg(long, value_name = "FILTER")]
+    skip: Vec<String>,
+    /// Start runs for this long, such as 60m: failed ones first, then the oldest. The last may end later. Without
+    /// this flag or a filter, all runs that hold up a release are started.
+    #[arg(long = "for", value_name = "DURATION")]
+    budget: Option<SignedDuration>,
+    /// List the runs in the order in which they would start, with their last results.
+    #[arg(long, conflicts_with = "budget")]
     list: bool,
-    /// Run nothing, and fail unless all have passed on this code.
-    #[arg(long, conflicts_with_all = ["list", "filter"])]
+    /// Run nothing, and fail unless every run has passed within the last two weeks.
+    #[arg(long, conflicts_with_all = ["list", "filter", "skip", "budget"])]
     check: bool,
 }
 
-/// Goes on after a failure, and records each pass at once, so that an interrupted call loses only one run.
+impl Options {
+    fn select(&self, mut runs: Vec<String>) -> Result<Vec<String>> {
+        for filter in self.filter.iter().chain(&self.skip) {
+            ensure!(runs.iter().any(|run| run.contains(filter)), "no run matches {filter:?}; --list shows them");
+        }
+        let matches = |run: &str, filters: &[String]| filters.iter().any(|filter| run.contains(filter));
+        runs.retain(|run| (self.filter.is_empty() || matches(run, &self.filter)) && !matches(run, &self.skip));
+        Ok(runs)
+    }
+}
+
+/// Lists, checks or starts the long runs.
+///
+/// # Errors
+/// The options or the record are invalid, code is uncommitted, a run has failed, or the user has interrupted.
 pub fn run(options: &Options) -> Result<()> {
     if options.check {
         return ensure_passed();
     }
-    let mut record = Record::read(image::workspace_root())?;
-    let mut runs = table::runs()?;
-    for filter in &options.filter {
-        ensure!(runs.iter().any(|run| run.contains(filter)), "no run matches {filter:?}; --list shows them");
-    }
-    runs.retain(|run| options.filter.is_empty() || options.filter.iter().any(|filter| run.contains(filter)));
+    ensure!(options.budget.is_none_or(|budget| budget.is_positive()), "--for must be longer than zero");
+    let record = record::read(workspace_root())?;
+    let mut runs = options.select(table::runs()?)?;
+    plan::sort_by_urgency(&mut runs, &record, Timestamp::now());
     if options.list {
-        list(&record, &runs);
+        println!("{}", describe(&runs, &record));
         return Ok(());
     }
-    runs.retain(|run| !options.filter.is_empty() || !record.is_current(run));
-    let commit = record.head()?;
-    verify::install()?;
+    if options.filter.is_empty() && options.budget.is_none() {
+        runs = due(&runs, &record);
+    }
+    perform(&runs, &record, options.budget.unwrap_or(SignedDuration::MAX))
+}
+
+/// Goes on after a failure, and records each result at once, so that an interruption loses only the current run.
+fn perform(runs: &[String], record: &Record, budget: SignedDuration) -> Result<()> {
+    record::tested_commit(workspace_root())?;
+    // Otherwise the build would count towards the first run, and a compile error would be recorded for every run.
+    setup::prepare()?;
+    let signalled = interrupt::catch_signals()?;
+let is_interrupted = || signalled.load(Ordering::SeqCst);
+    let start = Timestamp::now();
     let mut outcomes = Vec::new();
-    for run in &runs {
-        println!("\n== {} of {}: cargo {run}", outcomes.len() + 1, runs.len());
-        let mut outcome = step::run(run, "", run);
-        outcome.succeeded &= outcome.passed > 0 && outcome.skipped == 0;
-        if outcome.succeeded {
-            record.add(run, &commit)?;
-        } else {
-            record.withdraw(run)?;
+    for run in runs {
+        let started = Timestamp::now();
+        let used = started.duration_since(start);
+        if !plan::should_start(record.get(run), started, used, budget) {
+            continue;
         }
+        let commit = record::tested_commit(workspace_root())?;
+        println!("\n== {} s: cargo {run}", used.as_secs());
+        let should_stop = || is_interrupted() || Timestamp::now().duration_since(started) > RUN_TIMEOUT;
+let outcome = interrupt::run_until(run, &should_stop).without_skips();
+        if is_interrupted() {
+            break;
+        }
+        let finished = Timestamp::now();
+        let entry = Entry { finished, passed: outcome.succeeded, duration: finished.duration_since(started), commit };
+        record::insert(workspace_root(), run, entry)?;
         outcomes.push(outcome);
     }
-    println!("\n{}\nThe passes are in {FILE}; commit it.", step::summary(&outcomes));
+    println!("\n{}", step::summary(&outcomes));
+    println!("{} of {} selected runs have finished. Commit their results in {FILE}.", outcomes.len(), runs.len());
+    ensure!(!is_interrupted(), "interrupted");
     ensure!(outcomes.iter().all(|outcome| outcome.succeeded), "not all runs have passed");
     Ok(())
 }
@@ -58,22 +107,41 @@ pub fn run(options: &Options) -> Result<()> {
 /// Checks the record before a release.
 ///
 /// # Errors
-/// Names the runs that have not passed on the code of this checkout.
+/// Names the runs that have failed, or have not passed within the last two weeks.
 pub fn ensure_passed() -> Result<()> {
-    let record = Record::read(image::workspace_root())?;
-    // This answer needs no build.
-    let has_any = record.passes.keys().any(|run| record.is_current(run));
-    ensure!(has_any, "no long run has passed on this code; run `cargo long-runs`");
-    let mut due = table::runs()?;
-    due.retain(|run| !record.is_current(run));
-    ensure!(due.is_empty(), "these have not passed on this code; run `cargo long-runs`:\n  {}", due.join("\n  "));
+    let record = record::read(workspace_root())?;
+    let due = due(&table::runs()?, &record);
+    ensure!(
+        due.is_empty(),
+        "{} long runs hold up a release; run `cargo long-runs`:\n{}",
+        due.len(),
+        describe(&due, &record)
+    );
     Ok(())
 }
 
-fn list(record: &Record<'_>, runs: &[String]) {
-    for run in runs {
-        let state = if record.is_current(run) { "passed" } else { "due" };
-        let last = record.passes.get(run).map(|pass| format!("{} {:.8}", pass.time, pass.commit));
-        println!("{state:6}  {:29}  cargo {run}", last.as_deref().unwrap_or("never"));
-    }
+/// Returns a sentence that counts the long runs, for the summary of `cargo verify`.
+///
+/// # Errors
+/// The record is invalid, or the scenarios cannot be listed.
+pub fn overview() -> Result<String> {
+    let runs = table::runs()?;
+    let due = due(&runs, &record::read(workspace_root())?).len();
+    Ok(format!("{} runs are left to `cargo long-runs`; {due} of them have failed or have no recent pass.", runs.len()))
+}
+
+/// Returns the runs that hold up a release.
+fn due(runs: &[String], record: &Record) -> Vec<String> {
+    runs.iter().filter(|run| Status::of(record.get(*run), Timestamp::now()) != Status::Passed).cloned().collect()
+}
+
+fn describe(runs: &[String], record: &Record) -> String {
+    let line = |run: &String| {
+        let status = Status::of(record.get(run), Timestamp::now()).as_str();
+        let last = record
+            .get(run)
+            .map(|last| format!("{:.0} {:5} s {:.8}", last.finished, last.duration.as_secs(), last.commit));
+        format!("{status:9}  {:37}  cargo {run}", last.unwrap_or_default())
+    };
+    Vec::from_iter(runs.iter().map(line)).join("\n")
 }

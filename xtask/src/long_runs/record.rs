@@ -1,4 +1,4 @@
-//! The committed record of when, and on which commit, each long run last passed.
+//! The committed record of each long run's last result.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -6,95 +6,75 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use jiff::{SignedDuration, Timestamp};
 
 pub const FILE: &str = "tests/long-runs.tsv";
-const HEADER: &str =
-    "# When each long run last passed: time, commit, arguments of cargo. Written by `cargo long-runs`.";
+const HEADER: &str = "# The last result of each long run: time, result, seconds, commit, arguments of cargo. Written by `cargo long-runs`.";
 
-pub struct Pass {
-    /// In UTC, as RFC 3339.
-    pub time: String,
+/// The last results, by the arguments of cargo that start the run.
+pub type Record = BTreeMap<String, Entry>;
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Entry {
+    pub finished: Timestamp,
+    pub passed: bool,
+    pub duration: SignedDuration,
     pub commit: String,
 }
 
-pub struct Record<'a> {
-    checkout: &'a Path,
-    pub passes: BTreeMap<String, Pass>,
+/// Reads the record of a checkout.
+///
+/// # Errors
+/// The file is missing, or has a malformed line.
+pub fn read(checkout: &Path) -> Result<Record> {
+    let text = fs::read_to_string(checkout.join(FILE)).context(FILE)?;
+    let lines = (1..).zip(text.lines()).filter(|(_, line)| !line.starts_with('#'));
+    lines.map(|(number, line)| parse(line).with_context(|| format!("{FILE}:{number}"))).collect()
 }
 
-impl<'a> Record<'a> {
-    pub fn read(checkout: &'a Path) -> Result<Self> {
-        let text = fs::read_to_string(checkout.join(FILE)).context(FILE)?;
-        let mut passes = BTreeMap::new();
-        for (number, line) in (1..).zip(text.lines()).filter(|(_, line)| !line.starts_with('#')) {
-            match line.split('\t').collect::<Vec<_>>()[..] {
-                [time, commit, run] if commit.bytes().all(|byte| byte.is_ascii_hexdigit()) => {
-                    passes.insert(run.to_owned(), Pass { time: time.to_owned(), commit: commit.to_owned() });
-                }
-                _ => bail!("{FILE}:{number}: expected a time, a commit and a run, separated by tabs"),
-            }
-        }
-        Ok(Record { checkout, passes })
-    }
+fn parse(line: &str) -> Result<(String, Entry)> {
+    let [time, result @ ("passed" | "failed"), seconds, commit, run] = Vec::from_iter(line.split('\t'))[..] else {
+        bail!("expected a time, passed or failed, seconds, a commit and a run, separated by tabs");
+    };
+    let entry = Entry {
+        finished: time.parse().context("the time")?,
+        passed: result == "passed",
+        duration: SignedDuration::from_secs(seconds.parse::<u32>().context("the seconds")?.into()),
+        commit: commit.to_owned(),
+    };
+    Ok((run.to_owned(), entry))
+}
 
-    /// Whether the run has passed on the code that the checkout has now.
-    pub fn is_current(&self, run: &str) -> bool {
-        self.passes.get(run).is_some_and(|pass| self.has_code_of(&pass.commit))
+/// Records a result. The file is replaced in one step, so that an interruption cannot damage it.
+///
+/// # Errors
+/// The file cannot be read or written.
+pub fn insert(checkout: &Path, run: &str, entry: Entry) -> Result<()> {
+let mut record = read(checkout)?;
+record.insert(run.to_owned(), entry);
+    let mut text = format!("{HEADER}\n");
+    for (run, Entry { finished, passed, duration, commit }) in record {
+        let result = if passed { "passed" } else { "failed" };
+        text += &format!("{finished:.0}\t{result}\t{}\t{commit}\t{run}\n", duration.as_secs());
     }
+    let file = checkout.join(FILE);
+    let partial = file.with_extension("partial");
+    fs::write(&partial, text).and_then(|()| fs::rename(partial, file)).context(FILE)
+}
 
-    /// Returns the commit that is checked out.
-    ///
-    /// # Errors
-    /// The checkout differs from it.
-    pub fn head(&self) -> Result<String> {
-        let commit = self.git("rev-parse HEAD")?;
-        ensure!(self.has_code_of(&commit), "commit your changes first: a pass is recorded for a commit");
-        Ok(commit)
-    }
+/// Returns the commit whose code the checkout has. Documents and the record itself may differ from it.
+///
+/// # Errors
+/// Other files have uncommitted changes.
+pub fn tested_commit(checkout: &Path) -> Result<String> {
+    let changes = git(checkout, &format!("status --porcelain -- :!{FILE} :!*.md :!docs"))?;
+    ensure!(changes.is_empty(), "results are recorded for a commit, so commit these changes first:\n{changes}");
+    git(checkout, "rev-parse --short=12 HEAD")
+}
 
-    /// Writes down that the run has passed just now.
-    ///
-    /// # Errors
-    /// The checkout no longer has the code of `commit`, or the file cannot be written.
-    pub fn add(&mut self, run: &str, commit: &str) -> Result<()> {
-        ensure!(self.has_code_of(commit), "the checkout has changed during `cargo {run}`, so that is not recorded");
-        let pass = Pass { time: format!("{:.0}", jiff::Timestamp::now()), commit: commit.to_owned() };
-        self.passes.insert(run.to_owned(), pass);
-        self.write()
-    }
-
-    /// Withdraws a pass on this code, after the run has failed on it.
-    ///
-    /// # Errors
-    /// The file cannot be written.
-    pub fn withdraw(&mut self, run: &str) -> Result<()> {
-        if self.is_current(run) {
-            self.passes.remove(run);
-            self.write()?;
-        }
-        Ok(())
-    }
-
-    fn write(&self) -> Result<()> {
-        let rows: Vec<String> =
-            self.passes.iter().map(|(run, pass)| format!("{}\t{}\t{run}\n", pass.time, pass.commit)).collect();
-        fs::write(self.checkout.join(FILE), format!("{HEADER}\n{}", rows.concat())).context(FILE)
-    }
-
-    /// The record and the changelog may differ, since they are committed between the runs and the release.
-    /// A commit that was rewritten does not count, because no other clone has it.
-    fn has_code_of(&self, commit: &str) -> bool {
-        let is_empty = |words: &str| self.git(words).is_ok_and(|files| files.is_empty());
-        is_empty(&format!("merge-base --is-ancestor {commit} HEAD"))
-            && is_empty(&format!("diff --name-only {commit} -- :!{FILE} :!CHANGELOG.md"))
-            && is_empty("ls-files --others --exclude-standard")
-    }
-
-    fn git(&self, words: &str) -> Result<String> {
-        let output = Command::new("git").args(words.split(' ')).current_dir(self.checkout).output().context("git")?;
-        ensure!(output.status.success(), "git {words}: {}", String::from_utf8_lossy(&output.stderr).trim());
-        Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
-    }
+fn git(checkout: &Path, words: &str) -> Result<String> {
+    let output = image::run(Command::new("git").args(words.split(' ')).current_dir(checkout))?;
+    Ok(String::from_utf8_lossy(&output).trim_end().to_owned())
 }
 
 #[cfg(test)]
@@ -102,42 +82,40 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pass_lasts_until_the_code_changes() {
+    fn results_are_read_back_and_a_malformed_line_is_named() {
         let folder = tempfile::tempdir().unwrap();
-        let write = |name: &str| fs::write(folder.path().join(name), HEADER).unwrap();
-        let record = || Record::read(folder.path()).unwrap();
-        let commit = || {
-            record().git("add --all").unwrap();
-            record().git("-c user.name=test -c user.email=test@example.com commit --no-gpg-sign -m test").unwrap();
-        };
-        fs::create_dir(folder.path().join("tests")).unwrap();
-        write(FILE);
-        record().git("init").unwrap();
-        commit();
-        let first = record().head().unwrap();
-        record().add("api twin", &first).unwrap();
-        write("CHANGELOG.md");
-        commit();
-        assert!(record().is_current("api twin") && !record().is_current("api history"));
+        let checkout = folder.path();
+        fs::create_dir(checkout.join("tests")).unwrap();
+        let line = "2027-01-03T02:00:00Z\tfailed\t61\t1a2b3c\tapi twin --thorough";
+fs::write(checkout.join(FILE), line.replace("failed", "passed")).unwrap();
+let (run, entry) = parse(line).unwrap();
+insert(checkout, &run, entry.clone()).unwrap();
+        assert_eq!(fs::read_to_string(checkout.join(FILE)).unwrap(), format!("{HEADER}\n{line}\n"));
+        assert_eq!(read(checkout).unwrap(), Record::from([(run, entry)]));
+        for (good, bad) in [("failed", "ok"), ("61", "-1"), ("2027-01", "January"), ("\t", " ")] {
+            fs::write(checkout.join(FILE), format!("{HEADER}\n{}\n", line.replace(good, bad))).unwrap();
+            assert_eq!(read(checkout).unwrap_err().to_string(), format!("{FILE}:2"));
+        }
+    }
 
-        let second = record().head().unwrap();
-        record().add("api history", &second).unwrap();
-        record().withdraw("api history").unwrap();
-        assert!(record().is_current("api twin") && !record().is_current("api history"));
-        record().add("api history", &second).unwrap();
-        record().git("reset --soft HEAD~").unwrap();
-        commit();
-        assert!(record().is_current("api twin") && !record().is_current("api history"));
-
-        write("code.rs");
-        assert!(record().head().is_err());
-        commit();
-        assert!(!record().is_current("api twin"));
-        assert!(record().add("api history", &first).is_err());
+    #[test]
+    fn only_changed_code_must_be_committed() {
+        let folder = tempfile::tempdir().unwrap();
+        let checkout = folder.path();
+        git(checkout, "init").unwrap();
+        git(checkout, "-c user.name=test -c user.email=test@example.com commit --no-gpg-sign --allow-empty -m test")
+            .unwrap();
+        for (file, is_allowed) in [(FILE, true), ("README.md", true), ("docs/map.png", true), ("tests/code.rs", false)]
+        {
+            let path = checkout.join(file);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, "").unwrap();
+            assert_eq!(tested_commit(checkout).is_ok(), is_allowed, "{file}");
+        }
     }
 
     #[test]
     fn the_committed_record_is_valid() {
-        Record::read(image::workspace_root()).unwrap();
+        read(image::workspace_root()).unwrap();
     }
 }

@@ -9,11 +9,10 @@ use crate::step;
 /// Longer forms of tests that `cargo verify` runs.
 const VARIATIONS: &[&str] = &[
     "test --tests --quiet --no-fail-fast -- --ignored soak_",
-    "test --profile dev -p metal-controller-manager --lib -- --ignored --nocapture soak_a_decision",
     "api history --rounds 4000",
     "api identity --thorough",
     "api twin --thorough",
-    "benchmark cluster --incidents",
+    "run --quiet --bin bench -- cluster --dev --incidents",
     "e2e --driver namespace control_plane_faults --rounds 200 --seed 7",
     "e2e --driver namespace device_manager --rounds 30 --seed 7",
     "e2e --driver namespace leftovers --rounds 1000",
@@ -24,19 +23,14 @@ const VARIATIONS: &[&str] = &[
     "e2e --driver namespace node_faults --rounds 200 --seed 7",
 ];
 
-/// Commands with a selection of scenarios. Each scenario is a run, so a new one cannot be forgotten.
-const SCENARIOS: &[(&str, &str)] = &[
-    ("e2e --driver namespace", "--ignored"),
-    // Only a person can accept NVIDIA's licence. The hostile tenant's times are judged in namespaces; on one emulated
-    // processor they are a known miss (docs/budgets.md).
-    ("e2e --driver qemu", "--include-ignored --skip nvidia_layer --skip hostile_tenant_long"),
-];
+/// Each scenario in the partition `long` of these commands is a run, so a new scenario cannot be forgotten.
+const SCENARIOS: &[&str] = &["e2e --driver namespace", "e2e --driver qemu"];
 
 /// Returns all runs. Builds the program `tests`, to ask it for its scenarios.
 pub fn runs() -> Result<Vec<String>> {
     let mut runs: Vec<String> = VARIATIONS.iter().map(|run| (*run).to_owned()).collect();
-    for (command, selection) in SCENARIOS {
-        let words = format!("{command} --list {selection}");
+    for command in SCENARIOS {
+        let words = format!("{command} --list --partition long");
         let output = step::cargo(&words).stderr(Stdio::inherit()).output().context("cargo")?;
         let listed = String::from_utf8_lossy(&output.stdout);
         let names: Vec<&str> = listed.lines().filter_map(|line| line.strip_suffix(": test")).collect();

@@ -2,6 +2,7 @@
 //!
 //! The key stays outside that root. The root is no sandbox: this program and the new `cortenctl` run with the key.
 
+mod acceptance;
 pub mod assets;
 mod build_root;
 mod notes;
@@ -15,7 +16,7 @@ use image::assets::{UKI, cortenctl, of_board, write_checksums};
 use image::run as output;
 use nix::sys::stat::{Mode, umask};
 
-use crate::long_runs;
+use crate::{long_runs, setup};
 use build_root::BuildRoot;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -32,7 +33,7 @@ pub struct Options {
     /// Build this board instead of all; can be repeated.
     #[arg(long = "board", value_name = "BOARD", value_parser = boards::names(), default_values = boards::names())]
     boards: Vec<String>,
-    /// Do not require that the long runs have passed and the changelog is finished; the notes say so.
+    /// Do not test the files, and require neither the long runs nor a finished changelog; the notes say so.
     #[arg(long)]
     draft: bool,
     /// Keep the build root of the last call, with its Debian packages and what it has compiled.
@@ -40,11 +41,11 @@ pub struct Options {
     resume: bool,
 }
 
-/// Checks all that it can before the build, which takes long. The output appears only when it is complete.
+/// Checks all that it can before the build, which takes long. The output appears only when it has passed its tests.
 ///
 /// # Errors
 /// The key, the checkout, the compiler, the changelog or the record of long runs is unfit, the output exists or cannot
-/// be written, or a build fails.
+/// be written, or a build or a scenario fails.
 pub fn run(options: &Options) -> Result<()> {
     let Options { key, output: folder, boards, draft, resume } = options;
     let commit = git(&["rev-parse", "HEAD"])?;
@@ -54,11 +55,15 @@ pub fn run(options: &Options) -> Result<()> {
     ensure!(changes.is_empty(), "a release is made from a commit, but these files differ from it:\n{changes}");
     let changelog = fs::read_to_string(image::workspace_root().join("CHANGELOG.md")).context("CHANGELOG.md")?;
     let notes = notes::from_changelog(&changelog, &image::version(), *draft)?;
+    let scenarios = if *draft { None } else { Some(acceptance::scenarios(boards)?) };
     if !draft {
         long_runs::ensure_passed().map_err(|error| anyhow!("{error:#}\n--draft does without them"))?;
     }
     ensure!(git(&["rev-parse", "HEAD"])? == commit, "another commit was checked out during the checks");
     ensure!(nix::unistd::geteuid().is_root(), "cargo release needs root: it builds in a chroot");
+    if !draft {
+        setup::prepare()?;
+    }
 
     umask(Mode::from_bits_truncate(0o022));
     let parent = std::path::absolute(folder)?.with_file_name("");
@@ -70,7 +75,13 @@ pub fn run(options: &Options) -> Result<()> {
         fs::write(partial.path().join("NOTES.md"), notes)?;
         sign(partial.path(), boards, key)?;
         write_checksums(partial.path())?;
-        fs::rename(partial.path(), folder).with_context(|| folder.display().to_string())
+        let candidate = folder.with_added_extension("candidate");
+        image::remove(&candidate)?;
+        fs::rename(partial.path(), &candidate).with_context(|| candidate.display().to_string())?;
+        if let Some(scenarios) = &scenarios {
+            acceptance::run(scenarios, &candidate)?;
+        }
+        fs::rename(candidate, folder).with_context(|| folder.display().to_string())
     };
     build().map_err(|error| anyhow!("{error:#}\n--resume keeps what has been compiled"))?;
     println!("{}", folder.display());

@@ -4,14 +4,13 @@
 //! The test image has no TLS, so the pod relays its connections to servers in this process.
 
 use std::net::{Ipv4Addr, TcpListener};
-use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use pki::{Ca, IssueRequest, Usage};
+use qemu::DriverName;
 use qemu::drivers::namespace::{BRIDGE_ADDRESS, segment};
-use qemu::{DriverName, Size, up};
 use serde_json::json;
 use tokio::runtime::Runtime;
 
@@ -24,15 +23,6 @@ pub const GET_FRONT_PROXY_CAS: &str =
 /// The address at which an emulated machine reaches this host's loopback.
 const HOST: Ipv4Addr = Ipv4Addr::new(10, 0, 2, 2);
 const CREATE: &str = "create configmap admitted --dry-run=server -o jsonpath={.data.by}";
-
-/// Runs on a separate cluster, in which the API server and the pod are on different machines.
-pub fn on_two_machines(context: &Context) -> Result<()> {
-    context.on_cluster("e2eextension", Size { control_planes: 1, workers: 1 }, |pair| {
-        up::boot(&pair.cluster, &pair.artifacts, Instant::now())?;
-        pair.prepare()?;
-        run(pair)
-    })
-}
 
 pub fn run(context: &Context) -> Result<()> {
     let backends = Backends::start(context)?;

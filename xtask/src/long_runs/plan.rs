@@ -1,0 +1,103 @@
+//! Decides which long run comes next, and which ones hold up a release.
+
+use jiff::{SignedDuration, Timestamp};
+
+use super::record::{Entry, Record};
+
+/// How long a pass counts for a release.
+const MAX_AGE: SignedDuration = SignedDuration::from_hours(14 * 24);
+
+/// What the record says about a run, the most urgent first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Status {
+    Failed,
+    NeverRun,
+    Expired,
+    Passed,
+}
+
+impl Status {
+    pub fn of(last: Option<&Entry>, now: Timestamp) -> Status {
+        match last {
+            None => Status::NeverRun,
+            Some(entry) if !entry.passed => Status::Failed,
+            Some(entry) if now.duration_since(entry.finished) > MAX_AGE => Status::Expired,
+            Some(_) => Status::Passed,
+        }
+    }
+
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Status::Failed => "failed",
+            Status::NeverRun => "never run",
+            Status::Expired => "expired",
+            Status::Passed => "passed",
+        }
+    }
+}
+
+/// Sorts runs by their [`Status`], and then the oldest first.
+pub fn sort_by_urgency(runs: &mut [String], record: &Record, now: Timestamp) {
+    runs.sort_by_key(|run| (Status::of(record.get(run), now), record.get(run).map(|entry| entry.finished)));
+}
+
+/// Returns whether a run should start when `used` of the time `budget` has passed.
+///
+/// A run must fit into the remaining time, judging by its last duration. One that is longer than the whole budget
+/// would then never run, so it starts at any time before the end unless it has passed within a week.
+pub fn should_start(last: Option<&Entry>, now: Timestamp, used: SignedDuration, budget: SignedDuration) -> bool {
+    let expected = last.map_or(SignedDuration::ZERO, |entry| entry.duration);
+    if expected >= budget {
+        return used < budget && Status::of(last, now + MAX_AGE / 2) != Status::Passed;
+    }
+    used + expected < budget
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: Timestamp = Timestamp::constant(1_800_000_000, 0);
+
+    fn entry(passed: bool, days_ago: i64, minutes: i64) -> Entry {
+        let finished = NOW - SignedDuration::from_hours(24 * days_ago);
+        Entry { finished, passed, duration: SignedDuration::from_mins(minutes), commit: String::new() }
+    }
+
+    #[test]
+    fn failed_runs_come_first_and_recent_passes_last() {
+        let expected = [
+            ("a", Some(entry(false, 20, 1)), Status::Failed),
+            ("b", Some(entry(false, 0, 1)), Status::Failed),
+            ("c", None, Status::NeverRun),
+            ("d", Some(entry(true, 15, 1)), Status::Expired),
+            ("e", Some(entry(true, 14, 1)), Status::Passed),
+            ("f", Some(entry(true, 1, 1)), Status::Passed),
+        ];
+        let mut record = Record::new();
+        let mut runs = Vec::new();
+        for (run, last, status) in expected {
+            assert_eq!(Status::of(last.as_ref(), NOW), status, "{run}");
+            record.extend(last.map(|entry| (run.to_owned(), entry)));
+            runs.insert(0, run.to_owned());
+        }
+        sort_by_urgency(&mut runs, &record, NOW);
+        assert_eq!(runs.concat(), "abcdef");
+    }
+
+    #[test]
+    fn a_run_starts_if_it_is_expected_to_end_in_time() {
+        for (last, used, expected) in [
+            (None, 59, true),
+            (None, 60, false),
+            (Some(entry(true, 1, 10)), 49, true),
+            (Some(entry(false, 1, 10)), 51, false),
+            (Some(entry(true, 1, 90)), 0, false),
+            (Some(entry(true, 8, 90)), 30, true),
+            (Some(entry(true, 15, 90)), 60, false),
+        ] {
+            let [used, budget] = [used, 60].map(SignedDuration::from_mins);
+            assert_eq!(should_start(last.as_ref(), NOW, used, budget), expected, "{last:?} after {used:#}");
+        }
+    }
+}

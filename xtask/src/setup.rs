@@ -1,0 +1,81 @@
+//! What the host needs before `cargo verify`, `cargo long-runs` or `cargo release` can run tests.
+
+use std::fs;
+use std::path::Path;
+
+use anyhow::{Result, ensure};
+use image::Tool;
+
+use crate::step;
+
+/// Host tools for the checks: git lists the files, etcd is the store's peer, faketime moves clocks, nbdkit drops
+/// unflushed writes, and pip installs the official Python client. The package names are the same in Debian 12 and 13.
+const TOOLS: &[Tool] = &[
+    Tool::new("git", "git"),
+    Tool::new("etcd", "etcd-server"),
+    Tool::new("etcdctl", "etcd-client"),
+    Tool::new("faketime", "faketime"),
+    Tool::new("nbdkit", "nbdkit"),
+    Tool::new("pip3", "python3-pip"),
+    // The other side of the seams that unit tests cover.
+    Tool::new("dnsmasq", "dnsmasq-base"),
+    Tool::new("curl", "curl"),
+    Tool::new("ip", "iproute2"),
+    Tool::new("nft", "nftables"),
+    Tool::new("fdisk", "fdisk"),
+    Tool::new("cryptsetup", "cryptsetup-bin"),
+    Tool::new("swtpm", "swtpm"),
+    Tool::new("tpm2", "tpm2-tools"),
+    Tool::new("tang-show-keys", "tang-common"),
+    Tool::new("jose", "jose"),
+    Tool::new("cloud-localds", "cloud-image-utils"),
+    Tool::new("mkfs.ext4", "e2fsprogs"),
+    Tool::new("mkfs.vfat", "dosfstools"),
+    Tool::new("mkfs.xfs", "xfsprogs"),
+    Tool::new("mlabel", "mtools"),
+    // Here, so that its download does not hold up a scenario.
+    Tool::new("chromium", "chromium"),
+];
+
+/// Builds the programs that the tests start. One call for all of them keeps every CPU busy.
+pub const BUILD: &str =
+    "build --workspace --bin corten --bin cortenctl --bin qemu --bin tests --bin node-plugin --bin bench";
+
+/// Fails unless the user is root, and installs the compilers.
+pub fn check_host() -> Result<()> {
+    ensure!(nix::unistd::geteuid().is_root(), "this command needs root, since many tests make namespaces and mounts");
+    image::ensure_tools(image::COMPILERS)
+}
+
+/// Does everything in this module, one step after the other.
+pub fn prepare() -> Result<()> {
+    check_host()?;
+    install()?;
+    ensure!(step::run("build", "", BUILD).succeeded, "the build has failed");
+    Ok(())
+}
+
+/// Installs what unit tests need. Checks and scenarios fetch the rest themselves.
+pub fn install() -> Result<()> {
+    image::ensure_tools(TOOLS)?;
+    let fixtures =
+        image::package_folder_of_next("golang-k8s-api-dev", "usr/share/gocode/src/k8s.io/api/testdata/HEAD")?;
+    link(&fixtures, "wire-fixtures")?;
+    image::bmc_emulators()?;
+    // For the crate `bgp`. Installed, they would run on the host.
+    let routers = image::workspace_root().join(".corten/routers");
+    let _ = fs::remove_dir_all(&routers);
+    fs::create_dir_all(&routers)?;
+    image::unpack_packages(&["dash", "frr", "bird2", "openbgpd"], &routers)?;
+    // Not among the tools: installed, it would serve the host's metrics to the network.
+    let exporter = image::files_of(&["prometheus-node-exporter"], &["usr/bin/prometheus-node-exporter"])?;
+    exporter.iter().try_for_each(|(_, program)| link(program, "prometheus-node-exporter"))
+}
+
+fn link(target: &Path, name: &str) -> Result<()> {
+    let link = image::workspace_root().join(".corten").join(name);
+    if link.is_symlink() {
+        fs::remove_file(&link)?;
+    }
+    Ok(std::os::unix::fs::symlink(target, link)?)
+}
