@@ -100,6 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "needs root"]
     fn a_static_program_ignores_the_name_services_of_its_host() {
         let folder = tempfile::tempdir().unwrap();
         let main = r#"fn main() { print!("{}", std::net::ToSocketAddrs::to_socket_addrs("localhost:1").is_ok()) }"#;

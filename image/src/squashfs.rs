@@ -51,6 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "needs mksquashfs"]
     fn output_is_reproducible() {
         let base = std::env::temp_dir().join(format!("corten-squashfs-{}", std::process::id()));
         let make = |name: &str| {

@@ -582,6 +582,7 @@ impl Drop for Tmpfs {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn low_disk_rejects_puts_and_full_disk_is_fatal() {
     let disk = Tmpfs::new("160m");
     let folder = disk.0.path().join("data");

@@ -281,6 +281,7 @@ fn require_etcd() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd and etcdctl"]
 async fn etcdctl_output_matches_etcd() {
     require_etcd();
     let folder = tempfile::tempdir().unwrap();
@@ -312,6 +313,7 @@ const BY_CERTIFICATE: &[(&str, &str)] = &[
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd and etcdctl"]
 async fn client_certificates_identify_users() {
     require_etcd();
     let folder = tempfile::tempdir().unwrap();

@@ -97,6 +97,7 @@ fn label_and_state_are_read_from_the_superblock() {
 }
 
 #[test]
+#[ignore = "needs mkfs.xfs"]
 fn mkfs_makes_the_smallest_xfs_with_the_known_features() {
     let file = tempfile::NamedTempFile::new().unwrap();
     file.as_file().set_len(xfs::MIN_BYTES).unwrap();
@@ -121,6 +122,7 @@ fn sizes_read_like_labels() {
 }
 
 #[test]
+#[ignore = "needs fdisk"]
 fn fdisk_finds_no_fault_in_our_table_and_we_read_its_changes() {
     for sector_size in [512, 4096] {
         let mut file = tempfile::NamedTempFile::new().unwrap();

@@ -66,6 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "needs root"]
     fn caller_namespace_is_unchanged() {
         assert!(nix::unistd::geteuid().is_root(), "this test needs root");
         let own = std::fs::read_link("/proc/thread-self/ns/net").unwrap();
@@ -79,6 +80,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn an_unmounted_file_is_removed() {
         let path = std::env::temp_dir().join(format!("corten-netns-unmounted-{}", std::process::id()));
         File::create(&path).unwrap();

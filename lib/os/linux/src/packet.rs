@@ -107,6 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "needs root"]
     fn socket_receives_only_its_protocol() {
         assert!(nix::unistd::geteuid().is_root(), "this test needs root");
         // The loopback interface, which is the first of every network namespace.

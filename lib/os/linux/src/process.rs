@@ -376,6 +376,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn capabilities_are_dropped_in_the_child() {
         assert!(nix::unistd::geteuid().is_root(), "this test needs root");
         let (read, write) = nix::unistd::pipe().unwrap();

@@ -119,6 +119,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs nbdkit"]
     fn power_loss_drops_unflushed_writes() {
         let folder = tempfile::tempdir().unwrap();
         let disk = Disk::new(folder.path().join("n1.disk"));

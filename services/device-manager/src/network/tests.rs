@@ -112,6 +112,7 @@ fn inside(sandbox: &Path, commands: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_card_comes_back_as_it_was_whatever_the_pod_did() {
     in_lab(9000, async |lab| {
         let pod = lab.sandbox("pod");
@@ -136,6 +137,7 @@ fn a_card_comes_back_as_it_was_whatever_the_pod_did() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_card_is_in_one_sandbox_at_a_time() {
     in_lab(1500, async |lab| {
         let [first, second, third, fourth] = ["1", "2", "3", "4"].map(|name| lab.sandbox(name));
@@ -155,6 +157,7 @@ fn a_card_is_in_one_sandbox_at_a_time() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_card_that_is_back_already_or_gone_is_released() {
     in_lab(9000, async |lab| {
         let pod = lab.sandbox("pod");
@@ -174,6 +177,7 @@ fn a_card_that_is_back_already_or_gone_is_released() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn neighbours_learn_the_new_owner_of_an_address() {
     in_lab(1500, async |lab| {
         ip("address add 10.0.0.1/24 dev switch");
@@ -193,6 +197,7 @@ fn neighbours_learn_the_new_owner_of_an_address() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_card_that_refuses_its_settings_stays_on_the_machine() {
     in_lab(70_000, async |lab| {
         let refusal = lab.attach("web", &lab.sandbox("pod"), "").await;

@@ -104,6 +104,7 @@ fn new_volume(name: &str, fs_type: &str) -> CreateVolumeRequest {
 }
 
 #[test]
+#[ignore = "needs root, xfsprogs and e2fsprogs"]
 fn the_plugin_describes_itself() {
     run(async |lab, controller, node| {
         let identity = IdentityClient::new(cri_api::connect_unix(lab.root.join(format!("plugins/{DRIVER}/csi.sock"))));
@@ -134,6 +135,7 @@ fn the_plugin_describes_itself() {
 }
 
 #[test]
+#[ignore = "needs root, xfsprogs and e2fsprogs"]
 fn volumes_are_created_once_or_refused() {
     run(async |lab, controller, _| {
         let request = new_volume("a", "");
@@ -199,6 +201,7 @@ fn volumes_are_created_once_or_refused() {
 }
 
 #[test]
+#[ignore = "needs root, xfsprogs and e2fsprogs"]
 fn snapshots_outlive_their_volumes_and_lists_have_pages() {
     run(async |lab, controller, _| {
         for name in ["a", "b", "c"] {
@@ -288,6 +291,7 @@ fn calls(lab: &Lab, id: &str, fs_type: &str) -> Calls {
 }
 
 #[test]
+#[ignore = "needs root, xfsprogs and e2fsprogs"]
 fn node_calls_may_be_repeated_concurrent_or_out_of_order() {
     run(async |lab, controller, node| {
         for (id, fs_type, kind, other) in
@@ -352,6 +356,7 @@ fn node_calls_may_be_repeated_concurrent_or_out_of_order() {
 }
 
 #[test]
+#[ignore = "needs root, xfsprogs and e2fsprogs"]
 fn statistics_are_those_of_df_and_follow_an_expansion() {
     run(async |lab, controller, node| {
         for (id, fs_type) in [("a", "xfs"), ("b", "block")] {

@@ -25,9 +25,9 @@ pub struct Lab {
 }
 
 /// Returns the arguments that run the current test again.
-pub fn same_test() -> [String; 4] {
+pub fn same_test() -> [String; 5] {
     let (program, thread) = (std::env::current_exe().unwrap(), std::thread::current());
-    [program.to_str().unwrap(), "--exact", thread.name().unwrap(), "--nocapture"].map(str::to_owned)
+    [program.to_str().unwrap(), "--exact", thread.name().unwrap(), "--ignored", "--nocapture"].map(str::to_owned)
 }
 
 pub fn run(test: impl AsyncFnOnce(&mut Lab)) {

@@ -113,6 +113,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs disk tools such as mkfs, sfdisk and blkid"]
     fn volumes_of_the_usual_tools_are_named_and_found_by_their_label() {
         let luks = "cryptsetup luksFormat -q --disable-locks --pbkdf pbkdf2 --pbkdf-force-iterations 1000 disk data";
         for (command, description, label) in [

@@ -77,6 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "needs mkfs.vfat, mlabel and blkid"]
     fn the_label_of_fat_is_the_one_that_blkid_reads() {
         for (bits, copy) in [(16, 43), (32, 71)] {
             let folder = tempfile::tempdir().unwrap();

@@ -19,6 +19,7 @@ fn etcdctl(cluster: &Cluster, member: usize, arguments: &[&str]) -> (String, boo
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcdctl"]
 async fn etcdctl_administers_the_cluster() {
     Command::new("etcdctl").arg("version").output().expect("this test needs the package etcd-client");
     let cluster = Cluster::start(3, 1, &[]).await;

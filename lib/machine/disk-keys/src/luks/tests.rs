@@ -46,6 +46,7 @@ fn a_replaced_token_survives_the_loss_of_one_copy() {
 }
 
 #[test]
+#[ignore = "needs cryptsetup"]
 fn cryptsetup_opens_our_slot_and_adds_one_that_we_open() {
     let folder = tempfile::tempdir().unwrap();
     let device = File::create_new(folder.path().join("disk")).unwrap();

@@ -41,6 +41,7 @@ impl Tangd {
 }
 
 #[test]
+#[ignore = "needs Tang and jose"]
 fn an_advertisement_needs_the_signature_of_the_pinned_key() {
     let server = Tangd::new();
     let [signing, exchange] = ["signing", "exchange"].map(|key| server.thumbprint(key));
@@ -53,6 +54,7 @@ fn an_advertisement_needs_the_signature_of_the_pinned_key() {
 
 /// Disks depend on this definition, whichever version has bound them.
 #[test]
+#[ignore = "needs Tang and jose"]
 fn the_secret_is_the_x_of_ecdh_between_the_keys_of_the_token() {
     let server = Tangd::new();
     let json = |input: &Value, script| serde_json::from_str::<Value>(&server.run(&input.to_string(), script)).unwrap();
@@ -67,6 +69,7 @@ fn the_secret_is_the_x_of_ecdh_between_the_keys_of_the_token() {
 }
 
 #[test]
+#[ignore = "needs Tang and jose"]
 fn requests_are_blinded_and_answers_must_lie_on_the_curve() {
     let (_, token) = Tangd::new().bind();
     let [first, second] = [(); 2].map(|()| Recovery::new(&token).unwrap());
@@ -77,6 +80,7 @@ fn requests_are_blinded_and_answers_must_lie_on_the_curve() {
 }
 
 #[test]
+#[ignore = "needs Tang and jose"]
 fn a_recovered_secret_does_not_stay_in_memory() {
     let server = Tangd::new();
     let trace = crate::wiping_stack(|| {
@@ -88,6 +92,7 @@ fn a_recovered_secret_does_not_stay_in_memory() {
 }
 
 #[test]
+#[ignore = "needs Tang and jose"]
 fn fuzz_tang_replies() {
     let server = Tangd::new();
     let signing = server.thumbprint("signing");

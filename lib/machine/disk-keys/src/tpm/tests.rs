@@ -75,6 +75,7 @@ impl Write for Bus<'_> {
 }
 
 #[test]
+#[ignore = "needs swtpm and tpm2-tools"]
 fn the_secret_is_neither_on_the_bus_nor_left_in_memory() {
     let mut tpm = Swtpm::start();
     let (secret, blob) = crate::wiping_stack(|| {
@@ -93,6 +94,7 @@ fn the_secret_is_neither_on_the_bus_nor_left_in_memory() {
 
 /// Disks depend on these templates and this policy, whichever version has sealed them, and in whichever session.
 #[test]
+#[ignore = "needs swtpm and tpm2-tools"]
 fn tpm2_tools_unseal_our_blob_and_seal_one_that_we_unseal() {
     let mut tpm = Swtpm::start();
     let folder = tpm.folder.path().to_owned();
@@ -115,6 +117,7 @@ fn tpm2_tools_unseal_our_blob_and_seal_one_that_we_unseal() {
 }
 
 #[test]
+#[ignore = "needs swtpm and tpm2-tools"]
 fn noise_the_lock_and_another_tpm_yield_no_secret() {
     let mut tpm = Swtpm::start();
     let blob = tpm.connect().seal(b"secret").unwrap();
@@ -191,6 +194,7 @@ impl Write for Replay<'_> {
 
 /// Recorded responses are parsed up to the last check, that of the HMAC, which belongs to another session.
 #[test]
+#[ignore = "needs swtpm and tpm2-tools"]
 fn fuzz_tpm_responses() {
     let mut tpm = Swtpm::start();
     let blob = tpm.connect().seal(b"secret").unwrap();

@@ -77,6 +77,7 @@ fn intervals_are_negotiated() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn each_session_hears_only_its_peer_and_only_from_one_hop() {
     new_namespace();
     on_node("ip link set lo up; for n in 1 2 3; do ip address add fd00::$n dev lo nodad; done").await;

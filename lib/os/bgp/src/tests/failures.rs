@@ -14,6 +14,7 @@ const CUT: &str = "nft 'add table inet cut
 const MEND: &str = "nft delete table inet cut";
 
 #[tokio::test]
+#[ignore = "needs root and the BGP routers that cargo verify unpacks"]
 async fn mistakes_are_named() {
     let right = Peer { password: Some("secret".into()), ..peer("10.9.0.1") };
     let mut lab = Lab::new(Bird, 65001, right.clone()).await;
@@ -42,6 +43,7 @@ async fn watched(router: Router, multiplier: u8) -> Lab {
 }
 
 #[tokio::test]
+#[ignore = "needs root and the BGP routers that cargo verify unpacks"]
 async fn bfd_ends_a_silent_session_on_both_sides() {
     let lab = watched(Bird, 15).await;
     lab.until_routes(1).await;

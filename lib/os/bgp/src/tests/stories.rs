@@ -63,36 +63,43 @@ async fn story(router: Router, asn: u32, remote: &str, next_hops: [&str; 2]) {
 }
 
 #[tokio::test]
+#[ignore = "needs root and the BGP routers that cargo verify unpacks"]
 async fn frr_external_over_ipv4() {
     story(Frr, EXTERNAL, "10.9.0.1", NUMBERED).await;
 }
 
 #[tokio::test]
+#[ignore = "needs root and the BGP routers that cargo verify unpacks"]
 async fn frr_unnumbered() {
     story(Frr, EXTERNAL, "up0", LINK_LOCAL).await;
 }
 
 #[tokio::test]
+#[ignore = "needs root and the BGP routers that cargo verify unpacks"]
 async fn bird_internal_over_ipv6() {
     story(Bird, INTERNAL, "fd09::1", ["fd09::2"; 2]).await;
 }
 
 #[tokio::test]
+#[ignore = "needs root and the BGP routers that cargo verify unpacks"]
 async fn bird_unnumbered() {
     story(Bird, EXTERNAL, "up0", LINK_LOCAL).await;
 }
 
 #[tokio::test]
+#[ignore = "needs root and the BGP routers that cargo verify unpacks"]
 async fn openbgpd_internal_over_ipv4() {
     story(OpenBgpd, INTERNAL, "10.9.0.1", NUMBERED).await;
 }
 
 #[tokio::test]
+#[ignore = "needs root and the BGP routers that cargo verify unpacks"]
 async fn openbgpd_external_over_ipv6() {
     story(OpenBgpd, EXTERNAL, "fd09::1", NUMBERED).await;
 }
 
 #[tokio::test]
+#[ignore = "needs root and the BGP routers that cargo verify unpacks"]
 async fn addresses_and_peers_change_at_run_time() {
     let mut lab = Lab::new(Bird, EXTERNAL, Peer { hold_time: Duration::ZERO, ..peer("10.9.0.1") }).await;
     // The router has no BFD, which must not hold up the routes.

@@ -44,6 +44,7 @@ fn passes(to: &str) -> bool {
 }
 
 #[test]
+#[ignore = "needs root and nft"]
 fn elements_match_packets_in_a_table_that_nft_has_loaded() {
     const TABLE: &str = "table inet t {
         set ports { type inet_service; }
@@ -95,6 +96,7 @@ fn elements_match_packets_in_a_table_that_nft_has_loaded() {
 }
 
 #[test]
+#[ignore = "needs root and nft"]
 fn a_large_batch_applies_wholly_or_not_at_all() {
     const COUNT: u32 = 60_000;
     in_namespace(async |connection| {
@@ -114,6 +116,7 @@ fn a_large_batch_applies_wholly_or_not_at_all() {
 }
 
 #[test]
+#[ignore = "needs root and nft"]
 fn the_first_of_more_errors_than_the_socket_holds_is_reported() {
     in_namespace(async |connection| {
         let mut batch = table("t");
@@ -126,6 +129,7 @@ fn the_first_of_more_errors_than_the_socket_holds_is_reported() {
 }
 
 #[test]
+#[ignore = "needs root and nft"]
 fn contents_are_those_of_one_table() {
     in_namespace(async |connection| {
         let names: Vec<String> = (0..2000).map(|number| format!("chain-{number}")).collect();
@@ -143,6 +147,7 @@ fn contents_are_those_of_one_table() {
 }
 
 #[test]
+#[ignore = "needs root and nft"]
 fn only_changes_of_others_to_the_table_are_reported() {
     in_namespace(async |owner| {
         let mut monitor = TableMonitor::new(&owner, Family::Ip, "ours").unwrap();

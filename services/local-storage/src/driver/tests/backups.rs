@@ -62,6 +62,7 @@ fn restored(id: &str, disk: &str, backup: &BackupId) -> Record {
 }
 
 #[test]
+#[ignore = "needs root, xfsprogs and e2fsprogs"]
 fn a_backup_is_recorded_and_restored_only_in_its_namespace() {
     run(async |lab| {
         lab.create(volume("a", DATA, Format::Ext4, 16)).await;
@@ -97,6 +98,7 @@ fn a_backup_is_recorded_and_restored_only_in_its_namespace() {
 }
 
 #[test]
+#[ignore = "needs root, xfsprogs and e2fsprogs"]
 fn a_slow_server_holds_up_nothing_else_and_can_be_given_up() {
     run(async |lab| {
         let server = with_bucket(lab).await;

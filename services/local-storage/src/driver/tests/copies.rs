@@ -7,6 +7,7 @@ fn copy(id: &str, disk: &str, format: Format, mebibytes: u64, source: Source) ->
 }
 
 #[test]
+#[ignore = "needs root, xfsprogs and e2fsprogs"]
 fn a_snapshot_has_what_was_written_and_mounts_beside_its_source() {
     run(async |lab| {
         for (disk, format, mebibytes) in [
@@ -47,6 +48,7 @@ fn a_snapshot_has_what_was_written_and_mounts_beside_its_source() {
 }
 
 #[test]
+#[ignore = "needs root, xfsprogs and e2fsprogs"]
 fn a_larger_copy_is_grown_when_it_is_staged() {
     run(async |lab| {
         lab.create(volume("a", DATA, Format::Xfs, 300)).await;
@@ -64,6 +66,7 @@ fn a_larger_copy_is_grown_when_it_is_staged() {
 }
 
 #[test]
+#[ignore = "needs root, xfsprogs and e2fsprogs"]
 fn a_block_volume_in_use_is_copied_only_in_one_instant() {
     run(async |lab| {
         lab.create(volume("a", OLD, Format::Block, 4)).await;
@@ -81,6 +84,7 @@ fn a_block_volume_in_use_is_copied_only_in_one_instant() {
 }
 
 #[test]
+#[ignore = "needs root, xfsprogs and e2fsprogs"]
 fn the_freeze_of_a_hook_is_kept_until_the_volume_or_the_service_stops() {
     run(async |lab| {
         lab.create(volume("a", DATA, Format::Ext4, 16)).await;
@@ -99,6 +103,7 @@ fn the_freeze_of_a_hook_is_kept_until_the_volume_or_the_service_stops() {
 }
 
 #[test]
+#[ignore = "needs root, xfsprogs and e2fsprogs"]
 fn a_shadow_follows_every_kind_of_change_and_takes_no_blocks() {
     run(async |lab| {
         let var = lab.root.join("var");

@@ -71,21 +71,25 @@ fn live_with_kills(disk: &'static str, format: Format, points: usize) {
 }
 
 #[test]
+#[ignore = "needs root, xfsprogs and e2fsprogs"]
 fn xfs_on_xfs_survives_kills() {
     live_with_kills(DATA, Format::Xfs, 22);
 }
 
 #[test]
+#[ignore = "needs root, xfsprogs and e2fsprogs"]
 fn ext4_on_ext4_survives_kills() {
     live_with_kills(OLD, Format::Ext4, 22);
 }
 
 #[test]
+#[ignore = "needs root, xfsprogs and e2fsprogs"]
 fn a_block_volume_survives_kills() {
     live_with_kills(DATA, Format::Block, 20);
 }
 
 #[test]
+#[ignore = "needs root, xfsprogs and e2fsprogs"]
 fn what_was_acknowledged_survives_a_power_cut() {
     run(async |lab| {
         for (id, format) in [("ext4", Format::Ext4), ("xfs", Format::Xfs), ("gone", Format::Block)] {

@@ -42,6 +42,7 @@ fn check_file_system(lab: &Lab, kind: Kind, id: &str) {
 }
 
 #[test]
+#[ignore = "needs root, xfsprogs and e2fsprogs"]
 fn an_image_has_a_hard_size_an_empty_root_and_keeps_its_reservation() {
     run(async |lab| {
         for (id, disk, format, mebibytes) in
@@ -73,6 +74,7 @@ fn an_image_has_a_hard_size_an_empty_root_and_keeps_its_reservation() {
 }
 
 #[test]
+#[ignore = "needs root, xfsprogs and e2fsprogs"]
 fn a_volume_grows_while_it_is_in_use() {
     run(async |lab| {
         for (id, format) in [("xfs", Format::Xfs), ("ext4", Format::Ext4), ("block", Format::Block)] {
@@ -100,6 +102,7 @@ fn a_volume_grows_while_it_is_in_use() {
 }
 
 #[test]
+#[ignore = "needs root, xfsprogs and e2fsprogs"]
 fn a_reader_cannot_write() {
     run(async |lab| {
         for (id, format) in [("a", Format::Ext4), ("b", Format::Block), ("c", Format::Directory)] {
@@ -121,6 +124,7 @@ fn a_reader_cannot_write() {
 }
 
 #[test]
+#[ignore = "needs root, xfsprogs and e2fsprogs"]
 fn a_directory_enforces_nothing_and_says_so() {
     run(async |lab| {
         let before = lab.available_mib(DATA).await;
@@ -154,6 +158,7 @@ fn a_directory_enforces_nothing_and_says_so() {
 }
 
 #[test]
+#[ignore = "needs root, xfsprogs and e2fsprogs"]
 fn a_seal_lasts_and_spares_the_pods_that_run() {
     run(async |lab| {
         lab.create(volume("a", DATA, Format::Ext4, 16)).await;
@@ -171,6 +176,7 @@ fn a_seal_lasts_and_spares_the_pods_that_run() {
 }
 
 #[test]
+#[ignore = "needs root, xfsprogs and e2fsprogs"]
 fn mount_options_take_effect_or_leave_nothing_behind() {
     run(async |lab| {
         lab.create(volume("a", DATA, Format::Ext4, 16)).await;
@@ -185,6 +191,7 @@ fn mount_options_take_effect_or_leave_nothing_behind() {
 }
 
 #[test]
+#[ignore = "needs root, xfsprogs and e2fsprogs"]
 fn a_missing_disk_or_record_is_not_taken_for_a_deletion() {
     run(async |lab| {
         assert!(!lab.root.join("var/mnt/old/local-storage").exists());
@@ -215,6 +222,7 @@ fn a_missing_disk_or_record_is_not_taken_for_a_deletion() {
 }
 
 #[test]
+#[ignore = "needs root, xfsprogs and e2fsprogs"]
 fn an_image_never_gets_a_second_device_for_writing() {
     run(async |lab| {
         lab.create(volume("a", DATA, Format::Xfs, 300)).await;
@@ -247,6 +255,7 @@ fn an_image_never_gets_a_second_device_for_writing() {
 }
 
 #[test]
+#[ignore = "needs root, xfsprogs and e2fsprogs"]
 fn an_ext4_with_errors_is_repaired_before_it_is_mounted() {
     run(async |lab| {
         lab.create(volume("a", DATA, Format::Ext4, 16)).await;

@@ -10,6 +10,7 @@ fn assert_near(found: u64, expected: u64) {
 }
 
 #[test]
+#[ignore = "needs root, xfsprogs and e2fsprogs"]
 fn volumes_and_snapshots_count_in_full_and_once() {
     run(async |lab| {
         for disk in [DATA, OLD] {
@@ -38,6 +39,7 @@ fn volumes_and_snapshots_count_in_full_and_once() {
 }
 
 #[test]
+#[ignore = "needs root, xfsprogs and e2fsprogs"]
 fn concurrent_creations_get_all_the_room_and_no_more() {
     run(async |lab| {
         for disk in [DATA, OLD] {
@@ -60,6 +62,7 @@ fn concurrent_creations_get_all_the_room_and_no_more() {
 }
 
 #[test]
+#[ignore = "needs root, xfsprogs and e2fsprogs"]
 fn a_full_disk_spares_reserved_volumes_and_lets_them_be_deleted() {
     run(async |lab| {
         for (disk, directory) in [(OLD, "var/mnt/old"), (DATA, "var")] {
@@ -84,6 +87,7 @@ fn a_full_disk_spares_reserved_volumes_and_lets_them_be_deleted() {
 }
 
 #[test]
+#[ignore = "needs root, xfsprogs and e2fsprogs"]
 fn a_failed_reservation_is_given_back() {
     run(async |lab| {
         let before = lab.available_mib(OLD).await;
@@ -95,6 +99,7 @@ fn a_failed_reservation_is_given_back() {
 }
 
 #[test]
+#[ignore = "needs root, xfsprogs and e2fsprogs"]
 fn the_number_of_records_is_bounded() {
     run(async |lab| {
         for number in 1..crate::driver::MAX_RECORDS {

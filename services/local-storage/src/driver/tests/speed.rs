@@ -12,6 +12,7 @@ const PAGE: usize = 8192;
 struct Page([u8; PAGE]);
 
 #[test]
+#[ignore = "needs root, xfsprogs and e2fsprogs"]
 fn a_large_and_fragmented_volume_is_copied_while_it_is_written() {
     run(async |lab| {
         for format in [Format::Ext4, Format::Xfs] {

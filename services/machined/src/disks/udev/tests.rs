@@ -94,6 +94,7 @@ fn links_have_the_names_of_udev() {
 }
 
 #[test]
+#[ignore = "needs disk tools such as mkfs, sfdisk and blkid"]
 fn contents_are_described_as_by_blkid() {
     let root = Root::new();
     let disk = root.add("virtual/block/loop0", &[]);
@@ -119,6 +120,7 @@ fn contents_are_described_as_by_blkid() {
 }
 
 #[test]
+#[ignore = "needs disk tools such as mkfs, sfdisk and blkid"]
 fn every_device_has_a_record_that_ceph_volume_can_parse_and_files_follow_changes() {
     let root = Root::new();
     let partition = [("vda1/dev", "8:1"), ("vda1/size", "8192"), ("vda1/start", "2048"), ("vda1/partition", "1")];

@@ -134,6 +134,7 @@ impl Lab {
 }
 
 #[test]
+#[ignore = "needs root, ip and dnsmasq"]
 fn a_restarted_network_removes_only_its_own_settings() {
     in_lab(async |lab| {
         lab.plug("eth0", "0000:03:00.0").await;
@@ -158,6 +159,7 @@ fn a_restarted_network_removes_only_its_own_settings() {
 }
 
 #[test]
+#[ignore = "needs root, ip and dnsmasq"]
 fn a_refused_item_stops_no_other() {
     in_lab(async |lab| {
         lab.plug("eth0", "0000:03:00.0").await;
@@ -171,6 +173,7 @@ fn a_refused_item_stops_no_other() {
 }
 
 #[test]
+#[ignore = "needs root, ip and dnsmasq"]
 fn a_late_card_joins_a_bridge_whose_lease_survives_a_restart() {
     in_lab(async |lab| {
         let bridge = |metric: u32| {
@@ -200,6 +203,7 @@ fn a_late_card_joins_a_bridge_whose_lease_survives_a_restart() {
 }
 
 #[test]
+#[ignore = "needs root, ip and dnsmasq"]
 fn a_dual_stack_machine_waits_for_both_families_and_finds_its_peers_over_ipv6() {
     in_lab(async |lab| {
         lab.plug("eth0", "0000:03:00.0").await;
@@ -228,6 +232,7 @@ fn a_dual_stack_machine_waits_for_both_families_and_finds_its_peers_over_ipv6() 
 }
 
 #[test]
+#[ignore = "needs root, ip and dnsmasq"]
 fn ipv6_comes_from_dhcp_and_router_advertisements_despite_forwarding() {
     in_lab(async |lab| {
         lab.plug("eth0", "0000:03:00.0").await;
@@ -246,6 +251,7 @@ fn ipv6_comes_from_dhcp_and_router_advertisements_despite_forwarding() {
 }
 
 #[test]
+#[ignore = "needs root, ip and dnsmasq"]
 fn a_lease_is_complete_however_the_server_packs_its_options() {
     const WANTED: &str = "--dhcp-option=121,10.8.0.0/16,10.7.0.9,0.0.0.0/0,10.7.0.1 --dhcp-option=26,1400 \
         --dhcp-option=119,a.rack.example,b.rack.example --dhcp-host=*:*:*:*:*:*,n7";
@@ -265,6 +271,7 @@ fn a_lease_is_complete_however_the_server_packs_its_options() {
 }
 
 #[test]
+#[ignore = "needs root, ip and dnsmasq"]
 fn addresses_in_use_are_declined() {
     let flags = "--except-interface=other --dhcp-host=*:*:*:*:*:*,10.7.0.60,[fd00:6::60]";
     in_lab_with(flags.to_owned(), async |lab| {
@@ -292,6 +299,7 @@ fn addresses_in_use_are_declined() {
 
 /// dnsmasq never refuses its own offer, nor grants less than two minutes, so this server takes its port.
 #[test]
+#[ignore = "needs root, ip and dnsmasq"]
 fn a_server_that_refuses_or_grants_no_time_is_not_flooded() {
     use dhcproto::v4::{Decodable as _, DhcpOption, Encodable as _, Message, MessageType, Opcode};
     in_lab_with("--dhcp-alternate-port".to_owned(), async |lab| {

@@ -243,6 +243,7 @@ mod tests {
     use std::time::{Duration, SystemTime};
 
     #[test]
+    #[ignore = "needs root"]
     fn removes_only_unused_namespaces_of_previous_runtimes() {
         let dir = std::env::temp_dir().join(format!("namespaces-{}", std::process::id()));
         fs::create_dir_all(&dir).unwrap();

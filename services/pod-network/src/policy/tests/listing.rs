@@ -7,6 +7,7 @@ use super::super::ruleset::Update;
 use super::guarded;
 
 #[test]
+#[ignore = "needs root and nft"]
 fn nft_lists_every_kind_of_rule() {
     let peers = json!([{"podSelector": {}}, {"ipBlock": {"cidr": "0.0.0.0/0", "except": ["64.0.0.0/2"]}}]);
     let ports = json!([{"port": 50, "endPort": 59}, {"port": "web"}]);

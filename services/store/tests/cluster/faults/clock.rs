@@ -50,6 +50,7 @@ pub async fn jump(cluster: &Cluster, member: usize, random: &mut SmallRng) {
 
 /// Verifies that libfaketime shifts the wall clock of a running process, but not its monotonic clock.
 #[tokio::test]
+#[ignore = "needs faketime"]
 async fn member_clock_follows_faketime_file() {
     assert!(library().is_some(), "this test needs the package faketime");
     let cluster = Cluster::start(1, 0, &[]).await;

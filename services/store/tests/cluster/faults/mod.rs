@@ -255,6 +255,7 @@ async fn last_write_somewhere(cluster: &Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs faketime"]
 async fn histories_under_faults() {
     check_histories(5, rand::random::<u64>() >> 1).await;
 }
