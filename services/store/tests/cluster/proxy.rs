@@ -79,9 +79,10 @@ impl Network {
             let network = self.clone();
             let seed = random.random();
             tokio::spawn(async move {
+                // This comes first, because finding the owner is slow and a dead member is dialled again and again.
+                let Ok(outgoing) = TcpStream::connect(("127.0.0.1", port)).await else { return };
                 // A process that was just killed no longer owns the socket.
                 let Some(source) = network.owner(from.port(), proxy) else { return };
-                let Ok(outgoing) = TcpStream::connect(("127.0.0.1", port)).await else { return };
                 let (Ok(()), Ok(())) = (incoming.set_nodelay(true), outgoing.set_nodelay(true)) else { return };
                 let (from_read, from_write) = incoming.into_split();
                 let (to_read, to_write) = outgoing.into_split();
