@@ -118,7 +118,12 @@ pub fn crates(programs: &[&str], target: &str) -> Result<Vec<Value>> {
     let tree = String::from_utf8(crate::run(&mut command)?)?;
     let linked: BTreeSet<&str> = tree.lines().filter_map(|line| line.split(" (").next()).collect();
 
-    let mut packages: Vec<Value> = serde_json::from_value(metadata(&["--all-features"])?["packages"].take())?;
+    let mut flags = vec!["--all-features"];
+    if target != "all" {
+        // Otherwise cargo downloads the crates of every platform.
+        flags.extend(["--filter-platform", target]);
+    }
+    let mut packages: Vec<Value> = serde_json::from_value(metadata(&flags)?["packages"].take())?;
     packages.retain(|package| {
         let [name, version] = ["name", "version"].map(|field| package[field].as_str().unwrap_or_default());
         linked.contains(format!("{name} v{version}").as_str()) || EMBEDDED.contains(&name)

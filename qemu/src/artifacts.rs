@@ -108,10 +108,10 @@ impl Artifacts {
     /// A tool is missing and cannot be installed, or the release lacks a file for this hardware or is damaged.
     fn from_release(hardware: &Hardware, release: Release) -> Result<Artifacts> {
         ensure!(!hardware.secure_boot, "the images of a release are not signed for Secure Boot");
+        image::ensure_tools(&[&tools(boards::board(&hardware.board)?.arch), image::assets::TOOLS].concat())?;
+        ensure_kubectl()?;
         let image = release.image(&hardware.board)?;
         let cortenctl = release.cortenctl()?;
-        image::ensure_tools(&tools(image.board.arch))?;
-        ensure_kubectl()?;
         let programs = image::target_dir()?.join("debug");
         Artifacts { image, replaced: Vec::new(), programs, cortenctl, uefi: None, release: Some(release) }
             .for_hardware(hardware)
@@ -187,6 +187,8 @@ const KUBECTL_MINOR: u32 = 31;
 
 /// Debian's own kubectl may be older than the servers it has to talk to; a later suite's runs on any Debian.
 fn ensure_kubectl() -> Result<()> {
+    // Another command must not run a program that is half installed.
+    let _lock = image::lock(&image::workspace_root().join(".corten"))?;
     if kubectl_minor().is_some_and(|minor| minor >= KUBECTL_MINOR) {
         return Ok(());
     }

@@ -123,6 +123,7 @@ pub fn folder(name: &str) -> PathBuf {
 
 /// Makes other commands for the named cluster wait until the returned file is dropped. The cluster need not exist.
 pub fn lock(name: &str) -> Result<fs::File> {
+    check_name(name)?;
     image::lock(&image::workspace_root().join(".corten/cluster-locks").join(name))
 }
 
@@ -247,17 +248,22 @@ pub fn write_secret(path: &Path, content: &[u8]) -> Result<()> {
 
 /// Validates the options of a new cluster; the error names the invalid one.
 pub fn check(name: &str, driver: DriverName, size: Size) -> Result<()> {
-    let usable =
-        !name.is_empty() && name.len() <= 20 && name.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit());
-    if !usable {
-        bail!("--name {name}: a cluster's name has 1 to 20 lower-case letters and digits");
-    }
+    check_name(name)?;
     let nodes = size.nodes();
     if nodes > 0 && size.control_planes == 0 {
         bail!("--control-planes 0: a cluster needs at least one");
     }
     if nodes == 0 || (driver == DriverName::Qemu && nodes > QEMU_NODES_MAX) {
         bail!("--nodes {nodes}: the {driver:?} driver cannot run that many nodes");
+    }
+    Ok(())
+}
+
+fn check_name(name: &str) -> Result<()> {
+    let usable =
+        !name.is_empty() && name.len() <= 20 && name.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit());
+    if !usable {
+        bail!("--name {name}: a cluster's name has 1 to 20 lower-case letters and digits");
     }
     Ok(())
 }

@@ -80,8 +80,8 @@ pub fn link(target: &Target, card: usize, change: Option<Change>) -> Result<()> 
 
 /// Operates the power supply or a button, without waiting for the operating system.
 pub fn power(target: &Target, action: Power) -> Result<()> {
+    let _lock = cluster::lock(&target.name)?;
     let (cluster, node) = target.find()?;
-    let _lock = cluster::lock(&cluster.name)?;
     let driver = driver(cluster.driver);
     match (action, driver.is_on(&cluster, &node)) {
         (Power::On, true) => bail!("{} is already on", node.name),

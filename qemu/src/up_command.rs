@@ -68,7 +68,7 @@ impl Up {
     pub fn run(&self) -> Result<()> {
         // Validate before the build, which takes minutes.
         self.validate()?;
-        let _lock = cluster::lock(&self.name)?;
+        let lock = cluster::lock(&self.name)?;
         if let Some(cluster) = Cluster::load(&self.name)? {
             return report_existing(&cluster);
         }
@@ -89,12 +89,16 @@ impl Up {
         cluster.save()?;
         setup::point_to_dashboard(&cluster)?;
         link_cortenctl(&cluster, &image)?;
-        up::boot(&cluster, &image, start)?;
+        up::power_on(&cluster, &image, start)?;
+        // From here on, `cargo power` and `cargo down` can act on a boot that is stuck.
+        drop(lock);
         if hardware.maintenance {
+            up::wait_for_maintenance(&cluster, &image, start)?;
             announce(3, "configure the nodes with these commands");
             print_maintenance_steps(&cluster);
             return Ok(());
         }
+        up::wait_until_ready(&cluster, &image, start)?;
 
         announce(3, "waiting for health checks and metrics, which takes less than a minute");
         let cortenctl = || cortenctl(&cluster, &image.cortenctl());

@@ -71,8 +71,8 @@ impl Outcome {
         loop {
             let has_ended = child.try_wait()?.is_some();
             if !has_ended && should_stop() {
-child.kill()?;
-}
+                child.kill()?;
+            }
             match lines.recv_timeout(LINGER) {
                 Ok(line) => {
                     let line = String::from_utf8_lossy(&line);

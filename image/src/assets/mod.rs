@@ -25,7 +25,13 @@ const SBOM: &str = ".spdx.json";
 const SYMBOLS: &str = "-symbols.tar.zst";
 const TEST_WEB: &str = "-test-web.tar";
 
-const TOOLS: &[Tool] = &[Tool::new("tar", "tar"), Tool::new("zstd", "zstd")];
+/// Host tools that pack and unpack the files.
+pub const TOOLS: &[Tool] = &[
+    Tool::new("cpio", "cpio"),
+    Tool::new("unsquashfs", "squashfs-tools"),
+    Tool::new("tar", "tar"),
+    Tool::new("zstd", "zstd"),
+];
 
 /// Returns the name of a board's file in a release of this version.
 pub fn of_board(board: &str, ending: &str) -> String {
@@ -40,6 +46,7 @@ pub fn cortenctl(arch: &Arch) -> String {
 /// Writes the files of one board into `folder`.
 pub fn write_board(built: &Built, media: &Media, folder: &Path) -> Result<()> {
     ensure_tools(TOOLS)?;
+    let _lock = crate::lock(&built.kernel.with_file_name(""))?;
     let asset = |ending| folder.join(of_board(&built.board.name, ending));
     for (file, ending) in [(&media.iso, ISO), (&media.uki, UKI), (&built.sbom, SBOM), (&built.test_web, TEST_WEB)] {
         fs::copy(file, asset(ending))?;

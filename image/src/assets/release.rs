@@ -65,7 +65,7 @@ impl Release {
             .with_context(|| format!("{} has no root hash in its command line", path.display()))?;
         description.kernel_arguments = arguments;
 
-        ensure_tools(&[Tool::new("cpio", "cpio"), Tool::new("unsquashfs", "squashfs-tools")])?;
+        ensure_tools(TOOLS)?;
         let staging = Staging::begin(&self.cache.join(board))?;
         let initramfs = staging.publish_bytes("initramfs.cpio", section(".initrd")?)?;
         let mut cpio = Command::new("cpio");

@@ -53,6 +53,9 @@ pub fn build(built: &Built) -> Result<Media> {
     ensure_tools(TOOLS)?;
     say("building boot media");
     let staging = Staging::begin(&built.kernel.with_file_name(""))?;
+    // Another command may have built a newer image into this directory. The root hash must be that of the files.
+    let (_, verity) = crate::verity::protect(crate::read(&built.root_image)?)?;
+    let built = &Built { verity, ..built.clone() };
     let uki = staging.publish(UKI_NAME, |file| uki::write(built, file))?;
     let mut esp = esp_files(built, &uki);
     let raw = staging.publish("corten.raw", |file| raw(&esp, &staging.work, file))?;

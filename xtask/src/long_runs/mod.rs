@@ -76,7 +76,7 @@ fn perform(runs: &[String], record: &Record, budget: SignedDuration) -> Result<(
     // Otherwise the build would count towards the first run, and a compile error would be recorded for every run.
     setup::prepare()?;
     let signalled = interrupt::catch_signals()?;
-let is_interrupted = || signalled.load(Ordering::SeqCst);
+    let is_interrupted = || signalled.load(Ordering::SeqCst);
     let start = Timestamp::now();
     let mut outcomes = Vec::new();
     for run in runs {
@@ -88,7 +88,7 @@ let is_interrupted = || signalled.load(Ordering::SeqCst);
         let commit = record::tested_commit(workspace_root())?;
         println!("\n== {} s: cargo {run}", used.as_secs());
         let should_stop = || is_interrupted() || Timestamp::now().duration_since(started) > RUN_TIMEOUT;
-let outcome = interrupt::run_until(run, &should_stop).without_skips();
+        let outcome = interrupt::run_until(run, &should_stop).without_skips();
         if is_interrupted() {
             break;
         }

@@ -50,8 +50,8 @@ fn parse(line: &str) -> Result<(String, Entry)> {
 /// # Errors
 /// The file cannot be read or written.
 pub fn insert(checkout: &Path, run: &str, entry: Entry) -> Result<()> {
-let mut record = read(checkout)?;
-record.insert(run.to_owned(), entry);
+    let mut record = read(checkout)?;
+    record.insert(run.to_owned(), entry);
     let mut text = format!("{HEADER}\n");
     for (run, Entry { finished, passed, duration, commit }) in record {
         let result = if passed { "passed" } else { "failed" };
@@ -87,9 +87,9 @@ mod tests {
         let checkout = folder.path();
         fs::create_dir(checkout.join("tests")).unwrap();
         let line = "2027-01-03T02:00:00Z\tfailed\t61\t1a2b3c\tapi twin --thorough";
-fs::write(checkout.join(FILE), line.replace("failed", "passed")).unwrap();
-let (run, entry) = parse(line).unwrap();
-insert(checkout, &run, entry.clone()).unwrap();
+        fs::write(checkout.join(FILE), line.replace("failed", "passed")).unwrap();
+        let (run, entry) = parse(line).unwrap();
+        insert(checkout, &run, entry.clone()).unwrap();
         assert_eq!(fs::read_to_string(checkout.join(FILE)).unwrap(), format!("{HEADER}\n{line}\n"));
         assert_eq!(read(checkout).unwrap(), Record::from([(run, entry)]));
         for (good, bad) in [("failed", "ok"), ("61", "-1"), ("2027-01", "January"), ("\t", " ")] {
