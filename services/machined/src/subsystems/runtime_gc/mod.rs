@@ -2,8 +2,8 @@
 //!
 //! A killed runtime leaks the leases of in-flight calls, which pin their snapshots for at least a day, and the network
 //! namespaces of pods that it had not recorded yet. These are collected whenever a new runtime starts listening. A
-//! running one can also leak shims without a bundle and sockets without a shim, which are collected after containers
-//! are created or deleted.
+//! running one can also leak shims and runc's state without a bundle, and sockets without a shim. These are collected
+//! after containers are created or deleted.
 //!
 //! The decisions are in `plan.rs` (pure).
 
@@ -30,6 +30,8 @@ use plan::{Lease, Process};
 
 /// The runtime's bundle directories, one per task.
 const BUNDLES: &str = "/run/containerd/io.containerd.runtime.v2.task";
+/// runc's state directories, one per container.
+const RUNC_STATES: &str = "/run/containerd/runc";
 /// Directory of the shims' sockets.
 const SOCKETS: &str = "/run/containerd/s";
 /// Open Unix sockets and their paths (proc(5)).
@@ -64,6 +66,7 @@ async fn watch_tasks(machine: &Machine, bundles: &Path) -> std::io::Result<()> {
             tokio::time::sleep(SHIM_EXIT_DELAY).await;
             collect_shims(machine);
             collect_sockets(machine);
+            collect_runc_states(machine);
         }
     }
 }
@@ -113,6 +116,7 @@ async fn collect_garbage(machine: &Machine, socket: &Path, started: FileTime) {
     }
     collect_shims(machine);
     collect_sockets(machine);
+    collect_runc_states(machine);
 }
 
 /// Deletes the leases of previous runtimes. The last deletion is synchronous, which triggers containerd's GC.
@@ -218,6 +222,27 @@ fn collect_sockets(machine: &Machine) {
     }
 }
 
+fn collect_runc_states(machine: &Machine) {
+    let [states, bundles] = [RUNC_STATES, BUNDLES].map(|dir| machine.paths.at(dir).join(cri_api::NAMESPACE));
+    remove_runc_states(&states, &bundles);
+}
+
+/// Removes runc's state of the containers that have no bundle. containerd can leave it behind when a shim is killed
+/// while its container is being deleted. A bundle is created before the state, and normally removed after it.
+fn remove_runc_states(states: &Path, bundles: &Path) {
+    for entry in std::fs::read_dir(states).into_iter().flatten().flatten() {
+        if !matches!(bundles.join(entry.file_name()).try_exists(), Ok(false)) {
+            continue;
+        }
+        let path = entry.path();
+        match std::fs::remove_dir_all(&path) {
+            Ok(()) => tracing::info!("removed orphaned runc state {}", path.display()),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
+            Err(error) => tracing::warn!("{}: {error}", path.display()),
+        }
+    }
+}
+
 fn processes() -> Vec<Process> {
     let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     entries.filter_map(|entry| process(entry.file_name().to_str()?.parse().ok()?)).collect()
@@ -241,6 +266,19 @@ mod tests {
     use std::fs::{self, File};
     use std::os::unix::fs::MetadataExt as _;
     use std::time::{Duration, SystemTime};
+
+    #[test]
+    fn removes_only_runc_states_without_a_bundle() {
+        let dir = tempfile::tempdir().unwrap();
+        let [states, bundles] = ["states", "bundles"].map(|name| dir.path().join(name));
+        for container in ["running", "orphaned"] {
+            std::fs::create_dir_all(states.join(container)).unwrap();
+            std::fs::write(states.join(container).join("state.json"), "{}").unwrap();
+        }
+        std::fs::create_dir_all(bundles.join("running")).unwrap();
+        super::remove_runc_states(&states, &bundles);
+        assert!(states.join("running/state.json").exists() && !states.join("orphaned").exists());
+    }
 
     #[test]
     #[ignore = "needs root"]
