@@ -122,7 +122,11 @@ fn browse(context: &Context, script: &Path) -> Result<()> {
         "virtualIP": VIRTUAL_IP,
         "screenshots": image::workspace_root().join(".corten/screenshots"),
     });
-    let mut browser = Process(on_segment(context, "node").arg(script).arg(site.to_string()).spawn()?);
+    let mut browser =
+        Process(on_segment(context, "node").arg(script).arg(site.to_string()).stderr(Stdio::piped()).spawn()?);
+    // Node.js makes a pipe non-blocking for every process that shares it, and `println!` then panics when it is full.
+    let mut errors = browser.0.stderr.take().context("no pipe for errors")?;
+    std::thread::spawn(move || std::io::copy(&mut errors, &mut std::io::stderr()));
     let (mut answers, requests) = browser.0.stdin.take().zip(browser.0.stdout.take()).context("no pipes")?;
     for line in BufReader::new(requests).lines() {
         let line = line?;
