@@ -8,6 +8,9 @@ use anyhow::{Context, Result, bail};
 
 use crate::cluster::Cluster;
 
+/// Spares a short-lived Go program its garbage collections, which take a quarter of the CPU time of kubectl's start.
+pub const LAZY_GC: [(&str, &str); 2] = [("GOGC", "off"), ("GOMEMLIMIT", "512MiB")];
+
 /// Runs a command and returns its standard output. On failure, the error includes its standard error.
 pub fn output(command: &mut Command) -> Result<String> {
     let Output { status, stdout, stderr } =
@@ -19,18 +22,20 @@ pub fn output(command: &mut Command) -> Result<String> {
     bail!("{} ({status}): {}", shown.join(" "), String::from_utf8_lossy(&stderr).trim())
 }
 
-/// Wraps a program and its arguments in coreutils' `timeout`, which ends it at the deadline and says so on standard
+/// Wraps a command and its variables in coreutils' `timeout`, which ends it at the deadline and says so on standard
 /// error. kubectl's own `--request-timeout` does not cover the stream of an `exec`.
 pub fn with_deadline(command: &Command, deadline: Duration) -> Command {
     let mut timeout = Command::new("timeout");
     timeout.args(["--foreground", "--verbose", "--signal=KILL"]).arg(deadline.as_secs_f64().to_string());
     timeout.arg(command.get_program()).args(command.get_args());
+    timeout.envs(command.get_envs().filter_map(|(name, value)| Some((name, value?))));
     timeout
 }
 
 /// `kubectl` with the cluster's administrator as user.
 pub fn kubectl(cluster: &Cluster) -> Command {
     let mut command = Command::new("kubectl");
+    command.envs(LAZY_GC);
     // Use a separate discovery cache, because successive clusters reuse addresses.
     command.arg("--kubeconfig").arg(cluster.kubeconfig()).arg("--cache-dir").arg(cluster.folder.join("kubectl-cache"));
     command

@@ -44,6 +44,7 @@ fn run_step(step: &Step, folder: &Path, variables: &[(&str, PathBuf)]) -> Result
         .current_dir(folder)
         // Clients keep their caches below HOME.
         .env("HOME", folder)
+        .envs(qemu::kubectl::LAZY_GC)
         .envs(variables.iter().cloned())
         .output()
         .context("sh")?;
