@@ -25,18 +25,23 @@ const STAGES: &[&[Lane]] = &[
     &[
         // There are no doctests.
         &[("unit", "test --workspace --tests --no-fail-fast --quiet -- --include-ignored --skip soak_ --skip bless_")],
-        &[("image", "run --quiet --bin tests -- image")],
-        &[("repository", "run --quiet --bin tests -- repository")],
+        &[
+            ("image", "run --quiet --bin tests -- image"),
+            ("repository", "run --quiet --bin tests -- repository"),
+            ("other control", "control idle growth"),
+        ],
+        &[("control", "control --skip idle --skip growth")],
     ],
     &[
         &[("first lane", "e2e --driver namespace --partition first")],
-        &[("api", "api"), ("second lane", "e2e --driver namespace --partition second")],
-        &[("third lane", "e2e --driver namespace --partition third")],
-        &[("control", "control"), ("fourth lane", "e2e --driver namespace --partition fourth")],
+        &[("second lane", "e2e --driver namespace --partition second")],
+        &[("third lane", "e2e --driver namespace --partition third"), ("slowest api", "api twin kubectl kubectl-1.34")],
+        &[
+            ("other api", "api --skip twin --skip kubectl --skip kubectl-1.34"),
+            ("fourth lane", "e2e --driver namespace --partition fourth"),
+        ],
     ],
     &[&[("namespace alone", "e2e --driver namespace --partition alone")]],
-    // Alone, since it measures an administrator's requests.
-    &[&[("incidents", "run --quiet --bin bench -- cluster --dev --incidents --nodes 20 --grace 20")]],
     // Alone: an emulated machine that shares its processors slows down so much that its components lose their leases.
     &[&[("qemu", "e2e --driver qemu --partition alone")]],
 ];

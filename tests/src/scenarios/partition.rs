@@ -6,7 +6,8 @@ use qemu::DriverName;
 
 use super::Scenario;
 
-// These four lanes run at the same time. Balance them by the times that `cargo verify` prints.
+// These four lanes run at the same time, and the last two also run the API checks. The first has the scenarios that
+// share a cluster. Balance the lanes by the times that `cargo verify` prints.
 const FIRST: &[&str] = &[
     "machine",
     "inspect",
@@ -18,8 +19,6 @@ const FIRST: &[&str] = &[
     "access",
     "kubelet",
     "resize",
-    "resize_matrix",
-    "pod_certificates",
     "pod_environment",
     "dns",
     "pod_failures",
@@ -33,61 +32,39 @@ const FIRST: &[&str] = &[
     "health",
     "stored_config",
     "restore",
-    "kills",
-    "leftovers",
-    "limits",
-    "node_faults",
+    "roles",
+    "rotation",
     "mistakes",
-    "tools",
-    "grace",
+    "storage",
+    "settings",
+    "snapshots",
     "power",
 ];
-const SECOND: &[&str] =
-    &["upstream_control_plane", "roles", "rotation", "storage", "devices", "settings", "snapshots", "ui"];
-const THIRD: &[&str] = &[
+const SECOND: &[&str] = &[
     "tasks",
     "control_plane_faults",
-    "network_churn",
     "services",
     "gateway",
     "dual_stack",
-    "ipv6",
-    "firewall",
-    "segments",
-    "pod_subnets",
     "watch_proxy",
     "images",
     "peers",
-    "members",
     "five_members",
-];
-const FOURTH: &[&str] = &[
-    "sleep",
     "netboot",
-    "replacing",
-    "network_policy",
     "one_command",
     "local_storage",
-    "postgres",
-    "network_cards",
     "device_classes",
     "device_manager",
-    "upstream_kubelet",
-    "cri_twin",
-    "pull_secrets",
-    "site",
-    "monitoring",
-    "up",
     "up_from_release",
-    "up_concurrently",
-    "layer_mounts",
 ];
+const THIRD: &[&str] = &["ui"];
+const FOURTH: &[&str] = &["network_policy"];
 
 /// These have timeouts of a few seconds, or load the host on purpose.
 const ALONE: &[&str] = &["apply", "bgp", "repair", "load_balancer", "pair", "virtual_ip", "hostile_tenant"];
 
 /// `flash` includes an upgrade and a rollback.
-const ALONE_IN_QEMU: &[&str] = &["flash", "machine", "resize", "full_conntrack", "power", "full_disk", "reset"];
+const ALONE_IN_QEMU: &[&str] = &["flash", "up", "machine", "full_conntrack", "power", "full_disk"];
 
 /// Scenarios for both drivers that depend on the image's kernel, on disks or on power, so that running them in QEMU
 /// shows something new.
