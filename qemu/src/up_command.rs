@@ -15,7 +15,7 @@ use crate::wait::Deadline;
 use crate::{setup, up};
 
 /// What is left to compile on a new machine once this program runs.
-const FIRST_BUILD_CPU_MINUTES: usize = 30;
+const FIRST_BUILD_CPU_MINUTES: usize = 25;
 /// The largest crates wait for each other, so further CPUs hardly shorten the build.
 const USEFUL_CPUS: usize = 6;
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(300);
