@@ -97,7 +97,7 @@ struct Test {
     workloads: Vec<Workload>,
 }
 
-/// Runs all phases, and fails if an SLO is missed or a node was taken for lost.
+/// Runs all phases and reports their latencies. Fails if a healthy node was taken for lost.
 pub async fn run(options: Options) -> Result<()> {
     let programs = options.peer.map_or_else(program::corten, Ok)?;
     let nodes = usize::from(options.nodes);

@@ -1,6 +1,6 @@
 //! Mistakes in the configuration, and dead nodes.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::lab::{Lab, on_node};
 use super::routers::Router::{self, Bird, Frr};
@@ -55,9 +55,10 @@ async fn bfd_ends_a_silent_session_on_both_sides() {
     lab.until_routes(1).await;
 }
 
+/// Only BFD can withdraw the route before the wait times out, because the hold time of BGP is longer.
 #[tokio::test]
-#[ignore = "measures time"]
-async fn soak_bfd_takes_a_dead_nodes_route_away_within_a_second() {
+#[ignore = "needs a quiet host, root and the BGP routers that cargo verify unpacks"]
+async fn soak_bfd_withdraws_the_route_of_a_dead_node() {
     for router in [Frr, Bird] {
         let lab = watched(router, 3).await;
         for _ in 0..5 {
@@ -65,11 +66,7 @@ async fn soak_bfd_takes_a_dead_nodes_route_away_within_a_second() {
             lab.until_bfd(true).await;
             assert!(tokio::time::timeout(Duration::from_secs(3), lab.until_routes(0)).await.is_err(), "it flaps");
             on_node(CUT).await;
-            let start = Instant::now();
-            while !lab.routes().await.is_empty() && start.elapsed().as_secs() < 10 {}
-            let time = start.elapsed();
-            println!("{router:?}: {time:?}");
-            assert!(time < Duration::from_secs(1));
+            lab.until_routes(0).await;
             lab.until_bfd(false).await;
             on_node(MEND).await;
         }

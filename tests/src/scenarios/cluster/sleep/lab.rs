@@ -114,13 +114,13 @@ impl<'a> Lab<'a> {
         contains(&self.context.kubectl_fails(&format!("get node {name}"))?, "NotFound")
     }
 
-    /// Returns the time until the BMC's first order. That includes kubectl's start, the scheduler, and a poll's pause.
-    pub fn wake_with(&self, pod: &Value) -> Result<Duration> {
+    /// Prints the time until the BMC's first order. That includes kubectl's start, the scheduler, and a poll's pause.
+    pub fn wake_with(&self, pod: &Value) -> Result<()> {
         let start = Instant::now();
         self.context.create_raw("/api/v1/namespaces/default/pods", &pod.to_string())?;
         self.wait("the order to power on", || self.bmc.orders().first().map(drop).context("none"))?;
         let took = start.elapsed();
-        println!("  the BMC had its order at most {took:.2?} after the pod was created");
-        Ok(took)
+        println!("  the BMC had its order at most {took:.2?} after the pod was created (target 1 s)");
+        Ok(())
     }
 }

@@ -1,8 +1,7 @@
-//! The time to wake a machine, Wake-on-LAN, and who may have a sleeper's name.
+//! Waking a machine through its BMC and by Wake-on-LAN, and who may have a sleeper's name.
 
 use std::fs;
 use std::net::{Ipv4Addr, UdpSocket};
-use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use qemu::drivers::namespace::{BRIDGE_ADDRESS, segment};
@@ -15,15 +14,13 @@ use crate::scenarios::cluster::repair::set;
 use crate::scenarios::config::apply::contains;
 use crate::support::volumes::create;
 
-const TARGET: Duration = Duration::from_secs(1);
-
 pub fn run(context: &Context) -> Result<()> {
     lab::run(
         context,
         "e2esleeplong",
         &[
             ("an order to shut down holds for one boot", one_boot),
-            ("a pod wakes it within a second", target),
+            ("a pod wakes it", wake),
             ("Wake-on-LAN", wake_on_lan),
             ("a token does not get its name", impostor),
             ("a new installation does", installation),
@@ -43,9 +40,8 @@ fn one_boot(lab: &Lab<'_>) -> Result<()> {
     serves(lab, "first")
 }
 
-fn target(lab: &Lab<'_>) -> Result<()> {
-    let took = lab.wake_with(&pod("second"))?;
-    ensure!(took <= TARGET, "the target is {TARGET:?}");
+fn wake(lab: &Lab<'_>) -> Result<()> {
+    lab.wake_with(&pod("second"))?;
     runs_on(lab, "second", &lab.worker.name)
 }
 

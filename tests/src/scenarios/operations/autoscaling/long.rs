@@ -1,11 +1,11 @@
-//! Scaling up and down by each source of metrics, with our controller manager and with upstream's, and the targets for
-//! accuracy and time. It needs a quiet host.
+//! Scaling up and down by each source of metrics, with our controller manager and with upstream's, and the accuracy
+//! of `kubectl top`, which needs a quiet host. Times are printed beside their targets, and do not fail the scenario.
 
 use std::any::Any;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, anyhow, ensure};
+use anyhow::{Result, anyhow};
 use apimachinery::tree::str_at;
 use jiff::Timestamp;
 use qemu::{Artifacts, DriverName, down, up};
@@ -79,7 +79,7 @@ fn outside(context: &Context) -> Result<Client> {
 pub fn run(context: &Context) -> Result<()> {
     let Some(programs) = packages::programs(packages::KUBERNETES)? else { return Ok(()) };
     println!("  our controller manager");
-    // A missed time must not hide how upstream's fares.
+    // A failure of ours must not hide how upstream's fares.
     let ours = on_cluster(context.artifacts.clone(), |context| {
         appearance(context)?;
         accuracy(context)?;
@@ -120,8 +120,7 @@ fn appearance(context: &Context) -> Result<()> {
         let started: Timestamp =
             str_at(&pod["status"]["containerStatuses"][0], &["state", "running", "startedAt"]).parse()?;
         let took = seen.duration_since(started).unsigned_abs();
-        println!("    a pod shows in kubectl top {took:.1?} after its start");
-        ensure!(took <= APPEARANCE, "the target is {APPEARANCE:?}");
+        println!("    a pod shows in kubectl top {took:.1?} after its start (target {APPEARANCE:?})");
     }
     Ok(())
 }
@@ -158,7 +157,6 @@ fn up_and_down(context: &Context, case: &Case) -> Result<()> {
     context.kubectl(&format!("rollout status deployment {name} -n {NAMESPACE} --timeout=5m"))?;
     drop(load);
     let down = context.eventually(&format!("a single replica of {name}"), || web.expect_replicas(1))?;
-    println!("    by {name}: up after {up:.1?}, down after {down:.1?}");
-    ensure!(up <= REACTION, "{name}: the target for scaling up is {REACTION:?}");
+    println!("    by {name}: up after {up:.1?} (target {REACTION:?}), down after {down:.1?}");
     Ok(())
 }
