@@ -8,29 +8,53 @@ use qemu::{Artifacts, DriverName, Hardware, down, up};
 
 use crate::context::Context;
 use crate::runner::{self, Selection};
-pub use crate::scenarios::Partition;
-use crate::scenarios::{ONLY_BY_NAME, SCENARIOS, Scenario};
+use crate::scenarios::{ONLY_BY_NAME, Partition, SCENARIOS, Scenario};
 
 const PROGRAMS: &[&str] = &["corten", "cortenctl", "qemu", "node-plugin"];
+
+/// The command line of `cargo e2e`.
+#[derive(Debug, clap::Args)]
+pub struct Options {
+    /// Backend that runs the nodes.
+    #[arg(long, value_enum, default_value = "qemu")]
+    driver: DriverName,
+    /// Name of the shared cluster; by default e2e, or e2eqemu in QEMU. Commands that run at the same time need
+    /// different names.
+    #[arg(long)]
+    name: Option<String>,
+    /// After a failure on the shared cluster, leave it running and skip the rest.
+    #[arg(long)]
+    keep: bool,
+    /// Run only this part of the scenarios.
+    #[arg(long, value_enum)]
+    partition: Option<Partition>,
+    #[command(flatten)]
+    selection: Selection,
+}
 
 /// Runs the selected scenarios.
 ///
 /// # Errors
 /// A filter matches nothing, or the build or a scenario has failed.
-pub fn run(driver: DriverName, keep: bool, partition: Option<Partition>, selection: &Selection) -> Result<()> {
+pub fn run(Options { driver, name, keep, partition, selection }: Options) -> Result<()> {
     let ignored = if partition.is_some() { &[] } else { ONLY_BY_NAME };
     let mut scenarios = selection.choose(SCENARIOS, |scenario| scenario.name, ignored)?;
     scenarios.retain(|scenario| scenario.drivers.contains(&driver) || selection.names(scenario.name));
     scenarios.retain(|scenario| partition.is_none() || partition == Partition::of(scenario, driver));
     // Machines of their own come before the shared cluster, since even an idle emulated one takes half a processor.
     scenarios.sort_by_key(|scenario| (scenario.needs_cluster, scenario.spoils_cluster));
-    let shared = Shared { driver, keep, partition, context: None, state: State::Off };
+    let default_name = match driver {
+        DriverName::Qemu => "e2eqemu",
+        DriverName::Namespace => "e2e",
+    };
+    let name = name.unwrap_or_else(|| default_name.to_owned());
+    let shared = Shared { driver, name, keep, context: None, state: State::Off };
     let shared = Arc::new(Mutex::new(shared));
     let tests = scenarios.into_iter().map(|scenario| {
         let shared = Arc::clone(&shared);
         runner::test(scenario.name, move || shared.lock().unwrap_or_else(PoisonError::into_inner).run(scenario))
     });
-    let outcome = runner::run(selection, PROGRAMS, tests.collect());
+    let outcome = runner::run(&selection, PROGRAMS, tests.collect());
     let finished = shared.lock().unwrap_or_else(PoisonError::into_inner).finish();
     outcome.and(finished)
 }
@@ -68,8 +92,8 @@ impl State {
 /// The cluster that the scenarios share.
 struct Shared {
     driver: DriverName,
+    name: String,
     keep: bool,
-    partition: Option<Partition>,
     context: Option<Context>,
     state: State,
 }
@@ -102,17 +126,12 @@ impl Shared {
         if std::mem::replace(&mut self.state, State::Unavailable) == State::Unavailable {
             bail!("the cluster did not start for an earlier scenario");
         }
-        let suffix = self.partition.map_or("", Partition::suffix);
-        let name = match self.driver {
-            DriverName::Qemu => format!("e2eqemu{suffix}"),
-            DriverName::Namespace => format!("e2e{suffix}"),
-        };
         let artifacts = match self.context.take() {
             Some(old) => old.artifacts,
             None => Artifacts::from_release_or_build(&Hardware::default(), runner::options().from_release.as_deref())?,
         };
-        down::down(&name)?;
-        let cluster = up::configure(&name, self.driver, 1, &artifacts)?;
+        down::down(&self.name)?;
+        let cluster = up::configure(&self.name, self.driver, 1, &artifacts)?;
         let context = self.context.insert(Context { cluster, artifacts });
         if boot {
             up::boot(&context.cluster, &context.artifacts, Instant::now()).inspect_err(|_| explain(context))?;

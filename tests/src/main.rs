@@ -4,7 +4,6 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use qemu::DriverName;
 use tests::runner::{self, Options, Selection};
 use tests::support::digest;
 use tests::{api, control, e2e};
@@ -22,19 +21,7 @@ struct Arguments {
 #[derive(Subcommand)]
 enum Command {
     /// Run end-to-end scenarios on a fresh cluster.
-    E2e {
-        /// Backend that runs the nodes.
-        #[arg(long, value_enum, default_value = "qemu")]
-        driver: DriverName,
-        /// After a failure on the shared cluster, leave it running and skip the rest.
-        #[arg(long)]
-        keep: bool,
-        /// Run only this part of the scenarios, with a shared cluster that no other part uses.
-        #[arg(long, value_enum)]
-        partition: Option<e2e::Partition>,
-        #[command(flatten)]
-        selection: Selection,
-    },
+    E2e(e2e::Options),
     /// Run integration checks against a local API server and store.
     Api {
         /// Directory with upstream's kube-apiserver. Runs the checks against it and etcd, to validate the checks
@@ -62,7 +49,7 @@ fn main() -> ExitCode {
     let arguments = Arguments::parse();
     arguments.options.install();
     let outcome = match arguments.command {
-        Command::E2e { driver, keep, partition, selection } => e2e::run(driver, keep, partition, &selection),
+        Command::E2e(options) => e2e::run(options),
         Command::Api { peer, selection } => api::run(&selection, peer.as_deref()),
         Command::Control { every, selection } => control::run(&selection, &every),
         Command::Repository => tests::repository::run(),

@@ -1,9 +1,13 @@
 //! Runs a command of cargo, and counts the tests in its output, which has libtest's format.
 
 use std::io::{self, BufRead as _, BufReader};
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
+
+use nix::errno::Errno;
+use nix::sys::signal::{Signal, killpg};
+use nix::unistd::Pid;
 
 /// How long output may still arrive after the command has ended. A process that a failed test has left behind can keep
 /// the pipe open for ever.
@@ -16,6 +20,8 @@ pub struct Outcome {
     pub name: String,
     /// Whether the command exited with 0.
     pub succeeded: bool,
+    /// Whether the command was killed before it had ended.
+    pub was_killed: bool,
     pub seconds: u64,
     /// Whether the command has printed counts of tests. A benchmark has only its exit code.
     pub has_counts: bool,
@@ -71,7 +77,8 @@ impl Outcome {
         loop {
             let has_ended = child.try_wait()?.is_some();
             if !has_ended && should_stop() {
-                child.kill()?;
+                kill_with_group(&mut child)?;
+                self.was_killed = true;
             }
             match lines.recv_timeout(LINGER) {
                 Ok(line) => {
@@ -85,6 +92,14 @@ impl Outcome {
         }
         self.succeeded = child.wait()?.success();
         Ok(())
+    }
+}
+
+/// Kills a process that has not been reaped yet. If it leads a process group, the group's other members are killed too.
+fn kill_with_group(child: &mut Child) -> io::Result<()> {
+    match killpg(Pid::from_raw(child.id().cast_signed()), Signal::SIGKILL) {
+        Err(Errno::ESRCH) => child.kill(),
+        result => Ok(result?),
     }
 }
 
@@ -155,6 +170,8 @@ fn abridged(report: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::process::CommandExt as _;
+
     use super::*;
 
     #[test]
@@ -194,7 +211,20 @@ mod tests {
     fn a_command_that_is_stopped_has_failed() {
         let mut command = Command::new("sleep");
         command.arg("60");
-        assert!(!run_command("sleep", "", command, &|| true).succeeded);
+        let outcome = run_command("sleep", "", command, &|| true);
+        assert!(outcome.was_killed && !outcome.succeeded);
+    }
+
+    #[test]
+    fn a_process_group_is_stopped_as_a_whole() {
+        let folder = tempfile::tempdir().unwrap();
+        // The pipe ends when the last process that has inherited it is gone.
+        let (reader, writer) = io::pipe().unwrap();
+        let mut command = Command::new("sh");
+        command.args(["-c", "(touch started; sleep 30; echo survived >&2) & wait"]);
+        command.current_dir(&folder).stderr(writer).process_group(0);
+        assert!(run_command("sh", "", command, &|| folder.path().join("started").exists()).was_killed);
+        assert_eq!(io::read_to_string(reader).unwrap(), "");
     }
 
     #[test]

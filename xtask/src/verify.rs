@@ -34,11 +34,14 @@ const STAGES: &[&[Lane]] = &[
     ],
     &[
         &[("first lane", "e2e --driver namespace --partition first")],
-        &[("second lane", "e2e --driver namespace --partition second")],
-        &[("third lane", "e2e --driver namespace --partition third"), ("slowest api", "api twin kubectl kubectl-1.34")],
+        &[("second lane", "e2e --name e2esecond --driver namespace --partition second")],
+        &[
+            ("third lane", "e2e --name e2ethird --driver namespace --partition third"),
+            ("slowest api", "api twin kubectl kubectl-1.34"),
+        ],
         &[
             ("other api", "api --skip twin --skip kubectl --skip kubectl-1.34"),
-            ("fourth lane", "e2e --driver namespace --partition fourth"),
+            ("fourth lane", "e2e --name e2efourth --driver namespace --partition fourth"),
         ],
     ],
     &[&[("namespace alone", "e2e --driver namespace --partition alone")]],

@@ -1,13 +1,14 @@
 //! Says which scenarios `cargo verify` runs, and in which of its lanes. All others are long runs.
 //!
-//! A cluster's files, cgroups and network go by its name, so scenarios of different lanes must not share one.
+//! A cluster's files, cgroups and network go by its name, so scenarios that can run at the same time must not share
+//! one. That includes all of [`Partition::Long`].
 
 use qemu::DriverName;
 
 use super::Scenario;
 
 // These four lanes run at the same time, and the last two also run the API checks. The first has the scenarios that
-// share a cluster. Balance the lanes by the times that `cargo verify` prints.
+// share a cluster, and `mistakes` expects its default name. Balance the lanes by the times that `cargo verify` prints.
 const FIRST: &[&str] = &[
     "machine",
     "inspect",
@@ -66,6 +67,9 @@ const ALONE: &[&str] = &["apply", "bgp", "repair", "load_balancer", "pair", "vir
 /// `flash` includes an upgrade and a rollback.
 const ALONE_IN_QEMU: &[&str] = &["flash", "up", "machine", "full_conntrack", "power", "full_disk"];
 
+/// Long runs in namespaces that need a quiet host, or load it on purpose. Those in QEMU always run alone.
+const LONG_ALONE: &[&str] = &["autoscaling_long", "bgp_long", "hostile_tenant_long", "ui_long", "up_concurrently"];
+
 /// Scenarios for both drivers that depend on the image's kernel, on disks or on power, so that running them in QEMU
 /// shows something new.
 const ALSO_IN_QEMU: &[&str] = &[
@@ -91,7 +95,7 @@ const ALSO_IN_QEMU: &[&str] = &[
 /// Only a person can accept the licence of NVIDIA's driver.
 const BY_HAND: &[&str] = &["nvidia_layer"];
 
-/// A part of the scenarios. `xtask/src/verify.rs` must have a step for each but the last.
+/// A part of the scenarios. `xtask/src/verify.rs` must have a step for each but the long ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Partition {
     First,
@@ -100,8 +104,10 @@ pub enum Partition {
     Fourth,
     /// Scenarios beside which nothing else should run.
     Alone,
-    /// Scenarios that `cargo verify` leaves to `cargo long-runs`.
+    /// Scenarios that `cargo verify` leaves to `cargo long-runs`, which runs several of them at a time.
     Long,
+    /// Long runs beside which nothing else should run.
+    LongAlone,
 }
 
 /// The scenarios of `cargo verify`.
@@ -124,18 +130,11 @@ impl Partition {
             }
         }
         let is_repetition = driver == DriverName::Qemu && drivers.len() > 1 && !ALSO_IN_QEMU.contains(name);
-        (drivers.contains(&driver) && !is_repetition && !BY_HAND.contains(name)).then_some(Partition::Long)
-    }
-
-    /// The end of its shared cluster's name. The scenario `mistakes` expects the plain name.
-    pub fn suffix(self) -> &'static str {
-        match self {
-            Partition::First | Partition::Long => "",
-            Partition::Second => "second",
-            Partition::Third => "third",
-            Partition::Fourth => "fourth",
-            Partition::Alone => "alone",
+        if !drivers.contains(&driver) || is_repetition || BY_HAND.contains(name) {
+            return None;
         }
+        let is_alone = driver == DriverName::Qemu || LONG_ALONE.contains(name);
+        Some(if is_alone { Partition::LongAlone } else { Partition::Long })
     }
 }
 
@@ -160,6 +159,9 @@ mod tests {
         }
         for name in ALSO_IN_QEMU {
             assert_eq!(scenario(name).drivers.len(), 2, "{name}");
+        }
+        for name in LONG_ALONE {
+            assert_eq!(Partition::of(scenario(name), DriverName::Namespace), Some(Partition::LongAlone), "{name}");
         }
     }
 

@@ -1,22 +1,20 @@
 //! `cargo long-runs`: the tests that are too slow for `cargo verify`, and must have passed recently for a release.
 
+mod execute;
 mod interrupt;
 mod plan;
 mod record;
 mod table;
-
-use std::sync::atomic::Ordering;
 
 use anyhow::{Result, ensure};
 use image::workspace_root;
 use jiff::{SignedDuration, Timestamp};
 
 use crate::{setup, step};
+use execute::Executor;
 use plan::Status;
-use record::{Entry, FILE, Record};
-
-/// A run that takes longer is recorded as failed. The longest ones begin with a release build.
-const RUN_TIMEOUT: SignedDuration = SignedDuration::from_mins(150);
+use record::{FILE, Record};
+use table::Run;
 
 #[derive(clap::Args)]
 pub struct Options {
@@ -29,6 +27,9 @@ pub struct Options {
     /// this flag or a filter, all runs that hold up a release are started.
     #[arg(long = "for", value_name = "DURATION")]
     budget: Option<SignedDuration>,
+    /// Start up to this many runs at a time. Runs in QEMU, and others that need a quiet host, always run alone.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..))]
+    jobs: u8,
     /// List the runs in the order in which they would start, with their last results.
     #[arg(long, conflicts_with = "budget")]
     list: bool,
@@ -38,11 +39,12 @@ pub struct Options {
 }
 
 impl Options {
-    fn select(&self, mut runs: Vec<String>) -> Result<Vec<String>> {
+    fn select(&self, mut runs: Vec<Run>) -> Result<Vec<Run>> {
         for filter in self.filter.iter().chain(&self.skip) {
-            ensure!(runs.iter().any(|run| run.contains(filter)), "no run matches {filter:?}; --list shows them");
+            let is_known = runs.iter().any(|run| run.command.contains(filter));
+            ensure!(is_known, "no run matches {filter:?}; --list shows them");
         }
-        let matches = |run: &str, filters: &[String]| filters.iter().any(|filter| run.contains(filter));
+        let matches = |run: &Run, filters: &[String]| filters.iter().any(|filter| run.command.contains(filter));
         runs.retain(|run| (self.filter.is_empty() || matches(run, &self.filter)) && !matches(run, &self.skip));
         Ok(runs)
     }
@@ -67,39 +69,18 @@ pub fn run(options: &Options) -> Result<()> {
     if options.filter.is_empty() && options.budget.is_none() {
         runs = due(&runs, &record);
     }
-    perform(&runs, &record, options.budget.unwrap_or(SignedDuration::MAX))
+    perform(&runs, &record, options)
 }
 
-/// Goes on after a failure, and records each result at once, so that an interruption loses only the current run.
-fn perform(runs: &[String], record: &Record, budget: SignedDuration) -> Result<()> {
+fn perform(runs: &[Run], record: &Record, options: &Options) -> Result<()> {
     record::tested_commit(workspace_root())?;
     // Otherwise the build would count towards the first run, and a compile error would be recorded for every run.
     setup::prepare()?;
-    let signalled = interrupt::catch_signals()?;
-    let is_interrupted = || signalled.load(Ordering::SeqCst);
-    let start = Timestamp::now();
-    let mut outcomes = Vec::new();
-    for run in runs {
-        let started = Timestamp::now();
-        let used = started.duration_since(start);
-        if !plan::should_start(record.get(run), started, used, budget) {
-            continue;
-        }
-        let commit = record::tested_commit(workspace_root())?;
-        println!("\n== {} s: cargo {run}", used.as_secs());
-        let should_stop = || is_interrupted() || Timestamp::now().duration_since(started) > RUN_TIMEOUT;
-        let outcome = interrupt::run_until(run, &should_stop).without_skips();
-        if is_interrupted() {
-            break;
-        }
-        let finished = Timestamp::now();
-        let entry = Entry { finished, passed: outcome.succeeded, duration: finished.duration_since(started), commit };
-        record::insert(workspace_root(), run, entry)?;
-        outcomes.push(outcome);
-    }
+    let executor = Executor::new(record, options.budget.unwrap_or(SignedDuration::MAX))?;
+    let outcomes = executor.run_all(runs, options.jobs)?;
     println!("\n{}", step::summary(&outcomes));
     println!("{} of {} selected runs have finished. Commit their results in {FILE}.", outcomes.len(), runs.len());
-    ensure!(!is_interrupted(), "interrupted");
+    ensure!(!executor.is_interrupted(), "interrupted");
     ensure!(outcomes.iter().all(|outcome| outcome.succeeded), "not all runs have passed");
     Ok(())
 }
@@ -131,17 +112,17 @@ pub fn overview() -> Result<String> {
 }
 
 /// Returns the runs that hold up a release.
-fn due(runs: &[String], record: &Record) -> Vec<String> {
-    runs.iter().filter(|run| Status::of(record.get(*run), Timestamp::now()) != Status::Passed).cloned().collect()
+fn due(runs: &[Run], record: &Record) -> Vec<Run> {
+    let is_due = |run: &&Run| Status::of(record.get(&run.command), Timestamp::now()) != Status::Passed;
+    runs.iter().filter(is_due).cloned().collect()
 }
 
-fn describe(runs: &[String], record: &Record) -> String {
-    let line = |run: &String| {
-        let status = Status::of(record.get(run), Timestamp::now()).as_str();
-        let last = record
-            .get(run)
-            .map(|last| format!("{:.0} {:5} s {:.8}", last.finished, last.duration.as_secs(), last.commit));
-        format!("{status:9}  {:37}  cargo {run}", last.unwrap_or_default())
+fn describe(runs: &[Run], record: &Record) -> String {
+    let line = |Run { command, .. }: &Run| {
+        let last = record.get(command);
+        let status = Status::of(last, Timestamp::now()).as_str();
+        let last = last.map(|last| format!("{:.0} {:5} s {:.8}", last.finished, last.duration.as_secs(), last.commit));
+        format!("{status:9}  {:37}  cargo {command}", last.unwrap_or_default())
     };
     Vec::from_iter(runs.iter().map(line)).join("\n")
 }

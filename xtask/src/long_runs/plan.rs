@@ -3,6 +3,7 @@
 use jiff::{SignedDuration, Timestamp};
 
 use super::record::{Entry, Record};
+use super::table::{Mode, Run};
 
 /// How long a pass counts for a release.
 const MAX_AGE: SignedDuration = SignedDuration::from_hours(14 * 24);
@@ -37,8 +38,17 @@ impl Status {
 }
 
 /// Sorts runs by their [`Status`], and then the oldest first.
-pub fn sort_by_urgency(runs: &mut [String], record: &Record, now: Timestamp) {
-    runs.sort_by_key(|run| (Status::of(record.get(run), now), record.get(run).map(|entry| entry.finished)));
+pub fn sort_by_urgency(runs: &mut [Run], record: &Record, now: Timestamp) {
+    runs.sort_by_key(|run| {
+        let last = record.get(&run.command);
+        (Status::of(last, now), last.map(|entry| entry.finished))
+    });
+}
+
+/// Splits the runs into batches, whose members may overlap. The order is kept, so that a run that must be alone never
+/// waits for less urgent ones.
+pub fn batches(runs: &[Run]) -> impl Iterator<Item = &[Run]> {
+    runs.chunk_by(|first, second| first.mode == Mode::Parallel && second.mode == Mode::Parallel)
 }
 
 /// Returns whether a run should start when `used` of the time `budget` has passed.
@@ -64,6 +74,10 @@ mod tests {
         Entry { finished, passed, duration: SignedDuration::from_mins(minutes), commit: String::new() }
     }
 
+    fn commands(runs: &[Run]) -> String {
+        runs.iter().map(|run| run.command.as_str()).collect()
+    }
+
     #[test]
     fn failed_runs_come_first_and_recent_passes_last() {
         let expected = [
@@ -79,10 +93,20 @@ mod tests {
         for (run, last, status) in expected {
             assert_eq!(Status::of(last.as_ref(), NOW), status, "{run}");
             record.extend(last.map(|entry| (run.to_owned(), entry)));
-            runs.insert(0, run.to_owned());
+            runs.insert(0, Run { command: run.to_owned(), mode: Mode::Alone });
         }
         sort_by_urgency(&mut runs, &record, NOW);
-        assert_eq!(runs.concat(), "abcdef");
+        assert_eq!(commands(&runs), "abcdef");
+    }
+
+    #[test]
+    fn only_neighbours_that_allow_it_overlap() {
+        let run = |letter: char| Run {
+            command: letter.to_string(),
+            mode: if letter.is_uppercase() { Mode::Alone } else { Mode::Parallel },
+        };
+        let runs: Vec<Run> = "abCDeFghi".chars().map(run).collect();
+        assert_eq!(batches(&runs).map(commands).collect::<Vec<_>>(), ["ab", "C", "D", "e", "F", "ghi"]);
     }
 
     #[test]

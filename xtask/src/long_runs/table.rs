@@ -1,4 +1,4 @@
-//! The long runs, each named by its arguments for cargo.
+//! The list of long runs.
 
 use std::process::Stdio;
 
@@ -6,36 +6,85 @@ use anyhow::{Context as _, Result, ensure};
 
 use crate::step;
 
-/// Longer forms of tests that `cargo verify` runs.
-const VARIATIONS: &[&str] = &[
-    "test --tests --quiet --no-fail-fast -- --ignored soak_",
-    "api history --rounds 4000",
-    "api identity --thorough",
-    "api twin --thorough",
-    "run --quiet --bin bench -- cluster --dev --incidents",
-    "e2e --driver namespace control_plane_faults --rounds 200 --seed 7",
-    "e2e --driver namespace device_manager --rounds 30 --seed 7",
-    "e2e --driver namespace leftovers --rounds 1000",
-    "e2e --driver namespace limits --rounds 110",
-    "e2e --driver namespace local_storage --rounds 30 --seed 7",
-    "e2e --driver namespace network_churn --rounds 500",
-    "e2e --driver namespace network_policy --rounds 500 --seed 7",
-    "e2e --driver namespace node_faults --rounds 200 --seed 7",
+/// A test that `cargo verify` leaves out.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Run {
+    /// The arguments of cargo that start the run. They are also its name in the record.
+    pub command: String,
+    pub mode: Mode,
+}
+
+/// Whether other runs may use the host at the same time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mode {
+    /// The run spends much of its time waiting, and its timeouts allow for a busy host.
+    Parallel,
+    /// The run has short timeouts, emulates machines, or loads the host on purpose.
+    Alone,
+}
+
+/// Tests with flags that make them longer.
+const VARIATIONS: &[(&str, Mode)] = &[
+    ("api history --rounds 4000", Mode::Parallel),
+    ("api identity --thorough", Mode::Parallel),
+    ("api twin --thorough", Mode::Parallel),
+    ("e2e --driver namespace control_plane_faults --rounds 200 --seed 7", Mode::Parallel),
+    ("e2e --driver namespace device_manager --rounds 30 --seed 7", Mode::Parallel),
+    ("e2e --driver namespace leftovers --rounds 1000", Mode::Parallel),
+    ("e2e --driver namespace local_storage --rounds 30 --seed 7", Mode::Parallel),
+    ("e2e --driver namespace network_churn --rounds 500", Mode::Parallel),
+    ("e2e --driver namespace network_policy --rounds 500 --seed 7", Mode::Parallel),
+    ("e2e --driver namespace node_faults --rounds 200 --seed 7", Mode::Parallel),
+    ("e2e --driver namespace limits --rounds 110", Mode::Alone),
+    ("run --quiet --bin bench -- cluster --dev --incidents", Mode::Alone),
+    ("test --workspace --tests --quiet --no-fail-fast -- --ignored soak_", Mode::Alone),
 ];
 
-/// Each scenario in the partition `long` of these commands is a run, so a new scenario cannot be forgotten.
-const SCENARIOS: &[&str] = &["e2e --driver namespace", "e2e --driver qemu"];
+/// Each scenario in these partitions is a run, so a new scenario cannot be forgotten.
+const PARTITIONS: &[(&str, &str, Mode)] = &[
+    ("e2e --driver namespace", "long", Mode::Parallel),
+    ("e2e --driver namespace", "long-alone", Mode::Alone),
+    ("e2e --driver qemu", "long-alone", Mode::Alone),
+];
 
 /// Returns all runs. Builds the program `tests`, to ask it for its scenarios.
-pub fn runs() -> Result<Vec<String>> {
-    let mut runs: Vec<String> = VARIATIONS.iter().map(|run| (*run).to_owned()).collect();
-    for command in SCENARIOS {
-        let words = format!("{command} --list --partition long");
+pub fn runs() -> Result<Vec<Run>> {
+    let mut scenarios = Vec::new();
+    for &(e2e, partition, mode) in PARTITIONS {
+        let words = format!("{e2e} --list --partition {partition}");
         let output = step::cargo(&words).stderr(Stdio::inherit()).output().context("cargo")?;
         let listed = String::from_utf8_lossy(&output.stdout);
         let names: Vec<&str> = listed.lines().filter_map(|line| line.strip_suffix(": test")).collect();
         ensure!(output.status.success() && !names.is_empty(), "cargo {words} lists no scenarios");
-        runs.extend(names.iter().map(|name| format!("{command} {name}")));
+        scenarios.extend(names.iter().map(|name| Run { command: format!("{e2e} {name}"), mode }));
     }
-    Ok(runs)
+    Ok(with_variations(scenarios))
+}
+
+/// Adds the [`VARIATIONS`]. A variation replaces its plain scenario, which it covers and whose cluster names it uses.
+fn with_variations(mut runs: Vec<Run>) -> Vec<Run> {
+    for &(command, mode) in VARIATIONS {
+        runs.retain(|run| !command.starts_with(&format!("{} --", run.command)));
+        runs.push(Run { command: command.to_owned(), mode });
+    }
+    // Runs overlap only with their neighbours in the list.
+    runs.sort_by_key(|run| run.mode == Mode::Alone);
+    runs
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_variation_replaces_its_plain_scenario() {
+        for (command, is_kept) in [
+            ("e2e --driver namespace leftovers", false),
+            ("e2e --driver namespace left", true),
+            ("e2e --driver qemu network_policy", true),
+        ] {
+            let run = Run { command: command.to_owned(), mode: Mode::Alone };
+            assert_eq!(with_variations(vec![run.clone()]).contains(&run), is_kept, "{command}");
+        }
+    }
 }

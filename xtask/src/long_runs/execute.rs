@@ -1,0 +1,128 @@
+//! Starts long runs, several at a time where they allow it, and records their results.
+
+use std::os::unix::process::CommandExt as _;
+use std::panic::resume_unwind;
+use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread;
+
+use anyhow::Result;
+use image::workspace_root;
+use jiff::{SignedDuration, Timestamp};
+
+use super::record::{self, Entry, Record};
+use super::table::Run;
+use super::{interrupt, plan};
+use crate::step::{self, Outcome};
+
+/// A run that takes longer is recorded as failed. The longest ones begin with a release build.
+const RUN_TIMEOUT: SignedDuration = SignedDuration::from_mins(150);
+
+/// The state of one call of `cargo long-runs`.
+pub struct Executor<'a> {
+    /// The results of earlier calls, whose durations predict those of this one.
+    record: &'a Record,
+    budget: SignedDuration,
+    start: Timestamp,
+    interrupted: Arc<AtomicBool>,
+    /// Whether a run was killed, and so could not remove its clusters.
+    has_killed_run: AtomicBool,
+    /// Held while a lane writes the record, or asks git whether the checkout is clean.
+    checkout: Mutex<()>,
+}
+
+impl<'a> Executor<'a> {
+    /// Starts the clock of the time `budget`, and handles signals from now on.
+    pub fn new(record: &'a Record, budget: SignedDuration) -> Result<Self> {
+        Ok(Executor {
+            record,
+            budget,
+            start: Timestamp::now(),
+            interrupted: interrupt::catch_signals()?,
+            has_killed_run: AtomicBool::new(false),
+            checkout: Mutex::new(()),
+        })
+    }
+
+    pub fn is_interrupted(&self) -> bool {
+        self.interrupted.load(Ordering::SeqCst)
+    }
+
+    /// Performs the runs that fit into the budget, at most `jobs` at a time, and goes on after a failed one.
+    ///
+    /// # Errors
+    /// Code has been changed meanwhile, or the record cannot be written.
+    pub fn run_all(&self, runs: &[Run], jobs: u8) -> Result<Vec<Outcome>> {
+        let mut outcomes = Vec::new();
+        for batch in plan::batches(runs) {
+            let earlier_clusters = interrupt::test_clusters();
+            let queue = Mutex::new(batch.iter());
+            let next = || queue.lock().unwrap_or_else(PoisonError::into_inner).next();
+            let lanes: Vec<Result<Vec<Outcome>>> = thread::scope(|scope| {
+                let threads: Vec<_> = (1..=jobs).map(|lane| scope.spawn(move || self.run_lane(lane, next))).collect();
+                threads.into_iter().map(|thread| thread.join().unwrap_or_else(|panic| resume_unwind(panic))).collect()
+            });
+            // Only now is it certain that no run needs the clusters.
+            if self.has_killed_run.swap(false, Ordering::SeqCst) {
+                interrupt::remove_test_clusters_except(&earlier_clusters);
+            }
+            for lane in lanes {
+                outcomes.extend(lane?);
+            }
+        }
+        Ok(outcomes)
+    }
+
+    /// Takes runs from the queue of a batch until that is empty.
+    fn run_lane<'r>(&self, lane: u8, next: impl Fn() -> Option<&'r Run>) -> Result<Vec<Outcome>> {
+        let mut outcomes = Vec::new();
+        while let Some(run) = next() {
+            let now = Timestamp::now();
+            let used = now.duration_since(self.start);
+            if !self.is_interrupted() && plan::should_start(self.record.get(&run.command), now, used, self.budget) {
+                outcomes.extend(self.run_one(run, lane)?);
+            }
+        }
+        Ok(outcomes)
+    }
+
+    /// Records the result at once, so that it outlasts an interruption. Returns `None` if this run was interrupted.
+    fn run_one(&self, run: &Run, lane: u8) -> Result<Option<Outcome>> {
+        let lock_checkout = || self.checkout.lock().unwrap_or_else(PoisonError::into_inner);
+        let commit = {
+            let _lock = lock_checkout();
+            record::tested_commit(workspace_root())?
+        };
+        let started = Timestamp::now();
+        let prefix = format!("{lane} | ");
+        println!("{prefix}== {} s: cargo {}", started.duration_since(self.start).as_secs(), run.command);
+
+        let should_stop = || self.is_interrupted() || Timestamp::now().duration_since(started) > RUN_TIMEOUT;
+        let outcome = step::run_command(&run.command, &prefix, command(run, lane), &should_stop).without_skips();
+        if outcome.was_killed {
+            self.has_killed_run.store(true, Ordering::SeqCst);
+            if self.is_interrupted() {
+                println!("{prefix}interrupted: cargo {}", run.command);
+                return Ok(None);
+            }
+            println!("{prefix}timed out after {RUN_TIMEOUT:#}: cargo {}", run.command);
+        }
+
+        let finished = Timestamp::now();
+        let entry = Entry { finished, passed: outcome.succeeded, duration: finished.duration_since(started), commit };
+        let _lock = lock_checkout();
+        record::insert(workspace_root(), &run.command, entry)?;
+        Ok(Some(outcome))
+    }
+}
+
+fn command(run: &Run, lane: u8) -> Command {
+    let mut command = step::cargo(&run.command);
+    if run.command.starts_with("e2e ") {
+        command.args(["--name", &format!("e2elane{lane}")]);
+    }
+    // In a process group of its own, the run can be killed together with the servers that it has started.
+    command.process_group(0).stdin(Stdio::null());
+    command
+}
