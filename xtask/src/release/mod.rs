@@ -90,7 +90,7 @@ pub fn run(options: &Options) -> Result<()> {
 
 fn check_key(key: &Path) -> Result<()> {
     ensure!(fs::metadata(key)?.is_file(), "it must be a regular file, since it is read again after the build");
-    ::release::SigningKey::from_pem(&fs::read_to_string(key)?).map_err(|error| anyhow!("it {error}"))?;
+    release_signing::SigningKey::from_pem(&fs::read_to_string(key)?).map_err(|error| anyhow!("it {error}"))?;
     let is_tracked = git(&["ls-files", "--error-unmatch", &fs::canonicalize(key)?.to_string_lossy()]).is_ok();
     ensure!(!is_tracked, "git tracks it, so it would be published with the commit");
     Ok(())
@@ -123,7 +123,7 @@ mod tests {
     fn a_key_must_last_until_the_build_ends() {
         let file = tempfile::NamedTempFile::new().unwrap();
         assert!(check_key(file.path()).is_err());
-        fs::write(&file, ::release::SigningKey::generate().unwrap()).unwrap();
+        fs::write(&file, release_signing::SigningKey::generate().unwrap()).unwrap();
         check_key(file.path()).unwrap();
         assert!(check_key(Path::new("/dev/null")).unwrap_err().to_string().contains("regular file"));
     }

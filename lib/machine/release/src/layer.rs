@@ -2,14 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::manifest::{self, PublicKey, SigningKey};
 use crate::{Error, Release};
 
 /// Stands for [`kernel_tag`] in the source of a layer.
 pub const KERNEL_PLACEHOLDER: &str = "{kernel}";
 
-/// Differs from that of a system's manifest, so that neither passes as the other.
-const CONTEXT: &str = "corten layer manifest v1\n";
 const MAGIC: &[u8] = b"corten layer v1\n";
 const BLOCK: usize = 4096;
 
@@ -76,30 +73,9 @@ impl Layer {
     }
 }
 
-impl LayerManifest {
-    /// Parses a layer's manifest that one of the `trusted` keys has signed.
-    ///
-    /// # Errors
-    /// The same as for [`Manifest::verify`](crate::Manifest::verify). A system's manifest fails with
-    /// [`Error::Signature`].
-    pub fn verify(text: &str, trusted: &[PublicKey]) -> Result<Self, Error> {
-        manifest::verify(CONTEXT, text, trusted)
-    }
-
-    /// Returns the text of the signed manifest.
-    ///
-    /// # Errors
-    /// [`Error::Malformed`] if the manifest cannot be written as JSON, which none of its present fields can cause.
-    pub fn sign(&self, key: &SigningKey) -> Result<String, Error> {
-        key.sign_in(CONTEXT, self)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Manifest;
-    use crate::manifest::tests::key;
 
     fn layer(name: &str, architecture: &str, kernel: Option<&str>) -> Layer {
         Layer { name: name.to_owned(), architecture: architecture.to_owned(), kernel: kernel.map(str::to_owned) }
@@ -125,16 +101,5 @@ mod tests {
         let file = [vec![7; BLOCK], layer.to_trailer().unwrap()].concat();
         assert_eq!(Layer::from_file(&file), Some(layer));
         assert_eq!([&file[..file.len() - 1], &file[..9]].map(Layer::from_file), [None, None]);
-    }
-
-    #[test]
-    fn manifests_of_layers_and_systems_do_not_pass_as_each_other() {
-        let (key, public) = key();
-        let manifest = LayerManifest { layer: layer("gpu", "arm64", None), size: 7, sha256: "ab".repeat(32) };
-        let of_layer = manifest.sign(&key).unwrap();
-        let system = Manifest { release: Release::of_source("board"), size: 7, sha256: manifest.sha256.clone() };
-        assert_eq!(LayerManifest::verify(&of_layer, &[public]), Ok(manifest));
-        assert_eq!(Manifest::verify(&of_layer, &[public]), Err(Error::Signature));
-        assert_eq!(LayerManifest::verify(&key.sign(&system).unwrap(), &[public]), Err(Error::Signature));
     }
 }

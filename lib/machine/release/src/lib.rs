@@ -1,5 +1,5 @@
-//! The identity of a system image, and the signed manifest with which its owner allows machines to upgrade to it.
-//! The same for a driver layer.
+//! The identity of a system image, and the manifest with which its owner allows machines to upgrade to it. The same
+//! for a driver layer. The crate `release-signing` signs and verifies manifests.
 //!
 //! Owns the fields of os-release, the manifests' format and the rules for data formats and levels. Must never do I/O.
 //! Start reading at [`Release`], [`Manifest`] and [`Layer`].
@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 pub use layer::{KERNEL_PLACEHOLDER, Layer, LayerManifest, kernel_tag};
 pub use level::Level;
-pub use manifest::{MANIFEST_SUFFIX, MAX_MANIFEST_BYTES, Manifest, OCI_LABEL, PublicKey, SigningKey};
+pub use manifest::{MANIFEST_SUFFIX, MAX_MANIFEST_BYTES, Manifest, OCI_LABEL};
 
 /// The format of all that this system keeps on STATE and DATA. Raise it with any change to what is stored.
 const DATA_FORMAT: u32 = 4;

@@ -4,7 +4,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow};
 use machine_config::{ClusterIdentity, Label, Purpose};
-use release::{Layer, LayerManifest, MANIFEST_SUFFIX, OCI_LABEL, Release, SigningKey};
+use release::{Layer, LayerManifest, MANIFEST_SUFFIX, OCI_LABEL, Release};
+use release_signing::SigningKey;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
@@ -50,7 +51,7 @@ pub(crate) fn manifest(args: &Manifest) -> anyhow::Result<()> {
     let sha256 = sha256(&image);
     let (signed, arch, file) = if let Some(layer) = Layer::from_file(&image) {
         let arch = arch::ALL.into_iter().find(|arch| arch.name == layer.architecture);
-        (LayerManifest { layer, size, sha256 }.sign(&key)?, arch, "corten.layer")
+        (key.sign(&LayerManifest { layer, size, sha256 })?, arch, "corten.layer")
     } else {
         let program = pe::Program::parse(&image).map_err(|error| anyhow!("{name} {error}"))?;
         let os_release = String::from_utf8_lossy(program.section(".osrel").unwrap_or_default());

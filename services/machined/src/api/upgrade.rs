@@ -56,7 +56,8 @@ pub(super) async fn stage(
         Source::Url(url) => source::from_url(machine, &url).await.map_err(|error| failed(&url, error))?,
         Source::Reference(name) => source::from_registry(machine, &name).await.map_err(|error| failed(&name, error))?,
     };
-    let manifest = Manifest::verify(&manifest, &running.config.machine.settings.upgrade_keys).map_err(Error::from)?;
+    let trusted = &running.config.machine.settings.upgrade_keys;
+    let manifest: Manifest = release_signing::verify(&manifest, trusted).map_err(Error::from)?;
     let is_running = upgrade.check(&manifest, !options.no_way_back)?;
     let version = manifest.release.version.clone();
     let sha256 = manifest.sha256.clone();

@@ -203,7 +203,7 @@ async fn open(
             Some(reference) => source::from_registry(machine, reference).await?,
             None => source::from_url(machine, &address).await?,
         };
-        let manifest = LayerManifest::verify(&signed, &config.machine.settings.upgrade_keys)?;
+        let manifest: LayerManifest = release_signing::verify(&signed, &config.machine.settings.upgrade_keys)?;
         manifest.layer.fits(&layer.name, system)?;
         Ok::<_, Failure>((signed, manifest, download))
     };

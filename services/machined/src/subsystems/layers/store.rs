@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 
 use daemon::fs::WriteOptions;
 use machine_config::Layer;
-use release::{LayerManifest, PublicKey, Release};
+use release::{LayerManifest, Release};
+use release_signing::PublicKey;
 use sha2::{Digest as _, Sha256};
 
 use super::plan;
@@ -58,7 +59,7 @@ impl Store {
         let mut found = Ok(None);
         for image in [Some(system.kernel.as_str()), None].map(|kernel| self.image(kernel)) {
             let Some(signed) = read_manifest(&image.with_extension(MANIFEST)) else { continue };
-            let verified = LayerManifest::verify(&signed, keys);
+            let verified = release_signing::verify::<LayerManifest>(&signed, keys);
             match verified.and_then(|manifest| manifest.layer.fits(&self.layer.name, system).map(|()| manifest)) {
                 Ok(manifest) if image.is_file() => return Ok(Some(Stored { image, manifest })),
                 Ok(_) => {}
@@ -76,7 +77,8 @@ impl Store {
             return None;
         }
         let fitting = |image: PathBuf| {
-            let manifest = LayerManifest::verify(&read_manifest(&image.with_extension(MANIFEST))?, keys).ok()?;
+            let signed = read_manifest(&image.with_extension(MANIFEST))?;
+            let manifest: LayerManifest = release_signing::verify(&signed, keys).ok()?;
             manifest.layer.fits(&self.layer.name, system).ok()?;
             let written = fs::metadata(&image).ok().filter(fs::Metadata::is_file)?.modified().ok()?;
             // An image without modules fits too, but may have been fetched for another kernel.
@@ -173,7 +175,7 @@ fn retain(paths: &Paths, stems: &BTreeSet<String>) -> Result<(), FileError> {
 #[cfg(test)]
 mod tests {
     use base64::Engine as _;
-    use release::SigningKey;
+    use release_signing::SigningKey;
 
     use super::plan::tests::{layer, manifest};
     use super::*;
@@ -197,7 +199,7 @@ mod tests {
         async fn add(&self, source: &str, kernel: Option<&'static str>, bytes: &[u8]) -> Result<Stored, Error> {
             let store = Store::of(&self.paths(), &layer(source));
             let manifest = manifest(kernel, b"image");
-            let signed = manifest.sign(&self.key).unwrap();
+            let signed = self.key.sign(&manifest).unwrap();
             let download = Download::new(futures_util::stream::iter([Ok(bytes.to_vec())]));
             let add = move || store.add(kernel.unwrap_or("1"), &signed, manifest, download);
             tokio::task::spawn_blocking(add).await.unwrap()
