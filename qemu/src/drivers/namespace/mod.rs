@@ -27,6 +27,8 @@ use crate::cluster::{Cluster, Node};
 use crate::driver::Driver;
 use crate::families::{Families, twin};
 
+pub use network::ip;
+
 /// Address of the bridge. It is its nodes' default gateway but routes to no other network than the cluster's.
 pub const BRIDGE_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 5, 0, 1);
 

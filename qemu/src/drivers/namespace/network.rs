@@ -1,12 +1,25 @@
 //! The network of a namespace cluster: a bridge for each segment, with a veth pair for each node.
+//!
+//! It is set up with iproute2. The crate `netlink` would add the services' runtime and TLS stack to this tool, which
+//! `cargo up --from-release` has to compile.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
-use std::os::fd::AsFd;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::process::Command;
 
-use anyhow::{Context, Result, anyhow};
-use ipnet::{IpNet, Ipv4Net};
-use netlink::{Handle, Link, VirtualLink};
+use anyhow::{Context, Result};
+use image::Tool;
+
+use crate::kubectl::output;
+
+/// Runs `ip` in a network namespace, and returns its output. The words are separated by single spaces.
+pub fn ip(namespace: &Path, words: &str) -> Result<String> {
+    output_in(namespace, Command::new("ip").args(words.split(' ')))
+}
+
+fn output_in(namespace: &Path, command: &mut Command) -> Result<String> {
+    linux::netns::run_in(namespace, || output(command))?.with_context(|| format!("in {}", namespace.display()))
+}
 
 /// Names the bridge of an address's segment.
 fn bridge(address: Ipv4Addr) -> String {
@@ -15,26 +28,23 @@ fn bridge(address: Ipv4Addr) -> String {
 
 /// Creates the cluster's network namespace.
 pub fn create_namespace(path: &Path) -> Result<()> {
+    image::ensure_tools(&[Tool::new("ip", "iproute2")])?;
     linux::netns::create(path)?;
-    inside(path, async move |handle| Ok(handle.set_up(link(&handle, "lo").await?.index).await?))
+    ip(path, "link set lo up").map(drop)
 }
 
 /// Adds the bridge of a segment, with addresses that are usable at once.
 pub fn add_bridge(path: &Path, address: Ipv4Addr, ipv6: Option<Ipv6Addr>) -> Result<()> {
-    inside(path, async move |handle| {
-        let name = bridge(address);
-        handle.add_link(&name, VirtualLink::Bridge { stp: false }).await?;
-        let index = link(&handle, &name).await?.index;
-        // Otherwise a bridge takes the lowest address of its ports, and nodes lose their gateway when that port goes.
-        handle.set_hardware_address(index, hardware_address(address)).await?;
-        handle.set_up(index).await?;
-        handle.add_address(index, IpNet::V4(Ipv4Net::new(address, 24)?)).await?;
-        if let Some(address) = ipv6 {
-            linux::sysctl::set(&format!("net.ipv6.conf.{name}.accept_dad"), "0")?;
-            handle.add_unique_address(index, IpNet::new(address.into(), 64)?).await?;
-        }
-        Ok(())
-    })
+    let name = bridge(address);
+    ip(path, &format!("link add {name} type bridge"))?;
+    // Otherwise a bridge takes the lowest address of its ports, and nodes lose their gateway when that port goes.
+    ip(path, &format!("link set {name} address {} up", mac_address(address)))?;
+    add_address(path, &name, address)?;
+    if let Some(address) = ipv6 {
+        linux::netns::run_in(path, || linux::sysctl::set(&format!("net.ipv6.conf.{name}.accept_dad"), "0"))??;
+        ip(path, &format!("address add {address}/64 dev {name} nodad"))?;
+    }
+    Ok(())
 }
 
 /// Forwards between the bridges. Like many routers, it drops IPv4 packets from sources to which it has no route.
@@ -50,61 +60,38 @@ pub fn attach_node(segment: &Path, node: &Path, address: Ipv4Addr) -> Result<()>
     let [.., number] = address.octets();
     let port = format!("port{number}");
     let plug = format!("plug{number}");
-    let namespace = std::fs::File::open(node).with_context(|| node.display().to_string())?;
-    let plug_name = plug.clone();
-    inside(segment, async move |handle| {
-        // The previous boot's veth is deleted with its namespace, but asynchronously.
-        if let Some(old) = handle.link_by_name(&port).await? {
-            handle.delete_link(old.index).await?;
-        }
-        handle.add_veth(&port, &plug_name).await?;
-        let bridge = link(&handle, &bridge(address)).await?;
-        let port = link(&handle, &port).await?;
-        let plug = link(&handle, &plug_name).await?;
-        handle.set_master(port.index, Some(bridge.index)).await?;
-        handle.set_up(port.index).await?;
-        // Keep the MAC address stable across boots, or the neighbours' ARP entries would be stale.
-        handle.set_hardware_address(plug.index, hardware_address(address)).await?;
-        handle.move_to_namespace(plug.index, namespace.as_fd()).await?;
-        Ok(())
-    })?;
-    inside(node, async move |handle| {
-        let plug = link(&handle, &plug).await?;
-        handle.rename(plug.index, "eth0").await?;
-        Ok(())
-    })
+    // The previous boot's veth is deleted with its namespace, but asynchronously, so it may or may not be there.
+    let _ = ip(segment, &format!("link delete {port}"));
+    // Keep the MAC address stable across boots, or the neighbours' ARP entries would be stale.
+    ip(segment, &format!("link add {port} type veth peer name {plug} address {}", mac_address(address)))?;
+    attach_port(segment, &port, address)?;
+    output_in(segment, Command::new("ip").args(["link", "set", &plug, "netns"]).arg(node))?;
+    ip(node, &format!("link set {plug} name eth0")).map(drop)
 }
 
-/// Attaches the tap of a virtual machine to the bridge.
-pub fn attach_tap(segment: &Path, tap: String, address: Ipv4Addr) -> Result<()> {
-    inside(segment, async move |handle| {
-        let port = link(&handle, &tap).await?.index;
-        handle.set_master(port, Some(link(&handle, &bridge(address)).await?.index)).await?;
-        Ok(handle.set_up(port).await?)
-    })
+/// Attaches a veth, or the tap of a virtual machine, to the bridge of the machine with this address.
+pub fn attach_port(segment: &Path, port: &str, address: Ipv4Addr) -> Result<()> {
+    ip(segment, &format!("link set {port} master {} up", bridge(address))).map(drop)
 }
 
-fn hardware_address(address: Ipv4Addr) -> [u8; 6] {
+fn mac_address(address: Ipv4Addr) -> String {
     let [a, b, c, d] = address.octets();
-    [2, 0, a, b, c, d]
+    format!("02:00:{a:02x}:{b:02x}:{c:02x}:{d:02x}")
 }
 
-/// Pins a node's neighbour entry for `to`: to the right hardware address, or to one that nobody has.
+/// Pins a node's neighbour entry for `to`: to the right MAC address, or to one that nobody has.
 pub fn set_path(node: &Path, to: Ipv4Addr, open: bool) -> Result<()> {
-    let hardware = hardware_address(if open { to } else { Ipv4Addr::UNSPECIFIED });
-    inside(node, async move |handle| {
-        let plug = link(&handle, "eth0").await?;
-        Ok(handle.set_permanent_neighbour(plug.index, to.into(), &hardware).await?)
-    })
+    let mac = mac_address(if open { to } else { Ipv4Addr::UNSPECIFIED });
+    ip(node, &format!("neighbour replace {to} lladdr {mac} nud permanent dev eth0")).map(drop)
 }
 
 /// Assigns an address to an unconfigured machine, since the segment has no DHCP server.
 pub fn lease(node: &Path, address: Ipv4Addr) -> Result<()> {
-    inside(node, async move |handle| {
-        let plug = link(&handle, "eth0").await?;
-        handle.add_address(plug.index, IpNet::V4(Ipv4Net::new(address, 24)?)).await?;
-        Ok(())
-    })
+    add_address(node, "eth0", address)
+}
+
+fn add_address(namespace: &Path, interface: &str, address: Ipv4Addr) -> Result<()> {
+    ip(namespace, &format!("address replace {address}/24 broadcast + dev {interface}")).map(drop)
 }
 
 /// Removes a network namespace, if it exists.
@@ -118,18 +105,4 @@ pub fn remove(path: &Path) -> Result<()> {
         std::fs::remove_file(path).with_context(|| path.display().to_string())?;
     }
     Ok(())
-}
-
-async fn link(handle: &Handle, name: &str) -> Result<Link> {
-    handle.link_by_name(name).await?.ok_or_else(|| anyhow!("there is no interface {name}"))
-}
-
-/// Runs a task with an rtnetlink socket of the namespace.
-fn inside<T: Send>(path: &Path, task: impl AsyncFnOnce(Handle) -> Result<T> + Send) -> Result<T> {
-    let shown: PathBuf = path.to_owned();
-    linux::netns::run_in(path, move || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        runtime.block_on(async { task(Handle::new()?).await })
-    })?
-    .with_context(|| shown.display().to_string())
 }

@@ -15,7 +15,7 @@ use crate::artifacts::Artifacts;
 use crate::cluster::{Cluster, Node};
 use crate::driver::Driver as _;
 use crate::drivers::PidFile;
-use crate::drivers::namespace::network::attach_tap;
+use crate::drivers::namespace::network::attach_port;
 use crate::drivers::namespace::{Namespace, segment};
 use crate::hardware::{Boot, MAIN_NETWORK};
 use crate::switch::{Faults, Status, control};
@@ -79,7 +79,7 @@ pub fn connect(cluster: &Cluster, node: &Node, launch: impl FnOnce() -> Result<(
         return launch().and_then(|()| update_carriers(cluster, node));
     }
     linux::netns::run_in(&segment(cluster), launch)??;
-    attach_tap(&segment(cluster), tap(node), node.address)
+    attach_port(&segment(cluster), &tap(node), node.address)
 }
 
 pub fn stop(cluster: &Cluster) -> Result<()> {

@@ -8,11 +8,11 @@ use std::net::TcpListener;
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use qemu::drivers::namespace::{gateway, node_namespace};
+use qemu::drivers::namespace::{gateway, ip, node_namespace};
 use qemu::{Families, Node, up};
 use serde_json::{Value, json};
 
-use self::router::{CLIENT, PASSWORD, PATIENCE, Router, ip};
+use self::router::{CLIENT, PASSWORD, PATIENCE, Router};
 use super::pod_network::pods::{self, PORT};
 use crate::context::Context;
 

@@ -5,14 +5,13 @@ use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::os::fd::AsRawFd as _;
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use nix::sys::stat::Mode;
 use qemu::Node;
-use qemu::drivers::namespace::{gateway, segment};
+use qemu::drivers::namespace::{gateway, ip, segment};
 use qemu::kubectl::output;
 
 use crate::context::Context;
@@ -120,10 +119,6 @@ impl<'a> Router<'a> {
         };
         linux::netns::run_in(&self.client, ask)?.with_context(|| format!("a request to {address}"))
     }
-}
-
-pub fn ip(namespace: &Path, words: &str) -> Result<String> {
-    output(Command::new("nsenter").arg(format!("--net={}", namespace.display())).arg("ip").args(words.split(' ')))
 }
 
 fn configuration(context: &Context, bfd_interval_ms: u32) -> String {

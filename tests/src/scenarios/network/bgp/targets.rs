@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use qemu::Node;
-use qemu::drivers::namespace::{node_namespace, segment};
+use qemu::drivers::namespace::{ip, node_namespace, segment};
 use serde_json::{Value, json};
 
-use super::router::{PATIENCE, Router, ip};
+use super::router::{PATIENCE, Router};
 use super::{CLUSTER, LOCAL, Step, is_healthy, on_cluster, patch, restart};
 use crate::context::Context;
 
