@@ -23,7 +23,9 @@ pub fn emit() {
 
 /// Returns the version of a checkout. It ends in `.dirty` if tracked files are changed, and in `+unknown` without git.
 pub fn of_checkout(checkout: &Path) -> String {
-    let changes = git(checkout, &["status", "--porcelain", "--untracked-files=no"]).unwrap_or_default();
+    // `cargo long-runs` writes its record while other runs still use the image, whose version must not change.
+    let status = ["status", "--porcelain", "--untracked-files=no", "--", ":!tests/long-runs.tsv"];
+    let changes = git(checkout, &status).unwrap_or_default();
     of_commit(checkout) + if changes.is_empty() { "" } else { ".dirty" }
 }
 
@@ -64,8 +66,13 @@ mod tests {
         run("-c init.defaultRefFormat=files init");
         assert_eq!(metadata(), "unknown");
         fs::write(checkout.join("file"), "").unwrap();
-        run("add file");
+        let record = checkout.join("tests/long-runs.tsv");
+        fs::create_dir(checkout.join("tests")).unwrap();
+        fs::write(&record, "").unwrap();
+        run("add file tests");
         run("commit -m first");
+        fs::write(&record, "a result").unwrap();
+        assert!(!metadata().ends_with(".dirty"));
 
         for preparation in ["status", "pack-refs --all", "checkout --detach"] {
             run(preparation);

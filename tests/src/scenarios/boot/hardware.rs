@@ -40,7 +40,7 @@ pub fn run(context: &Context) -> Result<()> {
         cards: CARDS.map(|(model, _)| Card::new(model)).into(),
         ..Hardware::default()
     };
-    context.on_machine("hardware", &hardware, |server| {
+    context.on_machine("e2ehardware", &hardware, |server| {
         let image = &server.artifacts.image;
         let size = image.kernel.metadata()?.len() + image.initramfs.metadata()?.len();
         println!("  kernel and initramfs: {} MB of at most {}", size / 1_000_000, SLOT_BYTES_MAX / 1_000_000);

@@ -1,7 +1,7 @@
 //! Follows `docs/install.md` with the commands of the page itself, on its three paths: the short way, step by step, and
 //! a virtual server. Between the commands it does only what the prose asks for, such as watching a console.
 //!
-//! The short way follows `--from-release`, and takes the ISO for QEMU if the release has none for servers.
+//! The short way follows `--from-release`, and then boots the release's ISO for servers.
 
 mod page;
 mod reader;
