@@ -111,6 +111,23 @@ mod tests {
         }
     }
 
+    /// Machines of earlier releases verify the manifests of later ones, so the format must never change. These were
+    /// signed with `openssl pkeyutl -sign -rawin`.
+    #[test]
+    fn the_format_of_signatures_is_stable() {
+        let public = STANDARD.decode("sZficnWeio53AJ6TN34Zt692fjjgHqFSPy0WiV8Rark=").unwrap().try_into().unwrap();
+        let system = [
+            r#"{"version":"0.1.0","board":"b","dataFormat":1,"oldestReader":1,"size":7,"sha256":"ab"}"#,
+            "/DN06Br5NK+okschJVbCT6N6iJn6uuUqUjPrOAUi0mji8qgTL0Ij0weC5/FqQZQgzI4YrGYI9JSqo/qJ3ub+AQ==",
+        ];
+        let layer = [
+            r#"{"name":"gpu","architecture":"arm64","kernel":null,"size":7,"sha256":"ab"}"#,
+            "z54JM68OHcFEGFqlB8PH4CalAWwLSS/Hte+pPxxuvzySWw/9TAPfhbBB6oy5xFZsbu/cajaWvLgt2v0giKEVAQ==",
+        ];
+        assert_eq!(verify::<Manifest>(&system.join("\n"), &[public]).unwrap().release.version, "0.1.0");
+        assert_eq!(verify::<LayerManifest>(&layer.join("\n"), &[public]).unwrap().layer.name, "gpu");
+    }
+
     #[test]
     fn manifests_of_layers_and_systems_do_not_pass_as_each_other() {
         let (key, public) = key();
