@@ -85,7 +85,7 @@ impl Report {
     }
 
     /// Prints the latencies since the start, or since they were reset.
-    pub async fn latencies(&mut self, admin: &Client) -> Result<()> {
+    pub async fn latencies(&self, admin: &Client) -> Result<()> {
         let metrics = admin.get_text("/metrics").await?;
         let slowest = |histogram, of_lists: bool| {
             let series = percentiles(&metrics, &self.baseline, histogram).into_iter();

@@ -66,7 +66,7 @@ async fn soak_bfd_withdraws_the_route_of_a_dead_node() {
             lab.until_bfd(true).await;
             assert!(tokio::time::timeout(Duration::from_secs(3), lab.until_routes(0)).await.is_err(), "it flaps");
             on_node(CUT).await;
-            lab.until_routes(0).await;
+            tokio::time::timeout(Duration::from_secs(10), lab.until_routes(0)).await.expect("the route stays");
             lab.until_bfd(false).await;
             on_node(MEND).await;
         }
