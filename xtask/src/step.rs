@@ -1,6 +1,6 @@
 //! Runs a command of cargo, and counts the tests in its output, which has libtest's format.
 
-use std::io::{self, BufRead as _, BufReader};
+use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
@@ -12,6 +12,8 @@ use nix::unistd::Pid;
 /// How long output may still arrive after the command has ended. A process that a failed test has left behind can keep
 /// the pipe open for ever.
 const LINGER: Duration = Duration::from_secs(2);
+/// How often a silent command is checked for whether it should stop. A user's second Ctrl-C comes soon after the first.
+const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Characters from each end of a failure in the summary, which may be all that one sees of a hosted run.
 const FAILURE_LENGTH: usize = 400;
 
@@ -80,10 +82,10 @@ impl Outcome {
                 kill_with_group(&mut child)?;
                 self.was_killed = true;
             }
-            match lines.recv_timeout(LINGER) {
+            match lines.recv_timeout(if has_ended { LINGER } else { STOP_CHECK_INTERVAL }) {
                 Ok(line) => {
                     let line = String::from_utf8_lossy(&line);
-                    println!("{prefix}{line}");
+                    print_line(prefix, &line);
                     self.read(&line);
                 }
                 Err(RecvTimeoutError::Timeout) if !has_ended => {}
@@ -93,6 +95,12 @@ impl Outcome {
         self.succeeded = child.wait()?.success();
         Ok(())
     }
+}
+
+/// Unlike `println!`, this does not panic if the output is closed. Ctrl-C also ends a `tee` that reads it, and the
+/// commands must still be stopped and cleaned up after.
+pub fn print_line(prefix: &str, line: &str) {
+    let _ = writeln!(io::stdout(), "{prefix}{line}");
 }
 
 /// Kills a process that has not been reaped yet. If it leads a process group, the group's other members are killed too.
@@ -128,7 +136,7 @@ pub fn run_command(name: &str, prefix: &str, mut command: Command, should_stop: 
     let start = Instant::now();
     let mut outcome = Outcome { name: name.to_owned(), ..Outcome::default() };
     if let Err(error) = outcome.follow(&mut command, prefix, should_stop) {
-        println!("{prefix}{command:?}: {error}");
+        print_line(prefix, &format!("{command:?}: {error}"));
     }
     Outcome { seconds: start.elapsed().as_secs(), ..outcome }
 }

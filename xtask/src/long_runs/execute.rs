@@ -96,17 +96,18 @@ impl<'a> Executor<'a> {
         };
         let started = Timestamp::now();
         let prefix = format!("{lane} | ");
-        println!("{prefix}== {} s: cargo {}", started.duration_since(self.start).as_secs(), run.command);
+        let announce = |event: &str| step::print_line(&prefix, &format!("== {event}: cargo {}", run.command));
+        announce(&format!("{} s", started.duration_since(self.start).as_secs()));
 
         let should_stop = || self.is_interrupted() || Timestamp::now().duration_since(started) > RUN_TIMEOUT;
         let outcome = step::run_command(&run.command, &prefix, command(run, lane), &should_stop).without_skips();
         if outcome.was_killed {
             self.has_killed_run.store(true, Ordering::SeqCst);
             if self.is_interrupted() {
-                println!("{prefix}interrupted: cargo {}", run.command);
+                announce("interrupted");
                 return Ok(None);
             }
-            println!("{prefix}timed out after {RUN_TIMEOUT:#}: cargo {}", run.command);
+            announce(&format!("timed out after {RUN_TIMEOUT:#}"));
         }
 
         let finished = Timestamp::now();

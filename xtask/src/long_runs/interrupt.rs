@@ -5,22 +5,20 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use anyhow::Result;
-use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use signal_hook::consts::{SIGINT, SIGTERM};
 
 use crate::step;
 
 /// The names of the clusters that scenarios make begin with one of these. The scenario `ui` uses `berlin`.
 const TEST_CLUSTER_PREFIXES: [&str; 2] = ["e2e", "berlin"];
 
-/// Returns a flag that SIGINT, SIGTERM and SIGHUP set. A SIGINT or SIGTERM after that ends the process at once.
+/// Returns a flag that the first SIGINT or SIGTERM sets. A second signal ends the process at once.
 pub fn catch_signals() -> Result<Arc<AtomicBool>> {
     let received = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM] {
         signal_hook::flag::register_conditional_default(signal, Arc::clone(&received))?;
         signal_hook::flag::register(signal, Arc::clone(&received))?;
     }
-    // A terminal that closes can send this twice, and does not send it to the runs.
-    signal_hook::flag::register(SIGHUP, Arc::clone(&received))?;
     Ok(received)
 }
 

@@ -18,7 +18,7 @@ pub fn ip(namespace: &Path, words: &str) -> Result<String> {
 }
 
 fn output_in(namespace: &Path, command: &mut Command) -> Result<String> {
-    linux::netns::run_in(namespace, || output(command))?.with_context(|| format!("in {}", namespace.display()))
+    linux::netns::run_in(namespace, || output(command))?.with_context(|| format!("ip in {}", namespace.display()))
 }
 
 /// Names the bridge of an address's segment.
