@@ -99,7 +99,8 @@ fn on_cluster(artifacts: Artifacts, trial: impl FnOnce(&Context) -> Result<()>) 
     down::down(CLUSTER)?;
     let cluster = up::configure(CLUSTER, DriverName::Namespace, 1, &artifacts)?;
     Context { cluster, artifacts }.run_and_remove(|context| {
-        context.patch_configs(&json!({"cluster": {"gateway": {"enabled": true}}}))?;
+        // Upstream's controller manager lacks the flags of the SPIFFE signer.
+        context.patch_configs(&json!({"cluster": {"gateway": {"enabled": true}, "spiffe": {"disabled": true}}}))?;
         up::boot(&context.cluster, &context.artifacts, Instant::now())?;
         context.prepare()?;
         context.kubectl(&format!("create namespace {NAMESPACE}"))?;
