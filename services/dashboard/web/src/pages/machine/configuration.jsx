@@ -6,11 +6,24 @@ import { ConfigEditor } from "../../parts/on-demand.js";
 import { Concealed } from "../object/secrets.jsx";
 import { useLoad } from "../../state.js";
 
+/**
+ * The machine accepts a confirmation only on a connection that was opened after the change took effect. It answers an
+ * earlier one with a conflict as soon as the change is in effect, so a second call is enough.
+ */
+async function endTrial(address, request) {
+  try {
+    await call(address, "EndTrial", request);
+  } catch (error) {
+    if (error.code !== 409) throw error;
+    await call(address, "EndTrial", request);
+  }
+}
+
 /** A change that can cut the machine off is undone unless somebody who still reaches it confirms. */
 function Trial({ address, transition: { revision, timeoutSeconds }, onEnd }) {
   const status = useCall(address, "ConfigStatus", 2000);
   const end = (confirm) =>
-    call(address, "EndTrial", { confirm, revision }).then(
+    endTrial(address, { confirm, revision }).then(
       () => (tell(confirm ? "The configuration is kept" : "The configuration is undone"), onEnd()),
       (error) => tell(error.message, "bad"),
     );

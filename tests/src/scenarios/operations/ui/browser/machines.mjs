@@ -47,6 +47,9 @@ export async function lookAndConfigure({ page }) {
   await see(page.getByLabel("Difference"), "192.0.2.53");
   assert.doesNotMatch(await cortenctl(`-n ${name} get config`), /192\.0\.2\.53/);
   await press(page, "Apply");
+  // A machine answers so if the change is still taking effect, which happens only on a busy host.
+  const tooEarly = { status: 409, json: { message: "the configuration has only just taken effect: confirm it again" } };
+  await page.route("**/EndTrial*", (route) => route.fulfill(tooEarly), { times: 1 });
   await press(page, "Keep it");
   await see(page, "The configuration is kept.");
   assert.match(await cortenctl(`-n ${name} get config`), /192\.0\.2\.53/);
