@@ -8,6 +8,11 @@ use crate::schema::{Element, Field, ListType, Shape, TypeRef};
 use serde_json::Value;
 use std::collections::HashSet;
 
+/// The type of JSON that another component interprets, such as the data of a ControllerRevision or of a DRA driver.
+///
+/// Its OpenAPI schema is that of any object, but kube-openapi's `ToSchemaFromOpenAPI` makes it atomic by name.
+const RAW_EXTENSION: &str = "io.k8s.apimachinery.pkg.runtime.RawExtension";
+
 /// A location in an object: the shape of its value, and the field that it belongs to, if any.
 #[derive(Clone, Copy)]
 pub(super) struct Slot<'a> {
@@ -59,6 +64,7 @@ impl<'a> Slot<'a> {
         match (self.shape, value) {
             (Shape::Struct(ty), Value::Object(_) | Value::Null) if !ty.atomic() => Structure::Struct(ty),
             (Shape::Map(element), Value::Object(_) | Value::Null) => Structure::Map(Self::element(element)),
+            (Shape::Object(Some(ty)), _) if ty.name() == RAW_EXTENSION => Structure::Leaf,
             // In free JSON, objects merge and lists are replaced.
             (Shape::Any(_) | Shape::Object(_), Value::Object(_)) => Structure::Map(Self::bare(Shape::Any(None))),
             (Shape::List(element), Value::Array(_) | Value::Null) => {

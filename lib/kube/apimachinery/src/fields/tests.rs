@@ -51,6 +51,20 @@ fn fields_of_a_pod() {
 }
 
 #[test]
+fn raw_extensions_are_owned_as_a_whole() {
+    let revision = |data: Value| json!({"data": data});
+    let revision_type = ty("apps/v1", "ControllerRevision");
+    let (old, new) = (revision(json!({"spec": {"a": 1}})), revision(json!({"spec": {"b": 2}})));
+    assert_eq!(of(revision_type, &old).unwrap().paths(), [".data"]);
+    assert_eq!(compare(revision_type, &old, &new).modified.paths(), [".data"]);
+
+    let device = json!({"driver": "d", "pool": "p", "device": "x", "data": {"address": "192.0.2.1"}});
+    let owned = of(ty("resource.k8s.io/v1", "ResourceClaim"), &json!({"status": {"devices": [device]}})).unwrap();
+    assert!(owned.paths().iter().any(|path| path.ends_with(".data")));
+    assert!(!owned.paths().iter().any(|path| path.ends_with(".address")));
+}
+
+#[test]
 fn list_elements_need_unique_keys() {
     let error =
         |containers: Value| of(ty("v1", "Pod"), &json!({"spec": {"containers": containers}})).unwrap_err().to_string();
