@@ -75,7 +75,8 @@ pub async fn run(test: &mut Test, report: &mut Report) -> Result<()> {
         report.phase(name, &test.stack);
         let mut latencies = latencies.into_inner();
         latencies.sort_by(f64::total_cmp);
-        let slow = latencies.get(latencies.len() * 99 / 100).copied().unwrap_or(f64::INFINITY);
+        let slow = latencies.get(latencies.len() * 99 / 100).copied();
+        let slow = slow.with_context(|| format!("{name}: no write of the administrator was answered"))?;
         let verdict = compare_with_slo(slow, CALL_SLO);
         println!("  an administrator's write takes {slow:.2} s at the 99th percentile ({verdict})");
         let harm = harm(test).await.context(name)?;
