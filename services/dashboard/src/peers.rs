@@ -21,7 +21,10 @@ use crate::session::{Purpose, Sealer};
 
 pub const ENDED: &str = "/api/peers/ended";
 pub const LINK: &str = "/api/peers/link";
-const TIMEOUT: Duration = Duration::from_secs(3);
+/// For news of a sign-out, which is sent again.
+const ENDED_TIMEOUT: Duration = Duration::from_secs(3);
+/// Longer, because a link is lost if the peer has handed it over and the answer comes too late.
+const LINK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Between rounds, which bounds the writes that a flood of sign-outs causes.
 const PAUSE: Duration = Duration::from_millis(250);
 /// For a peer that is down, or new.
@@ -46,7 +49,7 @@ impl Peers {
     pub async fn take_link(&self, code: &str) -> Option<SignIn> {
         let question = &self.sealer.seal(Purpose::LinkWanted, &code.to_owned()).ok()?;
         let mut answers: FuturesUnordered<_> =
-            self.addresses().into_iter().map(|ip| post(ip, LINK, question)).collect();
+            self.addresses().into_iter().map(|ip| post(ip, LINK, question, LINK_TIMEOUT)).collect();
         while let Some(answer) = answers.next().await {
             if let Some(found) =
                 answer.and_then(|answer| self.sealer.open(Purpose::LinkFound(question.as_bytes()), &answer))
@@ -65,7 +68,7 @@ impl Peers {
             let list = changes.borrow().clone();
             if let (false, Ok(message)) = (list.sessions.is_empty(), &self.sealer.seal(Purpose::Ended, &list)) {
                 let others = self.addresses().into_iter().filter(|ip| !told.contains(ip));
-                let tell = |ip| async move { post(ip, ENDED, message).await.map(|_| ip) };
+                let tell = |ip| async move { post(ip, ENDED, message, ENDED_TIMEOUT).await.map(|_| ip) };
                 told.extend(join_all(others.map(tell)).await.into_iter().flatten());
             }
             tokio::select! {
@@ -82,7 +85,7 @@ impl Peers {
     }
 }
 
-async fn post(peer: IpAddr, path: &str, message: &str) -> Option<Bytes> {
+async fn post(peer: IpAddr, path: &str, message: &str, limit: Duration) -> Option<Bytes> {
     let url = format!("https://{}{path}", SocketAddr::new(peer, machine_api::web::PORT));
     let request = http::Request::post(url).body(web::body(message.to_owned())).ok()?;
     let exchange = async {
@@ -90,5 +93,5 @@ async fn post(peer: IpAddr, path: &str, message: &str) -> Option<Bytes> {
         let body = response.status().is_success().then_some(response.into_body())?;
         crate::reply::read(body, 16 << 10).await.ok()
     };
-    timeout(TIMEOUT, exchange).await.ok()?
+    timeout(limit, exchange).await.ok()?
 }
