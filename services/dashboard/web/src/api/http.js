@@ -17,6 +17,21 @@ export class Failure extends Error {
   }
 }
 
+const ATTEMPTS = 10;
+
+/** Runs an idempotent `action`, and repeats it after a conflict or a failure that may pass. */
+export async function withRetries(action) {
+  for (let attempt = 1; ; attempt++) {
+    try {
+      return await action();
+    } catch (error) {
+      if (attempt === ATTEMPTS || !(error.isPassing || error.code === 409)) throw error;
+      // Unlike `pause`, this goes on in a hidden tab, because a trial can run out meanwhile.
+      await new Promise((resolve) => setTimeout(resolve, RETRY));
+    }
+  }
+}
+
 const lost = () => new Failure(0, "The connection to the control plane was lost.");
 const HEARTBEAT = 5000;
 let connection = new AbortController();

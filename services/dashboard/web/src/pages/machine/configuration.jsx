@@ -1,4 +1,5 @@
 import { useState } from "preact/hooks";
+import { withRetries } from "../../api/http.js";
 import { call, useCall } from "../../api/machines.js";
 import { Button, Loaded, Notice } from "../../parts/basics.jsx";
 import { tell } from "../../parts/dialogs.jsx";
@@ -6,34 +7,24 @@ import { ConfigEditor } from "../../parts/on-demand.js";
 import { Concealed } from "../object/secrets.jsx";
 import { useLoad } from "../../state.js";
 
-/**
- * The machine accepts a confirmation only on a connection that was opened after the change took effect. It answers an
- * earlier one with a conflict as soon as the change is in effect, so a second call is enough.
- */
-async function endTrial(address, request) {
-  try {
-    await call(address, "EndTrial", request);
-  } catch (error) {
-    if (error.code !== 409) throw error;
-    await call(address, "EndTrial", request);
-  }
-}
-
 /** A change that can cut the machine off is undone unless somebody who still reaches it confirms. */
 function Trial({ address, transition: { revision, timeoutSeconds }, onEnd }) {
   const status = useCall(address, "ConfigStatus", 2000);
+  const send = (confirm) => call(address, "EndTrial", { confirm, revision });
+  // The machine refuses a confirmation on a connection that is older than the change, and asks for another.
   const end = (confirm) =>
-    endTrial(address, { confirm, revision }).then(
+    (confirm ? withRetries(() => send(true)) : send(false)).then(
       () => (tell(confirm ? "The configuration is kept" : "The configuration is undone"), onEnd()),
       (error) => tell(error.message, "bad"),
     );
+  const isInEffect = status.data?.revision === revision && !status.error;
   if (status.data && ![revision, "0"].includes(status.data.revision))
     return <Notice tone="bad">The trial has ended, and the change was undone.</Notice>;
   return (
     <Notice tone="warn">
       <p>The change is on trial. The machine undoes it after {timeoutSeconds} seconds unless you keep it.</p>
       <div class="row">
-        <Button class="primary" disabled={!status.data || Boolean(status.error)} onClick={() => end(true)}>
+        <Button class="primary" disabled={!isInEffect} onClick={() => end(true)}>
           Keep it
         </Button>
         <Button onClick={() => end(false)}>Undo it</Button>

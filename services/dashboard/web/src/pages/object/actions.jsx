@@ -2,7 +2,7 @@
 
 import { ArrowRightFromLine, Ban, CircleCheck, RotateCw, Scaling, Trash2 } from "lucide";
 import { pathOf } from "../../api/cluster.js";
-import { json, patch } from "../../api/http.js";
+import { json, patch, withRetries } from "../../api/http.js";
 import { call, useRole } from "../../api/machines.js";
 import { Button } from "../../parts/basics.jsx";
 import { confirm, tell } from "../../parts/dialogs.jsx";
@@ -29,8 +29,8 @@ export function NodeActions({
   const isAdmin = useRole("admin");
   const cordon = async (unschedulable) => {
     // That call also removes the mark by which a drain knows its own cordon.
-    if (!unschedulable && isAdmin) await call("", "Uncordon", { node: name });
-    await patch(`/api/v1/nodes/${name}`, { spec: { unschedulable } });
+    if (!unschedulable && isAdmin) await withRetries(() => call("", "Uncordon", { node: name }));
+    await withRetries(() => patch(`/api/v1/nodes/${name}`, { spec: { unschedulable } }));
     return `${name} takes ${unschedulable ? "no new pods" : "pods again"}`;
   };
   const drain = () =>

@@ -69,7 +69,8 @@ export async function agree(page, name, value) {
   const dialog = page.getByRole("dialog");
   if (value) await dialog.locator("input").fill(value);
   await dialog.locator("[type=submit]").click();
-  await dialog.waitFor({ state: "hidden" });
+  // The dialog of a drain stays open for up to two minutes.
+  await dialog.waitFor({ state: "hidden", timeout: 2 * TIMEOUT });
 }
 
 /** Changes the text in the editor as a paste would. */

@@ -3,6 +3,10 @@ import { readFileSync } from "node:fs";
 import { agree, follow, gone, inspect, menu, press, retype, row, see, signedIn, tab, visit, WELL } from "./browser.mjs";
 import { cortenctl, eventually, get, kubectl, origin, power, site, useApiServerOf } from "./site.mjs";
 
+/** Answers the next call of the machine API with an error that a machine gives only at an unlucky moment. */
+const failOnce = (page, call, status, message) =>
+  page.route(`**/api/machines/${call}*`, (route) => route.fulfill({ status, json: { message } }), { times: 1 });
+
 export async function lookAndConfigure({ page }) {
   const [{ name, address }] = site.nodes;
   await menu(page, "Machines");
@@ -16,6 +20,7 @@ export async function lookAndConfigure({ page }) {
   await press(page, "Cordon");
   await see(page, "It takes no new pods.");
   assert.equal((await get(`node ${name}`)).spec.unschedulable, true);
+  await failOnce(page, "Uncordon", 503, "the API server does not answer");
   await press(page, "Uncordon");
   await gone(page, "It takes no new pods.");
   await tab(page, "Hardware");
@@ -47,9 +52,7 @@ export async function lookAndConfigure({ page }) {
   await see(page.getByLabel("Difference"), "192.0.2.53");
   assert.doesNotMatch(await cortenctl(`-n ${name} get config`), /192\.0\.2\.53/);
   await press(page, "Apply");
-  // A machine answers so if the change is still taking effect, which happens only on a busy host.
-  const tooEarly = { status: 409, json: { message: "the configuration has only just taken effect: confirm it again" } };
-  await page.route("**/EndTrial*", (route) => route.fulfill(tooEarly), { times: 1 });
+  await failOnce(page, "EndTrial", 409, "the configuration has only just taken effect: confirm it again");
   await press(page, "Keep it");
   await see(page, "The configuration is kept.");
   assert.match(await cortenctl(`-n ${name} get config`), /192\.0\.2\.53/);
