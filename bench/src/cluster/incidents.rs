@@ -1,7 +1,7 @@
 //! Incidents that brought large clusters down, one after another on a full cluster. In none may a healthy node be taken
 //! for lost or a pod be evicted. The latency of an administrator's writes is reported beside the SLO of an API call.
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -67,16 +67,13 @@ pub async fn run(test: &mut Test, report: &mut Report) -> Result<()> {
     let mut earlier_harm = (0, 0);
     for (name, outage, load) in INCIDENTS {
         outage(test, report).await.context(name)?;
-        let (admin, latencies) = (test.stack.client()?, RefCell::new(Vec::new()));
-        tokio::select! {
-            outcome = load(test) => outcome.context(name)?,
-            outcome = probe(&admin, &latencies) => outcome.with_context(|| format!("{name}: the administrator"))?,
-        }
+        let (admin, is_over) = (test.stack.client()?, Cell::new(false));
+        let load = load(test).inspect(|_| is_over.set(true));
+        let probe = probe(&admin, &is_over).map(|outcome| outcome.context("the administrator"));
+        let ((), mut latencies) = tokio::try_join!(load, probe).context(name)?;
         report.phase(name, &test.stack);
-        let mut latencies = latencies.into_inner();
         latencies.sort_by(f64::total_cmp);
-        let slow = latencies.get(latencies.len() * 99 / 100).copied();
-        let slow = slow.with_context(|| format!("{name}: no write of the administrator was answered"))?;
+        let slow = latencies[latencies.len() * 99 / 100];
         let verdict = compare_with_slo(slow, CALL_SLO);
         println!("  an administrator's write takes {slow:.2} s at the 99th percentile ({verdict})");
         let harm = harm(test).await.context(name)?;
@@ -95,16 +92,19 @@ fn length(test: &Test) -> Duration {
     test.grace.mul_f64(1.2)
 }
 
-/// Writes until it fails.
-async fn probe(admin: &Client, latencies: &RefCell<Vec<f64>>) -> Result<()> {
-    loop {
+/// Writes at least once and until the incident is over, and returns the latencies in seconds. It waits for the last
+/// write too, so one that hangs is not overlooked.
+async fn probe(admin: &Client, is_over: &Cell<bool>) -> Result<Vec<f64>> {
+    let mut latencies = Vec::new();
+    while latencies.is_empty() || !is_over.get() {
         let patch =
             Patch::Merge(json!({"metadata": {"annotations": {"probed": apimachinery::time::now_rfc3339_micro()}}}));
         let started = Instant::now();
         admin.patch(DAEMONSETS, Some(FIRST_NAMESPACE), DAEMON_SET, None, &patch).await?;
-        latencies.borrow_mut().push(started.elapsed().as_secs_f64());
+        latencies.push(started.elapsed().as_secs_f64());
         tokio::time::sleep(PROBE_INTERVAL).await;
     }
+    Ok(latencies)
 }
 
 /// Counts the healthy nodes that were taken for lost, and the evicted pods.
