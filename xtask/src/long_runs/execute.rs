@@ -101,7 +101,8 @@ impl<'a> Executor<'a> {
 
         let should_stop = || self.is_interrupted() || Timestamp::now().duration_since(started) > RUN_TIMEOUT;
         let outcome = step::run_command(&run.command, &prefix, command(run, lane), &should_stop).without_skips();
-        if outcome.was_killed {
+        // A signal that is sent to all processes can end the run before it is killed here.
+        if outcome.was_killed || (self.is_interrupted() && !outcome.succeeded) {
             self.has_killed_run.store(true, Ordering::SeqCst);
             if self.is_interrupted() {
                 announce("interrupted");

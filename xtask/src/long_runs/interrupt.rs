@@ -1,23 +1,29 @@
 //! Ends a long run early without leaving its machines running. They are daemons, which outlive the test.
 
 use std::collections::BTreeSet;
+use std::io::{self, IsTerminal as _};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use anyhow::Result;
-use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use crate::step;
 
 /// The names of the clusters that scenarios make begin with one of these. The scenario `ui` uses `berlin`.
 const TEST_CLUSTER_PREFIXES: [&str; 2] = ["e2e", "berlin"];
 
-/// Returns a flag that the first SIGINT or SIGTERM sets. A second signal ends the process at once.
+/// Returns a flag that SIGHUP, SIGINT and SIGTERM set. A second SIGINT or SIGTERM ends the process at once.
 pub fn catch_signals() -> Result<Arc<AtomicBool>> {
     let received = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM] {
         signal_hook::flag::register_conditional_default(signal, Arc::clone(&received))?;
         signal_hook::flag::register(signal, Arc::clone(&received))?;
+    }
+    // A hangup does not reach the runs, which have their own process groups, and it may be delivered twice. Under
+    // `nohup`, which redirects the output, it must stay ignored.
+    if io::stderr().is_terminal() {
+        signal_hook::flag::register(SIGHUP, Arc::clone(&received))?;
     }
     Ok(received)
 }
