@@ -62,8 +62,11 @@ impl Trial<'_> {
         self.context.driver().prepare(cluster, artifacts)?;
         cluster.nodes.iter().try_for_each(|node| self.power_on(node))?;
         self.members.iter().try_for_each(|node| self.console_says(node, bootstrap::WAITS))?;
-        refused(self.context.cortenctl_on(b, &["store", "members"]), bootstrap::WAITS)?;
-        contains(&self.health(b)?, bootstrap::WAITS)?;
+        // Four emulated machines that start their services at once can be too busy for a TLS handshake.
+        self.wait("a machine that says what it waits for", || {
+            refused(self.context.cortenctl_on(b, &["store", "members"]), bootstrap::WAITS)?;
+            contains(&self.health(b)?, bootstrap::WAITS)
+        })?;
         refused(self.context.cortenctl(&["bootstrap"]), "takes one machine")?;
         let bootstrap = |node| self.context.cortenctl_on(node, &["bootstrap"]).is_ok();
         let (first, second) = std::thread::scope(|scope| {
