@@ -155,12 +155,13 @@ fn removing() {
 
 #[test]
 fn the_fields_of_a_map_go_with_it() {
-    let revision = ty("apps/v1", "ControllerRevision");
+    // A field that the type does not have is free JSON, as in a custom resource that preserves unknown fields.
+    let pod = ty("v1", "Pod");
     let data = |free: Value| json!({"data": {"free": free}});
     let map = data(json!({"a": 1}));
     let list = data(json!([1]));
-    let there = compare(revision, &map, &list);
-    let back = compare(revision, &list, &map);
+    let there = compare(pod, &map, &list);
+    let back = compare(pod, &list, &map);
     assert_eq!([there.modified.paths(), back.modified.paths()], [[".data.free"]; 2]);
     assert_eq!([there.removed.paths(), back.added.paths()], [[".data.free.a"]; 2]);
 }
