@@ -64,13 +64,12 @@ export async function seeMachines(page) {
 }
 
 /** Presses a button, and the one of the same name in its question. */
-export async function agree(page, name, value) {
+export async function agree(page, name, value, timeout = TIMEOUT) {
   await press(page.getByRole("main"), name);
   const dialog = page.getByRole("dialog");
   if (value) await dialog.locator("input").fill(value);
   await dialog.locator("[type=submit]").click();
-  // The dialog of a drain stays open for up to two minutes.
-  await dialog.waitFor({ state: "hidden", timeout: 2 * TIMEOUT });
+  await dialog.waitFor({ state: "hidden", timeout });
 }
 
 /** Changes the text in the editor as a paste would. */

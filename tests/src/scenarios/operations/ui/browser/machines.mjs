@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { agree, follow, gone, inspect, menu, press, retype, row, see, signedIn, tab, visit, WELL } from "./browser.mjs";
-import { cortenctl, eventually, get, kubectl, origin, power, site, useApiServerOf } from "./site.mjs";
+import { cortenctl, eventually, get, kubectl, origin, power, site, TIMEOUT, useApiServerOf } from "./site.mjs";
 
 /** Answers the next call of the machine API with an error that a machine gives only at an unlucky moment. */
 const failOnce = (page, call, status, message) =>
@@ -84,7 +84,8 @@ export async function drainAndReboot({ page }) {
   const [serving, node] = await servingFirst(page);
   await useApiServerOf(serving);
   await visit(page, `/machines/${node.name}`);
-  await agree(page, "Drain");
+  // The dialog of a drain stays open for up to two minutes.
+  await agree(page, "Drain", undefined, 2 * TIMEOUT);
   await see(page, `${node.name} is cordoned and drained`);
   assert.equal(await kubectl(`-n shop get pods -o name --field-selector spec.nodeName=${node.name}`), "");
   await agree(page, "Reboot");
