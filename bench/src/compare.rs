@@ -99,7 +99,7 @@ fn builds(options: &Options) -> Result<[Build; 2]> {
     let cortenctl = existing(&baseline.with_file_name("cortenctl"))?;
     let root_image = existing(&options.baseline_root)?;
     let candidate = existing(&options.candidate)?;
-    let ours = Artifacts::build_named(&Hardware::default(), CLUSTER, candidate.clone())?;
+    let ours = crate::program::image_around(&Hardware::default(), CLUSTER, candidate.clone())?;
     let mut theirs = ours.clone();
     theirs.image.root_image = root_image;
     theirs.use_cortenctl(cortenctl);

@@ -45,7 +45,7 @@ pub struct Board {
     pub name: String,
     pub description: String,
     pub arch: &'static Arch,
-    /// Its programs are always built with the release profile.
+    /// `cargo image` always builds its programs with the release profile.
     pub release: bool,
     /// The Debian package that provides the kernel.
     pub kernel_package: String,

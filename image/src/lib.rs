@@ -58,7 +58,7 @@ const SYMBOLS: &str = "symbols";
 #[derive(Debug, Clone, Default)]
 pub struct Request {
     pub board: String,
-    /// Use the release profile even if the board does not ask for it.
+    /// Use the release profile. Tests do without it on every board, since it takes over an hour to compile.
     pub release: bool,
     /// Use this multi-call binary instead of building one.
     pub corten: Option<PathBuf>,
@@ -68,7 +68,7 @@ pub struct Request {
     pub secure_boot: Option<Keys>,
 }
 
-/// Outputs of [`build`], below `.corten/image/<board>`, or `<board>-secureboot` if they are signed.
+/// Outputs of [`build`].
 #[derive(Debug, Clone)]
 pub struct Built {
     pub board: boards::Board,
@@ -141,9 +141,18 @@ pub const COMPILERS: &[Tool] =
     &[Tool::new("g++", "g++"), Tool::new("clang", "clang"), Tool::new("make", "make"), Tool::new("npm", "npm")];
 
 /// Builds an image into `.corten/image/<board>`, reporting progress on standard error.
+///
+/// The directory's name ends in `-secureboot` if the image is signed, and in `-development` if the board is for servers
+/// and the profile is not the release's.
 pub fn build(request: &Request) -> Result<Built> {
-    let suffix = if request.secure_boot.is_some() { "-secureboot" } else { "" };
-    build_named(request, &format!("{}{suffix}", request.board))
+    build_named(request, &folder_name(&boards::board(&request.board)?, request.release, request.secure_boot.is_some()))
+}
+
+fn folder_name(board: &boards::Board, is_release: bool, is_signed: bool) -> String {
+    let signature = if is_signed { "-secureboot" } else { "" };
+    // A test must not replace the files that the installation guide has its reader write to a server.
+    let profile = if board.release && !is_release { "-development" } else { "" };
+    format!("{}{signature}{profile}", board.name)
 }
 
 /// As [`build`], into `.corten/image/<name>`.
@@ -189,7 +198,7 @@ fn build_in(request: &Request, out: &Path, programs: &[(&str, Vec<u8>)]) -> Resu
     }
     let root_folder = staging.publish("root", |folder| root_tree.write_to(folder))?;
     let root_image = out.join("root.img");
-    let level = if request.release || board.release { squashfs::RELEASE_LEVEL } else { squashfs::DEVELOPMENT_LEVEL };
+    let level = if request.release { squashfs::RELEASE_LEVEL } else { squashfs::DEVELOPMENT_LEVEL };
     squashfs::build(&root_tree, &root_folder, &root_image, level)?;
 
     let (protected, verity) = verity::protect(read(&root_image)?)?;
@@ -222,7 +231,7 @@ fn build_in(request: &Request, out: &Path, programs: &[(&str, Vec<u8>)]) -> Resu
 fn fetch_and_compile(request: &Request, board: &boards::Board) -> Result<(packages::Packages, binaries::Binaries)> {
     std::thread::scope(|scope| {
         let fetch = scope.spawn(|| fetch_packages(board, request.refresh));
-        let ours = binaries::build(board.arch, request.release || board.release, request.corten.as_deref());
+        let ours = binaries::build(board.arch, request.release, request.corten.as_deref());
         Ok((fetch.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?, ours?))
     })
 }
@@ -270,4 +279,23 @@ pub fn run(command: &mut std::process::Command) -> Result<Vec<u8>> {
 /// Reads a file; the error includes the path.
 pub(crate) fn read(path: &Path) -> Result<Vec<u8>> {
     std::fs::read(path).with_context(|| format!("read {}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_development_image_never_takes_the_place_of_one_for_servers() {
+        for (board, is_release, is_signed, expected) in [
+            ("metal-x86_64", true, false, "metal-x86_64"),
+            ("metal-x86_64", true, true, "metal-x86_64-secureboot"),
+            ("metal-x86_64", false, false, "metal-x86_64-development"),
+            ("metal-arm64", false, true, "metal-arm64-secureboot-development"),
+            ("qemu-x86_64", false, false, "qemu-x86_64"),
+            ("qemu-x86_64", true, false, "qemu-x86_64"),
+        ] {
+            assert_eq!(folder_name(&boards::board(board).unwrap(), is_release, is_signed), expected);
+        }
+    }
 }

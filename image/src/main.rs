@@ -54,6 +54,7 @@ fn build(args: Args) -> Result<()> {
     }
     let secure_boot = args.secure_boot.as_deref().map(image::Keys::open).transpose()?;
     let Args { board, release, corten, refresh, .. } = args;
+    let release = release || boards::board(&board)?.release;
     let request = image::Request { board, release, corten, refresh, secure_boot };
     if let Some(recipe) = &args.layer {
         println!("{}", image::build_layer(&request, recipe)?.display());

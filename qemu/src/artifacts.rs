@@ -76,13 +76,14 @@ impl Artifacts {
         Artifacts::build_with(hardware, image::build)
     }
 
-    /// As [`Artifacts::build`], with the image in `.corten/image/<name>`. The given `corten` replaces this checkout's.
+    /// As [`Artifacts::build`], with the image in `.corten/image/<name>`. The given `corten` replaces this checkout's,
+    /// and `release` selects the profile of the other programs, such as init.
     ///
     /// # Errors
     /// As for [`Artifacts::build`].
-    pub fn build_named(hardware: &Hardware, name: &str, corten: PathBuf) -> Result<Artifacts> {
+    pub fn build_named(hardware: &Hardware, name: &str, corten: PathBuf, release: bool) -> Result<Artifacts> {
         Artifacts::build_with(hardware, |request| {
-            image::build_named(&image::Request { corten: Some(corten), ..request.clone() }, name)
+            image::build_named(&image::Request { corten: Some(corten), release, ..request.clone() }, name)
         })
     }
 

@@ -54,7 +54,8 @@ fn main() -> ExitCode {
         Command::Control { every, selection } => control::run(&selection, &every),
         Command::Repository => tests::repository::run(),
         Command::Image => {
-            let test = runner::test("same_bytes", || digest::same_bytes(&qemu::Hardware::default()));
+            let request = image::Request { board: qemu::hardware::DEFAULT_BOARD.to_owned(), ..Default::default() };
+            let test = runner::test("same_bytes", move || digest::same_bytes(&request));
             runner::run(&Selection::default(), &["corten"], vec![test, runner::test("licenses", tests::licenses::run)])
         }
     };

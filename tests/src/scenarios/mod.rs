@@ -296,7 +296,7 @@ pub const SCENARIOS: &[Scenario] = &[
     own_machine("nvidia_layer", "a node in namespaces loads no modules", boot::layers::nvidia),
     own_machine("storage_host", "a node in namespaces has no block devices", disks::storage_host::run),
     own_machine("hardware", "it needs emulated devices", boot::hardware::run),
-    own_machine("metal_image", "it builds the image of another board", boot::hardware::same_bytes),
+    own_machine("metal_image", "it builds the image of another board", boot::hardware::release_image),
     own_machine("device_hardware", "it needs emulated devices", devices::device_hardware::run),
     own_machine("arm64", "it needs an emulated processor", boot::arm64::run),
     qemu_only("slow_disk", "the node's disk is this host's", disks::slow_disk::run),

@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail};
 use aws_lc_rs::digest::{Context, SHA256};
-use qemu::{Artifacts, Hardware};
 
 const BLOCK: usize = 1 << 16;
 static ZEROS: [u8; BLOCK] = [0; BLOCK];
@@ -30,9 +29,9 @@ pub fn of_file(path: &Path) -> Result<Vec<u8>> {
 }
 
 /// Builds the image and its boot media twice from the same input; every file must have the same bytes.
-pub fn same_bytes(hardware: &Hardware) -> Result<()> {
+pub fn same_bytes(request: &image::Request) -> Result<()> {
     let build = || -> Result<Vec<(PathBuf, Vec<u8>)>> {
-        let built = Artifacts::build(hardware)?.image;
+        let built = image::build(request)?;
         let files = built.files().into_iter().chain(image::build_media(&built)?.files());
         files.map(|file| of_file(&file).map(|digest| (file, digest))).collect()
     };

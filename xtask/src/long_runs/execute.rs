@@ -16,7 +16,7 @@ use super::table::Run;
 use super::{interrupt, plan};
 use crate::step::{self, Outcome};
 
-/// A run that takes longer is recorded as failed. The longest ones begin with a release build.
+/// A run that takes longer is recorded as failed. The longest one is a release build.
 const RUN_TIMEOUT: SignedDuration = SignedDuration::from_mins(150);
 
 /// The state of one call of `cargo long-runs`.

@@ -6,14 +6,16 @@ use anyhow::{Result, ensure};
 use qemu::hardware::Boot;
 use qemu::{Hardware, up};
 
-use super::hardware::SLOT_BYTES_MAX;
+use super::hardware::fits_into_slot;
 use crate::context::Context;
 
 pub fn run(context: &Context) -> Result<()> {
     let hardware = Hardware { board: "metal-arm64".to_owned(), boot: Boot::Disk, ..Hardware::default() };
     context.on_machine("e2earm64", &hardware, |server| {
-        let slot = server.artifacts.uefi()?.media.uki.metadata()?.len();
-        ensure!(slot <= SLOT_BYTES_MAX, "a slot has {slot} bytes");
+        // `cargo release` runs this scenario on its files.
+        if server.artifacts.release_folder().is_some() {
+            fits_into_slot(&server.artifacts.uefi()?.media)?;
+        }
         up::boot(&server.cluster, &server.artifacts, Instant::now())?;
         let node = server.get(&format!("node {}", server.node().name))?;
         for name in [&node["metadata"]["labels"]["kubernetes.io/arch"], &node["status"]["nodeInfo"]["architecture"]] {

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::modules;
 use crate::context::Context;
 use crate::scenarios::config::apply::contains;
-use crate::support::inspector;
+use crate::support::{digest, inspector};
 
 /// Disk controllers, each with its driver.
 const DISKS: [(Controller, &str); 7] = [
@@ -26,11 +26,23 @@ const DISKS: [(Controller, &str); 7] = [
 const CARDS: [(&str, &str); 4] =
     [("e1000e", "e1000e"), ("igb", "igb"), ("vmxnet3", "vmxnet3"), ("virtio-net-pci", "virtio_net")];
 /// The limit for one slot of the ESP.
-pub const SLOT_BYTES_MAX: u64 = 200_000_000;
+const SLOT_BYTES_MAX: u64 = 200_000_000;
 
-/// The image for physical servers has the same bytes when it is built again.
-pub fn same_bytes(_: &Context) -> Result<()> {
-    crate::support::digest::same_bytes(&Hardware { board: "metal-x86_64".to_owned(), ..Hardware::default() })
+/// The image that physical servers get has the same bytes when it is built again, and fits into a slot.
+///
+/// This is the only long run that compiles the release profile.
+pub fn release_image(_: &Context) -> Result<()> {
+    let request = image::Request { board: "metal-x86_64".to_owned(), release: true, ..Default::default() };
+    digest::same_bytes(&request)?;
+    fits_into_slot(&image::build_media(&image::build(&request)?)?)
+}
+
+/// Checks the size of a release build. Development builds are larger, and less compressed.
+pub fn fits_into_slot(media: &image::Media) -> Result<()> {
+    let size = media.uki.metadata()?.len();
+    println!("  kernel and initramfs: {} MB of at most {}", size / 1_000_000, SLOT_BYTES_MAX / 1_000_000);
+    ensure!(size <= SLOT_BYTES_MAX, "the image is too large");
+    Ok(())
 }
 
 pub fn run(context: &Context) -> Result<()> {
@@ -41,11 +53,7 @@ pub fn run(context: &Context) -> Result<()> {
         ..Hardware::default()
     };
     context.on_machine("e2ehardware", &hardware, |server| {
-        let image = &server.artifacts.image;
-        let size = image.kernel.metadata()?.len() + image.initramfs.metadata()?.len();
-        println!("  kernel and initramfs: {} MB of at most {}", size / 1_000_000, SLOT_BYTES_MAX / 1_000_000);
-        ensure!(size <= SLOT_BYTES_MAX, "the image is too large");
-        has_firmware(image)?;
+        has_firmware(&server.artifacts.image)?;
         up::boot(&server.cluster, &server.artifacts, Instant::now())?;
         drivers(server)?;
         devices(server)?;
