@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use client::Client;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use pki::{Ca, IssueRequest, Usage};
 use qemu::ports;
 use tempfile::TempDir;
@@ -311,8 +313,7 @@ impl Stack {
     pub fn stop_api(&mut self) -> Result<std::process::ExitStatus> {
         let at = self.children.iter().position(|(name, _)| *name == "kube-apiserver");
         let (_, mut child) = self.children.remove(at.context("there is no API server")?);
-        let status = Command::new("kill").arg(child.id().to_string()).status()?;
-        ensure!(status.success(), "kill: {status}");
+        kill(Pid::from_raw(i32::try_from(child.id())?), Signal::SIGTERM)?;
         Ok(child.wait()?)
     }
 

@@ -45,6 +45,7 @@ pub fn with_late_disks(context: &Context) -> Result<()> {
 }
 
 fn make_volume(machine: &Context, label: &str, name: &str, image: &Path) -> Result<()> {
+    image::ensure_tools(&[image::Tool::new("xorriso", "xorriso")])?;
     let file = machine.cluster.folder.join(name);
     fs::copy(machine.cluster.machine_config(machine.node()), &file)?;
     output(Command::new("xorriso").args(["-as", "mkisofs", "-R", "-V", label, "-o"]).arg(image).arg(file)).map(drop)
