@@ -99,7 +99,8 @@ fn builds(options: &Options) -> Result<[Build; 2]> {
     let cortenctl = existing(&baseline.with_file_name("cortenctl"))?;
     let root_image = existing(&options.baseline_root)?;
     let candidate = existing(&options.candidate)?;
-    let ours = crate::program::image_around(&Hardware::default(), CLUSTER, candidate.clone())?;
+    // The baseline's root image has a development build of init, so the candidate gets one too.
+    let ours = Artifacts::build_named(&Hardware::default(), CLUSTER, candidate.clone(), false)?;
     let mut theirs = ours.clone();
     theirs.image.root_image = root_image;
     theirs.use_cortenctl(cortenctl);

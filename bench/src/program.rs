@@ -36,12 +36,8 @@ pub fn corten() -> Result<PathBuf> {
 
 /// Builds an image around [`corten`], apart from the image that tests use.
 pub fn image(hardware: &Hardware) -> Result<Artifacts> {
-    image_around(hardware, "benchmark", corten()?)
-}
-
-/// Builds an image into `.corten/image/<name>`, whose other programs are release builds unless `--dev` is given.
-pub fn image_around(hardware: &Hardware, name: &str, corten: PathBuf) -> Result<Artifacts> {
-    Artifacts::build_named(hardware, name, corten, !CHOICE.get_or_init(Choice::default).dev)
+    let is_release = matches!(CHOICE.get_or_init(Choice::default), Choice { corten: None, dev: false });
+    Artifacts::build_named(hardware, "benchmark", corten()?, is_release)
 }
 
 /// For code that is measured inside this program, and so has its profile instead of that of [`corten`].

@@ -58,7 +58,7 @@ const SYMBOLS: &str = "symbols";
 #[derive(Debug, Clone, Default)]
 pub struct Request {
     pub board: String,
-    /// Use the release profile. Tests do without it on every board, since it takes over an hour to compile.
+    /// Use the release profile. Test machines do without it on every board, since it takes over an hour to compile.
     pub release: bool,
     /// Use this multi-call binary instead of building one.
     pub corten: Option<PathBuf>,
@@ -150,7 +150,7 @@ pub fn build(request: &Request) -> Result<Built> {
 
 fn folder_name(board: &boards::Board, is_release: bool, is_signed: bool) -> String {
     let signature = if is_signed { "-secureboot" } else { "" };
-    // A test must not replace the files that the installation guide has its reader write to a server.
+    // A development build must not replace the files that the installation guide has its reader write to a server.
     let profile = if board.release && !is_release { "-development" } else { "" };
     format!("{}{signature}{profile}", board.name)
 }

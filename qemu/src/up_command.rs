@@ -127,10 +127,9 @@ impl Up {
     }
 
     fn build_estimate(&self) -> Result<String> {
-        if boards::board(&self.board)?.release {
-            return Ok("this board gets a release build, which can take an hour the first time".to_owned());
-        }
-        if image::target_dir()?.join("debug/corten").exists() {
+        let arch = boards::board(&self.board)?.arch;
+        let subdirectory = if arch == arch::NATIVE { "" } else { arch.rust_target };
+        if image::target_dir()?.join(subdirectory).join("debug/corten").exists() {
             return Ok("only what has changed is compiled again".to_owned());
         }
         let cpus = std::thread::available_parallelism().map_or(1, usize::from);

@@ -149,7 +149,7 @@ pub fn short_way_resumed(context: &Context) -> Result<()> {
 
 fn from_iso(context: &Context, steps: &[Step]) -> Result<()> {
     check_coverage()?;
-    // Without a release, the QEMU board stands in for the guide's, which would need a release build.
+    // Without a release, the QEMU board stands in for the guide's, which takes longer to build and to boot.
     let board = if crate::runner::options().from_release.is_some() { BOARD.0 } else { BOARD.1 };
     let hardware = Hardware { board: board.to_owned(), boot: Boot::Cd, maintenance: true, ..Hardware::default() };
     context.on_machines(CLUSTER, 3, &hardware, |servers| {
