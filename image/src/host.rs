@@ -17,7 +17,7 @@ pub struct Tool {
 }
 
 impl Tool {
-    /// Accepts any version of the program.
+    /// Accepts any version of the program. An absolute path names a file instead, which need not be a program.
     pub const fn new(program: &'static str, package: &'static str) -> Tool {
         Tool { program, package, at_least: None }
     }
