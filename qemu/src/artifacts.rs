@@ -1,14 +1,14 @@
 //! Build outputs that a test cluster needs: the image and the host's programs.
 
 use std::path::PathBuf;
-use std::process::Command;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use arch::Arch;
 use image::Tool;
 use image::assets::Release;
 
 use crate::hardware::Hardware;
+use crate::kubectl;
 
 /// Host tools required to run clusters, in addition to those for building an image.
 fn tools(arch: &Arch) -> [Tool; 3] {
@@ -94,7 +94,7 @@ impl Artifacts {
         let tools = tools(boards::board(&hardware.board)?.arch);
         // Checked together, so that a user without root gets a single install command.
         image::ensure_tools(&[&tools, image::COMPILERS, image::TOOLS].concat())?;
-        ensure_kubectl()?;
+        kubectl::ensure_installed()?;
         let secure_boot = hardware.secure_boot.then(test_keys).transpose()?;
         let request = image::Request { board: hardware.board.clone(), secure_boot, ..image::Request::default() };
         let image = build_image(&request)?;
@@ -110,7 +110,7 @@ impl Artifacts {
     fn from_release(hardware: &Hardware, release: Release) -> Result<Artifacts> {
         ensure!(!hardware.secure_boot, "the images of a release are not signed for Secure Boot");
         image::ensure_tools(&[&tools(boards::board(&hardware.board)?.arch), image::assets::TOOLS].concat())?;
-        ensure_kubectl()?;
+        kubectl::ensure_installed()?;
         let image = release.image(&hardware.board)?;
         let cortenctl = release.cortenctl()?;
         let programs = image::target_dir()?.join("debug");
@@ -180,30 +180,4 @@ impl Artifacts {
     pub fn helper(&self) -> PathBuf {
         self.programs.join("qemu")
     }
-}
-
-/// The oldest kubectl that speaks the protocols of this Kubernetes level (WebSocket exec is on by default from 1.31
-/// on).
-const KUBECTL_MINOR: u32 = 31;
-
-/// Debian's own kubectl may be older than the servers it has to talk to; a later suite's runs on any Debian.
-fn ensure_kubectl() -> Result<()> {
-    // Another command must not run a program that is half installed.
-    let _lock = image::lock(&image::workspace_root().join(".corten"))?;
-    if kubectl_minor().is_some_and(|minor| minor >= KUBECTL_MINOR) {
-        return Ok(());
-    }
-    image::install_program("kubectl", "kubectl")?;
-    match kubectl_minor() {
-        Some(minor) if minor >= KUBECTL_MINOR => Ok(()),
-        Some(minor) => bail!("kubectl 1.{KUBECTL_MINOR} or later is needed; PATH finds 1.{minor} first"),
-        None => bail!("kubectl was installed into /usr/local/bin, but PATH finds none"),
-    }
-}
-
-fn kubectl_minor() -> Option<u32> {
-    let output =
-        Command::new("kubectl").args(["version", "--client", "--output=json"]).output().context("kubectl").ok()?;
-    let version: serde_json::Value = serde_json::from_slice(&output.stdout).ok()?;
-    version["clientVersion"]["minor"].as_str()?.trim_end_matches('+').parse().ok()
 }

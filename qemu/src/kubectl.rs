@@ -11,6 +11,36 @@ use crate::cluster::Cluster;
 /// Spares a short-lived Go program its garbage collections, which take a quarter of the CPU time of kubectl's start.
 pub const LAZY_GC: [(&str, &str); 2] = [("GOGC", "off"), ("GOMEMLIMIT", "512MiB")];
 
+/// The oldest kubectl that speaks the protocols of this Kubernetes level (WebSocket exec is on by default from 1.31
+/// on).
+const KUBECTL_MINOR: u32 = 31;
+
+/// Installs kubectl unless a recent one is on the `PATH`. That of the host's Debian may be too old, so it comes from
+/// the image's suite.
+///
+/// # Errors
+/// The user may not install programs, or the `PATH` leads to an older kubectl first.
+pub fn ensure_installed() -> Result<()> {
+    // Another command must not run a program that is half installed.
+    let _lock = image::lock(&image::workspace_root().join(".corten"))?;
+    if kubectl_minor().is_some_and(|minor| minor >= KUBECTL_MINOR) {
+        return Ok(());
+    }
+    image::install_program("kubectl", "kubectl")?;
+    match kubectl_minor() {
+        Some(minor) if minor >= KUBECTL_MINOR => Ok(()),
+        Some(minor) => bail!("kubectl 1.{KUBECTL_MINOR} or later is needed; PATH finds 1.{minor} first"),
+        None => bail!("kubectl was installed into /usr/local/bin, but PATH finds none"),
+    }
+}
+
+fn kubectl_minor() -> Option<u32> {
+    let output =
+        Command::new("kubectl").args(["version", "--client", "--output=json"]).output().context("kubectl").ok()?;
+    let version: serde_json::Value = serde_json::from_slice(&output.stdout).ok()?;
+    version["clientVersion"]["minor"].as_str()?.trim_end_matches('+').parse().ok()
+}
+
 /// Runs a command and returns its standard output. On failure, the error includes its standard error.
 pub fn output(command: &mut Command) -> Result<String> {
     let Output { status, stdout, stderr } =

@@ -192,6 +192,7 @@ const fn plain(name: &'static str, store: Store, run: fn(Stack) -> BoxFuture<'st
 /// Runs the selected checks. `peer` is a directory of upstream binaries; running against its API server and etcd
 /// validates the checks themselves.
 pub fn run(selection: &Selection, peer: Option<&Path>) -> Result<()> {
+    qemu::kubectl::ensure_installed()?;
     let corten = Stack::corten()?;
     let tests = selection.choose(CHECKS, |check| check.name, &[])?.into_iter().map(|check| {
         let programs = peer.unwrap_or(&corten).to_owned();

@@ -41,6 +41,7 @@ const CHECKS: &[Check] = &[
 
 /// Runs the selected checks. `every` overrides the numbers of writes between kills.
 pub fn run(selection: &Selection, every: &[usize]) -> Result<()> {
+    qemu::kubectl::ensure_installed()?;
     let every = if every.is_empty() { faults::KILL_INTERVALS } else { every };
     let tests = selection.choose(CHECKS, |check| check.name, &[])?.into_iter().map(|check| {
         let every = every.to_vec();
