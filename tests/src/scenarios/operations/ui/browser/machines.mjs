@@ -77,7 +77,7 @@ async function servingFirst(page) {
     const headers = { authorization: `Session ${JSON.parse(localStorage.session).sealed}` };
     return (await (await fetch("/api/machines/Version", { method: "POST", body: "{}", headers })).json()).hostname;
   });
-  return site.nodes.toSorted((a, b) => (b.name === serving) - (a.name === serving));
+  return [...site.nodes].sort((a, b) => (b.name === serving) - (a.name === serving));
 }
 
 export async function drainAndReboot({ page }) {

@@ -57,7 +57,7 @@ async function create(count, make) {
   }
 }
 
-const median = (values) => values.toSorted((a, b) => a - b)[values.length >> 1];
+const median = (values) => [...values].sort((a, b) => a - b)[values.length >> 1];
 
 await run({
   async memory(shared) {
