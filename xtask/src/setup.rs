@@ -22,7 +22,7 @@ const TOOLS: &[Tool] = &[
     Tool::new("curl", "curl"),
     Tool::new("ip", "iproute2"),
     Tool::new("nft", "nftables"),
-    // Without this file, nft lists protocols by number. Its package only recommends it.
+    // Without this file, nft lists protocols by number, and nftables only recommends netbase.
     Tool::new("/etc/protocols", "netbase"),
     Tool::new("fdisk", "fdisk"),
     Tool::new("cryptsetup", "cryptsetup-bin"),
