@@ -524,15 +524,47 @@ async fn a_control_plane_without_data_waits_for_one_bootstrap() {
 
 #[tokio::test]
 async fn a_bootstrap_is_seen_from_its_beginning() {
-    use crate::subsystems::membership::{admin::check_no_cluster_at, plan::Refusal};
+    use crate::subsystems::membership::{plan::Refusal, probe::HostKind, probe::check_no_cluster_at};
     let served = serve().await;
     let paths = &served.machine.paths;
     let host = served.address.to_string();
+    let check = |own| check_no_cluster_at(paths, &host, HostKind::Endpoint, own);
     let other = IpAddr::from([10, 0, 2, 16]);
-    assert_eq!(check_no_cluster_at(paths, &host, other).await, Ok(()));
+    assert_eq!(check(other).await, Ok(()));
     let _bootstrapping = served.machine.membership.bootstrapping.write().await;
-    assert_eq!(check_no_cluster_at(paths, &host, other).await, Err(Refusal::Rival("10.0.2.15".into())));
-    assert_eq!(check_no_cluster_at(paths, &host, node().ip).await, Ok(()), "the endpoint leads to the machine itself");
+    assert_eq!(check(other).await, Err(Refusal::Rival("10.0.2.15".into())));
+    assert_eq!(check(node().ip).await, Ok(()), "the endpoint leads to the machine itself");
+}
+
+#[tokio::test]
+async fn a_busy_machine_is_not_taken_for_an_absent_one() {
+    use crate::subsystems::membership::{plan::Refusal, probe::HostKind, probe::check_no_cluster_at};
+    let served = serve().await;
+    let _bootstrapping = served.machine.membership.bootstrapping.write().await;
+    let check =
+        async |host: &str, kind| check_no_cluster_at(&served.machine.paths, host, kind, [10, 0, 2, 16].into()).await;
+    let listen = async || {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        (listener.local_addr().unwrap().to_string(), listener)
+    };
+    let (silent, _never_accepts) = listen().await;
+    let (slow, listener) = listen().await;
+    let address = served.address;
+    tokio::spawn(async move {
+        tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+        while let Ok((mut client, _)) = listener.accept().await {
+            let mut server = tokio::net::TcpStream::connect(address).await.unwrap();
+            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut client, &mut server).await });
+        }
+    });
+    let (slow_endpoint, silent_machine, silent_endpoint) = tokio::join!(
+        check(&slow, HostKind::Endpoint),
+        check(&silent, HostKind::Machine),
+        check(&silent, HostKind::Endpoint),
+    );
+    assert_eq!(slow_endpoint, Err(Refusal::Rival("10.0.2.15".into())));
+    assert_eq!(silent_machine, Err(Refusal::Busy(silent)));
+    assert_eq!(silent_endpoint, Ok(()), "it may be a load balancer without backends");
 }
 
 #[tokio::test]

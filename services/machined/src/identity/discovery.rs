@@ -31,8 +31,10 @@ pub(crate) const BROADCAST_WINDOW: Duration = Duration::from_millis(300);
 pub(crate) const PORT: u16 = 7446;
 const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 pub(crate) const REMEMBERED: &str = "/var/lib/corten/control-planes";
-/// Limits every list of addresses. Nobody runs more control-plane machines.
+/// Limits every list of control-plane machines. Nobody runs more.
 const MAX: usize = 9;
+/// Limits the senders of broadcasts that a machine keeps. Workers that wait to join are among them.
+const MAX_CLIENTS: usize = 64;
 const SLICE: &str = "metadata.name=kubernetes";
 
 /// Lists the API servers that the machine has seen. Those that are gone stay, because the last ones to run before an
@@ -44,7 +46,7 @@ pub(crate) fn remembered(paths: &Paths) -> Vec<IpAddr> {
 }
 
 pub(crate) fn remember(paths: &Paths, current: &[IpAddr]) {
-    if let Some(all) = merged(&remembered(paths), current) {
+    if let Some(all) = merged(&remembered(paths), current, MAX) {
         let text: String = all.iter().map(|ip| format!("{ip}\n")).collect();
         if let Err(error) = files::replace(&paths.at(REMEMBERED), text.as_bytes(), WriteOptions::PUBLIC.durable()) {
             tracing::warn!("failed to store the addresses of the control plane: {error}");
@@ -53,9 +55,9 @@ pub(crate) fn remember(paths: &Paths, current: &[IpAddr]) {
 }
 
 /// Returns the new list, if `current` has anything to add.
-fn merged(old: &[IpAddr], current: &[IpAddr]) -> Option<Vec<IpAddr>> {
+fn merged(old: &[IpAddr], current: &[IpAddr], limit: usize) -> Option<Vec<IpAddr>> {
     let gone = old.iter().filter(|ip| !current.contains(ip));
-    current.iter().any(|ip| !old.contains(ip)).then(|| current.iter().chain(gone).copied().take(MAX).collect())
+    current.iter().any(|ip| !old.contains(ip)).then(|| current.iter().chain(gone).copied().take(limit).collect())
 }
 
 /// Remembers the endpoints of the Service `kubernetes` as they change. An informer would fill the console with warnings
@@ -166,8 +168,9 @@ pub(crate) async fn answer(
             continue;
         }
         let discovery_clients = &machine.membership.discovery_clients;
-        discovery_clients
-            .send_if_modified(|old| merged(old, &[peer.ip().to_canonical()]).map(|all| *old = all).is_some());
+        discovery_clients.send_if_modified(|old| {
+            merged(old, &[peer.ip().to_canonical()], MAX_CLIENTS).map(|all| *old = all).is_some()
+        });
         if let Some(address) = own() {
             // A peer that gets no answer asks again.
             let _ = socket.send_to(address.to_string().as_bytes(), peer).await;

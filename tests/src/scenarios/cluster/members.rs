@@ -75,7 +75,7 @@ impl Trial<'_> {
         });
         ensure!(!(first && second), "two machines have founded the cluster");
         if !second {
-            bootstrap::ensure(cluster, artifacts)?;
+            self.wait("a bootstrap", || bootstrap::ensure(cluster, artifacts))?;
         }
         self.all_healthy()?;
         up::wait_until_ready(cluster, artifacts, Instant::now())?;

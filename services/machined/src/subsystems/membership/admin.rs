@@ -1,36 +1,30 @@
 //! The changes of the membership that an administrator asks for.
 
-use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use client::resource::NODES;
 use client::{Client, DeleteParams};
-use futures_util::future::join_all;
-use machine_api::v1::{ResetRequest, StoreMember, VersionRequest};
+use machine_api::v1::{ResetRequest, StoreMember};
 use node_services::tenure::Tenure;
 use tokio::time::timeout;
 use tonic::Status;
 
 use super::plan::{self, Cluster, Refusal};
-use super::{RETRY, data, discover_members, internal, observe, peers, publish, quorum, start, stop};
+use super::{RETRY, data, discover_members, internal, observe, peers, probe, publish, quorum, start, stop};
 use crate::config::Running;
-use crate::identity::discovery;
 use crate::identity::tenure::Record;
 use crate::machine::{Machine, MemberState, Paths};
 use crate::subsystems::api_proxy::API_PORT;
 
-/// Limits on the last look for an existing cluster, which delays every first boot. The attempts to join, which have run
-/// since the machine started, wait longer.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-const DISCOVERY_WINDOW: Duration = Duration::from_millis(30);
 /// Time to delete a Node. It includes an election, if the leader was removed.
 const DELETE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Founds the cluster on this machine, unless there is any sign that it exists.
 ///
 /// # Errors
-/// This machine has store data, another runs or bootstraps the cluster, or the store cannot be started.
+/// This machine has store data, another one runs or bootstraps the cluster or is too busy to say, or the store cannot
+/// be started.
 pub(crate) async fn bootstrap(machine: &Machine, running: &Running) -> Result<(), Status> {
     let mut changes = machine.membership.changes.lock().await;
     let member_state = machine.membership.state.borrow().clone();
@@ -44,44 +38,11 @@ pub(crate) async fn bootstrap(machine: &Machine, running: &Running) -> Result<()
     }
     // Announced before the probe, so that of two machines at least one sees the other.
     let _bootstrapping = machine.membership.bootstrapping.write().await;
-    check_no_cluster(machine, running).await?;
+    probe::check_no_cluster(machine, running).await?;
     *changes += 1;
     data::bootstrap(&machine.paths).map_err(internal)?;
     machine.stages.done("bootstrap", "founded the cluster");
     start(machine, running).await
-}
-
-/// Fails if an API server or a store presents a certificate of this cluster, or another machine is founding it.
-async fn check_no_cluster(machine: &Machine, running: &Running) -> Result<(), Refusal> {
-    let paths = &machine.paths;
-    let endpoint = &running.config.cluster.endpoint;
-    let node = &running.node;
-    let machines = async {
-        let nearby = discovery::broadcast(&running.config, node, DISCOVERY_WINDOW).await;
-        // A busy machine may miss the window, but one that waits for the cluster has been asking for it.
-        let known =
-            [nearby, discovery::remembered(paths), machine.membership.discovery_clients.borrow().clone()].concat();
-        let mut hosts: BTreeSet<String> = known.iter().map(ToString::to_string).collect();
-        hosts.insert(endpoint.host.clone());
-        hosts.retain(|host| !host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback() || ip == node.ip));
-        join_all(hosts.iter().map(|host| check_no_cluster_at(paths, host, node.ip))).await
-    };
-    let (api, machines) = tokio::join!(discovery::through_endpoint(paths, &running.config, PROBE_TIMEOUT), machines);
-    if api.is_some() { Err(Refusal::Exists(endpoint.to_string())) } else { machines.into_iter().collect() }
-}
-
-/// `own` is this machine's address, to which the endpoint may lead.
-pub(crate) async fn check_no_cluster_at(paths: &Paths, host: &str, own: IpAddr) -> Result<(), Refusal> {
-    let ask = async {
-        let version = discovery::connect(paths, host).await.ok()?.version(VersionRequest {}).await.ok()?;
-        version.get_ref().store_address.parse::<IpAddr>().ok()
-    };
-    let store = timeout(PROBE_TIMEOUT, peers::connect(paths, host, peers::PORT));
-    match tokio::join!(store, timeout(PROBE_TIMEOUT, ask)) {
-        (Ok(Ok(_)), _) => Err(Refusal::Exists(host.to_owned())),
-        (_, Ok(Some(address))) if address != own => Err(Refusal::Rival(address.to_string())),
-        _ => Ok(()),
-    }
 }
 
 /// Describes the cluster of this machine's member. Fails if the machine is none, or if no member answers.
@@ -102,7 +63,11 @@ pub(crate) async fn cluster(machine: &Machine, running: &Running) -> Result<Clus
 pub(crate) async fn check_restore(machine: &Machine, running: &Running) -> Result<i64, Status> {
     let (record, mut views) = observe(machine, running).await;
     discover_members(machine, running, record.as_ref(), &mut views).await;
-    Ok(plan::restore(record.as_ref(), &views)?)
+    let revision = plan::restore(record.as_ref(), &views)?;
+    if let Some(record) = &record {
+        probe::check_no_store(&machine.paths, &plan::missing_peers(record, &views)).await?;
+    }
+    Ok(revision)
 }
 
 /// Removes the member with this name or hexadecimal ID, and its Node.
@@ -135,9 +100,7 @@ pub(crate) async fn leave(machine: &Machine, running: &Running, request: &ResetR
     let cluster = cluster(machine, running).await;
     let is_last = match &cluster {
         // It has just been removed, and has not stopped yet.
-        Ok(cluster) if cluster.members.iter().all(|member| member.id != cluster.own) => {
-            return decommission(machine).await;
-        }
+        Ok(cluster) if plan::is_removed(cluster) => return decommission(machine).await,
         Ok(cluster) => quorum::voters(&cluster.members).all(|member| member.id == cluster.own),
         Err(_) => data::record(&machine.paths).is_none_or(|record| record.peers.is_empty()),
     };

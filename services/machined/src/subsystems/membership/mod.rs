@@ -10,6 +10,7 @@ pub(crate) mod data;
 pub(crate) mod old_data;
 pub(crate) mod peers;
 pub(crate) mod plan;
+pub(crate) mod probe;
 pub(crate) mod quorum;
 pub(crate) mod roster;
 

@@ -18,6 +18,8 @@ pub(crate) enum Refusal {
     Exists(String),
     #[error("the machine at {0} has the cluster's store, or is being bootstrapped too: bootstrap only one machine")]
     Rival(String),
+    #[error("the machine at {0} does not answer in time, and may be running the cluster: try again, or turn it off")]
+    Busy(String),
     #[error(
         "a worker has this machine's host name: give this machine another one or, if that worker is gone, delete the \
          Node {0} and the Lease kube-system/{lease}", lease = crate::identity::join::lease_name(.0)
@@ -47,7 +49,10 @@ pub(crate) enum Refusal {
 
 impl From<Refusal> for Status {
     fn from(refusal: Refusal) -> Self {
-        Status::failed_precondition(refusal.to_string())
+        match refusal {
+            Refusal::Busy(_) => Status::unavailable(refusal.to_string()),
+            _ => Status::failed_precondition(refusal.to_string()),
+        }
     }
 }
 
@@ -165,6 +170,16 @@ pub(super) fn removal(cluster: &Cluster, member: &StoreMember) -> Result<String,
     via.ok_or_else(|| Refusal::Needed(member.name.clone()))
 }
 
+/// Returns true if this machine's member has been removed. A member without a quorum may not have heard of it yet.
+pub(super) fn is_removed(cluster: &Cluster) -> bool {
+    cluster.has_quorum && cluster.members.iter().all(|member| member.id != cluster.own)
+}
+
+/// Lists the peers that have not answered.
+pub(super) fn missing_peers<'a>(record: &'a Record, views: &[View]) -> Vec<&'a str> {
+    record.peers.iter().map(String::as_str).filter(|host| views.iter().all(|view| view.host != *host)).collect()
+}
+
 /// Checks that no other machine would go on with the old data. Returns the highest revision that any has reached.
 pub(super) fn restore(record: Option<&Record>, views: &[View]) -> Result<i64, Refusal> {
     let own = record.map(|record| record.member);
@@ -244,6 +259,20 @@ mod tests {
         assert_eq!((first.member, first.peers.join(" ").as_str()), (2, "10.0.0.1"));
         assert_eq!(record(Some(&first), "10.0.0.2", &[]).as_ref(), Some(&first));
         assert_eq!(record(Some(&first), "10.0.0.2", &[view(3, true, "-vv")]).unwrap().peers, ["10.0.0.3"]);
+    }
+
+    #[test]
+    fn only_a_quorum_shows_that_a_member_was_removed() {
+        for (has_quorum, kinds, expected) in [(true, "v-v", true), (false, "v-v", false), (true, "vvv", false)] {
+            let cluster = cluster(&second(), &[view(1, has_quorum, kinds)]).unwrap();
+            assert_eq!(is_removed(&cluster), expected, "{has_quorum} {kinds}");
+        }
+    }
+
+    #[test]
+    fn a_peer_without_a_view_is_missing() {
+        let record = Record { peers: vec!["10.0.0.1".into(), "10.0.0.3".into()], ..second() };
+        assert_eq!(missing_peers(&record, &[view(1, false, "vvv"), view(2, false, "vvv")]), ["10.0.0.3"]);
     }
 
     #[test]

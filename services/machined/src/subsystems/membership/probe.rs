@@ -1,0 +1,118 @@
+//! Looks for other machines one last time before a bootstrap or a restore.
+//!
+//! This delays every first boot, so a host that accepts no connection is given up quickly. A busy machine must not be
+//! taken for an absent one, though, or there would be two clusters. Its kernel accepts connections long before its
+//! servers answer, and that tells the two apart.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use machine_api::v1::VersionRequest;
+use tokio::net::TcpStream;
+use tokio::time::{sleep, timeout};
+
+use super::peers;
+use super::plan::Refusal;
+use crate::config::Running;
+use crate::identity::discovery;
+use crate::machine::{Machine, Paths};
+
+const DISCOVERY_WINDOW: Duration = Duration::from_millis(30);
+/// Time for a host to accept a connection.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time for a host that has accepted a connection to answer. It ends before the machine API's client gives up, whose
+/// error would look like that of an absent host.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// Fails if an API server or a store presents a certificate of this cluster, if another machine is founding it, or if
+/// one of the cluster's machines is too busy to say.
+pub(super) async fn check_no_cluster(machine: &Machine, running: &Running) -> Result<(), Refusal> {
+    let paths = &machine.paths;
+    let endpoint = &running.config.cluster.endpoint;
+    let node = &running.node;
+    let machines = async {
+        let nearby = discovery::broadcast(&running.config, node, DISCOVERY_WINDOW).await;
+        // A busy machine may miss the window, but one that waits for the cluster has been asking for it.
+        let known =
+            [nearby, discovery::remembered(paths), machine.membership.discovery_clients.borrow().clone()].concat();
+        let known: BTreeSet<String> = known.iter().map(ToString::to_string).collect();
+        let mut hosts = known.clone();
+        hosts.insert(endpoint.host.clone());
+        hosts.retain(|host| !host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback() || ip == node.ip));
+        let kind = |host: &String| if known.contains(host) { HostKind::Machine } else { HostKind::Endpoint };
+        join_all(hosts.iter().map(|host| check_no_cluster_at(paths, host, kind(host), node.ip))).await
+    };
+    let api_servers = discovery::through_endpoint(paths, &running.config, ANSWER_TIMEOUT);
+    match tokio::join!(ask(&endpoint.host, endpoint.port, api_servers), machines) {
+        (Reply::Answer(_), _) => Err(Refusal::Exists(endpoint.to_string())),
+        (Reply::Absent | Reply::Silent, machines) => machines.into_iter().collect(),
+    }
+}
+
+/// What is known about a host before it is asked.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum HostKind {
+    /// It has been seen as a machine of this cluster.
+    Machine,
+    /// It may be a load balancer, which accepts connections but cannot answer until the cluster exists.
+    Endpoint,
+}
+
+/// Checks one host. `own` is this machine's address, to which the endpoint may lead.
+pub(crate) async fn check_no_cluster_at(paths: &Paths, host: &str, kind: HostKind, own: IpAddr) -> Result<(), Refusal> {
+    let Ok((name, port)) = machine_client::split(host) else { return Ok(()) };
+    let version = async { Some(discovery::connect(paths, host).await.ok()?.version(VersionRequest {}).await) };
+    match tokio::join!(ask_store(paths, &name), ask(&name, port, version)) {
+        (Reply::Answer(()), _) => Err(Refusal::Exists(host.to_owned())),
+        (_, Reply::Answer(Ok(version))) => match version.get_ref().store_address.parse::<IpAddr>() {
+            Ok(address) if address != own => Err(Refusal::Rival(address.to_string())),
+            _ => Ok(()),
+        },
+        (_, Reply::Answer(Err(_))) => Err(Refusal::Busy(host.to_owned())),
+        (Reply::Silent, _) | (_, Reply::Silent) if kind == HostKind::Machine => Err(Refusal::Busy(host.to_owned())),
+        _ => Ok(()),
+    }
+}
+
+/// Fails if a store runs on one of these hosts, which have not answered a survey. It may well have a quorum.
+pub(super) async fn check_no_store(paths: &Paths, hosts: &[&str]) -> Result<(), Refusal> {
+    let checks = hosts.iter().map(|host| async move {
+        match ask_store(paths, host).await {
+            Reply::Absent => Ok(()),
+            Reply::Answer(()) | Reply::Silent => Err(Refusal::Busy((*host).to_owned())),
+        }
+    });
+    join_all(checks).await.into_iter().collect()
+}
+
+async fn ask_store(paths: &Paths, host: &str) -> Reply<()> {
+    ask(host, peers::PORT, async { peers::connect(paths, host, peers::PORT).await.ok().map(drop) }).await
+}
+
+/// What came of a request to a server.
+enum Reply<T> {
+    Answer(T),
+    /// Nothing accepts connections, or it is not a server of this cluster.
+    Absent,
+    /// Something accepts connections, but has not answered in time.
+    Silent,
+}
+
+/// Waits for `request`, which goes to `host` and `port` and returns `None` unless a server of this cluster is there.
+async fn ask<T>(host: &str, port: u16, request: impl Future<Output = Option<T>>) -> Reply<T> {
+    let deadline = async {
+        if !matches!(timeout(CONNECT_TIMEOUT, TcpStream::connect((host, port))).await, Ok(Ok(_))) {
+            return Reply::Absent;
+        }
+        sleep(ANSWER_TIMEOUT).await;
+        Reply::Silent
+    };
+    tokio::select! {
+        // If this machine is busy too, the request's own timeout may have run out as well.
+        biased;
+        reply = deadline => reply,
+        answer = request => answer.map_or(Reply::Absent, Reply::Answer),
+    }
+}
