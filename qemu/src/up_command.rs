@@ -14,8 +14,8 @@ use crate::kubectl::{cortenctl, kubectl, output};
 use crate::wait::Deadline;
 use crate::{setup, up};
 
-/// What is left to compile on a new machine once this program runs.
-const FIRST_BUILD_CPU_MINUTES: usize = 25;
+/// What is left to compile on a new machine once this program runs, for a fast and for a slow processor.
+const FIRST_BUILD_CPU_MINUTES: [usize; 2] = [20, 44];
 /// The largest crates wait for each other, so further CPUs hardly shorten the build.
 const USEFUL_CPUS: usize = 6;
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(300);
@@ -133,8 +133,8 @@ impl Up {
             return Ok("only what has changed is compiled again".to_owned());
         }
         let cpus = std::thread::available_parallelism().map_or(1, usize::from);
-        let minutes = FIRST_BUILD_CPU_MINUTES.div_ceil(cpus.min(USEFUL_CPUS));
-        Ok(format!("the first build takes about {minutes} minutes on {cpus} CPUs"))
+        let [fast, slow] = FIRST_BUILD_CPU_MINUTES.map(|minutes| minutes.div_ceil(cpus.min(USEFUL_CPUS)));
+        Ok(format!("the first build takes {fast} to {slow} minutes on {cpus} CPUs"))
     }
 
     fn size(&self) -> Size {
