@@ -80,7 +80,7 @@ impl Trial<'_> {
         self.all_healthy()?;
         up::wait_until_ready(cluster, artifacts, Instant::now())?;
         refused(self.context.cortenctl_on(b, &["bootstrap"]), "already a member")?;
-        contains(&self.health(a)?, "3 of 3 voters are healthy")?;
+        self.health_says(a, "3 of 3 voters are healthy")?;
         self.api_servers_are(&self.members)
     }
 
@@ -114,8 +114,8 @@ impl Trial<'_> {
     fn without_the_endpoint(&self) -> Result<()> {
         let [a, b, c] = self.members;
         self.worker_runs("after-cut")?;
-        contains(&self.health(b)?, &format!("{} is down", a.name))?;
-        refused(self.context.cortenctl_on(b, &["reset"]), "would have no quorum")?;
+        self.health_says(b, &format!("{} is down", a.name))?;
+        self.refuses("would have no quorum", || self.context.cortenctl_on(b, &["reset"]))?;
         self.power_off(self.worker)?;
         self.power_on(self.worker)?;
         self.worker_runs("after-reboot")?;
@@ -141,7 +141,7 @@ impl Trial<'_> {
         self.power_on(a)?;
         self.console_says(a, "has this machine's address")?;
         refused(self.context.cortenctl_on(a, &["bootstrap"]), "the cluster already exists")?;
-        self.context.cortenctl_on(b, &["store", "remove-member", &a.name])?;
+        self.wait("the removal", || self.context.cortenctl_on(b, &["store", "remove-member", &a.name]).map(drop))?;
         self.all_healthy()?;
         self.has_new_node(a, &old)
     }
@@ -156,7 +156,11 @@ impl Trial<'_> {
         self.console_says(c, "was removed from the store's members")?;
         refused(self.context.cortenctl_on(c, &["bootstrap"]), "was removed")?;
         keys.map_or(Ok(()), |keys| keys.expect_revoked(self.context))?;
-        ensure!(self.healthy(b)?.len() == 2, "the members are {:?}", self.healthy(b));
+        self.wait("two healthy voters", || {
+            let voters = self.healthy(b)?;
+            ensure!(voters.len() == 2, "they are {voters:?}");
+            Ok(())
+        })?;
         contains(&self.context.kubectl_fails(&format!("get node {}", c.name))?, "NotFound")?;
         self.reset_into_a_workers_name(c)?;
         let before = self.all_healthy()?;
@@ -181,7 +185,7 @@ impl Trial<'_> {
         let file = self.context.cluster.folder.join("new-secrets.yaml").display().to_string();
         let rotate = |timeout| self.context.cortenctl(&["rotate-ca", "--until=drop", "--secrets", &file, timeout]);
         self.context.cortenctl_on(c, &["services", "stop", "store"])?;
-        self.wait("a member that is down", || contains(&self.health(a)?, &format!("{} is down", c.name)))?;
+        self.health_says(a, &format!("{} is down", c.name))?;
         refused(rotate("--timeout=1s"), &format!("{} is down, and a rotation restarts", c.name))?;
         self.context.cortenctl_on(c, &["services", "start", "store"])?;
         if self.context.cluster.driver == DriverName::Qemu {
@@ -200,12 +204,12 @@ impl Trial<'_> {
         let file = |name| self.context.cluster.folder.join(name).display().to_string();
         let store = |verb, name| self.context.cortenctl_on(a, &["store", verb, &file(name)]);
         store("snapshot", "early.snapshot")?;
-        refused(store("restore", "early.snapshot"), "would split the cluster")?;
+        self.refuses("would split the cluster", || store("restore", "early.snapshot"))?;
         self.power_off(b)?;
         self.power_off(c)?;
         // From now on the store has never had a quorum, and does not serve clients.
         self.context.cortenctl_on(a, &["services", "restart", "store"])?;
-        self.wait("a lost quorum", || contains(&self.health(a)?, "no quorum"))?;
+        self.health_says(a, "no quorum")?;
         self.wait("a snapshot without a quorum", || store("snapshot", "late.snapshot").map(drop))?;
         store("restore", "late.snapshot")?;
         self.has_all(a, written)?;
@@ -224,7 +228,7 @@ impl Trial<'_> {
     fn undo_restore(&self, written: &[String]) -> Result<()> {
         let [a, b, c] = self.members;
         let undo = || self.context.cortenctl_on(a, &["store", "undo-restore"]);
-        refused(undo(), "would split the cluster")?;
+        self.refuses("would split the cluster", undo)?;
         self.context.cortenctl_on(b, &["services", "stop", "store"])?;
         self.context.cortenctl_on(c, &["services", "stop", "store"])?;
         self.wait("the restore to be undone", || undo().map(drop))?;
@@ -266,6 +270,23 @@ impl Trial<'_> {
             ensure!(self.context.console_of(node).contains(text), "it is not there");
             Ok(())
         })
+    }
+
+    /// Repeats `call` while it fails for another reason, as it does on a busy host. It must never succeed.
+    fn refuses(&self, reason: &str, call: impl Fn() -> Result<String>) -> Result<()> {
+        let mut has_succeeded = false;
+        self.wait(&format!("the refusal {reason:?}"), || {
+            let outcome = call();
+            has_succeeded = outcome.is_ok();
+            if has_succeeded { Ok(()) } else { refused(outcome, reason) }
+        })?;
+        ensure!(!has_succeeded, "expected the refusal {reason:?}, but the call has succeeded");
+        Ok(())
+    }
+
+    /// The checks give up after a few seconds, which emulated machines that share a host can exceed.
+    fn health_says(&self, node: &Node, text: &str) -> Result<()> {
+        self.wait(&format!("{text:?} in the health of {}", node.name), || contains(&self.health(node)?, text))
     }
 
     /// Returns the report, whatever its verdict.
