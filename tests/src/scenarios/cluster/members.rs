@@ -133,6 +133,7 @@ impl Trial<'_> {
         let cluster = &self.context.cluster;
         self.context.use_api_server_of(b)?;
         let old = self.uid(a)?;
+        let ids = self.all_healthy()?;
         self.power_off(a)?;
         match cluster.driver {
             DriverName::Qemu => fs::remove_file(cluster.disk_image(a, 0))?,
@@ -140,8 +141,9 @@ impl Trial<'_> {
         }
         self.power_on(a)?;
         self.console_says(a, "has this machine's address")?;
-        refused(self.context.cortenctl_on(a, &["bootstrap"]), "the cluster already exists")?;
-        self.wait("the removal", || self.context.cortenctl_on(b, &["store", "remove-member", &a.name]).map(drop))?;
+        self.refuses("the cluster already exists", || self.context.cortenctl_on(a, &["bootstrap"]))?;
+        // By ID, since a repeated call by name could hit the successor.
+        self.remove_member(b, &ids[&a.name])?;
         self.all_healthy()?;
         self.has_new_node(a, &old)
     }
@@ -151,7 +153,7 @@ impl Trial<'_> {
         let keys =
             (self.context.cluster.driver == DriverName::Namespace).then(|| Keys::of(self.context, c)).transpose()?;
         self.power_off(c)?;
-        self.wait("the removal", || self.context.cortenctl_on(a, &["store", "remove-member", &c.name]).map(drop))?;
+        self.remove_member(a, &c.name)?;
         self.power_on(c)?;
         self.console_says(c, "was removed from the store's members")?;
         refused(self.context.cortenctl_on(c, &["bootstrap"]), "was removed")?;
@@ -186,7 +188,7 @@ impl Trial<'_> {
         let rotate = |timeout| self.context.cortenctl(&["rotate-ca", "--until=drop", "--secrets", &file, timeout]);
         self.context.cortenctl_on(c, &["services", "stop", "store"])?;
         self.health_says(a, &format!("{} is down", c.name))?;
-        refused(rotate("--timeout=1s"), &format!("{} is down, and a rotation restarts", c.name))?;
+        self.refuses(&format!("{} is down, and a rotation restarts", c.name), || rotate("--timeout=1s"))?;
         self.context.cortenctl_on(c, &["services", "start", "store"])?;
         if self.context.cluster.driver == DriverName::Qemu {
             // Its restarts take minutes there.
@@ -213,7 +215,8 @@ impl Trial<'_> {
         self.wait("a snapshot without a quorum", || store("snapshot", "late.snapshot").map(drop))?;
         store("restore", "late.snapshot")?;
         self.has_all(a, written)?;
-        self.wait("a write", || self.context.kubectl("create configmap restored --request-timeout=5s").map(drop))?;
+        let restored = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "restored"}});
+        self.wait("a write", || self.context.apply(&restored.to_string()).map(drop))?;
         self.power_on(b)?;
         self.power_on(c)?;
         self.all_healthy()?;
@@ -242,6 +245,14 @@ impl Trial<'_> {
     fn wait(&self, description: &str, check: impl FnMut() -> Result<()>) -> Result<()> {
         let limit = if self.context.cluster.driver == DriverName::Qemu { 2 * TIMEOUT } else { Duration::from_secs(60) };
         self.context.within(limit, description, check).map(drop)
+    }
+
+    /// A call that has timed out may have removed the member all the same.
+    fn remove_member(&self, via: &Node, member: &str) -> Result<()> {
+        self.wait("the removal", || match self.context.cortenctl_on(via, &["store", "remove-member", member]) {
+            Ok(_) => Ok(()),
+            failure => refused(failure, "the store has no member"),
+        })
     }
 
     fn power_on(&self, node: &Node) -> Result<()> {
