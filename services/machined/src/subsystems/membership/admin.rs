@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::plan::{self, Cluster, Refusal};
-use super::{RETRY, data, discover_members, internal, observe, peers, probe, publish, quorum, start, stop};
+use super::{Discovered, RETRY, data, discover, internal, observe, peers, probe, publish, quorum, start, stop};
 use crate::config::Running;
 use crate::identity::tenure::Record;
 use crate::machine::{Machine, MemberState, Paths};
@@ -62,11 +62,11 @@ pub(crate) async fn cluster(machine: &Machine, running: &Running) -> Result<Clus
 /// Checks that a restore here would not split the cluster, and returns the revision that it must exceed.
 pub(crate) async fn check_restore(machine: &Machine, running: &Running) -> Result<i64, Status> {
     let (record, mut views) = observe(machine, running).await;
-    discover_members(machine, running, record.as_ref(), &mut views).await;
+    let Discovered { mut hosts, .. } = discover(machine, running, record.as_ref()).await;
+    views.extend(peers::survey(&machine.paths, &hosts).await);
     let revision = plan::restore(record.as_ref(), &views)?;
-    if let Some(record) = &record {
-        probe::check_no_store(&machine.paths, &plan::missing_peers(record, &views)).await?;
-    }
+    hosts.extend(record.into_iter().flat_map(|record| record.peers));
+    probe::check_no_store(&machine.paths, &plan::unanswered(&hosts, &views)).await?;
     Ok(revision)
 }
 
@@ -109,6 +109,9 @@ pub(crate) async fn leave(machine: &Machine, running: &Running, request: &ResetR
     }
     let left = async {
         let cluster = cluster?;
+        if !cluster.has_quorum {
+            return Err(Refusal::NoQuorum.into());
+        }
         remove_member(machine, &cluster, plan::find(&cluster, &format!("{:x}", cluster.own))?).await
     };
     let trouble = match left.await {

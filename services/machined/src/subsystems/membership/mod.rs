@@ -160,7 +160,9 @@ async fn step(machine: &Machine, running: &Running) -> Result<Next, Status> {
     let (record, mut views) = if has_data { observe(machine, running).await } else { (None, Vec::new()) };
     let mut endpoint_answers = false;
     if !has_data || record.as_ref().is_some_and(|record| misses_peers(record, &views)) {
-        endpoint_answers = discover_members(machine, running, record.as_ref(), &mut views).await;
+        let discovered = discover(machine, running, record.as_ref()).await;
+        views.extend(peers::survey(&machine.paths, &discovered.hosts).await);
+        endpoint_answers = discovered.endpoint_answers;
     }
     let lock = machine.membership.changes.lock().await;
     if *lock != changes {
@@ -194,14 +196,15 @@ fn misses_peers(record: &Record, views: &[View]) -> bool {
     record.peers.iter().any(|host| !views.iter().any(|view| view.host == *host && view.cluster == record.cluster))
 }
 
-/// Adds the accounts of the machines that can be discovered and that [`observe`] has not asked. Returns true if the
-/// endpoint answers for this cluster.
-async fn discover_members(
-    machine: &Machine,
-    running: &Running,
-    record: Option<&Record>,
-    views: &mut Vec<View>,
-) -> bool {
+struct Discovered {
+    /// The hosts that may run a member, and that [`observe`] does not ask.
+    hosts: BTreeSet<String>,
+    /// Whether the endpoint answers for this cluster.
+    endpoint_answers: bool,
+}
+
+/// Looks for other machines through the endpoint and on the local segment.
+async fn discover(machine: &Machine, running: &Running, record: Option<&Record>) -> Discovered {
     let paths = &machine.paths;
     let config = &running.config;
     let (named, nearby) = tokio::join!(
@@ -215,8 +218,7 @@ async fn discover_members(
     }
     let was_asked = |host: &String| record.is_some_and(|record| record.peers.contains(host));
     hosts.retain(|host| *host != running.node.ip.to_string() && !was_asked(host));
-    views.extend(peers::survey(paths, &hosts).await);
-    named.is_some()
+    Discovered { hosts, endpoint_answers: named.is_some() }
 }
 
 async fn join(machine: &Machine, running: &Running, views: &[View], endpoint_answers: bool) -> Result<Next, Status> {

@@ -1,5 +1,7 @@
 //! Decisions about the membership, from the views of the members that answer. Pure.
 
+use std::collections::BTreeSet;
+
 use machine_api::v1::StoreMember;
 use tonic::Status;
 
@@ -21,6 +23,10 @@ pub(crate) enum Refusal {
     #[error("the machine at {0} does not answer in time, and may be running the cluster: try again, or turn it off")]
     Busy(String),
     #[error(
+        "the store at {0} runs, but does not answer in time: try again, or run cortenctl services stop store there"
+    )]
+    BusyStore(String),
+    #[error(
         "a worker has this machine's host name: give this machine another one or, if that worker is gone, delete the \
          Node {0} and the Lease kube-system/{lease}", lease = crate::identity::join::lease_name(.0)
     )]
@@ -41,8 +47,8 @@ pub(crate) enum Refusal {
     #[error("without {0} the store would have no quorum: repair or remove the members that are not healthy first")]
     Needed(String),
     #[error(
-        "the store at {0} has a quorum, and a restore would split the cluster: first run cortenctl services stop store \
-         on all other control-plane machines"
+        "the store at {0} would go on with its data, so a restore would split the cluster: first run cortenctl \
+         services stop store on all other control-plane machines"
     )]
     WouldSplit(String),
 }
@@ -50,7 +56,7 @@ pub(crate) enum Refusal {
 impl From<Refusal> for Status {
     fn from(refusal: Refusal) -> Self {
         match refusal {
-            Refusal::Busy(_) => Status::unavailable(refusal.to_string()),
+            Refusal::Busy(_) | Refusal::BusyStore(_) => Status::unavailable(refusal.to_string()),
             _ => Status::failed_precondition(refusal.to_string()),
         }
     }
@@ -175,16 +181,21 @@ pub(super) fn is_removed(cluster: &Cluster) -> bool {
     cluster.has_quorum && cluster.members.iter().all(|member| member.id != cluster.own)
 }
 
-/// Lists the peers that have not answered.
-pub(super) fn missing_peers<'a>(record: &'a Record, views: &[View]) -> Vec<&'a str> {
-    record.peers.iter().map(String::as_str).filter(|host| views.iter().all(|view| view.host != *host)).collect()
+/// Lists those of the `hosts` that have not answered.
+pub(super) fn unanswered<'a>(hosts: &'a BTreeSet<String>, views: &[View]) -> Vec<&'a str> {
+    hosts.iter().map(String::as_str).filter(|host| views.iter().all(|view| view.host != *host)).collect()
 }
 
 /// Checks that no other machine would go on with the old data. Returns the highest revision that any has reached.
 pub(super) fn restore(record: Option<&Record>, views: &[View]) -> Result<i64, Refusal> {
     let own = record.map(|record| record.member);
-    let goes_on = |view: &&View| view.has_quorum && Some(view.member) != own;
-    match views.iter().find(goes_on) {
+    let others = || views.iter().filter(|view| Some(view.member) != own);
+    // Busy members may not confirm their quorum in time, so it is enough that they could form one.
+    let has_majority = |view: &View| {
+        let runs = |voter: &&StoreMember| others().any(|one| (one.cluster, one.member) == (view.cluster, voter.id));
+        2 * quorum::voters(&view.members).filter(runs).count() > quorum::voters(&view.members).count()
+    };
+    match others().find(|view| view.has_quorum || has_majority(view)) {
         Some(view) => Err(Refusal::WouldSplit(view.host.clone())),
         None => Ok(views.iter().map(|view| view.revision).chain(record.map(|r| r.revision)).max().unwrap_or(0)),
     }
@@ -270,9 +281,26 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_without_a_view_is_missing() {
-        let record = Record { peers: vec!["10.0.0.1".into(), "10.0.0.3".into()], ..second() };
-        assert_eq!(missing_peers(&record, &[view(1, false, "vvv"), view(2, false, "vvv")]), ["10.0.0.3"]);
+    fn a_host_without_a_view_has_not_answered() {
+        let hosts = BTreeSet::from(["10.0.0.1".into(), "10.0.0.3".into()]);
+        assert_eq!(unanswered(&hosts, &[view(1, false, "vvv"), view(2, false, "vvv")]), ["10.0.0.3"]);
+    }
+
+    #[test]
+    fn a_restore_is_refused_while_the_other_voters_could_form_a_quorum() {
+        // The second member restores, and none has confirmed a quorum.
+        for (kinds, running, is_refused) in [
+            ("vvv", &[1, 2, 3][..], true),
+            ("vvv", &[1, 3], true),
+            ("vvv", &[1, 2], false),
+            ("vvv", &[1, 1], false),
+            ("vvl", &[1, 2, 3], false),
+            ("vvvvv", &[1, 2, 3], false),
+            ("vvvvv", &[1, 3, 4], true),
+        ] {
+            let views = Vec::from_iter(running.iter().map(|&member| view(member, false, kinds)));
+            assert_eq!(restore(Some(&second()), &views).is_err(), is_refused, "{kinds} {running:?}");
+        }
     }
 
     #[test]

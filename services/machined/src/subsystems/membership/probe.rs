@@ -20,8 +20,8 @@ use crate::identity::discovery;
 use crate::machine::{Machine, Paths};
 
 const DISCOVERY_WINDOW: Duration = Duration::from_millis(30);
-/// Time for a host to accept a connection.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time for a host to accept a connection. The kernel repeats a lost SYN or ARP request after a second.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(1250);
 /// Time for a host that has accepted a connection to answer. It ends before the machine API's client gives up, whose
 /// error would look like that of an absent host.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(8);
@@ -81,7 +81,7 @@ pub(super) async fn check_no_store(paths: &Paths, hosts: &[&str]) -> Result<(), 
     let checks = hosts.iter().map(|host| async move {
         match ask_store(paths, host).await {
             Reply::Absent => Ok(()),
-            Reply::Answer(()) | Reply::Silent => Err(Refusal::Busy((*host).to_owned())),
+            Reply::Answer(()) | Reply::Silent => Err(Refusal::BusyStore((*host).to_owned())),
         }
     });
     join_all(checks).await.into_iter().collect()
