@@ -67,7 +67,7 @@ pub fn insert(checkout: &Path, run: &str, entry: Entry) -> Result<()> {
 /// # Errors
 /// Other files have uncommitted changes.
 pub fn tested_commit(checkout: &Path) -> Result<String> {
-    let changes = git(checkout, &format!("status --porcelain -- :!{FILE} :!*.md :!docs"))?;
+    let changes = git(checkout, &format!("status --porcelain -- {}", build_version::CODE_ONLY.join(" ")))?;
     ensure!(changes.is_empty(), "results are recorded for a commit, so commit these changes first:\n{changes}");
     git(checkout, "rev-parse --short=12 HEAD")
 }

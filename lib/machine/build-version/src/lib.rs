@@ -9,6 +9,10 @@ use std::process::Command;
 /// Git's own abbreviation grows with the clone, so the same commit would not always give the same bytes.
 const COMMIT_DIGITS: usize = 8;
 
+/// Git pathspecs that exclude the documents and the record of `cargo long-runs`. These may change while a long run
+/// uses the image, whose version must then stay the same.
+pub const CODE_ONLY: [&str; 3] = [":!tests/long-runs.tsv", ":!*.md", ":!docs"];
+
 /// Sets `CORTEN_VERSION` for the program whose build script calls this.
 ///
 /// It does not tell of uncommitted changes, because every edit would have to rebuild every program.
@@ -21,10 +25,9 @@ pub fn emit() {
     }
 }
 
-/// Returns the version of a checkout. It ends in `.dirty` if tracked files are changed, and in `+unknown` without git.
+/// Returns the version of a checkout. It ends in `.dirty` if tracked code is changed, and in `+unknown` without git.
 pub fn of_checkout(checkout: &Path) -> String {
-    // `cargo long-runs` writes its record while other runs still use the image, whose version must not change.
-    let status = ["status", "--porcelain", "--untracked-files=no", "--", ":!tests/long-runs.tsv"];
+    let status = [&["status", "--porcelain", "--untracked-files=no", "--"][..], &CODE_ONLY].concat();
     let changes = git(checkout, &status).unwrap_or_default();
     of_commit(checkout) + if changes.is_empty() { "" } else { ".dirty" }
 }
@@ -66,12 +69,12 @@ mod tests {
         run("-c init.defaultRefFormat=files init");
         assert_eq!(metadata(), "unknown");
         fs::write(checkout.join("file"), "").unwrap();
-        let record = checkout.join("tests/long-runs.tsv");
+        let others = ["tests/long-runs.tsv", "tests/README.md"].map(|name| checkout.join(name));
         fs::create_dir(checkout.join("tests")).unwrap();
-        fs::write(&record, "").unwrap();
+        others.iter().for_each(|path| fs::write(path, "").unwrap());
         run("add file tests");
         run("commit -m first");
-        fs::write(&record, "a result").unwrap();
+        others.iter().for_each(|path| fs::write(path, "changed").unwrap());
         assert!(!metadata().ends_with(".dirty"));
 
         for preparation in ["status", "pack-refs --all", "checkout --detach"] {
