@@ -127,6 +127,12 @@ pub fn lock(name: &str) -> Result<fs::File> {
     image::lock(&image::workspace_root().join(".corten/cluster-locks").join(name))
 }
 
+/// Makes another `cargo up` of the named cluster wait until the returned file is dropped. Other commands go on.
+pub fn lock_start(name: &str) -> Result<fs::File> {
+    check_name(name)?;
+    image::lock(&image::workspace_root().join(".corten/cluster-locks").join(name).join("up"))
+}
+
 impl Cluster {
     /// Loads the named cluster, if it exists.
     pub fn load(name: &str) -> Result<Option<Cluster>> {

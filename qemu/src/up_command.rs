@@ -64,13 +64,15 @@ pub struct Up {
 }
 
 impl Up {
-    /// Starts the cluster, or reports that it is already running.
+    /// Starts the cluster, completes a start that was interrupted, or reports that the cluster is already running.
     pub fn run(&self) -> Result<()> {
         // Validate before the build, which takes minutes.
         self.validate()?;
+        let _starting = cluster::lock_start(&self.name)?;
         let lock = cluster::lock(&self.name)?;
         if let Some(cluster) = Cluster::load(&self.name)? {
-            return report_existing(&cluster);
+            drop(lock);
+            return resume(&cluster);
         }
         let hardware = self.hardware();
         match &self.from_release {
@@ -86,33 +88,14 @@ impl Up {
         let start = Instant::now();
         let cluster = up::configure_with(&self.name, self.driver, self.size(), &hardware, &image)?;
         let cluster = Cluster { xfs_data: self.xfs_data, release: image.release_folder(), ..cluster };
+        fs::write(unfinished_marker(&cluster), "")?;
         cluster.save()?;
         setup::point_to_dashboard(&cluster)?;
         link_cortenctl(&cluster, &image)?;
         up::power_on(&cluster, &image, start)?;
         // From here on, `cargo power` and `cargo down` can act on a boot that is stuck.
         drop(lock);
-        if hardware.maintenance {
-            up::wait_for_maintenance(&cluster, &image, start)?;
-            announce(3, "configure the nodes with these commands");
-            print_maintenance_steps(&cluster);
-            return Ok(());
-        }
-        up::wait_until_ready(&cluster, &image, start)?;
-
-        announce(3, "waiting for health checks and metrics, which takes less than a minute");
-        let cortenctl = || cortenctl(&cluster, &image.cortenctl());
-        // So that a first Deployment needs no registry.
-        output(cortenctl().args(["image", "import"]).arg(&image.image.test_web))?;
-        if let Err(error) = wait_until_healthy(&cluster, &image) {
-            print_exports(&cluster, "is running, but is not healthy");
-            return Err(error);
-        }
-        up::progress(start, "the cluster is healthy");
-        print_exports(&cluster, "is ready");
-        let link = output(cortenctl().arg("ui"))?;
-        println!("\nits dashboard (the link works once; `cortenctl ui` makes another)\n  {}", link.trim());
-        Ok(())
+        finish(&cluster, &image, start)
     }
 
     fn validate(&self) -> Result<()> {
@@ -149,6 +132,37 @@ impl Up {
         hardware.cards.extend(self.network.iter().map(|name| Card::new(VIRTIO_CARD).on(name)));
         hardware
     }
+}
+
+/// Takes a cluster whose nodes have been powered on to the point where the user can work with it.
+fn finish(cluster: &Cluster, image: &Artifacts, start: Instant) -> Result<()> {
+    if cluster.control_plane().hardware.maintenance {
+        up::wait_for_maintenance(cluster, image, start)?;
+        announce(3, "configure the nodes with these commands");
+        print_maintenance_steps(cluster);
+        return Ok(fs::remove_file(unfinished_marker(cluster))?);
+    }
+    up::wait_until_ready(cluster, image, start)?;
+
+    announce(3, "waiting for health checks and metrics, which takes less than a minute");
+    let cortenctl = || cortenctl(cluster, &image.cortenctl());
+    // So that a first Deployment needs no registry.
+    output(cortenctl().args(["image", "import"]).arg(&image.image.test_web))?;
+    if let Err(error) = wait_until_healthy(cluster, image) {
+        print_exports(cluster, "is running, but is not healthy");
+        return Err(error);
+    }
+    fs::remove_file(unfinished_marker(cluster))?;
+    up::progress(start, "the cluster is healthy");
+    print_exports(cluster, "is ready");
+    let link = output(cortenctl().arg("ui"))?;
+    println!("\nits dashboard (the link works once; `cortenctl ui` makes another)\n  {}", link.trim());
+    Ok(())
+}
+
+/// The file that exists until [`finish`] has succeeded. The nodes keep running if `cargo up` is interrupted.
+fn unfinished_marker(cluster: &Cluster) -> PathBuf {
+    cluster.folder.join("unfinished")
 }
 
 fn announce(step: u8, text: &str) {
@@ -202,8 +216,8 @@ fn print_maintenance_steps(cluster: &Cluster) {
     }
 }
 
-/// Prints how to use a cluster that exists. Fails unless all of its nodes are on.
-fn report_existing(cluster: &Cluster) -> Result<()> {
+/// Completes the start of a cluster that exists, and prints how to use it. Fails unless all of its nodes are on.
+fn resume(cluster: &Cluster) -> Result<()> {
     let Cluster { name, nodes, .. } = cluster;
     let driver = driver(cluster.driver);
     let on: Vec<&str> =
@@ -214,6 +228,12 @@ fn report_existing(cluster: &Cluster) -> Result<()> {
             on.len(),
             nodes.len()
         );
+    }
+    if unfinished_marker(cluster).exists() {
+        announce(1, &format!("resuming the start of cluster {name}"));
+        let image = Artifacts::from_release_or_build(&cluster.control_plane().hardware, cluster.release.as_deref())?;
+        announce(2, "waiting for the nodes");
+        return finish(cluster, &image, Instant::now());
     }
     print_exports(cluster, &format!("is already running ({:?} driver): {}", cluster.driver, on.join(", ")));
     Ok(())

@@ -1,8 +1,9 @@
 //! `cargo up` as a new user meets it: from this checkout or from a release, and with several commands at once.
 
 use std::fs;
+use std::io::{BufRead as _, BufReader};
 use std::net::{Ipv4Addr, TcpListener};
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
 use image::assets;
@@ -20,8 +21,20 @@ pub fn run(context: &Context) -> Result<()> {
 }
 
 /// Two clusters are built and started at the same time. Then all their machines are switched off and on at once.
+/// Lastly, the start of one cluster is interrupted, and two commands at once resume it.
 pub fn concurrently(context: &Context) -> Result<()> {
-    in_parallel(&["e2eupa", "e2eupb"], |name| with_cluster(context, name, &["--nodes", "2"], power_cycle))
+    in_parallel(&["e2eupa", "e2eupb"], |name| with_cluster(context, name, &["--nodes", "2"], power_cycle))?;
+    let name = "e2eupa";
+    let mut interrupted = up(context, name).stdout(Stdio::piped()).spawn()?;
+    let mut lines = BufReader::new(interrupted.stdout.take().context("no output")?).lines().map_while(Result::ok);
+    let has_booted = lines.any(|line| line.contains("waiting for the machine API"));
+    interrupted.kill()?;
+    interrupted.wait()?;
+    let cluster = Cluster::load(name)?.context("cargo up has made no cluster")?;
+    Context { cluster, artifacts: context.artifacts.clone() }.run_and_remove(|context| {
+        ensure!(has_booted, "cargo up has ended before its node was on");
+        in_parallel(&[(); 2], |()| first_commands(&context.cluster, &output(&mut up(context, name))?))
+    })
 }
 
 /// Publishes this build as a release on a web server, and boots that.
@@ -54,12 +67,7 @@ fn with_cluster(
     trial: impl FnOnce(&Context) -> Result<()>,
 ) -> Result<()> {
     down::down(name)?;
-    let mut up = Command::new(context.artifacts.helper());
-    up.args(["up", "--name", name]).args(flags);
-    if context.cluster.driver == DriverName::Namespace {
-        up.args(["--driver", "namespace"]);
-    }
-    let printed = output(&mut up);
+    let printed = output(up(context, name).args(flags));
     let cluster = Cluster::load(name)?.with_context(|| format!("cargo up has made no cluster: {printed:?}"))?;
     Context { cluster, artifacts: context.artifacts.clone() }.run_and_remove(|context| {
         let printed = printed?;
@@ -67,6 +75,15 @@ fn with_cluster(
         first_commands(&context.cluster, &printed)?;
         trial(context)
     })
+}
+
+fn up(context: &Context, name: &str) -> Command {
+    let mut command = Command::new(context.artifacts.helper());
+    command.args(["up", "--name", name]);
+    if context.cluster.driver == DriverName::Namespace {
+        command.args(["--driver", "namespace"]);
+    }
+    command
 }
 
 /// Nothing is retried, since a user would not retry either.
