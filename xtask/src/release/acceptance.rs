@@ -11,6 +11,7 @@ const VIRTUAL: &str = "qemu-x86_64";
 
 /// Scenarios for QEMU, each with the board that it boots.
 const SCENARIOS: &[(&str, &str)] = &[
+    ("up", VIRTUAL),
     ("flash", VIRTUAL),
     ("install", VIRTUAL),
     ("network_install", VIRTUAL),

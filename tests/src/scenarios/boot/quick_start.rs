@@ -17,7 +17,9 @@ use crate::scenarios::config::apply::contains;
 
 /// With the driver `qemu`, this is the README's command.
 pub fn run(context: &Context) -> Result<()> {
-    with_cluster(context, "e2eup", &[], |_| Ok(()))
+    let release = crate::runner::options().from_release.as_deref();
+    let flags = release.map_or_else(Vec::new, |source| vec!["--from-release", source]);
+    with_cluster(context, "e2eup", &flags, |_| Ok(()))
 }
 
 /// Two clusters are built and started at the same time. Then all their machines are switched off and on at once.
