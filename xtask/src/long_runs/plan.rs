@@ -7,6 +7,8 @@ use super::table::{Mode, Run};
 
 /// How long a pass counts for a release.
 const MAX_AGE: SignedDuration = SignedDuration::from_hours(14 * 24);
+/// The pause after the failure of a run that is longer than the budget. One that hangs must not starve the others.
+const RETRY_DELAY: SignedDuration = SignedDuration::from_hours(3 * 24);
 
 /// What the record says about a run, the most urgent first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -54,13 +56,17 @@ pub fn batches(runs: &[Run]) -> impl Iterator<Item = &[Run]> {
 /// Returns whether a run should start when `used` of the time `budget` has passed.
 ///
 /// A run must fit into the remaining time, judging by its last duration. One that is longer than the whole budget
-/// would then never run, so it starts at any time before the end unless it has passed within a week.
+/// would then never run, so it starts at any time before the end unless it has passed within a week or failed
+/// within three days.
 pub fn should_start(last: Option<&Entry>, now: Timestamp, used: SignedDuration, budget: SignedDuration) -> bool {
-    let expected = last.map_or(SignedDuration::ZERO, |entry| entry.duration);
-    if expected >= budget {
-        return used < budget && Status::of(last, now + MAX_AGE / 2) != Status::Passed;
+    match last {
+        None => used < budget,
+        Some(last) if last.duration < budget => used + last.duration < budget,
+        Some(last) => {
+            let rest = if last.passed { MAX_AGE / 2 } else { RETRY_DELAY };
+            used < budget && now.duration_since(last.finished) > rest
+        }
     }
-    used + expected < budget
 }
 
 #[cfg(test)]
@@ -119,6 +125,8 @@ mod tests {
             (Some(entry(true, 1, 90)), 0, false),
             (Some(entry(true, 8, 90)), 30, true),
             (Some(entry(true, 15, 90)), 60, false),
+            (Some(entry(false, 1, 150)), 0, false),
+            (Some(entry(false, 4, 150)), 0, true),
         ] {
             let [used, budget] = [used, 60].map(SignedDuration::from_mins);
             assert_eq!(should_start(last.as_ref(), NOW, used, budget), expected, "{last:?} after {used:#}");
