@@ -2,6 +2,7 @@
 
 use std::os::unix::process::CommandExt as _;
 use std::panic::resume_unwind;
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -21,6 +22,9 @@ const RUN_TIMEOUT: SignedDuration = SignedDuration::from_mins(150);
 
 /// The state of one call of `cargo long-runs`.
 pub struct Executor<'a> {
+    checkout: &'a Path,
+    /// Returns the command that performs a run in a lane.
+    command: fn(&Run, u8) -> Command,
     /// The results of earlier calls, whose durations predict those of this one.
     record: &'a Record,
     budget: SignedDuration,
@@ -29,19 +33,21 @@ pub struct Executor<'a> {
     /// Whether a run was killed, and so could not remove its clusters.
     has_killed_run: AtomicBool,
     /// Held while a lane writes the record, or asks git whether the checkout is clean.
-    checkout: Mutex<()>,
+    checkout_lock: Mutex<()>,
 }
 
 impl<'a> Executor<'a> {
     /// Starts the clock of the time `budget`, and handles signals from now on.
     pub fn new(record: &'a Record, budget: SignedDuration) -> Result<Self> {
         Ok(Executor {
+            checkout: workspace_root(),
+            command: cargo,
             record,
             budget,
             start: Timestamp::now(),
             interrupted: interrupt::catch_signals()?,
             has_killed_run: AtomicBool::new(false),
-            checkout: Mutex::new(()),
+            checkout_lock: Mutex::new(()),
         })
     }
 
@@ -56,7 +62,7 @@ impl<'a> Executor<'a> {
     pub fn run_all(&self, runs: &[Run], jobs: u8) -> Result<Vec<Outcome>> {
         let mut outcomes = Vec::new();
         for batch in plan::batches(runs) {
-            let earlier_clusters = interrupt::test_clusters();
+            let earlier_clusters = interrupt::test_clusters(self.checkout);
             let queue = Mutex::new(batch.iter());
             let next = || queue.lock().unwrap_or_else(PoisonError::into_inner).next();
             let lanes: Vec<Result<Vec<Outcome>>> = thread::scope(|scope| {
@@ -65,7 +71,7 @@ impl<'a> Executor<'a> {
             });
             // Only now is it certain that no run needs the clusters.
             if self.has_killed_run.swap(false, Ordering::SeqCst) {
-                interrupt::remove_test_clusters_except(&earlier_clusters);
+                interrupt::remove_test_clusters_except(self.checkout, &earlier_clusters);
             }
             for lane in lanes {
                 outcomes.extend(lane?);
@@ -89,10 +95,10 @@ impl<'a> Executor<'a> {
 
     /// Records the result at once, so that it outlasts an interruption. Returns `None` if this run was interrupted.
     fn run_one(&self, run: &Run, lane: u8) -> Result<Option<Outcome>> {
-        let lock_checkout = || self.checkout.lock().unwrap_or_else(PoisonError::into_inner);
+        let lock_checkout = || self.checkout_lock.lock().unwrap_or_else(PoisonError::into_inner);
         let commit = {
             let _lock = lock_checkout();
-            record::tested_commit(workspace_root())?
+            record::tested_commit(self.checkout)?
         };
         let started = Timestamp::now();
         let prefix = format!("{lane} | ");
@@ -100,7 +106,10 @@ impl<'a> Executor<'a> {
         announce(&format!("{} s", started.duration_since(self.start).as_secs()));
 
         let should_stop = || self.is_interrupted() || Timestamp::now().duration_since(started) > RUN_TIMEOUT;
-        let outcome = step::run_command(&run.command, &prefix, command(run, lane), &should_stop).without_skips();
+        let mut command = (self.command)(run, lane);
+        // In a process group of its own, the run can be killed together with the servers that it has started.
+        command.process_group(0).stdin(Stdio::null());
+        let outcome = step::run_command(&run.command, &prefix, command, &should_stop).without_skips();
         // A signal that is sent to all processes can end the run before it is killed here.
         if outcome.was_killed || (self.is_interrupted() && !outcome.succeeded) {
             self.has_killed_run.store(true, Ordering::SeqCst);
@@ -114,17 +123,61 @@ impl<'a> Executor<'a> {
         let finished = Timestamp::now();
         let entry = Entry { finished, passed: outcome.succeeded, duration: finished.duration_since(started), commit };
         let _lock = lock_checkout();
-        record::insert(workspace_root(), &run.command, entry)?;
+        record::insert(self.checkout, &run.command, entry)?;
         Ok(Some(outcome))
     }
 }
 
-fn command(run: &Run, lane: u8) -> Command {
+fn cargo(run: &Run, lane: u8) -> Command {
     let mut command = step::cargo(&run.command);
     if run.command.starts_with("e2e ") {
         command.args(["--name", &format!("e2elane{lane}")]);
     }
-    // In a process group of its own, the run can be killed together with the servers that it has started.
-    command.process_group(0).stdin(Stdio::null());
     command
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::{Duration, Instant};
+
+    use super::super::table::Mode;
+    use super::*;
+
+    fn shell(run: &Run, _lane: u8) -> Command {
+        let mut command = Command::new("sh");
+        command.args(["-c", &run.command]);
+        command
+    }
+
+    #[test]
+    fn each_result_is_recorded_at_once_but_an_interrupted_run_is_not() {
+        let folder = record::tests::new_checkout();
+        let checkout = folder.path();
+        let executor = Executor {
+            checkout,
+            command: shell,
+            record: &Record::new(),
+            budget: SignedDuration::MAX,
+            start: Timestamp::now(),
+            interrupted: Arc::default(),
+            has_killed_run: AtomicBool::new(false),
+            checkout_lock: Mutex::new(()),
+        };
+        let runs = ["false", "true", "sleep 100", "echo"].map(|line| Run { command: line.into(), mode: Mode::Alone });
+        let results =
+            || Vec::from_iter(record::read(checkout).unwrap().into_iter().map(|(run, last)| (run, last.passed)));
+        let expected = [("false".to_owned(), false), ("true".to_owned(), true)];
+        thread::scope(|scope| {
+            let running = scope.spawn(|| executor.run_all(&runs, 1).unwrap());
+            let deadline = Instant::now() + Duration::from_secs(60);
+            while results().len() < expected.len() && Instant::now() < deadline {
+                thread::sleep(Duration::from_millis(100));
+            }
+            let before_interruption = results();
+            executor.interrupted.store(true, Ordering::SeqCst);
+            assert_eq!(before_interruption, expected);
+            assert_eq!(running.join().unwrap().len(), expected.len());
+        });
+        assert_eq!(results(), expected);
+    }
 }

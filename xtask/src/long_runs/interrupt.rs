@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal as _};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
@@ -29,15 +30,15 @@ pub fn catch_signals() -> Result<Arc<AtomicBool>> {
 }
 
 /// Removes the test clusters that have appeared since [`test_clusters`] returned `earlier`.
-pub fn remove_test_clusters_except(earlier: &BTreeSet<String>) {
-    for name in test_clusters().difference(earlier) {
+pub fn remove_test_clusters_except(checkout: &Path, earlier: &BTreeSet<String>) {
+    for name in test_clusters(checkout).difference(earlier) {
         step::run("down", "", &format!("down --name {name}"));
     }
 }
 
-/// Returns the names of the clusters that scenarios have made in this checkout.
-pub fn test_clusters() -> BTreeSet<String> {
-    let entries = image::workspace_root().join(".corten").read_dir().into_iter().flatten().flatten();
+/// Returns the names of the clusters that scenarios have made in a checkout.
+pub fn test_clusters(checkout: &Path) -> BTreeSet<String> {
+    let entries = checkout.join(".corten").read_dir().into_iter().flatten().flatten();
     let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
     names.filter(|name| TEST_CLUSTER_PREFIXES.iter().any(|prefix| name.starts_with(prefix))).collect()
 }

@@ -91,12 +91,16 @@ fn perform(runs: &[Run], record: &Record, options: &Options) -> Result<()> {
 /// Names the runs that have failed, or have not passed within the last two weeks.
 pub fn ensure_passed() -> Result<()> {
     let record = record::read(workspace_root())?;
-    let due = due(&table::runs()?, &record);
+    ensure_none_due(&table::runs()?, &record)
+}
+
+fn ensure_none_due(runs: &[Run], record: &Record) -> Result<()> {
+    let due = due(runs, record);
     ensure!(
         due.is_empty(),
         "{} long runs hold up a release; run `cargo long-runs`:\n{}",
         due.len(),
-        describe(&due, &record)
+        describe(&due, record)
     );
     Ok(())
 }
@@ -125,4 +129,29 @@ fn describe(runs: &[Run], record: &Record) -> String {
         format!("{status:9}  {:37}  cargo {command}", last.unwrap_or_default())
     };
     Vec::from_iter(runs.iter().map(line)).join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_release_needs_a_recent_pass_of_every_run() {
+        let entry = |passed, days_ago: i64| record::Entry {
+            finished: Timestamp::now() - SignedDuration::from_hours(24 * days_ago),
+            passed,
+            duration: SignedDuration::ZERO,
+            commit: "1a2b3c".to_owned(),
+        };
+        let runs = [Run { command: "api twin".to_owned(), mode: table::Mode::Alone }];
+        for (last, status) in
+            [(None, "never run"), (Some(entry(false, 0)), "failed"), (Some(entry(true, 15)), "expired")]
+        {
+            let record = Record::from_iter(last.map(|last| ("api twin".to_owned(), last)));
+            let error = ensure_none_due(&runs, &record).unwrap_err().to_string();
+            assert!(error.contains(status) && error.ends_with("cargo api twin"), "{error}");
+        }
+        let record = [("api twin", entry(true, 13)), ("a run that was removed", entry(false, 0))];
+        ensure_none_due(&runs, &record.map(|(run, last)| (run.to_owned(), last)).into()).unwrap();
+    }
 }

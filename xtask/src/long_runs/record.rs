@@ -78,8 +78,20 @@ fn git(checkout: &Path, words: &str) -> Result<String> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
+
+    /// Makes a repository with one commit and an empty record.
+    pub fn new_checkout() -> tempfile::TempDir {
+        let folder = tempfile::tempdir().unwrap();
+        let checkout = folder.path();
+        git(checkout, "init").unwrap();
+        git(checkout, "-c user.name=test -c user.email=test@example.com commit --no-gpg-sign --allow-empty -m test")
+            .unwrap();
+        fs::create_dir(checkout.join("tests")).unwrap();
+        fs::write(checkout.join(FILE), "").unwrap();
+        folder
+    }
 
     #[test]
     fn results_are_read_back_and_a_malformed_line_is_named() {
@@ -100,11 +112,8 @@ mod tests {
 
     #[test]
     fn only_changed_code_must_be_committed() {
-        let folder = tempfile::tempdir().unwrap();
+        let folder = new_checkout();
         let checkout = folder.path();
-        git(checkout, "init").unwrap();
-        git(checkout, "-c user.name=test -c user.email=test@example.com commit --no-gpg-sign --allow-empty -m test")
-            .unwrap();
         for (file, is_allowed) in [(FILE, true), ("README.md", true), ("docs/map.png", true), ("tests/code.rs", false)]
         {
             let path = checkout.join(file);
