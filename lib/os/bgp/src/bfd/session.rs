@@ -8,6 +8,9 @@ use crate::status::BfdState::{self, AdminDown, Down, Init, Up};
 
 /// The least interval of a session that is not up.
 const SLOW: Duration = Duration::from_secs(1);
+/// The share of that interval for which we are silent after ending an orphaned session. BIRD looks up the reason for
+/// the end in another thread, and may drop our routes if our `Down` has replaced the `AdminDown` by then.
+const PAUSE_AFTER_ADMIN_DOWN: f64 = 0.25;
 
 // Diagnostics.
 const NONE: u8 = 0;
@@ -48,9 +51,12 @@ impl Session {
     pub fn receive(&mut self, packet: Packet, now: Instant) -> Option<Packet> {
         if ![0, self.discriminator].contains(&packet.your_discriminator) {
             // It is for a process that has crashed. BIRD ignores ours while that session is up, so we end it.
+            if self.state != Down || !matches!(packet.state, Init | Up) {
+                return None;
+            }
+            self.sent = (now, PAUSE_AFTER_ADMIN_DOWN);
             let (my_discriminator, your_discriminator) = (packet.your_discriminator, packet.my_discriminator);
-            let is_orphaned = self.state == Down && matches!(packet.state, Init | Up);
-            return is_orphaned.then(|| Packet { my_discriminator, your_discriminator, ..self.admin_down() });
+            return Some(Packet { my_discriminator, your_discriminator, ..self.admin_down() });
         }
         self.heard = Some((packet, now + packet.desired_tx.max(self.config.interval) * u32::from(packet.multiplier)));
         self.is_polling &= packet.flags & FINAL == 0;

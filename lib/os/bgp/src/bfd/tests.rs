@@ -58,6 +58,15 @@ fn a_restart_of_either_side_is_no_failure() {
 }
 
 #[test]
+fn the_peer_gets_time_to_act_on_the_end_of_an_orphaned_session() {
+    let now = Instant::now();
+    let mut session = Session::new(CONFIG, 2, now);
+    session.receive(packet(Up, 0), now).unwrap();
+    assert_eq!(session.advance(now, 0.0), None);
+    assert_eq!(session.advance(now + Duration::from_millis(250), 0.0).unwrap().state, Down);
+}
+
+#[test]
 fn intervals_are_negotiated() {
     let start = Instant::now();
     let at = |millis| start + Duration::from_millis(millis);
