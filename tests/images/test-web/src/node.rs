@@ -102,15 +102,18 @@ pub fn strike(victim: &str, delay: &str, which: &str) -> Result<(), String> {
     }
 }
 
-/// Shims of pods with a variable `CHURN`.
+/// Shims of pods with a variable `CHURN`. A container that has lost its shim is a child of init, which is left out.
 fn shims() -> Result<BTreeSet<i32>, String> {
-    Ok(processes()?
-        .into_iter()
+    let processes = processes()?;
+    let is_shim = |parent: &i32| processes.iter().any(|(pid, name)| pid == parent && name == "containerd-shim");
+    Ok(processes
+        .iter()
         .filter(|(pid, _)| {
             let variables = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
             variables.split(|byte| *byte == 0).any(|v| v.starts_with(b"CHURN="))
         })
         .filter_map(|(pid, _)| parent(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?))
+        .filter(is_shim)
         .collect())
 }
 
