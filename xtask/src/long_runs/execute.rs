@@ -170,6 +170,7 @@ mod tests {
         thread::scope(|scope| {
             let running = scope.spawn(|| executor.run_all(&runs, 1).unwrap());
             let deadline = Instant::now() + Duration::from_secs(60);
+            // The executor signals nothing while it runs, so the test polls the record, which is all that a user sees.
             while results().len() < expected.len() && Instant::now() < deadline {
                 thread::sleep(Duration::from_millis(100));
             }

@@ -249,9 +249,14 @@ impl Trial<'_> {
 
     /// A call that has timed out may have removed the member all the same.
     fn remove_member(&self, via: &Node, member: &str) -> Result<()> {
+        let mut has_failed = false;
         self.wait("the removal", || match self.context.cortenctl_on(via, &["store", "remove-member", member]) {
             Ok(_) => Ok(()),
-            failure => refused(failure, "the store has no member"),
+            failure if has_failed => refused(failure, "the store has no member"),
+            Err(error) => {
+                has_failed = true;
+                Err(error)
+            }
         })
     }
 

@@ -24,8 +24,8 @@ use crate::scenarios::security::peers::revocation::Keys;
 const CLUSTER: &str = "e2epair";
 /// Addresses with endpoints on both machines. The chance that one machine announces all of them is one in 2,000.
 const SHARED: u8 = 12;
-/// An address moves in less than two seconds. The rest is for a busy host.
-const MOVED_WITHIN: Duration = Duration::from_secs(10);
+/// Maximum failover time of an address.
+const MOVED_WITHIN: Duration = Duration::from_secs(2);
 
 /// A node on another network. The kernel rejects routes through it, which must not break the other nodes.
 const ELSEWHERE: &str = r#"
