@@ -30,7 +30,24 @@ impl Context {
     /// Powers the node on again and waits until it is Ready.
     pub fn boot_again(&self) -> Result<()> {
         self.driver().power_on(&self.cluster, self.node(), &self.artifacts)?;
-        up::wait_until_ready(&self.cluster, &self.artifacts, Instant::now())
+        up::wait_until_ready(&self.cluster, &self.artifacts, Instant::now())?;
+        // The Node can still be Ready from before, and turn NotReady when the kubelet first reports. The machine's own
+        // check compares the boot IDs.
+        let is_ready = || {
+            let verdict = self.health_check(self.node(), "node");
+            ensure!(verdict.ends_with(" Ready") || verdict.ends_with(" Ready, cordoned"), "{verdict}");
+            Ok(())
+        };
+        self.eventually("a Node that is Ready in this boot", is_ready).map(drop)
+    }
+
+    /// Returns the line of one check in `cortenctl health`, even while another fails. Without such a line, returns the
+    /// whole output.
+    pub fn health_check(&self, node: &Node, check: &str) -> String {
+        let mut command = qemu::kubectl::cortenctl(&self.cluster, &self.artifacts.cortenctl());
+        let output = command.args(["-n", &node.machine_endpoint(), "health"]).output();
+        let text = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
+        text.lines().find(|line| line.split_whitespace().take(2).any(|word| word == check)).unwrap_or(&text).to_owned()
     }
 
     /// Runs `trial` on a new virtual machine, which is configured but still off, and removes the machine afterwards.

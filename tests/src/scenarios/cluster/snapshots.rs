@@ -11,7 +11,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use pki::{Ca, IssueRequest, Usage};
 use qemu::drivers::namespace::{BRIDGE_ADDRESS, segment};
-use qemu::{Node, up};
+use qemu::up;
 use serde_json::{Value, json};
 
 use crate::context::Context;
@@ -194,16 +194,8 @@ fn wrong_credentials(context: &Context) -> Result<()> {
     Ok(())
 }
 
-/// Returns the line of one check, even while another fails. Without such a line, returns the whole output.
-pub fn health(context: &Context, node: &Node, check: &str) -> String {
-    let mut command = qemu::kubectl::cortenctl(&context.cluster, &context.artifacts.cortenctl());
-    let output = command.args(["-n", &node.machine_endpoint(), "health"]).output();
-    let text = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
-    text.lines().find(|line| line.split_whitespace().take(2).any(|word| word == check)).unwrap_or(&text).to_owned()
-}
-
 fn verdict(context: &Context) -> String {
-    health(context, context.node(), "snapshots")
+    context.health_check(context.node(), "snapshots")
 }
 
 fn restore(context: &Context, file: &Path) -> Result<()> {

@@ -13,7 +13,6 @@ use qemu::drivers::namespace::{node_namespace, segment};
 use qemu::{Node, Size, up};
 use serde_json::{Value, json};
 
-use super::snapshots::health;
 use crate::context::Context;
 use crate::scenarios::config::apply::{contains, refused};
 
@@ -79,7 +78,7 @@ fn start(context: &Context) -> Result<()> {
     for node in &context.cluster.nodes {
         let who = if node.name == holder.name { "this machine".to_owned() } else { holder.address.to_string() };
         context.within(LIMIT, "the holder in health", || {
-            contains(&health(context, node, "virtual-ip"), &format!("{ADDRESS} is held by {who}"))
+            contains(&context.health_check(node, "virtual-ip"), &format!("{ADDRESS} is held by {who}"))
         })?;
     }
     let addresses = context.kubectl("get nodes,endpointslices -o wide")?;

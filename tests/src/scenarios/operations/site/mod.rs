@@ -15,7 +15,6 @@ use qemu::kubectl::output;
 use serde_json::{Value, json};
 
 use crate::context::Context;
-use crate::scenarios::cluster::snapshots::health;
 use crate::scenarios::config::apply::contains;
 use crate::support::plugin;
 use servers::{Server, Site};
@@ -104,7 +103,7 @@ fn long_log_line(context: &Context, site: &Site) -> Result<()> {
 fn give_way(context: &Context, site: &Site) -> Result<()> {
     let held_by = |holder: &str| {
         let expected = format!("is held by {holder}");
-        context.within(LIMIT, &expected, || contains(&health(context, context.node(), "virtual-ip"), &expected))
+        context.within(LIMIT, &expected, || contains(&context.health_check(context.node(), "virtual-ip"), &expected))
     };
     // With its default checksum, and with a second address.
     let better = keepalived(site, "priority 100", "10.5.0.99")?;
