@@ -115,6 +115,9 @@ pub struct Cluster {
 const FILE: &str = "cluster.json";
 /// QEMU's DHCP server has this many leases.
 const QEMU_NODES_MAX: u8 = 16;
+/// The directories that other commands keep in `.corten`. Removing a cluster of such a name would delete their files.
+const RESERVED_NAMES: &[&str] =
+    &["assets", "cache", "earlier", "fuzz", "image", "layers", "licenses", "npm", "release", "routers", "screenshots"];
 
 /// Returns the state directory of the named cluster.
 pub fn folder(name: &str) -> PathBuf {
@@ -260,7 +263,7 @@ pub fn check(name: &str, driver: DriverName, size: Size) -> Result<()> {
         bail!("--control-planes 0: a cluster needs at least one");
     }
     if nodes == 0 || (driver == DriverName::Qemu && nodes > QEMU_NODES_MAX) {
-        bail!("--nodes {nodes}: the {driver:?} driver cannot run that many nodes");
+        bail!("--nodes, or --control-planes and --workers: the {driver:?} driver cannot run {nodes} nodes");
     }
     Ok(())
 }
@@ -271,6 +274,9 @@ fn check_name(name: &str) -> Result<()> {
     if !usable {
         bail!("--name {name}: a cluster's name has 1 to 20 lower-case letters and digits");
     }
+    if RESERVED_NAMES.contains(&name) {
+        bail!("--name {name}: other commands use the directory .corten/{name}; choose another name");
+    }
     Ok(())
 }
 
@@ -278,5 +284,25 @@ fn address(driver: DriverName, index: u8) -> Ipv4Addr {
     match driver {
         DriverName::Qemu => Ipv4Addr::new(10, 0, 2, 14 + index),
         DriverName::Namespace => Ipv4Addr::new(10, 5, 0, 10 + index),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+
+    #[test]
+    fn no_cluster_can_take_a_directory_of_another_command() {
+        let mut grep = Command::new("git");
+        grep.args(["grep", "-hoE", r#""\.corten/[a-z0-9-]+"#, "--", "*.rs", ":!services/cortenctl"]);
+        let found = String::from_utf8(image::run(grep.current_dir(image::workspace_root())).unwrap()).unwrap();
+        let names: Vec<&str> = found.lines().filter_map(|path| Some(path.split_once('/')?.1)).collect();
+        assert!(names.contains(&"release"), "{names:?}");
+        for name in names {
+            assert!(check_name(name).is_err(), "add {name} to RESERVED_NAMES");
+        }
+        check_name("dev").unwrap();
     }
 }
