@@ -204,9 +204,12 @@ impl Cluster {
         self.save()
     }
 
+    /// Replaces the file in one step, since `cargo down` cannot stop the nodes without it.
     pub fn save(&self) -> Result<()> {
         let file = self.folder.join(FILE);
-        fs::write(&file, serde_json::to_vec_pretty(self)?).with_context(|| file.display().to_string())
+        let partial = file.with_extension("partial");
+        let saved = fs::write(&partial, serde_json::to_vec_pretty(self)?).and_then(|()| fs::rename(partial, &file));
+        saved.with_context(|| file.display().to_string())
     }
 
     /// The first control plane, which founds the cluster and is named by its endpoint.

@@ -5,9 +5,10 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use image::assets::Release;
 
 use crate::artifacts::Artifacts;
-use crate::cluster::{self, Cluster, DriverName, Size};
+use crate::cluster::{self, Cluster, DriverName, Node, Size};
 use crate::drivers::driver;
 use crate::hardware::{Boot, Card, DEFAULT_BOARD, Hardware, VIRTIO_CARD};
 use crate::kubectl::{cortenctl, kubectl, output};
@@ -18,6 +19,7 @@ use crate::{setup, up};
 const FIRST_BUILD_CPU_MINUTES: [usize; 2] = [20, 44];
 /// The largest crates wait for each other, so further CPUs hardly shorten the build.
 const USEFUL_CPUS: usize = 6;
+const HARDWARE_FLAGS: &str = "--uefi, --secure-boot, --tpm, --maintenance, --network or --board";
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(300);
 
 #[derive(clap::Args)]
@@ -70,9 +72,14 @@ impl Up {
         self.validate()?;
         let _starting = cluster::lock_start(&self.name)?;
         let lock = cluster::lock(&self.name)?;
+        let folder = cluster::folder(&self.name);
+        // The link is made last, so an earlier call has ended before any node was powered on.
+        if unfinished_marker(&self.name).exists() && !cortenctl_link(&folder).is_symlink() {
+            image::remove(&folder)?;
+        }
         if let Some(cluster) = Cluster::load(&self.name)? {
-            drop(lock);
-            return resume(&cluster);
+            self.ensure_matches(&cluster)?;
+            return resume(&cluster, lock);
         }
         let hardware = self.hardware();
         match &self.from_release {
@@ -86,9 +93,10 @@ impl Up {
         let estimate = if self.driver == DriverName::Qemu { "up to a minute for each node" } else { "a few seconds" };
         announce(2, &format!("booting, which takes {estimate}"));
         let start = Instant::now();
+        fs::create_dir_all(&folder)?;
+        fs::write(unfinished_marker(&self.name), "")?;
         let cluster = up::configure_with(&self.name, self.driver, self.size(), &hardware, &image)?;
         let cluster = Cluster { xfs_data: self.xfs_data, release: image.release_folder(), ..cluster };
-        fs::write(unfinished_marker(&cluster), "")?;
         cluster.save()?;
         setup::point_to_dashboard(&cluster)?;
         link_cortenctl(&cluster, &image)?;
@@ -101,12 +109,35 @@ impl Up {
     fn validate(&self) -> Result<()> {
         cluster::check(&self.name, self.driver, self.size())?;
         if self.driver != DriverName::Qemu && self.hardware() != Hardware::default() {
-            bail!("--uefi, --secure-boot, --tpm, --maintenance, --network and --board need --driver qemu");
+            bail!("{HARDWARE_FLAGS} needs --driver qemu");
         }
         if self.driver != DriverName::Namespace && self.xfs_data.is_some() {
             bail!("--xfs-data needs --driver namespace; a machine in QEMU has XFS anyway");
         }
         Ok(())
+    }
+
+    /// A cluster that exists is never changed, so flags that describe another one would be ignored.
+    fn ensure_matches(&self, cluster: &Cluster) -> Result<()> {
+        let release = self.from_release.as_deref().map(Release::open).transpose()?;
+        let Size { control_planes, workers } = self.size();
+        let has_size = cluster.control_planes().count() == usize::from(control_planes)
+            && cluster.nodes.len() == usize::from(control_planes) + usize::from(workers);
+        let comparisons = [
+            ("--driver", cluster.driver == self.driver),
+            ("--nodes, --control-planes or --workers", has_size),
+            ("--from-release", cluster.release.as_deref().map(Path::new) == release.as_ref().map(Release::cache)),
+            ("--xfs-data", cluster.xfs_data == self.xfs_data),
+            (HARDWARE_FLAGS, cluster.control_plane().hardware == self.hardware()),
+        ];
+        let name = &self.name;
+        match comparisons.into_iter().find(|(_, is_same)| !is_same) {
+            Some((flags, _)) => bail!(
+                "cluster {name} exists, but differs in {flags}; repeat the flags that made it, choose another \
+                 --name, or delete it with `cargo down --name {name}`"
+            ),
+            None => Ok(()),
+        }
     }
 
     fn build_estimate(&self) -> Result<String> {
@@ -140,7 +171,7 @@ fn finish(cluster: &Cluster, image: &Artifacts, start: Instant) -> Result<()> {
         up::wait_for_maintenance(cluster, image, start)?;
         announce(3, "configure the nodes with these commands");
         print_maintenance_steps(cluster);
-        return Ok(fs::remove_file(unfinished_marker(cluster))?);
+        return Ok(fs::remove_file(unfinished_marker(&cluster.name))?);
     }
     up::wait_until_ready(cluster, image, start)?;
 
@@ -152,7 +183,7 @@ fn finish(cluster: &Cluster, image: &Artifacts, start: Instant) -> Result<()> {
         print_exports(cluster, "is running, but is not healthy");
         return Err(error);
     }
-    fs::remove_file(unfinished_marker(cluster))?;
+    fs::remove_file(unfinished_marker(&cluster.name))?;
     up::progress(start, "the cluster is healthy");
     print_exports(cluster, "is ready");
     let link = output(cortenctl().arg("ui"))?;
@@ -161,8 +192,8 @@ fn finish(cluster: &Cluster, image: &Artifacts, start: Instant) -> Result<()> {
 }
 
 /// The file that exists until [`finish`] has succeeded. The nodes keep running if `cargo up` is interrupted.
-fn unfinished_marker(cluster: &Cluster) -> PathBuf {
-    cluster.folder.join("unfinished")
+fn unfinished_marker(name: &str) -> PathBuf {
+    cluster::folder(name).join("unfinished")
 }
 
 fn announce(step: u8, text: &str) {
@@ -181,13 +212,17 @@ fn wait_until_healthy(cluster: &Cluster, image: &Artifacts) -> Result<()> {
 }
 
 /// The directory for the user's `PATH`. Cargo's own also has programs with names such as `init` and `image`.
-fn bin_folder(cluster: &Cluster) -> PathBuf {
-    cluster.folder.join("bin")
+fn bin_folder(cluster_folder: &Path) -> PathBuf {
+    cluster_folder.join("bin")
+}
+
+fn cortenctl_link(cluster_folder: &Path) -> PathBuf {
+    bin_folder(cluster_folder).join("cortenctl")
 }
 
 fn link_cortenctl(cluster: &Cluster, image: &Artifacts) -> Result<()> {
-    fs::create_dir_all(bin_folder(cluster))?;
-    let link = bin_folder(cluster).join("cortenctl");
+    fs::create_dir_all(bin_folder(&cluster.folder))?;
+    let link = cortenctl_link(&cluster.folder);
     std::os::unix::fs::symlink(image.cortenctl(), &link).with_context(|| link.display().to_string())
 }
 
@@ -195,7 +230,7 @@ fn print_exports(cluster: &Cluster, state: &str) {
     println!("\ncluster {} {state}", cluster.name);
     println!("  export KUBECONFIG={}", quoted(&cluster.kubeconfig()));
     println!("  export CORTENCONFIG={}", quoted(&cluster.machine_credentials()));
-    println!("  export PATH={}:\"$PATH\"", quoted(&bin_folder(cluster)));
+    println!("  export PATH={}:\"$PATH\"", quoted(&bin_folder(&cluster.folder)));
 }
 
 /// Quotes a path for a POSIX shell.
@@ -216,25 +251,28 @@ fn print_maintenance_steps(cluster: &Cluster) {
     }
 }
 
-/// Completes the start of a cluster that exists, and prints how to use it. Fails unless all of its nodes are on.
-fn resume(cluster: &Cluster) -> Result<()> {
-    let Cluster { name, nodes, .. } = cluster;
+/// Completes the start of a cluster that exists, or else prints how to use it.
+fn resume(cluster: &Cluster, lock: fs::File) -> Result<()> {
+    let name = &cluster.name;
     let driver = driver(cluster.driver);
-    let on: Vec<&str> =
-        nodes.iter().filter(|node| driver.is_on(cluster, node)).map(|node| node.name.as_str()).collect();
-    if on.len() < nodes.len() {
-        bail!(
-            "cluster {name} exists but {} of {} nodes run; `cargo down --name {name}` removes it",
-            on.len(),
-            nodes.len()
-        );
+    let off: Vec<&Node> = cluster.nodes.iter().filter(|node| !driver.is_on(cluster, node)).collect();
+    if !unfinished_marker(name).exists() {
+        if let Some(Node { name: node, .. }) = off.first() {
+            bail!(
+                "cluster {name} exists, but {} of its {} nodes are off; `cargo power --name {name} {node} on` starts \
+                 the first, and `cargo down --name {name}` deletes the cluster with its data",
+                off.len(),
+                cluster.nodes.len()
+            );
+        }
+        print_exports(cluster, "is already running");
+        return Ok(());
     }
-    if unfinished_marker(cluster).exists() {
-        announce(1, &format!("resuming the start of cluster {name}"));
-        let image = Artifacts::from_release_or_build(&cluster.control_plane().hardware, cluster.release.as_deref())?;
-        announce(2, "waiting for the nodes");
-        return finish(cluster, &image, Instant::now());
-    }
-    print_exports(cluster, &format!("is already running ({:?} driver): {}", cluster.driver, on.join(", ")));
-    Ok(())
+    announce(1, &format!("resuming the start of cluster {name}"));
+    let image = Artifacts::from_release_or_build(&cluster.control_plane().hardware, cluster.release.as_deref())?;
+    announce(2, "waiting for the nodes");
+    driver.prepare(cluster, &image)?;
+    off.into_iter().try_for_each(|node| driver.power_on(cluster, node, &image))?;
+    drop(lock);
+    finish(cluster, &image, Instant::now())
 }

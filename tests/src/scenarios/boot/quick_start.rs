@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use super::upgrade::server;
 use crate::context::Context;
-use crate::scenarios::config::apply::contains;
+use crate::scenarios::config::apply::{contains, refused};
 
 /// With the driver `qemu`, this is the README's command.
 pub fn run(context: &Context) -> Result<()> {
@@ -23,7 +23,7 @@ pub fn run(context: &Context) -> Result<()> {
 }
 
 /// Two clusters are built and started at the same time. Then all their machines are switched off and on at once.
-/// Lastly, the start of one cluster is interrupted, and two commands at once resume it.
+/// Lastly, the start of one cluster is interrupted, its node loses power, and two commands at once resume it.
 pub fn concurrently(context: &Context) -> Result<()> {
     in_parallel(&["e2eupa", "e2eupb"], |name| with_cluster(context, name, &["--nodes", "2"], power_cycle))?;
     let name = "e2eupa";
@@ -35,6 +35,7 @@ pub fn concurrently(context: &Context) -> Result<()> {
     let cluster = Cluster::load(name)?.context("cargo up has made no cluster")?;
     Context { cluster, artifacts: context.artifacts.clone() }.run_and_remove(|context| {
         ensure!(has_booted, "cargo up has ended before its node was on");
+        context.driver().power_off(&context.cluster, context.node())?;
         in_parallel(&[(); 2], |()| first_commands(&context.cluster, &output(&mut up(context, name))?))
     })
 }
@@ -54,6 +55,11 @@ pub fn from_release(context: &Context) -> Result<()> {
         let cache = context.cluster.release.as_ref().context("the cluster does not remember its release")?;
         let cortenctl = fs::read_link(context.cluster.folder.join("bin/cortenctl"))?;
         ensure!(cortenctl.starts_with(cache), "{} is not the release's cortenctl", cortenctl.display());
+        // The flags of a second call must not be ignored.
+        let again = |flags: &[&str]| output(up(context, &context.cluster.name).args(flags));
+        contains(&again(&["--from-release", &url])?, "is already running")?;
+        refused(again(&[]), "differs in --from-release")?;
+        refused(again(&["--from-release", &url, "--nodes", "2"]), "differs in --nodes")?;
         // A later boot must not need the web server.
         folder.close()?;
         power_cycle(context)?;
