@@ -79,6 +79,11 @@ fn perform(runs: &[Run], record: &Record, options: &Options) -> Result<()> {
     let executor = Executor::new(record, options.budget.unwrap_or(SignedDuration::MAX))?;
     let outcomes = executor.run_all(runs, options.jobs)?;
     println!("\n{}", step::summary(&outcomes));
+    let is_left = |run: &Run| outcomes.iter().all(|outcome| outcome.name != run.command);
+    let left: Vec<Run> = due(runs, record).into_iter().filter(is_left).collect();
+    if !left.is_empty() {
+        println!("There was no time for these runs, which hold up a release:\n{}", describe(&left, record));
+    }
     println!("{} of {} selected runs have finished. Commit their results in {FILE}.", outcomes.len(), runs.len());
     ensure!(!executor.is_interrupted(), "interrupted");
     ensure!(outcomes.iter().all(|outcome| outcome.succeeded), "not all runs have passed");
@@ -144,9 +149,12 @@ mod tests {
             commit: "1a2b3c".to_owned(),
         };
         let runs = [Run { command: "api twin".to_owned(), mode: table::Mode::Alone }];
-        for (last, status) in
-            [(None, "never run"), (Some(entry(false, 0)), "failed"), (Some(entry(true, 15)), "expired")]
-        {
+        for (last, status) in [
+            (None, "never run"),
+            (Some(entry(false, 0)), "failed"),
+            (Some(entry(true, 15)), "expired"),
+            (Some(entry(true, -1)), "expired"),
+        ] {
             let record = Record::from_iter(last.map(|last| ("api twin".to_owned(), last)));
             let error = ensure_none_due(&runs, &record).unwrap_err().to_string();
             assert!(error.contains(status) && error.ends_with("cargo api twin"), "{error}");

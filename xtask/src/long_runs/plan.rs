@@ -7,6 +7,8 @@ use super::table::{Mode, Run};
 
 /// How long a pass counts for a release.
 const MAX_AGE: SignedDuration = SignedDuration::from_hours(14 * 24);
+/// A pass that lies further in the future was recorded with a wrong clock, so its age is unknown.
+const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_hours(1);
 /// The pause after the failure of a run that is longer than the budget. One that hangs must not starve the others.
 const RETRY_DELAY: SignedDuration = SignedDuration::from_hours(3 * 24);
 
@@ -25,6 +27,7 @@ impl Status {
             None => Status::NeverRun,
             Some(entry) if !entry.passed => Status::Failed,
             Some(entry) if now.duration_since(entry.finished) > MAX_AGE => Status::Expired,
+            Some(entry) if entry.finished.duration_since(now) > MAX_CLOCK_SKEW => Status::Expired,
             Some(_) => Status::Passed,
         }
     }

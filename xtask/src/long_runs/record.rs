@@ -25,17 +25,23 @@ pub struct Entry {
 /// Reads the record of a checkout.
 ///
 /// # Errors
-/// The file is missing, or has a malformed line.
+/// The file is missing, has a malformed line, or has two lines for one run, as a merge can leave.
 pub fn read(checkout: &Path) -> Result<Record> {
     let text = fs::read_to_string(checkout.join(FILE)).context(FILE)?;
-    let lines = (1..).zip(text.lines()).filter(|(_, line)| !line.starts_with('#'));
-    lines.map(|(number, line)| parse(line).with_context(|| format!("{FILE}:{number}"))).collect()
+    let mut record = Record::new();
+    for (number, line) in (1..).zip(text.lines()).filter(|(_, line)| !line.starts_with('#')) {
+        let (run, entry) = parse(line).with_context(|| format!("{FILE}:{number}"))?;
+        ensure!(!record.contains_key(&run), "{FILE}:{number}: `{run}` has a result already; keep only the newer one");
+        record.insert(run, entry);
+    }
+    Ok(record)
 }
 
 fn parse(line: &str) -> Result<(String, Entry)> {
     let [time, result @ ("passed" | "failed"), seconds, commit, run] = Vec::from_iter(line.split('\t'))[..] else {
         bail!("expected a time, passed or failed, seconds, a commit and a run, separated by tabs");
     };
+    ensure!(!commit.is_empty(), "the commit is missing");
     let entry = Entry {
         finished: time.parse().context("the time")?,
         passed: result == "passed",
@@ -104,10 +110,12 @@ pub(super) mod tests {
         insert(checkout, &run, entry.clone()).unwrap();
         assert_eq!(fs::read_to_string(checkout.join(FILE)).unwrap(), format!("{HEADER}\n{line}\n"));
         assert_eq!(read(checkout).unwrap(), Record::from([(run, entry)]));
-        for (good, bad) in [("failed", "ok"), ("61", "-1"), ("2027-01", "January"), ("\t", " ")] {
+        for (good, bad) in [("failed", "ok"), ("61", "-1"), ("2027-01", "January"), ("1a2b3c", ""), ("\t", " ")] {
             fs::write(checkout.join(FILE), format!("{HEADER}\n{}\n", line.replace(good, bad))).unwrap();
             assert_eq!(read(checkout).unwrap_err().to_string(), format!("{FILE}:2"));
         }
+        fs::write(checkout.join(FILE), format!("{line}\n{}\n", line.replace("failed", "passed"))).unwrap();
+        assert!(read(checkout).unwrap_err().to_string().contains("has a result already"));
     }
 
     #[test]
