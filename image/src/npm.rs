@@ -42,7 +42,9 @@ pub fn install(cache: Option<&Path>) -> Result<PathBuf> {
         std::fs::copy(root().join(LOCK).with_file_name(name), folder.join(name))?;
     }
     let mut command = Command::new("npm");
-    command.args(["ci", "--ignore-scripts", "--prefer-offline"]).envs(cache.map(|cache| ("npm_config_cache", cache)));
+    command
+        .args(["ci", "--ignore-scripts", "--prefer-offline", "--no-audit"])
+        .envs(cache.map(|cache| ("npm_config_cache", cache)));
     run(command.current_dir(&folder)).map(|_| folder)
 }
 

@@ -126,6 +126,11 @@ impl Artifacts {
         }
     }
 
+    /// Returns the release that these artifacts are from, unless they were built from this checkout.
+    pub fn release(&self) -> Option<&Release> {
+        self.release.as_ref()
+    }
+
     /// Returns the local copy of the release that these artifacts are from.
     pub fn release_folder(&self) -> Option<String> {
         self.release.as_ref().map(|release| release.cache().display().to_string())

@@ -15,9 +15,12 @@ use crate::{Built, Media, Tool, ensure_tools, run, source_date_epoch};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const CHECKSUMS: &str = "SHA256SUMS";
+/// The patch with which machines trust the key of the release.
+pub const TRUST: &str = "trust.yaml";
 
 // The endings of a board's files.
 pub const UKI: &str = ".efi";
+pub const STORAGE_LAYER: &str = "-storage.layer";
 const ISO: &str = ".iso";
 const RAW: &str = ".raw.zst";
 const PXE: &str = "-pxe.tar";

@@ -10,7 +10,7 @@ use anyhow::{Context, Result, bail, ensure};
 use disk_layout::verity;
 use sha2::{Digest, Sha256};
 
-use super::{CHECKSUMS, ISO, PXE, RAW, SBOM, TEST_WEB, TOOLS, UKI};
+use super::{CHECKSUMS, ISO, PXE, RAW, SBOM, TEST_WEB, TOOLS, TRUST, UKI};
 use crate::staging::Staging;
 use crate::{Built, Media, Tool, ensure_tools, read, run, say, workspace_root};
 
@@ -103,6 +103,17 @@ impl Release {
         })
     }
 
+    /// Returns the file of a board that has this ending. Its signed manifest lies beside it.
+    pub fn signed_file(&self, board: &str, ending: &str) -> Result<PathBuf> {
+        self.board_file(board, &format!("{ending}.manifest"))?;
+        self.board_file(board, ending)
+    }
+
+    /// Returns the patch with which machines trust the manifests.
+    pub fn trust(&self) -> Result<String> {
+        Ok(fs::read_to_string(self.verified_copy(TRUST)?)?)
+    }
+
     fn board_file(&self, board: &str, ending: &str) -> Result<PathBuf> {
         self.file("corten-", &format!("-{board}{ending}"))
     }
@@ -110,8 +121,17 @@ impl Release {
     /// Returns the verified copy of the file whose name has the version between `prefix` and `suffix`.
     fn file(&self, prefix: &str, suffix: &str) -> Result<PathBuf> {
         let source = &self.source;
-        let found = self.checksums.iter().find(|(name, _)| name.starts_with(prefix) && name.ends_with(suffix));
-        let (name, checksum) = found.with_context(|| format!("the release {source} has no {prefix}VERSION{suffix}"))?;
+        let names = self.checksums.keys().filter(|name| name.starts_with(prefix) && name.ends_with(suffix));
+        match Vec::from_iter(names)[..] {
+            [] => bail!("the release {source} has no {prefix}VERSION{suffix}"),
+            [name] => self.verified_copy(name),
+            [first, second, ..] => bail!("{CHECKSUMS} of {source} mixes releases: it lists {first} and {second}"),
+        }
+    }
+
+    fn verified_copy(&self, name: &str) -> Result<PathBuf> {
+        let source = &self.source;
+        let checksum = self.checksums.get(name).with_context(|| format!("the release {source} has no {name}"))?;
         let is_intact = |content: &[u8]| format!("{:x}", Sha256::digest(content)) == *checksum;
         let staging = Staging::begin(&self.cache)?;
         let cached = self.cache.join(name);
@@ -183,6 +203,17 @@ mod tests {
         release.board_file("board", ISO).unwrap();
         drop(source);
         assert_eq!(fs::read(open(release.cache()).unwrap().board_file("board", ISO).unwrap()).unwrap(), b"whole");
+    }
+
+    #[test]
+    fn files_of_two_versions_are_refused() {
+        let [source, caches] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        for version in ["1.0.0", "2.0.0"] {
+            fs::write(source.path().join(format!("corten-{version}-board.iso")), version).unwrap();
+        }
+        crate::assets::write_checksums(source.path()).unwrap();
+        let release = Release::open_with_cache(source.path().to_str().unwrap(), caches.path()).unwrap();
+        assert!(release.board_file("board", ISO).unwrap_err().to_string().contains("mixes releases"));
     }
 
     #[test]

@@ -6,15 +6,13 @@ use std::process::Command;
 
 use anyhow::Result;
 use arch::Arch;
-use image::assets::{archive, cortenctl, of_board};
+use image::assets::{STORAGE_LAYER, archive, cortenctl, of_board};
 use image::{Built, BuiltLayer, run};
 
 use super::VERSION;
 
 /// The directory of the result, in the checkout.
 pub const FOLDER: &str = ".corten/assets";
-
-pub const STORAGE_LAYER: &str = "-storage.layer";
 
 /// Lists the architectures of the boards, and the host's, whose `cortenctl` signs the manifests.
 pub fn architectures(boards: &[String]) -> Result<Vec<&'static Arch>> {

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use image::assets::{UKI, cortenctl, of_board, write_checksums};
+use image::assets::{STORAGE_LAYER, TRUST, UKI, cortenctl, of_board, write_checksums};
 use image::run as output;
 use nix::sys::stat::{Mode, umask};
 
@@ -104,11 +104,11 @@ fn sign(folder: &Path, boards: &[String], key: &Path) -> Result<()> {
         command
     };
     for board in boards {
-        for suffix in [UKI, assets::STORAGE_LAYER] {
+        for suffix in [UKI, STORAGE_LAYER] {
             output(generate("manifest").arg(folder.join(of_board(board, suffix))))?;
         }
     }
-    Ok(fs::write(folder.join("trust.yaml"), output(&mut generate("upgrade-key"))?)?)
+    Ok(fs::write(folder.join(TRUST), output(&mut generate("upgrade-key"))?)?)
 }
 
 fn git(words: &[&str]) -> Result<String> {

@@ -9,6 +9,7 @@ use std::process::Command;
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
+use image::assets::{Release, STORAGE_LAYER};
 use qemu::drivers::namespace::{BRIDGE_ADDRESS, segment};
 use qemu::hardware::Boot;
 use qemu::kubectl::output;
@@ -307,6 +308,16 @@ impl<'a> Site<'a> {
     pub fn publish(&self, name: &str, layer: &[u8]) -> Result<String> {
         self.sign(&self.file(name, &self.kernel), layer)?;
         Ok(format!("{}/{name}-{{kernel}}.layer", self.url))
+    }
+
+    /// Offers the layer `storage` of a release with its own manifest, and returns its source. From now on, the machine
+    /// trusts only the key of the release.
+    pub fn publish_storage_of(&self, release: &Release) -> Result<String> {
+        let layer = release.signed_file(&self.machine.node().hardware.board, STORAGE_LAYER)?;
+        fs::copy(&layer, self.folder.join("storage.layer"))?;
+        fs::copy(layer.with_added_extension("manifest"), self.folder.join("storage.layer.manifest"))?;
+        self.machine.cortenctl(&["patch", "-p", &release.trust()?])?;
+        Ok(format!("{}/storage.layer", self.url))
     }
 
     /// Offers the layer `firmware` in a registry, and returns its source.

@@ -73,14 +73,12 @@ fn there_and_back(machine: &Context, earlier: &EarlierBuild) -> Result<()> {
     machine.prepare()?;
     machine.eventually("the default service account", || machine.apply(KEEPER).map(drop))?;
     workload::bring_up(machine)?;
-    let images = Images::new(machine)?;
-    images.trust()?;
+    let image = trusted_image(machine)?;
     OF_EARLIER.write(machine, |arguments| machine.cortenctl(arguments))?;
     let identities = identities(machine)?;
     let earlier_system = system(machine)?;
 
     println!("  upgrading from {earlier_system}");
-    let image = images.sign("current", &std::fs::read(&machine.artifacts.uefi()?.media.uki)?)?;
     passes(machine, &["upgrade", "--image", &image, &api_servers(machine).concat()], "b")?;
     is_intact(machine, &identities, &[OF_EARLIER])?;
     machine.eventually("the new system in the Node's status", || {
@@ -100,6 +98,17 @@ fn there_and_back(machine: &Context, earlier: &EarlierBuild) -> Result<()> {
         Ok(())
     })?;
     workload::scaling(machine)
+}
+
+/// Returns the path of the current image, which the machine now trusts. A release brings its own key and manifest.
+fn trusted_image(machine: &Context) -> Result<String> {
+    if let Some(release) = machine.artifacts.release() {
+        machine.cortenctl(&["patch", "-p", &release.trust()?])?;
+        return Ok(release.signed_file(&machine.node().hardware.board, image::assets::UKI)?.display().to_string());
+    }
+    let images = Images::new(machine)?;
+    images.trust()?;
+    images.sign("current", &std::fs::read(&machine.artifacts.uefi()?.media.uki)?)
 }
 
 fn is_intact(machine: &Context, before: &str, markers: &[Marker]) -> Result<()> {

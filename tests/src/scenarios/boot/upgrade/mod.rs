@@ -23,6 +23,7 @@ use qemu::{Hardware, up};
 use serde_json::json;
 
 use super::flash::node_status;
+use super::layers::Site;
 use crate::context::Context;
 use crate::scenarios::pods::workload;
 use images::Images;
@@ -62,8 +63,19 @@ pub fn run(context: &Context) -> Result<()> {
         let mirror = json!({"images.invalid": {"endpoints": [server::registry(&images.oci(&newer)?)?]}});
         machine.cortenctl(&["patch", "-p", &json!({"machine": {"registries": {"mirrors": mirror}}}).to_string()])?;
         passes(machine, &["upgrade", "--image", "oci://images.invalid/corten:1"], "b")?;
-        workload::comes_back(machine)
+        workload::comes_back(machine)?;
+        mounts_released_layer(machine)
     })
+}
+
+/// No other scenario of a release uses its layer, or the manifest of that layer.
+fn mounts_released_layer(machine: &Context) -> Result<()> {
+    let Some(release) = machine.artifacts.release() else { return Ok(()) };
+    println!("  adding the layer storage of the release");
+    let site = Site::open(machine)?;
+    let layers = [("storage", site.publish_storage_of(release)?)];
+    site.configure(&layers)?;
+    site.all_are_mounted(&layers)
 }
 
 /// Upgrades and rolls back, in two boots. What each system has stored comes back from the disk alone.
