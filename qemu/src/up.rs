@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use crate::artifacts::Artifacts;
-use anyhow::{Context, Error, Result, bail};
+use anyhow::{Context, Error, Result, anyhow, bail};
 use apimachinery::config_file;
 
 use crate::cluster::{self, Cluster, DriverName, Node, Size};
@@ -104,7 +104,10 @@ pub fn wait_for_kubeconfig(cluster: &Cluster, image: &Artifacts, start: Instant)
             Ok(fetched.map_err(|error| last_error = format!("{error:#}")).ok())
         })
     });
-    let kubeconfig = kubeconfig.with_context(|| format!("the last failure was: {last_error}"))?;
+    let console = cluster.console_log(cluster.control_plane());
+    let kubeconfig = kubeconfig.map_err(|error| {
+        anyhow!("{error:#}\nthe last failure was: {last_error}\nconsole log: {}", console.display())
+    })?;
     cluster::write_secret(&cluster.kubeconfig(), on_loopback(&kubeconfig, cluster)?.as_bytes())
 }
 

@@ -5,6 +5,7 @@
 //! NBD_CMD_FLUSH).
 
 use std::fs::{self, File};
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -59,6 +60,8 @@ impl Disk {
             .args(["--filter=exitlast", "--filter=cache", "file"])
             .arg(&self.image)
             .arg("cache=writeback")
+            // nbdkit stays in its caller's group when it forks, so Ctrl-C would take the disk from a running machine.
+            .process_group(0)
             .output()
             .context("nbdkit")?;
         if !output.status.success() {
@@ -116,6 +119,20 @@ mod tests {
             self.0.read_exact(&mut reply).unwrap();
             assert_eq!(reply[4..8], [0; 4], "no error");
         }
+    }
+
+    #[test]
+    #[ignore = "needs nbdkit"]
+    fn an_interrupt_of_the_caller_does_not_reach_the_disk() {
+        let folder = tempfile::tempdir().unwrap();
+        let disk = Disk::new(folder.path().join("n1.disk"));
+        disk.create(1 << 20, None).unwrap();
+        disk.power_on().unwrap();
+        // nbdkit writes its PID before it answers.
+        let _client = Client::connect(&disk.socket);
+        let group = nix::unistd::getpgid(Some(disk.process().pid().unwrap()));
+        disk.power_off().unwrap();
+        assert_ne!(group.unwrap(), nix::unistd::getpgrp());
     }
 
     #[test]
