@@ -90,8 +90,7 @@ impl Apt {
             );
         }
         let codename = field("VERSION_CODENAME=").context("/etc/os-release names no VERSION_CODENAME")?;
-        let uid = run(Command::new("id").arg("-u"))?;
-        Ok(Apt { codename, is_root: uid.trim_ascii() == b"0" })
+        Ok(Apt { codename, is_root: is_root()? })
     }
 
     /// True when the version that apt would install is too old.
@@ -211,6 +210,11 @@ fn parse_deb822(text: &str) -> Vec<AptSource> {
         })
     };
     text.split("\n\n").filter_map(parse).collect()
+}
+
+pub(crate) fn is_root() -> Result<bool> {
+    let uid = run(Command::new("id").arg("-u"))?;
+    Ok(uid.trim_ascii() == b"0")
 }
 
 #[cfg(test)]

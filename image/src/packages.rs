@@ -95,6 +95,10 @@ fn download(folder: &Path, Archive { suite, more }: Archive, arch: &Arch, names:
     let mut command = Command::new("mmdebstrap");
     command.args(["--variant=extract", "--format=tar"]).arg(format!("--include={}", names.join(",")));
     command.arg(format!("--components=main,non-free-firmware{more}")).arg(format!("--architectures={}", arch.debian));
+    // Other modes need subordinate user IDs or fakechroot. This one is safe here, since no package's scripts run.
+    if !crate::host::is_root()? {
+        command.arg("--mode=chrootless");
+    }
     // A testing suite's signature expires after a week, and mirrors may lag. The image's own suite is always checked.
     if suite == NEXT_SUITE {
         command.arg("--aptopt=Acquire::Check-Valid-Until \"false\"");

@@ -9,7 +9,7 @@ use image::assets::Release;
 
 use crate::artifacts::Artifacts;
 use crate::cluster::{self, Cluster, DriverName, Node, Size};
-use crate::drivers::driver;
+use crate::drivers::{driver, namespace};
 use crate::hardware::{Boot, Card, DEFAULT_BOARD, Hardware, VIRTIO_CARD};
 use crate::kubectl::{cortenctl, kubectl, output};
 use crate::wait::Deadline;
@@ -110,6 +110,9 @@ impl Up {
         cluster::check(&self.name, self.driver, self.size())?;
         if self.driver != DriverName::Qemu && self.hardware() != Hardware::default() {
             bail!("{HARDWARE_FLAGS} needs --driver qemu");
+        }
+        if self.driver == DriverName::Namespace {
+            namespace::ensure_root()?;
         }
         if self.driver != DriverName::Namespace && self.xfs_data.is_some() {
             bail!("--xfs-data needs --driver namespace; a machine in QEMU has XFS anyway");

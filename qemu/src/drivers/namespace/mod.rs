@@ -75,11 +75,16 @@ fn forward_process(cluster: &Cluster) -> PidFile {
     PidFile::new(cluster.folder.join("forward.pid"), segment(cluster).display().to_string())
 }
 
+pub(crate) fn ensure_root() -> Result<()> {
+    if !nix::unistd::geteuid().is_root() {
+        bail!("the namespace driver needs root; run it with sudo, or use --driver qemu");
+    }
+    Ok(())
+}
+
 impl Driver for Namespace {
     fn prepare(&self, cluster: &Cluster, image: &Artifacts) -> Result<()> {
-        if !nix::unistd::geteuid().is_root() {
-            bail!("the namespace driver needs root; run it with sudo, or use --driver qemu");
-        }
+        ensure_root()?;
         if !segment(cluster).exists() {
             create_network(cluster)?;
         }
