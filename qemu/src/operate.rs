@@ -13,9 +13,9 @@ use crate::switch::Faults;
 /// A node of an existing cluster.
 #[derive(Debug, clap::Args)]
 pub struct Target {
-    /// Name of the cluster.
-    #[arg(long, default_value = "dev")]
-    name: String,
+    /// Name of the cluster [default: the part of the node's name before the dash].
+    #[arg(long)]
+    name: Option<String>,
     /// Name of the node, such as dev-2.
     node: String,
 }
@@ -54,9 +54,13 @@ pub enum Power {
 }
 
 impl Target {
+    fn cluster_name(&self) -> &str {
+        self.name.as_deref().unwrap_or_else(|| self.node.split_once('-').map_or(&self.node, |(cluster, _)| cluster))
+    }
+
     fn find(&self) -> Result<(Cluster, Node)> {
-        let Target { name, node } = self;
-        let cluster = Cluster::load(name)?.with_context(|| format!("--name {name}: there is no such cluster"))?;
+        let (name, node) = (self.cluster_name(), &self.node);
+        let cluster = Cluster::load(name)?.with_context(|| format!("there is no cluster {name}"))?;
         let Some(found) = cluster.nodes.iter().find(|found| found.name == *node).cloned() else {
             let names: Vec<&str> = cluster.nodes.iter().map(|node| node.name.as_str()).collect();
             bail!("cluster {name} has no node {node}; it has {}", names.join(", "));
@@ -80,7 +84,7 @@ pub fn link(target: &Target, card: usize, change: Option<Change>) -> Result<()> 
 
 /// Operates the power supply or a button, without waiting for the operating system.
 pub fn power(target: &Target, action: Power) -> Result<()> {
-    let _lock = cluster::lock(&target.name)?;
+    let _lock = cluster::lock(target.cluster_name())?;
     let (cluster, node) = target.find()?;
     let driver = driver(cluster.driver);
     match (action, driver.is_on(&cluster, &node)) {
@@ -88,7 +92,9 @@ pub fn power(target: &Target, action: Power) -> Result<()> {
         (Power::On, false) => {
             let image = Artifacts::from_release_or_build(&node.hardware, cluster.release.as_deref())?;
             driver.prepare(&cluster, &image)?;
-            driver.power_on(&cluster, &node, &image)
+            driver.power_on(&cluster, &node, &image)?;
+            println!("{} is booting; `cortenctl health --wait 5m` waits until it is ready", node.name);
+            Ok(())
         }
         (Power::Off, _) => driver.power_off(&cluster, &node),
         _ if cluster.driver != DriverName::Qemu => bail!("only the machines of the qemu driver have buttons"),

@@ -119,8 +119,7 @@ fn first_commands(cluster: &Cluster, printed: &str) -> Result<()> {
 fn power_cycle(context: &Context) -> Result<()> {
     for action in ["off", "on"] {
         in_parallel(&context.cluster.nodes, |node| {
-            let arguments = ["power", "--name", &context.cluster.name, &node.name, action];
-            output(Command::new(context.artifacts.helper()).args(arguments)).map(drop)
+            output(Command::new(context.artifacts.helper()).args(["power", &node.name, action])).map(drop)
         })?;
     }
     context.cortenctl(&["health", "--wait", "5m"]).map(drop)
