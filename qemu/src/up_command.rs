@@ -262,10 +262,8 @@ fn resume(cluster: &Cluster, lock: fs::File) -> Result<()> {
     if !unfinished_marker(name).exists() {
         if let Some(Node { name: node, .. }) = off.first() {
             bail!(
-                "cluster {name} exists, but {} of its {} nodes are off; `cargo power --name {name} {node} on` starts \
-                 the first, and `cargo down --name {name}` deletes the cluster with its data",
-                off.len(),
-                cluster.nodes.len()
+                "cluster {name} exists, but {node} is off; `cargo power {node} on` boots it, and \
+                 `cargo down --name {name}` deletes the cluster with its data"
             );
         }
         print_exports(cluster, "is already running");
