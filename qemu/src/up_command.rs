@@ -73,13 +73,10 @@ impl Up {
         let _starting = cluster::lock_start(&self.name)?;
         let lock = cluster::lock(&self.name)?;
         let folder = cluster::folder(&self.name);
-        // The link is made last, so an earlier call has ended before any node was powered on.
-        if unfinished_marker(&self.name).exists() && !cortenctl_link(&folder).is_symlink() {
-            image::remove(&folder)?;
-        }
-        if let Some(cluster) = Cluster::load(&self.name)? {
-            self.ensure_matches(&cluster)?;
-            return resume(&cluster, lock);
+        match Cluster::load(&self.name)? {
+            Some(cluster) if is_half_configured(&cluster) => image::remove(&folder)?,
+            Some(cluster) => return self.ensure_matches(&cluster).and_then(|()| resume(&cluster, lock)),
+            None => {}
         }
         let hardware = self.hardware();
         match &self.from_release {
@@ -199,6 +196,13 @@ fn unfinished_marker(name: &str) -> PathBuf {
     cluster::folder(name).join("unfinished")
 }
 
+/// Returns whether an earlier call has ended while it wrote the cluster's files, of which the link is the last. A
+/// cluster with a node that has ever been on may hold data, so it never counts.
+fn is_half_configured(cluster: &Cluster) -> bool {
+    let has_booted = cluster.nodes.iter().any(|node| cluster.console_log(node).exists());
+    unfinished_marker(&cluster.name).exists() && !cortenctl_link(cluster).is_symlink() && !has_booted
+}
+
 fn announce(step: u8, text: &str) {
     println!("[{step}/3] {text}");
 }
@@ -215,17 +219,17 @@ fn wait_until_healthy(cluster: &Cluster, image: &Artifacts) -> Result<()> {
 }
 
 /// The directory for the user's `PATH`. Cargo's own also has programs with names such as `init` and `image`.
-fn bin_folder(cluster_folder: &Path) -> PathBuf {
-    cluster_folder.join("bin")
+fn bin_folder(cluster: &Cluster) -> PathBuf {
+    cluster.folder.join("bin")
 }
 
-fn cortenctl_link(cluster_folder: &Path) -> PathBuf {
-    bin_folder(cluster_folder).join("cortenctl")
+fn cortenctl_link(cluster: &Cluster) -> PathBuf {
+    bin_folder(cluster).join("cortenctl")
 }
 
 fn link_cortenctl(cluster: &Cluster, image: &Artifacts) -> Result<()> {
-    fs::create_dir_all(bin_folder(&cluster.folder))?;
-    let link = cortenctl_link(&cluster.folder);
+    fs::create_dir_all(bin_folder(cluster))?;
+    let link = cortenctl_link(cluster);
     std::os::unix::fs::symlink(image.cortenctl(), &link).with_context(|| link.display().to_string())
 }
 
@@ -233,7 +237,7 @@ fn print_exports(cluster: &Cluster, state: &str) {
     println!("\ncluster {} {state}", cluster.name);
     println!("  export KUBECONFIG={}", quoted(&cluster.kubeconfig()));
     println!("  export CORTENCONFIG={}", quoted(&cluster.machine_credentials()));
-    println!("  export PATH={}:\"$PATH\"", quoted(&bin_folder(&cluster.folder)));
+    println!("  export PATH={}:\"$PATH\"", quoted(&bin_folder(cluster)));
 }
 
 /// Quotes a path for a POSIX shell.
@@ -266,7 +270,8 @@ fn resume(cluster: &Cluster, lock: fs::File) -> Result<()> {
                  `cargo down --name {name}` deletes the cluster with its data"
             );
         }
-        print_exports(cluster, "is already running");
+        let nodes: Vec<&str> = cluster.nodes.iter().map(|node| node.name.as_str()).collect();
+        print_exports(cluster, &format!("is already running: {}", nodes.join(", ")));
         return Ok(());
     }
     announce(1, &format!("resuming the start of cluster {name}"));

@@ -82,7 +82,7 @@ fn perform(runs: &[Run], record: &Record, options: &Options) -> Result<()> {
     let is_left = |run: &Run| outcomes.iter().all(|outcome| outcome.name != run.command);
     let left: Vec<Run> = due(runs, record).into_iter().filter(is_left).collect();
     if !left.is_empty() {
-        println!("There was no time for these runs, which hold up a release:\n{}", describe(&left, record));
+        println!("These runs were not reached, and hold up a release:\n{}", describe(&left, record));
     }
     println!("{} of {} selected runs have finished. Commit their results in {FILE}.", outcomes.len(), runs.len());
     ensure!(!executor.is_interrupted(), "interrupted");

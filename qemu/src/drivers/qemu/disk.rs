@@ -32,12 +32,15 @@ impl Disk {
         if self.image.exists() {
             return Ok(());
         }
+        // An interrupted copy must not pass for a disk.
+        let partial = self.image.with_extension("partial");
+        File::create(&partial).with_context(|| partial.display().to_string())?;
         if let Some(content) = content {
             ensure!(fs::metadata(content)?.len() <= bytes, "{} does not fit in {bytes} bytes", content.display());
-            output(Command::new("cp").arg("--sparse=always").arg(content).arg(&self.image))?;
+            output(Command::new("cp").arg("--sparse=always").arg(content).arg(&partial))?;
         }
-        let file = File::options().create(true).append(true).open(&self.image);
-        file.and_then(|file| file.set_len(bytes)).with_context(|| self.image.display().to_string())
+        let resized = File::options().append(true).open(&partial).and_then(|file| file.set_len(bytes));
+        resized.and_then(|()| fs::rename(partial, &self.image)).with_context(|| self.image.display().to_string())
     }
 
     /// Returns the options with which QEMU opens the disk.

@@ -23,10 +23,13 @@ pub fn run(context: &Context) -> Result<()> {
 }
 
 /// Two clusters are built and started at the same time. Then all their machines are switched off and on at once.
-/// Lastly, the start of one cluster is interrupted, its node loses power, and two commands at once resume it.
+/// Lastly, a start that has ended among the configuration files is repeated and interrupted again. Its node loses
+/// power, and two commands at once resume it.
 pub fn concurrently(context: &Context) -> Result<()> {
     in_parallel(&["e2eupa", "e2eupb"], |name| with_cluster(context, name, &["--nodes", "2"], power_cycle))?;
     let name = "e2eupa";
+    let half_configured = Cluster::create(name, context.cluster.driver, 1)?;
+    ["unfinished", "controlplane.yaml"].iter().try_for_each(|file| fs::write(half_configured.folder.join(file), ""))?;
     let mut interrupted = up(context, name).stdout(Stdio::piped()).spawn()?;
     let mut lines = BufReader::new(interrupted.stdout.take().context("no output")?).lines().map_while(Result::ok);
     let has_booted = lines.any(|line| line.contains("waiting for the machine API"));
@@ -35,6 +38,7 @@ pub fn concurrently(context: &Context) -> Result<()> {
     let cluster = Cluster::load(name)?.context("cargo up has made no cluster")?;
     Context { cluster, artifacts: context.artifacts.clone() }.run_and_remove(|context| {
         ensure!(has_booted, "cargo up has ended before its node was on");
+        context.eventually("the node's first output", || contains(&context.console(), "init"))?;
         context.driver().power_off(&context.cluster, context.node())?;
         in_parallel(&[(); 2], |()| first_commands(&context.cluster, &output(&mut up(context, name))?))
     })

@@ -3,13 +3,16 @@
 use std::process::Command;
 
 use anyhow::{Result, ensure};
+use qemu::DriverName;
 use qemu::kubectl::output;
 
 use crate::context::Context;
 
 pub fn run(context: &Context) -> Result<()> {
     let before = context.kubectl("get nodes -o name")?;
-    let output = run_program(context, &["up", "--name", &context.cluster.name])?;
+    let driver = if context.cluster.driver == DriverName::Qemu { "qemu" } else { "namespace" };
+    let nodes = context.cluster.nodes.len().to_string();
+    let output = run_program(context, &["up", "--name", &context.cluster.name, "--driver", driver, "--nodes", &nodes])?;
     for expected in [&context.node().name, "running", &context.cluster.kubeconfig().display().to_string()] {
         ensure!(output.contains(expected), "a second cargo up does not say {expected:?}: {output}");
     }
