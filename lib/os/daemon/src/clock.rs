@@ -8,6 +8,14 @@ use nix::time::ClockId;
 /// The longest sleep, since timers do not follow steps of the clock.
 const MAX_SLEEP: Duration = Duration::from_secs(60);
 
+/// Returns the time of the wall clock.
+///
+/// Unlike [`SystemTime::now`], it also advances when a test skips time on a runtime whose clock is paused.
+pub fn now() -> SystemTime {
+    let skipped = tokio::time::Instant::now().into_std().saturating_duration_since(std::time::Instant::now());
+    SystemTime::now() + skipped
+}
+
 /// Returns when the clock is outside `period`: at its end, or within a minute of a step out of it.
 pub async fn sleep_through(period: Range<impl Into<SystemTime>>) {
     let period = period.start.into()..period.end.into();

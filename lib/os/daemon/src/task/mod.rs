@@ -77,6 +77,19 @@ pub fn isolated_blocking<T>(work: impl FnOnce() -> T + Send + 'static) -> Box<dy
     Box::new(work)
 }
 
+/// Runs `work` on the runtime's pool of blocking threads, and passes on its panic.
+///
+/// Use it for every call that may wait for a disk, a kernel lock or a name server. On an async worker, such a call
+/// would hold up all other tasks of the process, including health checks and the renewal of Leases.
+pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    match tokio::task::spawn_blocking(isolated_blocking(work)).await {
+        Ok(result) => result,
+        Err(error) if error.is_panic() => resume_unwind(error.into_panic()),
+        // The runtime is shutting down, and is about to drop the caller.
+        Err(_) => std::future::pending().await,
+    }
+}
+
 /// Like [`finite`], for the closure of a thread. Its owner must notice if it returns.
 ///
 /// A blocked thread cannot be interrupted, so a loop calls the function that `work` is given once in each round: tests
