@@ -6,8 +6,9 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use client::Resource;
 use client::resource::{NODES, PODS};
-use client::{Informer, InformerParams, Resource};
+use controller::{Informer, InformerParams};
 use cri_api::device_plugin as api;
 use cri_api::device_plugin::device_plugin_client::DevicePluginClient;
 use device_inventory::fixture::{Gpu, Tree};

@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use client::resource::{NODES, PODS};
-use client::{Change, Changes, Client, DeleteParams, Informer, InformerParams, ListParams};
+use client::{Client, DeleteParams, ListParams};
+use controller::{Change, Changes, Informer, InformerParams};
 use futures_util::future::try_join_all;
 use serde_json::{Value, json};
 

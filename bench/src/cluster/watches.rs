@@ -1,6 +1,6 @@
 //! What the services of a worker with the default configuration list and watch, and a client that does so cheaply.
 //!
-//! It makes the requests of `client::Informer`, but parses only what a hollow node acts on. Otherwise the nodes would
+//! It makes the requests of `controller::Informer`, but parses only what a hollow node acts on. Otherwise the nodes would
 //! take most of the host's processors.
 
 use std::sync::atomic::Ordering;

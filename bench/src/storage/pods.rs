@@ -3,8 +3,9 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
+use client::Client;
 use client::resource::{PERSISTENTVOLUMECLAIMS, PODS};
-use client::{Changes, Client, Informer, InformerParams};
+use controller::{Changes, Informer, InformerParams};
 use serde_json::{Value, json};
 use tests::context::Context;
 use tests::report::line;

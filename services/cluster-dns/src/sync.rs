@@ -4,7 +4,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use client::follow::follow;
-use client::{Client, EventQueue, EventRecorder, Informer, InformerParams, resource};
+use client::{Client, EventQueue, EventRecorder, resource};
+use controller::{Informer, InformerParams};
 use daemon::fs::{WriteOptions, write_atomic};
 use daemon::task;
 use serde::Deserialize;

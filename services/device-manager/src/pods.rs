@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use client::{Informer, InformerParams, resource};
+use client::resource;
+use controller::{Informer, InformerParams};
 use cri_api::pod_resources::ListPodResourcesRequest;
 use cri_api::pod_resources::pod_resources_lister_client::PodResourcesListerClient;
 use daemon::backoff::Backoff;

@@ -1,8 +1,8 @@
 //! The work queue of a controller that reconciles all objects of a resource at once, whenever one of them changes.
 
 use crate::storage::Cacher;
-use client::WorkQueue;
-use client::workqueue::Metrics;
+use controller::WorkQueue;
+use controller::workqueue::Metrics;
 use daemon::backoff::Backoff;
 use daemon::task;
 use parking_lot::Mutex;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Parser;
-use client::leader::ElectionConfig;
+use controller::leader::ElectionConfig;
 use ipnet::IpNet;
 use pki::Ca;
 

@@ -7,12 +7,13 @@ use std::sync::Arc;
 
 use apimachinery::selector::{LabelSelector, Operator};
 use apimachinery::{meta, tree};
+use client::Resource;
 use client::resource::{
     CLUSTERROLES, DEPLOYMENTS, ENDPOINTSLICES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, PODS, REPLICASETS, SECRETS,
     SERVICES,
 };
-use client::{IndexFunc, Informer, Resource};
 use component_helpers::storage;
+use controller::{IndexFunc, Informer};
 use serde_json::Value;
 
 use crate::object::Object;

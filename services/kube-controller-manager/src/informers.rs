@@ -6,7 +6,8 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use client::{Client, Informer, InformerParams, Resource};
+use client::{Client, Resource};
+use controller::{Informer, InformerParams};
 use parking_lot::Mutex;
 
 use crate::{index, trim};

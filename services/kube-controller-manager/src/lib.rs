@@ -128,12 +128,12 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> daemon::Outcome {
 
     let mut leadership = None;
     if config.leader_elect {
-        let identity = client::leader::identity(NAME);
+        let identity = controller::leader::identity(NAME);
         let namespace = &config.leader_elect_resource_namespace;
         let name = &config.leader_elect_resource_name;
         tokio::select! {
             () = shutdown.wait() => return Ok(()),
-            held = client::leader::acquire_with(&client, namespace, name, &identity, election) => leadership = Some(held),
+            held = controller::leader::acquire_with(&client, namespace, name, &identity, election) => leadership = Some(held),
         }
     }
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::hash::Hash;
 
-use client::WorkQueue;
-use client::workqueue::Metrics;
+use controller::WorkQueue;
+use controller::workqueue::Metrics;
 use daemon::metrics::Page;
 use parking_lot::Mutex;
 
@@ -54,8 +54,8 @@ pub fn watch<K: Clone + Eq + Hash + std::fmt::Display + Send + 'static>(
 pub fn render() -> String {
     let mut page = Page::default();
     let queues: BTreeMap<&str, Metrics> = QUEUES.lock().iter().map(|(name, read)| (*name, read())).collect();
-    client::metrics::work_queues(&mut page, &queues);
-    client::metrics::informer_reads(&mut page);
+    controller::metrics::work_queues(&mut page, &queues);
+    controller::metrics::informer_reads(&mut page);
     client::metrics::finish(page)
 }
 

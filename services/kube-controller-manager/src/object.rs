@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use apimachinery::selector::LabelSelector;
 use apimachinery::{meta, tree};
-use client::CachedObject;
+use controller::CachedObject;
 use serde_json::Value;
 
 /// An object as a tree, or as a struct such as [`crate::pods::Pod`].

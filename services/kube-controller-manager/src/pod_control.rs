@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 
 use apimachinery::{meta, tree};
 use client::resource::PODS;
-use client::{Change, Client, DeleteParams, Informer, WorkQueue};
+use client::{Client, DeleteParams};
+use controller::{Change, Informer, WorkQueue};
 use futures_util::{StreamExt as _, stream};
 use serde_json::{Value, json};
 

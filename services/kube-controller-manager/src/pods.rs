@@ -4,8 +4,9 @@ use std::sync::{Arc, LazyLock, OnceLock};
 
 use apimachinery::selector::LabelSelector;
 use apimachinery::{meta, time, tree};
-use client::{CachedObject, Informer, Labels};
+use client::Labels;
 use component_helpers::resource::{ResourceList, pod_totals, resource_list};
+use controller::{CachedObject, Informer};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use apimachinery::tree;
-use client::{Change, Client, Informer, Resource};
+use client::{Client, Resource};
+use controller::{Change, Informer};
 use daemon::task;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};

@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use apimachinery::selector::LabelSelector;
 use apimachinery::{meta, tree};
-use client::{Client, DeleteParams, Informer, Patch, Resource};
+use client::{Client, DeleteParams, Patch, Resource};
+use controller::Informer;
 use serde_json::{Value, json};
 
 use crate::error::{Error, ignore_not_found};

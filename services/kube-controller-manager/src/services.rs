@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use apimachinery::selector::LabelSelector;
 use apimachinery::{meta, tree};
-use client::{Change, Informer, WorkQueue};
+use controller::{Change, Informer, WorkQueue};
 use serde_json::{Value, json};
 
 use crate::pods::{self, Pod};

@@ -9,7 +9,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use apimachinery::meta;
-use client::{Change, Changes, Informer, WorkQueue};
+use controller::{Change, Changes, Informer, WorkQueue};
 use daemon::backoff::rest_after;
 use daemon::clock::thread_time;
 use daemon::task;

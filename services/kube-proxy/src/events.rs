@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use apimachinery::meta;
 use client::follow::{Delta, follow};
-use client::{Client, Informer, InformerParams, Resource, resource};
+use client::{Client, Resource, resource};
+use controller::{Informer, InformerParams};
 use daemon::backoff::Backoff;
 use daemon::task;
 use netlink::nftables::{Connection, Family, Interference, TableMonitor};

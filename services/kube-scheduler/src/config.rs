@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use apimachinery::{config_file, duration};
 use client::Client;
-use client::leader::ElectionConfig;
+use controller::leader::ElectionConfig;
 use scheduler_framework::field_error::FieldError;
 use scheduler_framework::plugins;
 use scheduler_framework::plugins::args::{deny_unknown_fields, number};

@@ -115,9 +115,9 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> daemon::Outcome {
         let namespace = election.resource_namespace.as_ref().unwrap_or(&flags.leader_elect_resource_namespace);
         // A standby is ready as soon as it can take over.
         metrics.set_synced();
-        let identity = client::leader::identity(NAME);
+        let identity = controller::leader::identity(NAME);
         let held =
-            leadership.insert(client::leader::acquire_with(&client, namespace, name, &identity, durations).await);
+            leadership.insert(controller::leader::acquire_with(&client, namespace, name, &identity, durations).await);
         tokio::select! {
             () = held.lost() => "leadership was lost",
             () = scheduler::run(client.clone(), settings, Arc::clone(&metrics)) => "the scheduling loop ended",

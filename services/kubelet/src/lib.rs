@@ -64,7 +64,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use client::{Client, EventQueue, EventRecorder, Informer, InformerParams, resource};
+use client::{Client, EventQueue, EventRecorder, resource};
+use controller::{Informer, InformerParams};
 use daemon::{Outcome, Running, Shutdown, task};
 use tokio::sync::{broadcast, mpsc, watch};
 

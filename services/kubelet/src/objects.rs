@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine as _;
-use client::{Client, Informer, InformerParams};
+use client::Client;
+use controller::{Informer, InformerParams};
 use daemon::task;
 use parking_lot::Mutex;
 use serde_json::Value;

@@ -4,8 +4,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use client::{Client, EventQueue, EventRecorder, Informer};
+use client::{Client, EventQueue, EventRecorder};
 use component_helpers::taints::Taint;
+use controller::Informer;
 use cri_api::v1;
 use parking_lot::Mutex;
 use serde_json::{Value, json};

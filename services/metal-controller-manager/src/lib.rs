@@ -19,7 +19,8 @@ mod pools;
 use std::path::PathBuf;
 
 use clap::Parser;
-use client::{Client, Informer, InformerParams, resource};
+use client::{Client, resource};
+use controller::{Informer, InformerParams};
 use daemon::{Outcome, Running, Shutdown, task};
 
 use crate::pools::Pool;
@@ -100,11 +101,11 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
 
 /// Runs the controllers whenever this process is the leader, until shutdown.
 async fn lead(client: &Client, config: &Config, pools: Option<&[Pool]>, services: &Informer, shutdown: &Shutdown) {
-    let identity = client::leader::identity(NAME);
+    let identity = controller::leader::identity(NAME);
     loop {
         let held = tokio::select! {
             () = shutdown.wait() => return,
-            held = client::leader::acquire(client, NAMESPACE, NAME, &identity) => held,
+            held = controller::leader::acquire(client, NAMESPACE, NAME, &identity) => held,
         };
         tokio::select! {
             () = shutdown.wait() => {}

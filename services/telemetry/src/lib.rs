@@ -220,11 +220,11 @@ async fn serve(
 
 /// Does the work of the whole cluster whenever this process is elected, until `shutdown`.
 async fn lead(client: &Client, leads: &AtomicBool, shutdown: &Shutdown, alerts: Option<&Arc<Alerts>>) {
-    let identity = client::leader::identity(NAME);
+    let identity = controller::leader::identity(NAME);
     loop {
         let held = tokio::select! {
             () = shutdown.wait() => return,
-            held = client::leader::acquire(client, NAMESPACE, NAME, &identity) => held,
+            held = controller::leader::acquire(client, NAMESPACE, NAME, &identity) => held,
         };
         leads.store(true, Ordering::Relaxed);
         tokio::select! {

@@ -7,8 +7,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use apimachinery::meta;
 use apimachinery::tree::{items, str_at};
+use client::Client;
 use client::resource::PODS;
-use client::{Change, Client, Informer, InformerParams};
+use controller::{Change, Informer, InformerParams};
 use jiff::Timestamp;
 use parking_lot::RwLock;
 use serde_json::{Map, Value, json};

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
 use client::resource::CONFIGMAPS;
-use client::{Informer, InformerParams};
+use controller::{Informer, InformerParams};
 use http::{Method, Request, Response};
 use http_body_util::Full;
 use hyper::body::Incoming;

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use client::resource::CONFIGMAPS;
-use client::{Change, Client, DeleteParams, Informer, InformerParams, Patch};
+use client::{Client, DeleteParams, Patch};
+use controller::{Change, Informer, InformerParams};
 use serde_json::{Value, json};
 
 use super::session::Server;

@@ -1,6 +1,6 @@
 //! List and watch without a cache: the consumer stores what it needs of each object.
 //!
-//! An [`crate::Informer`] caches whole objects, which dominates memory when there are tens of thousands. Here only the
+//! An informer caches whole objects, which dominates memory when there are tens of thousands. Here only the
 //! fields of `T` are deserialized.
 
 use std::collections::HashSet;

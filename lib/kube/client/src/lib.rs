@@ -1,23 +1,21 @@
-//! The client side of the Kubernetes API: requests, informers, work queues, events and leader election on dynamic
-//! objects, and the reviews by which a component guards its own port.
+//! The client side of the Kubernetes API: requests, watches and Events, and the reviews by which a component guards its
+//! own port.
 //!
 //! Owns how Corten's processes talk to any API server, ours or upstream's. It must never contain controller logic or
 //! connect to anything but the HTTPS server in its kubeconfig and the node's [`watch_proxy`]. Start reading at
-//! [`Client`], then [`Informer`] and [`resource`].
+//! [`Client`], then [`list_watch`] and [`resource`]. Caches, work queues and leader election are in the crate
+//! `controller`.
 //!
 //! The `kube` crate is not used, because the memory targets require trimmed and compact caches.
 
-mod cached_object;
 pub mod compression;
 mod connection;
 pub mod delegated_auth;
 mod error;
 mod events;
 pub mod follow;
-mod informer;
 mod kubeconfig;
 mod labels;
-pub mod leader;
 pub mod list_watch;
 pub mod metrics;
 mod nulls;
@@ -27,16 +25,12 @@ pub mod resource;
 mod resumption;
 mod watch;
 pub mod watch_proxy;
-pub mod workqueue;
 pub mod zpages;
 
-pub use cached_object::CachedObject;
 pub use error::{Error, Status};
 pub use events::{EventQueue, EventRecorder};
-pub use informer::{Change, Changes, IndexFunc, Informer, InformerParams};
 pub use kubeconfig::KubeconfigError;
 pub use labels::Labels;
 pub use params::{DeleteParams, List, ListParams, Patch, WatchEvent, WatchKind, WatchParams, query_string};
 pub use requests::Client;
 pub use resource::Resource;
-pub use workqueue::WorkQueue;

@@ -69,7 +69,7 @@ impl Selection {
 
 /// The consumer of list pages and watch events.
 ///
-/// [`crate::Informer`] and [`crate::follow`] are easier to use, but keep something of every object.
+/// An informer and [`crate::follow`] are easier to use, but keep something of every object.
 pub trait Sink: Send {
     /// The type into which objects are deserialized.
     type Object: Send;

@@ -5,7 +5,8 @@
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
-use client::{Change, Changes, DeleteParams, Informer, InformerParams, ListParams, Resource, resource};
+use client::{DeleteParams, ListParams, Resource, resource};
+use controller::{Change, Changes, Informer, InformerParams};
 use daemon::backoff::Backoff;
 use device_api::DRIVER;
 use serde_json::{Value, json};

@@ -18,7 +18,8 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use client::{Informer, InformerParams, resource};
+use client::resource;
+use controller::{Informer, InformerParams};
 use daemon::backoff::Backoff;
 use daemon::{Outcome, task};
 use device_api::{Device, Share};

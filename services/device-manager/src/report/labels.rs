@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use client::{Informer, InformerParams, Patch, resource};
+use client::{Patch, resource};
+use controller::{Informer, InformerParams};
 use daemon::backoff::Backoff;
 use device_api::Device;
 use serde_json::{Map, Value, json};

@@ -10,7 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use apimachinery::{meta, tree};
-use client::{Change, Client, Informer, InformerParams, Resource, resource};
+use client::{Client, Resource, resource};
+use controller::{Change, Informer, InformerParams};
 use daemon::task;
 use gateway_class::Referent;
 use serde_json::Value;

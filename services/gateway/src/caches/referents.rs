@@ -6,7 +6,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use apimachinery::meta;
-use client::{Client, Informer, InformerParams, resource};
+use client::{Client, resource};
+use controller::{Informer, InformerParams};
 use gateway_class::budget::Budgets;
 use parking_lot::Mutex;
 use serde_json::Value;

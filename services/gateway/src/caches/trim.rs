@@ -1,7 +1,8 @@
 //! Reduces each object to the fields that the compiler reads, since its owner can fill the others with megabytes.
 
 use apimachinery::{meta, tree};
-use client::{InformerParams, Resource};
+use client::Resource;
+use controller::InformerParams;
 use serde_json::Value;
 
 use crate::cluster::{SERVICE_NAME, identity, select};

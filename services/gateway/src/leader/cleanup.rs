@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use apimachinery::{meta, tree};
-use client::leader::ElectionConfig;
 use client::{Client, DeleteParams, Error, ListParams, Patch, Resource, resource};
+use controller::leader::ElectionConfig;
 use daemon::Outcome;
 use serde_json::{Value, json};
 use tracing::{info, warn};

@@ -10,7 +10,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use apimachinery::meta;
-use client::{Client, DeleteParams, EventRecorder, Informer, InformerParams, Patch, Resource, resource};
+use client::{Client, DeleteParams, EventRecorder, Patch, Resource, resource};
+use controller::{Informer, InformerParams};
 use daemon::Shutdown;
 use daemon::backoff::Backoff;
 use serde_json::{Value, json};
@@ -40,11 +41,11 @@ pub struct Work {
 
 /// Leads whenever this process holds the Lease, until `shutdown`. `work` is `None` while the state is not known.
 pub async fn run(client: Client, mut work: watch::Receiver<Option<Work>>, shutdown: Shutdown) {
-    let identity = client::leader::identity(NAME);
+    let identity = controller::leader::identity(NAME);
     loop {
         let held = tokio::select! {
             () = shutdown.wait() => return,
-            held = client::leader::acquire(&client, NAMESPACE, NAME, &identity) => held,
+            held = controller::leader::acquire(&client, NAMESPACE, NAME, &identity) => held,
         };
         tokio::select! {
             () = shutdown.wait() => {}

@@ -27,7 +27,7 @@ pub fn text(state: &State) -> String {
         flowcontrol::metrics::text(&mut out, flow);
     }
     let mut page = Page::default();
-    client::metrics::work_queues(&mut page, &change_queue::metrics());
+    controller::metrics::work_queues(&mut page, &change_queue::metrics());
     let version = version();
     let build = BUILD.map(|(label, field)| (label, version[field].as_str().unwrap_or_default()));
     out.push_str(&client::metrics::finish_with_build(page, &build));

@@ -18,7 +18,8 @@ use std::time::Instant;
 
 use apimachinery::{meta, tree};
 use client::resource::{NODES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, PODS};
-use client::{Change, Client, DeleteParams, Informer, Patch, WorkQueue};
+use client::{Client, DeleteParams, Patch};
+use controller::{Change, Informer, WorkQueue};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tracing::info;

@@ -6,8 +6,9 @@ mod jws;
 use std::collections::BTreeMap;
 
 use apimachinery::{meta, tree};
+use client::Patch;
 use client::resource::{CONFIGMAPS, SECRETS};
-use client::{Patch, WorkQueue};
+use controller::WorkQueue;
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 

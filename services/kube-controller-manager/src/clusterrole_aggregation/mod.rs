@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use apimachinery::selector::LabelSelector;
 use apimachinery::{meta, tree};
+use client::Patch;
 use client::resource::CLUSTERROLES;
-use client::{Patch, WorkQueue};
+use controller::WorkQueue;
 use serde_json::{Value, json};
 
 use crate::context::Context;

@@ -7,7 +7,8 @@ mod tests;
 use std::sync::Arc;
 
 use apimachinery::{meta, tree};
-use client::{Client, DeleteParams, Informer, WorkQueue};
+use client::{Client, DeleteParams};
+use controller::{Informer, WorkQueue};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 

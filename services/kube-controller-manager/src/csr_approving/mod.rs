@@ -3,8 +3,8 @@
 use apimachinery::{meta, time, tree};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use client::WorkQueue;
 use client::resource::SUBJECTACCESSREVIEWS;
+use controller::WorkQueue;
 use jiff::Timestamp;
 use pki::Requested;
 use serde_json::{Value, json};

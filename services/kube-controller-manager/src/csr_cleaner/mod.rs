@@ -3,7 +3,8 @@
 use apimachinery::meta;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use client::{DeleteParams, WorkQueue};
+use client::DeleteParams;
+use controller::WorkQueue;
 use jiff::Timestamp;
 use pki::CertInfo;
 use serde_json::Value;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use apimachinery::{meta, time, tree};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use client::WorkQueue;
+use controller::WorkQueue;
 use jiff::Timestamp;
 use pki::{Ca, Requested};
 use serde_json::{Value, json};

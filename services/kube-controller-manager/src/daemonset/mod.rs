@@ -11,8 +11,9 @@ use std::time::{Duration, Instant};
 
 use apimachinery::meta;
 use apimachinery::selector::LabelSelector;
+use client::Client;
 use client::resource::{NODES, PODS};
-use client::{Change, Client, Informer, WorkQueue};
+use controller::{Change, Informer, WorkQueue};
 use daemon::backoff::Backoff;
 use jiff::Timestamp;
 use parking_lot::Mutex;

@@ -15,7 +15,8 @@ use std::sync::Arc;
 use apimachinery::selector::LabelSelector;
 use apimachinery::{meta, tree};
 use client::resource::{DEPLOYMENTS, PODS, REPLICASETS};
-use client::{Client, DeleteParams, Informer, Patch, WorkQueue};
+use client::{Client, DeleteParams, Patch};
+use controller::{Informer, WorkQueue};
 use jiff::Timestamp;
 use serde_json::Value;
 
@@ -59,7 +60,7 @@ fn watch(controller: &Arc<Controller>, queue: &WorkQueue<String>) {
     let this = Arc::clone(controller);
     let to = queue.clone();
     worker::on_later_change(&controller.sets, move |change| {
-        if let client::Change::Applied { old: Some(old), .. } = &change {
+        if let controller::Change::Applied { old: Some(old), .. } = &change {
             this.set_changed(old, &to);
         }
         this.set_changed(change.object(), &to);
@@ -69,7 +70,7 @@ fn watch(controller: &Arc<Controller>, queue: &WorkQueue<String>) {
     let to = queue.clone();
     worker::on_later_change(&controller.pods, move |change| {
         let pod = change.object();
-        let ended = matches!(change, client::Change::Deleted(_)) || crate::pods::is_finished(pod);
+        let ended = matches!(change, controller::Change::Deleted(_)) || crate::pods::is_finished(pod);
         if !ended {
             return;
         }

@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use apimachinery::{meta, tree};
 use client::resource::PODS;
-use client::{Change, Client, Informer, Patch, WorkQueue};
+use client::{Client, Patch};
+use controller::{Change, Informer, WorkQueue};
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use serde_json::{Value, json};

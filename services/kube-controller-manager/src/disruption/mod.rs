@@ -11,7 +11,8 @@ use std::sync::Arc;
 use apimachinery::selector::LabelSelector;
 use apimachinery::{meta, time, tree};
 use client::resource::{DEPLOYMENTS, PODS, REPLICASETS};
-use client::{Change, Client, Informer, Patch, WorkQueue};
+use client::{Client, Patch};
+use controller::{Change, Informer, WorkQueue};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 

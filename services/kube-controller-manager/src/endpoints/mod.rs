@@ -4,7 +4,8 @@ mod plan;
 
 use apimachinery::{meta, time};
 use client::resource::{ENDPOINTS, PODS, SERVICES};
-use client::{Client, DeleteParams, WorkQueue};
+use client::{Client, DeleteParams};
+use controller::WorkQueue;
 use jiff::Timestamp;
 use serde_json::Value;
 

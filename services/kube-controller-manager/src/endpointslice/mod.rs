@@ -10,7 +10,8 @@ use std::time::Instant;
 
 use apimachinery::{meta, time};
 use client::resource::{ENDPOINTSLICES, NODES, PODS, SERVICES};
-use client::{Change, Client, DeleteParams, Informer, WorkQueue};
+use client::{Client, DeleteParams};
+use controller::{Change, Informer, WorkQueue};
 use jiff::Timestamp;
 use serde_json::Value;
 

@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use apimachinery::meta;
 use client::resource::{ENDPOINTS, ENDPOINTSLICES, SERVICES};
-use client::{Client, DeleteParams, Informer, WorkQueue};
+use client::{Client, DeleteParams};
+use controller::{Informer, WorkQueue};
 
 use crate::context::Context;
 use crate::error::{Error, ignore_not_found};

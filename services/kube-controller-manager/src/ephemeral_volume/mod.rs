@@ -2,7 +2,7 @@
 
 use apimachinery::{meta, tree};
 use client::resource::{PERSISTENTVOLUMECLAIMS, PODS};
-use client::{Change, WorkQueue};
+use controller::{Change, WorkQueue};
 use serde_json::{Value, json};
 
 use crate::context::Context;

@@ -13,7 +13,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use apimachinery::meta;
-use client::{Change, Client, DeleteParams, Patch, Resource, WorkQueue};
+use client::{Client, DeleteParams, Patch, Resource};
+use controller::{Change, WorkQueue};
 use daemon::task;
 use parking_lot::Mutex;
 use serde_json::{Value, json};

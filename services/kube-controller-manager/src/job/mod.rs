@@ -13,7 +13,8 @@ use std::sync::Arc;
 use apimachinery::selector::LabelSelector;
 use apimachinery::{meta, tree};
 use client::resource::PODS;
-use client::{Change, Client, Informer, Patch, WorkQueue};
+use client::{Client, Patch};
+use controller::{Change, Informer, WorkQueue};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 

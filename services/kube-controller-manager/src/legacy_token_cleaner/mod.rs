@@ -10,7 +10,8 @@ use std::sync::Arc;
 
 use apimachinery::meta;
 use client::resource::{CONFIGMAPS, PODS, SECRETS, SERVICEACCOUNTS};
-use client::{Client, DeleteParams, Informer, ListParams, Patch, WorkQueue};
+use client::{Client, DeleteParams, ListParams, Patch};
+use controller::{Informer, WorkQueue};
 use jiff::Timestamp;
 use serde_json::json;
 

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use apimachinery::{meta, tree};
 use client::resource::{NAMESPACES, PODS};
-use client::{Change, Client, DeleteParams, Informer, ListParams, Resource, WorkQueue};
+use client::{Client, DeleteParams, ListParams, Resource};
+use controller::{Change, Informer, WorkQueue};
 use daemon::task;
 use jiff::Timestamp;
 use serde_json::Value;

@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 
 use apimachinery::meta;
 use client::resource::{LEASES, NODES, PODS};
-use client::{Change, Client, Informer, Patch, WorkQueue};
+use client::{Client, Patch};
+use controller::{Change, Informer, WorkQueue};
 use daemon::backoff::Backoff;
 use jiff::Timestamp;
 use parking_lot::Mutex;

@@ -6,8 +6,9 @@ mod plan;
 use std::sync::Arc;
 
 use apimachinery::meta;
+use client::Patch;
 use client::resource::NODES;
-use client::{Change, Patch, WorkQueue};
+use controller::{Change, WorkQueue};
 use parking_lot::Mutex;
 use serde_json::json;
 

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use apimachinery::meta;
-use client::{DeleteParams, WorkQueue};
+use client::DeleteParams;
+use controller::WorkQueue;
 use jiff::Timestamp;
 use serde_json::Value;
 

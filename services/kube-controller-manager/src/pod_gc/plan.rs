@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use apimachinery::{meta, tree};
-use client::Change;
+use controller::Change;
 use serde_json::Value;
 
 use crate::pods;

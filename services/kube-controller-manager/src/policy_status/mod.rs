@@ -6,7 +6,8 @@ mod types;
 
 use apimachinery::{meta, tree};
 use cel::Type;
-use client::{Client, Patch, Resource, WorkQueue};
+use client::{Client, Patch, Resource};
+use controller::WorkQueue;
 use serde_json::{Value, json};
 
 use crate::context::Context;

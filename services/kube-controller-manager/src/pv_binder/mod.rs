@@ -7,9 +7,10 @@ mod tests;
 use std::sync::Arc;
 
 use apimachinery::{meta, tree};
+use client::Client;
 use client::resource::{PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES};
-use client::{Change, Client, Informer, WorkQueue};
 use component_helpers::storage;
+use controller::{Change, Informer, WorkQueue};
 use serde_json::Value;
 
 use crate::context::Context;

@@ -1,8 +1,8 @@
 //! persistentvolume-protection-controller: blocks the deletion of a PersistentVolume while it is bound.
 
 use apimachinery::{meta, tree};
-use client::WorkQueue;
 use client::resource::PERSISTENTVOLUMES;
+use controller::WorkQueue;
 
 use crate::context::Context;
 use crate::error::Error;

@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 
 use apimachinery::{meta, tree};
 use client::resource::{PERSISTENTVOLUMECLAIMS, PODS};
-use client::{Change, Client, Informer, ListParams, WorkQueue};
+use client::{Client, ListParams};
+use controller::{Change, Informer, WorkQueue};
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use serde_json::Value;

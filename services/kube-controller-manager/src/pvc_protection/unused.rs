@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 
 use apimachinery::{meta, time, tree};
-use client::Change;
+use controller::Change;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 

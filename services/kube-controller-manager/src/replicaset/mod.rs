@@ -11,7 +11,8 @@ use std::sync::Arc;
 use apimachinery::selector::LabelSelector;
 use apimachinery::{meta, tree};
 use client::resource::{PODS, REPLICASETS};
-use client::{Change, Client, Informer, Resource, WorkQueue};
+use client::{Client, Resource};
+use controller::{Change, Informer, WorkQueue};
 use jiff::Timestamp;
 use serde_json::Value;
 

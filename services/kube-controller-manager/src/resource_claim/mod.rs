@@ -10,7 +10,8 @@ use std::time::Instant;
 
 use apimachinery::{meta, tree};
 use client::resource::PODS;
-use client::{Client, DeleteParams, Informer, Patch, WorkQueue};
+use client::{Client, DeleteParams, Patch};
+use controller::{Informer, WorkQueue};
 use serde_json::{Value, json};
 
 use self::plan::{Claim, Step};

@@ -12,10 +12,11 @@ use std::time::{Duration, Instant};
 
 use apimachinery::{meta, tree};
 use client::resource::{PERSISTENTVOLUMECLAIMS, PODS};
-use client::{Change, Client, Informer, Resource, WorkQueue};
+use client::{Client, Resource};
 use component_helpers::devices::EXTENDED_CLAIM;
 use component_helpers::resource::{Amount as _, ResourceList};
 use component_helpers::{quota, storage};
+use controller::{Change, Informer, WorkQueue};
 use daemon::task;
 use jiff::Timestamp;
 use parking_lot::Mutex;

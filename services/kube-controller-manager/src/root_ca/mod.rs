@@ -1,8 +1,8 @@
 //! root-ca-certificate-publisher-controller: publishes the ConfigMap `kube-root-ca.crt` in every active namespace.
 
 use apimachinery::meta;
-use client::WorkQueue;
 use client::resource::{CONFIGMAPS, NAMESPACES};
+use controller::WorkQueue;
 use serde_json::{Value, json};
 use tracing::warn;
 

@@ -2,7 +2,7 @@
 
 use apimachinery::meta;
 use client::resource::{NAMESPACES, SERVICEACCOUNTS};
-use client::{Change, WorkQueue};
+use controller::{Change, WorkQueue};
 use serde_json::json;
 
 use crate::context::Context;

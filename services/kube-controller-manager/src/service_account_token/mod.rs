@@ -11,7 +11,8 @@ use apimachinery::{meta, tree};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use client::resource::{SECRETS, SERVICEACCOUNTS};
-use client::{Change, Client, DeleteParams, Informer, WorkQueue};
+use client::{Client, DeleteParams};
+use controller::{Change, Informer, WorkQueue};
 use serde_json::json;
 
 use self::plan::Step;

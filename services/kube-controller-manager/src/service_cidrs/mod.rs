@@ -6,7 +6,8 @@ mod plan;
 use std::sync::Arc;
 
 use apimachinery::meta;
-use client::{Client, Informer, Patch, WorkQueue};
+use client::{Client, Patch};
+use controller::{Informer, WorkQueue};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 

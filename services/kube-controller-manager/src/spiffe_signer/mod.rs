@@ -7,7 +7,7 @@ use apimachinery::meta::{self, Condition};
 use apimachinery::{time, tree};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use client::WorkQueue;
+use controller::WorkQueue;
 use jiff::Timestamp;
 use pki::{Requested, Uses};
 use serde_json::{Value, json};

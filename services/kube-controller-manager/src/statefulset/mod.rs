@@ -10,8 +10,9 @@ use std::sync::Arc;
 
 use apimachinery::selector::LabelSelector;
 use apimachinery::{meta, tree};
+use client::Client;
 use client::resource::{PERSISTENTVOLUMECLAIMS, PODS};
-use client::{Change, Client, Informer, WorkQueue};
+use controller::{Change, Informer, WorkQueue};
 use jiff::Timestamp;
 use serde_json::Value;
 

@@ -5,7 +5,8 @@ mod plan;
 
 use apimachinery::{meta, time};
 use client::resource::LEASES;
-use client::{Change, DeleteParams, Resource, WorkQueue};
+use client::{DeleteParams, Resource};
+use controller::{Change, WorkQueue};
 use serde_json::Value;
 
 use crate::context::Context;

@@ -5,7 +5,8 @@
 mod plan;
 
 use apimachinery::{meta, time, tree};
-use client::{Client, ListParams, Patch, Resource, WorkQueue};
+use client::{Client, ListParams, Patch, Resource};
+use controller::WorkQueue;
 use serde_json::{Value, json};
 
 use crate::context::Context;

@@ -8,7 +8,8 @@ use std::sync::Arc;
 
 use apimachinery::{meta, tree};
 use client::resource::{NODES, PODS};
-use client::{Change, Client, DeleteParams, Informer, Patch, WorkQueue};
+use client::{Client, DeleteParams, Patch};
+use controller::{Change, Informer, WorkQueue};
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use serde_json::{Value, json};

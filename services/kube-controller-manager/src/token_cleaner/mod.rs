@@ -3,8 +3,9 @@
 use apimachinery::{meta, tree};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use client::DeleteParams;
 use client::resource::SECRETS;
-use client::{DeleteParams, WorkQueue};
+use controller::WorkQueue;
 use jiff::Timestamp;
 use serde_json::Value;
 

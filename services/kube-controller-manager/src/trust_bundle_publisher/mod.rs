@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use apimachinery::meta;
-use client::{DeleteParams, WorkQueue};
+use client::DeleteParams;
+use controller::WorkQueue;
 use serde_json::{Value, json};
 use tracing::info;
 

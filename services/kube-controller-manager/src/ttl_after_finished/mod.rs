@@ -1,7 +1,8 @@
 //! ttl-after-finished-controller: deletes finished Jobs after `spec.ttlSecondsAfterFinished`.
 
 use apimachinery::{meta, tree};
-use client::{DeleteParams, WorkQueue};
+use client::DeleteParams;
+use controller::WorkQueue;
 use jiff::Timestamp;
 use serde_json::Value;
 

@@ -2,8 +2,8 @@
 
 use apimachinery::meta;
 use client::resource::{PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES};
-use client::{Change, WorkQueue};
 use component_helpers::storage;
+use controller::{Change, WorkQueue};
 use serde_json::Value;
 
 use crate::context::Context;

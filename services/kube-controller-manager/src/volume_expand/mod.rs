@@ -3,8 +3,8 @@
 
 use apimachinery::quantity::Quantity;
 use apimachinery::{meta, tree};
-use client::WorkQueue;
 use client::resource::{PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES};
+use controller::WorkQueue;
 use serde_json::Value;
 
 use crate::context::Context;

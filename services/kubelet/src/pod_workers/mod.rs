@@ -9,7 +9,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::Change;
+use controller::Change;
 use daemon::backoff::Backoff;
 use daemon::{Shutdown, task};
 use parking_lot::Mutex;

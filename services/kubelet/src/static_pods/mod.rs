@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use client::Changes;
+use controller::Changes;
 use daemon::Shutdown;
 use daemon::backoff::Backoff;
 use serde_json::Value;

@@ -9,7 +9,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{Client, DeleteParams, Patch, WorkQueue, resource};
+use client::{Client, DeleteParams, Patch, resource};
+use controller::WorkQueue;
 use daemon::backoff::jitter;
 use daemon::task;
 use parking_lot::Mutex;

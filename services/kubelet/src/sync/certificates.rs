@@ -11,7 +11,7 @@ use apimachinery::{meta, time, tree};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use client::resource::{Resource, SERVICEACCOUNTS};
-use client::{Change, Informer, InformerParams};
+use controller::{Change, Informer, InformerParams};
 use daemon::backoff::Backoff;
 use daemon::task;
 use pki::PodKey;

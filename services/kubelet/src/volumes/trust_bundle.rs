@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use apimachinery::selector::LabelSelector;
 use client::resource::Resource;
-use client::{Client, Informer, InformerParams, ListParams};
+use client::{Client, ListParams};
+use controller::{Informer, InformerParams};
 use daemon::task;
 use parking_lot::Mutex;
 use serde_json::Value;

@@ -4,7 +4,8 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use apimachinery::cron::Schedule;
-use client::{Client, EventRecorder, WorkQueue};
+use client::{Client, EventRecorder};
+use controller::WorkQueue;
 use daemon::backoff::Backoff;
 use jiff::Timestamp;
 use parking_lot::Mutex;

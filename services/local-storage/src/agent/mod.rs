@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use apimachinery::cron::Schedule;
 use apimachinery::meta;
-use client::{Client, Informer, InformerParams, Patch, Resource, WorkQueue};
+use client::{Client, Patch, Resource};
+use controller::{Informer, InformerParams, WorkQueue};
 use daemon::Outcome;
 use daemon::backoff::Backoff;
 use futures_util::future::join_all;
@@ -97,7 +98,7 @@ impl Agent {
         let mut changes = self.informer(kind).subscribe();
         while let Some(change) = changes.recv().await {
             // A status that differs only in the figures of its problem must not cause the next attempt.
-            if !matches!(&change, client::Change::Applied { old: Some(old), new } if is_own_report(old, new)) {
+            if !matches!(&change, controller::Change::Applied { old: Some(old), new } if is_own_report(old, new)) {
                 self.queue.add(Key(kind, meta::name(change.object()).to_owned()));
             }
         }

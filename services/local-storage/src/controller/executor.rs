@@ -7,9 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use apimachinery::meta;
-use client::{
-    Change, Client, DeleteParams, EventQueue, EventRecorder, Informer, InformerParams, Patch, Resource, WorkQueue,
-};
+use client::{Client, DeleteParams, EventQueue, EventRecorder, Patch, Resource};
+use controller::{Change, Informer, InformerParams, WorkQueue};
 use daemon::Failure;
 use daemon::backoff::Backoff;
 use futures_util::future::{join, join_all};

@@ -98,11 +98,11 @@ fn trim_node(node: &mut Value) {
 
 /// Runs the controllers whenever this process is the leader, until shutdown.
 pub async fn lead(client: &Client, binds_snapshots: bool, shutdown: &Shutdown) {
-    let identity = client::leader::identity(NAME);
+    let identity = controller::leader::identity(NAME);
     loop {
         let held = tokio::select! {
             () = shutdown.wait() => return,
-            held = client::leader::acquire(client, NAMESPACE, NAME, &identity) => held,
+            held = controller::leader::acquire(client, NAMESPACE, NAME, &identity) => held,
         };
         tokio::select! {
             () = shutdown.wait() => {}

@@ -20,7 +20,8 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use client::{Change, Changes, Client, Informer, InformerParams, Resource, resource};
+use client::{Client, Resource, resource};
+use controller::{Change, Changes, Informer, InformerParams};
 use daemon::backoff::{Backoff, rest_after};
 use daemon::{Outcome, Shutdown};
 use load_balancer_class::{is_excluded, is_local, node_addresses};

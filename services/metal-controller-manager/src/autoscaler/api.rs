@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 
 use apimachinery::meta;
 use client::resource::{NODES, PODS};
-use client::{CachedObject, Client, Error, EventQueue, EventRecorder, Informer, InformerParams, ListParams, Patch};
+use client::{Client, Error, EventQueue, EventRecorder, ListParams, Patch};
+use controller::{CachedObject, Informer, InformerParams};
 use daemon::task;
 use futures_util::{StreamExt as _, stream};
 use scheduler_framework::objects::{Meta, PodObject};

@@ -14,7 +14,8 @@ mod world;
 use std::path::Path;
 use std::time::Duration;
 
-use client::{Client, Informer};
+use client::Client;
+use controller::Informer;
 use daemon::backoff::{Backoff, rest_after};
 use daemon::{Outcome, task};
 use nix::time::{ClockId, clock_gettime};

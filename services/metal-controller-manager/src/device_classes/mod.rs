@@ -8,7 +8,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use apimachinery::meta;
-use client::{Change, Changes, Client, Informer, InformerParams, ListParams, Resource};
+use client::{Client, ListParams, Resource};
+use controller::{Change, Changes, Informer, InformerParams};
 use daemon::backoff::Backoff;
 use device_api::DRIVER;
 use tracing::{info, warn};

@@ -6,9 +6,8 @@ use std::time::{Duration, Instant};
 use apimachinery::field_mask::{FieldMask, METADATA};
 use apimachinery::{meta, time, tree};
 use client::resource::{NODES, SECRETS};
-use client::{
-    CachedObject, Client, DeleteParams, Error, EventQueue, EventRecorder, Informer, InformerParams, Patch, Resource,
-};
+use client::{Client, DeleteParams, Error, EventQueue, EventRecorder, Patch, Resource};
+use controller::{CachedObject, Informer, InformerParams};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 use tracing::info;

@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bmc::{Action, Bmc, Error, Identity, Settings};
-use client::{Client, Informer, resource};
+use client::{Client, resource};
+use controller::Informer;
 use futures_util::future::join_all;
 use tokio::time::timeout;
 use tracing::{info, warn};

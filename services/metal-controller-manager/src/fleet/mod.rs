@@ -13,7 +13,8 @@ use std::collections::{HashMap, HashSet};
 use std::path::Path;
 use std::time::Duration;
 
-use client::{Client, Informer};
+use client::Client;
+use controller::Informer;
 use daemon::backoff::{Backoff, rest_after};
 use daemon::task;
 use futures_util::{StreamExt as _, stream};

@@ -9,7 +9,8 @@ pub mod role;
 mod runtimes;
 
 use apimachinery::meta;
-use client::{Client, Informer, InformerParams, Patch, resource};
+use client::{Client, Patch, resource};
+use controller::{Informer, InformerParams};
 use tracing::{info, warn};
 
 /// Reconciles every Node at startup and on each change.
@@ -24,7 +25,7 @@ pub async fn run(client: &Client) {
 async fn initialize(client: &Client, nodes: &Informer) {
     let mut changes = nodes.subscribe();
     while let Some(change) = changes.recv().await {
-        let client::Change::Applied { new: node, .. } = change else { continue };
+        let controller::Change::Applied { new: node, .. } = change else { continue };
         let labels = runtimes::label_patch(&node).map(|patch| (None, patch));
         for (subresource, patch) in plan::plan(&node).into_iter().chain(labels) {
             let name = meta::name(&node);

@@ -2,7 +2,8 @@
 //! each control plane machine labels its own Node, whether or not it is the leader.
 
 use apimachinery::meta;
-use client::{Change, Client, Informer, InformerParams, Patch, resource};
+use client::{Client, Patch, resource};
+use controller::{Change, Informer, InformerParams};
 use serde_json::json;
 use tracing::{info, warn};
 

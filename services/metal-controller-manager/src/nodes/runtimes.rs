@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use apimachinery::{meta, names, tree};
-use client::{Change, Changes, Client, Informer, InformerParams, ListParams, Resource};
+use client::{Client, ListParams, Resource};
+use controller::{Change, Changes, Informer, InformerParams};
 use daemon::backoff::Backoff;
 use serde_json::{Map, Value, json};
 use tracing::{info, warn};

@@ -15,7 +15,8 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use apimachinery::meta;
-use client::{Client, EventRecorder, Informer, Patch, resource};
+use client::{Client, EventRecorder, Patch, resource};
+use controller::Informer;
 use daemon::backoff::{Backoff, rest_after};
 use load_balancer_class::{ASSIGNED_CONDITION, BGP_CONDITION, addresses, bgp_message, is_assigned};
 use serde_json::{Value, json};

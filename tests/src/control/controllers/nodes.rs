@@ -5,8 +5,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use client::Resource;
 use client::resource::{EVENTS, NODES, PODS, REPLICASETS};
-use client::{Informer, InformerParams, Resource};
+use controller::{Informer, InformerParams};
 use serde_json::{Value, json};
 
 use super::{Fixture, PROPAGATION_TIMEOUT, RESERVED_NODES, node, pod_on, template, workload};

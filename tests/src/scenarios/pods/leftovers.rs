@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use client::resource::PODS;
-use client::{Change, Client, DeleteParams, Informer, InformerParams};
+use client::{Client, DeleteParams};
+use controller::{Change, Informer, InformerParams};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use fuzzing::Random;
 use serde_json::{Value, json};

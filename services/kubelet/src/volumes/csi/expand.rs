@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use apimachinery::{meta, time};
+use client::Patch;
 use client::resource::{PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES};
-use client::{Change, Informer, InformerParams, Patch};
+use controller::{Change, Informer, InformerParams};
 use cri_api::csi::node_service_capability::rpc::Type as NodeCapability;
 use cri_api::csi::{CapacityRange, NodeExpandVolumeRequest};
 use daemon::backoff::Backoff;

@@ -20,8 +20,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine as _;
+use client::Client;
 use client::resource::{self, Resource};
-use client::{Client, Informer, InformerParams};
+use controller::{Informer, InformerParams};
 use cri_api::csi::node_service_capability::rpc::Type as NodeCapability;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;

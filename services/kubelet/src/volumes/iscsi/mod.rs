@@ -11,7 +11,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
-use client::{Client, Informer, resource};
+use client::{Client, resource};
+use controller::Informer;
 use daemon::fs::{WriteOptions, with_path};
 use daemon::task;
 use parking_lot::{Condvar, Mutex};

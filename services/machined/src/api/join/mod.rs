@@ -15,7 +15,8 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use client::resource::{LEASES, NODES};
-use client::{Change, Client, Informer, InformerParams, Patch, Resource};
+use client::{Client, Patch, Resource};
+use controller::{Change, Informer, InformerParams};
 use daemon::task;
 use jiff::Timestamp;
 use machine_api::v1::{JoinRequest, JoinResponse};

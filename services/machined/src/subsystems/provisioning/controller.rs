@@ -10,7 +10,7 @@ use apimachinery::field_mask::FieldMask::{self, Keep, Only};
 use apimachinery::field_mask::METADATA;
 use apimachinery::meta;
 use client::resource::NODES;
-use client::{CachedObject, Informer, InformerParams};
+use controller::{CachedObject, Informer, InformerParams};
 use daemon::Failure;
 use daemon::backoff::{Backoff, rest_after};
 use daemon::fs::{Events, Watcher, WriteOptions};

@@ -22,8 +22,8 @@ use std::path::PathBuf;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use ::controller::leader::{self, ElectionConfig};
 use client::Client;
-use client::leader::{self, ElectionConfig};
 use daemon::Failure;
 use daemon::backoff::Backoff;
 use machine_config::Config;

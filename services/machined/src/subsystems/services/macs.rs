@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::resource::NODES;
-use client::{Client, Informer, InformerParams, Patch};
+use client::{Client, Patch};
+use controller::{Informer, InformerParams};
 use daemon::backoff::Backoff;
 use serde_json::json;
 use tokio::sync::watch;

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use apimachinery::meta;
 use client::resource::NODES;
-use client::{Client, Informer, InformerParams, Patch};
+use client::{Client, Patch};
+use controller::{Informer, InformerParams};
 use daemon::Outcome;
 use daemon::backoff::Backoff;
 use init_api::Request;

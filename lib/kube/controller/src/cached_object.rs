@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::Notify;
 
-use crate::compression::{Compressed, Compressor};
+use client::compression::{Compressed, Compressor};
 
 /// How often the process has read a cached object. It shows a controller whose work grows with the cluster.
 pub(crate) static READS: AtomicU64 = AtomicU64::new(0);

@@ -10,9 +10,9 @@ use serde_json::{Value, json};
 use tokio::sync::{oneshot, watch};
 use tracing::{info, warn};
 
-use crate::error::Error;
-use crate::requests::Client;
-use crate::resource::LEASES;
+use client::Client;
+use client::Error;
+use client::resource::LEASES;
 
 /// The durations of leader election. The defaults are client-go's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -10,10 +10,9 @@ use serde_json::Value;
 use tokio::sync::{mpsc, watch};
 
 use crate::cached_object::{CachedObject, Texts};
-use crate::list_watch::{self, Selection, Sink};
-use crate::requests::Client;
-use crate::resource::Resource;
-use crate::watch::Decode;
+use client::Client;
+use client::list_watch::{self, Decode, Selection, Sink};
+use client::resource::Resource;
 
 /// Selects the objects that an informer caches and how it stores them.
 #[derive(Clone, Debug, Default)]
