@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use apimachinery::meta;
 use controller::{Change, Changes, Informer, WorkQueue};
-use daemon::backoff::rest_after;
+use daemon::backoff::cooldown_after;
 use daemon::clock::thread_time;
 use daemon::task;
 use futures_util::future::{BoxFuture, join_all};
@@ -153,7 +153,7 @@ async fn run_boxed<'a, K: Clone + Eq + Hash + Display + Send + 'static>(
             }
             let queue = queue.clone();
             tokio::spawn(task::isolated(async move {
-                tokio::time::sleep(rest_after(cost)).await;
+                tokio::time::sleep(cooldown_after(cost)).await;
                 queue.done(&key);
             }));
         }
@@ -211,7 +211,7 @@ mod tests {
                 queue.add("large");
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
-            tokio::time::sleep(2 * rest_after(Duration::MAX)).await;
+            tokio::time::sleep(2 * cooldown_after(Duration::MAX)).await;
             queue.close();
         };
         tokio::join!(run("test", queue.clone(), 1, sync), changes);

@@ -71,7 +71,7 @@ impl Default for Backoff {
 }
 
 /// Returns the pause that keeps recurring work of this cost to a tenth of the time, but delays it by 5 s at most.
-pub fn rest_after(cost: Duration) -> Duration {
+pub fn cooldown_after(cost: Duration) -> Duration {
     cost.saturating_mul(9).min(Duration::from_secs(5))
 }
 

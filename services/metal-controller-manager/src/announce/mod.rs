@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 
 use client::{Client, Resource, resource};
 use controller::{Change, Changes, Informer, InformerParams};
-use daemon::backoff::{Backoff, rest_after};
+use daemon::backoff::{Backoff, cooldown_after};
 use daemon::{Outcome, Shutdown};
 use load_balancer_class::{is_excluded, is_local, node_addresses};
 use netlink::LinkMonitor;
@@ -102,7 +102,7 @@ pub async fn run(client: &Client, node: &str, services: &Informer, shutdown: &Sh
                 while changes.try_recv().is_ok() {}
                 let start = Instant::now();
                 announcer.update_informers();
-                rested = tokio::time::Instant::now() + rest_after(start.elapsed());
+                rested = tokio::time::Instant::now() + cooldown_after(start.elapsed());
                 change
             }
             change = next(&mut announcer.slices) => {

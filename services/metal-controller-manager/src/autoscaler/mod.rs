@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use client::Client;
 use controller::Informer;
-use daemon::backoff::{Backoff, rest_after};
+use daemon::backoff::{Backoff, cooldown_after};
 use daemon::{Outcome, task};
 use nix::time::{ClockId, clock_gettime};
 use tokio::sync::oneshot;
@@ -89,7 +89,7 @@ async fn scale(client: &Client, api: &mut Api) {
         let plan = planner.plan(&fleet, &mut world, &processor_time);
         notices.replace(plan.notices, fleet.now);
         let cost = processor_time().saturating_sub(began);
-        let [soon, later] = [URGENT_REST.max(cost), REST.max(rest_after(cost))].map(|rest| Instant::now() + rest);
+        let [soon, later] = [URGENT_REST.max(cost), REST.max(cooldown_after(cost))].map(|rest| Instant::now() + rest);
         let mut due = Instant::from_std(plan.due);
         // The leadership may have ended meanwhile.
         tokio::task::yield_now().await;

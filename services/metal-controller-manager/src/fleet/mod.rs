@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use client::Client;
 use controller::Informer;
-use daemon::backoff::{Backoff, rest_after};
+use daemon::backoff::{Backoff, cooldown_after};
 use daemon::task;
 use futures_util::{StreamExt as _, stream};
 use tokio::task::{AbortHandle, Id, JoinSet};
@@ -49,7 +49,7 @@ pub async fn run(client: &Client, kubeconfig: &Path, node_name: &str) {
         jobs.follow(&fleet, &api.secrets);
         let plan = plan::plan(&fleet, &mut jobs.memories);
         // A node can change its Node as often as it likes.
-        let rest = sleep(rest_after(fleet.now.elapsed()));
+        let rest = sleep(cooldown_after(fleet.now.elapsed()));
         plan.jobs.into_iter().for_each(|job| jobs.start(&runner, job));
         let writes = stream::iter(plan.writes).map(|write| api.write(write)).buffer_unordered(CONCURRENT_WRITES);
         let outcomes: Vec<_> = writes.collect().await;

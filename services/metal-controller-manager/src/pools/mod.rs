@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use apimachinery::meta;
 use client::{Client, EventRecorder, Patch, resource};
 use controller::Informer;
-use daemon::backoff::{Backoff, rest_after};
+use daemon::backoff::{Backoff, cooldown_after};
 use load_balancer_class::{ASSIGNED_CONDITION, BGP_CONDITION, addresses, bgp_message, is_assigned};
 use serde_json::{Value, json};
 use tracing::{info, warn};
@@ -42,7 +42,7 @@ pub async fn run(client: &Client, pools: Option<&[Pool]>, services: &Informer) {
         let (start, all) = (Instant::now(), services.list());
         let actions = pools.map_or_else(|| plan::release_all(&all), |pools| plan::plan(&all, pools));
         // A pass reads all Services, of which a tenant can make thousands.
-        let rest = tokio::time::sleep(rest_after(start.elapsed()));
+        let rest = tokio::time::sleep(cooldown_after(start.elapsed()));
         for (service, action) in actions {
             let written = match &action {
                 Action::Assign(ips) => assign(client, &events, &service, ips, pools.unwrap_or_default()).await,

@@ -22,7 +22,7 @@ use clap::Parser;
 use client::follow::{Delta, follow};
 use client::{Client, EventQueue, EventRecorder, resource};
 use config::Config;
-use daemon::backoff::{Backoff, rest_after};
+use daemon::backoff::{Backoff, cooldown_after};
 use daemon::{Outcome, Shutdown};
 use keys::Keys;
 use members::{Node, NodeCache};
@@ -93,7 +93,7 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
 /// Returns the time for which changes are only collected after a reconciliation. Each one plans the routes to all
 /// nodes, so one for each join would keep a growing cluster busy. `cost` is elapsed time, which includes that of `nft`.
 fn rest(nodes: usize, cost: Duration) -> Duration {
-    if nodes < MANY_NODES { Duration::ZERO } else { rest_after(cost) }
+    if nodes < MANY_NODES { Duration::ZERO } else { cooldown_after(cost) }
 }
 
 struct Process {

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use daemon::Outcome;
-use daemon::backoff::{Backoff, rest_after};
+use daemon::backoff::{Backoff, cooldown_after};
 use daemon::fs::WriteOptions;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -94,7 +94,7 @@ async fn enforce(machine: &Machine, updates: &mut Subscription, mut nodes: watch
         };
         backoff.reset();
         // Coalesces the changes of a growing cluster, and those of a program that keeps deleting the table.
-        if timeout(rest_after(began.elapsed()), updates.published()).await.is_ok() {
+        if timeout(cooldown_after(began.elapsed()), updates.published()).await.is_ok() {
             continue;
         }
         tokio::select! {

@@ -12,7 +12,7 @@ use apimachinery::meta;
 use client::resource::NODES;
 use controller::{CachedObject, Informer, InformerParams};
 use daemon::Failure;
-use daemon::backoff::{Backoff, rest_after};
+use daemon::backoff::{Backoff, cooldown_after};
 use daemon::fs::{Events, Watcher, WriteOptions};
 use netboot_api::{Clients, STATUS_FILE, Status};
 use serde_json::Value;
@@ -69,7 +69,7 @@ pub(super) async fn run(
             files::replace(clients_file, &serde_json::to_vec(&clients)?, WriteOptions::PUBLIC)?;
             written = Some(clients);
         }
-        let rest = sleep(rest_after(began.elapsed()));
+        let rest = sleep(cooldown_after(began.elapsed()));
         let joining = fleet.joining();
         if swept.as_ref() != Some(&joining) {
             swept = site.revoke_tokens(&joining).await.ok().map(|()| joining);
