@@ -1,4 +1,7 @@
-//! volumes: lists, backs up, restores and moves the volumes of the built-in storage driver.
+//! `cortenctl volumes` lists, backs up, restores and moves the volumes of the built-in storage driver.
+//!
+//! There are two sources for a list. A control plane reports the volumes that the Kubernetes API knows, with their
+//! states. Each machine reports the volumes that are on its own disks, which also works while the API server is down.
 
 use std::time::Duration;
 
@@ -15,8 +18,8 @@ use crate::{Global, confirm, labels, listing};
 
 pub(super) const HEADING: &[&str] =
     &["CLAIM", "NAME", "DISK", "FORMAT", "SIZE BYTES", "STATE", "LAST BACKUP", "MESSAGE"];
-/// The limit for information without which a command can go on.
-const EXTRA_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long to wait for information that the command can do without.
+const OPTIONAL_LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 const CLAIM: &str = "NAMESPACE/CLAIM";
 
 #[derive(Debug, clap::Subcommand)]
@@ -78,6 +81,7 @@ fn claim(text: &str) -> anyhow::Result<VolumeClaim> {
     }
 }
 
+/// Formats a claim as `NAMESPACE/NAME`.
 fn path(claim: Option<&VolumeClaim>) -> String {
     claim.map(|claim| format!("{}/{}", claim.namespace, claim.name)).unwrap_or_default()
 }
@@ -86,7 +90,8 @@ pub(crate) async fn run(args: Volumes, global: &Global) -> anyhow::Result<()> {
     let connect = || connect::control_plane(global);
     match args {
         Volumes::List { output } if global.nodes.is_empty() => {
-            let rows = of_cluster(global).await?.into_iter().map(|it| listing::of_node(&it.node.clone(), row(it)));
+            let volumes = cluster_volumes(global).await?;
+            let rows = volumes.into_iter().map(|volume| listing::of_node(&volume.node.clone(), row(volume)));
             output::print(output, &listing::with_node(HEADING), &rows.collect::<Rows>())
         }
         Volumes::List { output } => list_disks(output, global).await,
@@ -94,30 +99,39 @@ pub(crate) async fn run(args: Volumes, global: &Global) -> anyhow::Result<()> {
             let of = of.unwrap_or_default();
             let (namespace, claim) = of.split_once('/').unwrap_or((&of, ""));
             let backups = backups(&mut connect().await?, namespace, claim).await?;
-            let rows: Rows = backups.into_iter().map(|it| vec![path(it.claim.as_ref()), it.time, it.id]).collect();
+            let rows: Rows =
+                backups.into_iter().map(|backup| vec![path(backup.claim.as_ref()), backup.time, backup.id]).collect();
             output::print(output, &["CLAIM", "TIME", "ID"], &rows)
         }
         Volumes::Backup { claim } => {
-            follow(&claim, connect().await?.volume_back_up(claim.clone()).await?.into_inner()).await
+            print_progress(&claim, connect().await?.volume_back_up(claim.clone()).await?.into_inner()).await
         }
         Volumes::Restore(args) => restore(args, connect().await?, global).await,
         Volumes::Move { claim, to } => {
             let request = VolumeMoveRequest { claim: Some(claim.clone()), node: to };
-            follow(&claim, connect().await?.volume_move(request).await?.into_inner()).await
+            print_progress(&claim, connect().await?.volume_move(request).await?.into_inner()).await
         }
     }
 }
 
-async fn of_cluster(global: &Global) -> anyhow::Result<Vec<Volume>> {
+/// Asks a control plane for all volumes of the cluster, whichever machines `--nodes` names.
+async fn cluster_volumes(global: &Global) -> anyhow::Result<Vec<Volume>> {
     let mut client = connect::control_plane(&Global { nodes: Vec::new(), ..global.clone() }).await?;
     let mut volumes = client.volumes(VolumesRequest {}).await?.into_inner().volumes;
     volumes.sort_by_cached_key(|volume| path(volume.claim.as_ref()));
     Ok(volumes)
 }
 
+/// Prints the volumes on the disks of the selected machines, with their states if a control plane answers.
 async fn list_disks(output: Output, global: &Global) -> anyhow::Result<()> {
-    let known = async { tokio::time::timeout(EXTRA_TIMEOUT, of_cluster(global)).await? }.await;
-    let known = known.inspect_err(|error| eprintln!("cortenctl: the states are left out: {}", one_line(error))).ok();
+    let lookup = tokio::time::timeout(OPTIONAL_LOOKUP_TIMEOUT, cluster_volumes(global)).await;
+    let known = match lookup.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+        Ok(volumes) => Some(volumes),
+        Err(error) => {
+            eprintln!("cortenctl: the states are left out: {}", one_line(&error));
+            None
+        }
+    };
     let rows = async |client| {
         let volumes = on_disks(client).await?.into_iter();
         Ok(volumes.map(|volume| row(with_state(volume, known.as_deref()))).collect())
@@ -138,19 +152,25 @@ async fn on_disks(mut client: Client) -> Result<Vec<Volume>, tonic::Status> {
     Ok(found.volumes)
 }
 
-/// Adds what the cluster says about a volume on a disk, if it could be asked.
-fn with_state(volume: Volume, known: Option<&[Volume]>) -> Volume {
-    match known.map(|known| known.iter().find(|it| it.name == volume.name)) {
-        Some(Some(known)) => Volume { state: known.state.clone(), problem: known.problem.clone(), ..volume },
-        Some(None) => Volume { state: "not in the cluster".to_owned(), ..volume },
-        None => volume,
+/// Adds the state that the cluster reports for a volume on a disk. `cluster_volumes` is `None` if no control plane has
+/// answered.
+fn with_state(volume: Volume, cluster_volumes: Option<&[Volume]>) -> Volume {
+    let Some(cluster_volumes) = cluster_volumes else { return volume };
+    match cluster_volumes.iter().find(|known| known.name == volume.name) {
+        Some(known) => Volume { state: known.state.clone(), problem: known.problem.clone(), ..volume },
+        None => Volume { state: "not in the cluster".to_owned(), ..volume },
     }
 }
 
 fn row(volume: Volume) -> Vec<String> {
     let Volume { name, claim, disk, format, size_bytes, state, last_backup_time, backup_failure, problem, .. } = volume;
-    let failure = (!backup_failure.is_empty()).then(|| format!("the last backup has failed: {backup_failure}"));
-    let messages: Vec<String> = Some(problem).filter(|text| !text.is_empty()).into_iter().chain(failure).collect();
+    let mut messages = Vec::new();
+    if !problem.is_empty() {
+        messages.push(problem);
+    }
+    if !backup_failure.is_empty() {
+        messages.push(format!("the last backup has failed: {backup_failure}"));
+    }
     vec![path(claim.as_ref()), name, disk, format, size_bytes.to_string(), state, last_backup_time, messages.join("; ")]
 }
 
@@ -186,10 +206,11 @@ async fn restore(args: Restore, mut client: Client, global: &Global) -> anyhow::
         node: args.to.unwrap_or_default(),
         storage_class: args.storage_class.unwrap_or_default(),
     };
-    follow(&claim, client.volume_restore(request).await?.into_inner()).await
+    print_progress(&claim, client.volume_restore(request).await?.into_inner()).await
 }
 
-async fn follow(claim: &VolumeClaim, mut progress: Streaming<VolumeProgress>) -> anyhow::Result<()> {
+/// Prints the progress messages of an operation until it ends.
+async fn print_progress(claim: &VolumeClaim, mut progress: Streaming<VolumeProgress>) -> anyhow::Result<()> {
     let claim = path(Some(claim));
     while let Some(line) = progress.message().await.with_context(|| claim.clone())? {
         output::text(&format!("{claim}: {}\n", printable(&line.message)))?;
@@ -200,9 +221,9 @@ async fn follow(claim: &VolumeClaim, mut progress: Streaming<VolumeProgress>) ->
 /// Names the volumes that a reset would erase. A machine that cannot list them must still be able to reset.
 pub(super) async fn warn_of_erasure(machines: Machines) -> Machines {
     let warn = async |node: &str, client: Client| {
-        let late = |_| Err(tonic::Status::deadline_exceeded("no answer"));
-        match tokio::time::timeout(EXTRA_TIMEOUT, on_disks(client)).await.unwrap_or_else(late) {
-            Ok(volumes) => eprint!("{}", printable(&erasure(node, &volumes))),
+        let timed_out = |_| Err(tonic::Status::deadline_exceeded("no answer"));
+        match tokio::time::timeout(OPTIONAL_LOOKUP_TIMEOUT, on_disks(client)).await.unwrap_or_else(timed_out) {
+            Ok(volumes) => eprint!("{}", printable(&erasure_warning(node, &volumes))),
             // An older machine has no volumes, and one that refuses this call refuses the reset too.
             Err(status) if matches!(status.code(), Code::Unimplemented | Code::FailedPrecondition) => {}
             Err(status) => eprintln!("cortenctl: cannot list the volumes of {node}: {}", one_line(&status.into())),
@@ -211,8 +232,9 @@ pub(super) async fn warn_of_erasure(machines: Machines) -> Machines {
     machines.preview(warn).await
 }
 
-/// A reset leaves user volumes alone.
-fn erasure(node: &str, volumes: &[Volume]) -> String {
+/// Returns the warning about the volumes that a reset of `node` erases, or an empty string if there are none. A reset
+/// erases only the system's data partition, so volumes on other disks are not listed.
+fn erasure_warning(node: &str, volumes: &[Volume]) -> String {
     let line = |volume: &Volume| {
         let backup = match volume.last_backup_time.as_str() {
             "" => "no backup".to_owned(),
@@ -244,10 +266,10 @@ mod tests {
     #[test]
     fn a_reset_names_only_the_volumes_on_data() {
         let volumes = [volume("a", DATA, ""), volume("b", DATA, "2020-01-02T03:04:05Z"), volume("c", "fast", "")];
-        let text = erasure("n1", &volumes);
+        let text = erasure_warning("n1", &volumes);
         let size = format_size(1 << 30);
         assert!(text.contains(&format!("shop/a: {size}, no backup\n  shop/b: {size}, last backup 2020-")), "{text}");
-        assert!(!text.contains("shop/c") && erasure("n1", &volumes[2..]).is_empty(), "{text}");
+        assert!(!text.contains("shop/c") && erasure_warning("n1", &volumes[2..]).is_empty(), "{text}");
     }
 
     #[test]
