@@ -1,4 +1,5 @@
 //! `cargo benchmark`: measurements beside upstream's programs and against targets, one module each.
+#![allow(clippy::disallowed_methods, reason = "a tool may block, since it has no health check and no Lease")]
 
 mod api;
 mod boot;

@@ -5,6 +5,7 @@
 //! the content of the root file system. [`build_layer`] makes a driver layer for an image.
 
 #![allow(clippy::missing_errors_doc, reason = "callers of this tool only print its errors")]
+#![allow(clippy::disallowed_methods, reason = "a tool may block, since it has no health check and no Lease")]
 
 pub mod assets;
 mod binaries;

@@ -4,6 +4,7 @@
 //! would panic), block on a service, link an async runtime, TLS or a serialization framework, or parse user input.
 //! Start reading at [`boot`] and [`supervisor`]; this file is the event loop. The services are listed in
 //! [`node_services`].
+#![allow(clippy::disallowed_methods, reason = "PID 1 has no async runtime")]
 
 mod boot;
 mod cmdline;

@@ -5,6 +5,7 @@
 //! buttons. Start reading at [`up_command`], then [`driver`].
 
 #![allow(clippy::missing_errors_doc, reason = "callers of this tool only print its errors")]
+#![allow(clippy::disallowed_methods, reason = "a tool may block, since it has no health check and no Lease")]
 
 pub mod artifacts;
 pub mod bootstrap;

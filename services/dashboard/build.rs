@@ -1,5 +1,6 @@
 //! Fetches the libraries that `web/package-lock.json` pins, bundles the page and lists its files for `src/assets.rs`.
 //! All of that happens in cargo's directory, so the checkout stays as it is.
+#![allow(clippy::disallowed_methods, reason = "a build script may block")]
 
 use std::error::Error;
 use std::fs;

@@ -4,6 +4,7 @@
 //! never sleeps, but waits for a condition with a deadline. Start reading at `scenarios/mod.rs`.
 
 #![allow(clippy::missing_errors_doc, reason = "callers of this tool only print its errors")]
+#![allow(clippy::disallowed_methods, reason = "a tool may block, since it has no health check and no Lease")]
 
 pub mod api;
 pub mod context;

@@ -1,5 +1,6 @@
 //! Tasks of the repository. They run cargo and the program `tests` as child processes, so this crate builds quickly.
 //! Its unit tests hold the rules of the code base.
+#![allow(clippy::disallowed_methods, reason = "a tool may block, since it has no health check and no Lease")]
 
 #[cfg(test)]
 mod field_paths;

@@ -6,6 +6,7 @@
 //!
 //! It creates its own namespaces and deletes the objects in them. Results of two servers may be compared only if both
 //! were taken in the same hour on the same machine.
+#![allow(clippy::disallowed_methods, reason = "a tool may block, since it has no health check and no Lease")]
 
 mod connection;
 mod load;

@@ -7,6 +7,7 @@
 //!
 //! Every row runs against the first endpoint, then against the second, and prints the ratio of the two; absolute
 //! figures change from machine to machine. Keys have 8 bytes and values 256, as in etcd's own published figures.
+#![allow(clippy::disallowed_methods, reason = "a tool may block, since it has no health check and no Lease")]
 
 mod availability;
 mod connection;

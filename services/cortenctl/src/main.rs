@@ -2,6 +2,7 @@
 //!
 //! Owns the user interface. Must never make decisions that belong to a machine, and must build and run on any host, not
 //! only Linux. Start reading at [`Command`]; each subcommand has a file in `commands/`.
+#![allow(clippy::disallowed_methods, reason = "a tool may block, since it has no health check and no Lease")]
 
 mod commands;
 mod confirm;

@@ -2,6 +2,7 @@
 //!
 //! Owns the questions to git. Must never be used by a library's build script: each commit would then recompile all that
 //! depends on the library. Start reading at [`emit`].
+#![expect(clippy::disallowed_methods, reason = "only build scripts call this crate")]
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -1,4 +1,5 @@
 //! Runs outside tools, and searches this process for keys.
+#![expect(clippy::disallowed_methods, reason = "a test may block")]
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;

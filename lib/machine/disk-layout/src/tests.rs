@@ -1,3 +1,4 @@
+#![expect(clippy::disallowed_methods, reason = "a test may block")]
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 

@@ -4,6 +4,7 @@
 //! Contains every `unsafe` block of the operating system except for the one in `pause`. Must never know of services,
 //! pods or clusters, open netlink sockets (crate `netlink`), or keep state between calls. Start reading at [`process`]
 //! (starting a child) and [`mount`].
+#![allow(clippy::disallowed_methods, reason = "this crate is synchronous; the rule binds its callers")]
 
 mod cap;
 mod error;

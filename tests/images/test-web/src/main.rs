@@ -3,6 +3,7 @@
 //!
 //! Owns: nothing. Must never: need a file at run time, or become part of the OS image. It links statically and needs no
 //! file in its image; that is also why it resolves names itself ([`dns`]): glibc's resolver loads libraries.
+#![allow(clippy::disallowed_methods, reason = "a test program may block")]
 
 mod connectivity;
 mod datagram;

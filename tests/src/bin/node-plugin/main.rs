@@ -1,5 +1,6 @@
 //! Kubelet plugins for tests. They run on the host in the mount namespace of a namespace-driver node, standing in for
 //! privileged pods.
+#![allow(clippy::disallowed_methods, reason = "a test program may block")]
 
 use std::error::Error;
 use std::path::Path;

@@ -1,6 +1,7 @@
 //! Writes and reads LUKS2 headers, as far as Corten uses the format: key slots with PBKDF2, and tokens.
 //!
 //! Nothing authenticates a header, so the cipher and the place of the data are constants and never read from it.
+#![expect(clippy::disallowed_methods, reason = "this crate is synchronous; its callers run on blocking threads")]
 
 mod keyslot;
 #[cfg(test)]
