@@ -14,7 +14,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use daemon::socket::Pass;
+use daemon::socket::PreAuthLimits;
 use daemon::web;
 use http::header::{AUTHORIZATION, HOST, ORIGIN, UPGRADE};
 use http::{Method, StatusCode};
@@ -46,15 +46,15 @@ pub struct Routes {
 /// One connection of a browser. All its tabs have the same session.
 pub struct Browser {
     pub address: IpAddr,
-    pub pass: Pass,
+    pub pre_auth_limits: PreAuthLimits,
     visitor: Mutex<Option<Arc<Visitor>>>,
     /// A body without a session takes no seat, so a connection has one at a time.
     anonymous: Mutex<()>,
 }
 
 impl Browser {
-    pub fn new(address: IpAddr, pass: Pass) -> Self {
-        Browser { address, pass, visitor: Mutex::default(), anonymous: Mutex::default() }
+    pub fn new(address: IpAddr, pre_auth_limits: PreAuthLimits) -> Self {
+        Browser { address, pre_auth_limits, visitor: Mutex::default(), anonymous: Mutex::default() }
     }
 
     pub fn is_signed_in(&self) -> bool {
@@ -149,7 +149,7 @@ impl Routes {
             Some(visitor) => visitor,
             None => Arc::clone(kept.insert(Arc::new(self.door.admit(sealed, browser.address).await?))),
         };
-        browser.pass.admit();
+        browser.pre_auth_limits.lift();
         Ok(visitor)
     }
 

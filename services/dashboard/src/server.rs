@@ -35,7 +35,7 @@ pub async fn serve(listener: TcpListener, tls: Arc<rustls::ServerConfig>, routes
 }
 
 async fn connection(stream: accept::Connection, peer: SocketAddr, routes: Arc<Routes>) {
-    let browser = Arc::new(Browser::new(peer.ip().to_canonical(), stream.get_ref().0.pass()));
+    let browser = Arc::new(Browser::new(peer.ip().to_canonical(), stream.get_ref().0.pre_auth_limits()));
     let served = Arc::clone(&browser);
     let handler = Handler::new(move |request| {
         let (routes, browser) = (Arc::clone(&routes), Arc::clone(&served));
@@ -68,7 +68,7 @@ async fn connection(stream: accept::Connection, peer: SocketAddr, routes: Arc<Ro
 }
 
 async fn answer(routes: &Routes, browser: &Browser, request: Request) -> Response {
-    browser.pass.count_request();
+    browser.pre_auth_limits.count_request();
     let mut response = routes.answer(browser, request).await.unwrap_or_else(Refusal::into_response);
     for (name, value) in HEADERS {
         response.headers_mut().entry(*name).or_insert(HeaderValue::from_static(value));

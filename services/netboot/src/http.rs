@@ -45,7 +45,7 @@ async fn connection(mut socket: BufReader<Socket>, peer: IpAddr, state: Arc<Stat
         let found = format!("HTTP/1.1 200 OK\r\nContent-Type: application/efi\r\nContent-Length: {size}\r\n");
         if method == "GET" {
             socket.write_all(format!("{found}Connection: close\r\n\r\n").as_bytes()).await?;
-            socket.get_ref().pass().admit();
+            socket.get_ref().pre_auth_limits().lift();
             state.transfer(&mac, "HTTP", send(&image, &mut socket)).await;
             // The client closes first, so that the place also counts for what the kernel has yet to send.
             return within(STALL_TIME, socket.read_u8()).await.map(drop);

@@ -288,7 +288,7 @@ mod tests {
         let server = format!("https://{}", listener.local_addr().unwrap());
         let (_running, shutdown) = daemon::Shutdown::pair();
         tokio::spawn(daemon::accept::tls(listener, tls, shutdown, async |stream, peer| {
-            stream.get_ref().0.pass().admit();
+            stream.get_ref().0.pre_auth_limits().lift();
             let endless = || StreamBody::new(stream::pending::<Result<Frame<Bytes>, Infallible>>());
             let watch =
                 service_fn(|_| std::future::ready(Response::builder().header("port", peer.port()).body(endless())));

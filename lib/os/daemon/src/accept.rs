@@ -36,7 +36,7 @@ where
         // rustls does not validate the certificate again when a session is resumed.
         if let Some(expiry) = chain_expiry(session.peer_certificates().unwrap_or_default()) {
             socket.expire_at(expiry);
-            socket.pass().admit();
+            socket.pre_auth_limits().lift();
         }
         serve(stream, peer)
     })

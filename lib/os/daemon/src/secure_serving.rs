@@ -90,7 +90,7 @@ impl<const N: usize> SecureServing<N> {
                     tracing::warn!(%peer, %reason, "client certificate refused");
                 }
             } else {
-                stream.get_ref().0.pass().admit();
+                stream.get_ref().0.pre_auth_limits().lift();
             }
             serve(stream, peer, verdicts)
         })

@@ -18,7 +18,7 @@ use crate::tokens::Tokens;
 use crate::user::UserInfo;
 use bearer::TokenError;
 use daemon::secure_serving::ClientCertificate;
-use daemon::socket::Pass;
+use daemon::socket::PreAuthLimits;
 use http::HeaderMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -35,7 +35,7 @@ pub struct Authenticator<'a> {
 #[derive(Clone, Debug)]
 pub struct Peer {
     pub address: SocketAddr,
-    pub pass: Pass,
+    pub pre_auth_limits: PreAuthLimits,
     /// User of the client certificate, if the client CA verifies it.
     pub user: Option<Arc<UserInfo>>,
     /// When that certificate expires, in Unix seconds.
@@ -52,7 +52,7 @@ impl Peer {
     /// Identifies a client by the verdicts of the client CA and of the front proxy's CA.
     pub fn new(
         address: SocketAddr,
-        pass: Pass,
+        pre_auth_limits: PreAuthLimits,
         client: &ClientCertificate,
         proxy: &ClientCertificate,
         config: &FrontProxy,
@@ -60,7 +60,7 @@ impl Peer {
         let proxy = proxy.verified().and_then(|der| pki::peer_identity(der).ok());
         Self {
             address,
-            pass,
+            pre_auth_limits,
             user: client.verified().and_then(x509::user).map(Arc::new),
             expires_at: client.verified().and_then(|der| pki::CertInfo::from_der(der).ok()).map(|info| info.not_after),
             node: None,
@@ -101,6 +101,6 @@ pub async fn authenticate(
         return peer.refusal.as_ref().map_or(Ok(None), |reason| Err(reason.to_string().into()));
     };
     let (user, _) = bearer::verify(authn, &token, authn.config.audiences()).await?;
-    peer.pass.admit();
+    peer.pre_auth_limits.lift();
     Ok(Some(Caller { user, token: Some(token) }))
 }

@@ -424,7 +424,7 @@ fn authorize(call: &Call, attributes: &Attributes, peer: &Peer, request: &Reques
     }
     if attributes.path.is_none() {
         // An administrator may have opened resources to anonymous clients.
-        peer.pass.admit();
+        peer.pre_auth_limits.lift();
     }
     // A WebSocket handshake is a GET, but running a command must require more than read access.
     let upgrade = request.headers().contains_key(http::header::UPGRADE);

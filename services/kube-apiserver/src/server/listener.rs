@@ -56,7 +56,8 @@ async fn until_revoked(
 ) {
     // A socket that is bound to `::` shows IPv4 clients as mapped addresses.
     let address = SocketAddr::new(address.ip().to_canonical(), address.port());
-    let mut peer = Peer::new(address, stream.get_ref().0.pass(), &as_client, &as_proxy, &state.config.front_proxy);
+    let mut peer =
+        Peer::new(address, stream.get_ref().0.pre_auth_limits(), &as_client, &as_proxy, &state.config.front_proxy);
     let node = peer.user.as_deref().and_then(NodeIdentity::of).zip(as_client.verified());
     let node = node.and_then(|(identity, der)| NodeCertificate::new(identity.node, der)).map(Arc::new);
     peer.node.clone_from(&node);
@@ -86,8 +87,8 @@ async fn connection(state: Shared, long_running: Arc<LongRunning>, stream: Box<C
         let refused = refused.clone();
         let running = activity.begin(request.version());
         async move {
-            let pass = peer.pass.clone();
-            pass.count_request();
+            let pre_auth_limits = peer.pre_auth_limits.clone();
+            pre_auth_limits.count_request();
             // Boxed, or the task of every watch would keep the handler's 8 KiB for as long as it streams.
             let mut response = Box::pin(handler::handle(state.clone(), peer, request)).await;
             // Only with a new connection can the client's retry reach another server.
@@ -96,7 +97,9 @@ async fn connection(state: Shared, long_running: Arc<LongRunning>, stream: Box<C
                 refused.notify_one();
             }
             // Likewise, only a new connection brings a renewed certificate.
-            if (has_bad_certificate && response.status() == http::StatusCode::UNAUTHORIZED) || pass.is_half_spent() {
+            if (has_bad_certificate && response.status() == http::StatusCode::UNAUTHORIZED)
+                || pre_auth_limits.is_half_used()
+            {
                 refused.notify_one();
             }
             let upgraded = response.status() == http::StatusCode::SWITCHING_PROTOCOLS;

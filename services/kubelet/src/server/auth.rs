@@ -11,7 +11,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use client::delegated_auth::{Attributes, CacheTtls, DelegatedAuth, User, bearer_token};
 use daemon::secure_serving::ClientCertificate;
-use daemon::socket::{AbortHandle, Pass, WeakAbortHandle};
+use daemon::socket::{AbortHandle, PreAuthLimits, WeakAbortHandle};
 use daemon::task;
 use http_body_util::BodyExt as _;
 
@@ -31,7 +31,7 @@ pub struct Peer {
     pub is_local: bool,
     /// Aborts the connection, including an upgraded one.
     pub connection: AbortHandle,
-    pub pass: Pass,
+    pub pre_auth_limits: PreAuthLimits,
 }
 
 /// Delegated authentication and authorization, as the kubelet's configuration sets them up.
@@ -123,7 +123,7 @@ pub async fn check(
     request: Request,
     next: Next,
 ) -> Response {
-    peer.pass.count_request();
+    peer.pre_auth_limits.count_request();
     // A certificate takes precedence, and needs no checks: the connection is closed when it expires.
     let token = bearer_token(request.headers()).filter(|_| peer.certificate.identity().is_none()).map(str::to_owned);
     let Some(user) = webhook_auth.authenticate(&peer.certificate, token.as_deref()).await else {
@@ -142,7 +142,7 @@ pub async fn check(
     };
     match decision {
         Ok(true) => {
-            peer.pass.admit();
+            peer.pre_auth_limits.lift();
             let response = next.run(request).await;
             match token {
                 Some(token) => webhook_auth.abort_on_revocation(response, token, &peer.connection),

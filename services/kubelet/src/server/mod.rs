@@ -80,7 +80,12 @@ pub async fn run(shared: Arc<Shared>, serving: Arc<ServingCertificate>, shutdown
     tls.accept(listener, shutdown, move |stream, address, [certificate]| {
         let socket = stream.get_ref().0;
         let is_local = address.ip().to_canonical().is_loopback();
-        let peer = auth::Peer { certificate, is_local, connection: socket.abort_handle(), pass: socket.pass() };
+        let peer = auth::Peer {
+            certificate,
+            is_local,
+            connection: socket.abort_handle(),
+            pre_auth_limits: socket.pre_auth_limits(),
+        };
         let app = app.clone().layer(axum::Extension(peer));
         async move {
             let service = TowerToHyperService::new(app);

@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use daemon::socket::Pass;
+use daemon::socket::PreAuthLimits;
 use pki::CertInfo;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -29,7 +29,7 @@ pub(super) struct Peer {
     pub(super) identity: Option<CertInfo>,
     /// The end of the handshake.
     pub(super) since: std::time::Instant,
-    pub(super) pass: Pass,
+    pub(super) pre_auth_limits: PreAuthLimits,
     connected: watch::Receiver<()>,
 }
 
@@ -51,11 +51,11 @@ impl Connection {
         // An IPv4 peer of a dual-stack socket.
         address.set_ip(address.ip().to_canonical());
         let identity = daemon::accept::peer_certificate(&stream).and_then(|der| CertInfo::from_der(&der).ok());
-        let pass = stream.get_ref().0.pass();
+        let pre_auth_limits = stream.get_ref().0.pre_auth_limits();
         let (sender, connected) = watch::channel(());
         Self {
             stream,
-            peer: Peer { address, identity, pass, since: std::time::Instant::now(), connected },
+            peer: Peer { address, identity, pre_auth_limits, since: std::time::Instant::now(), connected },
             _connected: sender,
         }
     }

@@ -202,7 +202,7 @@ mod tests {
         let (_running, shutdown) = daemon::Shutdown::pair();
         // The client makes one connection.
         tokio::spawn(daemon::accept::tls(listener, tls, shutdown, async |stream, _| {
-            stream.get_ref().0.pass().admit();
+            stream.get_ref().0.pre_auth_limits().lift();
             let cluster = Contended::default();
             let service = hyper::service::service_fn(move |request: http::Request<hyper::body::Incoming>| {
                 let (code, body) = cluster.answer(request.method().as_str(), request.uri().path());

@@ -162,7 +162,7 @@ impl Server {
             let shutdown = self.shutdown.clone();
             let serve = move |stream: Connection, _| {
                 if admits_all {
-                    stream.get_ref().0.pass().admit();
+                    stream.get_ref().0.pre_auth_limits().lift();
                 }
                 let name = if required { common_name(&stream) } else { None };
                 self.clone().connection(Box::new(stream), name)
@@ -176,7 +176,7 @@ impl Server {
                             accepted = listener.accept() => accepted,
             };
             if admits_all {
-                stream.pass().admit();
+                stream.pre_auth_limits().lift();
             }
             tokio::spawn(task::isolated(self.clone().connection(Box::new(stream), None)));
         }

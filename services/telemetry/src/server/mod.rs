@@ -31,17 +31,18 @@ pub async fn serve_port(
 ) {
     let access = Arc::new(Access::new(client, routes.node.clone()));
     tls.accept(listener, shutdown, move |stream, _, [certificate]| {
-        let (access, routes, pass) = (Arc::clone(&access), Arc::clone(&routes), stream.get_ref().0.pass());
+        let (access, routes, pre_auth_limits) =
+            (Arc::clone(&access), Arc::clone(&routes), stream.get_ref().0.pre_auth_limits());
         serve(stream, move |request| {
-            let (access, routes, pass, certificate) =
-                (Arc::clone(&access), Arc::clone(&routes), pass.clone(), certificate.clone());
+            let (access, routes, pre_auth_limits, certificate) =
+                (Arc::clone(&access), Arc::clone(&routes), pre_auth_limits.clone(), certificate.clone());
             async move {
-                pass.count_request();
+                pre_auth_limits.count_request();
                 let (head, body) = request.into_parts();
                 if let Err(refusal) = access.check(&head, &certificate).await {
                     return *refusal;
                 }
-                pass.admit();
+                pre_auth_limits.lift();
                 routes.answer(head, body).await
             }
         })

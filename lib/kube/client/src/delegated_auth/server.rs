@@ -10,7 +10,7 @@ use daemon::Shutdown;
 use daemon::accept::Connection;
 use daemon::http::{HttpResponse, connection, metrics_response, response};
 use daemon::secure_serving::{ClientCertificate, SecureServing};
-use daemon::socket::Pass;
+use daemon::socket::PreAuthLimits;
 use daemon::tls::{self, ServerOptions, TlsError};
 use http::request::Parts;
 use http::{HeaderMap, StatusCode};
@@ -101,16 +101,21 @@ struct Handler<C> {
 
 impl<C: Component> Handler<C> {
     async fn serve(self: Arc<Self>, stream: Connection, certificate: ClientCertificate) {
-        let pass = stream.get_ref().0.pass();
+        let pre_auth_limits = stream.get_ref().0.pre_auth_limits();
         let handler = connection::Handler::new(move |request| {
-            pass.count_request();
-            Arc::clone(&self).handle(request.into_parts().0, certificate.clone(), pass.clone())
+            pre_auth_limits.count_request();
+            Arc::clone(&self).handle(request.into_parts().0, certificate.clone(), pre_auth_limits.clone())
         });
         // A client that disconnects early is not an error.
         let _ = connection::serve(Box::new(stream), handler).await;
     }
 
-    async fn handle(self: Arc<Self>, request: Parts, certificate: ClientCertificate, pass: Pass) -> HttpResponse {
+    async fn handle(
+        self: Arc<Self>,
+        request: Parts,
+        certificate: ClientCertificate,
+        pre_auth_limits: PreAuthLimits,
+    ) -> HttpResponse {
         let path = request.uri.path();
         if matches!(path, "/healthz" | "/livez" | "/readyz") {
             return self.health(path.trim_start_matches('/'));
@@ -119,7 +124,7 @@ impl<C: Component> Handler<C> {
         let Some(user) = self.auth.authenticate(&certificate, bearer_token(&request.headers)).await else {
             return text(StatusCode::UNAUTHORIZED, "Unauthorized\n");
         };
-        pass.admit();
+        pre_auth_limits.lift();
         self.page(&user, path, &request.headers).await
     }
 

@@ -107,10 +107,10 @@ pub async fn serve_metrics(address: SocketAddr, page: impl Fn() -> String + Clon
 }
 
 async fn serve_connection(stream: Socket, handler: impl Fn(&str, &HeaderMap) -> HttpResponse + Send + 'static) {
-    let pass = stream.pass();
+    let pre_auth_limits = stream.pre_auth_limits();
     let handler = connection::Handler::new(move |request| {
         let mut response = handler(request.uri().path(), request.headers());
-        if pass.is_half_spent() {
+        if pre_auth_limits.is_half_used() {
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
         std::future::ready(response)

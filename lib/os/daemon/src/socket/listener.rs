@@ -15,7 +15,7 @@ use super::{AbortHandle, Socket};
 
 const PLACES: usize = 256;
 
-/// Bounds the number, the bytes and the time of connections whose [`Pass`](super::Pass) is not admitted.
+/// Bounds the number, the bytes and the time of connections whose [`PreAuthLimits`](super::PreAuthLimits) is not admitted.
 #[derive(Debug)]
 pub struct Listener {
     tcp: TcpListener,

@@ -18,7 +18,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Sleep, sleep};
 
 pub use listener::Listener;
-pub use pass::Pass;
+pub use pass::PreAuthLimits;
 use pass::Visit;
 
 /// Aborts a stream that another task reads.
@@ -110,8 +110,8 @@ impl Socket {
         self.abort.clone()
     }
 
-    pub fn pass(&self) -> Pass {
-        self.visit.pass.clone()
+    pub fn pre_auth_limits(&self) -> PreAuthLimits {
+        self.visit.pre_auth_limits.clone()
     }
 
     fn check(&mut self, cx: &mut Context<'_>) -> io::Result<()> {

@@ -22,7 +22,7 @@ const REQUEST_BYTES: usize = 4 << 10;
 
 /// The handle by which a server lifts the limits of a connection.
 #[derive(Clone, Debug)]
-pub struct Pass(Arc<State>);
+pub struct PreAuthLimits(Arc<State>);
 
 #[derive(Debug)]
 struct State {
@@ -35,9 +35,9 @@ struct State {
     is_prolonged: AtomicBool,
 }
 
-impl Pass {
+impl PreAuthLimits {
     /// Lifts all limits for good, because the client has shown valid credentials.
-    pub fn admit(&self) {
+    pub fn lift(&self) {
         if !self.0.is_admitted.swap(true, Ordering::AcqRel) {
             self.0.port.leave(self.0.number);
             self.0.evicted.0.waker.wake();
@@ -45,25 +45,25 @@ impl Pass {
     }
 
     /// Gives a stranger ten minutes in all, for a credential that is slow to check.
-    pub fn prolong(&self) {
+    pub fn extend_timeout(&self) {
         self.0.is_prolonged.store(true, Ordering::Relaxed);
     }
 
     /// Counts a request against the bytes of the port's strangers.
     pub fn count_request(&self) {
-        if self.is_stranger() {
+        if self.is_active() {
             self.0.port.lobby().charge(self.0.number, REQUEST_BYTES);
         }
     }
 
     /// Tells whether the server should close the connection in good order, before a limit cuts a request off.
     #[must_use]
-    pub fn is_half_spent(&self) -> bool {
-        self.is_stranger() && (self.0.since.elapsed() > LIFETIME / 2 || self.received() > ALLOWANCE / 2)
+    pub fn is_half_used(&self) -> bool {
+        self.is_active() && (self.0.since.elapsed() > LIFETIME / 2 || self.received() > ALLOWANCE / 2)
     }
 
     #[must_use]
-    pub fn is_stranger(&self) -> bool {
+    pub fn is_active(&self) -> bool {
         !self.0.is_admitted.load(Ordering::Acquire)
     }
 
@@ -72,10 +72,10 @@ impl Pass {
     }
 }
 
-/// The socket's side of a [`Pass`]. Dropping it frees the place.
+/// The socket's side of a [`PreAuthLimits`]. Dropping it frees the place.
 #[derive(Debug)]
 pub(super) struct Visit {
-    pub(super) pass: Pass,
+    pub(super) pre_auth_limits: PreAuthLimits,
     timer: Pin<Box<Sleep>>,
 }
 
@@ -90,15 +90,15 @@ impl Visit {
             is_admitted: AtomicBool::new(false),
             is_prolonged: AtomicBool::new(false),
         };
-        Self { pass: Pass(Arc::new(state)), timer: Box::pin(sleep(LIFETIME)) }
+        Self { pre_auth_limits: PreAuthLimits(Arc::new(state)), timer: Box::pin(sleep(LIFETIME)) }
     }
 
     /// Fails if a stranger has to go. Otherwise the task is woken when it has to, or is admitted.
     pub(super) fn check(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
-        if !self.pass.is_stranger() {
+        if !self.pre_auth_limits.is_active() {
             return Ok(());
         }
-        let state = &self.pass.0;
+        let state = &self.pre_auth_limits.0;
         if state.is_prolonged.load(Ordering::Relaxed) {
             self.timer.as_mut().reset(state.since + PROLONGED_LIFETIME);
         }
@@ -110,20 +110,20 @@ impl Visit {
     }
 
     pub(super) fn may_read(&self) -> bool {
-        !self.pass.is_stranger() || self.pass.received() < ALLOWANCE
+        !self.pre_auth_limits.is_active() || self.pre_auth_limits.received() < ALLOWANCE
     }
 
     pub(super) fn count(&self, bytes: usize) {
-        if bytes > 0 && self.pass.is_stranger() {
-            self.pass.0.received.fetch_add(bytes, Ordering::Relaxed);
-            self.pass.0.port.lobby().charge(self.pass.0.number, bytes);
+        if bytes > 0 && self.pre_auth_limits.is_active() {
+            self.pre_auth_limits.0.received.fetch_add(bytes, Ordering::Relaxed);
+            self.pre_auth_limits.0.port.lobby().charge(self.pre_auth_limits.0.number, bytes);
         }
     }
 }
 
 impl Drop for Visit {
     fn drop(&mut self) {
-        self.pass.0.port.leave(self.pass.0.number);
+        self.pre_auth_limits.0.port.leave(self.pre_auth_limits.0.number);
     }
 }
 
@@ -144,11 +144,15 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_admitted_clients_stay() {
-        let cases = [(Pass::count_request as fn(&Pass), 32), (Pass::prolong, 600), (Pass::admit, 3600)];
+        let cases = [
+            (PreAuthLimits::count_request as fn(&PreAuthLimits), 32),
+            (PreAuthLimits::extend_timeout, 600),
+            (PreAuthLimits::lift, 3600),
+        ];
         for (treat, seconds) in cases {
             let (_client, mut socket) = connection().await;
             let begun = Instant::now();
-            treat(&socket.pass());
+            treat(&socket.pre_auth_limits());
             let _ = tokio::time::timeout(Duration::from_secs(3600), socket.read_u8()).await;
             assert_eq!(begun.elapsed().as_secs(), seconds);
         }
@@ -166,9 +170,9 @@ mod tests {
         let (mut client, mut socket) = connection().await;
         tokio::spawn(async move { client.write_all(&vec![7; 2 * ALLOWANCE]).await });
         socket.read_exact(&mut vec![0; ALLOWANCE]).await.unwrap();
-        let pass = socket.pass();
-        assert!(socket.read_u8().now_or_never().is_none() && pass.is_half_spent());
-        tokio::spawn(async move { pass.admit() });
+        let pre_auth_limits = socket.pre_auth_limits();
+        assert!(socket.read_u8().now_or_never().is_none() && pre_auth_limits.is_half_used());
+        tokio::spawn(async move { pre_auth_limits.lift() });
         assert_eq!(socket.read_to_end(&mut Vec::new()).await.unwrap(), ALLOWANCE);
     }
 }

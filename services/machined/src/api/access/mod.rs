@@ -42,9 +42,9 @@ impl Guard {
 
     async fn serve(mut self, request: http::Request<Body>) -> Result<http::Response<Body>, Status> {
         let path = request.uri().path();
-        let pass = request.extensions().get::<Peer>().map(|peer| peer.pass.clone());
-        if let Some(pass) = &pass {
-            pass.count_request();
+        let pre_auth_limits = request.extensions().get::<Peer>().map(|peer| peer.pre_auth_limits.clone());
+        if let Some(pre_auth_limits) = &pre_auth_limits {
+            pre_auth_limits.count_request();
         }
         let rule = rule(path).ok_or_else(|| Status::unimplemented(format!("this machine does not serve {path}")))?;
         let peer = request.extensions().get::<Peer>().cloned();
@@ -58,14 +58,14 @@ impl Guard {
         let verdict = call.authorize();
         call.log(&verdict);
         verdict?;
-        if let Some(pass) = pass {
+        if let Some(pre_auth_limits) = pre_auth_limits {
             match call.api.state {
                 // Whoever installs or configures such a machine becomes its owner.
-                State::Maintenance { .. } if rule.is_logged => pass.admit(),
-                State::Locked(_) if rule.is_logged => pass.prolong(),
+                State::Maintenance { .. } if rule.is_logged => pre_auth_limits.lift(),
+                State::Locked(_) if rule.is_logged => pre_auth_limits.extend_timeout(),
                 _ => {}
             }
-            if pass.is_stranger() {
+            if pre_auth_limits.is_active() {
                 self.handlers = self.handlers.max_decoding_message_size(MAX_ANONYMOUS_MESSAGE);
             }
         }

@@ -80,7 +80,7 @@ pub(super) async fn call(
     if is_stranger {
         token.require()?;
     }
-    peer.pass.admit();
+    peer.pre_auth_limits.lift();
     plan::check_host_name(name)?;
     let lease = tenure::lease(&api, &lease_name(name)).await.map_err(api_status)?;
     let recorded = Record::get(&api, name).await.map_err(api_status)?;
