@@ -28,7 +28,7 @@ pub(crate) fn one_line(error: &anyhow::Error) -> String {
             "the machine does not accept this client certificate (expired, or from another cluster): {text}"
         );
     }
-    if text.contains(&pki::Refusal::UnknownAuthority.to_string()) {
+    if text.contains(&pki::VerifyError::UnknownAuthority.to_string()) {
         return format!(
             "the machine's certificate is not from this cluster (wrong machine, maintenance mode, or not joined): {text}"
         );

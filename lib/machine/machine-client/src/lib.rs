@@ -139,8 +139,8 @@ async fn dial(source: Option<IpAddr>, addresses: &[SocketAddr]) -> std::io::Resu
 }
 
 fn refused(address: String, source: tonic::transport::Error) -> Error {
-    match pki::Refusal::behind(&source) {
-        Some(pki::Refusal::Expired { .. } | pki::Refusal::NotYetValid { .. }) => {
+    match pki::VerifyError::find_in(&source) {
+        Some(pki::VerifyError::Expired { .. } | pki::VerifyError::NotYetValid { .. }) => {
             Error::Clock { address, now: apimachinery::time::now_rfc3339() }
         }
         _ => Error::Refused { address, source },

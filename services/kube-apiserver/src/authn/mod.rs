@@ -45,7 +45,7 @@ pub struct Peer {
     /// True if the client is trusted to pass users in request headers.
     pub is_front_proxy: bool,
     /// The client CA's objection to the certificate. Such a client may use a token, but is never anonymous.
-    pub refusal: Option<Arc<pki::Refusal>>,
+    pub refusal: Option<Arc<pki::VerifyError>>,
 }
 
 impl Peer {
@@ -65,7 +65,7 @@ impl Peer {
             expires_at: client.verified().and_then(|der| pki::CertInfo::from_der(der).ok()).map(|info| info.not_after),
             node: None,
             is_front_proxy: proxy.is_some_and(|proxy| front_proxy::is_allowed(config, &proxy.common_name)),
-            refusal: client.refusal().cloned().map(Arc::new),
+            refusal: client.verify_error().cloned().map(Arc::new),
         }
     }
 }

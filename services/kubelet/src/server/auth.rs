@@ -56,7 +56,7 @@ impl WebhookAuth {
         let config = &self.shared.config.authentication;
         let user = self.delegate.authenticate(certificate, token.filter(|_| config.webhook.enabled)).await;
         // Invalid credentials do not fall back to the anonymous user.
-        let is_anonymous = config.anonymous.enabled && token.is_none() && certificate.refusal().is_none();
+        let is_anonymous = config.anonymous.enabled && token.is_none() && certificate.verify_error().is_none();
         user.or_else(|| is_anonymous.then(User::anonymous))
     }
 

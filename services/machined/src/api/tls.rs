@@ -87,7 +87,7 @@ pub(super) fn end_when_distrusted(
     let abort = stream.get_ref().0.abort_handle();
     let mut running = applier.watch_running();
     async move {
-        let is_distrusted = |running: &Arc<Running>| !daemon::tls::is_good(running.verifier.as_ref(), &chain);
+        let is_distrusted = |running: &Arc<Running>| !daemon::tls::is_trusted(running.verifier.as_ref(), &chain);
         if !chain.is_empty() && running.wait_for(is_distrusted).await.is_ok() {
             abort.abort();
         }

@@ -117,7 +117,7 @@ impl<'a> Session<'a> {
     async fn ask(&self, address: &str) -> anyhow::Result<Answer> {
         let unverified = async |error: machine_client::Error| {
             let is_certificate =
-                matches!(error, machine_client::Error::Clock { .. }) || pki::Refusal::behind(&error).is_some();
+                matches!(error, machine_client::Error::Clock { .. }) || pki::VerifyError::find_in(&error).is_some();
             ensure!(is_certificate, error);
             let version = self.open_with(address, pki::unverified_client()).await?.version(VersionRequest {}).await?;
             ensure!(matches!(version.get_ref().mode(), Mode::Maintenance | Mode::Joining | Mode::Locked), error);
