@@ -68,7 +68,8 @@ pub(crate) async fn handshakes<S, F>(
                     tracing::debug!(%peer, %error, "TLS handshake broken off");
                 }
                 Ok(Err(error)) => {
-                    let error = pki::Refusal::behind(&error).map_or_else(|| error.to_string(), ToString::to_string);
+                    let error =
+                        pki::VerifyError::find_in(&error).map_or_else(|| error.to_string(), ToString::to_string);
                     tracing::warn!(%peer, %error, "TLS handshake refused");
                 }
                 Err(_) => tracing::debug!(%peer, "TLS handshake timed out"),

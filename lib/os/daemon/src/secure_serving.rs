@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
-use pki::{Purpose, Refusal, Roots};
+use pki::{Purpose, Roots, VerifyError};
 use rustls::server::ResolvesServerCert;
 
 use crate::Shutdown;
@@ -21,7 +21,7 @@ pub enum ClientCertificate {
     Absent,
     /// The client's own certificate in DER. The connection ends when it expires.
     Verified(Arc<[u8]>),
-    Refused(Refusal),
+    Invalid(VerifyError),
 }
 
 impl ClientCertificate {
@@ -37,8 +37,8 @@ impl ClientCertificate {
     }
 
     #[must_use]
-    pub fn refusal(&self) -> Option<&Refusal> {
-        if let Self::Refused(reason) = self { Some(reason) } else { None }
+    pub fn verify_error(&self) -> Option<&VerifyError> {
+        if let Self::Invalid(reason) = self { Some(reason) } else { None }
     }
 }
 
@@ -85,8 +85,8 @@ impl<const N: usize> SecureServing<N> {
             let roots = client_cas.each_ref().map(|file| file.as_ref().map(Reloading::current));
             let verdicts = roots.map(|roots| judge(roots.as_ref(), &mut stream));
             if verdicts.iter().all(|verdict| verdict.verified().is_none()) {
-                let reasons = verdicts.iter().filter_map(ClientCertificate::refusal);
-                if let Some(reason) = reasons.min_by_key(|reason| **reason == Refusal::UnknownAuthority) {
+                let reasons = verdicts.iter().filter_map(ClientCertificate::verify_error);
+                if let Some(reason) = reasons.min_by_key(|reason| **reason == VerifyError::UnknownAuthority) {
                     tracing::warn!(%peer, %reason, "client certificate refused");
                 }
             } else {
@@ -105,10 +105,10 @@ fn judge(roots: Option<&Roots>, stream: &mut Connection) -> ClientCertificate {
         return ClientCertificate::Absent;
     };
     let verdict = roots.verify(chain, Purpose::Client, pki::now());
-    if let Ok(change) | Err(Refusal::NotYetValid { from: change, .. }) = verdict {
+    if let Ok(change) | Err(VerifyError::NotYetValid { from: change, .. }) = verdict {
         socket.expire_at(change);
     }
-    verdict.map_or_else(ClientCertificate::Refused, |_| ClientCertificate::Verified(Arc::from(&**leaf)))
+    verdict.map_or_else(ClientCertificate::Invalid, |_| ClientCertificate::Verified(Arc::from(&**leaf)))
 }
 
 #[cfg(test)]

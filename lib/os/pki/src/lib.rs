@@ -29,7 +29,7 @@ pub use pod::PodKey;
 pub use request::{Requested, Uses, csr_key_fingerprint};
 pub use tls::{certified_key, pin, pinned_client, possession_verifier, present, unverified_client};
 pub use token::bootstrap_token;
-pub use verify::{Purpose, Refusal, Roots};
+pub use verify::{Purpose, Roots, VerifyError};
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {

@@ -16,7 +16,7 @@ use x509_parser::x509::AttributeTypeAndValue;
 use crate::authority::{self, Ca, IssueRequest};
 use crate::name::{self, address};
 use crate::verify::signature;
-use crate::{CertInfo, Error, Refusal};
+use crate::{CertInfo, Error, VerifyError};
 
 /// The contents of a signing request that can get into a certificate. Like Go's crypto/x509, it ignores the rest.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -115,12 +115,12 @@ fn text(attribute: &AttributeTypeAndValue<'_>, label: &str) -> Result<String, Er
     name::text(attribute).ok_or_else(|| Error::Request(format!("its {label} is no text")))
 }
 
-fn check_signature(request: &X509CertificationRequest<'_>) -> Result<(), Refusal> {
+fn check_signature(request: &X509CertificationRequest<'_>) -> Result<(), VerifyError> {
     let info = &request.certification_request_info;
     signature::check_key_size(&info.subject_pki)?;
     match signature::check(&info.subject_pki, &request.signature_algorithm, info.raw, &request.signature_value) {
         // Go takes SHA-1 here, since a request's signature vouches for nothing but the possession of its key.
-        Err(Refusal::InsecureAlgorithm(_)) if request.verify_signature().is_ok() => Ok(()),
+        Err(VerifyError::InsecureAlgorithm(_)) if request.verify_signature().is_ok() => Ok(()),
         outcome => outcome,
     }
 }

@@ -1,5 +1,5 @@
 use crate::{
-    Ca, CertInfo, Error, IssueRequest, KeyPair, Purpose, Refusal, Roots, Usage, certificates_from_pem, csr,
+    Ca, CertInfo, Error, IssueRequest, KeyPair, Purpose, Roots, Usage, VerifyError, certificates_from_pem, csr,
     fingerprint, is_renewal, now, peer_identity, service_account_key,
 };
 
@@ -93,9 +93,9 @@ fn the_search_for_an_issuer_is_bounded() {
     let ca = Ca::generate("ca").unwrap();
     let namesake = Ca::generate("ca").unwrap();
     let leaf = chain(&ca.issue(request()).unwrap().cert_pem);
-    for (namesakes, refusal) in [(99, None), (100, Some(Refusal::Limit("signature check attempts")))] {
+    for (namesakes, error) in [(99, None), (100, Some(VerifyError::Limit("signature check attempts")))] {
         let roots = Roots::from_pem((namesake.cert_pem().repeat(namesakes) + ca.cert_pem()).as_bytes()).unwrap();
-        assert_eq!(roots.verify(&leaf, Purpose::Client, crate::now()).err(), refusal);
+        assert_eq!(roots.verify(&leaf, Purpose::Client, crate::now()).err(), error);
     }
 }
 
@@ -110,9 +110,9 @@ fn a_path_is_valid_between_its_own_dates() {
     let presented = chain(&[&leaf, &unneeded, ca.cert_pem()].concat());
     let verify = |now| roots.verify(&presented, Purpose::Client, now);
     assert_eq!([from, until - 1].map(verify), [Ok(until), Ok(until)]);
-    assert_eq!(verify(from - 1), Err(Refusal::NotYetValid { now: from - 1, from }));
-    assert_eq!(verify(until), Err(Refusal::Expired { now: until, until }));
-    assert_eq!(Roots::default().verify(&presented, Purpose::Client, from), Err(Refusal::UnknownAuthority));
+    assert_eq!(verify(from - 1), Err(VerifyError::NotYetValid { now: from - 1, from }));
+    assert_eq!(verify(until), Err(VerifyError::Expired { now: until, until }));
+    assert_eq!(Roots::default().verify(&presented, Purpose::Client, from), Err(VerifyError::UnknownAuthority));
 }
 
 #[test]
@@ -131,9 +131,9 @@ fn a_certificate_with_a_changed_byte_is_refused() {
 fn an_unusable_key_is_refused_with_the_reason() {
     let ca = Ca::generate("ca").unwrap();
     let ed25519 = Ca::derive("other", ca.key_pem()).unwrap();
-    let refusal = |key: &str| crate::certified_key(ca.cert_pem().as_bytes(), key.as_bytes()).unwrap_err().to_string();
-    assert!(refusal(&ca.key_pem().replace("PRIVATE", "ENCRYPTED PRIVATE")).contains("passphrase"));
-    assert!(refusal(ed25519.key_pem()).contains("does not belong"));
+    let error = |key: &str| crate::certified_key(ca.cert_pem().as_bytes(), key.as_bytes()).unwrap_err().to_string();
+    assert!(error(&ca.key_pem().replace("PRIVATE", "ENCRYPTED PRIVATE")).contains("passphrase"));
+    assert!(error(ed25519.key_pem()).contains("does not belong"));
     assert!(KeyPair::for_tokens(ed25519.key_pem()).is_err_and(|error| error.to_string().contains("for tokens")));
 }
 

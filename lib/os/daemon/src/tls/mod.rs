@@ -196,7 +196,7 @@ fn read_pair(cert: &Path, key: &Path) -> Result<CertifiedKey, TlsError> {
 }
 
 /// Verifies a client's chain, leaf first, at the current time.
-pub fn is_good(verifier: &dyn ClientCertVerifier, chain: &[CertificateDer<'_>]) -> bool {
+pub fn is_trusted(verifier: &dyn ClientCertVerifier, chain: &[CertificateDer<'_>]) -> bool {
     let Some((own, rest)) = chain.split_first() else { return false };
     verifier.verify_client_cert(own, rest, UnixTime::now()).is_ok()
 }

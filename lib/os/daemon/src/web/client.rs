@@ -60,8 +60,8 @@ impl Client {
         request.headers_mut().entry(USER_AGENT).or_insert(HeaderValue::from_static(AGENT));
         let response = self.0.request(request);
         async {
-            response.await.map_err(|error| match pki::Refusal::behind(&error) {
-                Some(refusal) => Error::Certificate(refusal.clone()),
+            response.await.map_err(|error| match pki::VerifyError::find_in(&error) {
+                Some(error) => Error::Certificate(error.clone()),
                 None => Error::Exchange(error),
             })
         }

@@ -25,7 +25,7 @@ const MAX_HEADERS: usize = 1000;
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("tls: failed to verify certificate: {0}")]
-    Certificate(pki::Refusal),
+    Certificate(pki::VerifyError),
     #[error("{}", crate::chain(.0))]
     Exchange(legacy::Error),
     #[error("the URL or the Location of a redirect is invalid")]

@@ -9,7 +9,7 @@ use rustls_pki_types::{CertificateDer, UnixTime};
 
 use super::possession;
 use crate::verify::signature::ALGORITHMS;
-use crate::{Purpose, Refusal, Roots};
+use crate::{Purpose, Roots, VerifyError};
 
 #[derive(Debug)]
 struct Clients {
@@ -53,12 +53,12 @@ fn hints<'a>(all: impl IntoIterator<Item = &'a Roots>) -> Vec<DistinguishedName>
 }
 
 /// Chooses the error by its alert, which is all that the client learns.
-fn with_alert(refusal: Refusal) -> CertificateError {
-    match refusal {
-        Refusal::UnknownAuthority => CertificateError::UnknownIssuer,
-        Refusal::Candidate { reason, .. } if *reason == Refusal::Signature => CertificateError::UnknownIssuer,
-        Refusal::Expired { .. } => CertificateError::Expired,
-        Refusal::NotYetValid { .. } => CertificateError::NotValidYet,
+fn with_alert(error: VerifyError) -> CertificateError {
+    match error {
+        VerifyError::UnknownAuthority => CertificateError::UnknownIssuer,
+        VerifyError::Candidate { reason, .. } if *reason == VerifyError::Signature => CertificateError::UnknownIssuer,
+        VerifyError::Expired { .. } => CertificateError::Expired,
+        VerifyError::NotYetValid { .. } => CertificateError::NotValidYet,
         other => CertificateError::Other(OtherError(Arc::new(other))),
     }
 }
@@ -88,11 +88,11 @@ impl ClientCertVerifier for Clients {
             let is_in = |group: &str| {
                 crate::peer_identity(leaf).is_ok_and(|peer| peer.organizations.iter().any(|one| one == group))
             };
-            let verdict = verify(roots).or_else(|refusal| match (&refusal, &self.recovery) {
-                (Refusal::Expired { .. }, Some((signer, owners))) if is_in(owners) => {
-                    verify(signer).map_err(|_| refusal)
+            let verdict = verify(roots).or_else(|error| match (&error, &self.recovery) {
+                (VerifyError::Expired { .. }, Some((signer, owners))) if is_in(owners) => {
+                    verify(signer).map_err(|_| error)
                 }
-                _ => Err(refusal),
+                _ => Err(error),
             });
             verdict.map_err(with_alert)?;
         }

@@ -16,7 +16,7 @@ pub use clients::possession_verifier;
 pub use pinned::{pin, pinned_client};
 pub use unverified::unverified_client;
 
-use crate::{CertInfo, Error, Refusal, pem_text};
+use crate::{CertInfo, Error, VerifyError, pem_text};
 
 /// Pairs a PEM chain, leaf first, with its PEM key, as Go's `tls.X509KeyPair`. Both may be the same text.
 ///
@@ -38,24 +38,24 @@ pub fn present(client: &mut ClientConfig, identity: CertifiedKey) {
     client.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(identity));
 }
 
-impl Refusal {
+impl VerifyError {
     /// Finds the refusal among the causes of a failed connection.
     #[must_use]
-    pub fn behind<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a Self> {
+    pub fn find_in<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a Self> {
         use rustls::Error::{InvalidCertificate, Other};
         if let Some(Other(inner) | InvalidCertificate(CertificateError::Other(inner))) = error.downcast_ref() {
             return inner.0.downcast_ref();
         }
         // The source of an I/O error skips the error that it wraps.
         match error.downcast_ref::<std::io::Error>() {
-            Some(error) => Self::behind(error.get_ref()?),
-            None => Self::behind(error.source()?),
+            Some(error) => Self::find_in(error.get_ref()?),
+            None => Self::find_in(error.source()?),
         }
     }
 }
 
-impl From<Refusal> for rustls::Error {
-    fn from(refusal: Refusal) -> Self {
-        Self::Other(OtherError(Arc::new(refusal)))
+impl From<VerifyError> for rustls::Error {
+    fn from(error: VerifyError) -> Self {
+        Self::Other(OtherError(Arc::new(error)))
     }
 }

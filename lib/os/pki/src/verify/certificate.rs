@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use x509_parser::prelude::{FromDer as _, ParsedExtension, X509Certificate, X509Extension, X509Version};
 
 use super::constraints::{Name, NameConstraints};
-use super::{Purpose, Refusal, signature};
+use super::{Purpose, VerifyError, signature};
 use crate::{der, name};
 
 /// Last numbers of the OIDs of extensions, below 2.5.29 (RFC 5280, 4.2.1).
@@ -45,24 +45,25 @@ pub(super) struct Extensions<'a> {
 }
 
 impl<'a> Certificate<'a> {
-    pub fn parse(der: &'a [u8]) -> Result<Self, Refusal> {
-        let Ok(([], x509)) = X509Certificate::from_der(der) else { return Err(Refusal::Malformed("certificate")) };
+    pub fn parse(der: &'a [u8]) -> Result<Self, VerifyError> {
+        let Ok(([], x509)) = X509Certificate::from_der(der) else { return Err(VerifyError::Malformed("certificate")) };
         let is_old = [X509Version::V1, X509Version::V2].contains(&x509.version) && x509.extensions().is_empty();
         if x509.version != X509Version::V3 && !is_old {
-            return Err(Refusal::Malformed("version"));
+            return Err(VerifyError::Malformed("version"));
         }
         if canonical(&x509).as_deref() != Some(der) {
-            return Err(Refusal::Malformed("signature"));
+            return Err(VerifyError::Malformed("signature"));
         }
         let subject = x509.subject();
         if subject.iter_common_name().chain(subject.iter_organization()).any(|part| name::text(part).is_none()) {
-            return Err(Refusal::Malformed("subject"));
+            return Err(VerifyError::Malformed("subject"));
         }
         let mut extensions = Extensions::default();
         let mut seen = HashSet::new();
         for extension in x509.extensions() {
             let is_first = seen.insert(extension.oid.as_bytes());
-            let is_handled = extensions.read(extension).filter(|_| is_first).ok_or(Refusal::Malformed("extension"))?;
+            let is_handled =
+                extensions.read(extension).filter(|_| is_first).ok_or(VerifyError::Malformed("extension"))?;
             extensions.has_unhandled_critical |= extension.critical && !is_handled;
         }
         Ok(Self { der, x509, extensions })
@@ -77,23 +78,23 @@ impl<'a> Certificate<'a> {
         (self.extensions.is_ca || self.x509.version != X509Version::V3) && !self.extensions.forbids_signing
     }
 
-    pub fn check_signed_by(&self, parent: &Certificate<'_>) -> Result<(), Refusal> {
+    pub fn check_signed_by(&self, parent: &Certificate<'_>) -> Result<(), VerifyError> {
         if !parent.can_sign() {
-            return Err(Refusal::CannotSign);
+            return Err(VerifyError::CannotSign);
         }
         let X509Certificate { tbs_certificate, signature_algorithm, signature_value, .. } = &self.x509;
         signature::check(parent.x509.public_key(), signature_algorithm, tbs_certificate.as_ref(), signature_value)
     }
 
     /// Checks what holds for every certificate of a path, the root included.
-    pub(super) fn check_usable(&self, now: i64) -> Result<(), Refusal> {
+    pub(super) fn check_usable(&self, now: i64) -> Result<(), VerifyError> {
         let from = self.x509.validity().not_before.timestamp();
         let until = self.not_after();
         match () {
-            () if self.extensions.has_unhandled_critical => Err(Refusal::CriticalExtension),
-            () if now < from => Err(Refusal::NotYetValid { now, from }),
+            () if self.extensions.has_unhandled_critical => Err(VerifyError::CriticalExtension),
+            () if now < from => Err(VerifyError::NotYetValid { now, from }),
             // `now` is rounded down, so the moment `until` has passed.
-            () if now >= until => Err(Refusal::Expired { now, until }),
+            () if now >= until => Err(VerifyError::Expired { now, until }),
             () => Ok(()),
         }
     }

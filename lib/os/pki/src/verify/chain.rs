@@ -1,6 +1,6 @@
 //! The search for a valid path from a leaf to a root, depth first and with a bounded cost.
 
-use super::{Certificate, Purpose, Refusal, Root};
+use super::{Certificate, Purpose, Root, VerifyError};
 use crate::name;
 
 /// Go's limits, which here hold for the whole search.
@@ -25,72 +25,77 @@ pub(super) fn build(
     roots: &[Root],
     purpose: Purpose<'_>,
     now: i64,
-) -> Result<i64, Refusal> {
+) -> Result<i64, VerifyError> {
     let mut search = Search { roots, intermediates, purpose, now, signature_checks: 0, name_comparisons: 0 };
     if roots.iter().any(|root| *root.der == *leaf.der) { search.finish(&[leaf]) } else { search.extend(&[leaf]) }
 }
 
 impl Search<'_> {
     /// Tries every possible issuer of the last certificate in `path`, which starts with the leaf.
-    fn extend(&mut self, path: &[&Certificate<'_>]) -> Result<i64, Refusal> {
-        let child = path.last().filter(|_| path.len() < MAX_PATH_LENGTH).ok_or(Refusal::Limit("path length"))?;
+    fn extend(&mut self, path: &[&Certificate<'_>]) -> Result<i64, VerifyError> {
+        let child = path.last().filter(|_| path.len() < MAX_PATH_LENGTH).ok_or(VerifyError::Limit("path length"))?;
         let issuer = child.x509.issuer().as_raw();
         let roots = self.roots.iter().filter(|root| root.subject == issuer);
         let roots: Vec<_> = roots.filter_map(|root| Certificate::parse(&root.der).ok()).collect();
         let intermediates = self.intermediates.iter().filter(|candidate| candidate.subject() == issuer);
         let candidates = roots.iter().map(|root| (root, true)).chain(intermediates.map(|other| (other, false)));
         let mut hint = None;
-        let mut refusal = None;
+        let mut error = None;
         for (parent, is_root) in candidates.filter(|(parent, _)| !path.iter().any(|used| is_same(used, parent))) {
             self.signature_checks += 1;
             if self.signature_checks > MAX_SIGNATURE_CHECKS {
-                return Err(Refusal::Limit("signature check attempts"));
+                return Err(VerifyError::Limit("signature check attempts"));
             }
             if let Err(reason) = child.check_signed_by(parent) {
                 let name = name::common_name(parent.x509.subject());
-                hint.get_or_insert(Refusal::Candidate { name, reason: Box::new(reason) });
+                hint.get_or_insert(VerifyError::Candidate { name, reason: Box::new(reason) });
                 continue;
             }
             match self.through(path, parent, is_root) {
                 Ok(expiry) => return Ok(expiry),
-                Err(reason) => refusal = refusal.or(Some(reason)),
+                Err(reason) => error = error.or(Some(reason)),
             }
         }
-        Err(refusal.or(hint).unwrap_or(Refusal::UnknownAuthority))
+        Err(error.or(hint).unwrap_or(VerifyError::UnknownAuthority))
     }
 
     /// Continues with a `parent` that has signed the last certificate in `path`.
-    fn through(&mut self, path: &[&Certificate<'_>], parent: &Certificate<'_>, is_root: bool) -> Result<i64, Refusal> {
+    fn through(
+        &mut self,
+        path: &[&Certificate<'_>],
+        parent: &Certificate<'_>,
+        is_root: bool,
+    ) -> Result<i64, VerifyError> {
         let is_lasting = is_root && self.roots.iter().any(|root| !root.expires && *root.der == *parent.der);
         parent.check_usable(if is_lasting { self.now.min(parent.not_after() - 1) } else { self.now })?;
         // Otherwise every user with a certificate of version 1 could issue others.
         if !is_root && !parent.extensions.is_ca {
-            return Err(Refusal::NotAuthorizedToSign);
+            return Err(VerifyError::NotAuthorizedToSign);
         }
         if parent.extensions.max_path_length.is_some_and(|most| path.len() - 1 > most as usize) {
-            return Err(Refusal::PathLength);
+            return Err(VerifyError::PathLength);
         }
         let longer = [path, &[parent]].concat();
         if is_root { self.finish(&longer) } else { self.extend(&longer) }
     }
 
     /// Checks a path that ends in a root. Names are compared only now, so that a stranger cannot cause that work.
-    fn finish(&mut self, path: &[&Certificate<'_>]) -> Result<i64, Refusal> {
+    fn finish(&mut self, path: &[&Certificate<'_>]) -> Result<i64, VerifyError> {
         for (depth, authority) in path.iter().enumerate() {
             let constraints = &authority.extensions.name_constraints;
             for name in path[..depth].iter().flat_map(|below| below.extensions.names.iter().flatten()) {
                 self.name_comparisons += constraints.count();
                 if self.name_comparisons > MAX_NAME_COMPARISONS {
-                    return Err(Refusal::Limit("name comparisons"));
+                    return Err(VerifyError::Limit("name comparisons"));
                 }
                 constraints.check(*name)?;
             }
         }
         if path.iter().rev().skip(1).any(|certificate| certificate.extensions.requires_policy) {
-            return Err(Refusal::Policies);
+            return Err(VerifyError::Policies);
         }
         if !path.iter().all(|certificate| certificate.allows(self.purpose)) {
-            return Err(Refusal::Usage);
+            return Err(VerifyError::Usage);
         }
         Ok(path.iter().map(|certificate| certificate.not_after()).fold(i64::MAX, i64::min))
     }

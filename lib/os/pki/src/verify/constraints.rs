@@ -5,7 +5,7 @@ use std::fmt;
 use std::mem::discriminant;
 use std::net::IpAddr;
 
-use super::Refusal;
+use super::VerifyError;
 use crate::der::{self, Element};
 use crate::name;
 
@@ -109,15 +109,15 @@ impl<'a> NameConstraints<'a> {
     }
 
     /// Compares a name with the constraints of its type. One that cannot be compared is refused.
-    pub fn check(&self, name: Name<'a>) -> Result<(), Refusal> {
+    pub fn check(&self, name: Name<'a>) -> Result<(), VerifyError> {
         let applies = |subtree: &Name<'a>| name != Name::Other && discriminant(subtree) == discriminant(&name);
         let mut excluded = self.excluded.iter().copied().filter(applies);
         if excluded.any(|subtree| name.is_within(subtree) != Some(false) || name.covers(subtree)) {
-            return Err(Refusal::NameConstraint(format!("{name} is excluded by constraint")));
+            return Err(VerifyError::NameConstraint(format!("{name} is excluded by constraint")));
         }
         let mut permitted = self.permitted.iter().copied().filter(applies).peekable();
         if permitted.peek().is_some() && !permitted.any(|subtree| name.is_within(subtree) == Some(true)) {
-            return Err(Refusal::NameConstraint(format!("{name} is not permitted by any constraint")));
+            return Err(VerifyError::NameConstraint(format!("{name} is not permitted by any constraint")));
         }
         Ok(())
     }

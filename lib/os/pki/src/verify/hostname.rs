@@ -5,10 +5,10 @@ use std::net::IpAddr;
 use rustls_pki_types::ServerName;
 
 use super::constraints::Name;
-use super::{Certificate, Refusal};
+use super::{Certificate, VerifyError};
 use crate::name::{address, common_name, matches_host};
 
-pub(super) fn check(leaf: &Certificate<'_>, server: &ServerName<'_>) -> Result<(), Refusal> {
+pub(super) fn check(leaf: &Certificate<'_>, server: &ServerName<'_>) -> Result<(), VerifyError> {
     let (host, is_address) = match server {
         ServerName::IpAddress(ip) => (IpAddr::from(*ip).to_canonical().to_string(), true),
         _ => (server.to_str().into_owned(), false),
@@ -20,7 +20,7 @@ pub(super) fn check(leaf: &Certificate<'_>, server: &ServerName<'_>) -> Result<(
     };
     let names = &leaf.extensions.names;
     let valid: Vec<String> = names.iter().flatten().filter_map(of_same_type).collect();
-    Err(Refusal::Hostname(match () {
+    Err(VerifyError::Hostname(match () {
         () if valid.iter().any(|pattern| matches_host(pattern, &host)) => return Ok(()),
         () if !valid.is_empty() => format!("certificate is valid for {}, not {host}", valid.join(", ").escape_debug()),
         () if is_address => format!("cannot validate certificate for {host} because it doesn't contain any IP SANs"),

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use rustls_pki_types::{CertificateDer, ServerName};
 
 pub(crate) use certificate::Certificate;
-pub use refusal::Refusal;
+pub use refusal::VerifyError;
 
 use crate::{Error, pem_text};
 
@@ -62,9 +62,9 @@ impl Roots {
     ///
     /// # Errors
     /// No path to a root is valid for the purpose.
-    pub fn verify(&self, presented: &[CertificateDer<'_>], purpose: Purpose<'_>, now: i64) -> Result<i64, Refusal> {
+    pub fn verify(&self, presented: &[CertificateDer<'_>], purpose: Purpose<'_>, now: i64) -> Result<i64, VerifyError> {
         let parsed = presented.iter().map(|der| Certificate::parse(der)).collect::<Result<Vec<_>, _>>()?;
-        let (leaf, intermediates) = parsed.split_first().ok_or(Refusal::Malformed("certificate"))?;
+        let (leaf, intermediates) = parsed.split_first().ok_or(VerifyError::Malformed("certificate"))?;
         leaf.check_usable(now)?;
         if let Purpose::Server(name) = purpose {
             hostname::check(leaf, name)?;

@@ -1,7 +1,7 @@
 //! Reasons to refuse a certificate, in Go's words where it has some, since users search for these texts.
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum VerifyError {
     #[error("x509: malformed {0}")]
     Malformed(&'static str),
     #[error("x509: unhandled critical extension")]
@@ -19,7 +19,7 @@ pub enum Refusal {
         "x509: certificate signed by unknown authority (possibly because of \"{reason}\" while trying to verify \
          candidate authority certificate {name:?})"
     )]
-    Candidate { name: String, reason: Box<Refusal> },
+    Candidate { name: String, reason: Box<VerifyError> },
     #[error("x509: invalid signature: parent certificate cannot sign this kind of certificate")]
     CannotSign,
     #[error("x509: certificate is not authorized to sign other certificates")]

@@ -9,7 +9,7 @@ use x509_parser::asn1_rs::BitString;
 use x509_parser::public_key::PublicKey;
 use x509_parser::x509::{AlgorithmIdentifier, SubjectPublicKeyInfo};
 
-use super::Refusal;
+use super::VerifyError;
 use crate::der;
 
 pub static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> =
@@ -25,13 +25,13 @@ pub fn check(
     algorithm: &AlgorithmIdentifier<'_>,
     message: &[u8],
     signature: &BitString<'_>,
-) -> Result<(), Refusal> {
+) -> Result<(), VerifyError> {
     let dotted = algorithm.algorithm.to_id_string();
     if let Some((_, name)) = INSECURE.iter().find(|(oid, _)| *oid == dotted) {
-        return Err(Refusal::InsecureAlgorithm(name));
+        return Err(VerifyError::InsecureAlgorithm(name));
     }
     if signature.unused_bits != 0 {
-        return Err(Refusal::Signature);
+        return Err(VerifyError::Signature);
     }
     // Tools encode the parameters in several ways. Only PSS has any that matter, and its three hashes are all tried.
     let oid = der::element(der::OID, &[algorithm.algorithm.as_bytes()]);
@@ -45,22 +45,22 @@ pub fn check_with(
     algorithms: impl Iterator<Item = &'static dyn SignatureVerificationAlgorithm>,
     message: &[u8],
     signature: &[u8],
-) -> Result<(), Refusal> {
+) -> Result<(), VerifyError> {
     check_key_size(key)?;
     let parts = der::sequence(key.raw).unwrap_or_default();
-    let [key_type, _] = parts.as_slice() else { return Err(Refusal::Malformed("public key")) };
+    let [key_type, _] = parts.as_slice() else { return Err(VerifyError::Malformed("public key")) };
     let mut fitting = algorithms.filter(|known| *known.public_key_alg_id() == *key_type.content).peekable();
-    fitting.peek().ok_or(Refusal::UnknownAlgorithm)?;
+    fitting.peek().ok_or(VerifyError::UnknownAlgorithm)?;
     let is_valid =
         fitting.any(|known| known.verify_signature(&key.subject_public_key.data, message, signature).is_ok());
-    if is_valid { Ok(()) } else { Err(Refusal::Signature) }
+    if is_valid { Ok(()) } else { Err(VerifyError::Signature) }
 }
 
 /// Gives the reason for a key that the provider would refuse without one.
-pub fn check_key_size(key: &SubjectPublicKeyInfo<'_>) -> Result<(), Refusal> {
+pub fn check_key_size(key: &SubjectPublicKeyInfo<'_>) -> Result<(), VerifyError> {
     let Ok(PublicKey::RSA(rsa)) = key.parsed() else { return Ok(()) };
     match 8 * rsa.modulus.iter().skip_while(|byte| **byte == 0).count() {
         2048..=8192 => Ok(()),
-        bits => Err(Refusal::KeySize(bits)),
+        bits => Err(VerifyError::KeySize(bits)),
     }
 }
