@@ -28,11 +28,11 @@ import { useEffect, useState } from "preact/hooks";
 import { cluster, kindOf, useNamespace, useRights } from "./api/cluster.js";
 import { session, signOut } from "./api/http.js";
 import { useRole } from "./api/machines.js";
-import { useAllowed } from "./api/watch.js";
+import { useAllowedList } from "./api/watch.js";
 import { title } from "./model/format.js";
 import { Button, Icon, Select } from "./parts/basics.jsx";
-import { confirm, tell } from "./parts/dialogs.jsx";
-import { address, ALL, go, listUrl, recentNamespaces, rememberNamespace } from "./router.js";
+import { confirm, showToast } from "./parts/dialogs.jsx";
+import { address, ALL_NAMESPACES, go, listUrl, recentNamespaces, rememberNamespace } from "./router.js";
 import { useStore } from "./state.js";
 import { theme, toggleTheme } from "./theme.js";
 
@@ -115,19 +115,21 @@ function NamespacePicker({ scoped }) {
   const OTHER = "…";
   const [namespace, choose] = useNamespace();
   const can = useRights("");
-  const listed = useAllowed(can, "namespaces", { table: "Metadata" });
+  const listed = useAllowedList(can, "namespaces", { table: "Metadata" });
   const recent = useStore(recentNamespaces);
   const names = listed.data?.map(({ metadata }) => metadata.name) ?? recent;
   const options = [
-    ...([can("list", "pods"), useRole("reader"), !namespace].includes(true) ? [[ALL, "All namespaces"]] : []),
-    ...[...new Set([...names, namespace])].filter((name) => name && name !== ALL).sort(),
+    ...([can("list", "pods"), useRole("reader"), !namespace].includes(true)
+      ? [[ALL_NAMESPACES, "All namespaces"]]
+      : []),
+    ...[...new Set([...names, namespace])].filter((name) => name && name !== ALL_NAMESPACES).sort(),
     ...(listed.off ? [[OTHER, "Another namespace…"]] : []),
   ];
   const take = (name) => void (scoped ? choose(name) : rememberNamespace(name));
   const field = { label: "Namespace", pattern: "[a-z0-9]([\\-a-z0-9]*[a-z0-9])?", autocapitalize: "none" };
   const onChange = (name) =>
     name === OTHER ? confirm({ title: "Work in another namespace", verb: "Go", field, run: take }) : take(name);
-  return <Select label="Namespace" value={namespace || ALL} options={options} onChange={onChange} />;
+  return <Select label="Namespace" value={namespace || ALL_NAMESPACES} options={options} onChange={onChange} />;
 }
 
 /** `namespace` is that of the object in view, if any. */
@@ -141,7 +143,7 @@ export function Frame({ cluster: name, scoped, namespace, children }) {
   const leave = () =>
     signOut().then(
       () => go("/"),
-      (error) => tell(`You are still signed in. ${error.message}`, "bad"),
+      (error) => showToast(`You are still signed in. ${error.message}`, "bad"),
     );
   return (
     <div class={`frame ${isOpen ? "open" : ""}`}>

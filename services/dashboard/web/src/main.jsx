@@ -5,7 +5,7 @@ import { Unplug } from "lucide";
 import { render } from "preact";
 import { useEffect, useErrorBoundary, useRef } from "preact/hooks";
 import { cluster, loadCluster, useNamespace } from "./api/cluster.js";
-import { ask, connected, keepInTouch, session } from "./api/http.js";
+import { ask, connected, monitorConnection, session } from "./api/http.js";
 import { Frame } from "./frame.jsx";
 import { Create } from "./pages/create.jsx";
 import { Kinds } from "./pages/kinds.jsx";
@@ -19,7 +19,7 @@ import { SignIn } from "./pages/sign-in.jsx";
 import { Volumes } from "./pages/volumes.jsx";
 import { Empty, Heading, Loaded, Notice } from "./parts/basics.jsx";
 import { Dialogs } from "./parts/dialogs.jsx";
-import { address, ALL, rememberNamespace, useParameter } from "./router.js";
+import { address, ALL_NAMESPACES, rememberNamespace, useParameter } from "./router.js";
 import { useLoad, useStore } from "./state.js";
 import { isNarrow } from "./theme.js";
 
@@ -64,7 +64,7 @@ function find(pathname) {
 }
 
 /** Any object can have fields of an unforeseen shape. That must not take the navigation with it. */
-function Guarded({ children }) {
+function ErrorBoundary({ children }) {
   const [error] = useErrorBoundary((error) => console.error(error));
   return error ? <Notice tone="bad">This view cannot be shown: {error.message}</Notice> : children;
 }
@@ -79,9 +79,9 @@ function Cluster({ name }) {
   const [given] = useParameter("namespace");
   useEffect(() => {
     if (!scoped || !loaded.data) return;
-    rememberNamespace(namespace || ALL);
+    rememberNamespace(namespace || ALL_NAMESPACES);
     // So that the URL shows the same to a colleague.
-    if (!given) choose(namespace || ALL);
+    if (!given) choose(namespace || ALL_NAMESPACES);
   }, [namespace, given, scoped, loaded.data]);
   // A screen reader begins at the new page. Its tabs keep the focus.
   const main = useRef(null);
@@ -94,9 +94,9 @@ function Cluster({ name }) {
     scrollTo(0, 0);
   }, [subject]);
   const page = (
-    <Guarded key={location.pathname.replace(/^(\/machines\/[^/]+|(\/[^/]+){4}).*/, "$1")}>
+    <ErrorBoundary key={location.pathname.replace(/^(\/machines\/[^/]+|(\/[^/]+){4}).*/, "$1")}>
       <View {...parameters} apiError={!kinds.size && loaded.error} />
-    </Guarded>
+    </ErrorBoundary>
   );
   return (
     <Frame cluster={name} scoped={scoped} namespace={parameters?.namespace}>
@@ -134,5 +134,5 @@ addEventListener("keydown", (event) => {
   event.preventDefault();
   search.focus();
 });
-keepInTouch();
+monitorConnection();
 render(<App />, document.body);

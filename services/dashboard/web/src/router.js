@@ -1,6 +1,6 @@
 // The address bar, which holds all that tells one view from another.
 
-import { remembered, store, useStore } from "./state.js";
+import { persistentStore, store, useStore } from "./state.js";
 
 const here = () => location.pathname + location.search;
 export const address = store(here());
@@ -34,9 +34,9 @@ export function useParameter(name, fallback = "") {
 }
 
 /** Stands for all namespaces in a URL. */
-export const ALL = "*";
+export const ALL_NAMESPACES = "*";
 /** Those that were chosen, the latest first. */
-export const recentNamespaces = remembered("namespaces", []);
+export const recentNamespaces = persistentStore("namespaces", []);
 
 export function rememberNamespace(name) {
   const old = recentNamespaces.get();

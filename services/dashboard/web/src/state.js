@@ -19,7 +19,7 @@ export function store(value) {
 }
 
 /** A store that outlasts the page, and is the same in all tabs. */
-export function remembered(key, initial) {
+export function persistentStore(key, initial) {
   const read = () => JSON.parse(localStorage.getItem(key)) ?? initial;
   const inner = store(read());
   addEventListener("storage", (event) => event.key === key && inner.set(read()));
@@ -46,7 +46,7 @@ export async function pause(milliseconds) {
   if (document.hidden) await new Promise((resolve) => addEventListener("visibilitychange", resolve, { once: true }));
 }
 
-export const RETRY = 2000;
+export const RETRY_DELAY_MS = 2000;
 
 /**
  * Calls `load(signal)` whenever `key` changes, again after a failure that may pass, and `every` so many milliseconds if
@@ -66,8 +66,8 @@ export function useLoad(load, key, every) {
         );
         if (stop.signal.aborted) return;
         setResult((old) => ({ key, data: old.key === key ? old.data : undefined, ...next }));
-        if (!every && !next.error?.isPassing) return;
-        await pause(next.error?.isPassing ? RETRY : every);
+        if (!every && !next.error?.isTransient) return;
+        await pause(next.error?.isTransient ? RETRY_DELAY_MS : every);
       }
     })();
     return () => stop.abort();

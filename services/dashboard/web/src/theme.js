@@ -1,10 +1,10 @@
 // Light or dark: the system's choice, unless the user has made another. And the width of a phone.
 
-import { remembered, store } from "./state.js";
+import { persistentStore, store } from "./state.js";
 
 const system = matchMedia("(prefers-color-scheme: dark)");
 const ofSystem = () => (system.matches ? "dark" : "light");
-const choice = remembered("theme", null);
+const choice = persistentStore("theme", null);
 export const theme = store();
 
 function apply() {

@@ -1,7 +1,7 @@
 // What the cluster serves, and what the user may do with it.
 
-import { useParameter, ALL, recentNamespaces } from "../router.js";
-import { remembered, store, useLoad, useStore } from "../state.js";
+import { useParameter, ALL_NAMESPACES, recentNamespaces } from "../router.js";
+import { persistentStore, store, useLoad, useStore } from "../state.js";
 import { allows } from "../model/rights.js";
 import { json, session } from "./http.js";
 import { useRole } from "./machines.js";
@@ -43,7 +43,7 @@ async function rulesIn(namespace) {
   return status.incomplete ? [{ verbs: ["*"], apiGroups: ["*"], resources: ["*"] }] : (status.resourceRules ?? []);
 }
 
-const lastUser = remembered("user", "");
+const lastUser = persistentStore("user", "");
 
 export async function loadCluster(signal) {
   const [core, others, who, rules] = await Promise.all([
@@ -51,7 +51,7 @@ export async function loadCluster(signal) {
     discover("/apis", signal),
     review("authentication.k8s.io", "SelfSubjectReview"),
     // No namespace can have this name, so none adds rules of its own.
-    rulesIn(ALL),
+    rulesIn(ALL_NAMESPACES),
   ]);
   const kinds = new Map([...core, ...others].filter((kind) => kind.name).map((kind) => [kind.id, kind]));
   const next = { kinds, user: who.userInfo.username, rules };
@@ -75,7 +75,7 @@ export function pathOf(kind, namespace, name) {
   return `${kind.root}${scope}/${kind.plural}${name ? `/${encodeURIComponent(name)}` : ""}`;
 }
 
-const REVIEW_LIFE = 30_000;
+const RULES_CACHE_TTL_MS = 30_000;
 const reviews = new Map();
 
 function cachedRules(namespace) {
@@ -83,7 +83,7 @@ function cachedRules(namespace) {
   if (!reviews.has(key)) {
     reviews.set(key, rulesIn(namespace));
     reviews.get(key).then(
-      () => setTimeout(() => reviews.delete(key), REVIEW_LIFE),
+      () => setTimeout(() => reviews.delete(key), RULES_CACHE_TTL_MS),
       () => reviews.delete(key),
     );
   }
@@ -96,7 +96,7 @@ function cachedRules(namespace) {
  */
 export function useRights(namespace) {
   const everywhere = useStore(cluster).rules;
-  const own = useLoad(namespace && (() => cachedRules(namespace)), namespace, 2 * REVIEW_LIFE);
+  const own = useLoad(namespace && (() => cachedRules(namespace)), namespace, 2 * RULES_CACHE_TTL_MS);
   const can = (verb, id, name) => {
     const [base, subresource] = id.split("/");
     const kind = kindOf(base);
@@ -111,7 +111,7 @@ export function useNamespace() {
   const { user } = useStore(cluster);
   const seesAll = [useRights("")("list", "pods"), useRole("reader")].includes(true);
   const own = user?.match(/^system:serviceaccount:([^:]+):/)?.[1] ?? "default";
-  const recent = useStore(recentNamespaces).find((name) => seesAll || name !== ALL);
-  const [name, choose] = useParameter("namespace", recent ?? (seesAll ? ALL : own));
-  return [name === ALL ? "" : name, choose];
+  const recent = useStore(recentNamespaces).find((name) => seesAll || name !== ALL_NAMESPACES);
+  const [name, choose] = useParameter("namespace", recent ?? (seesAll ? ALL_NAMESPACES : own));
+  return [name === ALL_NAMESPACES ? "" : name, choose];
 }

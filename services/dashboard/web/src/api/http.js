@@ -1,23 +1,23 @@
 // Requests to the service, with the session. src/routes.rs has the paths.
 
-import { pause, remembered, RETRY, store } from "../state.js";
+import { pause, persistentStore, RETRY_DELAY_MS, store } from "../state.js";
 
 /** `{sealed, name, roles, renewable, since}`, or null. */
-export const session = remembered("session", null);
+export const session = persistentStore("session", null);
 /** Why the last session has ended. */
-export const farewell = store("");
+export const signOutReason = store("");
 /** False while the service does not answer. */
 export const connected = store(true);
 
-export class Failure extends Error {
+export class ApiError extends Error {
   constructor(code, message) {
     super(message);
     this.code = code;
-    this.isPassing = code === 0 || code === 429 || code >= 500;
+    this.isTransient = code === 0 || code === 429 || code >= 500;
   }
 }
 
-const ATTEMPTS = 10;
+const MAX_ATTEMPTS = 10;
 
 /** Runs an idempotent `action`, and repeats it after a conflict or a failure that may pass. */
 export async function withRetries(action) {
@@ -25,28 +25,30 @@ export async function withRetries(action) {
     try {
       return await action();
     } catch (error) {
-      if (attempt === ATTEMPTS || !(error.isPassing || error.code === 409)) throw error;
+      if (attempt === MAX_ATTEMPTS || !(error.isTransient || error.code === 409)) throw error;
       // Unlike `pause`, this goes on in a hidden tab, because a trial can run out meanwhile.
-      await new Promise((resolve) => setTimeout(resolve, RETRY));
+      await new Promise((resolve) => setTimeout(resolve, RETRY_DELAY_MS));
     }
   }
 }
 
-const lost = () => new Failure(0, "The connection to the control plane was lost.");
-const HEARTBEAT = 5000;
+const lost = () => new ApiError(0, "The connection to the control plane was lost.");
+const HEARTBEAT_INTERVAL_MS = 5000;
 let connection = new AbortController();
 
 /** A machine that loses its power closes no connection, so its streams would stay silent for minutes. */
-export async function keepInTouch() {
+export async function monitorConnection() {
   for (;;) {
-    const answer = await fetch("/api/session", { signal: AbortSignal.timeout(2 * HEARTBEAT) }).catch(() => null);
+    const answer = await fetch("/api/session", { signal: AbortSignal.timeout(2 * HEARTBEAT_INTERVAL_MS) }).catch(
+      () => null,
+    );
     await answer?.text().catch(() => null);
     if (!answer?.ok) {
       connection.abort();
       connection = new AbortController();
     }
     connected.set(Boolean(answer?.ok));
-    await pause(answer?.ok ? HEARTBEAT : RETRY);
+    await pause(answer?.ok ? HEARTBEAT_INTERVAL_MS : RETRY_DELAY_MS);
   }
 }
 
@@ -67,7 +69,7 @@ async function send(path, { method = "GET", body, type = "application/json", acc
   });
   if (response.ok) return response;
   const status = await response.json().catch(() => ({}));
-  throw new Failure(response.status, status.message ?? `The server answered with the status ${response.status}.`);
+  throw new ApiError(response.status, status.message ?? `The server answered with the status ${response.status}.`);
 }
 
 export const ask = async (path) => (await send(path, {})).json();
@@ -76,12 +78,12 @@ export const ask = async (path) => (await send(path, {})).json();
 export async function signIn(proof) {
   const answer = await (await send("/api/session", { method: "POST", body: proof })).json();
   session.set({ ...answer, since: proof.renew ? session.get().since : Date.now() });
-  farewell.set("");
+  signOutReason.set("");
 }
 
 export async function signOut() {
   await send("/api/session", { method: "DELETE" }, session.get().sealed);
-  farewell.set("You have signed out.");
+  signOutReason.set("You have signed out.");
   session.set(null);
 }
 
@@ -99,7 +101,7 @@ export async function request(path, options = {}, mayRenew = true) {
     });
   } catch (error) {
     if (error.code === 401 && sealed && session.get()?.sealed === sealed) {
-      farewell.set(
+      signOutReason.set(
         /^Unauthorized$|accept this token/.test(error.message) ? "Your token is no longer valid." : error.message,
       );
       session.set(null);

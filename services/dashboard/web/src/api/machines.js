@@ -1,7 +1,7 @@
 // The machine API. lib/machine/machine-api/proto/machine.proto has its messages.
 
 import { useLoad, useStore } from "../state.js";
-import { Failure, lines, request, session } from "./http.js";
+import { ApiError, lines, request, session } from "./http.js";
 
 /** Tells whether the user has a role of the machine API, or one above it. */
 export function useRole(least) {
@@ -14,7 +14,7 @@ export async function* stream(address, call, body = {}, signal) {
   const response = await request(`/api/machines/${call}${address && `?${address}`}`, { method: "POST", body, signal });
   for await (const batch of lines(response)) {
     for (const message of batch.map((line) => JSON.parse(line))) {
-      if (message.kind === "Status") throw new Failure(message.code, message.message);
+      if (message.kind === "Status") throw new ApiError(message.code, message.message);
       yield message;
     }
   }
@@ -23,7 +23,7 @@ export async function* stream(address, call, body = {}, signal) {
 export async function call(...parts) {
   let last;
   for await (last of stream(...parts));
-  if (!last) throw new Failure(0, "The machine has not answered.");
+  if (!last) throw new ApiError(0, "The machine has not answered.");
   return last;
 }
 
@@ -41,7 +41,7 @@ async function roster(signal) {
   try {
     return (await call("", "Machines", {}, signal)).machines;
   } catch (error) {
-    if (!error.isPassing) throw error;
+    if (!error.isTransient) throw error;
     const { members } = await call("", "StoreMembers", {}, signal);
     const host = (url) => new URL(url).hostname.replace(/[[\]]/g, "");
     return members.map(({ name, peerUrls }) => ({ name, address: host(peerUrls[0]) }));

@@ -2,19 +2,19 @@
 
 import { useEffect, useMemo } from "preact/hooks";
 import { withQuery } from "../router.js";
-import { pause, RETRY, store, useStore } from "../state.js";
+import { pause, RETRY_DELAY_MS, store, useStore } from "../state.js";
 import { kindOf, pathOf } from "./cluster.js";
-import { Failure, json, kubernetes, lines, session } from "./http.js";
+import { ApiError, json, kubernetes, lines, session } from "./http.js";
 
 const TABLE = "application/json;as=Table;g=meta.k8s.io;v=v1, application/json";
 /** Small enough to parse without a long task. */
 const PAGE = 500;
 /** Milliseconds in which changes add up to one redraw. */
-const BATCH = 50;
+const REDRAW_DELAY_MS = 50;
 /** For what cannot be watched. */
 const POLL = 10_000;
 /** A list stays this long without a view, so that going back shows it at once. */
-const LINGER = 5000;
+const KEEP_UNUSED_MS = 5000;
 
 /** Returns the rows of a table, a list or one object, each as `{object, cells}`. */
 function rowsOf(answer, isList) {
@@ -88,7 +88,7 @@ class List {
   giveUp() {
     this.stop.abort();
     this.rows = new Map();
-    this.state.set({ off: true, isTooLong: true });
+    this.state.set({ off: true, exceedsLimit: true });
   }
 
   async watch() {
@@ -96,14 +96,14 @@ class List {
     const response = await kubernetes(withQuery(pathOf(this.kind, this.namespace), query), this.options);
     for await (const batch of lines(response)) {
       for (const { type, object } of batch.filter(Boolean).map((line) => JSON.parse(line))) {
-        if (type === "ERROR") throw new Failure(object.code, object.message);
+        if (type === "ERROR") throw new ApiError(object.code, object.message);
         if (type === "DELETED") {
           rowsOf(object).forEach(({ object: { metadata } }) =>
             this.rows.delete(`${metadata.namespace}/${metadata.name}`),
           );
         } else if (type !== "BOOKMARK") this.take(this.rows, object);
         this.version = object.metadata?.resourceVersion || this.version;
-        if (type !== "BOOKMARK") this.timer ??= setTimeout(() => this.publish(), BATCH);
+        if (type !== "BOOKMARK") this.timer ??= setTimeout(() => this.publish(), REDRAW_DELAY_MS);
       }
     }
   }
@@ -119,13 +119,15 @@ class List {
           if (this.stop.signal.aborted) return;
           await this.watch();
         }
-        await pause(canWatch ? RETRY / 4 : POLL);
+        await pause(canWatch ? RETRY_DELAY_MS / 4 : POLL);
       } catch (error) {
         const isOnlyWatchRefused = canWatch && error.code === 403 && (this.name || this.version);
         this.version = "";
         if (isOnlyWatchRefused) canWatch = false;
-        else if (error.code !== 410) this.state.set({ ...(error.isPassing && this.state.get()), error });
-        await pause(isOnlyWatchRefused || error.code === 410 ? RETRY / 10 : error.isPassing ? RETRY : POLL);
+        else if (error.code !== 410) this.state.set({ ...(error.isTransient && this.state.get()), error });
+        await pause(
+          isOnlyWatchRefused || error.code === 410 ? RETRY_DELAY_MS / 10 : error.isTransient ? RETRY_DELAY_MS : POLL,
+        );
       }
     }
   }
@@ -137,7 +139,7 @@ const OFF = { state: store({ off: true }) };
 /**
  * Follows the objects of a kind, or with `name` one of them. `table` asks for the server's columns, with the `Metadata`
  * or the whole `Object` of each row. Returns `{data, rows, columns, error, isPartial}`, or `{off}` if `id` is false or
- * not served. A list of more than `most` objects is given up, with `{off, isTooLong}`.
+ * not served. A list of more than `most` objects is given up, with `{off, exceedsLimit}`.
  */
 export function useList(id, { namespace, name, table, most, ...selectors } = {}) {
   const kind = id && kindOf(id);
@@ -160,11 +162,11 @@ export function useList(id, { namespace, name, table, most, ...selectors } = {})
       list.ending = setTimeout(() => {
         list.stop.abort();
         lists.delete(key);
-      }, LINGER);
+      }, KEEP_UNUSED_MS);
     };
   }, [list]);
   return useStore(list.state);
 }
 
 /** Like `useList`, and off if the user may not list the kind. */
-export const useAllowed = (can, id, options) => useList(can("list", id) && id, options);
+export const useAllowedList = (can, id, options) => useList(can("list", id) && id, options);

@@ -3,7 +3,7 @@
 import { useState } from "preact/hooks";
 import { kindOf, useRights } from "../api/cluster.js";
 import { call, useCall, useMachines, useRole } from "../api/machines.js";
-import { useAllowed } from "../api/watch.js";
+import { useAllowedList } from "../api/watch.js";
 import { bytes, quantity } from "../model/format.js";
 import { machineHealth } from "../model/health.js";
 import {
@@ -13,7 +13,7 @@ import {
   Notice,
   ObjectLink,
   Prose,
-  Refused,
+  Forbidden,
   SearchField,
   Status,
   TableCard,
@@ -22,8 +22,8 @@ import { useParameter } from "../router.js";
 import { useLoad } from "../state.js";
 
 /** So many machines are asked for their health, those first whose Nodes are not well. The others go by their Nodes. */
-const ASKED = 30;
-const EVERY = 5000;
+const MAX_POLLED_MACHINES = 30;
+const POLL_INTERVAL_MS = 5000;
 
 const UPGRADES = {
   UPGRADE_STATE_REBOOTING: ["warn", "Rebooting"],
@@ -42,9 +42,9 @@ export function Upgrade({ status }) {
 }
 
 export const NeedsRole = () => (
-  <Refused>
+  <Forbidden>
     Machines need a role of the machine API. Sign in with <code>cortenctl ui</code>.
-  </Refused>
+  </Forbidden>
 );
 
 /** Makes a call on each of these machines. One that is slow holds up no other's answer. */
@@ -63,7 +63,7 @@ function useEach(machines, name) {
         .finally(() => waiting.delete(address));
     }
   };
-  useLoad(machines.length > 0 && ask, machines.map(({ address }) => address).join(), EVERY);
+  useLoad(machines.length > 0 && ask, machines.map(({ address }) => address).join(), POLL_INTERVAL_MS);
   return ({ address }) => answers[address] ?? {};
 }
 
@@ -76,8 +76,8 @@ const worstFirst = (machines) => machines.toSorted((a, b) => rank(a) - rank(b) |
 export function useFleet(isWanted, query = "") {
   const can = useRights("");
   const roster = useMachines();
-  const nodes = useAllowed(can, isWanted ? "nodes" : "");
-  const usage = useAllowed(can, isWanted ? "nodes.metrics.k8s.io" : "");
+  const nodes = useAllowedList(can, isWanted ? "nodes" : "");
+  const usage = useAllowedList(can, isWanted ? "nodes.metrics.k8s.io" : "");
   const source = roster.off ? nodes : roster;
   const byName = (objects = []) => new Map(objects.map((object) => [object.metadata.name, object]));
   const [nodeOf, usageOf] = [byName(nodes.data), byName(usage.data)];
@@ -88,7 +88,7 @@ export function useFleet(isWanted, query = "") {
     .map((machine) => ({ ...machine, ...machineHealth({}, machine.node) }));
   const asked = worstFirst(all)
     .filter(({ address }) => address)
-    .slice(0, ASKED)
+    .slice(0, MAX_POLLED_MACHINES)
     .sort((a, b) => a.name.localeCompare(b.name));
   const [health, upgrade] = [useEach(asked, "Health"), useEach(asked, "UpgradeStatus")];
   const rows = all.map((machine) => ({
@@ -149,7 +149,7 @@ function Power({ query, limit }) {
   return (
     <TableCard
       title="Power and repair"
-      of={useCall(Boolean(kind) && "", "Fleet", 2 * EVERY)}
+      of={useCall(Boolean(kind) && "", "Fleet", 2 * POLL_INTERVAL_MS)}
       pick={(answer) => worstFirst(pick(answer)).slice(0, limit)}
       empty="No machine matches."
       columns={{
@@ -166,7 +166,10 @@ function Power({ query, limit }) {
 }
 
 function Store() {
-  const [members, { data: status }] = [useCall("", "StoreMembers", EVERY), useCall("", "StoreStatus", EVERY)];
+  const [members, { data: status }] = [
+    useCall("", "StoreMembers", POLL_INTERVAL_MS),
+    useCall("", "StoreStatus", POLL_INTERVAL_MS),
+  ];
   return (
     <>
       {status?.errors.map((error) => (

@@ -3,9 +3,9 @@
 import { Shield } from "lucide";
 import { useState } from "preact/hooks";
 import { kindOf, useNamespace, useRights } from "../api/cluster.js";
-import { useAllowed } from "../api/watch.js";
+import { useAllowedList } from "../api/watch.js";
 import { arrange, graph } from "../model/map.js";
-import { Card, Empty, Heading, Icon, Loaded, ObjectLink, Prose, Refused, Table } from "../parts/basics.jsx";
+import { Card, Empty, Heading, Icon, Loaded, ObjectLink, Prose, Forbidden, Table } from "../parts/basics.jsx";
 
 const ROUTES = [
   "ingresses.networking.k8s.io",
@@ -130,7 +130,7 @@ function Policies({ boxes, policies }) {
 
 function Namespace({ namespace }) {
   const can = useRights(namespace);
-  const of = (id) => useAllowed(can, id, { namespace });
+  const of = (id) => useAllowedList(can, id, { namespace });
   const [pods, services, claims, nodes, policies] = [
     "pods",
     "services",
@@ -141,7 +141,7 @@ function Namespace({ namespace }) {
   const routes = ROUTES.flatMap((id) =>
     (of(id).data ?? []).map((route) => ({ ...route, apiVersion: kindOf(id).apiVersion, kind: kindOf(id).name })),
   );
-  if (pods.off) return can.isKnown && <Refused>You may not list the pods of {namespace}.</Refused>;
+  if (pods.off) return can.isKnown && <Forbidden>You may not list the pods of {namespace}.</Forbidden>;
   return (
     <Loaded of={pods}>
       {() => {
@@ -170,7 +170,7 @@ function Namespace({ namespace }) {
 }
 
 function Choice() {
-  const listed = useAllowed(useRights(""), "namespaces", { table: "Metadata" }).data ?? [];
+  const listed = useAllowedList(useRights(""), "namespaces", { table: "Metadata" }).data ?? [];
   return (
     <Card title="Choose a namespace">
       <div class="chips">

@@ -3,7 +3,7 @@
 import { kindOf, useNamespace, useRights } from "../api/cluster.js";
 import { useCall, useRole } from "../api/machines.js";
 import { ALERTS } from "../api/telemetry.js";
-import { useAllowed } from "../api/watch.js";
+import { useAllowedList } from "../api/watch.js";
 import { bytes, cores, count, quantity, sentence, sum } from "../model/format.js";
 import { newestFirst, podHealth, podRequest, workloadHealth, workloadOf, worst } from "../model/health.js";
 import {
@@ -16,22 +16,22 @@ import {
   Notice,
   ObjectLink,
   Prose,
-  Refused,
+  Forbidden,
   Status,
   TableCard,
   TONE_ICONS,
 } from "../parts/basics.jsx";
 import { Events } from "../parts/events.jsx";
 import { Graphs, podsGraphs } from "../parts/graphs.jsx";
-import { ALL, listUrl } from "../router.js";
+import { ALL_NAMESPACES, listUrl } from "../router.js";
 import { MachineTable, useFleet } from "./machines.jsx";
 
 const WORKLOADS = ["deployments.apps", "statefulsets.apps", "daemonsets.apps", "jobs.batch"];
-const SHOWN = 10;
+const MAX_ROWS = 10;
 /** Objects of one kind. The pods of a large cluster would be a gigabyte. */
-const MOST = 10_000;
+const MAX_OBJECTS = 10_000;
 /** In milliseconds. A younger pod that is not ready is most likely just starting. */
-const PATIENCE = 120_000;
+const STARTUP_GRACE_MS = 120_000;
 
 /** Returns one row for each failing workload, with the cause of one of its pods if there is any. */
 function failing(pods, workloads, warnings) {
@@ -47,7 +47,7 @@ function failing(pods, workloads, warnings) {
     const health = podHealth(pod, events.get(pod.metadata.uid));
     // A controller has replaced such a pod, or says itself that it has given up.
     const isPast = pod.status.phase === "Failed" && workloadOf(pod).kind !== "Pod";
-    const isLate = health.tone === "warn" && Date.now() - Date.parse(creationTimestamp) > PATIENCE;
+    const isLate = health.tone === "warn" && Date.now() - Date.parse(creationTimestamp) > STARTUP_GRACE_MS;
     if (!isPast && (health.tone === "bad" || isLate)) add(namespace, workloadOf(pod), { ...health, pod: name });
   }
   for (const [kind, object] of workloads) {
@@ -142,11 +142,11 @@ function summary(rows, noun, bad, well) {
 
 /** Without rights in Kubernetes, the machine API has the alerts too. */
 function useAlerts(can, namespace) {
-  const listed = useAllowed(can, ALERTS, { namespace });
+  const listed = useAllowedList(can, ALERTS, { namespace });
   const ofMachines = useCall(useRole("reader") && listed.off && !namespace && "", "ClusterAlerts");
   const result = listed.off ? { ...ofMachines, data: ofMachines.data?.alerts } : listed;
   // A machine on which alerts are switched off refuses the question.
-  if (result.error && !result.error.isPassing) return { off: true };
+  if (result.error && !result.error.isTransient) return { off: true };
   return {
     ...result,
     data: result.data?.map((alert) => ({ ...alert, tone: alert.severity === "critical" ? "bad" : "warn" })),
@@ -158,10 +158,10 @@ export function Overview({ apiError }) {
   const can = useRights(namespace);
   const fleet = useFleet(!namespace || undefined);
   const alerts = useAlerts(can, namespace);
-  const pods = useAllowed(can, "pods", { namespace, most: MOST, fieldSelector: "status.phase!=Succeeded" });
-  const workloads = WORKLOADS.map((id) => [kindOf(id), useAllowed(can, pods.off ? "" : id, { namespace })]);
-  const usage = useAllowed(can, !namespace ? "nodes.metrics.k8s.io" : "");
-  const warnings = useAllowed(can, "events", { namespace, most: MOST, fieldSelector: "type=Warning" });
+  const pods = useAllowedList(can, "pods", { namespace, most: MAX_OBJECTS, fieldSelector: "status.phase!=Succeeded" });
+  const workloads = WORKLOADS.map((id) => [kindOf(id), useAllowedList(can, pods.off ? "" : id, { namespace })]);
+  const usage = useAllowedList(can, !namespace ? "nodes.metrics.k8s.io" : "");
+  const warnings = useAllowedList(can, "events", { namespace, most: MAX_OBJECTS, fieldSelector: "type=Warning" });
   const problems =
     pods.data &&
     failing(
@@ -174,7 +174,7 @@ export function Overview({ apiError }) {
     apiError && ["bad", "The API server does not answer"],
     fleet.data && summary(fleet.data, "machine", "to look at", `${count(fleet.data.length, "machine")} ready`),
     problems && summary(problems, "workload", "failing", `${count(pods.data.length, "pod")}, none failing`),
-    pods.isTooLong && ["idle", "workloads not looked at"],
+    pods.exceedsLimit && ["idle", "workloads not looked at"],
     alerts.data && summary(alerts.data, "alert", "firing", "no alerts"),
     ...sources
       .filter(({ error }) => error)
@@ -184,11 +184,11 @@ export function Overview({ apiError }) {
   const isComplete =
     sources.every(({ data, error, isPartial }) => (data && !isPartial) || error) &&
     !fleet.data?.some(({ tone }) => tone === "idle");
-  const isRefused = pods.off && !pods.isTooLong && can.isKnown && !apiError;
+  const isRefused = pods.off && !pods.exceedsLimit && can.isKnown && !apiError;
   const more = (rows) =>
-    rows?.length > SHOWN && (
+    rows?.length > MAX_ROWS && (
       <span class="muted">
-        the first {SHOWN} of {rows.length}
+        the first {MAX_ROWS} of {rows.length}
       </span>
     );
   return (
@@ -197,15 +197,15 @@ export function Overview({ apiError }) {
       {apiError && <Notice tone="bad">{sentence(apiError.message)}</Notice>}
       {sources.length > 0 && <Verdict parts={parts.filter(Boolean)} isComplete={isComplete} />}
       {!sources.length && isRefused && (
-        <Refused>
+        <Forbidden>
           You may not list the pods of {namespace || "all namespaces"}. Choose a namespace of yours above.
-        </Refused>
+        </Forbidden>
       )}
       {alerts.data?.length > 0 && (
         <TableCard
           title="Alerts"
           of={alerts}
-          pick={(all) => all.slice(0, SHOWN)}
+          pick={(all) => all.slice(0, MAX_ROWS)}
           aside={more(alerts.data)}
           columns={{
             Alert: ({ name, tone }) => <Status tone={tone}>{name}</Status>,
@@ -219,7 +219,7 @@ export function Overview({ apiError }) {
         <TableCard
           title="Failing workloads"
           of={pods}
-          pick={() => problems.slice(0, SHOWN)}
+          pick={() => problems.slice(0, MAX_ROWS)}
           aside={more(problems)}
           columns={{
             Workload: ({ reference: { apiVersion, kind, name }, namespace, tone }) => (
@@ -237,24 +237,26 @@ export function Overview({ apiError }) {
         <Loaded of={pods}>{(all) => <Capacity nodes={fleet.nodes.data} pods={all} usage={usage.data} />}</Loaded>
       )}
       {sources.length > 0 && isRefused && (
-        <Refused>You may not list the pods of {namespace || "all namespaces"}, so workloads are left out.</Refused>
+        <Forbidden>You may not list the pods of {namespace || "all namespaces"}, so workloads are left out.</Forbidden>
       )}
-      {pods.isTooLong && (
+      {pods.exceedsLimit && (
         <Notice tone="idle">
-          There are more than {count(MOST, "pod")}, so workloads are left out.
+          There are more than {count(MAX_OBJECTS, "pod")}, so workloads are left out.
           {!namespace && " Choose a namespace above to see its own."}
         </Notice>
       )}
-      {!fleet.off && <MachineTable title="Machines" fleet={fleet} limit={SHOWN} aside={more(fleet.data)} />}
+      {!fleet.off && <MachineTable title="Machines" fleet={fleet} limit={MAX_ROWS} aside={more(fleet.data)} />}
       {namespace && <Graphs graphs={podsGraphs()} namespace={namespace} subject={namespace} />}
-      {warnings.isTooLong && <Notice tone="warn">There are more than {count(MOST, "recent warning")}.</Notice>}
+      {warnings.exceedsLimit && (
+        <Notice tone="warn">There are more than {count(MAX_OBJECTS, "recent warning")}.</Notice>
+      )}
       <Events
         title="Recent warnings"
         of={warnings}
-        limit={SHOWN}
+        limit={MAX_ROWS}
         withObject
         empty="No warnings in the last hour."
-        aside={<a href={listUrl({ id: "events" }, { namespace: namespace || ALL })}>All events</a>}
+        aside={<a href={listUrl({ id: "events" }, { namespace: namespace || ALL_NAMESPACES })}>All events</a>}
       />
     </>
   );

@@ -1,7 +1,7 @@
 // By a link of `cortenctl ui`, a token, or the OpenID provider.
 
 import { useEffect, useState } from "preact/hooks";
-import { ask, farewell, session, signIn } from "../api/http.js";
+import { ask, signOutReason, session, signIn } from "../api/http.js";
 import { toBase64 } from "../api/machines.js";
 import { Logo } from "../frame.jsx";
 import { sentence } from "../model/format.js";
@@ -62,7 +62,7 @@ export function SignIn({ about }) {
     const token = new FormData(event.target).get("token").trim();
     attempt(() => signIn({ token }).then(() => go(wanted(), { replace: true })));
   };
-  const last = useStore(farewell);
+  const last = useStore(signOutReason);
   return (
     <main class="sign-in">
       <div class="card">

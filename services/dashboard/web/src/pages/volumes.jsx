@@ -4,13 +4,13 @@ import { kindOf, pathOf, useNamespace, useRights } from "../api/cluster.js";
 import { json } from "../api/http.js";
 import { useCall, useRole } from "../api/machines.js";
 import { useLatest } from "../api/telemetry.js";
-import { useAllowed, useList } from "../api/watch.js";
+import { useAllowedList, useList } from "../api/watch.js";
 import { bytes } from "../model/format.js";
 import { Age, Button, Heading, Meter, ObjectLink, Status, TableCard } from "../parts/basics.jsx";
 import { confirm } from "../parts/dialogs.jsx";
 
 const SNAPSHOTS = "volumesnapshots.snapshot.storage.k8s.io";
-const SHOWN = 200;
+const MAX_ROWS = 200;
 
 const takeSnapshot = ({ namespace, name }) =>
   confirm({
@@ -38,7 +38,7 @@ export function Volumes() {
   const can = useRights(namespace);
   const [claims, snapshots] = [
     useList("persistentvolumeclaims", { namespace }),
-    useAllowed(can, SNAPSHOTS, { namespace }),
+    useAllowedList(can, SNAPSHOTS, { namespace }),
   ];
   const [used, capacity] = ["used", "capacity"].map((what) =>
     useLatest(
@@ -65,10 +65,10 @@ export function Volumes() {
   const place = !namespace && (({ metadata }) => metadata.namespace);
   const some = (of) => ({
     of,
-    pick: (all) => all.slice(0, SHOWN),
-    aside: of.data?.length > SHOWN && (
+    pick: (all) => all.slice(0, MAX_ROWS),
+    aside: of.data?.length > MAX_ROWS && (
       <span class="muted">
-        the first {SHOWN} of {of.data.length}
+        the first {MAX_ROWS} of {of.data.length}
       </span>
     ),
   });

@@ -82,7 +82,7 @@ export const Empty = ({ icon = Inbox, children }) => (
   </div>
 );
 
-export const Refused = ({ children }) => <Empty icon={Lock}>{children}</Empty>;
+export const Forbidden = ({ children }) => <Empty icon={Lock}>{children}</Empty>;
 
 export const Loading = () => (
   <div class="empty loading" role="status">
@@ -95,8 +95,8 @@ export const Loading = () => (
 export function Loaded({ of: { data, error }, children }) {
   if (data === undefined) {
     if (!error) return <Loading />;
-    const icon = error.code === 403 ? Lock : error.isPassing ? Unplug : CircleAlert;
-    return <Empty icon={icon}>{sentence(error.message) + (error.isPassing ? " Trying again…" : "")}</Empty>;
+    const icon = error.code === 403 ? Lock : error.isTransient ? Unplug : CircleAlert;
+    return <Empty icon={icon}>{sentence(error.message) + (error.isTransient ? " Trying again…" : "")}</Empty>;
   }
   return (
     <>

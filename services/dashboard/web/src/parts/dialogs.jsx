@@ -8,7 +8,7 @@ import { Button, Notice } from "./basics.jsx";
 const question = store(null);
 const news = store(null);
 
-export function tell(text, tone = "good") {
+export function showToast(text, tone = "good") {
   const own = { text: tone === "good" ? `${text}.` : sentence(text), tone };
   news.set(own);
   setTimeout(() => news.get() === own && news.set(null), 6000);
@@ -29,11 +29,11 @@ function Dialog({ title, text, verb, isDangerous, field: { label, ...input } = {
     setState({ isBusy: true });
     try {
       const outcome = await run(new FormData(event.target).get("value"));
-      if (outcome) tell(outcome);
+      if (outcome) showToast(outcome);
       element.current?.close();
     } catch (error) {
       if (element.current) setState({ error });
-      else tell(error.message, "bad");
+      else showToast(error.message, "bad");
     }
   };
   return (

@@ -10,7 +10,7 @@ import { LAST_APPLIED, merge, mergePatch } from "../model/merge.js";
 import { describe } from "../model/schema.js";
 import { go, objectUrl } from "../router.js";
 import { useLoad } from "../state.js";
-import { tell } from "./dialogs.jsx";
+import { showToast } from "./dialogs.jsx";
 import { Difference, Editor } from "./editor.jsx";
 
 const scalar = (type, test, resolve) => ({ tag: `tag:yaml.org,2002:${type}`, default: true, test, resolve });
@@ -88,7 +88,7 @@ export function ObjectEditor({ kind, object, canEdit }) {
     const [result, notes] = await dryRun(path, { method: "PATCH", type: "application/merge-patch+json", body: change });
     if (clashes.length)
       notes.push(["warn", `Somebody has also changed ${clashes.join(", ")}. Saving replaces that with yours.`]);
-    const save = () => patch(`${path}?${STRICT}`, body).then(() => tell(`${kind.name} ${name} is saved`));
+    const save = () => patch(`${path}?${STRICT}`, body).then(() => showToast(`${kind.name} ${name} is saved`));
     return {
       before: toCompare(strip(live)),
       after: toCompare(strip(result)),
@@ -139,7 +139,7 @@ export function NewObjects({ kind, namespace }) {
         const { metadata } = await json(`${path}?${STRICT}`, options);
         url ??= objectUrl(own, metadata.namespace, metadata.name);
       }
-      tell(`${count(requests.length, "object")} created`);
+      showToast(`${count(requests.length, "object")} created`);
       go(url);
     };
     const after = tried.map(([object]) => toText(editable(object))).join("---\n");

@@ -16,7 +16,7 @@ const COLOURS = ["#d4622b", "#2f8fbf", "#3f9e6b", "#9a6fd0", "#b8901c", "#d0568f
 const HEIGHT = 150;
 const POINTS = 120;
 /** The shortest time that a graph shows, in milliseconds. */
-const YOUNGEST = 180_000;
+const MIN_SPAN_MS = 180_000;
 const SPANS = [
   ["900", "15 minutes"],
   ["3600", "1 hour"],
@@ -110,7 +110,7 @@ function Graph({ title, unit, lines, namespace, span, subject }) {
     const chosen =
       all.length > COLOURS.length ? all.toSorted((a, b) => highest(b) - highest(a)).slice(0, COLOURS.length) : all;
     // Something young fills the graph with the little that it has.
-    const first = Math.min(end - YOUNGEST, ...all.map(([, points]) => points[0][0]));
+    const first = Math.min(end - MIN_SPAN_MS, ...all.map(([, points]) => points[0][0]));
     return {
       times: times.filter((time) => time >= first),
       lines: chosen.map(([name, points]) => [name, new Map(points)]),

@@ -5,12 +5,12 @@ import { useEffect, useLayoutEffect, useMemo, useRef, useState } from "preact/ho
 import { clip, sentence } from "../model/format.js";
 import { toneOf } from "../model/health.js";
 import { readable } from "../model/log-line.js";
-import { pause, RETRY } from "../state.js";
+import { pause, RETRY_DELAY_MS } from "../state.js";
 import { Empty, Loading, Notice } from "./basics.jsx";
 
 export const MAX_LINES = 1000;
 /** Milliseconds in which lines add up to one redraw. */
-const BATCH = 100;
+const REDRAW_DELAY_MS = 100;
 const MAX_LENGTH = 8000;
 
 /**
@@ -39,15 +39,15 @@ export function useLines(sources, key) {
           for await (const batch of read(signal)) {
             own.lines = [...own.lines, ...batch.map((line) => ({ ...line, key: count++ }))].slice(-MAX_LINES);
             kept[at] = own;
-            timer ??= setTimeout(publish, BATCH);
+            timer ??= setTimeout(publish, REDRAW_DELAY_MS);
           }
           if (!isEndless) return;
         } catch (error) {
           kept[at] = { ...kept[at], error };
           publish();
-          if (!error.isPassing) return;
+          if (!error.isTransient) return;
         }
-        await pause(RETRY);
+        await pause(RETRY_DELAY_MS);
       }
     });
     if (!sources.length) publish();

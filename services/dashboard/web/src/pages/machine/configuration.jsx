@@ -2,7 +2,7 @@ import { useState } from "preact/hooks";
 import { withRetries } from "../../api/http.js";
 import { call, useCall } from "../../api/machines.js";
 import { Button, Loaded, Notice } from "../../parts/basics.jsx";
-import { tell } from "../../parts/dialogs.jsx";
+import { showToast } from "../../parts/dialogs.jsx";
 import { ConfigEditor } from "../../parts/on-demand.js";
 import { Concealed } from "../object/secrets.jsx";
 import { useLoad } from "../../state.js";
@@ -14,8 +14,8 @@ function Trial({ address, transition: { revision, timeoutSeconds }, onEnd }) {
   // The machine refuses a confirmation on a connection that is older than the change, and asks for another.
   const end = (confirm) =>
     (confirm ? withRetries(() => send(true)) : send(false)).then(
-      () => (tell(confirm ? "The configuration is kept" : "The configuration is undone"), onEnd()),
-      (error) => tell(error.message, "bad"),
+      () => (showToast(confirm ? "The configuration is kept" : "The configuration is undone"), onEnd()),
+      (error) => showToast(error.message, "bad"),
     );
   const isInEffect = status.data?.revision === revision && !status.error;
   if (status.data && ![revision, "0"].includes(status.data.revision))

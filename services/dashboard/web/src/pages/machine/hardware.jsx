@@ -2,7 +2,7 @@ import { decode, useCall } from "../../api/machines.js";
 import { bytes } from "../../model/format.js";
 import { Meter, Prose, Status, TableCard } from "../../parts/basics.jsx";
 
-const EVERY = 30_000;
+const POLL_INTERVAL_MS = 30_000;
 
 /** As `cortenctl get devices` without `--all`. */
 const devicesOf = ({ devices }) =>
@@ -18,7 +18,7 @@ export const Hardware = ({ address }) => (
   <>
     <TableCard
       title="Disks"
-      of={useCall(address, "Disks", EVERY)}
+      of={useCall(address, "Disks", POLL_INTERVAL_MS)}
       pick={({ disks }) => disks}
       empty="The machine sees no disk."
       columns={{
@@ -32,7 +32,7 @@ export const Hardware = ({ address }) => (
     />
     <TableCard
       title="File systems"
-      of={useCall(address, "Mounts", EVERY)}
+      of={useCall(address, "Mounts", POLL_INTERVAL_MS)}
       pick={writable}
       empty="None is on a disk."
       columns={{
@@ -53,7 +53,7 @@ export const Hardware = ({ address }) => (
     />
     <TableCard
       title="Links"
-      of={useCall(address, "Links", EVERY)}
+      of={useCall(address, "Links", POLL_INTERVAL_MS)}
       pick={({ links }) => links}
       empty="The machine has no link."
       columns={{
@@ -68,7 +68,7 @@ export const Hardware = ({ address }) => (
     />
     <TableCard
       title="Devices"
-      of={useCall(address, "Devices", EVERY)}
+      of={useCall(address, "Devices", POLL_INTERVAL_MS)}
       pick={devicesOf}
       empty="The machine has no PCI or USB device of note."
       columns={{

@@ -5,12 +5,12 @@ import { pathOf } from "../../api/cluster.js";
 import { json, patch, withRetries } from "../../api/http.js";
 import { call, useRole } from "../../api/machines.js";
 import { Button } from "../../parts/basics.jsx";
-import { confirm, tell } from "../../parts/dialogs.jsx";
+import { confirm, showToast } from "../../parts/dialogs.jsx";
 import { go, listUrl } from "../../router.js";
 
 const RESTARTABLE = ["deployments.apps", "statefulsets.apps", "daemonsets.apps"];
 /** What goes with them. Their names must be typed. */
-const PRECIOUS = {
+const DELETE_WARNINGS = {
   namespaces: "Everything in it is deleted too, also the data of its volumes.",
   persistentvolumeclaims: "The data of its volume is erased, unless its class retains volumes.",
   persistentvolumes: "Its data may be erased.",
@@ -49,7 +49,7 @@ export function NodeActions({
       {can("patch", "nodes", name) && (
         <Button
           icon={spec.unschedulable ? CircleCheck : Ban}
-          onClick={() => cordon(!spec.unschedulable).then(tell, (error) => tell(error.message, "bad"))}
+          onClick={() => cordon(!spec.unschedulable).then(showToast, (error) => showToast(error.message, "bad"))}
         >
           {spec.unschedulable ? "Uncordon" : "Cordon"}
         </Button>
@@ -93,14 +93,14 @@ export function Actions({ kind, object, can }) {
       title: `Delete the ${kind.name} ${name}?`,
       text: [
         namespace && `It is in the namespace ${namespace}.`,
-        PRECIOUS[kind.id] ?? "What it owns is deleted too.",
+        DELETE_WARNINGS[kind.id] ?? "What it owns is deleted too.",
         "This cannot be undone.",
       ]
         .filter(Boolean)
         .join(" "),
       verb: "Delete",
       isDangerous: true,
-      field: PRECIOUS[kind.id]
+      field: DELETE_WARNINGS[kind.id]
         ? { label: `Type ${name} to confirm`, pattern: name.replaceAll(".", "\\."), autocomplete: "off" }
         : undefined,
       run: async () => {

@@ -1,7 +1,7 @@
 // One object of any kind.
 
 import { kindOf, useRights } from "../../api/cluster.js";
-import { useAllowed, useList } from "../../api/watch.js";
+import { useAllowedList, useList } from "../../api/watch.js";
 import { sentence, title } from "../../model/format.js";
 import { newestFirst, nodeHealth, podHealth, workloadHealth } from "../../model/health.js";
 import { toText } from "../../model/selectors.js";
@@ -54,13 +54,13 @@ function Found({ kind, row, columns, tab }) {
   const can = useRights(namespace);
   const selects = (WORKLOADS.includes(kind.id) || kind.id === "services") && object.spec.selector;
   const labelSelector = selects ? toText(object.spec.selector) : "";
-  const selected = useAllowed(can, labelSelector && "pods", { namespace, labelSelector, table: "Object" });
+  const selected = useAllowedList(can, labelSelector && "pods", { namespace, labelSelector, table: "Object" });
   const pods = kind.id === "pods" ? [object] : (selected.data ?? []);
   // The events of a Node have its name as their UID, or its UID.
   const about = kind.namespaced
     ? `involvedObject.uid=${uid}`
     : `involvedObject.kind=${kind.name},involvedObject.name=${name}`;
-  const events = useAllowed(can, "events", { namespace, fieldSelector: about });
+  const events = useAllowedList(can, "events", { namespace, fieldSelector: about });
   const hasLogs = kind.id === "pods" || labelSelector || kind.id === "cronjobs.batch";
   const views = {
     Overview: Details,

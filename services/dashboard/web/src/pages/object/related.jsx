@@ -2,7 +2,7 @@
 
 import { useState } from "preact/hooks";
 import { kindOf, useRights } from "../../api/cluster.js";
-import { useAllowed } from "../../api/watch.js";
+import { useAllowedList } from "../../api/watch.js";
 import { title } from "../../model/format.js";
 import { Card, Empty, Loaded } from "../../parts/basics.jsx";
 import { columnsOf, ResourceTable } from "../../parts/resource-table.jsx";
@@ -54,7 +54,7 @@ export function Rows({ id, list, keep = () => true, hasNamespace, empty }) {
 }
 
 export function Children({ id, namespace, fieldSelector, ...rest }) {
-  const list = useAllowed(useRights(namespace), id, { namespace, fieldSelector, table: "Metadata" });
+  const list = useAllowedList(useRights(namespace), id, { namespace, fieldSelector, table: "Metadata" });
   return <Rows id={id} list={list} hasNamespace={!namespace} {...rest} />;
 }
 
