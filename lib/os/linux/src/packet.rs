@@ -10,7 +10,7 @@ use crate::{Error, Result};
 
 /// The frames that a socket receives. The kernel drops all others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Hears {
+pub enum FrameFilter {
     /// Frames of the Address Resolution Protocol.
     Arp,
     /// ICMPv6 neighbour solicitations, including those to multicast groups that the interface has not joined.
@@ -39,7 +39,7 @@ const fn filter(code: u16, jt: u8, jf: u8, k: u32) -> libc::sock_filter {
 ///
 /// # Errors
 /// EPERM without CAP_NET_RAW, ENODEV if there is no such interface.
-pub fn open(interface: u32, hears: Hears) -> Result<OwnedFd> {
+pub fn open(interface: u32, hears: FrameFilter) -> Result<OwnedFd> {
     let failed =
         |op: &'static str| move |e: IoError| Error::new(op, format!("packet socket of interface {interface}"), e);
     // With protocol 0, the socket receives nothing until it is bound to its interface.
@@ -53,13 +53,13 @@ pub fn open(interface: u32, hears: Hears) -> Result<OwnedFd> {
     let socket = unsafe { OwnedFd::from_raw_fd(number) };
     let index = i32::try_from(interface).map_err(|_| failed("bind")(IoError::from(ErrorKind::InvalidInput)))?;
     let protocol = match hears {
-        Hears::Arp => libc::ETH_P_ARP,
-        Hears::NeighbourSolicitations => {
+        FrameFilter::Arp => libc::ETH_P_ARP,
+        FrameFilter::NeighbourSolicitations => {
             enable_allmulti(&socket, index).map_err(failed("PACKET_ADD_MEMBERSHIP"))?;
             attach(&socket, &SOLICITATIONS).map_err(failed("SO_ATTACH_FILTER"))?;
             libc::ETH_P_IPV6
         }
-        Hears::Type(number) => i32::from(number),
+        FrameFilter::Type(number) => i32::from(number),
     };
     bind(&socket, index, protocol).map_err(failed("bind"))?;
     Ok(socket)
@@ -111,8 +111,9 @@ mod tests {
     fn socket_receives_only_its_protocol() {
         assert!(nix::unistd::geteuid().is_root(), "this test needs root");
         // The loopback interface, which is the first of every network namespace.
-        let [mut arp, mut ndp, mut own] = [Hears::Arp, Hears::NeighbourSolicitations, Hears::Type(0x88b5)]
-            .map(|hears| std::fs::File::from(open(1, hears).unwrap()));
+        let [mut arp, mut ndp, mut own] =
+            [FrameFilter::Arp, FrameFilter::NeighbourSolicitations, FrameFilter::Type(0x88b5)]
+                .map(|hears| std::fs::File::from(open(1, hears).unwrap()));
         let mut frame = [0; 60];
         frame[12..14].copy_from_slice(&[0x08, 0x06]);
         arp.write_all(&frame).expect("the loopback interface is up");

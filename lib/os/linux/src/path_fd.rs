@@ -61,7 +61,7 @@ impl PathFd {
     /// # Errors
     /// Those of mkdirat(2) except EEXIST, and those of [`PathFd::entry`]. A file or link of this name is not an error:
     /// it is returned, so the caller must check the type.
-    pub fn make_folder(&self, name: &Path, mode: u32) -> Result<PathFd> {
+    pub fn create_dir(&self, name: &Path, mode: u32) -> Result<PathFd> {
         match mkdirat(&self.0, name, Mode::from_bits_truncate(mode)) {
             Err(Errno::EEXIST) => self.entry(name),
             made => {
@@ -149,10 +149,10 @@ mod tests {
             assert_eq!(refused(root.entry(Path::new(path))), entry, "{path}");
         }
         assert!(root.entry(Path::new("out")).unwrap().metadata().unwrap().is_symlink());
-        let made = root.make_folder(Path::new("made"), 0o3777).unwrap();
+        let made = root.create_dir(Path::new("made"), 0o3777).unwrap();
         made.set_group(made.metadata().unwrap().gid()).unwrap();
         assert_eq!(made.metadata().unwrap().mode() & 0o7777, 0o3777);
-        assert_eq!(root.make_folder(Path::new("made"), 0o700).unwrap().metadata().unwrap().mode() & 0o7777, 0o3777);
+        assert_eq!(root.create_dir(Path::new("made"), 0o700).unwrap().metadata().unwrap().mode() & 0o7777, 0o3777);
         assert_eq!(root.read_dir().unwrap().count(), 4);
         std::fs::remove_dir_all(base).unwrap();
     }

@@ -59,7 +59,7 @@ fn find(volume: &Path, sub: &Path) -> linux::Result<PathFd> {
     for part in sub.components() {
         path.push(part);
         let found = root.beneath(&path);
-        parent = if is_missing(&found) { parent.make_folder(part.as_ref(), mode)? } else { found? };
+        parent = if is_missing(&found) { parent.create_dir(part.as_ref(), mode)? } else { found? };
     }
     Ok(parent)
 }

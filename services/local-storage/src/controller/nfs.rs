@@ -77,7 +77,7 @@ impl Folder {
 
     /// Any user may write to it, since the kubelet applies no `fsGroup` to NFS.
     pub async fn make(&self) -> Result<(), Failure> {
-        self.in_share(|share, name| Ok(share.make_folder(name, 0o777)?.set_mode(0o777)?)).await
+        self.in_share(|share, name| Ok(share.create_dir(name, 0o777)?.set_mode(0o777)?)).await
     }
 
     pub async fn remove(&self) -> Result<(), Failure> {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use daemon::task;
 use ipnet::IpNet;
-use linux::packet::{self, Hears};
+use linux::packet::{self, FrameFilter};
 use netlink::frames::{self, Mac};
 use parking_lot::RwLock;
 use tokio::net::UdpSocket;
@@ -192,9 +192,9 @@ fn start(
     events: mpsc::Sender<SocketEvent>,
 ) -> Result<PacketSocket, linux::Error> {
     let hears = match protocol {
-        Protocol::Arp => Hears::Arp,
-        Protocol::Ndp => Hears::NeighbourSolicitations,
-        Protocol::Claims => Hears::Type(claims::ETHER_TYPE),
+        Protocol::Arp => FrameFilter::Arp,
+        Protocol::Ndp => FrameFilter::NeighbourSolicitations,
+        Protocol::Claims => FrameFilter::Type(claims::ETHER_TYPE),
     };
     let socket = packet::open(index, hears)?;
     // Tokio's UdpSocket works for any datagram socket as long as only send and recv are used.

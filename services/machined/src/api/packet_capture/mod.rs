@@ -11,7 +11,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use daemon::task;
-use linux::packet::Hears;
+use linux::packet::FrameFilter;
 use machine_api::v1::{PacketCaptureRequest, PacketCaptureResponse};
 use nix::libc;
 use nix::sys::socket::{ControlMessageOwned, LinkAddr, MsgFlags, recvmsg, setsockopt, sockopt};
@@ -114,7 +114,7 @@ pub(super) async fn call(client: SocketAddr, request: &PacketCaptureRequest) -> 
 }
 
 fn open(link: u32) -> io::Result<AsyncFd<OwnedFd>> {
-    let socket = linux::packet::open(link, Hears::Type(libc::ETH_P_ALL as u16)).map_err(io::Error::other)?;
+    let socket = linux::packet::open(link, FrameFilter::Type(libc::ETH_P_ALL as u16)).map_err(io::Error::other)?;
     setsockopt(&socket, sockopt::ReceiveTimestamp, &true)?;
     setsockopt(&socket, sockopt::RxqOvfl, &1)?;
     // In a user namespace, the buffer can only grow to the system's limit.

@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::time::{Duration, Instant};
 
 use ipnet::IpNet;
-use linux::packet::Hears;
+use linux::packet::FrameFilter;
 use machine_config::VirtualIp;
 use netlink::frames::{self, Mac};
 use netlink::{AddressEntry, Handle, Link};
@@ -89,7 +89,7 @@ impl Port {
         socket.set_nonblocking(true)?;
         let vrrp = UdpSocket::from_std(socket.into())?;
         // A socket for type 0 receives nothing.
-        let ethernet = linux::packet::open(interface.index, Hears::Type(0))?.into();
+        let ethernet = linux::packet::open(interface.index, FrameFilter::Type(0))?.into();
         let mut port = Self { handle, shared, interface, vrrp, ethernet, renewed: None };
         port.release().await?;
         Ok(port)

@@ -5,7 +5,7 @@ use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use linux::packet::{self, Hears};
+use linux::packet::{self, FrameFilter};
 use netlink::frames::{self, Mac};
 use tokio::net::UdpSocket;
 
@@ -34,7 +34,7 @@ pub(super) async fn is_in_use(port: &Port, address: IpAddr) -> bool {
 }
 
 async fn find_owner(port: &Port, address: IpAddr) -> io::Result<Option<Mac>> {
-    let hears = if address.is_ipv4() { Hears::Arp } else { Hears::Type(ETHER_TYPE_IPV6) };
+    let hears = if address.is_ipv4() { FrameFilter::Arp } else { FrameFilter::Type(ETHER_TYPE_IPV6) };
     let socket = packet::open(port.interface, hears).map_err(io::Error::other)?;
     // Tokio's UdpSocket works for any datagram socket as long as only send and recv are used.
     let socket = UdpSocket::from_std(socket.into())?;
