@@ -42,7 +42,7 @@ impl Handle {
     /// [`Error::Refused`] if the kernel rejects the listing, [`Error::Message`] if its reply is not a list of
     /// addresses.
     pub async fn address_entries(&self) -> Result<Vec<AddressEntry>, Error> {
-        let messages: Result<Vec<AddressMessage>, _> = self.0.address().get().execute().try_collect().await;
+        let messages: Result<Vec<AddressMessage>, _> = self.socket.address().get().execute().try_collect().await;
         Ok(messages.map_err(|e| failed("list addresses".to_owned(), e))?.iter().filter_map(entry).collect())
     }
 
@@ -51,7 +51,7 @@ impl Handle {
     /// # Errors
     /// ENODEV if there is no such interface, EACCES for an IPv6 address if IPv6 is disabled on it.
     pub async fn add_address(&self, index: u32, address: IpNet) -> Result<(), Error> {
-        let request = self.0.address().add(index, address.addr(), address.prefix_len()).replace();
+        let request = self.socket.address().add(index, address.addr(), address.prefix_len()).replace();
         finish(|| format!("add address {address} to link {index}"), request.execute().await, &[nix::libc::EEXIST])
     }
 
@@ -63,7 +63,7 @@ impl Handle {
     pub async fn hold_address(&self, index: u32, address: Ipv4Addr, seconds: u32) -> Result<(), Error> {
         let mut lifetime = CacheInfo::default();
         (lifetime.ifa_preferred, lifetime.ifa_valid) = (seconds, seconds);
-        let mut request = self.0.address().add(index, address.into(), 32).replace();
+        let mut request = self.socket.address().add(index, address.into(), 32).replace();
         request.message_mut().header.scope = AddressScope::Host;
         request.message_mut().attributes.push(AddressAttribute::CacheInfo(lifetime));
         finish(|| format!("add address {address} to link {index}"), request.execute().await, &[])
@@ -75,7 +75,7 @@ impl Handle {
     /// # Errors
     /// The same as for [`Handle::add_address`]. An address that exists already is not an error.
     pub async fn add_anycast_address(&self, index: u32, address: std::net::IpAddr) -> Result<(), Error> {
-        let mut request = self.0.address().add(index, address, IpNet::from(address).prefix_len()).replace();
+        let mut request = self.socket.address().add(index, address, IpNet::from(address).prefix_len()).replace();
         let message = request.message_mut();
         if address.is_ipv4() {
             message.header.scope = AddressScope::Host;
@@ -94,7 +94,7 @@ impl Handle {
     /// # Errors
     /// The same as for [`Handle::add_address`]. An address that exists already is not an error, and keeps its flags.
     pub async fn add_unique_address(&self, index: u32, address: IpNet) -> Result<(), Error> {
-        let mut request = self.0.address().add(index, address.addr(), address.prefix_len());
+        let mut request = self.socket.address().add(index, address.addr(), address.prefix_len());
         request.message_mut().header.flags.set(AddressHeaderFlags::Nodad, address.addr().is_ipv6());
         finish(|| format!("add address {address} to link {index}"), request.execute().await, &[nix::libc::EEXIST])
     }
@@ -106,7 +106,7 @@ impl Handle {
     pub async fn delete_address(&self, index: u32, address: IpNet) -> Result<(), Error> {
         for message in self.address_messages(index).await? {
             if prefix(&message) == Some(address) {
-                let result = self.0.address().del(message).execute().await;
+                let result = self.socket.address().del(message).execute().await;
                 finish(
                     || format!("delete address {address} of link {index}"),
                     result,
@@ -118,7 +118,7 @@ impl Handle {
     }
 
     async fn address_messages(&self, index: u32) -> Result<Vec<AddressMessage>, Error> {
-        let request = self.0.address().get().set_link_index_filter(index);
+        let request = self.socket.address().get().set_link_index_filter(index);
         request.execute().try_collect().await.map_err(|e| failed(format!("addresses of link {index}"), e))
     }
 }

@@ -4,9 +4,12 @@
 //! Every operation is idempotent: it succeeds if the state is already as requested, so callers declare a state instead
 //! of changes. The crate must never decide addresses or routes. Start reading at [`Handle`], which works in the network
 //! namespace of the thread that created it.
+//!
+//! The async functions never block a worker of a multi-threaded runtime. [`Conntrack`] is synchronous, and blocks.
 
 mod address;
 mod conntrack;
+mod driver;
 pub mod frames;
 mod link;
 mod monitor;
@@ -30,7 +33,8 @@ use std::sync::Arc;
 use daemon::task;
 use netlink_packet_core::ErrorMessage;
 use netlink_packet_route::route::RouteProtocol;
-use tokio_util::task::AbortOnDropHandle;
+
+use crate::driver::Driver;
 
 pub use address::AddressEntry;
 pub use conntrack::{Conntrack, Flow, delete_flows};
@@ -68,11 +72,16 @@ pub enum Error {
     },
 }
 
-/// A handle of an rtnetlink socket, which clones share. The socket's task ends with the last handle.
+/// A handle of an rtnetlink socket, which clones share. The socket is closed when the last clone is dropped.
 ///
 /// The error codes that its methods name come as [`Error::Refused`]. Any change fails with EPERM without CAP_NET_ADMIN.
 #[derive(Clone, Debug)]
-pub struct Handle(rtnetlink::Handle, RouteProtocol, Arc<AbortOnDropHandle<()>>);
+pub struct Handle {
+    socket: rtnetlink::Handle,
+    /// The origin with which this handle marks the routes that it adds.
+    route_protocol: RouteProtocol,
+    _driver: Arc<Driver>,
+}
 
 impl Handle {
     /// Opens a socket in the current thread's network namespace. Must be called in a tokio runtime.
@@ -80,9 +89,9 @@ impl Handle {
     /// # Errors
     /// The socket cannot be opened.
     pub fn new() -> Result<Handle, Error> {
-        let (connection, handle, _) = rtnetlink::new_connection().map_err(Error::Socket)?;
-        let task = tokio::spawn(task::lasting("netlink", connection));
-        Ok(Handle(handle, RouteProtocol::Static, Arc::new(AbortOnDropHandle::new(task))))
+        let (connection, socket, _) = rtnetlink::new_connection().map_err(Error::Socket)?;
+        let driver = Driver::start(task::lasting("netlink", connection)).map_err(Error::Socket)?;
+        Ok(Handle { socket, route_protocol: RouteProtocol::Static, _driver: Arc::new(driver) })
     }
 }
 

@@ -89,7 +89,7 @@ impl Handle {
     /// [`Error::Refused`] if the kernel rejects the listing, [`Error::Message`] if its reply is not a list of links.
     pub async fn links(&self) -> Result<Vec<Link>, Error> {
         let links: Vec<LinkMessage> =
-            self.0.link().get().execute().try_collect().await.map_err(|e| failed("list links".to_owned(), e))?;
+            self.socket.link().get().execute().try_collect().await.map_err(|e| failed("list links".to_owned(), e))?;
         Ok(links.into_iter().map(Link::from).collect())
     }
 
@@ -98,7 +98,7 @@ impl Handle {
     /// # Errors
     /// The kernel rejects the name, as one that is too long. An unknown one (ENODEV) gives `None` instead.
     pub async fn link_by_name(&self, name: &str) -> Result<Option<Link>, Error> {
-        match self.0.link().get().match_name(name).execute().try_next().await {
+        match self.socket.link().get().match_name(name).execute().try_next().await {
             Ok(link) => Ok(link.map(Link::from)),
             Err(error) if os_code(&error) == Some(nix::libc::ENODEV) => Ok(None),
             Err(error) => Err(failed(format!("link {name}"), error)),
@@ -110,7 +110,7 @@ impl Handle {
     /// # Errors
     /// ENODEV if there is no such interface, or the driver's error if it cannot start. No carrier is not an error.
     pub async fn set_up(&self, index: u32) -> Result<(), Error> {
-        let request = self.0.link().set(LinkUnspec::new_with_index(index).up().build());
+        let request = self.socket.link().set(LinkUnspec::new_with_index(index).up().build());
         finish(|| format!("set link {index} up"), request.execute().await, &[])
     }
 
@@ -119,7 +119,7 @@ impl Handle {
     /// # Errors
     /// ENODEV if there is no such interface.
     pub async fn set_down(&self, index: u32) -> Result<(), Error> {
-        let request = self.0.link().set(LinkUnspec::new_with_index(index).down().build());
+        let request = self.socket.link().set(LinkUnspec::new_with_index(index).down().build());
         finish(|| format!("set link {index} down"), request.execute().await, &[])
     }
 
@@ -128,7 +128,7 @@ impl Handle {
     /// # Errors
     /// ENODEV if there is no such interface.
     pub async fn disable_arp(&self, index: u32) -> Result<(), Error> {
-        let request = self.0.link().set(LinkUnspec::new_with_index(index).arp(false).build());
+        let request = self.socket.link().set(LinkUnspec::new_with_index(index).arp(false).build());
         finish(|| format!("disable ARP of link {index}"), request.execute().await, &[])
     }
 
@@ -137,7 +137,7 @@ impl Handle {
     /// # Errors
     /// EINVAL if the MTU is out of the device's range, ENODEV if there is no such interface.
     pub async fn set_mtu(&self, index: u32, mtu: u32) -> Result<(), Error> {
-        let request = self.0.link().set(LinkUnspec::new_with_index(index).mtu(mtu).build());
+        let request = self.socket.link().set(LinkUnspec::new_with_index(index).mtu(mtu).build());
         finish(|| format!("set MTU of link {index}"), request.execute().await, &[])
     }
 
@@ -146,7 +146,7 @@ impl Handle {
     /// # Errors
     /// EEXIST if the name is taken, EINVAL if it is invalid, ENODEV if there is no such interface.
     pub async fn rename(&self, index: u32, name: &str) -> Result<(), Error> {
-        let request = self.0.link().set(LinkUnspec::new_with_index(index).name(name).build());
+        let request = self.socket.link().set(LinkUnspec::new_with_index(index).name(name).build());
         finish(|| format!("rename link {index} to {name}"), request.execute().await, &[])
     }
 
@@ -156,7 +156,7 @@ impl Handle {
     /// EOPNOTSUPP if the kernel has no veth driver. If either name is taken, by whatever kind of interface, nothing is
     /// created and that is not an error.
     pub async fn add_veth(&self, name: &str, peer: &str) -> Result<(), Error> {
-        let request = self.0.link().add(LinkVeth::new(name, peer).build());
+        let request = self.socket.link().add(LinkVeth::new(name, peer).build());
         finish(|| format!("add veth {name}"), request.execute().await, &[nix::libc::EEXIST])
     }
 
@@ -167,7 +167,7 @@ impl Handle {
     /// there is no such interface.
     pub async fn set_hardware_address(&self, index: u32, address: [u8; 6]) -> Result<(), Error> {
         let message = LinkUnspec::new_with_index(index).address(address.to_vec()).build();
-        finish(|| format!("hardware address of link {index}"), self.0.link().set(message).execute().await, &[])
+        finish(|| format!("hardware address of link {index}"), self.socket.link().set(message).execute().await, &[])
     }
 
     /// Moves an interface to another network namespace, given as an open file.
@@ -176,7 +176,7 @@ impl Handle {
     /// EEXIST if its name is taken there, EINVAL if it is tied to its namespace, ENODEV if there is no such interface.
     pub async fn move_to_namespace(&self, index: u32, namespace: BorrowedFd<'_>) -> Result<(), Error> {
         let message = LinkUnspec::new_with_index(index).setns_by_fd(namespace.as_raw_fd()).build();
-        finish(|| format!("move link {index}"), self.0.link().set(message).execute().await, &[])
+        finish(|| format!("move link {index}"), self.socket.link().set(message).execute().await, &[])
     }
 
     /// Deletes an interface.
@@ -184,7 +184,7 @@ impl Handle {
     /// # Errors
     /// EOPNOTSUPP for one that cannot be deleted, such as a physical one. A missing interface is not an error.
     pub async fn delete_link(&self, index: u32) -> Result<(), Error> {
-        let result = self.0.link().del(index).execute().await;
+        let result = self.socket.link().del(index).execute().await;
         finish(|| format!("delete link {index}"), result, &[nix::libc::ENODEV])
     }
 }

@@ -15,7 +15,7 @@ impl Handle {
     /// ENODEV if there is no such interface, EINVAL if the hardware address is too short for it.
     pub async fn set_permanent_neighbour(&self, index: u32, address: IpAddr, hardware: &[u8]) -> Result<(), Error> {
         let request = self
-            .0
+            .socket
             .neighbours()
             .add(index, address)
             .link_layer_address(hardware)
@@ -29,7 +29,7 @@ impl Handle {
     /// # Errors
     /// [`Error::Refused`] if the kernel rejects the listing. An unknown interface gives an empty list.
     pub async fn permanent_neighbours(&self, index: u32) -> Result<Vec<(IpAddr, Vec<u8>)>, Error> {
-        let all = self.0.neighbours().get().execute();
+        let all = self.socket.neighbours().get().execute();
         let found = all.try_filter_map(|message| std::future::ready(Ok(permanent(message, index))));
         found.try_collect().await.map_err(|e| failed(format!("neighbours of link {index}"), e))
     }
@@ -39,8 +39,8 @@ impl Handle {
     /// # Errors
     /// EPERM without CAP_NET_ADMIN. A missing entry or interface is not an error.
     pub async fn delete_neighbour(&self, index: u32, address: IpAddr) -> Result<(), Error> {
-        let entry = self.0.neighbours().add(index, address).message_mut().clone();
-        let result = self.0.neighbours().del(entry).execute().await;
+        let entry = self.socket.neighbours().add(index, address).message_mut().clone();
+        let result = self.socket.neighbours().del(entry).execute().await;
         finish(|| format!("delete neighbour {address} on link {index}"), result, &[ENOENT, ENODEV])
     }
 }

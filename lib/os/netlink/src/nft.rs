@@ -4,7 +4,7 @@ use std::io;
 use std::process::Command;
 use std::time::Duration;
 
-/// Enough for the rules of a full node, even on an emulated processor.
+/// Enough for the rules of a full node, even on an emulated CPU.
 const DEADLINE: Duration = Duration::from_secs(60);
 
 /// Runs nft(8) commands in one transaction, in the network namespace of the calling thread. Returns the output.

@@ -83,7 +83,7 @@ impl Handle {
     /// # Errors
     /// The same as for [`Handle::links`].
     pub async fn profiles(&self) -> Result<Vec<LinkProfile>, Error> {
-        let links = self.0.link().get().execute().map_ok(LinkProfile::from);
+        let links = self.socket.link().get().execute().map_ok(LinkProfile::from);
         links.try_collect().await.map_err(|e| failed("list links".to_owned(), e))
     }
 
@@ -103,7 +103,7 @@ impl Handle {
         self.delete_alternative_names(link).await?;
         let message = LinkUnspec::new_with_index(link.index).setns_by_fd(namespace.as_raw_fd()).name(name);
         let message = message.append_extra_attribute(LinkAttribute::NewIfIndex(index.cast_signed()));
-        finish(|| format!("move {} as {name}", link.name), self.0.link().set(message.build()).execute().await, &[])
+        finish(|| format!("move {} as {name}", link.name), self.socket.link().set(message.build()).execute().await, &[])
     }
 
     /// Gives an interface the settings of `wanted`. Goes on after a refusal, and returns all of them.
@@ -121,11 +121,11 @@ impl Handle {
         ];
         let mut results = vec![self.delete_alternative_names(link).await];
         for (what, _, message) in changes.into_iter().filter(|(_, differs, _)| *differs) {
-            let result = self.0.link().set(message).execute().await;
+            let result = self.socket.link().set(message).execute().await;
             results.push(finish(|| format!("restore the {what} of {}", wanted.name), result, &[]));
         }
         for name in &wanted.alternative_names {
-            let result = self.0.link().property_add(link.index).alt_ifname(&[name]).execute().await;
+            let result = self.socket.link().property_add(link.index).alt_ifname(&[name]).execute().await;
             results.push(finish(|| format!("restore the name {name} of {}", wanted.name), result, &[]));
         }
         results.into_iter().filter_map(Result::err).collect()
@@ -137,13 +137,13 @@ impl Handle {
     /// # Errors
     /// ENODEV if there is no such interface, EINVAL if `broadcast` is shorter than its hardware address.
     pub async fn announce(&self, index: u32, broadcast: Vec<u8>) -> Result<(), Error> {
-        let request = self.0.link().set(LinkUnspec::new_with_index(index).broadcast(broadcast).build());
+        let request = self.socket.link().set(LinkUnspec::new_with_index(index).broadcast(broadcast).build());
         finish(|| format!("announce link {index}"), request.execute().await, &[])
     }
 
     async fn delete_alternative_names(&self, link: &LinkProfile) -> Result<(), Error> {
         for name in &link.alternative_names {
-            let result = self.0.link().property_del(link.index).alt_ifname(&[name]).execute().await;
+            let result = self.socket.link().property_del(link.index).alt_ifname(&[name]).execute().await;
             finish(|| format!("delete the name {name} of {}", link.name), result, &[nix::libc::ENOENT])?;
         }
         Ok(())

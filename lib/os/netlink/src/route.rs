@@ -55,7 +55,7 @@ impl From<RouteEntry> for Route {
 impl Handle {
     /// Returns a handle whose routes have this origin instead of RTPROT_STATIC, and which deletes only such routes.
     pub fn with_route_protocol(&self, protocol: u8) -> Handle {
-        Handle(self.0.clone(), protocol.into(), self.2.clone())
+        Handle { route_protocol: protocol.into(), ..self.clone() }
     }
 
     /// Adds a route or replaces the one with the same destination and metric.
@@ -65,8 +65,8 @@ impl Handle {
     /// [`Error::Message`] if source and destination are of different families.
     pub async fn replace_route(&self, route: &Route) -> Result<(), Error> {
         let what = || format!("add route to {}", route.destination);
-        let message = message(route, self.1, &what)?;
-        finish(what, self.0.route().add(message).replace().execute().await, &[])
+        let message = message(route, self.route_protocol, &what)?;
+        finish(what, self.socket.route().add(message).replace().execute().await, &[])
     }
 
     /// As [`Handle::replace_route`], for a gateway that is on the route's interface although no route says so.
@@ -75,9 +75,9 @@ impl Handle {
     /// ENETDOWN if the interface is down, or as for [`Handle::replace_route`], but the gateway needs no route.
     pub async fn replace_onlink_route(&self, route: &Route) -> Result<(), Error> {
         let what = || format!("add route to {}", route.destination);
-        let mut message = message(route, self.1, &what)?;
+        let mut message = message(route, self.route_protocol, &what)?;
         message.header.flags.insert(RouteFlags::Onlink);
-        finish(what, self.0.route().add(message).replace().execute().await, &[])
+        finish(what, self.socket.route().add(message).replace().execute().await, &[])
     }
 
     /// Deletes a route.
@@ -87,8 +87,8 @@ impl Handle {
     /// route or interface is not an error.
     pub async fn delete_route(&self, route: &Route) -> Result<(), Error> {
         let what = || format!("delete route to {}", route.destination);
-        let message = message(route, self.1, &what)?;
-        finish(what, self.0.route().del(message).execute().await, &[nix::libc::ESRCH, nix::libc::ENODEV])
+        let message = message(route, self.route_protocol, &what)?;
+        finish(what, self.socket.route().del(message).execute().await, &[nix::libc::ESRCH, nix::libc::ENODEV])
     }
 
     /// Lists the unicast IPv4 and IPv6 routes of the main table.
@@ -100,7 +100,7 @@ impl Handle {
         let queries = [RouteMessageBuilder::<Ipv4Addr>::new().build(), RouteMessageBuilder::<Ipv6Addr>::new().build()];
         for query in queries {
             let found: Vec<RouteMessage> = self
-                .0
+                .socket
                 .route()
                 .get(query)
                 .execute()

@@ -60,7 +60,7 @@ impl Handle {
         let mut request = NetlinkMessage::from(RouteNetlinkMessage::NewQueueDiscipline(queue));
         request.header.flags = NLM_F_REQUEST | NLM_F_ACK | NLM_F_CREATE | NLM_F_REPLACE;
         let exchange = async {
-            match self.0.clone().request(request)?.next().await.map(|answer| answer.payload) {
+            match self.socket.clone().request(request)?.next().await.map(|answer| answer.payload) {
                 Some(NetlinkPayload::Error(error)) => Err(rtnetlink::Error::NetlinkError(error)),
                 _ => Ok(()),
             }
@@ -74,7 +74,7 @@ impl Handle {
     /// EOPNOTSUPP if the kernel has no ifb driver. A name that exists already is not an error.
     pub async fn add_ifb(&self, name: &str, mtu: u32) -> Result<(), Error> {
         let link = LinkMessageBuilder::<LinkUnspec>::new_with_info_kind(InfoKind::Ifb).name(name).mtu(mtu).up();
-        finish(|| format!("add ifb {name}"), self.0.link().add(link.build()).execute().await, &[EEXIST])
+        finish(|| format!("add ifb {name}"), self.socket.link().add(link.build()).execute().await, &[EEXIST])
     }
 
     /// Passes everything that an interface receives through the queue of an ifb.
@@ -84,8 +84,8 @@ impl Handle {
     /// queue that exists already is not an error, and gets no filter.
     pub async fn redirect_ingress(&self, index: u32, ifb: u32) -> Result<(), Error> {
         let requests = async {
-            self.0.qdisc().add(index.cast_signed()).ingress().execute().await?;
-            let filter = self.0.traffic_filter(index.cast_signed()).add().parent(INGRESS);
+            self.socket.qdisc().add(index.cast_signed()).ingress().execute().await?;
+            let filter = self.socket.traffic_filter(index.cast_signed()).add().parent(INGRESS);
             filter.protocol(ALL_PROTOCOLS.to_be()).redirect(ifb)?.execute().await
         };
         finish(|| format!("redirect link {index} to link {ifb}"), requests.await, &[EEXIST])

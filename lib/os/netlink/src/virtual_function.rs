@@ -52,7 +52,7 @@ impl Handle {
     pub async fn function_settings(&self, card: u32) -> Result<BTreeMap<u32, Vec<FunctionSetting>>, Error> {
         // With statistics, the list for a large card would not fit into one attribute.
         let mask = vec![LinkExtentMask::Vf, LinkExtentMask::SkipStats];
-        let request = self.0.link().get().match_index(card).set_filter_mask(AddressFamily::Unspec, mask);
+        let request = self.socket.link().get().match_index(card).set_filter_mask(AddressFamily::Unspec, mask);
         let link = request.execute().try_next().await.map_err(|e| failed(format!("functions of link {card}"), e))?;
         let mut settings = BTreeMap::<u32, Vec<FunctionSetting>>::new();
         for attribute in link.iter().flat_map(|link| &link.attributes) {
@@ -71,7 +71,7 @@ impl Handle {
     /// EINVAL.
     pub async fn set_function(&self, card: u32, number: u16, setting: FunctionSetting) -> Result<(), Error> {
         let list = LinkAttribute::VfInfoList(vec![LinkVfInfo(vec![setting.encode(number.into())])]);
-        let request = self.0.link().set(LinkUnspec::new_with_index(card).append_extra_attribute(list).build());
+        let request = self.socket.link().set(LinkUnspec::new_with_index(card).append_extra_attribute(list).build());
         finish(|| format!("set function {number} of link {card}"), request.execute().await, &[])
     }
 }

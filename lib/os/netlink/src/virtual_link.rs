@@ -45,7 +45,7 @@ impl Handle {
             }
             VirtualLink::Vlan { parent, id } => ("VLAN", LinkVlan::new(name, parent, id).build()),
         };
-        finish(|| format!("add {kind} {name}"), self.0.link().add(message).execute().await, &[nix::libc::EEXIST])
+        finish(|| format!("add {kind} {name}"), self.socket.link().add(message).execute().await, &[nix::libc::EEXIST])
     }
 
     /// Makes an interface a member of a bond or bridge, or of none. It must be down to join a bond.
@@ -53,7 +53,7 @@ impl Handle {
     /// # Errors
     /// ENODEV if there is no such interface, EINVAL if there is no such master, EPERM if it joins a bond while up.
     pub async fn set_master(&self, index: u32, master: Option<u32>) -> Result<(), Error> {
-        let request = self.0.link().set(LinkUnspec::new_with_index(index).controller(master.unwrap_or(0)).build());
+        let request = self.socket.link().set(LinkUnspec::new_with_index(index).controller(master.unwrap_or(0)).build());
         finish(|| format!("set the master of link {index}"), request.execute().await, &[])
     }
 
@@ -63,7 +63,7 @@ impl Handle {
     /// ENODEV if there is no such bond, EACCES if its mode has no primary.
     pub async fn set_primary(&self, bond: u32, member: Option<u32>) -> Result<(), Error> {
         let message = LinkMessageBuilder::<LinkBond>::new_with_info_kind(InfoKind::Bond).index(bond);
-        let request = self.0.link().change(message.primary(member.unwrap_or(0)).build());
+        let request = self.socket.link().change(message.primary(member.unwrap_or(0)).build());
         finish(|| format!("set the primary of bond {bond}"), request.execute().await, &[])
     }
 }

@@ -35,7 +35,7 @@ impl Handle {
             IpAddr::V4(local) => link.local(local),
             IpAddr::V6(local) => link.local6(local),
         };
-        let request = self.0.link().add(link.address(vxlan.hardware.to_vec()).arp(false).build());
+        let request = self.socket.link().add(link.address(vxlan.hardware.to_vec()).arp(false).build());
         finish(|| format!("add VXLAN interface {name}"), request.execute().await, &[EEXIST])
     }
 
@@ -44,7 +44,7 @@ impl Handle {
     /// # Errors
     /// ENODEV if there is no such interface, EAFNOSUPPORT if `peer` is not of the family of its local address.
     pub async fn set_vxlan_peer(&self, index: u32, hardware: &[u8], peer: IpAddr) -> Result<(), Error> {
-        let request = self.0.neighbours().add_bridge(index, hardware).flags(NeighbourFlags::Own).destination(peer);
+        let request = self.socket.neighbours().add_bridge(index, hardware).flags(NeighbourFlags::Own).destination(peer);
         finish(|| format!("add VXLAN peer {peer}"), request.replace().execute().await, &[])
     }
 
@@ -53,8 +53,9 @@ impl Handle {
     /// # Errors
     /// EINVAL if `hardware` is not six bytes long. A missing peer or interface is not an error.
     pub async fn delete_vxlan_peer(&self, index: u32, hardware: &[u8]) -> Result<(), Error> {
-        let entry = self.0.neighbours().add_bridge(index, hardware).flags(NeighbourFlags::Own).message_mut().clone();
-        let result = self.0.neighbours().del(entry).execute().await;
+        let entry =
+            self.socket.neighbours().add_bridge(index, hardware).flags(NeighbourFlags::Own).message_mut().clone();
+        let result = self.socket.neighbours().del(entry).execute().await;
         finish(|| format!("delete a VXLAN peer of link {index}"), result, &[ENOENT, ENODEV])
     }
 }

@@ -14,6 +14,7 @@ use rtnetlink::LinkWireguard;
 use rtnetlink::proto::{ConnectionHandle, new_connection};
 use rtnetlink::sys::protocols::NETLINK_GENERIC;
 
+use crate::driver::Driver;
 use crate::{Error, Handle, finish};
 
 /// A private or public Curve25519 key.
@@ -88,7 +89,7 @@ impl Handle {
     /// # Errors
     /// The kernel rejected the request, as it does without the module.
     pub async fn add_wireguard(&self, name: &str) -> Result<(), Error> {
-        let request = self.0.link().add(LinkWireguard::new(name).build());
+        let request = self.socket.link().add(LinkWireguard::new(name).build());
         finish(|| format!("add WireGuard interface {name}"), request.execute().await, &[EEXIST])
     }
 }
@@ -103,7 +104,7 @@ impl Update<'_> {
         if messages.is_empty() {
             return Ok(());
         }
-        let socket = connect()?;
+        let (socket, _driver) = connect()?;
         let family = family(&socket, "wireguard").await?;
         for payload in messages {
             request(&socket, "configure WireGuard", NLM_F_ACK, Message { family, payload }).await?;
@@ -179,11 +180,10 @@ fn nested(kind: u16, parts: &[Vec<u8>]) -> Vec<u8> {
     attribute(NLA_F_NESTED | kind, &parts.concat())
 }
 
-fn connect() -> Result<ConnectionHandle<Message>, Error> {
+/// Opens a generic netlink socket, which works as long as the returned driver is kept.
+fn connect() -> Result<(ConnectionHandle<Message>, Driver), Error> {
     let (connection, handle, _) = new_connection::<Message>(NETLINK_GENERIC).map_err(Error::Socket)?;
-    // The task ends when the handle is dropped.
-    tokio::spawn(task::isolated(connection));
-    Ok(handle)
+    Ok((handle, Driver::start(task::isolated(connection)).map_err(Error::Socket)?))
 }
 
 /// Looks up the number that the kernel has given a family.
@@ -299,7 +299,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_kernel_names_its_families() {
-        let socket = connect().unwrap();
+        let (socket, _driver) = connect().unwrap();
         assert_eq!(family(&socket, "nlctrl").await.unwrap(), control::FAMILY);
     }
 }

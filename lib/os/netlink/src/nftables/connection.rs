@@ -90,8 +90,7 @@ impl Connection {
         work: impl FnOnce(&OwnedFd) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
         let socket = Arc::clone(&self.socket).lock_owned().await;
-        let ended = tokio::task::spawn_blocking(move || work(&socket)).await;
-        ended.map_err(|error| Error::Message { what: "nftables".to_owned(), reason: error.to_string() })?
+        daemon::task::blocking(move || work(&socket)).await
     }
 }
 
