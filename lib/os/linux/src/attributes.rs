@@ -1,4 +1,4 @@
-//! The flags of a file that chattr(1) changes.
+//! Changes the inode flags of a file, as chattr(1) does.
 #![allow(unsafe_code)]
 
 use crate::{Error, Result};

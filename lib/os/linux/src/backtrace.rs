@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 pub const PREFIX: &str = "backtrace of ";
 
 const MAX_FRAMES: usize = 100;
-/// Least time between two backtraces from one place in the source. A client can repeat a request that panics.
+/// The minimum time between two backtraces from one source location, since a client can repeat a request that panics.
 const INTERVAL: Duration = Duration::from_secs(60);
 
 /// Adds a backtrace to the message of a panic, on standard error. `program` is a name and version, without a colon.
@@ -23,7 +23,7 @@ pub fn log_on_panic(program: &'static str) {
     let print_message = std::panic::take_hook();
     let limiter = Mutex::new(RateLimiter::default());
     std::panic::set_hook(Box::new(move |panic| {
-        // Also keeps the panics of two threads apart.
+        // The lock also keeps the output of two panicking threads from interleaving.
         let mut limiter = limiter.lock().unwrap_or_else(PoisonError::into_inner);
         print_message(panic);
         if limiter.allows(panic.location().map(ToString::to_string).unwrap_or_default(), Instant::now()) {
@@ -34,7 +34,7 @@ pub fn log_on_panic(program: &'static str) {
     }));
 }
 
-/// The time of the last backtrace by source location, of which a program has a fixed number.
+/// The time of the last backtrace for each source location. A program has finitely many, so the map is bounded.
 #[derive(Default)]
 struct RateLimiter(BTreeMap<String, Instant>);
 
@@ -89,13 +89,16 @@ mod tests {
         panic!("a bug");
     }
 
-    /// Runs itself in another process, with a further filter, because the hook is global.
+    /// The panic hook is global, so this test runs itself again in a child process, which an extra argument marks.
     #[test]
     fn addr2line_names_the_function_that_panicked() {
         const CHILD: &str = "as the child";
         if std::env::args().any(|argument| argument == CHILD) {
             log_on_panic("test 1");
-            return (0..3).for_each(|_| assert!(std::thread::spawn(faulty_function).join().is_err()));
+            for _ in 0..3 {
+                assert!(std::thread::spawn(faulty_function).join().is_err());
+            }
+            return;
         }
         let program = std::env::current_exe().unwrap();
         let child = Command::new(&program).args(["--nocapture", "addr2line_names", CHILD]).output().unwrap();

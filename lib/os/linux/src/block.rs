@@ -1,4 +1,4 @@
-//! Disks and their partitions, as sysfs lists them.
+//! Lists disks and their partitions from sysfs, and wraps the ioctls that reread a partition table or discard blocks.
 #![allow(unsafe_code)]
 
 use crate::{Error, Result};
@@ -102,6 +102,7 @@ pub fn discard(device: &str, start: u64) -> Result<()> {
     }
 }
 
+/// Reads a subdirectory of a disk in sysfs. Returns `None` if it is not a partition.
 fn partition(sysfs: PathBuf) -> Option<Partition> {
     let number = u32::try_from(number(&sysfs, "partition")?).ok()?;
     Some(Partition { number, device: device(&sysfs)?, size: size(&sysfs)?, sysfs })
@@ -117,6 +118,7 @@ fn size(sysfs: &Path) -> Option<u64> {
     number(sysfs, "size")?.checked_mul(512)
 }
 
+/// Reads a sysfs attribute that holds one decimal number.
 fn number(sysfs: &Path, file: &str) -> Option<u64> {
     std::fs::read_to_string(sysfs.join(file)).ok()?.trim().parse().ok()
 }

@@ -1,14 +1,17 @@
-//! Capabilities of child processes.
+//! Drops the capabilities (capabilities(7)) of a child process between fork and exec.
 #![allow(unsafe_code)]
 
+/// The highest capability number that fits into the kernel's 64-bit sets.
 const LAST_POSSIBLE: u64 = 63;
 
+/// The layout of struct __user_cap_header_struct (linux/capability.h).
 #[repr(C)]
 struct Header {
     version: u32,
     pid: i32,
 }
 
+/// The layout of struct __user_cap_data_struct, which holds 32 capabilities of each set.
 #[repr(C)]
 #[derive(Clone, Copy, Default)]
 struct Data {
@@ -17,6 +20,7 @@ struct Data {
     inheritable: u32,
 }
 
+/// `_LINUX_CAPABILITY_VERSION_3`, in which the sets take two [`Data`] blocks.
 const VERSION_3: u32 = 0x2008_0522;
 
 /// Permanently restricts this process to the capabilities in `mask`: in the bounding, permitted, effective and
@@ -45,7 +49,7 @@ pub fn restrict_to(mask: u64) -> std::io::Result<()> {
     let low = (mask & 0xffff_ffff) as u32;
     let high = (mask >> 32) as u32;
     let set = |bits| Data { effective: bits, permitted: bits, inheritable: bits };
-    // In a container, this process may lack some, and asking for them would fail.
+    // In a container, this process may lack some capabilities of the mask, and asking for those would fail.
     let data = [set(low & own[0].permitted), set(high & own[1].permitted)];
     // SAFETY: header and data have the kernel's version 3 layout (two data blocks) and outlive the call.
     if unsafe { libc::syscall(libc::SYS_capset, &raw const header, data.as_ptr()) } != 0 {

@@ -1,4 +1,4 @@
-//! cgroup v2 through its files: creates groups and enables controllers.
+//! Manages cgroup v2 groups through /sys/fs/cgroup: creates them, enables controllers and sets memory limits.
 
 use crate::{Error, Result};
 use std::path::{Path, PathBuf};
@@ -34,7 +34,7 @@ impl Cgroup {
     /// Creates the group and its parents.
     ///
     /// # Errors
-    /// The hierarchy is read-only (EROFS) or not the caller's (EACCES). A group that exists is not an error.
+    /// The hierarchy is read-only (EROFS) or not writable for the caller (EACCES). A group that exists is not an error.
     pub fn create(&self) -> Result<()> {
         std::fs::create_dir_all(&self.0).map_err(|e| Error::at("mkdir", &self.0, e))
     }
@@ -43,11 +43,11 @@ impl Cgroup {
     ///
     /// # Errors
     /// ENOENT if the group does not exist, EBUSY if it has processes of its own and is not the root. The controllers
-    /// before the refused one stay enabled.
+    /// that were enabled before the error stay enabled.
     pub fn enable(&self, controllers: &[&str]) -> Result<()> {
-        let have = self.read("cgroup.controllers")?;
-        let have: Vec<&str> = have.split_ascii_whitespace().collect();
-        for controller in controllers.iter().filter(|c| have.contains(c)) {
+        let available = self.read("cgroup.controllers")?;
+        let available: Vec<&str> = available.split_ascii_whitespace().collect();
+        for controller in controllers.iter().filter(|controller| available.contains(controller)) {
             self.write("cgroup.subtree_control", &format!("+{controller}"))?;
         }
         Ok(())

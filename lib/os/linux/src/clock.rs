@@ -1,4 +1,4 @@
-//! The boot-time clock, which continues in suspend, and adjustments of the system clock (adjtimex(2)).
+//! Reads the time since boot, and steps or slews the system clock with adjtimex(2), as an NTP client does.
 #![allow(unsafe_code)]
 
 use crate::{Error, Result};
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 const NANOS_PER_SECOND: i64 = 1_000_000_000;
 
-/// Returns the time since the kernel started (CLOCK_BOOTTIME). Reading this clock cannot fail.
+/// Returns the time since the kernel started (CLOCK_BOOTTIME), including suspend. Reading this clock cannot fail.
 pub fn since_boot() -> Duration {
     clock_gettime(ClockId::CLOCK_BOOTTIME).map(Duration::from).unwrap_or_default()
 }

@@ -1,5 +1,7 @@
-//! Device-mapper mappings, such as dm-verity and dm-crypt. Needs the module `dm-mod` and that of the target, but no
-//! udev: devtmpfs creates the device nodes.
+//! Creates and removes device-mapper mappings, such as dm-verity and dm-crypt, as dmsetup(8) does.
+//!
+//! The kernel module `dm-mod` and the target's module must be loaded. udev is not needed, because devtmpfs creates the
+//! device nodes.
 #![allow(unsafe_code)]
 
 use crate::{Error, Result};
@@ -59,12 +61,15 @@ pub struct Table<'a> {
 /// Creates the mapping `name` and returns its device node, /dev/dm-N.
 ///
 /// # Errors
-/// EBUSY if the name is taken, E2BIG if the name, target or parameters are too long. If the table is refused, the
-/// kernel's log says why, and the name is freed.
+/// EBUSY if the name is taken, E2BIG if the name, target or parameters are too long. If the kernel rejects the
+/// table, its log says why, and the mapping is removed again.
 pub fn create(name: &str, table: &Table<'_>) -> Result<PathBuf> {
     let mut load = Request::new(name)?;
-    (load.target_count, load.length) = (1, table.sectors);
-    load.flags |= if table.read_only { DM_READONLY_FLAG } else { 0 };
+    load.target_count = 1;
+    load.length = table.sectors;
+    if table.read_only {
+        load.flags |= DM_READONLY_FLAG;
+    }
     fill(&mut load.target_type, table.target, name)?;
     fill(&mut load.parameters, table.parameters, name)?;
 
@@ -108,7 +113,7 @@ impl Request {
         Ok(request)
     }
 
-    /// Returns the device number from the kernel's answer.
+    /// Issues the ioctl, and returns the device number from the kernel's reply.
     fn send(mut self, (op, number): Command, name: &str) -> Result<u64> {
         let control = File::options().read(true).write(true).open(CONTROL);
         let control = control.map_err(|e| Error::new("open", CONTROL, e))?;
@@ -120,7 +125,7 @@ impl Request {
     }
 }
 
-/// Copies `text` into a zeroed field, leaving room for the closing NUL.
+/// Copies `text` into a zeroed field, leaving space for the terminating NUL. `name` is the mapping's, for the error.
 fn fill(field: &mut [u8], text: &str, name: &str) -> Result<()> {
     if text.len() >= field.len() {
         return Err(Error::new("map", name, Errno::E2BIG));

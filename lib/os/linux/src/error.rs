@@ -1,4 +1,4 @@
-//! The error of all functions here: operation, object and the kernel's error code.
+//! The error type of this crate, which names the failed operation, its object and the kernel's error code.
 
 use std::path::Path;
 
@@ -28,10 +28,12 @@ impl Error {
         Error { op, subject: subject.into(), source: source.into() }
     }
 
+    /// Creates an error about a path.
     pub(crate) fn at(op: &'static str, path: &Path, source: impl Into<std::io::Error>) -> Error {
         Error::new(op, path.display().to_string(), source)
     }
 
+    /// Creates an error from `errno`, directly after a system call has failed.
     pub(crate) fn last(op: &'static str, subject: impl Into<String>) -> Error {
         Error::new(op, subject, std::io::Error::last_os_error())
     }

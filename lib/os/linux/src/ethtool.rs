@@ -1,4 +1,6 @@
-//! A network interface's driver information and Wake-on-LAN, by ethtool's ioctl. Netlink has no request for the first.
+//! Reads a NIC's firmware version and enables Wake-on-LAN, as ethtool(8) does.
+//!
+//! Both use the SIOCETHTOOL ioctl, because ethtool's netlink interface has no request for driver information.
 #![allow(unsafe_code)]
 
 use std::os::fd::AsRawFd;
@@ -37,7 +39,7 @@ struct WolInfo {
 
 const _: () = assert!(size_of::<DriverInfo>() == 196 && size_of::<WolInfo>() == 20);
 
-/// Returns the version of the firmware behind an interface, which is empty if the driver does not tell.
+/// Returns the firmware version of an interface's NIC, which is empty if the driver does not report it.
 ///
 /// # Errors
 /// ENODEV if there is no such interface, EOPNOTSUPP if it has no driver information at all.
@@ -49,10 +51,10 @@ pub fn firmware(interface: &str) -> Result<String> {
     Ok(String::from_utf8_lossy(text).trim().to_owned())
 }
 
-/// Adds the magic packet to what wakes the machine through an interface. Returns false if the card cannot do that.
+/// Enables Wake-on-LAN by magic packet, keeping other wake-up modes. Returns false if the NIC does not support it.
 ///
 /// # Errors
-/// ENODEV if there is no such interface, EPERM without `CAP_NET_ADMIN`, or the driver's refusal.
+/// ENODEV if there is no such interface, EPERM without `CAP_NET_ADMIN`, or an error of the driver.
 pub fn arm_wake_on_lan(interface: &str) -> Result<bool> {
     let mut info = wake_on_lan(interface)?;
     if info.supported & !info.enabled & WAKE_MAGIC != 0 {
@@ -64,6 +66,7 @@ pub fn arm_wake_on_lan(interface: &str) -> Result<bool> {
     Ok(wake_on_lan(interface)?.enabled & WAKE_MAGIC != 0)
 }
 
+/// Reads the Wake-on-LAN settings. They are all zero if the driver has none.
 fn wake_on_lan(interface: &str) -> Result<WolInfo> {
     let mut info = WolInfo { command: ETHTOOL_GWOL, ..WolInfo::default() };
     // SAFETY: this command takes a struct ethtool_wolinfo.
@@ -79,7 +82,7 @@ unsafe fn ioctl<T>(op: &'static str, interface: &str, data: &mut T) -> Result<()
     if interface.len() >= libc::IFNAMSIZ {
         return Err(Error::new(op, interface, Errno::ENODEV));
     }
-    // Any socket leads to the interfaces of its network namespace.
+    // The ioctl works on any socket, and finds the interface in that socket's network namespace.
     let socket = UnixDatagram::unbound().map_err(|e| Error::new("socket", interface, e))?;
     // SAFETY: ifreq is numbers and a pointer, for which zeros are valid.
     let mut request: libc::ifreq = unsafe { std::mem::zeroed() };

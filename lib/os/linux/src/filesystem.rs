@@ -1,4 +1,4 @@
-//! Requests to mounted file systems: freezing, growing, and the blocks of files.
+//! Wraps the ioctls of mounted file systems: freeze and thaw, online growth, reflink copies and extent maps (FIEMAP).
 #![allow(unsafe_code)]
 
 use crate::{Error, Result};
@@ -62,23 +62,23 @@ struct XfsGrowth {
 pub struct Extent {
     pub offset: u64,
     pub length: u64,
-    /// Only reserved. It reads as zeros, unless the cache has newer data.
+    /// The blocks are allocated but not written. They read as zeros, unless the page cache has newer data.
     pub is_unwritten: bool,
     /// Another file has the same blocks, so that a write needs new ones.
     pub is_shared: bool,
 }
 
-/// Writes out the whole file system that holds `path`, and holds all further writes until [`thaw`]. That outlasts the
-/// process and even the mount.
+/// Flushes the whole file system that contains `path`, and blocks all further writes until [`thaw`]. The file system
+/// stays frozen after this process exits, and even after it is unmounted.
 ///
 /// # Errors
-/// EBUSY if it is frozen already, EOPNOTSUPP if it cannot be.
+/// EBUSY if it is frozen already, EOPNOTSUPP if it does not support freezing.
 pub fn freeze(path: &Path) -> Result<()> {
     // SAFETY: the request ignores its argument.
     unsafe { request(&open(path)?, FIFREEZE, &mut 0) }.map_err(|e| Error::at("freeze", path, e))
 }
 
-/// Lets writes go on. It is no error if the file system is not frozen.
+/// Undoes [`freeze`]. It is not an error if the file system is not frozen.
 ///
 /// # Errors
 /// `path` cannot be opened, or CAP_SYS_ADMIN is missing (EPERM).
@@ -124,21 +124,23 @@ pub fn grow_xfs(path: &Path, bytes: u64) -> Result<()> {
 /// Makes `to` a copy of `from` that shares its blocks (FICLONE).
 ///
 /// # Errors
-/// EOPNOTSUPP if the file system cannot, EXDEV if the files are on different ones.
+/// EOPNOTSUPP if the file system has no reflinks, EXDEV if the files are on different file systems.
 pub fn reflink(from: &File, to: &File) -> std::io::Result<()> {
     // SAFETY: the request takes an open descriptor by value.
     Errno::result(unsafe { libc::ioctl(to.as_raw_fd(), libc::FICLONE, from.as_raw_fd()) })?;
     Ok(())
 }
 
-/// Returns some of the extents that end after `offset`, in order from the first; none if there are no more.
+/// Returns the next extents that end after `offset`, in ascending order and at most 256. An empty list means the end.
 ///
 /// # Errors
-/// EOPNOTSUPP if the file system cannot tell.
+/// EOPNOTSUPP if the file system does not support FIEMAP.
 pub fn extents(file: &File, offset: u64) -> std::io::Result<Vec<Extent>> {
     // SAFETY: the structure is plain integers, for which all zero bytes are a valid value.
     let mut map: Fiemap = unsafe { std::mem::zeroed() };
-    (map.start, map.length, map.extent_count) = (offset, u64::MAX - offset, EXTENTS_PER_CALL as u32);
+    map.start = offset;
+    map.length = u64::MAX - offset;
+    map.extent_count = EXTENTS_PER_CALL as u32;
     // SAFETY: the request takes a struct fiemap, and writes at most `extent_count` extents behind it.
     unsafe { request(file, FS_IOC_FIEMAP, &mut map) }?;
     let extents = map.extents.iter().take(map.mapped_extents as usize).map(|extent| Extent {

@@ -1,4 +1,4 @@
-//! Loop devices, which present files as block devices.
+//! Creates, attaches and inspects loop devices (loop(4)), which present files as block devices.
 #![allow(unsafe_code)]
 
 use crate::{Error, Result};
@@ -59,21 +59,22 @@ pub struct LoopDevice {
     _device: File,
 }
 
+/// How a file is attached to a loop device.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Options {
     pub read_only: bool,
     /// Detaches the device when its last user closes or unmounts it.
     pub autoclear: bool,
-    /// Bypasses the cache of the file. Where that does not fit, the kernel ignores it: see [`Status::direct`].
+    /// Uses direct I/O on the backing file. The kernel ignores this where it is not possible: see [`Status::direct`].
     pub direct: bool,
-    /// In bytes. With 0 the kernel chooses.
+    /// The logical sector size in bytes. With 0, the kernel chooses it.
     pub sector_size: u32,
 }
 
 /// The state of an attached device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Status {
-    /// The `st_dev` and `st_ino` of its file, which unlike the path are the same in all mount namespaces.
+    /// The `st_dev` and `st_ino` of the backing file, which unlike its path are the same in all mount namespaces.
     pub file: (u64, u64),
     pub read_only: bool,
     pub autoclear: bool,
@@ -133,7 +134,7 @@ pub fn numbers() -> Vec<u32> {
     numbers
 }
 
-/// Returns the path of a device's file, as the mount namespace that attached it has it. `None` if it is not attached.
+/// Returns the path of a device's backing file in the mount namespace that attached it, or `None` if it has none.
 pub fn backing_file(number: u32) -> Option<PathBuf> {
     let line = std::fs::read(format!("{SYS_BLOCK}/loop{number}/loop/backing_file")).ok()?;
     Some(OsStr::from_bytes(line.strip_suffix(b"\n")?).into())
@@ -168,8 +169,8 @@ pub fn status(device: &Path) -> Result<Option<Status>> {
     }
 }
 
-/// Detaches a device from its file, or if it is in use, has that done when its last user leaves. It is no error if the
-/// device is not attached.
+/// Detaches a device from its backing file. If the device is in use, the kernel does so when it is last closed. It is
+/// not an error if the device is not attached.
 ///
 /// # Errors
 /// The device cannot be opened, or is no loop device.
@@ -177,7 +178,7 @@ pub fn detach(device: &Path) -> Result<()> {
     request(device, "LOOP_CLR_FD", LOOP_CLR_FD).or_else(|error| if is_absent(&error) { Ok(()) } else { Err(error) })
 }
 
-/// Gives a device the size that its file has now.
+/// Resizes a device to the current size of its backing file.
 ///
 /// # Errors
 /// ENXIO if the device is not attached.
@@ -214,6 +215,7 @@ fn is_absent(error: &Error) -> bool {
     error.is(Errno::ENXIO) || error.is(Errno::ENOENT)
 }
 
+/// Issues an ioctl on /dev/loop-control, and returns the device number that it yields.
 fn control(name: &'static str, request: libc::Ioctl, number: u32) -> Result<u32> {
     let control = open(Path::new(CONTROL), true)?;
     // SAFETY: the requests of this device take a number by value, or nothing.
@@ -221,6 +223,7 @@ fn control(name: &'static str, request: libc::Ioctl, number: u32) -> Result<u32>
     Errno::result(result).map(i32::cast_unsigned).map_err(|e| Error::new(name, CONTROL, e))
 }
 
+/// Issues an ioctl without an argument on a loop device.
 fn request(device: &Path, name: &'static str, request: libc::Ioctl) -> Result<()> {
     let file = open(device, false)?;
     // SAFETY: the requests that are passed here take no argument.

@@ -1,4 +1,4 @@
-//! Memory usage of processes.
+//! Reads the size of the machine's memory, and the resident memory of a process.
 
 use crate::{Error, Result};
 use std::path::PathBuf;
@@ -8,8 +8,8 @@ use std::path::PathBuf;
 pub struct Resident {
     /// All mapped pages that are in memory, including shared ones.
     pub rss: u64,
-    /// The same with each shared page divided by the number of its users, so that the sum over all processes counts
-    /// every page once.
+    /// Like `rss`, but each shared page is divided by the number of processes that map it, so that the sum over all
+    /// processes counts every page once.
     pub pss: u64,
     /// Pages that are not shared, which are freed when the process exits.
     pub private: u64,

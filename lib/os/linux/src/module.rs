@@ -18,8 +18,8 @@ const MODULE_INIT_COMPRESSED_FILE: libc::c_uint = 4;
 pub fn load(path: &Path, parameters: &str) -> Result<()> {
     let parameters = CString::new(parameters).map_err(|e| Error::at("finit_module", path, e))?;
     let file = File::open(path).map_err(|e| Error::at("open", path, e))?;
-    let packed = path.extension().is_some_and(|kind| kind == "xz");
-    let flags = ModuleInitFlags::from_bits_retain(if packed { MODULE_INIT_COMPRESSED_FILE } else { 0 });
+    let is_compressed = path.extension().is_some_and(|extension| extension == "xz");
+    let flags = ModuleInitFlags::from_bits_retain(if is_compressed { MODULE_INIT_COMPRESSED_FILE } else { 0 });
     match finit_module(&file, &parameters, flags) {
         Ok(()) | Err(Errno::EEXIST) => Ok(()),
         Err(errno) => Err(Error::at("finit_module", path, errno)),

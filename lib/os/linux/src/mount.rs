@@ -63,8 +63,8 @@ const ATTRIBUTES: [(MsFlags, u64); 8] = [
     (MsFlags::MS_NODIRATIME, 0x80),
 ];
 
-/// Creates a bind mount with those of `flags` added that a single mount can have, such as MS_RDONLY. Unlike with a
-/// remount, it is never seen without them. Not recursive.
+/// Creates a non-recursive bind mount with per-mount `flags`, such as MS_RDONLY. Other flags are ignored. Unlike with a
+/// bind mount and a remount, there is no moment at which the mount is visible without its flags.
 ///
 /// # Errors
 /// ENOENT if a path is missing, EINVAL if only one of them is a directory or if the flags contradict each other.
@@ -77,17 +77,18 @@ pub fn bind_with(from: &Path, to: &Path, flags: MsFlags) -> Result<()> {
     let has_atime = flags.intersects(MsFlags::MS_RELATIME | MsFlags::MS_NOATIME | MsFlags::MS_STRICTATIME);
     // The layout of struct mount_attr.
     let attributes: [u64; 4] = [set, if has_atime { MOUNT_ATTR_ATIME } else { 0 }, 0, 0];
-    let (here, empty) = (libc::AT_FDCWD, c"".as_ptr());
+    let cwd = libc::AT_FDCWD;
+    let empty = c"".as_ptr();
     let bind = |from: &CStr, to: &CStr| {
         // SAFETY: the strings and `attributes` outlive the calls, which only read them. open_tree returns a descriptor
         // that nobody else owns.
         unsafe {
-            let tree = libc::syscall(libc::SYS_open_tree, here, from.as_ptr(), OPEN_TREE_CLONE | libc::O_CLOEXEC);
+            let tree = libc::syscall(libc::SYS_open_tree, cwd, from.as_ptr(), OPEN_TREE_CLONE | libc::O_CLOEXEC);
             let tree = OwnedFd::from_raw_fd(Errno::result(tree)? as RawFd);
             let (fd, size) = (tree.as_raw_fd(), size_of_val(&attributes));
             let set = libc::syscall(libc::SYS_mount_setattr, fd, empty, libc::AT_EMPTY_PATH, attributes.as_ptr(), size);
             Errno::result(set)?;
-            Errno::result(libc::syscall(libc::SYS_move_mount, fd, empty, here, to.as_ptr(), MOVE_MOUNT_F_EMPTY_PATH))
+            Errno::result(libc::syscall(libc::SYS_move_mount, fd, empty, cwd, to.as_ptr(), MOVE_MOUNT_F_EMPTY_PATH))
         }
     };
     let result = from.with_nix_path(|from| to.with_nix_path(|to| bind(from, to))).flatten().flatten();
@@ -178,7 +179,7 @@ pub fn is_mount_point(target: &Path) -> Result<bool> {
     Ok(mounted()?.iter().any(|m| m.target == target))
 }
 
-/// Takes bytes, because a pod with mount propagation can add a path that is not UTF-8.
+/// Parses one line of mountinfo. It takes bytes, because a pod with mount propagation can add a path that is not UTF-8.
 fn parse_mountinfo(line: &[u8]) -> Option<Mounted> {
     let mut fields = line.split(|byte| *byte == b' ');
     let (root, target) = (fields.nth(3)?, fields.next()?);
@@ -196,12 +197,7 @@ fn unescape(bytes: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(bytes.len());
     let mut i = 0;
     while i < bytes.len() {
-        let octal = (bytes[i] == b'\\')
-            .then(|| bytes.get(i + 1..i + 4))
-            .flatten()
-            .and_then(|d| std::str::from_utf8(d).ok())
-            .and_then(|d| u8::from_str_radix(d, 8).ok());
-        match octal {
+        match leading_escape(&bytes[i..]) {
             Some(byte) => {
                 out.push(byte);
                 i += 4;
@@ -213,6 +209,12 @@ fn unescape(bytes: &[u8]) -> Vec<u8> {
         }
     }
     out
+}
+
+/// Returns the byte that an escape such as `\040` at the start of `bytes` stands for.
+fn leading_escape(bytes: &[u8]) -> Option<u8> {
+    let digits = bytes.strip_prefix(b"\\")?.get(..3)?;
+    u8::from_str_radix(std::str::from_utf8(digits).ok()?, 8).ok()
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
-//! NFS mounts without mount.nfs(8): resolves the server and negotiates the version. There is no rpc.statd either, so
-//! NFSv3 is rejected without `nolock`.
+//! Mounts NFS exports without mount.nfs(8), by resolving the server's name and negotiating the version itself.
+//!
+//! Nodes have no rpc.statd, which NFSv3 needs for locking, so NFSv3 is rejected without the option `nolock`.
 
 use std::io;
 use std::net::{IpAddr, ToSocketAddrs, UdpSocket};

@@ -19,14 +19,18 @@ pub enum FrameFilter {
     Type(u16),
 }
 
-/// A socket filter that accepts IPv6 frames with next header ICMPv6 and type 135.
+/// A classic BPF program that accepts only neighbour solicitations.
 const SOLICITATIONS: [libc::sock_filter; 8] = [
+    // The Ethernet type is IPv6,
     filter(0x28, 0, 0, 12),
     filter(0x15, 0, 5, 0x86dd),
+    // the next header is ICMPv6,
     filter(0x30, 0, 0, 20),
     filter(0x15, 0, 3, 58),
+    // and the ICMPv6 type is 135.
     filter(0x30, 0, 0, 54),
     filter(0x15, 0, 1, 135),
+    // Accept the whole frame, or drop it.
     filter(0x06, 0, 0, 0x40000),
     filter(0x06, 0, 0, 0),
 ];
@@ -37,9 +41,11 @@ const fn filter(code: u16, jt: u8, jf: u8, k: u32) -> libc::sock_filter {
 
 /// Opens a socket on the interface with this index. A read returns one frame, a write sends one, and neither blocks.
 ///
+/// Opening it for neighbour solicitations waits for the kernel's RTNL lock, and so does closing it.
+///
 /// # Errors
 /// EPERM without CAP_NET_RAW, ENODEV if there is no such interface.
-pub fn open(interface: u32, hears: FrameFilter) -> Result<OwnedFd> {
+pub fn open(interface: u32, frames: FrameFilter) -> Result<OwnedFd> {
     let failed =
         |op: &'static str| move |e: IoError| Error::new(op, format!("packet socket of interface {interface}"), e);
     // With protocol 0, the socket receives nothing until it is bound to its interface.
@@ -52,7 +58,7 @@ pub fn open(interface: u32, hears: FrameFilter) -> Result<OwnedFd> {
     // SAFETY: the kernel has just given this descriptor to us alone.
     let socket = unsafe { OwnedFd::from_raw_fd(number) };
     let index = i32::try_from(interface).map_err(|_| failed("bind")(IoError::from(ErrorKind::InvalidInput)))?;
-    let protocol = match hears {
+    let protocol = match frames {
         FrameFilter::Arp => libc::ETH_P_ARP,
         FrameFilter::NeighbourSolicitations => {
             enable_allmulti(&socket, index).map_err(failed("PACKET_ADD_MEMBERSHIP"))?;
@@ -113,7 +119,7 @@ mod tests {
         // The loopback interface, which is the first of every network namespace.
         let [mut arp, mut ndp, mut own] =
             [FrameFilter::Arp, FrameFilter::NeighbourSolicitations, FrameFilter::Type(0x88b5)]
-                .map(|hears| std::fs::File::from(open(1, hears).unwrap()));
+                .map(|frames| std::fs::File::from(open(1, frames).unwrap()));
         let mut frame = [0; 60];
         frame[12..14].copy_from_slice(&[0x08, 0x06]);
         arp.write_all(&frame).expect("the loopback interface is up");

@@ -123,6 +123,7 @@ impl Spawn {
     }
 }
 
+/// Sets up the child between fork and exec. `confinement` is the capability mask with the seccomp program.
 fn prepare(
     cgroup: Option<&File>,
     confinement: Option<&(u64, Vec<libc::sock_filter>)>,
@@ -156,7 +157,7 @@ fn prepare(
     Ok(())
 }
 
-/// Has the kernel kill the command's process when the thread that starts it ends (`PR_SET_PDEATHSIG`).
+/// Makes the kernel kill the command's process when the thread that starts it ends (`PR_SET_PDEATHSIG`).
 pub fn end_with_thread(command: &mut Command) {
     let parent = nix::unistd::getpid();
     let ask = move || -> std::io::Result<()> {
@@ -243,6 +244,7 @@ impl PidFd {
     }
 }
 
+/// Wraps waitid(2). Returns `None` if `flags` has WNOHANG and no such child has exited.
 fn wait_one(kind: libc::idtype_t, id: libc::id_t, flags: i32) -> Result<Option<Exit>> {
     // SAFETY: siginfo_t is plain data for which zeroes are valid; waitid fills it.
     let mut info: libc::siginfo_t = unsafe { std::mem::zeroed() };
@@ -250,9 +252,12 @@ fn wait_one(kind: libc::idtype_t, id: libc::id_t, flags: i32) -> Result<Option<E
     if unsafe { libc::waitid(kind, id, &raw mut info, libc::WEXITED | flags) } != 0 {
         return Err(Error::last("waitid", id.to_string()));
     }
-    // SAFETY: after waitid the fields of a SIGCHLD siginfo are valid; a pid of 0 means that nobody has ended.
+    // SAFETY: after waitid the fields of a SIGCHLD siginfo are valid; a pid of 0 means that no child has exited.
     let (pid, status) = unsafe { (info.si_pid(), info.si_status()) };
-    Ok((pid != 0).then_some(if info.si_code == libc::CLD_EXITED { Exit::Code(status) } else { Exit::Signal(status) }))
+    if pid == 0 {
+        return Ok(None);
+    }
+    Ok(Some(if info.si_code == libc::CLD_EXITED { Exit::Code(status) } else { Exit::Signal(status) }))
 }
 
 /// Reaps children that nobody supervises, since PID 1 inherits all orphans. Returns their number. Children for which

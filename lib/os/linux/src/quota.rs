@@ -1,4 +1,4 @@
-//! Project quotas, which limit the space of all files that carry a project's number.
+//! Manages XFS project quotas, which limit the total space of all files that carry the same project ID.
 #![allow(unsafe_code)]
 
 use crate::{Error, Result};
@@ -44,14 +44,14 @@ struct Quota {
 /// another project cannot be renamed or linked into the directory (EXDEV), unless `project` is [`NO_PROJECT`].
 ///
 /// # Errors
-/// The file cannot be opened, its file system has no projects, or the project has no room for it.
+/// The file cannot be opened, its file system has no projects, or the project's quota is exceeded.
 pub fn set_project(path: &Path, project: u32) -> Result<()> {
     let inherit = if path.is_dir() && project != NO_PROJECT { FS_XFLAG_PROJINHERIT } else { 0 };
     change(path, |old| Attributes { flags: old.flags & !FS_XFLAG_PROJINHERIT | inherit, project, ..old })
 }
 
-/// Has what is created in a directory from now on belong to no project. The directory itself stays in its own, so it
-/// can still be renamed. Does nothing on a file system without projects.
+/// Makes new files in a directory belong to no project. The directory itself keeps its project, so that it can still
+/// be renamed. Does nothing on a file system without projects.
 ///
 /// # Errors
 /// The directory cannot be opened or changed.
@@ -62,6 +62,7 @@ pub fn stop_inheriting(path: &Path) -> Result<()> {
     }
 }
 
+/// Reads a file's attributes, and writes them back if `edit` changes them.
 fn change(path: &Path, edit: impl FnOnce(Attributes) -> Attributes) -> Result<()> {
     let file = File::open(path).map_err(|e| Error::at("open", path, e))?;
     let mut old = Attributes::default();
@@ -86,7 +87,7 @@ pub fn used_bytes(path: &Path, project: u32) -> Result<u64> {
     control(path, libc::Q_GETQUOTA, project, &mut quota).map(|()| quota.used_bytes)
 }
 
-/// Sets the hard limit of a project on the file system of `path`, which keeps it. Zero lifts the limit.
+/// Sets the hard limit of a project on the file system of `path`. The limit is persistent, and zero removes it.
 ///
 /// # Errors
 /// The file system is not mounted with project quotas, or CAP_SYS_ADMIN is missing.
@@ -95,6 +96,7 @@ pub fn set_limit(path: &Path, project: u32, bytes: u64) -> Result<()> {
     control(path, libc::Q_SETQUOTA, project, &mut quota)
 }
 
+/// Runs a quotactl(2) command for a project on the file system of `path`.
 fn control(path: &Path, command: libc::c_int, project: u32, quota: &mut Quota) -> Result<()> {
     let file = File::open(path).map_err(|e| Error::at("open", path, e))?;
     let command = libc::QCMD(command, PRJQUOTA);

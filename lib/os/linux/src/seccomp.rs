@@ -3,7 +3,7 @@
 
 use libc::{BPF_ABS, BPF_JEQ, BPF_JGE, BPF_JMP, BPF_JSET, BPF_LD, BPF_RET, BPF_W, c_long, sock_filter};
 
-/// The processor's `AUDIT_ARCH_` constant in linux/audit.h. Calls of its 32-bit mode have another, and other numbers.
+/// The CPU's `AUDIT_ARCH_` constant in linux/audit.h. 32-bit system calls have another value, and are all denied.
 #[cfg(target_arch = "x86_64")]
 const ARCH: u32 = 0xc000_003e;
 #[cfg(target_arch = "aarch64")]
@@ -11,7 +11,7 @@ const ARCH: u32 = 0xc000_00b7;
 /// Calls of x86's x32 ABI have the same [`ARCH`], and numbers from here on.
 const X32: u32 = 0x4000_0000;
 
-/// Offsets in `struct seccomp_data`. Both processors are little-endian, so an argument's low half comes first.
+/// Offsets in `struct seccomp_data`. Both architectures are little-endian, so an argument's low half comes first.
 const NUMBER_OFFSET: u32 = 0;
 const ARCH_OFFSET: u32 = 4;
 const FIRST_ARGUMENT_OFFSET: u32 = 16;
@@ -50,7 +50,7 @@ const DENIED: &[c_long] = &[
     libc::SYS_ioperm,
 ];
 
-/// Builds the program for [`install`].
+/// Builds the classic BPF program for [`install`]. A jump skips `jt` instructions if its test is true, else `jf`.
 pub fn filter() -> Vec<sock_filter> {
     let step = |code: u32, k, jt, jf| sock_filter { code: code as u16, jt, jf, k };
     let load = |offset| step(BPF_LD | BPF_W | BPF_ABS, offset, 0, 0);

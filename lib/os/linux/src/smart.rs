@@ -1,4 +1,4 @@
-//! What a disk says of its own health: the SMART log of NVMe, and the SMART status of ATA.
+//! Reads a disk's own assessment of its health: the SMART log of an NVMe disk, or the SMART status of an ATA disk.
 #![allow(unsafe_code)]
 
 use std::fs::File;
@@ -61,21 +61,21 @@ struct ScsiCommand {
 
 const _: () = assert!(size_of::<NvmeCommand>() == 72 && size_of::<ScsiCommand>() == 88);
 
-/// Asks a disk. Returns `None` if it is of another kind, has no SMART, or is in standby, from which it is not woken.
+/// Queries a disk. Returns `None` if it is neither NVMe nor ATA, lacks SMART, or is in standby. It is never woken up.
 ///
 /// # Errors
 /// The device cannot be opened, or the kernel does not pass the command on.
 pub fn health(disk: &Disk) -> Result<Option<Health>> {
     let is_nvme = disk.device.starts_with("/dev/nvme");
-    // Every translator from SCSI to ATA gives this vendor. Bridges on USB, some of which hang when asked, do not.
+    // Every SCSI-to-ATA translation layer reports this vendor. USB bridges, some of which hang when queried, do not.
     let is_ata = std::fs::read_to_string(disk.sysfs.join("device/vendor")).is_ok_and(|vendor| vendor.trim() == "ATA");
     if !is_nvme && !is_ata {
         return Ok(None);
     }
     let file = File::options().read(true).custom_flags(libc::O_NONBLOCK).open(&disk.device);
     let file = file.map_err(|error| Error::new("open", &disk.device, error))?;
-    let asked = if is_nvme { nvme(&file) } else { ata(&file) };
-    asked.map_err(|error| Error::new("SMART", &disk.device, error))
+    let health = if is_nvme { nvme(&file) } else { ata(&file) };
+    health.map_err(|error| Error::new("SMART", &disk.device, error))
 }
 
 fn nvme(file: &File) -> std::io::Result<Option<Health>> {
@@ -99,7 +99,7 @@ fn nvme(file: &File) -> std::io::Result<Option<Health>> {
 }
 
 fn ata(file: &File) -> std::io::Result<Option<Health>> {
-    // CHECK POWER MODE: a count below 0x80 means that the disk is parked.
+    // CHECK POWER MODE: a count below 0x80 means that the disk is in standby.
     let Some([0x80..=0xFF, ..]) = ata_command(file, 0xE5, 0, [0, 0])? else { return Ok(None) };
     // SMART RETURN STATUS gives its signature back, with the bits flipped if a threshold is passed.
     let is_failing = match ata_command(file, 0xB0, 0xDA, [0x4F, 0xC2])? {
@@ -110,7 +110,8 @@ fn ata(file: &File) -> std::io::Result<Option<Health>> {
     Ok(Some(Health { is_failing, percentage_used: None }))
 }
 
-/// Sends a command without data through ATA PASS-THROUGH (16), and returns the [`registers`] of its answer.
+/// Sends a command without data through ATA PASS-THROUGH (16), and returns the [`registers`] of its reply.
+/// `middle` and `high` are the values of the LBA Mid and LBA High registers.
 fn ata_command(file: &File, code: u8, feature: u8, [middle, high]: [u8; 2]) -> std::io::Result<Option<[u8; 3]>> {
     let block: [u8; 16] = [0x85, 3 << 1, 0x20, 0, feature, 0, 0, 0, 0, 0, middle, 0, high, 0, code, 0];
     let mut sense = [0_u8; 32];
@@ -131,8 +132,8 @@ fn ata_command(file: &File, code: u8, feature: u8, [middle, high]: [u8; 2]) -> s
     }
 }
 
-/// Finds the count and the middle and high bytes of the address in sense data of either format, unless the status
-/// says that the command has failed.
+/// Extracts the Count, LBA Mid and LBA High registers from sense data in descriptor (0x72) or fixed (0x70) format.
+/// Returns `None` if the error bit of the Status register is set.
 fn registers(sense: &[u8; 32]) -> Option<[u8; 3]> {
     let (status, registers) = match sense[0] & 0x7F {
         0x72 if sense[8] == 9 => (sense[21], [sense[13], sense[17], sense[19]]),

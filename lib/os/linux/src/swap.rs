@@ -1,4 +1,4 @@
-//! Swap files.
+//! Creates and enables a swap file, as mkswap(8) and swapon(8) do.
 #![allow(unsafe_code)]
 
 use crate::{Error, Result};

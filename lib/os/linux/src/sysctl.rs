@@ -1,4 +1,4 @@
-//! Kernel parameters below /proc/sys.
+//! Reads and writes kernel parameters below /proc/sys. Many of those below `net` wait for the kernel's RTNL lock.
 
 use crate::{Error, Result};
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! Watchdog timers, which reset the machine unless they are fed.
+//! Drives a hardware watchdog (/dev/watchdog), which resets the machine unless its timer is restarted regularly.
 #![allow(unsafe_code)]
 
 use crate::{Error, Result};
