@@ -15,7 +15,7 @@ pub(super) fn call(machine: &Machine, applier: &Applier) -> ConfigStatusResponse
     ConfigStatusResponse {
         revision: if is_in_effect { revision } else { 0 },
         fallback: fallback::last(&machine.paths).unwrap_or_default(),
-        cluster_settings: settings.map(|(path, value)| (path, format!("{:x}", Sha256::digest(value)))).collect(),
+        cluster_settings: settings.map(|(path, value)| (path, hex::encode(Sha256::digest(value)))).collect(),
         is_control_plane: current.config.role != Role::Worker,
     }
 }

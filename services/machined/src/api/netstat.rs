@@ -2,31 +2,17 @@
 
 use std::collections::HashMap;
 use std::fs;
-use std::io::ErrorKind;
-use std::net::{IpAddr, SocketAddr};
+use std::io::{BufRead, BufReader, ErrorKind};
+use std::net::SocketAddr;
 
 use machine_api::v1::{NetstatResponse, Socket};
+use procfs::net::{TcpNetEntries, TcpState, UdpNetEntries, UdpState};
+use procfs::process::{FDTarget, all_processes};
+use procfs::{FromBufReadSI as _, ProcResult, current_system_info};
 use tonic::Status;
-
-use super::processes;
 
 const LISTEN: &str = "LISTEN";
 const UNCONNECTED: &str = "UNCONNECTED";
-
-/// The kernel's TCP states, which are numbered from 1. UDP uses two of them.
-const STATES: [&str; 11] = [
-    "ESTABLISHED",
-    "SYN_SENT",
-    "SYN_RECV",
-    "FIN_WAIT1",
-    "FIN_WAIT2",
-    "TIME_WAIT",
-    "CLOSE",
-    "CLOSE_WAIT",
-    "LAST_ACK",
-    LISTEN,
-    "CLOSING",
-];
 
 pub(super) async fn call(listening: bool) -> Result<NetstatResponse, Status> {
     tokio::task::spawn_blocking(move || read(listening)).await.map_err(|error| Status::internal(error.to_string()))?
@@ -36,14 +22,13 @@ fn read(listening: bool) -> Result<NetstatResponse, Status> {
     let mut sockets = Vec::new();
     for protocol in ["tcp", "tcp6", "udp", "udp6"] {
         let path = format!("/proc/net/{protocol}");
-        let text = match fs::read_to_string(&path) {
+        let table = match fs::File::open(&path) {
             // A kernel without IPv6.
             Err(error) if error.kind() == ErrorKind::NotFound && protocol.ends_with('6') => continue,
             result => result.map_err(|error| Status::internal(format!("{path}: {error}")))?,
         };
-        for line in text.lines().skip(1) {
-            let (socket, inode) =
-                parse(protocol, line).ok_or_else(|| Status::internal(format!("{path}: cannot parse {line:?}")))?;
+        let entries = parse(protocol, BufReader::new(table));
+        for (socket, inode) in entries.map_err(|error| Status::internal(format!("{path}: {error}")))? {
             if !listening || [LISTEN, UNCONNECTED].contains(&socket.state.as_str()) {
                 sockets.push((socket, inode));
             }
@@ -58,54 +43,61 @@ fn read(listening: bool) -> Result<NetstatResponse, Status> {
     Ok(NetstatResponse { sockets: sockets.into_iter().map(with_owner).collect() })
 }
 
-/// Parses a line of a table in /proc/net into a socket without an owner, and its inode.
-fn parse(protocol: &str, line: &str) -> Option<(Socket, u64)> {
-    let fields: Vec<&str> = line.split_ascii_whitespace().collect();
-    let [_, local, remote, state, queues, _, _, _, _, inode, ..] = fields[..] else { return None };
-    let (send_queue, receive_queue) = queues.split_once(':')?;
-    let state = match *STATES.get((hex(state)? as usize).checked_sub(1)?)? {
-        "CLOSE" if protocol.starts_with("udp") => UNCONNECTED,
-        state => state,
-    };
-    let remote = address(remote)?;
-    let socket = Socket {
+/// Parses one table of /proc/net. Returns each socket, without its owner, and the socket's inode.
+fn parse(protocol: &str, table: impl BufRead) -> ProcResult<Vec<(Socket, u64)>> {
+    let socket = |local: SocketAddr, remote: SocketAddr, state: &str| Socket {
         protocol: protocol.to_owned(),
-        local: address(local)?.to_string(),
-        remote: if remote.port() == 0 { String::new() } else { remote.to_string() },
+        local: format_address(local),
+        remote: if remote.port() == 0 { String::new() } else { format_address(remote) },
         state: state.to_owned(),
-        receive_queue: hex(receive_queue)?,
-        send_queue: hex(send_queue)?,
         ..Socket::default()
     };
-    Some((socket, inode.parse().ok()?))
-}
-
-/// Parses `ADDRESS:PORT`. The kernel prints the address as 32-bit words in its own byte order.
-fn address(text: &str) -> Option<SocketAddr> {
-    let (words, port) = text.split_once(':')?;
-    let mut bytes = Vec::new();
-    for start in (0..words.len()).step_by(8) {
-        bytes.extend(hex(words.get(start..start + 8)?)?.to_ne_bytes());
+    let mut sockets = Vec::new();
+    if protocol.starts_with("udp") {
+        for entry in UdpNetEntries::from_buf_read(table, current_system_info())?.0 {
+            let state = if entry.state == UdpState::Close { UNCONNECTED } else { "ESTABLISHED" };
+            let socket = socket(entry.local_address, entry.remote_address, state);
+            sockets.push((Socket { receive_queue: entry.rx_queue, send_queue: entry.tx_queue, ..socket }, entry.inode));
+        }
+    } else {
+        for entry in TcpNetEntries::from_buf_read(table, current_system_info())?.0 {
+            let socket = socket(entry.local_address, entry.remote_address, tcp_state_name(&entry.state));
+            sockets.push((Socket { receive_queue: entry.rx_queue, send_queue: entry.tx_queue, ..socket }, entry.inode));
+        }
     }
-    let v4 = <[u8; 4]>::try_from(&bytes[..]).map(IpAddr::from);
-    let ip = v4.or_else(|_| <[u8; 16]>::try_from(&bytes[..]).map(IpAddr::from)).ok()?;
-    Some(SocketAddr::new(ip.to_canonical(), hex(port)?.try_into().ok()?))
+    Ok(sockets)
 }
 
-fn hex(text: &str) -> Option<u32> {
-    u32::from_str_radix(text, 16).ok()
+/// Formats an address, showing an IPv4-mapped IPv6 address as IPv4.
+fn format_address(address: SocketAddr) -> String {
+    SocketAddr::new(address.ip().to_canonical(), address.port()).to_string()
+}
+
+/// Returns the name that netstat(8) prints for a state.
+fn tcp_state_name(state: &TcpState) -> &'static str {
+    match state {
+        TcpState::Established => "ESTABLISHED",
+        TcpState::SynSent => "SYN_SENT",
+        TcpState::SynRecv | TcpState::NewSynRecv => "SYN_RECV",
+        TcpState::FinWait1 => "FIN_WAIT1",
+        TcpState::FinWait2 => "FIN_WAIT2",
+        TcpState::TimeWait => "TIME_WAIT",
+        TcpState::Close => "CLOSE",
+        TcpState::CloseWait => "CLOSE_WAIT",
+        TcpState::LastAck => "LAST_ACK",
+        TcpState::Listen => LISTEN,
+        TcpState::Closing => "CLOSING",
+    }
 }
 
 /// Maps the inodes of open sockets to the first process that holds each. Processes may exit meanwhile.
 fn owners() -> HashMap<u64, i32> {
     let mut owners = HashMap::new();
-    for pid in processes::pids() {
-        let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
-        let inode = |descriptor: fs::DirEntry| {
-            fs::read_link(descriptor.path()).ok()?.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?.parse().ok()
-        };
-        for inode in descriptors.filter_map(inode) {
-            owners.entry(inode).or_insert(pid);
+    for process in all_processes().into_iter().flatten().flatten() {
+        for descriptor in process.fd().into_iter().flatten().flatten() {
+            if let FDTarget::Socket(inode) = descriptor.target {
+                owners.entry(inode).or_insert(process.pid);
+            }
         }
     }
     owners
@@ -134,7 +126,8 @@ mod tests {
             ("tcp", String::new(), None),
         ] {
             let line = format!("   0: {start} 00000010:00000002 00:00000000 00000000     0        0 4711 1");
-            let found = parse(protocol, &line).map(|(socket, inode)| {
+            let parsed = parse(protocol, format!("header\n{line}\n").as_bytes());
+            let found = parsed.ok().and_then(|mut sockets| sockets.pop()).map(|(socket, inode)| {
                 assert_eq!((inode, socket.send_queue, socket.receive_queue), (4711, 16, 2));
                 format!("{} {} {}", socket.local, socket.remote, socket.state)
             });

@@ -229,7 +229,7 @@ fn hash(path: &Path) -> io::Result<(u64, String)> {
     let mut size = 0;
     loop {
         match file.read(&mut buffer)? {
-            0 => return Ok((size, format!("{:x}", hasher.finalize()))),
+            0 => return Ok((size, hex::encode(hasher.finalize()))),
             count => {
                 hasher.update(&buffer[..count]);
                 size += count as u64;

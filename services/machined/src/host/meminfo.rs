@@ -3,6 +3,7 @@
 use std::io;
 
 use machine_api::v1::MemoryResponse;
+use procfs::{FromRead as _, Meminfo};
 
 const MEMINFO: &str = "/proc/meminfo";
 
@@ -11,19 +12,17 @@ pub(crate) fn read() -> io::Result<MemoryResponse> {
 }
 
 fn parse(text: &str) -> io::Result<MemoryResponse> {
-    let bytes = |name: &str| {
-        let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')?.strip_suffix(" kB"));
-        let kibibytes = value.and_then(|value| value.trim().parse::<u64>().ok());
-        kibibytes.map(|number| number * 1024).ok_or_else(|| io::Error::other(format!("{MEMINFO} lacks {name}")))
-    };
+    let info = Meminfo::from_read(text.as_bytes()).map_err(|error| io::Error::other(format!("{MEMINFO}: {error}")))?;
+    let required =
+        |name: &str, bytes: Option<u64>| bytes.ok_or_else(|| io::Error::other(format!("{MEMINFO} lacks {name}")));
     Ok(MemoryResponse {
-        total_bytes: bytes("MemTotal")?,
-        free_bytes: bytes("MemFree")?,
-        available_bytes: bytes("MemAvailable")?,
-        cache_bytes: bytes("Buffers")? + bytes("Cached")? + bytes("SReclaimable")?,
-        shared_bytes: bytes("Shmem")?,
-        swap_total_bytes: bytes("SwapTotal")?,
-        swap_free_bytes: bytes("SwapFree")?,
+        total_bytes: info.mem_total,
+        free_bytes: info.mem_free,
+        available_bytes: required("MemAvailable", info.mem_available)?,
+        cache_bytes: info.buffers + info.cached + required("SReclaimable", info.s_reclaimable)?,
+        shared_bytes: required("Shmem", info.shmem)?,
+        swap_total_bytes: info.swap_total,
+        swap_free_bytes: info.swap_free,
     })
 }
 
@@ -33,15 +32,22 @@ mod tests {
 
     const TEXT: &str = "MemTotal:     1000 kB\nMemFree:  200 kB\nMemAvailable: 600 kB\nBuffers: 10 kB\n\
         SwapCached: 7 kB\nCached: 300 kB\nSwapTotal: 50 kB\nSwapFree: 40 kB\nShmemHugePages: 9 kB\nShmem: 5 kB\n\
-        SReclaimable: 20 kB\nHugePages_Total: 0\n";
+        SReclaimable: 20 kB\nHugePages_Total: 0\nActive: 1 kB\nInactive: 1 kB\nDirty: 1 kB\nWriteback: 1 kB\n\
+        Mapped: 1 kB\nSlab: 1 kB\nCommitted_AS: 1 kB\nVmallocTotal: 1 kB\nVmallocUsed: 1 kB\nVmallocChunk: 0 kB\n";
 
     #[test]
     fn fields_are_found_by_their_whole_names() {
         let m = parse(TEXT).unwrap();
         let found = [m.total_bytes, m.free_bytes, m.available_bytes, m.cache_bytes, m.shared_bytes, m.swap_free_bytes];
         assert_eq!(found, [1000, 200, 600, 330, 5, 40].map(|kibibytes| kibibytes * 1024));
-        for (from, to, field) in [("MemFree", "Other", "MemFree"), ("600", "many", "MemAvailable")] {
-            assert_eq!(parse(&TEXT.replace(from, to)).unwrap_err().to_string(), format!("/proc/meminfo lacks {field}"));
+        for field in ["MemAvailable", "SReclaimable"] {
+            assert_eq!(
+                parse(&TEXT.replace(field, "Other")).unwrap_err().to_string(),
+                format!("/proc/meminfo lacks {field}")
+            );
+        }
+        for (from, to) in [("MemFree", "Other"), ("600", "many")] {
+            assert!(parse(&TEXT.replace(from, to)).unwrap_err().to_string().starts_with("/proc/meminfo: "));
         }
     }
 }

@@ -114,7 +114,7 @@ pub(crate) async fn connect(paths: &Paths, host: &str) -> Result<machine_client:
 /// Returns the datagram that asks for the members of a cluster. No answer is longer.
 fn query(config: &Config) -> Vec<u8> {
     let cluster = format!("{} {}", config.cluster.name, config.cluster.endpoint);
-    format!("corten {:x}", Sha256::digest(cluster)).into_bytes()
+    format!("corten {}", hex::encode(Sha256::digest(cluster))).into_bytes()
 }
 
 /// Returns the destination that reaches all machines on the link with the address `own`.

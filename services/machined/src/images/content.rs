@@ -160,5 +160,5 @@ pub(super) fn blob_path(digest: &str) -> String {
 }
 
 pub(super) fn digest(bytes: &[u8]) -> String {
-    format!("sha256:{:x}", Sha256::digest(bytes))
+    format!("sha256:{}", hex::encode(Sha256::digest(bytes)))
 }

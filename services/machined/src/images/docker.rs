@@ -39,7 +39,7 @@ impl Saved {
 fn as_blob(archive: &mut Archive, name: &str, media_type: &str) -> Result<Descriptor, ImportError> {
     let mut hash = Sha256::new();
     let size = std::io::copy(&mut archive.open(name)?, &mut hash)?;
-    let digest = format!("sha256:{:x}", hash.finalize());
+    let digest = format!("sha256:{}", hex::encode(hash.finalize()));
     archive.add(blob_path(&digest), Entry::Link(name.to_owned()));
     Ok(describe(media_type, digest, size))
 }

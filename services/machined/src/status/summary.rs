@@ -7,6 +7,7 @@ use std::sync::{Mutex, PoisonError};
 
 use machine_api::v1::{self, SummaryResponse, Usage};
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
+use procfs::{FromRead as _, FromReadSI as _, KernelStats, LoadAverage, current_system_info};
 
 use crate::machine::{Machine, Phase};
 
@@ -38,9 +39,9 @@ pub(crate) async fn collect(machine: &Machine, log: Log) -> Result<SummaryRespon
     static CPU: Mutex<Sample> = Mutex::new(Sample { busy: 0, total: 0, percent: 0 });
     let services = machine.init.services().await?;
     let read = |path| fs::read_to_string(machine.paths.at(path)).unwrap_or_default();
-    let stat = read("/proc/stat");
+    let stats = KernelStats::from_file(machine.paths.at("/proc/stat"), current_system_info()).ok();
     let mut cpu = CPU.lock().unwrap_or_else(PoisonError::into_inner);
-    *cpu = cpu.next(&stat);
+    *cpu = cpu.next(stats.as_ref());
     let phase = machine.phase.borrow().clone();
     let member_state = machine.membership.state.borrow().clone();
     Ok(SummaryResponse {
@@ -59,9 +60,9 @@ pub(crate) async fn collect(machine: &Machine, log: Log) -> Result<SummaryRespon
         reason: member_state.inactive_reason().unwrap_or(phase.reason()).to_owned(),
         network: Some(machine.network.borrow().clone()),
         time: Some(machine.time.borrow().clone()),
-        cpus: cpus(&stat),
+        cpus: stats.map_or(0, |stats| stats.cpu_time.len() as u32),
         cpu_percent: cpu.percent,
-        load: read("/proc/loadavg").split(' ').take(3).filter_map(|load| load.parse().ok()).collect(),
+        load: load_averages(&machine.paths.at("/proc/loadavg")),
         memory: memory(),
         data: data(&machine.paths.at("/var")),
         services,
@@ -71,21 +72,26 @@ pub(crate) async fn collect(machine: &Machine, log: Log) -> Result<SummaryRespon
 
 impl Sample {
     /// Takes a new sample from /proc/stat (proc_stat(5)), unless this one is too recent.
-    fn next(self, stat: &str) -> Self {
-        // The fields after these eight are part of the first two.
-        let ticks: Vec<u64> = stat.split_whitespace().skip(1).take(8).filter_map(|n| n.parse().ok()).collect();
-        let total: u64 = ticks.iter().sum();
-        let busy = total - ticks.iter().skip(3).take(2).sum::<u64>();
+    fn next(self, stats: Option<&KernelStats>) -> Self {
+        let Some(KernelStats { total: ticks, cpu_time, .. }) = stats else { return self };
+        // The time of guests is part of `user` and `nice` already.
+        let busy = ticks.user
+            + ticks.nice
+            + ticks.system
+            + [ticks.irq, ticks.softirq, ticks.steal].into_iter().flatten().sum::<u64>();
+        let total = busy + ticks.idle + ticks.iowait.unwrap_or(0);
         let passed = total.saturating_sub(self.total);
-        if passed < MIN_TICKS * u64::from(cpus(stat).max(1)) {
+        if passed < MIN_TICKS * cpu_time.len().max(1) as u64 {
             return self;
         }
         Self { busy, total, percent: (busy.saturating_sub(self.busy) * 100 / passed).min(100) as u32 }
     }
 }
 
-fn cpus(stat: &str) -> u32 {
-    stat.lines().skip(1).take_while(|line| line.starts_with("cpu")).count() as u32
+/// Reads the load averages over 1, 5 and 15 minutes, with the two decimals that the kernel prints.
+fn load_averages(path: &Path) -> Vec<f64> {
+    let Ok(load) = LoadAverage::from_file(path) else { return Vec::new() };
+    [load.one, load.five, load.fifteen].into_iter().map(|load| (f64::from(load) * 100.0).round() / 100.0).collect()
 }
 
 fn memory() -> Option<Usage> {
@@ -141,7 +147,8 @@ mod tests {
             ("250 0 100 750 100 0 0 0 50 0", 75),
             ("", 75),
         ] {
-            sample = sample.next(&format!("cpu  {ticks}\ncpu0 1\ncpu1 1\nintr 5\n"));
+            let text = format!("cpu  {ticks}\ncpu0 1 1 1 1\ncpu1 1 1 1 1\nintr 5\nctxt 1\nbtime 1\nprocesses 1\n");
+            sample = sample.next(KernelStats::from_read(text.as_bytes(), current_system_info()).ok().as_ref());
             assert_eq!(sample.percent, percent, "{ticks}");
         }
     }

@@ -21,7 +21,7 @@ pub(super) async fn fetch(paths: &Paths, url: &Uri, sha256: Option<&str>) -> Res
         Ok::<_, Failure>(web::collect(chunks, MAX_BYTES).await?)
     };
     let bytes = tokio::time::timeout(TIMEOUT, download).await.map_err(|_| "timed out")??;
-    let found = format!("{:x}", Sha256::digest(&bytes));
+    let found = hex::encode(Sha256::digest(&bytes));
     if sha256.is_some_and(|expected| !expected.eq_ignore_ascii_case(&found)) {
         return Err(format!("its SHA-256 is {found}, not the one on the kernel command line").into());
     }

@@ -74,7 +74,7 @@ fn gpt(table: &Table, number: Option<u32>, facts: &mut Facts) {
 
 fn mbr(head: &[u8], number: Option<u32>, facts: &mut Facts) {
     let Some(id) = head.get(440..444).filter(|_| head.get(510..512) == Some(b"\x55\xaa")) else { return };
-    let id = hex(id.iter().rev());
+    let id = little_endian_hex(id);
     facts.set("ID_PART_TABLE_TYPE", "dos");
     facts.set("ID_PART_TABLE_UUID", &id);
     if let Some(uuid) = number.map(|number| format!("{id}-{number:02x}")) {
@@ -84,8 +84,9 @@ fn mbr(head: &[u8], number: Option<u32>, facts: &mut Facts) {
     }
 }
 
-fn hex<'a>(bytes: impl Iterator<Item = &'a u8>) -> String {
-    bytes.map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat()
+/// Formats a little-endian number in hexadecimal, with two digits for each byte.
+fn little_endian_hex(bytes: &[u8]) -> String {
+    hex::encode(bytes.iter().rev().copied().collect::<Vec<u8>>())
 }
 
 /// Every known format has a type, since lsblk believes the record and Rook takes a disk without one for empty.
@@ -102,7 +103,7 @@ fn format(ends: &Ends) -> Facts {
         if bits == 0 { String::new() } else { Guid(bits).to_string() }
     };
     let fat = |at: usize| {
-        let id = [at + 2..at + 4, at..at + 2].map(|half| hex(bytes(half).iter().rev())).join("-").to_uppercase();
+        let id = [at + 2..at + 4, at..at + 2].map(|half| little_endian_hex(bytes(half))).join("-").to_uppercase();
         (id, Some(text(at + 4..at + 15)).filter(|label| label != "NO NAME").unwrap_or_default())
     };
     let none = || (String::new(), String::new());

@@ -6,6 +6,8 @@ use client::{Client, ListParams, Resource, resource};
 use init_api::{Reply, Request, State};
 use ipnet::IpNet;
 use machine_config::{ExtraArgs, Role};
+use procfs::FromRead as _;
+use procfs::process::{LimitValue, Limits};
 
 use super::{Status, Verdict, worst};
 use crate::config::Running;
@@ -139,13 +141,13 @@ async fn descriptors(machine: &Machine) -> Option<Vec<Usage>> {
     let usage = |service: &init_api::Service| {
         let State::Running { pid, .. } = service.state else { return None };
         let process = machine.paths.at(format!("/proc/{pid}"));
-        let limits = std::fs::read_to_string(process.join("limits")).ok()?;
-        let limit = limits.lines().find_map(|line| line.strip_prefix("Max open files"))?.split_whitespace().next()?;
+        let limits = Limits::from_file(process.join("limits")).ok()?;
+        let LimitValue::Value(limit) = limits.max_open_files.soft_limit else { return None };
         Some(Usage {
             what: format!("descriptors of {}", service.name),
             // Since Linux 6.2 that is their number.
             used: std::fs::metadata(process.join("fd")).ok()?.len().into(),
-            limit: limit.parse().ok()?,
+            limit: limit.into(),
             remedy: more_descriptors(&service.name),
         })
     };

@@ -14,7 +14,7 @@ pub(super) fn address(layer: &Layer, kernel: &str) -> String {
 
 /// Names a stored image, without an ending. It serves one kernel, or with `None` all.
 pub(super) fn stem(layer: &Layer, kernel: Option<&str>) -> String {
-    let hash = format!("{:x}", Sha256::digest(format!("{}\n{}", layer.source, kernel.unwrap_or_default())));
+    let hash = hex::encode(Sha256::digest(format!("{}\n{}", layer.source, kernel.unwrap_or_default())));
     format!("{}-{}", layer.name, &hash[..16])
 }
 
@@ -93,7 +93,7 @@ pub(super) mod tests {
         let architecture = "arm64".to_owned();
         let kernel = kernel.map(str::to_owned);
         let size = bytes.len() as u64;
-        let sha256 = format!("{:x}", Sha256::digest(bytes));
+        let sha256 = hex::encode(Sha256::digest(bytes));
         LayerManifest { layer: release::Layer { name, architecture, kernel }, size, sha256 }
     }
 

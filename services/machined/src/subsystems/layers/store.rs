@@ -137,7 +137,7 @@ fn read_manifest(path: &Path) -> Option<String> {
 fn matches(image: &Path, manifest: &LayerManifest) -> io::Result<bool> {
     let mut hasher = Sha256::new();
     let size = io::copy(&mut BufReader::with_capacity(machine_api::CHUNK, File::open(image)?), &mut hasher)?;
-    Ok(size == manifest.size && format!("{:x}", hasher.finalize()) == manifest.sha256)
+    Ok(size == manifest.size && hex::encode(hasher.finalize()) == manifest.sha256)
 }
 
 pub(super) fn exists(paths: &Paths) -> bool {

@@ -244,20 +244,16 @@ fn remove_runc_states(states: &Path, bundles: &Path) {
 }
 
 fn processes() -> Vec<Process> {
-    let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
-    entries.filter_map(|entry| process(entry.file_name().to_str()?.parse().ok()?)).collect()
+    let all = procfs::process::all_processes().into_iter().flatten().flatten();
+    all.filter_map(|found| process(found.pid)).collect()
 }
 
 /// Reads a process from /proc; `None` if it has exited.
 fn process(pid: i32) -> Option<Process> {
-    let read = |file: &str| std::fs::read_to_string(format!("/proc/{pid}/{file}")).ok();
-    let name = read("comm")?.trim().to_owned();
-    let arguments = read("cmdline")?.split_terminator('\0').map(str::to_owned).collect();
-    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).ok()?.flatten();
-    let has_children = threads
-        .filter_map(|thread| std::fs::read_to_string(thread.path().join("children")).ok())
-        .any(|children| !children.trim().is_empty());
-    Some(Process { pid, name, arguments, has_children })
+    let process = procfs::process::Process::new(pid).ok()?;
+    let mut threads = process.tasks().ok()?.flatten();
+    let has_children = threads.any(|thread| thread.children().is_ok_and(|children| !children.is_empty()));
+    Some(Process { pid, name: process.stat().ok()?.comm, arguments: process.cmdline().ok()?, has_children })
 }
 
 #[cfg(test)]

@@ -46,8 +46,10 @@ pub(super) fn orphaned_shims<'a>(
     processes.iter().filter(lost).collect()
 }
 
-/// Selects the socket files missing from `bound`, the text of /proc/net/unix, whose eighth field is the path. Callers
-/// must list the files first.
+/// Selects the socket files that are missing from `bound`, the text of /proc/net/unix, whose eighth field is the path.
+/// Callers must list the files first.
+///
+/// The parser of `procfs` would reject the whole table if the name of one socket contained a line break.
 pub(super) fn orphaned_sockets<'a>(files: &'a [String], bound: &str) -> Vec<&'a str> {
     let paths = bound.lines().filter_map(|line| line.split_whitespace().nth(7));
     let names: BTreeSet<&str> = paths.filter_map(|path| path.rsplit('/').next()).collect();
