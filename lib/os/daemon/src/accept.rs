@@ -30,7 +30,7 @@ where
     S: Fn(Connection, SocketAddr) -> F + Clone + Send + 'static,
     F: Future<Output = ()> + Send + 'static,
 {
-    handshakes(listener.into(), config, shutdown, move |mut stream, peer| {
+    tls_unverified(listener.into(), config, shutdown, move |mut stream, peer| {
         let (socket, session) = stream.get_mut();
         socket.is_peer_verified = true;
         // rustls does not validate the certificate again when a session is resumed.
@@ -44,7 +44,7 @@ where
 }
 
 /// Like [`tls`], without a belief in the client's certificate.
-pub(crate) async fn handshakes<S, F>(
+pub(crate) async fn tls_unverified<S, F>(
     listener: Listener,
     config: Arc<rustls::ServerConfig>,
     shutdown: Shutdown,

@@ -18,24 +18,24 @@ use crate::task;
 ///
 /// # Errors
 /// It cannot be started, or was killed at the deadline ([`ErrorKind::TimedOut`]). No exit code is an error.
-pub async fn run(command: Command, input: Vec<u8>, deadline: Duration) -> io::Result<Output> {
+pub async fn run(command: Command, input: Vec<u8>, timeout: Duration) -> io::Result<Output> {
     let (sender, receiver) = tokio::sync::oneshot::channel();
     let _child = start(command, input, move |output| drop(sender.send(output)))?;
-    tokio::time::timeout(deadline, receiver).await.map_err(|_| timed_out(deadline))?.map_err(io::Error::other)?
+    tokio::time::timeout(timeout, receiver).await.map_err(|_| timed_out(timeout))?.map_err(io::Error::other)?
 }
 
 /// Like [`run`], without input and for threads that may block.
 ///
 /// # Errors
 /// As for [`run`].
-pub fn run_blocking(command: Command, deadline: Duration) -> io::Result<Output> {
+pub fn run_blocking(command: Command, timeout: Duration) -> io::Result<Output> {
     let (sender, receiver) = mpsc::channel();
     let _child = start(command, Vec::new(), move |output| drop(sender.send(output)))?;
-    receiver.recv_timeout(deadline).map_err(|_| timed_out(deadline))?
+    receiver.recv_timeout(timeout).map_err(|_| timed_out(timeout))?
 }
 
-fn timed_out(deadline: Duration) -> io::Error {
-    io::Error::new(ErrorKind::TimedOut, format!("did not end within {deadline:?}"))
+fn timed_out(timeout: Duration) -> io::Error {
+    io::Error::new(ErrorKind::TimedOut, format!("did not end within {timeout:?}"))
 }
 
 struct KillOnDrop(PidFd);

@@ -25,7 +25,7 @@ pub fn end(service: &str) {
 }
 
 /// Reads the age of a note. Returns `None` if nothing is pending.
-pub fn age(note: &Path) -> Option<Duration> {
-    let since = Duration::from_secs(fs::read_to_string(note).ok()?.parse().ok()?);
+pub fn age(marker: &Path) -> Option<Duration> {
+    let since = Duration::from_secs(fs::read_to_string(marker).ok()?.parse().ok()?);
     Some(linux::clock::since_boot().saturating_sub(since))
 }

@@ -44,7 +44,7 @@ impl ClientCertificate {
 
 /// A server for HTTP/2 and 1.1 that judges each client by `N` CA files, as they are when it connects.
 pub struct SecureServing<const N: usize> {
-    /// Takes any certificate, and so must never be used without [`judge`].
+    /// Takes any certificate, and so must never be used without [`verify_client`].
     config: Arc<rustls::ServerConfig>,
     client_cas: [Option<Reloading<Roots>>; N],
 }
@@ -62,8 +62,8 @@ impl<const N: usize> SecureServing<N> {
         let mut client_cas = [const { None }; N];
         for (roots, file) in client_cas.iter_mut().zip(client_ca_files) {
             let Some(file) = file else { continue };
-            let own = file.to_owned();
-            *roots = Some(Reloading::new(&[file], move || tls::roots(&own))?);
+            let path = file.to_owned();
+            *roots = Some(Reloading::new(&[file], move || tls::roots(&path))?);
         }
         // The handshake keeps naming the first authorities, which is only a hint to the client.
         let first: Vec<Roots> = client_cas.iter().flatten().map(Reloading::current).collect();
@@ -81,25 +81,25 @@ impl<const N: usize> SecureServing<N> {
         F: Future<Output = ()> + Send + 'static,
     {
         let Self { config, client_cas } = self;
-        accept::handshakes(listener.into(), config, shutdown, move |mut stream, peer| {
+        accept::tls_unverified(listener.into(), config, shutdown, move |mut stream, peer| {
             let roots = client_cas.each_ref().map(|file| file.as_ref().map(Reloading::current));
-            let verdicts = roots.map(|roots| judge(roots.as_ref(), &mut stream));
-            if verdicts.iter().all(|verdict| verdict.verified().is_none()) {
-                let reasons = verdicts.iter().filter_map(ClientCertificate::verify_error);
+            let certificates = roots.map(|roots| verify_client(roots.as_ref(), &mut stream));
+            if certificates.iter().all(|verdict| verdict.verified().is_none()) {
+                let reasons = certificates.iter().filter_map(ClientCertificate::verify_error);
                 if let Some(reason) = reasons.min_by_key(|reason| **reason == VerifyError::UnknownAuthority) {
                     tracing::warn!(%peer, %reason, "client certificate refused");
                 }
             } else {
                 stream.get_ref().0.pre_auth_limits().lift();
             }
-            serve(stream, peer, verdicts)
+            serve(stream, peer, certificates)
         })
         .await;
     }
 }
 
 /// Verifies the client's chain, also of a resumed session, and ends the connection when time changes the verdict.
-fn judge(roots: Option<&Roots>, stream: &mut Connection) -> ClientCertificate {
+fn verify_client(roots: Option<&Roots>, stream: &mut Connection) -> ClientCertificate {
     let (socket, session) = stream.get_mut();
     let Some((roots, chain @ [leaf, ..])) = roots.zip(session.peer_certificates()) else {
         return ClientCertificate::Absent;

@@ -163,16 +163,16 @@ impl Ca {
     /// as `DC=com, DC=example`. So its certificate is a draft, whose names are replaced.
     pub(crate) fn sign(&self, params: &CertificateParams, subject: Option<&[u8]>, key: &[u8]) -> Result<String, Error> {
         let draft = params.signed_by(&SubjectPublicKeyInfo::from_der(key)?, &self.issuer)?;
-        let fields = signed_fields(draft.der());
-        let [version, serial, algorithm, _, validity, drafted, _, extensions] = fields[..] else {
+        let fields = tbs_certificate_fields(draft.der());
+        let [version, serial, algorithm, _, validity, draft_subject, _, extensions] = fields[..] else {
             return Err(Error::Certificate("the draft has unexpected fields".to_owned()));
         };
-        let subject = subject.unwrap_or(drafted);
+        let subject = subject.unwrap_or(draft_subject);
         let unsigned = element(SEQUENCE, &[version, serial, algorithm, &self.name, validity, subject, key, extensions]);
-        self.seal(&unsigned, algorithm)
+        self.sign_tbs_certificate(&unsigned, algorithm)
     }
 
-    fn seal(&self, unsigned: &[u8], algorithm: &[u8]) -> Result<String, Error> {
+    fn sign_tbs_certificate(&self, unsigned: &[u8], algorithm: &[u8]) -> Result<String, Error> {
         let signature = element(BIT_STRING, &[&[0], &self.issuer.key().sign(unsigned)?]);
         Ok(pem_text::encode("CERTIFICATE", &element(SEQUENCE, &[unsigned, algorithm, &signature])))
     }
@@ -189,13 +189,13 @@ impl Ca {
         params.serial_number = Some(serial());
         set_validity(&mut params, info.not_before, until)?;
         let draft = params.self_signed(self.issuer.key())?;
-        let mut fields = signed_fields(&own);
+        let mut fields = tbs_certificate_fields(&own);
         // Version 1 has no field for the version.
         let start = fields.iter().position(|field| field.first() == Some(&der::INTEGER)).unwrap_or_default();
-        match (&fields[start..], &signed_fields(draft.der())[..]) {
+        match (&fields[start..], &tbs_certificate_fields(draft.der())[..]) {
             (&[_, _, issuer, _, subject, ..], &[_, serial, algorithm, _, validity, ..]) if issuer == subject => {
                 fields[start..start + 4].copy_from_slice(&[serial, algorithm, issuer, validity]);
-                self.seal(&element(SEQUENCE, &fields), algorithm)
+                self.sign_tbs_certificate(&element(SEQUENCE, &fields), algorithm)
             }
             _ => Err(Error::NotSelfSigned(info.common_name)),
         }
@@ -214,7 +214,7 @@ impl Ca {
 }
 
 /// Splits the TBSCertificate of a certificate in DER (RFC 5280, 4.1).
-fn signed_fields(certificate: &[u8]) -> Vec<&[u8]> {
+fn tbs_certificate_fields(certificate: &[u8]) -> Vec<&[u8]> {
     let fields = der::sequence(certificate).and_then(|parts| der::sequence(parts.first()?.raw));
     fields.iter().flatten().map(|field| field.raw).collect()
 }

@@ -10,11 +10,11 @@ const LETTERS: usize = 26;
 #[must_use]
 pub fn bootstrap_token() -> String {
     let mut random = rand::rng();
-    let mut one = |choices: usize| char::from(CHARACTERS[random.random_range(..choices)]);
-    let mut token = String::from(one(LETTERS));
-    token.extend((0..5).map(|_| one(CHARACTERS.len())));
+    let mut random_character = |choices: usize| char::from(CHARACTERS[random.random_range(..choices)]);
+    let mut token = String::from(random_character(LETTERS));
+    token.extend((0..5).map(|_| random_character(CHARACTERS.len())));
     token.push('.');
-    token.extend((0..16).map(|_| one(CHARACTERS.len())));
+    token.extend((0..16).map(|_| random_character(CHARACTERS.len())));
     token
 }
 

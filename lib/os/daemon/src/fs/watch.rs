@@ -79,13 +79,13 @@ impl Watcher {
         self.wait_for(|event| event.name.as_deref().is_none_or(|entry| entry == OsStr::new(name))).await
     }
 
-    async fn wait_for(&self, matters: impl Fn(&InotifyEvent) -> bool) -> io::Result<()> {
+    async fn wait_for(&self, is_relevant: impl Fn(&InotifyEvent) -> bool) -> io::Result<()> {
         let mut found = false;
         while !found {
             let mut guard = self.readiness.readable().await?;
             loop {
                 match self.inotify.read_events() {
-                    Ok(events) => found |= events.iter().any(&matters),
+                    Ok(events) => found |= events.iter().any(&is_relevant),
                     Err(Errno::EAGAIN) => break,
                     Err(errno) => return Err(errno.into()),
                 }

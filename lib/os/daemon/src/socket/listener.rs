@@ -9,43 +9,43 @@ use tokio::net::TcpListener;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::lobby::Lobby;
-use super::pass::Visit;
+use super::limits::LimitEnforcer;
+use super::pool::PreAuthPool;
 use super::{AbortHandle, Socket};
 
-const PLACES: usize = 256;
+const POOL_CAPACITY: usize = 256;
 
 /// Bounds the number, the bytes and the time of connections whose [`PreAuthLimits`](super::PreAuthLimits) is not admitted.
 #[derive(Debug)]
 pub struct Listener {
     tcp: TcpListener,
-    port: Arc<Port>,
+    pool: Arc<SharedPool>,
 }
 
 #[derive(Debug)]
-pub(super) struct Port {
-    lobby: Mutex<Lobby>,
-    vacancy: Notify,
+pub(super) struct SharedPool {
+    pool: Mutex<PreAuthPool>,
+    slot_freed: Notify,
 }
 
-impl Port {
-    fn new(places: usize) -> Arc<Port> {
-        Arc::new(Port { lobby: Mutex::new(Lobby::new(places)), vacancy: Notify::new() })
+impl SharedPool {
+    fn new(capacity: usize) -> Arc<SharedPool> {
+        Arc::new(SharedPool { pool: Mutex::new(PreAuthPool::new(capacity)), slot_freed: Notify::new() })
     }
 
-    pub(super) fn lobby(&self) -> MutexGuard<'_, Lobby> {
-        self.lobby.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn lock(&self) -> MutexGuard<'_, PreAuthPool> {
+        self.pool.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn leave(&self, number: u64) {
-        self.lobby().leave(number);
-        self.vacancy.notify_one();
+    pub(super) fn remove(&self, id: u64) {
+        self.lock().remove(id);
+        self.slot_freed.notify_one();
     }
 }
 
 impl From<TcpListener> for Listener {
     fn from(tcp: TcpListener) -> Self {
-        Self::new(tcp, Port::new(PLACES))
+        Self::new(tcp, SharedPool::new(POOL_CAPACITY))
     }
 }
 
@@ -53,21 +53,21 @@ impl Listener {
     /// Allows more strangers, for a port whose clients come in bursts from one address, such as a load balancer's.
     #[must_use]
     pub fn busy(tcp: TcpListener) -> Self {
-        Self::new(tcp, Port::new(4 * PLACES))
+        Self::new(tcp, SharedPool::new(4 * POOL_CAPACITY))
     }
 
     /// Shares its places with all such listeners of the process, for ports that tenants can multiply.
     pub(crate) fn pooled(tcp: TcpListener) -> Self {
-        static PORT: LazyLock<Arc<Port>> = LazyLock::new(|| Port::new(PLACES));
-        Self::new(tcp, Arc::clone(&PORT))
+        static POOL: LazyLock<Arc<SharedPool>> = LazyLock::new(|| SharedPool::new(POOL_CAPACITY));
+        Self::new(tcp, Arc::clone(&POOL))
     }
 
-    fn new(tcp: TcpListener, port: Arc<Port>) -> Self {
+    fn new(tcp: TcpListener, pool: Arc<SharedPool>) -> Self {
         // A crowd waits in the kernel for its turn.
         if let Err(error) = listen(&tcp, Backlog::MAXCONN) {
             tracing::warn!(%error, "failed to lengthen the backlog");
         }
-        Self { tcp, port }
+        Self { tcp, pool }
     }
 
     /// Waits for a client and for its place. If cancelled, it may drop that client.
@@ -85,10 +85,10 @@ impl Listener {
         let _ = stream.set_nodelay(true);
         let evicted = AbortHandle::default();
         loop {
-            let entered = self.port.lobby().enter(peer.ip(), &evicted, Instant::now());
-            match entered {
-                Ok(number) => return (Socket::new(stream, Visit::new(self.port.clone(), number, evicted)), peer),
-                Err(due) => _ = timeout_at(due, self.port.vacancy.notified()).await,
+            let inserted = self.pool.lock().insert(peer.ip(), &evicted, Instant::now());
+            match inserted {
+                Ok(id) => return (Socket::new(stream, LimitEnforcer::new(self.pool.clone(), id, evicted)), peer),
+                Err(retry_at) => _ = timeout_at(retry_at, self.pool.slot_freed.notified()).await,
             }
         }
     }

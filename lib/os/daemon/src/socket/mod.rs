@@ -1,9 +1,9 @@
 //! The TCP socket of a client. It fails once the client's certificate has expired, when it is aborted, or when the
 //! client has not authenticated within the limits of its [`Listener`].
 
+mod limits;
 mod listener;
-mod lobby;
-mod pass;
+mod pool;
 
 use std::io;
 use std::pin::Pin;
@@ -17,9 +17,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Sleep, sleep};
 
+use limits::LimitEnforcer;
+pub use limits::PreAuthLimits;
 pub use listener::Listener;
-pub use pass::PreAuthLimits;
-use pass::Visit;
 
 /// Aborts a stream that another task reads.
 #[derive(Clone, Debug, Default)]
@@ -77,7 +77,7 @@ impl WeakAbortHandle {
 #[derive(Debug)]
 pub struct Socket {
     stream: TcpStream,
-    visit: Visit,
+    enforcer: LimitEnforcer,
     abort: AbortHandle,
     certificate: Option<Expiry>,
     /// True if the handshake has verified the client's certificates.
@@ -93,8 +93,8 @@ struct Expiry {
 }
 
 impl Socket {
-    fn new(stream: TcpStream, visit: Visit) -> Self {
-        Self { stream, visit, abort: AbortHandle::default(), certificate: None, is_peer_verified: false }
+    fn new(stream: TcpStream, enforcer: LimitEnforcer) -> Self {
+        Self { stream, enforcer, abort: AbortHandle::default(), certificate: None, is_peer_verified: false }
     }
 
     /// Sets the expiry of the client's certificate, in seconds since 1970.
@@ -111,11 +111,11 @@ impl Socket {
     }
 
     pub fn pre_auth_limits(&self) -> PreAuthLimits {
-        self.visit.pre_auth_limits.clone()
+        self.enforcer.limits.clone()
     }
 
     fn check(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
-        self.visit.check(cx)?;
+        self.enforcer.check(cx)?;
         if self.abort.is_aborted() {
             return Err(aborted("the client's credentials are no longer valid"));
         }
@@ -138,8 +138,8 @@ impl AsyncRead for Socket {
         this.check(cx)?;
         let before = buffer.filled().len();
         let result =
-            if this.visit.may_read() { Pin::new(&mut this.stream).poll_read(cx, buffer) } else { Poll::Pending };
-        this.visit.count(buffer.filled().len() - before);
+            if this.enforcer.may_read() { Pin::new(&mut this.stream).poll_read(cx, buffer) } else { Poll::Pending };
+        this.enforcer.count_received(buffer.filled().len() - before);
         if result.is_pending() {
             if this.abort.poll_aborted(cx).is_ready() {
                 return Poll::Ready(this.check(cx));

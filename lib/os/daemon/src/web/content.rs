@@ -40,9 +40,12 @@ where
     Ok(Response::from_parts(head, body))
 }
 
-fn gunzip(packed: &[u8], limit: usize) -> Result<Bytes, Error> {
+fn gunzip(compressed: &[u8], limit: usize) -> Result<Bytes, Error> {
     let mut plain = Vec::new();
-    MultiGzDecoder::new(packed).take((limit as u64).saturating_add(1)).read_to_end(&mut plain).map_err(Error::Gzip)?;
+    MultiGzDecoder::new(compressed)
+        .take((limit as u64).saturating_add(1))
+        .read_to_end(&mut plain)
+        .map_err(Error::Gzip)?;
     if plain.len() > limit { Err(Error::TooLarge(limit)) } else { Ok(plain.into()) }
 }
 
@@ -52,10 +55,10 @@ mod tests {
 
     #[test]
     fn the_limit_holds_after_decoding() {
-        let mut packed = Vec::new();
-        flate2::read::GzEncoder::new(&[0; 1000][..], Default::default()).read_to_end(&mut packed).unwrap();
-        assert_eq!(gunzip(&packed, 1000).unwrap().len(), 1000);
-        assert!(matches!(gunzip(&packed, 999), Err(Error::TooLarge(999))));
-        assert!(matches!(gunzip(&packed[..packed.len() - 1], 1000), Err(Error::Gzip(_))));
+        let mut compressed = Vec::new();
+        flate2::read::GzEncoder::new(&[0; 1000][..], Default::default()).read_to_end(&mut compressed).unwrap();
+        assert_eq!(gunzip(&compressed, 1000).unwrap().len(), 1000);
+        assert!(matches!(gunzip(&compressed, 999), Err(Error::TooLarge(999))));
+        assert!(matches!(gunzip(&compressed[..compressed.len() - 1], 1000), Err(Error::Gzip(_))));
     }
 }

@@ -23,7 +23,7 @@ where
     E: From<Error>,
 {
     for _ in 0..MAX_REQUESTS {
-        move_password(&mut request).ok_or(Error::Url)?;
+        move_credentials_to_header(&mut request).ok_or(Error::Url)?;
         let response = send(request.clone()).await?;
         match (response.status().as_u16(), response.headers().get(LOCATION)) {
             (status @ (301..=303 | 307 | 308), Some(location)) if !location.is_empty() => {
@@ -36,7 +36,7 @@ where
 }
 
 /// Turns the URL's user and password into basic authentication.
-fn move_password(request: &mut Request<Bytes>) -> Option<()> {
+fn move_credentials_to_header(request: &mut Request<Bytes>) -> Option<()> {
     let Some((user, host)) = request.uri().authority()?.as_str().rsplit_once('@') else { return Some(()) };
     let colon = (!user.contains(':')).then_some(b':');
     let pair: Vec<u8> = percent_encoding::percent_decode_str(user).chain(colon).collect();
@@ -87,7 +87,7 @@ mod tests {
             ("http", 301, "file:///x", "refused a redirect from http to file"),
         ] {
             let mut request = Request::post(format!("{scheme}://jo:%40@a.example/d/x")).body("body".into()).unwrap();
-            move_password(&mut request).unwrap();
+            move_credentials_to_header(&mut request).unwrap();
             let outcome = redirect(&mut request, status, location);
             let password = request.headers().get(AUTHORIZATION).map_or("-", |value| value.to_str().unwrap());
             let next = format!("{} {} {} {password}", request.method(), request.uri(), request.body().len());

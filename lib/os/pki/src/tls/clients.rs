@@ -12,7 +12,7 @@ use crate::verify::signature::ALGORITHMS;
 use crate::{Purpose, Roots, VerifyError};
 
 #[derive(Debug)]
-struct Clients {
+struct ClientVerifier {
     /// `None` leaves the chain to be verified after the handshake.
     roots: Option<Roots>,
     is_mandatory: bool,
@@ -25,7 +25,7 @@ impl Roots {
     /// Builds a verifier that ends the handshake at an invalid certificate.
     #[must_use]
     pub fn client_verifier(&self, is_mandatory: bool) -> Arc<dyn ClientCertVerifier> {
-        Arc::new(Clients { roots: Some(self.clone()), is_mandatory, recovery: None, hints: hints([self]) })
+        Arc::new(ClientVerifier { roots: Some(self.clone()), is_mandatory, recovery: None, hints: hints([self]) })
     }
 
     /// Like [`Self::client_verifier`], but the end of `signer` does not lock out the organization `owners`, who have to
@@ -38,14 +38,14 @@ impl Roots {
         owners: &'static str,
     ) -> Arc<dyn ClientCertVerifier> {
         let recovery = Some((signer.even_if_expired(), owners));
-        Arc::new(Clients { roots: Some(self.clone()), is_mandatory, recovery, hints: hints([self]) })
+        Arc::new(ClientVerifier { roots: Some(self.clone()), is_mandatory, recovery, hints: hints([self]) })
     }
 }
 
 /// Builds a verifier that asks for a certificate from the `wanted` roots, but takes any whose key the client holds, as
 /// Go's `RequestClientCert`. Nothing in that certificate is true until [`Roots::verify`] says so.
 pub fn possession_verifier<'a>(wanted: impl IntoIterator<Item = &'a Roots>) -> Arc<dyn ClientCertVerifier> {
-    Arc::new(Clients { roots: None, is_mandatory: false, recovery: None, hints: hints(wanted) })
+    Arc::new(ClientVerifier { roots: None, is_mandatory: false, recovery: None, hints: hints(wanted) })
 }
 
 fn hints<'a>(all: impl IntoIterator<Item = &'a Roots>) -> Vec<DistinguishedName> {
@@ -53,7 +53,7 @@ fn hints<'a>(all: impl IntoIterator<Item = &'a Roots>) -> Vec<DistinguishedName>
 }
 
 /// Chooses the error by its alert, which is all that the client learns.
-fn with_alert(error: VerifyError) -> CertificateError {
+fn to_rustls_error(error: VerifyError) -> CertificateError {
     match error {
         VerifyError::UnknownAuthority => CertificateError::UnknownIssuer,
         VerifyError::Candidate { reason, .. } if *reason == VerifyError::Signature => CertificateError::UnknownIssuer,
@@ -63,7 +63,7 @@ fn with_alert(error: VerifyError) -> CertificateError {
     }
 }
 
-impl ClientCertVerifier for Clients {
+impl ClientCertVerifier for ClientVerifier {
     fn offer_client_auth(&self) -> bool {
         self.roots.is_some() || !self.hints.is_empty()
     }
@@ -86,7 +86,8 @@ impl ClientCertVerifier for Clients {
             let presented = [std::slice::from_ref(leaf), others].concat();
             let verify = |roots: &Roots| roots.verify(&presented, Purpose::Client, now.as_secs().cast_signed());
             let is_in = |group: &str| {
-                crate::peer_identity(leaf).is_ok_and(|peer| peer.organizations.iter().any(|one| one == group))
+                crate::peer_identity(leaf)
+                    .is_ok_and(|peer| peer.organizations.iter().any(|organization| organization == group))
             };
             let verdict = verify(roots).or_else(|error| match (&error, &self.recovery) {
                 (VerifyError::Expired { .. }, Some((signer, owners))) if is_in(owners) => {
@@ -94,7 +95,7 @@ impl ClientCertVerifier for Clients {
                 }
                 _ => Err(error),
             });
-            verdict.map_err(with_alert)?;
+            verdict.map_err(to_rustls_error)?;
         }
         Ok(ClientCertVerified::assertion())
     }

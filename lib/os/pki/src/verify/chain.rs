@@ -27,7 +27,11 @@ pub(super) fn build(
     now: i64,
 ) -> Result<i64, VerifyError> {
     let mut search = Search { roots, intermediates, purpose, now, signature_checks: 0, name_comparisons: 0 };
-    if roots.iter().any(|root| *root.der == *leaf.der) { search.finish(&[leaf]) } else { search.extend(&[leaf]) }
+    if roots.iter().any(|root| *root.der == *leaf.der) {
+        search.check_complete_path(&[leaf])
+    } else {
+        search.extend(&[leaf])
+    }
 }
 
 impl Search<'_> {
@@ -51,7 +55,7 @@ impl Search<'_> {
                 hint.get_or_insert(VerifyError::Candidate { name, reason: Box::new(reason) });
                 continue;
             }
-            match self.through(path, parent, is_root) {
+            match self.try_parent(path, parent, is_root) {
                 Ok(expiry) => return Ok(expiry),
                 Err(reason) => error = error.or(Some(reason)),
             }
@@ -60,27 +64,27 @@ impl Search<'_> {
     }
 
     /// Continues with a `parent` that has signed the last certificate in `path`.
-    fn through(
+    fn try_parent(
         &mut self,
         path: &[&Certificate<'_>],
         parent: &Certificate<'_>,
         is_root: bool,
     ) -> Result<i64, VerifyError> {
-        let is_lasting = is_root && self.roots.iter().any(|root| !root.expires && *root.der == *parent.der);
-        parent.check_usable(if is_lasting { self.now.min(parent.not_after() - 1) } else { self.now })?;
+        let ignores_expiry = is_root && self.roots.iter().any(|root| !root.expires && *root.der == *parent.der);
+        parent.check_usable(if ignores_expiry { self.now.min(parent.not_after() - 1) } else { self.now })?;
         // Otherwise every user with a certificate of version 1 could issue others.
         if !is_root && !parent.extensions.is_ca {
             return Err(VerifyError::NotAuthorizedToSign);
         }
-        if parent.extensions.max_path_length.is_some_and(|most| path.len() - 1 > most as usize) {
+        if parent.extensions.max_path_length.is_some_and(|max| path.len() - 1 > max as usize) {
             return Err(VerifyError::PathLength);
         }
         let longer = [path, &[parent]].concat();
-        if is_root { self.finish(&longer) } else { self.extend(&longer) }
+        if is_root { self.check_complete_path(&longer) } else { self.extend(&longer) }
     }
 
     /// Checks a path that ends in a root. Names are compared only now, so that a stranger cannot cause that work.
-    fn finish(&mut self, path: &[&Certificate<'_>]) -> Result<i64, VerifyError> {
+    fn check_complete_path(&mut self, path: &[&Certificate<'_>]) -> Result<i64, VerifyError> {
         for (depth, authority) in path.iter().enumerate() {
             let constraints = &authority.extensions.name_constraints;
             for name in path[..depth].iter().flat_map(|below| below.extensions.names.iter().flatten()) {
@@ -102,8 +106,8 @@ impl Search<'_> {
 }
 
 /// Recognizes a cross-signed copy too, which would make a loop.
-fn is_same(one: &Certificate<'_>, other: &Certificate<'_>) -> bool {
-    one.subject() == other.subject()
-        && one.x509.public_key().raw == other.x509.public_key().raw
-        && one.extensions.names == other.extensions.names
+fn is_same(first: &Certificate<'_>, second: &Certificate<'_>) -> bool {
+    first.subject() == second.subject()
+        && first.x509.public_key().raw == second.x509.public_key().raw
+        && first.extensions.names == second.extensions.names
 }

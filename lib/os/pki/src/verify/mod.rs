@@ -6,8 +6,8 @@
 mod certificate;
 mod chain;
 mod constraints;
+mod error;
 mod hostname;
-mod refusal;
 pub(crate) mod signature;
 
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use std::sync::Arc;
 use rustls_pki_types::{CertificateDer, ServerName};
 
 pub(crate) use certificate::Certificate;
-pub use refusal::VerifyError;
+pub use error::VerifyError;
 
 use crate::{Error, pem_text};
 

@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use tokio::time::{Instant, Sleep, sleep};
 
-use super::listener::Port;
+use super::listener::SharedPool;
 use super::{AbortHandle, aborted};
 
 /// The time that upstream's API server gives the headers of a request.
-const LIFETIME: Duration = Duration::from_secs(32);
-const PROLONGED_LIFETIME: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(32);
+const EXTENDED_TIMEOUT: Duration = Duration::from_secs(600);
 /// The bytes after which reading pauses. It does not fail, since a large body may follow a token that is being checked.
-const ALLOWANCE: usize = 128 << 10;
+const READ_LIMIT: usize = 128 << 10;
 /// In HTTP/2, a dozen bytes make the server keep about this many.
 const REQUEST_BYTES: usize = 4 << 10;
 
@@ -26,45 +26,45 @@ pub struct PreAuthLimits(Arc<State>);
 
 #[derive(Debug)]
 struct State {
-    port: Arc<Port>,
-    number: u64,
-    since: Instant,
+    pool: Arc<SharedPool>,
+    id: u64,
+    accepted_at: Instant,
     evicted: AbortHandle,
     received: AtomicUsize,
-    is_admitted: AtomicBool,
-    is_prolonged: AtomicBool,
+    is_lifted: AtomicBool,
+    is_extended: AtomicBool,
 }
 
 impl PreAuthLimits {
     /// Lifts all limits for good, because the client has shown valid credentials.
     pub fn lift(&self) {
-        if !self.0.is_admitted.swap(true, Ordering::AcqRel) {
-            self.0.port.leave(self.0.number);
+        if !self.0.is_lifted.swap(true, Ordering::AcqRel) {
+            self.0.pool.remove(self.0.id);
             self.0.evicted.0.waker.wake();
         }
     }
 
     /// Gives a stranger ten minutes in all, for a credential that is slow to check.
     pub fn extend_timeout(&self) {
-        self.0.is_prolonged.store(true, Ordering::Relaxed);
+        self.0.is_extended.store(true, Ordering::Relaxed);
     }
 
     /// Counts a request against the bytes of the port's strangers.
     pub fn count_request(&self) {
         if self.is_active() {
-            self.0.port.lobby().charge(self.0.number, REQUEST_BYTES);
+            self.0.pool.lock().charge(self.0.id, REQUEST_BYTES);
         }
     }
 
     /// Tells whether the server should close the connection in good order, before a limit cuts a request off.
     #[must_use]
     pub fn is_half_used(&self) -> bool {
-        self.is_active() && (self.0.since.elapsed() > LIFETIME / 2 || self.received() > ALLOWANCE / 2)
+        self.is_active() && (self.0.accepted_at.elapsed() > TIMEOUT / 2 || self.received() > READ_LIMIT / 2)
     }
 
     #[must_use]
     pub fn is_active(&self) -> bool {
-        !self.0.is_admitted.load(Ordering::Acquire)
+        !self.0.is_lifted.load(Ordering::Acquire)
     }
 
     fn received(&self) -> usize {
@@ -74,33 +74,33 @@ impl PreAuthLimits {
 
 /// The socket's side of a [`PreAuthLimits`]. Dropping it frees the place.
 #[derive(Debug)]
-pub(super) struct Visit {
-    pub(super) pre_auth_limits: PreAuthLimits,
+pub(super) struct LimitEnforcer {
+    pub(super) limits: PreAuthLimits,
     timer: Pin<Box<Sleep>>,
 }
 
-impl Visit {
-    pub(super) fn new(port: Arc<Port>, number: u64, evicted: AbortHandle) -> Self {
+impl LimitEnforcer {
+    pub(super) fn new(pool: Arc<SharedPool>, id: u64, evicted: AbortHandle) -> Self {
         let state = State {
-            port,
-            number,
-            since: Instant::now(),
+            pool,
+            id,
+            accepted_at: Instant::now(),
             evicted,
             received: AtomicUsize::new(0),
-            is_admitted: AtomicBool::new(false),
-            is_prolonged: AtomicBool::new(false),
+            is_lifted: AtomicBool::new(false),
+            is_extended: AtomicBool::new(false),
         };
-        Self { pre_auth_limits: PreAuthLimits(Arc::new(state)), timer: Box::pin(sleep(LIFETIME)) }
+        Self { limits: PreAuthLimits(Arc::new(state)), timer: Box::pin(sleep(TIMEOUT)) }
     }
 
     /// Fails if a stranger has to go. Otherwise the task is woken when it has to, or is admitted.
     pub(super) fn check(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
-        if !self.pre_auth_limits.is_active() {
+        if !self.limits.is_active() {
             return Ok(());
         }
-        let state = &self.pre_auth_limits.0;
-        if state.is_prolonged.load(Ordering::Relaxed) {
-            self.timer.as_mut().reset(state.since + PROLONGED_LIFETIME);
+        let state = &self.limits.0;
+        if state.is_extended.load(Ordering::Relaxed) {
+            self.timer.as_mut().reset(state.accepted_at + EXTENDED_TIMEOUT);
         }
         match (state.evicted.poll_aborted(cx), self.timer.as_mut().poll(cx)) {
             (Poll::Ready(()), _) => Err(aborted("too many clients have not authenticated")),
@@ -110,20 +110,20 @@ impl Visit {
     }
 
     pub(super) fn may_read(&self) -> bool {
-        !self.pre_auth_limits.is_active() || self.pre_auth_limits.received() < ALLOWANCE
+        !self.limits.is_active() || self.limits.received() < READ_LIMIT
     }
 
-    pub(super) fn count(&self, bytes: usize) {
-        if bytes > 0 && self.pre_auth_limits.is_active() {
-            self.pre_auth_limits.0.received.fetch_add(bytes, Ordering::Relaxed);
-            self.pre_auth_limits.0.port.lobby().charge(self.pre_auth_limits.0.number, bytes);
+    pub(super) fn count_received(&self, bytes: usize) {
+        if bytes > 0 && self.limits.is_active() {
+            self.limits.0.received.fetch_add(bytes, Ordering::Relaxed);
+            self.limits.0.pool.lock().charge(self.limits.0.id, bytes);
         }
     }
 }
 
-impl Drop for Visit {
+impl Drop for LimitEnforcer {
     fn drop(&mut self) {
-        self.pre_auth_limits.0.port.leave(self.pre_auth_limits.0.number);
+        self.limits.0.pool.remove(self.limits.0.id);
     }
 }
 
@@ -143,36 +143,36 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_admitted_clients_stay() {
+    async fn connections_time_out_unless_their_limits_are_lifted() {
         let cases = [
             (PreAuthLimits::count_request as fn(&PreAuthLimits), 32),
             (PreAuthLimits::extend_timeout, 600),
             (PreAuthLimits::lift, 3600),
         ];
-        for (treat, seconds) in cases {
+        for (action, seconds) in cases {
             let (_client, mut socket) = connection().await;
             let begun = Instant::now();
-            treat(&socket.pre_auth_limits());
+            action(&socket.pre_auth_limits());
             let _ = tokio::time::timeout(Duration::from_secs(3600), socket.read_u8()).await;
             assert_eq!(begun.elapsed().as_secs(), seconds);
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_stranger_cannot_stay_by_not_reading() {
+    async fn a_client_that_does_not_read_times_out_too() {
         let (_client, mut socket) = connection().await;
         let error = socket.write_all(&vec![0; 64 << 20]).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::ConnectionAborted);
     }
 
     #[tokio::test]
-    async fn bytes_beyond_the_allowance_wait_for_admission() {
+    async fn reading_pauses_at_the_limit_until_it_is_lifted() {
         let (mut client, mut socket) = connection().await;
-        tokio::spawn(async move { client.write_all(&vec![7; 2 * ALLOWANCE]).await });
-        socket.read_exact(&mut vec![0; ALLOWANCE]).await.unwrap();
-        let pre_auth_limits = socket.pre_auth_limits();
-        assert!(socket.read_u8().now_or_never().is_none() && pre_auth_limits.is_half_used());
-        tokio::spawn(async move { pre_auth_limits.lift() });
-        assert_eq!(socket.read_to_end(&mut Vec::new()).await.unwrap(), ALLOWANCE);
+        tokio::spawn(async move { client.write_all(&vec![7; 2 * READ_LIMIT]).await });
+        socket.read_exact(&mut vec![0; READ_LIMIT]).await.unwrap();
+        let limits = socket.pre_auth_limits();
+        assert!(socket.read_u8().now_or_never().is_none() && limits.is_half_used());
+        tokio::spawn(async move { limits.lift() });
+        assert_eq!(socket.read_to_end(&mut Vec::new()).await.unwrap(), READ_LIMIT);
     }
 }
