@@ -1,11 +1,13 @@
 //! The Prometheus text exposition format, version 0.0.4. All processes render their metrics with this module.
 
+use std::borrow::Cow;
 use std::fmt::{Display, Write};
+
+use procfs::process::{LimitValue, Process};
+use procfs::{CurrentSI as _, KernelStats};
 
 /// The Content-Type of a metrics response.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
-/// Clock ticks per second in `/proc/self/stat` (`USER_HZ`, a fixed part of the Linux ABI).
-const TICKS: f64 = 100.0;
 
 /// The type of a metric family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,8 +20,10 @@ pub enum Kind {
 /// A Prometheus histogram with fixed buckets.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Histogram {
-    /// Ascending upper bounds with their non-cumulative counts.
-    buckets: Vec<(f64, u64)>,
+    /// The upper bounds of the buckets, in ascending order.
+    bounds: Cow<'static, [f64]>,
+    /// The number of observations in each bucket. These counts are not cumulative.
+    buckets: Box<[u64]>,
     count: u64,
     sum: f64,
 }
@@ -27,7 +31,12 @@ pub struct Histogram {
 impl Histogram {
     /// Creates an empty histogram. The bounds must be ascending.
     pub fn new(bounds: impl IntoIterator<Item = f64>) -> Self {
-        Histogram { buckets: bounds.into_iter().map(|bound| (bound, 0)).collect(), count: 0, sum: 0.0 }
+        Self::empty(bounds.into_iter().collect())
+    }
+
+    /// Like [`Self::new`], without copying the bounds. This saves memory in a family with many series.
+    pub fn with_bounds(bounds: &'static [f64]) -> Self {
+        Self::empty(Cow::Borrowed(bounds))
     }
 
     /// Creates `buckets` buckets, each bound `factor` times the previous one.
@@ -35,17 +44,40 @@ impl Histogram {
         Histogram::new(std::iter::successors(Some(first), |bound| Some(bound * factor)).take(buckets))
     }
 
+    /// Creates a histogram from values that were counted elsewhere, such as in atomic variables. `buckets` has one
+    /// non-cumulative count for each bound, and `count` also includes the observations above the last bound.
+    pub fn from_counts(bounds: &'static [f64], buckets: &[u64], count: u64, sum: f64) -> Self {
+        Histogram { bounds: Cow::Borrowed(bounds), buckets: buckets.into(), count, sum }
+    }
+
+    fn empty(bounds: Cow<'static, [f64]>) -> Self {
+        Histogram { buckets: vec![0; bounds.len()].into(), bounds, count: 0, sum: 0.0 }
+    }
+
     pub fn observe(&mut self, value: f64) {
-        if let Some((_, count)) = self.buckets.iter_mut().find(|(bound, _)| value <= *bound) {
-            *count += 1;
-        }
+        self.add_to_bucket(value, 1);
         self.count += 1;
         self.sum += value;
+    }
+
+    /// Adds the observations of `other`, which must have all bounds of this histogram and may have more.
+    pub fn merge(&mut self, other: &Histogram) {
+        for (bound, count) in other.bounds.iter().zip(&other.buckets) {
+            self.add_to_bucket(*bound, *count);
+        }
+        self.count += other.count;
+        self.sum += other.sum;
     }
 
     /// Returns the number of observations.
     pub fn count(&self) -> u64 {
         self.count
+    }
+
+    fn add_to_bucket(&mut self, value: f64, count: u64) {
+        if let Some(index) = self.bounds.iter().position(|bound| value <= *bound) {
+            self.buckets[index] += count;
+        }
     }
 }
 
@@ -67,12 +99,12 @@ impl Page {
     /// Adds a sample, escaping the label values.
     pub fn sample(&mut self, name: &str, labels: &[(&str, &str)], value: impl Display) {
         self.0.push_str(name);
-        for (at, (label, text)) in labels.iter().enumerate() {
-            let escaped = text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
-            let _ = write!(self.0, "{}{label}=\"{escaped}\"", if at == 0 { '{' } else { ',' });
+        if !labels.is_empty() {
+            self.0.push('{');
+            write_labels(&mut self.0, labels);
+            self.0.push('}');
         }
-        let end = if labels.is_empty() { "" } else { "}" };
-        let _ = writeln!(self.0, "{end} {value}");
+        let _ = writeln!(self.0, " {value}");
     }
 
     /// Adds a family of one sample.
@@ -83,35 +115,40 @@ impl Page {
 
     /// Adds the samples of a histogram to its family.
     pub fn histogram(&mut self, name: &str, labels: &[(&str, &str)], histogram: &Histogram) {
-        let bucket = format!("{name}_bucket");
-        let mut below = 0;
-        for (bound, count) in &histogram.buckets {
-            below += count;
-            self.sample(&bucket, &[labels, &[("le", &number(*bound))]].concat(), below);
+        let mut bucket = format!("{name}_bucket{{");
+        write_labels(&mut bucket, labels);
+        if !labels.is_empty() {
+            bucket.push(',');
         }
-        self.sample(&bucket, &[labels, &[("le", "+Inf")]].concat(), histogram.count);
+        let mut cumulative = 0;
+        for (bound, count) in histogram.bounds.iter().zip(&histogram.buckets) {
+            cumulative += count;
+            let _ = writeln!(self.0, "{bucket}le=\"{}\"}} {cumulative}", format_bound(*bound));
+        }
+        let _ = writeln!(self.0, "{bucket}le=\"+Inf\"}} {}", histogram.count);
         self.sample(&format!("{name}_sum"), labels, histogram.sum);
         self.sample(&format!("{name}_count"), labels, histogram.count);
     }
 
     /// Adds the standard `process_*` metrics from /proc, omitting those that cannot be read.
     pub fn process(&mut self) {
-        let stat = read("/proc/self/stat");
-        let status = read("/proc/self/status");
-        let limits = read("/proc/self/limits");
-        let kib = |key: &str| Some(field(&status, key)?.strip_suffix(" kB")?.trim().parse::<f64>().ok()? * 1024.0);
-        let files = std::fs::read_dir("/proc/self/fd").ok().map(|files| files.count() as f64);
-        let most = field(&limits, "Max open files").and_then(|text| text.split_whitespace().next()?.parse().ok());
-        let cpu = ticks(&stat, 14).zip(ticks(&stat, 15)).map(|(user, system)| user + system);
-        for (name, kind, help, value) in [
-            ("process_cpu_seconds_total", Kind::Counter, "CPU time in user and system mode.", cpu),
-            ("process_max_fds", Kind::Gauge, "Limit on open file descriptors.", most),
-            ("process_open_fds", Kind::Gauge, "Open file descriptors.", files),
-            ("process_resident_memory_bytes", Kind::Gauge, "Resident memory.", kib("VmRSS:")),
-            ("process_virtual_memory_bytes", Kind::Gauge, "Virtual memory.", kib("VmSize:")),
-        ] {
-            if let Some(value) = value {
-                self.single(name, kind, help, value);
+        let Ok(process) = Process::myself() else { return };
+        if let Ok(stat) = process.stat() {
+            let seconds = ticks_to_seconds(stat.utime + stat.stime);
+            self.single("process_cpu_seconds_total", Kind::Counter, "CPU time in user and system mode.", seconds);
+        }
+        if let Ok(LimitValue::Value(limit)) = process.limits().map(|limits| limits.max_open_files.soft_limit) {
+            self.single("process_max_fds", Kind::Gauge, "Limit on open file descriptors.", limit);
+        }
+        if let Ok(count) = process.fd_count() {
+            self.single("process_open_fds", Kind::Gauge, "Open file descriptors.", count);
+        }
+        if let Ok(status) = process.status() {
+            if let Some(kib) = status.vmrss {
+                self.single("process_resident_memory_bytes", Kind::Gauge, "Resident memory.", kib * 1024);
+            }
+            if let Some(kib) = status.vmsize {
+                self.single("process_virtual_memory_bytes", Kind::Gauge, "Virtual memory.", kib * 1024);
             }
         }
         self.process_start_time();
@@ -119,11 +156,11 @@ impl Page {
 
     /// Adds `process_start_time_seconds` alone, which tells a scraper since when the page's counters count.
     pub fn process_start_time(&mut self) {
-        let booted = field(&read("/proc/stat"), "btime").and_then(|text| text.parse::<f64>().ok());
-        if let Some((booted, since)) = booted.zip(ticks(&read("/proc/self/stat"), 22)) {
-            let help = "Unix time at which the process started.";
-            self.single("process_start_time_seconds", Kind::Gauge, help, booted + since);
-        }
+        // `procfs::boot_time_secs` caches its result, but the boot time moves when the wall clock is stepped.
+        let Ok(kernel) = KernelStats::current() else { return };
+        let Ok(stat) = Process::myself().and_then(|process| process.stat()) else { return };
+        let started = kernel.btime as f64 + ticks_to_seconds(stat.starttime);
+        self.single("process_start_time_seconds", Kind::Gauge, "Unix time at which the process started.", started);
     }
 
     pub fn into_text(self) -> String {
@@ -133,7 +170,7 @@ impl Page {
 
 /// Formats a bucket bound like the Go client, since queries match `le` as a string: with an exponent below 0.0001 and
 /// from a million up.
-pub fn number(value: f64) -> String {
+fn format_bound(value: f64) -> String {
     let scientific = format!("{value:e}");
     let Some((digits, exponent)) = scientific.split_once('e') else { return scientific };
     match exponent.parse::<i32>() {
@@ -144,19 +181,28 @@ pub fn number(value: f64) -> String {
     }
 }
 
-fn read(path: &str) -> String {
-    std::fs::read_to_string(path).unwrap_or_default()
+/// Appends `name="value"` for each label, separated by commas and with the values escaped.
+fn write_labels(out: &mut String, labels: &[(&str, &str)]) {
+    for (index, (name, value)) in labels.iter().enumerate() {
+        if index > 0 {
+            out.push(',');
+        }
+        out.push_str(name);
+        out.push_str("=\"");
+        for character in value.chars() {
+            match character {
+                '\\' => out.push_str("\\\\"),
+                '"' => out.push_str("\\\""),
+                '\n' => out.push_str("\\n"),
+                other => out.push(other),
+            }
+        }
+        out.push('"');
+    }
 }
 
-/// Returns the rest of the first line that starts with `key`.
-fn field<'a>(text: &'a str, key: &str) -> Option<&'a str> {
-    text.lines().find_map(|line| line.strip_prefix(key)).map(str::trim)
-}
-
-/// Reads a field, numbered as in `proc_pid_stat(5)`, in seconds. Field 2, the name, may contain any character.
-fn ticks(stat: &str, number: usize) -> Option<f64> {
-    let (_, rest) = stat.rsplit_once(')')?;
-    Some(rest.split_whitespace().nth(number - 3)?.parse::<f64>().ok()? / TICKS)
+fn ticks_to_seconds(ticks: u64) -> f64 {
+    ticks as f64 / procfs::ticks_per_second() as f64
 }
 
 #[cfg(test)]
@@ -204,18 +250,39 @@ mod tests {
             (1_048_576.0, "1.048576e+06"),
             (2.5, "2.5"),
         ] {
-            assert_eq!(number(value), text);
+            assert_eq!(format_bound(value), text);
         }
     }
 
     #[test]
-    fn fields_of_stat_are_counted_after_the_name() {
-        let stat = "7 (a ) b) S 1 7 7 0 -1 4194304 100 0 0 0 250 50 0 0 20 0 1 0 1234 1000 10";
-        assert_eq!((ticks(stat, 14), ticks(stat, 15), ticks(stat, 22)), (Some(2.5), Some(0.5), Some(12.34)));
+    fn histograms_merge_also_into_fewer_buckets() {
+        let mut first = Histogram::with_bounds(&[1.0, 2.0]);
+        for value in [0.5, 1.0, 5.0] {
+            first.observe(value);
+        }
+        first.merge(&Histogram::from_counts(&[1.0, 2.0], &[0, 1], 1, 1.5));
+        assert_eq!(first, Histogram::from_counts(&[1.0, 2.0], &[2, 1], 4, 8.0));
+        let mut coarser = Histogram::with_bounds(&[2.0]);
+        coarser.merge(&first);
+        let mut page = Page::default();
+        page.histogram("h", &[], &coarser);
+        assert_eq!(page.into_text(), "h_bucket{le=\"2\"} 3\nh_bucket{le=\"+Inf\"} 4\nh_sum 8\nh_count 4\n");
+    }
+
+    #[test]
+    fn process_metrics_are_read_from_proc() {
+        assert_eq!(ticks_to_seconds(1234), 12.34);
         let mut page = Page::default();
         page.process();
         let text = page.into_text();
-        for name in ["process_cpu_seconds_total", "process_start_time_seconds", "process_open_fds", "process_max_fds"] {
+        for name in [
+            "process_cpu_seconds_total",
+            "process_start_time_seconds",
+            "process_open_fds",
+            "process_max_fds",
+            "process_resident_memory_bytes",
+            "process_virtual_memory_bytes",
+        ] {
             assert!(text.contains(&format!("\n{name} ")), "{name} in {text}");
         }
     }

@@ -2,7 +2,7 @@
 
 use super::FlowControl;
 use super::queues::RejectReason;
-use crate::metrics::{family, line};
+use daemon::metrics::{Histogram, Kind, Page};
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ pub struct Counts {
     waits: [Waits; 2],
 }
 
-/// Histogram of queueing times.
+/// The counters behind a histogram of queueing times. They are atomic, so that recording a wait takes no lock.
 #[derive(Default)]
 struct Waits {
     buckets: [AtomicU64; BUCKETS.len()],
@@ -76,59 +76,56 @@ const CLASS_GAUGES: [ClassGauge; 3] = [
     ("current_inqueue_requests", "Requests that wait in a queue.", |c| c.queued.load(Ordering::Relaxed)),
 ];
 
-/// Appends all metrics in the Prometheus text format.
-pub fn text(out: &mut String, control: &FlowControl) {
-    levels(out, control);
+/// Writes the metrics of all priority levels and FlowSchemas.
+pub fn write(page: &mut Page, control: &FlowControl) {
+    levels(page, control);
     let configuration = control.configuration.load();
-    let classes = || {
-        configuration.classes.iter().map(|c| {
-            let labels = format!("flow_schema=\"{}\",priority_level=\"{}\"", c.schema.name, c.level.name);
-            (labels, &c.counts)
-        })
-    };
+    let mut classes: Vec<([(&str, &str); 2], &Counts)> = Vec::new();
+    for class in &configuration.classes {
+        classes.push(([("flow_schema", &class.schema.name), ("priority_level", &class.level.name)], &class.counts));
+    }
     for (name, help, read) in CLASS_GAUGES {
         let name = format!("apiserver_flowcontrol_{name}");
-        family(out, &name, "gauge", help);
-        classes().for_each(|(labels, counts)| line(out, &name, &labels, read(counts)));
+        page.family(&name, Kind::Gauge, help);
+        for (labels, counts) in &classes {
+            page.sample(&name, labels, read(counts));
+        }
     }
-    const DISPATCHED: &str = "apiserver_flowcontrol_dispatched_requests_total";
-    family(out, DISPATCHED, "counter", "Requests that were given seats.");
-    classes().for_each(|(labels, c)| line(out, DISPATCHED, &labels, c.dispatched.load(Ordering::Relaxed)));
-    const REJECTED: &str = "apiserver_flowcontrol_rejected_requests_total";
-    family(out, REJECTED, "counter", "Requests that were refused, by reason.");
-    for (labels, counts) in classes() {
+    let name = "apiserver_flowcontrol_dispatched_requests_total";
+    page.family(name, Kind::Counter, "Requests that were given seats.");
+    for (labels, counts) in &classes {
+        page.sample(name, labels, counts.dispatches());
+    }
+    let name = "apiserver_flowcontrol_rejected_requests_total";
+    page.family(name, Kind::Counter, "Requests that were refused, by reason.");
+    for &([schema, level], counts) in &classes {
         for reason in RejectReason::ALL {
-            let n = counts.rejected[reason as usize].load(Ordering::Relaxed);
-            if n > 0 {
-                line(out, REJECTED, &format!("{labels},reason=\"{}\"", reason.name()), n);
+            let count = counts.rejections(reason);
+            if count > 0 {
+                page.sample(name, &[schema, level, ("reason", reason.name())], count);
             }
         }
     }
-    const WAIT: &str = "apiserver_flowcontrol_request_wait_duration_seconds";
-    family(out, WAIT, "histogram", "Time that requests wait in a queue.");
-    for (labels, counts) in classes() {
-        // Requests that never queued are added to the first bucket here, off the hot path.
-        let waited = counts.waits[0].count.load(Ordering::Relaxed);
-        let at_once = counts.dispatched.load(Ordering::Relaxed).saturating_sub(waited);
-        counts.waits[0].text(out, WAIT, &format!("execute=\"true\",{labels}"), at_once);
-        counts.waits[1].text(out, WAIT, &format!("execute=\"false\",{labels}"), 0);
+    let name = "apiserver_flowcontrol_request_wait_duration_seconds";
+    page.family(name, Kind::Histogram, "Time that requests wait in a queue.");
+    for &([schema, level], counts) in &classes {
+        let [executed, rejected] = &counts.waits;
+        let never_queued = counts.dispatches().saturating_sub(executed.count.load(Ordering::Relaxed));
+        for (execute, histogram) in [("true", executed.histogram(never_queued)), ("false", rejected.histogram(0))] {
+            if histogram.count() > 0 {
+                page.histogram(name, &[("execute", execute), schema, level], &histogram);
+            }
+        }
     }
 }
 
 impl Waits {
-    fn text(&self, out: &mut String, name: &str, labels: &str, at_once: u64) {
-        let count = self.count.load(Ordering::Relaxed) + at_once;
-        if count == 0 {
-            return;
-        }
-        let mut below = at_once;
-        for (bound, n) in BUCKETS.iter().zip(&self.buckets) {
-            below += n.load(Ordering::Relaxed);
-            line(out, &format!("{name}_bucket"), &format!("{labels},le=\"{bound}\""), below);
-        }
-        line(out, &format!("{name}_bucket"), &format!("{labels},le=\"+Inf\""), count);
-        line(out, &format!("{name}_sum"), labels, self.micros.load(Ordering::Relaxed) as f64 / 1e6);
-        line(out, &format!("{name}_count"), labels, count);
+    /// Takes a snapshot. Requests that never queued are added to the first bucket only here, off the hot path.
+    fn histogram(&self, never_queued: u64) -> Histogram {
+        let count = self.count.load(Ordering::Relaxed) + never_queued;
+        let mut buckets = self.buckets.each_ref().map(|bucket| bucket.load(Ordering::Relaxed));
+        buckets[0] += never_queued;
+        Histogram::from_counts(&BUCKETS, &buckets, count, self.micros.load(Ordering::Relaxed) as f64 / 1e6)
     }
 }
 
@@ -150,20 +147,15 @@ const GAUGES: [Gauge; 7] = [
     }),
 ];
 
-fn levels(out: &mut String, control: &FlowControl) {
+fn levels(page: &mut Page, control: &FlowControl) {
     let configuration = control.configuration.load();
     for (name, help, read) in GAUGES {
         let name = format!("apiserver_flowcontrol_{name}");
-        family(out, &name, "gauge", help);
+        page.family(&name, Kind::Gauge, help);
         for (level, configured) in &configuration.levels {
-            line(out, &name, &format!("priority_level=\"{level}\""), read(configured));
+            page.sample(&name, &[("priority_level", level)], read(configured));
         }
     }
-    family(
-        out,
-        "apiserver_flowcontrol_seat_fair_frac",
-        "gauge",
-        "Factor by which the targets of the priority levels are scaled to share all seats.",
-    );
-    line(out, "apiserver_flowcontrol_seat_fair_frac", "", *control.fair.lock());
+    let help = "Factor by which the targets of the priority levels are scaled to share all seats.";
+    page.single("apiserver_flowcontrol_seat_fair_frac", Kind::Gauge, help, *control.fair.lock());
 }

@@ -54,8 +54,9 @@ async fn queued_requests_time_out() {
     class.level.state.lock().resize(Duration::ZERO, 1);
     let _held = class.clone().acquire(&user("joe"), &a, Work::Plain).await.expect("free");
     assert_eq!(class.clone().acquire(&user("joe"), &a, Work::Plain).await.map(drop), Err(RejectReason::TimeOut));
-    let mut text = String::new();
-    metrics::text(&mut text, &control);
+    let mut page = daemon::metrics::Page::default();
+    metrics::write(&mut page, &control);
+    let text = page.into_text();
     let labels = "flow_schema=\"global-default\",priority_level=\"global-default\"";
     for line in [
         format!("apiserver_flowcontrol_rejected_requests_total{{{labels},reason=\"time-out\"}} 1"),

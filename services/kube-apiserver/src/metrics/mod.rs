@@ -1,13 +1,11 @@
 //! Request metrics with upstream's names. Recording costs tens of nanoseconds per request, because derived series are
 //! computed only on scrape.
 
-mod histogram;
 mod policies;
 mod text;
 mod webhooks;
 
-pub use histogram::Histogram;
-pub use text::text;
+pub use text::write;
 pub use webhooks::WebhookOutcome;
 
 use crate::request_info::{Attributes, Operation};
@@ -16,11 +14,11 @@ use api_resources::registry::Registry;
 use api_resources::resource::{Name, Resource};
 use bytes::Bytes;
 use client::metrics::HealthChecks;
+use daemon::metrics::Histogram;
 use http_body_util::BodyExt;
 use hyper::body::Frame;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::fmt::Write;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -56,7 +54,6 @@ const CERTIFICATE_BUCKETS: [f64; 14] = [
 /// Usernames that get their own label value, as upstream. All others count as `email_id` or `other`.
 const USERS: [&str; 5] = ["admin", "client", "kube_proxy", "kubelet", "system:serviceaccount:kube-system:default"];
 
-#[derive(Default)]
 pub struct Metrics {
     /// Read-only requests in flight.
     pub reading: AtomicU64,
@@ -69,27 +66,43 @@ pub struct Metrics {
     terminated: Mutex<BTreeMap<Labels, u64>>,
     running: Mutex<BTreeMap<Labels, LongRunningGuard>>,
     events: Mutex<BTreeMap<GroupVersionResource, Arc<EventSizes>>>,
-    /// Name and latencies of each plugin, indexed by phase, operation and rejection.
-    admission: Vec<(&'static str, Mutex<[Histogram<6>; 16]>)>,
+    /// One entry for each admission plugin, in the order in which they run.
+    admission: Vec<PluginMetrics>,
+    /// Authentication attempts, indexed by [`AuthenticationResult`].
     attempts: [AtomicU64; 3],
+    /// Authenticated requests of each of the [`USERS`], followed by those of `email_id` and `other`.
     users: [AtomicU64; USERS.len() + 2],
-    certificates: Mutex<Histogram<14>>,
+    certificates: Mutex<Histogram>,
+}
+
+struct PluginMetrics {
+    name: &'static str,
+    /// One histogram for each combination of labels. See [`PluginMetrics::index`].
+    durations: Mutex<[Histogram; 16]>,
+}
+
+impl PluginMetrics {
+    /// Numbers the combinations of two phases, four operations and two outcomes.
+    fn index(phase: Phase, operation: Operation, rejected: bool) -> usize {
+        (phase as usize * 4 + operation as usize) * 2 + usize::from(rejected)
+    }
 }
 
 type GroupVersionResource = (Name, Name, Name);
 
 /// Sizes of the watch events sent for one resource.
-pub type EventSizes = Mutex<Histogram<8>>;
+pub type EventSizes = Mutex<Histogram>;
 
 /// Records the sizes of watch events and returns their total in bytes.
 pub fn record_events<'a>(sizes: &EventSizes, frames: impl IntoIterator<Item = &'a [Bytes; 3]>) -> usize {
     let mut sizes = sizes.lock();
-    let observed = frames.into_iter().map(|frame| {
+    let mut total = 0;
+    for frame in frames {
         let size: usize = frame.iter().map(Bytes::len).sum();
-        sizes.observe(&EVENT_SIZE_BUCKETS, size as f64);
-        size
-    });
-    observed.sum()
+        sizes.observe(size as f64);
+        total += size;
+    }
+    total
 }
 
 /// Result of an authentication attempt.
@@ -123,12 +136,23 @@ pub struct Labels {
     code: u16,
 }
 
-#[derive(Default)]
+/// The histograms of the requests with one set of [`Labels`].
 struct Series {
-    durations: Histogram<23>,
-    /// Without [`Waits`].
-    own_durations: Histogram<23>,
-    sizes: Histogram<7>,
+    durations: Histogram,
+    /// The durations without the time counted in [`Waits`].
+    sli_durations: Histogram,
+    sizes: Histogram,
+}
+
+impl Default for Series {
+    fn default() -> Self {
+        Self {
+            durations: Histogram::with_bounds(&LATENCY_BUCKETS),
+            // Upstream's SLI histogram lacks the two smallest buckets.
+            sli_durations: Histogram::with_bounds(&LATENCY_BUCKETS[2..]),
+            sizes: Histogram::with_bounds(&SIZE_BUCKETS),
+        }
+    }
 }
 
 impl Labels {
@@ -183,17 +207,37 @@ impl Labels {
 }
 
 fn scope(res: &Resource, a: &Attributes) -> &'static str {
-    match () {
-        () if !a.name.is_empty() || a.verb == "create" => "resource",
-        () if res.namespaced && !a.namespace.is_empty() => "namespace",
-        () => "cluster",
+    if !a.name.is_empty() || a.verb == "create" {
+        "resource"
+    } else if res.namespaced && !a.namespace.is_empty() {
+        "namespace"
+    } else {
+        "cluster"
     }
 }
 
 impl Metrics {
     /// Takes the names of the admission plugins in the order in which they run.
     pub fn new(plugins: impl IntoIterator<Item = &'static str>) -> Self {
-        Self { admission: plugins.into_iter().map(|name| (name, Mutex::default())).collect(), ..Self::default() }
+        let plugin_metrics = |name| PluginMetrics {
+            name,
+            durations: Mutex::new(std::array::from_fn(|_| Histogram::with_bounds(&ADMISSION_BUCKETS))),
+        };
+        Self {
+            reading: AtomicU64::default(),
+            writing: AtomicU64::default(),
+            policies: policies::PolicyMetrics::default(),
+            webhooks: webhooks::WebhookMetrics::default(),
+            health_checks: HealthChecks::default(),
+            requests: Mutex::default(),
+            terminated: Mutex::default(),
+            running: Mutex::default(),
+            events: Mutex::default(),
+            admission: plugins.into_iter().map(plugin_metrics).collect(),
+            attempts: Default::default(),
+            users: Default::default(),
+            certificates: Mutex::new(Histogram::with_bounds(&CERTIFICATE_BUCKETS)),
+        }
     }
 
     /// Returns the in-flight gauge for this kind of request.
@@ -205,10 +249,12 @@ impl Metrics {
     pub fn record(&self, labels: &Labels, code: u16, elapsed: Duration, waited: Duration, size: Option<u64>) {
         let mut requests = self.requests.lock();
         let series = requests.entry(Labels { code, ..labels.clone() }).or_default();
-        series.durations.observe(&LATENCY_BUCKETS, elapsed.as_secs_f64());
-        series.own_durations.observe(&LATENCY_BUCKETS, elapsed.saturating_sub(waited).as_secs_f64());
-        if let Some(size) = size.filter(|_| labels.is_sized()) {
-            series.sizes.observe(&SIZE_BUCKETS, size as f64);
+        series.durations.observe(elapsed.as_secs_f64());
+        series.sli_durations.observe(elapsed.saturating_sub(waited).as_secs_f64());
+        if let Some(size) = size
+            && labels.is_sized()
+        {
+            series.sizes.observe(size as f64);
         }
     }
 
@@ -227,7 +273,7 @@ impl Metrics {
         self.events
             .lock()
             .entry((res.gvr.group.clone(), res.gvr.version.clone(), res.gvr.resource.clone()))
-            .or_default()
+            .or_insert_with(|| Arc::new(Mutex::new(Histogram::with_bounds(&EVENT_SIZE_BUCKETS))))
             .clone()
     }
 
@@ -240,9 +286,8 @@ impl Metrics {
         rejected: bool,
         elapsed: Duration,
     ) {
-        if let Some((_, cells)) = self.admission.get(plugin) {
-            let cell = (phase as usize * 4 + operation as usize) * 2 + usize::from(rejected);
-            cells.lock()[cell].observe(&ADMISSION_BUCKETS, elapsed.as_secs_f64());
+        if let Some(plugin) = self.admission.get(plugin) {
+            plugin.durations.lock()[PluginMetrics::index(phase, operation, rejected)].observe(elapsed.as_secs_f64());
         }
     }
 
@@ -258,7 +303,7 @@ impl Metrics {
 
     /// Records a request with a client certificate that expires in `seconds`.
     pub fn record_certificate(&self, seconds: i64) {
-        self.certificates.lock().observe(&CERTIFICATE_BUCKETS, seconds as f64);
+        self.certificates.lock().observe(seconds as f64);
     }
 }
 
@@ -287,7 +332,7 @@ impl ResponseSize {
 impl Drop for ResponseSize {
     fn drop(&mut self) {
         let mut requests = self.metrics.requests.lock();
-        requests.entry(self.labels.clone()).or_default().sizes.observe(&SIZE_BUCKETS, self.bytes as f64);
+        requests.entry(self.labels.clone()).or_default().sizes.observe(self.bytes as f64);
     }
 }
 
@@ -298,31 +343,28 @@ pub struct LongRunningGuard(Arc<()>);
 /// The time that a request has waited for a seat or for admission webhooks. Upstream's SLI leaves it out, since the
 /// cluster's administrator configures both.
 #[derive(Default)]
-pub struct Waits(Mutex<(Duration, Option<Instant>)>);
+pub struct Waits(Mutex<WaitTime>);
+
+#[derive(Default)]
+struct WaitTime {
+    total: Duration,
+    /// The end of the last wait that is included in `total`.
+    counted_until: Option<Instant>,
+}
 
 impl Waits {
-    /// Adds a wait that ends now. Waits that began together count once.
+    /// Adds a wait that ends now. Time in which several waits overlap counts once.
     pub fn add(&self, begun: Instant) {
-        let (total, counted_until) = &mut *self.0.lock();
+        let mut time = self.0.lock();
         let now = Instant::now();
-        *total += now.saturating_duration_since(counted_until.replace(now).map_or(begun, |until| until.max(begun)));
+        let start = time.counted_until.map_or(begun, |until| until.max(begun));
+        time.total += now.saturating_duration_since(start);
+        time.counted_until = Some(now);
     }
 
     pub fn total(&self) -> Duration {
-        self.0.lock().0
+        self.0.lock().total
     }
-}
-
-/// Appends the `# HELP` and `# TYPE` lines of a metric family.
-pub fn family(out: &mut String, name: &str, kind: &str, help: &str) {
-    // Writing to a String cannot fail.
-    let _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} {kind}");
-}
-
-/// Appends one sample to `out`.
-pub fn line(out: &mut String, name: &str, labels: &str, value: impl std::fmt::Display) {
-    let _ =
-        if labels.is_empty() { writeln!(out, "{name} {value}") } else { writeln!(out, "{name}{{{labels}}} {value}") };
 }
 
 #[cfg(test)]

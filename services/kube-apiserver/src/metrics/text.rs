@@ -1,185 +1,209 @@
 //! Renders [`Metrics`] in the Prometheus text format.
 
-use super::{
-    ADMISSION_BUCKETS, CERTIFICATE_BUCKETS, EVENT_SIZE_BUCKETS, Histogram, LATENCY_BUCKETS, Labels, Metrics,
-    SIZE_BUCKETS, Series, USERS, family, line,
-};
+use super::{Labels, Metrics, Phase, PluginMetrics, Series, USERS};
 use crate::request_info::Operation;
 use api_resources::warnings;
+use daemon::metrics::{Kind, Page};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-
-/// Buckets of the SLI histogram: [`LATENCY_BUCKETS`] without the two smallest.
-const SLI_BUCKETS: &[f64; 21] = match LATENCY_BUCKETS.last_chunk() {
-    Some(bounds) => bounds,
-    None => &[0.0; 21],
-};
+use std::sync::atomic::Ordering;
 
 impl Labels {
-    fn text(&self) -> String {
-        let Self { verb, group, version, resource, subresource, scope, .. } = self;
-        format!(
-            "component=\"apiserver\",group=\"{group}\",resource=\"{resource}\",scope=\"{scope}\",subresource=\"{subresource}\",verb=\"{verb}\",version=\"{version}\""
-        )
+    /// Returns the names and values of all labels except `code`.
+    fn pairs(&self) -> Vec<(&str, &str)> {
+        vec![
+            ("component", "apiserver"),
+            ("group", &self.group),
+            ("resource", &self.resource),
+            ("scope", self.scope),
+            ("subresource", self.subresource),
+            ("verb", self.verb),
+            ("version", &self.version),
+        ]
     }
 
-    fn text_with_dry_run(&self) -> String {
-        self.text().replacen("component=\"apiserver\",", "component=\"apiserver\",dry_run=\"\",", 1)
+    /// Adds the label `dry_run`, which upstream has on some metrics. Its value is always empty here.
+    fn pairs_with_dry_run(&self) -> Vec<(&str, &str)> {
+        let mut pairs = self.pairs();
+        pairs.insert(1, ("dry_run", ""));
+        pairs
     }
 }
 
-/// Renders the request, admission, watch and authentication metrics.
-pub fn text(m: &Metrics) -> String {
-    let mut out = String::new();
-    let load = |gauge: &AtomicU64| gauge.load(Ordering::Relaxed);
-    admission(&mut out, m);
-    m.policies.text(&mut out);
-    m.webhooks.text(&mut out);
-    family(&mut out, "apiserver_current_inflight_requests", "gauge", "Requests that are being served.");
-    for (kind, gauge) in [("mutating", &m.writing), ("readOnly", &m.reading)] {
-        line(&mut out, "apiserver_current_inflight_requests", &format!("request_kind=\"{kind}\""), load(gauge));
+/// Writes the request, admission, watch and authentication metrics.
+pub fn write(page: &mut Page, metrics: &Metrics) {
+    admission(page, metrics);
+    metrics.policies.write(page);
+    metrics.webhooks.write(page);
+
+    let name = "apiserver_current_inflight_requests";
+    page.family(name, Kind::Gauge, "Requests that are being served.");
+    page.sample(name, &[("request_kind", "mutating")], metrics.writing.load(Ordering::Relaxed));
+    page.sample(name, &[("request_kind", "readOnly")], metrics.reading.load(Ordering::Relaxed));
+
+    let name = "apiserver_longrunning_requests";
+    page.family(name, Kind::Gauge, "Open watches, logs and other streams.");
+    for (labels, guard) in metrics.running.lock().iter() {
+        // Each request holds a clone of the guard, and so does the map.
+        page.sample(name, &labels.pairs(), Arc::strong_count(&guard.0) - 1);
     }
-    family(&mut out, "apiserver_longrunning_requests", "gauge", "Open watches, logs and other streams.");
-    for (labels, guard) in m.running.lock().iter() {
-        line(&mut out, "apiserver_longrunning_requests", &labels.text(), Arc::strong_count(&guard.0) - 1);
+
+    requests(page, &metrics.requests.lock());
+
+    let name = "apiserver_request_terminations_total";
+    page.family(name, Kind::Counter, "Requests that were throttled, timed out or panicked.");
+    for (labels, count) in metrics.terminated.lock().iter() {
+        let code = labels.code.to_string();
+        page.sample(name, &[vec![("code", code.as_str())], labels.pairs()].concat(), count);
     }
-    requests(&mut out, &m.requests.lock());
-    family(
-        &mut out,
-        "apiserver_request_terminations_total",
-        "counter",
-        "Requests that were throttled, timed out or panicked.",
-    );
-    for (labels, count) in m.terminated.lock().iter() {
-        let text = format!("code=\"{}\",{}", labels.code, labels.text());
-        line(&mut out, "apiserver_request_terminations_total", &text, count);
-    }
-    events(&mut out, m);
-    authentication(&mut out, m);
-    out
+
+    events(page, metrics);
+    authentication(page, metrics);
 }
 
-fn admission(out: &mut String, m: &Metrics) {
-    const NAME: &str = "apiserver_admission_controller_admission_duration_seconds";
-    family(out, NAME, "histogram", "Time that admission plugins take.");
-    for (name, cells) in &m.admission {
-        let cells = cells.lock();
-        for (index, cell) in cells.iter().enumerate().filter(|(_, cell)| cell.count() > 0) {
-            let phase = if index < 8 { "admit" } else { "validate" };
-            let operation = Operation::ALL[index / 2 % 4].name();
-            let rejected = index % 2 == 1;
-            let labels = format!("name=\"{name}\",operation=\"{operation}\",rejected=\"{rejected}\",type=\"{phase}\"");
-            cell.text(out, NAME, &labels, &ADMISSION_BUCKETS);
+fn admission(page: &mut Page, metrics: &Metrics) {
+    let name = "apiserver_admission_controller_admission_duration_seconds";
+    page.family(name, Kind::Histogram, "Time that admission plugins take.");
+    for plugin in &metrics.admission {
+        let durations = plugin.durations.lock();
+        for (phase, phase_name) in [(Phase::Admit, "admit"), (Phase::Validate, "validate")] {
+            for operation in Operation::ALL {
+                for rejected in [false, true] {
+                    let histogram = &durations[PluginMetrics::index(phase, operation, rejected)];
+                    if histogram.count() == 0 {
+                        continue;
+                    }
+                    let labels = [
+                        ("name", plugin.name),
+                        ("operation", operation.name()),
+                        ("rejected", if rejected { "true" } else { "false" }),
+                        ("type", phase_name),
+                    ];
+                    page.histogram(name, &labels, histogram);
+                }
+            }
         }
     }
 }
 
-fn requests(out: &mut String, series: &BTreeMap<Labels, Series>) {
-    family(out, "apiserver_request_total", "counter", "Finished requests.");
-    for (labels, one) in series {
-        let text = format!("code=\"{}\",{}", labels.code, labels.text_with_dry_run());
-        line(out, "apiserver_request_total", &text, one.durations.count());
+fn requests(page: &mut Page, by_code: &BTreeMap<Labels, Series>) {
+    let name = "apiserver_request_total";
+    page.family(name, Kind::Counter, "Finished requests.");
+    for (labels, series) in by_code {
+        let code = labels.code.to_string();
+        let pairs = [vec![("code", code.as_str())], labels.pairs_with_dry_run()].concat();
+        page.sample(name, &pairs, series.durations.count());
     }
-    // Durations and sizes have no `code` label.
+
+    // The remaining metrics have no `code` label.
     let mut merged: BTreeMap<Labels, Series> = BTreeMap::new();
-    for (labels, one) in series {
+    for (labels, series) in by_code {
         let sum = merged.entry(Labels { code: 0, ..labels.clone() }).or_default();
-        sum.durations.add(&one.durations);
-        sum.own_durations.add(&one.own_durations);
-        sum.sizes.add(&one.sizes);
+        sum.durations.merge(&series.durations);
+        sum.sli_durations.merge(&series.sli_durations);
+        sum.sizes.merge(&series.sizes);
     }
-    let help = "Time that requests take.";
-    histograms(out, ("apiserver_request_duration_seconds", help), &LATENCY_BUCKETS, &merged, |labels, one| {
-        Some((labels.text_with_dry_run(), one.durations.clone()))
-    });
+
+    let name = "apiserver_request_duration_seconds";
+    page.family(name, Kind::Histogram, "Time that requests take.");
+    for (labels, series) in &merged {
+        page.histogram(name, &labels.pairs_with_dry_run(), &series.durations);
+    }
+
+    let name = "apiserver_request_sli_duration_seconds";
     let help =
         "Time that requests take, without their waits for a seat and for admission webhooks. Streams are left out.";
-    histograms(out, ("apiserver_request_sli_duration_seconds", help), SLI_BUCKETS, &merged, |labels, one| {
-        (!labels.is_long_running()).then(|| (labels.text(), one.own_durations.coarser()))
-    });
-    histograms(
-        out,
-        ("apiserver_response_sizes", "Bytes of the responses to reads."),
-        &SIZE_BUCKETS,
-        &merged,
-        |labels, one| (one.sizes.count() > 0).then(|| (labels.text(), one.sizes.clone())),
-    );
-    family(out, "apiserver_requested_deprecated_apis", "gauge", "1 for each deprecated API that was requested.");
-    let deprecated = merged.keys().filter(|l| warnings::deprecation(&l.group, &l.version, &l.resource).is_some());
-    let deprecated: BTreeSet<String> = deprecated
-        .map(|Labels { group, version, resource, subresource, .. }| {
-            format!("group=\"{group}\",removed_release=\"\",resource=\"{resource}\",subresource=\"{subresource}\",version=\"{version}\"")
-        })
-        .collect();
-    deprecated.iter().for_each(|labels| line(out, "apiserver_requested_deprecated_apis", labels, 1));
-}
-
-fn histograms<const N: usize>(
-    out: &mut String,
-    (name, help): (&str, &str),
-    bounds: &[f64; N],
-    series: &BTreeMap<Labels, Series>,
-    of: impl Fn(&Labels, &Series) -> Option<(String, Histogram<N>)>,
-) {
-    family(out, name, "histogram", help);
-    for (labels, histogram) in series.iter().filter_map(|(labels, one)| of(labels, one)) {
-        histogram.text(out, name, &labels, bounds);
+    page.family(name, Kind::Histogram, help);
+    for (labels, series) in merged.iter().filter(|(labels, _)| !labels.is_long_running()) {
+        page.histogram(name, &labels.pairs(), &series.sli_durations);
     }
+
+    let name = "apiserver_response_sizes";
+    page.family(name, Kind::Histogram, "Bytes of the responses to reads.");
+    for (labels, series) in merged.iter().filter(|(_, series)| series.sizes.count() > 0) {
+        page.histogram(name, &labels.pairs(), &series.sizes);
+    }
+
+    deprecated_apis(page, merged.keys());
 }
 
-fn events(out: &mut String, m: &Metrics) {
-    let series: Vec<(String, Histogram<8>)> = m
-        .events
-        .lock()
-        .iter()
-        .map(|((group, version, resource), sizes)| {
-            (format!("group=\"{group}\",resource=\"{resource}\",version=\"{version}\""), sizes.lock().clone())
-        })
-        .collect();
-    family(out, "apiserver_watch_events_sizes", "histogram", "Bytes of the events sent to watches.");
-    series
-        .iter()
-        .for_each(|(labels, sizes)| sizes.text(out, "apiserver_watch_events_sizes", labels, &EVENT_SIZE_BUCKETS));
-    family(out, "apiserver_watch_events_total", "counter", "Events sent to watches.");
-    series.iter().for_each(|(labels, sizes)| line(out, "apiserver_watch_events_total", labels, sizes.count()));
-}
-
-fn authentication(out: &mut String, m: &Metrics) {
-    const EXPIRATION: &str = "apiserver_client_certificate_expiration_seconds";
-    family(out, EXPIRATION, "histogram", "Remaining life of the client certificate, for each request with one.");
-    m.certificates.lock().text(out, EXPIRATION, "", &CERTIFICATE_BUCKETS);
-    family(out, "authenticated_user_requests", "counter", "Authenticated requests, by user or kind of user.");
-    for (user, count) in USERS.iter().chain(&["email_id", "other"]).zip(&m.users) {
-        let count = count.load(Ordering::Relaxed);
-        if count > 0 {
-            line(out, "authenticated_user_requests", &format!("username=\"{user}\""), count);
+fn deprecated_apis<'a>(page: &mut Page, requested: impl Iterator<Item = &'a Labels>) {
+    // The set merges the verbs and scopes of a resource.
+    let mut deprecated: BTreeSet<[(&str, &str); 5]> = BTreeSet::new();
+    for Labels { group, version, resource, subresource, .. } in requested {
+        if warnings::deprecation(group, version, resource).is_some() {
+            deprecated.insert([
+                ("group", group),
+                ("removed_release", ""),
+                ("resource", resource),
+                ("subresource", subresource),
+                ("version", version),
+            ]);
         }
     }
-    family(out, "authentication_attempts", "counter", "Attempts to authenticate, by result.");
-    for (result, count) in ["success", "failure", "error"].iter().zip(&m.attempts) {
-        line(out, "authentication_attempts", &format!("result=\"{result}\""), count.load(Ordering::Relaxed));
+    let name = "apiserver_requested_deprecated_apis";
+    page.family(name, Kind::Gauge, "1 for each deprecated API that was requested.");
+    for labels in &deprecated {
+        page.sample(name, labels, 1);
+    }
+}
+
+fn events(page: &mut Page, metrics: &Metrics) {
+    // Both families are written from one copy, so that they agree and watches do not wait for the formatting.
+    let copy: Vec<_> = metrics.events.lock().iter().map(|(key, sizes)| (key.clone(), sizes.lock().clone())).collect();
+
+    let name = "apiserver_watch_events_sizes";
+    page.family(name, Kind::Histogram, "Bytes of the events sent to watches.");
+    for ((group, version, resource), sizes) in &copy {
+        page.histogram(name, &[("group", group), ("resource", resource), ("version", version)], sizes);
+    }
+
+    let name = "apiserver_watch_events_total";
+    page.family(name, Kind::Counter, "Events sent to watches.");
+    for ((group, version, resource), sizes) in &copy {
+        page.sample(name, &[("group", group), ("resource", resource), ("version", version)], sizes.count());
+    }
+}
+
+fn authentication(page: &mut Page, metrics: &Metrics) {
+    let name = "apiserver_client_certificate_expiration_seconds";
+    page.family(name, Kind::Histogram, "Remaining life of the client certificate, for each request with one.");
+    page.histogram(name, &[], &metrics.certificates.lock());
+
+    let name = "authenticated_user_requests";
+    page.family(name, Kind::Counter, "Authenticated requests, by user or kind of user.");
+    for (user, count) in USERS.into_iter().chain(["email_id", "other"]).zip(&metrics.users) {
+        let count = count.load(Ordering::Relaxed);
+        if count > 0 {
+            page.sample(name, &[("username", user)], count);
+        }
+    }
+
+    let name = "authentication_attempts";
+    page.family(name, Kind::Counter, "Attempts to authenticate, by result.");
+    for (result, count) in ["success", "failure", "error"].into_iter().zip(&metrics.attempts) {
+        page.sample(name, &[("result", result)], count.load(Ordering::Relaxed));
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::Phase;
     use super::*;
     use crate::admission::PLUGINS;
     use std::time::Duration;
 
     #[test]
     fn one_request_feeds_all_request_metrics() {
-        let metrics = Metrics::default();
+        let metrics = Metrics::new([]);
         let get = Labels { verb: "GET", ..Labels::default() };
         for (code, millis, waited) in [(200, 1, 0), (200, 9030, 9000), (404, 70_000, 0)] {
             metrics.record(&get, code, Duration::from_millis(millis), Duration::from_millis(waited), Some(5000));
         }
         let watch = Labels { verb: "WATCH", version: "v1".into(), resource: "endpoints".into(), ..Labels::default() };
         metrics.record(&watch, 200, Duration::from_millis(1), Duration::ZERO, None);
-        let mut out = String::new();
-        requests(&mut out, &metrics.requests.lock());
+        let mut page = Page::default();
+        requests(&mut page, &metrics.requests.lock());
+        let out = page.into_text();
         let series =
             "component=\"apiserver\",group=\"\",resource=\"\",scope=\"\",subresource=\"\",verb=\"GET\",version=\"\"";
         let with_dry_run = series.replacen(',', ",dry_run=\"\",", 1);
@@ -207,8 +231,9 @@ mod tests {
         metrics.record_admission(0, Phase::Admit, Operation::Create, false, elapsed);
         metrics.record_admission(0, Phase::Validate, Operation::Connect, true, elapsed);
         metrics.record_admission(PLUGINS.len() - 1, Phase::Validate, Operation::Delete, false, elapsed);
-        let mut out = String::new();
-        admission(&mut out, &metrics);
+        let mut page = Page::default();
+        admission(&mut page, &metrics);
+        let out = page.into_text();
         let first = PLUGINS[0].name();
         let last = PLUGINS[PLUGINS.len() - 1].name();
         for labels in [
@@ -223,12 +248,13 @@ mod tests {
 
     #[test]
     fn users_and_their_certificates_are_counted() {
-        let metrics = Metrics::default();
+        let metrics = Metrics::new([]);
         metrics.record_certificate(700_000);
         let users = ["admin", "a@b", "root", "root"];
         users.iter().for_each(|user| metrics.record_user(user));
-        let mut out = String::new();
-        authentication(&mut out, &metrics);
+        let mut page = Page::default();
+        authentication(&mut page, &metrics);
+        let out = page.into_text();
         for want in [
             "expiration_seconds_bucket{le=\"604800\"} 0",
             "expiration_seconds_bucket{le=\"2.592e+06\"} 1",

@@ -1,7 +1,8 @@
 //! Metrics of admission webhooks.
 
-use super::{Histogram, Phase, family, line};
+use super::Phase;
 use crate::request_info::Operation;
+use daemon::metrics::{Histogram, Kind, Page};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -32,33 +33,13 @@ struct Call {
 }
 
 #[derive(Default)]
-pub struct WebhookMetrics(Mutex<BTreeMap<Call, Histogram<8>>>);
+pub struct WebhookMetrics(Mutex<BTreeMap<Call, Histogram>>);
 
-/// Returns the labels under which a counter counts a call, if it does.
-type Counted = fn(&Call) -> Option<String>;
+/// The names and values of the labels of one series.
+type Labels = Vec<(&'static str, String)>;
 
-const COUNTERS: [(&str, &str, Counted); 3] = [
-    (
-        "apiserver_admission_webhook_fail_open_count",
-        "Failed calls that were ignored.",
-        |Call { name, phase, outcome, .. }| {
-            (*outcome == WebhookOutcome::FailedOpen).then(|| format!("name={name:?},type={phase:?}"))
-        },
-    ),
-    (
-        "apiserver_admission_webhook_rejection_count",
-        "Requests that a webhook or its failure has rejected.",
-        |call @ Call { name, phase, operation, code, .. }| {
-            let cause = call.error_type()?;
-            Some(format!(
-                "error_type={cause:?},name={name:?},operation={operation:?},rejection_code=\"{code}\",type={phase:?}"
-            ))
-        },
-    ),
-    ("apiserver_admission_webhook_request_total", "Calls of admission webhooks.", |call| {
-        Some(format!("code=\"{}\",{}", call.code, call.labels()))
-    }),
-];
+/// Returns the labels under which a metric counts a call, or `None` if the metric ignores the call.
+type LabelsOf = fn(&Call) -> Option<Labels>;
 
 impl WebhookMetrics {
     pub fn record(
@@ -73,37 +54,48 @@ impl WebhookMetrics {
         let phase = if matches!(phase, Phase::Admit) { "admit" } else { "validating" };
         let call =
             Call { name: name.to_owned(), phase, operation: operation.name(), outcome, code: code.min(MAX_CODE) };
-        self.0.lock().entry(call).or_default().observe(&BUCKETS, elapsed.as_secs_f64());
+        let mut calls = self.0.lock();
+        calls.entry(call).or_insert_with(|| Histogram::with_bounds(&BUCKETS)).observe(elapsed.as_secs_f64());
     }
 
-    pub(super) fn text(&self, out: &mut String) {
-        const DURATION: &str = "apiserver_admission_webhook_admission_duration_seconds";
-        let header = [DURATION, "histogram", "Time that calls of admission webhooks take."];
-        for (labels, durations) in &self.series(out, header, |call| Some(call.labels())) {
-            durations.text(out, DURATION, labels, &BUCKETS);
-        }
-        for (name, help, counted) in COUNTERS {
-            for (labels, durations) in &self.series(out, [name, "counter", help], counted) {
-                line(out, name, labels, durations.count());
+    pub(super) fn write(&self, page: &mut Page) {
+        let name = "apiserver_admission_webhook_admission_duration_seconds";
+        let help = "Time that calls of admission webhooks take.";
+        self.write_family(page, name, Kind::Histogram, help, |call| Some(call.labels()));
+
+        let name = "apiserver_admission_webhook_fail_open_count";
+        self.write_family(page, name, Kind::Counter, "Failed calls that were ignored.", Call::fail_open_labels);
+
+        let name = "apiserver_admission_webhook_rejection_count";
+        let help = "Requests that a webhook or its failure has rejected.";
+        self.write_family(page, name, Kind::Counter, help, Call::rejection_labels);
+
+        let name = "apiserver_admission_webhook_request_total";
+        self.write_family(page, name, Kind::Counter, "Calls of admission webhooks.", |call| {
+            Some([vec![("code", call.code.to_string())], call.labels()].concat())
+        });
+    }
+
+    /// Groups the calls by their labels, and writes their durations or their number. Writes nothing without calls.
+    fn write_family(&self, page: &mut Page, name: &str, kind: Kind, help: &str, labels_of: LabelsOf) {
+        let mut series: BTreeMap<Labels, Histogram> = BTreeMap::new();
+        for (call, durations) in self.0.lock().iter() {
+            if let Some(labels) = labels_of(call) {
+                series.entry(labels).or_insert_with(|| Histogram::with_bounds(&BUCKETS)).merge(durations);
             }
         }
-    }
-
-    /// Merges the calls by their labels, and writes the family's header if there are any.
-    fn series(
-        &self,
-        out: &mut String,
-        [name, kind, help]: [&str; 3],
-        counted: Counted,
-    ) -> BTreeMap<String, Histogram<8>> {
-        let mut merged: BTreeMap<String, Histogram<8>> = BTreeMap::new();
-        for (labels, durations) in self.0.lock().iter().filter_map(|(call, times)| Some((counted(call)?, times))) {
-            merged.entry(labels).or_default().add(durations);
+        if series.is_empty() {
+            return;
         }
-        if !merged.is_empty() {
-            family(out, name, kind, help);
+        page.family(name, kind, help);
+        for (labels, durations) in &series {
+            let labels: Vec<(&str, &str)> = labels.iter().map(|(name, value)| (*name, value.as_str())).collect();
+            if kind == Kind::Histogram {
+                page.histogram(name, &labels, durations);
+            } else {
+                page.sample(name, &labels, durations.count());
+            }
         }
-        merged
     }
 }
 
@@ -118,9 +110,29 @@ impl Call {
         }
     }
 
-    fn labels(&self) -> String {
-        let Self { name, phase, operation, .. } = self;
-        let rejected = self.error_type().is_some();
-        format!("name={name:?},operation={operation:?},rejected=\"{rejected}\",type={phase:?}")
+    fn labels(&self) -> Labels {
+        vec![
+            ("name", self.name.clone()),
+            ("operation", self.operation.to_owned()),
+            ("rejected", self.error_type().is_some().to_string()),
+            ("type", self.phase.to_owned()),
+        ]
+    }
+
+    fn fail_open_labels(&self) -> Option<Labels> {
+        if self.outcome != WebhookOutcome::FailedOpen {
+            return None;
+        }
+        Some(vec![("name", self.name.clone()), ("type", self.phase.to_owned())])
+    }
+
+    fn rejection_labels(&self) -> Option<Labels> {
+        Some(vec![
+            ("error_type", self.error_type()?.to_owned()),
+            ("name", self.name.clone()),
+            ("operation", self.operation.to_owned()),
+            ("rejection_code", self.code.to_string()),
+            ("type", self.phase.to_owned()),
+        ])
     }
 }

@@ -1,7 +1,8 @@
 //! Metrics of etcd requests by operation and resource, with upstream's names.
 
-use crate::metrics::{Histogram, LATENCY_BUCKETS, family, line};
+use crate::metrics::LATENCY_BUCKETS;
 use api_resources::resource::{Name, Resource};
+use daemon::metrics::{Histogram, Kind, Page};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,37 +10,46 @@ use std::time::Duration;
 /// Operation, group and resource.
 type Key = (&'static str, Name, Name);
 
-/// Latency histogram and error count per key.
+struct Requests {
+    durations: Histogram,
+    failures: u64,
+}
+
 #[derive(Default)]
-pub struct EtcdMetrics(Mutex<BTreeMap<Key, (Histogram<23>, u64)>>);
+pub struct EtcdMetrics(Mutex<BTreeMap<Key, Requests>>);
 
 impl EtcdMetrics {
     pub fn record(&self, operation: &'static str, res: &Resource, took: Duration, failed: bool) {
         let mut all = self.0.lock();
-        let (durations, failures) =
-            all.entry((operation, res.gvr.group.clone(), res.gvr.resource.clone())).or_default();
-        durations.observe(&LATENCY_BUCKETS, took.as_secs_f64());
-        *failures += u64::from(failed);
+        let requests = all
+            .entry((operation, res.gvr.group.clone(), res.gvr.resource.clone()))
+            .or_insert_with(|| Requests { durations: Histogram::with_bounds(&LATENCY_BUCKETS), failures: 0 });
+        requests.durations.observe(took.as_secs_f64());
+        requests.failures += u64::from(failed);
     }
 
-    pub fn text(&self, out: &mut String) {
-        let labels = |(operation, group, resource): &Key| {
-            format!("group=\"{group}\",operation=\"{operation}\",resource=\"{resource}\"")
-        };
+    pub fn write(&self, page: &mut Page) {
         let all = self.0.lock();
-        family(out, "etcd_request_duration_seconds", "histogram", "Time that requests to the store take.");
-        for (key, (durations, _)) in all.iter() {
-            durations.text(out, "etcd_request_duration_seconds", &labels(key), &LATENCY_BUCKETS);
+        let name = "etcd_request_duration_seconds";
+        page.family(name, Kind::Histogram, "Time that requests to the store take.");
+        for (key, requests) in all.iter() {
+            page.histogram(name, &labels(key), &requests.durations);
         }
-        family(out, "etcd_request_errors_total", "counter", "Failed requests to the store.");
-        for (key, (_, failures)) in all.iter().filter(|(_, (_, failures))| *failures > 0) {
-            line(out, "etcd_request_errors_total", &labels(key), failures);
+        let name = "etcd_request_errors_total";
+        page.family(name, Kind::Counter, "Failed requests to the store.");
+        for (key, requests) in all.iter().filter(|(_, requests)| requests.failures > 0) {
+            page.sample(name, &labels(key), requests.failures);
         }
-        family(out, "etcd_requests_total", "counter", "Requests to the store.");
-        for (key, (durations, _)) in all.iter() {
-            line(out, "etcd_requests_total", &labels(key), durations.count());
+        let name = "etcd_requests_total";
+        page.family(name, Kind::Counter, "Requests to the store.");
+        for (key, requests) in all.iter() {
+            page.sample(name, &labels(key), requests.durations.count());
         }
     }
+}
+
+fn labels((operation, group, resource): &Key) -> [(&str, &str); 3] {
+    [("group", group), ("operation", operation), ("resource", resource)]
 }
 
 #[cfg(test)]
@@ -53,8 +63,9 @@ mod tests {
         let pods = lookup("", "v1", "pods").expect("a built-in resource");
         metrics.record("get", pods, Duration::from_millis(1), false);
         metrics.record("get", pods, Duration::from_secs(30), true);
-        let mut out = String::new();
-        metrics.text(&mut out);
+        let mut page = Page::default();
+        metrics.write(&mut page);
+        let out = page.into_text();
         let labels = "group=\"\",operation=\"get\",resource=\"pods\"";
         for want in [
             format!("etcd_request_duration_seconds_bucket{{{labels},le=\"0.005\"}} 1"),
