@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use linux::process::{PidFd, end_with_thread};
 use nix::sys::signal::Signal;
+use tokio::sync::oneshot;
 
 use crate::task;
 
@@ -19,9 +20,15 @@ use crate::task;
 /// # Errors
 /// It cannot be started, or was killed at the deadline ([`ErrorKind::TimedOut`]). No exit code is an error.
 pub async fn run(command: Command, input: Vec<u8>, timeout: Duration) -> io::Result<Output> {
-    let (sender, receiver) = tokio::sync::oneshot::channel();
-    let _child = start(command, input, move |output| drop(sender.send(output)))?;
-    tokio::time::timeout(timeout, receiver).await.map_err(|_| timed_out(timeout))?.map_err(io::Error::other)?
+    let (start_sender, started) = oneshot::channel();
+    let (exit_sender, exited) = oneshot::channel();
+    start(command, input, move |child| drop(start_sender.send(child)), move |output| drop(exit_sender.send(output)))?;
+    let wait = async {
+        // Starting a program reads it from the disk, so this step must not block either.
+        let _child = started.await.map_err(io::Error::other)??;
+        exited.await.map_err(io::Error::other)?
+    };
+    tokio::time::timeout(timeout, wait).await.map_err(|_| timed_out(timeout))?
 }
 
 /// Like [`run`], without input and for threads that may block.
@@ -29,9 +36,12 @@ pub async fn run(command: Command, input: Vec<u8>, timeout: Duration) -> io::Res
 /// # Errors
 /// As for [`run`].
 pub fn run_blocking(command: Command, timeout: Duration) -> io::Result<Output> {
-    let (sender, receiver) = mpsc::channel();
-    let _child = start(command, Vec::new(), move |output| drop(sender.send(output)))?;
-    receiver.recv_timeout(timeout).map_err(|_| timed_out(timeout))?
+    let (start_sender, started) = mpsc::channel();
+    let (exit_sender, exited) = mpsc::channel();
+    let on_start = move |child| drop(start_sender.send(child));
+    start(command, Vec::new(), on_start, move |output| drop(exit_sender.send(output)))?;
+    let _child = started.recv().map_err(io::Error::other)??;
+    exited.recv_timeout(timeout).map_err(|_| timed_out(timeout))?
 }
 
 fn timed_out(timeout: Duration) -> io::Error {
@@ -49,23 +59,23 @@ impl Drop for KillOnDrop {
 fn start(
     mut command: Command,
     input: Vec<u8>,
-    report: impl FnOnce(io::Result<Output>) + Send + 'static,
-) -> io::Result<KillOnDrop> {
+    on_start: impl FnOnce(io::Result<KillOnDrop>) + Send + 'static,
+    on_exit: impl FnOnce(io::Result<Output>) + Send + 'static,
+) -> io::Result<()> {
     end_with_thread(command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()));
-    let (sender, started) = mpsc::channel();
     let parent = move || match command.spawn() {
         Ok(mut child) => {
             let handle = PidFd::open(child.id().cast_signed()).map(KillOnDrop).map_err(io::Error::other);
             if handle.is_err() {
                 let _ = child.kill();
             }
-            drop(sender.send(handle));
-            report(communicate(child, &input));
+            on_start(handle);
+            on_exit(communicate(child, &input));
         }
-        Err(error) => drop(sender.send(Err(error))),
+        Err(error) => on_start(Err(error)),
     };
     std::thread::Builder::new().spawn(task::isolated_blocking(parent))?;
-    started.recv().map_err(io::Error::other)?
+    Ok(())
 }
 
 fn communicate(mut child: Child, input: &[u8]) -> io::Result<Output> {
@@ -91,6 +101,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[expect(clippy::disallowed_methods, reason = "a test may block")]
     async fn a_child_has_input_output_and_a_deadline() {
         assert_eq!(run(Command::new("cat"), b"a".to_vec(), LONG).await.unwrap().stdout, b"a");
         let late = run(sleep("60"), vec![0; 1 << 20], Duration::from_millis(10)).await;
@@ -102,8 +113,11 @@ mod tests {
     fn a_child_ends_with_its_handle_and_not_with_the_calling_thread() {
         for (seconds, is_kept, signal) in [("60", false, Some(9)), ("0.1", true, None)] {
             let (sender, receiver) = mpsc::channel();
-            let call = move || start(sleep(seconds), Vec::new(), move |output| drop(sender.send(output))).unwrap();
-            let handle = std::thread::spawn(call).join().unwrap();
+            let (start_sender, started) = mpsc::channel();
+            let on_start = move |child| drop(start_sender.send(child));
+            let call = move || start(sleep(seconds), Vec::new(), on_start, move |output| drop(sender.send(output)));
+            std::thread::spawn(call).join().unwrap().unwrap();
+            let handle = started.recv().unwrap().unwrap();
             let _kept = is_kept.then_some(handle);
             assert_eq!(receiver.recv().unwrap().unwrap().status.signal(), signal);
         }

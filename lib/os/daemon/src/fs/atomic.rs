@@ -1,5 +1,7 @@
 //! Atomic file replacement: a reader sees either the old or the new content.
 
+#![expect(clippy::disallowed_methods, reason = "syncs only for durable writes, whose callers clippy checks")]
+
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
@@ -48,7 +50,10 @@ pub fn write_atomic(path: &Path, content: &[u8], options: WriteOptions) -> io::R
         fs::rename(&temporary, path)
     });
     // A full disk needs these blocks back.
-    replaced.inspect_err(|_| drop(fs::remove_file(&temporary)))?;
+    if let Err(error) = replaced {
+        let _ = fs::remove_file(&temporary);
+        return Err(error);
+    }
     if options.durable { sync_parent(path) } else { Ok(()) }
 }
 
