@@ -13,7 +13,7 @@ use rustls::{CertificateError, ClientConfig, OtherError};
 use rustls_pki_types::CertificateDer;
 
 pub use clients::possession_verifier;
-pub use pinned::{pin, pinned_client};
+pub use pinned::{pin, pinned_client, pinned_client_with};
 pub use unverified::unverified_client;
 
 use crate::{CertInfo, Error, VerifyError, pem_text};

@@ -3,10 +3,12 @@
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::aws_lc_rs::default_provider;
-use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+
 use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+
+use super::possession;
+use crate::verify::signature::ALGORITHMS;
 
 /// Shortens a certificate's fingerprint to 128 bits, which a person can copy from a screen.
 #[must_use]
@@ -16,12 +18,32 @@ pub fn pin(der: &[u8]) -> String {
 
 /// Builds a client that accepts only the certificate with this [`pin`], and presents none.
 pub fn pinned_client(pin: &str) -> ClientConfig {
-    let verifier = Pinned(pin.to_ascii_lowercase(), default_provider().signature_verification_algorithms);
-    ClientConfig::builder().dangerous().with_custom_certificate_verifier(Arc::new(verifier)).with_no_client_auth()
+    let expected = pin.to_ascii_lowercase();
+    pinned_client_with(move |certificate| {
+        if self::pin(certificate) == expected {
+            return Ok(());
+        }
+        // The error does not name the fingerprint that was found, or people would copy it without checking.
+        Err(rustls::Error::General("its certificate has another fingerprint".to_owned()))
+    })
 }
 
-#[derive(Debug)]
-struct Pinned(String, WebPkiSupportedAlgorithms);
+/// Builds a client that trusts a server if `check` accepts its certificate, given in DER, and the server proves that it
+/// holds the certificate's key. The issuer, the names and the expiry of the certificate are not checked.
+pub fn pinned_client_with(check: impl Fn(&[u8]) -> Result<(), rustls::Error> + Send + Sync + 'static) -> ClientConfig {
+    let verifier = Arc::new(Pinned(Box::new(check)));
+    ClientConfig::builder().dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth()
+}
+
+type Check = dyn Fn(&[u8]) -> Result<(), rustls::Error> + Send + Sync;
+
+struct Pinned(Box<Check>);
+
+impl std::fmt::Debug for Pinned {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Pinned")
+    }
+}
 
 impl ServerCertVerifier for Pinned {
     fn verify_server_cert(
@@ -32,9 +54,8 @@ impl ServerCertVerifier for Pinned {
         _: &[u8],
         _: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        // The error does not name the fingerprint that was found, or people would copy that one.
-        let other = || rustls::Error::General("its certificate has another fingerprint".to_owned());
-        (pin(certificate) == self.0).then(ServerCertVerified::assertion).ok_or_else(other)
+        (self.0)(certificate)?;
+        Ok(ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -43,7 +64,7 @@ impl ServerCertVerifier for Pinned {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, certificate, signature, &self.1)
+        possession::tls12(message, certificate, signature)
     }
 
     fn verify_tls13_signature(
@@ -52,10 +73,10 @@ impl ServerCertVerifier for Pinned {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, certificate, signature, &self.1)
+        possession::tls13(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.1.supported_schemes()
+        ALGORITHMS.supported_schemes()
     }
 }
