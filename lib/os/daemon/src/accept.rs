@@ -56,8 +56,8 @@ pub(crate) async fn tls_unverified<S, F>(
     let acceptor = TlsAcceptor::from(config);
     loop {
         let (stream, peer) = tokio::select! {
-                    () = shutdown.wait() => return,
-                    accepted = listener.accept() => accepted,
+            () = shutdown.wait() => return,
+            accepted = listener.accept() => accepted,
         };
         let acceptor = acceptor.clone();
         let serve = serve.clone();
@@ -116,7 +116,10 @@ pub fn peer_certificate(stream: &Connection) -> Option<Vec<u8>> {
 /// All certificates the client sent, its own first; empty unless the handshake has verified them.
 pub fn peer_chain(stream: &Connection) -> Vec<CertificateDer<'static>> {
     let (socket, session) = stream.get_ref();
-    session.peer_certificates().filter(|_| socket.is_peer_verified).unwrap_or_default().to_vec()
+    if !socket.is_peer_verified {
+        return Vec::new();
+    }
+    session.peer_certificates().unwrap_or_default().to_vec()
 }
 
 /// Returns when the first certificate of a chain expires, in seconds since 1970.

@@ -25,8 +25,10 @@ pub async fn sleep_through(period: Range<impl Into<SystemTime>>) {
 }
 
 fn next_sleep(period: &Range<SystemTime>, now: SystemTime) -> Option<Duration> {
-    let left = period.end.duration_since(now).ok()?;
-    period.contains(&now).then(|| left.min(MAX_SLEEP))
+    if !period.contains(&now) {
+        return None;
+    }
+    Some(period.end.duration_since(now).ok()?.min(MAX_SLEEP))
 }
 
 /// Returns the processor time that this thread has used.

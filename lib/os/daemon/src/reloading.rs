@@ -4,7 +4,7 @@ use std::fmt;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use crate::Failure;
 
@@ -27,7 +27,12 @@ struct State<T> {
 }
 
 /// Inode, size, and modification time in seconds and nanoseconds.
-type Version = (u64, u64, i64, i64);
+#[derive(PartialEq)]
+struct Version {
+    inode: u64,
+    size: u64,
+    modified: Option<SystemTime>,
+}
 
 impl<T: Clone> Reloading<T> {
     /// Loads the first value; `load` must read no other files than `paths`.
@@ -76,7 +81,8 @@ impl<T> State<T> {
         self.versions = found;
         match (self.load)() {
             Ok(value) => {
-                (self.value, self.generation) = (value, self.generation + 1);
+                self.value = value;
+                self.generation += 1;
                 tracing::info!(files = ?self.paths, "reloaded");
             }
             Err(error) => tracing::warn!(files = ?self.paths, %error, "keeping the previous content"),
@@ -85,7 +91,8 @@ impl<T> State<T> {
 }
 
 fn versions(paths: &[PathBuf]) -> Option<Vec<Version>> {
-    let version = |file: std::fs::Metadata| (file.ino(), file.size(), file.mtime(), file.mtime_nsec());
+    let version =
+        |file: std::fs::Metadata| Version { inode: file.ino(), size: file.size(), modified: file.modified().ok() };
     paths.iter().map(|path| path.metadata().ok().map(version)).collect()
 }
 

@@ -84,13 +84,14 @@ impl<const N: usize> SecureServing<N> {
         accept::tls_unverified(listener.into(), config, shutdown, move |mut stream, peer| {
             let roots = client_cas.each_ref().map(|file| file.as_ref().map(Reloading::current));
             let certificates = roots.map(|roots| verify_client(roots.as_ref(), &mut stream));
-            if certificates.iter().all(|verdict| verdict.verified().is_none()) {
-                let reasons = certificates.iter().filter_map(ClientCertificate::verify_error);
-                if let Some(reason) = reasons.min_by_key(|reason| **reason == VerifyError::UnknownAuthority) {
+            if certificates.iter().any(|certificate| certificate.verified().is_some()) {
+                stream.get_ref().0.pre_auth_limits().lift();
+            } else {
+                // Every CA file but the issuer's says "unknown authority", so prefer any other error.
+                let errors = certificates.iter().filter_map(ClientCertificate::verify_error);
+                if let Some(reason) = errors.min_by_key(|error| **error == VerifyError::UnknownAuthority) {
                     tracing::warn!(%peer, %reason, "client certificate refused");
                 }
-            } else {
-                stream.get_ref().0.pre_auth_limits().lift();
             }
             serve(stream, peer, certificates)
         })
@@ -104,11 +105,18 @@ fn verify_client(roots: Option<&Roots>, stream: &mut Connection) -> ClientCertif
     let Some((roots, chain @ [leaf, ..])) = roots.zip(session.peer_certificates()) else {
         return ClientCertificate::Absent;
     };
-    let verdict = roots.verify(chain, Purpose::Client, pki::now());
-    if let Ok(change) | Err(VerifyError::NotYetValid { from: change, .. }) = verdict {
-        socket.expire_at(change);
+    match roots.verify(chain, Purpose::Client, pki::now()) {
+        Ok(expiry) => {
+            socket.expire_at(expiry);
+            ClientCertificate::Verified(Arc::from(&**leaf))
+        }
+        Err(error) => {
+            if let VerifyError::NotYetValid { from, .. } = error {
+                socket.expire_at(from);
+            }
+            ClientCertificate::Invalid(error)
+        }
     }
-    verdict.map_or_else(ClientCertificate::Invalid, |_| ClientCertificate::Verified(Arc::from(&**leaf)))
 }
 
 #[cfg(test)]

@@ -65,10 +65,10 @@ impl Issued {
     /// The certificate or key is malformed, or they do not match.
     pub fn checked(&self) -> Result<CertInfo, Error> {
         let info = CertInfo::from_pem(&self.cert_pem)?;
-        match key::parse(&self.key_pem)?.subject_public_key_info() == info.public_key_info {
-            true => Ok(info),
-            false => Err(Error::Mismatch(info.common_name)),
+        if key::parse(&self.key_pem)?.subject_public_key_info() != info.public_key_info {
+            return Err(Error::Mismatch(info.common_name));
         }
+        Ok(info)
     }
 }
 

@@ -37,12 +37,17 @@ pub fn sequence(bytes: &[u8]) -> Option<Vec<Element<'_>>> {
 /// Encodes a DER element.
 pub fn element(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
     let content = parts.concat();
-    let mut length = content.len().to_be_bytes().to_vec();
-    length.drain(..length.iter().take(length.len() - 1).take_while(|byte| **byte == 0).count());
-    if content.len() >= 0x80 {
-        length.insert(0, 0x80 | length.len() as u8);
+    let mut encoded = vec![tag];
+    if content.len() < 0x80 {
+        encoded.push(content.len() as u8);
+    } else {
+        // The long form: the number of length bytes, then the length without leading zeros.
+        let length: Vec<u8> = content.len().to_be_bytes().into_iter().skip_while(|byte| *byte == 0).collect();
+        encoded.push(0x80 | length.len() as u8);
+        encoded.extend(length);
     }
-    [vec![tag], length, content].concat()
+    encoded.extend(content);
+    encoded
 }
 
 #[cfg(test)]

@@ -144,17 +144,18 @@ impl Ca {
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
         params.subject_alt_names = requested.alternative_names()?;
-        let known = [
-            (uses.digital_signature, KeyUsagePurpose::DigitalSignature),
-            (uses.key_encipherment, KeyUsagePurpose::KeyEncipherment),
-        ];
-        params.key_usages = known.into_iter().filter(|(is_set, _)| *is_set).map(|(_, purpose)| purpose).collect();
-        let known = [
-            (uses.server_auth, ExtendedKeyUsagePurpose::ServerAuth),
-            (uses.client_auth, ExtendedKeyUsagePurpose::ClientAuth),
-        ];
-        params.extended_key_usages =
-            known.into_iter().filter(|(is_set, _)| *is_set).map(|(_, purpose)| purpose).collect();
+        if uses.digital_signature {
+            params.key_usages.push(KeyUsagePurpose::DigitalSignature);
+        }
+        if uses.key_encipherment {
+            params.key_usages.push(KeyUsagePurpose::KeyEncipherment);
+        }
+        if uses.server_auth {
+            params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
+        }
+        if uses.client_auth {
+            params.extended_key_usages.push(ExtendedKeyUsagePurpose::ClientAuth);
+        }
         params.is_ca = IsCa::ExplicitNoCa;
         params.use_authority_key_identifier_extension = true;
         params.serial_number = Some(authority::serial());

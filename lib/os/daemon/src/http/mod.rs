@@ -36,7 +36,7 @@ pub fn response(status: StatusCode, content_type: &'static str, body: String) ->
 
 /// Answers a request for a page of metrics, compressed if the request accepts gzip.
 pub fn metrics_response(request_headers: &HeaderMap, page: String) -> HttpResponse {
-    let compressed = accepts_gzip(request_headers).then(|| gzip(page.as_bytes()).ok()).flatten();
+    let compressed = if accepts_gzip(request_headers) { gzip(page.as_bytes()).ok() } else { None };
     let mut response = response(StatusCode::OK, CONTENT_TYPE, page);
     response.headers_mut().insert(header::VARY, HeaderValue::from_static("Accept-Encoding"));
     if let Some(compressed) = compressed {

@@ -40,6 +40,7 @@ impl PreAuthLimits {
     pub fn lift(&self) {
         if !self.0.is_lifted.swap(true, Ordering::AcqRel) {
             self.0.pool.remove(self.0.id);
+            // The socket's reader may be paused at the read limit. It has registered its waker with this handle.
             self.0.evicted.0.waker.wake();
         }
     }
@@ -102,11 +103,13 @@ impl LimitEnforcer {
         if state.is_extended.load(Ordering::Relaxed) {
             self.timer.as_mut().reset(state.accepted_at + EXTENDED_TIMEOUT);
         }
-        match (state.evicted.poll_aborted(cx), self.timer.as_mut().poll(cx)) {
-            (Poll::Ready(()), _) => Err(aborted("too many clients have not authenticated")),
-            (_, Poll::Ready(())) => Err(aborted("the client has not authenticated in time")),
-            _ => Ok(()),
+        if state.evicted.poll_aborted(cx).is_ready() {
+            return Err(aborted("too many clients have not authenticated"));
         }
+        if self.timer.as_mut().poll(cx).is_ready() {
+            return Err(aborted("the client has not authenticated in time"));
+        }
+        Ok(())
     }
 
     pub(super) fn may_read(&self) -> bool {

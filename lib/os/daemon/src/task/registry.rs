@@ -62,7 +62,11 @@ pub(super) async fn answer_signals() -> crate::Outcome {
     while signals.recv().await.is_some() {
         let tasks: Vec<_> = tasks().values().cloned().collect();
         if let Ok(victim) = std::fs::read_to_string(FAULT_FILE) {
-            tasks.iter().filter(|(name, _)| **name == *victim).for_each(|(_, trigger)| trigger.abort());
+            for (name, trigger) in &tasks {
+                if **name == *victim {
+                    trigger.abort();
+                }
+            }
         } else {
             let names: BTreeSet<&str> = tasks.iter().map(|(name, _)| &**name).collect();
             tracing::info!("{LIST_PREFIX}{}", Vec::from_iter(names).join(", "));

@@ -78,8 +78,8 @@ pub fn server_config(
 /// # Errors
 /// [`TlsError::File`] if a file cannot be read or parsed, or the key does not match. A failed reload is only logged.
 pub fn key_pair(cert: &Path, key: &Path) -> Result<Arc<dyn ResolvesServerCert>, TlsError> {
-    let files = [cert, key].map(Path::to_owned);
-    Ok(Arc::new(Reloading::new(&[cert, key], move || read_pair(&files[0], &files[1]).map(Arc::new))?))
+    let (cert_file, key_file) = (cert.to_owned(), key.to_owned());
+    Ok(Arc::new(Reloading::new(&[cert, key], move || read_pair(&cert_file, &key_file).map(Arc::new))?))
 }
 
 /// Makes a certificate for a server that was given none. It is valid for a year, for `localhost` and the address.
@@ -171,7 +171,10 @@ pub fn client_config(ca: &Path, identity: Option<(&Path, &Path)>) -> Result<Arc<
 /// # Errors
 /// The same as for [`client_config`]. A failed reload is only logged.
 pub fn client_tls(ca: &Path, identity: Option<(&Path, &Path)>, alpn: &[&[u8]]) -> Result<ClientTls, TlsError> {
-    let paths: Vec<&Path> = identity.into_iter().flat_map(<[&Path; 2]>::from).chain([ca]).collect();
+    let paths = match identity {
+        Some((cert, key)) => vec![cert, key, ca],
+        None => vec![ca],
+    };
     let ca = ca.to_owned();
     let identity = identity.map(|(cert, key)| (cert.to_owned(), key.to_owned()));
     let alpn: Vec<Vec<u8>> = alpn.iter().map(|p| p.to_vec()).collect();

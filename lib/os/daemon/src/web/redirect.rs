@@ -23,7 +23,7 @@ where
     E: From<Error>,
 {
     for _ in 0..MAX_REQUESTS {
-        move_credentials_to_header(&mut request).ok_or(Error::Url)?;
+        move_credentials_to_header(&mut request)?;
         let response = send(request.clone()).await?;
         match (response.status().as_u16(), response.headers().get(LOCATION)) {
             (status @ (301..=303 | 307 | 308), Some(location)) if !location.is_empty() => {
@@ -36,16 +36,19 @@ where
 }
 
 /// Turns the URL's user and password into basic authentication.
-fn move_credentials_to_header(request: &mut Request<Bytes>) -> Option<()> {
-    let Some((user, host)) = request.uri().authority()?.as_str().rsplit_once('@') else { return Some(()) };
-    let colon = (!user.contains(':')).then_some(b':');
-    let pair: Vec<u8> = percent_encoding::percent_decode_str(user).chain(colon).collect();
+fn move_credentials_to_header(request: &mut Request<Bytes>) -> Result<(), Error> {
+    let authority = request.uri().authority().ok_or(Error::Url)?;
+    let Some((user_info, host)) = authority.as_str().rsplit_once('@') else { return Ok(()) };
+    let mut credentials: Vec<u8> = percent_encoding::percent_decode_str(user_info).collect();
+    if !user_info.contains(':') {
+        credentials.push(b':');
+    }
     let mut parts = request.uri().clone().into_parts();
-    parts.authority = Some(Authority::try_from(host).ok()?);
-    *request.uri_mut() = Uri::from_parts(parts).ok()?;
-    let value = HeaderValue::try_from(format!("Basic {}", STANDARD.encode(pair))).ok()?;
+    parts.authority = Some(Authority::try_from(host).map_err(|_| Error::Url)?);
+    *request.uri_mut() = Uri::from_parts(parts).map_err(|_| Error::Url)?;
+    let value = HeaderValue::try_from(format!("Basic {}", STANDARD.encode(credentials))).map_err(|_| Error::Url)?;
     request.headers_mut().entry(AUTHORIZATION).or_insert(value);
-    Some(())
+    Ok(())
 }
 
 /// Changes a request into the one that a redirect asks for.

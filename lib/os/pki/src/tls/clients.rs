@@ -82,22 +82,18 @@ impl ClientCertVerifier for ClientVerifier {
         others: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        if let Some(roots) = &self.roots {
-            let presented = [std::slice::from_ref(leaf), others].concat();
-            let verify = |roots: &Roots| roots.verify(&presented, Purpose::Client, now.as_secs().cast_signed());
-            let is_in = |group: &str| {
-                crate::peer_identity(leaf)
-                    .is_ok_and(|peer| peer.organizations.iter().any(|organization| organization == group))
-            };
-            let verdict = verify(roots).or_else(|error| match (&error, &self.recovery) {
-                (VerifyError::Expired { .. }, Some((signer, owners))) if is_in(owners) => {
-                    verify(signer).map_err(|_| error)
-                }
-                _ => Err(error),
-            });
-            verdict.map_err(to_rustls_error)?;
+        let Some(roots) = &self.roots else { return Ok(ClientCertVerified::assertion()) };
+        let presented = [std::slice::from_ref(leaf), others].concat();
+        let verify = |roots: &Roots| roots.verify(&presented, Purpose::Client, now.as_secs().cast_signed());
+        let Err(error) = verify(roots) else { return Ok(ClientCertVerified::assertion()) };
+        if matches!(error, VerifyError::Expired { .. })
+            && let Some((signer, owners)) = &self.recovery
+            && crate::peer_identity(leaf).is_ok_and(|peer| peer.organizations.iter().any(|group| group == owners))
+            && verify(signer).is_ok()
+        {
+            return Ok(ClientCertVerified::assertion());
         }
-        Ok(ClientCertVerified::assertion())
+        Err(to_rustls_error(error).into())
     }
 
     fn verify_tls12_signature(

@@ -61,9 +61,10 @@ impl<'a> Certificate<'a> {
         let mut extensions = Extensions::default();
         let mut seen = HashSet::new();
         for extension in x509.extensions() {
-            let is_first = seen.insert(extension.oid.as_bytes());
-            let is_handled =
-                extensions.read(extension).filter(|_| is_first).ok_or(VerifyError::Malformed("extension"))?;
+            if !seen.insert(extension.oid.as_bytes()) {
+                return Err(VerifyError::Malformed("extension"));
+            }
+            let is_handled = extensions.read(extension).ok_or(VerifyError::Malformed("extension"))?;
             extensions.has_unhandled_critical |= extension.critical && !is_handled;
         }
         Ok(Self { der, x509, extensions })
@@ -90,13 +91,17 @@ impl<'a> Certificate<'a> {
     pub(super) fn check_usable(&self, now: i64) -> Result<(), VerifyError> {
         let from = self.x509.validity().not_before.timestamp();
         let until = self.not_after();
-        match () {
-            () if self.extensions.has_unhandled_critical => Err(VerifyError::CriticalExtension),
-            () if now < from => Err(VerifyError::NotYetValid { now, from }),
-            // `now` is rounded down, so the moment `until` has passed.
-            () if now >= until => Err(VerifyError::Expired { now, until }),
-            () => Ok(()),
+        if self.extensions.has_unhandled_critical {
+            return Err(VerifyError::CriticalExtension);
         }
+        if now < from {
+            return Err(VerifyError::NotYetValid { now, from });
+        }
+        // `now` is rounded down, so if it equals `until`, that moment has passed.
+        if now >= until {
+            return Err(VerifyError::Expired { now, until });
+        }
+        Ok(())
     }
 
     pub(super) fn not_after(&self) -> i64 {

@@ -37,12 +37,16 @@ pub(super) fn build(
 impl Search<'_> {
     /// Tries every possible issuer of the last certificate in `path`, which starts with the leaf.
     fn extend(&mut self, path: &[&Certificate<'_>]) -> Result<i64, VerifyError> {
-        let child = path.last().filter(|_| path.len() < MAX_PATH_LENGTH).ok_or(VerifyError::Limit("path length"))?;
+        if path.len() >= MAX_PATH_LENGTH {
+            return Err(VerifyError::Limit("path length"));
+        }
+        let child = path.last().ok_or(VerifyError::Malformed("certificate"))?;
         let issuer = child.x509.issuer().as_raw();
         let roots = self.roots.iter().filter(|root| root.subject == issuer);
         let roots: Vec<_> = roots.filter_map(|root| Certificate::parse(&root.der).ok()).collect();
         let intermediates = self.intermediates.iter().filter(|candidate| candidate.subject() == issuer);
         let candidates = roots.iter().map(|root| (root, true)).chain(intermediates.map(|other| (other, false)));
+        // An error from further along a path says more than the hint that a candidate did not sign `child`.
         let mut hint = None;
         let mut error = None;
         for (parent, is_root) in candidates.filter(|(parent, _)| !path.iter().any(|used| is_same(used, parent))) {

@@ -20,13 +20,17 @@ pub(super) fn check(leaf: &Certificate<'_>, server: &ServerName<'_>) -> Result<(
     };
     let names = &leaf.extensions.names;
     let valid: Vec<String> = names.iter().flatten().filter_map(of_same_type).collect();
-    Err(VerifyError::Hostname(match () {
-        () if valid.iter().any(|pattern| matches_host(pattern, &host)) => return Ok(()),
-        () if !valid.is_empty() => format!("certificate is valid for {}, not {host}", valid.join(", ").escape_debug()),
-        () if is_address => format!("cannot validate certificate for {host} because it doesn't contain any IP SANs"),
-        () if names.is_none() && matches_host(&common_name(leaf.x509.subject()), &host) => {
-            "certificate relies on legacy Common Name field, use SANs instead".to_owned()
-        }
-        () => format!("certificate is not valid for any names, but wanted to match {host}"),
-    }))
+    if valid.iter().any(|pattern| matches_host(pattern, &host)) {
+        return Ok(());
+    }
+    let message = if !valid.is_empty() {
+        format!("certificate is valid for {}, not {host}", valid.join(", ").escape_debug())
+    } else if is_address {
+        format!("cannot validate certificate for {host} because it doesn't contain any IP SANs")
+    } else if names.is_none() && matches_host(&common_name(leaf.x509.subject()), &host) {
+        "certificate relies on legacy Common Name field, use SANs instead".to_owned()
+    } else {
+        format!("certificate is not valid for any names, but wanted to match {host}")
+    };
+    Err(VerifyError::Hostname(message))
 }
