@@ -1,10 +1,13 @@
-//! The administrator's way to change what one namespace may cost each node. `docs/budgets.md` lists the budgets.
+//! Per-namespace budgets, which limit the resources that the objects of one namespace may use on each node.
+//!
+//! The services that enforce a budget define its size. This module has what they share: the Namespace label with which
+//! an administrator scales the budgets, and the wording of Events. `docs/budgets.md` lists the budgets.
 
 /// The label of a Namespace whose value multiplies its budgets.
 pub const LABEL: &str = "corten.dev/budget-factor";
 /// Events are refused while the store uses this share of its quota, so that they cannot stop all other writes.
 pub const STORE_PERCENT_FOR_EVENTS: i64 = 70;
-/// The reason of the Events about objects that are set aside.
+/// The reason of Events about objects that a service ignores because their namespace is over its budget.
 pub const REASON: &str = "OverBudget";
 
 /// The value of [`LABEL`].
@@ -29,7 +32,7 @@ impl Factor {
     }
 }
 
-/// Says that some things, named in the plural, are too much.
+/// Returns the message for an exceeded budget. `things` names the objects in the plural, such as "Services".
 pub fn exceeded(things: &str) -> String {
     format!(
         "the {things} of this namespace exceed its budget on the nodes, which an administrator can multiply with the \

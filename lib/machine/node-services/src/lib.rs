@@ -23,26 +23,26 @@ pub use table::{GATEWAY_READS, POD_NETWORK_ANNOTATION, PROXY_SYNCED, SERVICES, W
 pub struct Spec {
     /// Also names its program in /usr/bin, its cgroup under /system, its log file and its argument file.
     pub name: &'static str,
-    /// True if the program is a link to the multi-call binary, which calls `run` in the crate of the same name. False
-    /// if it comes from a package.
+    /// True if the program is an applet: a link to the multi-call binary, which calls `run` in the crate of the same
+    /// name. False if the program comes from a package.
     pub is_applet: bool,
-    /// Worker threads of an applet, by cores. It never gets more than one for each.
+    /// The number of an applet's worker threads, scaled by the number of CPUs. It never exceeds the number of CPUs.
     pub threads: Scale,
     /// True if the applet starts those threads itself, so that its async runtime needs only one.
     pub starts_own_threads: bool,
-    /// The bytes of its cache, by bytes of memory.
+    /// The size of the service's cache in bytes, scaled by the machine's memory.
     pub cache: Option<Scale>,
-    /// The connections of its clients, by bytes of memory.
+    /// The limit on client connections, scaled by the machine's memory.
     pub connections: Option<Scale>,
-    /// Its descriptors, by the machine's memory, if the least that every service gets may be too few.
+    /// The limit on open files, scaled by the machine's memory. Set only if the default limit may be too low.
     pub open_files: Option<Scale>,
-    /// The default limit of its data in bytes, by the machine's memory.
+    /// The default quota for the service's data in bytes, scaled by the machine's memory.
     pub quota: Option<Scale>,
     /// Its cgroup's `cpu.weight`, which counts only on a busy machine.
     pub cpu_weight: u16,
     /// Runs an applet without the allocator's per-thread caches, which saves half a megabyte and costs speed.
     pub is_mostly_idle: bool,
-    /// The lowest target that runs it.
+    /// The lowest of init's targets (maintenance, worker, control plane) in which the service runs.
     pub target: Target,
     /// The setting that decides whether it runs at all. machined switches it on by writing its argument file.
     pub switch: Option<Switch>,
@@ -53,7 +53,7 @@ pub struct Spec {
     /// Time from SIGTERM to SIGKILL. A service that needs longer sends [`init_api::Request::ServiceGrace`].
     pub grace_ms: u64,
     pub privileges: Privileges,
-    /// The share of the machine's memory at which it is killed, so that a leak does not take the machine down.
+    /// The service's memory limit as a percentage of the machine's memory, so that a leak cannot take the machine down.
     pub memory_percent: Option<u8>,
     /// From -999, almost never killed, to 0 for a normal process (proc(5)).
     pub oom_score_adj: i32,
@@ -62,7 +62,7 @@ pub struct Spec {
     /// Issues `/etc/kubernetes/NAME.conf` for the user `system:NAME` on control-plane machines.
     pub control_plane_client: bool,
     pub args: Args,
-    /// Variables for what a packaged program has no flags for.
+    /// Environment variables, for settings that a packaged program has no flags for.
     pub environment: &'static [(&'static str, &'static str)],
 }
 

@@ -1,5 +1,7 @@
-//! The ports by which a machine is managed and stays in its cluster. No object of the Kubernetes API may take them:
-//! kube-proxy and the CNI plugin see to that, and the admission plugin MachinePorts explains it.
+//! The ports that a machine needs to be managed and to stay in its cluster.
+//!
+//! No Service or hostPort may take them over. kube-proxy and the CNI plugin enforce that on the nodes, and the
+//! admission plugin MachinePorts tells the user why an object is rejected.
 
 use std::fmt;
 
@@ -20,7 +22,7 @@ const fn udp(number: u16, purpose: &'static str) -> MachinePort {
     MachinePort { protocol: "udp", number, purpose }
 }
 
-/// All reserved ports. Those for health are among them, because a failed check ends the trial of an upgrade.
+/// All reserved ports. Health check ports are included, because a failed check rolls an upgrade back.
 pub const MACHINE_PORTS: &[MachinePort] = &[
     tcp(2379, "the store"),
     tcp(2380, "the store"),
@@ -49,7 +51,7 @@ impl MachinePort {
     }
 }
 
-/// Writes the reason for a refusal.
+/// Formats the explanation that a user gets for trying to use the port.
 impl fmt::Display for MachinePort {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "machines reserve port {}/{} for {}", self.number, self.protocol, self.purpose)

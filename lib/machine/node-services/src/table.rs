@@ -11,7 +11,7 @@ use crate::{Arg, Args, Capability, NodeClient, PolicyRule, Privileges, Spec, Swi
 
 /// Makes the OOM killer pick the control plane before the services that keep pods running.
 const CONTROL_PLANE_OOM_SCORE: i32 = -997;
-/// Makes it pick the services that only watch before all others. Guaranteed pods have -997.
+/// Makes the OOM killer pick monitoring and other optional services first. Guaranteed pods have -997.
 const OBSERVER_OOM_SCORE: i32 = -500;
 
 const fn control_plane(name: &'static str) -> Spec {
@@ -24,9 +24,10 @@ const fn control_plane(name: &'static str) -> Spec {
     }
 }
 
-/// The limit of a service that grows with the cluster. The rest of the memory keeps the machine manageable.
+/// The memory limit of a service that grows with the cluster. The remainder keeps the machine manageable.
 const CLUSTER_SIZED: Option<u8> = Some(90);
 
+/// The capabilities of machined. Here and in the following lists, each comment says what the capabilities are for.
 const MACHINED: &[Capability] = &[
     // User volumes, whose files belong to pods.
     Capability::Chown,
@@ -70,10 +71,10 @@ const KUBELET: &[Capability] = &[
 ];
 
 const DEVICE_MANAGER: &[Capability] = &[
-    // Network cards, and the namespaces of the pods that they move into.
+    // NICs, and the network namespaces of the pods that they are moved into.
     Capability::NetAdmin,
     Capability::SysAdmin,
-    // The nodes of NVIDIA's driver, and its further modules.
+    // Creating the device nodes of NVIDIA's driver, and loading its additional modules.
     Capability::Mknod,
     Capability::SysModule,
 ];
@@ -101,11 +102,11 @@ const TELEMETRY: &[Capability] = &[
 ];
 
 const ISCSID: &[Capability] = &[
-    // The kernel's sessions, and the cards that they are bound to.
+    // The kernel's iSCSI sessions, and the NICs that they are bound to.
     Capability::SysAdmin,
     Capability::NetAdmin,
     Capability::NetRaw,
-    // It must reconnect even when memory waits to be written to its disks.
+    // Locking its memory: it must be able to reconnect while writeback to its own disks is stalled.
     Capability::IpcLock,
     Capability::SysResource,
 ];
@@ -182,14 +183,14 @@ pub const SERVICES: &[Spec] = &[
         cache: Some(Scale { per: 1024, min: 8 << 20, max: 512 << 20 }),
         // From etcd's default to the most that it recommends.
         quota: Some(Scale { per: 8, min: 2 << 30, max: 8 << 30 }),
-        // The reserved blocks of DATA.
+        // Writing to the reserved blocks of the DATA partition when that is full.
         privileges: Privileges::Only(&[Capability::SysResource]),
         args: Args::Computed,
         ..control_plane("store")
     },
     Spec {
         threads: Scale { per: 1, min: 1, max: 64 },
-        // Every worker takes two, and about eight while it starts or if it is older than the watch proxy.
+        // Each worker node keeps two connections, or about eight while it starts or if its version has no watch proxy.
         open_files: Some(Scale { per: 128 << 10, min: 65_536, max: 1_048_576 }),
         cpu_weight: 400,
         after: &["store"],
@@ -243,7 +244,7 @@ pub const SERVICES: &[Spec] = &[
         ..Spec::new("kubelet")
     },
     Spec {
-        // New pods wait for it, and other tables for its transactions.
+        // New pods wait for it, and its nftables transactions hold up those of other services.
         cpu_weight: 200,
         // The CNI plugin, which enters pods' namespaces, is a child of containerd.
         privileges: Privileges::Only(&[Capability::NetAdmin]),
@@ -323,16 +324,16 @@ pub const SERVICES: &[Spec] = &[
         switch: Some(Switch::Gateway),
         ..Spec::new("gateway")
     },
-    // It has the identity `system:announcer`.
+    // bgp-speaker shares the identity `system:announcer` with metal-controller-manager.
     Spec {
         is_mostly_idle: true,
-        // Late packets of BFD take the node's routes away.
+        // If its BFD packets are late, the routers drop the node's routes.
         cpu_weight: 400,
         // Router advertisements, for unnumbered peers.
         privileges: Privileges::Only(&[Capability::NetRaw]),
         args: Args::Computed,
         switch: Some(Switch::Bgp),
-        // For the pod ranges. It withdraws load balancer addresses as the shutdown begins.
+        // It keeps announcing the pod CIDRs, but withdraws load balancer addresses when the shutdown begins.
         outlives: &["kubelet"],
         ..Spec::new("bgp-speaker")
     },
@@ -371,11 +372,11 @@ pub const SERVICES: &[Spec] = &[
         control_plane_client: true,
         args: Args::Computed,
         switch: Some(Switch::Telemetry),
-        // For the last lines of the pods.
+        // It collects the last log lines of the pods.
         outlives: &["kubelet"],
         ..Spec::new("telemetry")
     },
-    // It has no identity: every call that it makes is its user's.
+    // The dashboard has no identity of its own. It makes every call with the credentials of its user.
     Spec {
         is_mostly_idle: true,
         target: Target::ControlPlane,
@@ -384,11 +385,11 @@ pub const SERVICES: &[Spec] = &[
         switch: Some(Switch::Dashboard),
         ..Spec::new("dashboard")
     },
-    // It has no identity: machined tells it whom to answer.
+    // netboot needs no identity, because machined tells it which machines to answer.
     Spec {
         is_mostly_idle: true,
         target: Target::ControlPlane,
-        // Strangers decide how busy it is, and no pod depends on it.
+        // Unauthenticated clients control its load, and no pod depends on it.
         cpu_weight: 50,
         oom_score_adj: OBSERVER_OOM_SCORE,
         // DHCP and TFTP.
@@ -404,7 +405,7 @@ pub const SERVICES: &[Spec] = &[
         oom_score_adj: OBSERVER_OOM_SCORE,
         args: Args::Computed,
         environment: &[
-            // Each processor that Go uses has buffers of its own. Together these nearly halve its memory.
+            // Go keeps buffers for each CPU that it uses. These two settings nearly halve the memory use.
             ("GOMAXPROCS", "1"),
             ("GOGC", "20"),
             // The dynamic linker expands `$LIB`. The image's link to libzstd leads into the layer `storage`.

@@ -1,30 +1,38 @@
-//! The record of which machine holds a node name, and whose certificates for that name are revoked.
+//! Records which machine currently holds a node name, and which certificates for that name are revoked.
 //!
-//! machined writes it into the annotations of a Lease that outlives the Node, and the API server reads it. It speaks
-//! only of the past: a machine that came later is unknown to a restored snapshot, and is not revoked by it.
+//! This record is called the name's *tenure*. machined stores it in the annotations of a Lease that outlives the Node,
+//! and the API server reads it to reject the certificates of machines that held the name before.
+//!
+//! The record revokes only what was issued in the past, instead of everything but the holder's certificates. That
+//! matters after the store is restored from a snapshot: a machine that joined later is missing from the restored
+//! record, and must keep working.
 
 /// The namespace of the Leases.
 pub const NAMESPACE: &str = "kube-system";
-/// The start of a Lease's name, before that of the node.
+/// A Lease's name is this prefix followed by the node name.
 pub const PREFIX: &str = "node-certificates-";
 
 const HOLDER: &str = "corten.dev/holder";
 const REVOKED: &str = "corten.dev/revoked";
 const CUTOFF: &str = "corten.dev/cutoff";
-/// Earlier machines are covered by the cutoff.
+/// The number of revoked machines that are listed. The cutoff time covers the earlier ones.
 const MAX_REVOKED: usize = 16;
 
-/// Machines are named by a fingerprint, which their certificates have as subject OU. The default revokes nothing.
+/// The record of one node name. The default value revokes nothing.
+///
+/// A machine is identified by a fingerprint, which its certificates carry as the subject's OU.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tenure {
+    /// The machine that holds the name, or empty if none does.
     holder: String,
+    /// Former holders, the most recent first.
     revoked: Vec<String>,
-    /// In Unix seconds. Revokes what was issued until then to others than the holder, or names no machine.
+    /// Certificates issued up to this Unix time are revoked, unless they belong to the holder.
     cutoff: i64,
 }
 
 impl Tenure {
-    /// Reads the record through a look-up of annotations.
+    /// Reads the record from a Lease. `annotation` returns the value of one of the Lease's annotations.
     pub fn read<'a>(annotation: impl Fn(&str) -> Option<&'a str>) -> Self {
         let text = |name| annotation(name).unwrap_or_default();
         Self {
@@ -54,13 +62,15 @@ impl Tenure {
         self.revoked.iter().any(|other| other == machine)
     }
 
-    /// Judges a certificate by its machine, which may be empty, and the Unix time of its issue.
+    /// Returns true if a certificate is revoked. `machine` is empty for certificates from versions that did not name
+    /// it, and `issued_at` is a Unix time.
     #[must_use]
     pub fn revokes(&self, machine: &str, issued_at: i64) -> bool {
         !self.is_held_by(machine) && (self.has_revoked(machine) || issued_at <= self.cutoff)
     }
 
-    /// Gives the name to a machine that had no certificates before the Unix time `since`.
+    /// Makes `machine` the holder, and revokes the previous one. `since` is a Unix time before which `machine` had no
+    /// certificates.
     pub fn hand_to(&mut self, machine: &str, since: i64) {
         if !self.is_held_by(machine) {
             self.vacate(since);
@@ -69,7 +79,7 @@ impl Tenure {
         }
     }
 
-    /// Revokes the holder, and all that was issued until the Unix time `cutoff`.
+    /// Frees the name. Revokes its holder, and all certificates issued up to the Unix time `cutoff`.
     pub fn vacate(&mut self, cutoff: i64) {
         let holder = std::mem::take(&mut self.holder);
         self.revoke(&holder);

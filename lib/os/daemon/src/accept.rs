@@ -1,4 +1,6 @@
-//! The accept loops that all servers share: one task per connection, handshakes off the accepting task.
+//! The accept loops that all servers share, for TLS and for Unix sockets.
+//!
+//! Each connection gets its own task, which also performs the TLS handshake, so that a slow client cannot delay others.
 
 use std::fs::Permissions;
 use std::net::SocketAddr;
@@ -20,11 +22,13 @@ use crate::{Shutdown, task};
 /// A client's connection. Reads and writes fail once the client's certificate has expired.
 pub type Connection = TlsStream<Socket>;
 
-/// A peer that has not finished its handshake by then is dropped, so that idle sockets cannot pile up.
+/// A client that has not finished its handshake in this time is disconnected, so that idle sockets cannot pile up.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Accepts connections until `shutdown`, and runs the handshake and `serve` in one task per connection. `config`
-/// must verify the client certificates that it asks for. A client without one is a stranger until `serve` admits it.
+/// Accepts connections until `shutdown`, and runs the handshake and `serve` in one task per connection.
+///
+/// `config` must verify the client certificates that it asks for. A client without a certificate stays subject to its
+/// [`PreAuthLimits`](crate::socket::PreAuthLimits) until `serve` lifts them.
 pub async fn tls<S, F>(listener: impl Into<Listener>, config: Arc<rustls::ServerConfig>, shutdown: Shutdown, serve: S)
 where
     S: Fn(Connection, SocketAddr) -> F + Clone + Send + 'static,
@@ -43,7 +47,7 @@ where
     .await;
 }
 
-/// Like [`tls`], without a belief in the client's certificate.
+/// Like [`tls`], but does not treat the client's certificate as verified. That is left to `serve`.
 pub(crate) async fn tls_unverified<S, F>(
     listener: Listener,
     config: Arc<rustls::ServerConfig>,
@@ -78,10 +82,11 @@ pub(crate) async fn tls_unverified<S, F>(
     }
 }
 
-/// Opens a Unix socket for this user alone, and returns the endless loop that runs `serve` for each connection.
+/// Binds a Unix socket that only this user can connect to, and returns an endless loop that runs `serve` for each
+/// connection. A socket file left by an earlier run is replaced.
 ///
 /// # Errors
-/// The socket cannot be made. One that an earlier run has left is replaced.
+/// The socket cannot be created.
 pub fn unix<S, F>(path: &Path, serve: S) -> std::io::Result<impl Future<Output = ()> + use<S, F>>
 where
     S: Fn(UnixStream) -> F,
@@ -122,7 +127,7 @@ pub fn peer_chain(stream: &Connection) -> Vec<CertificateDer<'static>> {
     session.peer_certificates().unwrap_or_default().to_vec()
 }
 
-/// Returns when the first certificate of a chain expires, in seconds since 1970.
+/// Returns the earliest expiry of the certificates in a chain, as Unix time in seconds.
 fn chain_expiry(chain: &[CertificateDer<'_>]) -> Option<i64> {
     // An unreadable certificate counts as expired.
     chain.iter().map(|der| pki::CertInfo::from_der(der).map_or(0, |info| info.not_after)).min()

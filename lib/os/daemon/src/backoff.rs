@@ -46,8 +46,9 @@ impl Backoff {
         self.first.saturating_mul(2_u32.saturating_pow(failures.saturating_sub(1))).min(self.limit)
     }
 
-    /// Waits before the next attempt if the last one failed. After a success it resets the delays and never returns,
-    /// for use in a `select!` beside the events that call for an attempt anyway.
+    /// Sleeps until the next retry if the last attempt failed. If it succeeded, resets the backoff and never completes.
+    ///
+    /// This is meant as one branch of a `select!` whose other branches wait for events that trigger an attempt anyway.
     pub async fn wait_after(&mut self, succeeded: bool) {
         if succeeded {
             self.reset();
@@ -70,7 +71,8 @@ impl Default for Backoff {
     }
 }
 
-/// Returns the pause that keeps recurring work of this cost to a tenth of the time, but delays it by 5 s at most.
+/// Returns how long to pause after recurring work that took `cost`, so that the work uses at most a tenth of the time.
+/// The pause is capped at 5 s.
 pub fn cooldown_after(cost: Duration) -> Duration {
     cost.saturating_mul(9).min(Duration::from_secs(5))
 }

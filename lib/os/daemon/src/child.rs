@@ -1,8 +1,8 @@
-//! Runs the child processes of all services. Each has a deadline, and ends with the service.
+//! Runs child processes with a timeout, and makes sure that they do not outlive the service.
 //!
-//! The kernel ties a child's life to the thread that started it, and the threads of a pool come and go. So each child
-//! has a thread of its own, which inherits the caller's namespaces. Only that thread waits, because a process that is
-//! stuck in the kernel ignores even SIGKILL.
+//! A child gets `PR_SET_PDEATHSIG`, which kills it when the *thread* that started it exits. The threads of a pool come
+//! and go, so each child is started from a thread of its own, which inherits the caller's namespaces. Only that thread
+//! waits for the child. The caller never does, because a process that is stuck in the kernel ignores even SIGKILL.
 
 use std::io::{self, ErrorKind, Write as _};
 use std::process::{Child, Command, Output, Stdio};
@@ -15,10 +15,11 @@ use tokio::sync::oneshot;
 
 use crate::task;
 
-/// Runs a program that reads `input`, and collects its output. Dropping the future kills it.
+/// Runs a program with `input` as its standard input, and collects its output. Dropping the future kills the program.
 ///
 /// # Errors
-/// It cannot be started, or was killed at the deadline ([`ErrorKind::TimedOut`]). No exit code is an error.
+/// The program cannot be started, or was killed after `timeout` ([`ErrorKind::TimedOut`]). A non-zero exit code is not
+/// an error.
 pub async fn run(command: Command, input: Vec<u8>, timeout: Duration) -> io::Result<Output> {
     let (start_sender, started) = oneshot::channel();
     let (exit_sender, exited) = oneshot::channel();
@@ -56,6 +57,8 @@ impl Drop for KillOnDrop {
     }
 }
 
+/// Starts the child from a new thread. That thread calls `on_start` once the program runs or has failed to start, and
+/// `on_exit` after a program that did start has exited.
 fn start(
     mut command: Command,
     input: Vec<u8>,
@@ -80,7 +83,7 @@ fn start(
 
 fn communicate(mut child: Child, input: &[u8]) -> io::Result<Output> {
     if let Some(mut stdin) = child.stdin.take() {
-        // A program that stops reading says why in its output.
+        // If the program closes its input early, its output and exit code explain why.
         let _ = stdin.write_all(input);
     }
     child.wait_with_output()

@@ -1,11 +1,11 @@
-//! Waiting by the wall clock, which may be stepped in either direction, and the clock of processor time.
+//! Helpers for the wall clock, which may be stepped in either direction, and for the CPU time of a thread.
 
 use std::ops::Range;
 use std::time::{Duration, SystemTime};
 
 use nix::time::ClockId;
 
-/// The longest sleep, since timers do not follow steps of the clock.
+/// Timers use the monotonic clock, so the wall clock is read again at least this often to notice steps.
 const MAX_SLEEP: Duration = Duration::from_secs(60);
 
 /// Returns the time of the wall clock.
@@ -16,7 +16,8 @@ pub fn now() -> SystemTime {
     SystemTime::now() + skipped
 }
 
-/// Returns when the clock is outside `period`: at its end, or within a minute of a step out of it.
+/// Sleeps while the wall clock is within `period`. Returns at the end of the period, or within a minute after the clock
+/// was stepped out of it.
 pub async fn sleep_through(period: Range<impl Into<SystemTime>>) {
     let period = period.start.into()..period.end.into();
     while let Some(delay) = next_sleep(&period, SystemTime::now()) {
@@ -31,7 +32,7 @@ fn next_sleep(period: &Range<SystemTime>, now: SystemTime) -> Option<Duration> {
     Some(period.end.duration_since(now).ok()?.min(MAX_SLEEP))
 }
 
-/// Returns the processor time that this thread has used.
+/// Returns the CPU time that the calling thread has used.
 pub fn thread_time() -> Duration {
     ClockId::CLOCK_THREAD_CPUTIME_ID.now().map_or(Duration::ZERO, Duration::from)
 }

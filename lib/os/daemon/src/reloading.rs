@@ -1,4 +1,7 @@
-//! Values that follow the files they were read from, such as a certificate with its key.
+//! Values that are reloaded when the files they were read from change, such as a certificate with its key.
+//!
+//! The files are checked and read synchronously, because rustls asks for certificates from synchronous code. They
+//! should therefore be small and on a local file system.
 
 use std::fmt;
 use std::os::unix::fs::MetadataExt as _;
@@ -8,12 +11,13 @@ use std::time::{Duration, Instant, SystemTime};
 
 use crate::Failure;
 
-/// The least time between two looks at the files by [`Reloading::generation`].
+/// [`Reloading::generation`] checks the files at most this often.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A value that is loaded again when one of its files has been replaced. Clones share it.
 ///
-/// Files that do not load, such as a new certificate beside the old key, leave the previous value in use.
+/// If loading fails, for example because the certificate is already new and the key is still old, the previous value
+/// stays in use.
 #[derive(Clone)]
 pub struct Reloading<T>(Arc<Mutex<State<T>>>);
 
@@ -26,7 +30,7 @@ struct State<T> {
     checked: Instant,
 }
 
-/// Inode, size, and modification time in seconds and nanoseconds.
+/// The metadata by which a changed file is recognized.
 #[derive(PartialEq)]
 struct Version {
     inode: u64,
@@ -41,22 +45,23 @@ impl<T: Clone> Reloading<T> {
     /// The error of this first call of `load`. Those of later calls are only logged.
     pub fn new<E: Into<Failure>>(paths: &[&Path], load: impl Fn() -> Result<T, E> + Send + 'static) -> Result<Self, E> {
         let paths: Vec<PathBuf> = paths.iter().map(PathBuf::from).collect();
-        // Before loading, so that a change in between is noticed.
+        // Read the versions before loading, so that a change in between causes a reload.
         let versions = versions(&paths);
         let value = load()?;
         let load = Box::new(move || load().map_err(Into::into));
         Ok(Self(Arc::new(Mutex::new(State { paths, load, value, generation: 0, versions, checked: Instant::now() }))))
     }
 
-    /// Returns the value of the files as they are now.
+    /// Returns the value, after reloading it if a file has changed.
     pub fn current(&self) -> T {
         let mut state = self.lock();
         state.refresh();
         state.value.clone()
     }
 
-    /// Counts the reloads, for a client that then replaces its connections. It is cheap enough for every request,
-    /// because it may lag by a second.
+    /// Returns the number of reloads so far. A client compares it to find out when to replace its connections.
+    ///
+    /// The result may be up to a second out of date, which makes the call cheap enough for every request.
     pub fn generation(&self) -> u64 {
         let mut state = self.lock();
         if state.checked.elapsed() >= CHECK_INTERVAL {
@@ -74,7 +79,7 @@ impl<T> State<T> {
     fn refresh(&mut self) {
         self.checked = Instant::now();
         let found = versions(&self.paths);
-        // A file that is gone has no successor yet.
+        // If a file is missing, keep the value until the file is back.
         if found.is_none() || found == self.versions {
             return;
         }

@@ -1,5 +1,8 @@
-//! The HTTPS port of a Kubernetes component. A certificate is one credential among others there, so an invalid one
-//! does not end the handshake: the request's token may count, or else it gets 401.
+//! The HTTPS port of a Kubernetes component, like `SecureServingInfo` in `k8s.io/apiserver`.
+//!
+//! A client certificate is only one of several possible credentials on such a port, so an invalid one does not fail the
+//! handshake. The server verifies it afterwards. If it is invalid, a request can still authenticate with a token, and
+//! otherwise gets the status 401.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -14,7 +17,7 @@ use crate::reloading::Reloading;
 use crate::socket::Listener;
 use crate::tls::{self, ServerOptions, TlsError};
 
-/// The verdict of one CA file on a client. It shows a certificate only if that is valid.
+/// The result of verifying a client's certificate against one CA file. Only a valid certificate is accessible.
 #[derive(Clone, Debug)]
 pub enum ClientCertificate {
     /// The client sent none, or there is no CA file.
@@ -42,9 +45,10 @@ impl ClientCertificate {
     }
 }
 
-/// A server for HTTP/2 and 1.1 that judges each client by `N` CA files, as they are when it connects.
+/// A TLS server for HTTP/2 and HTTP/1.1 that verifies each client against `N` CA files, and reloads them when they
+/// change. The API server has two: one for users and one for front proxies.
 pub struct SecureServing<const N: usize> {
-    /// Takes any certificate, and so must never be used without [`verify_client`].
+    /// Accepts any client certificate, so it must never be used without [`verify_client`].
     config: Arc<rustls::ServerConfig>,
     client_cas: [Option<Reloading<Roots>>; N],
 }
@@ -65,7 +69,8 @@ impl<const N: usize> SecureServing<N> {
             let path = file.to_owned();
             *roots = Some(Reloading::new(&[file], move || tls::roots(&path))?);
         }
-        // The handshake keeps naming the first authorities, which is only a hint to the client.
+        // The handshake advertises the CAs that were loaded at startup, even after a reload. That is only a hint that
+        // helps a client choose its certificate.
         let first: Vec<Roots> = client_cas.iter().flatten().map(Reloading::current).collect();
         let verifier = pki::possession_verifier(&first);
         let mut config = options.builder()?.with_client_cert_verifier(verifier).with_cert_resolver(certificate);
@@ -73,8 +78,10 @@ impl<const N: usize> SecureServing<N> {
         Ok(Self { config: Arc::new(config), client_cas })
     }
 
-    /// Accepts connections until `shutdown`, and runs `serve` in one task for each, with a verdict for each CA file.
-    /// A client without a valid certificate is a stranger until `serve` admits it.
+    /// Accepts connections until `shutdown`, and runs `serve` in one task for each, with one result for each CA file.
+    ///
+    /// A client without a valid certificate stays subject to its [`PreAuthLimits`](crate::socket::PreAuthLimits) until
+    /// `serve` lifts them.
     pub async fn accept<S, F>(self, listener: impl Into<Listener>, shutdown: Shutdown, serve: S)
     where
         S: Fn(Connection, SocketAddr, [ClientCertificate; N]) -> F + Clone + Send + 'static,
@@ -99,7 +106,8 @@ impl<const N: usize> SecureServing<N> {
     }
 }
 
-/// Verifies the client's chain, also of a resumed session, and ends the connection when time changes the verdict.
+/// Verifies the client's chain, also for a resumed session. The connection is set to fail when the result would change:
+/// when a valid certificate expires, or when one that is not yet valid becomes valid.
 fn verify_client(roots: Option<&Roots>, stream: &mut Connection) -> ClientCertificate {
     let (socket, session) = stream.get_mut();
     let Some((roots, chain @ [leaf, ..])) = roots.zip(session.peer_certificates()) else {

@@ -159,8 +159,9 @@ impl Ca {
 
     /// Issues a PEM certificate for a SubjectPublicKeyInfo, with `subject` in DER or else that of `params`.
     ///
-    /// rcgen writes only one attribute of each type, but a user has several groups and a company's CA has a name such
-    /// as `DC=com, DC=example`. So its certificate is a draft, whose names are replaced.
+    /// rcgen writes only one attribute of each type into a name, but a user can have several groups, and a company's CA
+    /// can have a name such as `DC=com, DC=example`. So rcgen's certificate is only a draft: its issuer and subject are
+    /// replaced, and the result is signed again.
     pub(crate) fn sign(&self, params: &CertificateParams, subject: Option<&[u8]>, key: &[u8]) -> Result<String, Error> {
         let draft = params.signed_by(&SubjectPublicKeyInfo::from_der(key)?, &self.issuer)?;
         let fields = tbs_certificate_fields(draft.der());
@@ -172,13 +173,14 @@ impl Ca {
         self.sign_tbs_certificate(&unsigned, algorithm)
     }
 
+    /// Signs the "to be signed" part of a certificate, and returns the complete certificate as PEM.
     fn sign_tbs_certificate(&self, unsigned: &[u8], algorithm: &[u8]) -> Result<String, Error> {
         let signature = element(BIT_STRING, &[&[0], &self.issuer.key().sign(unsigned)?]);
         Ok(pem_text::encode("CERTIFICATE", &element(SEQUENCE, &[unsigned, algorithm, &signature])))
     }
 
-    /// Signs the CA's own certificate again, to end at `until` in Unix seconds. Name, key and extensions stay, so what
-    /// it has issued is valid under the new certificate too.
+    /// Signs the CA's own certificate again, with `until` (Unix seconds) as its expiry. The name, key and extensions
+    /// stay the same, so the certificates that the CA has issued are also valid under the new one.
     ///
     /// # Errors
     /// Another CA has issued the certificate.
@@ -190,7 +192,7 @@ impl Ca {
         set_validity(&mut params, info.not_before, until)?;
         let draft = params.self_signed(self.issuer.key())?;
         let mut fields = tbs_certificate_fields(&own);
-        // Version 1 has no field for the version.
+        // Find the serial number, which is the first INTEGER. Only certificates after version 1 have a field before it.
         let start = fields.iter().position(|field| field.first() == Some(&der::INTEGER)).unwrap_or_default();
         match (&fields[start..], &tbs_certificate_fields(draft.der())[..]) {
             (&[_, _, issuer, _, subject, ..], &[_, serial, algorithm, _, validity, ..]) if issuer == subject => {

@@ -1,4 +1,4 @@
-//! DER elements, for the few places where the parser or rcgen would lose something.
+//! A minimal reader and writer of DER, for the few places where x509-parser or rcgen would lose information.
 
 use x509_parser::asn1_rs::{Any, FromDer as _};
 

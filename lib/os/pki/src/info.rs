@@ -81,8 +81,11 @@ impl CertInfo {
         pem_text::encode("PUBLIC KEY", &self.public_key_info)
     }
 
-    /// Returns the Unix time at which a node's certificate was signed. Those from machined last a year from then. Those
-    /// for signing requests last no longer, and are backdated by five minutes.
+    /// Estimates the Unix time at which a node's certificate was signed. `not_before` does not tell, as it is
+    /// backdated.
+    ///
+    /// Certificates from machined expire exactly one year after signing. Those issued for a CertificateSigningRequest
+    /// last at most a year, and are backdated by five minutes. In both cases the later of the two estimates is right.
     #[must_use]
     pub fn issued_at(&self) -> i64 {
         (self.not_after - 365 * 24 * 3600).max(self.not_before + 300)
@@ -127,7 +130,8 @@ pub fn is_issued_by(pem: &str, bundle: &str) -> bool {
     pem_text::sections(bundle.as_bytes()).any(|ca: CertificateDer<'_>| Certificate::parse(&ca).is_ok_and(has_signed))
 }
 
-/// Returns true if the PEM certificate `new` is a CA with the name and key of `old` that has begun and ends later.
+/// Returns true if the PEM certificate `new` is a CA with the same name and key as `old`, is already valid, and expires
+/// later.
 #[must_use]
 pub fn is_renewal(old: &str, new: &str) -> bool {
     let [Ok(old), Ok(new)] = [old, new].map(|pem| CertificateDer::from_pem_slice(pem.as_bytes())) else { return false };

@@ -7,11 +7,11 @@ use x509_parser::x509::{AttributeTypeAndValue, X509Name};
 
 use crate::der::{OID, SEQUENCE, SET, UTF8_STRING, element};
 
-/// Last numbers of the OIDs of attributes, below 2.5.4.
+/// The last components of the attribute OIDs, which all start with 2.5.4.
 const COMMON_NAME: u8 = 3;
 const ORGANIZATION: u8 = 10;
 
-/// Decodes the string types that Go reads. Windows and older OpenSSL write the first two.
+/// Decodes an attribute in any string type that Go reads. Windows and older OpenSSL write T61String and BMPString.
 pub fn text(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
     let bytes = attribute.as_slice();
     match attribute.attr_value().tag() {
@@ -47,7 +47,8 @@ pub fn address(bytes: &[u8]) -> Option<IpAddr> {
     v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
 }
 
-/// Compares without case. A first label `*` stands for exactly one label, and the host may end in a dot.
+/// Matches a host name against a certificate's name, ignoring case. A first label `*` stands for exactly one label, and
+/// the host may end in a dot.
 pub fn matches_host(pattern: &str, host: &str) -> bool {
     let relative = host.strip_suffix('.').unwrap_or(host);
     match pattern.strip_prefix("*.").zip(relative.split_once('.')) {

@@ -1,4 +1,4 @@
-//! PEM as people have it: with comments, curve parameters, or certificates and a key in one file.
+//! Lenient PEM parsing. Users' files may contain comments, curve parameters, or certificates and a key together.
 
 use pem::{EncodeConfig, LineEnding, Pem};
 use rustls_pki_types::PrivateKeyDer;
@@ -22,6 +22,7 @@ pub fn certificate_pem(der: &[u8]) -> String {
     encode("CERTIFICATE", der)
 }
 
+/// Splits the text before each line that starts a block.
 fn split(text: &[u8]) -> impl Iterator<Item = &[u8]> {
     let is_start = |at: &usize| (*at == 0 || text[at - 1] == b'\n') && text[*at..].starts_with(b"-----BEGIN ");
     let starts: Vec<usize> = (0..text.len()).filter(is_start).chain([text.len()]).collect();

@@ -119,7 +119,7 @@ fn check_signature(request: &X509CertificationRequest<'_>) -> Result<(), VerifyE
     let info = &request.certification_request_info;
     signature::check_key_size(&info.subject_pki)?;
     match signature::check(&info.subject_pki, &request.signature_algorithm, info.raw, &request.signature_value) {
-        // Go takes SHA-1 here, since a request's signature vouches for nothing but the possession of its key.
+        // Go accepts SHA-1 here, because the signature of a request only proves possession of the key.
         Err(VerifyError::InsecureAlgorithm(_)) if request.verify_signature().is_ok() => Ok(()),
         outcome => outcome,
     }

@@ -336,12 +336,12 @@ impl Drop for ResponseSize {
     }
 }
 
-/// Counts a long-running request until dropped, as one reference to its series.
+/// Counts a long-running request until it is dropped. The gauge's value is the number of clones of the `Arc`.
 #[derive(Clone, Default)]
 pub struct LongRunningGuard(Arc<()>);
 
-/// The time that a request has waited for a seat or for admission webhooks. Upstream's SLI leaves it out, since the
-/// cluster's administrator configures both.
+/// The time that a request has waited in a queue of API Priority and Fairness or for admission webhooks. Upstream's SLI
+/// metric leaves this time out, because the cluster's administrator configures both.
 #[derive(Default)]
 pub struct Waits(Mutex<WaitTime>);
 

@@ -1,4 +1,5 @@
-//! Metrics of admission policies. A validation counts only if it did not pass, as upstream; every mutation counts.
+//! Metrics of ValidatingAdmissionPolicies and MutatingAdmissionPolicies. As upstream, a validation is counted only if
+//! it did not pass, whereas every mutation is counted.
 
 use daemon::metrics::{Histogram, Kind, Page};
 use parking_lot::Mutex;

@@ -1,4 +1,5 @@
-//! Metrics of admission webhooks.
+//! Metrics of admission webhooks, with upstream's names. Each call is recorded once, and the histogram and the three
+//! counters are derived from those records on scrape.
 
 use super::Phase;
 use crate::request_info::Operation;

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use super::MIN_MEMORY_LIMIT;
 use crate::Spec;
 
-/// The fields of [`super::Size`] that the owner has chosen.
+/// The fields of [`super::Size`] that the administrator has set explicitly.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Overrides {
     pub threads: Option<u64>,
@@ -20,13 +20,14 @@ pub struct Overrides {
 #[derive(Debug)]
 pub struct Flag {
     pub name: &'static str,
-    /// Its name in the machine configuration.
+    /// The name of the corresponding field in the machine configuration.
     pub field: &'static str,
     help: &'static str,
     pub range: RangeInclusive<u64>,
     /// True if the configuration gives it as a quantity, such as `64Mi`.
     pub is_bytes: bool,
     pub applies_to: fn(&Spec) -> bool,
+    /// Selects the field that the flag sets.
     pub value: fn(&mut Overrides) -> &mut Option<u64>,
 }
 
@@ -78,7 +79,8 @@ pub const FLAGS: &[Flag] = &[
     },
 ];
 
-/// Renders the section of a service's `--help` with its [`FLAGS`], which its own parser never sees.
+/// Renders the section of a service's `--help` that lists its [`FLAGS`]. The service's own argument parser cannot do
+/// that, because these flags are removed before it runs.
 pub fn help(spec: &Spec) -> String {
     let mut lines = vec!["Sizing (by default from the machine's cores and memory):".to_owned()];
     for Flag { name, help, range, .. } in FLAGS.iter().filter(|flag| (flag.applies_to)(spec)) {

@@ -1,7 +1,8 @@
-//! Sizes a service from its machine. [`Spec::size`] is the only rule, and `docs/sizing.md` shows its results.
+//! Computes a service's threads, caches and limits from the machine's CPUs and memory.
 //!
-//! init applies what must be set before a process starts: arenas and the limits of the kernel. The service applies the
-//! rest. Both find the owner's [`Overrides`] among the service's arguments.
+//! [`Spec::size`] does the computation, and `docs/sizing.md` shows its results. init applies the values that must be
+//! set before a process starts: allocator arenas and kernel limits. The service applies the others. Both read the
+//! administrator's [`Overrides`] from the service's arguments.
 
 mod flags;
 #[cfg(test)]
@@ -12,19 +13,19 @@ use std::sync::OnceLock;
 pub use self::flags::{FLAGS, Flag, InvalidFlag, Overrides, help};
 use crate::{SERVICES, Spec};
 
-/// Keeps the limits from hurting on a small machine.
+/// The lowest memory limit. On a small machine, a percentage of the memory would be too little.
 const MIN_MEMORY_LIMIT: u64 = 512 << 20;
 
 /// The resources of a machine.
 #[derive(Debug, Clone, Copy)]
 pub struct Capacity {
-    /// The number of logical processors.
+    /// The number of logical CPUs.
     pub cores: u64,
     /// The total memory in bytes.
     pub memory: u64,
 }
 
-/// An amount that grows with cores or with bytes of memory: one for every `per` of them, from `min` to `max`.
+/// An amount that grows with a resource (CPUs or bytes of memory): `resource / per`, clamped to `min..=max`.
 #[derive(Debug, Clone, Copy)]
 pub struct Scale {
     pub per: u64,
@@ -41,19 +42,19 @@ impl Scale {
 /// The share of a machine that one service gets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Size {
-    /// The threads that do its work; at least one.
+    /// The number of worker threads; at least one.
     pub threads: usize,
     /// The allocator's arenas (`opt.narenas` in jemalloc(3)).
     pub arenas: usize,
-    /// The bytes of its cache; zero without [`Spec::cache`].
+    /// The cache size in bytes; zero without [`Spec::cache`].
     pub cache: usize,
-    /// The connections of its clients; zero without [`Spec::connections`].
+    /// The limit on client connections; zero without [`Spec::connections`].
     pub connections: usize,
-    /// Its descriptors; zero without [`Spec::open_files`].
+    /// The limit on open files; zero without [`Spec::open_files`].
     pub open_files: u64,
-    /// The default limit of its data in bytes; zero without [`Spec::quota`].
+    /// The default quota for the service's data in bytes; zero without [`Spec::quota`].
     pub quota: u64,
-    /// The bytes at which it is killed.
+    /// The memory limit of the service's cgroup in bytes.
     pub memory_limit: Option<u64>,
 }
 
@@ -61,7 +62,7 @@ impl Spec {
     /// Returns the size of this service on a machine.
     pub fn size(&self, machine: Capacity, overrides: Overrides) -> Size {
         let threads = overrides.threads.unwrap_or(self.threads.at(machine.cores).min(machine.cores));
-        // Threads that share an arena wait for its locks. The main thread works beside even a single worker.
+        // Threads that share an arena contend for its locks. Even with one worker, the main thread needs a second.
         let arenas = if self.is_mostly_idle { 1 } else { threads.max(2) };
         let by_memory = |scale: Option<Scale>| scale.map_or(0, |scale| scale.at(machine.memory));
         let share = |percent| (machine.memory / 100 * u64::from(percent)).max(MIN_MEMORY_LIMIT);
@@ -84,7 +85,7 @@ pub fn set_current(size: Size) {
     let _ = CURRENT.set(size);
 }
 
-/// Returns the size of this process. In tests and tools, which have none, it is the least that `service` ever gets.
+/// Returns the size of this process. Tests and tools never set one, and get the smallest size of `service`.
 pub fn current(service: &'static str) -> Size {
     CURRENT.get().copied().unwrap_or_else(|| {
         let spec = SERVICES.iter().find(|spec| spec.name == service);

@@ -22,7 +22,8 @@ impl WriteOptions {
     /// Like [`Self::PUBLIC`], with mode 0600.
     pub const PRIVATE: Self = Self { mode: 0o600, ..Self::PUBLIC };
 
-    /// Syncs the file and its directory, so that the new content survives a power cut. That takes milliseconds.
+    /// Syncs the file and its directory, so that the new content survives a power cut. Such a write blocks until the
+    /// disk has answered, so async code must make it through [`crate::task::blocking`].
     pub const fn durable(self) -> Self {
         Self { durable: true, ..self }
     }
@@ -35,7 +36,7 @@ impl WriteOptions {
 
 /// Replaces a file by writing `<path>.new` and renaming it. Creates missing directories.
 ///
-/// A path must have one writer at a time. If that is killed, `<path>.new` stays until the next write.
+/// Only one writer at a time may use a path. If the writer is killed, `<path>.new` remains until the next write.
 ///
 /// # Errors
 /// The file system's error, without the path. The old content stays, unless only the directory's sync has failed.
@@ -49,7 +50,7 @@ pub fn write_atomic(path: &Path, content: &[u8], options: WriteOptions) -> io::R
         }
         fs::rename(&temporary, path)
     });
-    // A full disk needs these blocks back.
+    // Remove the temporary file after a failure, because the cause may be a full disk.
     if let Err(error) = replaced {
         let _ = fs::remove_file(&temporary);
         return Err(error);
@@ -69,7 +70,7 @@ fn parent(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-/// Never reuses a leftover, which would keep its mode or could be a link.
+/// Creates a new file. An existing one is removed first, because it would keep its mode and could be a symbolic link.
 fn create(path: &Path, options: WriteOptions) -> io::Result<File> {
     let open = || File::options().write(true).create_new(true).mode(options.mode).open(path);
     match open() {

@@ -15,7 +15,8 @@ use tokio::io::unix::AsyncFd;
 pub enum Events {
     /// An entry of the directory is created, removed or renamed.
     Entries,
-    /// A file is closed after writing, removed or renamed. For configuration, of which a part could be valid too.
+    /// A file is closed after writing, removed or renamed. Use this for configuration files, which must not be read
+    /// half written.
     Complete,
     /// [`Self::Entries`], every write, and the removal or renaming of the watched path itself.
     Any,

@@ -1,4 +1,5 @@
-//! The HTTP server of all services: a whole port for health checks and metrics, or a single [`connection`].
+//! The HTTP server that all services share. This module serves simple ports for health checks and metrics;
+//! [`connection`] serves a single connection for servers that have their own accept loop.
 
 pub mod connection;
 

@@ -1,4 +1,8 @@
-//! The limits of one connection until its client has authenticated.
+//! The limits that apply to one connection until its client has authenticated.
+//!
+//! Such a connection is closed after a timeout, may send only a limited number of bytes, and can be evicted from its
+//! listener's pool. The server controls the limits through [`PreAuthLimits`], and the socket applies them through
+//! [`LimitEnforcer`].
 
 use std::io;
 use std::pin::Pin;
@@ -12,21 +16,23 @@ use tokio::time::{Instant, Sleep, sleep};
 use super::listener::SharedPool;
 use super::{AbortHandle, aborted};
 
-/// The time that upstream's API server gives the headers of a request.
+/// The time that a client has to authenticate. Upstream's API server allows the same for the headers of a request.
 const TIMEOUT: Duration = Duration::from_secs(32);
 const EXTENDED_TIMEOUT: Duration = Duration::from_secs(600);
-/// The bytes after which reading pauses. It does not fail, since a large body may follow a token that is being checked.
+/// Reading pauses after this many bytes. It does not fail, because a large body may follow a token that the server is
+/// still checking.
 const READ_LIMIT: usize = 128 << 10;
-/// In HTTP/2, a dozen bytes make the server keep about this many.
+/// The memory that a request is assumed to take. In HTTP/2, a request of a dozen bytes makes the server keep this much.
 const REQUEST_BYTES: usize = 4 << 10;
 
-/// The handle by which a server lifts the limits of a connection.
+/// The server's handle to the limits of one connection.
 #[derive(Clone, Debug)]
 pub struct PreAuthLimits(Arc<State>);
 
 #[derive(Debug)]
 struct State {
     pool: Arc<SharedPool>,
+    /// The connection's ID in the pool.
     id: u64,
     accepted_at: Instant,
     evicted: AbortHandle,
@@ -36,7 +42,7 @@ struct State {
 }
 
 impl PreAuthLimits {
-    /// Lifts all limits for good, because the client has shown valid credentials.
+    /// Lifts all limits permanently. Call it when the client has presented valid credentials.
     pub fn lift(&self) {
         if !self.0.is_lifted.swap(true, Ordering::AcqRel) {
             self.0.pool.remove(self.0.id);
@@ -45,24 +51,26 @@ impl PreAuthLimits {
         }
     }
 
-    /// Gives a stranger ten minutes in all, for a credential that is slow to check.
+    /// Extends the timeout to ten minutes from the start of the connection, for a credential that is slow to check.
     pub fn extend_timeout(&self) {
         self.0.is_extended.store(true, Ordering::Relaxed);
     }
 
-    /// Counts a request against the bytes of the port's strangers.
+    /// Charges one request to the byte limit of the listener's pool, unless the limits have been lifted.
     pub fn count_request(&self) {
         if self.is_active() {
             self.0.pool.lock().charge(self.0.id, REQUEST_BYTES);
         }
     }
 
-    /// Tells whether the server should close the connection in good order, before a limit cuts a request off.
+    /// Returns true if half of the time or half of the bytes are used up. The server should then close the connection
+    /// gracefully, before a limit interrupts a request.
     #[must_use]
     pub fn is_half_used(&self) -> bool {
         self.is_active() && (self.0.accepted_at.elapsed() > TIMEOUT / 2 || self.received() > READ_LIMIT / 2)
     }
 
+    /// Returns true until the limits are lifted.
     #[must_use]
     pub fn is_active(&self) -> bool {
         !self.0.is_lifted.load(Ordering::Acquire)
@@ -73,7 +81,7 @@ impl PreAuthLimits {
     }
 }
 
-/// The socket's side of a [`PreAuthLimits`]. Dropping it frees the place.
+/// Applies the [`PreAuthLimits`] to the reads and writes of a socket. Dropping it removes the connection from the pool.
 #[derive(Debug)]
 pub(super) struct LimitEnforcer {
     pub(super) limits: PreAuthLimits,
@@ -94,7 +102,8 @@ impl LimitEnforcer {
         Self { limits: PreAuthLimits(Arc::new(state)), timer: Box::pin(sleep(TIMEOUT)) }
     }
 
-    /// Fails if a stranger has to go. Otherwise the task is woken when it has to, or is admitted.
+    /// Fails if the connection has timed out or was evicted. Otherwise, arranges for the task to be woken when that
+    /// happens or when the limits are lifted.
     pub(super) fn check(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         if !self.limits.is_active() {
             return Ok(());

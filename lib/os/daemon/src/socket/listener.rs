@@ -1,4 +1,7 @@
-//! A TCP listener whose clients are strangers until their server admits them.
+//! A TCP listener that limits what unauthenticated clients can cost the server.
+//!
+//! Every accepted connection starts in a [`PreAuthPool`]. It leaves the pool when the server lifts its limits, when it
+//! is closed, or when it is evicted to make space for others.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
@@ -13,15 +16,18 @@ use super::limits::LimitEnforcer;
 use super::pool::PreAuthPool;
 use super::{AbortHandle, Socket};
 
+/// The default limit on unauthenticated connections.
 const POOL_CAPACITY: usize = 256;
 
-/// Bounds the number, the bytes and the time of connections whose [`PreAuthLimits`](super::PreAuthLimits) is not admitted.
+/// Limits the number, the received bytes and the lifetime of connections, until the server calls
+/// [`PreAuthLimits::lift`](super::PreAuthLimits::lift) for them.
 #[derive(Debug)]
 pub struct Listener {
     tcp: TcpListener,
     pool: Arc<SharedPool>,
 }
 
+/// The pool that a listener shares with its connections.
 #[derive(Debug)]
 pub(super) struct SharedPool {
     pool: Mutex<PreAuthPool>,
@@ -50,36 +56,38 @@ impl From<TcpListener> for Listener {
 }
 
 impl Listener {
-    /// Allows more strangers, for a port whose clients come in bursts from one address, such as a load balancer's.
+    /// Allows four times as many unauthenticated connections. Use it for a port whose clients come in bursts from one
+    /// address, such as that of a load balancer.
     #[must_use]
     pub fn busy(tcp: TcpListener) -> Self {
         Self::new(tcp, SharedPool::new(4 * POOL_CAPACITY))
     }
 
-    /// Shares its places with all such listeners of the process, for ports that tenants can multiply.
+    /// Shares one pool with all other listeners made by this function. Use it for ports of which tenants can create any
+    /// number, such as health check node ports.
     pub(crate) fn pooled(tcp: TcpListener) -> Self {
         static POOL: LazyLock<Arc<SharedPool>> = LazyLock::new(|| SharedPool::new(POOL_CAPACITY));
         Self::new(tcp, Arc::clone(&POOL))
     }
 
     fn new(tcp: TcpListener, pool: Arc<SharedPool>) -> Self {
-        // A crowd waits in the kernel for its turn.
+        // While the pool is full, new clients wait in the kernel's accept queue.
         if let Err(error) = listen(&tcp, Backlog::MAXCONN) {
             tracing::warn!(%error, "failed to lengthen the backlog");
         }
         Self { tcp, pool }
     }
 
-    /// Waits for a client and for its place. If cancelled, it may drop that client.
+    /// Accepts a connection, and waits until the pool has space for it. Cancelling the future may drop that connection.
     pub async fn accept(&self) -> (Socket, SocketAddr) {
-        // Lets handshakes advance, and evicted connections close, as fast as new ones come.
+        // Yield, so that handshakes make progress and evicted connections close as fast as new ones arrive.
         tokio::task::yield_now().await;
         let (stream, peer) = loop {
             match self.tcp.accept().await {
                 Ok(pair) => break pair,
                 Err(error) => tracing::warn!(%error, "accept failed"),
             }
-            // Out of descriptors: closing connections will free some; spinning would not.
+            // The process is probably out of file descriptors. Wait for connections to close instead of spinning.
             sleep(Duration::from_millis(50)).await;
         };
         let _ = stream.set_nodelay(true);

@@ -1,5 +1,7 @@
-//! The TCP socket of a client. It fails once the client's certificate has expired, when it is aborted, or when the
-//! client has not authenticated within the limits of its [`Listener`].
+//! The server side of a client's TCP connection.
+//!
+//! Reads and writes on a [`Socket`] fail once the client's certificate has expired, when another task aborts the
+//! connection, or when the client has not authenticated within the limits that its [`Listener`] sets.
 
 mod limits;
 mod listener;
@@ -97,7 +99,7 @@ impl Socket {
         Self { stream, enforcer, abort: AbortHandle::default(), certificate: None, is_peer_verified: false }
     }
 
-    /// Sets the expiry of the client's certificate, in seconds since 1970.
+    /// Makes the connection fail at this Unix time in seconds, unless an earlier expiry is set already.
     pub(crate) fn expire_at(&mut self, seconds: i64) {
         let at = SystemTime::UNIX_EPOCH + Duration::from_secs(u64::try_from(seconds).unwrap_or(0));
         let at = self.certificate.as_ref().map_or(at, |earlier| earlier.at.min(at));
@@ -110,6 +112,7 @@ impl Socket {
         self.abort.clone()
     }
 
+    /// Returns the handle with which the server lifts the limits on this connection once the client has authenticated.
     pub fn pre_auth_limits(&self) -> PreAuthLimits {
         self.enforcer.limits.clone()
     }

@@ -1,6 +1,8 @@
-//! The strangers of one port, and the choice of the one that has to go. Pure.
+//! Tracks the unauthenticated connections of a listener, and picks one to evict when they exceed the limits.
 //!
-//! A full port never turns the newcomer away, who may be the owner. The address that takes most gives way instead.
+//! A full pool never rejects a new connection, because that could lock the administrator out. Instead it evicts a
+//! connection of the source address that uses the most, so a client that floods the port loses its own connections
+//! first. This module does no I/O and reads no clock.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
@@ -11,13 +13,15 @@ use tokio::time::Instant;
 
 use super::AbortHandle;
 
-/// The average that the strangers of a full port may cost. A handshake and a request take half of it.
+/// The pool's byte limit is this times its capacity. A TLS handshake and one request take about half of it.
 const BYTES_PER_CONNECTION: usize = 16 << 10;
-/// The places that an address may hold and still get [`GRACE_PERIOD`]. All services of a node together need fewer.
+/// An address with at most this many connections gets the [`GRACE_PERIOD`]. All services of a node together need fewer.
 const FAIR_SHARE: usize = 16;
-/// Without it, thousands of nodes that connect at once would break off each other's handshakes.
+/// How long a new connection is safe from eviction. Without this, thousands of nodes that connect at once would abort
+/// each other's handshakes.
 const GRACE_PERIOD: Duration = Duration::from_secs(2);
 
+/// A connection whose client has not authenticated yet.
 #[derive(Debug)]
 struct Connection {
     source: IpAddr,
@@ -28,8 +32,9 @@ struct Connection {
 
 #[derive(Debug)]
 pub(super) struct PreAuthPool {
+    /// The maximum number of connections.
     capacity: usize,
-    /// By their numbers, which rise.
+    /// The connections by ID. IDs increase, so the oldest connection comes first.
     connections: BTreeMap<u64, Connection>,
     last_id: u64,
     bytes: usize,
@@ -40,7 +45,9 @@ impl PreAuthPool {
         Self { capacity, connections: BTreeMap::new(), last_id: 0, bytes: 0 }
     }
 
-    /// Returns the newcomer's number, or else the time at which a place can be freed.
+    /// Adds a connection and returns its ID, evicting another one if the pool is full.
+    ///
+    /// If the connection to evict is still in its grace period, adds nothing and returns the time at which to retry.
     pub(super) fn insert(&mut self, source: IpAddr, evicted: &AbortHandle, now: Instant) -> Result<u64, Instant> {
         if self.connections.len() >= self.capacity
             && let Some((id, from_same_address)) = self.eviction_candidate(|_| 1)
@@ -57,6 +64,7 @@ impl PreAuthPool {
         Ok(self.last_id)
     }
 
+    /// Adds `bytes` to a connection's usage, and evicts connections until the pool is within its byte limit.
     pub(super) fn charge(&mut self, id: u64, bytes: usize) {
         let Some(connection) = self.connections.get_mut(&id) else { return };
         connection.bytes += bytes;
@@ -77,7 +85,8 @@ impl PreAuthPool {
         self.remove(id);
     }
 
-    /// Returns the costliest stranger of the costliest address, the oldest among equals, and that address's total.
+    /// Finds the source address with the highest total `cost`, and picks its most costly connection, or the oldest of
+    /// several. Returns the ID of that connection and the total cost of its address.
     fn eviction_candidate(&self, cost: impl Fn(&Connection) -> usize) -> Option<(u64, usize)> {
         let mut totals = HashMap::<IpAddr, usize>::new();
         for connection in self.connections.values() {

@@ -28,7 +28,7 @@ pub fn lasting<F: Future<Output: Output>>(name: &str, work: F) -> impl Future<Ou
 /// Like [`super::finite`].
 pub fn finite<F: Future>(name: &str, work: F) -> impl Future<Output = F::Output> + use<F> {
     let (entry, fault) = Entry::new(name);
-    // Without the box, each enclosing future would reserve room for it again.
+    // Without the box, every enclosing future would grow by the size of `work`.
     let mut work = Box::pin(work);
     async move {
         let work = Abortable::new(&mut work, fault).map(|output| output.unwrap_or_else(|_| registry::inject_fault()));

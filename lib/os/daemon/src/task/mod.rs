@@ -1,7 +1,7 @@
 //! Supervision of tasks: one that fails ends its process, which PID 1 then restarts.
 //!
-//! Tokio catches a task's panic, so the process would look well while a part of it is dead. Whatever a service spawns
-//! is therefore wrapped, as in `tokio::spawn(task::lasting("zone", follow_zone()))`:
+//! Tokio catches the panic of a task, so a process would look healthy while a part of it is dead. Everything that a
+//! service spawns is therefore wrapped, as in `tokio::spawn(task::lasting("zone", follow_zone()))`:
 //!
 //! | wrapper | for | if it panics | if it returns |
 //! |---|---|---|---|
@@ -9,7 +9,8 @@
 //! | [`finite`] | work with an end, on which the service relies | the process ends | nothing happens |
 //! | [`isolated`] | one request or connection, or work that its caller awaits | only it ends | nothing happens |
 //!
-//! A task may always be aborted or dropped. Nothing counts once a shutdown has begun, or outside [`crate::main`].
+//! Aborting or dropping a task is never a failure. Supervision is off once a shutdown has begun, and in processes that
+//! were not started by [`crate::main`], such as unit tests.
 //!
 //! The wrappers also erase the type of the work. Tokio's task machinery is thus compiled once for each type of output,
 //! instead of once for each call of `spawn`.
@@ -33,8 +34,10 @@ pub use self::registry::{FAULT_FILE, LIST_PREFIX};
 /// The exit code after the failure of a task: `EX_SOFTWARE` of sysexits(3).
 pub const EXIT_CODE: i32 = 70;
 
-/// Time from the return of a lasting task to the exit. A task mostly returns because one of its channels was closed:
-/// by an owner that is about to abort it, or by a failure elsewhere, which is the one to report.
+/// The delay between the return of a lasting task and the exit of the process.
+///
+/// A task usually returns because one of its channels was closed. Either its owner is about to abort it, which is no
+/// failure, or another task has failed, and that failure is the one to report.
 const GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 static IS_SUPERVISING: AtomicBool = AtomicBool::new(false);
@@ -90,10 +93,11 @@ pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
     }
 }
 
-/// Like [`finite`], for the closure of a thread. Its owner must notice if it returns.
+/// Like [`finite`], for the closure of a thread. If the thread must not return, its owner has to check that.
 ///
-/// A blocked thread cannot be interrupted, so a loop calls the function that `work` is given once in each round: tests
-/// inject their fault there. A thread with a runtime wraps its main future instead.
+/// `work` is given a function that it should call once in each iteration of its loop. The function panics if a test has
+/// injected a fault, which is needed because a blocked thread cannot be interrupted from outside. A thread that runs
+/// its own async runtime wraps its main future instead.
 pub fn thread<T, W: FnOnce(&dyn Fn()) -> T>(name: &str, work: W) -> impl FnOnce() -> T + use<T, W> {
     let (entry, fault) = Entry::new(name);
     let fault = fault.handle();

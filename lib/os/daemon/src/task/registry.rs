@@ -1,8 +1,8 @@
-//! The supervised tasks of this process, for tests to list and to end.
+//! The registry of supervised tasks, which lets end-to-end tests list the tasks of a service and make one panic.
 //!
-//! On SIGURG a service has the tasks panic that [`FAULT_FILE`] names; without that file, it logs all names. Both take
-//! root on the machine itself, who could as well kill the process; no API leads here. SIGURG is ignored by default, so
-//! it does no harm to a process that is still starting.
+//! On SIGURG, the tasks whose name is in [`FAULT_FILE`] panic. If that file does not exist, the service logs the names
+//! of all its tasks instead. This is no security risk: no API can trigger it, and root on the machine could kill the
+//! process anyway. SIGURG is ignored by default, so it does no harm to a process that is still starting.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -47,7 +47,7 @@ impl Entry {
 
 impl Drop for Entry {
     fn drop(&mut self) {
-        // The trigger holds a waker, which is not to be dropped under the lock.
+        // The entry holds a waker, whose destructor may run arbitrary code. Drop it after the lock is released.
         let _removed = tasks().remove(&self.id);
     }
 }

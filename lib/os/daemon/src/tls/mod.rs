@@ -18,7 +18,7 @@ pub use options::{CipherSuite, ServerOptions, Version};
 
 use crate::Reloading;
 
-/// The file with the public authorities.
+/// The system's bundle of public CA certificates.
 pub const SYSTEM_CA_BUNDLE: &str = "/etc/ssl/certs/ca-certificates.crt";
 
 /// The configuration of a client that may outlive its certificate. Take the current one for each connection.
@@ -73,7 +73,7 @@ pub fn server_config(
     server_config_with(key_pair(cert, key)?, client_ca, auth, alpn)
 }
 
-/// Loads a server's certificate and key, and follows the files.
+/// Loads a server's certificate and key, and reloads them when the files change.
 ///
 /// # Errors
 /// [`TlsError::File`] if a file cannot be read or parsed, or the key does not match. A failed reload is only logged.
@@ -165,8 +165,8 @@ pub fn client_config(ca: &Path, identity: Option<(&Path, &Path)>) -> Result<Arc<
     Ok(Arc::new(config))
 }
 
-/// Like [`client_config`], following the files. Each reload starts without sessions to resume, as those would carry on
-/// the previous certificate.
+/// Like [`client_config`], but reloads the configuration when the files change. A reload discards the cached TLS
+/// sessions, because resuming one would keep using the previous certificate.
 ///
 /// # Errors
 /// The same as for [`client_config`]. A failed reload is only logged.
@@ -212,7 +212,7 @@ pub fn roots(path: &Path) -> Result<Roots, TlsError> {
     Roots::from_pem(&read(path)?).map_err(|e| file_error(path, e))
 }
 
-/// Returns the public authorities. Without their file, every server is refused as signed by an unknown one.
+/// Returns the public CAs. If [`SYSTEM_CA_BUNDLE`] cannot be read, the result is empty and no server is trusted.
 #[must_use]
 pub fn system_roots() -> Roots {
     static SYSTEM: LazyLock<Roots> = LazyLock::new(|| roots(Path::new(SYSTEM_CA_BUNDLE)).unwrap_or_default());

@@ -1,4 +1,4 @@
-//! The flags that restrict a server's TLS, with Go's names.
+//! The `--tls-*` flags that restrict the versions, cipher suites and curves of a server, with the values that Go uses.
 
 use std::str::FromStr;
 use std::sync::Arc;
@@ -10,7 +10,8 @@ use rustls::{ConfigBuilder, ServerConfig, WantsVerifier};
 
 use super::TlsError;
 
-/// Go's cipher suites. Those without forward secrecy or authenticated encryption are never offered.
+/// Go's names of cipher suites. Those mapped to `None` lack forward secrecy or authenticated encryption: the flag
+/// accepts them, but the server never offers them.
 const SUITES: &[(&str, Option<Id>)] = &[
     ("TLS_AES_128_GCM_SHA256", Some(Id::TLS13_AES_128_GCM_SHA256)),
     ("TLS_AES_256_GCM_SHA384", Some(Id::TLS13_AES_256_GCM_SHA384)),
@@ -93,7 +94,7 @@ impl FromStr for CipherSuite {
 }
 
 impl ServerOptions {
-    /// Starts a configuration, and warns of what is allowed but will not be offered.
+    /// Starts a server configuration. Logs a warning for versions and suites that the flags allow but we never offer.
     pub(crate) fn builder(&self) -> Result<ConfigBuilder<ServerConfig, WantsVerifier>, TlsError> {
         let listed = &self.tls_cipher_suites;
         let weak: Vec<_> = listed.iter().filter(|suite| suite.id.is_none()).map(|suite| suite.name).collect();

@@ -1,4 +1,4 @@
-//! Whole responses of a bounded size, compressed if the server likes.
+//! Reads a whole response into memory, up to a size limit, and decompresses it if the server used gzip.
 
 use std::io::Read as _;
 

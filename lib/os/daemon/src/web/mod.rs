@@ -1,7 +1,9 @@
-//! The HTTP client for other people's servers. Those were tested with Go's client, so this one takes what that takes.
+//! The HTTP client for servers outside Corten, such as webhooks and object stores. Those are usually tested only with
+//! Go's client, so this client is as lenient as Go's.
 //!
-//! Most callers need only [`Client`]. One that dials in its own way combines [`pool`] or [`handshake_http1`] with
-//! [`LenientEof`] and [`fetch`]. Only connecting has a timeout here, so the caller sets one for the request.
+//! Most callers need only [`Client`]. A caller that opens connections itself combines [`pool`] or [`handshake_http1`]
+//! with [`LenientEof`] and [`fetch`]. Only connecting has a timeout here; the caller must set one for the whole
+//! request.
 
 mod client;
 mod content;

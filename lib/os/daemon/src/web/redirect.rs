@@ -35,7 +35,7 @@ where
     Err(Error::Redirects(MAX_REQUESTS).into())
 }
 
-/// Turns the URL's user and password into basic authentication.
+/// Removes `user:password@` from the URL, and sends it as basic authentication unless the request has its own.
 fn move_credentials_to_header(request: &mut Request<Bytes>) -> Result<(), Error> {
     let authority = request.uri().authority().ok_or(Error::Url)?;
     let Some((user_info, host)) = authority.as_str().rsplit_once('@') else { return Ok(()) };

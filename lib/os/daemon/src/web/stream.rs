@@ -12,8 +12,10 @@ pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Stream for S {}
 
-/// Reads a close without the alert `close_notify` as the end of the stream, since Python's servers and many others just
-/// close the socket. HTTP still notices a response that is cut short, unless that has neither a length nor chunks.
+/// Treats a TLS connection that is closed without the `close_notify` alert as a normal end of the stream, because
+/// Python's servers and many others just close the socket.
+///
+/// HTTP still detects a truncated response, unless the response has neither a length nor chunked encoding.
 #[derive(Debug)]
 pub struct LenientEof<S>(pub S);
 

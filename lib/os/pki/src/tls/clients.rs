@@ -1,4 +1,4 @@
-//! Verification of clients in a handshake.
+//! Verifies client certificates during a TLS handshake.
 
 use std::sync::Arc;
 
@@ -16,8 +16,9 @@ struct ClientVerifier {
     /// `None` leaves the chain to be verified after the handshake.
     roots: Option<Roots>,
     is_mandatory: bool,
-    /// Further roots, for the clients of one organization.
+    /// Roots that are trusted even when expired, and the only organization (Kubernetes group) for which that applies.
     recovery: Option<(Roots, &'static str)>,
+    /// The subjects of the CAs that the server advertises when it asks for a certificate.
     hints: Vec<DistinguishedName>,
 }
 
@@ -28,8 +29,8 @@ impl Roots {
         Arc::new(ClientVerifier { roots: Some(self.clone()), is_mandatory, recovery: None, hints: hints([self]) })
     }
 
-    /// Like [`Self::client_verifier`], but the end of `signer` does not lock out the organization `owners`, who have to
-    /// replace it. Their own certificates must be valid.
+    /// Like [`Self::client_verifier`], but clients in the organization `owners` are still accepted after the CA
+    /// `signer` has expired, because they need access to replace it. Their own certificates must not have expired.
     #[must_use]
     pub fn client_verifier_with_recovery(
         &self,
@@ -42,8 +43,8 @@ impl Roots {
     }
 }
 
-/// Builds a verifier that asks for a certificate from the `wanted` roots, but takes any whose key the client holds, as
-/// Go's `RequestClientCert`. Nothing in that certificate is true until [`Roots::verify`] says so.
+/// Builds a verifier that asks for a certificate from the `wanted` roots, but accepts any certificate whose key the
+/// client holds, like Go's `RequestClientCert`. The caller must check it with [`Roots::verify`] before trusting it.
 pub fn possession_verifier<'a>(wanted: impl IntoIterator<Item = &'a Roots>) -> Arc<dyn ClientCertVerifier> {
     Arc::new(ClientVerifier { roots: None, is_mandatory: false, recovery: None, hints: hints(wanted) })
 }
@@ -52,7 +53,7 @@ fn hints<'a>(all: impl IntoIterator<Item = &'a Roots>) -> Vec<DistinguishedName>
     all.into_iter().flat_map(Roots::subjects).map(|subject| subject.to_vec().into()).collect()
 }
 
-/// Chooses the error by its alert, which is all that the client learns.
+/// Picks the rustls error that results in the right TLS alert. The alert is all that the client learns.
 fn to_rustls_error(error: VerifyError) -> CertificateError {
     match error {
         VerifyError::UnknownAuthority => CertificateError::UnknownIssuer,

@@ -1,4 +1,5 @@
-//! Our verifier and key loading for rustls, whose own refuse much that Go takes.
+//! Connects this crate's certificate verifier and key loading to rustls. The defaults of rustls reject many
+//! certificates that Go accepts, and that users therefore bring along.
 
 mod clients;
 mod pinned;
@@ -39,14 +40,14 @@ pub fn present(client: &mut ClientConfig, identity: CertifiedKey) {
 }
 
 impl VerifyError {
-    /// Finds the refusal among the causes of a failed connection.
+    /// Finds a verification error in the source chain of a connection error.
     #[must_use]
     pub fn find_in<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a Self> {
         use rustls::Error::{InvalidCertificate, Other};
         if let Some(Other(inner) | InvalidCertificate(CertificateError::Other(inner))) = error.downcast_ref() {
             return inner.0.downcast_ref();
         }
-        // The source of an I/O error skips the error that it wraps.
+        // `io::Error::source` skips the error that it wraps, so that one has to be taken out with `get_ref`.
         match error.downcast_ref::<std::io::Error>() {
             Some(error) => Self::find_in(error.get_ref()?),
             None => Self::find_in(error.source()?),

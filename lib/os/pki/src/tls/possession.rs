@@ -1,4 +1,6 @@
-//! A peer's proof that it holds its certificate's key. The checks of rustls cannot read a certificate of version 1.
+//! Verifies the handshake signature by which a peer proves that it holds the private key of its certificate.
+//!
+//! rustls has functions for this, but they cannot parse X.509 version 1 certificates.
 
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::verify_tls13_signature_with_raw_key;

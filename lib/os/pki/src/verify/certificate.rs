@@ -1,4 +1,4 @@
-//! One certificate with the extensions that decide about trust, and the checks that need no path.
+//! A parsed certificate with the extensions that affect trust, and the checks that concern only one certificate.
 
 use std::collections::HashSet;
 
@@ -8,7 +8,7 @@ use super::constraints::{Name, NameConstraints};
 use super::{Purpose, VerifyError, signature};
 use crate::{der, name};
 
-/// Last numbers of the OIDs of extensions, below 2.5.29 (RFC 5280, 4.2.1).
+/// The last components of the extension OIDs, which all start with 2.5.29 (RFC 5280, 4.2.1).
 const KEY_USAGE: u8 = 15;
 const SUBJECT_ALT_NAME: u8 = 17;
 const BASIC_CONSTRAINTS: u8 = 19;
@@ -74,7 +74,8 @@ impl<'a> Certificate<'a> {
         self.x509.subject().as_raw()
     }
 
-    /// Returns true if it can be a root. Versions before 3 have no way to say so, and therefore can.
+    /// Returns true if the certificate may sign others. Versions before 3 have no extensions that could say so, and are
+    /// given the benefit of the doubt; the path search accepts them only as roots.
     pub fn can_sign(&self) -> bool {
         (self.extensions.is_ca || self.x509.version != X509Version::V3) && !self.extensions.forbids_signing
     }
@@ -115,8 +116,8 @@ impl<'a> Certificate<'a> {
     }
 }
 
-/// Encodes a certificate from its signed part and signature. The parser is lax about the bytes around these, which
-/// anybody can change, and so would give one certificate many forms.
+/// Encodes a certificate again from its signed part and its signature. The parser tolerates variations in the bytes
+/// around these two, which anybody can change. Comparing with this encoding gives each certificate only one valid form.
 fn canonical(x509: &X509Certificate<'_>) -> Option<Vec<u8>> {
     let signed = x509.tbs_certificate.as_ref();
     let algorithm = der::sequence(signed)?.into_iter().find(|field| field.tag == der::SEQUENCE)?;
@@ -125,7 +126,7 @@ fn canonical(x509: &X509Certificate<'_>) -> Option<Vec<u8>> {
 }
 
 impl<'a> Extensions<'a> {
-    /// Takes in an extension and tells if it was understood. Returns `None` if it is malformed.
+    /// Records an extension. Returns whether it was understood, or `None` if it is malformed.
     fn read(&mut self, extension: &X509Extension<'a>) -> Option<bool> {
         let &[0x55, 29, number] = extension.oid.as_bytes() else { return Some(false) };
         match (number, extension.parsed_extension()) {

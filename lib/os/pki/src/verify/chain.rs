@@ -1,4 +1,7 @@
-//! The search for a valid path from a leaf to a root, depth first and with a bounded cost.
+//! Builds a certification path from a leaf certificate to a trusted root.
+//!
+//! The search is depth first. The peer chooses the intermediate certificates, so the work that they can cause is
+//! bounded.
 
 use super::{Certificate, Purpose, Root, VerifyError};
 use crate::name;
@@ -87,7 +90,8 @@ impl Search<'_> {
         if is_root { self.check_complete_path(&longer) } else { self.extend(&longer) }
     }
 
-    /// Checks a path that ends in a root. Names are compared only now, so that a stranger cannot cause that work.
+    /// Checks a path that ends in a root, and returns its expiry. Name constraints are checked only now, so that a peer
+    /// without a trusted certificate cannot cause that work.
     fn check_complete_path(&mut self, path: &[&Certificate<'_>]) -> Result<i64, VerifyError> {
         for (depth, authority) in path.iter().enumerate() {
             let constraints = &authority.extensions.name_constraints;
@@ -109,7 +113,7 @@ impl Search<'_> {
     }
 }
 
-/// Recognizes a cross-signed copy too, which would make a loop.
+/// Returns true for the same certificate, and also for a cross-signed copy of it, which would create a loop.
 fn is_same(first: &Certificate<'_>, second: &Certificate<'_>) -> bool {
     first.subject() == second.subject()
         && first.x509.public_key().raw == second.x509.public_key().raw

@@ -1,5 +1,5 @@
-//! Alternative names, and the constraints that a CA puts on those below it (RFC 5280, 4.2.1.10). As in Go, they do not
-//! apply to the subject.
+//! Subject alternative names, and the name constraints that a CA imposes on the certificates below it (RFC 5280,
+//! 4.2.1.10). As in Go, the constraints do not apply to the subject's distinguished name.
 
 use std::fmt;
 use std::mem::discriminant;
@@ -25,6 +25,7 @@ impl<'a> Name<'a> {
         der::sequence(value)?.iter().map(|name| Self::parse(name, [4, 16])).collect()
     }
 
+    /// Parses a GeneralName by its context-specific tag. `address_lengths` has the valid lengths for IPv4 and IPv6.
     fn parse(element: &Element<'a>, address_lengths: [usize; 2]) -> Option<Self> {
         let text = str::from_utf8(element.content).ok().filter(|text| text.is_ascii());
         match element.tag {
@@ -59,7 +60,8 @@ impl<'a> Name<'a> {
         }
     }
 
-    /// Returns true for a wildcard that stands for the subtree's top, among other names.
+    /// Returns true if this is a wildcard name that matches the subtree's own domain. For example, `*.example` is not
+    /// within `a.example`, but must still be rejected if `a.example` is excluded.
     fn covers(self, subtree: Name<'_>) -> bool {
         let (Self::Dns(pattern), Name::Dns(domain)) = (self, subtree) else { return false };
         name::matches_host(pattern, domain)
@@ -123,7 +125,8 @@ impl<'a> NameConstraints<'a> {
     }
 }
 
-/// Matches the domain and all below it; with a leading dot, only those below.
+/// Returns whether `name` is the domain `constraint` or a subdomain of it. A constraint with a leading dot matches only
+/// subdomains. Returns `None` if either is malformed.
 fn is_in_domain(name: &str, constraint: &str) -> Option<bool> {
     if constraint.is_empty() {
         return Some(true);

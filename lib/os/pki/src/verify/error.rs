@@ -1,4 +1,4 @@
-//! Reasons to refuse a certificate, in Go's words where it has some, since users search for these texts.
+//! The reasons why a certificate is rejected. The messages are Go's where Go has one, because users search for them.
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum VerifyError {

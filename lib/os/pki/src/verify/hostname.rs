@@ -1,4 +1,5 @@
-//! A server's name against its certificate, as Go's `VerifyHostname`: only alternative names count.
+//! Checks that a certificate is valid for a server's name, like Go's `VerifyHostname`. Only the subject alternative
+//! names count; the common name does not.
 
 use std::net::IpAddr;
 

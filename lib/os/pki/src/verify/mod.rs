@@ -1,7 +1,8 @@
-//! The one verifier of certificates. Its rules are those of Go's `x509.Certificate.Verify`, because people bring
-//! certificates that were made for Go programs: version 1, a leaf marked as a CA, or one that is its own trust anchor.
+//! The certificate verifier that all of Corten uses.
 //!
-//! Two things that Go takes are refused on purpose: RSA keys below 2048 bits, and CAs that require explicit policies.
+//! It follows the rules of Go's `x509.Certificate.Verify`, because users bring certificates that were made for Go
+//! programs: X.509 version 1, a leaf marked as a CA, or a leaf that is its own trust anchor. Two things that Go accepts
+//! are rejected on purpose: RSA keys below 2048 bits, and CAs that require explicit policies.
 
 mod certificate;
 mod chain;
@@ -32,6 +33,7 @@ pub struct Roots(Arc<[Root]>);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Root {
+    /// False if the root stays trusted after its expiry. See [`Roots::even_if_expired`].
     expires: bool,
     subject: Vec<u8>,
     der: CertificateDer<'static>,
@@ -51,7 +53,8 @@ impl Roots {
         if roots.is_empty() { Err(Error::no_certificate()) } else { Ok(Self(roots)) }
     }
 
-    /// Trusts the roots beyond their end, as RFC 5280 does but Go does not. Only for replacing an expired CA.
+    /// Returns roots that stay trusted after they have expired, which RFC 5280 allows but Go does not. Use this only to
+    /// let an administrator replace an expired CA.
     #[must_use]
     pub fn even_if_expired(&self) -> Self {
         Self(self.0.iter().map(|root| Root { expires: false, ..root.clone() }).collect())

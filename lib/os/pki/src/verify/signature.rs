@@ -15,7 +15,7 @@ use crate::der;
 pub static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> =
     LazyLock::new(|| default_provider().signature_verification_algorithms);
 
-/// The provider has none of these. They are listed to give the reason.
+/// The OIDs and names of insecure algorithms. The provider supports none of them; they are listed for a clear error.
 const INSECURE: [(&str, &str); 3] =
     [("1.2.840.113549.1.1.4", "MD5-RSA"), ("1.2.840.113549.1.1.5", "SHA1-RSA"), ("1.2.840.10045.4.1", "ECDSA-SHA1")];
 
@@ -56,7 +56,7 @@ pub fn check_with(
     if is_valid { Ok(()) } else { Err(VerifyError::Signature) }
 }
 
-/// Gives the reason for a key that the provider would refuse without one.
+/// Rejects RSA keys of an unsupported size. The provider would reject them too, but without saying why.
 pub fn check_key_size(key: &SubjectPublicKeyInfo<'_>) -> Result<(), VerifyError> {
     let Ok(PublicKey::RSA(rsa)) = key.parsed() else { return Ok(()) };
     match 8 * rsa.modulus.iter().skip_while(|byte| **byte == 0).count() {
