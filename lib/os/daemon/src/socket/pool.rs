@@ -92,11 +92,11 @@ impl PreAuthPool {
         for connection in self.connections.values() {
             *totals.entry(connection.source).or_default() += cost(connection);
         }
-        let ranks = self
+        let (id, connection) = self
             .connections
             .iter()
-            .map(|(id, connection)| (totals[&connection.source], cost(connection), Reverse(*id)));
-        ranks.max().map(|(total, _, Reverse(id))| (id, total))
+            .max_by_key(|(id, connection)| (totals[&connection.source], cost(connection), Reverse(**id)))?;
+        Some((*id, totals[&connection.source]))
     }
 }
 
