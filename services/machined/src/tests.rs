@@ -500,7 +500,7 @@ async fn revocation_ends_open_streams_and_spares_a_machine_of_the_same_name() {
     let mut worker = served.connect(Some(served.client(machine_api::MACHINE))).await;
     let mut stream = reader.revocations(RevocationsRequest {}).await.unwrap().into_inner();
     assert_eq!(stream.message().await.unwrap(), Some(RevocationsResponse::default()));
-    crate::identity::revocations::add(&served.machine, ["someone".to_owned()]).unwrap();
+    crate::identity::revocations::add(&served.machine, ["someone".to_owned()]).await.unwrap();
     for refused in [stream.message().await.unwrap_err(), reader.memory(MemoryRequest {}).await.unwrap_err()] {
         assert_eq!(refused.message(), "the credentials of \"someone\" are revoked");
     }

@@ -20,6 +20,7 @@ use crate::config::apply::plan::{self, Action};
 use crate::config::apply::{self, Applier, Error, Proposal, Unjoined};
 use crate::config::{self, Checked, ConfigError, Running, kernel_args};
 use crate::disks;
+use crate::host::blocking::uncancellable;
 use crate::machine::events::Kind;
 use crate::machine::{Machine, Phase};
 use crate::status::health;
@@ -86,23 +87,25 @@ async fn first(
     // The channel is full if a concurrent request won the race.
     let permit =
         apply.clone().try_reserve_owned().map_err(|_| Status::aborted("another configuration is being applied"))?;
-    config::store_first(machine, &checked).await.map_err(|e| Status::failed_precondition(e.to_string()))?;
     let machine = machine.clone();
     let reboots = request.mode == ApplyMode::Reboot;
-    let finish = tokio::spawn(task::isolated(async move {
+    let finish = uncancellable(async move {
+        config::store_first(&machine, &checked)
+            .await
+            .map_err(|error| Status::failed_precondition(error.to_string()))?;
         // A failure stops nothing: the boot sequence tries again.
         let note = kernel_args::sync(&machine).await;
         if reboots {
             // The machine has an owner now, so strangers are refused until it is down.
             machine.phase.send_replace(Phase::Booting);
             if power::call(&machine, init_api::Request::Reboot).await.is_ok() {
-                return note.map(|_| None);
+                return Ok(note.map(|_| None));
             }
         }
         permit.send(checked);
-        note
-    }));
-    let note = finish.await.map_err(disks::Error::from)?;
+        Ok::<_, Status>(note)
+    });
+    let note = finish.await?;
     notes.extend(note.map_or_else(|error| Some(error.to_string()), |note| note.map(str::to_owned)));
     Ok(answer(
         if reboots { "configuration stored; rebooting" } else { "configuration stored; applying it now" },
@@ -113,19 +116,25 @@ async fn first(
 /// Accepts another configuration for a worker that cannot join. Any field may differ, so machined starts over.
 async fn correct(
     machine: &Arc<Machine>,
-    unjoined: &Unjoined,
+    unjoined: &Arc<Unjoined>,
     peer: Option<Peer>,
     request: &apply::Request<'_>,
 ) -> Result<ApplyConfigResponse, Status> {
-    let _changing = CHANGING.lock().await;
-    let proposal = unjoined.propose(&machine.paths, request).map_err(status)?;
+    let changing = CHANGING.lock().await;
+    let proposal = unjoined.propose(&machine.paths, request).await.map_err(status)?;
     let mut notes = check(machine, &proposal, peer.as_ref(), request.force).await?;
     notes.extend(fallback_note(&proposal, request));
     let message = if request.dry_run {
         "dry run: the configuration would be stored and applied without a reboot"
     } else {
-        unjoined.commit(&machine.paths, &proposal, request).map_err(status)?;
-        power::call(machine, init_api::Request::ServiceRestart("machined".to_owned())).await?;
+        let timeout = proposal.timeout(request);
+        let (machine, unjoined, proposal) = (machine.clone(), unjoined.clone(), proposal.clone());
+        uncancellable(async move {
+            let _changing = changing;
+            unjoined.commit(&machine.paths, proposal, timeout).await.map_err(status)?;
+            power::call(&machine, init_api::Request::ServiceRestart("machined".to_owned())).await
+        })
+        .await?;
         "configuration stored; applying it now"
     };
     Ok(ApplyConfigResponse {
@@ -144,7 +153,7 @@ async fn change(
     request: &apply::Request<'_>,
 ) -> Result<ApplyConfigResponse, Status> {
     let changing = CHANGING.lock().await;
-    let proposal = applier.propose(request).map_err(status)?;
+    let proposal = applier.propose(request).await.map_err(status)?;
     firewall::trial::require_trial(&proposal)?;
     let config = &proposal.new.config;
     let mut notes = check(machine, &proposal, peer.as_ref(), request.force).await?;
@@ -156,7 +165,7 @@ async fn change(
         ..ApplyConfigResponse::default()
     };
     if proposal.action.is_live() {
-        let restarts = applier.running().restarts(machine, config).map_err(status)?;
+        let restarts = applier.running().restarts(machine, config).await.map_err(status)?;
         response.restarts = restarts.iter().map(ToString::to_string).collect();
     } else {
         let fetched = layers::prefetch(machine, &applier.current().config, config, request.dry_run).await;
@@ -164,12 +173,18 @@ async fn change(
     }
     if !request.dry_run {
         let mut transition = transition(machine, &applier.running(), &proposal, request).await;
-        transition.revision = applier.commit(&proposal, request).map_err(status)?;
-        drop(changing);
-        response.transition = Some(transition);
         let event = response.changes.iter().fold(response.message.clone(), |text, change| format!("{text}; {change}"));
-        machine.events.record(Kind::Config, &event);
-        let mut problems = take_effect(machine, applier, peer, &proposal).await?;
+        let timeout = proposal.timeout(request);
+        let (machine, applier) = (machine.clone(), applier.clone());
+        let committing = uncancellable(async move {
+            let revision = applier.commit(proposal.clone(), timeout).await.map_err(status)?;
+            drop(changing);
+            machine.events.record(Kind::Config, &event);
+            Ok::<_, Status>((revision, take_effect(&machine, &applier, peer, &proposal).await?))
+        });
+        let (revision, mut problems) = committing.await?;
+        transition.revision = revision;
+        response.transition = Some(transition);
         // The review may have predicted some.
         problems.retain(|problem| !notes.contains(problem));
         notes.extend(problems);
@@ -308,13 +323,16 @@ pub(super) async fn end_trial(
     request: &EndTrialRequest,
 ) -> Result<(), Status> {
     if !request.confirm {
-        applier.revert().map_err(status)?;
         let applier = applier.clone();
-        tokio::spawn(task::finite("configuration change", async move {
-            answered(peer).await;
-            applier.undo().await;
-        }));
-        return Ok(());
+        let reverting = uncancellable(async move {
+            applier.revert().await.map_err(status)?;
+            tokio::spawn(task::finite("configuration change", async move {
+                answered(peer).await;
+                applier.undo().await;
+            }));
+            Ok(())
+        });
+        return reverting.await;
     }
     let opened = peer.map_or_else(std::time::Instant::now, |peer| peer.since);
     let has_passed_firewall = firewall::trial::has_passed(machine, &applier.current().config, opened);
@@ -327,17 +345,21 @@ pub(super) async fn end_trial(
         }
         return Err(Status::aborted("the configuration has only just taken effect: confirm it again"));
     }
-    applier.confirm(request.revision).map_err(status)?;
-    // The confirmed configuration has replaced any that was staged.
-    tokio::spawn(task::isolated(write_addon(machine.clone(), false))).await.map_err(disks::Error::from)?
+    let (machine, applier, revision) = (machine.clone(), applier.clone(), request.revision);
+    uncancellable(async move {
+        applier.confirm(revision).await.map_err(status)?;
+        // The confirmed configuration has replaced any that was staged.
+        write_addon(machine, false).await
+    })
+    .await
 }
 
-pub(super) fn get(api: &Api) -> Result<GetConfigResponse, Status> {
+pub(super) async fn get(api: &Api) -> Result<GetConfigResponse, Status> {
     let current = match &api.state {
         State::Joining(unjoined) => unjoined.current(),
         State::Locked(_) | State::Maintenance { .. } | State::Running(_) => Some(api.configured()?.current()),
     };
-    let stored = config::read_document(&api.machine.paths.stored_config()).map_err(status)?.text().to_owned();
+    let stored = config::read_stored(&api.machine.paths).await.map_err(status)?.text().to_owned();
     let running = current.map_or_else(|| stored.clone(), |current| current.document.text().to_owned());
     Ok(GetConfigResponse { running, stored })
 }

@@ -115,7 +115,7 @@ fn issue(machine: &Machine, running: &Running, grant: &Grant, csr: &str) -> Resu
     Ok(CredentialsResponse { certificate, ca: trusted })
 }
 
-pub(super) fn revoke(api: &Api, caller: &CertInfo, user: &str) -> Result<CredentialsRevokeResponse, Status> {
+pub(super) async fn revoke(api: &Api, caller: &CertInfo, user: &str) -> Result<CredentialsRevokeResponse, Status> {
     check_name(user)?;
     // So that an administrator is left.
     if caller.common_name == user {
@@ -125,6 +125,7 @@ pub(super) fn revoke(api: &Api, caller: &CertInfo, user: &str) -> Result<Credent
     }
     tracing::info!("the credentials of {user:?} are revoked");
     revocations::add(&api.machine, [user.to_owned()])
+        .await
         .map_err(|error| Status::internal(format!("the revocation is in force, but not stored: {error}")))?;
     let is_shared = matches!(&api.state, State::Running(applier) if applier.running().config.role != Role::Worker);
     Ok(CredentialsRevokeResponse { is_shared })

@@ -7,14 +7,15 @@ use sha2::{Digest as _, Sha256};
 use crate::config::apply::{Applier, fallback};
 use crate::machine::Machine;
 
-pub(super) fn call(machine: &Machine, applier: &Applier) -> ConfigStatusResponse {
+pub(super) async fn call(machine: &Machine, applier: &Applier) -> ConfigStatusResponse {
     let revision = applier.revision();
-    let is_in_effect = applier.is_settled() && !fallback::is_pending(&machine.paths);
+    let is_in_effect = applier.is_settled() && !fallback::is_pending(&machine.paths).await;
+    let fallback = fallback::last(&machine.paths).await.unwrap_or_default();
     let current = applier.current();
     let settings = current.document.cluster_settings().into_iter();
     ConfigStatusResponse {
         revision: if is_in_effect { revision } else { 0 },
-        fallback: fallback::last(&machine.paths).unwrap_or_default(),
+        fallback,
         cluster_settings: settings.map(|(path, value)| (path, hex::encode(Sha256::digest(value)))).collect(),
         is_control_plane: current.config.role != Role::Worker,
     }

@@ -4,8 +4,12 @@ use machine_api::v1::DevicesResponse;
 use machine_config::Devices;
 use tonic::Status;
 
+use crate::host::blocking::BlockingQueue;
 use crate::host::devices;
 use crate::machine::Machine;
+
+/// Drivers may ask their hardware during a scan, and hang.
+static SCANS: BlockingQueue = BlockingQueue::new();
 
 /// Lists the devices. `config` is missing until the machine is a member of a cluster.
 pub(super) async fn call(machine: &Machine, config: Option<&Devices>) -> Result<DevicesResponse, Status> {
@@ -20,8 +24,7 @@ pub(super) async fn call(machine: &Machine, config: Option<&Devices>) -> Result<
         Ok(devices) => (devices, String::new()),
         Err(reason) => {
             let root = devices::host_root(&machine.paths, config);
-            let scanned = tokio::task::spawn_blocking(move || devices::scan(&root)).await;
-            (scanned.map_err(|error| Status::internal(error.to_string()))?, reason)
+            (SCANS.run(move || devices::scan(&root)).await, reason)
         }
     };
     let devices = serde_json::to_vec(&devices).map_err(|error| Status::internal(error.to_string()))?;

@@ -3,18 +3,23 @@
 use machine_api::v1::{Link, LinksResponse};
 use tonic::Status;
 
+use crate::host::blocking::NETWORK;
 use crate::machine::{Machine, Paths};
 use crate::subsystems::network::snapshot::{self, Snapshot};
 
 pub(super) async fn call(machine: &Machine) -> Result<LinksResponse, Status> {
     let read = async { Snapshot::read(&netlink::Handle::new()?, &machine.paths).await };
     let snapshot = read.await.map_err(|error| Status::internal(error.to_string()))?;
-    let is_of_pod =
-        |link: &netlink::Link| link.kind.as_deref() == Some("veth") && !snapshot.cards.contains_key(&link.index);
-    let links = snapshot.links.iter().filter(|link| !is_of_pod(link));
-    Ok(LinksResponse { links: links.map(|link| describe(link, &snapshot, &machine.paths)).collect() })
+    let describe_all = move |paths: &Paths| {
+        let is_of_pod =
+            |link: &netlink::Link| link.kind.as_deref() == Some("veth") && !snapshot.cards.contains_key(&link.index);
+        let links = snapshot.links.iter().filter(|link| !is_of_pod(link));
+        links.map(|link| describe(link, &snapshot, paths)).collect()
+    };
+    Ok(LinksResponse { links: NETWORK.with_paths(&machine.paths, describe_all).await })
 }
 
+/// Blocks, because reading the speed of a link takes the kernel's network lock.
 fn describe(link: &netlink::Link, snapshot: &Snapshot, paths: &Paths) -> Link {
     let card = snapshot.cards.get(&link.index);
     let kind = match (card, &link.kind) {

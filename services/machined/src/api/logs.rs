@@ -13,7 +13,7 @@ use super::DataStream;
 use crate::host::logs;
 use crate::machine::Machine;
 
-pub(super) fn service(machine: &Machine, is_admin: bool, request: LogsRequest) -> Result<DataStream, Status> {
+pub(super) async fn service(machine: &Machine, is_admin: bool, request: LogsRequest) -> Result<DataStream, Status> {
     let name = request.service;
     // The name becomes part of a path.
     if name.is_empty() || !name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-') {
@@ -24,7 +24,7 @@ pub(super) fn service(machine: &Machine, is_admin: bool, request: LogsRequest) -
         return Err(Status::permission_denied(format!("only the group {} may read the audit log", machine_api::ADMIN)));
     }
     let path = machine.paths.at(format!("/var/log/services/{name}.log"));
-    if !path.exists() {
+    if !logs::exists(&path).await {
         return Err(Status::not_found(format!("no logs found for service {name:?}")));
     }
     let tail = usize::try_from(request.tail_lines).unwrap_or(usize::MAX);

@@ -52,6 +52,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::config::apply::{Applier, Unjoined};
 use crate::config::{Checked, ConfigError, Running};
+use crate::host::blocking::PROCESSES;
 use crate::machine::{Machine, Phase};
 use crate::status::summary::{self, Log};
 use crate::subsystems::membership;
@@ -72,7 +73,7 @@ enum State {
         apply: mpsc::Sender<Checked>,
     },
     /// A configured worker that has no certificates yet.
-    Joining(Box<Unjoined>),
+    Joining(Arc<Unjoined>),
     Running(Arc<Applier>),
 }
 
@@ -88,7 +89,7 @@ impl Api {
     }
 
     pub(crate) fn joining(machine: Arc<Machine>, unjoined: Unjoined) -> Self {
-        Self { machine, state: State::Joining(Box::new(unjoined)) }
+        Self { machine, state: State::Joining(Arc::new(unjoined)) }
     }
 
     pub(crate) fn running(machine: Arc<Machine>, applier: Arc<Applier>) -> Self {
@@ -109,10 +110,10 @@ impl Api {
     }
 
     /// Notes a call by a person or another machine, on a connection that was opened at `since`.
-    fn reached(&self, caller: &str, since: std::time::Instant) {
+    async fn reached(&self, caller: &str, since: std::time::Instant) {
         match &self.state {
-            State::Running(applier) if caller != applier.running().node.hostname => applier.reached(since),
-            State::Joining(unjoined) => unjoined.reached(&self.machine),
+            State::Running(applier) if caller != applier.running().node.hostname => applier.reached(since).await,
+            State::Joining(unjoined) => unjoined.reached(&self.machine).await,
             State::Locked(_) | State::Maintenance { .. } | State::Running(_) => {}
         }
     }
@@ -207,7 +208,7 @@ impl MachineService for Api {
     type StoreFetchStream = store::SnapshotStream;
 
     async fn version(&self, _: Request<VersionRequest>) -> Result<Response<VersionResponse>, Status> {
-        Ok(Response::new(version::call(self)))
+        Ok(Response::new(version::call(self).await))
     }
 
     async fn summary(&self, _: Request<SummaryRequest>) -> Result<Response<SummaryResponse>, Status> {
@@ -240,7 +241,7 @@ impl MachineService for Api {
     }
 
     async fn logs(&self, request: Request<LogsRequest>) -> Result<Response<DataStream>, Status> {
-        logs::service(&self.machine, access::is_admin(&request), request.into_inner()).map(Response::new)
+        logs::service(&self.machine, access::is_admin(&request), request.into_inner()).await.map(Response::new)
     }
 
     async fn cluster_logs(&self, request: Request<ClusterLogsRequest>) -> Result<Response<telemetry::Lines>, Status> {
@@ -299,7 +300,7 @@ impl MachineService for Api {
         &self,
         request: Request<CredentialsRevokeRequest>,
     ) -> Result<Response<CredentialsRevokeResponse>, Status> {
-        client_certificates::revoke(self, access::caller(&request)?, &request.get_ref().user).map(Response::new)
+        client_certificates::revoke(self, access::caller(&request)?, &request.get_ref().user).await.map(Response::new)
     }
 
     async fn revocations(
@@ -342,7 +343,7 @@ impl MachineService for Api {
 
     async fn layers(&self, _: Request<LayersRequest>) -> Result<Response<LayersResponse>, Status> {
         Ok(Response::new(LayersResponse {
-            layers: crate::subsystems::layers::list(&self.machine, &self.member()?.config),
+            layers: crate::subsystems::layers::list(&self.machine, &self.member()?.config).await,
         }))
     }
 
@@ -385,11 +386,11 @@ impl MachineService for Api {
     }
 
     async fn config_status(&self, _: Request<ConfigStatusRequest>) -> Result<Response<ConfigStatusResponse>, Status> {
-        Ok(Response::new(config_status::call(&self.machine, self.configured()?)))
+        Ok(Response::new(config_status::call(&self.machine, self.configured()?).await))
     }
 
     async fn get_config(&self, _: Request<GetConfigRequest>) -> Result<Response<GetConfigResponse>, Status> {
-        apply_config::get(self).map(Response::new)
+        apply_config::get(self).await.map(Response::new)
     }
 
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
@@ -478,7 +479,7 @@ impl MachineService for Api {
     }
 
     async fn processes(&self, _: Request<ProcessesRequest>) -> Result<Response<ProcessesResponse>, Status> {
-        Ok(Response::new(processes::call()))
+        Ok(Response::new(PROCESSES.run(processes::call).await))
     }
 
     async fn links(&self, _: Request<LinksRequest>) -> Result<Response<LinksResponse>, Status> {

@@ -14,6 +14,8 @@ use machine_api::v1::{Mount, MountUsage, MountsResponse};
 use tokio::sync::{Mutex, oneshot};
 use tonic::Status;
 
+use crate::host::blocking::SYSTEM;
+
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Directories below which the kubelet and the runtime mount volumes, root file systems and namespaces.
@@ -26,7 +28,7 @@ type Measurement = oneshot::Receiver<io::Result<MountUsage>>;
 static STUCK: Mutex<BTreeMap<PathBuf, Measurement>> = Mutex::const_new(BTreeMap::new());
 
 pub(super) async fn call(all: bool) -> Result<MountsResponse, Status> {
-    let mounted = linux::mount::mounted().map_err(|error| Status::internal(error.to_string()))?;
+    let mounted = SYSTEM.run(linux::mount::mounted).await.map_err(|error| Status::internal(error.to_string()))?;
     let mounts = tokio::spawn(task::isolated(describe(select(mounted, all), usage, TIMEOUT))).await;
     Ok(MountsResponse { mounts: mounts.map_err(|error| Status::internal(error.to_string()))? })
 }
@@ -71,6 +73,7 @@ fn measure(path: PathBuf, usage: fn(&Path) -> io::Result<MountUsage>) -> Measure
     receiver
 }
 
+#[expect(clippy::disallowed_methods, reason = "runs on a thread of its own")]
 fn usage(path: &Path) -> io::Result<MountUsage> {
     let stat = nix::sys::statvfs::statvfs(path)?;
     let bytes = |blocks: u64| blocks.saturating_mul(stat.fragment_size());

@@ -11,11 +11,13 @@ use procfs::process::{FDTarget, all_processes};
 use procfs::{FromBufReadSI as _, ProcResult, current_system_info};
 use tonic::Status;
 
+use crate::host::blocking::PROCESSES;
+
 const LISTEN: &str = "LISTEN";
 const UNCONNECTED: &str = "UNCONNECTED";
 
 pub(super) async fn call(listening: bool) -> Result<NetstatResponse, Status> {
-    tokio::task::spawn_blocking(move || read(listening)).await.map_err(|error| Status::internal(error.to_string()))?
+    PROCESSES.run(move || read(listening)).await
 }
 
 fn read(listening: bool) -> Result<NetstatResponse, Status> {

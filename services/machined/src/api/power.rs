@@ -7,9 +7,10 @@ use tonic::Status;
 
 use super::{Api, State, init_status};
 use crate::disks;
+use crate::host::blocking::{STATE_READS, STATE_WRITES};
 use crate::identity::join;
-use crate::machine::Machine;
 use crate::machine::events::Kind;
+use crate::machine::{Machine, Paths};
 use crate::subsystems::membership;
 
 pub(super) async fn call(machine: &Machine, request: Request) -> Result<(), Status> {
@@ -22,7 +23,7 @@ pub(super) async fn reset(api: &Api, request: &ResetRequest) -> Result<ResetResp
     disks::check_reset(machine).await?;
     let node = if let State::Joining(unjoined) = &api.state {
         // If it has never joined, a Node of its name belongs to another machine.
-        join::has_joined(&machine.paths).then(|| unjoined.hostname.clone())
+        STATE_READS.with_paths(&machine.paths, join::has_joined).await.then(|| unjoined.hostname.clone())
     } else {
         let running = api.configured()?.running();
         let is_worker = running.config.role == Role::Worker;
@@ -32,10 +33,13 @@ pub(super) async fn reset(api: &Api, request: &ResetRequest) -> Result<ResetResp
         is_worker.then(|| running.node.hostname.clone())
     };
     // A machine whose key is unreadable must still be able to reset.
-    let leave = node.and_then(|name| {
-        join::leave_request(&machine.paths, &name)
-            .inspect_err(|error| machine.console_warn(&format!("the Node will not be deleted: {error}")))
-            .ok()
-    });
+    let mut leave = None;
+    if let Some(name) = node {
+        let build = move |paths: &Paths| join::leave_request(paths, &name);
+        match STATE_WRITES.with_paths(&machine.paths, build).await {
+            Ok(request) => leave = Some(request),
+            Err(error) => machine.console_warn(&format!("the Node will not be deleted: {error}")),
+        }
+    }
     call(machine, Request::Reset).await.map(|()| ResetResponse { leave })
 }

@@ -15,7 +15,7 @@ use super::store::require_control_plane;
 use super::{Running, init_status};
 use crate::machine::Machine;
 use crate::subsystems::membership::plan::REVISION_BUMP;
-use crate::subsystems::membership::{self, old_data};
+use crate::subsystems::membership::{self, data, old_data};
 use crate::subsystems::services::args::STORE_DATA;
 
 /// Enough for the largest snapshot on a slow disk.
@@ -60,7 +60,7 @@ pub(super) async fn undo(
     require_control_plane(&running)?;
     let mut changes = machine.membership.changes.lock().await;
     *changes += 1;
-    if old_data::list(&machine.paths)?.iter().all(|kept| kept.name != name) {
+    if data::QUEUE.with_paths(&machine.paths, old_data::list).await?.iter().all(|kept| kept.name != name) {
         return Err(Status::not_found(format!("no data was set aside as {name}")));
     }
     replace_data(&machine, &running, &old_data::path(&machine.paths, &name), old_data::UNDONE).await
@@ -81,21 +81,23 @@ async fn replace_data(
     source: &Path,
     prefix: &str,
 ) -> Result<StoreRestoreResponse, Status> {
-    let data = machine.paths.at(STORE_DATA);
+    let directory = machine.paths.at(STORE_DATA);
     // Next to the data directory, because rename cannot cross file systems.
-    let fresh = data.with_extension("restored");
+    let fresh = directory.with_extension("restored");
     let report = run_restore(machine, running, source, &fresh).await?;
-    let had_data = membership::data::exists(&machine.paths);
-    membership::data::prepare_for_existing_cluster(&machine.paths).map_err(|e| Status::internal(e.to_string()))?;
+    let had_data = data::QUEUE.with_paths(&machine.paths, data::exists).await;
+    let prepared = data::QUEUE.with_paths(&machine.paths, data::prepare_for_existing_cluster).await;
+    prepared.map_err(|error| Status::internal(error.to_string()))?;
     // Stop the store first, or it would write into the restored directory.
     machine.init.stop(SERVICE).await.map_err(init_status)?;
     let name = old_data::new_name(prefix);
     let old = old_data::path(&machine.paths, &name);
+    let in_use = directory.clone();
     // In this order, no power cut leaves the previous data where the next restore would delete it.
-    let exchanged = std::fs::rename(&fresh, &old).and_then(|()| exchange(&old, &data));
+    let exchanged = data::QUEUE.run(move || std::fs::rename(&fresh, &old).and_then(|()| exchange(&old, &in_use))).await;
     // Always restart it, with the old data if the exchange failed.
     machine.init.call(InitRequest::ServiceStart(SERVICE.to_owned())).await.map_err(init_status)?;
-    exchanged.map_err(|e| failed(&data, e))?;
+    exchanged.map_err(|e| failed(&directory, e))?;
     membership::start(machine, running).await?;
     let mut message = "restored".to_owned();
     if had_data {
@@ -107,6 +109,7 @@ async fn replace_data(
 
 /// Swaps two sibling directories atomically and durably. With a missing directory the store would bootstrap an empty
 /// cluster, and without the sync a power loss could undo an acknowledged restore.
+#[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
 fn exchange(one: &Path, other: &Path) -> std::io::Result<()> {
     renameat2(AT_FDCWD, one, AT_FDCWD, other, RenameFlags::RENAME_EXCHANGE)?;
     daemon::fs::sync_parent(other)
@@ -119,7 +122,8 @@ async fn run_restore(machine: &Machine, running: &Running, file: &Path, fresh: &
     let reached = membership::check_restore(machine, running).await?.max(jiff::Timestamp::now().as_microsecond());
     // May be left over from an interrupted restore.
     let _ = tokio::fs::remove_dir_all(fresh).await;
-    membership::data::create(fresh).map_err(|e| Status::internal(e.to_string()))?;
+    let directory = fresh.to_owned();
+    data::QUEUE.run(move || data::create(&directory)).await.map_err(|e| Status::internal(e.to_string()))?;
     let arguments = machine.paths.at("/run/corten/args/store");
     let text = tokio::fs::read_to_string(&arguments)
         .await

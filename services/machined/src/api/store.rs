@@ -61,7 +61,7 @@ pub(super) async fn backups(
     set_aside_only: bool,
 ) -> Result<StoreBackupsResponse, Status> {
     require_control_plane(running)?;
-    let set_aside = membership::old_data::list(&machine.paths)?;
+    let set_aside = membership::data::QUEUE.with_paths(&machine.paths, membership::old_data::list).await?;
     if set_aside_only {
         return Ok(StoreBackupsResponse { set_aside, ..StoreBackupsResponse::default() });
     }

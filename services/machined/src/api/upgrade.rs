@@ -25,13 +25,13 @@ pub(super) async fn status(
     running: &Running,
     request: &UpgradeStatusRequest,
 ) -> Result<UpgradeStatusResponse, Status> {
-    let (state, message) = upgrade::state(machine);
+    let (state, message) = upgrade::state(machine).await;
     let is_control_plane = running.config.role != Role::Worker;
     let wanted = is_control_plane && request.with_quorum;
     Ok(UpgradeStatusResponse {
         hostname: running.node.hostname.clone(),
         version: upgrade::release(machine)?.version,
-        slot: slots::running(machine).map(Slot::name).unwrap_or_default().to_owned(),
+        slot: slots::started(machine).await.running.map(Slot::name).unwrap_or_default().to_owned(),
         state: state.into(),
         message,
         is_control_plane,
@@ -58,7 +58,7 @@ pub(super) async fn stage(
     };
     let trusted = &running.config.machine.settings.upgrade_keys;
     let manifest: Manifest = release_signing::verify(&manifest, trusted).map_err(Error::from)?;
-    let is_running = upgrade.check(&manifest, !options.no_way_back)?;
+    let is_running = upgrade.check(&manifest, !options.no_way_back).await?;
     let version = manifest.release.version.clone();
     let sha256 = manifest.sha256.clone();
     let next = manifest.release.clone();
@@ -68,7 +68,7 @@ pub(super) async fn stage(
     if !options.dry_run && !is_running {
         upgrade.stage(manifest, download).await.inspect_err(|e| machine.console_warn(&format!("upgrade: {e}")))?;
         // After the image, whose sender would not wait this long.
-        layers::collect(machine, &running.config);
+        layers::collect(machine, &running.config).await;
         with_layers(machine, &options, layers::prepare(machine, &running.config, &next, false).await)?;
     }
     Ok(UpgradeStageResponse { version, sha256, is_running, kubernetes: next.kubernetes.to_string() })
@@ -93,11 +93,11 @@ pub(super) async fn start(
         return Err(Status::invalid_argument("the health timeout must be from 10s to 12h"));
     }
     let upgrade = Upgrade::begin(machine).await?;
-    let image = upgrade.staged(request.sha256.as_deref())?;
+    let image = upgrade.staged(request.sha256.as_deref()).await?;
     if !request.dry_run {
         let mut excused = health::trial::persistent_failures(|| health::check(machine, running)).await;
         // Either the caller has accepted their loss, or this is a rollback, which must stay possible.
-        let absent = layers::absent(machine, &running.config, &image.release);
+        let absent = layers::absent(machine, &running.config, &image.release).await;
         excused.extend(absent.iter().map(|layer| format!("{}/{}", health::LAYERS, layer.name)));
         if running.config.role != Role::Worker {
             quorum::transfer_leadership(machine, running).await;

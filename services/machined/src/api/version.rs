@@ -9,7 +9,7 @@ use crate::subsystems::membership;
 /// The Kubernetes version that this system implements.
 const KUBERNETES: &str = apimachinery::level::VERSION;
 
-pub(super) fn call(api: &Api) -> VersionResponse {
+pub(super) async fn call(api: &Api) -> VersionResponse {
     let (mode, reason) = match &api.state {
         State::Maintenance { reason, .. } => (Mode::Maintenance, Some(reason.to_string())),
         State::Locked(_) => (Mode::Locked, Some(api.machine.phase.borrow().reason().to_owned())),
@@ -17,7 +17,13 @@ pub(super) fn call(api: &Api) -> VersionResponse {
         State::Running(applier) if applier.running().config.role == Role::Worker => (Mode::Worker, None),
         State::Running(_) => (Mode::ControlPlane, None),
     };
-    let running = api.member().ok().filter(|_| membership::has_store(&api.machine));
+    let store_address = match api.member() {
+        Ok(running) if mode == Mode::ControlPlane && membership::has_store(&api.machine).await => {
+            running.node.ip.to_string()
+        }
+        _ => String::new(),
+    };
+    let secure_boot = crate::disks::secure_boot_state(&api.machine).await.ok();
     let shared = api.member().ok().and_then(|running| Some((running.config.cluster.virtual_ip?, running.node.ip)));
     let is_open = mode == Mode::Maintenance;
     let smbios = |name: &str| {
@@ -37,7 +43,7 @@ pub(super) fn call(api: &Api) -> VersionResponse {
         mode: mode.into(),
         hostname: nix::unistd::gethostname().map(|n| n.to_string_lossy().into_owned()).unwrap_or_default(),
         reason: reason.unwrap_or_default(),
-        secure_boot: crate::disks::is_secure_boot(&api.machine).ok(),
-        store_address: running.map(|running| running.node.ip.to_string()).unwrap_or_default(),
+        secure_boot,
+        store_address,
     }
 }

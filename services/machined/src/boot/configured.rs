@@ -16,7 +16,7 @@ use crate::config::apply::{Applier, Unjoined};
 use crate::config::{self, Checked, Running};
 use crate::host::files;
 use crate::identity::credentials::Node;
-use crate::identity::revocations;
+use crate::identity::{discovery, revocations};
 use crate::images;
 use crate::machine::{Machine, Phase};
 use crate::status::{health, metrics};
@@ -49,6 +49,7 @@ async fn boot(machine: &Arc<Machine>, supervisor: &mut Supervisor, checked: Chec
     let shutdown = supervisor.inputs.shutdown.clone();
 
     revocations::load(machine);
+    discovery::load(machine);
     let is_clock_plausible = time::raise_to_floor(machine, &config);
     supervisor.reach(Stage::Clock)?;
 
@@ -71,7 +72,7 @@ async fn boot(machine: &Arc<Machine>, supervisor: &mut Supervisor, checked: Chec
 
     let node = network.wait_for_address().await;
     machine.stages.done("network", format!("{} {}", node.hostname, node.ip));
-    kernel::set_sysctls(machine, &config);
+    kernel::set_sysctls(machine, &config).await;
     supervisor.reach(Stage::Address)?;
 
     if !is_clock_plausible {
@@ -109,7 +110,7 @@ async fn serve(machine: &Arc<Machine>, supervisor: &mut Supervisor, applier: Arc
     machine.phase.send_replace(Phase::Running);
     // A bootstrap must come after the first target.
     let changes = machine.membership.changes.lock().await;
-    let wanted = membership::first_target(machine, &running);
+    let wanted = membership::first_target(machine, &running).await;
     let serving = tokio::spawn(task::lasting("machine API", api::serve(listener, tls, api, shutdown.clone())));
     machine.stages.done("machine-api", format!("port {}", machine_api::PORT));
     target(machine, wanted).await;
@@ -157,9 +158,10 @@ async fn provision(
     running
 }
 
+#[expect(clippy::disallowed_methods, reason = "runs on the main thread during the boot")]
 fn store_hostname(machine: &Machine, name: &str) {
     let path = machine.paths.stored_hostname();
-    if !std::fs::read_to_string(&path).is_ok_and(|stored| stored == name)
+    if machine.paths.read_hostname().as_deref() != Some(name)
         && let Err(error) = files::replace(&path, name.as_bytes(), WriteOptions::PUBLIC.durable())
     {
         tracing::warn!("failed to store the host name: {error}");

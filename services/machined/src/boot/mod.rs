@@ -94,7 +94,7 @@ async fn repair(machine: &Arc<Machine>, id: &str, error: &ConfigError, shutdown:
     };
     revocations::load(machine);
     let mut network = bring_up(machine, Desired::default(), id).await;
-    let hostname = std::fs::read_to_string(machine.paths.stored_hostname()).unwrap_or_default();
+    let hostname = machine.paths.read_hostname().unwrap_or_default();
     let api = Api::joining(machine.clone(), Unjoined::new(None, hostname));
     let server = InterimServer::start(api::tls::joining(machine, &ca, &ca)?, api).await?;
     tokio::select! {
@@ -168,6 +168,7 @@ async fn listen(port: u16) -> std::io::Result<TcpListener> {
 }
 
 /// Returns the machine ID (machine-id(5)), generating and storing it if necessary.
+#[expect(clippy::disallowed_methods, reason = "runs on the main thread during the boot")]
 fn machine_id(machine: &Machine) -> Result<String, files::FileError> {
     let stored = "/var/lib/corten/machine-id";
     let current = "/run/machine-id";

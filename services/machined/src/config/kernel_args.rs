@@ -23,7 +23,7 @@ pub(crate) async fn sync(machine: &Arc<Machine>) -> Result<Option<&'static str>,
     // Held from reading to writing, so that the configuration that was stored last is written last.
     static BUSY: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
     let _guard = BUSY.lock().await;
-    let args = Checked::read(&machine.paths.stored_config())?.config.machine.settings.kernel.args.clone();
+    let args = Checked::new(super::read_stored(&machine.paths).await?)?.config.machine.settings.kernel.args.clone();
     // A command line that cannot be read has none of the arguments.
     let running = machine.paths.kernel_command_line();
     Ok(note(disks::write_addon(machine, args.clone()).await?, &args.list, &running))

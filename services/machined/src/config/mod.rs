@@ -15,6 +15,7 @@ use machine_config::{Config, Document, Problems};
 pub(crate) use self::publisher::{LiveProblems, Publisher, Subscription};
 pub(crate) use self::running::Running;
 use crate::disks::{self, encryption};
+use crate::host::blocking::{BlockingQueue, STATE_READS};
 use crate::host::files::{self, FileError};
 use crate::machine::{Machine, Paths};
 
@@ -22,6 +23,9 @@ use crate::machine::{Machine, Paths};
 const KEPT: &str = "/run/corten/config.yaml";
 /// The configuration on trial, until it is confirmed or its effects are undone.
 const TRIAL: &str = "/run/corten/trial.yaml";
+
+/// Orders all changes to the configuration's files, to the record of the fallback and to the state of a trial.
+static CONFIG_WRITES: BlockingQueue = BlockingQueue::new();
 
 /// Held while a first configuration is stored. A source and an administrator may offer one at the same time.
 static STORING_FIRST: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
@@ -77,6 +81,11 @@ pub(crate) fn read_document(path: &Path) -> Result<Document, ConfigError> {
     Ok(Document::read(&path.display().to_string(), &text)?)
 }
 
+/// Reads the stored configuration without validating its fields.
+pub(crate) async fn read_stored(paths: &Paths) -> Result<Document, ConfigError> {
+    STATE_READS.with_paths(paths, |paths| read_document(&paths.stored_config())).await
+}
+
 /// Returns true if the machine has an owner, whether or not this version accepts the owner's configuration.
 pub(crate) fn is_stored(paths: &Paths) -> bool {
     paths.stored_config().try_exists().unwrap_or(true)
@@ -101,12 +110,14 @@ pub(crate) fn kept(paths: &Paths) -> Result<Document, ConfigError> {
     read_document(&paths.at(KEPT))
 }
 
-/// Durably stores the configuration for the next boot.
+/// Durably stores the configuration for the next boot. Blocks.
+#[expect(clippy::disallowed_methods, reason = "runs on a blocking thread, or on the main thread during the boot")]
 pub(crate) fn store(paths: &Paths, checked: &Checked) -> Result<(), FileError> {
     files::replace(&paths.stored_config(), checked.document.text().as_bytes(), WriteOptions::PRIVATE.durable())
 }
 
-/// Stores the first configuration of a machine, on a data disk that it sets up if necessary.
+/// Stores the first configuration of a machine, on a data disk that it sets up if necessary. The caller must not be
+/// cancelled, or the machine could stay in maintenance mode with a stored configuration.
 ///
 /// # Errors
 /// No disk can be set up or written, its encryption differs, or it holds a configuration already.
@@ -116,15 +127,21 @@ pub(crate) async fn store_first(machine: &Arc<Machine>, checked: &Checked) -> Re
         return Ok(keep(&machine.paths, checked)?);
     }
     // The caller is not authenticated, and must not take over a machine whose disk has been mounted in the meantime.
-    if is_stored(&machine.paths) {
-        return Err(disks::resume(&machine.paths).into());
+    let resume = |paths: &Paths| is_stored(paths).then(|| disks::resume(paths));
+    if let Some(error) = CONFIG_WRITES.with_paths(&machine.paths, resume).await {
+        return Err(error.into());
     }
     encryption::check_unchanged(machine, checked.config.machine.encryption.clone()).await?;
-    store(&machine.paths, checked)?;
-    Ok(keep(&machine.paths, checked)?)
+    let checked = checked.clone();
+    let write = move |paths: &Paths| {
+        store(paths, &checked)?;
+        Ok(keep(paths, &checked)?)
+    };
+    CONFIG_WRITES.with_paths(&machine.paths, write).await
 }
 
-/// Like [`store_first`], but a stored configuration wins: its disk may have appeared since the boot.
+/// Like [`store_first`], but a stored configuration wins: its disk may have appeared since the boot. Only the boot
+/// sequence calls this, so it may block.
 ///
 /// # Errors
 /// The kernel arguments or the encryption do not fit the machine, or no disk can be set up or written.

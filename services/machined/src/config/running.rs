@@ -45,7 +45,7 @@ impl Running {
     /// Lists the hosts that may be other control-plane machines.
     pub(crate) fn peers(&self, machine: &Machine) -> BTreeSet<String> {
         let is_own = |ip: IpAddr| ip.is_loopback() || self.node.addresses.contains(&ip);
-        let remembered = discovery::remembered(&machine.paths).into_iter().map(|ip| ip.to_string());
+        let remembered = discovery::remembered(machine).into_iter().map(|ip| ip.to_string());
         let hosts = remembered.chain([self.config.cluster.endpoint.host.clone()]);
         hosts.filter(|host| !host.parse().is_ok_and(is_own)).collect()
     }

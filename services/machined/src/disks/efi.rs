@@ -1,4 +1,5 @@
 //! The firmware's variables: the partition that was booted, and the boot entries (UEFI specification, chapter 3).
+#![expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -9,6 +10,7 @@ use disk_layout::{Partition, variables};
 use linux::mount::{self, MsFlags};
 
 use super::Error;
+use crate::host::blocking::SYSTEM;
 use crate::host::files;
 use crate::machine::{Machine, Paths};
 
@@ -37,9 +39,18 @@ fn of_loader(paths: &Paths, variable: &str) -> Option<String> {
     Variables::open(paths).inspect_err(|error| tracing::warn!("EFI variables: {error}")).ok()??.text(variable)
 }
 
-/// Returns true if the firmware verified the loader and the image of this boot.
-pub(crate) fn is_secure_boot(machine: &Machine) -> Result<bool, Error> {
-    Ok(machine.owns_kernel && Variables::open(&machine.paths)?.is_some_and(|all| all.is_secure_boot()))
+/// Returns true if the firmware verified the loader and the image of this boot. Blocks.
+pub(super) fn is_secure_boot(machine: &Machine) -> Result<bool, Error> {
+    Ok(machine.owns_kernel && read_secure_boot(&machine.paths)?)
+}
+
+/// Like [`is_secure_boot`], for async code.
+pub(crate) async fn secure_boot_state(machine: &Machine) -> Result<bool, Error> {
+    Ok(machine.owns_kernel && SYSTEM.with_paths(&machine.paths, read_secure_boot).await?)
+}
+
+fn read_secure_boot(paths: &Paths) -> Result<bool, Error> {
+    Ok(Variables::open(paths)?.is_some_and(|variables| variables.is_secure_boot()))
 }
 
 impl Variables {

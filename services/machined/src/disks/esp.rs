@@ -1,4 +1,5 @@
 //! Reads and writes the files of an EFI system partition (ESP), which is mounted only for that moment.
+#![expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
 
 use std::fs::{self, File};
 use std::io::Write as _;

@@ -14,6 +14,7 @@ use machine_api::disk_contents;
 
 use super::signature::Ends;
 use super::{Error, efi};
+use crate::host::blocking::SYSTEM;
 use crate::machine::{Paths, in_namespace};
 
 #[derive(Debug, Clone)]
@@ -97,6 +98,11 @@ pub(crate) fn devices(paths: &Paths) -> Vec<block::Disk> {
     block::disks(&paths.at("/sys/block"))
 }
 
+/// Like [`devices`], for async code.
+pub(crate) async fn list_devices(paths: &Paths) -> Vec<block::Disk> {
+    SYSTEM.with_paths(paths, devices).await
+}
+
 const SYSFS_LAG: Duration = Duration::from_secs(2);
 
 /// Follows the list of disks and their partitions.
@@ -116,14 +122,18 @@ impl<'a> Changes<'a> {
 
     /// Waits until the list differs from the known one, and takes it for that.
     pub(crate) async fn next(&mut self) -> Result<(), Error> {
-        // Every write to a device is an event too.
-        while std::mem::replace(&mut self.known, devices(self.paths)) == self.known {
+        loop {
+            // Every write to a device is an event too.
+            let current = list_devices(self.paths).await;
+            if current != self.known {
+                self.known = current;
+                return Ok(());
+            }
             // The kernel makes a disk's node before its entry in /sys/block, which causes no event.
             let timeout = if self.may_lag { SYSFS_LAG } else { Duration::MAX };
             let event = tokio::time::timeout(timeout, self.watcher.changed()).await.ok();
             self.may_lag = event.transpose().map_err(Error::at(Path::new("/dev")))?.is_some();
         }
-        Ok(())
     }
 }
 

@@ -52,6 +52,7 @@ impl Loader {
     }
 
     /// Overwrites the file in place, since a power cut during a rename on FAT can leave two names with shared clusters.
+    #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
     fn write(&self, path: &Path) -> Result<(), Error> {
         let write = || -> io::Result<()> {
             let file = File::options().write(true).create(true).truncate(false).open(path)?;

@@ -20,14 +20,15 @@ mod volume;
 mod write;
 
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use init_api::Request;
 use machine_config::{Install, KernelArgs};
 
+use crate::host::blocking::BlockingQueue;
 use crate::machine::{Machine, Paths};
 pub(crate) use addon::{Written, check as check_addon};
-pub(crate) use efi::is_secure_boot;
+pub(crate) use efi::secure_boot_state;
 pub(crate) use error::Error;
 pub(crate) use inventory::{Changes, Disk};
 use plan::Plan;
@@ -43,13 +44,10 @@ async fn exclusively<T: Send + 'static>(
     machine: &Arc<Machine>,
     work: impl FnOnce(&Machine) -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
-    static BUSY: Mutex<()> = Mutex::new(());
+    static DISKS: BlockingQueue = BlockingQueue::new();
     let machine = machine.clone();
-    let locked = move || {
-        let _guard = BUSY.lock().unwrap_or_else(PoisonError::into_inner);
-        disk_keys::wiping_stack(|| work(&machine))
-    };
-    tokio::task::spawn_blocking(locked).await?
+    let job = DISKS.run(move || disk_keys::wiping_stack(|| work(&machine)));
+    tokio::spawn(daemon::task::isolated(job)).await?
 }
 
 pub(crate) async fn list(machine: &Arc<Machine>) -> Result<Vec<Disk>, Error> {
@@ -176,7 +174,7 @@ pub(crate) async fn install(
             Some(bytes) => Uki::check(bytes)?,
             None => esp::boot_image(paths, &disks)?.ok_or(Error::NoImage)?,
         };
-        image.check_bootable(is_secure_boot(machine)?)?;
+        image.check_bootable(efi::is_secure_boot(machine)?)?;
         if let Some(other) = disks.iter().find(|other| other.has_data() && other.block != disk.block) {
             report(&format!("warning: {other} stays; unless you remove it, the machine runs with that data"));
         }

@@ -9,6 +9,7 @@
 //! file belongs to a slot.
 //!
 //! The counters in the file names are those of the Boot Loader Specification, "Boot counting".
+#![expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
 
 use std::fs::{self, File};
 use std::io::{self, Read as _};
@@ -27,8 +28,9 @@ use super::inventory::{self, Contents};
 use super::loader::{self, Loader, TRIAL_LOADER};
 use super::uki::Uki;
 use super::{Error, exclusively};
+use crate::host::blocking::SYSTEM;
 use crate::host::files;
-use crate::machine::Machine;
+use crate::machine::{Machine, Paths};
 
 const DIRECTORY: &str = "EFI/Linux";
 /// Endings of the names of a slot's files.
@@ -68,18 +70,26 @@ impl Slot {
     }
 }
 
-/// Returns the slot that is running; `None` after a boot from the network or without UEFI.
-pub(crate) fn running(machine: &Machine) -> Option<Slot> {
-    named_by(machine, variables::STARTED)
+/// What the boot loader's EFI variables say about this boot.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Started {
+    /// The slot that is running; `None` after a boot from the network or without UEFI.
+    pub(crate) running: Option<Slot>,
+    /// The slot that the loader chose and the firmware then refused to start.
+    pub(crate) refused: Option<Slot>,
 }
 
-/// Returns the slot that the loader chose in this boot and the firmware then refused to start.
-pub(crate) fn refused(machine: &Machine) -> Option<Slot> {
-    named_by(machine, variables::COUNTED).filter(|counted| Some(*counted) != running(machine))
+impl Started {
+    fn read(paths: &Paths) -> Self {
+        let Ok(Some(all)) = Variables::open(paths) else { return Self::default() };
+        let named_by = |variable| Slot::of(&all.text(variable)?);
+        let running = named_by(variables::STARTED);
+        Self { running, refused: named_by(variables::COUNTED).filter(|counted| Some(*counted) != running) }
+    }
 }
 
-fn named_by(machine: &Machine, variable: &str) -> Option<Slot> {
-    Slot::of(&machine.owns_kernel.then(|| Variables::open(&machine.paths))?.ok()??.text(variable)?)
+pub(crate) async fn started(machine: &Machine) -> Started {
+    if machine.owns_kernel { SYSTEM.with_paths(&machine.paths, Started::read).await } else { Started::default() }
 }
 
 /// Returns the spare slot, or the reason why this machine has none.
@@ -252,7 +262,10 @@ impl<'a> Esp<'a> {
     fn find(machine: &'a Machine) -> Result<Self, Error> {
         let paths = &machine.paths;
         let no_slot = || Error::Slots("it did not boot from a slot of an installed disk through UEFI");
-        let running = running(machine).ok_or_else(no_slot)?;
+        if !machine.owns_kernel {
+            return Err(no_slot());
+        }
+        let running = Started::read(paths).running.ok_or_else(no_slot)?;
         let variables = Variables::open(paths)?.ok_or_else(no_slot)?;
         let disks = inventory::scan(paths)?;
         let disk = *super::plan::data_disks(&disks).first().ok_or_else(no_slot)?;

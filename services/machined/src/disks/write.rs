@@ -193,6 +193,7 @@ pub(super) fn run(program: &'static str, arguments: &[&str], device: &Path) -> R
 }
 
 /// Runs a program, taking exit codes up to `worst` for success.
+#[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
 fn run_up_to(worst: i32, program: &'static str, arguments: &[&str], device: &Path) -> Result<(), Error> {
     let mut command = Command::new(program);
     command.args(arguments).arg(device);

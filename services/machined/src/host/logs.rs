@@ -5,12 +5,18 @@ use std::io::{self, Read as _, Seek as _, SeekFrom};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use daemon::fs::{Events, Watcher};
 use tokio::io::Interest;
 use tokio::sync::mpsc::Sender;
 
+use super::blocking::BlockingQueue;
+
 const CHUNK: usize = 64 * 1024;
+
+/// Orders all access to log files, so that readers of a hung disk occupy only one thread.
+static LOG_FILES: BlockingQueue = BlockingQueue::new();
 
 /// A sink for log chunks. An error ends the stream.
 pub(crate) type Out = Sender<io::Result<Vec<u8>>>;
@@ -23,23 +29,45 @@ pub(crate) async fn send_file(path: PathBuf, tail_lines: usize, follow: bool, ou
     }
 }
 
+pub(crate) async fn exists(path: &Path) -> bool {
+    let path = path.to_owned();
+    LOG_FILES.run(move || path.exists()).await
+}
+
+/// Opens a file, and moves to the position that `start` selects.
+async fn open(
+    path: &Path,
+    start: impl FnOnce(&mut File) -> io::Result<SeekFrom> + Send + 'static,
+) -> io::Result<Arc<File>> {
+    let path = path.to_owned();
+    let open = move || {
+        let mut file = File::open(path)?;
+        let position = start(&mut file)?;
+        file.seek(position)?;
+        Ok(Arc::new(file))
+    };
+    LOG_FILES.run(open).await
+}
+
+async fn open_at_start(path: &Path) -> io::Result<Arc<File>> {
+    open(path, |_| Ok(SeekFrom::Start(0))).await
+}
+
 async fn file(path: &Path, tail_lines: usize, follow: bool, out: &Out) -> io::Result<()> {
-    if tail_lines == 0 {
-        for old in rotated(path)? {
-            // Rotation may delete the oldest file at any time.
-            if let Ok(mut old) = File::open(old)
-                && !drain(&mut old, out).await?
-            {
-                return Ok(());
-            }
+    if tail_lines > 0 {
+        let current = open(path, move |file| tail_start(file, tail_lines).map(SeekFrom::Start)).await?;
+        return send_rest(path, current, follow, out).await;
+    }
+    let owned_path = path.to_owned();
+    for old in LOG_FILES.run(move || rotated(&owned_path)).await? {
+        // Rotation may delete the oldest file at any time.
+        if let Ok(old) = open_at_start(&old).await
+            && !drain(&old, out).await?
+        {
+            return Ok(());
         }
     }
-    let mut current = File::open(path)?;
-    if tail_lines > 0 {
-        let start = tail_start(&mut current, tail_lines)?;
-        current.seek(SeekFrom::Start(start))?;
-    }
-    send_rest(path, current, follow, out).await
+    send_rest(path, open_at_start(path).await?, follow, out).await
 }
 
 /// Follows a log from this offset until `out` is closed, first waiting for it to exist. After an error it goes on
@@ -52,23 +80,22 @@ pub(crate) async fn follow_from(path: PathBuf, offset: u64, out: Out) {
         let start = std::mem::replace(&mut start, SeekFrom::End(0));
         async move {
             daemon::fs::wait_until_exists(path).await?;
-            let mut file = File::open(path)?;
-            file.seek(start)?;
+            let file = open(path, move |_| Ok(start)).await?;
             send_rest(path, file, true, out).await
         }
     };
     crate::host::retry::until_ok(&format!("following {}", path.display()), follow).await;
 }
 
-async fn send_rest(path: &Path, mut current: File, follow: bool, out: &Out) -> io::Result<()> {
+async fn send_rest(path: &Path, mut current: Arc<File>, follow: bool, out: &Out) -> io::Result<()> {
     loop {
         // Watch before reading, so that no write is missed.
         let watcher = if follow { Some(Watcher::new(path, Events::Any)?) } else { None };
-        if !drain(&mut current, out).await? {
+        if !drain(&current, out).await? {
             return Ok(());
         }
         let Some(watcher) = watcher else { return Ok(()) };
-        let next = File::open(path)?;
+        let next = open_at_start(path).await?;
         if !same(&current, &next)? {
             // The file was rotated and has been drained above. Continue with the new one.
             current = next;
@@ -109,14 +136,19 @@ fn same(a: &File, b: &File) -> io::Result<bool> {
 }
 
 /// Sends the rest of a file. Returns false if the receiver is gone.
-async fn drain(file: &mut File, out: &Out) -> io::Result<bool> {
+async fn drain(file: &Arc<File>, out: &Out) -> io::Result<bool> {
     loop {
-        let mut chunk = vec![0; CHUNK];
-        let n = file.read(&mut chunk)?;
-        if n == 0 {
+        let file = file.clone();
+        let read = move || {
+            let mut chunk = vec![0; CHUNK];
+            let length = (&*file).read(&mut chunk)?;
+            chunk.truncate(length);
+            io::Result::Ok(chunk)
+        };
+        let chunk = LOG_FILES.run(read).await?;
+        if chunk.is_empty() {
             return Ok(true);
         }
-        chunk.truncate(n);
         if out.send(Ok(chunk)).await.is_err() {
             return Ok(false);
         }

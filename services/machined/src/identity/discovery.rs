@@ -17,6 +17,7 @@ use tokio::net::UdpSocket;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_stream::StreamExt as _;
 
+use crate::host::blocking::STATE_WRITES;
 use crate::host::files;
 use crate::identity::credentials::{MACHINE_CA, MACHINE_CRT, MACHINE_KEY, Node};
 use crate::machine::{Machine, Paths};
@@ -39,18 +40,41 @@ const SLICE: &str = "metadata.name=kubernetes";
 
 /// Lists the API servers that the machine has seen. Those that are gone stay, because the last ones to run before an
 /// outage need not be the first to return.
-pub(crate) fn remembered(paths: &Paths) -> Vec<IpAddr> {
+pub(crate) fn remembered(machine: &Machine) -> Vec<IpAddr> {
+    machine.membership.known_api_servers.borrow().clone()
+}
+
+/// Loads the list of [`remembered`] during the boot. Blocks.
+pub(crate) fn load(machine: &Machine) {
+    machine.membership.known_api_servers.send_replace(read_stored(&machine.paths));
+}
+
+fn read_stored(paths: &Paths) -> Vec<IpAddr> {
     // Without the file the machine has seen none.
     let text = std::fs::read_to_string(paths.at(REMEMBERED)).unwrap_or_default();
     text.lines().filter_map(|line| line.parse().ok()).collect()
 }
 
-pub(crate) fn remember(paths: &Paths, current: &[IpAddr]) {
-    if let Some(all) = merged(&remembered(paths), current, MAX) {
-        let text: String = all.iter().map(|ip| format!("{ip}\n")).collect();
-        if let Err(error) = files::replace(&paths.at(REMEMBERED), text.as_bytes(), WriteOptions::PUBLIC.durable()) {
-            tracing::warn!("failed to store the addresses of the control plane: {error}");
+/// Adds to the list of [`remembered`]. The API proxy learns of the servers before they are stored on the disk.
+pub(crate) async fn remember(machine: &Machine, current: &[IpAddr]) {
+    machine.membership.known_api_servers.send_modify(|known| {
+        if let Some(all) = merged(known, current, MAX) {
+            *known = all;
         }
+    });
+    machine.membership.api_servers.send_replace(());
+    let all = remembered(machine);
+    STATE_WRITES.with_paths(&machine.paths, move |paths| store(paths, &all)).await;
+}
+
+#[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
+fn store(paths: &Paths, all: &[IpAddr]) {
+    if read_stored(paths) == all {
+        return;
+    }
+    let text: String = all.iter().map(|ip| format!("{ip}\n")).collect();
+    if let Err(error) = files::replace(&paths.at(REMEMBERED), text.as_bytes(), WriteOptions::PUBLIC.durable()) {
+        tracing::warn!("failed to store the addresses of the control plane: {error}");
     }
 }
 
@@ -70,8 +94,8 @@ pub(crate) async fn follow(machine: &Machine) -> std::convert::Infallible {
             let params = WatchParams { field_selector: SLICE.to_owned(), ..WatchParams::default() };
             let mut events = client.watch(ENDPOINTSLICES, Some("default"), &params).await?;
             while let Some(event) = events.next().await {
-                remember(&machine.paths, &addresses(&event?.object));
-                machine.membership.api_servers.send_replace(());
+                let current = addresses(&event?.object);
+                remember(machine, &current).await;
                 backoff.reset();
             }
             Ok::<(), client::Error>(())
@@ -152,10 +176,10 @@ pub(crate) async fn broadcast(config: &Config, node: &Node, window: Duration) ->
 
 /// Answers the broadcasts for the cluster of `config` with the address that `own` returns, if any, and notes their
 /// senders. Ends only with an error.
-pub(crate) async fn answer(
+pub(crate) async fn answer<F: Future<Output = Option<IpAddr>>>(
     machine: &Machine,
     config: impl Fn() -> std::sync::Arc<Config>,
-    own: impl Fn() -> Option<IpAddr>,
+    own: impl Fn() -> F,
 ) -> std::io::Result<std::convert::Infallible> {
     // `::` takes IPv4 too, for a machine that has no address of the cluster's family.
     let has_ipv6 = config().cluster.pod_subnets.iter().any(|net| net.addr().is_ipv6());
@@ -171,7 +195,7 @@ pub(crate) async fn answer(
         discovery_clients.send_if_modified(|old| {
             merged(old, &[peer.ip().to_canonical()], MAX_CLIENTS).map(|all| *old = all).is_some()
         });
-        if let Some(address) = own() {
+        if let Some(address) = own().await {
             // A peer that gets no answer asks again.
             let _ = socket.send_to(address.to_string().as_bytes(), peer).await;
         }
@@ -182,8 +206,8 @@ pub(crate) async fn answer(
 mod tests {
     use super::*;
 
-    #[test]
-    fn servers_are_remembered_after_they_are_gone() {
+    #[tokio::test]
+    async fn servers_are_remembered_after_they_are_gone() {
         let ips = |last: &[u8]| last.iter().map(|n| IpAddr::from([10, 0, 0, *n])).collect::<Vec<_>>();
         let dir = tempfile::tempdir().unwrap();
         let machine = Machine::new(dir.path().to_owned());
@@ -194,8 +218,11 @@ mod tests {
             (&[4, 5, 6, 7, 8, 9, 10], &[4, 5, 6, 7, 8, 9, 10, 2, 3]),
         ];
         for (current, expected) in steps {
-            remember(&machine.paths, &ips(current));
-            assert_eq!(remembered(&machine.paths), ips(expected));
+            remember(&machine, &ips(current)).await;
+            assert_eq!(remembered(&machine), ips(expected));
+            let restarted = Machine::new(dir.path().to_owned());
+            load(&restarted);
+            assert_eq!(remembered(&restarted), ips(expected));
         }
     }
 }

@@ -20,6 +20,7 @@ use machine_config::Config;
 use pki::{CertInfo, IssueRequest, Issued, KeyPair};
 use tonic::Code;
 
+use crate::host::blocking::{STATE_READS, STATE_WRITES};
 use crate::host::files::{self, Entry};
 use crate::identity::certificates::time;
 use crate::identity::credentials::{Identity, MACHINE, MACHINE_CA, Node, PerIdentity, node_requests};
@@ -54,7 +55,7 @@ pub(crate) enum JoinError {
 
 /// Returns the stored certificates if they are valid, or requests new ones, retrying indefinitely.
 pub(crate) async fn certificates(machine: &Machine, config: &Config, node: &Node) -> PerIdentity<Issued> {
-    let stored = load(&machine.paths, config, node);
+    let stored = stored(&machine.paths, config, node).await;
     let now = pki::now();
     let valid = stored.filter(|all| every(all, |info| info.not_after > now));
     if let Some(all) = valid {
@@ -79,11 +80,14 @@ async fn request_with_retry(machine: &Machine, config: &Config, node: &Node) -> 
     let mut backoff = Backoff::default();
     let mut last = String::new();
     loop {
-        match request_certificates(&machine.paths, config, node).await {
+        match request_certificates(machine, config, node).await {
             Ok(issued) => return issued,
             Err(error) => {
-                let advice = expiry_advice(&machine.paths, node, &error).unwrap_or_default();
-                let text = format!("joining {}: {error}{advice}", config.cluster.endpoint);
+                let text = format!("joining {}: {error}", config.cluster.endpoint);
+                let node = node.clone();
+                let advice =
+                    STATE_READS.with_paths(&machine.paths, move |paths| expiry_advice(paths, &node, &error)).await;
+                let text = text + &advice.unwrap_or_default();
                 // Don't repeat the same message on every retry.
                 if text != last {
                     machine.console_warn(&text);
@@ -108,11 +112,18 @@ fn expiry_advice(paths: &Paths, node: &Node, error: &JoinError) -> Option<String
     })
 }
 
-async fn request_certificates(paths: &Paths, config: &Config, node: &Node) -> Result<PerIdentity<Issued>, JoinError> {
+async fn request_certificates(
+    machine: &Machine,
+    config: &Config,
+    node: &Node,
+) -> Result<PerIdentity<Issued>, JoinError> {
+    let paths = &machine.paths;
+    let own_key = STATE_WRITES.with_paths(paths, machine_key).await?;
     let mut keys = PerIdentity::new();
     let mut csrs = HashMap::new();
     for (identity, wanted) in node_requests(&node.hostname, &node.addresses, &[]) {
-        let key = if identity.name == MACHINE { machine_key(paths)? } else { KeyPair::generate()? };
+        let key =
+            if identity.name == MACHINE { KeyPair::from_pem(own_key.private_pem())? } else { KeyPair::generate()? };
         csrs.insert(identity.name.to_owned(), pki::csr(&key, &wanted.common_name)?);
         keys.push((identity, key));
     }
@@ -122,8 +133,8 @@ async fn request_certificates(paths: &Paths, config: &Config, node: &Node) -> Re
         addresses: node.addresses.iter().map(ToString::to_string).collect(),
         csrs,
     };
-    proof::sign(&mut request, &machine_key(paths)?)?;
-    let mut granted = ask(paths, config, node, request).await?.certificates;
+    proof::sign(&mut request, &own_key)?;
+    let mut granted = ask(machine, config, node, request).await?.certificates;
     let mut issued = PerIdentity::new();
     for (identity, key) in keys {
         let cert_pem = match granted.remove(identity.name) {
@@ -141,8 +152,9 @@ async fn request_certificates(paths: &Paths, config: &Config, node: &Node) -> Re
         }
         issued.push((identity, one));
     }
-    save(paths, config, &issued)?;
-    Ok(issued)
+    // One job writes all files, so that a cancelled renewal cannot leave keys beside the wrong certificates.
+    let config = config.clone();
+    Ok(STATE_WRITES.with_paths(paths, move |paths| save(paths, &config, &issued).map(|()| issued)).await?)
 }
 
 /// Names the Lease in `kube-system` with which the control plane reserves a worker's name.
@@ -162,13 +174,17 @@ pub(crate) fn leave_request(paths: &Paths, hostname: &str) -> Result<LeaveReques
 
 /// Sends the request to the control-plane machines in the order in which they accept a connection, until one decides.
 /// If none does, the error is the endpoint's.
-async fn ask(paths: &Paths, config: &Config, node: &Node, request: JoinRequest) -> Result<JoinResponse, JoinError> {
+async fn ask(machine: &Machine, config: &Config, node: &Node, request: JoinRequest) -> Result<JoinResponse, JoinError> {
+    let paths = &machine.paths;
+    files::write_all(paths, &[Entry::public(MACHINE_CA, config.machine.trusted_cas())])?;
+    let authenticated = STATE_WRITES.with_paths(paths, authenticated_tls).await;
+    let authenticated = authenticated.as_ref();
     let endpoint = &config.cluster.endpoint.host;
     let nearby = stream::once(discovery::broadcast(config, node, discovery::BROADCAST_WINDOW)).flat_map(stream::iter);
     let mut seen = HashSet::from([endpoint.clone()]);
-    let others = stream::iter(discovery::remembered(paths)).chain(nearby).map(|ip: IpAddr| ip.to_string());
+    let others = stream::iter(discovery::remembered(machine)).chain(nearby).map(|ip: IpAddr| ip.to_string());
     let hosts = stream::iter([endpoint.clone()]).chain(others.filter(move |host| ready(seen.insert(host.clone()))));
-    let connecting = hosts.map(|host: String| async move { (connect(paths, config, node, &host).await, host) });
+    let connecting = hosts.map(|host: String| async move { (connect(paths, authenticated, node, &host).await, host) });
     let mut connections = connecting.buffer_unordered(usize::from(u8::MAX)).boxed();
     let mut failure = JoinError::Rejected("no machine answers".to_owned());
     while let Some((connected, host)) = connections.next().await {
@@ -179,7 +195,11 @@ async fn ask(paths: &Paths, config: &Config, node: &Node, request: JoinRequest) 
             Ok(mut client) => match client.join(request).await {
                 Ok(response) => {
                     // The API proxy needs a start if the endpoint is dead.
-                    discovery::remember(paths, host.parse().ok().filter(|_| host != *endpoint).as_slice());
+                    if host != *endpoint
+                        && let Ok(address) = host.parse::<IpAddr>()
+                    {
+                        discovery::remember(machine, &[address]).await;
+                    }
                     return Ok(response.into_inner());
                 }
                 Err(status) if matches!(status.code(), Code::PermissionDenied | Code::InvalidArgument) => {
@@ -195,27 +215,36 @@ async fn ask(paths: &Paths, config: &Config, node: &Node, request: JoinRequest) 
     Err(failure)
 }
 
+/// Builds the TLS settings that present the stored machine certificate, if there is one. Blocks.
+fn authenticated_tls(paths: &Paths) -> Option<rustls::ClientConfig> {
+    let cert = file(paths, MACHINE, "crt");
+    let key = file(paths, MACHINE, "key");
+    daemon::tls::client_config(&paths.at(MACHINE_CA), Some((&cert, &key))).ok().map(|tls| (*tls).clone())
+}
+
 /// Connects with the machine certificate, falling back to none if it is missing or rejected.
-async fn connect(paths: &Paths, config: &Config, node: &Node, host: &str) -> Result<machine_client::Client, JoinError> {
-    files::write_all(paths, &[Entry::public(MACHINE_CA, config.machine.trusted_cas())])?;
-    let authority = paths.at(MACHINE_CA);
+async fn connect(
+    paths: &Paths,
+    authenticated: Option<&rustls::ClientConfig>,
+    node: &Node,
+    host: &str,
+) -> Result<machine_client::Client, JoinError> {
     // A worker has a certificate for its own address too, and must not be given the token.
     let name = Some(discovery::CONTROL_PLANE_NAME);
     // The request must come from one of the Node's addresses, and the kernel may prefer another one from SLAAC.
     let source = node.ips().find(IpAddr::is_ipv6);
-    let cert = file(paths, MACHINE, "crt");
-    let key = file(paths, MACHINE, "key");
-    if let Ok(tls) = daemon::tls::client_config(&authority, Some((&cert, &key)))
-        && let Ok(client) = machine_client::open_from(source, host, name, (*tls).clone()).await
+    if let Some(tls) = authenticated
+        && let Ok(client) = machine_client::open_from(source, host, name, tls.clone()).await
     {
         return Ok(client);
     }
-    let tls = daemon::tls::client_config(&authority, None)?;
+    let tls = daemon::tls::client_config(&paths.at(MACHINE_CA), None)?;
     Ok(machine_client::open_from(source, host, name, (*tls).clone()).await?)
 }
 
 /// Loads or creates the machine key. It is stored before the first request, so that a retry after a lost response has
 /// the same identity.
+#[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
 fn machine_key(paths: &Paths) -> Result<KeyPair, JoinError> {
     let path = file(paths, MACHINE, "key");
     if let Some(key) = std::fs::read_to_string(&path).ok().and_then(|pem| KeyPair::from_pem(&pem).ok()) {
@@ -230,6 +259,7 @@ fn every(all: &PerIdentity<Issued>, test: impl Fn(&CertInfo) -> bool) -> bool {
     all.iter().all(|(_, one)| CertInfo::from_pem(&one.cert_pem).is_ok_and(|info| test(&info)))
 }
 
+#[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
 fn save(paths: &Paths, config: &Config, issued: &PerIdentity<Issued>) -> Result<(), files::FileError> {
     for (identity, one) in issued {
         files::replace(&file(paths, identity.name, "key"), one.key_pem.as_bytes(), WriteOptions::PRIVATE.durable())?;
@@ -240,7 +270,13 @@ fn save(paths: &Paths, config: &Config, issued: &PerIdentity<Issued>) -> Result<
 }
 
 /// Loads the stored certificates if they are complete, from trusted CAs, and match the host name and addresses.
-pub(crate) fn load(paths: &Paths, config: &Config, node: &Node) -> Option<PerIdentity<Issued>> {
+pub(crate) async fn stored(paths: &Paths, config: &Config, node: &Node) -> Option<PerIdentity<Issued>> {
+    let config = config.clone();
+    let node = node.clone();
+    STATE_WRITES.with_paths(paths, move |paths| load(paths, &config, &node)).await
+}
+
+fn load(paths: &Paths, config: &Config, node: &Node) -> Option<PerIdentity<Issued>> {
     let stored = |identity: Identity, wanted: &IssueRequest| {
         let read = |kind: &str| std::fs::read_to_string(file(paths, identity.name, kind)).ok();
         let one = Issued { cert_pem: read("crt")?, key_pem: read("key")? };

@@ -18,6 +18,7 @@ use machine_api::v1::{RevocationsRequest, RevocationsResponse};
 use tokio::time::{sleep, timeout};
 use tonic::Streaming;
 
+use crate::host::blocking::{STATE_WRITES, uncancellable};
 use crate::host::files::{self, FileError};
 use crate::identity::discovery;
 use crate::machine::{Machine, MemberState, RevocationSync};
@@ -39,16 +40,18 @@ pub(crate) fn load(machine: &Machine) {
     }
 }
 
-/// Revokes names. If they cannot be stored, they stay revoked until machined stops.
-pub(crate) fn add(machine: &Machine, more: impl IntoIterator<Item = String>) -> Result<(), FileError> {
-    let mut stored = Ok(());
-    // Written under the channel's lock, so that an older set cannot replace a newer one.
-    machine.revoked.send_modify(|names| {
-        names.extend(more);
-        let text: String = names.iter().flat_map(|name| [name.as_str(), "\n"]).collect();
-        stored = files::replace(&machine.paths.at(FILE), text.as_bytes(), WriteOptions::PRIVATE.durable());
-    });
-    stored
+/// Revokes names at once, and then stores them. If they cannot be stored, they stay revoked until machined stops.
+pub(crate) async fn add(machine: &Machine, more: impl IntoIterator<Item = String>) -> Result<(), FileError> {
+    machine.revoked.send_modify(|names| names.extend(more));
+    let revoked = machine.revoked.subscribe();
+    let path = machine.paths.at(FILE);
+    #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
+    let store = move || {
+        // The job reads the latest set, so that an older one cannot replace a newer one.
+        let text: String = revoked.borrow().iter().flat_map(|name| [name.as_str(), "\n"]).collect();
+        files::replace(&path, text.as_bytes(), WriteOptions::PRIVATE.durable())
+    };
+    uncancellable(STATE_WRITES.run(store)).await
 }
 
 /// Returns the task that follows the other control-plane machines. Calls wait for it from now on, even before it runs.
@@ -119,7 +122,7 @@ async fn follow_one(machine: &Machine, host: &str) {
             Ok(Subscription { mut stream, .. }) => {
                 backoff.reset();
                 while let Ok(Some(update)) = stream.message().await {
-                    learn(machine, update);
+                    learn(machine, update).await;
                 }
             }
             Err(error) => tracing::debug!("revocations of {host}: {}", daemon::chain(&*error)),
@@ -140,11 +143,11 @@ async fn subscribe(machine: &Machine, host: &str) -> Result<Subscription, Failur
     let mut stream = client.revocations(RevocationsRequest {}).await?.into_inner();
     let first = stream.message().await?.ok_or("its stream has ended")?;
     let is_stale = first.is_stale;
-    learn(machine, first);
+    learn(machine, first).await;
     Ok(Subscription { stream, is_stale })
 }
 
-fn learn(machine: &Machine, update: RevocationsResponse) {
+async fn learn(machine: &Machine, update: RevocationsResponse) {
     let names = BTreeSet::from_iter(update.users);
     let new: Vec<String> = names.difference(&machine.revoked.borrow()).cloned().collect();
     // Machines follow each other, so announcing a set that has not grown would never end.
@@ -152,7 +155,7 @@ fn learn(machine: &Machine, update: RevocationsResponse) {
         return;
     }
     tracing::info!("the credentials of {new:?} are revoked");
-    if let Err(error) = add(machine, new) {
+    if let Err(error) = add(machine, new).await {
         machine.console_warn(&format!("failed to store a revocation: {error}"));
     }
 }
@@ -161,15 +164,15 @@ fn learn(machine: &Machine, update: RevocationsResponse) {
 mod tests {
     use super::*;
 
-    #[test]
-    fn revocations_are_merged_and_outlast_a_restart() {
+    #[tokio::test]
+    async fn revocations_are_merged_and_outlast_a_restart() {
         let dir = tempfile::tempdir().unwrap();
         let machine = Machine::new(dir.path().to_owned());
-        add(&machine, ["jane".to_owned()]).unwrap();
+        add(&machine, ["jane".to_owned()]).await.unwrap();
         let update = || RevocationsResponse { users: vec!["Joe Doe".to_owned()], is_stale: false };
-        learn(&machine, update());
+        learn(&machine, update()).await;
         let changes = machine.revoked.subscribe();
-        learn(&machine, update());
+        learn(&machine, update()).await;
         assert!(!changes.has_changed().unwrap());
         let restarted = Machine::new(dir.path().to_owned());
         load(&restarted);

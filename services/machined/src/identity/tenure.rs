@@ -13,6 +13,7 @@ use pki::CertInfo;
 use serde_json::{Value, json};
 use tokio_stream::StreamExt as _;
 
+use crate::host::blocking::STATE_READS;
 use crate::identity::credentials::OWN_API;
 use crate::identity::join;
 use crate::identity::standing::Standing;
@@ -121,7 +122,7 @@ async fn follow(machine: &Machine, name: &str) -> Result<(), client::Error> {
     {
         return Ok(());
     }
-    let since = machine_id_time(&machine.paths).unwrap_or_default();
+    let since = STATE_READS.with_paths(&machine.paths, machine_id_time).await.unwrap_or_default();
     record.change(&api, |tenure| tenure.hand_to(&own, since)).await?;
     let params = WatchParams {
         label_selector: LABEL.to_owned(),

@@ -16,8 +16,9 @@ use jiff::{SignedDuration, Timestamp};
 use machine_api::v1::Token;
 use serde_json::{Value, json};
 
+use crate::host::blocking::STATE_WRITES;
 use crate::host::files;
-use crate::machine::Machine;
+use crate::machine::{Machine, Paths};
 
 /// Marker file that keeps the initial token from being recreated after it expires.
 pub(crate) const INITIAL_TOKEN_MARKER: &str = "/var/lib/corten/bootstrap-token";
@@ -30,21 +31,25 @@ const INITIAL_TOKEN_TTL: Duration = Duration::from_secs(24 * 3600);
 /// Creates the Secret for the configuration's token, once in the life of a cluster.
 pub(crate) async fn bootstrap(machine: Arc<Machine>, token: Option<String>) {
     let Some(token) = token else { return };
-    let made = machine.paths.at(INITIAL_TOKEN_MARKER);
     // A machine that joins a cluster, or restores one, gets the marker before this ends.
     let _ =
         machine.membership.state.subscribe().wait_for(|member_state| member_state.inactive_reason().is_none()).await;
     let mut backoff = Backoff::default();
-    while !made.exists() {
+    while !STATE_WRITES.with_paths(&machine.paths, |paths| paths.at(INITIAL_TOKEN_MARKER).exists()).await {
         if let Err(error) = create_initial(&machine, &token).await {
             tracing::debug!("failed to create the initial bootstrap token: {error}");
             tokio::time::sleep(backoff.next_delay()).await;
             continue;
         }
-        if let Err(error) = files::replace(&made, b"", WriteOptions::PUBLIC.durable()) {
+        if let Err(error) = STATE_WRITES.with_paths(&machine.paths, write_marker).await {
             return machine.console_warn(&format!("machines cannot join: {error}"));
         }
     }
+}
+
+#[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
+fn write_marker(paths: &Paths) -> Result<(), files::FileError> {
+    files::replace(&paths.at(INITIAL_TOKEN_MARKER), b"", WriteOptions::PUBLIC.durable())
 }
 
 async fn create_initial(machine: &Machine, token: &str) -> Result<(), client::Error> {

@@ -11,6 +11,7 @@ use prost::Message as _;
 
 use super::plan::Image;
 use super::platform;
+use crate::host::blocking::STATE_WRITES;
 use crate::host::files::{self, FileError};
 use crate::machine::Machine;
 
@@ -49,11 +50,15 @@ pub(super) fn describe(image: &Image, version: i64) -> CatalogEntry {
 }
 
 /// Stores entries and announces them. The caller holds the lock for changes.
-pub(super) fn record(machine: &Machine, entries: HashMap<String, CatalogEntry>) -> Result<(), FileError> {
+pub(super) async fn record(machine: &Machine, entries: HashMap<String, CatalogEntry>) -> Result<(), FileError> {
     if !entries.is_empty() {
         let mut catalog = machine.images.catalog.borrow().clone();
         catalog.images.extend(entries);
-        files::replace(&machine.paths.at(FILE), &catalog.encode_to_vec(), WriteOptions::PRIVATE.durable())?;
+        let path = machine.paths.at(FILE);
+        let bytes = catalog.encode_to_vec();
+        #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
+        let store = move || files::replace(&path, &bytes, WriteOptions::PRIVATE.durable());
+        STATE_WRITES.run(store).await?;
         machine.images.catalog.send_replace(catalog);
     }
     Ok(())

@@ -32,6 +32,7 @@ use machine_api::v1::ImageImportResponse;
 use tokio::io::AsyncWriteExt as _;
 use tonic::{Code, Status};
 
+use crate::host::blocking::DATA_DISK;
 use crate::host::files::FileError;
 use crate::machine::Machine;
 use archive::Archive;
@@ -112,7 +113,8 @@ pub(crate) async fn spool(
     machine: &Machine,
     mut chunks: impl Stream<Item = Result<Vec<u8>, Status>> + Unpin,
 ) -> Result<Arc<File>, ImportError> {
-    let mut file = tokio::fs::File::from_std(tempfile::tempfile_in(machine.paths.at(SPOOL))?);
+    let file = DATA_DISK.with_paths(&machine.paths, |paths| tempfile::tempfile_in(paths.at(SPOOL))).await?;
+    let mut file = tokio::fs::File::from_std(file);
     while let Some(chunk) = chunks.try_next().await.map_err(Box::new)? {
         file.write_all(&chunk).await?;
     }
@@ -154,7 +156,7 @@ async fn keep(machine: Arc<Machine>, archive: Archive, images: Vec<Image>, origi
         pinned.retain(|name| kept.contains(name) || catalog::is_kept(&machine, name));
         store.import(&archive, &image, &pinned).await?;
         let entries = kept.iter().map(|name| (name.clone(), catalog::describe(&image, version(name)))).collect();
-        catalog::record(&machine, entries)?;
+        catalog::record(&machine, entries).await?;
         store.wait_until_found(&image, !pinned.is_empty()).await?;
     }
     Ok(())

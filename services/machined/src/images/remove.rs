@@ -23,8 +23,9 @@ async fn whole(machine: Arc<Machine>, reference: String) -> Result<Image, Import
     }
     let removed = |name| CatalogEntry { version: catalog::next_version(&machine, name), ..CatalogEntry::default() };
     let kept = names(&image).filter(|name| catalog::is_kept(&machine, name));
+    let entries = kept.map(|name| (name.clone(), removed(name))).collect();
     // First, because the command can be repeated only while the image is there.
-    catalog::record(&machine, kept.map(|name| (name.clone(), removed(name))).collect())?;
+    catalog::record(&machine, entries).await?;
     store.remove(&image.id).await?;
     Ok(image)
 }

@@ -16,6 +16,7 @@ use tokio::time::sleep;
 
 use super::catalog::{self, Step};
 use super::{ImportError, Origin, SPOOL, exclusively, remove};
+use crate::host::blocking;
 use crate::identity::discovery;
 use crate::machine::Machine;
 use crate::machine::events::Kind;
@@ -109,12 +110,12 @@ async fn note_and_remove(machine: Arc<Machine>, theirs: Entries) -> Result<(), I
             Step::Note => noted.extend([(name, CatalogEntry { version: entry.version, ..own })]),
             Step::Remove => {
                 remove::name(&machine, &name).await?;
-                catalog::record(&machine, [(name, entry)].into())?;
+                catalog::record(&machine, [(name, entry)].into()).await?;
             }
             Step::Fetch | Step::Ignore => {}
         }
     }
-    Ok(catalog::record(&machine, noted)?)
+    Ok(catalog::record(&machine, noted).await?)
 }
 
 /// Transfers an image once, and imports it under each of its names.
@@ -125,7 +126,7 @@ async fn fetch(
     entries: Entries,
 ) -> Result<(), ImportError> {
     let needed = entries.values().map(|entry| entry.size_bytes).max().unwrap_or_default().saturating_mul(SPACE_FACTOR);
-    let disk = nix::sys::statvfs::statvfs(&machine.paths.at(SPOOL)).map_err(std::io::Error::from)?;
+    let disk = blocking::statvfs(machine.paths.at(SPOOL)).await?;
     if disk.blocks_available() * disk.fragment_size() < needed {
         return Err(ImportError::NoRoom(needed));
     }

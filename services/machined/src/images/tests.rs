@@ -126,11 +126,11 @@ fn the_later_change_wins() {
     }
 }
 
-#[test]
-fn the_catalog_outlasts_a_restart_and_versions_never_fall() {
+#[tokio::test]
+async fn the_catalog_outlasts_a_restart_and_versions_never_fall() {
     let root = tempfile::tempdir().unwrap();
     let ahead = CatalogEntry { version: i64::MAX - 1, digest: "d".to_owned(), ..CatalogEntry::default() };
-    catalog::record(&Machine::new(root.path().into()), [("a".to_owned(), ahead)].into()).unwrap();
+    catalog::record(&Machine::new(root.path().into()), [("a".to_owned(), ahead)].into()).await.unwrap();
     let machine = Machine::new(root.path().into());
     load(&machine);
     assert_eq!(catalog::next_version(&machine, "a"), i64::MAX);

@@ -130,6 +130,8 @@ pub(crate) struct Membership {
     pub(crate) bootstrapping: RwLock<()>,
     /// The last machines that have sent a discovery query for this cluster.
     pub(crate) discovery_clients: watch::Sender<Vec<IpAddr>>,
+    /// The addresses of the API servers that the machine has seen. `identity::discovery` keeps a copy on STATE.
+    pub(crate) known_api_servers: watch::Sender<Vec<IpAddr>>,
     /// Wakes the task that reconciles the membership.
     pub(crate) wake: Notify,
     /// Tells the firewall that the record of the members has changed.
@@ -241,6 +243,11 @@ impl Paths {
     /// Path of the name under which the machine has last run as a member.
     pub(crate) fn stored_hostname(&self) -> PathBuf {
         self.at("/var/lib/corten/hostname")
+    }
+
+    /// Reads the name at [`Self::stored_hostname`]. Blocks.
+    pub(crate) fn read_hostname(&self) -> Option<String> {
+        std::fs::read_to_string(self.stored_hostname()).ok()
     }
 
     pub(crate) fn kernel_command_line(&self) -> String {

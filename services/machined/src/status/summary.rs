@@ -4,18 +4,23 @@ use std::fs::{self, File};
 use std::io::{Read as _, Seek as _, SeekFrom};
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
 
 use machine_api::v1::{self, SummaryResponse, Usage};
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 use procfs::{FromRead as _, FromReadSI as _, KernelStats, LoadAverage, current_system_info};
 
-use crate::machine::{Machine, Phase};
+use crate::host::blocking::DATA_DISK;
+use crate::machine::{Machine, Paths, Phase};
 
 const LOG: &str = "/var/log/services/machined.log";
 /// Enough to fill a large terminal.
 const LOG_BYTES: u64 = 8 * 1024;
 /// A shorter sample, in hundredths of a second per CPU, is mostly noise.
 const MIN_TICKS: u64 = 100;
+
+/// The summary leaves out the disk's usage and the log rather than wait longer for a disk that hangs.
+const DISK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The lines of machined's log that a reader may see.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,6 +43,9 @@ struct Sample {
 pub(crate) async fn collect(machine: &Machine, log: Log) -> Result<SummaryResponse, init_api::Error> {
     static CPU: Mutex<Sample> = Mutex::new(Sample { busy: 0, total: 0, percent: 0 });
     let services = machine.init.services().await?;
+    let read_disk = |paths: &Paths| (data(&paths.at("/var")), tail(&paths.at(LOG)).unwrap_or_default());
+    let from_disk = tokio::time::timeout(DISK_TIMEOUT, DATA_DISK.with_paths(&machine.paths, read_disk)).await;
+    let (data, log_tail) = from_disk.unwrap_or_default();
     let read = |path| fs::read_to_string(machine.paths.at(path)).unwrap_or_default();
     let stats = KernelStats::from_file(machine.paths.at("/proc/stat"), current_system_info()).ok();
     let mut cpu = CPU.lock().unwrap_or_else(PoisonError::into_inner);
@@ -64,9 +72,9 @@ pub(crate) async fn collect(machine: &Machine, log: Log) -> Result<SummaryRespon
         cpu_percent: cpu.percent,
         load: load_averages(&machine.paths.at("/proc/loadavg")),
         memory: memory(),
-        data: data(&machine.paths.at("/var")),
+        data,
         services,
-        log: log_lines(&tail(&machine.paths.at(LOG)).unwrap_or_default(), log),
+        log: log_lines(&log_tail, log),
     })
 }
 
@@ -101,6 +109,7 @@ fn memory() -> Option<Usage> {
 }
 
 /// Returns `None` for the tmpfs that stands in until DATA is mounted.
+#[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
 fn data(path: &Path) -> Option<Usage> {
     let stat = statfs(path).ok().filter(|stat| stat.filesystem_type() != TMPFS_MAGIC)?;
     let block = u64::try_from(stat.block_size()).ok()?;

@@ -8,6 +8,7 @@ use machine_api::v1::{Volume, VolumesResponse};
 use storage_api::{DATA, Kind, RECORD_FILE, Record};
 
 use super::report;
+use crate::host::blocking::BlockingQueue;
 use crate::machine::Paths;
 
 /// Shorter than the limit of a health check.
@@ -15,13 +16,13 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Lists what can be read, and names the rest.
 pub(crate) async fn read(paths: &Paths) -> VolumesResponse {
-    let paths = paths.clone();
-    let failure = match tokio::time::timeout(TIMEOUT, tokio::task::spawn_blocking(move || scan(&paths))).await {
-        Ok(Ok(found)) => return found,
-        Ok(Err(error)) => error.to_string(),
-        Err(_) => "a disk does not answer".to_owned(),
-    };
-    VolumesResponse { volumes: Vec::new(), failures: vec![failure] }
+    // A queue of its own, since the disk of a user volume may hang while all others work.
+    static SCANS: BlockingQueue = BlockingQueue::new();
+    let scanned = tokio::time::timeout(TIMEOUT, SCANS.with_paths(paths, scan)).await;
+    scanned.unwrap_or_else(|_| VolumesResponse {
+        volumes: Vec::new(),
+        failures: vec!["a disk does not answer".to_owned()],
+    })
 }
 
 fn scan(paths: &Paths) -> VolumesResponse {

@@ -105,7 +105,7 @@ async fn choose(
     loop {
         let current = running.borrow_and_update().clone();
         let now = member_state.borrow_and_update().clone();
-        let remembered = discovery::remembered(&machine.paths);
+        let remembered = discovery::remembered(machine);
         let all = match now {
             MemberState::Waiting(_) => Servers::new(),
             _ => candidates(&current.config, current.node.ip, &remembered, now == MemberState::Member),
@@ -149,7 +149,7 @@ async fn rebalance(
         let Some(in_use) = order.borrow().first().cloned().filter(|_| current.config.role == Role::Worker) else {
             continue;
         };
-        let remembered = discovery::remembered(&machine.paths);
+        let remembered = discovery::remembered(machine);
         for server in better(&current.node.hostname, &remembered, &in_use) {
             if ready(&machine.paths, &server, None).await.is_some() {
                 tracing::info!("using the API server at {server}, to spread the load");

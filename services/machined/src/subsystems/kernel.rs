@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use daemon::fs::WriteOptions;
@@ -11,6 +11,7 @@ use machine_config::{Config, Module};
 use tokio::sync::Mutex;
 
 use crate::config::Subscription;
+use crate::host::blocking::{BlockingQueue, NETWORK};
 use crate::host::files;
 use crate::machine::Machine;
 
@@ -43,13 +44,13 @@ pub(crate) async fn run(machine: Arc<Machine>, mut updates: Subscription) {
             () = updates.published() => {
                 let config = updates.begin();
                 load_modules(&machine, &config).await;
-                set_sysctls(&machine, &config);
+                set_sysctls(&machine, &config).await;
                 updates.acknowledge();
             }
             Ok(()) = network.changed() => {
                 let config = updates.publisher().latest();
-                if has_new_link(&machine, &config) {
-                    set_sysctls(&machine, &config);
+                if has_new_link(&machine, &config).await {
+                    set_sysctls(&machine, &config).await;
                 }
             }
         }
@@ -57,9 +58,14 @@ pub(crate) async fn run(machine: Arc<Machine>, mut updates: Subscription) {
 }
 
 /// Returns true if a configured sysctl of the network exists now that has not existed so far.
-fn has_new_link(machine: &Machine, config: &Config) -> bool {
-    let mut names = config.machine.settings.kernel.sysctls.keys().filter(|name| name.starts_with("net."));
-    names.any(|name| linux::sysctl::get(name).is_ok() && !read_originals(machine).contains_key(name))
+async fn has_new_link(machine: &Arc<Machine>, config: &Arc<Config>) -> bool {
+    let machine = machine.clone();
+    let config = config.clone();
+    let search = move || {
+        let mut names = config.machine.settings.kernel.sysctls.keys().filter(|name| name.starts_with("net."));
+        names.any(|name| linux::sysctl::get(name).is_ok() && !read_originals(&machine).contains_key(name))
+    };
+    NETWORK.run(search).await
 }
 
 pub(crate) async fn load_modules(machine: &Machine, config: &Config) {
@@ -89,7 +95,7 @@ pub(crate) async fn load_layer(machine: &Machine, config: &Config, name: &str, r
     static LOADING: Mutex<()> = Mutex::const_new(());
     let _guard = LOADING.lock().await;
     let mut outcome = Ok(());
-    let index = std::fs::read_to_string(root.join("usr/lib/modules/corten/modules.dep")).unwrap_or_default();
+    let index = tokio::fs::read_to_string(root.join("usr/lib/modules/corten/modules.dep")).await.unwrap_or_default();
     for module in config.machine.settings.kernel.modules.iter().filter(|module| lists(&index, &module.name)) {
         outcome = outcome.and(load(machine, module).await);
     }
@@ -115,9 +121,15 @@ async fn run_loader(machine: &Machine, program: &str, name: &str, parameters: &[
 }
 
 /// Sets the configured sysctls, and restores those that an earlier configuration had set.
-pub(crate) fn set_sysctls(machine: &Machine, config: &Config) {
-    static ORIGINALS_LOCK: std::sync::Mutex<()> = std::sync::Mutex::new(());
-    let _guard = ORIGINALS_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+pub(crate) async fn set_sysctls(machine: &Arc<Machine>, config: &Arc<Config>) {
+    // A queue of its own, since a sysctl such as vm.nr_hugepages can take a long time to set.
+    static SYSCTLS: BlockingQueue = BlockingQueue::new();
+    let machine = machine.clone();
+    let config = config.clone();
+    SYSCTLS.run(move || set_sysctls_blocking(&machine, &config)).await;
+}
+
+fn set_sysctls_blocking(machine: &Machine, config: &Config) {
     let wanted = &config.machine.settings.kernel.sysctls;
     let mut originals = read_originals(machine);
     for name in wanted.keys() {

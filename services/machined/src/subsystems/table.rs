@@ -103,7 +103,7 @@ pub(super) static SUBSYSTEMS: &[Subsystem] = &[
         checks: &[
             strict(|machine, new| Box::pin(service_settings::check(&machine.paths, new))),
             forcible(|_, new| Box::pin(async { listeners::check(new) })),
-            forcible(|machine, new| Box::pin(async { writable::check(&machine.paths, new) })),
+            forcible(|machine, new| Box::pin(writable::check(&machine.paths, new))),
             strict(|_, new| Box::pin(async { encryption::not_on_trial(new) })),
             forcible(|machine, new| Box::pin(encryption::check(machine, new))),
         ],

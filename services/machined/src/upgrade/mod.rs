@@ -17,8 +17,9 @@ use tokio::sync::{Mutex, MutexGuard};
 
 use crate::disks::slots::{self, Slot};
 use crate::disks::{self, MAX_IMAGE_BYTES};
+use crate::host::blocking::{DATA_DISK, STATE_READS};
 use crate::host::files::FileError;
-use crate::machine::{Machine, TrialBoot};
+use crate::machine::{Machine, Paths, TrialBoot};
 use record::{Attempt, Image, Outcome, Record};
 use source::Download;
 
@@ -65,9 +66,10 @@ pub(crate) fn version(machine: &Machine) -> String {
 }
 
 /// Returns the state of the last upgrade or rollback, with a sentence about it.
-pub(crate) fn state(machine: &Machine) -> (UpgradeState, String) {
+pub(crate) async fn state(machine: &Machine) -> (UpgradeState, String) {
     let is_on_trial = *machine.trial.borrow() != TrialBoot::None;
-    record::state(Record::load(machine).attempt.as_ref(), &boot_id(machine), is_on_trial)
+    let record = STATE_READS.with_paths(&machine.paths, Record::load).await;
+    record::state(record.attempt.as_ref(), &boot_id(machine), is_on_trial)
 }
 
 pub(crate) fn boot_id(machine: &Machine) -> String {
@@ -81,7 +83,12 @@ pub(crate) async fn disarm(machine: &Arc<Machine>) -> Result<(), Error> {
     }
     slots::keep_running(machine).await?;
     machine.console_warn("upgrade: cancelled, because the machine did not reboot");
-    Ok(Record::update(machine, |record| record.attempt = None)?)
+    Ok(Record::update(&machine.paths, |record| record.attempt = None).await?)
+}
+
+#[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
+fn is_data_on_xfs(paths: &Paths) -> bool {
+    statfs(&paths.at("/var")).is_ok_and(|data| data.filesystem_type() == XFS_SUPER_MAGIC)
 }
 
 /// The exclusive right to change the spare slot.
@@ -100,10 +107,10 @@ impl<'a> Upgrade<'a> {
     pub(crate) async fn begin(machine: &'a Arc<Machine>) -> Result<Self, Error> {
         static BUSY: Mutex<()> = Mutex::const_new(());
         let _busy = BUSY.try_lock().map_err(|_| Error::Busy)?;
-        if state(machine).0 == UpgradeState::Trial {
+        if state(machine).await.0 == UpgradeState::Trial {
             return Err(Error::OnTrial);
         }
-        let is_xfs = statfs(&machine.paths.at("/var")).is_ok_and(|data| data.filesystem_type() == XFS_SUPER_MAGIC);
+        let is_xfs = DATA_DISK.with_paths(&machine.paths, is_data_on_xfs).await;
         let release = if is_xfs { release(machine)?.on_xfs() } else { release(machine)? };
         Ok(Self { machine, spare: slots::spare(machine).await?, release, _busy })
     }
@@ -112,11 +119,11 @@ impl<'a> Upgrade<'a> {
     ///
     /// # Errors
     /// The image is too large, or [`Release::admits`] refuses it.
-    pub(crate) fn check(&self, manifest: &Manifest, needs_way_back: bool) -> Result<bool, Error> {
+    pub(crate) async fn check(&self, manifest: &Manifest, needs_way_back: bool) -> Result<bool, Error> {
         if manifest.size > MAX_IMAGE_BYTES {
             return Err(Error::TooLarge(manifest.size));
         }
-        let record = Record::load(self.machine);
+        let record = Record::latest(&self.machine.paths).await;
         if record.slots.get(&self.spare.other()).is_some_and(|image| image.sha256 == manifest.sha256) {
             return Ok(true);
         }
@@ -132,7 +139,7 @@ impl<'a> Upgrade<'a> {
         let spare = self.spare;
         self.machine.console_info(&format!("upgrade: writing version {} to slot {}", release.version, spare.name()));
         let forget = move |machine: &Machine| {
-            Record::update(machine, |record| {
+            Record::update_blocking(&machine.paths, |record| {
                 record.slots.remove(&spare);
                 record.attempt = None;
             })
@@ -140,15 +147,15 @@ impl<'a> Upgrade<'a> {
         let source = move |file: &mut std::fs::File| download.copy_to(file, size);
         slots::write_spare(self.machine, size, sha256.clone(), source, forget).await?;
         let image = Image { release, sha256, has_run: false };
-        Ok(Record::update(self.machine, |record| drop(record.slots.insert(spare, image)))?)
+        Ok(Record::update(&self.machine.paths, move |record| drop(record.slots.insert(spare, image))).await?)
     }
 
     /// Returns the image in the spare slot if it has this SHA-256 or, without one, if it is the previous system.
     ///
     /// # Errors
     /// The slot has no such image, or [`Release::admits`] refuses it.
-    pub(crate) fn staged(&self, sha256: Option<&str>) -> Result<Image, Error> {
-        let image = Record::load(self.machine).slots.remove(&self.spare);
+    pub(crate) async fn staged(&self, sha256: Option<&str>) -> Result<Image, Error> {
+        let image = Record::latest(&self.machine.paths).await.slots.remove(&self.spare);
         let image = match sha256 {
             Some(sha256) => image.filter(|image| image.sha256 == sha256).ok_or(Error::NotStaged)?,
             None => image.filter(|image| image.has_run).ok_or(Error::NoPrevious)?,
@@ -168,17 +175,20 @@ impl<'a> Upgrade<'a> {
         let boot_id = boot_id(self.machine);
         let attempt =
             Attempt { slot, version, boot_id, excused, reason: String::new(), outcome: Outcome::Open, loader: None };
+        let release = self.release.clone();
         // Recorded first, so that no trial goes without its record.
-        Record::update(self.machine, |record| {
-            let installed = Image { release: self.release.clone(), sha256: String::new(), has_run: true };
+        Record::update(&self.machine.paths, move |record| {
+            let installed = Image { release: release.clone(), sha256: String::new(), has_run: true };
             let running = record.slots.entry(slot.other()).or_insert(installed);
             // An earlier system may have recorded less of it, such as no kernel for whose sake layers are kept.
-            (running.release, running.has_run) = (self.release.clone(), true);
+            running.release = release;
+            running.has_run = true;
             record.attempt = Some(attempt);
-        })?;
+        })
+        .await?;
         let armed = slots::arm(self.machine, length).await;
         if armed.is_err() {
-            Record::update(self.machine, |record| record.attempt = None)?;
+            Record::update(&self.machine.paths, |record| record.attempt = None).await?;
         }
         Ok(armed?)
     }

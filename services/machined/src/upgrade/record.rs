@@ -11,8 +11,9 @@ use release::Release;
 use serde::{Deserialize, Serialize};
 
 use crate::disks::slots::Slot;
+use crate::host::blocking::STATE_WRITES;
 use crate::host::files::{self, FileError};
-use crate::machine::Machine;
+use crate::machine::Paths;
 
 const PATH: &str = "/var/lib/corten/upgrade.json";
 
@@ -54,18 +55,34 @@ pub(crate) enum Outcome {
 }
 
 impl Record {
-    pub(crate) fn load(machine: &Machine) -> Record {
-        let Ok(bytes) = std::fs::read(machine.paths.at(PATH)) else { return Record::default() };
+    /// Reads the record as it is on the disk now. Blocks.
+    pub(crate) fn load(paths: &Paths) -> Record {
+        let Ok(bytes) = std::fs::read(paths.at(PATH)) else { return Record::default() };
         serde_json::from_slice(&bytes)
             .inspect_err(|error| tracing::warn!("ignoring {PATH}: {error}"))
             .unwrap_or_default()
     }
 
-    pub(crate) fn update(machine: &Machine, change: impl FnOnce(&mut Record)) -> Result<(), FileError> {
+    /// Reads the record after all updates that have begun, even those whose callers were cancelled.
+    pub(crate) async fn latest(paths: &Paths) -> Record {
+        STATE_WRITES.with_paths(paths, Record::load).await
+    }
+
+    /// Changes the record durably.
+    pub(crate) async fn update(
+        paths: &Paths,
+        change: impl FnOnce(&mut Record) + Send + 'static,
+    ) -> Result<(), FileError> {
+        STATE_WRITES.with_paths(paths, |paths| Record::update_blocking(paths, change)).await
+    }
+
+    /// Like [`Record::update`], for callers on a blocking thread.
+    #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
+    pub(crate) fn update_blocking(paths: &Paths, change: impl FnOnce(&mut Record)) -> Result<(), FileError> {
         static WRITING: Mutex<()> = Mutex::new(());
         let _guard = WRITING.lock().unwrap_or_else(PoisonError::into_inner);
-        let path = machine.paths.at(PATH);
-        let before = Record::load(machine);
+        let path = paths.at(PATH);
+        let before = Record::load(paths);
         let mut record = before.clone();
         change(&mut record);
         if record == before {
@@ -109,6 +126,7 @@ pub(super) fn state(attempt: Option<&Attempt>, boot_id: &str, is_on_trial: bool)
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::machine::Machine;
 
     fn attempt(reason: &str) -> Attempt {
         let version = "2".to_owned();
@@ -146,7 +164,7 @@ mod tests {
         let machine = Machine::new(root.path().to_owned());
         let image = Image { release: Release::of_source("board"), sha256: "ab".to_owned(), has_run: true };
         let record = Record { slots: [(Slot::A, image)].into(), attempt: Some(attempt("slow")) };
-        Record::update(&machine, |stored| *stored = record.clone()).unwrap();
-        assert_eq!(Record::load(&machine), record);
+        Record::update_blocking(&machine.paths, |stored| *stored = record.clone()).unwrap();
+        assert_eq!(Record::load(&machine.paths), record);
     }
 }

@@ -46,7 +46,7 @@ pub(crate) async fn guard(machine: Arc<Machine>) {
         tracing::warn!("{error}");
     }
     machine.trial.send_replace(TrialBoot::None);
-    report(&machine);
+    report(&machine).await;
 }
 
 async fn feed(machine: &Machine, hardware: &mut Option<Watchdog>) -> Infallible {
@@ -66,9 +66,9 @@ async fn note_phases(machine: &Machine) -> Infallible {
     loop {
         let phase = phases.borrow_and_update().clone();
         match phase {
-            Phase::Booting => note(machine, "machined is waiting for its configuration, the network or the time"),
-            Phase::Maintenance(reason) => note(machine, &format!("maintenance mode: {reason}")),
-            Phase::Locked(reason) | Phase::Joining(reason) => note(machine, &reason),
+            Phase::Booting => note(machine, "machined is waiting for its configuration, the network or the time").await,
+            Phase::Maintenance(reason) => note(machine, &format!("maintenance mode: {reason}")).await,
+            Phase::Locked(reason) | Phase::Joining(reason) => note(machine, &reason).await,
             Phase::Running => {}
         }
         // The machine holds the sender.
@@ -78,7 +78,9 @@ async fn note_phases(machine: &Machine) -> Infallible {
 
 async fn reboot_after(machine: &Machine, length: Duration) -> Infallible {
     tokio::time::sleep(length.saturating_sub(linux::clock::since_boot())).await;
-    machine.console_warn(&format!("upgrade: rebooting after {} s; {}", length.as_secs(), upgrade::state(machine).1));
+    // A disk that hangs may be the reason why the trial has failed, and must not prevent the reboot.
+    let (_, state) = tokio::time::timeout(INTERVAL, upgrade::state(machine)).await.unwrap_or_default();
+    machine.console_warn(&format!("upgrade: rebooting after {} s; {state}", length.as_secs()));
     // Dropping it leaves it running.
     if let Err(error) = Watchdog::arm(&machine.paths.at(SOFTWARE_WATCHDOG)).and_then(|it| it.set_timeout(SHUTDOWN)) {
         tracing::warn!("{error}");
@@ -93,7 +95,7 @@ async fn reboot_after(machine: &Machine, length: Duration) -> Infallible {
 ///
 /// `check` takes the keys of the health checks that failed before the upgrade, and describes the other failures.
 pub(crate) async fn judge<F: Future<Output = Vec<String>>>(machine: Arc<Machine>, check: impl Fn(Vec<String>) -> F) {
-    let attempt = Record::load(&machine).attempt;
+    let attempt = Record::latest(&machine.paths).await.attempt;
     if *machine.trial.borrow() == TrialBoot::None {
         let settled = match attempt.and_then(|attempt| leftover(&attempt, &upgrade::boot_id(&machine))) {
             None => Ok(()),
@@ -101,8 +103,8 @@ pub(crate) async fn judge<F: Future<Output = Vec<String>>>(machine: Arc<Machine>
             Some(Leftover::Ended) => {
                 // A power cut may have left two good slots.
                 let kept = slots::keep_running(&machine).await.map_err(Error::from);
-                let closed = close(&machine, None);
-                report(&machine);
+                let closed = close(&machine, None).await;
+                report(&machine).await;
                 kept.and(closed)
             }
         };
@@ -118,16 +120,16 @@ pub(crate) async fn judge<F: Future<Output = Vec<String>>>(machine: Arc<Machine>
             return;
         }
         match healthy {
-            0 => note(&machine, &blockers.join("; ")),
-            1..ROUNDS => note(&machine, "it is healthy, but not yet for long enough"),
+            0 => note(&machine, &blockers.join("; ")).await,
+            1..ROUNDS => note(&machine, "it is healthy, but not yet for long enough").await,
             _ => match slots::mark_good(&machine).await {
                 Ok(loader) => break loader,
-                Err(error) => note(&machine, &format!("it cannot be marked good: {error}")),
+                Err(error) => note(&machine, &format!("it cannot be marked good: {error}")).await,
             },
         }
         tokio::time::sleep(INTERVAL).await;
     };
-    if let Err(error) = close(&machine, loader) {
+    if let Err(error) = close(&machine, loader).await {
         machine.console_warn(&format!("upgrade: {error}"));
     }
     machine.trial.send_replace(TrialBoot::Passed);
@@ -146,26 +148,33 @@ fn leftover(attempt: &Attempt, boot_id: &str) -> Option<Leftover> {
         .then(|| if attempt.boot_id == boot_id { Leftover::Armed } else { Leftover::Ended })
 }
 
-fn note(machine: &Machine, reason: &str) {
-    let noted = Record::update(machine, |record| record.attempt.iter_mut().for_each(|it| it.reason = reason.into()));
-    if let Err(error) = noted {
+/// Records what keeps the trial from passing, for the report after a rollback.
+async fn note(machine: &Machine, reason: &str) {
+    let reason = reason.to_owned();
+    let change = |record: &mut Record| {
+        if let Some(attempt) = &mut record.attempt {
+            attempt.reason = reason;
+        }
+    };
+    if let Err(error) = Record::update(&machine.paths, change).await {
         tracing::warn!("{error}");
     }
 }
 
-fn close(machine: &Machine, loader: Option<String>) -> Result<(), Error> {
-    let running = slots::running(machine);
-    let refused = slots::refused(machine);
-    Ok(Record::update(machine, |record| {
+/// Records the outcome of the attempt.
+async fn close(machine: &Machine, loader: Option<String>) -> Result<(), Error> {
+    let started = slots::started(machine).await;
+    let change = move |record: &mut Record| {
         if let Some(attempt) = &mut record.attempt {
-            attempt.close(running, refused);
+            attempt.close(started.running, started.refused);
             attempt.loader = loader;
         }
-    })?)
+    };
+    Ok(Record::update(&machine.paths, change).await?)
 }
 
-fn report(machine: &Machine) {
-    match upgrade::state(machine) {
+async fn report(machine: &Machine) {
+    match upgrade::state(machine).await {
         (UpgradeState::Passed, text) => machine.console_info(&format!("upgrade: {text}")),
         (UpgradeState::RolledBack, text) => machine.console_warn(&format!("upgrade: {text}")),
         _ => {}

@@ -70,7 +70,7 @@ impl Guard {
             }
         }
         if let Some(Peer { identity: Some(identity), since, .. }) = &call.peer {
-            call.api.reached(&identity.common_name, *since);
+            call.api.reached(&identity.common_name, *since).await;
         }
         let Ok(response) = self.handlers.call(request.map(|body| call.clone().guard_request(body))).await;
         // A response that has its status in the headers must not get a body.

@@ -5,6 +5,7 @@ pub(crate) mod fallback;
 pub(crate) mod plan;
 mod unjoined;
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -15,6 +16,7 @@ use serde_json::Value;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::CONFIG_WRITES;
 use crate::config::{self, Checked, ConfigError, Publisher, Running};
 use crate::host::files::FileError;
 use crate::machine::events::Kind;
@@ -58,15 +60,16 @@ pub(crate) struct Request<'a> {
 
 impl Request<'_> {
     /// Reads the document that the patches apply to.
-    fn document(&self, paths: &Paths) -> Result<Document, Error> {
+    async fn document(&self, paths: &Paths) -> Result<Document, Error> {
         Ok(match self.text {
             Some(text) => Document::read("config", text)?,
-            None => config::read_document(&paths.stored_config())?,
+            None => config::read_stored(paths).await?,
         })
     }
 }
 
 /// A valid configuration that a machine is asked to take. The subsystems check it, and this very value is committed.
+#[derive(Clone)]
 pub(crate) struct Proposal {
     /// The configuration in effect; `None` if there is none, or only an invalid one.
     pub(crate) old: Option<Arc<Config>>,
@@ -108,19 +111,26 @@ impl Proposal {
         may_cut_off.then(|| request.timeout.unwrap_or(fallback::TIMEOUT))
     }
 
-    /// Stores the configuration for the next boot, after the way back.
-    fn store(&self, paths: &Paths, request: &Request<'_>) -> Result<(), FileError> {
-        let timeout = self.timeout(request);
-        timeout.map_or(Ok(()), |timeout| fallback::arm(paths, &self.old_tree, timeout))?;
+    /// Stores the configuration for the next boot. With a `timeout`, the fallback is armed first. Blocks.
+    fn store(&self, paths: &Paths, timeout: Option<Duration>) -> Result<(), FileError> {
+        if let Some(timeout) = timeout {
+            fallback::arm(paths, &self.old_tree, timeout)?;
+        }
         config::store(paths, &self.new)?;
-        if timeout.is_none() { fallback::clear(paths) } else { Ok(()) }
+        if timeout.is_none() {
+            fallback::clear(paths)?;
+        }
+        Ok(())
     }
 }
 
 #[derive(Debug)]
 pub(crate) struct Applier {
     machine: Arc<Machine>,
+    /// Changed only by jobs of [`CONFIG_WRITES`]. API calls read it, so it is never locked during a write.
     state: Mutex<State>,
+    /// False if no fallback can be pending, which saves each API call a look at the disk.
+    may_have_fallback: AtomicBool,
     publisher: Publisher,
     running: watch::Receiver<Arc<Running>>,
 }
@@ -164,6 +174,7 @@ impl Applier {
         Arc::new(Self {
             machine,
             state: Mutex::new(State { current, revision: new_revision(), trial: None }),
+            may_have_fallback: AtomicBool::new(true),
             publisher,
             running,
         })
@@ -195,15 +206,18 @@ impl Applier {
     ///
     /// # Errors
     /// The result is invalid or needs another mode, a trial is running, or a patch would activate staged changes.
-    pub(crate) fn propose(&self, request: &Request<'_>) -> Result<Proposal, Error> {
-        let state = self.lock();
-        if let Some(trial) = &state.trial {
-            return Err(Error::OnTrial(trial.deadline.saturating_duration_since(Instant::now()).as_secs()));
-        }
-        let document = request.document(&self.machine.paths)?;
+    pub(crate) async fn propose(&self, request: &Request<'_>) -> Result<Proposal, Error> {
+        let current = {
+            let state = self.lock();
+            if let Some(trial) = &state.trial {
+                return Err(Error::OnTrial(trial.deadline.saturating_duration_since(Instant::now()).as_secs()));
+            }
+            state.current.clone()
+        };
+        let document = request.document(&self.machine.paths).await?;
         let patches_staged =
-            request.text.is_none() && !machine_config::changes(&state.current.document, &document).is_empty();
-        let proposal = Proposal::new(Some(&state.current), patched(document, request.patches)?);
+            request.text.is_none() && !machine_config::changes(&current.document, &document).is_empty();
+        let proposal = Proposal::new(Some(&current), patched(document, request.patches)?);
         let action = plan::decide(request.mode, &proposal.changes)?;
         if action.is_live() && patches_staged {
             return Err(Error::Staged);
@@ -211,38 +225,59 @@ impl Applier {
         Ok(Proposal { action, is_member: true, ..proposal })
     }
 
-    /// Stores a proposal or puts it on trial, and returns the revision. No other may have been committed since it was
-    /// made. A live change takes effect only with [`Applier::publish`].
+    /// Stores a proposal or puts it on trial, and returns the revision. `timeout` is that of [`Proposal::timeout`]. No
+    /// other proposal may have been committed since this one was made. A live change takes effect only with
+    /// [`Applier::publish`], so the caller must not be cancelled in between.
     ///
     /// # Errors
     /// A file cannot be written. The configuration in effect is unchanged, but the stored one may be the new one.
-    pub(crate) fn commit(self: &Arc<Self>, proposal: &Proposal, request: &Request<'_>) -> Result<u64, Error> {
-        let mut state = self.lock();
+    pub(crate) async fn commit(self: &Arc<Self>, proposal: Proposal, timeout: Option<Duration>) -> Result<u64, Error> {
+        let applier = self.clone();
+        CONFIG_WRITES.run(move || applier.commit_blocking(proposal, timeout)).await
+    }
+
+    fn commit_blocking(self: &Arc<Self>, proposal: Proposal, timeout: Option<Duration>) -> Result<u64, Error> {
         let paths = &self.machine.paths;
+        self.may_have_fallback.store(true, Ordering::SeqCst);
         match proposal.action {
-            Action::Stage | Action::Reboot => proposal.store(paths, request)?,
+            Action::Stage | Action::Reboot => proposal.store(paths, timeout)?,
             Action::Apply => {
-                proposal.store(paths, request)?;
+                proposal.store(paths, timeout)?;
                 config::keep(paths, &proposal.new)?;
-                state.replace(proposal.new.clone());
+                self.lock().replace(proposal.new);
             }
             Action::Try => {
                 config::begin_trial(paths, &proposal.new)?;
-                let deadline = Instant::now() + proposal.timeout(request).unwrap_or_default();
-                state.trial = Some(TryMode { previous: state.replace(proposal.new.clone()), deadline });
+                let deadline = Instant::now() + timeout.unwrap_or_default();
+                let mut state = self.lock();
+                state.trial = Some(TryMode { previous: state.replace(proposal.new), deadline });
                 tokio::spawn(task::finite("configuration trial", self.clone().expire(deadline)));
             }
         }
-        Ok(state.revision)
+        Ok(self.revision())
     }
 
-    /// Notes a connection from elsewhere. It vouches for the configuration that was in effect when it was opened.
-    pub(crate) fn reached(&self, opened: std::time::Instant) {
+    /// Notes an API call from elsewhere, on a connection that was opened at `opened`. It cancels a pending fallback if
+    /// the current configuration was already in effect at that time.
+    pub(crate) async fn reached(self: &Arc<Self>, opened: std::time::Instant) {
+        if !self.was_in_effect_at(opened) || !self.may_have_fallback.swap(false, Ordering::SeqCst) {
+            return;
+        }
+        let applier = self.clone();
+        fallback::run_for_api_call(move || {
+            // Another configuration may have been committed while this job was queued.
+            let is_cancelled = applier.was_in_effect_at(opened) && fallback::cancel(&applier.machine);
+            if !is_cancelled {
+                applier.may_have_fallback.store(true, Ordering::SeqCst);
+            }
+        })
+        .await;
+    }
+
+    fn was_in_effect_at(&self, time: std::time::Instant) -> bool {
         let state = self.lock();
         let running = self.running();
-        if running.config == state.current.config && running.since <= opened {
-            fallback::reached(&self.machine);
-        }
+        running.config == state.current.config && running.since <= time
     }
 
     /// Hands the current configuration to the subsystems.
@@ -265,18 +300,24 @@ impl Applier {
     ///
     /// # Errors
     /// There is no such trial, or a file cannot be written.
-    pub(crate) fn confirm(&self, revision: Option<u64>) -> Result<(), Error> {
-        let mut state = self.lock();
-        let paths = &self.machine.paths;
-        match (revision.map(|revision| revision == state.revision), &state.trial) {
-            (Some(false), _) | (None, None) => return Err(Error::NoTrial),
-            (Some(true), None) => return Ok(()),
-            (_, Some(_)) => {}
+    pub(crate) async fn confirm(self: &Arc<Self>, revision: Option<u64>) -> Result<(), Error> {
+        let applier = self.clone();
+        CONFIG_WRITES.run(move || applier.confirm_blocking(revision)).await
+    }
+
+    fn confirm_blocking(&self, revision: Option<u64>) -> Result<(), Error> {
+        if revision.is_some_and(|revision| revision != self.revision()) {
+            return Err(Error::NoTrial);
         }
-        config::store(paths, &state.current)?;
+        if self.lock().trial.is_none() {
+            return if revision.is_some() { Ok(()) } else { Err(Error::NoTrial) };
+        }
+        let paths = &self.machine.paths;
+        let current = self.current();
+        config::store(paths, &current)?;
         fallback::clear(paths)?;
-        config::keep(paths, &state.current)?;
-        state.trial = None;
+        config::keep(paths, &current)?;
+        self.lock().trial = None;
         self.machine.events.record(Kind::Config, "configuration confirmed and stored");
         Ok(config::end_trial(paths)?)
     }
@@ -285,35 +326,46 @@ impl Applier {
     ///
     /// # Errors
     /// No configuration is on trial.
-    pub(crate) fn revert(&self) -> Result<(), Error> {
-        let mut state = self.lock();
-        let trial = state.trial.take().ok_or(Error::NoTrial)?;
-        state.replace(trial.previous);
-        Ok(())
+    pub(crate) async fn revert(self: &Arc<Self>) -> Result<(), Error> {
+        self.revert_if(|_| true).await
+    }
+
+    /// Waits for a confirmation that is being written, so that a trial is never both stored and reverted.
+    async fn revert_if(
+        self: &Arc<Self>,
+        is_due: impl FnOnce(&mut TryMode) -> bool + Send + 'static,
+    ) -> Result<(), Error> {
+        let applier = self.clone();
+        let revert = move || {
+            let mut state = applier.lock();
+            let trial = state.trial.take_if(is_due).ok_or(Error::NoTrial)?;
+            state.replace(trial.previous);
+            Ok(())
+        };
+        CONFIG_WRITES.run(revert).await
     }
 
     /// Undoes the effects of a reverted trial, and only then forgets it.
-    pub(crate) async fn undo(&self) {
+    pub(crate) async fn undo(self: Arc<Self>) {
         self.publish();
         self.settled().await;
         self.machine.events.record(Kind::Config, "configuration on trial reverted");
-        let state = self.lock();
-        if state.trial.is_none()
-            && let Err(error) = config::end_trial(&self.machine.paths)
-        {
-            tracing::error!("{error}");
-        }
+        let forget = move || {
+            // The file may belong to the next trial by now.
+            let is_on_trial = self.lock().trial.is_some();
+            if !is_on_trial && let Err(error) = config::end_trial(&self.machine.paths) {
+                tracing::error!("{error}");
+            }
+        };
+        CONFIG_WRITES.run(forget).await;
     }
 
     async fn expire(self: Arc<Self>, deadline: Instant) {
         tokio::time::sleep_until(deadline).await;
-        {
-            let mut state = self.lock();
-            let Some(trial) = state.trial.take_if(|trial| trial.deadline == deadline) else { return };
-            state.replace(trial.previous);
+        if self.revert_if(move |trial| trial.deadline == deadline).await.is_ok() {
+            self.machine.console_warn("the configuration on trial was not confirmed: reverting it");
+            self.undo().await;
         }
-        self.machine.console_warn("the configuration on trial was not confirmed: reverting it");
-        self.undo().await;
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {

@@ -1,13 +1,15 @@
 //! Accepts corrections to the configuration of a worker that cannot join, or to a stored one that is invalid.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use machine_api::v1::ApplyMode;
 
 use super::plan::Refusal;
 use super::{Error, Proposal, Request, fallback, patched};
-use crate::config::{self, Checked};
+use crate::config::{self, CONFIG_WRITES, Checked};
+use crate::host::blocking::STATE_READS;
 use crate::identity::join;
 use crate::machine::{Machine, Paths};
 
@@ -15,14 +17,22 @@ use crate::machine::{Machine, Paths};
 pub(crate) struct Unjoined {
     /// `None` while the stored configuration is invalid.
     current: Mutex<Option<Checked>>,
+    /// True once a correction has been committed.
     is_corrected: AtomicBool,
+    /// False if no fallback can be pending, which saves each API call a look at the disk.
+    may_have_fallback: AtomicBool,
     /// The name under which the worker tries to join.
     pub(crate) hostname: String,
 }
 
 impl Unjoined {
     pub(crate) fn new(current: Option<Checked>, hostname: String) -> Self {
-        Self { current: Mutex::new(current), is_corrected: AtomicBool::new(false), hostname }
+        Self {
+            current: Mutex::new(current),
+            is_corrected: AtomicBool::new(false),
+            may_have_fallback: AtomicBool::new(true),
+            hostname,
+        }
     }
 
     pub(crate) fn current(&self) -> Option<Checked> {
@@ -33,36 +43,55 @@ impl Unjoined {
     ///
     /// # Errors
     /// The result is invalid, the mode is not immediate, or the stored configuration is needed but unreadable.
-    pub(crate) fn propose(&self, paths: &Paths, request: &Request<'_>) -> Result<Proposal, Error> {
+    pub(crate) async fn propose(&self, paths: &Paths, request: &Request<'_>) -> Result<Proposal, Error> {
         if !matches!(request.mode, ApplyMode::Auto | ApplyMode::NoReboot) {
             return Err(Refusal::NotJoined.into());
         }
-        let new = patched(request.document(paths)?, request.patches)?;
+        let new = patched(request.document(paths).await?, request.patches)?;
         Ok(match self.current() {
-            Some(old) => Proposal { is_member: join::has_joined(paths), ..Proposal::new(Some(&old), new) },
+            Some(old) => Proposal {
+                is_member: STATE_READS.with_paths(paths, join::has_joined).await,
+                ..Proposal::new(Some(&old), new)
+            },
             None => {
-                let old_tree = config::read_document(&paths.stored_config())?.tree().clone();
+                let old_tree = config::read_stored(paths).await?.tree().clone();
                 Proposal { old_tree, is_member: true, ..Proposal::new(None, new) }
             }
         })
     }
 
     /// Stores a proposal, which takes effect when machined starts again.
-    pub(crate) fn commit(&self, paths: &Paths, proposal: &Proposal, request: &Request<'_>) -> Result<(), Error> {
-        let mut current = self.lock();
-        self.is_corrected.store(true, Ordering::Relaxed);
-        proposal.store(paths, request)?;
-        config::keep(paths, &proposal.new)?;
-        *current = Some(proposal.new.clone());
-        Ok(())
+    pub(crate) async fn commit(
+        self: &Arc<Self>,
+        paths: &Paths,
+        proposal: Proposal,
+        timeout: Option<Duration>,
+    ) -> Result<(), Error> {
+        let unjoined = self.clone();
+        let commit = move |paths: &Paths| {
+            unjoined.is_corrected.store(true, Ordering::SeqCst);
+            proposal.store(paths, timeout)?;
+            config::keep(paths, &proposal.new)?;
+            *unjoined.lock() = Some(proposal.new);
+            Ok(())
+        };
+        CONFIG_WRITES.with_paths(paths, commit).await
     }
 
-    /// Notes a call from elsewhere. It says nothing about a correction that is not in effect yet.
-    pub(crate) fn reached(&self, machine: &Machine) {
-        let _current = self.lock();
-        if !self.is_corrected.load(Ordering::Relaxed) {
-            fallback::reached(machine);
+    /// Notes an API call from elsewhere. It cancels a pending fallback, unless that belongs to a correction which is
+    /// not in effect yet.
+    pub(crate) async fn reached(self: &Arc<Self>, machine: &Arc<Machine>) {
+        if !self.may_have_fallback.swap(false, Ordering::SeqCst) {
+            return;
         }
+        let unjoined = self.clone();
+        let machine = machine.clone();
+        fallback::run_for_api_call(move || {
+            if !unjoined.is_corrected.load(Ordering::SeqCst) && !fallback::cancel(&machine) {
+                unjoined.may_have_fallback.store(true, Ordering::SeqCst);
+            }
+        })
+        .await;
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<Checked>> {

@@ -55,7 +55,7 @@ async fn follow(paths: &Paths) -> Result<Infallible, Failure> {
     let (sender, mut results) = mpsc::unbounded_channel();
     let mut state = State::default();
     let mut published = leftovers(paths);
-    state.update(sysfs::disks(paths));
+    state.update(scan(paths).await);
     loop {
         for disk in state.take_due() {
             let (paths, sender) = (paths.clone(), sender.clone());
@@ -68,7 +68,10 @@ async fn follow(paths: &Paths) -> Result<Infallible, Failure> {
         publish(paths, &mut published, state.files());
         tokio::time::sleep(PAUSE).await;
         tokio::select! {
-            changed = uevents.changed() => state.update(changed.map(|()| sysfs::disks(paths))?),
+            changed = uevents.changed() => {
+                changed?;
+                state.update(scan(paths).await);
+            }
             written = writes.next(&state.disks) => state.due.extend(written?),
             Some((disk, found)) = results.recv() => state.finish(&disk, found),
         }
@@ -76,6 +79,11 @@ async fn follow(paths: &Paths) -> Result<Infallible, Failure> {
             state.finish(&disk, found);
         }
     }
+}
+
+async fn scan(paths: &Paths) -> BTreeMap<String, Disk> {
+    let paths = paths.clone();
+    task::blocking(move || sysfs::disks(&paths)).await
 }
 
 /// Leaves out the uevents that every pod causes.

@@ -24,6 +24,7 @@ use tokio::sync::watch;
 
 use super::write::{self, Writer};
 use super::{Disk, Error, exclusively, inventory};
+use crate::host::blocking::STATE_READS;
 use crate::host::files;
 use crate::machine::{Machine, Paths};
 use plan::{Observed, Step};
@@ -60,7 +61,7 @@ pub(crate) struct Preview {
 
 /// Brings the mounts in line with the latest configuration. A volume that fails does not stop the others.
 pub(crate) async fn converge(machine: &Arc<Machine>, config: watch::Receiver<Arc<Config>>) -> Outcome {
-    let devices = inventory::devices(&machine.paths);
+    let devices = inventory::list_devices(&machine.paths).await;
     let work = move |machine: &Machine| {
         // Read only now, so that a caller that had to wait cannot bring an earlier configuration back.
         let config = config.borrow().clone();
@@ -111,7 +112,7 @@ pub(crate) async fn preview(machine: &Arc<Machine>, old: Option<&Config>, new: &
         return Ok(preview);
     }
     let disks = super::list(machine).await?;
-    let known = read_known(&machine.paths)?;
+    let known = STATE_READS.with_paths(&machine.paths, read_known).await?;
     let system = super::plan::for_configuration(&disks, new.machine.install.as_ref(), String::new());
     let reserved = system.ok().map(|(disk, _)| disk);
     let steps = steps(&machine.paths, old, volumes, &disks, reserved, &known).await;
@@ -131,6 +132,7 @@ pub(crate) async fn preview(machine: &Arc<Machine>, old: Option<&Config>, new: &
     Ok(preview)
 }
 
+#[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
 fn apply(machine: &Machine, config: &Config) -> Result<Outcome, Error> {
     let paths = &machine.paths;
     let root = machine.paths.at(ROOT);
@@ -169,6 +171,7 @@ fn apply(machine: &Machine, config: &Config) -> Result<Outcome, Error> {
     Ok(outcome)
 }
 
+#[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
 fn set_up(machine: &Machine, name: &str, step: &Step<'_>, known: &mut BTreeSet<String>) -> Result<(), Error> {
     let paths = &machine.paths;
     let root = machine.paths.at(ROOT);
@@ -202,6 +205,7 @@ fn set_up(machine: &Machine, name: &str, step: &Step<'_>, known: &mut BTreeSet<S
 }
 
 /// Makes the tmpfs at `root` writable for one change.
+#[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
 fn edit(root: &Path, change: impl FnOnce() -> std::io::Result<()>) -> Result<(), Error> {
     let remount = |flags| mount::mount(None, root, None, MsFlags::MS_REMOUNT | NO_DEVICES | flags, None);
     remount(MsFlags::empty())?;
@@ -218,6 +222,7 @@ fn read_known(paths: &Paths) -> Result<BTreeSet<String>, Error> {
     }
 }
 
+#[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
 fn write_known(paths: &Paths, names: &BTreeSet<String>) -> Result<(), Error> {
     let text: String = names.iter().flat_map(|name| [name.as_str(), "\n"]).collect();
     Ok(files::replace(&paths.at(KNOWN), text.as_bytes(), WriteOptions::PUBLIC.durable())?)

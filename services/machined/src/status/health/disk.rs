@@ -10,6 +10,7 @@ use disk_layout::{MIB, format_size};
 use tokio::sync::Mutex;
 
 use super::{Status, Verdict, worst};
+use crate::host::blocking;
 use crate::machine::Machine;
 
 const DATA: &str = "/var";
@@ -28,7 +29,7 @@ struct Free {
 }
 
 pub(super) async fn space(machine: &Machine) -> Option<Verdict> {
-    Some(match nix::sys::statvfs::statvfs(&machine.paths.at(DATA)) {
+    Some(match blocking::statvfs(machine.paths.at(DATA)).await {
         Ok(stat) => {
             let bytes = |blocks: u64| blocks.saturating_mul(stat.fragment_size());
             let space = Free { available: bytes(stat.blocks_available()), total: bytes(stat.blocks()) };
@@ -63,6 +64,7 @@ pub(super) async fn latency(machine: &Machine) -> Option<Verdict> {
 }
 
 /// Returns the median time of three synced writes.
+#[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
 fn probe(path: &Path) -> io::Result<Duration> {
     // The block is kept, since a full disk would have no other.
     let file = File::options().write(true).create(true).truncate(false).open(path)?;

@@ -5,15 +5,16 @@ use machine_config::Encryption;
 use super::{Status, Verdict, worst};
 use crate::config::Running;
 use crate::disks::{self, encryption};
+use crate::host::blocking::STATE_READS;
 use crate::machine::Machine;
 
 pub(super) async fn check(machine: &Machine, running: &Running) -> Option<Verdict> {
     let keys = running.config.machine.encryption.as_ref()?;
     let paths = &machine.paths;
-    if !encryption::is_used(paths) {
+    if !STATE_READS.with_paths(paths, encryption::is_used).await {
         return Some((Status::Failed, "the disk was formatted without encryption: reset the machine".to_owned()));
     }
-    Some(judge(keys, matches!(disks::is_secure_boot(machine), Ok(true)), encryption::tpm_fault(paths)))
+    Some(judge(keys, matches!(disks::secure_boot_state(machine).await, Ok(true)), encryption::tpm_fault(paths)))
 }
 
 fn judge(keys: &Encryption, is_secure_boot: bool, tpm_fault: Option<String>) -> Verdict {

@@ -4,5 +4,5 @@ use super::{Status, Verdict};
 use crate::machine::Machine;
 
 pub(super) async fn check(machine: &Machine) -> Option<Verdict> {
-    Some((Status::Warning, crate::config::apply::fallback::last(&machine.paths)?))
+    Some((Status::Warning, crate::config::apply::fallback::last(&machine.paths).await?))
 }

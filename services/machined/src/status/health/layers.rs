@@ -16,5 +16,5 @@ pub(super) async fn check(machine: &Machine, running: &Running) -> Findings {
         };
         (Some(layer.name.clone()), (status, layers::sentence(&layer)))
     };
-    layers::list(machine, &running.config).into_iter().map(judge).collect()
+    layers::list(machine, &running.config).await.into_iter().map(judge).collect()
 }

@@ -4,14 +4,16 @@ use disk_layout::verity;
 
 use super::{Status, Verdict};
 use crate::disks;
+use crate::host::blocking::SYSTEM;
 use crate::machine::Machine;
 
 pub(super) async fn check(machine: &Machine) -> Option<Verdict> {
     if !machine.owns_kernel {
         return None;
     }
-    let is_verified = linux::dm::find(&machine.paths.at("/sys/block"), verity::MAPPING).is_some();
-    Some(match disks::is_secure_boot(machine) {
+    let block_devices = machine.paths.at("/sys/block");
+    let is_verified = SYSTEM.run(move || linux::dm::find(&block_devices, verity::MAPPING).is_some()).await;
+    Some(match disks::secure_boot_state(machine).await {
         Ok(is_secure) => judge(is_secure, is_verified),
         Err(error) => (Status::Warning, format!("the state of Secure Boot is unknown: {error}")),
     })

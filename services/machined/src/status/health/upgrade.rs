@@ -6,7 +6,7 @@ use super::{Status, Verdict};
 use crate::machine::Machine;
 
 pub(super) async fn check(machine: &Machine) -> Option<Verdict> {
-    match crate::upgrade::state(machine) {
+    match crate::upgrade::state(machine).await {
         (UpgradeState::Unspecified, _) => None,
         (UpgradeState::Passed, text) => Some((Status::Ok, text)),
         (_, text) => Some((Status::Warning, text)),

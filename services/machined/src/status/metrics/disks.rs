@@ -33,6 +33,7 @@ pub(super) async fn follow(machine: &Machine, text: &watch::Sender<String>) {
 }
 
 /// A disk that sleeps or does not answer keeps its last answer.
+#[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
 fn ask(directory: &Path, known: &BTreeMap<String, Health>) -> BTreeMap<String, Health> {
     let answer = |disk: linux::block::Disk| {
         let health = smart::health(&disk).inspect_err(|error| tracing::warn!("{error}")).ok().flatten();

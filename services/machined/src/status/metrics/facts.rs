@@ -31,7 +31,7 @@ pub(super) async fn write(page: &mut Page, machine: &Machine, running: &Running)
         clock(page, &machine.time.borrow());
     }
     backups(page, machine, running);
-    if running.config.role != Role::Worker && membership::has_store(machine) {
+    if running.config.role != Role::Worker && membership::has_store(machine).await {
         let cluster = tokio::time::timeout(STORE_TIMEOUT, membership::cluster(machine, running)).await;
         members(page, &cluster.ok().and_then(Result::ok).unwrap_or_default());
         let _ = tokio::time::timeout(STORE_TIMEOUT, store(page, machine, running)).await;

@@ -115,7 +115,8 @@ async fn converge(machine: &Machine, table: &mut Option<Table>, rules: String, n
     let nodes: Vec<IpAddr> = nodes.unwrap_or_else(recorded);
     let lines: Vec<String> = nodes.iter().map(ToString::to_string).collect();
     files::replace(&path, lines.join("\n").as_bytes(), WriteOptions::PUBLIC)?;
-    let members = data::record(&machine.paths).map(|record| record.peers).unwrap_or_default();
+    let members =
+        data::QUEUE.with_paths(&machine.paths, data::record).await.map(|record| record.peers).unwrap_or_default();
     let mut machines = BTreeSet::from_iter(nodes);
     machines.extend(members.iter().filter_map(|host| host.parse::<IpAddr>().ok()).chain(machine.callers.sweep()));
     *table = Some(match table.take().filter(|table| table.rules == rules) {

@@ -25,7 +25,8 @@ use release::{LayerManifest, Release};
 use tokio::sync::watch;
 
 use crate::config::{LiveProblems, Subscription};
-use crate::machine::Machine;
+use crate::host::blocking::{DATA_DISK, SYSTEM};
+use crate::machine::{Machine, Paths};
 use crate::subsystems::kernel;
 use crate::upgrade;
 use crate::upgrade::record::Record;
@@ -50,7 +51,7 @@ pub(crate) struct Missing(String);
 
 /// Mounts the stored layers. It needs no network, so a layer can hold the driver of the machine's card.
 pub(crate) async fn at_boot(machine: &Machine, config: &Config) {
-    collect(machine, config);
+    collect(machine, config).await;
     let layers = &config.machine.settings.layers;
     if layers.is_empty() {
         return;
@@ -62,7 +63,7 @@ pub(crate) async fn at_boot(machine: &Machine, config: &Config) {
         }
     };
     let _ = tokio::time::timeout(BOOT_TIMEOUT, all).await;
-    let states: Vec<_> = list(machine, config).iter().map(|it| (it.state(), sentence(it))).collect();
+    let states: Vec<_> = list(machine, config).await.iter().map(|it| (it.state(), sentence(it))).collect();
     let detail = states.iter().map(|(_, sentence)| sentence.as_str()).collect::<Vec<_>>().join("; ");
     if states.iter().any(|(state, _)| *state == LayerState::Failed) {
         machine.stages.failed(NAME, detail);
@@ -124,7 +125,10 @@ async fn converge_with_retry(machine: &Machine, config: &Config, layer: &Layer, 
 async fn converge(machine: &Machine, config: &Config, layer: &Layer, may_fetch: bool) -> bool {
     let provided = provide(machine, config, layer, may_fetch).await.map_err(|error| daemon::chain(&*error));
     let has_fallback = !matches!(provided, Ok(Some(_))) && mount_fallback(machine, config, layer).await.is_some();
-    let mounted = mount::manifest(&machine.paths, &layer.name);
+    let mounted = {
+        let name = layer.name.clone();
+        SYSTEM.with_paths(&machine.paths, move |paths| mount::manifest(paths, &name)).await
+    };
     let drivers = if mounted.is_some() { activate(machine, config, layer).await } else { Ok(()) };
     let drivers = drivers.err().map(|error| error.to_string());
     let stored = provided.as_ref().map(Option::as_ref).map_err(String::as_str);
@@ -160,9 +164,7 @@ async fn provide(
     may_fetch: bool,
 ) -> Result<Option<LayerManifest>, Failure> {
     let system = upgrade::release(machine)?;
-    let keys = &config.machine.settings.upgrade_keys;
-    let store = Store::of(&machine.paths, layer);
-    let stored = match store.find(&system, keys) {
+    let stored = match find(machine, config, layer, &system).await {
         Ok(None) | Err(_) if may_fetch => Some(fetch(machine, config, layer, &system).await?),
         found => found?,
     };
@@ -173,11 +175,26 @@ async fn provide(
     Ok(Some(manifest))
 }
 
+/// Looks for the layer's stored image for `system`.
+async fn find(
+    machine: &Machine,
+    config: &Config,
+    layer: &Layer,
+    system: &Release,
+) -> Result<Option<store::Stored>, store::Error> {
+    let store = Store::of(&machine.paths, layer);
+    let system = system.clone();
+    let keys = config.machine.settings.upgrade_keys.clone();
+    DATA_DISK.run(move || store.find(&system, &keys)).await
+}
+
 /// Mounts the image of an earlier source, unless one of its name is mounted. Returns `None` if there is no usable one.
 async fn mount_fallback(machine: &Machine, config: &Config, layer: &Layer) -> Option<()> {
     let system = upgrade::release(machine).ok()?;
     let paths = machine.paths.clone();
-    let stored = Store::of(&paths, layer).fallback_image(&system, &config.machine.settings.upgrade_keys)?;
+    let store = Store::of(&paths, layer);
+    let keys = config.machine.settings.upgrade_keys.clone();
+    let stored = DATA_DISK.run(move || store.fallback_image(&system, &keys)).await?;
     let mounted = tokio::task::spawn_blocking(move || mount::once(&paths, &stored)).await.ok()?;
     mounted.inspect_err(|error| tracing::warn!("layer {}: its earlier image: {error}", layer.name)).ok()
 }
@@ -216,7 +233,7 @@ async fn open(
 /// Names each layer that cannot be fetched or verified. The others are stored.
 pub(crate) async fn prepare(machine: &Machine, config: &Config, next: &Release, dry_run: bool) -> Result<(), Missing> {
     let mut missing = Vec::new();
-    for layer in absent(machine, config, next) {
+    for layer in absent(machine, config, next).await {
         let outcome = if dry_run {
             open(machine, config, layer, next).await.map(drop)
         } else {
@@ -246,34 +263,42 @@ pub(crate) async fn prefetch(machine: &Machine, old: &Config, new: &Config, dry_
 }
 
 /// Lists the layers that have no stored image from their source for `system`.
-pub(crate) fn absent<'a>(machine: &Machine, config: &'a Config, system: &Release) -> Vec<&'a Layer> {
-    let settings = &config.machine.settings;
-    let find = |layer| Store::of(&machine.paths, layer).find(system, &settings.upgrade_keys);
-    settings.layers.iter().filter(|layer| !matches!(find(layer), Ok(Some(_)))).collect()
+pub(crate) async fn absent<'a>(machine: &Machine, config: &'a Config, system: &Release) -> Vec<&'a Layer> {
+    let mut absent = Vec::new();
+    for layer in &config.machine.settings.layers {
+        if !matches!(find(machine, config, layer, system).await, Ok(Some(_))) {
+            absent.push(layer);
+        }
+    }
+    absent
 }
 
 /// Removes the images that neither the running system nor that of the other slot would mount.
-pub(crate) fn collect(machine: &Machine, config: &Config) {
-    if !store::exists(&machine.paths) {
-        return;
-    }
+pub(crate) async fn collect(machine: &Machine, config: &Config) {
     let Ok(running) = upgrade::release(machine) else { return };
-    let slots = Record::load(machine).slots.into_values().map(|image| image.release);
-    let systems: Vec<Release> = slots.chain([running]).collect();
-    let settings = &config.machine.settings;
-    if let Err(error) = store::collect(&machine.paths, &settings.layers, &systems, &settings.upgrade_keys) {
-        tracing::warn!("{error}");
-    }
+    let settings = config.machine.settings.clone();
+    let collect = move |paths: &Paths| {
+        if !store::exists(paths) {
+            return;
+        }
+        let slots = Record::load(paths).slots.into_values().map(|image| image.release);
+        let systems: Vec<Release> = slots.chain([running]).collect();
+        if let Err(error) = store::collect(paths, &settings.layers, &systems, &settings.upgrade_keys) {
+            tracing::warn!("{error}");
+        }
+    };
+    DATA_DISK.with_paths(&machine.paths, collect).await;
 }
 
 /// Describes the configured layers, and then those that are still mounted.
-pub(crate) fn list(machine: &Machine, config: &Config) -> Vec<v1::Layer> {
+pub(crate) async fn list(machine: &Machine, config: &Config) -> Vec<v1::Layer> {
+    let mounted = SYSTEM.with_paths(&machine.paths, mount::all).await;
     let reports = machine.reports.layers.borrow().clone();
     let layers = &config.machine.settings.layers;
     let current = |layer: &Layer| {
         let report = reports.get(&layer.name).filter(|report| report.source == layer.source).cloned();
         report.unwrap_or_else(|| plan::report(layer, Ok(None), None, None, false))
     };
-    let removed = mount::all(&machine.paths).into_iter().filter(|it| layers.iter().all(|l| l.name != it.layer.name));
+    let removed = mounted.into_iter().filter(|it| layers.iter().all(|l| l.name != it.layer.name));
     layers.iter().map(current).chain(removed.map(|manifest| plan::removed(&manifest))).collect()
 }

@@ -42,6 +42,7 @@ pub(super) fn all(paths: &Paths) -> Vec<LayerManifest> {
 }
 
 /// Verifies and mounts the image, unless a layer of its name is mounted. Blocks.
+#[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
 pub(super) fn once(paths: &Paths, stored: &Stored) -> Result<(), Failure> {
     // A call goes on after its caller has given way to a new configuration.
     static MOUNTING: Mutex<()> = Mutex::new(());

@@ -13,7 +13,8 @@ const DIRECTORY: &str = "etc/containerd/conf.d";
 pub(super) async fn announce(machine: &Machine, layer: &str) -> Outcome {
     let listening = std::fs::metadata(machine.paths.containerd()).and_then(|socket| socket.modified());
     let is_newer = listening.ok().zip(mount::time(&machine.paths, layer)).is_some_and(|(start, mount)| start < mount);
-    if is_newer && mount::point(&machine.paths, layer).join(DIRECTORY).is_dir() {
+    let handlers = mount::point(&machine.paths, layer).join(DIRECTORY);
+    if is_newer && tokio::fs::metadata(handlers).await.is_ok_and(|found| found.is_dir()) {
         tracing::info!("restarting containerd for the layer {layer}");
         machine.init.call(Request::ServiceRestart("containerd".to_owned())).await?;
     }

@@ -15,8 +15,9 @@ use machine_config::Module;
 use node_services::{SERVICES, Switch};
 use sha2::{Digest as _, Sha256};
 
+use crate::host::blocking::DATA_DISK;
 use crate::host::files::{self, Entry};
-use crate::machine::Machine;
+use crate::machine::{Machine, Paths};
 use crate::subsystems::kernel;
 
 pub(super) const NAME: &str = "storage";
@@ -38,15 +39,13 @@ pub(super) async fn prepare(machine: &Machine, root: &Path) -> Outcome {
     }
     let id = machine.paths.at("/etc/machine-id");
     let id = fs::read_to_string(&id).map_err(with_path(&id))?;
-    files::write_all(&machine.paths, &[settings(root, "/etc")?, names(id.trim()).into()].concat())?;
+    let root = root.to_owned();
+    let shipped = DATA_DISK.run(move || settings(&root, "/etc")).await?;
+    files::write_all(&machine.paths, &[shipped, names(id.trim()).into()].concat())?;
     for name in MODULES {
         kernel::load(machine, &Module { name: name.to_owned(), parameters: Vec::new() }).await?;
     }
-    let records = machine.paths.at(ISCSI_RECORDS);
-    if !mount::is_mount_point(&records)? {
-        let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
-        mount::mount_dir("tmpfs", &records, "tmpfs", flags, Some("mode=0700,size=64m"))?;
-    }
+    DATA_DISK.with_paths(&machine.paths, mount_iscsi_records).await?;
     // A group with a dead disk must not keep iSCSI from the machine.
     if let Err(error) = activate_volume_groups(machine).await {
         machine.console_warn(&format!("layer {NAME}: activating volume groups: {error}"));
@@ -54,6 +53,16 @@ pub(super) async fn prepare(machine: &Machine, root: &Path) -> Outcome {
     // Last, because the file also records that all else is done.
     files::write_all(&machine.paths, &[Entry::secret(iscsid.args_file(), "--foreground\n")])?;
     machine.init.call(Request::ServiceStart(iscsid.name.to_owned())).await?;
+    Ok(())
+}
+
+#[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
+fn mount_iscsi_records(paths: &Paths) -> linux::Result<()> {
+    let records = paths.at(ISCSI_RECORDS);
+    if !mount::is_mount_point(&records)? {
+        let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
+        mount::mount_dir("tmpfs", &records, "tmpfs", flags, Some("mode=0700,size=64m"))?;
+    }
     Ok(())
 }
 

@@ -90,6 +90,7 @@ impl Store {
     }
 
     /// Stores the image that was fetched for `kernel`. Blocks. The manifest comes last, and so marks it as complete.
+    #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
     pub(super) fn add(
         &self,
         kernel: &str,

@@ -7,6 +7,7 @@ use machine_config::{Config, Role};
 use node_services::{SERVICES, Switch};
 use telemetry_api::victoria_metrics::{ADDRESS, DATA_DIRECTORY, PASSWORD_FILE, USER};
 
+use crate::host::blocking;
 use crate::host::files::{self, Entry};
 use crate::machine::Machine;
 
@@ -31,7 +32,7 @@ pub(super) fn missing_layer(config: &Config) -> Option<String> {
 pub(super) async fn start(machine: &Machine, config: &Config) -> Outcome {
     let spec = SERVICES.iter().find(|spec| spec.switch == Some(Switch::VictoriaMetrics));
     let Some(spec) = spec.filter(|spec| is_wanted(config) && machine.is_switched_off(spec)) else { return Ok(()) };
-    let disk = nix::sys::statvfs::statvfs(&machine.paths.at("/var"))?;
+    let disk = blocking::statvfs(machine.paths.at("/var")).await?;
     let args = args(linux::memory::total()?, disk.blocks().saturating_mul(disk.fragment_size()));
     let password = Entry::secret(PASSWORD_FILE, format!("{:032x}", rand::random::<u128>()));
     files::write_all(&machine.paths, &[password, Entry::secret(spec.args_file(), args.join("\n") + "\n")])?;

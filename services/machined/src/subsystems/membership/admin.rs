@@ -33,14 +33,14 @@ pub(crate) async fn bootstrap(machine: &Machine, running: &Running) -> Result<()
     {
         return Err(Status::failed_precondition(format!("the cluster already exists; {reason}")));
     }
-    if data::exists(&machine.paths) {
+    if data::QUEUE.with_paths(&machine.paths, data::exists).await {
         return Err(Refusal::AlreadyMember.into());
     }
     // Announced before the probe, so that of two machines at least one sees the other.
     let _bootstrapping = machine.membership.bootstrapping.write().await;
     probe::check_no_cluster(machine, running).await?;
     *changes += 1;
-    data::bootstrap(&machine.paths).map_err(internal)?;
+    data::QUEUE.with_paths(&machine.paths, data::bootstrap).await.map_err(internal)?;
     machine.stages.done("bootstrap", "founded the cluster");
     start(machine, running).await
 }
@@ -90,7 +90,8 @@ pub(crate) async fn remove(machine: &Machine, running: &Running, member: &str) -
 pub(crate) async fn leave(machine: &Machine, running: &Running, request: &ResetRequest) -> Result<(), Status> {
     let mut changes = machine.membership.changes.lock().await;
     *changes += 1;
-    if request.destroy_cluster || !data::exists(&machine.paths) || data::is_removed(&machine.paths) {
+    let has_no_member = |paths: &Paths| !data::exists(paths) || data::is_removed(paths);
+    if request.destroy_cluster || data::QUEUE.with_paths(&machine.paths, has_no_member).await {
         return Ok(());
     }
     // An earlier call was cancelled while it stopped the control plane.
@@ -102,7 +103,9 @@ pub(crate) async fn leave(machine: &Machine, running: &Running, request: &ResetR
         // It has just been removed, and has not stopped yet.
         Ok(cluster) if plan::is_removed(cluster) => return decommission(machine).await,
         Ok(cluster) => quorum::voters(&cluster.members).all(|member| member.id == cluster.own),
-        Err(_) => data::record(&machine.paths).is_none_or(|record| record.peers.is_empty()),
+        Err(_) => {
+            data::QUEUE.with_paths(&machine.paths, data::record).await.is_none_or(|record| record.peers.is_empty())
+        }
     };
     if is_last {
         return Err(Refusal::LastMember.into());
@@ -142,7 +145,7 @@ async fn remove_member(machine: &Machine, cluster: &Cluster, member: &StoreMembe
 async fn decommission(machine: &Machine) -> Result<(), Status> {
     publish(machine, MemberState::Removed);
     stop(machine).await?;
-    data::mark_removed(&machine.paths).map_err(internal)
+    data::QUEUE.with_paths(&machine.paths, data::mark_removed).await.map_err(internal)
 }
 
 /// Retires a machine whose member was removed through another one.

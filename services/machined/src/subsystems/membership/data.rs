@@ -1,14 +1,17 @@
 //! The store's data directory, as far as machined knows it. Everything that says which cluster the data belongs to is
 //! inside it, and so is replaced together with the data.
+#![expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
 
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use daemon::fs::WriteOptions;
 use serde::{Deserialize, Serialize};
 
 use super::old_data;
+use crate::host::blocking::BlockingQueue;
 use crate::host::files::{self, FileError};
 use crate::identity::tokens::INITIAL_TOKEN_MARKER;
 use crate::machine::Paths;
@@ -18,6 +21,13 @@ use crate::subsystems::services::args::{STORE_DATA, STORE_JOIN_FILE};
 const DATABASE: &str = "/var/lib/store/member";
 const RECORD: &str = "/var/lib/store/membership.json";
 const REMOVED: &str = "/var/lib/store/removed";
+
+/// The longest time for which [`is_member`] waits for the disk.
+const DISK_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Runs the synchronous functions of this module, which all block. Reads use it too, so that they see the result of a
+/// write whose caller was cancelled.
+pub(crate) static QUEUE: BlockingQueue = BlockingQueue::new();
 
 /// The member's identity and its peers, for the times when the store does not run.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,6 +43,12 @@ pub(crate) struct Record {
 /// Returns true if the machine has founded, joined or restored a cluster. An I/O error counts as true.
 pub(crate) fn exists(paths: &Paths) -> bool {
     [DATABASE, STORE_JOIN_FILE].iter().any(|path| paths.at(path).try_exists().unwrap_or(true))
+}
+
+/// Returns true if the machine has the data of a member that was not removed. A disk that hangs counts as true.
+pub(crate) async fn is_member(paths: &Paths) -> bool {
+    let check = QUEUE.with_paths(paths, |paths| exists(paths) && !is_removed(paths));
+    tokio::time::timeout(DISK_TIMEOUT, check).await.unwrap_or(true)
 }
 
 pub(crate) fn is_removed(paths: &Paths) -> bool {

@@ -48,14 +48,14 @@ fn internal(error: impl std::fmt::Display) -> Status {
 }
 
 /// Returns the target with which the machine starts, and says on the console what it is or what it waits for.
-pub(crate) fn first_target(machine: &Machine, running: &Running) -> Target {
+pub(crate) async fn first_target(machine: &Machine, running: &Running) -> Target {
     if running.config.role == Role::Worker {
         announce(machine, running);
         return Target::Worker;
     }
-    if data::is_removed(&machine.paths) {
+    if data::QUEUE.with_paths(&machine.paths, data::is_removed).await {
         publish(machine, MemberState::Removed);
-    } else if data::exists(&machine.paths) {
+    } else if data::QUEUE.with_paths(&machine.paths, data::exists).await {
         announce(machine, running);
         return Target::ControlPlane;
     } else {
@@ -89,10 +89,10 @@ fn publish(machine: &Machine, member_state: MemberState) {
 }
 
 /// Returns true if the machine has a member of the store, or is about to found one.
-pub(crate) fn has_store(machine: &Machine) -> bool {
+pub(crate) async fn has_store(machine: &Machine) -> bool {
     // In this order: a bootstrap creates the data before it releases the lock.
-    machine.membership.bootstrapping.try_read().is_err()
-        || (data::exists(&machine.paths) && !data::is_removed(&machine.paths))
+    let is_bootstrapping = machine.membership.bootstrapping.try_read().is_err();
+    is_bootstrapping || data::is_member(&machine.paths).await
 }
 
 /// Connects to the local store member. One that has not had a quorum since it started answers only its peers.
@@ -111,7 +111,7 @@ pub(crate) async fn connect(machine: &Machine, running: &Running) -> Result<Chan
 
 /// Tends the membership of a control-plane machine, and answers those who look for it.
 pub(crate) async fn run(machine: Arc<Machine>, running: watch::Receiver<Arc<Running>>) {
-    let own = || has_store(&machine).then(|| running.borrow().node.ip);
+    let own = || async { has_store(&machine).await.then(|| running.borrow().node.ip) };
     let config = || running.borrow().config.clone();
     let answering = crate::host::retry::until_ok("answering discovery", || discovery::answer(&machine, config, own));
     tokio::join!(answering, reconcile_loop(&machine, running.clone()));
@@ -153,10 +153,10 @@ enum Next {
 
 async fn step(machine: &Machine, running: &Running) -> Result<Next, Status> {
     let changes = *machine.membership.changes.lock().await;
-    if data::is_removed(&machine.paths) {
+    if data::QUEUE.with_paths(&machine.paths, data::is_removed).await {
         return Ok(Next::After(Duration::MAX));
     }
-    let has_data = data::exists(&machine.paths);
+    let has_data = data::QUEUE.with_paths(&machine.paths, data::exists).await;
     let (record, mut views) = if has_data { observe(machine, running).await } else { (None, Vec::new()) };
     let mut endpoint_answers = false;
     if !has_data || record.as_ref().is_some_and(|record| misses_peers(record, &views)) {
@@ -182,7 +182,7 @@ async fn step(machine: &Machine, running: &Running) -> Result<Next, Status> {
 
 /// Asks this machine's member and its peers, and returns the record as it should be.
 async fn observe(machine: &Machine, running: &Running) -> (Option<Record>, Vec<View>) {
-    let old = data::record(&machine.paths);
+    let old = data::QUEUE.with_paths(&machine.paths, data::record).await;
     let own = running.node.ip.to_string();
     let asked: BTreeSet<String> = old.iter().flat_map(|old| old.peers.clone()).chain([own.clone()]).collect();
     let mut views = peers::survey(&machine.paths, &asked).await;
@@ -214,7 +214,7 @@ async fn discover(machine: &Machine, running: &Running, record: Option<&Record>)
     let found = named.iter().flatten().chain(&nearby).map(ToString::to_string);
     let mut hosts: BTreeSet<String> = found.chain([config.cluster.endpoint.host.clone()]).collect();
     if record.is_none() {
-        hosts.extend(discovery::remembered(paths).iter().map(ToString::to_string));
+        hosts.extend(discovery::remembered(machine).iter().map(ToString::to_string));
     }
     let was_asked = |host: &String| record.is_some_and(|record| record.peers.contains(host));
     hosts.retain(|host| *host != running.node.ip.to_string() && !was_asked(host));
@@ -252,7 +252,8 @@ async fn add(machine: &Machine, running: &Running, views: &[View]) -> Result<(),
     let others = via.members.iter().filter(|other| Some(other.id) != leftover);
     let peers = others.clone().filter_map(peers::host).collect();
     let urls: Vec<String> = others.flat_map(|other| other.peer_urls.clone()).collect();
-    data::join(paths, &Record { cluster: via.cluster, member, peers, revision: via.revision }, &urls).map_err(internal)
+    let record = Record { cluster: via.cluster, member, peers, revision: via.revision };
+    data::QUEUE.with_paths(paths, move |paths| data::join(paths, &record, &urls)).await.map_err(internal)
 }
 
 /// Refuses the name of a worker, whose Node this machine's kubelet would take over.
@@ -274,8 +275,9 @@ async fn check_name(paths: &Paths, name: &str, views: &[View]) -> Result<(), Sta
 async fn reconcile(machine: &Machine, running: &Running, record: &Record, views: &[View]) -> Result<Next, Status> {
     let paths = &machine.paths;
     let url = peers::url(running.node.ip);
-    if data::record(paths).as_ref() != Some(record) {
-        data::keep(paths, record).map_err(internal)?;
+    if data::QUEUE.with_paths(paths, data::record).await.as_ref() != Some(record) {
+        let record = record.clone();
+        data::QUEUE.with_paths(paths, move |paths| data::keep(paths, &record)).await.map_err(internal)?;
         machine.membership.recorded.notify_one();
     }
     match plan::reconcile(record, &url, views) {
@@ -296,7 +298,7 @@ async fn reconcile(machine: &Machine, running: &Running, record: &Record, views:
         Step::Yield(host) => {
             publish(machine, MemberState::Joining(format!("the cluster was restored at {host}: joining it again")));
             stop(machine).await?;
-            let old = data::set_aside(paths).map_err(internal)?;
+            let old = data::QUEUE.with_paths(paths, data::set_aside).await.map_err(internal)?;
             machine.console_info(&format!("the store's previous data is kept in {}", old.display()));
             return Ok(Next::After(Duration::ZERO));
         }

@@ -36,7 +36,7 @@ pub(super) async fn check_no_cluster(machine: &Machine, running: &Running) -> Re
         let nearby = discovery::broadcast(&running.config, node, DISCOVERY_WINDOW).await;
         // A busy machine may miss the window, but one that waits for the cluster has been asking for it.
         let known =
-            [nearby, discovery::remembered(paths), machine.membership.discovery_clients.borrow().clone()].concat();
+            [nearby, discovery::remembered(machine), machine.membership.discovery_clients.borrow().clone()].concat();
         let known: BTreeSet<String> = known.iter().map(ToString::to_string).collect();
         let mut hosts = known.clone();
         hosts.insert(endpoint.host.clone());

@@ -5,6 +5,7 @@ use netlink::Handle;
 
 use super::plan::Step;
 use super::snapshot::{ACCEPT_RA, ipv6_sysctl};
+use crate::host::blocking::NETWORK;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Error {
@@ -30,7 +31,10 @@ pub(super) async fn apply(handle: &Handle, link: &str, step: &Step) -> Result<()
         Step::Mtu(index, mtu) => handle.set_mtu(index, mtu).await?,
         Step::HardwareAddress(index, address) => handle.set_hardware_address(index, address).await?,
         Step::Primary(index, member) => handle.set_primary(index, member).await?,
-        Step::Slaac(on) => slaac(link, on)?,
+        Step::Slaac(on) => {
+            let link = link.to_owned();
+            NETWORK.run(move || slaac(&link, on)).await?;
+        }
         Step::AddAddress(index, address) => handle.add_address(index, address).await?,
         Step::DeleteAddress(index, address) => handle.delete_address(index, address).await?,
         Step::AddRoute(ref route) => handle.replace_route(route).await?,

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use netlink::{AddressEntry, Handle, Link, Route};
 
+use crate::host::blocking::NETWORK;
 use crate::machine::Paths;
 
 /// The state of the network at one moment. Maps are keyed by interface index.
@@ -37,14 +38,20 @@ pub(super) const ACCEPT_RA: &str = "2";
 impl Snapshot {
     pub(crate) async fn read(handle: &Handle, paths: &Paths) -> Result<Self, netlink::Error> {
         let links = handle.links().await?;
+        let snapshot = NETWORK.with_paths(paths, move |paths| Self::of_links(links, paths)).await;
+        let addresses = handle.address_entries().await?;
+        Ok(Self { addresses, routes: handle.routes().await?.into_iter().map(Route::from).collect(), ..snapshot })
+    }
+
+    /// Reads what sysfs and the sysctls say about the links. Blocks.
+    fn of_links(links: Vec<Link>, paths: &Paths) -> Self {
         let slaac = |link: &Link| linux::sysctl::get(&ipv6_sysctl(&link.name, "accept_ra")).ok();
-        Ok(Self {
+        Self {
             cards: links.iter().filter_map(|link| Some((link.index, Card::read(link, paths)?))).collect(),
             slaac: links.iter().filter_map(|link| Some((link.index, slaac(link)? == ACCEPT_RA))).collect(),
-            addresses: handle.address_entries().await?,
-            routes: handle.routes().await?.into_iter().map(Route::from).collect(),
             links,
-        })
+            ..Self::default()
+        }
     }
 
     pub(super) fn named(&self, name: &str) -> Option<&Link> {

@@ -15,6 +15,7 @@ use super::problem::Problem;
 use super::record::Record;
 use super::snapshot::{self, Card, Snapshot};
 use super::{Desired, apply, identity, pod_cards, resolver};
+use crate::host::blocking::{NETWORK, STATE_READS};
 use crate::host::files::{self, Entry};
 use crate::identity::credentials::Node;
 use crate::machine::{Machine, Paths};
@@ -73,7 +74,7 @@ impl Task {
             handle.set_up(loopback.index).await?;
         }
         // Otherwise deleting an address also deletes the later ones in its subnet.
-        if let Err(error) = linux::sysctl::set("net.ipv4.conf.all.promote_secondaries", "1") {
+        if let Err(error) = NETWORK.run(|| linux::sysctl::set("net.ipv4.conf.all.promote_secondaries", "1")).await {
             tracing::warn!("{error}");
         }
         let (status, receiver) = watch::channel(Status::default());
@@ -113,15 +114,25 @@ impl Task {
                     self.remember(&record);
                     self.converge().await;
                 }
-                link = self.monitor.changed() => self.is_stale |= link.is_none_or(|link| self.is_relevant(&link)),
+                link = self.monitor.changed() => self.note_change(link).await,
                 () = tokio::time::sleep_until(self.not_before), if self.is_stale => self.converge().await,
             }
         }
     }
 
-    /// Filters out the links of pods, which change all the time.
-    fn is_relevant(&self, link: &Link) -> bool {
-        self.names.contains(&link.name) || Card::read(link, &self.paths).is_some()
+    /// Schedules a new plan after an event of the kernel, unless it is about the link of a pod. Those change all the time.
+    async fn note_change(&mut self, link: Option<Link>) {
+        self.is_stale = match link {
+            Some(link) if !self.is_stale && !self.names.contains(&link.name) => {
+                NETWORK.with_paths(&self.paths, move |paths| Card::read(&link, paths).is_some()).await
+            }
+            _ => true,
+        };
+    }
+
+    /// Returns false for the links of pods.
+    fn is_relevant(&self, link: &Link, snapshot: &Snapshot) -> bool {
+        self.names.contains(&link.name) || snapshot.cards.contains_key(&link.index)
     }
 
     async fn converge(&mut self) {
@@ -160,7 +171,8 @@ impl Task {
                 refused.push(Problem::Refused { link: link.clone(), reason });
             }
             if refused.len() == plan.steps.len() {
-                self.publish(&plan, &snapshot);
+                let stored_hostname = STATE_READS.with_paths(&self.paths, Paths::read_hostname).await;
+                self.publish(&plan, &snapshot, stored_hostname.as_deref());
                 return Ok([plan.problems, refused].concat());
             }
         }
@@ -176,11 +188,10 @@ impl Task {
     }
 
     /// Brings the DHCP clients, host name, resolver files and status in line with the final plan.
-    fn publish(&mut self, plan: &Plan, snapshot: &Snapshot) {
+    fn publish(&mut self, plan: &Plan, snapshot: &Snapshot, stored_hostname: Option<&str>) {
         self.clients.run_only(&plan.clients, &plan.record.bindings);
         self.names = plan.wanted.iter().map(|wanted| wanted.name.clone()).collect();
-        let stored = std::fs::read_to_string(self.paths.stored_hostname()).ok();
-        let name = identity::hostname(&self.desired, stored.as_deref(), plan, &self.fallback_name);
+        let name = identity::hostname(&self.desired, stored_hostname, plan, &self.fallback_name);
         let node = identity::node(&self.desired, plan, snapshot, &name);
         let offered: Vec<_> = plan.record.bindings.iter().flat_map(|b| &b.lease.nameservers).copied().collect();
         let domains: Vec<_> = plan.record.bindings.iter().flat_map(|b| &b.lease.search_domains).cloned().collect();
@@ -209,7 +220,7 @@ impl Task {
     }
 
     fn summarize(&self, snapshot: &Snapshot, node: Option<&Node>, offered: &[IpAddr]) -> NetworkSummary {
-        let links = snapshot.links.iter().filter(|link| self.is_relevant(link));
+        let links = snapshot.links.iter().filter(|link| self.is_relevant(link, snapshot));
         let defaults = snapshot.routes.iter().filter(|route| route.destination.prefix_len() == 0);
         NetworkSummary {
             node_address: node.map(|node| node.ip.to_string()).unwrap_or_default(),
@@ -224,7 +235,8 @@ impl Task {
             let own = format!("{} ({}) {}", link.name, snapshot::mac_text(&link.address), snapshot::state(link));
             snapshot.global_addresses(link.index).fold(own, |text, address| format!("{text} {address}"))
         };
-        let links: Vec<String> = snapshot.links.iter().filter(|link| self.is_relevant(link)).map(describe).collect();
+        let links: Vec<String> =
+            snapshot.links.iter().filter(|link| self.is_relevant(link, snapshot)).map(describe).collect();
         if links.is_empty() { "it has no network card".to_owned() } else { links.join(", ") }
     }
 }

@@ -225,7 +225,7 @@ fn a_dual_stack_machine_waits_for_both_families_and_finds_its_peers_over_ipv6() 
             async { while discovery::broadcast(&config, &node, discovery::BROADCAST_WINDOW).await.is_empty() {} };
         tokio::select! {
             biased;
-            Err(error) = discovery::answer(&machine, || config.clone(), || peer) => panic!("{error}"),
+            Err(error) = discovery::answer(&machine, || config.clone(), || async move { peer }) => panic!("{error}"),
             () = asking => assert_eq!(*machine.membership.discovery_clients.borrow(), [node.ip]),
         }
     });

@@ -30,7 +30,8 @@ pub(crate) async fn check(machine: &Machine, proposal: &Proposal) -> Verdict {
     }
     let mut notes = Vec::new();
     let moves = ![Some(own), fixed_node_ip(old, own)].contains(&fixed_node_ip(new, own));
-    if moves && data::record(&machine.paths).is_some_and(|record| record.peers.len() == 1) {
+    if moves && data::QUEUE.with_paths(&machine.paths, data::record).await.is_some_and(|record| record.peers.len() == 1)
+    {
         notes.push(TWO_MEMBERS.to_owned());
     }
     if old.cluster.name != new.cluster.name {

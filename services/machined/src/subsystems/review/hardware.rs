@@ -8,6 +8,7 @@ use crate::config::apply::plan::Action;
 use crate::config::kernel_args;
 use crate::disks;
 use crate::disks::user_volumes::{self, Preview};
+use crate::host::blocking::SYSTEM;
 use crate::host::devices;
 use crate::machine::Machine;
 use crate::subsystems::{network, sriov};
@@ -27,10 +28,15 @@ pub(crate) async fn cards(machine: &Machine, proposal: &Proposal) -> Verdict {
 pub(crate) async fn firmware(machine: &Arc<Machine>, proposal: &Proposal) -> Verdict {
     let new = &proposal.new.config.machine;
     let args = &new.settings.kernel.args;
-    disks::check_addon(machine, args)?;
-    if proposal.old_tree.is_null() {
-        disks::encryption::check_tpm(&machine.paths, new.encryption.as_ref())?;
-    }
+    let (job_machine, config, is_first) = (machine.clone(), proposal.new.config.clone(), proposal.old_tree.is_null());
+    let check = move || {
+        disks::check_addon(&job_machine, &config.machine.settings.kernel.args)?;
+        if is_first {
+            disks::encryption::check_tpm(&job_machine.paths, config.machine.encryption.as_ref())?;
+        }
+        Ok::<_, disks::Error>(())
+    };
+    SYSTEM.run(check).await?;
     let are_changed = proposal.old.as_ref().is_some_and(|old| old.machine.settings.kernel.args != *args);
     let are_in_vain = are_changed && !args.list.is_empty() && !disks::has_esp(machine).await?;
     Ok(Vec::from_iter(are_in_vain.then(|| kernel_args::NO_ESP.to_owned())))

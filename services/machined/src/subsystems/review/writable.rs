@@ -30,16 +30,20 @@ fn outputs(config: &Config) -> Vec<Output<'_>> {
     outputs.collect()
 }
 
-pub(crate) fn check(paths: &Paths, proposal: &Proposal) -> Verdict {
+pub(crate) async fn check(paths: &Paths, proposal: &Proposal) -> Verdict {
     let before = proposal.old.as_deref().map(outputs).unwrap_or_default();
-    for output in outputs(&proposal.new.config).iter().filter(|output| !before.contains(output)) {
+    for output in &outputs(&proposal.new.config) {
+        if before.contains(output) {
+            continue;
+        }
         let Output { field, path, is_directory } = output;
         // A first configuration comes before the disk that /var is on.
         if proposal.old_tree.is_null() && path.starts_with("/var/") {
             continue;
         }
-        probe(&paths.at(path), *is_directory)
-            .map_err(|error| refuse(format!("{field}: cannot write {path}: {error}")))?;
+        let (target, is_directory) = (paths.at(path), *is_directory);
+        let probed = daemon::task::blocking(move || probe(&target, is_directory)).await;
+        probed.map_err(|error| refuse(format!("{field}: cannot write {path}: {error}")))?;
     }
     Ok(Vec::new())
 }

@@ -25,7 +25,7 @@ use nix::sys::signal::Signal;
 use tonic::Status;
 use tonic::transport::Channel;
 
-use crate::machine::Machine;
+use crate::machine::{Machine, Paths};
 use plan::{Lease, Process};
 
 /// The runtime's bundle directories, one per task.
@@ -64,9 +64,7 @@ async fn watch_tasks(machine: &Machine, bundles: &Path) -> std::io::Result<()> {
             watcher.changed().await?;
             // Changes during the sleep trigger another pass.
             tokio::time::sleep(SHIM_EXIT_DELAY).await;
-            collect_shims(machine);
-            collect_sockets(machine);
-            collect_runc_states(machine);
+            run_blocking(machine, collect_tasks).await;
         }
     }
 }
@@ -85,8 +83,11 @@ async fn watch_restarts(machine: &Machine, socket: &Path) -> std::io::Result<()>
             let other = async { while listening_since(socket) == seen && watcher.changed().await.is_ok() {} };
             // If the runtime restarts in the meantime, the next iteration starts over.
             if tokio::time::timeout(SECOND_PASS_DELAY, other).await.is_err() {
-                collect_shims(machine);
-                collect_namespaces(machine, started, Some(&namespaces_in_use()));
+                let second_pass = move |paths: &Paths| {
+                    collect_shims(paths);
+                    collect_namespaces(paths, started, Some(&namespaces_in_use()));
+                };
+                run_blocking(machine, second_pass).await;
             }
             continue;
         }
@@ -104,7 +105,7 @@ fn listening_since(socket: &Path) -> Option<FileTime> {
 }
 
 async fn collect_garbage(machine: &Machine, socket: &Path, started: FileTime) {
-    collect_namespaces(machine, started, None);
+    run_blocking(machine, move |paths| collect_namespaces(paths, started, None)).await;
     // The runtime listens before it is ready and sends no readiness event.
     let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
     for _ in 0..60 {
@@ -114,9 +115,20 @@ async fn collect_garbage(machine: &Machine, socket: &Path, started: FileTime) {
         }
         tokio::time::sleep(backoff.next_delay()).await;
     }
-    collect_shims(machine);
-    collect_sockets(machine);
-    collect_runc_states(machine);
+    run_blocking(machine, collect_tasks).await;
+}
+
+/// Runs a collection, which walks /proc and unmounts namespaces, on a blocking thread.
+async fn run_blocking(machine: &Machine, collect: impl FnOnce(&Paths) + Send + 'static) {
+    let paths = machine.paths.clone();
+    daemon::task::blocking(move || collect(&paths)).await;
+}
+
+/// Collects what the runtime has left of its tasks: shims, their sockets and runc's state.
+fn collect_tasks(paths: &Paths) {
+    collect_shims(paths);
+    collect_sockets(paths);
+    collect_runc_states(paths);
 }
 
 /// Deletes the leases of previous runtimes. The last deletion is synchronous, which triggers containerd's GC.
@@ -139,8 +151,8 @@ async fn collect_leases(runtime: &mut LeasesClient<Channel>, started: i64) -> Re
     Ok(())
 }
 
-fn collect_namespaces(machine: &Machine, started: FileTime, in_use: Option<&BTreeSet<u64>>) {
-    let dir = machine.paths.at(NAMESPACES);
+fn collect_namespaces(paths: &Paths, started: FileTime, in_use: Option<&BTreeSet<u64>>) {
+    let dir = paths.at(NAMESPACES);
     match remove_namespaces(&dir, started, in_use) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => tracing::warn!("{}: {error}", dir.display()),
         _ => {}
@@ -180,9 +192,9 @@ fn namespaces_in_use() -> BTreeSet<u64> {
     entries.filter_map(|entry| Some(std::fs::metadata(entry.path().join("ns/net")).ok()?.ino())).collect()
 }
 
-fn collect_shims(machine: &Machine) {
+fn collect_shims(paths: &Paths) {
     let processes = processes();
-    let dir = machine.paths.at(BUNDLES).join(cri_api::NAMESPACE);
+    let dir = paths.at(BUNDLES).join(cri_api::NAMESPACE);
     let bundles: BTreeSet<String> = match std::fs::read_dir(&dir) {
         Ok(entries) => entries.flatten().map(|e| e.file_name().to_string_lossy().into_owned()).collect(),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => BTreeSet::new(),
@@ -202,8 +214,8 @@ fn collect_shims(machine: &Machine) {
 }
 
 /// Removes socket files that no process has open.
-fn collect_sockets(machine: &Machine) {
-    let dir = machine.paths.at(SOCKETS);
+fn collect_sockets(paths: &Paths) {
+    let dir = paths.at(SOCKETS);
     let old = |entry: &std::fs::DirEntry| {
         let changed = entry.metadata().and_then(|file| file.modified()).ok();
         changed.and_then(|time| time.elapsed().ok()).is_some_and(|age| age > MIN_SOCKET_AGE)
@@ -222,8 +234,8 @@ fn collect_sockets(machine: &Machine) {
     }
 }
 
-fn collect_runc_states(machine: &Machine) {
-    let [states, bundles] = [RUNC_STATES, BUNDLES].map(|dir| machine.paths.at(dir).join(cri_api::NAMESPACE));
+fn collect_runc_states(paths: &Paths) {
+    let [states, bundles] = [RUNC_STATES, BUNDLES].map(|dir| paths.at(dir).join(cri_api::NAMESPACE));
     remove_runc_states(&states, &bundles);
 }
 

@@ -14,6 +14,7 @@ use tokio::sync::watch;
 
 use super::Running;
 use super::condition::KUBECONFIG;
+use crate::host::blocking::NETWORK;
 use crate::machine::Machine;
 use crate::subsystems::network::snapshot::{Card, Snapshot};
 
@@ -58,7 +59,7 @@ async fn annotate(machine: &Machine, name: &str) -> Result<(), Error> {
         let snapshot = Snapshot::read(&netlink::Handle::new()?, &machine.paths).await?;
         let macs = list(snapshot.cards.values());
         if macs != known {
-            arm_wake_on_lan(&snapshot);
+            NETWORK.run(move || arm_wake_on_lan(&snapshot)).await;
             known.clone_from(&macs);
         }
         if own.get("", name).is_some_and(|node| apimachinery::meta::annotation(&node, ANNOTATION) != Some(&macs)) {
@@ -70,6 +71,7 @@ async fn annotate(machine: &Machine, name: &str) -> Result<(), Error> {
 }
 
 /// Many drivers start with it off, whatever the firmware says.
+#[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
 fn arm_wake_on_lan(snapshot: &Snapshot) {
     for link in snapshot.links.iter().filter(|link| snapshot.cards.get(&link.index).is_some_and(is_own)) {
         match linux::ethtool::arm_wake_on_lan(&link.name) {

@@ -63,12 +63,13 @@ impl Running {
     }
 
     /// Lists the services that `config` would restart, provided that the machine keeps its addresses.
-    pub(crate) fn restarts(&self, machine: &Machine, config: &Config) -> Result<Vec<&'static str>, pki::Error> {
+    pub(crate) async fn restarts(&self, machine: &Machine, config: &Config) -> Result<Vec<&'static str>, pki::Error> {
         let credentials = match &config.role {
             Role::ControlPlane(keys) => {
                 credentials::own_files(config, keys, &self.node, &own_fingerprint(&machine.paths))?
             }
-            Role::Worker => join::load(&machine.paths, &self.config, &self.node)
+            Role::Worker => join::stored(&machine.paths, &self.config, &self.node)
+                .await
                 .map_or_else(|| self.credentials.clone(), |stored| credentials::node_files(config, &stored)),
         };
         let files = [plan::restart_triggers(&credentials), settings(machine, config, &self.node)].concat();

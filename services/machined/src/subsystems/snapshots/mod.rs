@@ -113,10 +113,12 @@ impl Job<'_> {
             let mut since = Instant::now();
             let served = loop {
                 let period = plan::period(&self.settings.schedule, Timestamp::now());
-                match self.serve(&period, &mut backup.newest).await {
+                let outcome = self.serve(&period, &mut backup.newest).await;
+                let has_store = membership::has_store(self.machine).await;
+                match outcome {
                     Ok(()) => break period,
                     // Nothing is overdue on a machine that waits for its cluster.
-                    Err(Error::Store(_) | Error::Api) if !membership::has_store(self.machine) => since = Instant::now(),
+                    Err(Error::Store(_) | Error::Api) if !has_store => since = Instant::now(),
                     Err(Error::Store(_) | Error::NotUploaded | Error::Api) if since.elapsed() < GRACE_PERIOD => {}
                     Err(error) => {
                         let failure = error.to_string();

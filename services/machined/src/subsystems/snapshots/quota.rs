@@ -17,7 +17,7 @@ pub(super) async fn enforce(directory: &Path, old: &[String], bytes: u64) -> io:
     for name in old {
         sizes.push(tokio::fs::symlink_metadata(directory.join(name)).await?.len());
     }
-    let disk = nix::sys::statvfs::statvfs(directory)?;
+    let disk = crate::host::blocking::statvfs(directory.to_owned()).await?;
     let total = disk.blocks() * disk.fragment_size();
     // Without the reserved blocks, which are the store's.
     let available = disk.blocks_available() * disk.fragment_size();

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use netlink::{FunctionSetting, Handle};
 
+use crate::host::blocking::NETWORK;
 use crate::machine::Paths;
 
 pub(super) const BUS: &str = "/sys/bus/pci";
@@ -43,7 +44,8 @@ impl Card {
     pub(super) async fn read(handle: &Handle, paths: &Paths, address: &str) -> Result<Self, netlink::Error> {
         let global = handle.address_entries().await?.into_iter().filter(|entry| entry.global);
         let addressed: Vec<u32> = global.map(|entry| entry.interface).collect();
-        let mut card = Self::from_sysfs(paths, address, &addressed);
+        let address = address.to_owned();
+        let mut card = NETWORK.with_paths(paths, move |paths| Self::from_sysfs(paths, &address, &addressed)).await;
         if let Some(index) = card.link.filter(|_| !card.functions.is_empty()) {
             let mut settings = handle.function_settings(index).await?;
             for (number, function) in (0..).zip(&mut card.functions) {

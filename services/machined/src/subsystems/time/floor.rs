@@ -10,7 +10,7 @@ use pki::CertInfo;
 
 use super::plan::{self, Plausibility};
 use crate::host::files;
-use crate::machine::Machine;
+use crate::machine::{Machine, Paths};
 
 /// Holds the last synchronized time in Unix seconds. Any other time could be in the future and would then stick.
 pub(super) const STORED: &str = "/var/lib/corten/time";
@@ -18,7 +18,7 @@ pub(super) const STORED: &str = "/var/lib/corten/time";
 /// Moves the clock forward to the latest time that is known to have passed. Returns false if the clock was implausible.
 pub(crate) fn raise_to_floor(machine: &Machine, config: &Config) -> bool {
     let now = Timestamp::now();
-    let verdict = match plan::plausibility(now.as_second(), authorities(config), read(machine, STORED)) {
+    let verdict = match plan::plausibility(now.as_second(), authorities(config), read(&machine.paths, STORED)) {
         Plausibility::Plausible => return true,
         Plausibility::Ahead => "the certificate authorities have expired by then".to_owned(),
         Plausibility::Behind(_) if !machine.owns_kernel => "that is in the past".to_owned(),
@@ -59,13 +59,14 @@ pub(super) fn authorities(config: &Config) -> RangeInclusive<i64> {
 }
 
 /// Reads a file that holds a time in Unix seconds.
-pub(super) fn read(machine: &Machine, file: &str) -> Option<i64> {
-    std::fs::read_to_string(machine.paths.at(file)).ok()?.trim().parse().ok()
+pub(super) fn read(paths: &Paths, file: &str) -> Option<i64> {
+    std::fs::read_to_string(paths.at(file)).ok()?.trim().parse().ok()
 }
 
 /// Waits for the disk only the first time: after a power cut an older time will do, but none will not.
-pub(super) fn write(machine: &Machine, file: &str, time: i64) {
-    let path = machine.paths.at(file);
+#[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
+pub(super) fn write(paths: &Paths, file: &str, time: i64) {
+    let path = paths.at(file);
     let options = if path.exists() { WriteOptions::PUBLIC } else { WriteOptions::PUBLIC.durable() };
     if let Err(error) = files::replace(&path, format!("{time}\n").as_bytes(), options) {
         tracing::warn!("failed to store the time: {error}");

@@ -8,7 +8,8 @@ use std::ops::RangeInclusive;
 use machine_config::Config;
 
 use super::floor;
-use crate::machine::Machine;
+use crate::host::blocking::STATE_READS;
+use crate::machine::{Machine, Paths};
 
 const DAY: i64 = 24 * 3600;
 /// Less than the time by which authorities are backdated.
@@ -34,18 +35,19 @@ pub(super) struct History {
 }
 
 impl History {
-    pub(super) fn read(machine: &Machine) -> Self {
+    pub(super) async fn read(machine: &Machine) -> Self {
+        let last_synchronized = STATE_READS.with_paths(&machine.paths, |paths| floor::read(paths, floor::STORED)).await;
         Self {
             clock: pki::now(),
             uptime: linux::clock::since_boot().as_secs().cast_signed(),
-            boot_time: floor::read(machine, BOOT_TIME),
-            last_synchronized: floor::read(machine, floor::STORED),
+            boot_time: floor::read(&machine.paths, BOOT_TIME),
+            last_synchronized,
         }
     }
 
     /// Makes `time`, the true time when this was read, the one from which the steps of this boot count.
-    pub(super) fn anchor(&self, machine: &Machine, time: i64) {
-        floor::write(machine, BOOT_TIME, time - self.uptime);
+    pub(super) fn anchor(&self, paths: &Paths, time: i64) {
+        floor::write(paths, BOOT_TIME, time - self.uptime);
     }
 }
 

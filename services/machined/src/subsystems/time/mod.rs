@@ -30,6 +30,7 @@ use plan::{Action, Discipline};
 use source::Source;
 
 use crate::config::Subscription;
+use crate::host::blocking::STATE_WRITES;
 use crate::machine::Machine;
 use crate::subsystems::network;
 
@@ -92,10 +93,14 @@ pub(crate) async fn run(
 /// back, since NTP is not authenticated and an earlier time would revive expired certificates.
 pub(crate) async fn catch_up(machine: &Machine, offered: &[IpAddr]) -> bool {
     let mut sources: Vec<Source> = servers(&Time::default(), offered).into_iter().map(Source::new).collect();
-    let advance = |best: Measurement| {
-        if best.sample.offset.is_positive() { correct(machine, &mut Discipline::new(), None, &best) } else { Ok(()) }
+    let outcome = match measure(&mut sources).await {
+        Ok(best) if best.sample.offset.is_positive() => correct(machine, &mut Discipline::new(), None, &best).await,
+        other => other.map(drop),
     };
-    measure(&mut sources).await.and_then(advance).map_err(|error| report(machine, error.to_string())).is_ok()
+    if let Err(error) = &outcome {
+        report(machine, error.to_string());
+    }
+    outcome.is_ok()
 }
 
 /// Lists the servers to query, which is none if the client is disabled.
@@ -121,8 +126,11 @@ async fn synchronize(machine: &Machine, servers: &[HostPort], limit: Option<&Lim
     let mut discipline = Discipline::new();
     let mut retry = RETRY;
     loop {
-        let best = measure(&mut sources).await;
-        let delay = match best.and_then(|best| correct(machine, &mut discipline, limit, &best)) {
+        let outcome = match measure(&mut sources).await {
+            Ok(best) => correct(machine, &mut discipline, limit, &best).await,
+            Err(error) => Err(error),
+        };
+        let delay = match outcome {
             Ok(()) => {
                 retry.reset();
                 discipline.interval
@@ -158,14 +166,14 @@ async fn measure(sources: &mut [Source]) -> Result<Measurement, Error> {
     Ok(Measurement { server: servers[best].clone(), sample: samples[best], votes })
 }
 
-fn correct(
+async fn correct(
     machine: &Machine,
     discipline: &mut Discipline,
     limit: Option<&Limit>,
     best: &Measurement,
 ) -> Result<(), Error> {
     let Measurement { server, sample, votes } = best;
-    let history = History::read(machine);
+    let history = History::read(machine).await;
     let time = Timestamp::now() + sample.offset;
     let credible = limit.and_then(|limit| limit.credible(history));
     let is_large = sample.offset.abs() > plan::STEP_THRESHOLD
@@ -183,17 +191,20 @@ fn correct(
             if action == Action::Step {
                 linux::clock::step(plan::nanos(offset))?;
                 machine.console_info(&format!("time: set the clock to {:.0} from {server}", Timestamp::now()));
-                (steps, offset) = (steps + 1, SignedDuration::ZERO);
+                steps += 1;
+                offset = SignedDuration::ZERO;
+                // Published now, since a new configuration may cancel this function while it waits for the disk.
+                machine.time.send_modify(|status| status.steps = steps);
             }
             linux::clock::discipline(&discipline.correction(sample, offset, Timestamp::now()))?;
             TimeState::Synchronized
         }
     };
     if action != Action::Wait {
-        floor::write(machine, floor::STORED, pki::now());
         if history.boot_time.is_none() || credible.is_none() || is_large {
-            history.anchor(machine, time.as_second());
+            history.anchor(&machine.paths, time.as_second());
         }
+        STATE_WRITES.with_paths(&machine.paths, |paths| floor::write(paths, floor::STORED, pki::now())).await;
     }
     machine.time.send_replace(TimeResponse {
         state: state.into(),

@@ -214,7 +214,7 @@ async fn a_step_of_years_takes_three_servers() {
         [(right, 1, true), (ahead, 1, false), (ahead, 2, false), (ahead, 3, true), (ahead, 1, true)]
     {
         let best = measure(&mut join_all((0..servers).map(|_| source(answer))).await).await.unwrap();
-        let outcome = correct(&machine, &mut Discipline::new(), Some(&limit), &best);
+        let outcome = correct(&machine, &mut Discipline::new(), Some(&limit), &best).await;
         assert_eq!(outcome.is_ok(), is_believed, "{servers} servers: {outcome:?}");
     }
 }

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use daemon::Shutdown;
 use daemon::backoff::Backoff;
+use machine_api::v1::NetworkSummary;
 use machine_config::{Config, Role, VirtualIp};
 use netlink::Handle;
 use tokio::sync::watch;
@@ -94,11 +95,13 @@ async fn route(
     problems: &LiveProblems,
 ) -> Result<Infallible, Error> {
     let handle = Handle::new()?;
-    let mut network = machine.network.subscribe();
+    let network = machine.network.subscribe();
     let interface = Interface::find(&handle, shared.address).await?;
     let port = slot.insert(Port::open(handle.clone(), shared, interface.clone()).await?);
     // The setting is in effect, whoever wins the election.
     problems.send_replace(Some(Vec::new()));
+    // Polled beside the election, so that no advertisement waits for the kernel's network lock.
+    let mut link_changed = std::pin::pin!(wait_for_link_change(&handle, shared, &interface, network));
     let mut router = Router::new(interface.own, *priority.borrow_and_update() as u8, Instant::now());
     loop {
         let holder = match router.state {
@@ -112,12 +115,7 @@ async fn route(
             heard = port.receive() => Event::Heard(heard?),
             Ok(()) = priority.changed() => Event::Priority(*priority.borrow_and_update() as u8),
             () = tokio::time::sleep_until(router.deadline.into()) => Event::Timer,
-            Ok(()) = network.changed() => {
-                if Interface::find(&handle, shared.address).await? != interface {
-                    return Err(Error::Changed);
-                }
-                continue;
-            }
+            error = &mut link_changed => return Err(error),
         };
         let actions = router.step(event, Instant::now());
         port.hold(matches!(router.state, State::Active(_))).await?;
@@ -125,6 +123,23 @@ async fn route(
             port.perform(action).await?;
         }
     }
+}
+
+/// Waits until `interface` is no longer the link in the address's subnet, and returns the reason.
+async fn wait_for_link_change(
+    handle: &Handle,
+    shared: VirtualIp,
+    interface: &Interface,
+    mut network: watch::Receiver<NetworkSummary>,
+) -> Error {
+    while network.changed().await.is_ok() {
+        match Interface::find(handle, shared.address).await {
+            Ok(found) if found == *interface => {}
+            Ok(_) => return Error::Changed,
+            Err(error) => return error,
+        }
+    }
+    std::future::pending().await
 }
 
 fn report(machine: &Machine, shared: VirtualIp, holder: Holder) {

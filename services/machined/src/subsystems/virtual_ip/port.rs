@@ -5,6 +5,7 @@ use std::io::{self, Write as _};
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::{Duration, Instant};
 
+use daemon::task;
 use ipnet::IpNet;
 use linux::packet::FrameFilter;
 use machine_config::VirtualIp;
@@ -12,9 +13,11 @@ use netlink::frames::{self, Mac};
 use netlink::{AddressEntry, Handle, Link};
 use socket2::{Domain, InterfaceIndexOrAddress, Socket, Type};
 use tokio::net::UdpSocket;
+use tokio::task::JoinHandle;
 
 use super::packet::{self, GROUP};
 use super::router::{Action, Advertisement, RESIGNING};
+use crate::host::blocking::NETWORK;
 
 /// The kernel removes the address after this long, should machined crash or hang.
 const LIFETIME_SECONDS: u32 = 3;
@@ -75,22 +78,16 @@ pub(super) struct Port {
     ethernet: File,
     /// The time of the last renewal, while the address is held.
     renewed: Option<Instant>,
+    /// The latest renewal. It runs in a task, since advertisements must go on while the kernel's network lock is taken.
+    renewal: Option<JoinHandle<Result<(), netlink::Error>>>,
 }
 
 impl Port {
     /// Also removes the address if an earlier machined has left it behind.
     pub(super) async fn open(handle: Handle, shared: VirtualIp, interface: Interface) -> Result<Self, Error> {
-        let socket = Socket::new(Domain::IPV4, Type::RAW, Some(packet::PROTOCOL.into()))?;
-        socket.bind_device(Some(interface.name.as_bytes()))?;
-        socket.join_multicast_v4_n(&GROUP, &InterfaceIndexOrAddress::Index(interface.index))?;
-        socket.set_multicast_if_v4(&interface.own)?;
-        socket.set_multicast_ttl_v4(packet::TTL.into())?;
-        socket.set_multicast_loop_v4(false)?;
-        socket.set_nonblocking(true)?;
-        let vrrp = UdpSocket::from_std(socket.into())?;
-        // A socket for type 0 receives nothing.
-        let ethernet = linux::packet::open(interface.index, FrameFilter::Type(0))?.into();
-        let mut port = Self { handle, shared, interface, vrrp, ethernet, renewed: None };
+        let job_interface = interface.clone();
+        let (vrrp, ethernet) = NETWORK.run(move || open_sockets(&job_interface)).await?;
+        let mut port = Self { handle, shared, interface, vrrp, ethernet, renewed: None, renewal: None };
         port.release().await?;
         Ok(port)
     }
@@ -109,16 +106,38 @@ impl Port {
 
     /// Adds, renews or removes the address.
     pub(super) async fn hold(&mut self, is_ours: bool) -> Result<(), Error> {
-        if is_ours && self.renewed.is_none_or(|time| time.elapsed() >= RENEW_AFTER) {
-            self.renewed = Some(Instant::now());
-            self.handle.hold_address(self.interface.index, self.shared.address, LIFETIME_SECONDS).await?;
-        } else if !is_ours && self.renewed.is_some() {
-            self.release().await?;
+        if !is_ours {
+            return if self.renewed.is_some() { self.release().await } else { Ok(()) };
+        }
+        if self.renewal.as_ref().is_some_and(|renewal| !renewal.is_finished()) {
+            return Ok(());
+        }
+        self.finish_renewal().await?;
+        if self.renewed.is_some_and(|time| time.elapsed() < RENEW_AFTER) {
+            return Ok(());
+        }
+        let is_new = self.renewed.replace(Instant::now()).is_none();
+        let (handle, index, address) = (self.handle.clone(), self.interface.index, self.shared.address);
+        let renewal = async move { handle.hold_address(index, address, LIFETIME_SECONDS).await };
+        self.renewal = Some(tokio::spawn(task::isolated(renewal)));
+        if is_new {
+            // The address must exist before it is announced.
+            self.finish_renewal().await?;
         }
         Ok(())
     }
 
+    /// Waits for the renewal in progress, if there is one. Cancel safe.
+    async fn finish_renewal(&mut self) -> Result<(), Error> {
+        let Some(renewal) = &mut self.renewal else { return Ok(()) };
+        let outcome = renewal.await;
+        self.renewal = None;
+        Ok(outcome.map_err(io::Error::from)??)
+    }
+
     async fn release(&mut self) -> Result<(), Error> {
+        // A late renewal would bring the address back. Whether it has failed no longer matters.
+        let _ = self.finish_renewal().await;
         self.handle.delete_address(self.interface.index, IpNet::from(IpAddr::V4(self.shared.address))).await?;
         self.renewed = None;
         Ok(())
@@ -148,7 +167,23 @@ impl Port {
         {
             tracing::warn!("giving up the virtual IP: {error}");
         }
+        // Closing a socket that has joined a multicast group takes the kernel's network lock.
+        NETWORK.run(move || drop(self)).await;
     }
+}
+
+/// Opens the sockets for VRRP and for gratuitous ARP. Blocks, since joining a multicast group takes the network lock.
+fn open_sockets(interface: &Interface) -> Result<(UdpSocket, File), Error> {
+    let socket = Socket::new(Domain::IPV4, Type::RAW, Some(packet::PROTOCOL.into()))?;
+    socket.bind_device(Some(interface.name.as_bytes()))?;
+    socket.join_multicast_v4_n(&GROUP, &InterfaceIndexOrAddress::Index(interface.index))?;
+    socket.set_multicast_if_v4(&interface.own)?;
+    socket.set_multicast_ttl_v4(packet::TTL.into())?;
+    socket.set_multicast_loop_v4(false)?;
+    socket.set_nonblocking(true)?;
+    // A socket for type 0 receives nothing.
+    let ethernet = linux::packet::open(interface.index, Hears::Type(0))?.into();
+    Ok((UdpSocket::from_std(socket.into())?, ethernet))
 }
 
 #[cfg(test)]

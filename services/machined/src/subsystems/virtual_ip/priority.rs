@@ -55,7 +55,9 @@ pub(super) async fn follow(machine: &Machine, priority: &watch::Sender<Priority>
         let mut previous = Probe::Refused;
         loop {
             let probe = probe(machine, &mut client).await;
-            let new = judge(previous, probe, data::exists(&machine.paths) && !data::is_removed(&machine.paths));
+            // A machine whose API server is ready is a member, so the usual case needs no disk.
+            let is_member = probe == Probe::Passed || data::is_member(&machine.paths).await;
+            let new = judge(previous, probe, is_member);
             priority.send_if_modified(|old| std::mem::replace(old, new) != new);
             previous = probe;
             tokio::time::sleep(PERIOD).await;

@@ -19,7 +19,8 @@ use serde_json::{Map, Value, json};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use crate::config::{self, Checked, kernel_args};
+use crate::config::{self, CONFIG_WRITES, Checked, kernel_args};
+use crate::host::blocking::{STATE_READS, uncancellable};
 use crate::host::files::{self, FileError};
 use crate::identity::discovery;
 use crate::machine::events::Kind;
@@ -27,6 +28,8 @@ use crate::machine::{Machine, Paths, Phase};
 
 pub(super) const TIMEOUT: Duration = Duration::from_secs(300);
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
+/// The longest time for which an API call waits until the fallback that it cancels is removed from the disk.
+const API_CALL_TIMEOUT: Duration = Duration::from_secs(1);
 const RECORD: &str = "/var/lib/corten/fallback.json";
 /// Says what was undone, until the next change is stored.
 const REASON: &str = "/var/lib/corten/fallback.txt";
@@ -50,6 +53,7 @@ pub(super) fn may_cut_off(old: &Value, new: &Value) -> bool {
 }
 
 /// Records the way back to the configuration `old`.
+#[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
 pub(super) fn arm(paths: &Paths, old: &Value, timeout: Duration) -> Result<(), FileError> {
     let record = json!(Record { fields: plan::fields(old), timeout });
     files::remove(&paths.at(REASON))?;
@@ -62,6 +66,7 @@ pub(super) fn clear(paths: &Paths) -> Result<(), FileError> {
 }
 
 /// Removes the record durably. If a power cut brought it back, it could undo a good change.
+#[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
 fn disarm(paths: &Paths) -> Result<(), FileError> {
     let path = paths.at(RECORD);
     files::remove(&path)?;
@@ -75,23 +80,32 @@ fn pending(paths: &Paths) -> Option<Pending> {
     (!patch.is_empty()).then_some(Pending { patch, timeout })
 }
 
-pub(crate) fn is_pending(paths: &Paths) -> bool {
-    pending(paths).is_some()
+pub(crate) async fn is_pending(paths: &Paths) -> bool {
+    STATE_READS.with_paths(paths, pending).await.is_some()
 }
 
 /// Returns the reason why the last stored change was undone, if it was.
-pub(crate) fn last(paths: &Paths) -> Option<String> {
-    std::fs::read_to_string(paths.at(REASON)).ok()
+pub(crate) async fn last(paths: &Paths) -> Option<String> {
+    STATE_READS.with_paths(paths, |paths| std::fs::read_to_string(paths.at(REASON)).ok()).await
 }
 
-/// Keeps the configuration that is in effect.
-pub(super) fn reached(machine: &Machine) {
-    if is_pending(&machine.paths) {
-        match disarm(&machine.paths) {
-            Ok(()) => machine.events.record(Kind::Config, "the machine is reachable, and keeps its configuration"),
-            Err(error) => tracing::error!("{error}"),
-        }
+/// Cancels a pending fallback, so that the machine keeps the configuration that is in effect. Returns false if the
+/// fallback could not be removed. Blocks, and must run as a job of [`CONFIG_WRITES`].
+pub(super) fn cancel(machine: &Machine) -> bool {
+    if pending(&machine.paths).is_none() {
+        return true;
     }
+    if let Err(error) = disarm(&machine.paths) {
+        tracing::error!("{error}");
+        return false;
+    }
+    machine.events.record(Kind::Config, "the machine is reachable, and keeps its configuration");
+    true
+}
+
+/// Runs a job of [`CONFIG_WRITES`] on behalf of an API call. If the disk is slow, the call goes on without the job.
+pub(super) async fn run_for_api_call(job: impl FnOnce() + Send + 'static) {
+    let _ = timeout(API_CALL_TIMEOUT, uncancellable(CONFIG_WRITES.run(job))).await;
 }
 
 /// Enforces the deadline of each change. It must start before the boot waits for anything that the change may prevent.
@@ -112,22 +126,39 @@ pub(crate) async fn run(machine: Arc<Machine>, mut published: watch::Receiver<Ar
 }
 
 async fn enforce_deadline(machine: &Arc<Machine>, config: &Config) -> Result<(), Failure> {
-    let Some(change) = pending(&machine.paths) else { return Ok(()) };
+    let Some(change) = STATE_READS.with_paths(&machine.paths, pending).await else { return Ok(()) };
     // On a running machine, an answer at once could come over the old network.
     let delay = if *machine.phase.borrow() == Phase::Running { change.timeout / 2 } else { Duration::ZERO };
     sleep(delay).await;
     let probing = async {
-        while is_pending(&machine.paths) && !is_connected(machine, config, &change).await {
+        while is_pending(&machine.paths).await && !is_connected(machine, config, &change).await {
             sleep(PROBE_INTERVAL).await;
         }
     };
     let is_cut_off = timeout(change.timeout - delay, probing).await.is_err();
-    match pending(&machine.paths) {
-        Some(now) if now.patch != change.patch => {}
-        Some(_) if is_cut_off => roll_back(machine, &change).await?,
-        Some(_) => reached(machine),
-        None => {}
+    // The next configuration cancels this function, but must not separate a rollback from its restart.
+    uncancellable(conclude(machine.clone(), change, is_cut_off)).await
+}
+
+/// Keeps `change` or rolls it back, unless it was cancelled or replaced in the meantime.
+async fn conclude(machine: Arc<Machine>, change: Pending, is_cut_off: bool) -> Result<(), Failure> {
+    let job_machine = machine.clone();
+    let decide = move || {
+        if pending(&job_machine.paths).is_none_or(|now| now.patch != change.patch) {
+            return Ok(None);
+        }
+        if is_cut_off {
+            return roll_back(&job_machine, &change).map(Some);
+        }
+        cancel(&job_machine);
+        Ok(None)
+    };
+    let Some(restart) = CONFIG_WRITES.run(decide).await? else { return Ok(()) };
+    if matches!(restart, Request::Reboot) {
+        kernel_args::sync(&machine).await?;
+        CONFIG_WRITES.with_paths(&machine.paths, disarm).await?;
     }
+    machine.init.call(restart).await?;
     Ok(())
 }
 
@@ -138,13 +169,13 @@ async fn is_connected(machine: &Machine, config: &Config, change: &Pending) -> b
         return false;
     }
     let network = machine.network.borrow().clone();
-    let mut hosts: Vec<String> = discovery::remembered(&machine.paths).iter().map(ToString::to_string).collect();
+    let mut hosts: Vec<String> = discovery::remembered(machine).iter().map(ToString::to_string).collect();
     hosts.retain(|host| *host != network.node_address);
     if hosts.is_empty() && config.role != Role::Worker && change.patch.keys().all(|key| plan::concerns_drivers(key)) {
         return !network.addresses.is_empty();
     }
     hosts.push(config.cluster.endpoint.host.clone());
-    let own = std::fs::read_to_string(machine.paths.stored_hostname()).unwrap_or_default();
+    let own = STATE_READS.with_paths(&machine.paths, Paths::read_hostname).await.unwrap_or_default();
     let names: FuturesUnordered<_> = hosts.iter().map(|host| hostname_of(&machine.paths, host)).collect();
     names.any(|name| std::future::ready(name.is_some_and(|name| name != own))).await
 }
@@ -154,8 +185,10 @@ async fn hostname_of(paths: &Paths, host: &str) -> Option<String> {
     Some(client.version(VersionRequest {}).await.ok()?.into_inner().hostname)
 }
 
-/// Restores the fields and starts over, since the boot may be stuck anywhere.
-async fn roll_back(machine: &Arc<Machine>, change: &Pending) -> Result<(), Failure> {
+/// Restores the fields, and returns the request that makes the machine start over, since its boot may be stuck
+/// anywhere. Before a reboot, the caller has to write the kernel arguments and then disarm the fallback. Blocks.
+#[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
+fn roll_back(machine: &Machine, change: &Pending) -> Result<Request, Failure> {
     let paths = &machine.paths;
     let failed = Checked::new(config::kept(paths)?)?;
     let patch = json!({"machine": change.patch}).to_string();
@@ -169,16 +202,12 @@ async fn roll_back(machine: &Arc<Machine>, change: &Pending) -> Result<(), Failu
     if let Err(error) = files::replace(&paths.at(REASON), reason.as_bytes(), WriteOptions::PUBLIC.durable()) {
         tracing::warn!("{error}");
     }
-    let request = if change.patch.keys().any(|key| plan::concerns_drivers(key)) {
-        kernel_args::sync(machine).await?;
-        Request::Reboot
-    } else {
-        // As after an interrupted trial, the next machined restarts the services that have the failed settings.
-        config::begin_trial(paths, &failed)?;
-        config::keep(paths, &restored)?;
-        Request::ServiceRestart("machined".to_owned())
-    };
+    if change.patch.keys().any(|key| plan::concerns_drivers(key)) {
+        return Ok(Request::Reboot);
+    }
+    // As after an interrupted trial, the next machined restarts the services that have the failed settings.
+    config::begin_trial(paths, &failed)?;
+    config::keep(paths, &restored)?;
     disarm(paths)?;
-    machine.init.call(request).await?;
-    Ok(())
+    Ok(Request::ServiceRestart("machined".to_owned()))
 }

@@ -10,6 +10,7 @@ use netlink::frames::{self, Mac};
 use tokio::net::UdpSocket;
 
 use super::Port;
+use crate::host::blocking::NETWORK;
 use crate::subsystems::network::snapshot::mac_text;
 
 const PROBES: usize = 3;
@@ -34,13 +35,14 @@ pub(super) async fn is_in_use(port: &Port, address: IpAddr) -> bool {
 }
 
 async fn find_owner(port: &Port, address: IpAddr) -> io::Result<Option<Mac>> {
+    let own_macs = NETWORK.run(own_macs).await?;
     let hears = if address.is_ipv4() { FrameFilter::Arp } else { FrameFilter::Type(ETHER_TYPE_IPV6) };
     let socket = packet::open(port.interface, hears).map_err(io::Error::other)?;
     // Tokio's UdpSocket works for any datagram socket as long as only send and recv are used.
     let socket = UdpSocket::from_std(socket.into())?;
     for _ in 0..PROBES {
         socket.send(&frames::probe(address, port.mac)).await?;
-        if let Ok(owner) = tokio::time::timeout(INTERVAL, next_claim(&socket, address)).await {
+        if let Ok(owner) = tokio::time::timeout(INTERVAL, next_claim(&socket, address, &own_macs)).await {
             return owner.map(Some);
         }
     }
@@ -51,20 +53,22 @@ async fn find_owner(port: &Port, address: IpAddr) -> io::Result<Option<Mac>> {
     Ok(None)
 }
 
-async fn next_claim(socket: &UdpSocket, address: IpAddr) -> io::Result<Mac> {
+async fn next_claim(socket: &UdpSocket, address: IpAddr, own_macs: &[Mac]) -> io::Result<Mac> {
     let mut frame = [0; 128];
     loop {
         let length = socket.recv(&mut frame).await?;
         if let Some((claimed, owner)) = frames::parse_claim(&frame[..length])
             && claimed == address
-            && !is_own(owner)?
+            && !own_macs.contains(&owner)
         {
             return Ok(owner);
         }
     }
 }
 
-/// Linux answers ARP on every card, and a switch may answer in this machine's name from its cache.
-fn is_own(mac: Mac) -> io::Result<bool> {
-    Ok(nix::ifaddrs::getifaddrs()?.filter_map(|entry| entry.address?.as_link_addr()?.addr()).any(|own| own == mac))
+/// Lists the MAC addresses of all of this machine's links, whose answers to a probe are no conflict: Linux answers ARP
+/// on every NIC, and a switch may answer in this machine's name from its cache. Blocks.
+#[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
+fn own_macs() -> io::Result<Vec<Mac>> {
+    Ok(nix::ifaddrs::getifaddrs()?.filter_map(|entry| entry.address?.as_link_addr()?.addr()).collect())
 }

@@ -41,7 +41,7 @@ pub(crate) fn not_on_trial(proposal: &Proposal) -> Verdict {
 
 pub(crate) async fn check(machine: &Machine, proposal: &Proposal) -> Verdict {
     let mut notes = Vec::new();
-    if proposal.old_tree.is_null() || !membership::has_store(machine) {
+    if proposal.old_tree.is_null() || !membership::has_store(machine).await {
         return Ok(notes);
     }
     let [old_flags, new_flags] = field(proposal, "extraArgs");
