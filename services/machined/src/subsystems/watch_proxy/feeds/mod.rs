@@ -4,6 +4,9 @@
 //! collection, or, if there is one that has not passed it, is closed in favour of that. A client thus gets each event
 //! once and in order. When a feed ends, so do the streams of its clients, which resume as from an API server.
 
+#[cfg(test)]
+mod simulation;
+
 use std::collections::HashMap;
 use std::sync::Arc;
 
