@@ -5,11 +5,14 @@ pub mod connection;
 
 use std::io::Write as _;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use http_body_util::Full;
 use hyper_util::rt::TokioTimer;
@@ -26,6 +29,9 @@ use crate::task;
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub type HttpResponse = Response<Full<Bytes>>;
+
+/// Answers a request, given its path and headers.
+type AsyncHandler = Arc<dyn Fn(&str, &HeaderMap) -> BoxFuture<'static, HttpResponse> + Send + Sync>;
 
 pub fn response(status: StatusCode, content_type: &'static str, body: String) -> HttpResponse {
     let mut response = Response::new(Full::new(Bytes::from(body)));
@@ -72,6 +78,10 @@ pub async fn serve(
     address: SocketAddr,
     handler: impl Fn(&str, &HeaderMap) -> HttpResponse + Clone + Send + Sync + 'static,
 ) {
+    serve_on(bind_with_retries(address).await, handler).await;
+}
+
+async fn bind_with_retries(address: SocketAddr) -> TcpListener {
     let mut backoff = Backoff::default();
     let listener = loop {
         match TcpListener::bind(address).await {
@@ -81,7 +91,7 @@ pub async fn serve(
         tokio::time::sleep(backoff.next_delay()).await;
     };
     info!(%address, "listening");
-    serve_on(listener, handler).await;
+    listener
 }
 
 /// Like [`serve`], on a port that is bound already.
@@ -89,6 +99,11 @@ pub async fn serve_on(
     listener: TcpListener,
     handler: impl Fn(&str, &HeaderMap) -> HttpResponse + Clone + Send + Sync + 'static,
 ) {
+    let handler: AsyncHandler = Arc::new(move |path, headers| std::future::ready(handler(path, headers)).boxed());
+    accept_connections(listener, handler).await;
+}
+
+async fn accept_connections(listener: TcpListener, handler: AsyncHandler) {
     let listener = Listener::pooled(listener);
     let mut connections = JoinSet::new();
     loop {
@@ -107,14 +122,36 @@ pub async fn serve_metrics(address: SocketAddr, page: impl Fn() -> String + Clon
     serve(address, handler).await;
 }
 
-async fn serve_connection(stream: Socket, handler: impl Fn(&str, &HeaderMap) -> HttpResponse + Send + 'static) {
+/// Like [`serve_metrics`], for a `page` that blocks. It runs on a blocking thread, for one request at a time.
+pub async fn serve_blocking_metrics(address: SocketAddr, page: impl Fn() -> String + Send + 'static) {
+    let page = Arc::new(tokio::sync::Mutex::new(page));
+    let handler: AsyncHandler = Arc::new(move |path, headers| {
+        if path != "/metrics" {
+            return std::future::ready(response(StatusCode::NOT_FOUND, CONTENT_TYPE, String::new())).boxed();
+        }
+        let page = Arc::clone(&page);
+        let headers = headers.clone();
+        Box::pin(async move {
+            // The thread keeps the lock even if the client disconnects.
+            let page = page.lock_owned().await;
+            task::blocking(move || metrics_response(&headers, page())).await
+        })
+    });
+    accept_connections(bind_with_retries(address).await, handler).await;
+}
+
+async fn serve_connection(stream: Socket, handler: AsyncHandler) {
     let pre_auth_limits = stream.pre_auth_limits();
     let handler = connection::Handler::new(move |request| {
-        let mut response = handler(request.uri().path(), request.headers());
-        if pre_auth_limits.is_half_used() {
-            response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+        let response = handler(request.uri().path(), request.headers());
+        let is_last = pre_auth_limits.is_half_used();
+        async move {
+            let mut response = response.await;
+            if is_last {
+                response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+            }
+            response
         }
-        std::future::ready(response)
     });
     let mut server = hyper::server::conn::http1::Builder::new();
     let server = server.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
