@@ -9,11 +9,22 @@ use serde::de::{DeserializeSeed, Deserializer, EnumAccess, Error, MapAccess, Seq
 use serde::{Deserialize, forward_to_deserialize_any};
 
 /// Like `serde_json::from_slice`, but accepts null for any type that has a zero value.
+///
+/// # Errors
+/// The text is not JSON, or does not fit `T`.
 pub fn from_slice<'de, T: Deserialize<'de>>(text: &'de [u8]) -> Result<T, serde_json::Error> {
     let mut source = serde_json::Deserializer::from_slice(text);
     let read = read(&mut source)?;
     source.end()?;
     Ok(read)
+}
+
+/// Like [`from_slice`], for a JSON tree.
+///
+/// # Errors
+/// The tree does not fit `T`.
+pub fn from_value<'de, T: Deserialize<'de>>(tree: &'de serde_json::Value) -> Result<T, serde_json::Error> {
+    read(tree)
 }
 
 fn read<'de, T: Deserialize<'de>, D: Deserializer<'de>>(source: D) -> Result<T, D::Error> {

@@ -11,7 +11,6 @@ use futures_util::stream::BoxStream;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
 use http::{Method, Response};
 use http_body_util::BodyExt;
-use hyper::body::Incoming;
 use serde::Deserialize;
 use serde_json::Value;
 use serde_json::value::RawValue;
@@ -21,6 +20,7 @@ use crate::error::{Error, Status};
 use crate::params::{DeleteParams, List, ListParams, Patch, WatchEvent, WatchParams, query_string};
 use crate::resource::Resource;
 use crate::resumption::Resumptions;
+use crate::transport::{self, Backend, Body, Transport};
 use crate::watch::{self, Decode};
 use crate::{kubeconfig, watch_proxy};
 
@@ -33,7 +33,7 @@ const NODE_VIEW: &str = "application/json;g=network.corten.dev;v=v1;as=NodeView,
 /// Any request can also fail with [`Error::Connection`] or [`Error::Response`], and may then still have taken effect.
 #[derive(Clone)]
 pub struct Client {
-    connection: Arc<Connection>,
+    backend: Backend,
     /// What it accepts as JSON.
     json: &'static str,
     uses_watch_proxy: bool,
@@ -50,8 +50,16 @@ impl fmt::Debug for Client {
 
 impl Client {
     fn new(connection: Connection) -> Client {
-        let connection = Arc::new(connection);
-        Client { connection, json: JSON, uses_watch_proxy: false, mask: &FieldMask::Keep, resumptions: None }
+        Client::with_backend(Backend::Https(Arc::new(connection)))
+    }
+
+    fn with_backend(backend: Backend) -> Client {
+        Client { backend, json: JSON, uses_watch_proxy: false, mask: &FieldMask::Keep, resumptions: None }
+    }
+
+    /// Creates a client that hands all its requests to `transport`.
+    pub fn with_transport(transport: Arc<dyn Transport>) -> Client {
+        Client::with_backend(Backend::Custom(transport))
     }
 
     /// Creates a client for the current context of a kubeconfig. Connects on first use, and again when the file is
@@ -78,7 +86,7 @@ impl Client {
     /// # Errors
     /// The token is not a valid header value.
     pub fn with_token(&self, token: &str) -> Result<Client, Error> {
-        Ok(Client { mask: self.mask, ..Client::new(self.connection.with_token(token)?) })
+        Ok(Client { mask: self.mask, ..Client::new(self.backend.https()?.with_token(token)?) })
     }
 
     /// Derives a client whose lists and watches of Nodes, Services and EndpointSlices need have only what it takes to
@@ -89,7 +97,7 @@ impl Client {
 
     /// Derives a client that shares its watches with the node's other services, if it runs on a node of Corten.
     pub fn with_watch_proxy(&self) -> Client {
-        Client { uses_watch_proxy: true, ..self.clone() }
+        Client { uses_watch_proxy: matches!(self.backend, Backend::Https(_)), ..self.clone() }
     }
 
     /// Derives a client that, with its clones, resumes watches one at a time. It is for what runs on every node.
@@ -107,7 +115,7 @@ impl Client {
     /// # Errors
     /// The token is not a valid header value.
     pub fn set_token(&self, token: &str) -> Result<(), Error> {
-        self.connection.set_token(token)
+        self.backend.https()?.set_token(token)
     }
 
     /// Rotates the client certificate of this client and its clones.
@@ -115,7 +123,7 @@ impl Client {
     /// # Errors
     /// `pem` does not contain both a certificate and its key.
     pub fn set_certificate(&self, pem: &[u8]) -> Result<(), Error> {
-        self.connection.set_certificate(pem)
+        self.backend.https()?.set_certificate(pem)
     }
 
     /// Reads one object.
@@ -314,7 +322,7 @@ impl Client {
         ]);
         let path = resource.path(namespace, None, None) + &query;
         let proxied = if self.uses_watch_proxy { Box::pin(watch_proxy::send(&path, self.json)).await } else { None };
-        let response = match proxied {
+        let response = match proxied.map(transport::boxed) {
             Some(response) => successful(response, &Method::GET, &path).await.map_err(|error| match error {
                 Error::Api(status) if status.code == watch_proxy::UNREACHABLE => {
                     Error::Connection { server: watch_proxy::SOCKET.to_owned(), reason: status.message }
@@ -361,7 +369,8 @@ impl Client {
     /// The same as for [`Client::get_text`]. A later failure is the last item of the stream.
     pub async fn get_stream(&self, path: &str) -> Result<BoxStream<'static, Result<Bytes, Error>>, Error> {
         let request = format!("GET {path}");
-        let failed = move |error: hyper::Error| Error::Response { request: request.clone(), reason: error.to_string() };
+        let failed =
+            move |error: daemon::Failure| Error::Response { request: request.clone(), reason: error.to_string() };
         // The response is kept whole, since its extensions reserve the stream.
         Ok(self.send(Method::GET, path, JSON, None).await?.into_data_stream().map_err(failed).boxed())
     }
@@ -398,10 +407,10 @@ impl Client {
         path: &str,
         accept: &str,
         body: Option<(&str, Bytes)>,
-    ) -> Result<Response<Incoming>, Error> {
+    ) -> Result<Response<Body>, Error> {
         let accept = if accept == JSON { self.json } else { accept };
         let request =
-            async { successful(self.connection.send(method.clone(), path, accept, body).await?, &method, path).await };
+            async { successful(self.backend.send(method.clone(), path, accept, body).await?, &method, path).await };
         match &self.resumptions {
             Some(resumptions) => Box::pin(resumptions.send(path, request)).await,
             None => request.await,
@@ -410,7 +419,7 @@ impl Client {
 }
 
 /// Converts an error response into [`Error::Api`].
-async fn successful(response: Response<Incoming>, method: &Method, path: &str) -> Result<Response<Incoming>, Error> {
+async fn successful(response: Response<Body>, method: &Method, path: &str) -> Result<Response<Body>, Error> {
     let code = response.status();
     if code.is_success() {
         return Ok(response);
@@ -467,7 +476,7 @@ struct PageMeta {
     continue_token: String,
 }
 
-async fn collect(response: Response<Incoming>, request: &str) -> Result<Bytes, Error> {
+async fn collect(response: Response<Body>, request: &str) -> Result<Bytes, Error> {
     let body = response.into_body().collect().await;
     body.map(http_body_util::Collected::to_bytes)
         .map_err(|e| Error::Response { request: request.to_owned(), reason: e.to_string() })

@@ -6,12 +6,12 @@ use bytes::{Buf, BytesMut};
 use futures_util::{Stream, stream};
 use http::Response;
 use http_body_util::BodyExt;
-use hyper::body::Incoming;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use crate::error::{Error, Status};
 use crate::params::{WatchEvent, WatchKind};
+use crate::transport::Body;
 
 /// Far above the size of any valid event. It bounds the memory that a broken server can consume.
 pub const LINE_LIMIT_BYTES: usize = 16 << 20;
@@ -31,7 +31,7 @@ struct State<T> {
     path: String,
     decode: Decode<T>,
     /// Kept whole, since its extensions reserve the stream.
-    response: Response<Incoming>,
+    response: Response<Body>,
     buffer: BytesMut,
     ended: bool,
 }
@@ -39,7 +39,7 @@ struct State<T> {
 /// Turns a watch body into events; ends after the first error.
 pub(crate) fn events<T: Send>(
     path: String,
-    response: Response<Incoming>,
+    response: Response<Body>,
     decode: Decode<T>,
 ) -> impl Stream<Item = Result<WatchEvent<T>, Error>> + Send + Unpin {
     let state = State { path, decode, response, buffer: BytesMut::new(), ended: false };
