@@ -1,49 +1,165 @@
-//! The metrics of informers and work queues.
+//! The standard metrics of controllers, under the names that client-go and controller-runtime use.
+//!
+//! Controllers, informers and leader electors register by themselves. A service only calls [`write`] for its page.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 
-use daemon::metrics::{Histogram, Kind, Page};
+use daemon::metrics::{Kind, Page};
+use parking_lot::Mutex;
 
-use crate::{cached_object, workqueue};
+use crate::workqueue::Metrics as QueueMetrics;
+use crate::{Key, WorkQueue};
 
-/// Writes the number of objects that the process has read from its informers.
-pub fn informer_reads(page: &mut Page) {
-    let name = "corten_informer_reads_total";
-    page.family(name, Kind::Counter, "Objects read from the caches of informers.");
-    page.sample(name, &[], cached_object::READS.load(Ordering::Relaxed));
-    let name = "corten_informer_decodings_total";
-    page.family(name, Kind::Counter, "Those of them that had to be decoded from text.");
-    page.sample(name, &[], cached_object::DECODINGS.load(Ordering::Relaxed));
+/// The controllers by name. An entry is dead once its controller has stopped.
+static CONTROLLERS: Mutex<BTreeMap<&'static str, Weak<Counters>>> = Mutex::new(BTreeMap::new());
+/// Whether this process holds a Lease, by the name of the Lease.
+static LEASES: Mutex<BTreeMap<String, bool>> = Mutex::new(BTreeMap::new());
+static READS: AtomicU64 = AtomicU64::new(0);
+static DECODINGS: AtomicU64 = AtomicU64::new(0);
+
+thread_local! {
+    static THREAD_READS: Cell<u64> = const { Cell::new(0) };
 }
 
-/// Writes the `workqueue_*` families for queues by name.
-pub fn work_queues(page: &mut Page, queues: &BTreeMap<&str, workqueue::Metrics>) {
-    type Number = fn(&workqueue::Metrics) -> f64;
-    type Durations = fn(&workqueue::Metrics) -> &Histogram;
-    let numbers: [(&str, Kind, &str, Number); 5] = [
-        ("adds_total", Kind::Counter, "Keys added to the queue.", |q| q.adds as f64),
-        ("depth", Kind::Gauge, "Keys that wait in the queue.", |q| q.depth as f64),
-        ("longest_running_processor_seconds", Kind::Gauge, "Elapsed seconds of the oldest sync in progress.", |q| {
-            q.longest_running_processor.as_secs_f64()
-        }),
-        ("retries_total", Kind::Counter, "Keys added after a delay.", |q| q.retries as f64),
-        ("unfinished_work_seconds", Kind::Gauge, "Total elapsed seconds of all syncs in progress.", |q| {
-            q.unfinished_work.as_secs_f64()
-        }),
-    ];
-    for (name, kind, help, read) in numbers {
-        let name = format!("workqueue_{name}");
-        page.family(&name, kind, help);
-        queues.iter().for_each(|(queue, metrics)| page.sample(&name, &[("name", queue)], read(metrics)));
+/// The label `result` of `controller_runtime_reconcile_total`.
+#[derive(Clone, Copy)]
+pub(crate) enum ReconcileResult {
+    Success,
+    RequeueAfter,
+    Error,
+}
+
+struct Counters {
+    read_queue: Box<dyn Fn() -> QueueMetrics + Send + Sync>,
+    successes: AtomicU64,
+    requeues: AtomicU64,
+    errors: AtomicU64,
+}
+
+/// The metrics of one controller. They are on the page for as long as this value exists.
+pub(crate) struct ControllerMetrics(Arc<Counters>);
+
+impl ControllerMetrics {
+    pub(crate) fn register<K: Key>(name: &'static str, queue: &WorkQueue<K>) -> Self {
+        let queue = queue.clone();
+        let counters = Arc::new(Counters {
+            read_queue: Box::new(move || queue.metrics()),
+            successes: AtomicU64::new(0),
+            requeues: AtomicU64::new(0),
+            errors: AtomicU64::new(0),
+        });
+        CONTROLLERS.lock().insert(name, Arc::downgrade(&counters));
+        ControllerMetrics(counters)
     }
-    let durations: [(&str, &str, Durations); 2] = [
-        ("queue_duration_seconds", "Seconds that a key waits in the queue.", |q| &q.queue_duration),
-        ("work_duration_seconds", "Seconds spent processing a key.", |q| &q.work_duration),
-    ];
-    for (name, help, read) in durations {
-        let name = format!("workqueue_{name}");
-        page.family(&name, Kind::Histogram, help);
-        queues.iter().for_each(|(queue, metrics)| page.histogram(&name, &[("name", queue)], read(metrics)));
+
+    pub(crate) fn record(&self, result: ReconcileResult) {
+        let counter = match result {
+            ReconcileResult::Success => &self.0.successes,
+            ReconcileResult::RequeueAfter => &self.0.requeues,
+            ReconcileResult::Error => &self.0.errors,
+        };
+        counter.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+pub(crate) fn set_leader(lease: &str, is_leader: bool) {
+    LEASES.lock().insert(lease.to_owned(), is_leader);
+}
+
+/// Counts one object that was read from a cache. The total reveals a controller whose work grows with the cluster.
+pub(crate) fn count_read() {
+    READS.fetch_add(1, Ordering::Relaxed);
+    THREAD_READS.set(THREAD_READS.get() + 1);
+}
+
+/// Counts one object of a compact cache that had to be decoded from its text.
+pub(crate) fn count_decoding() {
+    DECODINGS.fetch_add(1, Ordering::Relaxed);
+}
+
+/// Returns the number of cached objects that the calling thread has read. Tests that share a process can use it where
+/// they would otherwise scrape `corten_informer_reads_total`.
+pub fn reads_on_this_thread() -> u64 {
+    THREAD_READS.get()
+}
+
+/// Adds the metrics of this process's controllers, work queues, informers and leader elections to a page.
+pub fn write(page: &mut Page) {
+    let mut controllers = Vec::new();
+    for (name, counters) in CONTROLLERS.lock().iter() {
+        if let Some(counters) = counters.upgrade() {
+            controllers.push((*name, counters));
+        }
+    }
+    if !controllers.is_empty() {
+        let queues: Vec<_> = controllers.iter().map(|(name, counters)| (*name, (counters.read_queue)())).collect();
+        write_work_queues(page, &queues);
+        write_reconciliations(page, &controllers);
+    }
+    write_leases(page);
+    let help = "Objects read from the caches of informers.";
+    page.single("corten_informer_reads_total", Kind::Counter, help, READS.load(Ordering::Relaxed));
+    let help = "Objects read from the caches of informers that had to be decoded from text.";
+    page.single("corten_informer_decodings_total", Kind::Counter, help, DECODINGS.load(Ordering::Relaxed));
+}
+
+fn write_work_queues(page: &mut Page, queues: &[(&str, QueueMetrics)]) {
+    let mut family = |name: &str, kind: Kind, help: &str, value: fn(&QueueMetrics) -> f64| {
+        page.family(name, kind, help);
+        for (queue, metrics) in queues {
+            page.sample(name, &[("name", queue)], value(metrics));
+        }
+    };
+    family("workqueue_adds_total", Kind::Counter, "Keys added to the queue.", |queue| queue.adds as f64);
+    family("workqueue_depth", Kind::Gauge, "Keys that wait in the queue.", |queue| queue.depth as f64);
+    let help = "Elapsed seconds of the oldest sync in progress.";
+    family("workqueue_longest_running_processor_seconds", Kind::Gauge, help, |queue| {
+        queue.longest_running_processor.as_secs_f64()
+    });
+    family("workqueue_retries_total", Kind::Counter, "Keys added after a delay.", |queue| queue.retries as f64);
+    let help = "Total elapsed seconds of all syncs in progress.";
+    family("workqueue_unfinished_work_seconds", Kind::Gauge, help, |queue| queue.unfinished_work.as_secs_f64());
+
+    let name = "workqueue_queue_duration_seconds";
+    page.family(name, Kind::Histogram, "Seconds that a key waits in the queue.");
+    for (queue, metrics) in queues {
+        page.histogram(name, &[("name", queue)], &metrics.queue_duration);
+    }
+    let name = "workqueue_work_duration_seconds";
+    page.family(name, Kind::Histogram, "Seconds spent processing a key.");
+    for (queue, metrics) in queues {
+        page.histogram(name, &[("name", queue)], &metrics.work_duration);
+    }
+}
+
+fn write_reconciliations(page: &mut Page, controllers: &[(&str, Arc<Counters>)]) {
+    let name = "controller_runtime_reconcile_total";
+    page.family(name, Kind::Counter, "Reconciliations, by controller and result.");
+    for (controller, counters) in controllers {
+        let results =
+            [("error", &counters.errors), ("requeue_after", &counters.requeues), ("success", &counters.successes)];
+        for (result, count) in results {
+            page.sample(name, &[("controller", controller), ("result", result)], count.load(Ordering::Relaxed));
+        }
+    }
+    let name = "controller_runtime_reconcile_errors_total";
+    page.family(name, Kind::Counter, "Reconciliations that have failed, by controller.");
+    for (controller, counters) in controllers {
+        page.sample(name, &[("controller", controller)], counters.errors.load(Ordering::Relaxed));
+    }
+}
+
+fn write_leases(page: &mut Page) {
+    let leases = LEASES.lock();
+    if leases.is_empty() {
+        return;
+    }
+    let name = "leader_election_master_status";
+    page.family(name, Kind::Gauge, "1 if this process holds the Lease, else 0.");
+    for (lease, is_leader) in leases.iter() {
+        page.sample(name, &[("name", lease)], u8::from(*is_leader));
     }
 }

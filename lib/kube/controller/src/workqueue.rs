@@ -1,5 +1,7 @@
-//! A rate-limited work queue like client-go's: it deduplicates keys, gives a key to one worker at a time, and backs off
-//! per key. Unlike there, namespaces take turns, so that the backlog of one does not delay the others.
+//! A work queue like client-go's: it deduplicates keys, and gives a key to one worker at a time.
+//!
+//! Unlike client-go's, it is fair to tenants. Each namespace has a lane of its own, and workers take keys from the
+//! lanes in round-robin order, so that the backlog of one namespace does not delay the others.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::fmt;
@@ -7,16 +9,12 @@ use std::hash::Hash;
 use std::sync::Arc;
 use std::time::Duration;
 
-use daemon::backoff::Backoff;
 use daemon::metrics::Histogram;
 use daemon::task;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
-
-/// The per-key backoff. As in client-go it has no jitter, because keys fail independently.
-const RETRY: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_secs(1000));
 
 /// The lane that keys of low priority share. No namespace has this name.
 const LOW_PRIORITY: &str = "/";
@@ -185,15 +183,12 @@ impl<K: Clone + Eq + Hash + fmt::Display + Send + 'static> WorkQueue<K> {
         tokio::spawn(task::isolated(timer)).abort_handle()
     }
 
-    /// Adds a key after a delay that doubles with each failure since the last [`WorkQueue::forget`]: 5 ms to 1000 s.
-    pub fn add_rate_limited(&self, key: K) {
-        let delay = {
-            let mut state = self.0.state.lock();
-            let failures = state.failures.entry(key.clone()).or_insert(0);
-            *failures = failures.saturating_add(1);
-            RETRY.after(*failures)
-        };
-        self.add_after(key, delay);
+    /// Counts a failure of a key, and returns the number of its failures since the last [`WorkQueue::forget`].
+    pub(crate) fn record_failure(&self, key: &K) -> u32 {
+        let mut state = self.0.state.lock();
+        let failures = state.failures.entry(key.clone()).or_insert(0);
+        *failures = failures.saturating_add(1);
+        *failures
     }
 
     /// Returns the failures of a key since the last [`WorkQueue::forget`].
@@ -309,16 +304,10 @@ mod tests {
         assert_eq!(queue.next().await, None, "a promoted key runs once");
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn failures_double_the_delay() {
+    #[test]
+    fn failures_are_counted_until_they_are_forgotten() {
         let queue = WorkQueue::new();
-        for expected in [5, 10, 20] {
-            let start = tokio::time::Instant::now();
-            queue.add_rate_limited("a");
-            assert_eq!(queue.next().await, Some("a"));
-            queue.done(&"a");
-            assert!(start.elapsed() >= Duration::from_millis(expected));
-        }
+        assert_eq!([queue.record_failure(&"a"), queue.record_failure(&"a"), queue.num_requeues(&"a")], [1, 2, 2]);
         queue.forget(&"a");
         assert!(queue.0.state.lock().failures.is_empty());
     }
@@ -346,7 +335,7 @@ mod tests {
         );
         queue.done(&"a");
         queue.done(&"b");
-        queue.add_rate_limited("b");
+        queue.add_after("b", Duration::from_millis(5));
         let metrics = queue.metrics();
         assert_eq!((metrics.retries, metrics.work_duration.count(), metrics.queue_duration.count()), (1, 2, 2));
         assert_eq!((metrics.unfinished_work, metrics.depth), (Duration::ZERO, 1));

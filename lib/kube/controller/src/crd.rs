@@ -1,0 +1,175 @@
+//! Installs CustomResourceDefinitions (CRDs) and keeps them current.
+//!
+//! The API server prunes the fields that a CRD's schema does not list. A CRD must therefore be updated together with
+//! the software, and must never be replaced by an older one while several releases run side by side.
+//!
+//! The installer marks each CRD that it writes with a label and three annotations, from which [`CrdInstaller::decide`]
+//! tells later whether it may write the CRD again.
+
+use api_types::{ObjectMeta, impl_object};
+use apimachinery::meta;
+use client::Client;
+use client::resource::CUSTOMRESOURCEDEFINITIONS;
+use daemon::backoff::Backoff;
+use semver::Version;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+use tracing::info;
+
+use crate::{Action, Api, Controller, Error, Informer, WorkQueue};
+
+/// The label that names the component that manages an object.
+pub const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
+/// The annotation with the release that last wrote the CRD. Like the next two, its key begins with the API group.
+const RELEASE: &str = "release";
+/// The annotation with the SHA-256 of the definition that was last written.
+const DIGEST: &str = "digest";
+/// The annotation with the `metadata.generation` after that write. A higher one means that someone changed the spec.
+const GENERATION: &str = "generation";
+
+/// The metadata of a CustomResourceDefinition, which is all that the installer reads.
+#[derive(Clone, Debug, Deserialize)]
+pub struct CustomResourceDefinition {
+    pub metadata: ObjectMeta,
+}
+
+impl_object!(CustomResourceDefinition, CUSTOMRESOURCEDEFINITIONS);
+
+/// What the installer does with a CRD that exists.
+#[derive(Debug, PartialEq, Eq)]
+enum Decision {
+    UpToDate,
+    Update,
+    /// It is left alone, for this reason.
+    Leave(&'static str),
+}
+
+/// Creates, upgrades and re-creates the CRDs of one component.
+///
+/// The component needs permission to `create` CRDs, and to `get`, `list`, `watch` and `patch` its own by name.
+pub struct CrdInstaller {
+    client: Client,
+    manager: &'static str,
+    group: &'static str,
+    release: &'static str,
+}
+
+impl CrdInstaller {
+    /// Creates an installer for the component `manager`, whose own API group is `group`.
+    ///
+    /// It may also install CRDs of other groups, for projects whose users expect them. Unlike those of `group`, such a
+    /// CRD belongs to the administrator as soon as someone else changes its spec.
+    pub fn new(client: &Client, manager: &'static str, group: &'static str) -> Self {
+        CrdInstaller { client: client.clone(), manager, group, release: env!("CARGO_PKG_VERSION") }
+    }
+
+    /// Acts for another release than this build's, as tests of upgrades do. `release` is a semantic version.
+    #[must_use]
+    pub fn release(mut self, release: &'static str) -> Self {
+        self.release = release;
+        self
+    }
+
+    /// Installs the definitions, and again whenever one of them is changed or deleted. Runs until it is dropped.
+    ///
+    /// An informer for one of the resources is synced as soon as that resource is served.
+    pub async fn run(&self, definitions: &[Value]) {
+        let queue = WorkQueue::new();
+        let mut controller = Controller::with_queue("crd-installer", queue.clone()).backoff(Backoff::default());
+        for definition in definitions {
+            let name = meta::name(definition);
+            queue.add(name.to_owned());
+            // One watch for each name, since RBAC can limit a watch only to a single name.
+            let installed = Informer::<CustomResourceDefinition>::builder(&self.client)
+                .fields(format!("metadata.name={name}"))
+                .start();
+            controller = controller.watches_optional(&installed, |change| [change.object().metadata.name.clone()]);
+        }
+        let reconcile = async |name: String| {
+            if let Some(definition) = definitions.iter().find(|definition| meta::name(definition) == name) {
+                self.install(definition).await?;
+            }
+            Ok(Action::AwaitChange)
+        };
+        controller.run(reconcile).await;
+    }
+
+    /// Returns true if the installer manages this CRD, so that the component may also delete it when it is unused.
+    pub fn manages(&self, crd: &ObjectMeta) -> bool {
+        // Earlier builds set only one of these two marks.
+        let is_marked = crd.label(MANAGED_BY) == Some(self.manager) || self.annotation(crd, RELEASE).is_some();
+        let is_in_own_group = crd.name.split_once('.').is_some_and(|(_, group)| group == self.group);
+        // `kubectl apply` of another definition keeps our marks, but begins a new generation.
+        is_marked && (is_in_own_group || crd.generation <= self.recorded_generation(crd))
+    }
+
+    async fn install(&self, definition: &Value) -> Result<(), Error> {
+        let name = meta::name(definition);
+        let digest = hex::encode(Sha256::digest(definition.to_string()));
+        let api = Api::<CustomResourceDefinition>::new(&self.client);
+        let Some(found) = api.get("", name).await? else {
+            self.client.create(CUSTOMRESOURCEDEFINITIONS, None, &self.marked(definition, &digest, 1)).await?;
+            info!(name, "created CustomResourceDefinition");
+            return Ok(());
+        };
+        match self.decide(&found.metadata, &digest) {
+            Decision::UpToDate => {}
+            Decision::Leave(reason) => info!(name, "not updating CustomResourceDefinition: {reason}"),
+            Decision::Update => {
+                let expected_generation = found.metadata.generation + 1;
+                let updated = api.patch(&found, self.marked(definition, &digest, expected_generation)).await?;
+                // The generation stays the same if the spec turns out to be unchanged.
+                if updated.metadata.generation != expected_generation {
+                    let annotations = json!({self.key(GENERATION): updated.metadata.generation.to_string()});
+                    api.patch(&updated, json!({"metadata": {"annotations": annotations}})).await?;
+                }
+                info!(name, "updated CustomResourceDefinition");
+            }
+        }
+        Ok(())
+    }
+
+    /// Decides about an installed CRD. `digest` is that of the definition which this release wants.
+    fn decide(&self, crd: &ObjectMeta, digest: &str) -> Decision {
+        let written_by = self.annotation(crd, RELEASE).and_then(|release| Version::parse(release).ok());
+        let this_release = Version::parse(self.release).ok();
+        if crd.is_terminating() {
+            Decision::Leave("it is being deleted, and will be created again")
+        } else if !self.manages(crd) {
+            Decision::Leave("someone else has installed or changed it")
+        } else if written_by > this_release {
+            Decision::Leave("a later release has installed it")
+        } else if written_by == this_release
+            && self.annotation(crd, DIGEST) == Some(digest)
+            && self.recorded_generation(crd) == crd.generation
+        {
+            Decision::UpToDate
+        } else {
+            Decision::Update
+        }
+    }
+
+    /// Returns the definition with the installer's label and annotations.
+    fn marked(&self, definition: &Value, digest: &str, generation: i64) -> Value {
+        let mut marked = definition.clone();
+        meta::set_label(&mut marked, MANAGED_BY, self.manager);
+        meta::set_annotation(&mut marked, &self.key(RELEASE), self.release);
+        meta::set_annotation(&mut marked, &self.key(DIGEST), digest);
+        meta::set_annotation(&mut marked, &self.key(GENERATION), &generation.to_string());
+        marked
+    }
+
+    /// A CRD without the annotation was only ever created by us, which gave it the generation 1.
+    fn recorded_generation(&self, crd: &ObjectMeta) -> i64 {
+        self.annotation(crd, GENERATION).and_then(|generation| generation.parse().ok()).unwrap_or(1)
+    }
+
+    fn annotation<'a>(&self, crd: &'a ObjectMeta, name: &str) -> Option<&'a str> {
+        crd.annotation(&self.key(name))
+    }
+
+    fn key(&self, name: &str) -> String {
+        format!("{}/{name}", self.group)
+    }
+}

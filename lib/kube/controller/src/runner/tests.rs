@@ -1,0 +1,123 @@
+//! Tests of the workers and their timers. Those with informers are in the crate `controller-testing`.
+
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::Relaxed;
+
+use daemon::backoff::cooldown_after;
+use daemon::clock::thread_time;
+use parking_lot::Mutex;
+use tokio::time::{Instant, timeout};
+
+use super::*;
+
+#[tokio::test]
+async fn a_sync_that_waits_ends_before_a_backlog_of_idle_ones() {
+    const BACKLOG: u32 = 1000;
+    let (queue, idle, overtaken_by) = (WorkQueue::new(), AtomicU32::new(0), AtomicU32::new(BACKLOG));
+    for key in 0..=BACKLOG {
+        queue.add(key);
+    }
+    queue.close();
+    let sync = async |key| {
+        if key == 0 {
+            tokio::spawn(async {}).await.unwrap();
+            overtaken_by.store(idle.load(Relaxed), Relaxed);
+        }
+        idle.fetch_add(1, Relaxed);
+        Ok(Action::AwaitChange)
+    };
+    Controller::with_queue("backlog", queue).workers(2).run(sync).await;
+    assert!(overtaken_by.load(Relaxed) < BACKLOG / 10, "{}", overtaken_by.load(Relaxed));
+}
+
+#[tokio::test(start_paused = true)]
+async fn changes_of_a_costly_key_are_synced_together() {
+    let (queue, syncs) = (WorkQueue::new(), AtomicU32::new(0));
+    let sync = async |_: &str| {
+        let end = thread_time() + Duration::from_millis(20);
+        while thread_time() < end {}
+        syncs.fetch_add(1, Relaxed);
+        Ok(Action::AwaitChange)
+    };
+    let changes = async {
+        for _ in 0..100 {
+            queue.add("large");
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        tokio::time::sleep(2 * cooldown_after(Duration::MAX)).await;
+        queue.close();
+    };
+    tokio::join!(Controller::with_queue("test", queue.clone()).run(sync), changes);
+    assert_eq!(syncs.load(Relaxed), 2, "the first change at once, and all others after the cooldown");
+}
+/// Reconciles one key with these results in turn, and returns the seconds at which it was reconciled. `None` is a
+/// failure. Further events for the key arrive at the seconds in `events`.
+async fn attempts(results: &[Option<Action>], events: &[u64]) -> Vec<u64> {
+    let start = Instant::now();
+    let times = Mutex::new(Vec::new());
+    let events = futures_util::stream::iter(events.to_vec()).then(move |second| async move {
+        tokio::time::sleep_until(start + Duration::from_secs(second)).await;
+        All
+    });
+    let reconcile = async |All| {
+        let mut times = times.lock();
+        let result = results[times.len()];
+        times.push(start.elapsed().as_secs());
+        result.ok_or(Error::StaleCache)
+    };
+    let backoff = Backoff::new(Duration::from_secs(10), Duration::from_secs(40));
+    let controller = Controller::singleton("attempts").backoff(backoff).reconcile_on(events);
+    let _ = timeout(Duration::from_secs(1000), controller.run(reconcile)).await;
+    times.into_inner()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_key_has_one_timer_for_requeues_and_retries() {
+    let done = Some(Action::AwaitChange);
+    let requeue = |seconds| Some(Action::Requeue(Duration::from_secs(seconds)));
+    // The delay doubles up to its limit, and a success resets it.
+    assert_eq!(attempts(&[None, None, None, None, done, None, done], &[200]).await, [0, 10, 30, 70, 110, 200, 210]);
+    // A success cancels the pending retry or requeue.
+    assert_eq!(attempts(&[None, done], &[5]).await, [0, 5]);
+    assert_eq!(attempts(&[requeue(100), requeue(200), done], &[5]).await, [0, 5, 205]);
+    // A failure does not postpone a deadline.
+    assert_eq!(attempts(&[requeue(8), None, done], &[5]).await, [0, 5, 8]);
+}
+
+#[tokio::test]
+async fn metrics_have_upstreams_names_and_end_with_the_controller() {
+    let render = || {
+        let mut page = daemon::metrics::Page::default();
+        crate::metrics::write(&mut page);
+        page.into_text()
+    };
+    let queue = WorkQueue::new();
+    for key in ["a", "a", "b", "c"] {
+        queue.add(key);
+    }
+    queue.close();
+    let page = Mutex::new(String::new());
+    let reconcile = async |key| {
+        if key == "b" {
+            *page.lock() = render();
+        }
+        Ok(Action::AwaitChange)
+    };
+    Controller::with_queue("example", queue).run(reconcile).await;
+    let page = page.into_inner();
+    for expected in [
+        r#"workqueue_adds_total{name="example"} 3"#,
+        r#"workqueue_depth{name="example"} 1"#,
+        r#"workqueue_retries_total{name="example"} 0"#,
+        r#"workqueue_unfinished_work_seconds{name="example"} "#,
+        r#"workqueue_longest_running_processor_seconds{name="example"} "#,
+        r#"workqueue_queue_duration_seconds_bucket{name="example",le="9.999999999999999e-06"}"#,
+        r#"workqueue_work_duration_seconds_bucket{name="example",le="10"} 1"#,
+        r#"workqueue_work_duration_seconds_count{name="example"} 1"#,
+        r#"controller_runtime_reconcile_total{controller="example",result="success"} 1"#,
+        r#"controller_runtime_reconcile_errors_total{controller="example"} 0"#,
+    ] {
+        assert!(page.lines().any(|line| line.starts_with(expected)), "{expected} is not in\n{page}");
+    }
+    assert!(!render().contains("example"));
+}
