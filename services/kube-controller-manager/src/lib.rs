@@ -87,6 +87,7 @@ use apimachinery::field_mask::WITHOUT_MANAGED_FIELDS;
 use clap::Parser;
 use client::{Client, EventRecorder};
 use component_flags::{CONTROLLER_MANAGER, CommandLine};
+use controller::leader::{LeaderElector, Stopped};
 use daemon::Shutdown;
 
 use crate::config::Config;
@@ -126,17 +127,6 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> daemon::Outcome {
 
     server::start(&config, client.clone(), shutdown.clone()).await?;
 
-    let mut leadership = None;
-    if config.leader_elect {
-        let identity = controller::leader::identity(NAME);
-        let namespace = &config.leader_elect_resource_namespace;
-        let name = &config.leader_elect_resource_name;
-        tokio::select! {
-            () = shutdown.wait() => return Ok(()),
-            held = controller::leader::acquire_with(&client, namespace, name, &identity, election) => leadership = Some(held),
-        }
-    }
-
     let informers = Informers::new(client.clone());
     let context = Context {
         resources: Arc::new(resources::Resources::new(client.clone(), informers.clone())),
@@ -154,19 +144,19 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> daemon::Outcome {
         use_service_account_credentials: config.use_service_account_credentials,
         shutdown: shutdown.clone(),
     };
-    let lost = async {
-        match &leadership {
-            Some(held) => held.lost().await,
-            None => std::future::pending().await,
+    if !config.leader_elect {
+        tokio::select! {
+            () = shutdown.wait() => return Ok(()),
+            never = controllers::run(enabled, context) => match never {},
         }
-    };
-    tokio::select! {
-        () = shutdown.wait() => {}
-        () = lost => return Err("leader election lost".into()),
-        never = controllers::run(enabled, context) => match never {},
     }
-    if let Some(held) = leadership {
-        held.release().await;
+    let elector = LeaderElector::new(
+        &context.client,
+        &config.leader_elect_resource_namespace,
+        &config.leader_elect_resource_name,
+    );
+    match elector.config(election).run_once(&shutdown, || controllers::run(enabled, context)).await {
+        Stopped::Shutdown => Ok(()),
+        Stopped::LeaseLost => Err("leader election lost".into()),
     }
-    Ok(())
 }

@@ -23,6 +23,7 @@ use clap::Parser;
 use client::Client;
 use client::delegated_auth::server::{Options, Server};
 use component_flags::{CommandLine, SCHEDULER};
+use controller::leader::{LeaderElector, Stopped};
 use daemon::Shutdown;
 
 const NAME: &str = "kube-scheduler";
@@ -104,34 +105,31 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> daemon::Outcome {
     let settings = config.settings(&client)?;
     let metrics = Arc::new(metrics::Metrics::default());
     let serving = serve(&flags, &client, &metrics, &shutdown);
-    let mut leadership = None;
+    let schedule = || scheduler::run(client.clone(), settings, Arc::clone(&metrics));
     let scheduling = async {
         let election = &config.leader_election;
         if !election.leader_elect.unwrap_or(flags.leader_elect) {
-            scheduler::run(client.clone(), settings, Arc::clone(&metrics)).await;
-            return "the scheduling loop ended";
+            return tokio::select! {
+                () = shutdown.wait() => Stopped::Shutdown,
+                () = schedule() => Stopped::Finished(()),
+            };
         }
         let name = election.resource_name.as_ref().unwrap_or(&flags.leader_elect_resource_name);
         let namespace = election.resource_namespace.as_ref().unwrap_or(&flags.leader_elect_resource_namespace);
         // A standby is ready as soon as it can take over.
         metrics.set_synced();
-        let identity = controller::leader::identity(NAME);
-        let held =
-            leadership.insert(controller::leader::acquire_with(&client, namespace, name, &identity, durations).await);
-        tokio::select! {
-            () = held.lost() => "leadership was lost",
-            () = scheduler::run(client.clone(), settings, Arc::clone(&metrics)) => "the scheduling loop ended",
-        }
+        LeaderElector::new(&client, namespace, name).config(durations).run_once(&shutdown, schedule).await
     };
-    let outcome = tokio::select! {
-        () = shutdown.wait() => Ok(()),
-        served = serving => served,
-        error = scheduling => Err(error.into()),
+    // The server also returns at shutdown, but the Lease must be released before the process exits.
+    let stopped = tokio::select! {
+        Err(error) = serving => return Err(error),
+        stopped = scheduling => stopped,
     };
-    if let Some(held) = leadership {
-        held.release().await;
+    match stopped {
+        Stopped::Shutdown => Ok(()),
+        Stopped::LeaseLost => Err("leadership was lost".into()),
+        Stopped::Finished(()) => Err("the scheduling loop ended".into()),
     }
-    outcome
 }
 
 /// Serves health checks and metrics. With port 0 it waits forever.

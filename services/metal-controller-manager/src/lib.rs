@@ -101,15 +101,8 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
 
 /// Runs the controllers whenever this process is the leader, until shutdown.
 async fn lead(client: &Client, config: &Config, pools: Option<&[Pool]>, services: &Informer, shutdown: &Shutdown) {
-    let identity = controller::leader::identity(NAME);
-    loop {
-        let held = tokio::select! {
-            () = shutdown.wait() => return,
-            held = controller::leader::acquire(client, NAMESPACE, NAME, &identity) => held,
-        };
+    let work = || async {
         tokio::select! {
-            () = shutdown.wait() => {}
-            () = held.lost() => tracing::warn!("leader election lost"),
             () = pools::run(client, pools, services) => {}
             () = nodes::run(client) => {}
             () = device_classes::run(client) => {}
@@ -118,6 +111,6 @@ async fn lead(client: &Client, config: &Config, pools: Option<&[Pool]>, services
             _ = async { task::lasting("autoscaler thread", autoscaler::run(&config.kubeconfig)).await },
                 if config.enable_machines => {}
         }
-        held.release().await;
-    }
+    };
+    controller::LeaderElector::new(client, NAMESPACE, NAME).run(shutdown, work).await;
 }

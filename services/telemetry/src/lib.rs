@@ -220,20 +220,21 @@ async fn serve(
 
 /// Does the work of the whole cluster whenever this process is elected, until `shutdown`.
 async fn lead(client: &Client, leads: &AtomicBool, shutdown: &Shutdown, alerts: Option<&Arc<Alerts>>) {
-    let identity = controller::leader::identity(NAME);
-    loop {
-        let held = tokio::select! {
-            () = shutdown.wait() => return,
-            held = controller::leader::acquire(client, NAMESPACE, NAME, &identity) => held,
-        };
+    let elector = controller::LeaderElector::new(client, NAMESPACE, NAME);
+    let work = || async {
         leads.store(true, Ordering::Relaxed);
-        tokio::select! {
-            () = shutdown.wait() => {}
-            () = held.lost() => tracing::warn!("leader election lost"),
-            () = alerts::lead(alerts, client) => {}
-        }
-        leads.store(false, Ordering::Relaxed);
-        held.release().await;
+        let _leading = Leading(leads);
+        alerts::lead(alerts, client).await;
+    };
+    elector.run(shutdown, work).await;
+}
+
+/// Clears the flag when the leader's work is dropped.
+struct Leading<'a>(&'a AtomicBool);
+
+impl Drop for Leading<'_> {
+    fn drop(&mut self) {
+        self.0.store(false, Ordering::Relaxed);
     }
 }
 

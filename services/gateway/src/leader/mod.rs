@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use apimachinery::meta;
 use client::{Client, DeleteParams, EventRecorder, Patch, Resource, resource};
-use controller::{Informer, InformerParams};
+use controller::{Informer, InformerParams, LeaderElector};
 use daemon::Shutdown;
 use daemon::backoff::Backoff;
 use serde_json::{Value, json};
@@ -40,23 +40,12 @@ pub struct Work {
 }
 
 /// Leads whenever this process holds the Lease, until `shutdown`. `work` is `None` while the state is not known.
-pub async fn run(client: Client, mut work: watch::Receiver<Option<Work>>, shutdown: Shutdown) {
-    let identity = controller::leader::identity(NAME);
-    loop {
-        let held = tokio::select! {
-            () = shutdown.wait() => return,
-            held = controller::leader::acquire(&client, NAMESPACE, NAME, &identity) => held,
-        };
-        tokio::select! {
-            () = shutdown.wait() => {}
-            () = held.lost() => warn!("leader election lost"),
-            () = lead(&client, &mut work) => {}
-        }
-        held.release().await;
-    }
+pub async fn run(client: Client, work: watch::Receiver<Option<Work>>, shutdown: Shutdown) {
+    let elector = LeaderElector::new(&client, NAMESPACE, NAME);
+    elector.run(&shutdown, || lead(&client, work.clone())).await;
 }
 
-async fn lead(client: &Client, work: &mut watch::Receiver<Option<Work>>) {
+async fn lead(client: &Client, mut work: watch::Receiver<Option<Work>>) {
     let label_selector = format!("{}={}", plan::MANAGED_BY.0, plan::MANAGED_BY.1);
     let ours = InformerParams { namespace: Some(NAMESPACE.to_owned()), label_selector, ..InformerParams::default() };
     let informers = [
@@ -91,7 +80,7 @@ async fn lead(client: &Client, work: &mut watch::Receiver<Option<Work>>) {
             for write in writes {
                 succeeded &= writer.write(write).await;
             }
-            succeeded &= writer.report(&compiled, work).await;
+            succeeded &= writer.report(&compiled, &work).await;
             due = writer.reports.next_due;
         }
         let [services, slices, classes, nodes] = &mut changes;

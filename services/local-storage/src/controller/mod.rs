@@ -98,17 +98,6 @@ fn trim_node(node: &mut Value) {
 
 /// Runs the controllers whenever this process is the leader, until shutdown.
 pub async fn lead(client: &Client, binds_snapshots: bool, shutdown: &Shutdown) {
-    let identity = controller::leader::identity(NAME);
-    loop {
-        let held = tokio::select! {
-            () = shutdown.wait() => return,
-            held = controller::leader::acquire(client, NAMESPACE, NAME, &identity) => held,
-        };
-        tokio::select! {
-            () = shutdown.wait() => {}
-            () = held.lost() => tracing::warn!("leader election lost"),
-            () = executor::run(client, binds_snapshots) => {}
-        }
-        held.release().await;
-    }
+    let elector = controller::LeaderElector::new(client, NAMESPACE, NAME);
+    elector.run(shutdown, || executor::run(client, binds_snapshots)).await;
 }

@@ -19,13 +19,13 @@ mod worker;
 
 use std::convert::Infallible;
 use std::path::PathBuf;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::Duration;
 
-use ::controller::leader::{self, ElectionConfig};
+use ::controller::leader::{ElectionConfig, LeaderElector, Stopped};
 use client::Client;
-use daemon::Failure;
 use daemon::backoff::Backoff;
+use daemon::{Failure, Shutdown};
 use machine_config::Config;
 use tokio::sync::watch;
 
@@ -42,7 +42,6 @@ const ELECTION: ElectionConfig = ElectionConfig {
     renew_deadline: Duration::from_secs(20),
     retry_period: Duration::from_secs(4),
 };
-static IDENTITY: LazyLock<String> = LazyLock::new(|| leader::identity(NAME));
 
 pub(super) async fn run(machine: Arc<Machine>, running: watch::Receiver<Arc<Running>>, mut updates: Subscription) {
     let discovery = |config: &Config| config.cluster.netboot.as_ref().map(|netboot| netboot.discovery);
@@ -92,13 +91,17 @@ async fn campaign(
     let image = image::provide(machine).await?;
     let api = Client::from_kubeconfig(&machine.paths.at(KUBECONFIG))?;
     let site = Arc::new(site::Cluster::new(api, machine.paths.clone(), running.clone(), image));
+    let elector = LeaderElector::new(&site.api, "kube-system", NAME).config(ELECTION);
+    // The subsystem is stopped by dropping it, so this signal is never triggered.
+    let (_trigger, shutdown) = Shutdown::pair();
     loop {
         problems.send_replace(Some(Vec::new()));
-        let leadership = leader::acquire_with(&site.api, "kube-system", NAME, &IDENTITY, ELECTION).await;
-        let file = ClientsFile::of(machine);
-        tokio::select! {
-            () = leadership.lost() => {}
-            failure = controller::run(&site, &file.0, discovery, problems) => return failure,
+        let lead = || async {
+            let file = ClientsFile::of(machine);
+            controller::run(&site, &file.0, discovery, problems).await
+        };
+        if let Stopped::Finished(failure) = elector.run_once(&shutdown, lead).await {
+            return failure;
         }
     }
 }
