@@ -1,0 +1,85 @@
+//! One replica of the component under test: a candidate for leadership that can crash, restart or be partitioned.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use client::Client;
+use controller::LeaderElector;
+use daemon::Shutdown;
+use futures_util::future::BoxFuture;
+use tokio::time::sleep;
+
+use crate::server::{Link, Server};
+
+const LEASE_NAMESPACE: &str = "kube-system";
+const LEASE_NAME: &str = "controller-under-test";
+/// Long enough for the Lease to expire, so that another replica takes over.
+const OUTAGE: Duration = Duration::from_secs(25);
+
+/// Starts the work of a leader.
+pub(crate) type Work = dyn Fn(Client) -> BoxFuture<'static, ()> + Send + Sync;
+
+pub(crate) struct Replica {
+    pub server: Arc<Server>,
+    pub identity: String,
+    pub work: Arc<Work>,
+    /// Shared by all replicas of the component. It is true while one of them does the work.
+    pub has_leader: Arc<AtomicBool>,
+}
+
+impl Replica {
+    /// Runs the replica's process, and starts it again after each crash or restart.
+    pub async fn run(self) {
+        loop {
+            self.run_process().await;
+            // The replica is sometimes back before its own Lease has expired, and sometimes after.
+            let downtime = [Duration::from_secs(1), OUTAGE][self.server.random(2)];
+            sleep(downtime).await;
+        }
+    }
+
+    async fn run_process(&self) {
+        let link = Link::to(&self.server);
+        let client = link.client();
+        let (restart, shutdown) = Shutdown::pair();
+        let elector = LeaderElector::new(&client, LEASE_NAMESPACE, LEASE_NAME).identity(&self.identity);
+        let until_crash = async {
+            loop {
+                link.disrupted().await;
+                match self.server.random(3) {
+                    0 => return,
+                    1 => restart.trigger(),
+                    _ => {
+                        link.set_connected(false);
+                        sleep(OUTAGE).await;
+                        link.set_connected(true);
+                    }
+                }
+            }
+        };
+        tokio::select! {
+            output = elector.run(&shutdown, || self.lead(client.clone())) => {
+                assert!(output.is_none(), "the controller has returned by itself");
+            }
+            () = until_crash => {}
+        }
+        // Tasks that the process has spawned, such as the one that would release the Lease, end with it.
+        link.set_connected(false);
+    }
+
+    async fn lead(&self, client: Client) {
+        assert!(!self.has_leader.swap(true, Ordering::Relaxed), "two replicas are leading at the same time");
+        let _term = Term(&self.has_leader);
+        (self.work)(client).await;
+    }
+}
+
+/// Notes the end of a leadership when the leader's work is dropped.
+struct Term<'a>(&'a AtomicBool);
+
+impl Drop for Term<'_> {
+    fn drop(&mut self) {
+        self.0.store(false, Ordering::Relaxed);
+    }
+}
