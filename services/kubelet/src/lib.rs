@@ -12,6 +12,7 @@ mod admission;
 mod allocation;
 mod allowance;
 mod backoff;
+mod blocking;
 mod certificates;
 mod cgroups;
 mod config;

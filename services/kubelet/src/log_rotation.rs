@@ -27,8 +27,6 @@ pub enum RotationError {
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error(transparent)]
-    Task(#[from] tokio::task::JoinError),
-    #[error(transparent)]
     Reopen(#[from] runtime::Error),
 }
 
@@ -48,10 +46,12 @@ async fn rotate_all(shared: &Shared) {
     let limit =
         apimachinery::quantity::Quantity::parse(&shared.config.container_log_max_size).map_or(10 << 20, |q| q.value());
     let files = usize::try_from(shared.config.container_log_max_files).unwrap_or(5).max(2);
-    for pod in shared.pod_allocations.pods() {
-        if !full_log_below(Path::new(&pod.log_directory()), limit) {
-            continue;
-        }
+    let mut pods = shared.pod_allocations.pods();
+    let with_full_logs = daemon::task::blocking(move || {
+        pods.retain(|pod| full_log_below(Path::new(&pod.log_directory()), limit));
+        pods
+    });
+    for pod in with_full_logs.await {
         let Ok(observed) = shared.cri.observe(&pod.metadata.uid).await else { continue };
         for container in observed.containers.iter().filter(|c| c.state == ContainerState::Running) {
             let path = PathBuf::from(&container.log_path);
@@ -68,7 +68,7 @@ async fn rotate_all(shared: &Shared) {
 async fn rotate(shared: &Shared, id: &str, path: PathBuf, files: usize) -> Result<(), RotationError> {
     // Followers are done with earlier rotations, so free their space first.
     let settle = path.clone();
-    tokio::task::spawn_blocking(move || compress_and_prune(&settle, files)).await??;
+    daemon::task::blocking(move || compress_and_prune(&settle, files)).await?;
     let stamp: String = jiff::Timestamp::now().strftime("%Y%m%d-%H%M%S").to_string();
     let renamed = PathBuf::from(format!("{}.{stamp}", path.display()));
     fs::rename(&path, &renamed)?;

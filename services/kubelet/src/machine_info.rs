@@ -177,6 +177,7 @@ pub fn has_tasks_to_spare() -> bool {
     process_ids().is_some_and(|(available, all)| all - available < all.min(threads.unwrap_or(all)) / 2)
 }
 
+#[expect(clippy::disallowed_methods, reason = "runs before the kubelet serves anything")]
 fn disk(root: &Path) -> Option<(u128, u128)> {
     let stat = statvfs(root).ok()?;
     let unit = u128::from(stat.fragment_size());

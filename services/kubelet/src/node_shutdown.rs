@@ -68,7 +68,7 @@ pub async fn extend_stop_timeout(shared: Arc<Shared>) {
     let request = init_api::Request::ServiceGrace("kubelet".to_owned(), ms);
     // Under another init system there is no socket.
     if Path::new(init_api::SOCKET).exists()
-        && let Ok(Err(error)) = tokio::task::spawn_blocking(move || init_api::call(&request)).await
+        && let Err(error) = daemon::task::blocking(move || init_api::call(&request)).await
     {
         tracing::warn!("failed to extend the stop timeout; the shutdown grace period may be cut short: {error}");
     }

@@ -12,10 +12,12 @@ use cri_api::v1::{ContainerEventResponse, GetEventsRequest};
 use daemon::backoff::Backoff;
 use daemon::{Shutdown, task};
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until};
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
+use crate::blocking::on_own_thread;
 use crate::metrics::{RELIST_DURATION, RELIST_INTERVAL};
 use crate::observed::labels;
 use crate::pod_workers::PodWorkers;
@@ -67,11 +69,13 @@ pub struct Pleg {
     known: HashMap<String, ListEntry>,
     /// True until the first successful relist after startup or a disconnect.
     disconnected: bool,
+    /// The running removals of orphaned pod directories, by pod UID. One can hang on a dead NFS server.
+    teardowns: HashMap<String, JoinHandle<()>>,
 }
 
 impl Pleg {
     pub fn new(shared: Arc<Shared>, workers: PodWorkers) -> Self {
-        Pleg { shared, workers, known: HashMap::new(), disconnected: true }
+        Pleg { shared, workers, known: HashMap::new(), disconnected: true, teardowns: HashMap::new() }
     }
 
     /// Processes events and relists until shutdown.
@@ -139,12 +143,12 @@ impl Pleg {
         }
         self.known = now;
         let all_known = self.shared.pods.is_synced() && self.shared.static_pods_read.load(Ordering::Relaxed);
-        !all_known || self.remove_orphans()
+        !all_known || self.remove_orphans().await
     }
 
     /// Cleans up after deleted pods: containers through a worker; directories, cgroups and claims directly. A cgroup
     /// can leak if the runtime is killed while creating a container. Returns true if there were no orphans.
-    fn remove_orphans(&self) -> bool {
+    async fn remove_orphans(&mut self) -> bool {
         let desired: BTreeSet<String> =
             self.shared.pods.list().iter().filter_map(|p| p["metadata"]["uid"].as_str().map(str::to_owned)).collect();
         let mut orphans: BTreeMap<&str, &ListEntry> = BTreeMap::new();
@@ -166,15 +170,20 @@ impl Pleg {
             let claims = Arc::clone(&shared.claims);
             tokio::spawn(task::isolated(async move { log_cleanup_error(&uid, "claims", claims.release(&uid).await) }));
         }
+        self.teardowns.retain(|_, teardown| !teardown.is_finished());
         for uid in volumes::pod_uids(&shared.root).into_iter().filter(is_orphan) {
             clean = false;
             let root = shared.root.clone();
-            tokio::task::spawn_blocking(move || log_cleanup_error(&uid, "directory", volumes::teardown(&root, &uid)));
+            self.teardowns.entry(uid.clone()).or_insert_with(|| {
+                let remove = move || log_cleanup_error(&uid, "directory", volumes::teardown(&root, &uid));
+                tokio::spawn(task::isolated(on_own_thread("volume-teardown", remove)))
+            });
         }
         if let Some(cgroups) = &shared.cgroups {
             for uid in cgroups.pod_uids().into_iter().filter(is_orphan) {
                 clean = false;
-                log_cleanup_error(&uid, "cgroup", cgroups.remove(&uid));
+                let cgroups = cgroups.clone();
+                task::blocking(move || log_cleanup_error(&uid, "cgroup", cgroups.remove(&uid))).await;
             }
         }
         clean

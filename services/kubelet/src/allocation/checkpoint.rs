@@ -71,9 +71,44 @@ pub fn read(path: &Path) -> Result<Option<String>, CheckpointError> {
     }
 }
 
-/// Replaces the file atomically.
-pub fn write(path: &Path, text: &str) -> Result<(), CheckpointError> {
+/// Replaces the file atomically, and blocks until it is on the disk.
+#[expect(clippy::disallowed_methods, reason = "runs on a blocking thread, or before the kubelet serves anything")]
+fn write(path: &Path, text: &str) -> Result<(), CheckpointError> {
     write_atomic(path, text.as_bytes(), WriteOptions::PUBLIC.durable()).map_err(|e| PathError::new(path, e).into())
+}
+
+/// A checkpoint whose writer waits, asynchronously, until the new content is on the disk.
+#[derive(Debug)]
+pub struct WriteThrough {
+    pub path: PathBuf,
+    /// The content of the file, or `None` after a failed write. The lock keeps the writes in order.
+    written: Arc<tokio::sync::Mutex<Option<String>>>,
+}
+
+impl WriteThrough {
+    /// Writes the first content. Blocks, so call it only at startup.
+    pub fn create(path: PathBuf, text: String) -> Result<Self, CheckpointError> {
+        write(&path, &text)?;
+        Ok(WriteThrough { path, written: Arc::new(tokio::sync::Mutex::new(Some(text))) })
+    }
+
+    /// Stores the result of `encode` if it has changed. `encode` runs under the lock, so that an older state cannot
+    /// overtake a newer one.
+    pub async fn write(&self, encode: impl FnOnce() -> Result<String, CheckpointError>) -> Result<(), CheckpointError> {
+        let mut written = Arc::clone(&self.written).lock_owned().await;
+        let text = encode()?;
+        if written.as_ref() == Some(&text) {
+            return Ok(());
+        }
+        let path = self.path.clone();
+        task::blocking(move || {
+            *written = None;
+            write(&path, &text)?;
+            *written = Some(text);
+            Ok(())
+        })
+        .await
+    }
 }
 
 /// A flush right away would hold up the file system's journal just when the pod's directories are made.
@@ -120,12 +155,13 @@ impl WriteBehind {
         let file = self.clone();
         tokio::spawn(task::isolated(async move {
             tokio::time::sleep(FLUSH_DELAY).await;
-            tokio::task::spawn_blocking(move || file.flush());
+            task::blocking(move || file.flush()).await;
         }));
         Ok(())
     }
 
     /// Makes the pending file the checkpoint. If it is replaced meanwhile, that write has its own flush.
+    #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread, or before the kubelet serves anything")]
     fn flush(&self) {
         let seen = *self.writes.lock();
         let flushed = fs::File::open(self.pending()).and_then(|file| file.sync_all()).and_then(|()| {

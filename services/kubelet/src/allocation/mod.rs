@@ -28,7 +28,7 @@ use crate::pod::{Container, Pod};
 use crate::status::compute::PodFailure;
 use cpus::CpuManager;
 use devices::{DeviceManager, Reusable};
-use error::{AllocationError, DeviceError};
+use error::{AllocationError, CheckpointError, DeviceError};
 use memory::MemoryManager;
 use topology::{NumaInfo, Policy, TopologyHint, TopologyHints};
 
@@ -98,11 +98,40 @@ impl ResourceManagers {
         self.devices.remove_stale(live);
         self.cpus.remove_stale(live);
         self.memory.remove_stale(live);
-        let allocated = self.allocate(pod).await;
+        let mut allocated = self.allocate(pod).await;
+        // Other pods need no checkpoint, and can start even if the disk is full.
+        if allocated.is_ok()
+            && let Err(error) = self.write_checkpoints().await
+            && self.has_exclusive_resources(pod)
+        {
+            allocated = Err(unexpected(&error));
+        }
         if allocated.is_err() {
-            self.forget(&pod.metadata.uid);
+            self.forget(&pod.metadata.uid).await;
         }
         allocated
+    }
+
+    /// Returns true if a container of the pod has exclusive CPUs or pinned memory.
+    fn has_exclusive_resources(&self, pod: &Pod) -> bool {
+        let uid = &pod.metadata.uid;
+        pod.init_and_main_containers().any(|container| {
+            !self.cpus.exclusive(uid, &container.name).is_empty()
+                || !self.memory.blocks(uid, &container.name).is_empty()
+        })
+    }
+
+    /// Writes the checkpoints of the CPU and memory managers if they have changed, and logs any failure.
+    async fn write_checkpoints(&self) -> Result<(), CheckpointError> {
+        let cpus = self.cpus.write_checkpoint().await;
+        if let Err(error) = &cpus {
+            tracing::error!(%error, "failed to write the CPU manager checkpoint");
+        }
+        let memory = self.memory.write_checkpoint().await;
+        if let Err(error) = &memory {
+            tracing::error!(%error, "failed to write the memory manager checkpoint");
+        }
+        cpus.and(memory)
     }
 
     async fn allocate(&self, pod: &Pod) -> Result<(), PodFailure> {
@@ -159,10 +188,12 @@ impl ResourceManagers {
     }
 
     /// Releases everything allocated to the pod.
-    pub fn forget(&self, uid: &str) {
+    pub async fn forget(&self, uid: &str) {
         self.devices.remove_stale(&|other| other != uid);
         self.cpus.remove_stale(&|other| other != uid);
         self.memory.remove_stale(&|other| other != uid);
+        // A failure is logged, and the next admission writes them again.
+        let _ = self.write_checkpoints().await;
     }
 
     /// Applies the container's cpusets and devices to its configuration.

@@ -99,7 +99,7 @@ async fn rejected_and_removed_pods_free_their_resources() {
     assert_eq!(outcome(&allocated, &first).await, "4-7 on 1");
     assert_eq!(outcome(&allocated, &second).await, "TopologyAffinityError");
     assert_eq!(allocated.cpus.exclusive("b", "c0").to_string(), "");
-    allocated.forget("a");
+    allocated.forget("a").await;
     assert_eq!(outcome(&allocated, &second).await, "4-7 on 1");
     fs::remove_dir_all(base).unwrap();
 }

@@ -197,7 +197,9 @@ impl CertificateManager {
             .chars()
             .map(|c| if c.is_ascii_digit() { c } else { '-' })
             .collect();
-        store::save(&self.dir, self.role.stem(), &pem, &timestamp).map_err(|e| PathError::new(&self.dir, e))?;
+        let (dir, stem, content) = (self.dir.clone(), self.role.stem(), pem.clone());
+        let saved = daemon::task::blocking(move || store::save(&dir, stem, &content, &timestamp)).await;
+        saved.map_err(|e| PathError::new(&self.dir, e))?;
         tracing::info!(role = ?self.role, request = name, "certificate issued");
         Ok((pem, info))
     }

@@ -19,7 +19,8 @@ pub fn load(dir: &Path, stem: &str, now: i64) -> Option<(String, CertInfo)> {
     (now < info.not_after).then_some((pem, info))
 }
 
-/// Writes a new timestamped file and atomically makes it current.
+/// Writes a new timestamped file and atomically makes it current. Blocks.
+#[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
 pub fn save(dir: &Path, stem: &str, pem: &str, timestamp: &str) -> io::Result<()> {
     let path = dir.join(format!("{stem}-{timestamp}.pem"));
     write_atomic(&path, pem.as_bytes(), WriteOptions::PRIVATE.durable())?;

@@ -80,7 +80,7 @@ impl Manager {
             self.image_fs_path = self.shared.cri.image_fs_path().await.ok().flatten().map(PathBuf::from);
         }
         self.enforce_storage_limits().await;
-        let (observations, met) = self.evaluate();
+        let (observations, met) = self.evaluate().await;
         if Instant::now() >= self.images_due {
             self.images_due = Instant::now() + IMAGE_GC_PERIOD;
             self.collect_images(&observations, false).await;
@@ -96,14 +96,16 @@ impl Manager {
             self.collect_images(&observations, true).await;
         }
         // Removing images may have been enough.
-        let (observations, met) = self.evaluate();
+        let (observations, met) = self.evaluate().await;
         if let Some(threshold) = met.first() {
             self.evict_one(threshold, &observations).await;
         }
     }
 
-    fn evaluate(&mut self) -> (Observations, Vec<Threshold>) {
-        let observations = observe::observe(&self.shared.root, self.image_fs_path.as_deref());
+    async fn evaluate(&mut self) -> (Observations, Vec<Threshold>) {
+        let root = self.shared.root.clone();
+        let images = self.image_fs_path.clone();
+        let observations = daemon::task::blocking(move || observe::observe(&root, images.as_deref())).await;
         let transition = self.shared.config.eviction_pressure_transition_period.0;
         let evaluation =
             plan::evaluate(&mut self.threshold_history, &self.thresholds, &observations, Instant::now(), transition);
@@ -138,8 +140,9 @@ impl Manager {
                 Err(error) => tracing::warn!(image = id, %error, "failed to remove an unused image"),
             }
         }
-        self.shared.images.records.prune(&remaining, start);
         let freed: u64 = images.iter().filter(|i| !remaining.contains(&i.id)).map(|i| i.size).sum();
+        let records = Arc::clone(&self.shared.images.records);
+        daemon::task::blocking(move || records.prune(&remaining, start)).await;
         if let Some(bytes_to_free) = over.filter(|bytes_to_free| freed < *bytes_to_free) {
             let message = format!(
                 "Failed to garbage collect required amount of images. Attempted to free {bytes_to_free} bytes, but \

@@ -11,7 +11,7 @@ use crate::machine_info;
 use crate::pod::Pod;
 use crate::volumes::volume_dir;
 
-/// Samples memory, nodefs, imagefs and PIDs.
+/// Samples memory, nodefs, imagefs and PIDs. Blocks.
 pub fn observe(node: &Path, images: Option<&Path>) -> Observations {
     let mut observed = Observations::new();
     if let (Some(available), Some(all)) = (machine_info::available_memory(), machine_info::total_memory()) {
@@ -25,6 +25,7 @@ pub fn observe(node: &Path, images: Option<&Path>) -> Observations {
     observed
 }
 
+#[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
 fn file_system(observed: &mut Observations, path: &Path, space: Signal, inodes: Signal) {
     let Ok(stat) = statvfs(path) else { return };
     let unit = i128::from(stat.fragment_size());

@@ -9,6 +9,8 @@ pub mod gc;
 pub mod keyring;
 pub mod records;
 
+use std::sync::Arc;
+
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
@@ -20,12 +22,12 @@ use records::PullRecords;
 pub struct ImageManager {
     pub backoffs: Mutex<Backoffs>,
     pub slots: Semaphore,
-    pub records: PullRecords,
+    pub records: Arc<PullRecords>,
 }
 
 impl ImageManager {
     /// Allows at most `parallel` concurrent pulls.
     pub fn new(parallel: usize, records: PullRecords) -> Self {
-        ImageManager { backoffs: Mutex::default(), slots: Semaphore::new(parallel), records }
+        ImageManager { backoffs: Mutex::default(), slots: Semaphore::new(parallel), records: Arc::new(records) }
     }
 }

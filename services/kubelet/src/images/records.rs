@@ -5,13 +5,17 @@
 //! image_manager/pulling/sha256-<name digest>   ImagePullIntent
 //! image_manager/pulled/sha256-<ID digest>      ImagePulledRecord
 //! ```
+//!
+//! The synchronous methods wait for the disk, or for a lock that is held meanwhile. Call them on a blocking thread.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use daemon::fs::{WriteOptions, remove_if_exists, write_atomic};
+use daemon::task;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -60,8 +64,8 @@ pub struct PullRecords {
 
 /// An in-flight pull. Dropping it without calling `done` counts as failure.
 #[derive(Debug)]
-pub struct Pull<'a> {
-    records: &'a PullRecords,
+pub struct Pull {
+    records: Arc<PullRecords>,
     image: String,
     /// Set if the record could not be written, so that the intent file is kept.
     unrecorded: bool,
@@ -80,22 +84,27 @@ impl PullRecords {
     }
 
     /// Converts leftover pull intents whose image did arrive into records that grant no access. Runs once.
-    pub async fn recover_intents(&self, cri: &Cri) -> Result<(), InspectError> {
+    pub async fn recover_intents(self: &Arc<Self>, cri: &Cri) -> Result<(), InspectError> {
         let all = async {
-            for intent in list::<Intent>(&self.pulling) {
+            let pulling = self.pulling.clone();
+            for intent in task::blocking(move || list::<Intent>(&pulling)).await {
                 let Some(found) = cri.image(&intent.image).await? else { continue };
-                let _guard = self.pulls.lock();
-                let known = read::<PulledRecord>(&self.pulled, &found.id).is_ok_and(|record| record.is_some());
-                let kept = if known {
-                    Ok(())
-                } else {
-                    self.save(PulledRecord { image_ref: found.id, ..PulledRecord::default() })
-                };
-                kept.and_then(|()| remove(&self.pulling, &intent.image))?;
+                let records = Arc::clone(self);
+                task::blocking(move || records.replace_intent(&intent.image, found.id)).await?;
             }
             Ok(())
         };
         self.adopted.get_or_try_init(|| all).await.copied()
+    }
+
+    /// Replaces the intent to pull `image` with an empty record for its ID, unless that has a record already.
+    fn replace_intent(&self, image: &str, id: String) -> io::Result<()> {
+        let _guard = self.pulls.lock();
+        let has_record = read::<PulledRecord>(&self.pulled, &id).is_ok_and(|record| record.is_some());
+        if !has_record {
+            self.save(PulledRecord { image_ref: id, ..PulledRecord::default() })?;
+        }
+        remove(&self.pulling, image)
     }
 
     /// Checks whether a pod with these secrets may use the image without contacting the registry.
@@ -134,12 +143,12 @@ impl PullRecords {
     ///
     /// # Errors
     /// The pull must not proceed: without an intent the image would look preloaded and be open to all pods.
-    pub fn begin(&self, image: &str) -> io::Result<Pull<'_>> {
+    pub fn begin(self: &Arc<Self>, image: &str) -> io::Result<Pull> {
         let image = tagged(image);
         let mut pulls = self.pulls.lock();
         write(&self.pulling, &image, "ImagePullIntent", Intent { image: image.clone() })?;
         *pulls.entry(image.clone()).or_default() += 1;
-        Ok(Pull { records: self, image, unrecorded: false })
+        Ok(Pull { records: Arc::clone(self), image, unrecorded: false })
     }
 
     /// Removes the records of deleted images, except those updated since `start`.
@@ -160,7 +169,7 @@ impl PullRecords {
     }
 }
 
-impl Pull<'_> {
+impl Pull {
     /// Records a successful pull and the secret it used, if any.
     pub fn done(mut self, id: &str, secret: Option<&Secret>) {
         let _guard = self.records.pulls.lock();
@@ -175,19 +184,27 @@ impl Pull<'_> {
     }
 }
 
-impl Drop for Pull<'_> {
+impl Drop for Pull {
     fn drop(&mut self) {
-        let mut pulls = self.records.pulls.lock();
-        let left = pulls.get(&self.image).map_or(0, |n| n.saturating_sub(1));
-        if left > 0 {
-            pulls.insert(self.image.clone(), left);
-            return;
-        }
-        pulls.remove(&self.image);
-        if !self.unrecorded
-            && let Err(error) = remove(&self.records.pulling, &self.image)
-        {
-            tracing::warn!(image = self.image, %error, "failed to remove the image pull intent");
+        let records = Arc::clone(&self.records);
+        let image = std::mem::take(&mut self.image);
+        let unrecorded = self.unrecorded;
+        let end_pull = move || {
+            let mut pulls = records.pulls.lock();
+            let left = pulls.get(&image).map_or(0, |count| count.saturating_sub(1));
+            if left > 0 {
+                pulls.insert(image, left);
+                return;
+            }
+            pulls.remove(&image);
+            if !unrecorded && let Err(error) = remove(&records.pulling, &image) {
+                tracing::warn!(image, %error, "failed to remove the image pull intent");
+            }
+        };
+        // A failed or cancelled pull is dropped on an async worker, which must not wait for the lock.
+        match tokio::runtime::Handle::try_current() {
+            Ok(runtime) => drop(runtime.spawn_blocking(end_pull)),
+            Err(_) => end_pull(),
         }
     }
 }
@@ -218,6 +235,7 @@ fn list<T: DeserializeOwned>(dir: &Path) -> Vec<T> {
 }
 
 /// Waits for the disk: an image without its record would count as preloaded, which any pod may use.
+#[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
 fn write(dir: &Path, key: &str, kind: &str, content: impl Serialize) -> io::Result<()> {
     let object = Object { kind: kind.to_owned(), api_version: "kubelet.config.k8s.io/v1beta1".to_owned(), content };
     write_atomic(&file(dir, key), &serde_json::to_vec(&object)?, WriteOptions::PRIVATE.directory_mode(0o700).durable())
@@ -231,10 +249,10 @@ fn remove(dir: &Path, key: &str) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    fn records(name: &str) -> (PathBuf, PullRecords) {
+    fn records(name: &str) -> (PathBuf, Arc<PullRecords>) {
         let root = std::env::temp_dir().join(format!("kubelet-records-{name}-{}", std::process::id()));
         let _ = fs::remove_dir_all(&root);
-        (root.clone(), PullRecords::new(&root, VerificationPolicy::Pulled))
+        (root.clone(), Arc::new(PullRecords::new(&root, VerificationPolicy::Pulled)))
     }
 
     fn secret(name: &str) -> Secret {

@@ -182,6 +182,8 @@ impl Reporter {
         let (mut capacity, mut allocatable) = self.shared.allocation.devices.amounts();
         capacity.append(&mut self.shared.machine.capacity(config));
         allocatable.append(&mut self.shared.machine.allocatable(config));
+        let root = self.shared.root.clone();
+        let iscsi_volumes: Vec<String> = daemon::task::blocking(move || iscsi::in_use(&root).collect()).await;
         object::NodeSnapshot {
             now: apimachinery::time::now_rfc3339(),
             name: self.shared.node_name.clone(),
@@ -190,7 +192,7 @@ impl Reporter {
             allocatable,
             machine: self.shared.machine.clone(),
             pressure,
-            volumes_in_use: self.shared.csi.in_use().into_iter().chain(iscsi::in_use(&self.shared.root)).collect(),
+            volumes_in_use: self.shared.csi.in_use().into_iter().chain(iscsi_volumes).collect(),
             shutting_down,
             port: config.port,
             runtime_version: cri.version().await.map(|version| version.to_string()).unwrap_or_default(),

@@ -49,8 +49,6 @@ enum CertificateError {
     Pending,
     #[error("while generating keypair: {0}")]
     Key(#[from] pki::Error),
-    #[error(transparent)]
-    Task(#[from] tokio::task::JoinError),
     #[error("while fetching service account: {0}")]
     Account(#[source] client::Error),
     #[error("while getting node object from local cache: not found")]
@@ -242,7 +240,7 @@ impl Issuer for Requester {
             let _turn = turn;
             PodKey::generate(&key_type)
         };
-        Ok(tokio::task::spawn_blocking(generate).await??)
+        Ok(daemon::task::blocking(generate).await?)
     }
 
     async fn request(&self, key: &PodKey) -> Result<Issued, CertificateError> {

@@ -61,8 +61,6 @@ pub enum SyncError {
     Unprepare(#[from] DraError),
     #[error(transparent)]
     Signal(#[from] linux::Error),
-    #[error(transparent)]
-    Task(#[from] tokio::task::JoinError),
 }
 
 /// A failure to allocate or look up a pod's range of user IDs.

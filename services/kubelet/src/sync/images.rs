@@ -8,6 +8,7 @@ use cri_api::{logins, v1};
 use tonic::Code;
 
 use crate::backoff::now;
+use crate::blocking::one_at_a_time;
 use crate::image_reference;
 use crate::images::ImageManager;
 use crate::images::access::Secret;
@@ -19,6 +20,9 @@ use crate::runtime::Error;
 use crate::shared::Shared;
 use crate::status::compute::Waiting;
 use crate::sync::security::ImageUser;
+
+/// Held while a pod reads or writes the image pull records. On a slow disk, pods wait here and not in blocking threads.
+static RECORDS: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 #[derive(Clone, Debug)]
 pub struct LocalImage {
@@ -89,7 +93,10 @@ pub async fn ensure(
     let found = shared.cri.image(image).await.map_err(|e| uninspected(e.into()))?;
     let credentials = credentials(shared, target.pod, image);
     let secrets: Vec<Secret> = credentials.iter().filter_map(|c| c.secret.clone()).collect();
-    if let Some(found) = found.filter(|i| policy != "Always" && records.may_use(image, &i.id, &secrets)) {
+    if let Some(found) = found
+        && policy != "Always"
+        && may_use(shared, image, found.id.clone(), secrets).await
+    {
         let text = format!("Container image {image:?} already present on machine and can be accessed by the pod");
         target.event(shared, false, "Pulled", text);
         return Ok(local_image(found));
@@ -100,20 +107,29 @@ pub async fn ensure(
         target.event(shared, true, "ErrImageNeverPull", message.clone());
         return Err(unavailable("ErrImageNeverPull", message, None));
     }
-    let intent = records.begin(image).map_err(|e| {
+    let (records, name) = (Arc::clone(records), image.to_owned());
+    let intent = one_at_a_time(&RECORDS, move || records.begin(&name)).await.map_err(|e| {
         let message = format!("Failed to record image pull intent for container image {image:?}: {e}");
         unavailable("ErrImagePull", message, None)
     })?;
     let (took, secret) = pull(shared, target, image, credentials, sandbox).await?;
     match shared.cri.image(image).await {
         Ok(Some(found)) => {
-            intent.done(&found.id, secret.as_ref());
+            let id = found.id.clone();
+            one_at_a_time(&RECORDS, move || intent.done(&id, secret.as_ref())).await;
             target.event(shared, false, "Pulled", pulled_message(image, took, found.size));
             Ok(local_image(found))
         }
         Ok(None) => Err(unavailable("ErrImagePull", format!("image {image:?} is not there after its pull"), None)),
         Err(error) => Err(unavailable("ImageInspectError", error.to_string(), None)),
     }
+}
+
+/// Checks whether a pod with these secrets may use an image that is present, without contacting the registry.
+async fn may_use(shared: &Shared, image: &str, id: String, secrets: Vec<Secret>) -> bool {
+    let records = Arc::clone(&shared.images.records);
+    let image = image.to_owned();
+    one_at_a_time(&RECORDS, move || records.may_use(&image, &id, &secrets)).await
 }
 
 /// Pull duration excluding and including time spent queued.

@@ -21,7 +21,7 @@ mod stop;
 mod users;
 
 use std::collections::{HashMap, HashSet};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -276,7 +276,8 @@ impl PodSync {
         for id in &plan.remove {
             if let Some(instance) = observed.containers.iter().find(|c| c.id == *id) {
                 self.shared.cri.remove(id).await?;
-                remove_log(instance);
+                let log = PathBuf::from(&instance.log_path);
+                daemon::task::blocking(move || remove_log(&log)).await;
             }
         }
         for id in &plan.remove_sandboxes {
@@ -293,7 +294,7 @@ impl PodSync {
         let (id, config, ips) = match (plan.new_sandbox, observed.ready_sandbox()) {
             (Some(attempt), _) => self.create_sandbox(pod, observed, attempt).await?,
             (None, Some(sandbox)) => {
-                (sandbox.id.clone(), self.sandbox_config(pod, sandbox.attempt)?, sandbox.ips.clone())
+                (sandbox.id.clone(), self.sandbox_config(pod, sandbox.attempt).await?, sandbox.ips.clone())
             }
             (None, None) => return Ok(requeue_after),
         };
@@ -423,9 +424,8 @@ fn soonest(a: Option<Duration>, b: Option<Duration>) -> Option<Duration> {
     }
 }
 
-/// Removes a container's log, including rotated files and symlinks.
-fn remove_log(instance: &crate::observed::RuntimeContainer) {
-    let path = Path::new(&instance.log_path);
+/// Removes a container's log, including rotated files and symlinks. Blocks.
+fn remove_log(path: &Path) {
     let (Some(dir), Some(name)) = (path.parent(), path.file_name().and_then(|n| n.to_str())) else { return };
     for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
         if entry.file_name().to_str().is_some_and(|n| n.starts_with(name)) {

@@ -6,12 +6,14 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use client::resource::Resource;
+use daemon::task;
 
 use super::PodSync;
 use super::certificates::PodCertificates;
 use super::error::{SandboxError, SyncError};
 use super::users::UserNamespace;
 use super::{dns, sandbox};
+use crate::blocking::on_own_thread;
 use crate::objects::{self, Kind};
 use crate::path_error::PathError;
 use crate::pod::{Pod, Volume};
@@ -31,11 +33,8 @@ impl PodSync {
         for path in [dir.join("volumes"), dir.join("containers"), PathBuf::from(pod.log_directory())] {
             std::fs::create_dir_all(&path).map_err(|e| PathError::new(&path, e))?;
         }
-        if let Some(cgroups) = &self.shared.cgroups {
-            let result =
-                cgroups.ensure(pod).and_then(|()| cgroups.update_qos_shares(&self.shared.pod_allocations.pods()));
-            result.map_err(|e| self.failed(pod, "FailedCreatePodContainer", SyncError::CreateCgroup(e)))?;
-        }
+        let created = self.ensure_cgroup(pod).await;
+        created.map_err(|e| self.failed(pod, "FailedCreatePodContainer", SyncError::CreateCgroup(e)))?;
         let referenced = objects::references(pod);
         let watched = self.shared.objects.watch(&pod.metadata.uid, &referenced);
         let result = match self.cancel.or_cancelled(watched).await? {
@@ -61,6 +60,18 @@ impl PodSync {
                 Err(self.failed(pod, "FailedMount", error))
             }
         }
+    }
+
+    /// Creates the pod's cgroup. That waits for the kernel's cgroup lock, which every starting container takes too.
+    async fn ensure_cgroup(&self, pod: &Arc<Pod>) -> std::io::Result<()> {
+        let shared = Arc::clone(&self.shared);
+        let pod = Arc::clone(pod);
+        task::blocking(move || {
+            let Some(cgroups) = &shared.cgroups else { return Ok(()) };
+            cgroups.ensure(&pod)?;
+            cgroups.update_qos_shares(&shared.pod_allocations.pods())
+        })
+        .await
     }
 
     /// Rejects the pod if the node's volume attachment limit is reached, so that its replacement can be scheduled
@@ -132,32 +143,35 @@ impl PodSync {
         // Safe to abandon: a hung NFS mount fails once the pod directory is removed.
         prepared.extend(cancel.or_cancelled(volumes::mount_remote(&self.shared.root, pod, &self.claims)).await??);
         prepared.extend(cancel.or_cancelled(self.mount_iscsi_volumes(pod)).await??);
-        let context = self.shared.downward_context(pod, &[]);
-        let namespace = &pod.metadata.namespace;
-        let lookup = |kind: Kind, name: &str| self.shared.objects.get(kind, namespace, name);
-        let sources = payload::Sources {
-            allowance: self.shared.ledger.volume_allowance(pod, &self.shared.pod_allocations.pods()),
-            pod,
-            context: &context,
-            lookup: &lookup,
-            volumes: &self.claims,
-            prepared: &prepared,
-            anchors: &|projection| self.shared.trust_bundles.anchors(projection),
-            tokens: &tokens,
-            credentials: &credentials,
-        };
-        // Thousands of files, or the ownership of a large volume, must not stall other pods.
-        let mounted = tokio::task::block_in_place(|| volumes::setup(&self.shared.root, pod, &sources));
-        // A failure leaves the volumes before it written.
-        self.shared.ledger.charge_volumes(pod, &sources.allowance);
-        let mounted = mounted?;
-        for ((volume, _), credential) in &credentials {
-            if let Err(error) = credential {
-                let message = format!("volume {volume:?} keeps its old certificate: {error}");
-                self.shared.event(pod, true, "FailedMount", message);
+        let shared = Arc::clone(&self.shared);
+        let claims = self.claims.clone();
+        let pod = Arc::clone(pod);
+        // This may write thousands of files, change the owner of a large volume, or hang on a hostPath that is on NFS.
+        on_own_thread("volume-setup", move || {
+            let sources = payload::Sources {
+                allowance: shared.ledger.volume_allowance(&pod, &shared.pod_allocations.pods()),
+                pod: &pod,
+                context: &shared.downward_context(&pod, &[]),
+                lookup: &|kind: Kind, name: &str| shared.objects.get(kind, &pod.metadata.namespace, name),
+                volumes: &claims,
+                prepared: &prepared,
+                anchors: &|projection| shared.trust_bundles.anchors(projection),
+                tokens: &tokens,
+                credentials: &credentials,
+            };
+            let mounted = volumes::setup(&shared.root, &pod, &sources);
+            // The volumes before a failed one stay written, so they are charged in either case.
+            shared.ledger.charge_volumes(&pod, &sources.allowance);
+            let mounted = mounted?;
+            for ((volume, _), credential) in &credentials {
+                if let Err(error) = credential {
+                    let message = format!("volume {volume:?} keeps its old certificate: {error}");
+                    shared.event(&pod, true, "FailedMount", message);
+                }
             }
-        }
-        Ok(mounted)
+            Ok(mounted)
+        })
+        .await
     }
 
     async fn mount_iscsi_volumes(&self, pod: &Pod) -> Result<volumes::Mounted, MountError> {
@@ -169,7 +183,9 @@ impl PodSync {
             let start = Instant::now();
             let source = initiator.mount(pod, volume, self.claims.get(&volume.name).map(|pv| &**pv)).await;
             self.observe_first_mount(volume, start, &source);
-            mounted.extend(source.map_err(|e| MountError::set_up(volume, e))?.map(|it| (volume.name.clone(), it)));
+            if let Some(source) = source.map_err(|e| MountError::set_up(volume, e))? {
+                mounted.insert(volume.name.clone(), source);
+            }
         }
         Ok(mounted)
     }
@@ -214,7 +230,7 @@ impl PodSync {
         }
     }
 
-    pub(super) fn sandbox_config(
+    pub(super) async fn sandbox_config(
         &self,
         pod: &Pod,
         attempt: u32,
@@ -242,7 +258,7 @@ impl PodSync {
             volume_groups: self.volume_groups(),
         };
         let mut config = sandbox::config(pod, attempt, &context);
-        if let Some(users) = UserNamespace::of(&self.shared.root, pod)? {
+        if let Some(users) = UserNamespace::of(&self.shared.root, pod).await? {
             users.apply_to_sandbox(&mut config);
         }
         Ok(config)

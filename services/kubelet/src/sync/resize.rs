@@ -195,8 +195,9 @@ impl PodSync {
         self.actuated.pod = None;
         // The pod cgroup must never be tighter than its containers, so it grows first and shrinks last. It grows even
         // if the rest fails, for a container that is about to start.
-        if let Some(cgroups) = &self.shared.cgroups {
-            cgroups.raise_limits(pod).map_err(ResizeError::Cgroup)?;
+        if let Some(cgroups) = self.shared.cgroups.clone() {
+            let pod = pod.clone();
+            daemon::task::blocking(move || cgroups.raise_limits(&pod)).await.map_err(ResizeError::Cgroup)?;
         }
         check_decreases(&self.lowered(pod, observed, plan).await?)?;
         let mut containers: Vec<_> = resized(pod, observed, plan).collect();
@@ -209,8 +210,10 @@ impl PodSync {
             updated.map_err(|source| ResizeError::Container { name: container.name.clone(), source })?;
             self.actuated.containers.insert(instance.id.clone(), resources::amounts(&container.resources));
         }
-        if let Some(cgroups) = &self.shared.cgroups {
-            cgroups.apply(pod).map_err(ResizeError::Cgroup)?;
+        if let Some(cgroups) = self.shared.cgroups.clone() {
+            // Lowering a memory limit waits until the kernel has reclaimed the difference.
+            let pod = pod.clone();
+            daemon::task::blocking(move || cgroups.apply(&pod)).await.map_err(ResizeError::Cgroup)?;
         }
         self.actuated.pod = Some(limits);
         Ok(())

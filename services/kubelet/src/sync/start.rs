@@ -16,6 +16,7 @@ use super::users::{self, UserNamespace};
 use super::{PodSync, container, env, images, sandbox, security};
 use crate::actions;
 use crate::backoff::now;
+use crate::blocking::on_own_thread;
 use crate::log_links;
 use crate::objects::Kind;
 use crate::observed::{ContainerState, RuntimePod, labels};
@@ -89,7 +90,7 @@ impl PodSync {
             users::supported(&self.shared.handlers.lock(), &handler).map_err(|e| refused(self, e))?;
         }
         self.handler.clone_from(&handler);
-        let config = self.sandbox_config(pod, attempt).map_err(|e| refused(self, e))?;
+        let config = self.sandbox_config(pod, attempt).await.map_err(|e| refused(self, e))?;
         let result =
             self.shared.seats.run(&pod.metadata.namespace, self.shared.cri.run_sandbox(config.clone(), handler)).await;
         self.sandbox_failures = match result {
@@ -217,6 +218,64 @@ impl PodSync {
         image: &images::LocalImage,
         ips: &[String],
     ) -> Result<v1::ContainerConfig, ContainerConfigError> {
+        let mounted = self.mounted.clone().unwrap_or_default();
+        let env = self.environment(pod, container, &mounted, ips)?;
+        let message_file = self.message_file(pod, container)?;
+        let has_images = pod.spec.volumes.iter().any(|volume| volume.image.is_some());
+        let runtime = if has_images { self.shared.cri.version().await? } else { Version::default() };
+        let shared = Arc::clone(&self.shared);
+        let security = security::NodeSecurity {
+            seccomp_default: shared.config.seccomp_default,
+            seccomp_dir: shared.root.join("seccomp"),
+            throttle_counters: shared.machine.throttle_counters.clone(),
+            volume_groups: self.volume_groups(),
+        };
+        let hosts_file = self.hosts_path(pod);
+        let recursive_read_only = shared.recursive_read_only(&self.handler);
+        let build = {
+            let (pod, container, image) = (Arc::clone(pod), container.clone(), image.clone());
+            let (attempt, target) = (start.attempt, start.target.clone());
+            move || {
+                let parts = container::ContainerInput {
+                    attempt,
+                    image: &image,
+                    env: &env,
+                    mounted: &mounted,
+                    hosts_file: &hosts_file,
+                    message_file: &message_file,
+                    node: shared.node_resources(),
+                    security: &security,
+                    target: target.as_deref(),
+                    recursive_read_only,
+                    runtime: &runtime,
+                    sub_paths: &volumes::sub_paths_dir(&shared.root, &pod.metadata.uid),
+                };
+                container::config(&pod, &container, &parts)
+            }
+        };
+        // Resolving a subPath can hang on a network volume.
+        let mut config = on_own_thread("container-setup", build).await?;
+        if start.round > 0 {
+            config.annotations.insert(labels::ROUND.to_owned(), start.round.to_string());
+        }
+        let bytes = RUNTIME_COPIES * prost::Message::encoded_len(&config);
+        self.shared.ledger.charge_container(pod, &container.name, bytes, &self.shared.pod_allocations.pods())?;
+        self.shared.allocation.configure_container(pod, &container.name, &mut config).await?;
+        self.shared.claims.configure_container(pod, &container.name, &mut config)?;
+        if let Some(users) = UserNamespace::of(&self.shared.root, pod).await? {
+            users.apply_to_container(&mut config);
+        }
+        Ok(config)
+    }
+
+    /// Resolves the container's environment variables, including those of Services.
+    fn environment(
+        &self,
+        pod: &Pod,
+        container: &Container,
+        mounted: &volumes::Mounted,
+        ips: &[String],
+    ) -> Result<Vec<(String, String)>, ContainerConfigError> {
         if !pod.is_static() && !self.shared.services.is_synced() {
             return Err(ContainerConfigError::ServicesNotSynced);
         }
@@ -227,48 +286,11 @@ impl PodSync {
         let context = self.shared.downward_context(pod, ips);
         let namespace = &pod.metadata.namespace;
         let lookup = |kind: Kind, name: &str| self.shared.objects.get(kind, namespace, name);
-        let empty = volumes::Mounted::new();
-        let mounted = self.mounted.as_ref().unwrap_or(&empty);
         let files = |volume: &str, path: &str| match mounted.get(volume) {
             Some(volumes::Source::Path(dir)) => Ok(volumes::sub_path::read(dir, path)?),
             _ => Err(EnvError::UnknownVolume { volume: volume.to_owned() }),
         };
-        let env = env::environment(pod, container, &services, &context, &lookup, &files)?;
-        let message_file = self.message_file(pod, container)?;
-        let has_images = pod.spec.volumes.iter().any(|volume| volume.image.is_some());
-        let runtime = if has_images { self.shared.cri.version().await? } else { Version::default() };
-        let parts = container::ContainerInput {
-            attempt: start.attempt,
-            image,
-            env: &env,
-            mounted,
-            hosts_file: &self.hosts_path(pod),
-            message_file: &message_file,
-            node: self.shared.node_resources(),
-            security: &security::NodeSecurity {
-                seccomp_default: self.shared.config.seccomp_default,
-                seccomp_dir: self.shared.root.join("seccomp"),
-                throttle_counters: self.shared.machine.throttle_counters.clone(),
-                volume_groups: self.volume_groups(),
-            },
-            target: start.target.as_deref(),
-            recursive_read_only: self.shared.recursive_read_only(&self.handler),
-            runtime: &runtime,
-            sub_paths: &volumes::sub_paths_dir(&self.shared.root, &pod.metadata.uid),
-        };
-        // Resolving a subPath can hang on a network volume, which must not stall other pods.
-        let mut config = tokio::task::block_in_place(|| container::config(pod, container, &parts))?;
-        if start.round > 0 {
-            config.annotations.insert(labels::ROUND.to_owned(), start.round.to_string());
-        }
-        let bytes = RUNTIME_COPIES * prost::Message::encoded_len(&config);
-        self.shared.ledger.charge_container(pod, &container.name, bytes, &self.shared.pod_allocations.pods())?;
-        self.shared.allocation.configure_container(pod, &container.name, &mut config).await?;
-        self.shared.claims.configure_container(pod, &container.name, &mut config)?;
-        if let Some(users) = UserNamespace::of(&self.shared.root, pod)? {
-            users.apply_to_container(&mut config);
-        }
-        Ok(config)
+        Ok(env::environment(pod, container, &services, &context, &lookup, &files)?)
     }
 
     /// Pulls the images that the container mounts as volumes.

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use daemon::task;
 use futures_util::future::join_all;
 use linux::process::PidFd;
 use tokio::sync::watch;
@@ -14,6 +15,7 @@ use super::PodSync;
 use super::error::SyncError;
 use super::start::is_anything_running;
 use crate::actions;
+use crate::blocking::on_own_thread;
 use crate::log_links;
 use crate::observed::{ContainerState, RuntimePod};
 use crate::path_error::PathError;
@@ -166,23 +168,24 @@ impl PodSync {
         self.shared.tokens.forget(uid);
         self.shared.trust_bundles.forget(uid);
         self.certificates = None;
-        self.shared.allocation.forget(uid);
+        self.shared.allocation.forget(uid).await;
         self.shared.pod_allocations.remove(uid);
         let root = self.shared.root.clone();
         let sub_paths = volumes::sub_paths_dir(&root, uid);
         if sub_paths.exists() {
             // They would keep a volume mounted that its driver is about to detach.
-            let unmounted = tokio::task::spawn_blocking(move || volumes::unmount_below(&sub_paths)).await;
-            unmounted?.map_err(SyncError::RemoveVolumes)?;
+            let unmounted = on_own_thread("volume-teardown", move || volumes::unmount_below(&sub_paths)).await;
+            unmounted.map_err(SyncError::RemoveVolumes)?;
         }
         self.shared.csi.release(uid).await.map_err(SyncError::ReleaseCsiVolumes)?;
         let gone = uid.clone();
-        let removed = tokio::task::spawn_blocking(move || volumes::teardown(&root, &gone)).await;
-        removed?.map_err(SyncError::RemoveVolumes)?;
+        let removed = on_own_thread("volume-teardown", move || volumes::teardown(&root, &gone)).await;
+        removed.map_err(SyncError::RemoveVolumes)?;
         self.mounted = None;
         self.counted_volumes = volumes::metrics::CountedVolumes::default();
-        if let Some(cgroups) = &self.shared.cgroups {
-            cgroups.remove(uid).map_err(SyncError::RemoveCgroup)?;
+        if let Some(cgroups) = self.shared.cgroups.clone() {
+            let uid = uid.clone();
+            task::blocking(move || cgroups.remove(&uid)).await.map_err(SyncError::RemoveCgroup)?;
         }
         Ok(())
     }
@@ -198,13 +201,7 @@ impl PodSync {
             self.shared.cri.remove_sandbox(&sandbox.id).await?;
         }
         let logs = pod.log_directory();
-        match std::fs::remove_dir_all(&logs) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                return Err(PathError::new(Path::new(&logs), error).into());
-            }
-            _ => log_links::remove_dangling(Path::new(log_links::LOG_DIR), Path::new(&logs)),
-        }
-        Ok(())
+        Ok(task::blocking(move || remove_logs(Path::new(&logs))).await?)
     }
 
     /// Queues the final status, followed by deletion of the API object.
@@ -212,6 +209,15 @@ impl PodSync {
         let status = self.published.clone().unwrap_or_default();
         self.shared.status_manager.finish(pod, status);
     }
+}
+
+/// Removes a pod's log directory and the symlinks that point into it. Blocks.
+fn remove_logs(directory: &Path) -> Result<(), PathError> {
+    match std::fs::remove_dir_all(directory) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(PathError::new(directory, error)),
+        _ => log_links::remove_dangling(Path::new(log_links::LOG_DIR), directory),
+    }
+    Ok(())
 }
 
 struct ContainerStopper {

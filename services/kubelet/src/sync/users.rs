@@ -38,13 +38,20 @@ struct Mapping {
 impl UserNamespace {
     /// Loads or allocates the pod's ID mappings, if it needs any. They are stored in the pod directory, which must
     /// exist.
-    pub fn of(root: &Path, pod: &Pod) -> Result<Option<Self>, UserNamespaceError> {
+    pub async fn of(root: &Path, pod: &Pod) -> Result<Option<Self>, UserNamespaceError> {
         if pod.spec.host_users != Some(false) {
             return Ok(None);
         }
+        let root = root.to_owned();
+        let uid = pod.metadata.uid.clone();
+        daemon::task::blocking(move || Self::load_or_allocate(&root, &uid)).await.map(Some)
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
+    fn load_or_allocate(root: &Path, pod_uid: &str) -> Result<Self, UserNamespaceError> {
         let _guard = ALLOCATION_LOCK.lock();
-        if let Some(own) = read(root, &pod.metadata.uid)? {
-            return Ok(Some(own));
+        if let Some(own) = read(root, pod_uid)? {
+            return Ok(own);
         }
         let mut taken = Vec::new();
         for uid in volumes::pod_uids(root) {
@@ -54,10 +61,10 @@ impl UserNamespace {
         let host_id = free(&taken).ok_or(UserNamespaceError::Exhausted)?;
         let mapping = vec![Mapping { host_id, container_id: 0, length: LENGTH }];
         let own = Self { uid_mappings: mapping.clone(), gid_mappings: mapping };
-        let path = volumes::pod_dir(root, &pod.metadata.uid).join(FILE);
+        let path = volumes::pod_dir(root, pod_uid).join(FILE);
         let text = serde_json::to_vec(&own)?;
         write_atomic(&path, &text, WriteOptions::PUBLIC.durable()).map_err(|e| PathError::new(&path, e))?;
-        Ok(Some(own))
+        Ok(own)
     }
 
     pub fn apply_to_sandbox(&self, config: &mut v1::PodSandboxConfig) {
@@ -130,23 +137,24 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    #[test]
-    fn pods_get_distinct_stable_id_ranges() {
+    #[tokio::test]
+    async fn pods_get_distinct_stable_id_ranges() {
         let root = std::env::temp_dir().join(format!("kubelet-users-{}", std::process::id()));
-        let of = |uid: &str, host_users: bool| {
+        let of = async |uid: &str, host_users: bool| {
             fs::create_dir_all(volumes::pod_dir(&root, uid)).unwrap();
             let pod = json!({"metadata": {"uid": uid}, "spec": {"hostUsers": host_users}});
-            let users = UserNamespace::of(&root, &Pod::from_value(&pod).unwrap()).unwrap();
+            let users = UserNamespace::of(&root, &Pod::from_value(&pod).unwrap()).await.unwrap();
             users.map(|users| users.uid_mappings[0].host_id)
         };
-        let all = [of("a", false), of("node", true), of("b", false), of("a", false)];
+        let all = [of("a", false).await, of("node", true).await, of("b", false).await, of("a", false).await];
         assert_eq!(all, [Some(65_536), None, Some(131_072), Some(65_536)]);
         volumes::teardown(&root, "a").unwrap();
-        assert_eq!([of("c", false), of("d", false)], [Some(65_536), Some(196_608)], "the first pod's IDs are released");
+        let later = [of("c", false).await, of("d", false).await];
+        assert_eq!(later, [Some(65_536), Some(196_608)], "the first pod's IDs are released");
         fs::write(volumes::pod_dir(&root, "b").join(FILE), "?").unwrap();
         let pod = Pod::from_value(&json!({"metadata": {"uid": "b"}, "spec": {"hostUsers": false}})).unwrap();
         assert!(
-            UserNamespace::of(&root, &pod).unwrap_err().to_string().contains("pods/b/userns: "),
+            UserNamespace::of(&root, &pod).await.unwrap_err().to_string().contains("pods/b/userns: "),
             "the error names the corrupt file"
         );
         fs::remove_dir_all(root).unwrap();

@@ -80,6 +80,7 @@ fn unless_present(created: io::Result<()>) -> io::Result<()> {
     created.or_else(|error| if error.kind() == io::ErrorKind::AlreadyExists { Ok(()) } else { Err(error) })
 }
 
+#[expect(clippy::disallowed_methods, reason = "runs on the thread that sets up a pod's volumes")]
 fn is_read_only(path: &Path) -> bool {
     path.ancestors().find_map(|above| statvfs(above).ok()).is_some_and(|fs| fs.flags().contains(FsFlags::ST_RDONLY))
 }

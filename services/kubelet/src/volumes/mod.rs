@@ -78,7 +78,7 @@ pub fn volume_dir(root: &Path, uid: &str, plugin: &str, name: &str) -> PathBuf {
     pod_dir(root, uid).join("volumes").join(format!("kubernetes.io~{plugin}")).join(name)
 }
 
-/// Creates or updates all volumes of a pod, stopping at the first failure.
+/// Creates or updates all volumes of a pod, stopping at the first failure. Blocks, possibly on a network volume.
 pub fn setup(root: &Path, pod: &Pod, sources: &Sources<'_>) -> Result<Mounted, MountError> {
     let group = pod.spec.security_context.fs_group.and_then(|g| u32::try_from(g).ok());
     let mut mounted = Mounted::new();
@@ -103,7 +103,8 @@ pub async fn mount_remote(root: &Path, pod: &Pod, claims: &HashMap<String, Arc<V
         if let Some(share) = nfs::share(volume, pv) {
             let target = volume_dir(root, &pod.metadata.uid, "nfs", &volume.name);
             // Never touch an existing mount: the call would hang if the server is unresponsive.
-            if !linux::mount::is_mount_point(&target)? {
+            let path = target.clone();
+            if !daemon::task::blocking(move || linux::mount::is_mount_point(&path)).await? {
                 std::fs::create_dir_all(&target).map_err(|e| MountError::set_up(volume, e))?;
                 let start = Instant::now();
                 let outcome = nfs::mount(share, target.clone()).await;
@@ -178,7 +179,7 @@ fn unsupported(volume_type: &str) -> VolumeError {
     VolumeError::Unsupported { volume_type: volume_type.to_owned() }
 }
 
-/// Unmounts all volumes and removes the pod directory. Safe to retry.
+/// Unmounts all volumes and removes the pod directory. Blocks, possibly on a network volume. Safe to retry.
 pub fn teardown(root: &Path, uid: &str) -> std::io::Result<()> {
     let dir = pod_dir(root, uid);
     unmount_below(&dir)?;

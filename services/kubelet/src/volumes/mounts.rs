@@ -1,4 +1,5 @@
-//! Mount helpers for tmpfs, hugetlbfs, bind mounts and teardown.
+//! Mount helpers for tmpfs, hugetlbfs, bind mounts and teardown. All of them block.
+#![expect(clippy::disallowed_methods, reason = "pods' volumes are set up and torn down on threads of their own")]
 
 use std::io;
 use std::path::Path;

@@ -9,11 +9,12 @@ pub mod reconcile;
 mod state;
 pub mod topology;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use super::checkpoint::WriteThrough;
 use super::error::{AllocationError, CheckpointError};
 use super::topology::{NumaMask, TopologyHint};
 use crate::config::KubeletConfiguration;
@@ -38,7 +39,7 @@ struct StaticPolicy {
 #[derive(Debug)]
 pub struct CpuManager {
     policy: Option<StaticPolicy>,
-    file: PathBuf,
+    file: WriteThrough,
     state: Mutex<State>,
     changed: watch::Sender<()>,
 }
@@ -158,14 +159,14 @@ impl CpuManager {
                 State { shared: policy.as_ref().map(StaticPolicy::everything).unwrap_or_default(), ..State::default() }
             }
         };
-        let cpus = CpuManager { policy, file, state: Mutex::new(state), changed: watch::channel(()).0 };
-        cpus.write_checkpoint()?;
-        Ok(cpus)
+        let file = WriteThrough::create(file, state::encode(name, &state)?)?;
+        Ok(CpuManager { policy, file, state: Mutex::new(state), changed: watch::channel(()).0 })
     }
 
-    fn write_checkpoint(&self) -> Result<(), CheckpointError> {
+    /// Persists what [`Self::allocate`] and [`Self::remove_stale`] have changed.
+    pub async fn write_checkpoint(&self) -> Result<(), CheckpointError> {
         let name = if self.policy.is_some() { "static" } else { "none" };
-        super::checkpoint::write(&self.file, &state::encode(name, &self.state.lock())?)
+        self.file.write(|| state::encode(name, &self.state.lock())).await
     }
 
     /// Subscribes to possible changes of the shared pool.
@@ -245,7 +246,6 @@ impl CpuManager {
             state.shared = state.shared.difference(&own);
             state.entries.entry(uid.clone()).or_default().insert(container.name.clone(), own.clone());
             drop(state);
-            self.write_checkpoint().map_err(|e| super::unexpected(&e))?;
             self.changed.send_replace(());
         }
         let runs_once = pod.spec.init_containers.iter().any(|c| c.name == container.name && !c.is_sidecar());
@@ -263,12 +263,8 @@ impl CpuManager {
             state.shared = state.shared.union(set);
         }
         drop(state);
-        if gone.is_empty() {
-            return;
-        }
-        self.changed.send_replace(());
-        if let Err(error) = self.write_checkpoint() {
-            tracing::error!(%error, "failed to write the CPU manager checkpoint");
+        if !gone.is_empty() {
+            self.changed.send_replace(());
         }
     }
 }

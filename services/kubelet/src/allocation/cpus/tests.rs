@@ -23,6 +23,7 @@ fn manager(name: &str, options: Value) -> Result<CpuManager, AllocationError> {
     };
     let policy = StaticPolicy::new(&config, topology(2, 1, 2, 2))?;
     let file = std::env::temp_dir().join(format!("kubelet-cpu-state-{name}-{}", std::process::id()));
+    let file = WriteThrough::create(file, String::new())?;
     let state = State { shared: policy.everything(), ..State::default() };
     Ok(CpuManager { policy: Some(policy), file, state: Mutex::new(state), changed: watch::channel(()).0 })
 }
@@ -35,8 +36,8 @@ fn give(cpus: &CpuManager, pod: &Pod, nodes: Option<NumaMask>) -> Result<String,
     Ok(cpus.exclusive(&pod.metadata.uid, "main").to_string())
 }
 
-#[test]
-fn whole_cpus_of_guaranteed_pods_are_exclusive() {
+#[tokio::test]
+async fn whole_cpus_of_guaranteed_pods_are_exclusive() {
     // Two sockets with two 2-thread cores each: node 0 is 0-1,4-5, node 1 is 2-3,6-7.
     let cpus = manager("life", json!({})).unwrap();
     assert_eq!(give(&cpus, &pod("a", "2"), None).unwrap(), "1,5");
@@ -51,10 +52,11 @@ fn whole_cpus_of_guaranteed_pods_are_exclusive() {
     );
     cpus.remove_stale(&|uid| uid == "c");
     assert_eq!(cpus.allowed("x", "y").to_string(), "0-1,3-5,7");
-    let kept = std::fs::read_to_string(&cpus.file).unwrap();
+    cpus.write_checkpoint().await.unwrap();
+    let kept = std::fs::read_to_string(&cpus.file.path).unwrap();
     let state = check(cpus.policy.as_ref(), state::decode(&kept, "static").unwrap()).unwrap();
     assert_eq!(state, *cpus.state.lock());
-    std::fs::remove_file(&cpus.file).unwrap();
+    std::fs::remove_file(&cpus.file.path).unwrap();
 }
 
 #[test]
@@ -68,7 +70,7 @@ fn policy_options_restrict_allocation() {
     let many = "not enough free physical CPUs: available physical CPUs = 6, requested CPUs = 8, CPUs per core = 2";
     assert!(refused("8").ends_with(many));
     assert_eq!(give(&cpus, &pod("a", "6"), None).unwrap(), "1-3,5-7");
-    std::fs::remove_file(&cpus.file).unwrap();
+    std::fs::remove_file(&cpus.file.path).unwrap();
 }
 
 #[test]
@@ -94,7 +96,7 @@ fn align_by_socket_widens_a_hint_to_its_socket() {
     policy.topology = topology(2, 2, 2, 1);
     assert!(policy.align_by_socket);
     assert_eq!(give(&cpus, &pod("a", "4"), Some(NumaMask::of([3]))).unwrap(), "4-7");
-    std::fs::remove_file(&cpus.file).unwrap();
+    std::fs::remove_file(&cpus.file.path).unwrap();
 }
 
 #[test]

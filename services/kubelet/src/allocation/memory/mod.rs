@@ -8,10 +8,11 @@ mod plan;
 mod state;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use parking_lot::Mutex;
 
+use super::checkpoint::WriteThrough;
 use super::error::{AllocationError, CheckpointError};
 use super::topology::{NumaMask, TopologyHint, TopologyHints};
 use crate::config::KubeletConfiguration;
@@ -25,7 +26,7 @@ use state::{NumaNodeMap, State};
 #[derive(Debug)]
 pub struct MemoryManager {
     pinned: bool,
-    file: PathBuf,
+    file: WriteThrough,
     state: Mutex<State>,
 }
 
@@ -103,13 +104,13 @@ impl MemoryManager {
             Some(state) => state.map_err(refused)?,
             None => State { nodes: fresh, ..State::default() },
         };
-        let memory = MemoryManager { pinned, file, state: Mutex::new(state) };
-        memory.write_checkpoint()?;
-        Ok(memory)
+        let file = WriteThrough::create(file, state::encode(name(pinned), &state)?)?;
+        Ok(MemoryManager { pinned, file, state: Mutex::new(state) })
     }
 
-    fn write_checkpoint(&self) -> Result<(), CheckpointError> {
-        super::checkpoint::write(&self.file, &state::encode(name(self.pinned), &self.state.lock())?)
+    /// Persists what [`Self::allocate`] and [`Self::remove_stale`] have changed.
+    pub async fn write_checkpoint(&self) -> Result<(), CheckpointError> {
+        self.file.write(|| state::encode(name(self.pinned), &self.state.lock())).await
     }
 
     pub fn blocks(&self, uid: &str, container: &str) -> Vec<Block> {
@@ -178,8 +179,6 @@ impl MemoryManager {
                 mine.iter_mut().filter(|(name, _)| once.contains(name.as_str())).map(|(_, b)| b).collect();
             blocks.iter().for_each(|block| plan::deduct_reused(&mut earlier, block));
             mine.insert(container.name.clone(), blocks.clone());
-            drop(state);
-            self.write_checkpoint().map_err(|e| super::unexpected(&e))?;
         }
         let runs_once = pod.spec.init_containers.iter().any(|c| c.name == container.name && !c.is_sidecar());
         for block in blocks {
@@ -193,13 +192,8 @@ impl MemoryManager {
     pub fn remove_stale(&self, live: &dyn Fn(&str) -> bool) {
         let mut state = self.state.lock();
         let gone: Vec<String> = state.entries.keys().filter(|uid| !live(uid)).cloned().collect();
-        gone.iter().for_each(|uid| plan::release(&mut state, uid));
-        drop(state);
-        if gone.is_empty() {
-            return;
-        }
-        if let Err(error) = self.write_checkpoint() {
-            tracing::error!(%error, "failed to write the memory manager checkpoint");
+        for uid in gone {
+            plan::release(&mut state, &uid);
         }
     }
 }

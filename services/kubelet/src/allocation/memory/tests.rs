@@ -18,7 +18,7 @@ fn manager(name: &str) -> MemoryManager {
     let file = std::env::temp_dir().join(format!("kubelet-memory-state-{name}-{}", std::process::id()));
     MemoryManager {
         pinned: true,
-        file,
+        file: WriteThrough::create(file, String::new()).unwrap(),
         state: Mutex::new(State { nodes: [node(0), node(1)].into(), ..State::default() }),
     }
 }

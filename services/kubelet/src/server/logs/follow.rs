@@ -19,7 +19,8 @@ const CHUNK: usize = 64 * 1024;
 
 pub struct Reader {
     path: PathBuf,
-    file: File,
+    /// Shared with the blocking thread that reads the next chunk.
+    file: Arc<File>,
     formatter: Formatter,
     rest: Vec<u8>,
     budget: Option<u64>,
@@ -33,7 +34,7 @@ enum ReadEnd {
 }
 
 impl Reader {
-    /// Opens the log and seeks according to `tailLines`.
+    /// Opens the log and seeks according to `tailLines`. Blocks.
     pub fn open(path: &str, filter: Filter, options: &Options) -> io::Result<Reader> {
         let mut file = File::open(path)?;
         if let Some(count) = options.tail_lines {
@@ -41,7 +42,7 @@ impl Reader {
         }
         Ok(Reader {
             path: path.into(),
-            file,
+            file: Arc::new(file),
             formatter: Formatter::new(filter),
             rest: Vec::new(),
             budget: options.limit_bytes,
@@ -76,13 +77,13 @@ impl Reader {
     }
 
     async fn drain(&mut self, sender: &mpsc::Sender<io::Result<Bytes>>) -> io::Result<ReadEnd> {
-        let mut chunk = vec![0; CHUNK];
         loop {
-            let read = self.file.read(&mut chunk)?;
-            if read == 0 {
+            let file = Arc::clone(&self.file);
+            let chunk = daemon::task::blocking(move || read_chunk(&file)).await?;
+            if chunk.is_empty() {
                 return Ok(ReadEnd::End);
             }
-            self.rest.extend_from_slice(&chunk[..read]);
+            self.rest.extend_from_slice(&chunk);
             let Some(end) = self.rest.iter().rposition(|b| *b == b'\n') else { continue };
             let mut out = Vec::new();
             for line in self.rest[..end].split(|b| *b == b'\n') {
@@ -108,12 +109,20 @@ impl Reader {
         }
         match File::open(&self.path) {
             Ok(file) => {
-                self.file = file;
+                self.file = Arc::new(file);
                 true
             }
             Err(_) => false,
         }
     }
+}
+
+/// Reads up to [`CHUNK`] bytes from the current position. Blocks.
+fn read_chunk(mut file: &File) -> io::Result<Vec<u8>> {
+    let mut chunk = vec![0; CHUNK];
+    let length = file.read(&mut chunk)?;
+    chunk.truncate(length);
+    Ok(chunk)
 }
 
 async fn has_ended(shared: &Shared, id: &str) -> bool {

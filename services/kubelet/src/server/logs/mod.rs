@@ -71,9 +71,11 @@ pub async fn serve(
     }
     let instance = find(&shared, &namespace, &pod, &container, flag(options.previous.as_ref())).await?;
     let (sender, receiver) = tokio::sync::mpsc::channel(8);
-    let reader = follow::Reader::open(&instance.log_path, filter, &options)
-        .map_err(|e| ErrorResponse::internal(format!("failed to open log file {:?}: {e}", instance.log_path)))?;
     let follow = flag(options.follow.as_ref()) && instance.state == ContainerState::Running;
+    let path = instance.log_path.clone();
+    let reader = task::blocking(move || follow::Reader::open(&path, filter, &options))
+        .await
+        .map_err(|e| ErrorResponse::internal(format!("failed to open log file {:?}: {e}", instance.log_path)))?;
     tokio::spawn(task::isolated(reader.run(shared, instance.id, follow, sender)));
     let body = Body::from_stream(ReceiverStream::new(receiver));
     Ok(([("content-type", "text/plain"), ("transfer-encoding", "chunked")], body).into_response())

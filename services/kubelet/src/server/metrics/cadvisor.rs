@@ -16,7 +16,7 @@ use crate::shared::Shared;
 
 pub async fn serve(State(shared): State<Arc<Shared>>, headers: HeaderMap) -> Result<HttpResponse, ErrorResponse> {
     let mut pods = stats::without_files(&shared).await?;
-    pods.insert(0, root(NodeStats::read(), jiff::Timestamp::now()));
+    pods.insert(0, root(stats::node().await, jiff::Timestamp::now()));
     let mut page = Page::default();
     page.single("machine_cpu_cores", Gauge, "Number of logical CPU cores.", shared.machine.cpus);
     page.single("machine_memory_bytes", Gauge, "Amount of memory installed on the machine.", shared.machine.memory);

@@ -14,7 +14,7 @@ use crate::shared::Shared;
 /// Reports runtime failures through `resource_scrape_error` instead of an error status.
 pub async fn serve(State(shared): State<Arc<Shared>>, headers: HeaderMap) -> HttpResponse {
     let mut page = Page::default();
-    let host = NodeStats::read();
+    let host = stats::node().await;
     node(&mut page, &host, jiff::Timestamp::now().as_millisecond());
     let pod_stats = stats::without_files(&shared).await;
     let help = "1 if there was an error while getting container metrics, 0 otherwise";

@@ -19,8 +19,9 @@ pub struct FsStats {
 }
 
 impl FsStats {
-    /// Queries the file system that contains `path`.
-    pub fn of(path: &Path) -> Option<FsStats> {
+    /// Queries the file system that contains `path`. Blocks.
+    #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
+    pub(super) fn of(path: &Path) -> Option<FsStats> {
         let stat = statvfs(path).ok()?;
         let unit = stat.fragment_size();
         Some(FsStats {
@@ -54,7 +55,8 @@ pub struct NodeStats {
 }
 
 impl NodeStats {
-    pub fn read() -> NodeStats {
+    /// Blocks while the kernel lists the network interfaces and routes.
+    pub(super) fn read() -> NodeStats {
         let file = |path: &str| fs::read_to_string(path).unwrap_or_default();
         let stat = file("/proc/stat");
         let memory = file("/proc/meminfo");

@@ -10,8 +10,10 @@ use std::sync::Arc;
 use cri_api::v1;
 use serde::Deserialize as _;
 use serde_json::Value;
+use tokio::sync::Mutex;
 
 use super::ErrorResponse;
+use crate::blocking::one_at_a_time;
 use crate::cgroups::usage::CgroupStats;
 use crate::observed::labels;
 use crate::pod::{Container, Pod, Resources};
@@ -20,6 +22,11 @@ use crate::shared::Shared;
 use crate::volumes::csi;
 
 pub use host::{FsStats, NodeStats};
+
+/// Held while a request reads /proc or cgroups.
+static KERNEL_READS: Mutex<()> = Mutex::const_new(());
+/// Held while a request measures file systems. A stalled disk thus does not hold up the CPU and memory metrics.
+static DISK_READS: Mutex<()> = Mutex::const_new(());
 
 /// CPU and memory usage of a cgroup; `None` where the runtime reports nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -98,6 +105,17 @@ pub struct PodStats {
     pub volumes: Vec<VolumeStats>,
 }
 
+/// Collects the statistics of the node itself.
+pub async fn node() -> NodeStats {
+    one_at_a_time(&KERNEL_READS, NodeStats::read).await
+}
+
+/// Measures the file system of the kubelet's root directory.
+pub async fn root_file_system(shared: &Shared) -> FsStats {
+    let root = shared.root.clone();
+    one_at_a_time(&DISK_READS, move || FsStats::of(&root).unwrap_or_default()).await
+}
+
 /// Collects the statistics of all running pods, except for those that take a walk through their files.
 pub async fn without_files(shared: &Arc<Shared>) -> Result<Vec<PodStats>, ErrorResponse> {
     let call = shared.cri.api.runtime.clone().list_pod_sandbox_stats(v1::ListPodSandboxStatsRequest::default()).await;
@@ -116,13 +134,13 @@ pub async fn without_files(shared: &Arc<Shared>) -> Result<Vec<PodStats>, ErrorR
         }
     }
     let shared = Arc::clone(shared);
-    let read = tokio::task::spawn_blocking(move || {
+    let read = one_at_a_time(&KERNEL_READS, move || {
         for pod in &mut pods {
             read_cgroups(pod, &shared);
         }
         pods
     });
-    read.await.map_err(|e| ErrorResponse::internal(e.to_string()))
+    Ok(read.await)
 }
 
 /// Collects all statistics of all running pods.
@@ -134,13 +152,13 @@ pub async fn pods(shared: &Arc<Shared>) -> Result<Vec<PodStats>, ErrorResponse> 
     }
     let shared = Arc::clone(shared);
     // Measuring directories walks every file.
-    let measured = tokio::task::spawn_blocking(move || {
+    let measured = one_at_a_time(&DISK_READS, move || {
         for pod in &mut pods {
             measure(pod, &shared, csi_stats.get(&pod.uid).unwrap_or(&HashMap::new()));
         }
         pods
     });
-    measured.await.map_err(|e| ErrorResponse::internal(e.to_string()))
+    Ok(measured.await)
 }
 
 fn value(number: Option<v1::UInt64Value>) -> Option<u64> {
@@ -185,8 +203,8 @@ fn pod(stats: v1::PodSandboxStats) -> Option<PodStats> {
 /// Groups container statistics by their pod labels.
 fn by_pod(stats: Vec<v1::ContainerStats>) -> Vec<PodStats> {
     let mut pods: HashMap<String, PodStats> = HashMap::new();
-    for one in stats {
-        let Some(attributes) = &one.attributes else { continue };
+    for container_stats in stats {
+        let Some(attributes) = &container_stats.attributes else { continue };
         let label = |name: &str| attributes.labels.get(name).cloned().unwrap_or_default();
         let pod = pods.entry(label(labels::POD_UID)).or_insert_with(|| PodStats {
             name: label(labels::POD_NAME),
@@ -194,7 +212,7 @@ fn by_pod(stats: Vec<v1::ContainerStats>) -> Vec<PodStats> {
             uid: label(labels::POD_UID),
             ..PodStats::default()
         });
-        pod.containers.extend(container(one));
+        pod.containers.extend(container(container_stats));
     }
     pods.into_values().collect()
 }
@@ -279,7 +297,7 @@ fn read_cgroups(pod: &mut PodStats, shared: &Shared) {
     {
         let seen = host::interfaces_of(pid);
         for interface in &mut pod.interfaces {
-            interface.packets = seen.iter().find(|one| one.name == interface.name).and_then(|one| one.packets);
+            interface.packets = seen.iter().find(|other| other.name == interface.name).and_then(|other| other.packets);
         }
     }
 }
@@ -295,10 +313,10 @@ fn measure(pod: &mut PodStats, shared: &Shared, csi_stats: &HashMap<String, csi:
         }
     }
     let dir = shared.root.join("pods").join(&pod.uid).join("volumes");
-    // Volumes are grouped by plugin directory. Skip those on the network, which may be huge or unresponsive.
+    // Volumes are grouped by plugin directory. Skip those that may be on the network, and so huge or unresponsive.
     let plugin_dirs = std::fs::read_dir(dir).into_iter().flatten().flatten().map(|e| e.path());
-    let is_remote =
-        |dir: &std::path::PathBuf| dir.ends_with("kubernetes.io~nfs") || dir.ends_with("kubernetes.io~iscsi");
+    let remote_plugins = ["kubernetes.io~nfs", "kubernetes.io~iscsi", "kubernetes.io~csi"];
+    let is_remote = |dir: &Path| remote_plugins.iter().any(|plugin| dir.ends_with(plugin));
     let plugin_dirs: Vec<_> = plugin_dirs.filter(|dir| !is_remote(dir)).collect();
     pod.volumes.retain_mut(|volume| {
         if let Some(csi::Stats { bytes, inodes }) = csi_stats.get(&volume.name) {

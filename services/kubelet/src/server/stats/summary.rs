@@ -14,8 +14,8 @@ use crate::shared::Shared;
 pub async fn serve(State(shared): State<Arc<Shared>>) -> Result<Json<Value>, ErrorResponse> {
     let pods = super::pods(&shared).await?;
     let now = apimachinery::time::now_rfc3339();
-    let disk = FsStats::of(&shared.root).unwrap_or_default();
-    let node = node(&shared.node_name, &NodeStats::read(), disk, &now);
+    let disk = super::root_file_system(&shared).await;
+    let node = node(&shared.node_name, &super::node().await, disk, &now);
     let pods: Vec<Value> = pods.iter().map(|p| pod(p, disk, &now)).collect();
     Ok(Json(json!({"node": node, "pods": pods})))
 }

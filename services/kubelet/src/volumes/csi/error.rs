@@ -63,8 +63,6 @@ pub enum CsiError {
     File(#[from] PathError),
     #[error(transparent)]
     Token(#[from] TokenError),
-    #[error(transparent)]
-    Task(#[from] tokio::task::JoinError),
 }
 
 impl From<tonic::Status> for CsiError {

@@ -285,9 +285,10 @@ impl CsiManager {
 async fn apply_fs_group(pod: &Pod, target: PathBuf, group: u32) -> Result<(), CsiError> {
     let on_root_mismatch = pod.spec.security_context.fs_group_change_policy.as_deref() == Some("OnRootMismatch");
     let target_path = path(&target);
-    let given =
-        tokio::task::spawn_blocking(move || ownership::apply_fs_group(&target, group, on_root_mismatch)).await?;
-    given.map_err(|source| CsiError::FsGroup { path: target_path, source })
+    let apply = move || ownership::apply_fs_group(&target, group, on_root_mismatch);
+    crate::blocking::on_own_thread("fs-group", apply)
+        .await
+        .map_err(|source| CsiError::FsGroup { path: target_path, source })
 }
 
 /// Registration handler for CSI plugins.

@@ -12,11 +12,13 @@ use std::sync::Arc;
 use cri_api::csi::node_service_capability::rpc::Type as NodeCapability;
 use cri_api::csi::{NodePublishVolumeRequest, NodeStageVolumeRequest, VolumeCapability};
 use daemon::fs::{WriteOptions, write_atomic};
+use daemon::task;
 use parking_lot::Mutex;
 
 use super::driver::{Driver, path};
 use super::error::CsiError;
 use super::plan::{self, VOLUME_DATA_FILE, VolumeData, VolumePaths};
+use crate::blocking::on_own_thread;
 use crate::path_error::PathError;
 
 type Strings = HashMap<String, String>;
@@ -108,7 +110,7 @@ impl Mounter {
         let _guard = self.lock(&mount_args.record).await;
         let io = |e: io::Error| PathError::new(&paths.record, e);
         // Persist first, or a crash could leak the mount.
-        write(&paths.record, &mount_args.record).map_err(io)?;
+        write(&paths.record, &mount_args.record).await.map_err(io)?;
         make_parent(&paths.target).map_err(io)?;
         if let Some(link) = &paths.link {
             make_parent(link).map_err(io)?;
@@ -146,9 +148,11 @@ impl Mounter {
         }
         let io = |e: io::Error| PathError::new(&paths.staging, e);
         if !mount_args.block {
-            write(&staging_record(&paths.staging), &mount_args.record).map_err(io)?;
+            write(&staging_record(&paths.staging), &mount_args.record).await.map_err(io)?;
         }
-        make(&paths.staging).map_err(io)?;
+        // The volume may be staged there already, by an earlier kubelet process, and its server may be down.
+        let directory = paths.staging.clone();
+        on_own_thread("csi-staging", move || make(&directory)).await.map_err(io)?;
         let request = NodeStageVolumeRequest {
             volume_id: mount_args.record.handle.clone(),
             publish_context: mount_args.publish_context.clone(),
@@ -206,7 +210,7 @@ impl Mounter {
                 ignore_not_found(fs::remove_file(link)).map_err(io)?;
             }
             None => {
-                if !self.used(record, Some(uid)) {
+                if !self.is_used(record, Some(uid)).await {
                     self.unstage(&driver, record, &paths, false).await?;
                 }
                 // Remove this last, so that a retry still finds the volume.
@@ -217,14 +221,20 @@ impl Mounter {
         Ok(())
     }
 
-    /// Checks whether any other pod uses the volume.
-    fn used(&self, record: &VolumeData, but: Option<&str>) -> bool {
-        let pods = super::super::pod_uids(&self.root);
-        pods.iter().filter(|uid| Some(uid.as_str()) != but).any(|uid| {
-            let dir = plan::pod_volumes(&self.root, uid);
-            let same = |r: VolumeData| r.driver == record.driver && r.handle == record.handle;
-            names(&dir).iter().any(|name| read(&dir.join(name).join(VOLUME_DATA_FILE)).is_ok_and(same))
+    /// Checks whether any pod other than `except_uid` uses the volume.
+    async fn is_used(&self, record: &VolumeData, except_uid: Option<&str>) -> bool {
+        let root = self.root.clone();
+        let record = record.clone();
+        let except_uid = except_uid.map(str::to_owned);
+        task::blocking(move || {
+            let pods = super::super::pod_uids(&root);
+            pods.iter().filter(|uid| Some(*uid) != except_uid.as_ref()).any(|uid| {
+                let dir = plan::pod_volumes(&root, uid);
+                let is_same = |other: VolumeData| other.driver == record.driver && other.handle == record.handle;
+                names(&dir).iter().any(|name| read(&dir.join(name).join(VOLUME_DATA_FILE)).is_ok_and(is_same))
+            })
         })
+        .await
     }
 
     async fn unstage(
@@ -235,7 +245,10 @@ impl Mounter {
         block: bool,
     ) -> Result<(), CsiError> {
         let io = |e: io::Error| PathError::new(&paths.staging, e);
-        if paths.staging.exists() && driver.supports(NodeCapability::StageUnstageVolume) {
+        // This looks at the mounted volume, whose server may be down.
+        let directory = paths.staging.clone();
+        let exists = on_own_thread("csi-staging", move || directory.exists()).await;
+        if exists && driver.supports(NodeCapability::StageUnstageVolume) {
             driver.unstage(&record.handle, &paths.staging).await?;
         }
         self.staged.lock().remove(&(driver.name.clone(), record.handle.clone()));
@@ -258,7 +271,7 @@ impl Mounter {
         for name in names(&dir) {
             let Ok(record) = read(&dir.join(name).join(VOLUME_DATA_FILE)) else { continue };
             let _guard = self.lock(&record).await;
-            if self.used(&record, None) {
+            if self.is_used(&record, None).await {
                 continue;
             }
             let paths = self.paths("", &record, false);
@@ -296,11 +309,16 @@ fn read(path: &Path) -> Result<VolumeData, CsiError> {
 }
 
 /// Writes atomically to survive a crash.
-fn write(path: &Path, record: &VolumeData) -> io::Result<()> {
+#[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
+async fn write(path: &Path, record: &VolumeData) -> io::Result<()> {
     let text = serde_json::to_vec(record)?;
-    if fs::read(path).is_ok_and(|old| old == text) {
-        return Ok(());
-    }
-    make_parent(path)?;
-    write_atomic(path, &text, WriteOptions::PUBLIC.durable())
+    let path = path.to_owned();
+    task::blocking(move || {
+        if fs::read(&path).is_ok_and(|old| old == text) {
+            return Ok(());
+        }
+        make_parent(&path)?;
+        write_atomic(&path, &text, WriteOptions::PUBLIC.durable())
+    })
+    .await
 }

@@ -24,6 +24,7 @@ const NOTHING_FOUND: i32 = 21;
 const NO_SIGNATURE: i32 = 2;
 
 /// Runs a program that may end with 0 or one of `tolerated`. An error omits the arguments, which may be passwords.
+#[expect(clippy::disallowed_methods, reason = "runs on a thread of its own")]
 fn run(command: Command, tolerated: &[i32], timeout: Duration) -> Result<Output, IscsiError> {
     let program = Path::new(command.get_program()).to_owned();
     let output = daemon::child::run_blocking(command, timeout).map_err(with_path(&program))?;

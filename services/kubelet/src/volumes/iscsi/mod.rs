@@ -80,7 +80,7 @@ impl Initiator<'_> {
             (Some(record), None) if Path::new(&record.device()).exists() => {
                 return Ok(Some(Source::Device(record.device().into())));
             }
-            (Some(_), Some(_)) if is_ready(&file, &target)? => return Ok(Some(Source::Path(target))),
+            (Some(_), Some(_)) if is_ready(&file, &target).await? => return Ok(Some(Source::Path(target))),
             _ => {}
         }
         let (record, chap) = self.begin(&spec, &file, known).await?;
@@ -166,8 +166,9 @@ fn marker(record: &Path) -> PathBuf {
     record.with_extension("ready")
 }
 
-fn is_ready(record: &Path, target: &Path) -> Result<bool, IscsiError> {
-    Ok(marker(record).exists() && linux::mount::is_mount_point(target)?)
+async fn is_ready(record: &Path, target: &Path) -> Result<bool, IscsiError> {
+    let target = target.to_owned();
+    Ok(marker(record).exists() && task::blocking(move || linux::mount::is_mount_point(&target)).await?)
 }
 
 /// Runs `work` under the target's lock, unless the record's file is gone by then. A target may be silent for minutes,
@@ -206,7 +207,7 @@ pub fn release(root: &Path, uid: &str) -> Result<(), IscsiError> {
     Ok(())
 }
 
-/// Returns the names for the Node's `volumesInUse`.
+/// Returns the names for the Node's `volumesInUse`. Blocks while it reads the directories of all pods.
 pub fn in_use(root: &Path) -> impl Iterator<Item = String> {
     all_records(root).filter_map(|(_, record)| record.unique_name)
 }
