@@ -1,4 +1,5 @@
-//! Follows the API: the objects of the zone, and the ConfigMap.
+//! Watches the API server for the Namespaces, Services and EndpointSlices from which the cluster's DNS zone is built,
+//! and for the ConfigMap `kube-system/cluster-dns`, which configures the resolver.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -41,7 +42,7 @@ pub async fn follow_zone(client: Client, resolver: Arc<Resolver>) {
 
 /// Keeps the last valid ConfigMap in force.
 ///
-/// A copy on disk covers a start while the ConfigMap is invalid or the API is away. Without it, private names would
+/// A copy on disk covers a start while the ConfigMap is invalid or the API server is down. Without it, private names would
 /// go to the machine's servers, and without TLS.
 pub struct Configurator {
     resolver: Arc<Resolver>,
@@ -82,8 +83,7 @@ impl Configurator {
         loop {
             let object = informer.get(NAMESPACE, NAME).unwrap_or_default();
             let data = Data::deserialize(&object["data"]).unwrap_or_default();
-            // Forwarding must not wait for the disk.
-            if let Err(error) = tokio::task::block_in_place(|| self.apply(data)) {
+            if let Err(error) = self.apply(data).await {
                 warn!(%error, "invalid ConfigMap");
                 self.resolver.count_failed_reload();
                 let message = format!("{error}. The last valid configuration stays in force.");
@@ -95,20 +95,23 @@ impl Configurator {
         }
     }
 
-    fn apply(&mut self, data: Data) -> Result<(), settings::Error> {
+    async fn apply(&mut self, data: Data) -> Result<(), settings::Error> {
         if data == self.seen {
             return Ok(());
         }
         self.seen = data;
         self.resolver.configure(settings::parse(&self.seen, &self.identity)?);
         info!(keys = ?self.seen.keys(), "applied the ConfigMap");
-        if let Err(error) = self.save() {
+        if let Err(error) = self.save().await {
             warn!(file = %self.checkpoint.display(), %error, "cannot keep a copy of the ConfigMap");
         }
         Ok(())
     }
 
-    fn save(&self) -> std::io::Result<()> {
-        write_atomic(&self.checkpoint, &serde_json::to_vec(&self.seen)?, WriteOptions::PUBLIC.durable())
+    #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
+    async fn save(&self) -> std::io::Result<()> {
+        let path = self.checkpoint.clone();
+        let content = serde_json::to_vec(&self.seen)?;
+        task::blocking(move || write_atomic(&path, &content, WriteOptions::PUBLIC.durable())).await
     }
 }

@@ -86,11 +86,13 @@ impl Discovery {
 
     fn scan(&self, is_first: bool) -> impl Future<Output = io::Result<()>> + use<> {
         let scanner = Arc::clone(&self.scanner);
-        async move { tokio::task::spawn_blocking(move || scanner.scan(is_first)).await? }
+        daemon::task::blocking(move || scanner.scan(is_first))
     }
 }
 
 impl Scanner {
+    /// Reads sysfs, queries NICs and may run nvidia-smi, all of which block.
+    #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
     fn scan(&self, is_first: bool) -> io::Result<()> {
         let Context { flags, settings, manager, .. } = &*self.context;
         let mut devices = device_inventory::scan(&flags.host_root);
@@ -117,6 +119,7 @@ impl Scanner {
 }
 
 /// Marks the cards that have an IPv4 address as used. procfs shows only routes, and an address need not have one.
+#[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
 fn mark_addressed(devices: &mut [Device]) -> io::Result<()> {
     let is_ipv4 = |entry: &InterfaceAddress| entry.address.is_some_and(|address| address.as_sockaddr_in().is_some());
     let addressed: BTreeSet<String> = getifaddrs()?.filter(is_ipv4).map(|entry| entry.interface_name).collect();

@@ -51,7 +51,8 @@ impl LedgerFile {
         Ok(deleted)
     }
 
-    /// Waits until the latest version is on the disk.
+    /// Blocks until the latest version is on the disk.
+    #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
     pub fn flush(&self) {
         if let Err(error) = fs::File::open(&self.current).and_then(|file| file.sync_data()) {
             warn!(%error, file = %self.current.display(), "cannot flush the ledger");

@@ -62,21 +62,27 @@ impl Manager {
         ViewReceiver(self.view.subscribe())
     }
 
-    /// Replaces the devices with those of a new scan.
+    /// Replaces the devices with those of a new scan. Blocks.
     pub fn set_devices(&self, devices: Vec<Discovered>) -> io::Result<()> {
         let mut found = self.found.lock();
         let old = self.view();
         let view = View::new(&devices, self.view().ledger.clone());
+        let mut needs_flush = false;
         // An empty list may mean the first scan, so the file may be left from an earlier process.
         if found.is_empty() || view.entries != old.entries {
             if view.ledger != old.ledger {
                 self.ledger_file.write(&view.ledger)?;
-                self.ledger_file.flush();
+                needs_flush = true;
             }
             self.write_specification(&view)?;
             self.view.send_replace(Arc::new(view));
         }
         *found = devices;
+        // Allocations take this lock on an async worker, so it must not be held while waiting for the disk.
+        drop(found);
+        if needs_flush {
+            self.ledger_file.flush();
+        }
         Ok(())
     }
 
@@ -108,10 +114,11 @@ impl Manager {
             tokio::time::sleep(NOTIFY_DELAY).await;
             sender.send_modify(|_| ());
             tokio::time::sleep(FLUSH_DELAY).await;
-            tokio::task::spawn_blocking(move || {
+            task::blocking(move || {
                 file.flush();
                 drop(deleted);
-            });
+            })
+            .await;
         }));
     }
 

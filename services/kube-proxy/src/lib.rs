@@ -183,7 +183,8 @@ impl Proxy {
                 retry.reset();
                 // The first sync has loaded the conntrack module.
                 if !std::mem::replace(&mut is_tuned, true) {
-                    conntrack::tune(&self.config.conntrack);
+                    let config = self.config.conntrack;
+                    daemon::task::blocking(move || conntrack::tune(&config)).await;
                 }
             }
         }

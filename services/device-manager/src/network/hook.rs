@@ -80,6 +80,7 @@ pub fn main(args: &[String]) -> ExitCode {
     }
 }
 
+#[expect(clippy::disallowed_methods, reason = "runs in the OCI hook, a process without an async runtime")]
 fn run(socket: &Path, unit: &str) -> io::Result<Response> {
     let state: State = serde_json::from_reader(io::stdin().lock())?;
     let path = format!("/proc/{}/ns/net", state.pid);

@@ -207,6 +207,6 @@ impl Server {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             runtime.block_on(async { timeout(CARD_TIMEOUT, task(&mut cards)).await.map_err(io::Error::from)? })
         };
-        tokio::task::spawn_blocking(work).await.map_err(io::Error::from)?
+        daemon::task::blocking(work).await
     }
 }

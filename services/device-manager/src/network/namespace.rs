@@ -2,6 +2,7 @@
 //!
 //! Without such a pin, a restarted device-manager could not reach a card in a pod, and the kernel would return it at a
 //! time of its own, with the pod's settings.
+#![expect(clippy::disallowed_methods, reason = "runs on the blocking thread that works on the NICs")]
 
 use std::fs::{self, File};
 use std::io;

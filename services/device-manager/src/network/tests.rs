@@ -1,4 +1,5 @@
 //! Moves veth interfaces, which stand in for cards, between namespaces of the real kernel. Needs root and iproute2.
+#![expect(clippy::disallowed_methods, reason = "a test may block")]
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -39,6 +39,7 @@ pub fn run(command: Command, deadline: Duration) -> Result<String, Error> {
     output(command, deadline).map_err(|cause| Error { command: line, cause })
 }
 
+#[expect(clippy::disallowed_methods, reason = "runs on the blocking thread that scans the devices")]
 fn output(command: Command, deadline: Duration) -> Result<String, Cause> {
     let output = match daemon::child::run_blocking(command, deadline) {
         Err(error) if error.kind() == io::ErrorKind::TimedOut => return Err(Cause::Timeout(deadline)),

@@ -31,8 +31,7 @@ const GAUGES: &[Gauge] = &[
 pub async fn serve(context: Arc<Context>) {
     let address = context.flags.metrics_bind_address;
     // A sensor can take long to read.
-    daemon::http::serve_metrics(address, move || page(&tokio::task::block_in_place(|| super::statuses(&context))))
-        .await;
+    daemon::http::serve_blocking_metrics(address, move || page(&super::statuses(&context))).await;
 }
 
 fn page(devices: &[DeviceStatus]) -> String {

@@ -33,7 +33,7 @@ async fn serve_status(context: &Arc<Context>) -> Outcome {
         let (mut stream, _) = listener.accept().await?;
         let context = Arc::clone(context);
         // A sensor can take long to read.
-        let text = tokio::task::spawn_blocking(move || serde_json::to_vec(&statuses(&context))).await??;
+        let text = daemon::task::blocking(move || serde_json::to_vec(&statuses(&context))).await?;
         // machined reports its own failure to read.
         let _ = tokio::time::timeout(STATUS_TIMEOUT, stream.write_all(&text)).await;
     }

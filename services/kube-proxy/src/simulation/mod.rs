@@ -157,6 +157,7 @@ fn check_packets(seeds: u64) {
 
 #[test]
 #[ignore = "needs root and nft"]
+#[expect(clippy::disallowed_methods, reason = "a test may block")]
 fn the_kernel_accepts_every_batch() {
     let folder = tempfile::tempdir().unwrap();
     let namespace = folder.path().join("namespace");

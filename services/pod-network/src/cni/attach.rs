@@ -59,6 +59,7 @@ pub fn is_pod_link(name: &str) -> bool {
     [INTERFACE_PREFIX, PEER_PREFIX, bandwidth::IFB_PREFIX].iter().any(|prefix| name.starts_with(prefix))
 }
 
+#[expect(clippy::disallowed_methods, reason = "runs in the CNI plugin, a process that handles one request")]
 pub async fn add(request: &Request) -> Result<Value, Error> {
     if request.network.subnets.is_empty() {
         return Err(Error::new(code::INVALID_CONFIG, "subnets is missing from the network configuration"));
@@ -104,6 +105,7 @@ async fn allocate(subnet: IpNet, owner: &str, config: &Network) -> Result<IpAddr
 }
 
 /// Removes the old attachments that have no interface.
+#[expect(clippy::disallowed_methods, reason = "runs in the CNI plugin, a process that handles one request")]
 pub(super) async fn reclaim(config: &Network) -> Result<(), Error> {
     for owner in allocator()?.expired_owners()? {
         // Only ENODEV proves that the owner is gone.
@@ -257,6 +259,7 @@ pub async fn loopback(request: &Request) -> Result<Value, Error> {
 
 /// Runs a future on a dedicated thread in the network namespace, because sockets belong to the namespace they are
 /// created in.
+#[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
 pub(super) async fn in_namespace<T, F, M>(path: PathBuf, make: M) -> Result<T, Error>
 where
     T: Send + 'static,
@@ -264,9 +267,8 @@ where
     M: FnOnce() -> F + Send + 'static,
 {
     let inner = move || tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(make());
-    match tokio::task::spawn_blocking(move || linux::netns::run_in(&path, inner)).await {
-        Ok(Ok(result)) => result,
-        Ok(Err(error)) => Err(Error::new(code::IO, error)),
+    match daemon::task::blocking(move || linux::netns::run_in(&path, inner)).await {
+        Ok(result) => result,
         Err(error) => Err(Error::new(code::IO, error)),
     }
 }

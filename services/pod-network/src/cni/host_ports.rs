@@ -102,8 +102,9 @@ fn is_stale(flow: &Flow, pod: IpAddr, mapping: &PortMapping, own: &[IpAddr]) -> 
 
 /// Rebuilds the table. The lock serializes concurrent plugin runs, so the last one sees all files.
 async fn apply(dir: &Path, family: Family, service_ranges: &[IpNet]) -> io::Result<()> {
-    let lock = File::open(dir)?;
-    lock.lock()?;
+    let directory = File::open(dir)?;
+    // The pod-network service gets here too, and a plugin run may hold the lock for as long as nft(8) takes.
+    let _lock = daemon::task::blocking(move || directory.lock().map(|()| directory)).await?;
     let mut pods = Vec::new();
     for entry in fs::read_dir(dir)? {
         let entry = entry?;

@@ -216,6 +216,7 @@ mod tests {
     /// Scenarios in namespaces cannot load the rules for WireGuard, since the host's kernel may lack it.
     #[test]
     #[ignore = "needs root and nft"]
+    #[expect(clippy::disallowed_methods, reason = "a test may block")]
     fn the_kernel_accepts_the_rules() {
         let load = |text: &str| std::process::Command::new("unshare").args(["--net", "nft", text]).output();
         assert!(load("table ip empty").is_ok_and(|output| output.status.success()), "this test needs root and nft");

@@ -1,4 +1,5 @@
 //! A synthetic machine with one GPU, and scripts in the place of `nvidia-smi` and `modprobe`.
+#![expect(clippy::disallowed_methods, reason = "a test may block")]
 
 use std::env::consts::ARCH;
 use std::fs;

@@ -1,4 +1,5 @@
 //! The real kernel takes the table, and the real nft reads it.
+#![expect(clippy::disallowed_methods, reason = "a test may block")]
 
 use netlink::nftables::Connection;
 use serde_json::json;
