@@ -3,6 +3,7 @@
 //! Each of its 340 files spends most of its time on the same headers. In groups, like upstream's `make unity.a`, they
 //! take a ninth of the crate's half hour. The crate links a library from outside if `ROCKSDB_LIB_DIR` is set, and tells
 //! its dependents where the sources are. With `ROCKSDB_COMPILE=1` it does its own build, and nothing happens here.
+#![expect(clippy::disallowed_methods, reason = "a build script may block")]
 
 use std::error::Error;
 use std::fs::{self, File};

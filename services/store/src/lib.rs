@@ -65,7 +65,7 @@ pub fn run_on(args: Vec<String>, shutdown: daemon::Shutdown, faults: Faults) -> 
 async fn run_member(args: Vec<String>, shutdown: daemon::Shutdown, faults: Faults) -> daemon::Outcome {
     if args.get(1).is_some_and(|first| first == "snapshot") {
         let command = offline::Offline::try_parse_from(args)?;
-        return Ok(tokio::task::spawn_blocking(move || offline::run(command)).await??);
+        return Ok(daemon::task::blocking(move || offline::run(command)).await?);
     }
     let config = Config::try_parse_from(CommandLine::new(STORE, args)?.args)?;
     if config.check_config {

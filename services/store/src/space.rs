@@ -82,6 +82,10 @@ impl Space {
 }
 
 /// Returns the free space of a directory's file system in bytes.
+///
+/// This runs on an async worker, at most once in [`CACHE_TTL`]. The data directory is on a local disk, whose file
+/// system answers from counters in memory, and a thread hop would add to the latency of writes.
+#[expect(clippy::disallowed_methods, reason = "a local file system answers without waiting for the disk")]
 fn available(dir: &Path) -> u64 {
     match nix::sys::statvfs::statvfs(dir) {
         // It may use the reserved blocks, which a machine keeps from its pods.

@@ -1,5 +1,6 @@
 //! API tests against an in-process store, and crash tests against a child process.
 #![expect(clippy::unwrap_used, clippy::expect_used, reason = "a test that cannot go on has failed")]
+#![expect(clippy::disallowed_methods, reason = "a test may block")]
 
 mod ports;
 

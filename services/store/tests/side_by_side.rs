@@ -1,6 +1,7 @@
 //! Differential test: `etcdctl` must print the same output for this store and for etcd, except for ids, terms and
 //! times. Skipped if etcd is not installed (Debian: etcd-server, etcd-client).
 #![expect(clippy::unwrap_used, clippy::expect_used, reason = "a test that cannot go on has failed")]
+#![expect(clippy::disallowed_methods, reason = "a test may block")]
 
 mod ports;
 

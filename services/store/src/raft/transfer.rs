@@ -158,6 +158,7 @@ impl Receiver {
             return Err(invalid_snapshot("the applied index is missing"));
         }
         // The table writer syncs the files, but not their directory entries.
+        #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
         let dir = fs::File::open(&self.dir).and_then(|dir| dir.sync_all());
         dir.map_err(|e| disk(&self.dir, &e))
     }

@@ -6,6 +6,10 @@
 //! One writer appends ([`Wal`]); its caller syncs ([`Pending`] is what has to be synced). When a file is full, the next
 //! one starts with the current vote and purge mark. Files without needed entries are removed. Byte layouts are in
 //! [`frame`] and [`Kind`].
+#![expect(
+    clippy::disallowed_methods,
+    reason = "the log is written by the consensus and sync threads, not by the workers that serve clients"
+)]
 
 pub mod frame;
 mod open;

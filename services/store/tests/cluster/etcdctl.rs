@@ -1,4 +1,5 @@
 //! Debian's etcdctl against three members, where it is installed.
+#![expect(clippy::disallowed_methods, reason = "a test may block")]
 
 use std::process::Command;
 
