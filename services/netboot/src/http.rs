@@ -12,11 +12,11 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
-use crate::state::{Image, State, within};
+use crate::state::{Image, State, with_timeout};
 
-const CHUNK: usize = 32 << 10;
+const CHUNK_BYTES: usize = 32 << 10;
 /// A client that takes nothing for this long is gone.
-const STALL_TIME: Duration = Duration::from_secs(60);
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub async fn serve(listener: TcpListener, state: &Arc<State>) {
     let listener = Listener::from(listener);
@@ -37,20 +37,20 @@ async fn connection(mut socket: BufReader<Socket>, peer: IpAddr, state: Arc<Stat
         let (mac, image) = match find(method, path, peer, &state) {
             Ok(found) => found,
             Err(status) => {
-                let refusal = format!("HTTP/1.1 {status}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
-                return socket.write_all(refusal.as_bytes()).await;
+                let response = format!("HTTP/1.1 {status}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
+                return socket.write_all(response.as_bytes()).await;
             }
         };
         let size = image.size;
-        let found = format!("HTTP/1.1 200 OK\r\nContent-Type: application/efi\r\nContent-Length: {size}\r\n");
+        let headers = format!("HTTP/1.1 200 OK\r\nContent-Type: application/efi\r\nContent-Length: {size}\r\n");
         if method == "GET" {
-            socket.write_all(format!("{found}Connection: close\r\n\r\n").as_bytes()).await?;
+            socket.write_all(format!("{headers}Connection: close\r\n\r\n").as_bytes()).await?;
             socket.get_ref().pre_auth_limits().lift();
             state.transfer(&mac, "HTTP", send(&image, &mut socket)).await;
             // The client closes first, so that the place also counts for what the kernel has yet to send.
-            return within(STALL_TIME, socket.read_u8()).await.map(drop);
+            return with_timeout(STALL_TIMEOUT, socket.read_u8()).await.map(drop);
         }
-        socket.write_all(format!("{found}\r\n").as_bytes()).await?;
+        socket.write_all(format!("{headers}\r\n").as_bytes()).await?;
     }
 }
 
@@ -67,17 +67,17 @@ fn find(method: &str, path: &str, peer: IpAddr, state: &State) -> Result<(String
     if !["GET", "HEAD"].contains(&method) {
         return Err("501 Not Implemented");
     }
-    let mac = state.update(|table| table.reader(path, peer)).ok_or("404 Not Found")?;
+    let mac = state.update(|table| table.authorize_download(path, peer)).ok_or("404 Not Found")?;
     let image = state.image(&mac, peer).ok_or("503 Service Unavailable")?;
     Ok((mac, image))
 }
 
 async fn send(image: &Image, socket: &mut BufReader<Socket>) -> io::Result<()> {
-    let mut chunk = vec![0; CHUNK];
-    for offset in (0..image.size).step_by(CHUNK) {
+    let mut chunk = vec![0; CHUNK_BYTES];
+    for offset in (0..image.size).step_by(CHUNK_BYTES) {
         chunk.truncate((image.size - offset) as usize);
         image.file.read_exact_at(&mut chunk, offset)?;
-        within(STALL_TIME, socket.write_all(&chunk)).await?;
+        with_timeout(STALL_TIMEOUT, socket.write_all(&chunk)).await?;
     }
     Ok(())
 }
@@ -90,8 +90,8 @@ mod tests {
     #[test]
     fn fuzz_http_boot() {
         let state = State::default();
-        state.update(|it| *it = table(false));
-        state.update(|it| it.ask(MAC, None, "amd64"));
+        state.update(|current| *current = table(false));
+        state.update(|table| table.record_boot_request(MAC, None, "amd64"));
         fuzzing::check(5000, &["HEAD /02-00-00-00-00-0a/corten.efi HTTP/1.1\r\nHost: a\r\n\r\n"], |head| {
             let found = decode(head).and_then(|(method, path)| find(method, path, [10, 0, 0, 7].into(), &state).ok());
             found.inspect(|(mac, _)| assert_eq!(mac, MAC)).is_some()

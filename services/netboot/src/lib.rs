@@ -28,7 +28,7 @@ use crate::link::Link;
 use crate::state::State;
 
 /// No event tells that a port has become free.
-const RETRY: Duration = Duration::from_secs(2);
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Parser)]
 #[command(name = "netboot", about = "Serves network boot by ProxyDHCP, TFTP and HTTP")]
@@ -75,7 +75,7 @@ async fn follow_link(flags: &Flags, state: &Arc<State>) -> Outcome {
     loop {
         if let Err(error) = serve(flags, state, &mut monitor).await {
             state.update(|table| table.link_error = Some(error.to_string()));
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
             // Its unread messages would pile up.
             monitor = LinkMonitor::new()?;
         }
@@ -86,12 +86,13 @@ async fn follow_link(flags: &Flags, state: &Arc<State>) -> Outcome {
 async fn serve(flags: &Flags, state: &Arc<State>, monitor: &mut LinkMonitor) -> io::Result<()> {
     let find = || Link::find(flags.link.as_deref(), &flags.node_ip);
     let link = find()?;
-    let own = link.address;
+    let address = link.address;
     // Pods can reach the machine's address, but cannot broadcast on its link.
     let broadcast = link.udp(Ipv4Addr::BROADCAST, DHCP_PORT)?;
-    let (relayed, pxe, tftp) = (link.udp(own, DHCP_PORT)?, link.udp(own, PXE_PORT)?, link.udp(own, TFTP_PORT)?);
+    let (relayed, pxe, tftp) =
+        (link.udp(address, DHCP_PORT)?, link.udp(address, PXE_PORT)?, link.udp(address, TFTP_PORT)?);
     let http = link.tcp(HTTP_PORT)?;
-    tracing::info!("serving on {} at {own}", link.name);
+    tracing::info!("serving on {} at {address}", link.name);
     state.update(|table| table.link_error = None);
     let changed = async {
         while find()? == link {
@@ -101,9 +102,9 @@ async fn serve(flags: &Flags, state: &Arc<State>, monitor: &mut LinkMonitor) -> 
     };
     tokio::select! {
         result = changed => result,
-        result = dhcp::serve(broadcast, Via::Broadcast, own, state) => result,
-        result = dhcp::serve(relayed, Via::Relay(&flags.relay), own, state) => result,
-        result = dhcp::serve(pxe, Via::Pxe, own, state) => result,
+        result = dhcp::serve(broadcast, Via::Broadcast, address, state) => result,
+        result = dhcp::serve(relayed, Via::Relay(&flags.relay), address, state) => result,
+        result = dhcp::serve(pxe, Via::Pxe, address, state) => result,
         result = tftp::serve(tftp, &link, state) => result,
         () = http::serve(http, state) => Ok(()),
     }

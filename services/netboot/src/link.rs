@@ -22,7 +22,8 @@ type Assigned = (String, IpAddr, IpAddr);
 
 impl Link {
     pub fn find(name: Option<&str>, node_ips: &[IpAddr]) -> io::Result<Link> {
-        let all = getifaddrs()?.filter_map(|it| Some((it.interface_name, ip(&it.address?)?, ip(&it.netmask?)?)));
+        let all =
+            getifaddrs()?.filter_map(|entry| Some((entry.interface_name, ip(&entry.address?)?, ip(&entry.netmask?)?)));
         let (name, address) = choose(&Vec::from_iter(all), name, node_ips).ok_or_else(|| {
             let link = name.unwrap_or("the link of the node IP");
             io::Error::other(format!("{link} is missing or has no IPv4 address: see cluster.machines.netboot.link"))
@@ -60,8 +61,8 @@ fn ip(address: &SockaddrStorage) -> Option<IpAddr> {
 fn choose(all: &[Assigned], name: Option<&str>, node_ips: &[IpAddr]) -> Option<(String, Ipv4Addr)> {
     let of_node = all.iter().find(|(_, address, _)| node_ips.contains(address));
     let name = name.or(of_node.map(|(link, ..)| link.as_str()))?;
-    let own = all.iter().filter(|(link, address, _)| link == name && address.is_ipv4());
-    match own.min_by_key(|(_, address, mask)| (!node_ips.contains(address), *mask == Ipv4Addr::BROADCAST))? {
+    let candidates = all.iter().filter(|(link, address, _)| link == name && address.is_ipv4());
+    match candidates.min_by_key(|(_, address, mask)| (!node_ips.contains(address), *mask == Ipv4Addr::BROADCAST))? {
         (link, IpAddr::V4(address), _) => Some((link.clone(), *address)),
         _ => None,
     }

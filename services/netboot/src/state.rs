@@ -20,21 +20,21 @@ const MAX_LINES_PER_INTERVAL: usize = 20;
 const MAX_TRANSFERS: usize = 256;
 /// More than one, because a repeated request leaves a transfer behind that nobody answers.
 const MAX_TRANSFERS_PER_ADDRESS: usize = 4;
-const TRANSFER_TIME: Duration = Duration::from_secs(30 * 60);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
 #[derive(Default)]
 pub struct State {
     table: Mutex<Table>,
     changed: Notify,
     saved: Mutex<Option<Status>>,
-    places: Mutex<Vec<Weak<IpAddr>>>,
+    slots: Mutex<Vec<Weak<IpAddr>>>,
 }
 
 /// The open image, which holds the place of a transfer.
 pub struct Image {
     pub file: File,
     pub size: u64,
-    _place: Arc<IpAddr>,
+    _slot: Arc<IpAddr>,
 }
 
 impl State {
@@ -88,29 +88,29 @@ impl State {
     pub fn image(&self, mac: &str, peer: IpAddr) -> Option<Image> {
         self.update(|table| {
             let settings = table.settings.as_ref()?;
-            let image = self.place(peer).and_then(|place| {
+            let image = self.reserve_slot(peer).and_then(|slot| {
                 let file = open(settings.other_images.get(mac).unwrap_or(&settings.image))?;
-                Ok(Image { size: file.metadata()?.len(), file, _place: place })
+                Ok(Image { size: file.metadata()?.len(), file, _slot: slot })
             });
             image.inspect_err(|error| table.failed(mac, error.to_string())).ok()
         })
     }
 
-    fn place(&self, peer: IpAddr) -> io::Result<Arc<IpAddr>> {
-        let mut places = self.places.lock();
-        places.retain(|place| place.strong_count() > 0);
-        let own = places.iter().filter_map(Weak::upgrade).filter(|holder| **holder == peer).count();
-        if places.len() >= MAX_TRANSFERS || own >= MAX_TRANSFERS_PER_ADDRESS {
+    fn reserve_slot(&self, peer: IpAddr) -> io::Result<Arc<IpAddr>> {
+        let mut slots = self.slots.lock();
+        slots.retain(|slot| slot.strong_count() > 0);
+        let of_peer = slots.iter().filter_map(Weak::upgrade).filter(|holder| **holder == peer).count();
+        if slots.len() >= MAX_TRANSFERS || of_peer >= MAX_TRANSFERS_PER_ADDRESS {
             return Err(io::Error::other("too many transfers at once"));
         }
-        let place = Arc::new(peer);
-        places.push(Arc::downgrade(&place));
-        Ok(place)
+        let slot = Arc::new(peer);
+        slots.push(Arc::downgrade(&slot));
+        Ok(slot)
     }
 
     /// Gives a transfer its deadline, and records how it ends.
     pub async fn transfer(&self, mac: &str, protocol: &str, work: impl Future<Output = io::Result<()>>) {
-        match within(TRANSFER_TIME, work).await {
+        match with_timeout(TRANSFER_TIMEOUT, work).await {
             Ok(()) => self.update(|table| table.loaded(mac)),
             Err(error) => self.update(|table| table.failed(mac, format!("{protocol}: {error}"))),
         }
@@ -129,7 +129,7 @@ fn log_changes(old: &Status, new: &Status) {
     }
 }
 
-pub async fn within<T>(time: Duration, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+pub async fn with_timeout<T>(time: Duration, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     tokio::time::timeout(time, work).await?
 }
 
@@ -152,7 +152,7 @@ mod tests {
     #[test]
     fn transfers_are_bounded_for_each_address_and_in_all() {
         let state = State::default();
-        let take = |host: u8| state.place([10, 0, 0, host].into()).ok();
+        let take = |host: u8| state.reserve_slot([10, 0, 0, host].into()).ok();
         let greedy: Vec<_> = (0..9).filter_map(|_| take(0)).collect();
         let others: Vec<_> = (1..=255).filter_map(take).collect();
         assert_eq!((greedy.len(), others.len()), (4, 252));

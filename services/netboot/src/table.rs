@@ -30,9 +30,10 @@ pub fn file_name(mac: &str) -> String {
 
 impl Table {
     /// Records that firmware looks for a boot server. Returns true if it gets an offer.
-    pub fn ask(&mut self, mac: &str, uuid: Option<String>, architecture: &str) -> bool {
-        let is_wanted = |it: &&Clients| it.boot.contains(mac) || (it.discovery && !it.known.contains(mac));
-        let ours = self.settings.as_ref().filter(is_wanted).map(|it| it.architecture.as_str());
+    pub fn record_boot_request(&mut self, mac: &str, uuid: Option<String>, architecture: &str) -> bool {
+        let is_wanted =
+            |settings: &&Clients| settings.boot.contains(mac) || (settings.discovery && !settings.known.contains(mac));
+        let ours = self.settings.as_ref().filter(is_wanted).map(|settings| settings.architecture.as_str());
         let is_offered = ours == Some(architecture);
         let error = ours.filter(|_| !is_offered).map(|ours| match architecture {
             "bios" => "it boots as a legacy BIOS: switch its firmware to UEFI".to_owned(),
@@ -45,8 +46,9 @@ impl Table {
     }
 
     /// Records the address that a client requests from the site's server. Printers and laptops are left out.
-    pub fn lease(&mut self, mac: &str, address: Ipv4Addr) {
-        if self.clients.contains_key(mac) || self.settings.as_ref().is_some_and(|it| it.boot.contains(mac)) {
+    pub fn record_address(&mut self, mac: &str, address: Ipv4Addr) {
+        if self.clients.contains_key(mac) || self.settings.as_ref().is_some_and(|settings| settings.boot.contains(mac))
+        {
             self.entry(mac).address = Some(address);
         }
     }
@@ -61,7 +63,7 @@ impl Table {
     }
 
     /// Returns the MAC of the client, if `peer` may load this file.
-    pub fn reader(&self, file: &str, peer: IpAddr) -> Option<String> {
+    pub fn authorize_download(&self, file: &str, peer: IpAddr) -> Option<String> {
         let mac = file.trim_start_matches('/').strip_suffix(SUFFIX)?.replace('-', ":");
         self.has_offer(&mac, peer).then_some(mac)
     }
@@ -89,8 +91,11 @@ impl Table {
 
     /// Frees many places at once, so that a flood does not cost a search for each packet.
     fn evict(&mut self) {
-        let listed = |mac: &str| self.settings.as_ref().map(|it| (it.boot.contains(mac), it.known.contains(mac)));
-        let mut ranked: Vec<_> = self.clients.iter().map(|(mac, it)| (listed(mac), it.time, mac.clone())).collect();
+        let listed = |mac: &str| {
+            self.settings.as_ref().map(|settings| (settings.boot.contains(mac), settings.known.contains(mac)))
+        };
+        let mut ranked: Vec<_> =
+            self.clients.iter().map(|(mac, client)| (listed(mac), client.time, mac.clone())).collect();
         ranked.sort_unstable();
         for (.., mac) in &ranked[..MAX_CLIENTS / 8] {
             self.clients.remove(mac);
@@ -117,7 +122,7 @@ pub mod tests {
             [(Table::default(), [false; 3]), (table(false), [true, false, false]), (table(true), [true, false, true])]
         {
             let macs = [MAC, "known", "stranger"];
-            assert_eq!(macs.map(|mac| table.ask(mac, None, "amd64")), expected);
+            assert_eq!(macs.map(|mac| table.record_boot_request(mac, None, "amd64")), expected);
             assert_eq!(macs.map(|mac| table.has_offer(mac, [10, 0, 0, 7].into())), expected);
             assert_eq!(table.clients.len(), 3);
         }
@@ -126,8 +131,8 @@ pub mod tests {
     #[test]
     fn an_offer_is_for_one_file_and_address_and_outlasts_the_lists_for_a_while() {
         let (mut table, own) = (table(false), file_name(MAC));
-        table.ask(MAC, None, "amd64");
-        table.lease(MAC, [10, 0, 0, 7].into());
+        table.record_boot_request(MAC, None, "amd64");
+        table.record_address(MAC, [10, 0, 0, 7].into());
         table.settings = Some(Clients::default());
         for (file, host, now, expected) in [
             (own.as_str(), 7, 300, true),
@@ -138,19 +143,23 @@ pub mod tests {
             ("autoexec.ipxe", 7, 0, false),
         ] {
             table.now = now;
-            assert_eq!(table.reader(file, [10, 0, 0, host].into()).is_some(), expected, "{file} {host} {now}");
+            assert_eq!(
+                table.authorize_download(file, [10, 0, 0, host].into()).is_some(),
+                expected,
+                "{file} {host} {now}"
+            );
         }
     }
 
     #[test]
-    fn a_flood_displaces_only_strangers() {
+    fn a_flood_evicts_only_unlisted_clients() {
         let mut table = table(true);
-        table.lease("printer", Ipv4Addr::LOCALHOST);
-        table.lease(MAC, Ipv4Addr::LOCALHOST);
+        table.record_address("printer", Ipv4Addr::LOCALHOST);
+        table.record_address(MAC, Ipv4Addr::LOCALHOST);
         assert_eq!(table.clients.len(), 1);
         for number in 0..3 * MAX_CLIENTS {
             table.now += 1;
-            table.ask(&number.to_string(), None, "amd64");
+            table.record_boot_request(&number.to_string(), None, "amd64");
             assert!(table.clients.len() <= MAX_CLIENTS && table.clients.contains_key(MAC));
         }
     }

@@ -23,7 +23,7 @@ use crate::tftp::packet::tests::read;
 const DEADLINE: Duration = Duration::from_secs(120);
 
 struct Lab {
-    folder: TempDir,
+    directory: TempDir,
     /// The ID of the server's thread.
     server: i32,
     _running: ShutdownTrigger,
@@ -32,9 +32,9 @@ struct Lab {
 impl Lab {
     /// The server starts without its link, its clients and its image, and must notice each.
     async fn new() -> Lab {
-        let (folder, (trigger, shutdown)) = (TempDir::new().unwrap(), Shutdown::pair());
-        let path = |name: &str| folder.path().join(name);
-        let [clients, status] = ["clients", "status"].map(|it| format!("--{it}-file={}", path(it).display()));
+        let (directory, (trigger, shutdown)) = (TempDir::new().unwrap(), Shutdown::pair());
+        let path = |name: &str| directory.path().join(name);
+        let [clients, status] = ["clients", "status"].map(|value| format!("--{value}-file={}", path(value).display()));
         let args = vec!["netboot".to_owned(), "--node-ip=10.9.0.1".to_owned(), clients, status];
         let settings = Clients { image: path("image"), ..table(false).settings.unwrap() };
         let (sender, thread) = std::sync::mpsc::channel();
@@ -44,12 +44,12 @@ impl Lab {
             sender.send(nix::unistd::gettid().as_raw()).unwrap();
             tokio::runtime::Runtime::new().unwrap().block_on(crate::run(args, shutdown))
         });
-        let lab = Lab { folder, server: thread.recv().unwrap(), _running: trigger };
-        lab.until(|status| status.error.as_ref().is_some_and(|it| it.contains("netboot.link"))).await;
+        let lab = Lab { directory, server: thread.recv().unwrap(), _running: trigger };
+        lab.until(|status| status.error.as_ref().is_some_and(|value| value.contains("netboot.link"))).await;
         lab.plug().await;
         let json = serde_json::to_vec(&settings).unwrap();
-        write_atomic(&lab.folder.path().join("clients"), &json, WriteOptions::PRIVATE).unwrap();
-        lab.until(|status| status.error.as_ref().is_some_and(|it| it.contains("image: No such file"))).await;
+        write_atomic(&lab.directory.path().join("clients"), &json, WriteOptions::PRIVATE).unwrap();
+        lab.until(|status| status.error.as_ref().is_some_and(|value| value.contains("image: No such file"))).await;
         // More than 65,536 blocks of 8 bytes.
         lab.sh("head -c 530000 /dev/urandom >image").await;
         lab
@@ -63,17 +63,17 @@ impl Lab {
 
     async fn sh(&self, line: &str) -> String {
         let mut command = Command::new("sh");
-        command.args(["-ec", line]).current_dir(&self.folder).env("no_proxy", "*").kill_on_drop(true);
+        command.args(["-ec", line]).current_dir(&self.directory).env("no_proxy", "*").kill_on_drop(true);
         let output = timeout(DEADLINE, command.output()).await.expect(line).unwrap();
         assert!(output.status.success(), "{line}: {output:?}");
         String::from_utf8(output.stdout).unwrap()
     }
 
-    async fn until(&self, holds: impl Fn(&Status) -> bool) {
-        let watcher = Watcher::new(self.folder.path(), Events::Complete).unwrap();
+    async fn until(&self, condition: impl Fn(&Status) -> bool) {
+        let watcher = Watcher::new(self.directory.path(), Events::Complete).unwrap();
         loop {
-            let json = fs::read_to_string(self.folder.path().join("status")).unwrap_or_default();
-            if serde_json::from_str(&json).is_ok_and(|status| holds(&status)) {
+            let json = fs::read_to_string(self.directory.path().join("status")).unwrap_or_default();
+            if serde_json::from_str(&json).is_ok_and(|status| condition(&status)) {
                 return;
             }
             timeout(DEADLINE, watcher.entry_changed("status")).await.expect(&json).unwrap();
@@ -81,7 +81,8 @@ impl Lab {
     }
 
     async fn reaches(&self, progress: Progress) {
-        self.until(|all| all.clients.get(MAC).is_some_and(|it| it.progress == progress && it.error.is_none())).await;
+        self.until(|all| all.clients.get(MAC).is_some_and(|value| value.progress == progress && value.error.is_none()))
+            .await;
     }
 }
 
@@ -91,11 +92,11 @@ async fn client(port: u16) -> UdpSocket {
     socket
 }
 
-async fn receive(socket: &UdpSocket, fits: impl Fn(&[u8]) -> bool) -> (Vec<u8>, SocketAddr) {
+async fn receive(socket: &UdpSocket, accepts: impl Fn(&[u8]) -> bool) -> (Vec<u8>, SocketAddr) {
     loop {
         let mut bytes = Vec::with_capacity(1500);
         let (_, peer) = timeout(DEADLINE, socket.recv_buf_from(&mut bytes)).await.unwrap().unwrap();
-        if fits(&bytes) {
+        if accepts(&bytes) {
             return (bytes, peer);
         }
     }
@@ -105,7 +106,8 @@ async fn receive(socket: &UdpSocket, fits: impl Fn(&[u8]) -> bool) -> (Vec<u8>, 
 async fn ask(socket: &UdpSocket, request: &[u8], address: [u8; 4]) -> String {
     for _ in 0..DEADLINE.as_secs() {
         socket.send_to(request, "255.255.255.255:67").await.unwrap();
-        if let Ok((reply, _)) = timeout(Duration::from_secs(1), receive(socket, |it| it[16..20] == address)).await {
+        if let Ok((reply, _)) = timeout(Duration::from_secs(1), receive(socket, |value| value[16..20] == address)).await
+        {
             return String::from_utf8_lossy(Message::new(&reply).unwrap().fname()).into_owned();
         }
     }
@@ -123,7 +125,7 @@ async fn curl_loads_by_tftp_with_an_address_from_dnsmasq() {
     ask(&socket, &discover, [10, 9, 0, 7]).await;
     let request = packet(MessageType::Request, &[PXE, AMD64, (50, &[10, 9, 0, 7])]);
     socket.send_to(&request, "255.255.255.255:67").await.unwrap();
-    lab.until(|status| status.clients.get(MAC).is_some_and(|it| it.address == Some([10, 9, 0, 7].into()))).await;
+    lab.until(|status| status.clients.get(MAC).is_some_and(|value| value.address == Some([10, 9, 0, 7].into()))).await;
     let curl = format!("curl -sS tftp://10.9.0.1/{file}");
     assert_eq!(lab.sh(&format!("{curl} || echo $?")).await, "68\n", "another address must find no file");
 
@@ -135,7 +137,7 @@ async fn curl_loads_by_tftp_with_an_address_from_dnsmasq() {
         lab.sh(&format!("{curl} {options} | cmp - image")).await;
     }
     lab.reaches(Progress::Loaded).await;
-    let restarted = State::restore(&lab.folder.path().join("status"));
+    let restarted = State::restore(&lab.directory.path().join("status"));
     assert!(restarted.update(|table| table.clients[MAC].address.is_some()));
 }
 
@@ -165,7 +167,7 @@ async fn a_window_resumes_after_a_loss_and_only_a_real_failure_is_reported() {
     let socket = client(0).await;
     let open = async |options: &str| {
         socket.send_to(&read(&format!("{file} octet {options}")), "10.9.0.1:69").await.unwrap();
-        receive(&socket, |it| it[1] == 6).await.1
+        receive(&socket, |value| value[1] == 6).await.1
     };
     socket.send_to(&[0, 5, 0, 8, 0], open("tsize 0").await).await.unwrap();
     let server = open("blksize 1468 windowsize 4").await;
@@ -173,7 +175,7 @@ async fn a_window_resumes_after_a_loss_and_only_a_real_failure_is_reported() {
     for (ack, blocks) in [(0, vec![1, 4]), (2, vec![3, 6]), (6, vec![7, 10, 7, 10])] {
         socket.send_to(&[0, 4, 0, ack], server).await.unwrap();
         for block in blocks {
-            assert_eq!(receive(&socket, |it| it[3] == block).await.0.len(), 1472);
+            assert_eq!(receive(&socket, |value| value[3] == block).await.0.len(), 1472);
         }
     }
     lab.reaches(Progress::Offered).await;

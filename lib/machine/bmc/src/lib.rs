@@ -117,8 +117,8 @@ impl Bmc {
     /// The BMC does not tell the state. Wake-on-LAN never does.
     pub async fn power(&self) -> Result<Power, Error> {
         match &self.driver {
-            Driver::Redfish(redfish) => self.in_time(redfish.power()).await,
-            Driver::Ipmi(ipmi) => self.in_time(ipmi.power()).await,
+            Driver::Redfish(redfish) => self.with_timeout(redfish.power()).await,
+            Driver::Ipmi(ipmi) => self.with_timeout(ipmi.power()).await,
             Driver::Wol(_) => Err(Error::Unsupported),
         }
     }
@@ -127,8 +127,8 @@ impl Bmc {
     /// The BMC cannot be asked. One that has nothing to tell gives an empty identity.
     pub async fn identity(&self) -> Result<Identity, Error> {
         match &self.driver {
-            Driver::Redfish(redfish) => self.in_time(redfish.identity()).await,
-            Driver::Ipmi(ipmi) => self.in_time(ipmi.identity()).await,
+            Driver::Redfish(redfish) => self.with_timeout(redfish.identity()).await,
+            Driver::Ipmi(ipmi) => self.with_timeout(ipmi.identity()).await,
             Driver::Wol(_) => Err(Error::Unsupported),
         }
     }
@@ -139,9 +139,9 @@ impl Bmc {
     /// The order was not acknowledged. It may have arrived all the same.
     pub async fn set_power(&self, action: Action) -> Result<(), Error> {
         let wanted = if action == Action::On { Power::On } else { Power::Off };
-        self.in_time(insist(|| async move {
+        self.with_timeout(retry_while_refused(|| async move {
             // The same refusal can mean "it is so already" and "not yet".
-            match self.order(action).await {
+            match self.send_power_command(action).await {
                 Err(Error::Refused(_)) if self.power().await == Ok(wanted) => Ok(()),
                 outcome => outcome,
             }
@@ -155,22 +155,25 @@ impl Bmc {
     /// The BMC has not taken the override.
     pub async fn boot_from_network(&self) -> Result<(), Error> {
         match &self.driver {
-            Driver::Redfish(redfish) => self.in_time(insist(|| redfish.boot_from_network())).await,
-            Driver::Ipmi(ipmi) => self.in_time(insist(|| ipmi.boot_from_network())).await,
+            Driver::Redfish(redfish) => self.with_timeout(retry_while_refused(|| redfish.boot_from_network())).await,
+            Driver::Ipmi(ipmi) => self.with_timeout(retry_while_refused(|| ipmi.boot_from_network())).await,
             Driver::Wol(_) => Err(Error::Unsupported),
         }
     }
 
-    async fn order(&self, action: Action) -> Result<(), Error> {
+    async fn send_power_command(&self, action: Action) -> Result<(), Error> {
         match &self.driver {
-            Driver::Redfish(redfish) => redfish.order(action).await,
-            Driver::Ipmi(ipmi) => ipmi.order(action).await,
+            Driver::Redfish(redfish) => redfish.set_power(action).await,
+            Driver::Ipmi(ipmi) => ipmi.set_power(action).await,
             Driver::Wol(wol) if action == Action::On => wol.wake().await,
             Driver::Wol(_) => Err(Error::Unsupported),
         }
     }
 
-    fn in_time<T>(&self, operation: impl Future<Output = Result<T, Error>>) -> impl Future<Output = Result<T, Error>> {
+    fn with_timeout<T>(
+        &self,
+        operation: impl Future<Output = Result<T, Error>>,
+    ) -> impl Future<Output = Result<T, Error>> {
         // Boxed, so that a caller's task for each machine is small while it waits.
         let operation = tokio::time::timeout(self.timeout, Box::pin(operation));
         async { operation.await.unwrap_or(Err(Error::Timeout)) }
@@ -178,7 +181,7 @@ impl Bmc {
 }
 
 /// BMCs refuse orders for a while after a change of power, and during the self-test.
-async fn insist<F: Future<Output = Result<(), Error>>>(attempt: impl Fn() -> F) -> Result<(), Error> {
+async fn retry_while_refused<F: Future<Output = Result<(), Error>>>(attempt: impl Fn() -> F) -> Result<(), Error> {
     let mut backoff = BACKOFF;
     for _ in 0..RETRIES {
         match attempt().await {

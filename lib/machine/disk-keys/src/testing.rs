@@ -10,10 +10,10 @@ use crate::Secret;
 
 const PAGE: usize = 4096;
 
-/// Runs a script in `folder`, and returns its output.
-pub(crate) fn shell(folder: &Path, script: &str) -> Vec<u8> {
+/// Runs a script in `directory`, and returns its output.
+pub(crate) fn shell(directory: &Path, script: &str) -> Vec<u8> {
     let script = format!("PATH=$PATH:/usr/sbin:/usr/libexec; {script}");
-    let output = Command::new("sh").args(["-ec", &script]).current_dir(folder).output().unwrap();
+    let output = Command::new("sh").args(["-ec", &script]).current_dir(directory).output().unwrap();
     assert!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
     output.stdout
 }

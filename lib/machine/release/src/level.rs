@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::Error;
 
 /// The steps that skip a level. `docs/upgrading.md` says why each is safe.
-const LEAPS: [(Level, Level); 1] = [(Level(35), Level(37))];
+const ALLOWED_SKIPS: [(Level, Level); 1] = [(Level(35), Level(37))];
 
 /// A minor release of Kubernetes 1, written as `1.MINOR`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -21,7 +21,7 @@ impl Level {
 
     /// Tells whether machines of this level and of the higher one `next` may run in one cluster.
     pub fn reaches(self, next: Self) -> bool {
-        next.0 <= self.0.saturating_add(1) || LEAPS.contains(&(self, next))
+        next.0 <= self.0.saturating_add(1) || ALLOWED_SKIPS.contains(&(self, next))
     }
 }
 

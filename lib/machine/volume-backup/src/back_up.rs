@@ -24,15 +24,15 @@ impl Repository {
     /// The ID is taken, the image is unreadable or smaller than `about` says, or the bucket fails or does not keep what
     /// it was given. The next backup goes on from there.
     pub async fn back_up(&self, id: &BackupId, about: &About, image: &Path, index: &Path) -> Result<u64, Error> {
-        let folder = manifest::folder(id);
-        if self.backups_in(&folder).await?.iter().any(|old| manifest::name(old) == manifest::name(id)) {
+        let volume_path = manifest::volume_path(id);
+        if self.backups_in(&volume_path).await?.iter().any(|existing| manifest::name(existing) == manifest::name(id)) {
             return Err(Error::Exists(id.to_string()));
         }
-        let (manifest, sent) = self.send_packs(&folder, *about, image, index).await?;
+        let (manifest, sent) = self.send_packs(&volume_path, *about, image, index).await?;
         // Hours may have passed since the first listing.
-        let listed = self.packs_in(&folder).await?;
+        let listed = self.packs_in(&volume_path).await?;
         if let Some(lost) = manifest.packs.iter().find(|pack| listed.binary_search(pack).is_err()) {
-            return Err(Error::Lost(lost.name(&folder)));
+            return Err(Error::Lost(lost.name(&volume_path)));
         }
         let (keys, name) = (self.keys.clone(), manifest::name(id));
         let payload = spawn_blocking(move || keys.seal(&name, &manifest.encode())).await??;
@@ -46,19 +46,29 @@ impl Repository {
 
     async fn send_packs(
         &self,
-        folder: &str,
+        volume_path: &str,
         about: About,
         image: &Path,
         index: &Path,
     ) -> Result<(Manifest, u64), Error> {
-        let listed = self.packs_in(folder).await?;
-        let (keys, owned, image, index) = (self.keys.clone(), folder.to_owned(), image.to_owned(), index.to_owned());
+        let listed = self.packs_in(volume_path).await?;
+        let (keys, scanner_path, image, index) =
+            (self.keys.clone(), volume_path.to_owned(), image.to_owned(), index.to_owned());
         let mut scanner = spawn_blocking(move || {
             let image = Image::open(&image, false, about.bytes)?;
-            let index = Index::open(&index, keys.clone(), owned.clone()).map_err(Error::file(&index))?;
+            let index = Index::open(&index, keys.clone(), scanner_path.clone()).map_err(Error::file(&index))?;
             let buffer = vec![0; BLOCKS + SEGMENT_BYTES];
             let run = rand::random();
-            Ok::<_, Error>(Scanner { keys, folder: owned, run, listed, image, index, buffer, pending: None })
+            Ok::<_, Error>(Scanner {
+                keys,
+                volume_path: scanner_path,
+                run,
+                listed,
+                image,
+                index,
+                buffer,
+                pending: None,
+            })
         })
         .await??;
         // An image that is being grown is larger than its volume. None of it is left out.
@@ -90,7 +100,7 @@ impl Repository {
 /// The part of a backup that needs the disk and the processor.
 struct Scanner {
     keys: Arc<Keys>,
-    folder: String,
+    volume_path: String,
     run: u64,
     /// The packs in the bucket, sorted.
     listed: Vec<Pack>,
@@ -115,7 +125,7 @@ impl Scanner {
         if let Some((number, segment)) = self.pending.take()
             && let Err(error) = self.index.write(number, &segment)
         {
-            tracing::warn!("the index of {}: {error}; segment {number} will be sent again", self.folder);
+            tracing::warn!("the index of {}: {error}; segment {number} will be sent again", self.volume_path);
         }
         let data = &mut self.buffer[BLOCKS..];
         let Some(number) = self.image.read_next(data)? else { return Ok(None) };
@@ -126,7 +136,7 @@ impl Scanner {
         let mut upload = None;
         if let Some((entries, layer)) = entries.zip(new.layers.last_mut()) {
             layer.pack = Pack { segment: number, run: self.run, bytes: 0 };
-            let name = layer.pack.name(&self.folder);
+            let name = layer.pack.name(&self.volume_path);
             let payload = self.keys.seal(&name, pack::encode(&entries, &mut self.buffer))?;
             layer.pack.bytes = payload.bytes().len() as u32;
             upload = Some((name, payload));

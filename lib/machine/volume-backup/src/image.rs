@@ -72,7 +72,7 @@ impl Image {
     pub(crate) fn write(&self, number: u32, segment: &[u8]) -> Result<(), Error> {
         let start = u64::from(number) * SEGMENT_BYTES as u64;
         let mut offset = start;
-        for run in segment.as_chunks::<BLOCK_BYTES>().0.chunk_by(|one, other| is_zeros(one) == is_zeros(other)) {
+        for run in segment.as_chunks::<BLOCK_BYTES>().0.chunk_by(|first, second| is_zeros(first) == is_zeros(second)) {
             let bytes = run.as_flattened();
             if !is_zeros(&run[0]) {
                 let inside = self.bytes.saturating_sub(offset).min(bytes.len() as u64) as usize;

@@ -21,13 +21,13 @@ const NO_OWNER: u8 = u8::MAX;
 pub(crate) struct Index {
     file: File,
     keys: Arc<Keys>,
-    folder: String,
+    volume_path: String,
 }
 
 impl Index {
-    pub(crate) fn open(path: &Path, keys: Arc<Keys>, folder: String) -> io::Result<Index> {
+    pub(crate) fn open(path: &Path, keys: Arc<Keys>, volume_path: String) -> io::Result<Index> {
         let file = File::options().read(true).write(true).create(true).truncate(false).mode(0o600).open(path)?;
-        Ok(Index { file, keys, folder })
+        Ok(Index { file, keys, volume_path })
     }
 
     /// Returns `None` unless the record is authentic.
@@ -36,7 +36,7 @@ impl Index {
         self.file.read_exact_at(&mut record, offset(number)).ok()?;
         uncache(&self.file, 0..offset(number));
         let (content, checksum) = record.split_last_chunk()?;
-        if *checksum != self.keys.checksum(&self.folder, number, content) {
+        if *checksum != self.keys.checksum(&self.volume_path, number, content) {
             return None;
         }
         let (layers, rest) = content.split_at(MAX_PACKS * LAYER_BYTES);
@@ -60,7 +60,7 @@ impl Index {
         record.resize(MAX_PACKS * LAYER_BYTES, 0);
         record.extend(segment.owners.iter().map(|owner| owner.unwrap_or(NO_OWNER)));
         record.extend_from_slice(segment.hashes.as_flattened());
-        record.extend(self.keys.checksum(&self.folder, number, &record));
+        record.extend(self.keys.checksum(&self.volume_path, number, &record));
         self.file.write_all_at(&record, offset(number))?;
         uncache(&self.file, 0..offset(number));
         Ok(())

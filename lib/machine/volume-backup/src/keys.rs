@@ -8,9 +8,9 @@ use crate::error::Error;
 
 const VERSION: u8 = 1;
 const FINGERPRINT_BYTES: usize = 8;
-const SALT_AT: usize = 1 + FINGERPRINT_BYTES;
-const HEADER_BYTES: usize = SALT_AT + 32;
-const LEVEL: i32 = 3;
+const SALT_OFFSET: usize = 1 + FINGERPRINT_BYTES;
+const HEADER_BYTES: usize = SALT_OFFSET + 32;
+const COMPRESSION_LEVEL: i32 = 3;
 pub(crate) const HASH_BYTES: usize = 16;
 
 pub(crate) type Hash = [u8; HASH_BYTES];
@@ -37,20 +37,20 @@ impl Keys {
     }
 
     /// Authenticates a record of the index, for one segment of one volume.
-    pub(crate) fn checksum(&self, folder: &str, segment: u32, record: &[u8]) -> Hash {
-        sign(&self.index, &[&[VERSION], &segment.to_le_bytes(), record, folder.as_bytes()])
+    pub(crate) fn checksum(&self, volume_path: &str, segment: u32, record: &[u8]) -> Hash {
+        sign(&self.index, &[&[VERSION], &segment.to_le_bytes(), record, volume_path.as_bytes()])
     }
 
     pub(crate) fn seal(&self, name: &str, content: &[u8]) -> Result<Payload, Error> {
         let seal = || {
-            let room = zstd::zstd_safe::compress_bound(content.len()) + AES_256_GCM.tag_len();
-            let mut object = vec![0; HEADER_BYTES + room];
+            let capacity = zstd::zstd_safe::compress_bound(content.len()) + AES_256_GCM.tag_len();
+            let mut object = vec![0; HEADER_BYTES + capacity];
             let (header, body) = object.split_at_mut(HEADER_BYTES);
             header[0] = VERSION;
-            header[1..SALT_AT].copy_from_slice(&self.fingerprint);
-            aws_lc_rs::rand::fill(&mut header[SALT_AT..]).ok()?;
-            let bytes = zstd::bulk::compress_to_buffer(content, body, LEVEL).ok()?;
-            let key = self.key_of(name, header)?;
+            header[1..SALT_OFFSET].copy_from_slice(&self.fingerprint);
+            aws_lc_rs::rand::fill(&mut header[SALT_OFFSET..]).ok()?;
+            let bytes = zstd::bulk::compress_to_buffer(content, body, COMPRESSION_LEVEL).ok()?;
+            let key = self.object_key(name, header)?;
             let tag = key.seal_in_place_separate_tag(nonce(), Aad::from(header), &mut body[..bytes]).ok()?;
             object.truncate(HEADER_BYTES + bytes);
             object.extend_from_slice(tag.as_ref());
@@ -65,19 +65,19 @@ impl Keys {
         if header[0] != VERSION {
             return Err(Error::Version(name.to_owned()));
         }
-        if header[1..SALT_AT] != self.fingerprint {
+        if header[1..SALT_OFFSET] != self.fingerprint {
             return Err(Error::WrongKey(name.to_owned()));
         }
         let mut open = || {
-            let frame = self.key_of(name, header)?.open_in_place(nonce(), Aad::from(&*header), body).ok()?;
+            let frame = self.object_key(name, header)?.open_in_place(nonce(), Aad::from(&*header), body).ok()?;
             let bytes = zstd::zstd_safe::get_frame_content_size(frame).ok()??;
             zstd::bulk::decompress(frame, bytes.try_into().ok()?).ok()
         };
         open().ok_or_else(damaged)
     }
 
-    fn key_of(&self, name: &str, header: &[u8]) -> Option<LessSafeKey> {
-        let key: [u8; 32] = sign(&self.object, &[&header[SALT_AT..], name.as_bytes()]);
+    fn object_key(&self, name: &str, header: &[u8]) -> Option<LessSafeKey> {
+        let key: [u8; 32] = sign(&self.object, &[&header[SALT_OFFSET..], name.as_bytes()]);
         UnboundKey::new(&AES_256_GCM, &key).ok().map(LessSafeKey::new)
     }
 }

@@ -4,7 +4,7 @@ use storage_api::{BackupId, Format};
 
 use crate::pack::Pack;
 
-pub(crate) const TREE: &str = "manifests/";
+pub(crate) const PREFIX: &str = "manifests/";
 /// More than eight packs for each segment of the largest volume need.
 pub(crate) const MAX_OBJECT_BYTES: usize = 160 << 20;
 
@@ -23,11 +23,11 @@ pub(crate) struct Manifest {
 }
 
 pub(crate) fn name(id: &BackupId) -> String {
-    format!("{TREE}{id}")
+    format!("{PREFIX}{id}")
 }
 
 /// Returns the folder of the backup's volume in both trees, with a final slash.
-pub(crate) fn folder(id: &BackupId) -> String {
+pub(crate) fn volume_path(id: &BackupId) -> String {
     format!("{}/{}/{}/{}/", id.node, id.namespace, id.claim, id.volume)
 }
 

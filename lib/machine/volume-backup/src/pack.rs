@@ -28,15 +28,15 @@ pub(crate) struct Pack {
 impl Pack {
     pub(crate) const ENCODED_BYTES: usize = 16;
 
-    pub(crate) fn name(self, folder: &str) -> String {
-        format!("packs/{folder}{:08x}-{:016x}", self.segment, self.run)
+    pub(crate) fn name(self, volume_path: &str) -> String {
+        format!("packs/{volume_path}{:08x}-{:016x}", self.segment, self.run)
     }
 
     /// Reads an entry of a listing. Returns `None` for any name that [`Self::name`] does not make.
-    pub(crate) fn listed(folder: &str, name: &str, bytes: u64) -> Option<Pack> {
+    pub(crate) fn from_listing(volume_path: &str, name: &str, bytes: u64) -> Option<Pack> {
         let (segment, run) = name.rsplit_once('/')?.1.split_once('-')?;
         let (segment, run) = (u32::from_str_radix(segment, 16).ok()?, u64::from_str_radix(run, 16).ok()?);
-        Some(Pack { segment, run, bytes: bytes.try_into().ok()? }).filter(|pack| pack.name(folder) == name)
+        Some(Pack { segment, run, bytes: bytes.try_into().ok()? }).filter(|pack| pack.name(volume_path) == name)
     }
 
     pub(crate) fn encode(self) -> [u8; Self::ENCODED_BYTES] {
@@ -95,7 +95,7 @@ mod tests {
             ("packs/v/x/0000000a-00000000000000ff", None),
             ("packs/v/notes", None),
         ] {
-            assert_eq!(Pack::listed("v/", name, 7), expected, "{name}");
+            assert_eq!(Pack::from_listing("v/", name, 7), expected, "{name}");
         }
     }
 }

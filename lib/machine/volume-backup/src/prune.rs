@@ -16,18 +16,18 @@ impl Repository {
     /// # Errors
     /// The bucket fails, or does not list `newest`.
     pub async fn prune(&self, newest: &BackupId, retention: u32) -> Result<(), Error> {
-        let folder = manifest::folder(newest);
-        let all = self.backups_in(&folder).await?;
+        let volume_path = manifest::volume_path(newest);
+        let all = self.backups_in(&volume_path).await?;
         let (expired, kept) = split(&all, newest, retention).ok_or_else(|| Error::NotFound(newest.to_string()))?;
         // Manifests go first, so that an interruption leaves no backup without its packs.
         for id in expired {
             self.bucket.delete(&manifest::name(id)).await?;
         }
-        let mut unused = self.packs_in(&folder).await?;
+        let mut unused = self.packs_in(&volume_path).await?;
         for id in kept {
             let mut needed = match self.manifest(id).await {
                 Err(error @ (Error::WrongKey(_) | Error::Damaged(_) | Error::Version(_))) => {
-                    tracing::warn!("no pack of {folder} is deleted until this backup expires: {error}");
+                    tracing::warn!("no pack of {volume_path} is deleted until this backup expires: {error}");
                     return Ok(());
                 }
                 manifest => manifest?.packs,
@@ -35,11 +35,11 @@ impl Repository {
             // By name: a listing with a wrong size is no reason to delete.
             needed.sort_unstable();
             unused.retain(|pack| {
-                needed.binary_search_by_key(&(pack.segment, pack.run), |one| (one.segment, one.run)).is_err()
+                needed.binary_search_by_key(&(pack.segment, pack.run), |other| (other.segment, other.run)).is_err()
             });
         }
         for pack in unused {
-            self.bucket.delete(&pack.name(&folder)).await?;
+            self.bucket.delete(&pack.name(&volume_path)).await?;
         }
         Ok(())
     }

@@ -45,18 +45,18 @@ impl Repository {
     }
 
     /// Returns the backups in a folder, oldest first.
-    pub(crate) async fn backups_in(&self, folder: &str) -> Result<Vec<BackupId>, Error> {
-        let id = |name: &str, _| name.strip_prefix(manifest::TREE)?.parse::<BackupId>().ok();
-        let mut ids = self.bucket.list(&format!("{}{folder}", manifest::TREE), id).await?;
-        ids.retain(|id| manifest::folder(id).starts_with(folder));
+    pub(crate) async fn backups_in(&self, volume_path: &str) -> Result<Vec<BackupId>, Error> {
+        let id = |name: &str, _| name.strip_prefix(manifest::PREFIX)?.parse::<BackupId>().ok();
+        let mut ids = self.bucket.list(&format!("{}{volume_path}", manifest::PREFIX), id).await?;
+        ids.retain(|id| manifest::volume_path(id).starts_with(volume_path));
         ids.sort_by_key(|id| id.time);
         Ok(ids)
     }
 
     /// Returns the packs in the folder of a volume, sorted.
-    pub(crate) async fn packs_in(&self, folder: &str) -> Result<Vec<Pack>, Error> {
-        let pack = |name: &str, bytes| Pack::listed(folder, name, bytes);
-        let mut packs = self.bucket.list(&format!("packs/{folder}"), pack).await?;
+    pub(crate) async fn packs_in(&self, volume_path: &str) -> Result<Vec<Pack>, Error> {
+        let pack = |name: &str, bytes| Pack::from_listing(volume_path, name, bytes);
+        let mut packs = self.bucket.list(&format!("packs/{volume_path}"), pack).await?;
         packs.sort_unstable();
         Ok(packs)
     }

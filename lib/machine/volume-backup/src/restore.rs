@@ -19,20 +19,20 @@ impl Repository {
     /// [`Self::about`] says, or cannot be written. The file may then hold a part of the backup.
     pub async fn restore(&self, id: &BackupId, image: &Path) -> Result<(), Error> {
         let Manifest { about, packs } = self.manifest(id).await?;
-        let (folder, path) = (manifest::folder(id), image.to_owned());
+        let (volume_path, path) = (manifest::volume_path(id), image.to_owned());
         let mut image = spawn_blocking(move || Image::open(&path, true, about.bytes)).await??;
-        for packs in packs.chunk_by(|one, other| one.segment == other.segment) {
-            let (number, segment) = (packs[0].segment, self.assemble(&folder, packs).await?);
+        for packs in packs.chunk_by(|first, second| first.segment == second.segment) {
+            let (number, segment) = (packs[0].segment, self.assemble(&volume_path, packs).await?);
             image = spawn_blocking(move || image.write(number, &segment).map(|()| image)).await??;
         }
         spawn_blocking(move || image.sync()).await?
     }
 
     /// Puts a segment together in memory, so that each block is written once and in order.
-    async fn assemble(&self, folder: &str, packs: &[Pack]) -> Result<Vec<u8>, Error> {
+    async fn assemble(&self, volume_path: &str, packs: &[Pack]) -> Result<Vec<u8>, Error> {
         let mut segment = vec![0; SEGMENT_BYTES];
         for pack in packs {
-            let (keys, name) = (self.keys.clone(), pack.name(folder));
+            let (keys, name) = (self.keys.clone(), pack.name(volume_path));
             let object = match self.bucket.get(&name, pack::MAX_OBJECT_BYTES).await {
                 Err(error) if error.is_not_found() => return Err(Error::Lost(name)),
                 object => object?,

@@ -35,23 +35,23 @@ impl Segment {
     /// Returns the segment with these `hashes`, and the entries of its last layer if that is new. The caller then
     /// fills in its `pack`.
     pub(crate) fn next(&self, hashes: Vec<Hash>, exists: impl Fn(Pack) -> bool) -> (Segment, Option<Vec<Entry>>) {
-        let is_same = |block: usize| hashes[block] == self.hashes[block];
-        let mut alive = vec![0; self.layers.len()];
+        let is_unchanged = |block: usize| hashes[block] == self.hashes[block];
+        let mut live = vec![0; self.layers.len()];
         let mut changed = 0;
         for (block, owner) in self.owners.iter().enumerate() {
             match owner {
-                _ if !is_same(block) => changed += 1,
-                Some(owner) => alive[usize::from(*owner)] += 1,
+                _ if !is_unchanged(block) => changed += 1,
+                Some(owner) => live[usize::from(*owner)] += 1,
                 None => {}
             }
         }
-        let kept = keep(&self.layers, &alive, changed, exists);
+        let kept = layers_to_keep(&self.layers, &live, changed, exists);
         let mut layers: Vec<Layer> = kept.iter().map(|layer| self.layers[*layer]).collect();
         let mut owners = vec![None; BLOCKS];
         let mut entries = vec![Entry::Absent; BLOCKS];
         for (block, old) in self.owners.iter().enumerate() {
-            let stays = old.filter(|_| is_same(block)).and_then(|old| kept.binary_search(&old.into()).ok());
-            (owners[block], entries[block]) = match stays {
+            let kept_layer = old.filter(|_| is_unchanged(block)).and_then(|old| kept.binary_search(&old.into()).ok());
+            (owners[block], entries[block]) = match kept_layer {
                 Some(layer) => (Some(layer as u8), Entry::Absent),
                 None if hashes[block] != ZEROS => (Some(kept.len() as u8), Entry::Data),
                 None if old.is_some() && !kept.is_empty() => (Some(kept.len() as u8), Entry::Zeros),
@@ -65,16 +65,16 @@ impl Segment {
 }
 
 /// Returns the positions of the layers that stay, in order. The living blocks of the others go into the new pack.
-fn keep(layers: &[Layer], alive: &[usize], changed: usize, exists: impl Fn(Pack) -> bool) -> Vec<usize> {
-    let (mut kept, replaced): (Vec<usize>, Vec<usize>) =
-        (0..layers.len()).partition(|at| exists(layers[*at].pack) && 2 * alive[*at] >= layers[*at].entries.into());
-    let mut new = changed + replaced.iter().map(|at| alive[*at]).sum::<usize>();
-    if new > 0 && kept.len() == MAX_PACKS {
+fn layers_to_keep(layers: &[Layer], live: &[usize], changed: usize, exists: impl Fn(Pack) -> bool) -> Vec<usize> {
+    let (mut kept, replaced): (Vec<usize>, Vec<usize>) = (0..layers.len())
+        .partition(|index| exists(layers[*index].pack) && 2 * live[*index] >= layers[*index].entries.into());
+    let mut new_blocks = changed + replaced.iter().map(|index| live[*index]).sum::<usize>();
+    if new_blocks > 0 && kept.len() == MAX_PACKS {
         // Taking only the smallest would send it again in every backup. Taking all that are no larger than what has
         // come together at least doubles a block's pack each time that it moves.
-        kept.sort_by_key(|at| std::cmp::Reverse(alive[*at]));
-        while let Some(smallest) = kept.last().filter(|at| kept.len() == MAX_PACKS || alive[**at] <= new) {
-            new += alive[*smallest];
+        kept.sort_by_key(|index| std::cmp::Reverse(live[*index]));
+        while let Some(smallest) = kept.last().filter(|index| kept.len() == MAX_PACKS || live[**index] <= new_blocks) {
+            new_blocks += live[*smallest];
             kept.pop();
         }
         kept.sort_unstable();
@@ -100,9 +100,9 @@ mod tests {
             (&[900, 60, 60, 60, 60, 60, 60, 60], 5, &[0]),
         ];
         let layers = [Layer { pack: Pack::default(), entries: 100 }; MAX_PACKS];
-        for &(alive, changed, expected) in table {
-            assert_eq!(keep(&layers[..alive.len()], alive, changed, |_| true), expected, "{alive:?}");
-            assert!(keep(&layers[..alive.len()], alive, changed, |_| false).is_empty());
+        for &(live, changed, expected) in table {
+            assert_eq!(layers_to_keep(&layers[..live.len()], live, changed, |_| true), expected, "{live:?}");
+            assert!(layers_to_keep(&layers[..live.len()], live, changed, |_| false).is_empty());
         }
     }
 

@@ -30,7 +30,7 @@ impl Discovery {
     pub fn open(link: &Link) -> io::Result<Self> {
         let socket = socket::open(Domain::IPV6, Type::RAW, Protocol::ICMPV6)?;
         socket.bind_device(Some(link.name.as_bytes()))?;
-        socket::hear_only_neighbours(&socket)?;
+        socket::drop_routed_packets(&socket)?;
         socket.set_multicast_hops_v6(socket::TTL)?;
         socket.set_multicast_loop_v6(false)?;
         // Until now it has heard all links, those of pods too.

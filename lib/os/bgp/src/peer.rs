@@ -27,8 +27,8 @@ const PORT: u16 = 179;
 /// Short, since a router refuses a rebooted node until the old session has timed out, and cannot call us.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_millis(1300));
 /// A router may delay an advertisement by 3.5 s.
-const ANSWER_TIME: Duration = Duration::from_secs(4);
-const CLOSE_TIME: Duration = Duration::from_millis(1500);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(1500);
 
 pub struct Task {
     pub peering: Peering,
@@ -48,11 +48,11 @@ struct Connection {
 impl Task {
     pub async fn run(mut self, stop: oneshot::Receiver<Stop>) {
         let mut connection = None;
-        let how = tokio::select! {
+        let stop_mode = tokio::select! {
             never = self.keep_connected(&mut connection) => match never {},
-            how = stop => how,
+            stop_mode = stop => stop_mode,
         };
-        let is_orderly = match (how, &mut connection) {
+        let is_clean_stop = match (stop_mode, &mut connection) {
             (Ok(Stop::Restart), None) => true,
             // FRR 10.3 answers even AdminDown with Cease, unless it has seen the connection close before.
             (Ok(Stop::Restart), Some(connection)) => {
@@ -67,7 +67,7 @@ impl Task {
             _ => false,
         };
         // Otherwise BFD falls silent, so that the peer may drop the routes that we could not withdraw.
-        if is_orderly && let Some(bfd) = self.bfd {
+        if is_clean_stop && let Some(bfd) = self.bfd {
             bfd.stop().await;
         }
     }
@@ -79,7 +79,7 @@ impl Task {
                 Ok(connection) => self.drive(slot.insert(connection)).await,
                 Err(error) => Err(error),
             };
-            self.record(&error, &mut cause);
+            self.record_error(&error, &mut cause);
             if let (Some(mut connection), Some(notification)) = (slot.take(), error.notification()) {
                 notification.encode(&mut connection.session.output);
                 connection.flush().await;
@@ -89,7 +89,7 @@ impl Task {
     }
 
     /// After an error, routers turn connections away for a while. That must not hide the `cause`.
-    fn record(&self, error: &Error, cause: &mut Option<String>) {
+    fn record_error(&self, error: &Error, cause: &mut Option<String>) {
         let mut status = self.status.lock();
         let mut text = error.to_string();
         if status.state == State::Established
@@ -112,7 +112,7 @@ impl Task {
             Some(config) => Monitor::ensure(&mut self.bfd, config, remote, &self.status).await,
             None => Ok(()),
         };
-        let stream = timeout(ANSWER_TIME, socket::connect(remote, peer.password.as_deref())).await;
+        let stream = timeout(CONNECT_TIMEOUT, socket::connect(remote, peer.password.as_deref())).await;
         let stream = stream.map_err(|_| Error::Timeout)?.map_err(Error::Connect)?;
         let local = stream.local_addr()?;
         // Routes without BFD are better than none.
@@ -167,7 +167,7 @@ impl Connection {
         let mut sink = tokio::io::sink();
         let both =
             async { tokio::join!(writer.write_all(&self.session.output), tokio::io::copy(&mut reader, &mut sink)) };
-        timeout(CLOSE_TIME, both).await.is_ok()
+        timeout(CLOSE_TIMEOUT, both).await.is_ok()
     }
 }
 
@@ -178,7 +178,7 @@ async fn locate(remote: &Remote) -> Result<(SocketAddr, Option<Discovery>), Erro
     };
     let link = Handle::new()?.link_by_name(name).await?.ok_or(Error::NoLink)?;
     let discovery = Discovery::open(&link).map_err(Error::Discovery)?;
-    let found = timeout(ANSWER_TIME, discovery.find()).await;
+    let found = timeout(CONNECT_TIMEOUT, discovery.find()).await;
     let mut address = found.map_err(|_| Error::NoRouter)?.map_err(Error::Discovery)?;
     address.set_port(PORT);
     Ok((address, Some(discovery)))

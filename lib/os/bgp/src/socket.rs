@@ -73,7 +73,7 @@ pub async fn connect(remote: SocketAddr, password: Option<&str>) -> io::Result<T
 }
 
 /// Has the kernel drop packets that were routed, as those of pods are, before they can fill the socket's buffer.
-pub fn hear_only_neighbours(socket: &Socket) -> io::Result<()> {
+pub fn drop_routed_packets(socket: &Socket) -> io::Result<()> {
     let ttl_offset = if socket.domain()? == Domain::IPV4 { 8 } else { 7 };
     let instruction = |code: u32, skip_if_false: u8, value: u32| SockFilter::new(code as u16, 0, skip_if_false, value);
     socket.attach_filter(&[

@@ -38,7 +38,7 @@ impl Speaker {
                 wanted.push(Peering { asn: config.asn, router_id: config.router_id, peer: peer.clone() });
             }
         }
-        self.converge(&wanted, Stop::Shutdown).await;
+        self.reconcile(&wanted, Stop::Shutdown).await;
     }
 
     /// Replaces all routes. Once they are complete, peers get End-of-RIB, and drop what else they have kept from before
@@ -59,29 +59,30 @@ impl Speaker {
     }
 
     /// Ends all sessions, within 2 s.
-    pub async fn stop(&self, how: Stop) {
-        self.converge(&[], how).await;
+    pub async fn stop(&self, stop_mode: Stop) {
+        self.reconcile(&[], stop_mode).await;
     }
 
-    async fn converge(&self, wanted: &[Peering], for_removed: Stop) {
-        let position = |one: &Running| wanted.iter().position(|other| other.peer.remote == one.peering.peer.remote);
+    async fn reconcile(&self, wanted: &[Peering], for_removed: Stop) {
+        let position =
+            |session: &Running| wanted.iter().position(|other| other.peer.remote == session.peering.peer.remote);
         let mut running = self.running.lock().await;
         let mut ending = Vec::new();
-        for old in running.extract_if(.., |one| !wanted.contains(&one.peering)) {
-            let how = if position(&old).is_some() { Stop::Restart } else { for_removed };
-            let _ = old.stop.send(how);
+        for old in running.extract_if(.., |session| !wanted.contains(&session.peering)) {
+            let stop_mode = if position(&old).is_some() { Stop::Restart } else { for_removed };
+            let _ = old.stop.send(stop_mode);
             ending.push(old.task);
         }
         for task in ending {
             let _ = task.await;
         }
         for peering in wanted {
-            if running.iter().all(|one| one.peering != *peering) {
+            if running.iter().all(|session| session.peering != *peering) {
                 running.push(self.start(peering.clone()));
             }
         }
         running.sort_by_key(position);
-        *self.statuses.lock() = running.iter().map(|one| one.status.clone()).collect();
+        *self.statuses.lock() = running.iter().map(|session| session.status.clone()).collect();
     }
 
     fn start(&self, peering: Peering) -> Running {

@@ -24,13 +24,13 @@ pub enum Via<'a> {
     Pxe,
 }
 
-pub async fn serve(socket: UdpSocket, via: Via<'_>, own: Ipv4Addr, state: &State) -> io::Result<()> {
+pub async fn serve(socket: UdpSocket, via: Via<'_>, server_address: Ipv4Addr, state: &State) -> io::Result<()> {
     let mut buffer = vec![0; 1500];
     loop {
         let (length, peer) = socket.recv_from(&mut buffer).await?;
         let Some(request) = Request::decode(&buffer[..length]) else { continue };
         let Some((kind, to)) = state.update(|table| answer(table, &request, via, peer)) else { continue };
-        if let Some(reply) = request.reply(kind, own)
+        if let Some(reply) = request.reply(kind, server_address)
             && let Err(error) = socket.send_to(&reply, to).await
         {
             state.update(|table| table.failed(&request.mac, format!("cannot answer to {to}: {error}")));
@@ -47,18 +47,18 @@ fn answer(
 ) -> Option<(MessageType, SocketAddr)> {
     let to = match (via, request.relay()) {
         (Via::Pxe, _) => {
-            let is_due = matches!(request.kind, MessageType::Request | MessageType::Inform);
+            let is_request = matches!(request.kind, MessageType::Request | MessageType::Inform);
             // To the source port, which for UEFI is 4011 and not 68.
-            return (is_due && table.has_offer(&request.mac, peer.ip())).then_some((MessageType::Ack, peer));
+            return (is_request && table.has_offer(&request.mac, peer.ip())).then_some((MessageType::Ack, peer));
         }
         (Via::Broadcast, None) => (Ipv4Addr::BROADCAST, CLIENT_PORT),
-        (Via::Relay(relays), Some(relay)) if relays.iter().any(|it| *it == peer.ip()) => (relay, SERVER_PORT),
+        (Via::Relay(relays), Some(relay)) if relays.iter().any(|trusted| *trusted == peer.ip()) => (relay, SERVER_PORT),
         _ => return None,
     };
     if request.kind == MessageType::Request {
-        table.lease(&request.mac, request.address()?);
+        table.record_address(&request.mac, request.address()?);
     }
-    let is_asking = request.kind == MessageType::Discover && request.class().is_some();
-    let is_offered = is_asking && table.ask(&request.mac, request.uuid(), request.architecture());
+    let is_boot_request = request.kind == MessageType::Discover && request.class().is_some();
+    let is_offered = is_boot_request && table.record_boot_request(&request.mac, request.uuid(), request.architecture());
     is_offered.then_some((MessageType::Offer, to.into()))
 }

@@ -79,21 +79,27 @@ impl<'a> Request<'a> {
     }
 
     /// Has no option 43, which would spare the request to port 4011: the plain exchange is the one that PXE requires.
-    pub fn reply(&self, kind: MessageType, own: Ipv4Addr) -> Option<Vec<u8>> {
-        let (asked, class) = (&self.message, self.class()?);
+    pub fn reply(&self, kind: MessageType, server_address: Ipv4Addr) -> Option<Vec<u8>> {
+        let (request, class) = (&self.message, self.class()?);
         let no_address = Ipv4Addr::UNSPECIFIED;
-        let mut reply =
-            Message::new_with_id(asked.xid(), asked.ciaddr(), no_address, own, asked.giaddr(), asked.chaddr());
+        let mut reply = Message::new_with_id(
+            request.xid(),
+            request.ciaddr(),
+            no_address,
+            server_address,
+            request.giaddr(),
+            request.chaddr(),
+        );
         // A relay has no address to send an offer to.
-        let flags = if kind == MessageType::Offer { Flags::default().set_broadcast() } else { asked.flags() };
+        let flags = if kind == MessageType::Offer { Flags::default().set_broadcast() } else { request.flags() };
         let mut file = file_name(&self.mac);
         // iPXE's TFTP has no windows.
         if class == HTTP || find(DhcpOptionIterator::new(&self.option(IPXE_FEATURES)), IPXE_HTTP).is_some() {
-            file = format!("http://{own}:{HTTP_PORT}/{file}");
+            file = format!("http://{server_address}:{HTTP_PORT}/{file}");
         }
         let options = reply.set_opcode(Opcode::BootReply).set_flags(flags).set_fname_str(file).opts_mut();
         options.insert(DhcpOption::MessageType(kind));
-        options.insert(DhcpOption::ServerIdentifier(own));
+        options.insert(DhcpOption::ServerIdentifier(server_address));
         options.insert(DhcpOption::ClassIdentifier(class.to_vec()));
         let mut bytes = reply.to_vec().ok()?;
         let end = bytes.pop()?;

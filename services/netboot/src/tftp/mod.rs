@@ -14,13 +14,13 @@ use tokio::task::JoinSet;
 
 use self::packet::{DATA, NOT_FOUND, Reply, Request, on_wire};
 use crate::link::Link;
-use crate::state::{Image, State, within};
+use crate::state::{Image, State, with_timeout};
 
 /// Longer than firmware waits before it repeats its first ACK.
-const FIRST_ACK_TIME: Duration = Duration::from_secs(10);
-const RESEND_AFTER: Duration = Duration::from_millis(500);
-const REST_OF_WINDOW_TIME: Duration = Duration::from_millis(20);
-const TRIES: usize = 60;
+const FIRST_ACK_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRANSMIT_TIMEOUT: Duration = Duration::from_millis(500);
+const REST_OF_WINDOW_TIMEOUT: Duration = Duration::from_millis(20);
+const MAX_TRIES: usize = 60;
 
 pub async fn serve(listener: UdpSocket, link: &Link, state: &Arc<State>) -> io::Result<()> {
     let mut transfers = JoinSet::new();
@@ -29,7 +29,7 @@ pub async fn serve(listener: UdpSocket, link: &Link, state: &Arc<State>) -> io::
         let (length, peer) = listener.recv_from(&mut buffer).await?;
         while transfers.try_join_next().is_some() {}
         let Some(request) = Request::decode(&buffer[..length]) else { continue };
-        let Some(mac) = state.update(|table| table.reader(&request.file, peer.ip())) else {
+        let Some(mac) = state.update(|table| table.authorize_download(&request.file, peer.ip())) else {
             let _ = listener.send_to(NOT_FOUND, peer).await;
             continue;
         };
@@ -51,16 +51,16 @@ struct Transfer {
 impl Transfer {
     async fn run(self, mac: String, state: Arc<State>) {
         // An end at this point is normal: firmware first asks only for the size, and then sends error 8.
-        if let Ok(acknowledged) = within(FIRST_ACK_TIME, self.begin()).await {
+        if let Ok(acknowledged) = with_timeout(FIRST_ACK_TIMEOUT, self.begin()).await {
             state.transfer(&mac, "TFTP", self.finish(acknowledged)).await;
         }
     }
 
     /// Sends the first packet only once, since the source of a request can be forged.
     async fn begin(&self) -> io::Result<u64> {
-        let Some(options) = self.request.option_ack(self.image.size) else { return self.exchange(1..=1).await };
+        let Some(options) = self.request.option_ack(self.image.size) else { return self.send_window(1..=1).await };
         self.socket.send(&options).await?;
-        self.ack(0..=0).await
+        self.receive_ack(0..=0).await
     }
 
     async fn finish(&self, mut acknowledged: u64) -> io::Result<()> {
@@ -69,9 +69,9 @@ impl Transfer {
         while !after(acknowledged).is_empty() {
             let window = after(acknowledged);
             let is_last = after(*window.end()).is_empty();
-            match within(RESEND_AFTER, self.exchange(window)).await {
+            match with_timeout(RETRANSMIT_TIMEOUT, self.send_window(window)).await {
                 Ok(number) => (acknowledged, tries) = (number, 1),
-                Err(error) if error.kind() == ErrorKind::TimedOut && tries < TRIES => tries += 1,
+                Err(error) if error.kind() == ErrorKind::TimedOut && tries < MAX_TRIES => tries += 1,
                 // Nobody repeats the last ACK: the firmware has started the image.
                 Err(error) if is_last && matches!(error.kind(), ErrorKind::TimedOut | ErrorKind::ConnectionRefused) => {
                     break;
@@ -83,7 +83,7 @@ impl Transfer {
     }
 
     /// Sends blocks, and returns the one up to which they have arrived.
-    async fn exchange(&self, window: RangeInclusive<u64>) -> io::Result<u64> {
+    async fn send_window(&self, window: RangeInclusive<u64>) -> io::Result<u64> {
         for number in window.clone() {
             let (offset, length) = self.request.extent(number, self.image.size);
             let mut packet = vec![0; 4 + length];
@@ -91,17 +91,17 @@ impl Transfer {
             self.image.file.read_exact_at(&mut packet[4..], offset)?;
             self.socket.send(&packet).await?;
         }
-        let (last, mut number) = (*window.end(), self.ack(window).await?);
+        let (last, mut number) = (*window.end(), self.receive_ack(window).await?);
         // An ACK within the window may be the echo of a duplicate. To resend at once would make the next duplicates.
         while number < last
-            && let Ok(later) = tokio::time::timeout(REST_OF_WINDOW_TIME, self.ack(number + 1..=last)).await
+            && let Ok(later) = tokio::time::timeout(REST_OF_WINDOW_TIMEOUT, self.receive_ack(number + 1..=last)).await
         {
             number = later?;
         }
         Ok(number)
     }
 
-    async fn ack(&self, in_flight: RangeInclusive<u64>) -> io::Result<u64> {
+    async fn receive_ack(&self, in_flight: RangeInclusive<u64>) -> io::Result<u64> {
         let mut header = [0; 4];
         loop {
             let length = self.socket.recv(&mut header).await?;

@@ -98,7 +98,11 @@ pub mod tests {
             ("octet blksize 0 windowsize 0 tsize", None),
         ] {
             let ack = Request::decode(&read(&format!("f {asked}"))).unwrap().option_ack(99);
-            assert_eq!(ack.map(|it| it[2..].to_vec()), expected.map(|it| read(it)[2..].to_vec()), "{asked}");
+            assert_eq!(
+                ack.map(|value| value[2..].to_vec()),
+                expected.map(|value| read(value)[2..].to_vec()),
+                "{asked}"
+            );
         }
         assert!(Request::decode(&read("f netascii")).is_none() && Request::decode(b"\0\x02f\0octet\0").is_none());
     }

@@ -9,7 +9,7 @@ use self::session::Session;
 use crate::{Action, Address, Error, Identity, Power, Settings, identity};
 
 /// The completion codes of a BMC that lacks a command, or the data for it.
-const ABSENT: [u8; 2] = [0xc1, 0xcb];
+const NOT_AVAILABLE: [u8; 2] = [0xc1, 0xcb];
 /// Boot option 3 (28.13). Without it, the flags lapse after 60 s.
 const KEEP_BOOT_FLAGS: [u8; 2] = [3, 0x08];
 /// Boot option 5: valid, for one start, with UEFI; from the network.
@@ -40,7 +40,7 @@ impl Ipmi {
         }
     }
 
-    pub async fn order(&self, action: Action) -> Result<(), Error> {
+    pub async fn set_power(&self, action: Action) -> Result<(), Error> {
         let control = match action {
             Action::ForceOff => 0,
             Action::On => 1,
@@ -63,7 +63,7 @@ impl Ipmi {
 
     pub async fn identity(&self) -> Result<Identity, Error> {
         let response = Session::open(self).await?.call(Command::GET_SYSTEM_GUID, &[]).await?;
-        if ABSENT.contains(&response.code) {
+        if NOT_AVAILABLE.contains(&response.code) {
             return Ok(Identity::default());
         }
         let guid = *response.success()?.first_chunk().ok_or(Error::Malformed("has no GUID"))?;

@@ -17,27 +17,31 @@ const CONSOLE: u8 = 0x81;
 
 /// A network function, and a command of it.
 #[derive(Clone, Copy)]
-pub struct Command(u8, u8);
+pub struct Command {
+    network_function: u8,
+    number: u8,
+}
 
 impl Command {
-    pub const GET_CHASSIS_STATUS: Self = Self(0, 1);
-    pub const CHASSIS_CONTROL: Self = Self(0, 2);
-    pub const SET_SYSTEM_BOOT_OPTIONS: Self = Self(0, 8);
-    pub const GET_SYSTEM_GUID: Self = Self(6, 0x37);
-    pub const GET_CHANNEL_AUTHENTICATION_CAPABILITIES: Self = Self(6, 0x38);
-    pub const SET_SESSION_PRIVILEGE_LEVEL: Self = Self(6, 0x3b);
-    pub const CLOSE_SESSION: Self = Self(6, 0x3c);
+    pub const GET_CHASSIS_STATUS: Self = Self { network_function: 0, number: 1 };
+    pub const CHASSIS_CONTROL: Self = Self { network_function: 0, number: 2 };
+    pub const SET_SYSTEM_BOOT_OPTIONS: Self = Self { network_function: 0, number: 8 };
+    pub const GET_SYSTEM_GUID: Self = Self { network_function: 6, number: 0x37 };
+    pub const GET_CHANNEL_AUTHENTICATION_CAPABILITIES: Self = Self { network_function: 6, number: 0x38 };
+    pub const SET_SESSION_PRIVILEGE_LEVEL: Self = Self { network_function: 6, number: 0x3b };
+    pub const CLOSE_SESSION: Self = Self { network_function: 6, number: 0x3c };
 
     pub fn request(self, sequence: u8, data: &[u8]) -> Vec<u8> {
         let checksum = |bytes: &[u8]| [bytes.iter().fold(0_u8, |sum, byte| sum.wrapping_sub(*byte))];
-        let (head, rest) = ([BMC, self.0 << 2], [&[CONSOLE, sequence << 2, self.1], data].concat());
+        let (head, rest) = ([BMC, self.network_function << 2], [&[CONSOLE, sequence << 2, self.number], data].concat());
         [&head[..], &checksum(&head), &rest, &checksum(&rest)].concat()
     }
 
     /// Returns `None` unless the message answers this request. Its checksums add nothing to the datagram's HMAC.
     pub fn response(self, sequence: u8, message: &[u8]) -> Option<Response> {
-        let [_, function, _, _, number, command, code, data @ .., _] = message else { return None };
-        let is_ours = (function >> 2, number >> 2, *command) == (self.0 + 1, sequence, self.1);
+        let [_, function, _, _, their_sequence, command, code, data @ .., _] = message else { return None };
+        let is_ours =
+            (function >> 2, their_sequence >> 2, *command) == (self.network_function + 1, sequence, self.number);
         is_ours.then(|| Response { code: *code, data: data.to_vec() })
     }
 }
@@ -82,14 +86,14 @@ pub fn payload(kind: u8, datagram: &[u8]) -> Option<&[u8]> {
 pub struct Keys {
     integrity: hmac::Key,
     confidentiality: hmac::Tag,
-    code_length: usize,
+    auth_code_length: usize,
 }
 
 impl Keys {
     /// Derives them from the session integrity key (13.32). The constants have 20 bytes with SHA-256 too.
-    pub fn new(session_key: &hmac::Key, code_length: usize) -> Self {
+    pub fn new(session_key: &hmac::Key, auth_code_length: usize) -> Self {
         let integrity = hmac::Key::new(session_key.algorithm(), hmac::sign(session_key, &[1; 20]).as_ref());
-        Self { integrity, confidentiality: hmac::sign(session_key, &[2; 20]), code_length }
+        Self { integrity, confidentiality: hmac::sign(session_key, &[2; 20]), auth_code_length }
     }
 
     pub fn seal(&self, session: [u8; 4], sequence: u32, message: &[u8]) -> Option<Vec<u8>> {
@@ -105,14 +109,14 @@ impl Keys {
         // Padding to whole words, which is always the same after whole blocks; its length; the next header.
         datagram.extend([0xff, 0xff, 2, 7]);
         let code = hmac::sign(&self.integrity, &datagram[RMCP.len()..]);
-        [&datagram, &code.as_ref()[..self.code_length]].concat()
+        [&datagram, &code.as_ref()[..self.auth_code_length]].concat()
     }
 
     /// Returns the message of a datagram that was sealed with these keys.
     pub fn unseal(&self, datagram: &[u8]) -> Option<Vec<u8>> {
-        let (signed, code) = datagram.split_at(datagram.len().checked_sub(self.code_length)?);
+        let (signed, code) = datagram.split_at(datagram.len().checked_sub(self.auth_code_length)?);
         let expected = hmac::sign(&self.integrity, signed.strip_prefix(RMCP)?);
-        verify_slices_are_equal(&expected.as_ref()[..self.code_length], code).ok()?;
+        verify_slices_are_equal(&expected.as_ref()[..self.auth_code_length], code).ok()?;
         let (iv, text) = payload(SEALED, signed)?.split_first_chunk::<16>()?;
         let mut text = text.to_vec();
         DecryptingKey::cbc(self.cipher()?).ok()?.decrypt(&mut text, DecryptionContext::Iv128(iv.into())).ok()?;

@@ -11,7 +11,7 @@ pub const OPERATOR: u8 = 3;
 /// With the bit that looks the user up by name alone.
 const ROLE: u8 = 0x10 | OPERATOR;
 const INVALID_INTEGRITY_CHECK: u8 = 0x0f;
-const SHORT: Error = Error::Malformed("is cut short");
+const TRUNCATED: Error = Error::Malformed("is cut short");
 
 /// A cipher suite. Both encrypt with AES-128-CBC.
 #[derive(Clone, Copy)]
@@ -19,23 +19,23 @@ pub struct Suite {
     authentication: u8,
     integrity: u8,
     hmac: &'static hmac::Algorithm,
-    code_length: usize,
+    auth_code_length: usize,
 }
 
-pub static SUITE_17: Suite = Suite { authentication: 3, integrity: 4, hmac: &hmac::HMAC_SHA256, code_length: 16 };
+pub static SUITE_17: Suite = Suite { authentication: 3, integrity: 4, hmac: &hmac::HMAC_SHA256, auth_code_length: 16 };
 pub static SUITE_3: Suite =
-    Suite { authentication: 1, integrity: 1, hmac: &hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, code_length: 12 };
+    Suite { authentication: 1, integrity: 1, hmac: &hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, auth_code_length: 12 };
 
 impl Suite {
-    pub fn offer(self, console_id: [u8; 4]) -> Vec<u8> {
+    pub fn open_session_request(self, console_id: [u8; 4]) -> Vec<u8> {
         let algorithms = [(0, self.authentication), (1, self.integrity), (2, 1)];
         let algorithms = algorithms.map(|(kind, algorithm)| [kind, 0, 0, 8, algorithm, 0, 0, 0]);
         [&[OPERATOR, 0, 0][..], &console_id, algorithms.as_flattened()].concat()
     }
 
     /// Returns the BMC's session ID. The privilege level in this answer is not checked, since some BMCs get it wrong.
-    pub fn accepted(self, answer: &[u8]) -> Result<[u8; 4], Error> {
-        let (id, rest) = body(answer)?.split_first_chunk().ok_or(SHORT)?;
+    pub fn parse_open_session_response(self, response: &[u8]) -> Result<[u8; 4], Error> {
+        let (id, rest) = body(response)?.split_first_chunk().ok_or(TRUNCATED)?;
         let chosen = [4, 12, 20].map(|at| rest.get(at).map(|algorithm| algorithm & 0x3f));
         let is_offered = chosen == [self.authentication, self.integrity, 1].map(Some);
         is_offered.then_some(*id).ok_or(Error::Malformed("names a cipher suite that was not offered"))
@@ -43,10 +43,10 @@ impl Suite {
 }
 
 /// Checks the status of an answer, and returns what follows our session ID.
-fn body(answer: &[u8]) -> Result<&[u8], Error> {
-    let status = *answer.first().ok_or(SHORT)?;
+fn body(response: &[u8]) -> Result<&[u8], Error> {
+    let status = *response.first().ok_or(TRUNCATED)?;
     let meaning = match status {
-        0 => return answer.get(7..).ok_or(SHORT),
+        0 => return response.get(7..).ok_or(TRUNCATED),
         0x09 | 0x0a | 0x0d | INVALID_INTEGRITY_CHECK => return Err(Error::Unauthorized),
         0x01 | 0x0b => "it has no free session",
         0x04..=0x07 | 0x10 | 0x11 => "it takes neither cipher suite 17 nor 3",
@@ -65,7 +65,7 @@ pub struct Handshake<'a> {
 }
 
 /// What follows from a BMC's proof that it knows the password.
-pub struct Proven {
+pub struct VerifiedBmc {
     pub rakp3: Vec<u8>,
     expected: Vec<u8>,
     keys: Keys,
@@ -77,9 +77,9 @@ impl Handshake<'_> {
     }
 
     /// A wrong password has no status code: it shows only in the HMAC of this answer.
-    pub fn rakp2(&self, answer: &[u8]) -> Result<Proven, Error> {
-        let (nonce, rest) = body(answer)?.split_at_checked(16).ok_or(SHORT)?;
-        let (guid, code) = rest.split_at_checked(16).ok_or(SHORT)?;
+    pub fn rakp2(&self, response: &[u8]) -> Result<VerifiedBmc, Error> {
+        let (nonce, rest) = body(response)?.split_at_checked(16).ok_or(TRUNCATED)?;
+        let (guid, code) = rest.split_at_checked(16).ok_or(TRUNCATED)?;
         let user = [&[ROLE, self.username.len() as u8], self.username].concat();
         let key = hmac::Key::new(*self.suite.hmac, self.password);
         let signed = [&self.console_id[..], &self.bmc_id, &self.nonce, nonce, guid, &user].concat();
@@ -88,10 +88,10 @@ impl Handshake<'_> {
         let session_key = hmac::sign(&key, &[&self.nonce, nonce, &user].concat());
         let session_key = hmac::Key::new(*self.suite.hmac, session_key.as_ref());
         let expected = hmac::sign(&session_key, &[&self.nonce[..], &self.bmc_id, guid].concat());
-        Ok(Proven {
+        Ok(VerifiedBmc {
             rakp3: [&[0; 3][..], &self.bmc_id, proof.as_ref()].concat(),
-            expected: expected.as_ref()[..self.suite.code_length].to_vec(),
-            keys: Keys::new(&session_key, self.suite.code_length),
+            expected: expected.as_ref()[..self.suite.auth_code_length].to_vec(),
+            keys: Keys::new(&session_key, self.suite.auth_code_length),
         })
     }
 
@@ -101,9 +101,9 @@ impl Handshake<'_> {
     }
 }
 
-impl Proven {
-    pub fn rakp4(self, answer: &[u8]) -> Result<Keys, Error> {
-        let code = body(answer)?.get(..self.expected.len()).ok_or(SHORT)?;
+impl VerifiedBmc {
+    pub fn rakp4(self, response: &[u8]) -> Result<Keys, Error> {
+        let code = body(response)?.get(..self.expected.len()).ok_or(TRUNCATED)?;
         let wrong = Error::Malformed("shows another session key; a BMC key (Kg) is not supported");
         verify_slices_are_equal(&self.expected, code).map(|()| self.keys).map_err(|_| wrong)
     }
@@ -120,14 +120,14 @@ mod tests {
         let code = hmac::sign(&hmac::Key::new(*suite.hmac, b"p"), &[&[0; 56][..], &[ROLE, 1, b'u']].concat());
         let rakp2 = [&[0; 39], code.as_ref()].concat();
         let rakp4 = [vec![0; 7], handshake.rakp2(&rakp2).unwrap().expected].concat();
-        let opened = [&[0; 11], &suite.offer(id)[7..]].concat();
-        assert!(SUITE_3.accepted(&opened).is_err());
+        let opened = [&[0; 11], &suite.open_session_request(id)[7..]].concat();
+        assert!(SUITE_3.parse_open_session_response(&opened).is_err());
         fuzzing::check(5_000, &[&opened, &rakp2, &rakp4], |input| {
             let is_proven = handshake.rakp2(input).is_ok();
             let is_confirmed = handshake.rakp2(&rakp2).unwrap().rakp4(input).is_ok();
             assert!(!is_proven || input[7..] == rakp2[7..]);
             assert!(!is_confirmed || input[7..].starts_with(&rakp4[7..]));
-            suite.accepted(input).is_ok() || is_proven || is_confirmed
+            suite.parse_open_session_response(input).is_ok() || is_proven || is_confirmed
         });
     }
 }

@@ -27,7 +27,7 @@ pub async fn from_network(connection: &Connection<'_>, system: &Value) -> Result
 
 async fn set(connection: &Connection<'_>, path: &str) -> Result<(), Error> {
     let mut current = connection.get(path).await?.success()?;
-    let mut refusal = None;
+    let mut first_error = None;
     // AMI and ASRock want all together, and HPE refuses some. Others fall back to Legacy when they get a target.
     for part in [0..3, 0..2, 0..1, 2..3] {
         let boot: Value = WANTED[part].iter().copied().collect();
@@ -38,11 +38,11 @@ async fn set(connection: &Connection<'_>, path: &str) -> Result<(), Error> {
                     return Ok(());
                 }
             }
-            Err(Error::Refused(why)) => refusal = refusal.or(Some(why)),
+            Err(Error::Refused(message)) => first_error = first_error.or(Some(message)),
             Err(error) => return Err(error),
         }
     }
-    Err(Error::Refused(refusal.unwrap_or_else(|| "it does not keep a network boot with UEFI".to_owned())))
+    Err(Error::Refused(first_error.unwrap_or_else(|| "it does not keep a network boot with UEFI".to_owned())))
 }
 
 /// Once may read back as Continuous, and a server without a legacy BIOS may have no mode.

@@ -12,7 +12,7 @@ use super::pin::Pin;
 use super::{Redfish, resource};
 use crate::Error;
 
-const ANSWER_MAX: usize = 256 << 10;
+const MAX_RESPONSE_BYTES: usize = 256 << 10;
 const JSON: &str = "application/json";
 
 pub struct Connection<'a> {
@@ -21,20 +21,20 @@ pub struct Connection<'a> {
     pin: Arc<Pin>,
 }
 
-pub struct Answer {
+pub struct Response {
     pub status: StatusCode,
     pub etag: Option<String>,
     /// Null unless it is JSON.
     pub body: Value,
 }
 
-impl Answer {
+impl Response {
     /// Goes by the status alone: iLO reports success in an object named `error`.
     pub fn success(self) -> Result<Self, Error> {
         match self.status {
             status if status.is_success() => Ok(self),
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Err(Error::Unauthorized),
-            status => Err(Error::Refused(resource::complaint(status, &self.body))),
+            status => Err(Error::Refused(resource::error_message(status, &self.body))),
         }
     }
 
@@ -54,23 +54,23 @@ impl<'a> Connection<'a> {
         Self { bmc, client: web::Client::new(tls.with_no_client_auth()), pin }
     }
 
-    pub async fn get(&self, path: &str) -> Result<Answer, Error> {
+    pub async fn get(&self, path: &str) -> Result<Response, Error> {
         self.exchange(Request::builder(), path, Bytes::new()).await
     }
 
     /// Tries without `If-Match`, and then with each form of `etag` for as long as the BMC asks for another.
     pub async fn write(&self, method: Method, path: &str, body: &Value, etag: Option<&str>) -> Result<(), Error> {
         let head = || Request::builder().method(method.clone()).header(CONTENT_TYPE, JSON);
-        let mut answer = self.exchange(head(), path, body.to_string().into()).await?;
+        let mut response = self.exchange(head(), path, body.to_string().into()).await?;
         for etag in resource::preconditions(etag) {
-            if matches!(answer.status, StatusCode::PRECONDITION_FAILED | StatusCode::PRECONDITION_REQUIRED) {
-                answer = self.exchange(head().header(IF_MATCH, etag), path, body.to_string().into()).await?;
+            if matches!(response.status, StatusCode::PRECONDITION_FAILED | StatusCode::PRECONDITION_REQUIRED) {
+                response = self.exchange(head().header(IF_MATCH, etag), path, body.to_string().into()).await?;
             }
         }
-        answer.success().map(drop)
+        response.success().map(drop)
     }
 
-    async fn exchange(&self, head: request::Builder, path: &str, body: Bytes) -> Result<Answer, Error> {
+    async fn exchange(&self, head: request::Builder, path: &str, body: Bytes) -> Result<Response, Error> {
         let head = head.uri(format!("https://{}{path}", self.bmc.address.authority));
         let head = head.header(AUTHORIZATION, &self.bmc.authorization).header(ACCEPT, JSON);
         // Anything but a path could name another host, and whole series of BMCs share a certificate.
@@ -82,14 +82,15 @@ impl<'a> Connection<'a> {
             let response = (request.method() == method).then(|| self.client.send(request.map(web::body)));
             async { response.ok_or(web::Error::Url)?.await }
         };
-        let response = web::fetch(request, ANSWER_MAX, send).await.map_err(|error| self.explain(&error))?;
+        let response =
+            web::fetch(request, MAX_RESPONSE_BYTES, send).await.map_err(|error| self.convert_error(&error))?;
         let body: Value = serde_json::from_slice(response.body()).unwrap_or_default();
         let etag = response.headers().get(ETAG).and_then(|etag| etag.to_str().ok());
         let etag = etag.or(body["@odata.etag"].as_str()).map(str::to_owned);
-        Ok(Answer { status: response.status(), etag, body })
+        Ok(Response { status: response.status(), etag, body })
     }
 
-    fn explain(&self, error: &web::Error) -> Error {
+    fn convert_error(&self, error: &web::Error) -> Error {
         match (self.pin.refused.get(), error) {
             (Some(seen), _) => Error::Fingerprint { seen: seen.clone() },
             (_, web::Error::TooLarge(_)) => Error::Malformed("is too large"),

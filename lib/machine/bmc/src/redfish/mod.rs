@@ -12,7 +12,7 @@ use base64::engine::general_purpose::STANDARD;
 use http::Method;
 use serde_json::json;
 
-use self::connection::{Answer, Connection};
+use self::connection::{Connection, Response};
 use crate::{Action, Address, Error, Identity, Power, Settings, identity};
 
 /// Each costs a request.
@@ -43,7 +43,7 @@ impl Redfish {
         resource::power(&self.system().await?.1.body)
     }
 
-    pub async fn order(&self, action: Action) -> Result<(), Error> {
+    pub async fn set_power(&self, action: Action) -> Result<(), Error> {
         let (connection, system) = self.system().await?;
         let (target, kind) = resource::reset(&system.body, action)?;
         connection.write(Method::POST, target, &json!({"ResetType": kind}), system.etag.as_deref()).await
@@ -66,7 +66,7 @@ impl Redfish {
         Ok(Identity { uuids: resource::uuids(&system.body), macs: macs.into_iter().collect() })
     }
 
-    async fn system(&self) -> Result<(Connection<'_>, Answer), Error> {
+    async fn system(&self) -> Result<(Connection<'_>, Response), Error> {
         let connection = Connection::new(self);
         let system = if self.address.path.is_empty() {
             let systems = connection.get("/redfish/v1/Systems").await?.success()?;

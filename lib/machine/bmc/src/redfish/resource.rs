@@ -64,7 +64,7 @@ pub fn macs(interface: &Value) -> impl Iterator<Item = String> {
 }
 
 /// Describes a failure by its status and the most specific text in its body.
-pub fn complaint(status: http::StatusCode, body: &Value) -> String {
+pub fn error_message(status: http::StatusCode, body: &Value) -> String {
     let detail = &body["error"]["@Message.ExtendedInfo"][0];
     let texts = [&detail["Message"], &detail["MessageId"], &body["error"]["message"]];
     let Some(text) = texts.into_iter().find_map(Value::as_str) else { return status.to_string() };
@@ -86,7 +86,7 @@ mod tests {
             let Ok(value) = serde_json::from_slice::<Value>(input) else { return false };
             let _ = (only_system(&value), power(&value), reset(&value, Action::On), uuids(&value));
             assert!(macs(&value).all(|mac| mac.len() == 17));
-            assert!(!complaint(http::StatusCode::CONFLICT, &value).contains(char::is_control));
+            assert!(!error_message(http::StatusCode::CONFLICT, &value).contains(char::is_control));
             true
         });
     }

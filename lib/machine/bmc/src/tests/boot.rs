@@ -21,26 +21,27 @@ struct Patch<'a> {
 }
 
 /// Refuses with a status, or changes what is stored.
-type Habit = fn(&mut Patch<'_>) -> Option<&'static str>;
+type Quirk = fn(&mut Patch<'_>) -> Option<&'static str>;
 
-/// Only the resource at `place` can be changed. Returns what it holds in the end.
-async fn set(place: &'static str, before: &str, habit: Habit) -> Result<String, Error> {
+/// Only the resource at `writable_path` can be changed. Returns what it holds in the end.
+async fn set(writable_path: &'static str, before: &str, quirk: Quirk) -> Result<String, Error> {
     let state = Arc::new(Mutex::new(Vec::from_iter(before.split(' ').map(str::to_owned))));
     let (stored, mut numbers) = (Arc::clone(&state), 0..);
     let fake = Fake::start(Value::Null, move |request: &Request| {
         let mut stored = stored.lock().unwrap();
-        if request.path == SYSTEMS || (request.path != SYSTEM && request.path != place) {
+        if request.path == SYSTEMS || (request.path != SYSTEM && request.path != writable_path) {
             return None;
         }
         if request.body.is_null() {
-            let boot: Value = PROPERTIES.into_iter().zip(stored.clone()).filter(|_| request.path == place).collect();
-            let link = json!({"SettingsObject": {"@odata.id": (place == SETTINGS).then_some(SETTINGS)}});
+            let boot: Value =
+                PROPERTIES.into_iter().zip(stored.clone()).filter(|_| request.path == writable_path).collect();
+            let link = json!({"SettingsObject": {"@odata.id": (writable_path == SETTINGS).then_some(SETTINGS)}});
             let body = json!({"@odata.id": request.path, "Boot": boot, "@Redfish.Settings": link});
             return Some(("200 OK\r\nETag: W/\"1\"", body));
         }
         let values = PROPERTIES.map(|name| request.body["Boot"][name].as_str());
         let mut patch = Patch { values, if_match: request.if_match.as_deref(), number: numbers.next().unwrap() };
-        if let Some(status) = habit(&mut patch).or((request.path != place).then_some(BAD)) {
+        if let Some(status) = quirk(&mut patch).or((request.path != writable_path).then_some(BAD)) {
             return Some((status, Value::Null));
         }
         for (old, new) in stored.iter_mut().zip(patch.values) {
@@ -55,40 +56,45 @@ async fn set(place: &'static str, before: &str, habit: Habit) -> Result<String, 
 
 #[tokio::test]
 async fn each_vendor_boots_from_the_network_once() {
-    let table: &[(&str, &str, Habit)] = &[
+    let table: &[(&str, &str, Quirk)] = &[
         ("set to Legacy", "Hdd Continuous Legacy", |_| None),
         ("Supermicro must be told each time", "Pxe Disabled UEFI", |_| None),
-        ("AMI and ASRock want all three", FRESH, |it| it.values.contains(&None).then_some(BAD)),
-        ("HPE refuses the mode", FRESH, |it| it.values[2].and(Some(BAD))),
-        ("HPE takes only the target", FRESH, |it| it.values[1].replace("Once").or(it.values[2]).and(Some(BAD))),
-        ("no Continuous", FRESH, |it| (it.values[1] == Some("Continuous")).then_some(BAD)),
-        ("a target changes the mode", FRESH, |it| {
-            it.values[2] = it.values[0].and(Some("Legacy")).or(it.values[2]);
+        ("AMI and ASRock want all three", FRESH, |patch| patch.values.contains(&None).then_some(BAD)),
+        ("HPE refuses the mode", FRESH, |patch| patch.values[2].and(Some(BAD))),
+        ("HPE takes only the target", FRESH, |patch| {
+            patch.values[1].replace("Once").or(patch.values[2]).and(Some(BAD))
+        }),
+        ("no Continuous", FRESH, |patch| (patch.values[1] == Some("Continuous")).then_some(BAD)),
+        ("a target changes the mode", FRESH, |patch| {
+            patch.values[2] = patch.values[0].and(Some("Legacy")).or(patch.values[2]);
             None
         }),
-        ("not during the self-test", FRESH, |it| (it.number < 4).then_some(BAD)),
-        ("AMI takes only *", FRESH, |it| (it.if_match != Some("*")).then_some("412 Failed")),
-        ("iLO takes only its ETag", FRESH, |it| (it.if_match != Some("W/\"1\"")).then_some("412 Failed")),
-        ("no weak ETag", FRESH, |it| (it.if_match != Some("\"1\"")).then_some("428 Required")),
-        ("no ETag", FRESH, |it| it.if_match.and(Some("412 Failed"))),
+        ("not during the self-test", FRESH, |patch| (patch.number < 4).then_some(BAD)),
+        ("AMI takes only *", FRESH, |patch| (patch.if_match != Some("*")).then_some("412 Failed")),
+        ("iLO takes only its ETag", FRESH, |patch| (patch.if_match != Some("W/\"1\"")).then_some("412 Failed")),
+        ("no weak ETag", FRESH, |patch| (patch.if_match != Some("\"1\"")).then_some("428 Required")),
+        ("no ETag", FRESH, |patch| patch.if_match.and(Some("412 Failed"))),
     ];
-    for (name, before, habit) in table {
-        assert_eq!(set(SYSTEM, before, *habit).await.as_deref(), Ok("Pxe Once UEFI"), "{name}");
+    for (name, before, quirk) in table {
+        assert_eq!(set(SYSTEM, before, *quirk).await.as_deref(), Ok("Pxe Once UEFI"), "{name}");
     }
-    for place in [SETTINGS, UNLINKED] {
-        assert_eq!(set(place, FRESH, |_| None).await.as_deref(), Ok("Pxe Once UEFI"), "{place}");
+    for writable_path in [SETTINGS, UNLINKED] {
+        assert_eq!(set(writable_path, FRESH, |_| None).await.as_deref(), Ok("Pxe Once UEFI"), "{writable_path}");
     }
 }
 
 #[tokio::test]
 async fn an_override_that_is_not_kept_is_an_error() {
     let (target, enabled, mode) = tokio::join!(
-        set(SYSTEM, FRESH, |it| it.values[0].take().and(None)),
-        set(SYSTEM, FRESH, |it| it.values[1].take().and(None)),
-        set(SYSTEM, "None Disabled Legacy", |it| it.values[2].take().and(None)),
+        set(SYSTEM, FRESH, |patch| patch.values[0].take().and(None)),
+        set(SYSTEM, FRESH, |patch| patch.values[1].take().and(None)),
+        set(SYSTEM, "None Disabled Legacy", |patch| patch.values[2].take().and(None)),
     );
     for outcome in [target, enabled, mode] {
         assert!(outcome.unwrap_err().to_string().contains("does not keep"));
     }
-    assert_eq!(set(SYSTEM, FRESH, |it| (it.number == 0).then_some("403 Forbidden")).await, Err(Error::Unauthorized));
+    assert_eq!(
+        set(SYSTEM, FRESH, |patch| (patch.number == 0).then_some("403 Forbidden")).await,
+        Err(Error::Unauthorized)
+    );
 }

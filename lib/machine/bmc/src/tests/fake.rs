@@ -37,14 +37,14 @@ pub fn collection(paths: &[&str]) -> Value {
 }
 
 impl Fake {
-    pub fn start(system: Value, habit: impl FnMut(&Request) -> Option<Reply> + Send + 'static) -> Self {
-        Self::with_key(daemon::tls::certified_key(&certificate().0).unwrap(), system, habit)
+    pub fn start(system: Value, quirk: impl FnMut(&Request) -> Option<Reply> + Send + 'static) -> Self {
+        Self::with_key(daemon::tls::certified_key(&certificate().0).unwrap(), system, quirk)
     }
 
     pub fn with_key(
         key: CertifiedKey,
         system: Value,
-        mut habit: impl FnMut(&Request) -> Option<Reply> + Send + 'static,
+        mut quirk: impl FnMut(&Request) -> Option<Reply> + Send + 'static,
     ) -> Self {
         daemon::tls::install_provider();
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -57,7 +57,7 @@ impl Fake {
             for stream in listener.incoming().flatten() {
                 let mut stream = rustls::StreamOwned::new(rustls::ServerConnection::new(tls.clone()).unwrap(), stream);
                 let Some(request) = read(&mut stream) else { continue };
-                let (status, body) = habit(&request).unwrap_or_else(|| match request.path.as_str() {
+                let (status, body) = quirk(&request).unwrap_or_else(|| match request.path.as_str() {
                     SYSTEMS => ("200 OK", collection(&[SYSTEM])),
                     SYSTEM => ("200 OK\r\nETag: W/\"1\"", system.clone()),
                     RESET => ("202 Accepted", Value::Null),
@@ -72,7 +72,7 @@ impl Fake {
     }
 
     /// Returns each `ResetType` since the last call.
-    pub fn orders(&self) -> Vec<String> {
+    pub fn reset_types(&self) -> Vec<String> {
         self.requests.try_iter().filter_map(|request| Some(request.body["ResetType"].as_str()?.to_owned())).collect()
     }
 }

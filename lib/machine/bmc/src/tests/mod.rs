@@ -79,14 +79,14 @@ fn a_uuid_is_found_in_each_byte_order_and_a_placeholder_in_none() {
 }
 
 #[tokio::test]
-async fn wake_on_lan_wakes_each_card_and_confirms_nothing() {
-    let cards = UdpSocket::bind("127.255.255.255:0").await.unwrap();
-    let url = format!("wol://{}", cards.local_addr().unwrap());
+async fn wake_on_lan_wakes_each_nic_and_confirms_nothing() {
+    let nics = UdpSocket::bind("127.255.255.255:0").await.unwrap();
+    let url = format!("wol://{}", nics.local_addr().unwrap());
     let bmc = bmc(&Settings { url, macs: vec![MAC.into(), "52-54-00-AB-CD-01".into()], ..Settings::default() });
     bmc.set_power(Action::On).await.unwrap();
     for last in [0xef, 1] {
         let mut packet = [0; 102];
-        tokio::time::timeout(DEADLINE, cards.recv(&mut packet)).await.unwrap().unwrap();
+        tokio::time::timeout(DEADLINE, nics.recv(&mut packet)).await.unwrap().unwrap();
         assert_eq!(packet[..6], [0xff; 6]);
         assert!(packet[6..].chunks(6).all(|mac| mac == [0x52, 0x54, 0, 0xab, 0xcd, last]));
     }

@@ -58,10 +58,10 @@ impl Peer {
 
     /// Runs every operation, and returns the MACs.
     async fn exercise(&mut self, settings: &Settings, offs: &[Action]) -> Vec<String> {
-        let stranger = bmc(&Settings { password: "wrong".into(), ..settings.clone() });
+        let unauthorized = bmc(&Settings { password: "wrong".into(), ..settings.clone() });
         let bmc = bmc(settings);
         self.reaches(&bmc, Power::Off).await;
-        assert_eq!(stranger.set_power(Action::On).await, Err(Error::Unauthorized));
+        assert_eq!(unauthorized.set_power(Action::On).await, Err(Error::Unauthorized));
         bmc.boot_from_network().await.unwrap();
         for (action, power) in offs.iter().flat_map(|off| [(Action::On, Power::On), (*off, Power::Off)]) {
             bmc.set_power(action).await.unwrap();
@@ -140,8 +140,8 @@ async fn ipmi_sim() {
     let settings = settings(&format!("ipmi://{}", peer.address));
     peer.exercise(&settings, &[Action::ForceOff, Action::SoftOff]).await;
     assert_eq!(peer.orders(), ["boot pxe", "power 1", "power 0", "power 1", "shutdown 1"]);
-    let stranger = bmc(&Settings { username: "nobody".into(), ..settings.clone() });
-    assert_eq!(stranger.power().await, Err(Error::Unauthorized));
+    let unauthorized = bmc(&Settings { username: "nobody".into(), ..settings.clone() });
+    assert_eq!(unauthorized.power().await, Err(Error::Unauthorized));
     // More than its 63 sessions, so each must have been closed.
     for _ in 0..70 {
         bmc(&settings).identity().await.unwrap();

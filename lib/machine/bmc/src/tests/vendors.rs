@@ -42,31 +42,31 @@ async fn only_off_is_off() {
 #[tokio::test]
 async fn some_failures_are_successes() {
     let success = json!({"error": {"@Message.ExtendedInfo": [{"MessageId": "Base.1.4.Success"}]}});
-    for (habit, power, action, reply, order) in [
+    for (quirk, power, action, reply, reset_type) in [
         ("iLO's success", "On", Action::SoftOff, ("200 OK", success), "GracefulShutdown"),
         ("iLO when off", "Off", Action::ForceOff, ("400 Bad Request", Value::Null), "ForceOff"),
         ("iDRAC when on", "On", Action::On, ("409 Conflict", Value::Null), "On"),
     ] {
         let fake = answering(power, RESET, reply);
-        assert_eq!(bmc(&fake.settings).set_power(action).await, Ok(()), "{habit}");
-        assert_eq!(fake.orders(), [order], "{habit}");
+        assert_eq!(bmc(&fake.settings).set_power(action).await, Ok(()), "{quirk}");
+        assert_eq!(fake.reset_types(), [reset_type], "{quirk}");
     }
 }
 
 #[tokio::test]
 async fn idrac_10_is_asked_again_just_after_a_power_off() {
-    let mut refusal = Some(("409 Conflict", Value::Null));
-    let fake = Fake::start(system("Off"), move |request| refusal.take_if(|_| request.path == RESET));
+    let mut error_reply = Some(("409 Conflict", Value::Null));
+    let fake = Fake::start(system("Off"), move |request| error_reply.take_if(|_| request.path == RESET));
     assert_eq!(bmc(&fake.settings).set_power(Action::On).await, Ok(()));
-    assert_eq!(fake.orders(), ["On", "On"]);
+    assert_eq!(fake.reset_types(), ["On", "On"]);
 }
 
 #[tokio::test]
-async fn a_lasting_refusal_is_told_in_few_words() {
+async fn a_persistent_error_has_a_short_message() {
     let fake = answering("PoweringOff", RESET, ("409 Conflict", json!({"error": {"message": "no\n".repeat(500)}})));
     let expected = Error::Refused(format!("409 Conflict: {}", "no".repeat(100)));
     assert_eq!(bmc(&fake.settings).set_power(Action::ForceOff).await, Err(expected));
-    assert_eq!(fake.orders().len(), 1 + RETRIES);
+    assert_eq!(fake.reset_types().len(), 1 + RETRIES);
 }
 
 #[tokio::test]
@@ -84,7 +84,7 @@ async fn each_vendor_gets_the_precondition_that_it_wants() {
             (request.path == RESET && request.if_match.as_deref() != wanted).then_some((status, Value::Null))
         });
         assert_eq!(bmc(&fake.settings).set_power(Action::ForceOff).await, Ok(()));
-        assert_eq!(fake.orders().len(), tries);
+        assert_eq!(fake.reset_types().len(), tries);
     }
 }
 
@@ -94,7 +94,7 @@ async fn force_on_stands_in_for_on() {
     system["Actions"]["#ComputerSystem.Reset"]["ResetType@Redfish.AllowableValues"] = json!(["ForceOn"]);
     let fake = Fake::start(system, |_| None);
     bmc(&fake.settings).set_power(Action::On).await.unwrap();
-    assert_eq!(fake.orders(), ["ForceOn"]);
+    assert_eq!(fake.reset_types(), ["ForceOn"]);
 }
 
 #[tokio::test]
@@ -119,7 +119,7 @@ async fn unusable_answers_are_errors() {
 async fn an_identity_has_what_the_bmc_tells() {
     let bare = Fake::start(json!({"UUID": ""}), |_| None);
     assert_eq!(bmc(&bare.settings).identity().await, Ok(Identity::default()));
-    for (cards, macs) in [
+    for (nics, macs) in [
         (("404 Not Found", Value::Null), Some("")),
         (("200 OK", json!({"Members": null})), Some("")),
         (("200 OK", collection(&["/gone", "/card"])), Some(MAC)),
@@ -128,10 +128,10 @@ async fn an_identity_has_what_the_bmc_tells() {
         (("503 Busy", Value::Null), None),
     ] {
         let system = json!({"UUID": UUID.to_uppercase(), "EthernetInterfaces": {"@odata.id": "/cards"}});
-        let card = json!({"MACAddress": "00:00:00:00:00:00", "PermanentMACAddress": "52-54-00-AB-CD-EF"});
+        let nic = json!({"MACAddress": "00:00:00:00:00:00", "PermanentMACAddress": "52-54-00-AB-CD-EF"});
         let fake = Fake::start(system, move |request| match request.path.as_str() {
-            "/cards" => Some(cards.clone()),
-            path => (path == "/card").then(|| ("200 OK", card.clone())),
+            "/cards" => Some(nics.clone()),
+            path => (path == "/card").then(|| ("200 OK", nic.clone())),
         });
         let identity = bmc(&fake.settings).identity().await.ok();
         assert!(identity.iter().all(|identity| identity.uuids[0] == UUID));

@@ -85,8 +85,8 @@ pub fn mapping(device: &str, device_bytes: u64, key: &VolumeKey) -> (u64, Zeroiz
     hex.extend(
         key.iter().flat_map(|byte| [byte >> 4, byte & 15]).filter_map(|digit| char::from_digit(digit.into(), 16)),
     );
-    let place = format!("0 {device} {} 1 sector_size:{SECTOR_BYTES}", LUKS_HEADER_BYTES / 512);
-    (device_bytes.saturating_sub(LUKS_HEADER_BYTES) / 512, Zeroizing::new([CIPHER, &hex, &place].join(" ")))
+    let location = format!("0 {device} {} 1 sector_size:{SECTOR_BYTES}", LUKS_HEADER_BYTES / 512);
+    (device_bytes.saturating_sub(LUKS_HEADER_BYTES) / 512, Zeroizing::new([CIPHER, &hex, &location].join(" ")))
 }
 
 /// Writes a new header, which replaces all earlier keys.

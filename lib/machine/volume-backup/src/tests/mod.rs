@@ -30,7 +30,7 @@ pub(crate) fn id(second: i64) -> BackupId {
 }
 
 struct Volume {
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
     image: File,
     settings: Backups,
     relay: Arc<Relay>,
@@ -56,19 +56,19 @@ impl Volume {
             path_style: true,
         };
         let settings = Backups { schedule: String::new(), retention: 1, encryption_key: [1; 32], s3 };
-        let folder = tempfile::tempdir().unwrap();
-        let image = File::create(folder.path().join("image")).unwrap();
-        let volume = Volume { folder, image, repository: Repository::new(&settings).unwrap(), settings, relay };
-        volume.scramble(0, PART);
-        volume.scramble(SEGMENT, PART);
+        let directory = tempfile::tempdir().unwrap();
+        let image = File::create(directory.path().join("image")).unwrap();
+        let volume = Volume { directory, image, repository: Repository::new(&settings).unwrap(), settings, relay };
+        volume.write_random(0, PART);
+        volume.write_random(SEGMENT, PART);
         volume
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.directory.path().join(name)
     }
 
-    fn scramble(&self, offset: u64, bytes: u64) {
+    fn write_random(&self, offset: u64, bytes: u64) {
         let mut data = vec![0; bytes as usize];
         aws_lc_rs::rand::fill(&mut data).unwrap();
         self.image.write_all_at(&data, offset).unwrap();
@@ -132,16 +132,16 @@ async fn only_changed_data_is_sent() {
     volume.round_trip(1, 2 * PART).await;
     assert!(fs::metadata(volume.path("restored")).unwrap().blocks() * 512 < 3 * PART);
     volume.round_trip(2, 0).await;
-    volume.scramble(BLOCK + 7, 1);
-    volume.scramble(BLOCK + 8, 16);
-    volume.scramble(SEGMENT - BLOCK, 2 * BLOCK);
+    volume.write_random(BLOCK + 7, 1);
+    volume.write_random(BLOCK + 8, 16);
+    volume.write_random(SEGMENT - BLOCK, 2 * BLOCK);
     volume.round_trip(3, 3 * BLOCK).await;
     volume.image.write_all_at(&[0; BLOCK_BYTES], 0).unwrap();
     let punch = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
     fallocate(&volume.image, punch, SEGMENT as i64, SEGMENT as i64).unwrap();
     volume.round_trip(4, 0).await;
     // It grows, and no longer ends with a whole block.
-    volume.scramble(3 * SEGMENT, BLOCK + 100);
+    volume.write_random(3 * SEGMENT, BLOCK + 100);
     volume.round_trip(5, BLOCK + 100).await;
     assert!(volume.restore(1).await.unwrap() == first);
     assert!(matches!(volume.repository.restore(&id(5), &volume.path("restored")).await, Err(Error::ShortImage { .. })));
@@ -152,7 +152,7 @@ async fn only_changed_data_is_sent() {
 #[tokio::test]
 async fn a_whole_segment_that_does_not_compress_fits_into_a_pack() {
     let volume = Volume::new().await;
-    volume.scramble(0, SEGMENT);
+    volume.write_random(0, SEGMENT);
     volume.round_trip(1, SEGMENT + PART).await;
 }
 
@@ -161,7 +161,7 @@ async fn a_bad_index_costs_only_an_upload() {
     let volume = Volume::new().await;
     volume.round_trip(1, 2 * PART).await;
     let mut index = fs::read(volume.path("index")).unwrap();
-    volume.scramble(0, PART);
+    volume.write_random(0, PART);
     volume.round_trip(2, PART).await;
     volume.repository.prune(&id(2), 1).await.unwrap();
     fs::write(volume.path("index"), &index).unwrap();
@@ -215,7 +215,7 @@ async fn pruning_leaves_what_the_kept_backups_of_all_volumes_need() {
     volume.back_up(&BackupId { volume: "pvc-10".to_owned(), ..id(0) }).await.unwrap();
     let mut before = Vec::new();
     for second in 1..=12 {
-        volume.scramble(second as u64 * BLOCK, BLOCK);
+        volume.write_random(second as u64 * BLOCK, BLOCK);
         volume.back_up(&id(second)).await.unwrap();
         volume.repository.prune(&id(second), 2).await.unwrap();
         assert!(second == 1 || volume.restore(second - 1).await.unwrap() == before, "{second}");
@@ -226,7 +226,7 @@ async fn pruning_leaves_what_the_kept_backups_of_all_volumes_need() {
     assert_eq!(volume.packs().await.len(), 5 + 3);
     assert!(volume.repository.prune(&id(13), 1).await.unwrap_err().is_not_found());
     // The clock is set back.
-    volume.scramble(0, PART);
+    volume.write_random(0, PART);
     volume.round_trip(5, PART).await;
     volume.repository.prune(&id(5), 1).await.unwrap();
     assert!(volume.restore(12).await.unwrap() == before && volume.restore(5).await.unwrap() == volume.content());
@@ -253,8 +253,8 @@ async fn a_backup_outlasts_a_short_outage_and_is_resumed_after_a_long_one() {
     volume.round_trip(1, 2 * PART).await;
     volume.set_retries(1);
     for second in [2, 3] {
-        volume.scramble(0, PART);
-        volume.scramble(SEGMENT, PART);
+        volume.write_random(0, PART);
+        volume.write_random(SEGMENT, PART);
         volume.relay.fail(PART as i64 * 3 / 2, i64::MAX);
         assert!(matches!(volume.back_up(&id(second)).await, Err(Error::Bucket(_))));
         volume.relay.fail(0, 0);

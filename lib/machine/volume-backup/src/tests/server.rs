@@ -79,10 +79,10 @@ impl Relay {
     pub(super) async fn to(server: String) -> (Arc<Relay>, String) {
         let (listener, address) = listen().await;
         let relay = Arc::new(Relay::default());
-        let own = relay.clone();
+        let shared = relay.clone();
         tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
-                tokio::spawn(own.clone().pass(client, TcpStream::connect(&server).await.unwrap()));
+                tokio::spawn(shared.clone().forward(client, TcpStream::connect(&server).await.unwrap()));
             }
         });
         (relay, address)
@@ -93,10 +93,10 @@ impl Relay {
         self.to_break.store(connections, Ordering::SeqCst);
     }
 
-    async fn pass(self: Arc<Self>, mut client: TcpStream, mut server: TcpStream) -> std::io::Result<()> {
+    async fn forward(self: Arc<Self>, mut client: TcpStream, mut server: TcpStream) -> std::io::Result<()> {
         client.set_nodelay(true).and(server.set_nodelay(true))?;
         let ((mut from_client, mut to_client), (mut from_server, mut to_server)) = (client.split(), server.split());
-        let upwards = async {
+        let to_server_loop = async {
             let mut buffer = vec![0; 16 << 10];
             loop {
                 let bytes = from_client.read(&mut buffer).await?;
@@ -108,7 +108,7 @@ impl Relay {
             }
         };
         tokio::select! {
-            done = upwards => done,
+            done = to_server_loop => done,
             done = tokio::io::copy(&mut from_server, &mut to_client) => done.map(drop),
         }
     }

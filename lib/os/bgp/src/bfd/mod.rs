@@ -28,27 +28,27 @@ use crate::status::{BfdState, Shared};
 const PORT: u16 = 3784;
 const FIRST_SOURCE_PORT: u16 = 49152;
 /// How long BGP waits for a new session. Some routers start BFD only after BGP.
-const HEAD_START: Duration = Duration::from_secs(2);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A running session. If dropped, it just falls silent.
 pub struct Monitor {
-    orders: PipeWriter,
+    stop_pipe: PipeWriter,
     /// The state and the number of failures. It is closed when the thread ends.
     reports: watch::Receiver<(BfdState, u64)>,
     /// Our address and the peer's.
-    ends: (SocketAddr, SocketAddr),
+    addresses: (SocketAddr, SocketAddr),
 }
 
 impl Monitor {
     /// Leaves a session with `remote` in `slot`: the same as before, unless an address has changed.
     pub async fn ensure(slot: &mut Option<Self>, config: Bfd, remote: SocketAddr, status: &Shared) -> io::Result<()> {
-        let ends = (socket::source_for(remote)?, remote);
-        if slot.as_ref().is_some_and(|monitor| monitor.ends == ends) {
+        let addresses = (socket::source_for(remote)?, remote);
+        if slot.as_ref().is_some_and(|monitor| monitor.addresses == addresses) {
             return Ok(());
         }
         *slot = None;
-        let (sockets, status) = (Sockets::open(ends.0, remote)?, status.clone());
-        let (reader, orders) = io::pipe()?;
+        let (sockets, status) = (Sockets::open(addresses.0, remote)?, status.clone());
+        let (reader, stop_pipe) = io::pipe()?;
         let (reporter, reports) = watch::channel((BfdState::Down, 0));
         thread::Builder::new().name("bfd".into()).spawn(task::thread("bfd", move |fault_point| {
             run(config, sockets, reader, |session| {
@@ -60,9 +60,10 @@ impl Monitor {
             });
             status.lock().bfd = Some(BfdState::Down);
         }))?;
-        let monitor = slot.insert(Monitor { orders, reports, ends });
+        let monitor = slot.insert(Monitor { stop_pipe, reports, addresses });
         // The end of an earlier process's session must not hit the new connection.
-        let _ = tokio::time::timeout(HEAD_START, monitor.reports.wait_for(|(state, _)| *state == BfdState::Up)).await;
+        let _ =
+            tokio::time::timeout(STARTUP_TIMEOUT, monitor.reports.wait_for(|(state, _)| *state == BfdState::Up)).await;
         Ok(())
     }
 
@@ -72,27 +73,27 @@ impl Monitor {
     }
 
     pub async fn stop(mut self) {
-        if self.orders.write_all(&[0]).is_ok() {
+        if self.stop_pipe.write_all(&[0]).is_ok() {
             while self.reports.changed().await.is_ok() {}
         }
     }
 }
 
-fn run(config: Bfd, sockets: Sockets, mut orders: PipeReader, report: impl Fn(&mut Session)) {
+fn run(config: Bfd, sockets: Sockets, mut stop_pipe: PipeReader, report: impl Fn(&mut Session)) {
     let mut session = Session::new(config, rand::random_range(1..=u32::MAX), Instant::now());
-    sockets.repeat(session.admin_down());
+    sockets.send_repeatedly(session.admin_down());
     loop {
-        let mut events = [orders.as_fd(), sockets.receiver.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN));
+        let mut events = [stop_pipe.as_fd(), sockets.receiver.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN));
         let timeout = session.deadline().map(|time| time.saturating_duration_since(Instant::now()).into());
         if ppoll(&mut events, timeout, None).is_ok() && events[0].any() == Some(true) {
-            if orders.read_exact(&mut [0]).is_ok() {
-                sockets.repeat(session.admin_down());
+            if stop_pipe.read_exact(&mut [0]).is_ok() {
+                sockets.send_repeatedly(session.admin_down());
             }
             return;
         }
         // Taken before reading, so that a pause of this thread is not held against the peer.
         let now = Instant::now();
-        let answers = sockets.arrived().filter_map(|packet| session.receive(packet, Instant::now()));
+        let answers = sockets.receive_pending().filter_map(|packet| session.receive(packet, Instant::now()));
         answers.for_each(|answer| sockets.send(answer));
         if let Some(packet) = session.advance(now, rand::random()) {
             sockets.send(packet);
@@ -115,7 +116,7 @@ impl Sockets {
         };
         let open = || socket::open(Domain::for_address(local), Type::DGRAM, Protocol::UDP);
         let (receiver, sender) = (open()?, open()?);
-        socket::hear_only_neighbours(&receiver)?;
+        socket::drop_routed_packets(&receiver)?;
         // Sessions share the port. Connected to port 0, each gets what its own peer sends from any port.
         receiver.set_reuse_address(true)?;
         receiver.bind(&at(local, PORT))?;
@@ -128,7 +129,7 @@ impl Sockets {
     }
 
     /// Reads the waiting packets, but not so many that a flood keeps us from sending.
-    fn arrived(&self) -> impl Iterator<Item = Packet> {
+    fn receive_pending(&self) -> impl Iterator<Item = Packet> {
         let read = |_| {
             let mut buffer = [0; 256];
             self.receiver.recv(&mut buffer).ok().map(|length| Packet::decode(&buffer[..length]))
@@ -142,7 +143,7 @@ impl Sockets {
     }
 
     /// Sends a packet that nobody confirms, and gives the peer time to act on it.
-    fn repeat(&self, packet: Packet) {
+    fn send_repeatedly(&self, packet: Packet) {
         for _ in 0..3 {
             self.send(packet);
             thread::sleep(Duration::from_millis(50));

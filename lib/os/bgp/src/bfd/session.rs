@@ -7,7 +7,7 @@ use crate::config::Bfd;
 use crate::status::BfdState::{self, AdminDown, Down, Init, Up};
 
 /// The least interval of a session that is not up.
-const SLOW: Duration = Duration::from_secs(1);
+const MIN_INTERVAL_WHILE_DOWN: Duration = Duration::from_secs(1);
 /// The share of that interval for which we are silent after ending an orphaned session. BIRD looks up the reason for
 /// the end in another thread, and may drop our routes if our `Down` has replaced the `AdminDown` by then.
 const PAUSE_AFTER_ADMIN_DOWN: f64 = 0.25;
@@ -89,7 +89,7 @@ impl Session {
     }
 
     pub fn admin_down(&self) -> Packet {
-        let desired_tx = self.config.interval.max(SLOW);
+        let desired_tx = self.config.interval.max(MIN_INTERVAL_WHILE_DOWN);
         Packet { state: AdminDown, diagnostic: ADMINISTRATIVELY_DOWN, desired_tx, ..self.packet(0) }
     }
 
@@ -112,7 +112,7 @@ impl Session {
     }
 
     fn desired_tx(&self) -> Duration {
-        if self.state == Up { self.config.interval } else { self.config.interval.max(SLOW) }
+        if self.state == Up { self.config.interval } else { self.config.interval.max(MIN_INTERVAL_WHILE_DOWN) }
     }
 
     fn packet(&self, flags: u8) -> Packet {

@@ -98,7 +98,7 @@ async fn each_session_hears_only_its_peer_and_only_from_one_hop() {
             let wanted = Packet { multiplier: *host, ..packet(Up, 0) };
             Sockets::open(address(*host), address(1)).unwrap().send(wanted);
             nix::poll::poll(&mut [PollFd::new(ours.receiver.as_fd(), PollFlags::POLLIN)], 30_000_u16).unwrap();
-            assert_eq!(Vec::from_iter(ours.arrived()), [wanted]);
+            assert_eq!(Vec::from_iter(ours.receive_pending()), [wanted]);
         }
     }
 }

@@ -34,8 +34,8 @@ pub struct Open {
 
 impl Open {
     pub fn encode(&self, output: &mut Vec<u8>) {
-        let mut all = Vec::new();
-        let mut offer = |code: u8, value: &[u8]| all.extend([&[code, value.len() as u8], value].concat());
+        let mut capabilities = Vec::new();
+        let mut offer = |code: u8, value: &[u8]| capabilities.extend([&[code, value.len() as u8], value].concat());
         for &family in &self.families {
             offer(MULTIPROTOCOL, &[0, family as u8, 0, UNICAST]);
         }
@@ -53,9 +53,9 @@ impl Open {
         if self.four_byte_as {
             offer(FOUR_BYTE_AS, &self.asn.to_be_bytes());
         }
-        let lengths = [all.len() as u8 + 2, CAPABILITIES, all.len() as u8];
+        let lengths = [capabilities.len() as u8 + 2, CAPABILITIES, capabilities.len() as u8];
         let (asn, hold_time) = (short_asn(self.asn), self.hold_time.to_be_bytes());
-        frame(output, OPEN, &[&[VERSION], &asn, &hold_time, &self.router_id.octets(), &lengths, &all]);
+        frame(output, OPEN, &[&[VERSION], &asn, &hold_time, &self.router_id.octets(), &lengths, &capabilities]);
     }
 
     pub fn decode(body: &[u8]) -> Result<Self, Notification> {

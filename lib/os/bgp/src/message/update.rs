@@ -28,7 +28,7 @@ const AS_SEQUENCE: u8 = 2;
 const DEFAULT_PREFERENCE: u32 = 100;
 
 /// What the header, the lengths and the fixed part of `MP_REACH_NLRI` leave of a message.
-const ROOM: usize = LENGTH_MAX - 48;
+const MAX_CONTENT_BYTES: usize = LENGTH_MAX - 48;
 
 #[derive(Clone, Copy)]
 pub enum Path {
@@ -79,7 +79,7 @@ pub fn announce(
     prefixes: impl Iterator<Item = IpNet>,
 ) {
     let common = attributes.encode();
-    pack(prefixes, ROOM - common.len(), |packed| match attributes.next_hop {
+    pack(prefixes, MAX_CONTENT_BYTES - common.len(), |packed| match attributes.next_hop {
         IpAddr::V4(_) => update(output, &[], &common, packed),
         IpAddr::V6(address) => {
             let reach = attribute(MP_REACH_NLRI, &[&[0, family as u8, UNICAST, 16], &address.octets(), &[0], packed]);
@@ -90,7 +90,7 @@ pub fn announce(
 }
 
 pub fn withdraw(output: &mut Vec<u8>, family: Family, prefixes: impl Iterator<Item = IpNet>) {
-    pack(prefixes, ROOM, |packed| withdrawal(output, family, packed));
+    pack(prefixes, MAX_CONTENT_BYTES, |packed| withdrawal(output, family, packed));
 }
 
 pub fn end_of_rib(output: &mut Vec<u8>, family: Family) {
@@ -118,12 +118,12 @@ fn attribute([flags, kind]: [u8; 2], parts: &[&[u8]]) -> Vec<u8> {
     [header, value].concat()
 }
 
-/// Encodes prefixes in batches of 1 to `room` bytes.
-fn pack(prefixes: impl Iterator<Item = IpNet>, room: usize, mut emit: impl FnMut(&[u8])) {
+/// Encodes prefixes in batches of 1 to `max_bytes` bytes.
+fn pack(prefixes: impl Iterator<Item = IpNet>, max_bytes: usize, mut emit: impl FnMut(&[u8])) {
     let mut packed = Vec::new();
     for prefix in prefixes {
         let length = usize::from(prefix.prefix_len().div_ceil(8));
-        if packed.len() + 1 + length > room {
+        if packed.len() + 1 + length > max_bytes {
             emit(&packed);
             packed.clear();
         }

@@ -16,7 +16,7 @@ use crate::message::{self, Message, Notification, Open};
 use crate::route::{Family, Table};
 use crate::status::{State, Status};
 
-const HANDSHAKE_TIME: Duration = Duration::from_secs(30);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub struct Session {
     /// Bytes for the peer. The caller removes those that it has written.
@@ -28,7 +28,7 @@ pub struct Session {
     peer_asn: u32,
     local: IpAddr,
     /// The next hop for the family that `local` does not have.
-    other: Option<IpAddr>,
+    other_family_address: Option<IpAddr>,
     table: Table,
     exports: [Export; 2],
     is_dirty: bool,
@@ -60,12 +60,12 @@ impl Session {
             theirs: None,
             peer_asn: peering.peer.asn,
             local,
-            other: None,
+            other_family_address: None,
             table: Table::default(),
             exports: Default::default(),
             is_dirty: true,
             hold_time: None,
-            expires: Some(now + HANDSHAKE_TIME),
+            expires: Some(now + HANDSHAKE_TIMEOUT),
             next_keepalive: None,
         }
     }
@@ -75,8 +75,8 @@ impl Session {
     }
 
     pub fn set_other_address(&mut self, address: Option<IpAddr>) {
-        self.is_dirty |= self.other != address;
-        self.other = address;
+        self.is_dirty |= self.other_family_address != address;
+        self.other_family_address = address;
     }
 
     pub fn receive(&mut self, bytes: &[u8], now: Instant) -> Result<(), Error> {
@@ -160,7 +160,7 @@ impl Session {
             Family::IPv4 => self.local.is_ipv4() || theirs.extended_next_hop,
             Family::IPv6 => self.local.is_ipv6(),
         };
-        if local_fits { Some(self.local) } else { self.other }
+        if local_fits { Some(self.local) } else { self.other_family_address }
     }
 
     pub fn report(&self, status: &mut Status) {

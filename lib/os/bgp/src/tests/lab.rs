@@ -15,7 +15,7 @@ use super::routers::Router;
 use crate::{BfdState, Config, Peer, Speaker, Status};
 
 const PROGRAMS: &str = concat!(env!("CARGO_WORKSPACE_DIR"), ".corten/routers/usr");
-const FOLDERS: &str = "usr dev proc tmp etc/frr etc/pam.d run/bird run/openbgpd var/run/frr var/tmp var/lib/frr";
+const DIRECTORIES: &str = "usr dev proc tmp etc/frr etc/pam.d run/bird run/openbgpd var/run/frr var/tmp var/lib/frr";
 const FILES: [(&str, &str); 4] = [
     ("etc/passwd", "root:x:0:0::/:/bin/sh\n_openbgpd:x:1:1::/tmp:/bin/sh\n"),
     ("etc/group", "root:x:0:\nfrrvty:x:0:root\n"),
@@ -53,7 +53,7 @@ impl Lab {
         let config = Config { asn, router_id: [10, 9, 0, 2].into(), peers: vec![peer] };
         let root = TempDir::new().unwrap();
         let path = |name: &str| root.path().join(name);
-        FOLDERS.split(' ').for_each(|name| fs::create_dir_all(path(name)).unwrap());
+        DIRECTORIES.split(' ').for_each(|name| fs::create_dir_all(path(name)).unwrap());
         ["bin", "lib", "lib64"].iter().for_each(|name| symlink(format!("usr/{name}"), path(name)).unwrap());
         FILES.iter().for_each(|(name, text)| fs::write(path(name), text).unwrap());
         fs::write(path("conf"), router.configuration(&config)).unwrap();
@@ -111,8 +111,8 @@ impl Lab {
         self.until(&format!("{count} routes"), async || self.routes().await.len() == count).await;
     }
 
-    pub async fn until_status(&self, what: &str, holds: impl Fn(&Status) -> bool) {
-        self.until(what, async || holds(&self.speaker.status()[0])).await;
+    pub async fn until_status(&self, what: &str, condition: impl Fn(&Status) -> bool) {
+        self.until(what, async || condition(&self.speaker.status()[0])).await;
     }
 
     pub async fn until_error(&self, part: &str) {
@@ -131,9 +131,9 @@ impl Lab {
         }
     }
 
-    pub async fn until(&self, what: &str, holds: impl AsyncFn() -> bool) {
+    pub async fn until(&self, what: &str, condition: impl AsyncFn() -> bool) {
         let (start, mut ticks) = (Instant::now(), tokio::time::interval(Duration::from_millis(200)));
-        while !holds().await {
+        while !condition().await {
             if start.elapsed() > Duration::from_secs(60) {
                 let log = fs::read_to_string(self.root.path().join("log")).unwrap();
                 let log = Vec::from_iter(log.lines().rev().take(25)).join("\n");
