@@ -8,20 +8,19 @@ use daemon::backoff::Backoff;
 use daemon::web::{self, Body};
 use futures_util::Stream;
 use http::header::CONTENT_LENGTH;
-use http::{Method, Request, request};
+use http::{Method, Request};
 use http_body_util::BodyExt as _;
 use hyper::body::{Body as _, Incoming};
-use jiff::Timestamp;
 use pki::Roots;
 use storage_api::Bucket;
 use tokio::time::timeout;
 
-use crate::answer;
 use crate::error::Error;
-use crate::request::{Payload, list_query, signed};
+use crate::request::{Operation, Payload, redact_signature, signed};
+use crate::response::{error_field, parse_page};
 
 /// Enough for a page of a thousand keys.
-const MAX_ANSWER_BYTES: usize = 2 << 20;
+const MAX_RESPONSE_BYTES: usize = 2 << 20;
 /// For the beginning of an answer, and for each chunk of it.
 const TIMEOUT: Duration = Duration::from_secs(30);
 const STREAM_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -63,20 +62,26 @@ impl Client {
     /// The server is unreachable, refuses, or answers with something else than a listing.
     pub async fn list<T>(&self, start: &str, select: impl Fn(&str, u64) -> Option<T>) -> Result<Vec<T>, Error> {
         let mut selected = Vec::new();
-        let mut query = list_query(&self.bucket, start, None);
+        let mut token: Option<String> = None;
         loop {
-            let xml = self.fetch(Method::GET, None, &query, MAX_ANSWER_BYTES).await?;
-            let xml = String::from_utf8_lossy(&xml);
-            let page = answer::page(&xml).ok_or(Error::NotAList)?;
-            for (key, bytes) in page.objects {
-                selected.extend(key.strip_prefix(&self.bucket.prefix).and_then(|name| select(name, bytes)));
+            let operation = Operation::List { start, continuation_token: token.as_deref() };
+            let xml = self.fetch(operation, MAX_RESPONSE_BYTES).await?;
+            let page = parse_page(&String::from_utf8_lossy(&xml)).ok_or(Error::InvalidListing)?;
+            for object in page.objects {
+                if let Some(name) = object.key.strip_prefix(&self.bucket.prefix)
+                    && let Some(value) = select(name, object.bytes)
+                {
+                    selected.push(value);
+                }
             }
-            let Some(token) = page.next else { return Ok(selected) };
-            let next = list_query(&self.bucket, start, Some(token));
-            if next == query {
-                return Err(Error::NotAList);
+            if page.continuation_token.is_none() {
+                return Ok(selected);
             }
-            query = next;
+            // A server that ignores the token would return the same page forever.
+            if page.continuation_token == token {
+                return Err(Error::InvalidListing);
+            }
+            token = page.continuation_token;
         }
     }
 
@@ -87,11 +92,8 @@ impl Client {
     pub async fn put(&self, name: &str, payload: &Payload) -> Result<(), Error> {
         let bytes = payload.bytes.len() as u64;
         let limit = TIMEOUT + Duration::from_secs(bytes / MIN_BYTES_PER_SECOND);
-        self.retry(|| {
-            let request = self.request(&Method::PUT, Some(name), "", Some(&payload.md5));
-            self.upload(request, bytes, web::body(payload.bytes.clone()), limit)
-        })
-        .await
+        let operation = Operation::Put { name, md5: Some(&payload.md5) };
+        self.retry(|| self.upload(operation, bytes, web::body(payload.bytes.clone()), limit)).await
     }
 
     /// Stores an object in one request. If `body` breaks off, it is short and the server creates no object.
@@ -99,7 +101,7 @@ impl Client {
     /// # Errors
     /// Those of [`Self::put`] and of `body`.
     pub async fn put_stream(&self, name: &str, bytes: u64, body: Body) -> Result<(), Error> {
-        self.upload(self.request(&Method::PUT, Some(name), "", None), bytes, body, STREAM_TIMEOUT).await
+        self.upload(Operation::Put { name, md5: None }, bytes, body, STREAM_TIMEOUT).await
     }
 
     /// Reads a whole object.
@@ -107,7 +109,7 @@ impl Client {
     /// # Errors
     /// The server is unreachable or refuses, or the object is missing or has more than `max_bytes`.
     pub async fn get(&self, name: &str, max_bytes: usize) -> Result<Vec<u8>, Error> {
-        self.fetch(Method::GET, Some(name), "", max_bytes).await
+        self.fetch(Operation::Get { name }, max_bytes).await
     }
 
     /// Begins to read an object of any size.
@@ -118,7 +120,7 @@ impl Client {
         &self,
         name: &str,
     ) -> Result<impl Stream<Item = Result<Bytes, Error>> + Send + use<>, Error> {
-        let request = self.request(&Method::GET, Some(name), "", None).body(Body::default())?;
+        let request = signed(&self.bucket, Operation::Get { name })?.body(Body::default())?;
         Ok(futures_util::stream::try_unfold(self.send(request, TIMEOUT).await?, |mut body| async move {
             Ok(next_chunk(&Method::GET, &mut body).await?.map(|chunk| (chunk, body)))
         }))
@@ -129,24 +131,23 @@ impl Client {
     /// # Errors
     /// The server is unreachable or refuses.
     pub async fn delete(&self, name: &str) -> Result<(), Error> {
-        match self.fetch(Method::DELETE, Some(name), "", MAX_ANSWER_BYTES).await {
+        match self.fetch(Operation::Delete { name }, MAX_RESPONSE_BYTES).await {
             Err(error) if !error.is_not_found() => Err(error),
             _ => Ok(()),
         }
     }
 
-    fn request(&self, method: &Method, name: Option<&str>, query: &str, md5: Option<&str>) -> request::Builder {
-        signed(&self.bucket, method, name, query, md5, Timestamp::now())
+    async fn upload(&self, operation: Operation<'_>, bytes: u64, body: Body, limit: Duration) -> Result<(), Error> {
+        let request = signed(&self.bucket, operation)?.header(CONTENT_LENGTH, bytes).body(body)?;
+        collect(&Method::PUT, self.send(request, limit).await?, MAX_RESPONSE_BYTES).await?;
+        Ok(())
     }
 
-    async fn upload(&self, request: request::Builder, bytes: u64, body: Body, limit: Duration) -> Result<(), Error> {
-        let answer = self.send(request.header(CONTENT_LENGTH, bytes).body(body)?, limit).await?;
-        collect(&Method::PUT, answer, MAX_ANSWER_BYTES).await.map(drop)
-    }
-
-    async fn fetch(&self, method: Method, name: Option<&str>, query: &str, max_bytes: usize) -> Result<Vec<u8>, Error> {
+    /// Sends a request that has no body, with retries, and returns the body of the response.
+    async fn fetch(&self, operation: Operation<'_>, max_bytes: usize) -> Result<Vec<u8>, Error> {
         self.retry(|| async {
-            let request = self.request(&method, name, query, None).body(Body::default())?;
+            let request = signed(&self.bucket, operation)?.body(Body::default())?;
+            let method = request.method().clone();
             collect(&method, self.send(request, TIMEOUT).await?, max_bytes).await
         })
         .await
@@ -166,23 +167,24 @@ impl Client {
 
     /// Returns the body of a successful answer. Redirects are not followed: the signature holds for one host and path.
     async fn send(&self, request: Request<Body>, limit: Duration) -> Result<Incoming, Error> {
-        let method = request.method().clone();
+        let (method, uri) = (request.method().clone(), request.uri().clone());
         let response = timeout(limit, self.web.send(request)).await.map_err(|_| Error::Timeout(method.clone()))??;
         let status = response.status();
         if status.is_success() {
             return Ok(response.into_body());
         }
-        let xml = collect(&method, response.into_body(), MAX_ANSWER_BYTES).await?;
-        let xml = String::from_utf8_lossy(&xml);
-        // The other elements of an error may repeat the access key.
-        let [code, message] = ["Code", "Message"].map(|name| answer::element(&xml, name).unwrap_or("").to_owned());
-        Err(Error::Refused { method, status, code, message })
+        let body = collect(&method, response.into_body(), MAX_RESPONSE_BYTES).await?;
+        let body = redact_signature(&String::from_utf8_lossy(&body), &uri);
+        // Only these two fields are kept, because the others may repeat the access key.
+        let code = error_field(&body, "Code").to_owned();
+        let message = error_field(&body, "Message").to_owned();
+        Err(Error::Status { method, status, code, message })
     }
 }
 
 async fn next_chunk(method: &Method, body: &mut Incoming) -> Result<Option<Bytes>, Error> {
     let frame = timeout(TIMEOUT, body.frame()).await.map_err(|_| Error::Timeout(method.clone()))?;
-    Ok(frame.transpose().map_err(Error::BrokenOff)?.and_then(|frame| frame.into_data().ok()))
+    Ok(frame.transpose().map_err(Error::Body)?.and_then(|frame| frame.into_data().ok()))
 }
 
 async fn collect(method: &Method, mut body: Incoming, max_bytes: usize) -> Result<Vec<u8>, Error> {
@@ -194,4 +196,50 @@ async fn collect(method: &Method, mut body: Incoming, max_bytes: usize) -> Resul
         bytes.extend_from_slice(&chunk);
     }
     Ok(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+    use tokio::net::TcpListener;
+
+    use super::*;
+    use crate::request::tests::example;
+
+    /// Makes a call to a server that sends `response`, in which `URL` stands for the URL of the request. Returns the
+    /// error in all the forms in which it could be logged, and the request's signature.
+    async fn failed_call(response: &str) -> (String, String) {
+        daemon::tls::install_provider();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let authority = listener.local_addr().unwrap().to_string();
+        let bucket = Bucket { uses_tls: false, authority, path_style: true, ..example() };
+        let client = Client::new(&bucket, Path::new("/")).unwrap();
+        let server = async {
+            let mut stream = BufReader::new(listener.accept().await.unwrap().0);
+            let mut head = String::new();
+            while stream.read_line(&mut head).await.unwrap() > "\r\n".len() {}
+            let url = head.split(' ').nth(1).unwrap();
+            stream.write_all(response.replace("URL", url).as_bytes()).await.unwrap();
+            url.split_once("X-Amz-Signature=").unwrap().1.to_owned()
+        };
+        let (result, signature) = tokio::join!(client.list("", |_, _| Some(())), server);
+        let error = result.unwrap_err();
+        (format!("{} {error:?}", daemon::chain(&error)), signature)
+    }
+
+    #[tokio::test]
+    async fn no_error_reveals_the_signature() {
+        for (response, expected) in [
+            ("HTTP/1.1 403 No\r\n\r\n<Error><Code>Denied</Code><Message>not URL</Message></Error>", "Denied: not /"),
+            ("HTTP/1.1 502 No\r\n\r\n<html>URL</html>", "502"),
+            ("HTTP/1.1 307 Elsewhere\r\nLocation: URL\r\n\r\n", "307"),
+            ("HTTP/1.1 200 OK\r\n\r\nURL", "not a whole list"),
+            ("HTTP/1.1 200 OK\r\nContent-Length: 9999\r\n\r\nURL", "broke off"),
+            ("URL", "Exchange"),
+            ("", "Exchange"),
+        ] {
+            let (text, signature) = failed_call(response).await;
+            assert!(text.contains(expected) && !text.contains(&signature), "{response}: {text}");
+        }
+    }
 }

@@ -9,18 +9,20 @@ pub enum Error {
     Ca(#[from] pki::Error),
     #[error("the bucket's settings do not make a request: {0}")]
     Request(#[from] http::Error),
+    #[error("the bucket's settings do not make a request: {0}")]
+    Endpoint(#[from] rusty_s3::BucketError),
     #[error(transparent)]
     Connection(#[from] web::Error),
     #[error("the answer broke off: {}", daemon::chain(.0))]
-    BrokenOff(hyper::Error),
+    Body(hyper::Error),
     #[error("{0} timed out")]
     Timeout(Method),
     #[error("the server answered {method} with {status} {}", reason(.code, .message))]
-    Refused { method: Method, status: StatusCode, code: String, message: String },
+    Status { method: Method, status: StatusCode, code: String, message: String },
     #[error("the answer is larger than {0} bytes")]
     TooLarge(usize),
     #[error("the answer is not a whole list of objects: check s3.pathStyle")]
-    NotAList,
+    InvalidListing,
 }
 
 fn reason(code: &str, message: &str) -> String {
@@ -31,14 +33,14 @@ impl Error {
     /// Returns true if the bucket exists and lacks the object.
     #[must_use]
     pub fn is_not_found(&self) -> bool {
-        matches!(self, Error::Refused { status: StatusCode::NOT_FOUND, code, .. } if code != "NoSuchBucket")
+        matches!(self, Error::Status { status: StatusCode::NOT_FOUND, code, .. } if code != "NoSuchBucket")
     }
 
     /// Returns true if the same request may well succeed a moment later.
     pub(crate) fn is_transient(&self) -> bool {
         match self {
-            Error::Connection(web::Error::Exchange(_)) | Error::BrokenOff(_) | Error::Timeout(_) => true,
-            Error::Refused { status, code, .. } => {
+            Error::Connection(web::Error::Exchange(_)) | Error::Body(_) | Error::Timeout(_) => true,
+            Error::Status { status, code, .. } => {
                 matches!(status.as_u16(), 408 | 429 | 500 | 502..=504)
                     || ["BadDigest", "IncompleteBody", "RequestTimeout"].contains(&code.as_str())
             }
@@ -52,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refusals_are_told_apart() {
+    fn error_responses_are_classified() {
         for (status, code, is_not_found, is_transient) in [
             (404, "NoSuchKey", true, false),
             (404, "NoSuchBucket", false, false),
@@ -62,7 +64,7 @@ mod tests {
             (501, "NotImplemented", false, false),
         ] {
             let status = StatusCode::from_u16(status).unwrap();
-            let error = Error::Refused { method: Method::GET, status, code: code.to_owned(), message: String::new() };
+            let error = Error::Status { method: Method::GET, status, code: code.to_owned(), message: String::new() };
             assert_eq!((error.is_not_found(), error.is_transient()), (is_not_found, is_transient), "{error}");
         }
     }

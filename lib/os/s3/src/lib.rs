@@ -3,11 +3,10 @@
 //!
 //! Names are relative to the bucket's prefix, and must need no escaping in URLs or XML. Start reading at [`Client`].
 
-mod answer;
 mod client;
 mod error;
 mod request;
-mod signature;
+mod response;
 
 pub use client::Client;
 pub use error::Error;

@@ -1,31 +1,34 @@
-//! Builds signed requests. Pure.
+//! Builds the requests to S3, and signs them with rusty-s3.
+//!
+//! The signature is part of the URL's query (a "presigned URL"). Whoever knows such a URL can repeat the request until
+//! it expires, so it must never be logged or put into an error.
+
+use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use http::header::AUTHORIZATION;
-use http::{Method, Request, request};
-use jiff::Timestamp;
+use http::{Request, Uri, request};
 use md5::{Digest as _, Md5};
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use rusty_s3::{BucketError, Credentials, S3Action as _, UrlStyle};
 use storage_api::Bucket;
 
-use crate::signature::{self, Parts};
+/// How long a signature is valid. Servers check it only when a request begins, and each attempt is signed anew, so this
+/// only has to cover the difference between the clocks. S3 allows the same for signatures in headers.
+const SIGNATURE_LIFETIME: Duration = Duration::from_secs(15 * 60);
 
-const EMPTY_SHA256: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
-/// The hash of a stream is not known in advance, and a [`Payload`] is covered by its signed MD5.
-const UNSIGNED: &str = "UNSIGNED-PAYLOAD";
-const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
-
-/// The content of an object with its MD5. SeaweedFS and rclone check that digest, and ignore the newer ones.
+/// The content of an object with its MD5 digest, by which the server detects a damaged upload.
+///
+/// MD5 is the only digest that all servers check: SeaweedFS and rclone ignore the newer `x-amz-checksum-*` headers.
 #[derive(Clone, Debug)]
 pub struct Payload {
     pub(crate) bytes: Bytes,
+    /// The digest in base64, as the header `Content-MD5` has it.
     pub(crate) md5: String,
 }
 
 impl Payload {
-    /// Takes milliseconds for each MiB, so large ones are made off the runtime's threads.
+    /// Computes the digest. That takes milliseconds for each MiB, so create large payloads on a blocking thread.
     #[must_use]
     pub fn new(bytes: Vec<u8>) -> Self {
         Payload { md5: STANDARD.encode(Md5::digest(&bytes)), bytes: bytes.into() }
@@ -37,95 +40,122 @@ impl Payload {
     }
 }
 
-/// Returns the query for a page of the names that begin with `start`.
-pub(crate) fn list_query(bucket: &Bucket, start: &str, token: Option<&str>) -> String {
-    let token = token.map(|token| format!("continuation-token={}&", utf8_percent_encode(token, ESCAPED)));
-    let prefix = format!("{}{start}", bucket.prefix);
-    format!("{}list-type=2&prefix={}", token.unwrap_or_default(), utf8_percent_encode(&prefix, ESCAPED))
+/// A call of the S3 API. Names are relative to the bucket's prefix.
+#[derive(Clone, Copy)]
+pub(crate) enum Operation<'a> {
+    /// Lists one page of the objects whose names begin with `start`.
+    List {
+        start: &'a str,
+        continuation_token: Option<&'a str>,
+    },
+    Get {
+        name: &'a str,
+    },
+    /// `md5` is `None` for a stream, whose digest is not known in advance.
+    Put {
+        name: &'a str,
+        md5: Option<&'a str>,
+    },
+    Delete {
+        name: &'a str,
+    },
 }
 
-/// Builds a request for an object in the bucket's folder or, without a `name`, for the bucket.
-pub(crate) fn signed(
-    bucket: &Bucket,
-    method: &Method,
-    name: Option<&str>,
-    query: &str,
-    md5: Option<&str>,
-    now: Timestamp,
-) -> request::Builder {
-    let key = name.map(|name| format!("/{}{name}", bucket.prefix));
-    let (host, path) = if bucket.path_style {
-        (bucket.authority.clone(), format!("/{}{}", bucket.name, key.unwrap_or_default()))
-    } else {
-        (format!("{}.{}", bucket.name, bucket.authority), key.unwrap_or_else(|| "/".to_owned()))
-    };
-    let payload = if method == Method::PUT { UNSIGNED } else { EMPTY_SHA256 };
-    let time = now.strftime("%Y%m%dT%H%M%SZ").to_string();
-    let mut headers = Vec::from_iter(md5.map(|md5| ("content-md5", md5)));
-    headers.extend([("host", host.as_str()), ("x-amz-content-sha256", payload), ("x-amz-date", &time)]);
-    let parts = Parts { method: method.as_str(), path: &path, query, headers: &headers, payload, time: &time };
-    let scheme = if bucket.uses_tls { "https" } else { "http" };
-    let mark = if query.is_empty() { "" } else { "?" };
-    let request = Request::builder()
-        .method(method)
-        .uri(format!("{scheme}://{host}{path}{mark}{query}"))
-        .header(AUTHORIZATION, signature::authorization(bucket, &parts));
-    headers.into_iter().fold(request, |request, (name, value)| request.header(name, value))
+/// Builds the signed request for an operation, without its body.
+pub(crate) fn signed(settings: &Bucket, operation: Operation<'_>) -> Result<request::Builder, BucketError> {
+    let scheme = if settings.uses_tls { "https" } else { "http" };
+    let endpoint = format!("{scheme}://{}", settings.authority).parse().map_err(BucketError::ParseError)?;
+    let style = if settings.path_style { UrlStyle::Path } else { UrlStyle::VirtualHost };
+    let bucket = rusty_s3::Bucket::new(endpoint, style, settings.name.clone(), settings.region.clone())?;
+    let credentials = Credentials::new(settings.access_key.clone(), settings.secret_key.clone());
+    let credentials = Some(&credentials);
+    let key = |name: &str| format!("{}{name}", settings.prefix);
+    Ok(match operation {
+        Operation::List { start, continuation_token } => {
+            let mut list = bucket.list_objects_v2(credentials);
+            list.with_prefix(key(start));
+            if let Some(token) = continuation_token {
+                list.with_continuation_token(token);
+            }
+            Request::get(list.sign(SIGNATURE_LIFETIME).as_str())
+        }
+        Operation::Get { name } => {
+            Request::get(bucket.get_object(credentials, &key(name)).sign(SIGNATURE_LIFETIME).as_str())
+        }
+        Operation::Put { name, md5: None } => {
+            Request::put(bucket.put_object(credentials, &key(name)).sign(SIGNATURE_LIFETIME).as_str())
+        }
+        Operation::Put { name, md5: Some(md5) } => {
+            // A presigned URL does not cover the body. Signing the digest's header ties the body to the signature.
+            let key = key(name);
+            let mut put = bucket.put_object(credentials, &key);
+            put.headers_mut().insert("content-md5", md5);
+            Request::put(put.sign(SIGNATURE_LIFETIME).as_str()).header("content-md5", md5)
+        }
+        Operation::Delete { name } => {
+            Request::delete(bucket.delete_object(credentials, &key(name)).sign(SIGNATURE_LIFETIME).as_str())
+        }
+    })
+}
+
+/// Removes the signature of the request to `uri` from a text. A server or a proxy may quote the URL in its error.
+pub(crate) fn redact_signature(text: &str, uri: &Uri) -> String {
+    let mut parameters = uri.query().unwrap_or_default().split('&');
+    match parameters.find_map(|parameter| parameter.strip_prefix("X-Amz-Signature=")) {
+        Some(signature) => text.replace(signature, "REDACTED"),
+        None => text.to_owned(),
+    }
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
 
-    /// The bucket and the made-up credentials of the examples in Amazon's S3 API reference.
-    fn example() -> Bucket {
+    pub(crate) fn example() -> Bucket {
         Bucket {
             uses_tls: true,
             authority: "s3.amazonaws.com".to_owned(),
-            region: "us-east-1".to_owned(),
+            region: "eu-west-1".to_owned(),
             name: "examplebucket".to_owned(),
             prefix: "a/".to_owned(),
-            access_key: "AKIAIOSFODNN7EXAMPLE".to_owned(),
-            secret_key: "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY".to_owned(),
+            access_key: "access-key".to_owned(),
+            secret_key: "secret-key".to_owned(),
             ca: None,
             path_style: false,
         }
     }
 
-    #[test]
-    fn signatures_match_amazons_examples() {
-        for (query, signature) in [
-            ("max-keys=2&prefix=J", "34b48302e7b5fa45bde8084f4b7868a86f0a534bc59db6670ed5711ef69dc6f7"),
-            ("lifecycle=", "fea454ca298b7da1c68078a5d1bdbfbbe0d65c699e0f91ac7a200a0136783543"),
-        ] {
-            let request = signed(&example(), &Method::GET, None, query, None, "2013-05-24T00:00:00Z".parse().unwrap());
-            let expected = format!(
-                "AWS4-HMAC-SHA256 Credential=AKIAIOSFODNN7EXAMPLE/20130524/us-east-1/s3/aws4_request,\
-                 SignedHeaders=host;x-amz-content-sha256;x-amz-date,Signature={signature}"
-            );
-            assert_eq!(request.headers_ref().unwrap()[AUTHORIZATION], expected);
-        }
+    fn url(bucket: &Bucket, operation: Operation<'_>) -> String {
+        signed(bucket, operation).unwrap().uri_ref().unwrap().to_string()
     }
 
     #[test]
     fn the_bucket_is_named_in_the_host_or_in_the_path() {
-        for (path_style, name, query, url) in [
-            (false, Some("x"), "", "https://examplebucket.s3.amazonaws.com/a/x"),
-            (true, Some("x"), "", "https://s3.amazonaws.com/examplebucket/a/x"),
-            (true, None, "list-type=2", "https://s3.amazonaws.com/examplebucket?list-type=2"),
+        let list = Operation::List { start: "", continuation_token: None };
+        for (path_style, operation, expected) in [
+            (false, Operation::Get { name: "x" }, "https://examplebucket.s3.amazonaws.com/a/x"),
+            (true, Operation::Get { name: "x" }, "https://s3.amazonaws.com/examplebucket/a/x"),
+            (true, Operation::Get { name: "x +&<" }, "https://s3.amazonaws.com/examplebucket/a/x%20%2B%26%3C"),
+            (true, list, "https://s3.amazonaws.com/examplebucket/"),
         ] {
-            let request =
-                signed(&Bucket { path_style, ..example() }, &Method::GET, name, query, None, Timestamp::UNIX_EPOCH);
-            assert_eq!(request.uri_ref().unwrap().to_string(), url);
+            let url = url(&Bucket { path_style, ..example() }, operation);
+            assert_eq!(url.split_once('?').unwrap().0, expected);
+        }
+    }
+
+    #[test]
+    fn a_listing_names_its_region_prefix_and_page() {
+        let url = url(&example(), Operation::List { start: "b c", continuation_token: Some("t+=") });
+        for part in ["%2Feu-west-1%2Fs3%2F", "&prefix=a%2Fb%20c&", "&continuation-token=t%2B%3D&"] {
+            assert!(url.contains(part), "{part} in {url}");
         }
     }
 
     #[test]
     fn the_digest_is_signed() {
         let payload = Payload::new(b"abc".to_vec());
-        let request = signed(&example(), &Method::PUT, Some("x"), "", Some(&payload.md5), Timestamp::UNIX_EPOCH);
-        let headers = request.headers_ref().unwrap();
-        assert_eq!(headers["content-md5"], "kAFQmDzST7DWlj99KOF/cg==");
-        assert!(headers[AUTHORIZATION].to_str().unwrap().contains("SignedHeaders=content-md5;host;"));
+        let request = signed(&example(), Operation::Put { name: "x", md5: Some(&payload.md5) }).unwrap();
+        assert_eq!(request.headers_ref().unwrap()["content-md5"], "kAFQmDzST7DWlj99KOF/cg==");
+        assert!(request.uri_ref().unwrap().query().unwrap().contains("X-Amz-SignedHeaders=content-md5%3Bhost&"));
     }
 }

@@ -150,6 +150,20 @@ async fn only_changed_data_is_sent() {
 }
 
 #[tokio::test]
+async fn names_with_special_characters_survive_a_listing_of_several_pages() {
+    let bucket = Volume::new().await.repository.bucket;
+    // Real servers return a thousand keys in a page.
+    let names: Vec<String> = (0..1005).map(|number| format!("a b+c&d<e%41/f+ &{number:04}")).collect();
+    for name in &names {
+        bucket.put(name, &Payload::new(b"x".to_vec())).await.unwrap();
+    }
+    assert_eq!(bucket.list("a b+c&", |name, _| Some(name.to_owned())).await.unwrap(), names);
+    assert_eq!(bucket.get(&names[0], 1).await.unwrap(), b"x");
+    bucket.delete(&names[0]).await.unwrap();
+    assert!(bucket.get(&names[0], 1).await.unwrap_err().is_not_found());
+}
+
+#[tokio::test]
 async fn a_whole_segment_that_does_not_compress_fits_into_a_pack() {
     let volume = Volume::new().await;
     volume.write_random(0, SEGMENT);

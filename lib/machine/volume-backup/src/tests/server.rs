@@ -22,7 +22,7 @@ type Objects = Arc<Mutex<BTreeMap<String, Bytes>>>;
 /// Returns the address. The server changes what it stores under a name with the word `rotten`.
 pub(super) async fn serve() -> String {
     let (listener, address) = listen().await;
-    let routes = axum::Router::new().route("/backups", get(list)).route("/backups/{*key}", any(object));
+    let routes = axum::Router::new().route("/backups/", get(list)).route("/backups/{*key}", any(object));
     let routes = routes.layer(DefaultBodyLimit::disable()).with_state(Objects::default());
     tokio::spawn(async { axum::serve(listener, routes).await });
     address
@@ -38,10 +38,12 @@ async fn list(State(objects): State<Objects>, Query(query): Query<BTreeMap<Strin
     let objects = objects.lock().unwrap();
     let first = query.get("continuation-token").cloned().unwrap_or_default();
     let mut found = objects.range(first..).filter(|(key, _)| key.starts_with(&query["prefix"]));
-    let entry =
-        |(key, bytes): (_, &Bytes)| format!("<Contents><Key>{key}</Key><Size>{}</Size></Contents>", bytes.len());
+    let escape = |key: &str| key.replace('&', "&amp;").replace('<', "&lt;");
+    let entry = |(key, bytes): (&String, &Bytes)| {
+        format!("<Contents><Key>{}</Key><Size>{}</Size></Contents>", escape(key), bytes.len())
+    };
     let page: String = found.by_ref().take(PAGE).map(entry).collect();
-    let next = found.next().map_or("", |(key, _)| key);
+    let next = escape(found.next().map_or("", |(key, _)| key));
     format!("<ListBucketResult>{page}<NextContinuationToken>{next}</NextContinuationToken></ListBucketResult>")
 }
 
