@@ -2,7 +2,6 @@
 
 use std::io::{self, ErrorKind};
 use std::net::IpAddr;
-use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,7 +33,7 @@ async fn connection(mut socket: BufReader<Socket>, peer: IpAddr, state: Arc<Stat
         let mut head = Vec::new();
         while socket.read_until(b'\n', &mut head).await? > "\r\n".len() {}
         let (method, path) = decode(&head).ok_or(ErrorKind::InvalidData)?;
-        let (mac, image) = match find(method, path, peer, &state) {
+        let (mac, image) = match find(method, path, peer, &state).await {
             Ok(found) => found,
             Err(status) => {
                 let response = format!("HTTP/1.1 {status}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
@@ -59,24 +58,22 @@ fn decode(head: &[u8]) -> Option<(&str, &str)> {
     let mut headers = [httparse::EMPTY_HEADER; 32];
     let mut request = httparse::Request::new(&mut headers);
     let is_complete = request.parse(head).ok()?.is_complete();
-    request.method.zip(request.path).filter(|_| is_complete)
+    if is_complete { request.method.zip(request.path) } else { None }
 }
 
 /// Returns the client's MAC and the image, or the status of the refusal.
-fn find(method: &str, path: &str, peer: IpAddr, state: &State) -> Result<(String, Image), &'static str> {
+async fn find(method: &str, path: &str, peer: IpAddr, state: &State) -> Result<(String, Image), &'static str> {
     if !["GET", "HEAD"].contains(&method) {
         return Err("501 Not Implemented");
     }
     let mac = state.update(|table| table.authorize_download(path, peer)).ok_or("404 Not Found")?;
-    let image = state.image(&mac, peer).ok_or("503 Service Unavailable")?;
+    let image = state.image(&mac, peer).await.ok_or("503 Service Unavailable")?;
     Ok((mac, image))
 }
 
 async fn send(image: &Image, socket: &mut BufReader<Socket>) -> io::Result<()> {
-    let mut chunk = vec![0; CHUNK_BYTES];
     for offset in (0..image.size).step_by(CHUNK_BYTES) {
-        chunk.truncate((image.size - offset) as usize);
-        image.file.read_exact_at(&mut chunk, offset)?;
+        let chunk = image.read(offset, CHUNK_BYTES.min((image.size - offset) as usize)).await?;
         with_timeout(STALL_TIMEOUT, socket.write_all(&chunk)).await?;
     }
     Ok(())
@@ -92,8 +89,10 @@ mod tests {
         let state = State::default();
         state.update(|current| *current = table(false));
         state.update(|table| table.record_boot_request(MAC, None, "amd64"));
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         fuzzing::check(5000, &["HEAD /02-00-00-00-00-0a/corten.efi HTTP/1.1\r\nHost: a\r\n\r\n"], |head| {
-            let found = decode(head).and_then(|(method, path)| find(method, path, [10, 0, 0, 7].into(), &state).ok());
+            let Some((method, path)) = decode(head) else { return false };
+            let found = runtime.block_on(find(method, path, [10, 0, 0, 7].into(), &state)).ok();
             found.inspect(|(mac, _)| assert_eq!(mac, MAC)).is_some()
         });
     }

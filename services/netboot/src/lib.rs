@@ -59,9 +59,8 @@ pub fn run(args: Vec<String>, shutdown: Shutdown) -> Running {
         let flags = Flags::try_parse_from(args)?;
         let state = Arc::new(State::restore(&flags.status_file));
         tokio::select! {
-            // The first status must tell whether the ports are open.
             biased;
-            () = shutdown.wait() => Ok(state.save(&flags.status_file)?),
+            () = shutdown.wait() => Ok(state.save(&flags.status_file).await?),
             outcome = state.follow(&flags.clients_file) => outcome,
             outcome = follow_link(&flags, &state) => outcome,
             outcome = state.publish(&flags.status_file) => outcome,
@@ -74,7 +73,7 @@ async fn follow_link(flags: &Flags, state: &Arc<State>) -> Outcome {
     let mut monitor = LinkMonitor::new()?;
     loop {
         if let Err(error) = serve(flags, state, &mut monitor).await {
-            state.update(|table| table.link_error = Some(error.to_string()));
+            state.set_link_error(Some(error.to_string()));
             tokio::time::sleep(RETRY_INTERVAL).await;
             // Its unread messages would pile up.
             monitor = LinkMonitor::new()?;
@@ -85,7 +84,7 @@ async fn follow_link(flags: &Flags, state: &Arc<State>) -> Outcome {
 /// Serves until the link is replaced or its address changes.
 async fn serve(flags: &Flags, state: &Arc<State>, monitor: &mut LinkMonitor) -> io::Result<()> {
     let find = || Link::find(flags.link.as_deref(), &flags.node_ip);
-    let link = find()?;
+    let link = find().await?;
     let address = link.address;
     // Pods can reach the machine's address, but cannot broadcast on its link.
     let broadcast = link.udp(Ipv4Addr::BROADCAST, DHCP_PORT)?;
@@ -93,9 +92,9 @@ async fn serve(flags: &Flags, state: &Arc<State>, monitor: &mut LinkMonitor) -> 
         (link.udp(address, DHCP_PORT)?, link.udp(address, PXE_PORT)?, link.udp(address, TFTP_PORT)?);
     let http = link.tcp(HTTP_PORT)?;
     tracing::info!("serving on {} at {address}", link.name);
-    state.update(|table| table.link_error = None);
+    state.set_link_error(None);
     let changed = async {
-        while find()? == link {
+        while find().await? == link {
             monitor.changed().await;
         }
         Ok(())

@@ -17,13 +17,26 @@ pub struct Link {
     pub address: Ipv4Addr,
 }
 
-/// A link's name, one of its addresses, and the mask.
-type Assigned = (String, IpAddr, IpAddr);
+/// An IP address that is assigned to an interface.
+struct InterfaceAddress {
+    interface: String,
+    address: IpAddr,
+    netmask: IpAddr,
+}
 
 impl Link {
-    pub fn find(name: Option<&str>, node_ips: &[IpAddr]) -> io::Result<Link> {
-        let all =
-            getifaddrs()?.filter_map(|entry| Some((entry.interface_name, ip(&entry.address?)?, ip(&entry.netmask?)?)));
+    /// Looks up the interface `name`, or by default the one that has a node IP.
+    pub async fn find(name: Option<&str>, node_ips: &[IpAddr]) -> io::Result<Link> {
+        let (name, node_ips) = (name.map(str::to_owned), node_ips.to_vec());
+        daemon::task::blocking(move || Link::find_blocking(name.as_deref(), &node_ips)).await
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
+    fn find_blocking(name: Option<&str>, node_ips: &[IpAddr]) -> io::Result<Link> {
+        let all = getifaddrs()?.filter_map(|entry| {
+            let (address, netmask) = (ip(&entry.address?)?, ip(&entry.netmask?)?);
+            Some(InterfaceAddress { interface: entry.interface_name, address, netmask })
+        });
         let (name, address) = choose(&Vec::from_iter(all), name, node_ips).ok_or_else(|| {
             let link = name.unwrap_or("the link of the node IP");
             io::Error::other(format!("{link} is missing or has no IPv4 address: see cluster.machines.netboot.link"))
@@ -58,14 +71,16 @@ fn ip(address: &SockaddrStorage) -> Option<IpAddr> {
 }
 
 /// Prefers the node IP, and then an address with a subnet: one without, such as the virtual IP, may move away.
-fn choose(all: &[Assigned], name: Option<&str>, node_ips: &[IpAddr]) -> Option<(String, Ipv4Addr)> {
-    let of_node = all.iter().find(|(_, address, _)| node_ips.contains(address));
-    let name = name.or(of_node.map(|(link, ..)| link.as_str()))?;
-    let candidates = all.iter().filter(|(link, address, _)| link == name && address.is_ipv4());
-    match candidates.min_by_key(|(_, address, mask)| (!node_ips.contains(address), *mask == Ipv4Addr::BROADCAST))? {
-        (link, IpAddr::V4(address), _) => Some((link.clone(), *address)),
-        _ => None,
-    }
+fn choose(all: &[InterfaceAddress], name: Option<&str>, node_ips: &[IpAddr]) -> Option<(String, Ipv4Addr)> {
+    let name = match name {
+        Some(name) => name,
+        None => &all.iter().find(|entry| node_ips.contains(&entry.address))?.interface,
+    };
+    let candidates = all.iter().filter(|entry| entry.interface == name && entry.address.is_ipv4());
+    let best =
+        candidates.min_by_key(|entry| (!node_ips.contains(&entry.address), entry.netmask == Ipv4Addr::BROADCAST))?;
+    let IpAddr::V4(address) = best.address else { return None };
+    Some((name.to_owned(), address))
 }
 
 #[cfg(test)]
@@ -79,7 +94,11 @@ mod tests {
             ("a", "fd00::1", "ffff::"),
             ("b", "fd01::1", "ffff::"),
         ];
-        let all = all.map(|(link, address, mask)| (link.to_owned(), address.parse().unwrap(), mask.parse().unwrap()));
+        let all = all.map(|(link, address, mask)| super::InterfaceAddress {
+            interface: link.to_owned(),
+            address: address.parse().unwrap(),
+            netmask: mask.parse().unwrap(),
+        });
         for (link, node_ip, expected) in [
             (None, "10.0.0.2", Some(2)),
             (None, "fd00::1", Some(1)),

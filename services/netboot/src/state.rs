@@ -3,12 +3,13 @@
 use std::fs::{self, File};
 use std::io;
 use std::net::IpAddr;
-use std::path::Path;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, UNIX_EPOCH};
 
-use daemon::Outcome;
 use daemon::fs::{Events, Watcher, WriteOptions, with_path, write_atomic};
+use daemon::{Outcome, task};
 use netboot_api::{Clients, Status};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -26,15 +27,29 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 pub struct State {
     table: Mutex<Table>,
     changed: Notify,
+    /// Notified after each attempt to open the ports.
+    link_checked: Notify,
     saved: Mutex<Option<Status>>,
     slots: Mutex<Vec<Weak<IpAddr>>>,
 }
 
 /// The open image, which holds the place of a transfer.
 pub struct Image {
-    pub file: File,
+    file: Arc<File>,
     pub size: u64,
     _slot: Arc<IpAddr>,
+}
+
+impl Image {
+    pub async fn read(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
+        let file = Arc::clone(&self.file);
+        task::blocking(move || {
+            let mut bytes = vec![0; length];
+            file.read_exact_at(&mut bytes, offset)?;
+            Ok(bytes)
+        })
+        .await
+    }
 }
 
 impl State {
@@ -51,31 +66,54 @@ impl State {
         change(&mut table)
     }
 
+    /// Records the result of an attempt to open the ports.
+    pub fn set_link_error(&self, error: Option<String>) {
+        self.update(|table| table.link_error = error);
+        self.link_checked.notify_one();
+    }
+
     pub async fn follow(&self, path: &Path) -> Outcome {
         let watcher = Watcher::new(path.parent().unwrap_or(path), Events::Complete).map_err(with_path(path))?;
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         loop {
-            let read = fs::read(path).and_then(|json| Ok(serde_json::from_slice::<Clients>(&json)?));
-            let error = read.as_ref().err().filter(|error| error.kind() != io::ErrorKind::NotFound);
-            let error = error.map(|error| format!("{}: {error}", path.display()));
-            self.update(|table| (table.settings, table.settings_error) = (read.ok(), error));
+            let (settings, error) = match fs::read(path).and_then(|json| Ok(serde_json::from_slice::<Clients>(&json)?))
+            {
+                Ok(settings) => (Some(settings), None),
+                Err(error) if error.kind() == io::ErrorKind::NotFound => (None, None),
+                Err(error) => (None, Some(format!("{}: {error}", path.display()))),
+            };
+            self.update(|table| {
+                table.settings = settings;
+                table.settings_error = error;
+            });
             watcher.entry_changed(&name).await?;
         }
     }
 
     pub async fn publish(&self, path: &Path) -> Outcome {
+        // Even the first status must say whether the ports are open.
+        self.link_checked.notified().await;
         loop {
             self.changed.notified().await;
-            self.save(path)?;
+            self.save(path).await?;
             tokio::time::sleep(STATUS_INTERVAL).await;
         }
     }
 
-    pub fn save(&self, path: &Path) -> io::Result<()> {
-        let (table, mut saved) = (self.table.lock(), self.saved.lock());
-        let unreadable = || open(&table.settings.as_ref()?.image).err().map(|error| error.to_string());
-        let error = table.link_error.as_ref().or(table.settings_error.as_ref()).cloned().or_else(unreadable);
-        let status = Status { clients: table.clients.clone(), error };
+    pub async fn save(&self, path: &Path) -> io::Result<()> {
+        let (mut status, image) = {
+            let table = self.table.lock();
+            let error = table.link_error.clone().or_else(|| table.settings_error.clone());
+            let image = table.settings.as_ref().map(|settings| settings.image.clone());
+            (Status { clients: table.clients.clone(), error }, image)
+        };
+        if status.error.is_none()
+            && let Some(image) = image
+            && let Err(error) = open(image).await
+        {
+            status.error = Some(error.to_string());
+        }
+        let mut saved = self.saved.lock();
         if saved.as_ref() != Some(&status) {
             write_atomic(path, &serde_json::to_vec(&status)?, WriteOptions::PRIVATE).map_err(with_path(path))?;
             log_changes(&saved.take().unwrap_or_default(), &status);
@@ -85,15 +123,24 @@ impl State {
     }
 
     /// Opens the image for a client, or records why that fails.
-    pub fn image(&self, mac: &str, peer: IpAddr) -> Option<Image> {
-        self.update(|table| {
+    pub async fn image(&self, mac: &str, peer: IpAddr) -> Option<Image> {
+        let path = self.update(|table| {
             let settings = table.settings.as_ref()?;
-            let image = self.reserve_slot(peer).and_then(|slot| {
-                let file = open(settings.other_images.get(mac).unwrap_or(&settings.image))?;
-                Ok(Image { size: file.metadata()?.len(), file, _slot: slot })
-            });
-            image.inspect_err(|error| table.failed(mac, error.to_string())).ok()
-        })
+            Some(settings.other_images.get(mac).unwrap_or(&settings.image).clone())
+        })?;
+        match self.open_in_slot(path, peer).await {
+            Ok(image) => Some(image),
+            Err(error) => {
+                self.update(|table| table.failed(mac, error.to_string()));
+                None
+            }
+        }
+    }
+
+    async fn open_in_slot(&self, path: PathBuf, peer: IpAddr) -> io::Result<Image> {
+        let slot = self.reserve_slot(peer)?;
+        let (file, size) = open(path).await?;
+        Ok(Image { file: Arc::new(file), size, _slot: slot })
     }
 
     fn reserve_slot(&self, peer: IpAddr) -> io::Result<Arc<IpAddr>> {
@@ -119,7 +166,9 @@ impl State {
 
 /// The log is the only place where the owner sees a server that has no Machine.
 fn log_changes(old: &Status, new: &Status) {
-    if let Some(error) = new.error.as_ref().filter(|_| new.error != old.error) {
+    if let Some(error) = &new.error
+        && new.error != old.error
+    {
         tracing::warn!("cannot serve: {error}");
     }
     let changed = new.clients.iter().filter(|(mac, client)| old.clients.get(*mac) != Some(*client));
@@ -133,20 +182,27 @@ pub async fn with_timeout<T>(time: Duration, work: impl Future<Output = io::Resu
     tokio::time::timeout(time, work).await?
 }
 
-fn open(image: &Path) -> io::Result<File> {
-    File::open(image).map_err(with_path(image))
+/// Opens an image file, and returns it with its size.
+async fn open(path: PathBuf) -> io::Result<(File, u64)> {
+    task::blocking(move || {
+        let file = File::open(&path).map_err(with_path(&path))?;
+        let size = file.metadata()?.len();
+        Ok((file, size))
+    })
+    .await
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_client_can_have_an_image_of_its_own() {
+    #[tokio::test]
+    async fn a_client_can_have_an_image_of_its_own() {
         let other_images = [("a".to_owned(), "/dev/null".into())].into();
         let state = State::default();
         state.update(|table| table.settings = Some(Clients { other_images, ..Clients::default() }));
-        assert_eq!(["a", "b"].map(|mac| state.image(mac, [10, 0, 0, 7].into()).is_some()), [true, false]);
+        assert!(state.image("a", [10, 0, 0, 7].into()).await.is_some());
+        assert!(state.image("b", [10, 0, 0, 7].into()).await.is_none());
     }
 
     #[test]

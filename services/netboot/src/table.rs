@@ -31,14 +31,20 @@ pub fn file_name(mac: &str) -> String {
 impl Table {
     /// Records that firmware looks for a boot server. Returns true if it gets an offer.
     pub fn record_boot_request(&mut self, mac: &str, uuid: Option<String>, architecture: &str) -> bool {
-        let is_wanted =
-            |settings: &&Clients| settings.boot.contains(mac) || (settings.discovery && !settings.known.contains(mac));
-        let ours = self.settings.as_ref().filter(is_wanted).map(|settings| settings.architecture.as_str());
-        let is_offered = ours == Some(architecture);
-        let error = ours.filter(|_| !is_offered).map(|ours| match architecture {
-            "bios" => "it boots as a legacy BIOS: switch its firmware to UEFI".to_owned(),
-            theirs => format!("the image is for {ours}, but its architecture is {theirs}"),
-        });
+        let mut is_offered = false;
+        let mut error = None;
+        if let Some(settings) = &self.settings
+            && (settings.boot.contains(mac) || (settings.discovery && !settings.known.contains(mac)))
+        {
+            if architecture == settings.architecture {
+                is_offered = true;
+            } else if architecture == "bios" {
+                error = Some("it boots as a legacy BIOS: switch its firmware to UEFI".to_owned());
+            } else {
+                error =
+                    Some(format!("the image is for {}, but its architecture is {architecture}", settings.architecture));
+            }
+        }
         let progress = if is_offered { Progress::Offered } else { Progress::Asked };
         let architecture = Some(architecture.to_owned());
         *self.entry(mac) = Client { uuid, architecture, progress, time: self.now, error, address: None };
@@ -55,11 +61,11 @@ impl Table {
 
     /// Tells whether `peer` is the holder of an offer. Its address is unknown if we have missed its request.
     pub fn has_offer(&self, mac: &str, peer: IpAddr) -> bool {
-        self.clients.get(mac).filter(|_| self.settings.is_some()).is_some_and(|client| {
-            client.progress >= Progress::Offered
-                && client.time.abs_diff(self.now) <= OFFER_SECONDS
-                && client.address.is_none_or(|address| address == peer)
-        })
+        let Some(client) = self.clients.get(mac) else { return false };
+        self.settings.is_some()
+            && client.progress >= Progress::Offered
+            && client.time.abs_diff(self.now) <= OFFER_SECONDS
+            && client.address.is_none_or(|address| address == peer)
     }
 
     /// Returns the MAC of the client, if `peer` may load this file.
@@ -70,7 +76,8 @@ impl Table {
 
     pub fn loaded(&mut self, mac: &str) {
         let client = self.entry(mac);
-        (client.progress, client.error) = (Progress::Loaded, None);
+        client.progress = Progress::Loaded;
+        client.error = None;
     }
 
     /// A transfer that was given up can fail after a later one has succeeded.

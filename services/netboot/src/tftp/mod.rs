@@ -4,7 +4,6 @@ pub mod packet;
 
 use std::io::{self, ErrorKind};
 use std::ops::RangeInclusive;
-use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,7 +33,7 @@ pub async fn serve(listener: UdpSocket, link: &Link, state: &Arc<State>) -> io::
             continue;
         };
         // After an error the client would give up. Without an answer it asks again.
-        let Some(image) = state.image(&mac, peer.ip()) else { continue };
+        let Some(image) = state.image(&mac, peer.ip()).await else { continue };
         let socket = link.udp(link.address, 0)?;
         if socket.connect(peer).await.is_ok() {
             transfers.spawn(task::isolated(Transfer { socket, request, image }.run(mac, Arc::clone(state))));
@@ -84,12 +83,13 @@ impl Transfer {
 
     /// Sends blocks, and returns the one up to which they have arrived.
     async fn send_window(&self, window: RangeInclusive<u64>) -> io::Result<u64> {
+        let (start, _) = self.request.extent(*window.start(), self.image.size);
+        let (last_offset, last_length) = self.request.extent(*window.end(), self.image.size);
+        let data = self.image.read(start, (last_offset - start) as usize + last_length).await?;
         for number in window.clone() {
             let (offset, length) = self.request.extent(number, self.image.size);
-            let mut packet = vec![0; 4 + length];
-            packet[..4].copy_from_slice([DATA, on_wire(number)].as_flattened());
-            self.image.file.read_exact_at(&mut packet[4..], offset)?;
-            self.socket.send(&packet).await?;
+            let block = &data[(offset - start) as usize..][..length];
+            self.socket.send(&[&DATA[..], &on_wire(number), block].concat()).await?;
         }
         let (last, mut number) = (*window.end(), self.receive_ack(window).await?);
         // An ACK within the window may be the echo of a duplicate. To resend at once would make the next duplicates.
