@@ -24,7 +24,8 @@ pub fn byte_orders(bytes: [u8; 16]) -> Vec<String> {
 
 /// Parses the address of a card, with colons, dashes or neither.
 pub fn mac(text: &str) -> Option<[u8; 6]> {
-    let [_, _, mac @ ..] = u64::from_str_radix(&hex_digits(text, 12)?, 16).ok()?.to_be_bytes();
+    let mut mac = [0; 6];
+    hex::decode_to_slice(hex_digits(text, 12)?, &mut mac).ok()?;
     (mac != [0; 6] && mac != [0xff; 6]).then_some(mac)
 }
 

@@ -1,10 +1,12 @@
 //! Runs outside tools, and searches this process for keys.
 #![expect(clippy::disallowed_methods, reason = "a test may block")]
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::process::Command;
+
+use procfs::process::{MMPermissions, Process};
 
 use crate::Secret;
 
@@ -39,10 +41,10 @@ impl Trace {
         let _guard = SEARCHING.lock().unwrap();
         let memory = File::open("/proc/self/mem").unwrap();
         let mut page = Secret::zeroed(PAGE);
-        let maps = fs::read_to_string("/proc/self/maps").unwrap();
-        let ranges = maps.lines().filter_map(|line| line.split_once(" rw-p")?.0.split_once('-'));
-        let number = |hex| u64::from_str_radix(hex, 16).unwrap();
-        let mut addresses = ranges.flat_map(|(start, end)| (number(start)..number(end)).step_by(PAGE));
+        let maps = Process::myself().unwrap().maps().unwrap();
+        let writable = MMPermissions::READ | MMPermissions::WRITE | MMPermissions::PRIVATE;
+        let ranges = maps.into_iter().filter(|map| map.perms == writable).map(|map| map.address);
+        let mut addresses = ranges.flat_map(|(start, end)| (start..end).step_by(PAGE));
         addresses.any(|at| memory.read_exact_at(&mut page, at).is_ok() && *page != [0; PAGE] && self.is_in(&page))
     }
 }

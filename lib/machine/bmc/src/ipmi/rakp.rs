@@ -37,8 +37,10 @@ impl Suite {
     pub fn parse_open_session_response(self, response: &[u8]) -> Result<[u8; 4], Error> {
         let (id, rest) = body(response)?.split_first_chunk().ok_or(TRUNCATED)?;
         let chosen = [4, 12, 20].map(|at| rest.get(at).map(|algorithm| algorithm & 0x3f));
-        let is_offered = chosen == [self.authentication, self.integrity, 1].map(Some);
-        is_offered.then_some(*id).ok_or(Error::Malformed("names a cipher suite that was not offered"))
+        if chosen != [Some(self.authentication), Some(self.integrity), Some(1)] {
+            return Err(Error::Malformed("names a cipher suite that was not offered"));
+        }
+        Ok(*id)
     }
 }
 
@@ -104,8 +106,10 @@ impl Handshake<'_> {
 impl VerifiedBmc {
     pub fn rakp4(self, response: &[u8]) -> Result<Keys, Error> {
         let code = body(response)?.get(..self.expected.len()).ok_or(TRUNCATED)?;
-        let wrong = Error::Malformed("shows another session key; a BMC key (Kg) is not supported");
-        verify_slices_are_equal(&self.expected, code).map(|()| self.keys).map_err(|_| wrong)
+        if verify_slices_are_equal(&self.expected, code).is_err() {
+            return Err(Error::Malformed("shows another session key; a BMC key (Kg) is not supported"));
+        }
+        Ok(self.keys)
     }
 }
 

@@ -84,9 +84,13 @@ impl Transport {
 
     async fn authenticate(&mut self, handshake: &Handshake<'_>, limit: Duration) -> Result<Keys, Error> {
         let response = self.step(RAKP_1, &handshake.rakp1(), limit).await;
-        let verified = response.and_then(|response| handshake.rakp2(&response)).inspect_err(|_| {
-            let _ = self.socket.try_send(&tagged(RAKP_3, self.sent, &handshake.abort()));
-        })?;
+        let verified = match response.and_then(|response| handshake.rakp2(&response)) {
+            Ok(verified) => verified,
+            Err(error) => {
+                let _ = self.socket.try_send(&tagged(RAKP_3, self.sent, &handshake.abort()));
+                return Err(error);
+            }
+        };
         let response = self.step(RAKP_3, &verified.rakp3, limit).await?;
         verified.rakp4(&response)
     }

@@ -29,8 +29,9 @@ async fn set(connection: &Connection<'_>, path: &str) -> Result<(), Error> {
     let mut current = connection.get(path).await?.success()?;
     let mut first_error = None;
     // AMI and ASRock want all together, and HPE refuses some. Others fall back to Legacy when they get a target.
-    for part in [0..3, 0..2, 0..1, 2..3] {
-        let boot: Value = WANTED[part].iter().copied().collect();
+    let [target, enabled, mode] = WANTED;
+    for properties in [&[target, enabled, mode][..], &[target, enabled], &[target], &[mode]] {
+        let boot: Value = properties.iter().copied().collect();
         match connection.write(Method::PATCH, path, &json!({"Boot": boot}), current.etag.as_deref()).await {
             Ok(()) => {
                 current = connection.get(path).await?.success()?;

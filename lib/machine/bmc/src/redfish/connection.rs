@@ -8,7 +8,6 @@ use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, ETAG, IF_MATCH};
 use http::{Method, Request, StatusCode, request};
 use serde_json::Value;
 
-use super::pin::Pin;
 use super::{Redfish, resource};
 use crate::Error;
 
@@ -18,7 +17,8 @@ const JSON: &str = "application/json";
 pub struct Connection<'a> {
     bmc: &'a Redfish,
     client: web::Client,
-    pin: Arc<Pin>,
+    /// The fingerprint of the BMC's certificate, if a handshake failed because it is not the pinned one.
+    rejected_fingerprint: Arc<OnceLock<String>>,
 }
 
 pub struct Response {
@@ -49,9 +49,18 @@ impl Response {
 
 impl<'a> Connection<'a> {
     pub fn new(bmc: &'a Redfish) -> Self {
-        let pin = Arc::new(Pin { fingerprint: bmc.fingerprint.clone(), refused: OnceLock::new() });
-        let tls = rustls::ClientConfig::builder().dangerous().with_custom_certificate_verifier(pin.clone());
-        Self { bmc, client: web::Client::new(tls.with_no_client_auth()), pin }
+        // A BMC's certificate is usually self-signed, expired and issued for another name, so it can only be pinned.
+        let rejected_fingerprint = Arc::new(OnceLock::new());
+        let (pinned, rejected) = (bmc.fingerprint.clone(), Arc::clone(&rejected_fingerprint));
+        let tls = pki::pinned_client_with(move |certificate| {
+            let fingerprint = pki::fingerprint(certificate);
+            if fingerprint == pinned {
+                return Ok(());
+            }
+            let _ = rejected.set(fingerprint);
+            Err(rustls::CertificateError::UnknownIssuer.into())
+        });
+        Self { bmc, client: web::Client::new(tls), rejected_fingerprint }
     }
 
     pub async fn get(&self, path: &str) -> Result<Response, Error> {
@@ -71,11 +80,19 @@ impl<'a> Connection<'a> {
     }
 
     async fn exchange(&self, head: request::Builder, path: &str, body: Bytes) -> Result<Response, Error> {
-        let head = head.uri(format!("https://{}{path}", self.bmc.address.authority));
-        let head = head.header(AUTHORIZATION, &self.bmc.authorization).header(ACCEPT, JSON);
-        // Anything but a path could name another host, and whole series of BMCs share a certificate.
-        let request = head.header("OData-Version", "4.0").body(body).ok().filter(|_| path.starts_with('/'));
-        let request = request.ok_or(Error::Malformed("has an invalid link or ETag"))?;
+        const INVALID: Error = Error::Malformed("has an invalid link or ETag");
+        // `path` comes from the BMC. Anything but a path could redirect the credentials to another host, and the pin
+        // would not prevent that, because whole series of BMCs share one certificate.
+        if !path.starts_with('/') {
+            return Err(INVALID);
+        }
+        let request = head
+            .uri(format!("https://{}{path}", self.bmc.address.authority))
+            .header(AUTHORIZATION, &self.bmc.authorization)
+            .header(ACCEPT, JSON)
+            .header("OData-Version", "4.0")
+            .body(body)
+            .map_err(|_| INVALID)?;
         let method = request.method().clone();
         let send = |request: Request<Bytes>| {
             // A redirect that turns an order into a GET would look like success.
@@ -91,7 +108,7 @@ impl<'a> Connection<'a> {
     }
 
     fn convert_error(&self, error: &web::Error) -> Error {
-        match (self.pin.refused.get(), error) {
+        match (self.rejected_fingerprint.get(), error) {
             (Some(seen), _) => Error::Fingerprint { seen: seen.clone() },
             (_, web::Error::TooLarge(_)) => Error::Malformed("is too large"),
             (_, web::Error::Url | web::Error::Scheme(..)) => Error::Malformed("is a redirect that cannot be followed"),

@@ -2,7 +2,6 @@
 
 mod boot;
 mod connection;
-mod pin;
 mod resource;
 
 use std::collections::BTreeSet;

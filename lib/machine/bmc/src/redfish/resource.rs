@@ -50,7 +50,11 @@ pub fn reset(system: &Value, action: Action) -> Result<(&str, &'static str), Err
 
 /// The values of `If-Match` to try in turn, since each is refused by some vendor.
 pub fn preconditions(etag: Option<&str>) -> Vec<&str> {
-    [etag, etag.and_then(|etag| etag.strip_prefix("W/")), Some("*")].into_iter().flatten().collect()
+    let Some(etag) = etag else { return vec!["*"] };
+    match etag.strip_prefix("W/") {
+        Some(strong) => vec![etag, strong, "*"],
+        None => vec![etag, "*"],
+    }
 }
 
 pub fn uuids(system: &Value) -> Vec<String> {

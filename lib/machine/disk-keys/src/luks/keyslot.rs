@@ -37,7 +37,9 @@ pub(super) fn derive(kdf: &Value, secret: &[u8], length: usize) -> Option<Secret
 }
 
 fn xor(bytes: &mut [u8], other: &[u8]) {
-    bytes.iter_mut().zip(other).for_each(|(byte, other)| *byte ^= other);
+    for (byte, other) in bytes.iter_mut().zip(other) {
+        *byte ^= other;
+    }
 }
 
 /// Fills `stripes` with random bytes that [`merge`] to `key`.

@@ -80,11 +80,8 @@ pub fn new_key() -> io::Result<VolumeKey> {
 
 /// Returns the size in units of 512 bytes and the parameters of the dm-crypt mapping of a device.
 pub fn mapping(device: &str, device_bytes: u64, key: &VolumeKey) -> (u64, Zeroizing<String>) {
-    // Both texts are allocated once, since growing would leave copies.
-    let mut hex = Zeroizing::new(String::with_capacity(2 * key.len()));
-    hex.extend(
-        key.iter().flat_map(|byte| [byte >> 4, byte & 15]).filter_map(|digit| char::from_digit(digit.into(), 16)),
-    );
+    // Both strings are allocated at their final size. Growing one would leave a copy of the key in freed memory.
+    let hex = Zeroizing::new(hex::encode(&**key));
     let location = format!("0 {device} {} 1 sector_size:{SECTOR_BYTES}", LUKS_HEADER_BYTES / 512);
     (device_bytes.saturating_sub(LUKS_HEADER_BYTES) / 512, Zeroizing::new([CIPHER, &hex, &location].join(" ")))
 }

@@ -11,12 +11,15 @@ pub(super) const COORDINATE_BYTES: usize = 66;
 
 /// Returns `None` unless the key is a point of the curve.
 pub(super) fn parse(jwk: &Value) -> Option<PublicKey> {
+    if jwk["crv"] != "P-521" {
+        return None;
+    }
     let coordinate = |name: &str| {
         let bytes = decode(&jwk[name])?;
         Some([vec![0; COORDINATE_BYTES.checked_sub(bytes.len())?], bytes].concat())
     };
     let uncompressed = [vec![4], coordinate("x")?, coordinate("y")?].concat();
-    PublicKey::from_sec1_bytes(&uncompressed).ok().filter(|_| jwk["crv"] == "P-521")
+    PublicKey::from_sec1_bytes(&uncompressed).ok()
 }
 
 pub(super) fn of(key: &PublicKey) -> Value {

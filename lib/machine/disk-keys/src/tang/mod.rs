@@ -89,8 +89,10 @@ fn exchange_key(advertisement: &Value, thumbprint: &str) -> Option<PublicKey> {
     };
     // A single signature is not in a list.
     let mut signatures = advertisement["signatures"].as_array().into_iter().flatten().chain([advertisement]);
-    let key = keys.iter().filter(|key| key["alg"] == "ECMR").find_map(jwk::parse);
-    key.filter(|_| signatures.any(is_valid))
+    if !signatures.any(is_valid) {
+        return None;
+    }
+    keys.iter().filter(|key| key["alg"] == "ECMR").find_map(jwk::parse)
 }
 
 /// Draws a key of 521 bits. Fewer than one in 2²⁵⁶ are outside the group's order, and refused.
