@@ -64,12 +64,18 @@ impl Layer {
             Err(Error::Unfit { what, layer: layer.to_owned(), wanted: wanted.to_owned() })
         };
         let architecture = system.board.rsplit('-').next().unwrap_or_default();
-        match &self.kernel {
-            _ if self.name != name => unfit("name", &self.name, name),
-            _ if self.architecture != architecture => unfit("architecture", &self.architecture, architecture),
-            Some(kernel) if *kernel != system.kernel => unfit("kernel", kernel, &system.kernel),
-            _ => Ok(()),
+        if self.name != name {
+            return unfit("name", &self.name, name);
         }
+        if self.architecture != architecture {
+            return unfit("architecture", &self.architecture, architecture);
+        }
+        if let Some(kernel) = &self.kernel
+            && *kernel != system.kernel
+        {
+            return unfit("kernel", kernel, &system.kernel);
+        }
+        Ok(())
     }
 }
 

@@ -134,7 +134,9 @@ impl Scanner {
         let old = self.index.read(number).unwrap_or_default();
         let (mut new, entries) = old.next(hashes, |pack| self.listed.binary_search(&pack).is_ok());
         let mut upload = None;
-        if let Some((entries, layer)) = entries.zip(new.layers.last_mut()) {
+        if let Some(entries) = entries
+            && let Some(layer) = new.layers.last_mut()
+        {
             layer.pack = Pack { segment: number, run: self.run, bytes: 0 };
             let name = layer.pack.name(&self.volume_path);
             let payload = self.keys.seal(&name, pack::encode(&entries, &mut self.buffer))?;
@@ -142,7 +144,9 @@ impl Scanner {
             upload = Some((name, payload));
         }
         let packs = new.layers.iter().map(|layer| layer.pack).collect();
-        self.pending = (new != old).then_some((number, new));
+        if new != old {
+            self.pending = Some((number, new));
+        }
         Ok(Some(Step { packs, upload }))
     }
 }

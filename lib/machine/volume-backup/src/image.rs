@@ -84,6 +84,7 @@ impl Image {
         Ok(())
     }
 
+    #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
     pub(crate) fn sync(&self) -> Result<(), Error> {
         self.file.sync_all().map_err(Error::file(&self.path))?;
         uncache(&self.file, 0..self.bytes);

@@ -90,7 +90,9 @@ fn nonce() -> Nonce {
 /// Returns the first bytes of the HMAC of the joined parts.
 fn sign<const BYTES: usize>(key: &hmac::Key, parts: &[&[u8]]) -> [u8; BYTES] {
     let mut context = hmac::Context::with_key(key);
-    parts.iter().for_each(|part| context.update(part));
+    for part in parts {
+        context.update(part);
+    }
     let mut first = [0; BYTES];
     first.copy_from_slice(&context.sign().as_ref()[..BYTES]);
     first

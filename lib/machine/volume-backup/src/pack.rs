@@ -36,7 +36,8 @@ impl Pack {
     pub(crate) fn from_listing(volume_path: &str, name: &str, bytes: u64) -> Option<Pack> {
         let (segment, run) = name.rsplit_once('/')?.1.split_once('-')?;
         let (segment, run) = (u32::from_str_radix(segment, 16).ok()?, u64::from_str_radix(run, 16).ok()?);
-        Some(Pack { segment, run, bytes: bytes.try_into().ok()? }).filter(|pack| pack.name(volume_path) == name)
+        let pack = Pack { segment, run, bytes: bytes.try_into().ok()? };
+        (pack.name(volume_path) == name).then_some(pack)
     }
 
     pub(crate) fn encode(self) -> [u8; Self::ENCODED_BYTES] {

@@ -39,28 +39,38 @@ impl Segment {
         let mut live = vec![0; self.layers.len()];
         let mut changed = 0;
         for (block, owner) in self.owners.iter().enumerate() {
-            match owner {
-                _ if !is_unchanged(block) => changed += 1,
-                Some(owner) => live[usize::from(*owner)] += 1,
-                None => {}
+            if !is_unchanged(block) {
+                changed += 1;
+            } else if let Some(owner) = owner {
+                live[usize::from(*owner)] += 1;
             }
         }
         let kept = layers_to_keep(&self.layers, &live, changed, exists);
         let mut layers: Vec<Layer> = kept.iter().map(|layer| self.layers[*layer]).collect();
         let mut owners = vec![None; BLOCKS];
         let mut entries = vec![Entry::Absent; BLOCKS];
+        let new_layer = kept.len() as u8;
         for (block, old) in self.owners.iter().enumerate() {
-            let kept_layer = old.filter(|_| is_unchanged(block)).and_then(|old| kept.binary_search(&old.into()).ok());
-            (owners[block], entries[block]) = match kept_layer {
-                Some(layer) => (Some(layer as u8), Entry::Absent),
-                None if hashes[block] != ZEROS => (Some(kept.len() as u8), Entry::Data),
-                None if old.is_some() && !kept.is_empty() => (Some(kept.len() as u8), Entry::Zeros),
-                None => (None, Entry::Absent),
-            };
+            if is_unchanged(block)
+                && let Some(old) = old
+                && let Ok(layer) = kept.binary_search(&usize::from(*old))
+            {
+                owners[block] = Some(layer as u8);
+            } else if hashes[block] != ZEROS {
+                owners[block] = Some(new_layer);
+                entries[block] = Entry::Data;
+            } else if old.is_some() && !kept.is_empty() {
+                // One of the kept layers may still have data for this block.
+                owners[block] = Some(new_layer);
+                entries[block] = Entry::Zeros;
+            }
         }
         let count = entries.iter().filter(|entry| **entry != Entry::Absent).count() as u16;
-        layers.extend((count > 0).then_some(Layer { pack: Pack::default(), entries: count }));
-        (Segment { layers, owners, hashes }, (count > 0).then_some(entries))
+        if count == 0 {
+            return (Segment { layers, owners, hashes }, None);
+        }
+        layers.push(Layer { pack: Pack::default(), entries: count });
+        (Segment { layers, owners, hashes }, Some(entries))
     }
 }
 
@@ -73,8 +83,10 @@ fn layers_to_keep(layers: &[Layer], live: &[usize], changed: usize, exists: impl
         // Taking only the smallest would send it again in every backup. Taking all that are no larger than what has
         // come together at least doubles a block's pack each time that it moves.
         kept.sort_by_key(|index| std::cmp::Reverse(live[*index]));
-        while let Some(smallest) = kept.last().filter(|index| kept.len() == MAX_PACKS || live[**index] <= new_blocks) {
-            new_blocks += live[*smallest];
+        while let Some(&smallest) = kept.last()
+            && (kept.len() == MAX_PACKS || live[smallest] <= new_blocks)
+        {
+            new_blocks += live[smallest];
             kept.pop();
         }
         kept.sort_unstable();

@@ -46,7 +46,9 @@ impl Table {
         for route in routes.extract_if(.., |route| route.communities.len() > COMMUNITIES_MAX) {
             tracing::warn!("{} is not announced: it has more than {COMMUNITIES_MAX} communities", route.prefix);
         }
-        routes.iter_mut().for_each(|route| route.prefix = route.prefix.trunc());
+        for route in &mut routes {
+            route.prefix = route.prefix.trunc();
+        }
         routes.sort_unstable_by(|a, b| (a.prefix, &a.communities).cmp(&(b.prefix, &b.communities)));
         routes.dedup_by_key(|route| route.prefix);
         let distinct: BTreeSet<_> = routes.iter().map(|route| &route.communities).collect();

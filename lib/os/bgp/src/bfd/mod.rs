@@ -33,10 +33,18 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// A running session. If dropped, it just falls silent.
 pub struct Monitor {
     stop_pipe: PipeWriter,
-    /// The state and the number of failures. It is closed when the thread ends.
-    reports: watch::Receiver<(BfdState, u64)>,
+    /// The channel is closed when the thread ends.
+    reports: watch::Receiver<Report>,
     /// Our address and the peer's.
     addresses: (SocketAddr, SocketAddr),
+}
+
+/// What the thread of a session publishes.
+#[derive(Clone, Copy, PartialEq)]
+struct Report {
+    state: BfdState,
+    /// How often the session has failed so far.
+    failures: u64,
 }
 
 impl Monitor {
@@ -49,27 +57,32 @@ impl Monitor {
         *slot = None;
         let (sockets, status) = (Sockets::open(addresses.0, remote)?, status.clone());
         let (reader, stop_pipe) = io::pipe()?;
-        let (reporter, reports) = watch::channel((BfdState::Down, 0));
+        let (reporter, reports) = watch::channel(Report { state: BfdState::Down, failures: 0 });
         thread::Builder::new().name("bfd".into()).spawn(task::thread("bfd", move |fault_point| {
             run(config, sockets, reader, |session| {
                 fault_point();
                 status.lock().bfd = Some(session.state);
-                let failures = reporter.borrow().1 + u64::from(std::mem::take(&mut session.has_failed));
-                let report = (session.state, failures);
-                reporter.send_if_modified(|last| std::mem::replace(last, report) != report);
+                let last = *reporter.borrow();
+                let mut report = Report { state: session.state, ..last };
+                if std::mem::take(&mut session.has_failed) {
+                    report.failures += 1;
+                }
+                if report != last {
+                    reporter.send_replace(report);
+                }
             });
             status.lock().bfd = Some(BfdState::Down);
         }))?;
         let monitor = slot.insert(Monitor { stop_pipe, reports, addresses });
         // The end of an earlier process's session must not hit the new connection.
-        let _ =
-            tokio::time::timeout(STARTUP_TIMEOUT, monitor.reports.wait_for(|(state, _)| *state == BfdState::Up)).await;
+        let _ = tokio::time::timeout(STARTUP_TIMEOUT, monitor.reports.wait_for(|report| report.state == BfdState::Up))
+            .await;
         Ok(())
     }
 
     pub async fn next_failure(&mut self) {
-        let before = self.reports.borrow().1;
-        let _ = self.reports.wait_for(|(_, failures)| *failures != before).await;
+        let before = self.reports.borrow().failures;
+        let _ = self.reports.wait_for(|report| report.failures != before).await;
     }
 
     pub async fn stop(mut self) {
@@ -93,8 +106,11 @@ fn run(config: Bfd, sockets: Sockets, mut stop_pipe: PipeReader, report: impl Fn
         }
         // Taken before reading, so that a pause of this thread is not held against the peer.
         let now = Instant::now();
-        let answers = sockets.receive_pending().filter_map(|packet| session.receive(packet, Instant::now()));
-        answers.for_each(|answer| sockets.send(answer));
+        for packet in sockets.receive_pending() {
+            if let Some(reply) = session.receive(packet, Instant::now()) {
+                sockets.send(reply);
+            }
+        }
         if let Some(packet) = session.advance(now, rand::random()) {
             sockets.send(packet);
         }
@@ -121,9 +137,12 @@ impl Sockets {
         receiver.set_reuse_address(true)?;
         receiver.bind(&at(local, PORT))?;
         receiver.connect(&at(remote, 0))?;
-        let bind = || sender.bind(&at(local, rand::random_range(FIRST_SOURCE_PORT..=u16::MAX)));
-        if !(0..100).any(|_| bind().is_ok()) {
-            bind()?;
+        let mut retries = 100;
+        while let Err(error) = sender.bind(&at(local, rand::random_range(FIRST_SOURCE_PORT..=u16::MAX))) {
+            if retries == 0 {
+                return Err(error);
+            }
+            retries -= 1;
         }
         Ok(Sockets { receiver: receiver.into(), sender, remote: at(remote, PORT) })
     }
@@ -143,6 +162,7 @@ impl Sockets {
     }
 
     /// Sends a packet that nobody confirms, and gives the peer time to act on it.
+    #[expect(clippy::disallowed_methods, reason = "runs on the BFD session's thread")]
     fn send_repeatedly(&self, packet: Packet) {
         for _ in 0..3 {
             self.send(packet);

@@ -25,25 +25,35 @@ pub struct Session {
     config: Bfd,
     discriminator: u32,
     diagnostic: u8,
-    /// The peer's last packet, and the end of its detection time.
-    heard: Option<(Packet, Instant)>,
+    /// `None` until the peer is heard, and again once its detection time has expired.
+    received: Option<Received>,
+    /// True while our packets carry the Poll bit, which asks the peer to confirm a new interval.
     is_polling: bool,
-    /// The time of our last packet, and the share of the interval until the next.
-    sent: (Instant, f64),
+    last_sent: Instant,
+    /// The fraction of the transmit interval to wait after `last_sent`. Zero makes the next packet due at once.
+    delay_factor: f64,
+}
+
+/// The last packet from the peer.
+#[derive(Clone, Copy)]
+struct Received {
+    packet: Packet,
+    /// The peer counts as dead if no other packet arrives before this time.
+    expires: Instant,
 }
 
 impl Session {
     pub fn new(config: Bfd, discriminator: u32, now: Instant) -> Self {
-        let sent = (now, 0.0);
         Session {
             state: Down,
             has_failed: false,
             config,
             discriminator,
             diagnostic: NONE,
-            heard: None,
+            received: None,
             is_polling: false,
-            sent,
+            last_sent: now,
+            delay_factor: 0.0,
         }
     }
 
@@ -54,14 +64,20 @@ impl Session {
             if self.state != Down || !matches!(packet.state, Init | Up) {
                 return None;
             }
-            self.sent = (now, PAUSE_AFTER_ADMIN_DOWN);
+            self.last_sent = now;
+            self.delay_factor = PAUSE_AFTER_ADMIN_DOWN;
             let (my_discriminator, your_discriminator) = (packet.your_discriminator, packet.my_discriminator);
             return Some(Packet { my_discriminator, your_discriminator, ..self.admin_down() });
         }
-        self.heard = Some((packet, now + packet.desired_tx.max(self.config.interval) * u32::from(packet.multiplier)));
-        self.is_polling &= packet.flags & FINAL == 0;
-        // FRR also says Down when it merely replaces its session.
-        self.has_failed |= (self.state, packet.state, packet.diagnostic) == (Up, Down, TIME_EXPIRED);
+        let detection_time = packet.desired_tx.max(self.config.interval) * u32::from(packet.multiplier);
+        self.received = Some(Received { packet, expires: now + detection_time });
+        if packet.flags & FINAL != 0 {
+            self.is_polling = false;
+        }
+        // Only a timeout on the peer's side is a failure. FRR also sends Down when it merely replaces its session.
+        if self.state == Up && packet.state == Down && packet.diagnostic == TIME_EXPIRED {
+            self.has_failed = true;
+        }
         match (self.state, packet.state) {
             (Init | Up, AdminDown) | (Up, Down) => self.enter(Down, NEIGHBOUR_DOWN),
             (Down, Down) => self.enter(Init, self.diagnostic),
@@ -73,19 +89,22 @@ impl Session {
 
     /// Returns the packet that is due. `random` lies between 0 and 1.
     pub fn advance(&mut self, now: Instant, random: f64) -> Option<Packet> {
-        if self.heard.take_if(|(_, expires)| *expires <= now).is_some() && self.state != Down {
+        if self.received.take_if(|received| received.expires <= now).is_some() && self.state != Down {
             self.has_failed |= self.state == Up;
             self.enter(Down, TIME_EXPIRED);
         }
-        self.next_packet().filter(|time| *time <= now)?;
-        // This range of jitter is allowed with every multiplier.
-        self.sent = (now, 0.75 + 0.15 * random);
+        if self.next_packet()? > now {
+            return None;
+        }
+        self.last_sent = now;
+        // The RFC allows this range of jitter with every multiplier.
+        self.delay_factor = 0.75 + 0.15 * random;
         Some(self.packet(if self.is_polling { POLL } else { 0 }))
     }
 
     /// Returns the time at which to advance.
     pub fn deadline(&self) -> Option<Instant> {
-        self.next_packet().into_iter().chain(self.heard.map(|(_, expires)| expires)).min()
+        self.next_packet().into_iter().chain(self.received.map(|received| received.expires)).min()
     }
 
     pub fn admin_down(&self) -> Packet {
@@ -94,21 +113,23 @@ impl Session {
     }
 
     fn enter(&mut self, state: BfdState, diagnostic: u8) {
+        self.state = state;
+        self.diagnostic = diagnostic;
         // Coming up changes the interval, which the peer must confirm.
-        (self.state, self.diagnostic, self.is_polling) = (state, diagnostic, state == Up);
-        self.sent.1 = 0.0;
+        self.is_polling = state == Up;
+        self.delay_factor = 0.0;
     }
 
     fn next_packet(&self) -> Option<Instant> {
         let mut interval = self.desired_tx();
-        if let Some((peer, _)) = self.heard {
+        if let Some(Received { packet: peer, .. }) = self.received {
             let is_on_demand = peer.flags & DEMAND != 0 && (self.state, peer.state) == (Up, Up) && !self.is_polling;
             if is_on_demand || peer.required_rx.is_zero() {
                 return None;
             }
             interval = interval.max(peer.required_rx);
         }
-        Some(self.sent.0 + interval.mul_f64(self.sent.1))
+        Some(self.last_sent + interval.mul_f64(self.delay_factor))
     }
 
     fn desired_tx(&self) -> Duration {
@@ -122,7 +143,7 @@ impl Session {
             flags,
             multiplier: self.config.multiplier,
             my_discriminator: self.discriminator,
-            your_discriminator: self.heard.map_or(0, |(peer, _)| peer.my_discriminator),
+            your_discriminator: self.received.map_or(0, |received| received.packet.my_discriminator),
             desired_tx: self.desired_tx(),
             required_rx: self.config.interval,
         }

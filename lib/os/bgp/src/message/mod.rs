@@ -66,7 +66,9 @@ fn frame(output: &mut Vec<u8>, kind: u8, parts: &[&[u8]]) {
     output.extend(MARKER);
     output.extend((length as u16).to_be_bytes());
     output.push(kind);
-    parts.iter().for_each(|part| output.extend_from_slice(part));
+    for part in parts {
+        output.extend_from_slice(part);
+    }
 }
 
 /// An AS number in a field of two bytes (RFC 6793).

@@ -52,7 +52,9 @@ impl Attributes<'_> {
             Path::External { asn, four_byte_as: true } => all.push((AS_PATH, sequence(&asn.to_be_bytes()))),
             Path::External { asn, four_byte_as: false } => {
                 all.push((AS_PATH, sequence(&short_asn(asn))));
-                all.extend((asn > u32::from(u16::MAX)).then(|| (AS4_PATH, sequence(&asn.to_be_bytes()))));
+                if asn > u32::from(u16::MAX) {
+                    all.push((AS4_PATH, sequence(&asn.to_be_bytes())));
+                }
             }
         }
         if let IpAddr::V4(address) = self.next_hop {
@@ -66,7 +68,12 @@ impl Attributes<'_> {
                 Community::Large(a, b, c) => large.extend([a, b, c].into_iter().flat_map(u32::to_be_bytes)),
             }
         }
-        all.extend([(COMMUNITIES, standard), (LARGE_COMMUNITIES, large)].into_iter().filter(|(_, v)| !v.is_empty()));
+        if !standard.is_empty() {
+            all.push((COMMUNITIES, standard));
+        }
+        if !large.is_empty() {
+            all.push((LARGE_COMMUNITIES, large));
+        }
         all.sort_unstable_by_key(|([_, kind], _)| *kind);
         all.iter().flat_map(|(kind, value)| attribute(*kind, &[value])).collect()
     }

@@ -71,7 +71,8 @@ impl Session {
     }
 
     pub fn set_table(&mut self, table: Table) {
-        (self.table, self.is_dirty) = (table, true);
+        self.table = table;
+        self.is_dirty = true;
     }
 
     pub fn set_other_address(&mut self, address: Option<IpAddr>) {
@@ -89,7 +90,9 @@ impl Session {
                 (State::OpenConfirm, Message::Keepalive) => self.state = State::Established,
                 (State::Established, Message::Keepalive | Message::Update) => {}
                 (State::Established, Message::RouteRefresh) => {
-                    self.exports.iter_mut().for_each(Export::refresh);
+                    for export in &mut self.exports {
+                        export.refresh();
+                    }
                     self.is_dirty = true;
                 }
                 _ => return Err(Error::Sent(Notification::UNEXPECTED)),
@@ -145,7 +148,10 @@ impl Session {
     }
 
     fn export(&mut self) {
-        let (State::Established, Some(theirs)) = (self.state, &self.theirs) else { return };
+        let Some(theirs) = &self.theirs else { return };
+        if self.state != State::Established {
+            return;
+        }
         let external = Path::External { asn: self.ours.asn, four_byte_as: theirs.four_byte_as };
         let path = if theirs.asn == self.ours.asn { Path::Internal } else { external };
         for (index, &family) in theirs.families.iter().enumerate() {
@@ -165,9 +171,13 @@ impl Session {
 
     pub fn report(&self, status: &mut Status) {
         status.enter(self.state);
-        let (false, Some(theirs)) = (self.is_dirty, &self.theirs) else { return };
-        status.graceful_restart = self.ours.restart_time.and(theirs.restart_time).is_some();
-        (status.advertised, status.withheld) = (0, None);
+        let Some(theirs) = &self.theirs else { return };
+        if self.is_dirty {
+            return;
+        }
+        status.graceful_restart = self.ours.restart_time.is_some() && theirs.restart_time.is_some();
+        status.advertised = 0;
+        status.withheld = None;
         for family in Family::ALL.into_iter().filter(|family| self.table.of(*family).len() > 0) {
             if !theirs.families.contains(&family) {
                 status.withheld = Some(format!("the peer has not enabled {family:?} routes"));

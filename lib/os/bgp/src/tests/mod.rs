@@ -11,8 +11,7 @@ use std::time::Duration;
 use crate::{Community, Peer, Remote, Route};
 
 pub fn hex(text: &str) -> Vec<u8> {
-    let digits = text.replace(' ', "");
-    (0..digits.len()).step_by(2).map(|at| u8::from_str_radix(&digits[at..at + 2], 16).unwrap()).collect()
+    hex::decode(text.replace(' ', "")).unwrap()
 }
 
 /// Puts a header before each message. They are given in hex from their type on, and separated by commas.
