@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use crate::state::{Image, State, with_timeout};
 
 const CHUNK_BYTES: usize = 32 << 10;
-/// A client that takes nothing for this long is gone.
+/// A client that reads nothing for this long is disconnected.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub async fn serve(listener: TcpListener, state: &Arc<State>) {
@@ -27,7 +27,10 @@ pub async fn serve(listener: TcpListener, state: &Arc<State>) {
     }
 }
 
-/// The listener bounds the connection's time and bytes until it has the place of a transfer, with which it ends.
+/// Serves any number of HEAD requests and at most one GET.
+///
+/// Until the GET, the listener's limits on unauthenticated connections apply. From then on, the connection is limited
+/// by the transfer slot that its [`Image`] holds.
 async fn connection(mut socket: BufReader<Socket>, peer: IpAddr, state: Arc<State>) -> io::Result<()> {
     loop {
         let mut head = Vec::new();
@@ -46,7 +49,7 @@ async fn connection(mut socket: BufReader<Socket>, peer: IpAddr, state: Arc<Stat
             socket.write_all(format!("{headers}Connection: close\r\n\r\n").as_bytes()).await?;
             socket.get_ref().pre_auth_limits().lift();
             state.transfer(&mac, "HTTP", send(&image, &mut socket)).await;
-            // The client closes first, so that the place also counts for what the kernel has yet to send.
+            // Wait for the client to close, so that the slot is also held while the kernel is still sending.
             return with_timeout(STALL_TIMEOUT, socket.read_u8()).await.map(drop);
         }
         socket.write_all(format!("{headers}\r\n").as_bytes()).await?;
@@ -61,7 +64,7 @@ fn decode(head: &[u8]) -> Option<(&str, &str)> {
     if is_complete { request.method.zip(request.path) } else { None }
 }
 
-/// Returns the client's MAC and the image, or the status of the refusal.
+/// Returns the client's MAC address and its image, or the HTTP status with which to reject the request.
 async fn find(method: &str, path: &str, peer: IpAddr, state: &State) -> Result<(String, Image), &'static str> {
     if !["GET", "HEAD"].contains(&method) {
         return Err("501 Not Implemented");

@@ -1,7 +1,8 @@
-//! netboot: gives UEFI firmware the image that the cluster runs, beside the site's DHCP server.
+//! netboot: the network boot server. It serves the cluster's system image to UEFI firmware.
 //!
-//! Owns ProxyDHCP, TFTP and HTTP on one link, and the record of who has asked. Must never hand out an address or a
-//! credential, call an API, or open a path that a client names. Start reading at [`table`].
+//! It runs ProxyDHCP, TFTP and HTTP on one network interface, next to the site's own DHCP server, and records which
+//! machines have asked to boot. It must never hand out an IP address or a credential, call an API, or open a path that
+//! a client names. Start reading at [`table`].
 
 mod dhcp;
 mod http;
@@ -27,7 +28,7 @@ use crate::dhcp::Via;
 use crate::link::Link;
 use crate::state::State;
 
-/// No event tells that a port has become free.
+/// The delay before binding the ports again. This has to poll, because there is no event for a port becoming free.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Parser)]
@@ -68,14 +69,15 @@ pub fn run(args: Vec<String>, shutdown: Shutdown) -> Running {
     })
 }
 
-/// A missing link or a taken port is reported and not fatal: a failing service would end the trial of an upgrade.
+/// Keeps serving on the interface as it comes and goes. A missing interface or a port in use is reported in the status
+/// instead of ending the service, because a failing service would roll an upgrade back.
 async fn follow_link(flags: &Flags, state: &Arc<State>) -> Outcome {
     let mut monitor = LinkMonitor::new()?;
     loop {
         if let Err(error) = serve(flags, state, &mut monitor).await {
             state.set_link_error(Some(error.to_string()));
             tokio::time::sleep(RETRY_INTERVAL).await;
-            // Its unread messages would pile up.
+            // Replace the monitor. Nothing reads its events while `serve` keeps failing, so they would pile up.
             monitor = LinkMonitor::new()?;
         }
     }
@@ -86,7 +88,8 @@ async fn serve(flags: &Flags, state: &Arc<State>, monitor: &mut LinkMonitor) -> 
     let find = || Link::find(flags.link.as_deref(), &flags.node_ip);
     let link = find().await?;
     let address = link.address;
-    // Pods can reach the machine's address, but cannot broadcast on its link.
+    // Broadcasts get their own socket, because they are more trustworthy: pods can send to the machine's address, but
+    // cannot broadcast on its interface.
     let broadcast = link.udp(Ipv4Addr::BROADCAST, DHCP_PORT)?;
     let (relayed, pxe, tftp) =
         (link.udp(address, DHCP_PORT)?, link.udp(address, PXE_PORT)?, link.udp(address, TFTP_PORT)?);

@@ -1,4 +1,4 @@
-//! The link that is served, and sockets that hear only it.
+//! Finds the network interface ("link") on which to serve, and opens sockets that are bound to it.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -12,7 +12,8 @@ use tokio::net::{TcpListener, UdpSocket};
 #[derive(Debug, PartialEq)]
 pub struct Link {
     pub name: String,
-    /// Sockets are bound to this, so they are deaf on a new link of the same name.
+    /// The interface index. Sockets are bound to the index, so they must be reopened if the interface is replaced by
+    /// another of the same name.
     index: u32,
     pub address: Ipv4Addr,
 }
@@ -58,7 +59,7 @@ impl Link {
 
     fn bind(&self, kind: Type, address: SocketAddr) -> io::Result<Socket> {
         let socket = Socket::new(Domain::IPV4, kind.nonblocking(), None)?;
-        // For UDP it would share the port with another server, unnoticed.
+        // With UDP, `SO_REUSEADDR` would silently share the port with another server.
         socket.set_reuse_address(kind == Type::STREAM)?;
         let bound = socket.bind_device(Some(self.name.as_bytes())).and_then(|()| socket.bind(&address.into()));
         bound.map_err(|error| io::Error::other(format!("port {} on {}: {error}", address.port(), self.name)))?;
@@ -70,7 +71,8 @@ fn ip(address: &SockaddrStorage) -> Option<IpAddr> {
     address.as_sockaddr_in().map(|v4| v4.ip().into()).or_else(|| Some(address.as_sockaddr_in6()?.ip().into()))
 }
 
-/// Prefers the node IP, and then an address with a subnet: one without, such as the virtual IP, may move away.
+/// Picks the interface and the IPv4 address to serve on. It prefers the node IP, and then any address that is not a
+/// /32. A /32 may be the control plane's virtual IP, which can move to another machine.
 fn choose(all: &[InterfaceAddress], name: Option<&str>, node_ips: &[IpAddr]) -> Option<(String, Ipv4Addr)> {
     let name = match name {
         Some(name) => name,

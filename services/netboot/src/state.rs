@@ -1,4 +1,7 @@
-//! What the protocols share: the table with its two files, and the places for transfers.
+//! The state that the DHCP, TFTP and HTTP servers share.
+//!
+//! It holds the [`Table`] of clients, loads the settings file that `machined` writes, and saves the status file that
+//! `machined` reads. Both files are on tmpfs. It also limits the number of concurrent transfers: each needs a *slot*.
 
 use std::fs::{self, File};
 use std::io;
@@ -19,7 +22,7 @@ use crate::table::Table;
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_LINES_PER_INTERVAL: usize = 20;
 const MAX_TRANSFERS: usize = 256;
-/// More than one, because a repeated request leaves a transfer behind that nobody answers.
+/// More than one is allowed, because a retransmitted TFTP request starts a second transfer, which the client ignores.
 const MAX_TRANSFERS_PER_ADDRESS: usize = 4;
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
@@ -29,11 +32,13 @@ pub struct State {
     changed: Notify,
     /// Notified after each attempt to open the ports.
     link_checked: Notify,
+    /// The status that was last written to the file.
     saved: Mutex<Option<Status>>,
+    /// The client address of each running transfer. A slot is free again once its `Arc` has been dropped.
     slots: Mutex<Vec<Weak<IpAddr>>>,
 }
 
-/// The open image, which holds the place of a transfer.
+/// An image file that is open for one transfer. Dropping it frees the transfer's slot.
 pub struct Image {
     file: Arc<File>,
     pub size: u64,
@@ -53,12 +58,14 @@ impl Image {
 }
 
 impl State {
-    /// A machine that waits in maintenance mode does not tell its address again.
+    /// Loads the clients from the status file of the previous run. They must not be forgotten, because a machine that
+    /// waits in maintenance mode does not announce its address again.
     pub fn restore(path: &Path) -> State {
         let status: Status = serde_json::from_slice(&fs::read(path).unwrap_or_default()).unwrap_or_default();
         State { table: Mutex::new(Table { clients: status.clients, ..Table::default() }), ..State::default() }
     }
 
+    /// Runs `change` on the table, with the table's clock set to now, and schedules a write of the status file.
     pub fn update<T>(&self, change: impl FnOnce(&mut Table) -> T) -> T {
         let mut table = self.table.lock();
         table.now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
@@ -72,6 +79,7 @@ impl State {
         self.link_checked.notify_one();
     }
 
+    /// Loads the settings file, and reloads it whenever it changes.
     pub async fn follow(&self, path: &Path) -> Outcome {
         let watcher = Watcher::new(path.parent().unwrap_or(path), Events::Complete).map_err(with_path(path))?;
         let name = path.file_name().unwrap_or_default().to_string_lossy();
@@ -90,6 +98,7 @@ impl State {
         }
     }
 
+    /// Writes the status file after changes, at most once in [`STATUS_INTERVAL`].
     pub async fn publish(&self, path: &Path) -> Outcome {
         // Even the first status must say whether the ports are open.
         self.link_checked.notified().await;
@@ -155,7 +164,7 @@ impl State {
         Ok(slot)
     }
 
-    /// Gives a transfer its deadline, and records how it ends.
+    /// Runs a transfer with a timeout, and records its result for the client.
     pub async fn transfer(&self, mac: &str, protocol: &str, work: impl Future<Output = io::Result<()>>) {
         match with_timeout(TRANSFER_TIMEOUT, work).await {
             Ok(()) => self.update(|table| table.loaded(mac)),
@@ -164,7 +173,7 @@ impl State {
     }
 }
 
-/// The log is the only place where the owner sees a server that has no Machine.
+/// Logs the clients that have changed. For a server that has no Machine object, this log is the only trace.
 fn log_changes(old: &Status, new: &Status) {
     if let Some(error) = &new.error
         && new.error != old.error

@@ -1,4 +1,5 @@
-//! Decides who is answered and who may load the image, and remembers the clients. Pure.
+//! The table of network boot clients. It decides which machines get a boot offer and may download the image, and
+//! records the progress of each. This module does no I/O and reads no clock.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -6,15 +7,16 @@ use std::net::{IpAddr, Ipv4Addr};
 use netboot_api::{Client, Clients, Progress};
 
 const MAX_CLIENTS: usize = 2048;
-/// An offer holds for this long after the client was last heard, even if the lists change meanwhile: a discovered
-/// machine becomes a known one before it has loaded the image.
+/// An offer stays valid for this long after the client's last request, even if the settings change. That is needed
+/// because a discovered machine is added to the known ones before it has downloaded the image.
 const OFFER_SECONDS: u64 = 300;
 /// HTTP boot wants a name that ends in `.efi`.
 const SUFFIX: &str = "/corten.efi";
 
 #[derive(Default)]
 pub struct Table {
-    /// `None` while another machine provisions.
+    /// `None` if there is no settings file, which is the case while another control-plane machine does the
+    /// provisioning.
     pub settings: Option<Clients>,
     pub clients: BTreeMap<String, Client>,
     pub link_error: Option<String>,
@@ -23,7 +25,8 @@ pub struct Table {
     pub now: u64,
 }
 
-/// Each client has its own name for the image, since neither TFTP nor HTTP tells the MAC.
+/// Returns the file name under which a client downloads the image. It contains the client's MAC address, because TFTP
+/// and HTTP requests do not.
 pub fn file_name(mac: &str) -> String {
     mac.replace(':', "-") + SUFFIX
 }
@@ -51,7 +54,8 @@ impl Table {
         is_offered
     }
 
-    /// Records the address that a client requests from the site's server. Printers and laptops are left out.
+    /// Records the IP address that a client requests from the site's DHCP server. Devices that neither asked to boot
+    /// nor are listed for booting, such as printers, are ignored.
     pub fn record_address(&mut self, mac: &str, address: Ipv4Addr) {
         if self.clients.contains_key(mac) || self.settings.as_ref().is_some_and(|settings| settings.boot.contains(mac))
         {
@@ -59,7 +63,8 @@ impl Table {
         }
     }
 
-    /// Tells whether `peer` is the holder of an offer. Its address is unknown if we have missed its request.
+    /// Returns true if `mac` has a valid offer and `peer` is its IP address. If we missed the client's DHCP request and
+    /// do not know its address, any `peer` is accepted.
     pub fn has_offer(&self, mac: &str, peer: IpAddr) -> bool {
         let Some(client) = self.clients.get(mac) else { return false };
         self.settings.is_some()
@@ -80,7 +85,8 @@ impl Table {
         client.error = None;
     }
 
-    /// A transfer that was given up can fail after a later one has succeeded.
+    /// Records an error, unless the client has loaded the image. An abandoned transfer can fail after a later one has
+    /// succeeded.
     pub fn failed(&mut self, mac: &str, error: String) {
         if let Some(client) = self.clients.get_mut(mac).filter(|client| client.progress == Progress::Offered) {
             client.error = Some(error);
@@ -96,7 +102,8 @@ impl Table {
         client
     }
 
-    /// Frees many places at once, so that a flood does not cost a search for each packet.
+    /// Evicts an eighth of the clients: unlisted ones first, then known ones, and the oldest first within each group.
+    /// Evicting many at once keeps a flood from causing a search for each packet.
     fn evict(&mut self) {
         let listed = |mac: &str| {
             self.settings.as_ref().map(|settings| (settings.boot.contains(mac), settings.known.contains(mac)))

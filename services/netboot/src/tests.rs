@@ -1,4 +1,5 @@
-//! The whole server in a network namespace. The test's thread is in another, with curl and the site's dnsmasq.
+//! Tests of the whole server, which runs in its own network namespace. The test's thread is in a second namespace,
+//! together with curl as the client and dnsmasq as the site's DHCP server.
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};

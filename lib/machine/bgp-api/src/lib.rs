@@ -1,15 +1,17 @@
-//! What `bgp-speaker` is told and what it tells: the section `machine.network.bgp`, communities, and its status.
+//! The interface of `bgp-speaker`: the [`Settings`] that `machined` writes from `machine.network.bgp`, and the
+//! [`Status`] that the speaker reports to `machined` and `cortenctl`.
 //!
-//! Owns the formats between it, `machined` and `cortenctl`. Must never do I/O. Start reading at [`Settings`].
+//! This crate only defines the formats, and must never do I/O.
 
 use std::net::IpAddr;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// [`Settings`] as JSON. The speaker follows its changes, and withdraws its routes if it is stopped without the file.
+/// Holds the [`Settings`] as JSON. The speaker reloads the file when it changes. If the file is gone when the speaker
+/// is stopped, BGP has been disabled, and the speaker withdraws its routes.
 pub const SETTINGS_FILE: &str = "/etc/kubernetes/bgp-speaker.json";
-/// A client sends one byte, 1 if it wants the routes and else 0, and reads a [`Status`] as JSON.
+/// The speaker's Unix socket. A client sends one byte (1 to include the routes, else 0) and reads a [`Status`] as JSON.
 pub const STATUS_SOCKET: &str = "/run/corten/bgp-speaker.sock";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,7 +34,7 @@ pub struct Peer {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Remote {
     Address(IpAddr),
-    /// An unnumbered peer, by the name of the link to it.
+    /// An unnumbered peer, identified by the name of the network interface that leads to it.
     Link(String),
 }
 
@@ -60,21 +62,21 @@ pub struct Status {
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Session {
-    /// Its address or link.
+    /// The peer's address, or the interface name for an unnumbered peer.
     pub peer: String,
     pub asn: u32,
-    /// A state of RFC 4271.
+    /// The BGP session state, as named in RFC 4271.
     pub state: String,
-    /// In the format of RFC 3339.
+    /// When the session last came up or went down, in the format of RFC 3339.
     pub since: String,
-    /// A state of RFC 5880.
+    /// The BFD session state, as named in RFC 5880; `None` without BFD.
     pub bfd: Option<String>,
     pub graceful_restart: bool,
     /// The number of routes sent.
     pub advertised: usize,
     /// Why this peer does not get all routes.
     pub withheld: Option<String>,
-    /// Ends with its time, since it stays after the session has recovered.
+    /// The most recent error, followed by its time. It is kept after the session has recovered.
     pub last_error: Option<String>,
 }
 

@@ -1,4 +1,4 @@
-//! The URL of a BMC.
+//! Parses the URL of a baseboard management controller (BMC), whose scheme selects the protocol.
 
 use std::fmt;
 use std::str::FromStr;
@@ -21,12 +21,12 @@ pub struct Address {
     pub(crate) protocol: Protocol,
     /// Host and port.
     pub(crate) authority: String,
-    /// Of the Redfish system; empty for the BMC's only one.
+    /// The path of the Redfish system. Empty if the BMC's only system is meant.
     pub(crate) path: String,
 }
 
 impl Address {
-    /// Whether the protocol can switch a machine off, and confirm it.
+    /// Returns true if the protocol can power a machine off and confirm that it is off.
     #[must_use]
     pub fn can_fence(&self) -> bool {
         self.protocol != Protocol::Wol

@@ -19,7 +19,7 @@ pub use address::Address;
 use address::Protocol;
 pub use identity::Identity;
 
-/// How often a refused order is repeated.
+/// How often a command is retried after the BMC has refused it.
 const RETRIES: usize = 3;
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(4));
 
@@ -32,7 +32,7 @@ pub struct Settings {
     /// For Redfish, the SHA-256 of the certificate in hexadecimal, with or without colons. While it is empty, every
     /// operation fails with [`Error::Fingerprint`].
     pub fingerprint: String,
-    /// The cards that Wake-on-LAN wakes.
+    /// The MAC addresses of the NICs to which Wake-on-LAN packets are sent.
     pub macs: Vec<String>,
 }
 
@@ -40,11 +40,12 @@ pub struct Settings {
 pub enum Power {
     On,
     Off,
-    /// On the way to either, so programs may still run.
+    /// The server is powering on or off, so programs may still be running.
     Changing,
 }
 
-/// There is no restart, since vendors disagree on what that is: switch off, read `Off`, and switch on.
+/// A power command. There is none for a restart, because vendors disagree on what that means. Instead, power off, wait
+/// for [`Power::Off`], and power on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     On,
@@ -113,6 +114,8 @@ impl Bmc {
         Ok(Self { driver, timeout })
     }
 
+    /// Reads the server's power state.
+    ///
     /// # Errors
     /// The BMC does not tell the state. Wake-on-LAN never does.
     pub async fn power(&self) -> Result<Power, Error> {
@@ -123,8 +126,10 @@ impl Bmc {
         }
     }
 
+    /// Reads the server's UUID and MAC addresses. The result is empty if the BMC knows neither.
+    ///
     /// # Errors
-    /// The BMC cannot be asked. One that has nothing to tell gives an empty identity.
+    /// The BMC is unreachable or returns an error.
     pub async fn identity(&self) -> Result<Identity, Error> {
         match &self.driver {
             Driver::Redfish(redfish) => self.with_timeout(redfish.identity()).await,
@@ -133,14 +138,15 @@ impl Bmc {
         }
     }
 
-    /// Gives an order. Success confirms nothing: a BMC may act many seconds later or never, so read [`Self::power`].
+    /// Sends a power command. Success does not mean that the state has changed: a BMC may act many seconds later or
+    /// never, so poll [`Self::power`].
     ///
     /// # Errors
-    /// The order was not acknowledged. It may have arrived all the same.
+    /// The BMC did not acknowledge the command. It may have received it nevertheless.
     pub async fn set_power(&self, action: Action) -> Result<(), Error> {
         let wanted = if action == Action::On { Power::On } else { Power::Off };
         self.with_timeout(retry_while_refused(|| async move {
-            // The same refusal can mean "it is so already" and "not yet".
+            // BMCs return the same error for "already in that state" and for "not possible yet", so check the state.
             match self.send_power_command(action).await {
                 Err(Error::Refused(_)) if self.power().await == Ok(wanted) => Ok(()),
                 outcome => outcome,
@@ -180,7 +186,7 @@ impl Bmc {
     }
 }
 
-/// BMCs refuse orders for a while after a change of power, and during the self-test.
+/// Retries a command with backoff. BMCs refuse commands for a while after a power change, and during the self-test.
 async fn retry_while_refused<F: Future<Output = Result<(), Error>>>(attempt: impl Fn() -> F) -> Result<(), Error> {
     let mut backoff = BACKOFF;
     for _ in 0..RETRIES {

@@ -1,4 +1,5 @@
-//! Wake-on-LAN: a datagram that nobody answers.
+//! The Wake-on-LAN driver. It broadcasts a "magic packet" for each MAC address. There is no reply, so it can neither
+//! read the power state nor confirm anything.
 
 use crate::{Address, Error, identity};
 
@@ -18,7 +19,7 @@ impl Wol {
 
     pub async fn wake(&self) -> Result<(), Error> {
         for mac in &self.macs {
-            // A socket for each, or an ICMP error about one packet would keep the next from being sent.
+            // Use a new socket for each packet. Otherwise an ICMP error about one packet would fail the next send.
             self.address.connect_udp().await?.send(&[vec![0xff; 6], mac.repeat(16)].concat()).await?;
         }
         Ok(())

@@ -1,13 +1,13 @@
 //! The version of a build: the workspace's version, with the commit as SemVer's build metadata (`0.2.0+1a2b3c4d`).
 //!
-//! Owns the questions to git. Must never be used by a library's build script: each commit would then recompile all that
-//! depends on the library. Start reading at [`emit`].
+//! This crate runs git. It must never be used by a library's build script, because each commit would then recompile
+//! everything that depends on that library. Start reading at [`emit`].
 #![expect(clippy::disallowed_methods, reason = "only build scripts call this crate")]
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Git's own abbreviation grows with the clone, so the same commit would not always give the same bytes.
+/// A fixed length. Git's own abbreviation grows with the clone, which would make builds of one commit differ.
 const COMMIT_DIGITS: usize = 8;
 
 /// Git pathspecs that exclude the documents and the record of `cargo long-runs`. These may change while a long run
@@ -16,7 +16,7 @@ pub const CODE_ONLY: [&str; 3] = [":!tests/long-runs.tsv", ":!*.md", ":!docs"];
 
 /// Sets `CORTEN_VERSION` for the program whose build script calls this.
 ///
-/// It does not tell of uncommitted changes, because every edit would have to rebuild every program.
+/// The version does not reflect uncommitted changes, because every edit would then rebuild every program.
 pub fn emit() {
     let checkout = Path::new(".");
     println!("cargo::rustc-env=CORTEN_VERSION={}", of_commit(checkout));

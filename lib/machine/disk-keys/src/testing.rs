@@ -20,7 +20,7 @@ pub(crate) fn shell(directory: &Path, script: &str) -> Vec<u8> {
     output.stdout
 }
 
-/// A part of a secret, inverted so that it does not find itself.
+/// A part of a secret to search memory for. Its bits are inverted, so that the search does not find this copy.
 pub(crate) struct Trace(Vec<u8>);
 
 impl Trace {

@@ -1,7 +1,8 @@
-//! What `netboot` is told and what it tells: whom to answer, and who has asked.
+//! The interface between `machined` and the network boot server `netboot`, which consists of two files.
 //!
-//! Owns the two files between it and `machined`, and its ports. A MAC is written as `52:54:00:ab:cd:ef`, in lower case.
-//! Must never do I/O. Start reading at [`Clients`].
+//! `machined` writes [`Clients`] to say which machines the server should answer, and the server writes [`Status`] to
+//! say which machines have asked. MAC addresses are in lower case, as in `52:54:00:ab:cd:ef`. This crate only defines
+//! the formats and ports, and must never do I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -22,14 +23,14 @@ pub const HTTP_PORT: u16 = 10269;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Clients {
-    /// The unified kernel image, which is opened for each transfer, by root without capabilities.
+    /// The unified kernel image to serve. The server opens it for each transfer, as root without capabilities.
     pub image: PathBuf,
-    /// What these MACs get in its place.
+    /// Images to serve instead of `image`, by MAC address.
     #[serde(default)]
     pub other_images: BTreeMap<String, PathBuf>,
-    /// That of the image, as Kubernetes names it: `amd64` or `arm64`.
+    /// The CPU architecture of the image, as Kubernetes names it: `amd64` or `arm64`.
     pub architecture: String,
-    /// Also answers the MACs that are in neither list.
+    /// If true, the server also answers MAC addresses that are in neither `boot` nor `known`.
     pub discovery: bool,
     /// The MACs to answer.
     pub boot: BTreeSet<String>,
@@ -40,10 +41,11 @@ pub struct Clients {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Status {
-    /// By MAC: those whose firmware asked for a boot server, and those in [`Clients::boot`] that asked for an address.
-    /// Anybody on the network can forge an entry. When the table is full, the oldest strangers go first.
+    /// The clients by MAC address: all whose firmware asked for a boot server, and those in [`Clients::boot`] that
+    /// requested an IP address. Anybody on the network can forge an entry. When the table is full, the oldest entries
+    /// of unlisted machines are evicted first.
     pub clients: BTreeMap<String, Client>,
-    /// Why nobody can be served.
+    /// An error that keeps the server from serving any client.
     pub error: Option<String>,
 }
 
@@ -52,10 +54,10 @@ pub struct Status {
 pub struct Client {
     /// The SMBIOS UUID, as Linux prints it.
     pub uuid: Option<String>,
-    /// Of its firmware: `amd64`, `arm64`, `bios` or `other`.
+    /// The architecture that the client's firmware reports: `amd64`, `arm64`, `bios` or `other`.
     pub architecture: Option<String>,
     pub progress: Progress,
-    /// When it was last heard, in seconds since 1970.
+    /// When the client last sent a request, as Unix time in seconds.
     pub time: u64,
     /// Why its last attempt failed.
     pub error: Option<String>,
@@ -63,7 +65,7 @@ pub struct Client {
     pub address: Option<Ipv4Addr>,
 }
 
-/// How far a client's last attempt came.
+/// How far a client's last boot attempt got: it asked for a boot server, received our offer, or loaded the image.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Progress {
     #[default]

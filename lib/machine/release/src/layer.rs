@@ -1,10 +1,13 @@
-//! A driver layer is a squashfs image followed by one block that describes it. Its manifest repeats the description.
+//! Driver layers: optional images with kernel modules or programs, which a machine mounts in addition to the system.
+//!
+//! A layer file is a squashfs image followed by a trailer of one block, which describes it as a [`Layer`]. The layer's
+//! signed [`LayerManifest`] repeats that description.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{Error, Release};
 
-/// Stands for [`kernel_tag`] in the source of a layer.
+/// The placeholder in a layer's configured URL or path that is replaced by the [`kernel_tag`] of the system.
 pub const KERNEL_PLACEHOLDER: &str = "{kernel}";
 
 const MAGIC: &[u8] = b"corten layer v1\n";
@@ -14,7 +17,7 @@ const BLOCK: usize = 4096;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Layer {
     pub name: String,
-    /// The processor's name as in a board's, such as `x86_64`.
+    /// The CPU architecture, spelled as at the end of a board's name, such as `x86_64`.
     pub architecture: String,
     /// The kernel release of its modules; `None` if it has no modules, and so fits any kernel.
     pub kernel: Option<String>,
@@ -30,7 +33,7 @@ pub struct LayerManifest {
     pub sha256: String,
 }
 
-/// Spells a kernel release for file names and tags. An OCI tag cannot have a `+`, and S3 takes one for a space.
+/// Converts a kernel release for use in file names and tags. An OCI tag cannot contain `+`, and S3 reads it as a space.
 pub fn kernel_tag(release: &str) -> String {
     release.replace('+', "_")
 }

@@ -1,4 +1,5 @@
-//! The minor release of Kubernetes that a system implements, and the steps between two of them.
+//! The Kubernetes minor version that a system image implements, here called its *level*, and the rule for which levels
+//! an upgrade may move between.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Error;
 
-/// The steps that skip a level. `docs/upgrading.md` says why each is safe.
+/// The upgrades that may skip a minor version. `docs/upgrading.md` says why each is safe.
 const ALLOWED_SKIPS: [(Level, Level); 1] = [(Level(35), Level(37))];
 
 /// A minor release of Kubernetes 1, written as `1.MINOR`.
@@ -16,16 +17,16 @@ const ALLOWED_SKIPS: [(Level, Level); 1] = [(Level(35), Level(37))];
 pub struct Level(u32);
 
 impl Level {
-    /// The level of this source.
+    /// The level that this source tree implements.
     pub const OWN: Self = Self(apimachinery::level::MINOR);
 
-    /// Tells whether machines of this level and of the higher one `next` may run in one cluster.
+    /// Returns true if a cluster may be upgraded from this level to `next`, during which machines of both run together.
     pub fn reaches(self, next: Self) -> bool {
         next.0 <= self.0.saturating_add(1) || ALLOWED_SKIPS.contains(&(self, next))
     }
 }
 
-/// The level of all systems that name none.
+/// The level of older images, which do not declare one.
 impl Default for Level {
     fn default() -> Self {
         Self(35)

@@ -1,5 +1,5 @@
-//! The identity of a system image, and the manifest with which its owner allows machines to upgrade to it. The same
-//! for a driver layer. The crate `release-signing` signs and verifies manifests.
+//! Describes system images and driver layers: their versions, and the manifests with which an administrator allows
+//! machines to install them. The crate `release-signing` signs and verifies manifests.
 //!
 //! Owns the fields of os-release, the manifests' format and the rules for data formats and levels. Must never do I/O.
 //! Start reading at [`Release`], [`Manifest`] and [`Layer`].
@@ -14,9 +14,11 @@ pub use layer::{KERNEL_PLACEHOLDER, Layer, LayerManifest, kernel_tag};
 pub use level::Level;
 pub use manifest::{MANIFEST_SUFFIX, MAX_MANIFEST_BYTES, Manifest, OCI_LABEL};
 
-/// The format of all that this system keeps on STATE and DATA. Raise it with any change to what is stored.
+/// The version of everything that this system stores on the STATE and DATA partitions. Raise it with any change to what
+/// is stored.
 const DATA_FORMAT: u32 = 4;
-/// The oldest format whose systems can still read what this one writes. Raising it ends rollbacks to earlier ones.
+/// The lowest `DATA_FORMAT` of a system that can still read what this one writes. Raising it prevents rollbacks to
+/// older systems.
 const OLDEST_READER: u32 = 1;
 /// The first format whose systems can mount a DATA partition with XFS.
 const OLDEST_XFS_READER: u32 = 3;
@@ -59,7 +61,7 @@ pub enum Error {
 pub struct Release {
     /// A semantic version. From 0.2.0 on, its build metadata is the commit: `0.2.0+1a2b3c4d`.
     pub version: String,
-    /// The board's name, which also fixes the processor architecture.
+    /// The board's name, which also determines the CPU architecture.
     pub board: String,
     /// The kernel's release, as `uname -r` prints it. Empty for a system from before layers.
     #[serde(default)]
@@ -67,7 +69,7 @@ pub struct Release {
     #[serde(default)]
     pub kubernetes: Level,
     pub data_format: u32,
-    /// The oldest data format to whose systems this one can be rolled back.
+    /// The lowest `data_format` of a system that this one can be rolled back to.
     pub oldest_reader: u32,
 }
 
@@ -121,7 +123,8 @@ impl Release {
         })
     }
 
-    /// Checks that `next` may follow this system on a machine, whether it is newer or older.
+    /// Checks that a machine running this system may switch to `next`, as an upgrade or a downgrade. `needs_way_back`
+    /// also requires that it can be rolled back afterwards.
     ///
     /// # Errors
     /// [`Error::Board`] for another board, [`Error::Unreadable`] if `next` cannot read this system's data. With

@@ -1,4 +1,5 @@
-//! Makes a backup, one segment at a time.
+//! Creates a backup: scans the image one segment at a time, uploads a pack for each segment that has changed, and
+//! uploads the manifest last. The crate's documentation defines segments, packs, manifests and the index.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -17,19 +18,21 @@ use crate::repository::Repository;
 use crate::segment::{Segment, ZEROS};
 
 impl Repository {
-    /// Backs up `image`, which must not change meanwhile, and returns the bytes sent. `index` is a file that stays with
-    /// the volume; it is made if it is missing. The volume must not be pruned at the same time.
+    /// Backs up `image`, and returns the number of bytes uploaded. The image must not change during the backup, and the
+    /// volume's backups must not be pruned at the same time.
+    ///
+    /// `index` is the path of the volume's local index file, which is created if it is missing.
     ///
     /// # Errors
-    /// The ID is taken, the image is unreadable or smaller than `about` says, or the bucket fails or does not keep what
-    /// it was given. The next backup goes on from there.
+    /// The ID is taken, the image is unreadable or smaller than `about` says, or the bucket fails or loses an upload.
+    /// The next backup reuses the packs that were uploaded until then.
     pub async fn back_up(&self, id: &BackupId, about: &About, image: &Path, index: &Path) -> Result<u64, Error> {
         let volume_path = manifest::volume_path(id);
         if self.backups_in(&volume_path).await?.iter().any(|existing| manifest::name(existing) == manifest::name(id)) {
             return Err(Error::Exists(id.to_string()));
         }
         let (manifest, sent) = self.send_packs(&volume_path, *about, image, index).await?;
-        // Hours may have passed since the first listing.
+        // Hours may have passed since the first listing, so check that the bucket still has every pack.
         let listed = self.packs_in(&volume_path).await?;
         if let Some(lost) = manifest.packs.iter().find(|pack| listed.binary_search(pack).is_err()) {
             return Err(Error::Lost(lost.name(&volume_path)));
@@ -44,6 +47,7 @@ impl Repository {
         Ok(sent + stored?)
     }
 
+    /// Uploads the packs of all changed segments. Returns the manifest and the number of bytes uploaded.
     async fn send_packs(
         &self,
         volume_path: &str,
@@ -71,7 +75,7 @@ impl Repository {
             })
         })
         .await??;
-        // An image that is being grown is larger than its volume. None of it is left out.
+        // While a volume is being expanded, its image is larger than `about` says. Back up all of the image.
         let mut manifest = Manifest { about: About { bytes: scanner.image.bytes, ..about }, packs: Vec::new() };
         let mut sent = 0;
         loop {
@@ -97,31 +101,37 @@ impl Repository {
     }
 }
 
-/// The part of a backup that needs the disk and the processor.
+/// Reads, hashes, compresses and encrypts the segments. Its methods block, so it is moved to a blocking thread for each
+/// step.
 struct Scanner {
     keys: Arc<Keys>,
     volume_path: String,
+    /// A random number that makes the names of this attempt's packs unique.
     run: u64,
     /// The packs in the bucket, sorted.
     listed: Vec<Pack>,
     image: Image,
     index: Index,
-    /// As [`pack::encode`] wants it.
+    /// Space for a pack's table of entries, followed by the current segment. See [`pack::encode`].
     buffer: Vec<u8>,
-    /// The record of the last step. It must not be in the index before its pack has been read back.
+    /// The index record of the previous step, with its segment number. It is written only in the next step, when its
+    /// pack has been uploaded and read back.
     pending: Option<(u32, Segment)>,
 }
 
-/// What one segment needs.
+/// The result of scanning one segment.
 struct Step {
+    /// All packs that make up the segment, from old to new.
     packs: Vec<Pack>,
+    /// The name and content of the new pack, if the segment has changed.
     upload: Option<(String, Payload)>,
 }
 
 impl Scanner {
-    /// Looks at the next segment. The upload of the last step must have succeeded.
+    /// Scans the next segment, or returns `None` at the end of the image. The upload of the previous step must have
+    /// succeeded.
     fn step(&mut self) -> Result<Option<Step>, Error> {
-        // A full disk is no reason to go without a backup.
+        // The index is only a cache, so failing to write it, for example on a full disk, must not fail the backup.
         if let Some((number, segment)) = self.pending.take()
             && let Err(error) = self.index.write(number, &segment)
         {

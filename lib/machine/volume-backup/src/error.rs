@@ -1,4 +1,5 @@
-//! What can go wrong.
+//! The errors of backing up, restoring and pruning. The strings in them are names of backups or of objects in the
+//! bucket.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -32,7 +33,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// Returns true if there is no such backup. One that lacks a part is another error.
+    /// Returns true if the backup does not exist. A backup with a missing pack gives [`Error::Lost`] instead.
     #[must_use]
     pub fn is_not_found(&self) -> bool {
         matches!(self, Error::NotFound(_))

@@ -1,4 +1,7 @@
-//! Reads and writes an image by segments, around its holes and without filling the page cache. All of it blocks.
+//! Reads and writes the image file of a volume in segments of 16 MiB.
+//!
+//! Holes of the sparse file are skipped, and the data is dropped from the page cache afterwards, so that a backup does
+//! not evict the cache of running pods. All functions here block.
 
 use std::fs::File;
 use std::io;
@@ -17,23 +20,26 @@ pub(crate) struct Image {
     file: File,
     path: PathBuf,
     pub(crate) bytes: u64,
-    /// What is left to read of the current range of data. Finding its end takes long in a fragmented file.
+    /// The unread part of the current data extent. It is remembered because finding its end is slow in a fragmented
+    /// file.
     data: Range<u64>,
 }
 
 impl Image {
+    /// Opens an image, which must have at least `needed` bytes.
     pub(crate) fn open(path: &Path, is_writable: bool, needed: u64) -> Result<Image, Error> {
         let file = File::options().read(true).write(is_writable).open(path).map_err(Error::file(path))?;
         let bytes = file.metadata().map_err(Error::file(path))?.len();
         if bytes < needed {
             return Err(Error::ShortImage { path: path.to_owned(), bytes, needed });
         }
-        // Reading ahead would bring reserved ranges into the cache, where SEEK_DATA takes them for data.
+        // Disable readahead. It would bring preallocated ranges into the cache, and `SEEK_DATA` then reports them as
+        // data.
         let _ = posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_RANDOM);
         Ok(Image { file, path: path.to_owned(), bytes, data: 0..0 })
     }
 
-    /// Fills `segment` with the next one that is not all holes, and returns its number.
+    /// Reads the next segment that contains data into `segment`, and returns its number, or `None` at the end.
     pub(crate) fn read_next(&mut self, segment: &mut [u8]) -> Result<Option<u32>, Error> {
         self.try_read_next(segment).map_err(Error::file(&self.path))
     }
@@ -92,7 +98,7 @@ impl Image {
     }
 }
 
-/// Drops the clean pages of a range from the cache, and starts writing the others. It is only advice.
+/// Advises the kernel to drop the clean pages of a range from the page cache, and to start writing the dirty ones.
 pub(crate) fn uncache(file: &File, range: Range<u64>) {
     let bytes = (range.end - range.start).cast_signed();
     let _ = posix_fadvise(file, range.start.cast_signed(), bytes, PosixFadviseAdvice::POSIX_FADV_DONTNEED);

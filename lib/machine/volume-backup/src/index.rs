@@ -1,7 +1,11 @@
-//! The local file that remembers what the bucket has: a record of fixed size for each segment, at its place.
+//! The index: a local file that caches, for each segment of a volume, the hashes of its blocks and the packs in the
+//! bucket that hold them. The next backup uses it to upload only the changed blocks.
 //!
-//! Each record is true by itself and has its own checksum. So it is replaced in place as soon as its pack is stored,
-//! and never synced: one that is torn, old or foreign only costs an upload.
+//! The file is an array of fixed-size records, indexed by segment number. A record has the segment's layers (one for
+//! each pack), the layer that holds each block, the hash of each block, and a keyed checksum.
+//!
+//! Records do not depend on each other. Each is overwritten as soon as its pack is stored, and the file is never
+//! synced: a record that is torn, outdated or from another volume only causes its segment to be uploaded again.
 
 use std::fs::File;
 use std::io;
@@ -14,8 +18,10 @@ use crate::keys::{HASH_BYTES, Keys};
 use crate::pack::{BLOCKS, Pack};
 use crate::segment::{Layer, MAX_PACKS, Segment};
 
+/// A layer is stored as its pack, followed by its number of entries in two bytes.
 const LAYER_BYTES: usize = Pack::ENCODED_BYTES + 2;
 const RECORD_BYTES: usize = HASH_BYTES + MAX_PACKS * LAYER_BYTES + BLOCKS + BLOCKS * HASH_BYTES;
+/// Stored in place of a layer's number for a block that no pack holds.
 const NO_OWNER: u8 = u8::MAX;
 
 pub(crate) struct Index {
@@ -30,7 +36,7 @@ impl Index {
         Ok(Index { file, keys, volume_path })
     }
 
-    /// Returns `None` unless the record is authentic.
+    /// Reads the record of a segment. Returns `None` if it is missing or its checksum is wrong.
     pub(crate) fn read(&self, number: u32) -> Option<Segment> {
         let mut record = vec![0; RECORD_BYTES];
         self.file.read_exact_at(&mut record, offset(number)).ok()?;

@@ -1,4 +1,7 @@
-//! Compression, encryption and keyed hashes.
+//! Compresses and encrypts the objects of a backup, and computes keyed hashes.
+//!
+//! A stored object consists of a header (format version, fingerprint of the key, random salt) and a zstd frame that is
+//! encrypted with AES-256-GCM. The crate's documentation specifies the format.
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use aws_lc_rs::hmac;
@@ -31,7 +34,7 @@ impl Keys {
         Keys { fingerprint, object: derive(b"object"), block: derive(b"block"), index: derive(b"index") }
     }
 
-    /// The key keeps a tenant from making two blocks with one hash.
+    /// Hashes a block of the image. The hash is keyed, so that a tenant cannot construct two blocks with the same hash.
     pub(crate) fn hash(&self, block: &[u8]) -> Hash {
         sign(&self.block, &[block])
     }
@@ -41,6 +44,7 @@ impl Keys {
         sign(&self.index, &[&[VERSION], &segment.to_le_bytes(), record, volume_path.as_bytes()])
     }
 
+    /// Compresses and encrypts the content of the object `name`.
     pub(crate) fn seal(&self, name: &str, content: &[u8]) -> Result<Payload, Error> {
         let seal = || {
             let capacity = zstd::zstd_safe::compress_bound(content.len()) + AES_256_GCM.tag_len();
@@ -59,6 +63,7 @@ impl Keys {
         seal().ok_or_else(|| Error::Seal(name.to_owned()))
     }
 
+    /// Decrypts and decompresses an object. This fails under any other `name` than it was sealed with.
     pub(crate) fn open(&self, name: &str, mut object: Vec<u8>) -> Result<Vec<u8>, Error> {
         let damaged = || Error::Damaged(name.to_owned());
         let (header, body) = object.split_at_mut_checked(HEADER_BYTES).ok_or_else(damaged)?;
@@ -82,7 +87,7 @@ impl Keys {
     }
 }
 
-/// The salt gives each object a key of its own.
+/// A constant nonce is safe here, because the random salt gives each object its own key.
 fn nonce() -> Nonce {
     Nonce::assume_unique_for_key([0; NONCE_LEN])
 }

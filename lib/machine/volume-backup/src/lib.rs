@@ -9,7 +9,7 @@
 //! | `manifests/NODE/NAMESPACE/CLAIM/VOLUME/TIME` | the packs that make up one backup |
 //!
 //! SEGMENT and RUN have 8 and 16 hexadecimal digits. RUN is random for each attempt, so no name is used twice. The
-//! manifest is written last, and its existence is the backup. Numbers are little-endian.
+//! manifest is written last, and a backup exists once its manifest does. Numbers are little-endian.
 //!
 //! - A **pack** has a byte for each block of its segment (0 absent, 1 data, 2 zeros), then the blocks of data in order.
 //! - A **manifest** has the image's size (8 bytes) and format (1: ext4, xfs, block, directory, from 0), then for each
@@ -21,15 +21,18 @@
 //!   fingerprint begins `HMAC(encryption_key, "fingerprint")`. Names and sizes are not hidden.
 //!
 //! # Increments
-//! A backup reads all data of the image, and compares keyed hashes of its blocks with a local index, which takes 0.4 %
-//! of that data. Only a cache, the index is believed for a segment if its record is authentic, and for a pack if the
-//! bucket lists it with the right size. All else is sent again. A broken-off backup is resumed in the same way.
+//! A backup reads all data of the image, and compares keyed hashes of its blocks with those in a local index file,
+//! which takes 0.4 % of the data's size. The index is only a cache. A record in it is used only if its checksum is
+//! valid, and a pack only if the bucket lists it with the expected size. Everything else is uploaded again. An
+//! interrupted backup is resumed in the same way.
 //!
-//! A segment has at most eight packs, each at least half alive: a new pack takes over from those that break the rule.
+//! A segment has at most eight packs, and at least half of the blocks in each are still current. When a pack would
+//! break one of these rules, its current blocks are uploaded again as part of the new pack.
 //!
-//! New objects are read back. Old packs are not, so damage that keeps their size shows only in a restore.
+//! New objects are read back to verify them. Old packs are not, so damage that leaves their size unchanged is only
+//! noticed by a restore.
 //!
-//! Memory is three segments and some 16 bytes for each pack of the volume.
+//! A backup needs memory for three segments, plus about 16 bytes for each pack of the volume.
 
 mod back_up;
 mod error;

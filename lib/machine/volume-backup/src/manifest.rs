@@ -1,14 +1,15 @@
-//! The name and content of a manifest. Pure.
+//! The name and encoding of a manifest, the object that lists the packs of one backup. A pack is an object with some
+//! blocks of one 16 MiB segment of the volume. The crate's documentation specifies both formats.
 
 use storage_api::{BackupId, Format};
 
 use crate::pack::Pack;
 
 pub(crate) const PREFIX: &str = "manifests/";
-/// More than eight packs for each segment of the largest volume need.
+/// The size limit of a manifest. It allows for eight packs in every segment of the largest possible volume.
 pub(crate) const MAX_OBJECT_BYTES: usize = 160 << 20;
 
-/// What a new volume must be like to take a backup.
+/// The format and size of a backed-up volume. A volume that the backup is restored into must match them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct About {
     pub format: Format,
@@ -26,7 +27,7 @@ pub(crate) fn name(id: &BackupId) -> String {
     format!("{PREFIX}{id}")
 }
 
-/// Returns the folder of the backup's volume in both trees, with a final slash.
+/// Returns the path of the backup's volume below `manifests/` and below `packs/`, with a trailing slash.
 pub(crate) fn volume_path(id: &BackupId) -> String {
     format!("{}/{}/{}/{}/", id.node, id.namespace, id.claim, id.volume)
 }

@@ -1,10 +1,13 @@
-//! The name and content of a pack. Pure.
+//! The name and encoding of a pack, the object in the bucket that holds some blocks of one segment of a volume.
+//!
+//! A pack starts with a table of one [`Entry`] for each block of the segment, followed by the blocks that have data. A
+//! segment is restored by applying its packs from old to new.
 
 pub(crate) const BLOCK_BYTES: usize = 4096;
-/// The blocks of a segment.
+/// The number of blocks in a segment.
 pub(crate) const BLOCKS: usize = 4096;
 pub(crate) const SEGMENT_BYTES: usize = BLOCKS * BLOCK_BYTES;
-/// Data that does not compress grows a little.
+/// The size limit of a stored pack. Incompressible data grows a little when it is compressed.
 pub(crate) const MAX_OBJECT_BYTES: usize = SEGMENT_BYTES + (1 << 20);
 
 /// What a pack says about a block.
@@ -16,10 +19,11 @@ pub(crate) enum Entry {
     Zeros = 2,
 }
 
-/// A pack in the folder of a volume.
+/// Identifies a pack among those of one volume.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Pack {
     pub(crate) segment: u32,
+    /// The random number of the backup attempt that uploaded the pack.
     pub(crate) run: u64,
     /// The size of the object.
     pub(crate) bytes: u32,
@@ -54,7 +58,8 @@ pub(crate) fn is_zeros(block: &[u8]) -> bool {
     block == [0; BLOCK_BYTES]
 }
 
-/// Makes a pack's content in place. `buffer` has room for the entries, followed by the segment.
+/// Builds a pack's content in place, and returns it. `buffer` must hold [`BLOCKS`] spare bytes for the table of
+/// entries, followed by the segment.
 pub(crate) fn encode<'a>(entries: &[Entry], buffer: &'a mut [u8]) -> &'a [u8] {
     let mut end = BLOCKS;
     for (block, entry) in entries.iter().enumerate() {

@@ -1,4 +1,4 @@
-//! Deletes old backups of a volume, and the packs that none needs.
+//! Deletes the expired backups of a volume, and then the packs (data objects) that no remaining backup refers to.
 
 use storage_api::BackupId;
 
@@ -7,11 +7,12 @@ use crate::manifest;
 use crate::repository::Repository;
 
 impl Repository {
-    /// Keeps `newest` and the backups of its volume before it, `retention` in all, and deletes the older ones and every
-    /// pack that is not needed. The volume must not be backed up at the same time.
+    /// Keeps the last `retention` backups of a volume up to and including `newest`. Deletes the older ones, and every
+    /// pack that is no longer needed. The volume must not be backed up at the same time.
     ///
-    /// Backups that are dated later, by a clock that was or is wrong, are neither counted nor deleted. Those that
-    /// cannot be read, as after a change of the key, expire like others; while one is kept, no pack is deleted.
+    /// Backups dated after `newest`, which a wrong clock can cause, are neither counted nor deleted. Backups that
+    /// cannot be read, for example after the key was changed, expire like the others. As long as one of them is kept,
+    /// no pack is deleted, because it is unknown which packs that backup needs.
     ///
     /// # Errors
     /// The bucket fails, or does not list `newest`.
@@ -32,7 +33,7 @@ impl Repository {
                 }
                 manifest => manifest?.packs,
             };
-            // By name: a listing with a wrong size is no reason to delete.
+            // Compare without the size, so that a pack is kept even if the listing reports a wrong size for it.
             needed.sort_unstable();
             unused.retain(|pack| {
                 needed.binary_search_by_key(&(pack.segment, pack.run), |other| (other.segment, other.run)).is_err()

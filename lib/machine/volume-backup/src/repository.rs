@@ -1,4 +1,4 @@
-//! The bucket and the key, and the steps that backing up, restoring and pruning share.
+//! [`Repository`], the handle to the backups in a bucket, with the steps that backing up, restoring and pruning share.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::pack::Pack;
 /// Bridges an outage of 15 to 20 seconds, such as a restart of the server.
 const RETRIES: u32 = 6;
 
-/// The backups in one bucket. Any of its futures may be dropped at any point.
+/// The backups in one bucket. All its async methods can safely be cancelled.
 #[derive(Clone)]
 pub struct Repository {
     pub(crate) bucket: s3::Client,
@@ -30,7 +30,8 @@ impl Repository {
         Ok(Repository { bucket, keys: Arc::new(Keys::new(&settings.encryption_key)) })
     }
 
-    /// Returns all backups, oldest first, whatever their key. Someone waits for it, so it is not repeated for long.
+    /// Returns all backups, oldest first, including those with another encryption key. A user is waiting for the
+    /// result, so the request is retried only once.
     ///
     /// # Errors
     /// The bucket fails.
@@ -38,13 +39,15 @@ impl Repository {
         Repository { bucket: self.bucket.clone().with_retries(1), keys: self.keys.clone() }.backups_in("").await
     }
 
+    /// Reads the format and size of the volume in a backup.
+    ///
     /// # Errors
     /// The bucket fails, or the backup is missing, damaged or of another key.
     pub async fn about(&self, id: &BackupId) -> Result<About, Error> {
         Ok(self.manifest(id).await?.about)
     }
 
-    /// Returns the backups in a folder, oldest first.
+    /// Returns the backups of one volume, or of all if `volume_path` is empty, oldest first.
     pub(crate) async fn backups_in(&self, volume_path: &str) -> Result<Vec<BackupId>, Error> {
         let id = |name: &str, _| name.strip_prefix(manifest::PREFIX)?.parse::<BackupId>().ok();
         let mut ids = self.bucket.list(&format!("{}{volume_path}", manifest::PREFIX), id).await?;
@@ -53,7 +56,7 @@ impl Repository {
         Ok(ids)
     }
 
-    /// Returns the packs in the folder of a volume, sorted.
+    /// Returns the packs of a volume, sorted.
     pub(crate) async fn packs_in(&self, volume_path: &str) -> Result<Vec<Pack>, Error> {
         let pack = |name: &str, bytes| Pack::from_listing(volume_path, name, bytes);
         let mut packs = self.bucket.list(&format!("packs/{volume_path}"), pack).await?;

@@ -1,4 +1,5 @@
-//! Restores a backup, one segment at a time.
+//! Restores a backup into an image file. For each 16 MiB segment, it downloads the packs that the backup's manifest
+//! lists, applies them from old to new, and writes the result.
 
 use std::path::Path;
 

@@ -1,9 +1,14 @@
-//! Decides what the next pack of a segment holds, and which older packs it replaces. Pure.
+//! Decides which blocks of a segment go into its next pack, and which older packs that pack replaces.
+//!
+//! A segment is 16 MiB of a volume. It is backed up as a stack of *layers*, each stored as one pack in the bucket. A
+//! newer layer hides the blocks of older ones, and a block that is neither hidden nor changed is called *live*. This
+//! module does no I/O.
 
 use crate::keys::{HASH_BYTES, Hash};
 use crate::pack::{BLOCKS, Entry, Pack};
 
-/// Bounds the requests of a restore. With fewer, the same blocks would be sent again more often.
+/// The limit on the layers of a segment, which bounds the requests of a restore. With a lower limit, unchanged blocks
+/// would be uploaded again more often.
 pub(crate) const MAX_PACKS: usize = 8;
 /// Stands for the hash of a block of zeros.
 pub(crate) const ZEROS: Hash = [0; HASH_BYTES];
@@ -15,7 +20,7 @@ pub(crate) struct Layer {
     pub(crate) entries: u16,
 }
 
-/// Says that these packs restore to blocks with these hashes. That stays true, whatever becomes of the image.
+/// The backed-up state of a segment: restoring these layers gives blocks with these hashes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Segment {
     /// From old to new.
@@ -32,8 +37,10 @@ impl Default for Segment {
 }
 
 impl Segment {
-    /// Returns the segment with these `hashes`, and the entries of its last layer if that is new. The caller then
-    /// fills in its `pack`.
+    /// Computes the state after a backup of blocks with these `hashes`. `exists` tells whether the bucket has a pack.
+    ///
+    /// If a new layer is needed, also returns its entries. That layer is the last one, and the caller must fill in its
+    /// `pack`.
     pub(crate) fn next(&self, hashes: Vec<Hash>, exists: impl Fn(Pack) -> bool) -> (Segment, Option<Vec<Entry>>) {
         let is_unchanged = |block: usize| hashes[block] == self.hashes[block];
         let mut live = vec![0; self.layers.len()];
@@ -74,14 +81,18 @@ impl Segment {
     }
 }
 
-/// Returns the positions of the layers that stay, in order. The living blocks of the others go into the new pack.
+/// Returns the indexes of the layers to keep, in order. The live blocks of all others go into the new pack.
+///
+/// `live` has the number of live blocks in each layer, and `changed` is the number of changed blocks. A layer is
+/// dropped if its pack is lost, if less than half of it is live, or to stay within [`MAX_PACKS`].
 fn layers_to_keep(layers: &[Layer], live: &[usize], changed: usize, exists: impl Fn(Pack) -> bool) -> Vec<usize> {
     let (mut kept, replaced): (Vec<usize>, Vec<usize>) = (0..layers.len())
         .partition(|index| exists(layers[*index].pack) && 2 * live[*index] >= layers[*index].entries.into());
     let mut new_blocks = changed + replaced.iter().map(|index| live[*index]).sum::<usize>();
     if new_blocks > 0 && kept.len() == MAX_PACKS {
-        // Taking only the smallest would send it again in every backup. Taking all that are no larger than what has
-        // come together at least doubles a block's pack each time that it moves.
+        // Merge the smallest layer into the new pack, and then every layer that is no larger than the new pack so far.
+        // Merging only the smallest would upload the same blocks again in every backup. This way, a block's pack at
+        // least doubles in size each time the block is uploaded again.
         kept.sort_by_key(|index| std::cmp::Reverse(live[*index]));
         while let Some(&smallest) = kept.last()
             && (kept.len() == MAX_PACKS || live[smallest] <= new_blocks)

@@ -1,4 +1,4 @@
-//! What a speaker is told. Its caller checks the ranges.
+//! The configuration of a BGP speaker. This crate does not validate it: the caller must keep to the documented ranges.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
@@ -9,7 +9,7 @@ pub struct Config {
     pub asn: u32,
     /// Not 0.0.0.0, and unique within the AS.
     pub router_id: Ipv4Addr,
-    /// Of several with the same `remote`, the first counts.
+    /// If several peers have the same `remote`, only the first is used.
     pub peers: Vec<Peer>,
 }
 
@@ -24,7 +24,7 @@ pub struct Peering {
 #[derive(Clone, PartialEq, Eq)]
 pub struct Peer {
     pub remote: Remote,
-    /// The speaker's own for iBGP.
+    /// The peer's AS number. For iBGP it equals the speaker's.
     pub asn: u32,
     /// For TCP MD5 (RFC 2385): 1 to 80 bytes.
     pub password: Option<String>,
@@ -37,9 +37,9 @@ pub struct Peer {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Remote {
-    /// Not a link-local one. Without BFD it may be several hops away.
+    /// The peer's address, which must not be link-local. Without BFD, the peer may be several hops away.
     Address(IpAddr),
-    /// An unnumbered peer: the router that advertises itself on the point-to-point link of this name.
+    /// An unnumbered peer: the router that sends router advertisements on the point-to-point interface of this name.
     Link(String),
 }
 
@@ -52,7 +52,8 @@ impl fmt::Display for Remote {
     }
 }
 
-/// Single-hop BFD (RFC 5881). The peer gives up after `multiplier` intervals: ours, or its own if that is longer.
+/// The settings of single-hop BFD (RFC 5881). The peer declares us dead after `multiplier` intervals without a packet.
+/// It uses its own interval if that is longer than ours.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bfd {
     /// For sending and receiving: 10 ms to 60 s.
@@ -61,10 +62,11 @@ pub struct Bfd {
     pub multiplier: u8,
 }
 
-/// How sessions end. Either way BFD says `AdminDown`, so that the peer does not take the silence for a failure.
+/// How to end sessions. In both cases BFD sends `AdminDown`, so that the peer does not mistake the end for a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stop {
-    /// Just closes. Peers keep the routes for the `restart_time`, even if the machine dies meanwhile.
+    /// Closes the connections without a notification, which starts a graceful restart. Peers keep the routes for the
+    /// `restart_time`, even if the machine dies meanwhile.
     Restart,
     /// Withdraws the routes and sends Cease.
     Shutdown,

@@ -1,4 +1,4 @@
-//! Why a session ended, or did not begin.
+//! The errors that end a BGP session or keep it from starting.
 
 use std::io;
 
@@ -31,7 +31,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// Returns what the peer is told.
+    /// Returns the NOTIFICATION message to send to the peer for this error, if any.
     pub fn notification(&self) -> Option<Notification> {
         match self {
             Error::PeerAs { .. } => Some(Notification::BAD_PEER_AS),

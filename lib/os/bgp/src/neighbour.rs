@@ -1,4 +1,5 @@
-//! Unnumbered peers find each other by router advertisements (RFC 4861).
+//! Finds an unnumbered BGP peer. Such a peer has no configured address: both sides send IPv6 router advertisements (RFC
+//! 4861) on the link between them, and use the link-local address that those come from.
 
 use std::convert::Infallible;
 use std::io;
@@ -14,14 +15,15 @@ use crate::socket;
 const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 const ALL_ROUTERS: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 2);
 const SOLICITATION: [u8; 8] = [133, 0, 0, 0, 0, 0, 0, 0];
-/// It sets nothing, and with a lifetime of 0 nobody takes us for a default router. The kernel adds the checksum.
+/// A router advertisement that configures nothing. Its lifetime is 0, so nobody uses us as a default router. The kernel
+/// fills in the checksum.
 const ADVERTISEMENT: [u8; 16] = [134, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
 /// The type and length of the option with an Ethernet address.
 const SOURCE_ADDRESS: [u8; 2] = [1, 1];
 const INTERVAL: Duration = Duration::from_secs(10);
 
 pub struct Discovery {
-    /// A raw socket, which takes the same calls.
+    /// A raw ICMPv6 socket. tokio has no type for those, but they take the same calls as UDP sockets.
     socket: UdpSocket,
     advertisement: Vec<u8>,
 }
@@ -33,16 +35,17 @@ impl Discovery {
         socket::drop_routed_packets(&socket)?;
         socket.set_multicast_hops_v6(socket::TTL)?;
         socket.set_multicast_loop_v6(false)?;
-        // Until now it has heard all links, those of pods too.
+        // Discard what arrived before the socket was bound to the link. It could come from any interface, even a pod's.
         let socket = std::net::UdpSocket::from(socket);
         while socket.recv(&mut [0]).is_ok() {}
         Ok(Discovery { socket: UdpSocket::from_std(socket)?, advertisement: advertisement(&link.address) })
     }
 
-    /// Asks for a router and waits for it. Its address has the link as its scope.
+    /// Sends a router solicitation and waits for an advertisement. Returns the router's link-local address with its
+    /// scope.
     pub async fn find(&self) -> io::Result<SocketAddr> {
         self.socket.send_to(&SOLICITATION, (ALL_ROUTERS, 0)).await?;
-        // FRR refuses connections until it has seen one.
+        // FRR refuses connections until it has received an advertisement from us.
         self.socket.send_to(&self.advertisement, (ALL_NODES, 0)).await?;
         let mut buffer = vec![0; 9000];
         loop {
@@ -56,7 +59,7 @@ impl Discovery {
     pub async fn keep_advertising(&self) -> Infallible {
         loop {
             tokio::time::sleep(INTERVAL).await;
-            // The session notices a broken link.
+            // Errors are ignored, because the BGP session detects a broken link.
             let _ = self.socket.send_to(&self.advertisement, (ALL_NODES, 0)).await;
         }
     }

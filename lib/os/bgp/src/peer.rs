@@ -1,4 +1,5 @@
-//! The task of one peer: connects, drives a session, and begins again.
+//! The task that maintains the session with one BGP peer. It connects, performs the I/O for the [`Session`] state
+//! machine, and reconnects after errors.
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -24,9 +25,10 @@ use crate::socket;
 use crate::status::{Shared, State};
 
 const PORT: u16 = 179;
-/// Short, since a router refuses a rebooted node until the old session has timed out, and cannot call us.
+/// The backoff is short. A router rejects a rebooted node until the old session has timed out, and it cannot connect to
+/// us once that has happened, because we do not listen.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_millis(1300));
-/// A router may delay an advertisement by 3.5 s.
+/// The timeout for connecting and for finding an unnumbered peer. A router may delay its advertisement by 3.5 s.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(1500);
 
@@ -34,7 +36,8 @@ pub struct Task {
     pub peering: Peering,
     pub table: watch::Receiver<Table>,
     pub status: Shared,
-    /// Outlasts connections, since some routers, such as FRR 10.3, take none until BFD is up.
+    /// The BFD session. It is kept across reconnects, because some routers, such as FRR 10.3, accept no connection
+    /// until BFD is up.
     pub bfd: Option<Monitor>,
 }
 
@@ -54,7 +57,8 @@ impl Task {
         };
         let is_clean_stop = match (stop_mode, &mut connection) {
             (Ok(Stop::Restart), None) => true,
-            // FRR 10.3 answers even AdminDown with Cease, unless it has seen the connection close before.
+            // Close the connection before stopping BFD. Otherwise FRR 10.3 answers even AdminDown with a Cease
+            // notification, which drops the routes.
             (Ok(Stop::Restart), Some(connection)) => {
                 let _ = connection.stream.shutdown().await;
                 connection.flush().await;
@@ -66,7 +70,7 @@ impl Task {
             }
             _ => false,
         };
-        // Otherwise BFD falls silent, so that the peer may drop the routes that we could not withdraw.
+        // After an unclean stop, BFD just goes silent, so that the peer drops the routes that we could not withdraw.
         if is_clean_stop && let Some(bfd) = self.bfd {
             bfd.stop().await;
         }
@@ -88,7 +92,8 @@ impl Task {
         }
     }
 
-    /// After an error, routers turn connections away for a while. That must not hide the `cause`.
+    /// Records an error in the status. `cause` remembers the last error that ended a session. Routers reject
+    /// connections for a while after such an error, and those follow-up errors must not hide it.
     fn record_error(&self, error: &Error, cause: &mut Option<String>) {
         let mut status = self.status.lock();
         let mut text = error.to_string();
@@ -143,7 +148,8 @@ impl Task {
                 },
                 length = writer.write(&session.output), if !session.output.is_empty() => match length {
                     Ok(length) => session.output = session.output[length..].to_vec(),
-                    // The reader gets to the end too, and may find the peer's reason on the way.
+                    // Do not fail yet: reading will fail too, and may first deliver the peer's notification with the
+                    // reason.
                     Err(_) => session.output.clear(),
                 },
                 Ok(()) = self.table.changed() => session.set_table(self.table.borrow_and_update().clone()),
@@ -160,8 +166,9 @@ impl Task {
 }
 
 impl Connection {
-    /// Sends the last messages, and tells whether the peer has closed in time. If we closed first, a reset could
-    /// overtake them, and the peer would see a restart.
+    /// Sends the remaining output, and waits for the peer to close the connection. Returns false on a timeout.
+    ///
+    /// If we closed first, a TCP reset could overtake our last messages, and the peer would assume a graceful restart.
     async fn flush(&mut self) -> bool {
         let (mut reader, mut writer) = self.stream.split();
         let mut sink = tokio::io::sink();
@@ -171,6 +178,7 @@ impl Connection {
     }
 }
 
+/// Returns the peer's socket address. For an unnumbered peer, also returns the [`Discovery`] that found it.
 async fn locate(remote: &Remote) -> Result<(SocketAddr, Option<Discovery>), Error> {
     let name = match remote {
         Remote::Address(address) => return Ok((SocketAddr::new(*address, PORT), None)),

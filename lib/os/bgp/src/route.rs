@@ -1,4 +1,5 @@
-//! The routes to announce. All sessions share one table, and each remembers only which version it has sent.
+//! The routes that the BGP speaker announces. A [`Table`] is immutable and cheap to clone, so all sessions share one,
+//! and each only keeps a reference to the version that it has sent.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,7 +15,7 @@ pub enum Community {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Route {
     pub prefix: IpNet,
-    /// At most 256, to leave room in a message. A route with more is not announced.
+    /// At most 256, so that they fit into an UPDATE message. A route with more is not announced.
     pub communities: Arc<[Community]>,
 }
 
@@ -38,6 +39,7 @@ pub struct Table {
     v6: Arc<[(Ipv6Net, u32)]>,
     /// The distinct lists, sorted.
     communities: Arc<[Arc<[Community]>]>,
+    /// False while the caller is still collecting its routes after a start. Once it is true, peers are sent End-of-RIB.
     pub is_complete: bool,
 }
 

@@ -1,4 +1,5 @@
-//! Sockets and their options.
+//! Opens the sockets for BGP, BFD and router discovery, with the options that routers expect: a TTL of 255, the DSCP
+//! for network control, and optionally TCP MD5 signatures.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -66,13 +67,14 @@ pub async fn connect(remote: SocketAddr, password: Option<&str>) -> io::Result<T
         setsockopt(&socket, TcpMd5, &md5_key(remote.ip(), password)?)?;
     }
     socket.set_tcp_nodelay(true)?;
-    // For what the hold timer misses: a hold time of zero, and a peer that sends but does not read.
+    // These cover what BGP's hold timer does not: a hold time of zero, and a peer that sends but does not read.
     socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(Duration::from_secs(60)))?;
     socket.set_tcp_user_timeout(Some(Duration::from_secs(480)))?;
     TcpSocket::from_std_stream(socket.into()).connect(remote).await
 }
 
-/// Has the kernel drop packets that were routed, as those of pods are, before they can fill the socket's buffer.
+/// Attaches a BPF filter that drops packets whose TTL is not 255. Packets that were routed, such as those from pods,
+/// then cannot fill the socket's buffer.
 pub fn drop_routed_packets(socket: &Socket) -> io::Result<()> {
     let ttl_offset = if socket.domain()? == Domain::IPV4 { 8 } else { 7 };
     let instruction = |code: u32, skip_if_false: u8, value: u32| SockFilter::new(code as u16, 0, skip_if_false, value);

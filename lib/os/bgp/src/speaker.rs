@@ -1,4 +1,5 @@
-//! The set of peers and their common table.
+//! [`Speaker`], the entry point of this crate. It runs one task for each BGP peer, and shares the route table with
+//! them.
 
 use std::sync::Arc;
 
@@ -12,12 +13,12 @@ use crate::peer::Task;
 use crate::route::{Route, Table};
 use crate::status::{Shared, Status};
 
-/// Begins without peers and routes. Failures are retried, and show in [`Speaker::status`]. To its peers, dropping it
-/// looks like a crash.
+/// A BGP speaker, initially without peers and routes. It retries after errors, and reports them in [`Speaker::status`].
+/// If it is dropped without [`Speaker::stop`], its peers see a crash.
 #[derive(Default)]
 pub struct Speaker {
     table: watch::Sender<Table>,
-    /// Locked while sessions end, since a router takes only one from an address.
+    /// The lock is held while old sessions end, because a router accepts only one session from an address at a time.
     running: tokio::sync::Mutex<Vec<Running>>,
     statuses: Mutex<Vec<Shared>>,
 }
@@ -41,8 +42,8 @@ impl Speaker {
         self.reconcile(&wanted, Stop::Shutdown).await;
     }
 
-    /// Replaces all routes. Once they are complete, peers get End-of-RIB, and drop what else they have kept from before
-    /// a restart.
+    /// Replaces all routes. Pass `is_complete` as false while routes are still being collected after a start. Once it
+    /// is true, peers are sent End-of-RIB, and drop the routes that they have kept from before a restart.
     ///
     /// The next hop is a session's local address. For the other family it is an address of the same link, unless the
     /// peer takes IPv4 routes with an IPv6 next hop.
@@ -63,6 +64,8 @@ impl Speaker {
         self.reconcile(&[], stop_mode).await;
     }
 
+    /// Stops and starts sessions until exactly the `wanted` ones run. Those of removed peers are stopped with
+    /// `for_removed`.
     async fn reconcile(&self, wanted: &[Peering], for_removed: Stop) {
         let position =
             |session: &Running| wanted.iter().position(|other| other.peer.remote == session.peering.peer.remote);

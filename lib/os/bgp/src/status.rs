@@ -1,4 +1,4 @@
-//! What a speaker tells about its sessions.
+//! The status that the BGP speaker reports for each of its sessions.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -13,21 +13,21 @@ pub type Shared = Arc<Mutex<Status>>;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
     pub remote: Remote,
-    /// The peer's. An unnumbered one has none until it is found.
+    /// The peer's address. It is `None` for an unnumbered peer that has not been found yet.
     pub address: Option<IpAddr>,
-    /// The peer's.
+    /// The peer's AS number.
     pub asn: u32,
     pub state: State,
     /// When the session was configured, or last entered or left `Established`.
     pub since: SystemTime,
     /// The number of routes sent. BGP does not tell whether the peer took them.
     pub advertised: usize,
-    /// Why other routes are not sent now.
+    /// The reason why some routes are not sent to this peer, if that is the case.
     pub withheld: Option<String>,
     /// Whether both sides have offered graceful restart.
     pub graceful_restart: bool,
     pub bfd: Option<BfdState>,
-    /// Stays after the session has recovered.
+    /// The most recent error with its time. It is kept after the session has recovered.
     pub last_error: Option<(SystemTime, String)>,
 }
 

@@ -1,4 +1,4 @@
-//! The calls, with their deadlines and retries.
+//! The S3 client, which sends requests with timeouts and retries.
 
 use std::path::Path;
 use std::time::Duration;
@@ -19,9 +19,9 @@ use crate::error::Error;
 use crate::request::{Operation, Payload, redact_signature, signed};
 use crate::response::{error_field, parse_page};
 
-/// Enough for a page of a thousand keys.
+/// The size limit of responses other than objects. It is enough for a page of a thousand keys.
 const MAX_RESPONSE_BYTES: usize = 2 << 20;
-/// For the beginning of an answer, and for each chunk of it.
+/// The timeout for the start of a response, and for each chunk of its body.
 const TIMEOUT: Duration = Duration::from_secs(30);
 const STREAM_TIMEOUT: Duration = Duration::from_secs(3600);
 /// An upload that is slower than this counts as stuck.
@@ -50,16 +50,17 @@ impl Client {
         Ok(Client { bucket: bucket.clone(), web: web::Client::new(roots.client()), retries: 0 })
     }
 
-    /// Repeats a request this often after transient errors, with back-off. Streams are never repeated.
+    /// Sets how often a request is retried after a transient error, with backoff. Streams are never retried.
     #[must_use]
     pub fn with_retries(self, retries: u32) -> Self {
         Client { retries, ..self }
     }
 
-    /// Returns what `select` makes of the name and size of each object whose name begins with `start`.
+    /// Lists the objects whose names begin with `start`. Calls `select` with the name and size of each, and collects
+    /// the values that it returns.
     ///
     /// # Errors
-    /// The server is unreachable, refuses, or answers with something else than a listing.
+    /// The server is unreachable, returns an error, or returns anything but a complete listing.
     pub async fn list<T>(&self, start: &str, select: impl Fn(&str, u64) -> Option<T>) -> Result<Vec<T>, Error> {
         let mut selected = Vec::new();
         let mut token: Option<String> = None;
@@ -85,10 +86,10 @@ impl Client {
         }
     }
 
-    /// Stores an object. Use a name once: rclone deletes the old object when a new upload breaks off.
+    /// Uploads an object. Never reuse a name: rclone deletes the old object if the new upload is interrupted.
     ///
     /// # Errors
-    /// The server is unreachable or refuses. The object may exist all the same.
+    /// The server is unreachable or returns an error. The object may have been stored nevertheless.
     pub async fn put(&self, name: &str, payload: &Payload) -> Result<(), Error> {
         let bytes = payload.bytes.len() as u64;
         let limit = TIMEOUT + Duration::from_secs(bytes / MIN_BYTES_PER_SECOND);
@@ -96,7 +97,8 @@ impl Client {
         self.retry(|| self.upload(operation, bytes, web::body(payload.bytes.clone()), limit)).await
     }
 
-    /// Stores an object in one request. If `body` breaks off, it is short and the server creates no object.
+    /// Uploads an object of `bytes` bytes from a stream, in one request. If the stream ends early, the server stores
+    /// nothing.
     ///
     /// # Errors
     /// Those of [`Self::put`] and of `body`.
@@ -165,7 +167,8 @@ impl Client {
         attempt().await
     }
 
-    /// Returns the body of a successful answer. Redirects are not followed: the signature holds for one host and path.
+    /// Sends a request and returns the body of a successful response. Redirects are not followed, because the signature
+    /// is valid for only one host and path.
     async fn send(&self, request: Request<Body>, limit: Duration) -> Result<Incoming, Error> {
         let (method, uri) = (request.method().clone(), request.uri().clone());
         let response = timeout(limit, self.web.send(request)).await.map_err(|_| Error::Timeout(method.clone()))??;

@@ -1,4 +1,4 @@
-//! The failures of a call.
+//! The errors of S3 calls. None of them contains the request's URL, because that includes its signature.
 
 use daemon::web;
 use http::{Method, StatusCode};
@@ -17,6 +17,7 @@ pub enum Error {
     Body(hyper::Error),
     #[error("{0} timed out")]
     Timeout(Method),
+    /// The server responded with an error. `code` and `message` are from the body, and empty if it has none.
     #[error("the server answered {method} with {status} {}", reason(.code, .message))]
     Status { method: Method, status: StatusCode, code: String, message: String },
     #[error("the answer is larger than {0} bytes")]
@@ -30,7 +31,7 @@ fn reason(code: &str, message: &str) -> String {
 }
 
 impl Error {
-    /// Returns true if the bucket exists and lacks the object.
+    /// Returns true if the object does not exist. A missing bucket does not count.
     #[must_use]
     pub fn is_not_found(&self) -> bool {
         matches!(self, Error::Status { status: StatusCode::NOT_FOUND, code, .. } if code != "NoSuchBucket")

@@ -1,7 +1,8 @@
 //! A client for the four calls of Amazon's S3 API that backups need: ListObjectsV2, PutObject, GetObject and
 //! DeleteObject.
 //!
-//! Names are relative to the bucket's prefix, and must need no escaping in URLs or XML. Start reading at [`Client`].
+//! Object names are relative to the bucket's prefix. rusty-s3 signs the requests and parses the listings; this crate
+//! adds the HTTP client, timeouts and retries. Start reading at [`Client`].
 
 mod client;
 mod error;

@@ -1,4 +1,7 @@
-//! ProxyDHCP (PXE 2.1, section 2.2.3): an offer without an address, which firmware combines with that of the site.
+//! The ProxyDHCP server (PXE 2.1, section 2.2.3).
+//!
+//! It answers the DHCP discovery of booting firmware with an offer that names the boot file but no IP address. The
+//! firmware gets its address from the site's own DHCP server, and combines the two offers.
 
 mod packet;
 #[cfg(test)]
@@ -14,13 +17,14 @@ use self::packet::Request;
 use crate::state::State;
 use crate::table::Table;
 
-/// The way by which a request has come.
+/// The socket on which a request has arrived.
 #[derive(Debug, Clone, Copy)]
 pub enum Via<'a> {
     Broadcast,
-    /// To our address. Only these senders are believed, or a pod could name its own address as that of a new machine.
+    /// Unicast to our address, from a DHCP relay. Only the listed relays are trusted; otherwise a pod could register
+    /// its own address as that of a new machine.
     Relay(&'a [Ipv4Addr]),
-    /// To port 4011.
+    /// Unicast to port 4011, where PXE firmware asks again once it has an address.
     Pxe,
 }
 
@@ -38,7 +42,7 @@ pub async fn serve(socket: UdpSocket, via: Via<'_>, server_address: Ipv4Addr, st
     }
 }
 
-/// Returns the kind of the reply and its destination.
+/// Records a request in the table. Returns the type of the reply and its destination, or `None` for no reply.
 fn answer(
     table: &mut Table,
     request: &Request<'_>,
@@ -48,7 +52,7 @@ fn answer(
     let to = match (via, request.relay()) {
         (Via::Pxe, _) => {
             let is_request = matches!(request.kind, MessageType::Request | MessageType::Inform);
-            // To the source port, which for UEFI is 4011 and not 68.
+            // Reply to the source port, which for UEFI firmware is 4011 instead of 68.
             return (is_request && table.has_offer(&request.mac, peer.ip())).then_some((MessageType::Ack, peer));
         }
         (Via::Broadcast, None) => (Ipv4Addr::BROADCAST, CLIENT_PORT),

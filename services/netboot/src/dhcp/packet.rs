@@ -1,4 +1,4 @@
-//! Reads what firmware tells in DHCP (RFC 4578), and writes the reply.
+//! Decodes the DHCP requests of booting firmware (RFC 4578), and encodes the ProxyDHCP replies.
 
 use std::net::Ipv4Addr;
 
@@ -17,7 +17,7 @@ const IPXE_HTTP: u8 = 19;
 /// Relays may discard shorter messages (RFC 1542, section 2.1).
 const MIN_BYTES: usize = 300;
 
-/// Options stay bytes until they are needed, so that an odd one does not hide the others.
+/// A DHCP request. Its options are parsed only on demand, so that a malformed one does not hide the others.
 pub struct Request<'a> {
     message: borrowed::Message<'a>,
     pub kind: MessageType,
@@ -49,14 +49,14 @@ impl<'a> Request<'a> {
         Some(self.message.giaddr()).filter(|address| !address.is_unspecified())
     }
 
-    /// Returns the address that it asks for or wants to keep, if another machine can have that.
+    /// Returns the IP address that the client requests or renews, if it is a unicast address other than loopback.
     pub fn address(&self) -> Option<Ipv4Addr> {
         let requested = <[u8; 4]>::try_from(self.option(OptionCode::RequestedIpAddress));
         let address = requested.map_or(self.message.ciaddr(), Ipv4Addr::from);
         matches!(address.octets()[0], 1..=126 | 128..=223).then_some(address)
     }
 
-    /// `None` unless it wants to boot.
+    /// Returns the vendor class, `PXEClient` or `HTTPClient`, or `None` if the client is not trying to boot.
     pub fn class(&self) -> Option<&'static [u8]> {
         let identifier = self.option(OptionCode::ClassIdentifier);
         [PXE, HTTP].into_iter().find(|class| identifier.starts_with(class))
@@ -72,13 +72,15 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// It comes in the order of SMBIOS, for which all zeros and all ones mean that there is none.
+    /// Returns the machine's UUID, which is sent in the byte order of SMBIOS. All zeros or all ones mean that it has
+    /// none.
     pub fn uuid(&self) -> Option<String> {
         let uuid = Uuid::from_slice_le(self.option(OptionCode::ClientMachineIdentifier).strip_prefix(&[0])?).ok()?;
         (!uuid.is_nil() && !uuid.is_max()).then(|| uuid.to_string())
     }
 
-    /// Has no option 43, which would spare the request to port 4011: the plain exchange is the one that PXE requires.
+    /// Encodes the reply. It omits option 43, which could save the client its request to port 4011, because the
+    /// exchange without that option is the one that PXE requires all firmware to support.
     pub fn reply(&self, kind: MessageType, server_address: Ipv4Addr) -> Option<Vec<u8>> {
         let (request, class) = (&self.message, self.class()?);
         let no_address = Ipv4Addr::UNSPECIFIED;
@@ -90,10 +92,10 @@ impl<'a> Request<'a> {
             request.giaddr(),
             request.chaddr(),
         );
-        // A relay has no address to send an offer to.
+        // An offer assigns no address, so a relay has to broadcast it.
         let flags = if kind == MessageType::Offer { Flags::default().set_broadcast() } else { request.flags() };
         let mut file = file_name(&self.mac);
-        // iPXE's TFTP has no windows.
+        // iPXE gets an HTTP URL if it supports HTTP, because its TFTP client is slow: it does not support windows.
         if class == HTTP || find(DhcpOptionIterator::new(&self.option(IPXE_FEATURES)), IPXE_HTTP).is_some() {
             file = format!("http://{server_address}:{HTTP_PORT}/{file}");
         }
@@ -103,7 +105,7 @@ impl<'a> Request<'a> {
         options.insert(DhcpOption::ClassIdentifier(class.to_vec()));
         let mut bytes = reply.to_vec().ok()?;
         let end = bytes.pop()?;
-        // These go back byte for byte, and the relay's as the last (RFC 3046).
+        // Echo these options unchanged. The relay's option must be the last one (RFC 3046).
         for code in [OptionCode::ClientMachineIdentifier, OptionCode::RelayAgentInformation] {
             let value = self.option(code);
             if let Ok(length @ 1..) = u8::try_from(value.len()) {

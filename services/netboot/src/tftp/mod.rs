@@ -1,4 +1,5 @@
-//! The TFTP server. Each transfer has a port of its own, and holds one block in memory.
+//! The TFTP server. Each transfer has its own UDP port. It sends a *window* of blocks (RFC 7440), waits for the
+//! client's acknowledgement (ACK), and continues after the last block that was acknowledged.
 
 pub mod packet;
 
@@ -18,6 +19,7 @@ use crate::state::{Image, State, with_timeout};
 /// Longer than firmware waits before it repeats its first ACK.
 const FIRST_ACK_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRANSMIT_TIMEOUT: Duration = Duration::from_millis(500);
+/// After an ACK for only a part of the window, how long to wait for an ACK of the rest.
 const REST_OF_WINDOW_TIMEOUT: Duration = Duration::from_millis(20);
 const MAX_TRIES: usize = 60;
 
@@ -32,7 +34,8 @@ pub async fn serve(listener: UdpSocket, link: &Link, state: &Arc<State>) -> io::
             let _ = listener.send_to(NOT_FOUND, peer).await;
             continue;
         };
-        // After an error the client would give up. Without an answer it asks again.
+        // If the image cannot be opened now, send nothing. The client then retries, whereas an error would make it give
+        // up.
         let Some(image) = state.image(&mac, peer.ip()).await else { continue };
         let socket = link.udp(link.address, 0)?;
         if socket.connect(peer).await.is_ok() {
@@ -49,13 +52,15 @@ struct Transfer {
 
 impl Transfer {
     async fn run(self, mac: String, state: Arc<State>) {
-        // An end at this point is normal: firmware first asks only for the size, and then sends error 8.
+        // A failure here is normal and not recorded: firmware first asks only for the size, and then aborts with error
+        // 8.
         if let Ok(acknowledged) = with_timeout(FIRST_ACK_TIMEOUT, self.begin()).await {
             state.transfer(&mac, "TFTP", self.finish(acknowledged)).await;
         }
     }
 
-    /// Sends the first packet only once, since the source of a request can be forged.
+    /// Sends the first packet and returns the block number that the client acknowledges. The packet is never
+    /// retransmitted, because the request's source address may be forged.
     async fn begin(&self) -> io::Result<u64> {
         let Some(options) = self.request.option_ack(self.image.size) else { return self.send_window(1..=1).await };
         self.socket.send(&options).await?;
@@ -71,7 +76,8 @@ impl Transfer {
             match with_timeout(RETRANSMIT_TIMEOUT, self.send_window(window)).await {
                 Ok(number) => (acknowledged, tries) = (number, 1),
                 Err(error) if error.kind() == ErrorKind::TimedOut && tries < MAX_TRIES => tries += 1,
-                // Nobody repeats the last ACK: the firmware has started the image.
+                // The last ACK may be lost, and the firmware will not repeat it, because it is already booting the
+                // image.
                 Err(error) if is_last && matches!(error.kind(), ErrorKind::TimedOut | ErrorKind::ConnectionRefused) => {
                     break;
                 }
@@ -81,7 +87,7 @@ impl Transfer {
         Ok(())
     }
 
-    /// Sends blocks, and returns the one up to which they have arrived.
+    /// Sends a window of blocks, and returns the number of the last block that the client has acknowledged.
     async fn send_window(&self, window: RangeInclusive<u64>) -> io::Result<u64> {
         let (start, _) = self.request.extent(*window.start(), self.image.size);
         let (last_offset, last_length) = self.request.extent(*window.end(), self.image.size);
@@ -92,7 +98,8 @@ impl Transfer {
             self.socket.send(&[&DATA[..], &on_wire(number), block].concat()).await?;
         }
         let (last, mut number) = (*window.end(), self.receive_ack(window).await?);
-        // An ACK within the window may be the echo of a duplicate. To resend at once would make the next duplicates.
+        // An ACK for a part of the window may only be the client's reaction to a duplicate block. Retransmitting at
+        // once would create more duplicates, so wait briefly for a later ACK.
         while number < last
             && let Ok(later) = tokio::time::timeout(REST_OF_WINDOW_TIMEOUT, self.receive_ack(number + 1..=last)).await
         {

@@ -1,14 +1,15 @@
-//! The packets of TFTP (RFC 1350) with its options (RFC 2347 to 2349, and 7440), and the count of blocks. Pure.
+//! Encodes and decodes TFTP packets (RFC 1350) with their options (RFC 2347 to 2349, and 7440), and divides a file into
+//! blocks and windows. This module does no I/O.
 
 use std::ops::RangeInclusive;
 
 const READ: [u8; 2] = [0, 1];
 pub const DATA: [u8; 2] = [0, 3];
 const OPTION_ACK: [u8; 2] = [0, 6];
-/// Without a text, so that it is shorter than any request.
+/// The error "file not found". It has no message, so that it is shorter than any request and cannot amplify an attack.
 pub const NOT_FOUND: &[u8] = &[0, 5, 0, 1, 0];
 
-/// Fills an Ethernet frame.
+/// The largest block size, in bytes, that fits into one Ethernet frame.
 const MAX_BLOCK: u64 = 1468;
 const MAX_WINDOW: u64 = 16;
 
@@ -20,7 +21,7 @@ pub struct Request {
 }
 
 impl Request {
-    /// Takes only requests to read octets. Options that are unknown or invalid count as missing.
+    /// Decodes a read request in octet mode, and nothing else. Unknown and invalid options are ignored.
     pub fn decode(packet: &[u8]) -> Option<Request> {
         let text = String::from_utf8_lossy(packet.strip_prefix(&READ)?).to_ascii_lowercase();
         let words: Vec<&str> = text.split('\0').collect();
@@ -35,14 +36,16 @@ impl Request {
         })
     }
 
-    /// `None` if the transfer begins with its first block.
+    /// Builds the option acknowledgement (OACK) for a file of `size` bytes. Returns `None` if the request has no
+    /// options, in which case the transfer starts with the first block.
     pub fn option_ack(&self, size: u64) -> Option<Vec<u8>> {
         let all = [("tsize", self.wants_size.then_some(size)), ("blksize", self.block), ("windowsize", self.window)];
         let text: String = all.iter().filter_map(|(name, value)| Some(format!("{name}\0{}\0", (*value)?))).collect();
         (!text.is_empty()).then(|| [&OPTION_ACK, text.as_bytes()].concat())
     }
 
-    /// Returns the offset and the length of a block. They count from 1, and the last is short, if need be empty.
+    /// Returns the offset and length of a block. Blocks are numbered from 1. The last one is always shorter than the
+    /// block size, and may be empty.
     pub fn extent(&self, number: u64, size: u64) -> (u64, usize) {
         let offset = (number - 1) * self.block_bytes();
         (offset, self.block_bytes().min(size - offset) as usize)
@@ -76,7 +79,7 @@ impl Reply {
     }
 }
 
-/// Block 65,535 is followed by block 0.
+/// Encodes a block number in 16 bits, so block 65,535 is followed by block 0.
 pub fn on_wire(number: u64) -> [u8; 2] {
     (number as u16).to_be_bytes()
 }

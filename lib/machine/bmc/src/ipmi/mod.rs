@@ -1,4 +1,5 @@
-//! IPMI 2.0 over LAN (RMCP+). Numbers of sections are those of its specification, revision 1.1.
+//! The driver for IPMI 2.0 over LAN (RMCP+). Each operation opens a session of its own. Section numbers in this module
+//! refer to the IPMI 2.0 specification, revision 1.1.
 
 mod packet;
 mod rakp;
@@ -10,9 +11,9 @@ use crate::{Action, Address, Error, Identity, Power, Settings, identity};
 
 /// The completion codes of a BMC that lacks a command, or the data for it.
 const NOT_AVAILABLE: [u8; 2] = [0xc1, 0xcb];
-/// Boot option 3 (28.13). Without it, the flags lapse after 60 s.
+/// Boot option 3 (section 28.13), set so that the BMC does not clear the boot flags after 60 s.
 const KEEP_BOOT_FLAGS: [u8; 2] = [3, 0x08];
-/// Boot option 5: valid, for one start, with UEFI; from the network.
+/// Boot option 5, the boot flags: valid, for the next boot only, UEFI, from the network.
 const NETWORK_BOOT_FLAGS: [u8; 6] = [5, 0xa0, 0x04, 0, 0, 0];
 
 #[derive(Clone)]
@@ -51,11 +52,11 @@ impl Ipmi {
 
     pub async fn boot_from_network(&self) -> Result<(), Error> {
         let mut session = Session::open(self).await?;
-        // A BMC that refuses this still has a minute for the start.
+        // The completion code is ignored. If the BMC rejects this option, the server still has a minute to start.
         session.call(Command::SET_SYSTEM_BOOT_OPTIONS, &KEEP_BOOT_FLAGS).await?;
         let response = session.call(Command::SET_SYSTEM_BOOT_OPTIONS, &NETWORK_BOOT_FLAGS).await?;
         match response.code {
-            // Each command gives these codes its own meaning. Here they say nothing of the account.
+            // These codes are specific to each command. `success` would report them as a lack of privileges.
             0x80..=0x82 => Err(Error::Refused("its boot flags cannot be set".to_owned())),
             _ => response.success().map(drop),
         }

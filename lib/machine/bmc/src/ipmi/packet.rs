@@ -1,4 +1,5 @@
-//! Datagrams (section 13.6), their protection (13.28, 13.29), and the messages in them (13.8).
+//! Encodes and decodes IPMI over LAN: the RMCP+ datagrams (section 13.6 of the IPMI 2.0 specification), their
+//! authentication and encryption (13.28, 13.29), and the IPMI messages inside them (13.8).
 
 use aws_lc_rs::cipher::{
     AES_128, DecryptingKey, DecryptionContext, EncryptingKey, EncryptionContext, UnboundCipherKey,
@@ -8,14 +9,16 @@ use aws_lc_rs::hmac;
 
 use crate::Error;
 
+/// The RMCP header that starts every datagram: version 6, no acknowledgement, class IPMI.
 pub const RMCP: &[u8] = &[6, 0, 0xff, 7];
 const RMCP_PLUS: u8 = 6;
 /// The payload type of a message that is encrypted and authenticated.
 const SEALED: u8 = 0xc0;
+/// The addresses of the BMC and of us, the "remote console", in a message.
 const BMC: u8 = 0x20;
 const CONSOLE: u8 = 0x81;
 
-/// A network function, and a command of it.
+/// An IPMI command, which is identified by its network function (a group of commands) and its number in that group.
 #[derive(Clone, Copy)]
 pub struct Command {
     network_function: u8,
@@ -37,7 +40,8 @@ impl Command {
         [&head[..], &checksum(&head), &rest, &checksum(&rest)].concat()
     }
 
-    /// Returns `None` unless the message answers this request. Its checksums add nothing to the datagram's HMAC.
+    /// Decodes the response to this command, or returns `None` if the message is not that response. The message's
+    /// checksums are not verified, because the datagram's HMAC already covers it.
     pub fn response(self, sequence: u8, message: &[u8]) -> Option<Response> {
         let [_, function, _, _, their_sequence, command, code, data @ .., _] = message else { return None };
         let is_ours =
@@ -47,6 +51,7 @@ impl Command {
 }
 
 pub struct Response {
+    /// The completion code; zero means success.
     pub code: u8,
     data: Vec<u8>,
 }
@@ -70,6 +75,7 @@ pub fn sessionless(message: &[u8]) -> Vec<u8> {
     [RMCP, &[0; 9], &[message.len() as u8], message].concat()
 }
 
+/// Frames a payload of the type `kind` as an RMCP+ datagram.
 pub fn frame(kind: u8, session: [u8; 4], sequence: u32, payload: &[u8]) -> Vec<u8> {
     let length = (payload.len() as u16).to_le_bytes();
     [RMCP, &[RMCP_PLUS, kind], &session, &sequence.to_le_bytes(), &length, payload].concat()
@@ -90,12 +96,14 @@ pub struct Keys {
 }
 
 impl Keys {
-    /// Derives them from the session integrity key (13.32). The constants have 20 bytes with SHA-256 too.
+    /// Derives the keys from the session integrity key (section 13.32). The constants are 20 bytes long even with
+    /// SHA-256.
     pub fn new(session_key: &hmac::Key, auth_code_length: usize) -> Self {
         let integrity = hmac::Key::new(session_key.algorithm(), hmac::sign(session_key, &[1; 20]).as_ref());
         Self { integrity, confidentiality: hmac::sign(session_key, &[2; 20]), auth_code_length }
     }
 
+    /// Encrypts a message, and frames and signs it as a datagram.
     pub fn seal(&self, session: [u8; 4], sequence: u32, message: &[u8]) -> Option<Vec<u8>> {
         let padding = 15 - (message.len() % 16) as u8;
         let mut text: Vec<u8> = message.iter().copied().chain(1..=padding).chain([padding]).collect();
@@ -106,7 +114,8 @@ impl Keys {
     }
 
     fn sign(&self, mut datagram: Vec<u8>) -> Vec<u8> {
-        // Padding to whole words, which is always the same after whole blocks; its length; the next header.
+        // The session trailer: two bytes of padding, the padding's length, and the "next header" value 7. The padding
+        // is always the same, because the payload consists of whole AES blocks.
         datagram.extend([0xff, 0xff, 2, 7]);
         let code = hmac::sign(&self.integrity, &datagram[RMCP.len()..]);
         [&datagram, &code.as_ref()[..self.auth_code_length]].concat()

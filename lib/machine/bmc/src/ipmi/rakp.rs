@@ -1,4 +1,8 @@
-//! The payloads that open a session (sections 13.17 to 13.24, 13.31). Each is given without its first byte, the tag.
+//! The handshake that opens an IPMI 2.0 session (sections 13.17 to 13.24 and 13.31 of the specification).
+//!
+//! First, an Open Session request and its response agree on a cipher suite. Then the four messages of the Remote
+//! Authenticated Key-Exchange Protocol (RAKP) prove that both sides know the password: we send RAKP 1 and 3, and the
+//! BMC answers with RAKP 2 and 4. All payloads here lack their first byte, the message tag, which the caller handles.
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use aws_lc_rs::hmac;
@@ -8,12 +12,12 @@ use crate::Error;
 
 /// The lowest privilege level that may switch the power.
 pub const OPERATOR: u8 = 3;
-/// With the bit that looks the user up by name alone.
+/// The requested role: operator, with the bit that makes the BMC look the user up by name alone.
 const ROLE: u8 = 0x10 | OPERATOR;
 const INVALID_INTEGRITY_CHECK: u8 = 0x0f;
 const TRUNCATED: Error = Error::Malformed("is cut short");
 
-/// A cipher suite. Both encrypt with AES-128-CBC.
+/// A cipher suite. Both suites that we support encrypt with AES-128-CBC.
 #[derive(Clone, Copy)]
 pub struct Suite {
     authentication: u8,
@@ -33,7 +37,8 @@ impl Suite {
         [&[OPERATOR, 0, 0][..], &console_id, algorithms.as_flattened()].concat()
     }
 
-    /// Returns the BMC's session ID. The privilege level in this answer is not checked, since some BMCs get it wrong.
+    /// Returns the BMC's session ID. The privilege level in the response is not checked, because some BMCs get it
+    /// wrong.
     pub fn parse_open_session_response(self, response: &[u8]) -> Result<[u8; 4], Error> {
         let (id, rest) = body(response)?.split_first_chunk().ok_or(TRUNCATED)?;
         let chosen = [4, 12, 20].map(|at| rest.get(at).map(|algorithm| algorithm & 0x3f));
@@ -66,9 +71,10 @@ pub struct Handshake<'a> {
     pub nonce: [u8; 16],
 }
 
-/// What follows from a BMC's proof that it knows the password.
+/// The state of the handshake after the BMC has proved in RAKP 2 that it knows the password.
 pub struct VerifiedBmc {
     pub rakp3: Vec<u8>,
+    /// The integrity check value that RAKP 4 must contain.
     expected: Vec<u8>,
     keys: Keys,
 }
@@ -78,7 +84,7 @@ impl Handshake<'_> {
         [&[0; 3][..], &self.bmc_id, &self.nonce, &[ROLE, 0, 0, self.username.len() as u8], self.username].concat()
     }
 
-    /// A wrong password has no status code: it shows only in the HMAC of this answer.
+    /// Verifies RAKP 2. There is no status code for a wrong password: it only makes the HMAC of this message differ.
     pub fn rakp2(&self, response: &[u8]) -> Result<VerifiedBmc, Error> {
         let (nonce, rest) = body(response)?.split_at_checked(16).ok_or(TRUNCATED)?;
         let (guid, code) = rest.split_at_checked(16).ok_or(TRUNCATED)?;
@@ -97,7 +103,7 @@ impl Handshake<'_> {
         })
     }
 
-    /// The RAKP 3 that gives up, and so frees the BMC's session.
+    /// Builds a RAKP 3 that aborts the handshake, so that the BMC frees the session.
     pub fn abort(&self) -> Vec<u8> {
         [&[INVALID_INTEGRITY_CHECK, 0, 0][..], &self.bmc_id].concat()
     }

@@ -1,4 +1,6 @@
-//! A session on a network that loses, repeats and forges datagrams. The caller sets the deadline.
+//! An IPMI 2.0 session over UDP. It retransmits lost datagrams, and ignores duplicated and forged ones.
+//!
+//! Nothing here gives up on its own; the caller sets the overall timeout. [`super::rakp`] explains the handshake.
 
 use std::time::Duration;
 
@@ -11,15 +13,15 @@ use super::packet::{self, Command, Keys, Response};
 use super::rakp::{Handshake, OPERATOR, SUITE_3, SUITE_17, Suite};
 use crate::Error;
 
-// Payload types. That of an answer is one more.
+// The payload types of our handshake messages. The type of each response is one higher.
 const OPEN_SESSION: u8 = 0x10;
 const RAKP_1: u8 = 0x12;
 const RAKP_3: u8 = 0x14;
 
 const RETRANSMISSION: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(8));
-/// After this, silence counts as a refusal of suite 17.
+/// A BMC that has not accepted cipher suite 17 within this time is offered suite 3. Some never send a rejection.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(5);
-/// The present channel, with the data of IPMI 2.0.
+/// The channel number that means "the channel of this request", with the bit that asks for IPMI 2.0 data.
 const THIS_CHANNEL: u8 = 0x8e;
 
 struct Transport {
@@ -29,7 +31,7 @@ struct Transport {
 }
 
 impl Transport {
-    /// Sends once, and waits until `read` takes an answer. `write` gets the datagram's number.
+    /// Sends one datagram, which `write` builds from its number. Then waits for a datagram that `read` accepts.
     async fn attempt<T>(
         &mut self,
         write: impl Fn(u32) -> Option<Vec<u8>>,
@@ -61,7 +63,7 @@ impl Transport {
         }
     }
 
-    /// Takes one step of the handshake, once.
+    /// Sends one handshake message without retransmitting it, and waits up to `limit` for the response.
     async fn step(&mut self, kind: u8, payload: &[u8], limit: Duration) -> Result<Vec<u8>, Error> {
         let tag = [(self.sent + 1) as u8];
         let read = |datagram: &[u8]| Some(packet::payload(kind + 1, datagram)?.strip_prefix(&tag)?.to_vec());
@@ -70,6 +72,7 @@ impl Transport {
             .unwrap_or(Err(Error::Timeout))
     }
 
+    /// Sends Open Session requests for a cipher suite until the BMC responds.
     async fn offer<'a>(&mut self, suite: Suite, bmc: &'a Ipmi) -> Result<Handshake<'a>, Error> {
         let (mut backoff, console_id) = (RETRANSMISSION, rand::random_range(1..=u32::MAX).to_le_bytes());
         let bmc_id = loop {
@@ -100,7 +103,8 @@ fn tagged(kind: u8, tag: u32, payload: &[u8]) -> Vec<u8> {
     packet::frame(kind, [0; 4], 0, &[&[tag as u8], payload].concat())
 }
 
-/// It serves a few commands, each with a number of its own, so no answer can be replayed for another.
+/// An authenticated session. It is used for only a few commands, so their sequence numbers never repeat, and a response
+/// cannot be replayed for another command.
 pub struct Session {
     transport: Transport,
     keys: Keys,
@@ -111,7 +115,7 @@ pub struct Session {
 impl Session {
     pub async fn open(bmc: &Ipmi) -> Result<Self, Error> {
         let mut transport = Transport { socket: bmc.address.connect_udp().await?, sent: 0 };
-        // The specification begins with this. Any answer shows that the BMC is there.
+        // The specification requires this request first. Any response will do: it shows that the BMC is reachable.
         let request = Command::GET_CHANNEL_AUTHENTICATION_CAPABILITIES.request(0, &[THIS_CHANNEL, OPERATOR]);
         transport.exchange(|_| Some(packet::sessionless(&request)), |_| Some(())).await?;
         let mut handshake = match timeout(OFFER_TIMEOUT, transport.offer(SUITE_17, bmc)).await {
@@ -121,7 +125,8 @@ impl Session {
         let mut backoff = RETRANSMISSION;
         let keys = loop {
             match transport.authenticate(&handshake, backoff.next_delay()).await {
-                // Begins anew: some BMCs ignore a repeated RAKP 1, and others answer it with another nonce.
+                // Restart the handshake. Some BMCs ignore a repeated RAKP 1, and others answer it with a different
+                // nonce.
                 Err(Error::Timeout) => handshake = transport.offer(handshake.suite, bmc).await?,
                 keys => break keys?,
             }
@@ -140,7 +145,7 @@ impl Session {
     }
 }
 
-/// Also after an error or a deadline. If this datagram is lost, the session expires in the BMC.
+/// Closes the session, also after an error or a timeout. If the datagram is lost, the session expires in the BMC.
 impl Drop for Session {
     fn drop(&mut self) {
         let request = Command::CLOSE_SESSION.request(self.commands + 1, &self.bmc_id);

@@ -1,4 +1,7 @@
-//! The boot override. Vendors disagree on where it is set and with which properties, so only reading it back counts.
+//! Sets the Redfish boot override, so that a server's next start is a network boot with UEFI.
+//!
+//! Vendors differ in which resource holds the override and which properties they accept together. So several variants
+//! are tried, and the override counts as set only when it has been read back.
 
 use http::Method;
 use serde_json::{Value, json};
@@ -10,13 +13,14 @@ use crate::Error;
 const TARGET: &str = "BootSourceOverrideTarget";
 const ENABLED: &str = "BootSourceOverrideEnabled";
 const MODE: &str = "BootSourceOverrideMode";
-/// Never Continuous, which some lack, and which would outlast the installation.
+/// The properties to set. `Continuous` is never used: some BMCs lack it, and it would stay in effect after the
+/// installation.
 const WANTED: [(&str, &str); 3] = [(TARGET, "Pxe"), (ENABLED, "Once"), (MODE, "UEFI")];
 
 pub async fn from_network(connection: &Connection<'_>, system: &Value) -> Result<(), Error> {
     let path = resource::link(system).ok_or(Error::Malformed("has no @odata.id"))?;
     let outcome = set(connection, path).await;
-    // AMI has a settings resource without always linking to it.
+    // If the system itself rejects the change, try its settings resource. AMI has one without always linking to it.
     let unlinked = format!("{}/SD", path.trim_end_matches('/'));
     let settings = resource::link(&system["@Redfish.Settings"]["SettingsObject"]).unwrap_or(&unlinked);
     match outcome {
@@ -25,10 +29,12 @@ pub async fn from_network(connection: &Connection<'_>, system: &Value) -> Result
     }
 }
 
+/// Sets the override on the resource at `path`.
 async fn set(connection: &Connection<'_>, path: &str) -> Result<(), Error> {
     let mut current = connection.get(path).await?.success()?;
     let mut first_error = None;
-    // AMI and ASRock want all together, and HPE refuses some. Others fall back to Legacy when they get a target.
+    // Try subsets of the properties. AMI and ASRock need all three together, whereas HPE rejects some. Other BMCs
+    // switch to Legacy mode when they get a target, so the last attempt sends the mode alone.
     let [target, enabled, mode] = WANTED;
     for properties in [&[target, enabled, mode][..], &[target, enabled], &[target], &[mode]] {
         let boot: Value = properties.iter().copied().collect();
@@ -46,7 +52,8 @@ async fn set(connection: &Connection<'_>, path: &str) -> Result<(), Error> {
     Err(Error::Refused(first_error.unwrap_or_else(|| "it does not keep a network boot with UEFI".to_owned())))
 }
 
-/// Once may read back as Continuous, and a server without a legacy BIOS may have no mode.
+/// Checks the override leniently: `Once` may read back as `Continuous`, and a server without a legacy BIOS may report
+/// no mode.
 fn is_set(boot: &Value) -> bool {
     boot[TARGET] == "Pxe" && boot[ENABLED] != "Disabled" && boot[MODE] != "Legacy"
 }

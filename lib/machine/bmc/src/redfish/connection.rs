@@ -1,4 +1,4 @@
-//! The HTTP requests of one operation.
+//! The HTTPS connection to a Redfish service, for the duration of one operation. It trusts only the pinned certificate.
 
 use std::sync::{Arc, OnceLock};
 
@@ -29,7 +29,8 @@ pub struct Response {
 }
 
 impl Response {
-    /// Goes by the status alone: iLO reports success in an object named `error`.
+    /// Turns an error status into an error. The body is no indication: HPE's iLO reports success in an object named
+    /// `error`.
     pub fn success(self) -> Result<Self, Error> {
         match self.status {
             status if status.is_success() => Ok(self),
@@ -67,7 +68,8 @@ impl<'a> Connection<'a> {
         self.exchange(Request::builder(), path, Bytes::new()).await
     }
 
-    /// Tries without `If-Match`, and then with each form of `etag` for as long as the BMC asks for another.
+    /// Sends a request that changes something. It is first sent without `If-Match`. While the BMC answers 412 or 428,
+    /// it is repeated with each form of `etag` that some vendor requires.
     pub async fn write(&self, method: Method, path: &str, body: &Value, etag: Option<&str>) -> Result<(), Error> {
         let head = || Request::builder().method(method.clone()).header(CONTENT_TYPE, JSON);
         let mut response = self.exchange(head(), path, body.to_string().into()).await?;
@@ -95,7 +97,7 @@ impl<'a> Connection<'a> {
             .map_err(|_| INVALID)?;
         let method = request.method().clone();
         let send = |request: Request<Bytes>| {
-            // A redirect that turns an order into a GET would look like success.
+            // Reject redirects that change the method. If a POST became a GET, it would seem to succeed without effect.
             let response = (request.method() == method).then(|| self.client.send(request.map(web::body)));
             async { response.ok_or(web::Error::Url)?.await }
         };

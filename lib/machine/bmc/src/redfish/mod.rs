@@ -1,4 +1,7 @@
-//! Redfish (DMTF DSP0266), with Basic authentication: sessions that a crash left open would use up the BMC's few.
+//! The Redfish driver (DMTF DSP0266).
+//!
+//! It uses Basic authentication instead of Redfish sessions. A BMC allows only a few sessions, and those left open by a
+//! crash would use them up.
 
 mod boot;
 mod connection;
@@ -14,7 +17,7 @@ use serde_json::json;
 use self::connection::{Connection, Response};
 use crate::{Action, Address, Error, Identity, Power, Settings, identity};
 
-/// Each costs a request.
+/// The limit on the network interfaces that are read, because each takes a request.
 const INTERFACES_MAX: usize = 32;
 
 #[derive(Clone)]
@@ -65,6 +68,7 @@ impl Redfish {
         Ok(Identity { uuids: resource::uuids(&system.body), macs: macs.into_iter().collect() })
     }
 
+    /// Connects, and fetches the server's ComputerSystem resource.
     async fn system(&self) -> Result<(Connection<'_>, Response), Error> {
         let connection = Connection::new(self);
         let system = if self.address.path.is_empty() {

@@ -1,4 +1,5 @@
-//! Reads the few properties that we need. Any other may be missing, null or of the wrong type.
+//! Extracts the few properties that we need from Redfish resources. They are read from untyped JSON, because on real
+//! BMCs any property may be missing, null or of the wrong type.
 
 use serde_json::Value;
 
@@ -6,6 +7,7 @@ use crate::{Action, Error, Power, identity};
 
 const MESSAGE_MAX: usize = 200;
 
+/// Returns the path of a resource, or of the resource that a link refers to.
 pub fn link(value: &Value) -> Option<&str> {
     value["@odata.id"].as_str()
 }
@@ -14,7 +16,8 @@ pub fn members(collection: &Value) -> Vec<&str> {
     collection["Members"].as_array().into_iter().flatten().filter_map(link).collect()
 }
 
-/// Never guesses, since the other systems of an enclosure are other servers.
+/// Returns the path of the only system in a collection. If there are several, as in a blade enclosure, this fails: a
+/// guess could switch off the wrong server.
 pub fn only_system(collection: &Value) -> Result<&str, Error> {
     let has_more_pages = collection["Members@odata.nextLink"].is_string();
     match members(collection)[..] {
@@ -33,7 +36,7 @@ pub fn power(system: &Value) -> Result<Power, Error> {
     }
 }
 
-/// Returns the action's path and its `ResetType`.
+/// Returns the path of the reset action and the `ResetType` to send to it.
 pub fn reset(system: &Value, action: Action) -> Result<(&str, &'static str), Error> {
     let reset = &system["Actions"]["#ComputerSystem.Reset"];
     let allowed = reset["ResetType@Redfish.AllowableValues"].as_array();
@@ -48,7 +51,7 @@ pub fn reset(system: &Value, action: Action) -> Result<(&str, &'static str), Err
     Ok((reset["target"].as_str().ok_or(Error::Malformed("has no action ComputerSystem.Reset"))?, kind))
 }
 
-/// The values of `If-Match` to try in turn, since each is refused by some vendor.
+/// Returns the values of `If-Match` to try, in order. No single one works with every vendor.
 pub fn preconditions(etag: Option<&str>) -> Vec<&str> {
     let Some(etag) = etag else { return vec!["*"] };
     match etag.strip_prefix("W/") {

@@ -1,4 +1,4 @@
-//! What vendors' Redfish services are reported to do with a boot override.
+//! Tests of the boot override against a fake Redfish service that imitates the reported quirks of real vendors.
 
 use std::sync::{Arc, Mutex};
 
@@ -20,10 +20,11 @@ struct Patch<'a> {
     number: usize,
 }
 
-/// Refuses with a status, or changes what is stored.
+/// A vendor's quirk. It rejects a PATCH by returning a status, or changes the values that get stored.
 type Quirk = fn(&mut Patch<'_>) -> Option<&'static str>;
 
-/// Only the resource at `writable_path` can be changed. Returns what it holds in the end.
+/// Requests a network boot from a BMC on which only the resource at `writable_path` can be changed. `before` and the
+/// result are the values of [`PROPERTIES`], separated by spaces.
 async fn set(writable_path: &'static str, before: &str, quirk: Quirk) -> Result<String, Error> {
     let state = Arc::new(Mutex::new(Vec::from_iter(before.split(' ').map(str::to_owned))));
     let (stored, mut numbers) = (Arc::clone(&state), 0..);

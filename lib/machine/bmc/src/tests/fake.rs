@@ -1,4 +1,4 @@
-//! A Redfish service that behaves well, except where a test gives it a habit.
+//! A fake Redfish service. It follows the standard, except where a test's `quirk` function returns another reply.
 
 use std::io::{Read, Write as _};
 use std::net::TcpListener;

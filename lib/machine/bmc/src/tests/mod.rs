@@ -1,4 +1,5 @@
-//! The public interface against real emulators (`peers`), and against the habits that they lack (`vendors`, `boot`).
+//! Tests of the public interface. `peers` uses real emulators; `vendors` and `boot` use a fake for the quirks of real
+//! hardware that the emulators lack.
 
 mod boot;
 mod fake;

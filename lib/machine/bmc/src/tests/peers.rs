@@ -1,4 +1,5 @@
-//! sushy-tools for Redfish, OpenIPMI's `ipmi_sim` for cipher suite 3, and pyghmi for suite 17.
+//! Tests against real BMC emulators: sushy-tools for Redfish, OpenIPMI's `ipmi_sim` for IPMI with cipher suite 3, and
+//! pyghmi for suite 17. `peers.sh` starts them.
 
 use std::fs::{self, File};
 use std::net::Ipv4Addr;
@@ -35,7 +36,7 @@ impl Peer {
         fs::read_to_string(self.folder.path().join(name)).unwrap_or_default()
     }
 
-    /// IPMI retransmits, so a repeated one counts once.
+    /// Returns the commands that the emulator has logged. Consecutive duplicates count once, because IPMI retransmits.
     fn orders(&self) -> Vec<String> {
         let mut orders = Vec::from_iter(self.file("orders").lines().map(str::to_owned));
         orders.dedup();

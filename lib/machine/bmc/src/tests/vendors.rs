@@ -1,4 +1,4 @@
-//! What vendors' Redfish services are reported to do, and what a hostile one could.
+//! Tests against a fake Redfish service that imitates the reported quirks of real vendors, and a hostile BMC.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,5 @@
-//! The cryptography of a key slot: PBKDF2, the anti-forensic splitter of LUKS1, and AES-XTS.
+//! The cryptography of a LUKS2 key slot. A slot stores the volume key expanded into many "stripes" (the anti-forensic
+//! splitter of LUKS1), and encrypted with AES-XTS under a key that PBKDF2 derives from the slot's secret.
 
 use std::num::NonZeroU32;
 
@@ -19,8 +20,8 @@ pub(super) fn new_kdf(hash: &str, iterations: u32) -> Value {
     json!({"type": "pbkdf2", "hash": hash, "iterations": iterations, "salt": salt})
 }
 
-/// Returns `None` for other functions than PBKDF2, such as the Argon2 of a slot that cryptsetup has added, and
-/// for more than [`MAX_ITERATIONS`].
+/// Derives `length` bytes from a secret with the parameters in `kdf`. Returns `None` for any function but PBKDF2, such
+/// as the Argon2 of a slot that cryptsetup has added, and for more than [`MAX_ITERATIONS`].
 pub(super) fn derive(kdf: &Value, secret: &[u8], length: usize) -> Option<Secret> {
     let algorithm = match kdf["hash"].as_str()? {
         "sha256" => pbkdf2::PBKDF2_HMAC_SHA256,

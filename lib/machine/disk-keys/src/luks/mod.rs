@@ -1,6 +1,7 @@
 //! Writes and reads LUKS2 headers, as far as Corten uses the format: key slots with PBKDF2, and tokens.
 //!
-//! Nothing authenticates a header, so the cipher and the place of the data are constants and never read from it.
+//! A header is not authenticated, so anybody with access to the disk can change it. The cipher and the offset of the
+//! data are therefore constants, and never read from the header.
 #![expect(clippy::disallowed_methods, reason = "this crate is synchronous; its callers run on blocking threads")]
 
 mod keyslot;
@@ -50,7 +51,7 @@ const SLOT_BYTES: usize = (STRIPES * KEY_BYTES).next_multiple_of(4096);
 const MIN_ITERATIONS: u32 = 1000;
 /// OWASP's advice for PBKDF2 with SHA-512.
 const PASSPHRASE_ITERATIONS: u32 = 210_000;
-/// Bounds the time that a forged slot or digest takes, with room for the two seconds at which cryptsetup aims.
+/// Limits the time that a forged slot or digest can waste. It still allows the two seconds that cryptsetup aims for.
 const MAX_ITERATIONS: u32 = 30_000_000;
 
 /// The key that encrypts the data, of 64 bytes.
@@ -59,7 +60,8 @@ pub type VolumeKey = Secret;
 /// A secret that opens a volume.
 pub struct Slot {
     pub secret: Secret,
-    /// The record from which a random secret is recovered, with its `type`. A passphrase has none.
+    /// The LUKS2 token: a JSON object with a `type`, which says how to recover the secret, such as from a TPM. A
+    /// passphrase has none.
     pub token: Option<Value>,
 }
 
@@ -184,7 +186,7 @@ impl Header {
         Ok(())
     }
 
-    /// Returns the digest of the volume's key, which a header with another key cannot have.
+    /// Returns a string that identifies the volume: the digest of its key. A header for another key cannot have it.
     pub fn identity(&self) -> String {
         self.json["digests"]["0"].to_string()
     }
@@ -205,7 +207,8 @@ impl Header {
         self.write()
     }
 
-    /// Tries `secret` on the slot of the token of this type or, without a type, on the slots of passphrases.
+    /// Unlocks the volume key with `secret`. It tries the slot whose token has the type `kind`, or all passphrase slots
+    /// if `kind` is `None`.
     pub fn open(&self, kind: Option<&str>, secret: &[u8]) -> Option<VolumeKey> {
         let kind_of = |name: &str| {
             let token = self.json["tokens"].as_object()?.values().find(|token| token["keyslots"][0] == name)?;

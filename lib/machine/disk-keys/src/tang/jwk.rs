@@ -22,6 +22,7 @@ pub(super) fn parse(jwk: &Value) -> Option<PublicKey> {
     PublicKey::from_sec1_bytes(&uncompressed).ok()
 }
 
+/// Encodes a key for Tang's exchange algorithm, ECMR.
 pub(super) fn of(key: &PublicKey) -> Value {
     let [x, y] = coordinates(key);
     json!({"alg": "ECMR", "crv": "P-521", "kty": "EC", "x": x, "y": y})

@@ -1,8 +1,9 @@
 //! The client of a Tang key server: the McCallum-Relyea exchange on the curve P-521.
 //!
-//! The secret is the result of ECDH between the server's key and one of ours, whose private half is thrown away. To
-//! get it again, the server multiplies our public half, hidden by the addition of a random point. So neither the server
-//! nor the network learns the secret, and plain or unverified HTTP is enough.
+//! The secret is the result of ECDH between the server's key and a key of ours, whose private half is then discarded.
+//! To recover the secret, we blind our public key by adding a random point, have the server multiply the sum by its
+//! private key, and remove the blinding from the result. Neither the server nor the network learns the secret, so plain
+//! or unverified HTTP is enough.
 
 mod jwk;
 #[cfg(test)]
@@ -66,7 +67,8 @@ impl Recovery {
         Ok(Recovery { url, request, server, blinding })
     }
 
-    /// Removes the blinding from the answer. A false server yields a secret that opens nothing.
+    /// Removes the blinding from the server's response. If the server is an impostor, the result is a wrong secret that
+    /// unlocks nothing.
     ///
     /// # Errors
     /// The answer is no point of the curve.

@@ -1,8 +1,9 @@
 //! Seals a secret in a TPM 2.0 (TPM 2.0 Library, parts 2 and 3). Nothing is stored in the TPM.
 //!
-//! The policy names two PCRs. PCR 7 records the state of Secure Boot and the key that signed the image, so it survives
-//! upgrades. PCR 15 must be untouched, and [`Tpm::lock`] extends it before a machine acts on any configuration.
-//! Otherwise a thief could boot the owner's image with a disk of his own, and have a pod unseal the secret.
+//! The TPM releases the secret only while two of its platform configuration registers (PCRs) have the values that they
+//! had at sealing. PCR 7 records the state of Secure Boot and the key that signed the image, so it survives upgrades.
+//! PCR 15 must still be zero, and [`Tpm::lock`] extends it before a machine acts on any configuration. Otherwise a
+//! thief could boot the owner's image with another disk, and unseal the secret from a pod.
 
 mod session;
 #[cfg(test)]
@@ -76,7 +77,8 @@ fn hint(code: u32) -> &'static str {
     }
 }
 
-/// Returns the secret to seal for a volume. It follows from the key, so that sealing it again changes no slot.
+/// Returns the secret to seal for a volume. It is derived from the volume key, so that sealing it again does not
+/// require changing a key slot.
 pub fn secret_for(volume_key: &Secret) -> Secret {
     Sha256::new().chain_update(TOKEN).chain_update(&**volume_key).finalize().to_vec().into()
 }

@@ -1,4 +1,5 @@
-//! The encoding of commands and responses. Secrets are encrypted before they come here.
+//! The wire format of TPM 2.0 commands and responses. Secrets are encrypted by the session layer before they get here,
+//! so these buffers need not be wiped.
 
 use std::io::{Read, Write};
 
@@ -52,7 +53,7 @@ impl<T: Read + Write> Tpm<T> {
     }
 }
 
-/// Joins the parts behind their total size.
+/// Encodes a sized buffer (TPM2B): the total length of the parts in two bytes, followed by the parts.
 pub(super) fn sized(parts: &[&[u8]]) -> Vec<u8> {
     let contents = parts.concat();
     [&(contents.len() as u16).to_be_bytes()[..], &contents].concat()

@@ -1,4 +1,4 @@
-//! The life of a volume's backups, with faults.
+//! Tests of backing up, restoring and pruning a volume, with injected faults.
 //!
 //! Debian has no small S3 server, so these tests bring their own. `S3_SERVER=HOST:PORT` runs them against a real one
 //! that has a bucket `backups` for the access key `corten` and the secret `corten-secret`, over plain HTTP.
@@ -126,7 +126,7 @@ impl Volume {
 #[tokio::test]
 async fn only_changed_data_is_sent() {
     let volume = Volume::new().await;
-    // Once read, a reserved range passes for data.
+    // Once a preallocated range has been read, `SEEK_DATA` reports it as data.
     fallocate(&volume.image, FallocateFlags::empty(), PART as i64, 1 << 20).unwrap();
     let first = volume.content();
     volume.round_trip(1, 2 * PART).await;

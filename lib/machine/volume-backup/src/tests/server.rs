@@ -19,7 +19,7 @@ const PAGE: usize = 3;
 
 type Objects = Arc<Mutex<BTreeMap<String, Bytes>>>;
 
-/// Returns the address. The server changes what it stores under a name with the word `rotten`.
+/// Starts the server and returns its address. It corrupts every object whose key contains the word `rotten`.
 pub(super) async fn serve() -> String {
     let (listener, address) = listen().await;
     let routes = axum::Router::new().route("/backups/", get(list)).route("/backups/{*key}", any(object));
@@ -67,7 +67,7 @@ async fn object(
     Ok(Bytes::new())
 }
 
-/// Stands between the client and a server.
+/// A TCP proxy between the client and a server, which can simulate an outage.
 #[derive(Default)]
 pub(super) struct Relay {
     /// The bytes that may pass to the server before the outage.
@@ -90,6 +90,7 @@ impl Relay {
         (relay, address)
     }
 
+    /// Starts an outage after this many more bytes. It ends once it has broken this many connections.
     pub(super) fn fail(&self, after_bytes: i64, connections: i64) {
         self.until_outage.store(after_bytes, Ordering::SeqCst);
         self.to_break.store(connections, Ordering::SeqCst);

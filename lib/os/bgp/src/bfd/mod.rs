@@ -1,7 +1,9 @@
-//! Single-hop BFD with one peer. It has a thread, so that a busy runtime does not look like a dead node.
+//! Single-hop Bidirectional Forwarding Detection (BFD, RFC 5881) with one peer. Each session runs on its own thread, so
+//! that a busy async runtime does not make the node look dead.
 //!
-//! A router drops the routes when BFD fails, graceful restart or not. So a session ends with `AdminDown`, which is no
-//! failure. It also begins with that: after a crash the router's side may still be up, and `Down` would make it fail.
+//! When BFD fails, a router drops our routes, even with graceful restart. A session therefore ends by sending the state
+//! `AdminDown`, which does not count as a failure. It also starts by sending that: after a crash, the router's side of
+//! the old session may still be up, and the usual initial state `Down` would make it fail.
 
 mod packet;
 mod session;
@@ -27,11 +29,12 @@ use crate::status::{BfdState, Shared};
 
 const PORT: u16 = 3784;
 const FIRST_SOURCE_PORT: u16 = 49152;
-/// How long BGP waits for a new session. Some routers start BFD only after BGP.
+/// How long BGP waits for a new BFD session to come up. It cannot wait forever: some routers start BFD only after BGP.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A running session. If dropped, it just falls silent.
+/// The handle to a session's thread. Dropping it stops the thread without telling the peer, which then sees a failure.
 pub struct Monitor {
+    /// Writing a byte makes the thread send `AdminDown` and exit. Closing the pipe makes it just exit.
     stop_pipe: PipeWriter,
     /// The channel is closed when the thread ends.
     reports: watch::Receiver<Report>,
@@ -48,7 +51,7 @@ struct Report {
 }
 
 impl Monitor {
-    /// Leaves a session with `remote` in `slot`: the same as before, unless an address has changed.
+    /// Makes sure that `slot` holds a session with `remote`. An existing one is kept unless an address has changed.
     pub async fn ensure(slot: &mut Option<Self>, config: Bfd, remote: SocketAddr, status: &Shared) -> io::Result<()> {
         let addresses = (socket::source_for(remote)?, remote);
         if slot.as_ref().is_some_and(|monitor| monitor.addresses == addresses) {
@@ -74,7 +77,8 @@ impl Monitor {
             status.lock().bfd = Some(BfdState::Down);
         }))?;
         let monitor = slot.insert(Monitor { stop_pipe, reports, addresses });
-        // The end of an earlier process's session must not hit the new connection.
+        // Wait, so that the router has ended the BFD session of a previous process before BGP connects. Ending it later
+        // would take the new connection down.
         let _ = tokio::time::timeout(STARTUP_TIMEOUT, monitor.reports.wait_for(|report| report.state == BfdState::Up))
             .await;
         Ok(())
@@ -85,6 +89,7 @@ impl Monitor {
         let _ = self.reports.wait_for(|report| report.failures != before).await;
     }
 
+    /// Tells the peer that the session is ending, and waits for the thread to exit.
     pub async fn stop(mut self) {
         if self.stop_pipe.write_all(&[0]).is_ok() {
             while self.reports.changed().await.is_ok() {}
@@ -104,7 +109,7 @@ fn run(config: Bfd, sockets: Sockets, mut stop_pipe: PipeReader, report: impl Fn
             }
             return;
         }
-        // Taken before reading, so that a pause of this thread is not held against the peer.
+        // Read the clock before the packets, so that a pause of this thread is not mistaken for silence of the peer.
         let now = Instant::now();
         for packet in sockets.receive_pending() {
             if let Some(reply) = session.receive(packet, Instant::now()) {
@@ -157,11 +162,11 @@ impl Sockets {
     }
 
     fn send(&self, packet: Packet) {
-        // An error is a lost packet, which is for the protocol to judge.
+        // A failed send is like a lost packet, which the protocol detects anyway.
         let _ = self.sender.send_to(&packet.encode(), &self.remote);
     }
 
-    /// Sends a packet that nobody confirms, and gives the peer time to act on it.
+    /// Sends a packet three times, because it is never acknowledged, and gives the peer time to act on it.
     #[expect(clippy::disallowed_methods, reason = "runs on the BFD session's thread")]
     fn send_repeatedly(&self, packet: Packet) {
         for _ in 0..3 {

@@ -1,4 +1,5 @@
-//! The control packet of RFC 5880, without authentication.
+//! Encodes and decodes the control packet of Bidirectional Forwarding Detection (RFC 5880, section 4.1). Authentication
+//! is not supported.
 
 use std::time::Duration;
 
@@ -30,13 +31,13 @@ impl Packet {
         let micros = |time: Duration| u32::try_from(time.as_micros()).unwrap_or(u32::MAX);
         let head =
             [(VERSION << 5) | self.diagnostic, ((self.state as u8) << 6) | self.flags, self.multiplier, LENGTH as u8];
-        // The last word refuses echo packets.
+        // The last word is "Required Min Echo RX Interval". Zero means that we do not support echo packets.
         let words =
             [self.my_discriminator, self.your_discriminator, micros(self.desired_tx), micros(self.required_rx), 0];
         head.into_iter().chain(words.into_iter().flat_map(u32::to_be_bytes)).collect()
     }
 
-    /// Returns nothing for a packet that section 6.8.6 discards.
+    /// Returns `None` for a packet that must be discarded according to section 6.8.6.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         use BfdState::{AdminDown, Down, Init, Up};
         let &[[first, second, multiplier, length], my, your, tx, rx, ..] = bytes.as_chunks::<4>().0 else {

@@ -1,4 +1,5 @@
-//! The state machine of RFC 5880 in asynchronous mode, without clock or I/O.
+//! The state machine of one Bidirectional Forwarding Detection (BFD) session, in the asynchronous mode of RFC 5880. It
+//! does no I/O and reads no clock: the caller passes in packets and the time, and sends the packets that come back.
 
 use std::time::{Duration, Instant};
 
@@ -6,10 +7,11 @@ use super::packet::{DEMAND, FINAL, POLL, Packet};
 use crate::config::Bfd;
 use crate::status::BfdState::{self, AdminDown, Down, Init, Up};
 
-/// The least interval of a session that is not up.
+/// The shortest transmit interval that RFC 5880 allows for a session that is not up.
 const MIN_INTERVAL_WHILE_DOWN: Duration = Duration::from_secs(1);
-/// The share of that interval for which we are silent after ending an orphaned session. BIRD looks up the reason for
-/// the end in another thread, and may drop our routes if our `Down` has replaced the `AdminDown` by then.
+/// The fraction of the transmit interval to stay silent after ending the session of a crashed predecessor. BIRD reads
+/// the reason for the end in another thread, and may drop our routes if our `Down` has replaced the `AdminDown` by
+/// then.
 const PAUSE_AFTER_ADMIN_DOWN: f64 = 0.25;
 
 // Diagnostics.
@@ -20,7 +22,7 @@ const ADMINISTRATIVELY_DOWN: u8 = 7;
 
 pub struct Session {
     pub state: BfdState,
-    /// It was up, and one side has stopped hearing the other.
+    /// Set when the session was up and one side stopped hearing the other. The caller resets it.
     pub has_failed: bool,
     config: Bfd,
     discriminator: u32,
@@ -57,10 +59,11 @@ impl Session {
         }
     }
 
-    /// Returns the answer, if one is needed.
+    /// Processes a packet from the peer, and returns the reply if one is needed at once.
     pub fn receive(&mut self, packet: Packet, now: Instant) -> Option<Packet> {
         if ![0, self.discriminator].contains(&packet.your_discriminator) {
-            // It is for a process that has crashed. BIRD ignores ours while that session is up, so we end it.
+            // The packet belongs to the session of a previous process of ours that has crashed. BIRD ignores our new
+            // session while the old one is up, so answer in the old session's name to end it.
             if self.state != Down || !matches!(packet.state, Init | Up) {
                 return None;
             }
@@ -87,7 +90,7 @@ impl Session {
         (packet.flags & POLL != 0).then(|| self.packet(FINAL))
     }
 
-    /// Returns the packet that is due. `random` lies between 0 and 1.
+    /// Handles a timeout of the peer, and returns the periodic packet if it is due. `random` must be between 0 and 1.
     pub fn advance(&mut self, now: Instant, random: f64) -> Option<Packet> {
         if self.received.take_if(|received| received.expires <= now).is_some() && self.state != Down {
             self.has_failed |= self.state == Up;
@@ -102,7 +105,7 @@ impl Session {
         Some(self.packet(if self.is_polling { POLL } else { 0 }))
     }
 
-    /// Returns the time at which to advance.
+    /// Returns the time at which to call [`Self::advance`] next.
     pub fn deadline(&self) -> Option<Instant> {
         self.next_packet().into_iter().chain(self.received.map(|received| received.expires)).min()
     }
@@ -120,6 +123,7 @@ impl Session {
         self.delay_factor = 0.0;
     }
 
+    /// Returns when the next periodic packet is due, or `None` if the peer has asked us not to send any.
     fn next_packet(&self) -> Option<Instant> {
         let mut interval = self.desired_tx();
         if let Some(Received { packet: peer, .. }) = self.received {

@@ -1,4 +1,4 @@
-//! The messages of RFC 4271.
+//! Encodes and decodes BGP messages (RFC 4271). This file has the common header; the submodules have the message types.
 
 mod notification;
 mod open;
@@ -19,20 +19,21 @@ const NOTIFICATION: u8 = 3;
 const KEEPALIVE: u8 = 4;
 const ROUTE_REFRESH: u8 = 5;
 
-/// The only subsequent address family in use.
+/// The subsequent address family identifier (SAFI) of unicast routes, the only one that we use.
 const UNICAST: u8 = 1;
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Message {
     Open(Open),
-    /// Its content is never read, so no route from afar can end a session.
+    /// The content of an UPDATE is never parsed, so a malformed route that the peer passes on cannot end the session.
     Update,
     Notification(Notification),
     Keepalive,
     RouteRefresh,
 }
 
-/// Takes the first message from `input`, if it has arrived in full. The error is the answer to a malformed one.
+/// Removes the first message from `input` and decodes it. Returns `None` if it has not arrived completely. For a
+/// malformed message, the error is the notification to send to the peer.
 pub fn take(input: &mut &[u8]) -> Result<Option<Message>, Notification> {
     let Some(&[marker @ .., high, low, kind]) = input.first_chunk::<HEADER_LENGTH>() else { return Ok(None) };
     if marker != MARKER {
@@ -71,7 +72,7 @@ fn frame(output: &mut Vec<u8>, kind: u8, parts: &[&[u8]]) {
     }
 }
 
-/// An AS number in a field of two bytes (RFC 6793).
+/// Encodes an AS number for a two-byte field. Larger numbers are replaced by `AS_TRANS` (RFC 6793).
 fn short_asn(asn: u32) -> [u8; 2] {
     const AS_TRANS: u16 = 23456;
     u16::try_from(asn).unwrap_or(AS_TRANS).to_be_bytes()

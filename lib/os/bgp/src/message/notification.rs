@@ -1,4 +1,5 @@
-//! The last message of a session.
+//! The BGP NOTIFICATION message, which reports an error by code and subcode and ends the session (RFC 4271, section
+//! 4.5).
 
 use std::fmt;
 
@@ -69,7 +70,7 @@ impl fmt::Display for Notification {
             _ => "unknown error",
         };
         write!(f, "{name} ({}/{})", self.code, self.subcode)?;
-        // The words of the router's operator (RFC 9003), escaped for logs and terminals.
+        // Append the message from the router's operator (RFC 9003), escaped so that it is safe in logs and terminals.
         if let (6, 2 | 4, [length @ 1..=255, rest @ ..]) = (self.code, self.subcode, self.data.as_slice())
             && let Some(text) = rest.get(..usize::from(*length))
         {

@@ -1,4 +1,4 @@
-//! The first message of a session, with its capabilities (RFC 5492).
+//! The BGP OPEN message, with which each side starts a session and lists its capabilities (RFC 4271, RFC 5492).
 
 use std::net::Ipv4Addr;
 
@@ -28,7 +28,7 @@ pub struct Open {
     pub four_byte_as: bool,
     /// IPv4 routes may have an IPv6 next hop (RFC 8950).
     pub extended_next_hop: bool,
-    /// In seconds.
+    /// The graceful restart time in seconds, or `None` without that capability.
     pub restart_time: Option<u16>,
 }
 
@@ -44,8 +44,9 @@ impl Open {
             offer(EXTENDED_NEXT_HOP, &IPV4_OVER_IPV6);
         }
         if let Some(time) = self.restart_time {
-            // No flags. With N, FRR would keep a dead node's routes. R asks the peer not to wait for our End-of-RIB,
-            // to break a deadlock that cannot arise: we never wait for its routes.
+            // Neither restart flag is set. With the Notification flag (N), FRR would keep the routes of a dead node.
+            // The Restart State flag (R) asks the peer not to wait for our End-of-RIB marker. It only serves to avoid a
+            // deadlock that cannot happen here, because we never wait for the peer's routes.
             let mut value = time.min(RESTART_TIME_MAX).to_be_bytes().to_vec();
             value.extend(self.families.iter().flat_map(|&family| [0, family as u8, UNICAST, FORWARDING_PRESERVED]));
             offer(GRACEFUL_RESTART, &value);

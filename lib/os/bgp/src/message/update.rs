@@ -1,4 +1,4 @@
-//! Writes UPDATE messages, each with as many prefixes as fit.
+//! Encodes BGP UPDATE messages, which announce and withdraw routes. Each message gets as many prefixes as fit.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -27,9 +27,11 @@ const IGP: u8 = 0;
 const AS_SEQUENCE: u8 = 2;
 const DEFAULT_PREFERENCE: u32 = 100;
 
-/// What the header, the lengths and the fixed part of `MP_REACH_NLRI` leave of a message.
+/// The space for prefixes and path attributes, after the header, the length fields and the fixed part of
+/// `MP_REACH_NLRI`.
 const MAX_CONTENT_BYTES: usize = LENGTH_MAX - 48;
 
+/// Whether the peer is in our own AS (iBGP) or in another (eBGP). `asn` is our AS number.
 #[derive(Clone, Copy)]
 pub enum Path {
     Internal,
@@ -43,7 +45,8 @@ pub struct Attributes<'a> {
 }
 
 impl Attributes<'_> {
-    /// Encodes all but an IPv6 next hop, in the order of their types.
+    /// Encodes the path attributes in the order of their types. An IPv6 next hop is left out, because it is sent
+    /// together with the prefixes in `MP_REACH_NLRI`.
     fn encode(&self) -> Vec<u8> {
         let sequence = |asn: &[u8]| [&[AS_SEQUENCE, 1], asn].concat();
         let mut all = vec![(ORIGIN, vec![IGP])];
@@ -90,7 +93,7 @@ pub fn announce(
         IpAddr::V4(_) => update(output, &[], &common, packed),
         IpAddr::V6(address) => {
             let reach = attribute(MP_REACH_NLRI, &[&[0, family as u8, UNICAST, 16], &address.octets(), &[0], packed]);
-            // It goes first (RFC 7606).
+            // `MP_REACH_NLRI` must be the first attribute (RFC 7606).
             update(output, &[], &[reach.as_slice(), &common].concat(), &[]);
         }
     });

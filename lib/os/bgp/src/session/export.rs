@@ -1,4 +1,6 @@
-//! What a peer has been told about one family (its Adj-RIB-Out), and the choice of next hops.
+//! Tracks which routes of one address family a BGP peer has been sent (its Adj-RIB-Out), and computes the UPDATE
+//! messages that bring it up to date. Also chooses the next hop for the family that the session's own address is not
+//! of.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -12,11 +14,12 @@ use crate::route::{Family, Table};
 pub struct Export {
     sent: Table,
     next_hop: Option<IpAddr>,
+    /// True once the End-of-RIB marker (RFC 4724) has been sent.
     has_sent_end: bool,
 }
 
 impl Export {
-    /// Has the next update repeat all routes.
+    /// Makes the next [`Self::update`] send all routes again, by forgetting the next hop that they were sent with.
     pub fn refresh(&mut self) {
         self.next_hop = None;
     }
@@ -53,12 +56,14 @@ impl Export {
     }
 }
 
-/// Chooses an address of the other family on the link of `local`. A link-local address needs its `scope`, since VLANs
-/// share one; for others that is 0.
+/// Chooses an address of the other IP family on the interface that has the address `local`.
+///
+/// `scope` is the interface index if `local` is link-local, because VLANs share one link-local address. Otherwise it is
+/// 0.
 pub fn other_address(local: IpAddr, scope: u32, all: &[AddressEntry]) -> Option<IpAddr> {
     let own = all.iter().find(|entry| entry.address.addr() == local && [0, entry.interface].contains(&scope))?;
     let usable = all.iter().filter(|entry| entry.interface == own.interface && entry.global && !entry.tentative);
     let others = usable.map(|entry| entry.address).filter(|net| net.addr().is_ipv4() != local.is_ipv4());
-    // One without a subnet may be a virtual address, which moves between machines.
+    // Avoid /32 and /128 addresses. They may be virtual IPs, which move between machines.
     others.min_by_key(|net| (net.prefix_len() == net.max_prefix_len(), *net)).map(|net| net.addr())
 }

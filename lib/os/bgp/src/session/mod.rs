@@ -1,4 +1,5 @@
-//! The state machine of one connection, without clock or I/O.
+//! The BGP state machine of one connection. It does no I/O and reads no clock: the caller passes in received bytes and
+//! the time, and writes [`Session::output`] to the socket.
 
 mod export;
 #[cfg(test)]
@@ -23,6 +24,7 @@ pub struct Session {
     pub output: Vec<u8>,
     input: Vec<u8>,
     state: State,
+    /// The OPEN messages that we have sent and received.
     ours: Open,
     theirs: Option<Open>,
     peer_asn: u32,
@@ -30,10 +32,13 @@ pub struct Session {
     /// The next hop for the family that `local` does not have.
     other_family_address: Option<IpAddr>,
     table: Table,
+    /// What the peer has been sent, for each family in `theirs.families`.
     exports: [Export; 2],
+    /// True if the peer may need UPDATE messages that have not been generated yet.
     is_dirty: bool,
-    /// The agreed one, unless it is zero.
+    /// The negotiated hold time; `None` if it is zero, which disables the timers.
     hold_time: Option<Duration>,
+    /// When the hold timer expires.
     expires: Option<Instant>,
     next_keepalive: Option<Instant>,
 }
@@ -123,8 +128,10 @@ impl Session {
         Ok(())
     }
 
-    /// Does what is due, and returns the time at which more will be. Nothing is added to a waiting output, so a slow
-    /// peer costs one table at most and skips the versions in between.
+    /// Handles timers and generates pending updates. Returns the time at which to call it again.
+    ///
+    /// Updates are generated only when the output is empty. A slow peer therefore costs at most one table's worth of
+    /// messages, and skips the versions of the table that it is too slow for.
     pub fn advance(&mut self, now: Instant) -> Result<Option<Instant>, Error> {
         if self.expires.is_some_and(|time| time <= now) {
             return Err(Error::Sent(Notification::HOLD_TIMER_EXPIRED));

@@ -1,4 +1,5 @@
-//! A node and a router in network namespaces of their own. The test's thread is in the node's.
+//! The test environment: our speaker on a node and a real router, each in its own network namespace, joined by a veth
+//! pair. The test's thread runs in the node's namespace.
 
 use std::fs::{self, File};
 use std::os::fd::AsRawFd;

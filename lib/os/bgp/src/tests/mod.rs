@@ -29,7 +29,7 @@ pub fn routes(prefixes: &str, communities: &[Community]) -> Vec<Route> {
     prefixes.split_whitespace().map(route).collect()
 }
 
-/// Its times are longer than any test waits.
+/// Returns a peer whose hold time and restart time are longer than any test waits.
 pub fn peer(remote: &str) -> Peer {
     Peer {
         remote: remote.parse().map_or_else(|_| Remote::Link(remote.to_owned()), Remote::Address),

@@ -1,4 +1,4 @@
-//! The life of a speaker, with each router and each kind of session.
+//! Tests a speaker's whole life cycle (announcing, restarting, crashing, shutting down) against FRR, BIRD and OpenBGPD.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ const LINK_LOCAL: [&str; 2] = ["fe80::ff:fe00:2"; 2];
 
 /// `next_hops` are those that the router should use for IPv4 and IPv6.
 async fn story(router: Router, asn: u32, remote: &str, next_hops: [&str; 2]) {
-    // So patient that an overloaded host does not make it fail.
+    // The multiplier is so high that BFD does not fail on an overloaded host.
     let bfd = (router != OpenBgpd).then_some(Bfd { interval: Duration::from_millis(300), multiplier: 250 });
     let mut lab = Lab::new(router, asn, Peer { bfd, password: Some("secret".into()), ..peer(remote) }).await;
     lab.start_speaker().await;
