@@ -37,7 +37,7 @@ use crate::worker::{self, Next};
 const VOLUME: &str = "volume/";
 const NODE: &str = "node/";
 
-struct Controller {
+struct Reconciler {
     client: Client,
     events: Events,
     pods: Informer,
@@ -62,7 +62,7 @@ struct State {
 }
 
 pub async fn run(context: Context) {
-    let controller = Arc::new(Controller {
+    let reconciler = Arc::new(Reconciler {
         pods: context.informers.get(PODS),
         nodes: context.informers.get(NODES),
         claims: context.informers.get(PERSISTENTVOLUMECLAIMS),
@@ -74,27 +74,27 @@ pub async fn run(context: Context) {
         state: Mutex::default(),
     });
     let all = [
-        &controller.pods,
-        &controller.nodes,
-        &controller.claims,
-        &controller.volumes,
-        &controller.attachments,
-        &controller.drivers,
+        &reconciler.pods,
+        &reconciler.nodes,
+        &reconciler.claims,
+        &reconciler.volumes,
+        &reconciler.attachments,
+        &reconciler.drivers,
     ];
     for informer in all {
         informer.synced().await;
     }
     let queue = WorkQueue::new();
-    watch_users(&controller, &queue);
-    watch_attachments(&controller, &queue);
-    worker::run("attach-detach", queue, 1, |key| sync(&controller, key)).await;
+    watch_users(&reconciler, &queue);
+    watch_attachments(&reconciler, &queue);
+    worker::run("attach-detach", queue, 1, |key| sync(&reconciler, key)).await;
 }
 
 /// Watches the desired state: pods, claims, volumes and drivers.
-fn watch_users(controller: &Arc<Controller>, queue: &WorkQueue<String>) {
-    let this = Arc::clone(controller);
+fn watch_users(reconciler: &Arc<Reconciler>, queue: &WorkQueue<String>) {
+    let this = Arc::clone(reconciler);
     let to = queue.clone();
-    worker::on_change(&controller.pods, move |change| {
+    worker::on_change(&reconciler.pods, move |change| {
         let pod = change.object();
         for claim in pods::claims(pod) {
             if let Some(claim) = this.claims.get(meta::namespace(pod), &claim) {
@@ -106,26 +106,26 @@ fn watch_users(controller: &Arc<Controller>, queue: &WorkQueue<String>) {
         }
     });
     let to = queue.clone();
-    worker::on_change(&controller.claims, move |change| {
+    worker::on_change(&reconciler.claims, move |change| {
         to.add(format!("{VOLUME}{}", tree::str_at(change.object(), &["spec", "volumeName"])));
     });
     let to = queue.clone();
-    worker::on_change(&controller.volumes, move |change| {
+    worker::on_change(&reconciler.volumes, move |change| {
         to.add(format!("{VOLUME}{}", meta::name(change.object())));
     });
-    let this = Arc::clone(controller);
+    let this = Arc::clone(reconciler);
     let to = queue.clone();
-    worker::on_change(&controller.drivers, move |change| {
+    worker::on_change(&reconciler.drivers, move |change| {
         let volumes = index::find(&this.volumes, Key::Driver(meta::name(change.object())));
         volumes.for_each(|volume| to.add(format!("{VOLUME}{}", meta::name(&volume))));
     });
 }
 
 /// Watches the actual state: attachments and nodes.
-fn watch_attachments(controller: &Arc<Controller>, queue: &WorkQueue<String>) {
-    let this = Arc::clone(controller);
+fn watch_attachments(reconciler: &Arc<Reconciler>, queue: &WorkQueue<String>) {
+    let this = Arc::clone(reconciler);
     let to = queue.clone();
-    worker::on_change(&controller.attachments, move |change| {
+    worker::on_change(&reconciler.attachments, move |change| {
         let attachment = change.object();
         match &change {
             Change::Applied { old, new } => this.record_outcome(old.as_deref(), new),
@@ -138,9 +138,9 @@ fn watch_attachments(controller: &Arc<Controller>, queue: &WorkQueue<String>) {
         to.add(format!("{VOLUME}{}", plan::volume_of(attachment)));
         to.add(format!("{NODE}{}", tree::str_at(attachment, &["spec", "nodeName"])));
     });
-    let this = Arc::clone(controller);
+    let this = Arc::clone(reconciler);
     let to = queue.clone();
-    worker::on_change(&controller.nodes, move |change| {
+    worker::on_change(&reconciler.nodes, move |change| {
         if let Change::Applied { old: Some(old), new } = &change
             && !plan::is_relevant_update(old, new)
         {
@@ -154,15 +154,15 @@ fn watch_attachments(controller: &Arc<Controller>, queue: &WorkQueue<String>) {
     });
 }
 
-async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
+async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
     match (key.strip_prefix(VOLUME), key.strip_prefix(NODE)) {
-        (Some(name), _) => controller.volume(name).await,
-        (None, Some(name)) => controller.update_node_status(name).await.map(|()| Next::Done),
+        (Some(name), _) => reconciler.volume(name).await,
+        (None, Some(name)) => reconciler.update_node_status(name).await.map(|()| Next::Done),
         (None, None) => Ok(Next::Done),
     }
 }
 
-impl Controller {
+impl Reconciler {
     async fn volume(&self, name: &str) -> Result<Next, Error> {
         let Some(volume) = self.volumes.get("", name).filter(|volume| plan::is_attachable(volume)) else {
             return Ok(Next::Done);

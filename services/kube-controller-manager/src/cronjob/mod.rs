@@ -20,7 +20,7 @@ use crate::worker::{self, Next};
 
 const WORKERS: usize = 5;
 
-struct Controller {
+struct Reconciler {
     client: Client,
     events: Events,
     crons: Informer,
@@ -28,49 +28,49 @@ struct Controller {
 }
 
 pub async fn run(context: Context) {
-    let controller = Arc::new(Controller {
+    let reconciler = Arc::new(Reconciler {
         crons: context.informers.get(CRONJOBS),
         jobs: context.informers.get(JOBS),
         client: context.client,
         events: context.events,
     });
-    controller.crons.synced().await;
-    controller.jobs.synced().await;
+    reconciler.crons.synced().await;
+    reconciler.jobs.synced().await;
     let queue = WorkQueue::new();
     let to = queue.clone();
-    worker::on_change(&controller.crons, move |change| to.add(meta::key(change.object())));
+    worker::on_change(&reconciler.crons, move |change| to.add(meta::key(change.object())));
     let to = queue.clone();
-    worker::on_change(&controller.jobs, move |change| {
+    worker::on_change(&reconciler.jobs, move |change| {
         let job = change.object();
         if let Some(owner) = meta::controller_of(job).filter(|owner| owner["kind"] == "CronJob") {
             to.add(format!("{}/{}", meta::namespace(job), tree::str_at(owner, &["name"])));
         }
     });
-    worker::run("cronjob", queue, WORKERS, |key| sync(&controller, key)).await;
+    worker::run("cronjob", queue, WORKERS, |key| sync(&reconciler, key)).await;
 }
 
-async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
+async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
     let (namespace, name) = meta::split_key(&key);
-    let Some(cron) = controller.crons.get(namespace, name) else { return Ok(Next::Done) };
-    let mut jobs = controller.jobs.by_owner_uid(meta::uid(&cron));
+    let Some(cron) = reconciler.crons.get(namespace, name) else { return Ok(Next::Done) };
+    let mut jobs = reconciler.jobs.by_owner_uid(meta::uid(&cron));
     // An active Job that the cache lacks may just be new. Taking it for deleted would defeat the concurrency policy.
     for active in tree::items(&cron, &["status", "active"]) {
         let name = tree::str_at(active, &["name"]);
         if !name.is_empty() && !jobs.iter().any(|job| meta::name(job) == name) {
-            jobs.extend(ignore_not_found(controller.client.get(JOBS, Some(namespace), name).await)?.map(Arc::new));
+            jobs.extend(ignore_not_found(reconciler.client.get(JOBS, Some(namespace), name).await)?.map(Arc::new));
         }
     }
     jobs.retain(|job| meta::is_controlled_by(job, &cron));
     let plan = plan::plan(&cron, &jobs, Timestamp::now());
     for (kind, reason, message) in plan.events {
-        controller.events.record(&cron, kind, reason, message);
+        reconciler.events.record(&cron, kind, reason, message);
     }
     for job in &plan.delete {
-        controller.delete(&cron, job).await?;
+        reconciler.delete(&cron, job).await?;
     }
     let mut status = plan.status;
     if let Some((job, due)) = plan.create
-        && let Some(created) = controller.create(&cron, &job).await?
+        && let Some(created) = reconciler.create(&cron, &job).await?
     {
         status = plan::with_active_job(status, &created, due);
     }
@@ -78,12 +78,12 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
     if status != before {
         let mut new = Value::clone(&cron);
         new["status"] = status;
-        controller.client.update_sub(CRONJOBS, Some(namespace), name, "status", &new).await?;
+        reconciler.client.update_sub(CRONJOBS, Some(namespace), name, "status", &new).await?;
     }
     Ok(plan.next.map_or(Next::Done, Next::After))
 }
 
-impl Controller {
+impl Reconciler {
     async fn delete(&self, cron: &Value, job: &Value) -> Result<(), Error> {
         let params = DeleteParams {
             uid: Some(meta::uid(job).to_owned()),

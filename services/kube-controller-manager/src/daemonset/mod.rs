@@ -37,7 +37,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(15 * 60);
 /// Backoff for replacing pods that fail repeatedly on the same node.
 const FAILED_POD_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), MAX_BACKOFF);
 
-struct Controller {
+struct Reconciler {
     client: Client,
     events: Events,
     sets: Informer,
@@ -50,7 +50,7 @@ struct Controller {
 
 pub async fn run(context: Context) {
     let revisions = context.informers.get(CONTROLLERREVISIONS);
-    let controller = Arc::new(Controller {
+    let reconciler = Arc::new(Reconciler {
         sets: context.informers.get(DAEMONSETS),
         nodes: context.informers.get(NODES),
         history: History { client: context.client.clone(), revisions, owner: DAEMONSETS },
@@ -60,19 +60,19 @@ pub async fn run(context: Context) {
         replaced: Mutex::default(),
     });
     let queue = WorkQueue::new();
-    for informer in [&controller.sets, &controller.nodes, &controller.history.revisions, controller.pods.pods()] {
+    for informer in [&reconciler.sets, &reconciler.nodes, &reconciler.history.revisions, reconciler.pods.pods()] {
         informer.synced().await;
     }
-    let this = Arc::clone(&controller);
-    worker::on_own_change(&controller.sets, &queue, move |change| {
+    let this = Arc::clone(&reconciler);
+    worker::on_own_change(&reconciler.sets, &queue, move |change| {
         if let Change::Deleted(set) = change {
             this.pods.forget(set);
             this.replaced.lock().retain(|(uid, _), _| uid != meta::uid(set));
         }
     });
-    let sets = controller.sets.clone();
+    let sets = reconciler.sets.clone();
     let to = queue.clone();
-    worker::on_later_change(&controller.nodes, move |change| {
+    worker::on_later_change(&reconciler.nodes, move |change| {
         for set in sets.list() {
             let concerned = match &change {
                 Change::Applied { old: Some(old), new } => {
@@ -86,10 +86,10 @@ pub async fn run(context: Context) {
             }
         }
     });
-    controller.pods.watch(&controller.sets, DAEMONSETS.kind, &queue, |set, pod| {
+    reconciler.pods.watch(&reconciler.sets, DAEMONSETS.kind, &queue, |set, pod| {
         selector(set).is_ok_and(|s| s.matches(meta::labels(pod)))
     });
-    worker::run("daemonset", queue, WORKERS, |key| sync(&controller, key)).await;
+    worker::run("daemonset", queue, WORKERS, |key| sync(&reconciler, key)).await;
 }
 
 fn selector(set: &Value) -> Result<LabelSelector, Error> {
@@ -97,18 +97,18 @@ fn selector(set: &Value) -> Result<LabelSelector, Error> {
         .map_err(|e| Error::Object(format!("DaemonSet {}: spec.selector: {e}", meta::key(set))))
 }
 
-async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
+async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
     let (namespace, name) = meta::split_key(&key);
-    let Some(set) = controller.sets.get(namespace, name) else { return Ok(Next::Done) };
+    let Some(set) = reconciler.sets.get(namespace, name) else { return Ok(Next::Done) };
     let selector = selector(&set)?;
     if selector.is_empty() {
         let message = "This daemon set is selecting all pods. A non-empty selector is required.".to_owned();
-        controller.events.record(&set, "Warning", "SelectingAll", message);
+        reconciler.events.record(&set, "Warning", "SelectingAll", message);
         return Ok(Next::Done);
     }
-    let (candidates, waiting) = controller.pods.candidates(&set);
+    let (candidates, waiting) = reconciler.pods.candidates(&set);
     let claim = owners::claim(&set, candidates, |pod: &Pod| pod.is_selected_by(&selector));
-    let pods = owners::apply(&controller.client, &set, DAEMONSETS, PODS, claim).await?;
+    let pods = owners::apply(&reconciler.client, &set, DAEMONSETS, PODS, claim).await?;
     if let Some(left) = waiting {
         return Ok(Next::After(left));
     }
@@ -116,32 +116,32 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
     if meta::deletion_timestamp(&set).is_some() {
         return Ok(Next::Done);
     }
-    let history = controller.history.of(&set, &selector).await?;
-    let (current, collisions) = controller.history.ensure_revision(&set, &history).await?;
+    let history = reconciler.history.of(&set, &selector).await?;
+    let (current, collisions) = reconciler.history.ensure_revision(&set, &history).await?;
     let hash = revisions::hash_of(&current);
-    let nodes = controller.nodes.list();
+    let nodes = reconciler.nodes.list();
     let plan = plan::plan(&Observed { set: &set, pods: &pods, nodes: &nodes, hash, collisions, now: Timestamp::now() });
 
     let mut victims = plan.delete;
-    let wait = controller.take_replaceable(&set, plan.replace, &mut victims);
+    let wait = reconciler.take_replaceable(&set, plan.replace, &mut victims);
     let burst = burst(&set["spec"]["template"]);
     let new: Vec<Value> = plan.create.iter().take(burst).map(|node| pod::build(&set, node, hash)).collect();
-    let created = controller.pods.create(&set, &new).await;
-    let deleted = controller.pods.delete(&set, &victims).await;
+    let created = reconciler.pods.create(&set, &new).await;
+    let deleted = reconciler.pods.delete(&set, &victims).await;
     if let Some(status) = plan.status {
         let mut new = Value::clone(&set);
         new["status"] = status;
-        controller.client.update_sub(DAEMONSETS, Some(namespace), name, "status", &new).await?;
+        reconciler.client.update_sub(DAEMONSETS, Some(namespace), name, "status", &new).await?;
     }
     created.and(deleted)?;
     let mut live = BTreeSet::from([hash.to_owned()]);
     live.extend(pods.iter().filter_map(|pod| pod.labels.get(HASH_LABEL)).map(str::to_owned));
-    controller.history.truncate(&set, &history, &live).await?;
+    reconciler.history.truncate(&set, &history, &live).await?;
     let next = [plan.next, wait].into_iter().flatten().min();
     Ok(next.map_or(Next::Done, Next::After))
 }
 
-impl Controller {
+impl Reconciler {
     /// Moves terminated pods whose backoff has expired to `victims`. Returns the shortest remaining backoff.
     fn take_replaceable(&self, set: &Value, ended: Vec<Arc<Pod>>, victims: &mut Vec<Arc<Pod>>) -> Option<Duration> {
         let now = Instant::now();

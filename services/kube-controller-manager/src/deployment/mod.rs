@@ -31,7 +31,7 @@ use plan::{Observed, Plan, Step};
 
 const WORKERS: usize = 5;
 
-struct Controller {
+struct Reconciler {
     client: Client,
     events: Events,
     deployments: Informer,
@@ -40,7 +40,7 @@ struct Controller {
 }
 
 pub async fn run(context: Context) {
-    let controller = Arc::new(Controller {
+    let reconciler = Arc::new(Reconciler {
         deployments: context.informers.get(DEPLOYMENTS),
         sets: context.informers.get(REPLICASETS),
         pods: context.informers.get(PODS),
@@ -48,27 +48,27 @@ pub async fn run(context: Context) {
         events: context.events,
     });
     let queue = WorkQueue::new();
-    for informer in [&controller.deployments, &controller.sets, &controller.pods] {
+    for informer in [&reconciler.deployments, &reconciler.sets, &reconciler.pods] {
         informer.synced().await;
     }
-    watch(&controller, &queue);
-    worker::run("deployment", queue, WORKERS, |key| sync(&controller, key)).await;
+    watch(&reconciler, &queue);
+    worker::run("deployment", queue, WORKERS, |key| sync(&reconciler, key)).await;
 }
 
-fn watch(controller: &Arc<Controller>, queue: &WorkQueue<String>) {
-    worker::on_own_change(&controller.deployments, queue, |_| {});
-    let this = Arc::clone(controller);
+fn watch(reconciler: &Arc<Reconciler>, queue: &WorkQueue<String>) {
+    worker::on_own_change(&reconciler.deployments, queue, |_| {});
+    let this = Arc::clone(reconciler);
     let to = queue.clone();
-    worker::on_later_change(&controller.sets, move |change| {
+    worker::on_later_change(&reconciler.sets, move |change| {
         if let controller::Change::Applied { old: Some(old), .. } = &change {
             this.set_changed(old, &to);
         }
         this.set_changed(change.object(), &to);
     });
     // Only a Recreate rollout depends on pods: it waits until all old ones have terminated.
-    let this = Arc::clone(controller);
+    let this = Arc::clone(reconciler);
     let to = queue.clone();
-    worker::on_later_change(&controller.pods, move |change| {
+    worker::on_later_change(&reconciler.pods, move |change| {
         let pod = change.object();
         let ended = matches!(change, controller::Change::Deleted(_)) || crate::pods::is_finished(pod);
         if !ended {
@@ -81,7 +81,7 @@ fn watch(controller: &Arc<Controller>, queue: &WorkQueue<String>) {
     });
 }
 
-impl Controller {
+impl Reconciler {
     fn set_changed(&self, set: &Value, queue: &WorkQueue<String>) {
         let namespace = meta::namespace(set);
         match meta::controller_of(set) {
@@ -105,17 +105,17 @@ fn selector(deployment: &Value) -> Result<LabelSelector, Error> {
         .map_err(|e| Error::Object(format!("Deployment {}: spec.selector: {e}", meta::key(deployment))))
 }
 
-async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
+async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
     let (namespace, name) = meta::split_key(&key);
-    let Some(deployment) = controller.deployments.get(namespace, name) else { return Ok(Next::Done) };
+    let Some(deployment) = reconciler.deployments.get(namespace, name) else { return Ok(Next::Done) };
     let selector = selector(&deployment)?;
-    let claim = owners::claim(&deployment, index::candidates(&controller.sets, &deployment), |set| {
+    let claim = owners::claim(&deployment, index::candidates(&reconciler.sets, &deployment), |set| {
         selector.matches(meta::labels(set))
     });
-    let sets = owners::apply(&controller.client, &deployment, DEPLOYMENTS, REPLICASETS, claim).await?;
+    let sets = owners::apply(&reconciler.client, &deployment, DEPLOYMENTS, REPLICASETS, claim).await?;
     // Only the Recreate strategy needs the pods, and there can be thousands.
     let recreates = tree::str_at(&deployment, &["spec", "strategy", "type"]) == "Recreate";
-    let of_set = |set: &Arc<Value>| controller.pods.by_owner_uid(meta::uid(set));
+    let of_set = |set: &Arc<Value>| reconciler.pods.by_owner_uid(meta::uid(set));
     let pods: Vec<_> = sets.iter().filter(|_| recreates).flat_map(of_set).collect();
     let plan = plan::plan(Observed {
         deployment: &deployment,
@@ -123,10 +123,10 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
         pods: &pods,
         now: Timestamp::now(),
     });
-    controller.apply(&deployment, plan).await
+    reconciler.apply(&deployment, plan).await
 }
 
-impl Controller {
+impl Reconciler {
     async fn apply(&self, deployment: &Value, plan: Plan) -> Result<Next, Error> {
         let namespace = meta::namespace(deployment);
         let name = meta::name(deployment);

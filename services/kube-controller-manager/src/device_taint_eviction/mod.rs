@@ -30,7 +30,7 @@ const STATUS_DELAY: Duration = Duration::from_secs(1);
 const WORKERS: usize = 8;
 const EVENT_REASON: &str = "DeviceTaintManagerEviction";
 
-struct Controller {
+struct Reconciler {
     client: Client,
     events: Events,
     pods: Informer,
@@ -51,7 +51,7 @@ struct Controller {
 }
 
 pub async fn run(context: Context) {
-    let controller = Arc::new(Controller {
+    let reconciler = Arc::new(Reconciler {
         pods: context.informers.get(PODS),
         claims: context.informers.get(RESOURCECLAIMS),
         slices: context.informers.get(RESOURCESLICES),
@@ -65,32 +65,32 @@ pub async fn run(context: Context) {
         scheduled: Mutex::default(),
     });
     // The rules are not awaited: an older API server has none, and each is acted on when it arrives.
-    for informer in [&controller.pods, &controller.claims, &controller.slices] {
+    for informer in [&reconciler.pods, &reconciler.claims, &reconciler.slices] {
         informer.synced().await;
     }
-    let queue = controller.queue.clone();
-    let this = Arc::clone(&controller);
+    let queue = reconciler.queue.clone();
+    let this = Arc::clone(&reconciler);
     let to = queue.clone();
-    worker::on_change(&controller.slices, move |change| {
+    worker::on_change(&reconciler.slices, move |change| {
         let was_evicting = matches!(&change, Change::Applied { old: Some(old), .. } if plan::is_evicting(old));
         if was_evicting || plan::is_evicting(change.object()) {
             let affected = index::find(&this.claims, Key::of_slice(change.object()));
             affected.for_each(|claim| enqueue_consumers(&to, &claim));
         }
     });
-    let this = Arc::clone(&controller);
-    worker::on_change(&controller.rules, move |change| this.rule_changed(&change));
-    let this = Arc::clone(&controller);
-    worker::on_change(&controller.claims, move |change| {
+    let this = Arc::clone(&reconciler);
+    worker::on_change(&reconciler.rules, move |change| this.rule_changed(&change));
+    let this = Arc::clone(&reconciler);
+    worker::on_change(&reconciler.claims, move |change| {
         enqueue_consumers(&this.queue, change.object());
         this.enqueue_evicting_rules(std::slice::from_ref(change.object()));
         if let Change::Applied { old: Some(old), .. } = change {
             this.enqueue_evicting_rules(&[old]);
         }
     });
-    let this = Arc::clone(&controller);
+    let this = Arc::clone(&reconciler);
     let to = queue.clone();
-    worker::on_change(&controller.pods, move |change| match &change {
+    worker::on_change(&reconciler.pods, move |change| match &change {
         Change::Deleted(pod) => {
             this.scheduled.lock().remove(meta::uid(pod));
             this.counted.lock().remove(meta::uid(pod));
@@ -102,7 +102,7 @@ pub async fn run(context: Context) {
             }
         }
     });
-    worker::run("device-taint-eviction-controller", queue, WORKERS, |key| sync(&controller, key)).await;
+    worker::run("device-taint-eviction-controller", queue, WORKERS, |key| sync(&reconciler, key)).await;
 }
 
 fn enqueue_consumers(queue: &WorkQueue<String>, claim: &Value) {
@@ -120,7 +120,7 @@ fn is_evictable(pod: &Value) -> bool {
     !pods::is_terminating(pod) && !pods::is_finished(pod) && !tree::str_at(pod, &["spec", "nodeName"]).is_empty()
 }
 
-impl Controller {
+impl Reconciler {
     fn rule_changed(&self, change: &Change) {
         let rule = change.object();
         let old = match change {
@@ -182,45 +182,45 @@ impl Controller {
     }
 }
 
-async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
+async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
     let (namespace, name) = meta::split_key(&key);
     if namespace.is_empty() {
-        return controller.write_rule_status(name).await;
+        return reconciler.write_rule_status(name).await;
     }
-    let Some(pod) = controller.pods.get(namespace, name).filter(|pod| is_evictable(pod)) else { return Ok(Next::Done) };
+    let Some(pod) = reconciler.pods.get(namespace, name).filter(|pod| is_evictable(pod)) else { return Ok(Next::Done) };
     let uid = meta::uid(&pod);
     let now = Timestamp::now();
-    let reserved = controller.reserved_for(&pod);
+    let reserved = reconciler.reserved_for(&pod);
     let pools: BTreeSet<_> = reserved.iter().flat_map(|claim| devices::results(claim)).map(Key::of_device).collect();
-    let slices: Vec<_> = pools.into_iter().flat_map(|pool| index::find(&controller.slices, pool)).collect();
+    let slices: Vec<_> = pools.into_iter().flat_map(|pool| index::find(&reconciler.slices, pool)).collect();
     let by_rule = |rule: Arc<Value>| {
         let due = reserved.iter().filter_map(|claim| plan::eviction_time_by_rule(claim, &rule, now)).min()?;
         Some((meta::uid(&rule).to_owned(), due))
     };
-    let by_rules: Vec<_> = controller.evicting_rules(&reserved).into_iter().filter_map(by_rule).collect();
+    let by_rules: Vec<_> = reconciler.evicting_rules(&reserved).into_iter().filter_map(by_rule).collect();
     let by_slices = reserved.iter().filter_map(|claim| plan::eviction_time(claim, &slices, now));
     let Some(due) = by_slices.chain(by_rules.iter().map(|(_, due)| *due)).min() else {
-        if controller.scheduled.lock().remove(uid).is_some() {
-            controller.events.record(&pod, "Normal", EVENT_REASON, "Cancelling deletion".to_owned());
+        if reconciler.scheduled.lock().remove(uid).is_some() {
+            reconciler.events.record(&pod, "Normal", EVENT_REASON, "Cancelling deletion".to_owned());
         }
         return Ok(Next::Done);
     };
-    let due = *controller.scheduled.lock().entry(uid.to_owned()).and_modify(|at| *at = due.min(*at)).or_insert(due);
+    let due = *reconciler.scheduled.lock().entry(uid.to_owned()).and_modify(|at| *at = due.min(*at)).or_insert(due);
     if due > now {
         return Ok(Next::After(clock::until(now, due)));
     }
-    controller.events.record(&pod, "Normal", EVENT_REASON, "Marking for deletion".to_owned());
+    reconciler.events.record(&pod, "Normal", EVENT_REASON, "Marking for deletion".to_owned());
     let detail = "Device Taint manager: deleting due to NoExecute taint";
     let condition = pods::disruption_target(&pod, "DeletionByDeviceTaintManager", detail, now);
     // A stale cache can bring the pod here again before its deletion shows. It counts once.
-    let is_new = controller.counted.lock().insert(uid.to_owned());
-    let evicted = taint_eviction::evict(&controller.client, &pod, condition).await;
-    evicted.inspect_err(|_| drop(controller.counted.lock().take(uid)))?;
+    let is_new = reconciler.counted.lock().insert(uid.to_owned());
+    let evicted = taint_eviction::evict(&reconciler.client, &pod, condition).await;
+    evicted.inspect_err(|_| drop(reconciler.counted.lock().take(uid)))?;
     if is_new {
         for (rule, _) in by_rules {
-            *controller.evicted.lock().entry(rule).or_default() += 1;
+            *reconciler.evicted.lock().entry(rule).or_default() += 1;
         }
     }
-    controller.enqueue_evicting_rules(&reserved);
+    reconciler.enqueue_evicting_rules(&reserved);
     Ok(Next::Done)
 }

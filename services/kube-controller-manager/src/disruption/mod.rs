@@ -28,7 +28,7 @@ use crate::worker::{self, Next};
 
 use plan::Scale;
 
-struct Controller {
+struct Reconciler {
     client: Client,
     events: Events,
     resources: Arc<Resources>,
@@ -41,7 +41,7 @@ struct Controller {
 }
 
 pub async fn run(context: Context) {
-    let controller = Arc::new(Controller {
+    let reconciler = Arc::new(Reconciler {
         budgets: context.informers.get(PODDISRUPTIONBUDGETS),
         pods: context.informers.get(PODS),
         deployments: context.informers.get(DEPLOYMENTS),
@@ -53,22 +53,22 @@ pub async fn run(context: Context) {
         resources: context.resources,
     });
     let workloads = [
-        &controller.deployments,
-        &controller.replica_sets,
-        &controller.stateful_sets,
-        &controller.replication_controllers,
+        &reconciler.deployments,
+        &reconciler.replica_sets,
+        &reconciler.stateful_sets,
+        &reconciler.replication_controllers,
     ];
-    for informer in [&controller.budgets, &controller.pods].into_iter().chain(workloads) {
+    for informer in [&reconciler.budgets, &reconciler.pods].into_iter().chain(workloads) {
         informer.synced().await;
     }
     let queue = WorkQueue::new();
     let stale = WorkQueue::new();
     let to = queue.clone();
-    worker::on_change(&controller.budgets, move |change| to.add(meta::key(change.object())));
-    let this = Arc::clone(&controller);
+    worker::on_change(&reconciler.budgets, move |change| to.add(meta::key(change.object())));
+    let this = Arc::clone(&reconciler);
     let to = queue.clone();
     let to_stale = stale.clone();
-    worker::on_change(&controller.pods, move |change| {
+    worker::on_change(&reconciler.pods, move |change| {
         if plan::stale_in(change.object(), Timestamp::now()).is_some() {
             to_stale.add(meta::key(change.object()));
         }
@@ -87,7 +87,7 @@ pub async fn run(context: Context) {
     });
     // Percentages and maxUnavailable depend on the scale of the workload.
     for informer in workloads {
-        let budgets = controller.budgets.clone();
+        let budgets = reconciler.budgets.clone();
         let to = queue.clone();
         worker::on_change(informer, move |change| {
             let Change::Applied { old: Some(old), new } = &change else { return };
@@ -98,15 +98,15 @@ pub async fn run(context: Context) {
         });
     }
     tokio::join!(
-        worker::run("disruption", queue, 4, |key| sync(&controller, key)),
-        worker::run("disruption-spared", stale, 1, |key| clear_stale_condition(&controller, key)),
+        worker::run("disruption", queue, 4, |key| sync(&reconciler, key)),
+        worker::run("disruption-spared", stale, 1, |key| clear_stale_condition(&reconciler, key)),
     );
 }
 
 /// Resets a stale DisruptionTarget condition on a pod that was never deleted.
-async fn clear_stale_condition(controller: &Controller, key: String) -> Result<Next, Error> {
+async fn clear_stale_condition(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
     let (namespace, name) = meta::split_key(&key);
-    let Some(pod) = controller.pods.get(namespace, name) else { return Ok(Next::Done) };
+    let Some(pod) = reconciler.pods.get(namespace, name) else { return Ok(Next::Done) };
     let now = Timestamp::now();
     match plan::stale_in(&pod, now) {
         None => return Ok(Next::Done),
@@ -117,7 +117,7 @@ async fn clear_stale_condition(controller: &Controller, key: String) -> Result<N
                            "lastTransitionTime": time::rfc3339(now), "observedGeneration": meta::generation(&pod)});
     let metadata = json!({"uid": meta::uid(&pod), "resourceVersion": meta::resource_version(&pod)});
     let patch = Patch::Strategic(json!({"metadata": metadata, "status": {"conditions": [condition]}}));
-    ignore_not_found(controller.client.patch(PODS, Some(namespace), name, Some("status"), &patch).await)?;
+    ignore_not_found(reconciler.client.patch(PODS, Some(namespace), name, Some("status"), &patch).await)?;
     Ok(Next::Done)
 }
 
@@ -129,36 +129,36 @@ fn is_irrelevant_update(old: &Value, new: &Value) -> bool {
         && meta::owner_references(old) == meta::owner_references(new)
 }
 
-async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
+async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
     let (namespace, name) = meta::split_key(&key);
-    let Some(budget) = controller.budgets.get(namespace, name) else { return Ok(Next::Done) };
+    let Some(budget) = reconciler.budgets.get(namespace, name) else { return Ok(Next::Done) };
     if meta::deletion_timestamp(&budget).is_some() {
         return Ok(Next::Done);
     }
     let selector = selector(&budget)?;
-    let mut pods = index::selected::<Pod>(&controller.pods, namespace, &selector);
+    let mut pods = index::selected::<Pod>(&reconciler.pods, namespace, &selector);
     pods.retain(|pod| !pod.is_finished());
     if pods.is_empty() {
-        controller.events.record(&budget, "Normal", "NoPods", "No matching pods found".to_owned());
+        reconciler.events.record(&budget, "Normal", "NoPods", "No matching pods found".to_owned());
     }
-    let scale = if plan::needs_scale(&budget) { controller.scale(&mut pods).await? } else { Scale::Known(0) };
+    let scale = if plan::needs_scale(&budget) { reconciler.scale(&mut pods).await? } else { Scale::Known(0) };
     let is_unmanaged = |pod: &Arc<Pod>| pod.controller().is_none();
     if plan::needs_scale(&budget) && matches!(scale, Scale::Known(_)) && pods.iter().any(is_unmanaged) {
-        controller.events.record(&budget, "Warning", "UnmanagedPods", plan::unmanaged(&budget));
+        reconciler.events.record(&budget, "Warning", "UnmanagedPods", plan::unmanaged(&budget));
     }
     let plan = plan::plan(&budget, &pods, &scale, Timestamp::now());
     if let Some(reason) = plan.failure.as_ref().filter(|_| plan.status.is_some()) {
         let message = format!("Failed to calculate the number of expected pods: {reason}");
-        controller.events.record(&budget, "Warning", "CalculateExpectedPodCountFailed", message);
+        reconciler.events.record(&budget, "Warning", "CalculateExpectedPodCountFailed", message);
     }
-    for pod in plan.not_deleted.iter().filter_map(|name| controller.pods.get(namespace, name)) {
+    for pod in plan.not_deleted.iter().filter_map(|name| reconciler.pods.get(namespace, name)) {
         let message = format!("Pod was expected by PDB {namespace}/{name} to be deleted but it wasn't");
-        controller.events.record(&pod, "Warning", "NotDeleted", message);
+        reconciler.events.record(&pod, "Warning", "NotDeleted", message);
     }
     if let Some(status) = plan.status {
         let mut new = Value::clone(&budget);
         new["status"] = status;
-        controller.client.update_sub(PODDISRUPTIONBUDGETS, Some(namespace), name, "status", &new).await?;
+        reconciler.client.update_sub(PODDISRUPTIONBUDGETS, Some(namespace), name, "status", &new).await?;
     }
     Ok(plan.next.map_or(Next::Done, Next::After))
 }
@@ -168,7 +168,7 @@ fn selector(budget: &Value) -> Result<LabelSelector, Error> {
         .map_err(|e| Error::Object(format!("PodDisruptionBudget {}: spec.selector: {e}", meta::key(budget))))
 }
 
-impl Controller {
+impl Reconciler {
     fn enqueue_budgets_of(&self, pod: &Value, queue: &WorkQueue<String>) {
         for budget in index::selecting(&self.budgets, pod) {
             if selector(&budget).is_ok_and(|s| s.matches(meta::labels(pod))) {

@@ -24,7 +24,7 @@ use crate::worker::{self, Next};
 
 const WORKERS: usize = 5;
 
-struct Controller {
+struct Reconciler {
     client: Client,
     services: Informer,
     pods: Informer,
@@ -35,7 +35,7 @@ struct Controller {
 }
 
 pub async fn run(context: Context) {
-    let controller = Arc::new(Controller {
+    let reconciler = Arc::new(Reconciler {
         services: context.informers.get(SERVICES),
         pods: context.informers.get(PODS),
         slices: context.informers.get(ENDPOINTSLICES),
@@ -43,14 +43,14 @@ pub async fn run(context: Context) {
         client: context.client,
         expectations: Expectations::default(),
     });
-    for informer in [&controller.services, &controller.pods, &controller.slices, &controller.nodes] {
+    for informer in [&reconciler.services, &reconciler.pods, &reconciler.slices, &reconciler.nodes] {
         informer.synced().await;
     }
     let queue = WorkQueue::new();
-    services::watch(&controller.services, &controller.pods, &queue);
-    let this = Arc::clone(&controller);
+    services::watch(&reconciler.services, &reconciler.pods, &queue);
+    let this = Arc::clone(&reconciler);
     let to = queue.clone();
-    worker::on_later_change(&controller.slices, move |change| {
+    worker::on_later_change(&reconciler.slices, move |change| {
         match &change {
             Change::Applied { new, .. } => this.expectations.observe(new),
             Change::Deleted(slice) => this.expectations.remove(meta::uid(slice)),
@@ -59,31 +59,31 @@ pub async fn run(context: Context) {
             to.add(service);
         }
     });
-    worker::run("endpointslice", queue, WORKERS, |key| sync(&controller, key)).await;
+    worker::run("endpointslice", queue, WORKERS, |key| sync(&reconciler, key)).await;
 }
 
-async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
+async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
     let (namespace, name) = meta::split_key(&key);
-    let Some(service) = controller.services.get(namespace, name) else {
-        controller.expectations.forget(&key);
+    let Some(service) = reconciler.services.get(namespace, name) else {
+        reconciler.expectations.forget(&key);
         return Ok(Next::Done);
     };
     if !services::is_managed(&service) || meta::deletion_timestamp(&service).is_some() {
         return Ok(Next::Done);
     }
-    if let Some(left) = controller.expectations.pending(&key, Instant::now()) {
+    if let Some(left) = reconciler.expectations.pending(&key, Instant::now()) {
         return Ok(Next::After(left));
     }
-    let pods = services::pods_of(&service, &controller.pods);
-    let existing = controller.existing(&service);
-    let zones = controller.zones(&pods);
+    let pods = services::pods_of(&service, &reconciler.pods);
+    let existing = reconciler.existing(&service);
+    let zones = reconciler.zones(&pods);
     for change in plan::plan(&service, &pods, &existing, &zones, &time::rfc3339(Timestamp::now())) {
-        controller.apply(&key, namespace, change).await?;
+        reconciler.apply(&key, namespace, change).await?;
     }
     Ok(Next::Done)
 }
 
-impl Controller {
+impl Reconciler {
     /// Returns the Service's slices that this controller manages, sorted by name.
     fn existing(&self, service: &Value) -> Vec<Arc<Value>> {
         let key = meta::key(service);

@@ -16,7 +16,7 @@ use crate::worker::{self, Next};
 
 use plan::Change;
 
-struct Controller {
+struct Reconciler {
     client: Client,
     endpoints: Informer,
     services: Informer,
@@ -24,49 +24,49 @@ struct Controller {
 }
 
 pub async fn run(context: Context) {
-    let controller = Arc::new(Controller {
+    let reconciler = Arc::new(Reconciler {
         endpoints: context.informers.get(ENDPOINTS),
         services: context.informers.get(SERVICES),
         slices: context.informers.get(ENDPOINTSLICES),
         client: context.client,
     });
     let queue = WorkQueue::new();
-    for informer in [&controller.endpoints, &controller.services, &controller.slices] {
+    for informer in [&reconciler.endpoints, &reconciler.services, &reconciler.slices] {
         informer.synced().await;
     }
-    for informer in [&controller.endpoints, &controller.services] {
+    for informer in [&reconciler.endpoints, &reconciler.services] {
         let to = queue.clone();
         worker::on_change(informer, move |change| to.add(meta::key(change.object())));
     }
     let to = queue.clone();
-    worker::on_change(&controller.slices, move |change| {
+    worker::on_change(&reconciler.slices, move |change| {
         if let Some(service) = plan::service_of(change.object()) {
             to.add(service);
         }
     });
-    worker::run("endpointslice-mirroring", queue, 5, |key| sync(&controller, key)).await;
+    worker::run("endpointslice-mirroring", queue, 5, |key| sync(&reconciler, key)).await;
 }
 
-async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
+async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
     let (namespace, name) = meta::split_key(&key);
     let mut existing: Vec<_> =
-        index::find(&controller.slices, Key::Label(namespace, plan::SERVICE_NAME, name)).collect();
+        index::find(&reconciler.slices, Key::Label(namespace, plan::SERVICE_NAME, name)).collect();
     existing.retain(|slice| plan::service_of(slice).as_deref() == Some(key.as_str()));
-    let endpoints = controller.endpoints.get(namespace, name);
-    let service = controller.services.get(namespace, name);
+    let endpoints = reconciler.endpoints.get(namespace, name);
+    let service = reconciler.services.get(namespace, name);
     for change in plan::plan(endpoints.as_deref(), service.as_deref(), &existing) {
         match change {
             Change::Create(slice) => {
-                controller.client.create(ENDPOINTSLICES, Some(namespace), &slice).await?;
+                reconciler.client.create(ENDPOINTSLICES, Some(namespace), &slice).await?;
             }
             Change::Update(slice) => {
-                controller.client.update(ENDPOINTSLICES, Some(namespace), meta::name(&slice), &slice).await?;
+                reconciler.client.update(ENDPOINTSLICES, Some(namespace), meta::name(&slice), &slice).await?;
             }
             Change::Delete(slice) => {
                 let preconditions = DeleteParams { uid: Some(meta::uid(&slice).to_owned()), ..DeleteParams::default() };
                 let name = meta::name(&slice);
                 ignore_not_found(
-                    controller.client.delete(ENDPOINTSLICES, Some(namespace), name, &preconditions).await,
+                    reconciler.client.delete(ENDPOINTSLICES, Some(namespace), name, &preconditions).await,
                 )?;
             }
         }

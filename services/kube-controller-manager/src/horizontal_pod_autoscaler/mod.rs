@@ -42,7 +42,7 @@ use requests::Subject;
 
 const CUSTOM_FAILED: &str = "unable to fetch metrics from custom metrics API";
 
-struct Controller {
+struct Reconciler {
     settings: HpaConfig,
     client: Client,
     events: Events,
@@ -54,7 +54,7 @@ struct Controller {
 }
 
 pub async fn run(context: Context) {
-    let controller = Arc::new(Controller {
+    let reconciler = Arc::new(Reconciler {
         autoscalers: context.informers.get(HORIZONTALPODAUTOSCALERS),
         pods: context.informers.get(PODS),
         client: context.client,
@@ -64,13 +64,13 @@ pub async fn run(context: Context) {
         histories: Mutex::default(),
         written: Written::default(),
     });
-    controller.resources.start().await;
-    controller.autoscalers.synced().await;
-    controller.pods.synced().await;
+    reconciler.resources.start().await;
+    reconciler.autoscalers.synced().await;
+    reconciler.pods.synced().await;
     let queue = WorkQueue::new();
-    let this = Arc::clone(&controller);
+    let this = Arc::clone(&reconciler);
     let to = queue.clone();
-    worker::on_change(&controller.autoscalers, move |change| match &change {
+    worker::on_change(&reconciler.autoscalers, move |change| match &change {
         Change::Deleted(hpa) => {
             this.histories.lock().remove(meta::uid(hpa));
             this.written.forget(hpa);
@@ -79,22 +79,22 @@ pub async fn run(context: Context) {
         Change::Applied { old: Some(old), new } if old["spec"] == new["spec"] => {}
         Change::Applied { new, .. } => to.add(meta::key(new)),
     });
-    worker::run("horizontal-pod-autoscaler", queue, 5, |key| sync(&controller, key)).await;
+    worker::run("horizontal-pod-autoscaler", queue, 5, |key| sync(&reconciler, key)).await;
 }
 
-async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
+async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
     let (namespace, name) = meta::split_key(&key);
-    let Some(hpa) = controller.autoscalers.get(namespace, name) else { return Ok(Next::Done) };
-    if controller.written.is_stale(&hpa) {
-        return Ok(Next::After(controller.settings.period));
+    let Some(hpa) = reconciler.autoscalers.get(namespace, name) else { return Ok(Next::Done) };
+    if reconciler.written.is_stale(&hpa) {
+        return Ok(Next::After(reconciler.settings.period));
     }
     let mut hpa = Value::clone(&hpa);
     let now = Timestamp::now();
-    let (decision, current) = match controller.scale(&hpa).await {
-        Ok((resource, scale)) => controller.decide(&mut hpa, resource, &scale, now).await?,
+    let (decision, current) = match reconciler.scale(&hpa).await {
+        Ok((resource, scale)) => reconciler.decide(&mut hpa, resource, &scale, now).await?,
         Err(cause) => {
             let message = format!("the HPA controller was unable to get the target's current scale: {cause}");
-            controller.events.record(&hpa, "Warning", "FailedGetScale", cause);
+            reconciler.events.record(&hpa, "Warning", "FailedGetScale", cause);
             let condition = plan::condition("AbleToScale", "False", "FailedGetScale", &message);
             let desired = tree::int_at(&hpa, &["status", "desiredReplicas"]).unwrap_or(0);
             let conditions = vec![condition];
@@ -102,15 +102,15 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
         }
     };
     for (reason, message) in &decision.warnings {
-        controller.events.record(&hpa, "Warning", reason, message.clone());
+        reconciler.events.record(&hpa, "Warning", reason, message.clone());
     }
     if let Some(status) = plan::status(&hpa, current, &decision, now) {
-        controller.write_status(&mut hpa, status).await?;
+        reconciler.write_status(&mut hpa, status).await?;
     }
-    Ok(Next::After(controller.settings.period))
+    Ok(Next::After(reconciler.settings.period))
 }
 
-impl Controller {
+impl Reconciler {
     async fn write_status(&self, hpa: &mut Value, status: Value) -> Result<(), Error> {
         hpa["status"] = status;
         let namespace = Some(meta::namespace(hpa));

@@ -31,7 +31,7 @@ use crate::{index, owners};
 
 const WORKERS: usize = 5;
 
-struct Controller {
+struct Reconciler {
     client: Client,
     events: Events,
     jobs: Informer,
@@ -41,7 +41,7 @@ struct Controller {
 }
 
 pub async fn run(context: Context) {
-    let controller = Arc::new(Controller {
+    let reconciler = Arc::new(Reconciler {
         jobs: context.informers.get(JOBS),
         pods: PodControl::new(&context),
         client: context.client,
@@ -50,11 +50,11 @@ pub async fn run(context: Context) {
     });
     let queue = WorkQueue::new();
     let orphans = WorkQueue::new();
-    controller.jobs.synced().await;
-    controller.pods.pods().synced().await;
-    let this = Arc::clone(&controller);
+    reconciler.jobs.synced().await;
+    reconciler.pods.pods().synced().await;
+    let this = Arc::clone(&reconciler);
     let lost = orphans.clone();
-    worker::on_own_change(&controller.jobs, &queue, move |change| {
+    worker::on_own_change(&reconciler.jobs, &queue, move |change| {
         if let Change::Deleted(job) = change {
             this.pods.forget(job);
             this.written.forget(job);
@@ -62,9 +62,9 @@ pub async fn run(context: Context) {
             owned.iter().filter(|pod| pod.job().is_tracked).for_each(|pod| lost.add(pod.key()));
         }
     });
-    let this = Arc::clone(&controller);
+    let this = Arc::clone(&reconciler);
     let lost = orphans.clone();
-    worker::on_change(controller.pods.pods(), move |change| {
+    worker::on_change(reconciler.pods.pods(), move |change| {
         if let Change::Applied { new, .. } = &change
             && pods::is_tracked(new)
             && this.job_of(new).is_none()
@@ -72,12 +72,12 @@ pub async fn run(context: Context) {
             lost.add(meta::key(new));
         }
     });
-    controller.pods.watch(&controller.jobs, JOBS.kind, &queue, |job, pod| {
+    reconciler.pods.watch(&reconciler.jobs, JOBS.kind, &queue, |job, pod| {
         selector(job).is_ok_and(|s| s.matches(meta::labels(pod)))
     });
     tokio::join!(
-        worker::run("job", queue, WORKERS, |key| sync(&controller, key)),
-        worker::run("job-orphans", orphans, 1, |key| sync_orphan(&controller, key)),
+        worker::run("job", queue, WORKERS, |key| sync(&reconciler, key)),
+        worker::run("job-orphans", orphans, 1, |key| sync_orphan(&reconciler, key)),
     );
 }
 
@@ -86,60 +86,60 @@ fn selector(job: &Value) -> Result<LabelSelector, Error> {
         .map_err(|e| Error::Object(format!("Job {}: spec.selector: {e}", meta::key(job))))
 }
 
-async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
+async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
     let (namespace, name) = meta::split_key(&key);
-    let Some(job) = controller.jobs.get(namespace, name) else { return Ok(Next::Done) };
+    let Some(job) = reconciler.jobs.get(namespace, name) else { return Ok(Next::Done) };
     if plan::is_managed_externally(&job) {
         return Ok(Next::Done);
     }
-    if controller.written.is_stale(&job) {
+    if reconciler.written.is_stale(&job) {
         // The key is enqueued again when the informer observes our write.
         return Ok(Next::Done);
     }
     let selector = selector(&job)?;
-    let (candidates, waiting) = controller.pods.candidates(&job);
+    let (candidates, waiting) = reconciler.pods.candidates(&job);
     let claim = owners::claim(&job, candidates, |pod: &Pod| pod.is_selected_by(&selector));
-    let pods = owners::apply(&controller.client, &job, JOBS, PODS, claim).await?;
+    let pods = owners::apply(&reconciler.client, &job, JOBS, PODS, claim).await?;
     if let Some(left) = waiting {
         return Ok(Next::After(left));
     }
     let plan = plan::plan(&job, &pods, Timestamp::now());
-    send_all(plan.untrack.iter().map(|pod| controller.release(&**pod)).collect()).await?;
-    let deleted = controller.pods.delete(&job, &plan.delete).await;
-    let created = controller.pods.create(&job, &plan.create).await;
+    send_all(plan.untrack.iter().map(|pod| reconciler.release(&**pod)).collect()).await?;
+    let deleted = reconciler.pods.delete(&job, &plan.delete).await;
+    let created = reconciler.pods.create(&job, &plan.create).await;
     if let Some(status) = plan.status {
         let mut new = Value::clone(&job);
         new["status"] = status;
-        let written = controller.client.update_sub(JOBS, Some(namespace), name, "status", &new).await?;
-        controller.written.record(&written);
+        let written = reconciler.client.update_sub(JOBS, Some(namespace), name, "status", &new).await?;
+        reconciler.written.record(&written);
     }
     for (kind, reason, message) in plan.events {
-        controller.events.record(&job, kind, &reason, message);
+        reconciler.events.record(&job, kind, &reason, message);
     }
-    send_all(plan.release.iter().map(|pod| controller.release(&**pod)).collect()).await?;
+    send_all(plan.release.iter().map(|pod| reconciler.release(&**pod)).collect()).await?;
     deleted.and(created)?;
     Ok(plan.next.map_or(Next::Done, Next::After))
 }
 
 /// Removes the tracking finalizer from a pod whose Job no longer exists.
-async fn sync_orphan(controller: &Controller, key: String) -> Result<Next, Error> {
+async fn sync_orphan(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
     let (namespace, name) = meta::split_key(&key);
-    let Some(pod) = controller.pods.pods().get(namespace, name) else { return Ok(Next::Done) };
-    if !pods::is_tracked(&pod) || controller.job_of(&pod).is_some() {
+    let Some(pod) = reconciler.pods.pods().get(namespace, name) else { return Ok(Next::Done) };
+    if !pods::is_tracked(&pod) || reconciler.job_of(&pod).is_some() {
         return Ok(Next::Done);
     }
     if let Some(owner) = meta::controller_of(&pod) {
         // The Job may not be cached yet.
-        let job = controller.client.get(JOBS, Some(namespace), tree::str_at(owner, &["name"])).await;
+        let job = reconciler.client.get(JOBS, Some(namespace), tree::str_at(owner, &["name"])).await;
         if ignore_not_found(job)?.is_some_and(|job| job["metadata"]["uid"] == owner["uid"]) {
             return Ok(Next::Done);
         }
     }
-    controller.release(&*pod).await?;
+    reconciler.release(&*pod).await?;
     Ok(Next::Done)
 }
 
-impl Controller {
+impl Reconciler {
     /// Returns the cached Job that controls a pod.
     fn job_of(&self, pod: &Value) -> Option<Arc<Value>> {
         let owner = meta::controller_of(pod)?;

@@ -23,7 +23,7 @@ use crate::index::{self, Key};
 use crate::trim::LEGACY_TOKEN_TRACKING;
 use crate::worker::{self, Next};
 
-struct Controller {
+struct Reconciler {
     client: Client,
     secrets: Informer,
     accounts: Informer,
@@ -33,47 +33,47 @@ struct Controller {
 }
 
 pub async fn run(context: Context) {
-    let controller = Arc::new(Controller {
+    let reconciler = Arc::new(Reconciler {
         secrets: context.informers.get(SECRETS),
         accounts: context.informers.get(SERVICEACCOUNTS),
         config_maps: context.informers.get(CONFIGMAPS),
         client: context.client,
         period: context.legacy_token_period,
     });
-    for informer in [&controller.secrets, &controller.accounts, &controller.config_maps] {
+    for informer in [&reconciler.secrets, &reconciler.accounts, &reconciler.config_maps] {
         informer.synced().await;
     }
     let queue = WorkQueue::new();
     let to = queue.clone();
-    worker::on_change(&controller.secrets, move |change| {
+    worker::on_change(&reconciler.secrets, move |change| {
         if plan::is_token(change.object()) {
             to.add(meta::key(change.object()));
         }
     });
-    let this = Arc::clone(&controller);
+    let this = Arc::clone(&reconciler);
     let to = queue.clone();
-    worker::on_change(&controller.config_maps, move |change| {
+    worker::on_change(&reconciler.config_maps, move |change| {
         if meta::name(change.object()) == LEGACY_TOKEN_TRACKING && meta::namespace(change.object()) == plan::NAMESPACE {
             index::find(&this.secrets, Key::AccountToken).for_each(|secret| to.add(meta::key(&secret)));
         }
     });
-    worker::run("legacy-service-account-token-cleaner", queue, 1, |key| sync(&controller, key)).await;
+    worker::run("legacy-service-account-token-cleaner", queue, 1, |key| sync(&reconciler, key)).await;
 }
 
-async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
+async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
     let (namespace, name) = meta::split_key(&key);
-    let Some(tracking) = controller.config_maps.get(plan::NAMESPACE, LEGACY_TOKEN_TRACKING) else {
+    let Some(tracking) = reconciler.config_maps.get(plan::NAMESPACE, LEGACY_TOKEN_TRACKING) else {
         return Ok(Next::Done);
     };
-    let Some(secret) = controller.secrets.get(namespace, name).filter(|s| plan::is_token(s)) else {
+    let Some(secret) = reconciler.secrets.get(namespace, name).filter(|s| plan::is_token(s)) else {
         return Ok(Next::Done);
     };
-    let account = controller.accounts.get(namespace, plan::account_of(&secret));
+    let account = reconciler.accounts.get(namespace, plan::account_of(&secret));
     let now = Timestamp::now();
-    match plan::plan(&secret, account.as_deref(), &tracking, controller.period, now) {
+    match plan::plan(&secret, account.as_deref(), &tracking, reconciler.period, now) {
         Step::Nothing => return Ok(Next::Done),
         Step::WaitUntil(then) => return Ok(Next::After(clock::until(now, then))),
-        Step::Invalidate | Step::Delete if controller.is_mounted(namespace, name).await? => {
+        Step::Invalidate | Step::Delete if reconciler.is_mounted(namespace, name).await? => {
             // This controller does not watch pods, so check again tomorrow.
             return Ok(Next::After(clock::until(now, clock::plus(now, plan::DAY))));
         }
@@ -81,7 +81,7 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
             let labels = json!({(plan::INVALID_SINCE): plan::date(now)});
             let patch = json!({"metadata": {"uid": meta::uid(&secret), "resourceVersion": meta::resource_version(&secret), "labels": labels}});
             ignore_not_found(
-                controller.client.patch(SECRETS, Some(namespace), name, None, &Patch::Merge(patch)).await,
+                reconciler.client.patch(SECRETS, Some(namespace), name, None, &Patch::Merge(patch)).await,
             )?;
         }
         Step::Delete => {
@@ -91,13 +91,13 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
                 resource_version: Some(meta::resource_version(&secret).to_owned()),
                 ..DeleteParams::default()
             };
-            ignore_not_found(controller.client.delete(SECRETS, Some(namespace), name, &preconditions).await)?;
+            ignore_not_found(reconciler.client.delete(SECRETS, Some(namespace), name, &preconditions).await)?;
         }
     }
     Ok(Next::Done)
 }
 
-impl Controller {
+impl Reconciler {
     /// Tells whether a pod mounts the Secret. Lists from the server, because cached pods lack Secret volumes.
     async fn is_mounted(&self, namespace: &str, name: &str) -> Result<bool, Error> {
         let pods = self.client.list(PODS, Some(namespace), &ListParams::default()).await?;

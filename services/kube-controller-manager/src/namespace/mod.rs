@@ -27,7 +27,7 @@ const WORKERS: usize = 4;
 /// Recheck interval for resources that cannot be watched. Other deletions trigger a sync directly.
 const UNWATCHED_RECHECK: Duration = Duration::from_secs(15);
 
-struct Controller {
+struct Reconciler {
     client: Client,
     namespaces: Informer,
     resources: Arc<Resources>,
@@ -35,22 +35,22 @@ struct Controller {
 
 pub async fn run(context: Context) {
     context.resources.start().await;
-    let controller = Arc::new(Controller {
+    let reconciler = Arc::new(Reconciler {
         namespaces: context.informers.get(NAMESPACES),
         client: context.client,
         resources: context.resources,
     });
-    controller.namespaces.synced().await;
+    reconciler.namespaces.synced().await;
     let queue: WorkQueue<String> = WorkQueue::new();
     let to = queue.clone();
-    worker::on_change(&controller.namespaces, move |change| {
+    worker::on_change(&reconciler.namespaces, move |change| {
         if plan::needs_finalization(change.object()) && matches!(change, Change::Applied { .. }) {
             to.add(meta::name(change.object()).to_owned());
         }
     });
     // Any deleted object can be the last one in a terminating namespace.
-    let mut removals = controller.resources.subscribe();
-    let namespaces = controller.namespaces.clone();
+    let mut removals = reconciler.resources.subscribe();
+    let namespaces = reconciler.namespaces.clone();
     let to = queue.clone();
     tokio::spawn(task::lasting("namespace content", async move {
         while let Some((_, change)) = removals.recv().await {
@@ -61,21 +61,21 @@ pub async fn run(context: Context) {
             }
         }
     }));
-    worker::run("namespace", queue, WORKERS, |name| sync(&controller, name)).await;
+    worker::run("namespace", queue, WORKERS, |name| sync(&reconciler, name)).await;
 }
 
-async fn sync(controller: &Controller, name: String) -> Result<Next, Error> {
-    let Some(namespace) = ignore_not_found(controller.client.get(NAMESPACES, None, &name).await)? else {
+async fn sync(reconciler: &Reconciler, name: String) -> Result<Next, Error> {
+    let Some(namespace) = ignore_not_found(reconciler.client.get(NAMESPACES, None, &name).await)? else {
         return Ok(Next::Done);
     };
     if !plan::needs_finalization(&namespace) {
         return Ok(Next::Done);
     }
-    let found = controller.delete_content(&name).await?;
+    let found = reconciler.delete_content(&name).await?;
     let mut current = namespace;
     if let Some(status) = plan::status(&current, &found, Timestamp::now()) {
         current["status"] = status;
-        current = controller.client.update_sub(NAMESPACES, None, &name, "status", &current).await?;
+        current = reconciler.client.update_sub(NAMESPACES, None, &name, "status", &current).await?;
     }
     // Resources that could not be discovered or listed can still have objects.
     if !found.is_complete() {
@@ -85,11 +85,11 @@ async fn sync(controller: &Controller, name: String) -> Result<Next, Error> {
         return Ok(Next::After(UNWATCHED_RECHECK));
     }
     let released = plan::finalized(&current);
-    ignore_not_found(controller.client.update_sub(NAMESPACES, None, &name, "finalize", &released).await)?;
+    ignore_not_found(reconciler.client.update_sub(NAMESPACES, None, &name, "finalize", &released).await)?;
     Ok(Next::Done)
 }
 
-impl Controller {
+impl Reconciler {
     /// Deletes the content and reports what remains. Other resources wait until all pods are gone, because pods can
     /// need them to shut down.
     async fn delete_content(&self, namespace: &str) -> Result<DeletionResult, Error> {

@@ -35,7 +35,7 @@ const SLOW_IN_SILENCE: Duration = Duration::from_secs(1);
 const OUTAGE_RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(5));
 const NODE_LEASE_NAMESPACE: &str = "kube-node-lease";
 
-struct Controller {
+struct Reconciler {
     client: Client,
     /// The value of `--node-monitor-grace-period`.
     grace: Duration,
@@ -56,7 +56,7 @@ struct Controller {
 
 pub async fn run(context: Context) {
     let leases = context.informers.get(LEASES);
-    let controller = Arc::new(Controller {
+    let reconciler = Arc::new(Reconciler {
         nodes: context.informers.get(NODES),
         pods: context.informers.get(PODS),
         client: context.client,
@@ -69,17 +69,17 @@ pub async fn run(context: Context) {
         marked: Mutex::default(),
         zones: Mutex::default(),
     });
-    for informer in [&leases, &controller.nodes, &controller.pods] {
+    for informer in [&leases, &reconciler.nodes, &reconciler.pods] {
         informer.synced().await;
     }
     // Zone health must include all nodes before the first sync.
-    for node in controller.nodes.list() {
-        controller.zones.lock().observe(meta::name(&node), Some(&node));
+    for node in reconciler.nodes.list() {
+        reconciler.zones.lock().observe(meta::name(&node), Some(&node));
     }
     let queue = WorkQueue::new();
-    let this = Arc::clone(&controller);
+    let this = Arc::clone(&reconciler);
     let to = queue.clone();
-    worker::on_change(&controller.nodes, move |change| {
+    worker::on_change(&reconciler.nodes, move |change| {
         let name = meta::name(change.object()).to_owned();
         if let Some((reason, text)) = plan::registration_event(&change) {
             let message = format!("Node {name} event: {text} Controller");
@@ -96,7 +96,7 @@ pub async fn run(context: Context) {
         not_ready.into_iter().for_each(|node| to.add(node));
         to.add(name);
     });
-    let this = Arc::clone(&controller);
+    let this = Arc::clone(&reconciler);
     let to = queue.clone();
     worker::on_change(&leases, move |change| {
         if this.pulse.lock().beat(Instant::now()) {
@@ -114,28 +114,28 @@ pub async fn run(context: Context) {
             }
         }
     });
-    worker::run("node-lifecycle", queue, WORKERS, |name| sync(&controller, name)).await;
+    worker::run("node-lifecycle", queue, WORKERS, |name| sync(&reconciler, name)).await;
 }
 
-async fn sync(controller: &Controller, name: String) -> Result<Next, Error> {
-    let Some(mut node) = controller.nodes.get("", &name) else {
-        controller.last_heartbeat.lock().remove(&name);
-        controller.lease_versions.lock().remove(&name);
-        controller.marked.lock().remove(&name);
+async fn sync(reconciler: &Reconciler, name: String) -> Result<Next, Error> {
+    let Some(mut node) = reconciler.nodes.get("", &name) else {
+        reconciler.last_heartbeat.lock().remove(&name);
+        reconciler.lease_versions.lock().remove(&name);
+        reconciler.marked.lock().remove(&name);
         return Ok(Next::Done);
     };
-    let silence = controller.last_heartbeat.lock().entry(name.clone()).or_insert_with(Instant::now).elapsed();
-    let silence = controller.outage.lock().map_or(silence, |at| at.elapsed().min(silence));
-    let left = plan::grace(&node, controller.grace).saturating_sub(silence);
+    let silence = reconciler.last_heartbeat.lock().entry(name.clone()).or_insert_with(Instant::now).elapsed();
+    let silence = reconciler.outage.lock().map_or(silence, |at| at.elapsed().min(silence));
+    let left = plan::grace(&node, reconciler.grace).saturating_sub(silence);
     let now = Timestamp::now();
     if left.is_zero()
         && let Some(conditions) = plan::unknown_conditions(&node, now)
     {
         // The silence may be that of our own watch, and evicting a healthy node's pods costs more than one request.
         let asked = Instant::now();
-        match controller.read_lease(&name).await {
-            Ok(lease) if controller.observe_lease(&lease) => return Ok(Next::After(Duration::ZERO)),
-            _ if controller.outage.lock().is_some_and(|at| at >= asked) => return Ok(Next::After(Duration::ZERO)),
+        match reconciler.read_lease(&name).await {
+            Ok(lease) if reconciler.observe_lease(&lease) => return Ok(Next::After(Duration::ZERO)),
+            _ if reconciler.outage.lock().is_some_and(|at| at >= asked) => return Ok(Next::After(Duration::ZERO)),
             // The role that an older API server of upstream gives us has no access to Leases.
             Err(error) if error.status().is_none_or(|status| ![403, 404].contains(&status.code)) => {
                 return Err(error.into());
@@ -144,29 +144,29 @@ async fn sync(controller: &Controller, name: String) -> Result<Next, Error> {
         }
         warn!(node = %name, seconds = silence.as_secs(), "no heartbeat from node within the grace period");
         let patch = Patch::Strategic(json!({"status": {"conditions": conditions}}));
-        let patched = controller.noting_outage(controller.client.patch(NODES, None, &name, Some("status"), &patch));
+        let patched = reconciler.noting_outage(reconciler.client.patch(NODES, None, &name, Some("status"), &patch));
         match ignore_not_found(patched.await)? {
             Some(patched) => node = Arc::new(patched),
             None => return Ok(Next::Done),
         }
-        controller.events.record(&node, "Normal", "NodeNotReady", format!("Node {name} status is now: NodeNotReady"));
+        reconciler.events.record(&node, "Normal", "NodeNotReady", format!("Node {name} status is now: NodeNotReady"));
     }
     let eviction = match plan::eviction_taint_state(&node) {
         None => Eviction::Now,
-        Some(tainted) => controller.zones.lock().try_evict(&node, tainted, Instant::now()),
+        Some(tainted) => reconciler.zones.lock().try_evict(&node, tainted, Instant::now()),
     };
     if let Some(taints) = plan::taints(&node, eviction, now) {
         // The patch replaces the whole list, so the resource version must guard concurrent changes.
         let metadata = json!({"resourceVersion": meta::resource_version(&node)});
         let patch = Patch::Merge(json!({"metadata": metadata, "spec": {"taints": taints}}));
-        ignore_not_found(controller.client.patch(NODES, None, &name, None, &patch).await)?;
+        ignore_not_found(reconciler.client.patch(NODES, None, &name, None, &patch).await)?;
     }
     let is_unknown = meta::condition(&node, "Ready").is_some_and(|ready| ready["status"] == "Unknown");
     if !is_unknown {
-        controller.marked.lock().remove(&name);
-    } else if !controller.marked.lock().contains(&name) {
-        controller.mark_pods_not_ready(&name, now).await?;
-        controller.marked.lock().insert(name);
+        reconciler.marked.lock().remove(&name);
+    } else if !reconciler.marked.lock().contains(&name) {
+        reconciler.mark_pods_not_ready(&name, now).await?;
+        reconciler.marked.lock().insert(name);
     }
     let deadline = (!left.is_zero()).then_some(left);
     let later = match eviction {
@@ -180,7 +180,7 @@ fn is_outage(error: &client::Error) -> bool {
     error.status().is_none_or(|status| status.code >= 500)
 }
 
-impl Controller {
+impl Reconciler {
     /// Reads a node's Lease from the server. It waits an outage out, so that the grace begins at its end.
     async fn read_lease(&self, name: &str) -> Result<Value, client::Error> {
         let mut retry = OUTAGE_RETRY;

@@ -27,7 +27,7 @@ const QUARANTINE: Duration = Duration::from_secs(40);
 /// The queue key for the threshold check. It cannot collide with pod keys, which contain a slash.
 const FINISHED: &str = "finished";
 
-struct Controller {
+struct Reconciler {
     client: Client,
     nodes: Informer,
     pods: Informer,
@@ -39,7 +39,7 @@ struct Controller {
 }
 
 pub async fn run(context: Context) {
-    let controller = Arc::new(Controller {
+    let reconciler = Arc::new(Reconciler {
         nodes: context.informers.get(NODES),
         pods: context.informers.get(PODS),
         client: context.client,
@@ -47,12 +47,12 @@ pub async fn run(context: Context) {
         finished: Mutex::default(),
         absent: Mutex::default(),
     });
-    controller.nodes.synced().await;
-    controller.pods.synced().await;
+    reconciler.nodes.synced().await;
+    reconciler.pods.synced().await;
     let queue = WorkQueue::new();
-    let this = Arc::clone(&controller);
+    let this = Arc::clone(&reconciler);
     let to = queue.clone();
-    worker::on_change(&controller.nodes, move |change| {
+    worker::on_change(&reconciler.nodes, move |change| {
         let name = meta::name(change.object());
         let stays = matches!(change, Change::Applied { .. });
         if stays {
@@ -62,9 +62,9 @@ pub async fn run(context: Context) {
             index::find(&this.pods, Key::Node(name)).for_each(|pod| to.add(meta::key(&pod)));
         }
     });
-    let this = Arc::clone(&controller);
+    let this = Arc::clone(&reconciler);
     let to = queue.clone();
-    worker::on_change(&controller.pods, move |change| {
+    worker::on_change(&reconciler.pods, move |change| {
         if this.finished.lock().observe(&change) {
             to.add(FINISHED.to_owned());
         }
@@ -75,46 +75,46 @@ pub async fn run(context: Context) {
             to.add(meta::key(new));
         }
     });
-    worker::run("pod-garbage-collector", queue, 4, |key| sync(&controller, key)).await;
+    worker::run("pod-garbage-collector", queue, 4, |key| sync(&reconciler, key)).await;
 }
 
-async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
+async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
     if key == FINISHED {
-        let surplus = controller.finished.lock().surplus(controller.threshold);
+        let surplus = reconciler.finished.lock().surplus(reconciler.threshold);
         for plan::Entry { namespace, name, uid, .. } in surplus {
-            if let Some(pod) = controller.pods.get(&namespace, &name).filter(|pod| meta::uid(pod) == uid) {
-                controller.remove(&pod).await?;
+            if let Some(pod) = reconciler.pods.get(&namespace, &name).filter(|pod| meta::uid(pod) == uid) {
+                reconciler.remove(&pod).await?;
             }
         }
         return Ok(Next::Done);
     }
     let (namespace, name) = meta::split_key(&key);
-    let Some(pod) = controller.pods.get(namespace, name) else { return Ok(Next::Done) };
+    let Some(pod) = reconciler.pods.get(namespace, name) else { return Ok(Next::Done) };
     let node = tree::str_at(&pod, &["spec", "nodeName"]);
-    let found = controller.nodes.get("", node);
+    let found = reconciler.nodes.get("", node);
     if node.is_empty() || found.is_some() {
         if pods::is_terminating(&pod) && found.is_none_or(|node| plan::is_out_of_service(&node)) {
-            controller.fail(&pod, Vec::new()).await?;
-            controller.remove(&pod).await?;
+            reconciler.fail(&pod, Vec::new()).await?;
+            reconciler.remove(&pod).await?;
         }
         return Ok(Next::Done);
     }
-    let absent_for = controller.absent.lock().entry(node.to_owned()).or_insert_with(Instant::now).elapsed();
+    let absent_for = reconciler.absent.lock().entry(node.to_owned()).or_insert_with(Instant::now).elapsed();
     if absent_for < QUARANTINE {
         return Ok(Next::After(QUARANTINE - absent_for));
     }
-    if ignore_not_found(controller.client.get(NODES, None, node).await)?.is_some() {
+    if ignore_not_found(reconciler.client.get(NODES, None, node).await)?.is_some() {
         return Ok(Next::Done);
     }
     info!(pod = %key, node, "deleting pod whose node no longer exists");
     let message = "PodGC: node no longer exists";
     let lost = pods::disruption_target(&pod, "DeletionByPodGC", message, Timestamp::now());
-    controller.fail(&pod, vec![lost]).await?;
-    controller.remove(&pod).await?;
+    reconciler.fail(&pod, vec![lost]).await?;
+    reconciler.remove(&pod).await?;
     Ok(Next::Done)
 }
 
-impl Controller {
+impl Reconciler {
     /// Sets the phase to Failed, so that the pod's owner sees a terminal state.
     async fn fail(&self, pod: &Value, conditions: Vec<Value>) -> Result<(), Error> {
         if pods::is_finished(pod) {

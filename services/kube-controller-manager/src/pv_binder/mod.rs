@@ -22,7 +22,7 @@ use crate::worker::{self, Next};
 
 use plan::{Observed, Step};
 
-struct Controller {
+struct Reconciler {
     client: Client,
     events: Events,
     claims: Informer,
@@ -33,7 +33,7 @@ struct Controller {
 }
 
 pub async fn run(context: Context) {
-    let controller = Arc::new(Controller {
+    let reconciler = Arc::new(Reconciler {
         claims: context.informers.get(PERSISTENTVOLUMECLAIMS),
         volumes: context.informers.get(PERSISTENTVOLUMES),
         classes: context.informers.get(STORAGECLASSES),
@@ -41,11 +41,11 @@ pub async fn run(context: Context) {
         events: context.events,
         queue: WorkQueue::new(),
     });
-    for informer in [&controller.claims, &controller.volumes, &controller.classes] {
+    for informer in [&reconciler.claims, &reconciler.volumes, &reconciler.classes] {
         informer.synced().await;
     }
-    let this = Arc::clone(&controller);
-    worker::on_change(&controller.claims, move |change| {
+    let this = Arc::clone(&reconciler);
+    worker::on_change(&reconciler.claims, move |change| {
         let claim = change.object();
         this.queue.add(meta::key(claim));
         let volume = plan::volume_name(claim);
@@ -58,8 +58,8 @@ pub async fn run(context: Context) {
             held.for_each(|volume| this.queue.add(meta::name(&volume).to_owned()));
         }
     });
-    let this = Arc::clone(&controller);
-    worker::on_change(&controller.volumes, move |change| {
+    let this = Arc::clone(&reconciler);
+    worker::on_change(&reconciler.volumes, move |change| {
         let volume = change.object();
         this.queue.add(meta::name(volume).to_owned());
         this.enqueue_claims(Key::Volume(meta::name(volume)));
@@ -73,31 +73,31 @@ pub async fn run(context: Context) {
             }
         }
     });
-    let this = Arc::clone(&controller);
-    worker::on_change(&controller.classes, move |change| {
+    let this = Arc::clone(&reconciler);
+    worker::on_change(&reconciler.classes, move |change| {
         this.enqueue_claims(Key::Unbound(meta::name(change.object())));
         if storage::is_default_class(change.object()) {
             this.enqueue_claims(Key::Unbound(""));
         }
     });
-    worker::run("persistentvolume-binder", controller.queue.clone(), 1, |key| sync(&controller, key)).await;
+    worker::run("persistentvolume-binder", reconciler.queue.clone(), 1, |key| sync(&reconciler, key)).await;
 }
 
-async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
+async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
     let Some((namespace, name)) = key.split_once('/') else {
-        let Some(volume) = controller.volumes.get("", &key) else { return Ok(Next::Done) };
-        let holder = controller.holder(&volume).await?;
+        let Some(volume) = reconciler.volumes.get("", &key) else { return Ok(Next::Done) };
+        let holder = reconciler.holder(&volume).await?;
         let steps = plan::volume(&volume, holder.as_deref());
-        return controller.apply(&volume, steps).await;
+        return reconciler.apply(&volume, steps).await;
     };
-    let Some(claim) = controller.claims.get(namespace, name) else { return Ok(Next::Done) };
-    let class = controller.classes.get("", storage::class_of(&claim));
-    let volumes = controller.candidates(&claim, class.as_deref());
-    let classes = index::find(&controller.classes, Key::DefaultClass).collect::<Vec<_>>();
+    let Some(claim) = reconciler.claims.get(namespace, name) else { return Ok(Next::Done) };
+    let class = reconciler.classes.get("", storage::class_of(&claim));
+    let volumes = reconciler.candidates(&claim, class.as_deref());
+    let classes = index::find(&reconciler.classes, Key::DefaultClass).collect::<Vec<_>>();
     let observed =
         Observed { volumes: &volumes, class: class.as_deref(), default_class: plan::default_class(&classes) };
     let steps = plan::claim(&claim, &observed);
-    controller.apply(&claim, steps).await
+    reconciler.apply(&claim, steps).await
 }
 
 /// Tells whether a claim is gone or has just got its volume, so that it will take no other.
@@ -109,7 +109,7 @@ fn strands_volumes(change: &Change) -> bool {
     }
 }
 
-impl Controller {
+impl Reconciler {
     fn enqueue_claims(&self, key: Key<'_>) {
         index::find(&self.claims, key).for_each(|claim| self.queue.add(meta::key(&claim)));
     }

@@ -28,7 +28,7 @@ use plan::Action;
 
 const WORKERS: usize = 5;
 
-struct Controller {
+struct Reconciler {
     client: Client,
     resource: Resource<'static>,
     sets: Informer,
@@ -41,25 +41,25 @@ pub async fn run(context: Context) {
 
 /// Runs the controller for either ReplicaSets or ReplicationControllers.
 pub async fn run_for(context: Context, resource: Resource<'static>) {
-    let controller = Controller {
+    let reconciler = Reconciler {
         sets: context.informers.get(resource),
         pods: PodControl::new(&context),
         client: context.client,
         resource,
     };
     let queue = WorkQueue::new();
-    controller.sets.synced().await;
-    controller.pods.pods().synced().await;
-    let pods = Arc::clone(&controller.pods);
-    worker::on_own_change(&controller.sets, &queue, move |change| {
+    reconciler.sets.synced().await;
+    reconciler.pods.pods().synced().await;
+    let pods = Arc::clone(&reconciler.pods);
+    worker::on_own_change(&reconciler.sets, &queue, move |change| {
         if let Change::Deleted(set) = change {
             pods.forget(set);
         }
     });
-    controller.pods.watch(&controller.sets, resource.kind, &queue, |set, pod| {
+    reconciler.pods.watch(&reconciler.sets, resource.kind, &queue, |set, pod| {
         selector(set).is_ok_and(|s| s.matches(meta::labels(pod)))
     });
-    worker::run(resource.plural, queue, WORKERS, |key| sync(&controller, key)).await;
+    worker::run(resource.plural, queue, WORKERS, |key| sync(&reconciler, key)).await;
 }
 
 /// Parses the selector. A ReplicationController's is a plain map, which selects nothing if it is empty.
@@ -72,13 +72,13 @@ fn selector(set: &Value) -> Result<LabelSelector, Error> {
         .map_err(|e| Error::Object(format!("ReplicaSet {}: spec.selector: {e}", meta::key(set))))
 }
 
-async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
+async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
     let (namespace, name) = meta::split_key(&key);
-    let Some(set) = controller.sets.get(namespace, name) else { return Ok(Next::Done) };
+    let Some(set) = reconciler.sets.get(namespace, name) else { return Ok(Next::Done) };
     let selector = selector(&set)?;
-    let (candidates, waiting) = controller.pods.candidates(&set);
+    let (candidates, waiting) = reconciler.pods.candidates(&set);
     let claim = owners::claim(&set, candidates, |pod: &Pod| pod.is_selected_by(&selector));
-    let pods = owners::apply(&controller.client, &set, controller.resource, PODS, claim).await?;
+    let pods = owners::apply(&reconciler.client, &set, reconciler.resource, PODS, claim).await?;
 
     let now = Timestamp::now();
     let mut failure = None;
@@ -87,12 +87,12 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
             Action::Nothing => None,
             Action::Create(count) => {
                 let pod = pod_control::from_template(&set, &set["spec"]["template"]);
-                let created = controller.pods.create(&set, &vec![pod; count]).await;
+                let created = reconciler.pods.create(&set, &vec![pod; count]).await;
                 created.err().map(|e| ("FailedCreate", e))
             }
             Action::Delete(count) => {
-                let victims = ranking::victims(&pods, &controller.related_pods(&set), count, now);
-                controller.pods.delete(&set, &victims).await.err().map(|e| ("FailedDelete", e))
+                let victims = ranking::victims(&pods, &reconciler.related_pods(&set), count, now);
+                reconciler.pods.delete(&set, &victims).await.err().map(|e| ("FailedDelete", e))
             }
         };
     }
@@ -101,7 +101,7 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
     if let Some(status) = outcome.status {
         let mut update = Value::clone(&set);
         update["status"] = status;
-        controller.client.update_sub(controller.resource, Some(namespace), name, "status", &update).await?;
+        reconciler.client.update_sub(reconciler.resource, Some(namespace), name, "status", &update).await?;
     }
     if let Some((_, error)) = failure {
         return Err(error);
@@ -110,7 +110,7 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
     Ok(deadline.map_or(Next::Done, Next::After))
 }
 
-impl Controller {
+impl Reconciler {
     /// Returns the pods of all ReplicaSets with the same controller, for ranking during scale-down.
     fn related_pods(&self, set: &Value) -> Vec<Arc<Pod>> {
         let pods = self.pods.pods();

@@ -28,7 +28,7 @@ use crate::worker::{self, Next};
 const POD: &str = "pod/";
 const CLAIM: &str = "claim/";
 
-struct Controller {
+struct Reconciler {
     client: Client,
     events: Events,
     pods: Informer,
@@ -39,7 +39,7 @@ struct Controller {
 }
 
 pub async fn run(context: Context) {
-    let controller = Arc::new(Controller {
+    let reconciler = Arc::new(Reconciler {
         pods: context.informers.get(PODS),
         claims: context.informers.get(RESOURCECLAIMS),
         templates: context.informers.get(RESOURCECLAIMTEMPLATES),
@@ -47,12 +47,12 @@ pub async fn run(context: Context) {
         events: context.events,
         expectations: Expectations::default(),
     });
-    for informer in [&controller.pods, &controller.claims, &controller.templates] {
+    for informer in [&reconciler.pods, &reconciler.claims, &reconciler.templates] {
         informer.synced().await;
     }
     let queue = WorkQueue::new();
     let to = queue.clone();
-    worker::on_change(&controller.pods, move |change| {
+    worker::on_change(&reconciler.pods, move |change| {
         let pod = change.object();
         if tree::items(pod, &["spec", "resourceClaims"]).is_empty() && claims_of(pod).next().is_none() {
             return;
@@ -62,9 +62,9 @@ pub async fn run(context: Context) {
             to.add(format!("{CLAIM}{}/{claim}", meta::namespace(pod)));
         }
     });
-    let this = Arc::clone(&controller);
+    let this = Arc::clone(&reconciler);
     let to = queue.clone();
-    worker::on_change(&controller.claims, move |change| {
+    worker::on_change(&reconciler.claims, move |change| {
         let claim = change.object();
         this.expectations.remove(meta::uid(claim));
         to.add(format!("{CLAIM}{}", meta::key(claim)));
@@ -72,28 +72,28 @@ pub async fn run(context: Context) {
             to.add(format!("{POD}{}/{}", meta::namespace(claim), tree::str_at(owner, &["name"])));
         }
     });
-    let this = Arc::clone(&controller);
+    let this = Arc::clone(&reconciler);
     let to = queue.clone();
-    worker::on_change(&controller.templates, move |change| {
+    worker::on_change(&reconciler.templates, move |change| {
         let template = change.object();
         let users = index::find(&this.pods, Key::ClaimTemplate(meta::namespace(template), meta::name(template)));
         users.for_each(|pod| to.add(format!("{POD}{}", meta::key(&pod))));
     });
     // A single worker serializes the syncs of a pod and its claims, which avoids duplicate claims.
-    worker::run("resource-claim", queue, 1, |key| sync(&controller, key)).await;
+    worker::run("resource-claim", queue, 1, |key| sync(&reconciler, key)).await;
 }
 
-async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
+async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
     if let Some(key) = key.strip_prefix(POD) {
-        return controller.pod(key).await;
+        return reconciler.pod(key).await;
     }
     if let Some(key) = key.strip_prefix(CLAIM) {
-        controller.claim(key).await?;
+        reconciler.claim(key).await?;
     }
     Ok(Next::Done)
 }
 
-impl Controller {
+impl Reconciler {
     async fn pod(&self, key: &str) -> Result<Next, Error> {
         let (namespace, name) = meta::split_key(key);
         let Some(pod) = self.pods.get(namespace, name) else { return Ok(Next::Done) };

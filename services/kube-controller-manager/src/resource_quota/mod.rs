@@ -103,7 +103,7 @@ fn is_followed(resource: Resource<'static>) -> bool {
     trim::COMPACT.contains(&resource) || [PERSISTENTVOLUMECLAIMS, RESOURCECLAIMS].contains(&resource)
 }
 
-struct Controller {
+struct Reconciler {
     client: Client,
     quotas: Informer,
     informers: Informers,
@@ -116,7 +116,7 @@ struct Controller {
 
 pub async fn run(context: Context) {
     context.resources.start().await;
-    let controller = Arc::new(Controller {
+    let reconciler = Arc::new(Reconciler {
         quotas: context.informers.get(RESOURCEQUOTAS),
         client: context.client,
         informers: context.informers,
@@ -125,9 +125,9 @@ pub async fn run(context: Context) {
         coalescing: Mutex::default(),
         ledgers: Mutex::default(),
     });
-    controller.quotas.synced().await;
-    let this = Arc::clone(&controller);
-    worker::on_change(&controller.quotas, move |change| match change {
+    reconciler.quotas.synced().await;
+    let this = Arc::clone(&reconciler);
+    worker::on_change(&reconciler.quotas, move |change| match change {
         Change::Applied { old: Some(old), new } if old["spec"] == new["spec"] => {
             let key = meta::key(&new);
             if old["status"]["used"] != new["status"]["used"] {
@@ -138,8 +138,8 @@ pub async fn run(context: Context) {
         Change::Deleted(quota) => drop(this.ledgers.lock().remove(&meta::key(&quota))),
         Change::Applied { new, .. } => this.queue.add(meta::key(&new)),
     });
-    let mut changes = controller.resources.subscribe();
-    let this = Arc::clone(&controller);
+    let mut changes = reconciler.resources.subscribe();
+    let this = Arc::clone(&reconciler);
     tokio::spawn(task::lasting("quota usage", async move {
         while let Some((resource, change)) = changes.recv().await {
             if resource.plural == DEVICECLASSES.plural {
@@ -157,7 +157,7 @@ pub async fn run(context: Context) {
             }
         }
     }));
-    worker::run("resourcequota", controller.queue.clone(), 5, |key| sync(&controller, key)).await;
+    worker::run("resourcequota", reconciler.queue.clone(), 5, |key| sync(&reconciler, key)).await;
 }
 
 /// Tells whether a change can affect usage. Additions and deletions always can.
@@ -191,7 +191,7 @@ fn counts_claimed_devices(quota: &Value) -> bool {
     tree::map_at(quota, &["spec", "hard"]).into_iter().flatten().any(|(name, _)| quota::counts_claimed_devices(name))
 }
 
-impl Controller {
+impl Reconciler {
     fn record(&self, key: &str, resource: Resource<'static>, name: &str, released: &ResourceList) {
         let mut ledgers = self.ledgers.lock();
         let ledger = ledgers.entry(key.to_owned()).or_default();
@@ -235,24 +235,24 @@ impl Controller {
     }
 }
 
-async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
+async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
     let (namespace, name) = meta::split_key(&key);
-    let Some(quota) = controller.quotas.get(namespace, name) else { return Ok(Next::Done) };
+    let Some(quota) = reconciler.quotas.get(namespace, name) else { return Ok(Next::Done) };
     if meta::deletion_timestamp(&quota).is_some() {
         return Ok(Next::Done);
     }
-    let claimed = controller.claimed(&quota).await;
+    let claimed = reconciler.claimed(&quota).await;
     let mut sources = Vec::new();
     for (group, plural) in plan::kinds(&quota) {
         // A resource that is not served has no objects.
-        let Some(resource) = controller.resources.of_plural(&group, &plural) else { continue };
-        let informer = controller.informers.get(resource);
+        let Some(resource) = reconciler.resources.of_plural(&group, &plural) else { continue };
+        let informer = reconciler.informers.get(resource);
         informer.synced().await;
         sources.push((resource, informer));
     }
     let now = Timestamp::now();
     let (released, counted, charged, changed, mut tallies) = {
-        let mut ledgers = controller.ledgers.lock();
+        let mut ledgers = reconciler.ledgers.lock();
         let ledger = ledgers.entry(key.clone()).or_default();
         let charged = ledger.charged.map(|at| at + CHARGE_TIMEOUT).filter(|arrived| *arrived > Instant::now());
         let followed = sources.iter().map(|(resource, _)| *resource).filter(|resource| is_followed(*resource));
@@ -265,15 +265,15 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
         // The ledger may lag behind the caches, so only they can say that a charged object was never created.
         count = tallies.count(&quota, &sources, Changed::new(), claimed, None, now);
     }
-    if let Some(ledger) = controller.ledgers.lock().get_mut(&key) {
+    if let Some(ledger) = reconciler.ledgers.lock().get_mut(&key) {
         ledger.tallies = tallies;
     }
     if let Some(status) = count.status {
         let mut new = Value::clone(&quota);
         new["status"] = status;
-        controller.client.update_sub(RESOURCEQUOTAS, Some(namespace), name, "status", &new).await?;
+        reconciler.client.update_sub(RESOURCEQUOTAS, Some(namespace), name, "status", &new).await?;
     }
-    if let Some(ledger) = controller.ledgers.lock().get_mut(&key) {
+    if let Some(ledger) = reconciler.ledgers.lock().get_mut(&key) {
         plan::subtract(&mut ledger.released, &released);
         ledger.counted = now;
     }

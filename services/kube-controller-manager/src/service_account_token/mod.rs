@@ -24,7 +24,7 @@ use crate::worker::{self, Next};
 /// Maximum lifetime of a TokenRequest in seconds, about 136 years.
 const LIFETIME: i64 = 1 << 32;
 
-struct Controller {
+struct Reconciler {
     client: Client,
     secrets: Informer,
     accounts: Informer,
@@ -32,24 +32,24 @@ struct Controller {
 }
 
 pub async fn run(context: Context) {
-    let controller = Arc::new(Controller {
+    let reconciler = Arc::new(Reconciler {
         secrets: context.informers.get(SECRETS),
         accounts: context.informers.get(SERVICEACCOUNTS),
         client: context.client,
         root_ca: context.root_ca,
     });
-    controller.secrets.synced().await;
-    controller.accounts.synced().await;
+    reconciler.secrets.synced().await;
+    reconciler.accounts.synced().await;
     let queue = WorkQueue::new();
     let to = queue.clone();
-    worker::on_change(&controller.secrets, move |change| {
+    worker::on_change(&reconciler.secrets, move |change| {
         if plan::is_token(change.object()) {
             to.add(meta::key(change.object()));
         }
     });
-    let this = Arc::clone(&controller);
+    let this = Arc::clone(&reconciler);
     let to = queue.clone();
-    worker::on_change(&controller.accounts, move |change| {
+    worker::on_change(&reconciler.accounts, move |change| {
         // Only the creation or deletion of an account affects its tokens.
         if matches!(&change, Change::Applied { old: Some(_), .. }) {
             return;
@@ -58,25 +58,25 @@ pub async fn run(context: Context) {
         let tokens = index::find(&this.secrets, Key::TokenOf(meta::namespace(account), meta::name(account)));
         tokens.for_each(|secret| to.add(meta::key(&secret)));
     });
-    worker::run("serviceaccount-token", queue, 5, |key| sync(&controller, key)).await;
+    worker::run("serviceaccount-token", queue, 5, |key| sync(&reconciler, key)).await;
 }
 
-async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
+async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
     let (namespace, name) = meta::split_key(&key);
-    let Some(known) = controller.secrets.get(namespace, name).filter(|secret| plan::is_token(secret)) else {
+    let Some(known) = reconciler.secrets.get(namespace, name).filter(|secret| plan::is_token(secret)) else {
         return Ok(Next::Done);
     };
-    let account = controller.accounts.get(namespace, plan::account_of(&known));
-    if plan::plan(&known, account.as_deref(), &controller.root_ca) == Step::Nothing {
+    let account = reconciler.accounts.get(namespace, plan::account_of(&known));
+    if plan::plan(&known, account.as_deref(), &reconciler.root_ca) == Step::Nothing {
         return Ok(Next::Done);
     }
     // The caches can be stale, so reread both objects before writing.
-    let Some(mut secret) = ignore_not_found(controller.client.get(SECRETS, Some(namespace), name).await)? else {
+    let Some(mut secret) = ignore_not_found(reconciler.client.get(SECRETS, Some(namespace), name).await)? else {
         return Ok(Next::Done);
     };
     let owner = plan::account_of(&secret).to_owned();
-    let account = ignore_not_found(controller.client.get(SERVICEACCOUNTS, Some(namespace), &owner).await)?;
-    match plan::plan(&secret, account.as_ref(), &controller.root_ca) {
+    let account = ignore_not_found(reconciler.client.get(SERVICEACCOUNTS, Some(namespace), &owner).await)?;
+    match plan::plan(&secret, account.as_ref(), &reconciler.root_ca) {
         Step::Nothing => {}
         Step::Delete => {
             let params = DeleteParams {
@@ -84,25 +84,25 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
                 resource_version: Some(meta::resource_version(&secret).to_owned()),
                 ..DeleteParams::default()
             };
-            ignore_not_found(controller.client.delete(SECRETS, Some(namespace), name, &params).await)?;
+            ignore_not_found(reconciler.client.delete(SECRETS, Some(namespace), name, &params).await)?;
         }
         Step::Fill { entries, token } => {
             for (entry, value) in entries {
                 secret["data"][entry] = value.into();
             }
             if token {
-                let text = controller.token(namespace, &owner, meta::uid(&secret), name).await?;
+                let text = reconciler.token(namespace, &owner, meta::uid(&secret), name).await?;
                 secret["data"]["token"] = STANDARD.encode(text).into();
             }
             let uid = account.as_ref().map(|account| meta::uid(account).to_owned()).unwrap_or_default();
             meta::set_annotation(&mut secret, plan::UID, &uid);
-            ignore_not_found(controller.client.update(SECRETS, Some(namespace), name, &secret).await)?;
+            ignore_not_found(reconciler.client.update(SECRETS, Some(namespace), name, &secret).await)?;
         }
     }
     Ok(Next::Done)
 }
 
-impl Controller {
+impl Reconciler {
     async fn token(&self, namespace: &str, account: &str, uid: &str, secret: &str) -> Result<String, Error> {
         let bound = json!({"apiVersion": "v1", "kind": "Secret", "name": secret, "uid": uid});
         let request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest",

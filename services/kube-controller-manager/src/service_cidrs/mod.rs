@@ -16,24 +16,24 @@ use crate::error::{Error, ignore_not_found};
 use crate::resource::{IPADDRESSES, SERVICECIDRS};
 use crate::worker::{self, Next};
 
-struct Controller {
+struct Reconciler {
     client: Client,
     ranges: Informer,
     addresses: Informer,
 }
 
 pub async fn run(context: Context) {
-    let controller = Arc::new(Controller {
+    let reconciler = Arc::new(Reconciler {
         ranges: context.informers.get(SERVICECIDRS),
         addresses: context.informers.get(IPADDRESSES),
         client: context.client,
     });
-    controller.ranges.synced().await;
-    controller.addresses.synced().await;
+    reconciler.ranges.synced().await;
+    reconciler.addresses.synced().await;
     let queue = WorkQueue::new();
     // ServiceCIDRs are few and can overlap, so enqueue all of them. IPAddresses affect only their terminating ones.
-    for (informer, all) in [(&controller.ranges, true), (&controller.addresses, false)] {
-        let ranges = controller.ranges.clone();
+    for (informer, all) in [(&reconciler.ranges, true), (&reconciler.addresses, false)] {
+        let ranges = reconciler.ranges.clone();
         let to = queue.clone();
         worker::on_change(informer, move |change| {
             let holds = |range: &Value| meta::name(change.object()).parse().is_ok_and(|ip| plan::contains(range, ip));
@@ -41,25 +41,25 @@ pub async fn run(context: Context) {
             concerned.for_each(|range| to.add(meta::name(&range).to_owned()));
         });
     }
-    worker::run("service-cidrs", queue, 1, |name| sync(&controller, name)).await;
+    worker::run("service-cidrs", queue, 1, |name| sync(&reconciler, name)).await;
 }
 
-async fn sync(controller: &Controller, name: String) -> Result<Next, Error> {
-    let Some(range) = controller.ranges.get("", &name) else { return Ok(Next::Done) };
-    let addresses = if meta::deletion_timestamp(&range).is_some() { controller.addresses.list() } else { Vec::new() };
+async fn sync(reconciler: &Reconciler, name: String) -> Result<Next, Error> {
+    let Some(range) = reconciler.ranges.get("", &name) else { return Ok(Next::Done) };
+    let addresses = if meta::deletion_timestamp(&range).is_some() { reconciler.addresses.list() } else { Vec::new() };
     let used: Vec<&str> = addresses.iter().map(|address| meta::name(address)).collect();
-    let plan = plan::plan(&range, &controller.ranges.list(), &used, Timestamp::now());
+    let plan = plan::plan(&range, &reconciler.ranges.list(), &used, Timestamp::now());
     if let Some(finalizers) = plan.finalizers {
         let metadata = json!({"uid": meta::uid(&range), "resourceVersion": meta::resource_version(&range),
                               "finalizers": finalizers});
         let patch = Patch::Merge(json!({"metadata": metadata}));
-        ignore_not_found(controller.client.patch(SERVICECIDRS, None, &name, None, &patch).await)?;
+        ignore_not_found(reconciler.client.patch(SERVICECIDRS, None, &name, None, &patch).await)?;
         return Ok(Next::Done);
     }
     if let Some(status) = plan.status {
         let mut new = Value::clone(&range);
         new["status"] = status;
-        ignore_not_found(controller.client.update_sub(SERVICECIDRS, None, &name, "status", &new).await)?;
+        ignore_not_found(reconciler.client.update_sub(SERVICECIDRS, None, &name, "status", &new).await)?;
     }
     Ok(plan.next.map_or(Next::Done, Next::After))
 }

@@ -31,7 +31,7 @@ use plan::{Action, Observed, Spec};
 
 const WORKERS: usize = 5;
 
-struct Controller {
+struct Reconciler {
     client: Client,
     events: Events,
     sets: Informer,
@@ -42,7 +42,7 @@ struct Controller {
 
 pub async fn run(context: Context) {
     let revisions = context.informers.get(CONTROLLERREVISIONS);
-    let controller = Controller {
+    let reconciler = Reconciler {
         sets: context.informers.get(STATEFULSETS),
         claims: context.informers.get(PERSISTENTVOLUMECLAIMS),
         history: History { client: context.client.clone(), revisions, owner: STATEFULSETS },
@@ -51,19 +51,19 @@ pub async fn run(context: Context) {
         events: context.events,
     };
     let queue = WorkQueue::new();
-    for informer in [&controller.sets, &controller.claims, &controller.history.revisions, controller.pods.pods()] {
+    for informer in [&reconciler.sets, &reconciler.claims, &reconciler.history.revisions, reconciler.pods.pods()] {
         informer.synced().await;
     }
-    let pods = Arc::clone(&controller.pods);
-    worker::on_own_change(&controller.sets, &queue, move |change| {
+    let pods = Arc::clone(&reconciler.pods);
+    worker::on_own_change(&reconciler.sets, &queue, move |change| {
         if let Change::Deleted(set) = change {
             pods.forget(set);
         }
     });
-    controller.pods.watch(&controller.sets, STATEFULSETS.kind, &queue, |set, pod| {
+    reconciler.pods.watch(&reconciler.sets, STATEFULSETS.kind, &queue, |set, pod| {
         pod::ordinal(meta::name(set), pod.name()).is_some() && selector(set).is_ok_and(|s| s.matches(meta::labels(pod)))
     });
-    worker::run("statefulset", queue, WORKERS, |key| sync(&controller, key)).await;
+    worker::run("statefulset", queue, WORKERS, |key| sync(&reconciler, key)).await;
 }
 
 fn selector(set: &Value) -> Result<LabelSelector, Error> {
@@ -71,39 +71,39 @@ fn selector(set: &Value) -> Result<LabelSelector, Error> {
         .map_err(|e| Error::Object(format!("StatefulSet {}: spec.selector: {e}", meta::key(set))))
 }
 
-async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
+async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
     let (namespace, name) = meta::split_key(&key);
-    let Some(set) = controller.sets.get(namespace, name) else { return Ok(Next::Done) };
+    let Some(set) = reconciler.sets.get(namespace, name) else { return Ok(Next::Done) };
     let selector = selector(&set)?;
-    let (candidates, waiting) = controller.pods.candidates(&set);
+    let (candidates, waiting) = reconciler.pods.candidates(&set);
     let claim = owners::claim(&set, candidates, |pod: &Pod| {
         pod.is_selected_by(&selector) && pod::ordinal(name, pod.name()).is_some()
     });
-    let pods = owners::apply(&controller.client, &set, STATEFULSETS, PODS, claim).await?;
+    let pods = owners::apply(&reconciler.client, &set, STATEFULSETS, PODS, claim).await?;
     if let Some(left) = waiting {
         return Ok(Next::After(left));
     }
-    let revisions = controller.history.of(&set, &selector).await?;
-    let (update, collisions) = controller.history.ensure_revision(&set, &revisions).await?;
+    let revisions = reconciler.history.of(&set, &selector).await?;
+    let (update, collisions) = reconciler.history.ensure_revision(&set, &revisions).await?;
     let current = revisions.iter().find(|r| meta::name(r) == tree::str_at(&set, &["status", "currentRevision"]));
     let current = current.unwrap_or(&update);
-    controller.apply_retention_policy(&set, &pods).await?;
+    reconciler.apply_retention_policy(&set, &pods).await?;
     let plan =
         plan::plan(&Observed { set: &set, pods: &pods, current, update: &update, collisions, now: Timestamp::now() });
-    let done = controller.apply(&set, plan.actions).await;
+    let done = reconciler.apply(&set, plan.actions).await;
     if let Some(status) = plan.status {
         let mut new = Value::clone(&set);
         new["status"] = status;
-        controller.client.update_sub(STATEFULSETS, Some(namespace), name, "status", &new).await?;
+        reconciler.client.update_sub(STATEFULSETS, Some(namespace), name, "status", &new).await?;
     }
     done?;
     let mut live = BTreeSet::from([meta::name(current).to_owned(), meta::name(&update).to_owned()]);
     live.extend(pods.iter().filter_map(|pod| pod.labels.get(HASH_LABEL)).map(str::to_owned));
-    controller.history.truncate(&set, &revisions, &live).await?;
+    reconciler.history.truncate(&set, &revisions, &live).await?;
     Ok(plan.next.map_or(Next::Done, Next::After))
 }
 
-impl Controller {
+impl Reconciler {
     async fn apply(&self, set: &Value, actions: Vec<Action>) -> Result<(), Error> {
         for action in actions {
             match action {

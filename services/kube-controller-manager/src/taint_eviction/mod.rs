@@ -23,7 +23,7 @@ use crate::{clock, pods};
 
 const WORKERS: usize = 8;
 
-struct Controller {
+struct Reconciler {
     client: Client,
     events: Events,
     nodes: Informer,
@@ -34,19 +34,19 @@ struct Controller {
 }
 
 pub async fn run(context: Context) {
-    let controller = Arc::new(Controller {
+    let reconciler = Arc::new(Reconciler {
         nodes: context.informers.get(NODES),
         pods: context.informers.get(PODS),
         client: context.client,
         events: context.events,
         scheduled: Mutex::default(),
     });
-    controller.nodes.synced().await;
-    controller.pods.synced().await;
+    reconciler.nodes.synced().await;
+    reconciler.pods.synced().await;
     let queue = WorkQueue::new();
-    let this = Arc::clone(&controller);
+    let this = Arc::clone(&reconciler);
     let to = queue.clone();
-    worker::on_later_change(&controller.pods, move |change| match &change {
+    worker::on_later_change(&reconciler.pods, move |change| match &change {
         Change::Deleted(pod) => {
             this.scheduled.lock().remove(meta::uid(pod));
         }
@@ -58,45 +58,45 @@ pub async fn run(context: Context) {
         }
     });
     // This finds the earlier pods of tainted nodes, so it must come second.
-    let this = Arc::clone(&controller);
+    let this = Arc::clone(&reconciler);
     let to = queue.clone();
-    worker::on_change(&controller.nodes, move |change| {
+    worker::on_change(&reconciler.nodes, move |change| {
         let Change::Applied { old, new } = &change else { return };
         let before = old.as_ref().map(|old| plan::no_execute_taints(old)).unwrap_or_default();
         if plan::no_execute_taints(new) != before {
             index::find(&this.pods, Key::Node(meta::name(new))).for_each(|pod| to.add(meta::key(&pod)));
         }
     });
-    worker::run("taint-eviction", queue, WORKERS, |key| sync(&controller, key)).await;
+    worker::run("taint-eviction", queue, WORKERS, |key| sync(&reconciler, key)).await;
 }
 
-async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
+async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
     let (namespace, name) = meta::split_key(&key);
-    let Some(pod) = controller.pods.get(namespace, name) else { return Ok(Next::Done) };
+    let Some(pod) = reconciler.pods.get(namespace, name) else { return Ok(Next::Done) };
     if meta::deletion_timestamp(&pod).is_some() || pods::is_finished(&pod) {
         return Ok(Next::Done);
     }
-    let node = controller.nodes.get("", tree::str_at(&pod, &["spec", "nodeName"]));
+    let node = reconciler.nodes.get("", tree::str_at(&pod, &["spec", "nodeName"]));
     let taints = node.as_ref().map(|node| plan::no_execute_taints(node)).unwrap_or_default();
     let now = Timestamp::now();
     let uid = meta::uid(&pod).to_owned();
     let Some(min_toleration_seconds) =
         plan::min_toleration_seconds(&taints, tree::items(&pod, &["spec", "tolerations"]))
     else {
-        if controller.scheduled.lock().remove(&uid).is_some() {
+        if reconciler.scheduled.lock().remove(&uid).is_some() {
             let message = format!("Cancelling deletion of Pod {key}");
-            controller.events.record(&pod, "Normal", "TaintManagerEviction", message);
+            reconciler.events.record(&pod, "Normal", "TaintManagerEviction", message);
         }
         return Ok(Next::Done);
     };
-    let due = *controller.scheduled.lock().entry(uid).or_insert_with(|| clock::plus(now, min_toleration_seconds));
+    let due = *reconciler.scheduled.lock().entry(uid).or_insert_with(|| clock::plus(now, min_toleration_seconds));
     let left = clock::until(now, due);
     if min_toleration_seconds > 0 && !left.is_zero() {
         return Ok(Next::After(left));
     }
-    controller.events.record(&pod, "Normal", "TaintManagerEviction", format!("Marking for deletion Pod {key}"));
+    reconciler.events.record(&pod, "Normal", "TaintManagerEviction", format!("Marking for deletion Pod {key}"));
     let detail = "Taint manager: deleting due to NoExecute taint";
-    evict(&controller.client, &pod, pods::disruption_target(&pod, "DeletionByTaintManager", detail, now)).await?;
+    evict(&reconciler.client, &pod, pods::disruption_target(&pod, "DeletionByTaintManager", detail, now)).await?;
     Ok(Next::Done)
 }
 
