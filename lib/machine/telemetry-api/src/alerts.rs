@@ -1,4 +1,4 @@
-//! Alerts, as nodes report them.
+//! The alerts that a node reports at [`crate::path::ALERTS`].
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -8,15 +8,16 @@ use crate::series::Labels;
 /// An alert that fires. Its name and labels identify it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Alert {
-    /// As in kube-prometheus, where that has the same alert.
+    /// The name of the rule. It is the same as in kube-prometheus if that has an equivalent alert.
     pub name: String,
     pub severity: Severity,
-    /// What it is about: `node`, `namespace`, `pod`, `device` and so on.
+    /// The subject of the alert, in labels such as `node`, `namespace`, `pod` and `device`.
     pub labels: Labels,
-    /// What is wrong, with figures.
+    /// Says what is wrong, including the measured values.
     pub description: String,
-    /// What to do about it.
+    /// Tells the administrator how to fix the problem.
     pub remedy: String,
+    /// When the rule's condition began to hold.
     #[serde(with = "crate::rfc3339")]
     pub since: Timestamp,
 }

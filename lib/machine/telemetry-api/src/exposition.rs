@@ -1,5 +1,7 @@
-//! Reads Prometheus's text format 0.0.4. A series stays the text that its page has, so that a reader which has seen it
-//! before need not take it apart again.
+//! Parses Prometheus's text exposition format, version 0.0.4. A "page" is the body of one `/metrics` response.
+//!
+//! The name and labels of a series are kept as the original text. A consumer that has seen the same text in an earlier
+//! scrape can then look it up without parsing the labels again.
 
 use std::borrow::Cow;
 
@@ -11,7 +13,7 @@ pub struct Sample<'a> {
     /// The name with its labels, as in `a_total{b="c"}`.
     pub series: &'a str,
     pub value: f64,
-    /// The line's own time, in Unix milliseconds.
+    /// The optional timestamp of the line, in Unix milliseconds.
     pub time: Option<i64>,
 }
 
@@ -29,7 +31,7 @@ impl<'a> Sample<'a> {
     }
 }
 
-/// Reads the samples of a page, and passes over its comments.
+/// Parses the samples of a page. Comments and empty lines are skipped.
 pub fn samples(page: &str) -> impl Iterator<Item = Result<Sample<'_>, SyntaxError>> {
     let lines = page.lines().map(str::trim_ascii).enumerate();
     let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
@@ -48,8 +50,8 @@ pub fn labels(series: &str) -> impl Iterator<Item = (&str, Cow<'_, str>)> {
     std::iter::from_fn(move || next_label(&mut rest)).map(|(name, value)| (name, unescape(value)))
 }
 
-/// Returns the labels under which a series of a target is kept. As in Prometheus, an empty value is no label, and a
-/// label that the target has too gets the prefix `exported_`.
+/// Merges the labels of a series with those of its scrape target. As in Prometheus, a label with an empty value is
+/// dropped, and a label that the target also has gets the prefix `exported_`.
 pub fn labels_with_target(series: &str, target: &Labels) -> Labels {
     let mut all = target.clone();
     for (name, value) in labels(series).filter(|(_, value)| !value.is_empty()) {
@@ -81,7 +83,8 @@ fn starts_well(name: &str) -> bool {
     name.starts_with(|first: char| !first.is_ascii_digit())
 }
 
-/// Takes `name="value"` and its comma from the front, or leaves `rest` as it is.
+/// Consumes `name="value"` and the comma after it from the start of `rest`. Returns the name and the still escaped
+/// value. If there is no valid label, `rest` is unchanged.
 fn next_label<'a>(rest: &mut &'a str) -> Option<(&'a str, &'a str)> {
     let text = rest.trim_ascii_start();
     let end = text.bytes().position(|byte| !(byte.is_ascii_alphanumeric() || byte == b'_'))?;

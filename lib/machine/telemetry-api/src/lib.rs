@@ -1,7 +1,8 @@
-//! The vocabulary of `telemetry`: its settings, the questions that its port answers, and Prometheus's text format.
+//! The interface of the `telemetry` service: its settings, the requests and responses of its port, and a parser for
+//! Prometheus's text format.
 //!
-//! Must never do I/O. The API server authorizes users and puts their questions to the nodes, so whoever may ask a
-//! node's port may see all of that node. Start reading at [`path`].
+//! This crate must never do I/O. The API server authorizes users and forwards their queries to the nodes. A node does
+//! not filter by user, so a client that may use its port can read all data of that node. Start reading at [`path`].
 
 pub mod alerts;
 pub mod exposition;
@@ -16,14 +17,15 @@ pub use settings::Settings;
 
 /// The API group in which the API server offers series, logs and alerts.
 pub const GROUP: &str = "telemetry.corten.dev";
-/// The HTTPS port on every node. It has the kubelet's certificate.
+/// The HTTPS port of `telemetry` on every node. It serves with the kubelet's certificate.
 pub const PORT: u16 = 10261;
-/// Answers like [`PORT`] in plain HTTP and without authentication, for `machined`, also while Kubernetes is down.
+/// A Unix socket that serves the same paths as [`PORT`], in plain HTTP and without authentication. `machined` uses it,
+/// also while Kubernetes is down.
 pub const SOCKET: &str = "/run/corten/telemetry.sock";
 /// Holds `history/`, `remote-write/`, `logs/` and `alerts/`.
 pub const DATA_DIRECTORY: &str = "/var/lib/telemetry";
 
-/// The paths of [`PORT`]. Questions are POSTed in JSON. A refusal has the status 400 and a sentence.
+/// The URL paths of [`PORT`]. Queries are sent as JSON with POST. An invalid query gets status 400 and a plain message.
 pub mod path {
     /// Takes a [`Query`](crate::usage::Query) and gives a [`Report`](crate::usage::Report).
     pub const USAGE: &str = "/usage";
@@ -40,11 +42,12 @@ pub mod victoria_metrics {
     pub const ADDRESS: &str = "127.0.0.1:10263";
     pub const DATA_DIRECTORY: &str = "/var/lib/victoria-metrics";
     pub const USER: &str = "telemetry";
-    /// Keeps out whatever else can send a request to loopback. It exists while the service is switched on.
+    /// The password keeps out other processes that can connect to loopback. The file exists only while VictoriaMetrics
+    /// is enabled.
     pub const PASSWORD_FILE: &str = "/run/corten/victoria-metrics.password";
 }
 
-/// The values of the label `job`, by which kube-prometheus's rules select. No pod can give its series another.
+/// The values of the label `job`, by which kube-prometheus's rules select series. A pod cannot choose its own job.
 pub mod job {
     pub const API_SERVER: &str = "apiserver";
     pub const CONTROLLER_MANAGER: &str = "kube-controller-manager";

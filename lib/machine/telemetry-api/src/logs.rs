@@ -1,4 +1,4 @@
-//! The query of a node's logs. Instants are in nanoseconds since the Unix epoch.
+//! Queries of a node's logs, and the lines that they return. Times are in nanoseconds since the Unix epoch.
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -6,21 +6,21 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Query {
-    /// The pods whose lines are wanted, running or deleted; none if absent.
+    /// Selects the pods to read, running or deleted. If `None`, no pod is read.
     pub pods: Option<Pods>,
-    /// The services whose lines are wanted. `kernel` is one, and `*` stands for all.
+    /// The names of the services to read. `kernel` counts as a service, and `*` selects all.
     pub services: Vec<String>,
     pub since: Option<i64>,
     pub until: Option<i64>,
     /// Text that a line must contain.
     pub contains: Option<String>,
-    /// Only so many of the last lines that match.
+    /// Returns only this many of the last matching lines.
     pub tail: Option<usize>,
-    /// Goes on with new lines, also of pods that start later.
+    /// Keeps the response open and streams new lines, including those of pods that start later.
     pub follow: bool,
 }
 
-/// Conditions that a container must all meet.
+/// Selects containers. A container must match all fields that are set.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Pods {

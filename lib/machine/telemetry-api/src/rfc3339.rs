@@ -1,4 +1,4 @@
-//! Times as text, for `#[serde(with)]`.
+//! Serializes a timestamp as an RFC 3339 string. Use it with `#[serde(with)]`.
 
 use jiff::Timestamp;
 use serde::{Deserialize as _, Deserializer, Serializer, de};

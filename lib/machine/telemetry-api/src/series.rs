@@ -1,4 +1,6 @@
-//! The typed query of a node's history. Times are in milliseconds, and instants count from the Unix epoch.
+//! Queries of a node's history, which is its local store of recent metrics.
+//!
+//! Durations are in milliseconds, and points in time are in milliseconds since the Unix epoch.
 
 use std::collections::BTreeMap;
 
@@ -7,18 +9,21 @@ use serde::{Deserialize, Serialize};
 /// A series' labels, without its name.
 pub type Labels = BTreeMap<String, String>;
 
+/// Selects series by name and labels. It takes the place of a PromQL expression.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Query {
+    /// The name of the metric.
     pub name: String,
-    /// Labels that a series must have, each with one of the values.
+    /// The labels that a series must have. Each label must have one of the listed values.
     pub labels: BTreeMap<String, Vec<String>>,
-    /// Without one, each series gives its latest point, unless its target no longer has it.
+    /// The times at which to evaluate. Without a range, the query returns the latest point of each series that was in
+    /// its target's last scrape.
     pub range: Option<Range>,
     pub function: Function,
     /// Adds up the series that agree in these labels, and drops their other labels.
     pub sum_by: Option<Vec<String>>,
-    /// Samples before this instant do not count. It hides those of an earlier namespace of the same name.
+    /// Ignores samples before this time. It hides the samples of a deleted namespace from a new one of the same name.
     pub not_before: Option<i64>,
 }
 
@@ -43,6 +48,6 @@ pub enum Function {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Series {
     pub labels: Labels,
-    /// Instants with finite values, in order.
+    /// Pairs of a time and a finite value, in chronological order.
     pub points: Vec<(i64, f64)>,
 }

@@ -1,4 +1,4 @@
-//! What machined tells `telemetry` about the machine configuration, in JSON.
+//! The configuration file of `telemetry`. machined derives it from the machine configuration and writes it as JSON.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::series::Labels;
 
-/// A part that is `None` is switched off, and its files are removed.
+/// A feature whose field is `None` is disabled, and `telemetry` removes its files.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Settings {
@@ -14,13 +14,14 @@ pub struct Settings {
     pub external_labels: Labels,
     /// Whether pods with the annotation `prometheus.io/scrape` are scraped.
     pub scrape_pods: bool,
-    /// Without it, only the recent samples that alerts and autoscalers need are kept, in memory.
+    /// How long metrics are kept on disk. If `None`, only the recent samples that alerts and autoscalers need are kept,
+    /// in memory.
     pub history: Option<Retention>,
     pub remote_write: Vec<Endpoint>,
     /// Whether the control planes run VictoriaMetrics.
     pub victoria_metrics: bool,
     pub alerts: Option<Alerts>,
-    /// The keeping of logs beyond the life of their pods.
+    /// How long logs are kept after their pods have been deleted.
     pub logs: Option<Retention>,
     pub log_destinations: Vec<LogDestination>,
 }
@@ -40,7 +41,7 @@ impl Default for Settings {
     }
 }
 
-/// The oldest data goes when either bound is passed.
+/// Limits on age and size. The oldest data is deleted when either limit is exceeded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Retention {
     pub seconds: u64,
@@ -52,15 +53,16 @@ impl Retention {
     pub const LOGS: Retention = Retention { seconds: 24 * 3600, bytes: 512 << 20 };
 }
 
-/// Somebody else's server.
+/// An external server to which samples, log lines or alerts are sent.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Endpoint {
-    /// Without a password, so it can be logged. The scheme is `http` or `https`; for logs also `tcp`, `tls` or `udp`.
+    /// The URL contains no password, so it can be logged. The scheme is `http` or `https`, and for logs also `tcp`,
+    /// `tls` or `udp`.
     pub url: String,
     /// Sent with every HTTP request. They hold the credentials.
     pub headers: BTreeMap<String, String>,
-    /// Certificates in PEM that replace the machine's roots.
+    /// CA certificates in PEM. If set, they are trusted instead of the machine's root certificates.
     pub ca: Option<String>,
 }
 
@@ -79,7 +81,7 @@ pub struct LogDestination {
     pub endpoint: Endpoint,
     pub format: LogFormat,
     pub sources: Vec<LogSource>,
-    /// For syslog over a stream: a length before each message, instead of a newline after it (RFC 6587).
+    /// For syslog over TCP or TLS: prefix each message with its length instead of ending it with a newline (RFC 6587).
     pub octet_counting: bool,
 }
 

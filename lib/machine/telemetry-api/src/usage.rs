@@ -1,4 +1,4 @@
-//! The present use of processors and memory, from which the API server makes `metrics.k8s.io`.
+//! The current CPU and memory usage of a node and its containers. The API server builds `metrics.k8s.io` from it.
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -9,7 +9,7 @@ pub struct Query {
     pub namespace: Option<String>,
 }
 
-/// Measurements of the last few seconds. What the node could not measure just now is left out.
+/// Measurements of the last few seconds. Anything that the node could not measure is left out.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
     pub node: Option<Usage>,
@@ -31,7 +31,7 @@ pub struct Usage {
     #[serde(with = "crate::rfc3339")]
     pub time: Timestamp,
     pub window_millis: u64,
-    /// The average over the window.
+    /// The average CPU usage over the window.
     pub nano_cores: u64,
     pub working_set_bytes: u64,
     pub swap_bytes: Option<u64>,
