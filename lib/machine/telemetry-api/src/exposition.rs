@@ -35,7 +35,7 @@ impl<'a> Sample<'a> {
 pub fn samples(page: &str) -> impl Iterator<Item = Result<Sample<'_>, SyntaxError>> {
     let lines = page.lines().map(str::trim_ascii).enumerate();
     let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
-    lines.map(|(index, line)| sample(line).ok_or(SyntaxError(index + 1)))
+    lines.map(|(index, line)| parse_sample(line).ok_or(SyntaxError(index + 1)))
 }
 
 /// Returns the name of a [`Sample::series`].
@@ -64,22 +64,30 @@ pub fn labels_with_target(series: &str, target: &Labels) -> Labels {
     all
 }
 
-fn sample(line: &str) -> Option<Sample<'_>> {
-    let name = Some(name(line)).filter(|name| starts_well(name))?;
-    let rest = match line[name.len()..].trim_ascii_start().strip_prefix('{') {
-        Some(mut rest) => {
-            while next_label(&mut rest).is_some() {}
-            rest.trim_ascii_start().strip_prefix('}')?
-        }
-        None => Some(&line[name.len()..]).filter(|rest| rest.starts_with([' ', '\t']))?,
-    };
+fn parse_sample(line: &str) -> Option<Sample<'_>> {
+    let name = name(line);
+    if !has_valid_first_char(name) {
+        return None;
+    }
+    let mut rest = &line[name.len()..];
+    if let Some(mut labels) = rest.trim_ascii_start().strip_prefix('{') {
+        // Skip the labels. They are only validated here.
+        while next_label(&mut labels).is_some() {}
+        rest = labels.trim_ascii_start().strip_prefix('}')?;
+    } else if !rest.starts_with([' ', '\t']) {
+        return None;
+    }
     let mut fields = rest.split_ascii_whitespace();
     let value = fields.next()?.parse().ok()?;
     let time = fields.next().map(str::parse).transpose().ok()?;
-    fields.next().is_none().then(|| Sample { series: &line[..line.len() - rest.len()], value, time })
+    if fields.next().is_some() {
+        return None;
+    }
+    Some(Sample { series: &line[..line.len() - rest.len()], value, time })
 }
 
-fn starts_well(name: &str) -> bool {
+/// The name of a metric or label must not be empty or start with a digit.
+fn has_valid_first_char(name: &str) -> bool {
     name.starts_with(|first: char| !first.is_ascii_digit())
 }
 
@@ -90,18 +98,25 @@ fn next_label<'a>(rest: &mut &'a str) -> Option<(&'a str, &'a str)> {
     let end = text.bytes().position(|byte| !(byte.is_ascii_alphanumeric() || byte == b'_'))?;
     let (name, text) = text.split_at(end);
     let text = text.trim_ascii_start().strip_prefix('=')?.trim_ascii_start().strip_prefix('"')?;
-    let mut is_escaped = false;
-    let end = text.bytes().position(|byte| {
-        let is_end = byte == b'"' && !is_escaped;
-        is_escaped = byte == b'\\' && !is_escaped;
-        is_end
-    })?;
+    let end = closing_quote(text)?;
     let after = text[end + 1..].trim_ascii_start();
-    let after = after.strip_prefix(',').or(after.starts_with('}').then_some(after))?;
-    (starts_well(name) && name != "__name__").then(|| {
-        *rest = after;
-        (name, &text[..end])
-    })
+    if !after.starts_with([',', '}']) || !has_valid_first_char(name) || name == "__name__" {
+        return None;
+    }
+    *rest = after.strip_prefix(',').unwrap_or(after);
+    Some((name, &text[..end]))
+}
+
+/// Returns the position of the first quotation mark that is not escaped by a backslash.
+fn closing_quote(text: &str) -> Option<usize> {
+    let mut is_escaped = false;
+    for (position, byte) in text.bytes().enumerate() {
+        if byte == b'"' && !is_escaped {
+            return Some(position);
+        }
+        is_escaped = byte == b'\\' && !is_escaped;
+    }
+    None
 }
 
 fn unescape(value: &str) -> Cow<'_, str> {
