@@ -1,9 +1,11 @@
 //! The standard metrics of controllers, under the names that client-go and controller-runtime use.
 //!
-//! Controllers, informers and leader electors register by themselves. A service only calls [`write`] for its page.
+//! Controllers, informers and leader electors register by themselves. A service only calls [`write`] for its page,
+//! or [`serve`] if it has no other metrics.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
@@ -12,6 +14,9 @@ use parking_lot::Mutex;
 
 use crate::workqueue::Metrics as QueueMetrics;
 use crate::{Key, WorkQueue};
+
+/// The name of each family that [`write`] adds to a page begins with one of these.
+pub const NAME_PREFIXES: &[&str] = &["controller_runtime_", "corten_informer_", "leader_election_", "workqueue_"];
 
 /// The controllers by name. An entry is dead once its controller has stopped.
 static CONTROLLERS: Mutex<BTreeMap<&'static str, Weak<Counters>>> = Mutex::new(BTreeMap::new());
@@ -104,6 +109,17 @@ pub fn write(page: &mut Page) {
     page.single("corten_informer_reads_total", Kind::Counter, help, READS.load(Ordering::Relaxed));
     let help = "Objects read from the caches of informers that had to be decoded from text.";
     page.single("corten_informer_decodings_total", Kind::Counter, help, DECODINGS.load(Ordering::Relaxed));
+}
+
+/// Serves the metrics of [`write`] and those of the process at `/metrics`, in plain HTTP, until the future is dropped.
+/// If the address is in use, it logs a warning and keeps trying.
+pub async fn serve(address: SocketAddr) {
+    let render = || {
+        let mut page = Page::default();
+        write(&mut page);
+        client::metrics::finish(page)
+    };
+    daemon::http::serve_metrics(address, render).await;
 }
 
 fn write_work_queues(page: &mut Page, queues: &[(&str, QueueMetrics)]) {

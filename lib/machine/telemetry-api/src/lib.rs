@@ -37,6 +37,12 @@ pub mod path {
     pub const ALERTS: &str = "/alerts";
 }
 
+/// The loopback ports on which two services of control planes serve the metrics of their controllers.
+pub mod metrics_port {
+    pub const LOCAL_STORAGE: u16 = 10276;
+    pub const METAL_CONTROLLER_MANAGER: u16 = 10277;
+}
+
 /// Where `telemetry` finds the VictoriaMetrics of its control plane.
 pub mod victoria_metrics {
     pub const ADDRESS: &str = "127.0.0.1:10263";
@@ -56,7 +62,9 @@ pub mod job {
     pub const GATEWAY: &str = "gateway";
     pub const KUBELET: &str = "kubelet";
     pub const KUBE_STATE: &str = "kube-state-metrics";
+    pub const LOCAL_STORAGE: &str = "local-storage";
     pub const MACHINED: &str = "machined";
+    pub const METAL_CONTROLLER_MANAGER: &str = "metal-controller-manager";
     pub const NODE: &str = "node-exporter";
     /// Pods with the annotation `prometheus.io/scrape`.
     pub const PODS: &str = "kubernetes-pods";
