@@ -5,6 +5,7 @@ pub(crate) mod credentials;
 pub(crate) mod discovery;
 pub(crate) mod join;
 pub(crate) mod kubeconfig;
+pub(crate) mod node_metadata;
 pub(crate) mod proof;
 pub(crate) mod revocations;
 pub(crate) mod standing;

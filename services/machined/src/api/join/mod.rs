@@ -16,7 +16,6 @@ use std::time::Duration;
 
 use client::resource::{LEASES, NODES};
 use client::{Client, Patch, Resource};
-use controller::{Change, Informer, InformerParams};
 use daemon::task;
 use jiff::Timestamp;
 use machine_api::v1::{JoinRequest, JoinResponse};
@@ -29,6 +28,7 @@ use super::connection::Peer;
 use super::{Running, api_client, api_status};
 use crate::identity::credentials::{self, Authorities, node_requests};
 use crate::identity::join::lease_name;
+use crate::identity::node_metadata::NodeMetadata;
 use crate::identity::standing::Standing;
 use crate::identity::tenure::{self, Record};
 use crate::identity::{proof, tokens};
@@ -250,20 +250,10 @@ async fn record(api: &Client, name: &str, key: &str, old: Option<Value>) -> Resu
 
 /// Waits for the Node to register and makes it the owner of the Lease.
 async fn bind(api: Client, name: String, lease: Value) {
-    let this_one = InformerParams { field_selector: format!("metadata.name={name}"), ..InformerParams::default() };
-    let nodes = Informer::start(api.clone(), NODES, this_one);
-    let mut changes = nodes.subscribe();
-    let registered = async {
-        loop {
-            match changes.recv().await? {
-                Change::Applied { new, .. } => return Some(new),
-                Change::Deleted(_) => {}
-            }
-        }
-    };
+    let nodes = NodeMetadata::informer(&api, &name);
+    let registered = nodes.wait_for("", &name, |node| node.is_some());
     let Ok(Some(node)) = tokio::time::timeout(REGISTRATION_TIMEOUT, registered).await else { return };
-    let owner =
-        json!({"apiVersion": NODES.api_version(), "kind": NODES.kind, "name": name, "uid": node["metadata"]["uid"]});
+    let owner = json!({"apiVersion": NODES.api_version(), "kind": NODES.kind, "name": name, "uid": node.metadata.uid});
     let metadata = json!({"resourceVersion": lease["metadata"]["resourceVersion"], "ownerReferences": [owner]});
     let patch = Patch::Merge(json!({"metadata": metadata}));
     if let Err(error) = api.patch(LEASES, Some(NAMESPACE), &lease_name(&name), None, &patch).await {

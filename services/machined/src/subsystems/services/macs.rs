@@ -7,14 +7,17 @@ use std::time::Duration;
 
 use client::resource::NODES;
 use client::{Client, Patch};
-use controller::{Informer, InformerParams};
+use controller::{Action, Controller, Informer};
+use daemon::Failure;
 use daemon::backoff::Backoff;
+use parking_lot::Mutex;
 use serde_json::json;
 use tokio::sync::watch;
 
 use super::Running;
 use super::condition::KUBECONFIG;
 use crate::host::blocking::NETWORK;
+use crate::identity::node_metadata::NodeMetadata;
 use crate::machine::Machine;
 use crate::subsystems::network::snapshot::{Card, Snapshot};
 
@@ -22,16 +25,10 @@ pub(crate) const ANNOTATION: &str = "corten.dev/macs";
 /// Drivers of the USB link from a host to its BMC, whose address is the same in whole series of servers.
 pub(crate) const BMC_LINKS: [&str; 4] = ["cdc_eem", "cdc_ether", "cdc_ncm", "rndis_host"];
 
-#[derive(Debug, thiserror::Error)]
-enum Error {
-    #[error(transparent)]
-    Api(#[from] client::Error),
-    #[error(transparent)]
-    Links(#[from] netlink::Error),
-}
+const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 
 pub(crate) async fn run(machine: Arc<Machine>, mut running: watch::Receiver<Arc<Running>>) {
-    let mut backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
+    let mut backoff = RETRY;
     loop {
         let current = running.borrow_and_update().clone();
         let work = async {
@@ -48,26 +45,41 @@ pub(crate) async fn run(machine: Arc<Machine>, mut running: watch::Receiver<Arc<
 }
 
 /// Keeps the annotation on the Node, even if that is registered again.
-async fn annotate(machine: &Machine, name: &str) -> Result<(), Error> {
+async fn annotate(machine: &Machine, name: &str) -> Result<(), client::Error> {
     let api = Client::from_kubeconfig(&machine.paths.at(KUBECONFIG))?;
-    let params =
-        InformerParams { field_selector: format!("metadata.name={name}"), compact: true, ..InformerParams::default() };
-    let own = Informer::start(api.with_watch_proxy(), NODES, params);
-    let mut changes = own.subscribe();
-    let mut known = String::new();
-    while changes.recv().await.is_some() {
-        let snapshot = Snapshot::read(&netlink::Handle::new()?, &machine.paths).await?;
-        let macs = list(snapshot.cards.values());
-        if macs != known {
-            NETWORK.run(move || arm_wake_on_lan(&snapshot)).await;
-            known.clone_from(&macs);
-        }
-        if own.get("", name).is_some_and(|node| apimachinery::meta::annotation(&node, ANNOTATION) != Some(&macs)) {
-            let patch = Patch::Merge(json!({"metadata": {"annotations": {ANNOTATION: macs}}}));
-            api.patch(NODES, None, name, None, &patch).await?;
-        }
-    }
+    let nodes = NodeMetadata::informer(&api.with_watch_proxy(), name);
+    let controller = Controller::for_objects("mac-addresses", &nodes).backoff(RETRY);
+    let reconciler = Reconciler { machine, name, api, nodes: &nodes, armed: Mutex::default() };
+    controller.run(|_| reconciler.reconcile()).await;
     Ok(())
+}
+
+struct Reconciler<'a> {
+    machine: &'a Machine,
+    /// The name of this machine's Node.
+    name: &'a str,
+    api: Client,
+    nodes: &'a Informer<NodeMetadata>,
+    /// The MAC addresses for which Wake-on-LAN was last armed, in the form of the annotation.
+    armed: Mutex<String>,
+}
+
+impl Reconciler<'_> {
+    async fn reconcile(&self) -> Result<Action, controller::Error> {
+        let read = async { Snapshot::read(&netlink::Handle::new()?, &self.machine.paths).await };
+        let snapshot = read.await.map_err(Failure::from)?;
+        let macs = list(snapshot.cards.values());
+        let is_armed = *self.armed.lock() == macs;
+        if !is_armed {
+            NETWORK.run(move || arm_wake_on_lan(&snapshot)).await;
+            self.armed.lock().clone_from(&macs);
+        }
+        if self.nodes.get("", self.name).is_some_and(|node| node.metadata.annotation(ANNOTATION) != Some(&macs)) {
+            let patch = Patch::Merge(json!({"metadata": {"annotations": {ANNOTATION: macs}}}));
+            self.api.patch(NODES, None, self.name, None, &patch).await?;
+        }
+        Ok(Action::AwaitChange)
+    }
 }
 
 /// Many drivers start with it off, whatever the firmware says.

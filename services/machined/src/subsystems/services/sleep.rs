@@ -4,10 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use apimachinery::meta;
 use client::resource::NODES;
 use client::{Client, Patch};
-use controller::{Informer, InformerParams};
 use daemon::Outcome;
 use daemon::backoff::Backoff;
 use init_api::Request;
@@ -17,6 +15,7 @@ use tokio::sync::watch;
 
 use super::Running;
 use super::condition::KUBECONFIG;
+use crate::identity::node_metadata::NodeMetadata;
 use crate::machine::Machine;
 
 /// Its value is the ID of the boot that is to end.
@@ -39,29 +38,26 @@ pub(crate) async fn run(machine: Arc<Machine>, mut running: watch::Receiver<Arc<
     }
 }
 
+/// Waits until the Node asks for the end of this boot, and then shuts the machine down.
 async fn follow(machine: &Machine, name: &str) -> Outcome {
-    // Not that of the Node's status, which names the previous boot until the kubelet has reported.
+    // The boot ID in the Node's status is that of the previous boot until the kubelet has reported.
     let boot_id = std::fs::read_to_string(machine.paths.at("/proc/sys/kernel/random/boot_id"))?;
+    let is_requested = |node: &NodeMetadata| node.metadata.annotation(ANNOTATION) == Some(boot_id.trim());
     let api = Client::from_kubeconfig(&machine.paths.at(KUBECONFIG))?;
-    let params =
-        InformerParams { field_selector: format!("metadata.name={name}"), compact: true, ..InformerParams::default() };
-    let own = Informer::start(api.with_watch_proxy(), NODES, params);
-    let mut changes = own.subscribe();
-    // In namespaces, all boots have the host's ID.
-    let mut may_be_stale = !machine.owns_kernel;
-    while changes.recv().await.is_some() {
-        let Some(node) = own.get("", name) else { continue };
-        if meta::annotation(&node, ANNOTATION) != Some(boot_id.trim()) {
-            may_be_stale = false;
-        } else if may_be_stale {
-            // If it is meant for this boot, the controller sets it again.
+    let nodes = NodeMetadata::informer(&api.with_watch_proxy(), name);
+    if !machine.owns_kernel {
+        // Under the namespace driver all boots have the host's ID, so an annotation that is already there may be left
+        // from an earlier boot. It is removed. If it was meant for this boot, the controller sets it again.
+        let mut current = nodes.wait_for("", name, |node| node.is_some()).await;
+        while let Some(stale) = current.filter(|node| is_requested(node)) {
             let patch = Patch::Merge(json!({"metadata": {"annotations": {ANNOTATION: null}}}));
             api.patch(NODES, None, name, None, &patch).await?;
-        } else {
-            machine.console_info(&format!("the Node has the annotation {ANNOTATION}; shutting down"));
-            machine.init.call(Request::Shutdown).await?;
-            return std::future::pending().await;
+            let is_newer = |node: &NodeMetadata| node.metadata.resource_version != stale.metadata.resource_version;
+            current = nodes.wait_for("", name, |node| node.is_some_and(is_newer)).await;
         }
     }
-    Ok(())
+    nodes.wait_for("", name, |node| node.is_some_and(is_requested)).await;
+    machine.console_info(&format!("the Node has the annotation {ANNOTATION}; shutting down"));
+    machine.init.call(Request::Shutdown).await?;
+    std::future::pending().await
 }
