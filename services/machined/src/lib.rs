@@ -5,9 +5,9 @@
 //! Kubernetes API except for machines and administrators, or lose a working configuration: an invalid new one
 //! is refused and leaves the stored one intact.
 //!
-//! Start reading at `boot/mod.rs` and `subsystems/table.rs`. Each folder uses only those below it:
+//! Start reading at `boot/mod.rs` and `subsystems/table.rs`. Each directory uses only those below it:
 //!
-//! | folder | contents |
+//! | directory | contents |
 //! |---|---|
 //! | `boot/` | the order of the start; unlocking, maintenance mode, sources of a first configuration |
 //! | `api/` | the machine API: authorization, and one file per RPC |

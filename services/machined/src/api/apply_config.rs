@@ -1,6 +1,10 @@
-//! ApplyConfig, EndTrial and GetConfig.
+//! The RPCs ApplyConfig, EndTrial and GetConfig, which change and read the machine configuration.
 //!
-//! Whatever must follow an accepted change runs in a task of its own, so that a client that hangs up cannot cancel it.
+//! A change is first a [`Proposal`], which the subsystems review, and is then committed. A trial (`--mode try`) puts a
+//! configuration into effect without storing it, and reverts it unless EndTrial confirms it in time.
+//!
+//! A commit and all that must follow it run in a task of their own, so that a client that disconnects cannot cancel
+//! them halfway.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,7 +35,8 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time for a client to read its answer and hang up before the network changes.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Held from a proposal to its commit, so that it is reviewed against the configuration that it replaces.
+/// Held from the making of a proposal until its commit, so that the proposal is reviewed against the very configuration
+/// that it replaces.
 static CHANGING: Mutex<()> = Mutex::const_new(());
 
 pub(super) async fn call(
@@ -93,10 +98,10 @@ async fn first(
         config::store_first(&machine, &checked)
             .await
             .map_err(|error| Status::failed_precondition(error.to_string()))?;
-        // A failure stops nothing: the boot sequence tries again.
+        // A failure here does not stop the boot, which writes the kernel arguments again.
         let note = kernel_args::sync(&machine).await;
         if reboots {
-            // The machine has an owner now, so strangers are refused until it is down.
+            // The machine has an owner now, so it rejects unauthenticated clients until it has rebooted.
             machine.phase.send_replace(Phase::Booting);
             if power::call(&machine, init_api::Request::Reboot).await.is_ok() {
                 return Ok(note.map(|_| None));
@@ -113,7 +118,7 @@ async fn first(
     ))
 }
 
-/// Accepts another configuration for a worker that cannot join. Any field may differ, so machined starts over.
+/// Accepts a corrected configuration for a worker that cannot join. Any field may differ, so machined is restarted.
 async fn correct(
     machine: &Arc<Machine>,
     unjoined: &Arc<Unjoined>,
@@ -146,6 +151,7 @@ async fn correct(
     })
 }
 
+/// Changes the configuration of a machine that is a member of its cluster.
 async fn change(
     machine: &Arc<Machine>,
     applier: &Arc<Applier>,
@@ -185,7 +191,7 @@ async fn change(
         let (revision, mut problems) = committing.await?;
         transition.revision = revision;
         response.transition = Some(transition);
-        // The review may have predicted some.
+        // The review may already have reported some of these problems.
         problems.retain(|problem| !notes.contains(problem));
         notes.extend(problems);
     }
@@ -193,7 +199,8 @@ async fn change(
     Ok(response)
 }
 
-/// Runs the subsystems' checks, and the one that depends on the caller.
+/// Runs the subsystems' checks, and checks that a new firewall would not lock the caller out. Returns notes for the
+/// user.
 async fn check(
     machine: &Arc<Machine>,
     proposal: &Proposal,
@@ -206,6 +213,8 @@ async fn check(
     review::run(machine, proposal, force).await
 }
 
+/// Lists the static addresses and the host name that the proposal adds, so that a client which changes several machines
+/// can detect duplicates.
 fn claims(proposal: &Proposal) -> Vec<String> {
     let of = |config: &Config| -> Vec<String> {
         let network = &config.machine.network;
@@ -215,7 +224,7 @@ fn claims(proposal: &Proposal) -> Vec<String> {
     of(&proposal.new.config).into_iter().filter(|claim| !before.contains(claim)).collect()
 }
 
-/// Describes a change for the client that follows it, except for its revision.
+/// Describes a change so that the client can reconnect and follow it. The caller fills in the revision.
 async fn transition(
     machine: &Machine,
     running: &Running,
@@ -270,13 +279,14 @@ async fn take_effect(
     Ok(notes)
 }
 
-/// Gives the next boot the stored kernel arguments, and only then reboots.
+/// Writes the stored kernel arguments to the boot loader's addon, and only then reboots if that is requested.
 async fn write_addon(machine: Arc<Machine>, reboot: bool) -> Result<(), Status> {
     let failed = |error| format!("the configuration was accepted, but its kernel arguments were not written: {error}");
     kernel_args::sync(&machine).await.map_err(|error| Status::internal(failed(error)))?;
     if reboot { power::call(&machine, init_api::Request::Reboot).await } else { Ok(()) }
 }
 
+/// Tells the user that the machine will undo the change unless it is reached, if that is so.
 fn fallback_note(proposal: &Proposal, request: &apply::Request<'_>) -> Option<String> {
     let seconds = proposal.timeout(request).filter(|_| proposal.action != Action::Try)?.as_secs();
     let start = if proposal.action.is_live() { "" } else { " of its next boot" };
@@ -287,6 +297,7 @@ fn with_notes(message: &str, notes: &[String]) -> String {
     notes.iter().fold(message.to_owned(), |text, note| format!("{text}\n  {note}"))
 }
 
+/// Describes the outcome of a proposal to the user.
 fn message(proposal: &Proposal, request: &apply::Request<'_>) -> String {
     let subject = if request.dry_run { "dry run: the configuration would be" } else { "configuration" };
     let seconds = proposal.timeout(request).unwrap_or_default().as_secs();
@@ -316,6 +327,7 @@ fn message(proposal: &Proposal, request: &apply::Request<'_>) -> String {
     format!("{subject} {result}{note}")
 }
 
+/// Confirms or reverts the configuration that is on trial.
 pub(super) async fn end_trial(
     machine: &Arc<Machine>,
     applier: &Arc<Applier>,
@@ -337,7 +349,7 @@ pub(super) async fn end_trial(
     let opened = peer.map_or_else(std::time::Instant::now, |peer| peer.since);
     let has_passed_firewall = firewall::trial::has_passed(machine, &applier.current().config, opened);
     if !applier.is_settled() || opened < applier.running().since || !has_passed_firewall {
-        // A connection from before the change says nothing about the machine after it.
+        // A connection from before the change does not prove that the machine is reachable after it.
         settled(applier).await?;
         if !has_passed_firewall {
             applier.publisher().applied(SETTLE_TIMEOUT).await;
@@ -364,12 +376,14 @@ pub(super) async fn get(api: &Api) -> Result<GetConfigResponse, Status> {
     Ok(GetConfigResponse { running, stored })
 }
 
+/// Waits until the current configuration has taken effect.
 async fn settled(applier: &Applier) -> Result<(), Status> {
     timeout(SETTLE_TIMEOUT, applier.settled()).await.map_err(|_| {
         Status::deadline_exceeded("the configuration was accepted, but has not taken effect yet: see logs machined")
     })
 }
 
+/// Waits until the client has disconnected, or for [`ANSWER_TIMEOUT`].
 async fn answered(peer: Option<Peer>) {
     if let Some(peer) = peer {
         let _ = timeout(ANSWER_TIMEOUT, peer.disconnected()).await;

@@ -1,4 +1,4 @@
-//! Bgp: the sessions and routes of `bgp-speaker`.
+//! The RPC Bgp, which returns the sessions and routes of the service `bgp-speaker` as JSON.
 
 use machine_api::v1::BgpResponse;
 use machine_config::Config;

@@ -1,4 +1,4 @@
-//! BootReport: the stages of PID 1 and machined in chronological order.
+//! The RPC BootReport, which lists the boot stages of PID 1 and of machined in chronological order.
 
 use init_api::{Reply, Request};
 use machine_api::v1::{BootReportResponse, Stage};

@@ -1,4 +1,5 @@
-//! CredentialsCreate, CredentialsRenew, CredentialsRevoke and Revocations: client certificates for the machine API.
+//! The RPCs CredentialsCreate, CredentialsRenew, CredentialsRevoke and Revocations, which issue and revoke users'
+//! client certificates for the machine API.
 
 use std::sync::Arc;
 
@@ -26,7 +27,7 @@ const MAX_NAME_CHARACTERS: usize = 64;
 
 pub(super) type Stream = BoxStream<'static, Result<RevocationsResponse, Status>>;
 
-/// The contents of a person's certificate.
+/// The contents of a user's certificate.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Grant {
     pub(super) user: String,
@@ -51,7 +52,7 @@ impl Grant {
         Ok(grant)
     }
 
-    /// Repeats the name, the roles and the length of life of a certificate.
+    /// Repeats the name, the roles and the lifetime of a certificate.
     fn renewed(old: &CertInfo) -> Result<Self, Status> {
         if old.organizations.iter().any(|group| group == NO_RENEWAL) {
             return Err(Status::failed_precondition("these credentials cannot be renewed: ask an administrator"));
@@ -117,7 +118,7 @@ fn issue(machine: &Machine, running: &Running, grant: &Grant, csr: &str) -> Resu
 
 pub(super) async fn revoke(api: &Api, caller: &CertInfo, user: &str) -> Result<CredentialsRevokeResponse, Status> {
     check_name(user)?;
-    // So that an administrator is left.
+    // This ensures that at least one administrator remains.
     if caller.common_name == user {
         return Err(Status::failed_precondition(
             "you cannot revoke your own name: first create credentials with another",
@@ -136,7 +137,7 @@ pub(super) fn revoked(machine: &Arc<Machine>) -> Stream {
     let mut revocation_sync = machine.revocation_sync.subscribe();
     // An open stream would delay the end of machined.
     let stopped = async move { revocation_sync.wait_for(|state| *state == RevocationSync::Stopped).await.map(drop) };
-    // Read before the first set, so that it never vouches for an older one.
+    // Read before the first set of names, so that an older set is never reported as current.
     let is_stale = machine.revocation_sync.borrow().is_stale();
     let sets = WatchStream::new(machine.revoked.subscribe());
     let response = move |names| Ok(RevocationsResponse { users: Vec::from_iter(names), is_stale });

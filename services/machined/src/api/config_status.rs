@@ -1,4 +1,5 @@
-//! ConfigStatus: lets a client follow a change, and compare machines without reading their secrets.
+//! The RPC ConfigStatus. A client polls it to learn when a change of the configuration has taken effect, and uses its
+//! digests to compare the settings of machines without reading their secrets.
 
 use machine_api::v1::ConfigStatusResponse;
 use machine_config::Role;
@@ -7,6 +8,7 @@ use sha2::{Digest as _, Sha256};
 use crate::config::apply::{Applier, fallback};
 use crate::machine::Machine;
 
+/// Reports the revision 0 while the current configuration is not in effect yet, or may still be undone by the fallback.
 pub(super) async fn call(machine: &Machine, applier: &Applier) -> ConfigStatusResponse {
     let revision = applier.revision();
     let is_in_effect = applier.is_settled() && !fallback::is_pending(&machine.paths).await;

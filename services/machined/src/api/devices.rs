@@ -1,4 +1,4 @@
-//! Devices: lists the PCI and USB devices, with what pods have of them.
+//! The RPC Devices, which lists the PCI and USB devices and their allocations to pods.
 
 use machine_api::v1::DevicesResponse;
 use machine_config::Devices;

@@ -77,7 +77,8 @@ async fn run(
     if reboot { power::call(machine, init_api::Request::Reboot).await } else { Ok(()) }
 }
 
-/// A client that resumes its work arrives just as the earlier installation reboots, and would erase that for nothing.
+/// Rejects an installation during a shutdown. A client that resumes its work may arrive just as the earlier
+/// installation reboots, and would erase that installation for nothing.
 fn require_no_shutdown(machine: &Machine) -> Result<(), Status> {
     if machine.paths.at(init_api::ENDING).exists() {
         return Err(Status::unavailable("the machine is shutting down"));

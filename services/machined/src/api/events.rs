@@ -38,7 +38,7 @@ pub(super) fn call(machine: &Machine, request: EventsRequest) -> Stream {
     ReceiverStream::new(receiver)
 }
 
-/// Dates an event by its age. `now` is the clock and the time since boot.
+/// Converts an event, deriving its time from its age. `now` holds the wall clock and the time since boot.
 fn message(event: events::Event, now: (Timestamp, Duration)) -> Event {
     let time = now.0 - now.1.saturating_sub(event.since_boot);
     Event { time: format!("{time:.3}"), kind: format!("{:?}", event.kind).to_lowercase(), message: event.message }

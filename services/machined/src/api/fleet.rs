@@ -1,4 +1,6 @@
-//! Fleet: the cluster's Machine objects in brief, also for roles that have no rights in Kubernetes.
+//! The RPC Fleet, which summarizes each Machine object of the cluster in one row for `cortenctl`.
+//!
+//! machined reads the objects with its own identity, so that roles without rights in Kubernetes can see the summary.
 
 use apimachinery::tree::{items, str_at};
 use machine_api::v1::{FleetMachine, FleetResponse};
@@ -10,13 +12,13 @@ use crate::identity::standing::Standing;
 use crate::machine::Machine;
 
 const MACHINES: &str = "/apis/metal.corten.dev/v1/machines";
-/// Reasons of conditions that only repeat the owner's choice.
+/// Reasons of false conditions that merely reflect how the owner has configured the Machine, and are no problems.
 const CHOSEN: [&str; 2] = ["NoBMC", "WakeOnLAN"];
-/// Reasons of provisioning and of the autoscaler that need the owner, besides those of the step Failed.
+/// Reasons with which provisioning or the autoscaler asks the owner to act. The step `Failed` always does.
 const FAULTS: [&str; 3] = ["EraseRefused", "ScaleDownFailed", "WakeTimedOut"];
 
 pub(super) async fn call(machine: &Machine, running: &Running) -> Result<FleetResponse, Status> {
-    // Objects that remain from earlier would tell of the past.
+    // Machine objects that remain from before the feature was switched off would be out of date.
     if !running.config.cluster.machines_enabled {
         return Err(Status::failed_precondition("the cluster keeps no Machines: set cluster.machines.enabled"));
     }
@@ -50,7 +52,7 @@ fn summary(machine: &Value) -> FleetMachine {
         phase: text(&["status", "phase"]),
         power: text(&["status", "power", "state"]),
         pool: text(&["status", "pool"]),
-        // Such a URL is never used, but it may hold a real password.
+        // A URL with credentials or a query is never used, but may contain a real password.
         bmc: if url.contains(['@', '?']) { "(invalid)".to_owned() } else { url },
         last_operation: operations.join("; "),
         problems,
@@ -58,14 +60,14 @@ fn summary(machine: &Value) -> FleetMachine {
     }
 }
 
-/// Tests for a Machine that has never had a Node, and that provisioning has not looked at.
+/// Returns true for a Machine that has never had a Node, and that provisioning has not looked at.
 fn is_unattended(status: &Value) -> bool {
     status["phase"] == "Available"
         && status["provisioning"].is_null()
         && str_at(status, &["hardware", "cpu"]).is_empty()
 }
 
-/// Says what power control, provisioning and the autoscaler are at, each with its message if that tells of a fault.
+/// Describes what power control, provisioning and the autoscaler are doing with a Machine.
 fn activities(status: &Value) -> impl Iterator<Item = (String, Option<String>)> {
     let [cause, step] = ["cause", "step"].map(|field| str_at(status, &["lastOperation", field]));
     let others = [("Provisioning", "provisioning"), ("Autoscaler", "autoscaler")].map(|(title, part)| {
@@ -77,6 +79,7 @@ fn activities(status: &Value) -> impl Iterator<Item = (String, Option<String>)> 
     [(!cause.is_empty()).then(|| (format!("{cause}: {step}"), None))].into_iter().chain(others).flatten()
 }
 
+/// Returns the message of a condition that reports a problem, or its reason if it has no message.
 fn problem(condition: &Value) -> Option<String> {
     let [kind, status, reason, message] =
         ["type", "status", "reason", "message"].map(|field| str_at(condition, &[field]));

@@ -1,4 +1,4 @@
-//! Health: runs the machine's checks.
+//! The RPC Health, which runs the machine's health checks.
 
 use machine_api::v1::HealthResponse;
 

@@ -1,4 +1,5 @@
-//! The calls about images.
+//! The RPCs that list, pull, import and remove container images, and ImageCatalog, through which other machines follow
+//! the imported ones. The module `crate::images` does the work.
 
 use std::sync::Arc;
 
@@ -28,6 +29,7 @@ pub(super) async fn pull(machine: &Machine, reference: &str) -> Result<Image, St
     find(&mut connect(machine), &id).await
 }
 
+/// Receives an image archive and imports it. Replication pauses meanwhile, so that it does not fetch the same images.
 pub(super) async fn import(
     machine: &Arc<Machine>,
     mut requests: Streaming<ImageImportRequest>,
@@ -43,7 +45,8 @@ pub(super) async fn remove(machine: &Arc<Machine>, reference: &str) -> Result<Im
     Ok(describe(images::remove(machine, reference).await?))
 }
 
-/// Streams the catalog until machined stops, which an open call would delay.
+/// Streams the catalog of imported images after each change. The stream ends when machined stops, since an open call
+/// would delay the shutdown.
 pub(super) fn catalog(machine: &Machine) -> Catalogs {
     let mut revocation_sync = machine.revocation_sync.subscribe();
     let stopped = async move { revocation_sync.wait_for(|state| *state == RevocationSync::Stopped).await.is_ok() };

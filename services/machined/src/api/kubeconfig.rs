@@ -1,4 +1,4 @@
-//! Kubeconfig: a new kubeconfig for one person, signed on request.
+//! The RPC Kubeconfig, which issues a kubeconfig with a new client certificate for one user.
 
 use machine_api::v1::{KubeconfigRequest, KubeconfigResponse};
 use machine_config::{Cluster, ControlPlane, Role};

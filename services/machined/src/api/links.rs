@@ -1,4 +1,4 @@
-//! Links: lists the network links with their cards and addresses.
+//! The RPC Links, which lists the network links with their NICs and addresses.
 
 use machine_api::v1::{Link, LinksResponse};
 use tonic::Status;

@@ -1,4 +1,4 @@
-//! Logs and Dmesg: streams of bytes.
+//! The RPCs Logs and Dmesg, which stream a service's log and the kernel's log.
 
 use std::convert::identity;
 
@@ -39,7 +39,7 @@ pub(super) fn kernel(is_admin: bool, request: &DmesgRequest) -> DataStream {
     stream(receiver, if is_admin { identity } else { without_urls })
 }
 
-/// Cuts the URLs in a line after their scheme. One on the kernel command line may serve the configuration's keys.
+/// Redacts the URLs in a line. A URL on the kernel command line may serve the machine configuration with its keys.
 fn without_urls(line: Vec<u8>) -> Vec<u8> {
     let cut = |word: &str| match word.split_once("://") {
         Some((scheme, rest)) => format!("{scheme}://{REDACTED}{}", &rest[rest.trim_end().len()..]),

@@ -1,4 +1,5 @@
-//! Machines: lists the cluster's machines from its Nodes and the store's members.
+//! The RPC Machines, which lists the cluster's machines from its Nodes and from the members of the store (Corten's
+//! etcd). `cortenctl` uses it to find the machines to call.
 
 use std::time::Duration;
 

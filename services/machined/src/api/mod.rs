@@ -109,7 +109,8 @@ impl Api {
         Ok(self.configured()?.running())
     }
 
-    /// Notes a call by a person or another machine, on a connection that was opened at `since`.
+    /// Notes that a user or another machine has reached this one, on a connection that was opened at `since`. That
+    /// cancels the automatic fallback from a configuration that might have cut the machine off.
     async fn reached(&self, caller: &str, since: std::time::Instant) {
         match &self.state {
             State::Running(applier) if caller != applier.running().node.hostname => applier.reached(since).await,

@@ -1,4 +1,5 @@
-//! The effect of this machine's reboot on the store: the voters that remain, and the transfer of leadership.
+//! Checks what this machine's reboot would do to the quorum of the store, and transfers the leadership before an
+//! upgrade.
 
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use crate::subsystems::membership::{self, quorum::voters};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Returns `None` for a member that does not vote.
+/// Counts the store's voters and names those that are down. Returns `None` if this machine's member does not vote.
 pub(super) async fn observe(machine: &Machine, running: &Running) -> Result<Option<Quorum>, Status> {
     Ok(survey(machine, running).await?.map(|(quorum, _)| quorum))
 }
@@ -33,7 +34,7 @@ pub(super) async fn transfer_leadership(machine: &Machine, running: &Running) {
     }
 }
 
-/// Also returns the IDs of the other voters that are up.
+/// Like [`observe`], but also returns the IDs of the other voters that are up.
 async fn survey(machine: &Machine, running: &Running) -> Result<Option<(Quorum, Vec<u64>)>, Status> {
     let local = async { tokio::try_join!(store::status(machine, running), membership::cluster(machine, running)) };
     let (own, cluster) =

@@ -1,4 +1,8 @@
-//! StoreRestore and StoreUndoRestore: found a new store from a snapshot, or from data that was set aside.
+//! The RPCs StoreRestore and StoreUndoRestore. They replace the data of the store (Corten's etcd) with a snapshot, or
+//! with data that an earlier restore has set aside.
+//!
+//! Either way the result is a new cluster with this machine as its only member. The previous data is never deleted, but
+//! kept in a directory beside the new one.
 
 use std::path::Path;
 use std::process::Command;
@@ -18,7 +22,7 @@ use crate::subsystems::membership::plan::REVISION_BUMP;
 use crate::subsystems::membership::{self, data, old_data};
 use crate::subsystems::services::args::STORE_DATA;
 
-/// Enough for the largest snapshot on a slow disk.
+/// The time limit for unpacking a snapshot, which is enough for the largest one on a slow disk.
 const UNPACK_DEADLINE: Duration = Duration::from_secs(3600);
 
 const SERVICE: &str = "store";
@@ -34,6 +38,7 @@ fn restore_arguments(store: &str) -> Vec<String> {
     store.lines().filter(needed).map(str::to_owned).collect()
 }
 
+/// Receives a snapshot from the client and restores it.
 pub(super) async fn from_snapshot(
     machine: Arc<Machine>,
     running: Arc<Running>,
@@ -51,7 +56,8 @@ pub(super) async fn from_snapshot(
     restored
 }
 
-/// The data does not simply move back: it needs a new identity and a later revision for clients and members to follow.
+/// Restores the data that was set aside under `name`. The directory is not simply moved back, because clients and other
+/// members follow only a cluster with a new identity and a later revision.
 pub(super) async fn undo(
     machine: Arc<Machine>,
     running: Arc<Running>,
@@ -74,7 +80,8 @@ async fn receive(mut chunks: Streaming<Data>, file: &Path) -> Result<(), Status>
     out.flush().await.map_err(|e| failed(file, e))
 }
 
-/// Builds new data from `source`, and sets the present data aside under `prefix`. The caller holds the lock.
+/// Builds new data from `source`, and sets the present data aside under a name that begins with `prefix`. The caller
+/// must hold the lock `Membership::changes`.
 async fn replace_data(
     machine: &Machine,
     running: &Running,
@@ -95,7 +102,7 @@ async fn replace_data(
     let in_use = directory.clone();
     // In this order, no power cut leaves the previous data where the next restore would delete it.
     let exchanged = data::QUEUE.run(move || std::fs::rename(&fresh, &old).and_then(|()| exchange(&old, &in_use))).await;
-    // Always restart it, with the old data if the exchange failed.
+    // The store is restarted in any case, with the old data if the exchange has failed.
     machine.init.call(InitRequest::ServiceStart(SERVICE.to_owned())).await.map_err(init_status)?;
     exchanged.map_err(|e| failed(&directory, e))?;
     membership::start(machine, running).await?;
@@ -118,7 +125,8 @@ fn exchange(one: &Path, other: &Path) -> std::io::Result<()> {
 /// Runs `store snapshot restore` to verify the snapshot and build a data directory, while the store keeps running.
 /// Returns its output.
 async fn run_restore(machine: &Machine, running: &Running, file: &Path, fresh: &Path) -> Result<String, Status> {
-    // The members of an earlier restore may all be off. The clock tells them later that this one is newer.
+    // Members of an earlier restore may all be powered off. Taking the revision from the clock lets them see later that
+    // this restore is newer.
     let reached = membership::check_restore(machine, running).await?.max(jiff::Timestamp::now().as_microsecond());
     // May be left over from an interrupted restore.
     let _ = tokio::fs::remove_dir_all(fresh).await;

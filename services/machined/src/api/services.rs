@@ -1,4 +1,4 @@
-//! ServiceList, ServiceStart, ServiceStop, ServiceRestart: passed on to PID 1.
+//! The RPCs ServiceList, ServiceStart, ServiceStop and ServiceRestart, which are passed on to PID 1.
 
 use init_api::Request;
 use machine_api::v1::{ServiceListResponse, ServiceResponse};

@@ -1,7 +1,8 @@
-//! SignInLink: certificates for one session of the dashboard, behind a code that works once.
+//! The RPC SignInLink, which lets a user of the machine API sign in to the web dashboard.
 //!
-//! They are left in a file and never sent, since Kubernetes cannot revoke a certificate. The dashboard can: it ends
-//! a session when the machine API refuses its person.
+//! It issues certificates for one session, and writes them to a file that is named after a random code. The user gets
+//! only the code, which the dashboard accepts once. The certificates never leave the machine, because Kubernetes cannot
+//! revoke a certificate. The dashboard instead ends a session when the machine API rejects its user.
 
 use daemon::fs::WriteOptions;
 use machine_api::v1::{SignIn, SignInLinkResponse};
@@ -17,7 +18,7 @@ use crate::host::files;
 use crate::machine::Machine;
 use crate::subsystems::services::args::PKI;
 
-/// Unused links on one machine. One more replaces the oldest.
+/// The limit on unused links on one machine. A further link replaces the oldest.
 const MAX_LINKS: usize = 64;
 
 pub(super) fn link(machine: &Machine, running: &Running, caller: &CertInfo) -> Result<SignInLinkResponse, Status> {
@@ -33,7 +34,7 @@ pub(super) fn link(machine: &Machine, running: &Running, caller: &CertInfo) -> R
     let entries = std::fs::read_dir(&directory).into_iter().flatten().flatten();
     let mut links: Vec<_> = entries.filter_map(|it| Some((it.metadata().ok()?.modified().ok()?, it.path()))).collect();
     links.sort();
-    // The dashboard may be removing them too.
+    // Errors are ignored, since the dashboard may be removing the same files.
     links.iter().rev().skip(MAX_LINKS - 1).for_each(|(_, path)| drop(files::remove(path)));
     let code = format!("{:032x}", rand::random::<u128>());
     files::replace(&directory.join(&code), &sign_in.encode_to_vec(), WriteOptions::PRIVATE.directory_mode(0o700))
@@ -47,7 +48,9 @@ pub(super) fn link(machine: &Machine, running: &Running, caller: &CertInfo) -> R
     })
 }
 
-/// An administrator could fetch any kubeconfig. The others get only what the owner binds to their roles' groups.
+/// Issues the session's certificates for the machine API and for Kubernetes. An administrator gets `system:masters`,
+/// since administrators can fetch any kubeconfig anyway. Other users get only the rights that the owner has bound to
+/// the groups of their roles.
 fn issue(config: &Config, keys: &ControlPlane, caller: &CertInfo) -> Result<SignIn, pki::Error> {
     let (user, now) = (caller.common_name.clone(), pki::now());
     let roles: Vec<_> = caller.organizations.iter().filter(|group| ROLES.contains(&group.as_str())).cloned().collect();

@@ -1,4 +1,5 @@
-//! The Store* RPCs, forwarded to the local store member with the API server's client certificate.
+//! The RPCs that inspect and maintain the store (Corten's etcd): members, status, snapshots, defragmentation, alarms
+//! and leadership. They are forwarded to this machine's member, with the API server's client certificate.
 
 use machine_api::v1::*;
 use machine_config::Role;
@@ -55,6 +56,7 @@ pub(super) async fn snapshot(machine: &Machine, running: &Running) -> Result<Sna
     Ok(stream(snapshots::take(channel, running.config.cluster_identity()).await?.chunks))
 }
 
+/// Lists the data directories that restores have set aside and, unless `set_aside_only`, the scheduled snapshots.
 pub(super) async fn backups(
     machine: &Machine,
     running: &Running,
@@ -68,6 +70,7 @@ pub(super) async fn backups(
     Ok(StoreBackupsResponse { set_aside, ..snapshots::fetch::list(&machine.paths, &running.config.cluster).await })
 }
 
+/// Streams one of the scheduled snapshots that [`backups`] lists.
 pub(super) async fn fetch(
     machine: &Machine,
     running: &Running,

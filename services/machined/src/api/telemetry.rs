@@ -1,4 +1,7 @@
-//! The calls that pass on what `telemetry` knows: that of all nodes by way of the API server, or this machine's own.
+//! The RPCs Alerts, ClusterAlerts and ClusterLogs, which pass on data from the service `telemetry`.
+//!
+//! Alerts asks this machine's service over its Unix socket. The other two cover all nodes, and go through the API
+//! server with machined's identity, so this module has to check the caller's rights itself.
 
 use std::time::Duration;
 
@@ -25,12 +28,13 @@ use crate::identity::kubeconfig;
 use crate::machine::Machine;
 
 const TIMEOUT: Duration = Duration::from_secs(15);
-/// The nodes may have to search all their logs for the first line.
+/// The time limit for the response to begin. The nodes may have to search all their logs for the first line.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(120);
-/// The names that include the kernel's log, which can have the URL of the configuration.
+/// The service names that select the kernel's log, which can contain the secret URL of the machine configuration.
 const WITH_KERNEL: [&str; 2] = ["kernel", "*"];
 
-/// Half of the requests that the API server allows machined at a time, so that administrators always have some.
+/// Limits the log streams of users who are not administrators to half of the concurrent requests that the API server
+/// allows machined, so that some always remain for administrators.
 static OTHER_ROLES: Semaphore = Semaphore::const_new(4);
 
 pub(super) type Lines = BoxStream<'static, Result<Data, Status>>;
@@ -83,11 +87,13 @@ pub(super) async fn logs(
     Ok(chunks.map_ok(|chunk| Data { bytes: chunk.into() }).map_err(|error| unavailable(&error)).boxed())
 }
 
-/// Pods print secrets, and the other roles have no rights in Kubernetes.
+/// Returns true for the logs of pods and of the kernel. Both may contain secrets, and only administrators have rights
+/// in Kubernetes.
 fn needs_admin(request: &ClusterLogsRequest) -> bool {
     request.pods.is_some() || request.services.iter().any(|name| WITH_KERNEL.contains(&name.as_str()))
 }
 
+/// Validates a request, and translates it into a path and query for the API server.
 fn logs_path(request: &ClusterLogsRequest) -> Result<String, Status> {
     let pods = request.pods.clone().unwrap_or_default();
     if request.pods.is_some() != request.services.is_empty() {
@@ -129,7 +135,7 @@ fn settings(running: &Running) -> Result<&telemetry_api::Settings, Status> {
     telemetry.map(|telemetry| &telemetry.settings).ok_or_else(off)
 }
 
-/// An empty list would look like good news.
+/// Fails if alerts are switched off, because an empty list would suggest that all is well.
 fn require_alerts(running: &Running) -> Result<(), Status> {
     match settings(running)?.alerts {
         Some(_) => Ok(()),
@@ -142,14 +148,14 @@ async fn within<T>(limit: Duration, work: impl Future<Output = Result<T, Status>
     tokio::time::timeout(limit, work).await.map_err(late)?
 }
 
-/// Asks the API server, and passes on its reason for a refusal.
+/// Sends a GET request to the API server. An error response becomes a status with the server's message.
 async fn get(machine: &Machine, running: &Running, path: &str) -> Result<Response<Incoming>, Status> {
     let text = std::fs::read_to_string(own_kubeconfig(machine, running)?)?;
     let (server, tls) =
         kubeconfig::access(&text).ok_or_else(|| Status::internal("machined's kubeconfig is invalid"))?;
     let request = Request::get(format!("{server}{path}")).body(web::body(""));
     let request = request.map_err(|error| Status::invalid_argument(error.to_string()))?;
-    // The client for Kubernetes' objects gives neither headers nor a body in pieces.
+    // `client::Client` cannot be used here, since it does not return the response's headers.
     let response = web::Client::new(tls).send(request).await.map_err(|error| unavailable(&error))?;
     let code = response.status();
     if code == StatusCode::OK {

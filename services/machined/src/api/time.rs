@@ -1,4 +1,4 @@
-//! Time: the clock and the state of the NTP client.
+//! The RPC Time, which returns the current time and the state of the NTP client.
 
 use machine_api::v1::TimeResponse;
 

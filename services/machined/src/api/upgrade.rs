@@ -67,7 +67,7 @@ pub(super) async fn stage(
     }
     if !options.dry_run && !is_running {
         upgrade.stage(manifest, download).await.inspect_err(|e| machine.console_warn(&format!("upgrade: {e}")))?;
-        // After the image, whose sender would not wait this long.
+        // The layers are fetched after the image, because the image's sender would time out meanwhile.
         layers::collect(machine, &running.config).await;
         with_layers(machine, &options, layers::prepare(machine, &running.config, &next, false).await)?;
     }

@@ -1,4 +1,5 @@
-//! Version: needs no authentication, since the response holds no secrets.
+//! The RPC Version, which describes the machine and its mode. It needs no authentication, since the response holds no
+//! secrets.
 
 use machine_api::v1::{Mode, VersionResponse};
 use machine_config::Role;

@@ -1,4 +1,5 @@
-//! The calls about the volumes of `local-storage` and their backups.
+//! The RPCs that list, back up, restore and move the volumes of the service `local-storage`. The module
+//! `crate::storage` does the work, and this one streams its progress to the client.
 
 use apimachinery::names;
 use daemon::task;
@@ -19,6 +20,7 @@ pub(super) async fn list(machine: &Machine, running: &Running) -> Result<Volumes
     Ok(VolumesResponse { volumes, failures: Vec::new() })
 }
 
+/// Lists the backups in the bucket. An empty namespace or claim in the request matches all.
 pub(super) async fn backups(running: &Running, wanted: &VolumeBackupsRequest) -> Result<VolumeBackupsResponse, Status> {
     let matches = |wanted: &str, name: &str| wanted.is_empty() || wanted == name;
     let mut all = storage::repository(&running.config)?.list().await.map_err(Error::from)?;
@@ -50,7 +52,8 @@ pub(super) fn restore(machine: &Machine, running: &Running, request: VolumeResto
     })
 }
 
-/// Runs an operation to its end even if the client hangs up, so that it also tidies up after itself.
+/// Starts an operation on a claim, and returns the stream of its progress. The operation runs to its end even if the
+/// client disconnects, so that it always cleans up after itself.
 fn start<F: Future<Output = Result<String, Error>> + Send + 'static>(
     machine: &Machine,
     running: &Running,
@@ -60,7 +63,7 @@ fn start<F: Future<Output = Result<String, Error>> + Send + 'static>(
     let api = api_client(machine, running)?;
     let VolumeClaim { namespace, name } = claim.unwrap_or_default();
     let claim = Claim { namespace, name };
-    // Both become parts of paths.
+    // The namespace and the name become parts of URL paths.
     if !names::dns1123_label(&claim.namespace).is_empty() || !names::dns1123_subdomain(&claim.name).is_empty() {
         return Err(Status::invalid_argument(format!("{claim} is not the name of a claim")));
     }

@@ -1,4 +1,8 @@
-//! The boot of a machine that has its configuration. Each [`Stage`] that it reaches starts tasks of the subsystems.
+//! The boot of a machine that has its configuration.
+//!
+//! [`boot`] sets up the clock, drivers, volumes, network and certificates in order, and then serves the machine API.
+//! After each step it tells the [`Supervisor`] that a [`Stage`] is reached, which starts the subsystems' tasks that
+//! wait for that stage.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +29,7 @@ use crate::subsystems::{
     Stage, Supervisor, api_proxy, firewall, kernel, layers, membership, services, sriov, time, volumes,
 };
 
-/// Time at shutdown for calls to be answered, such as the one that restarts machined.
+/// The time that calls in progress get at shutdown to be answered, such as the call that restarts machined.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) async fn run(machine: Arc<Machine>, checked: Checked, id: &str, shutdown: Shutdown) -> Outcome {
@@ -84,7 +88,8 @@ async fn boot(machine: &Arc<Machine>, supervisor: &mut Supervisor, checked: Chec
     store_hostname(machine, &running.node.hostname);
     config::end_trial(&machine.paths)?;
     let (converged, running) = watch::channel(Arc::new(running));
-    // Not in the table, since they look at the subsystems. The set aborts them when this function ends.
+    // These tasks are not in the table of subsystems, since they observe the subsystems. The set aborts them when this
+    // function ends.
     let mut observers = JoinSet::new();
     observers.spawn(task::finite("upgrade verdict", health::trial::judge(machine.clone(), running.clone())));
     observers.spawn(task::lasting("metrics", metrics::run(machine.clone(), running.clone())));
@@ -108,7 +113,7 @@ async fn serve(machine: &Arc<Machine>, supervisor: &mut Supervisor, applier: Arc
     images::load(machine);
     let api = Api::running(machine.clone(), applier);
     machine.phase.send_replace(Phase::Running);
-    // A bootstrap must come after the first target.
+    // The lock makes a Bootstrap call wait until PID 1 has its first target, which would otherwise undo that call's.
     let changes = machine.membership.changes.lock().await;
     let wanted = membership::first_target(machine, &running).await;
     let serving = tokio::spawn(task::lasting("machine API", api::serve(listener, tls, api, shutdown.clone())));
@@ -125,8 +130,10 @@ async fn serve(machine: &Arc<Machine>, supervisor: &mut Supervisor, applier: Arc
     Ok(())
 }
 
-/// Obtains the certificates and writes the services' files; `None` at shutdown. From a worker's first failure to join
-/// until its success, it serves the machine API to administrators, who may have to correct the configuration.
+/// Obtains the certificates and writes the services' files. Returns `None` at shutdown.
+///
+/// While a worker fails to join, this serves the machine API to administrators, who may have to correct the
+/// configuration.
 async fn provision(
     machine: &Arc<Machine>,
     checked: &Checked,

@@ -22,7 +22,7 @@ const RETRIES: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_sec
 enum Locked {
     #[error(transparent)]
     Disk(#[from] disks::Error),
-    /// A thief can damage the encrypted file system without having a key.
+    /// This must not lead to maintenance mode, since a thief can damage the encrypted file system without having a key.
     #[error("the disk is open, but its configuration is gone; the passphrase leads to maintenance mode")]
     Unconfigured,
 }
@@ -76,7 +76,7 @@ async fn retry(machine: &Arc<Machine>, network: &Network) {
     }
 }
 
-/// Puts the keys of other disks out of reach before a configuration, which may be a thief's, gives anyone access.
+/// Makes the keys of other disks inaccessible before a configuration, which may be a thief's, gives anyone access.
 pub(super) async fn withhold_keys(machine: &Arc<Machine>) -> daemon::Outcome {
     if let Err(error) = encryption::lock_tpm(machine).await {
         machine.console_warn(&format!("not starting until PCR 15 is extended or the TPM is disabled: {error}"));

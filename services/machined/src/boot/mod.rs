@@ -1,4 +1,7 @@
-//! The startup sequence: unlock the disk, and find the configuration or wait for one. [`configured`] has the rest.
+//! The startup sequence: unlock the disk, and find the machine configuration or wait for one in maintenance mode.
+//! [`configured`] continues from there.
+//!
+//! This code runs on the process's main thread, and the servers that it starts run on the async workers.
 
 mod configured;
 mod locked;
@@ -31,6 +34,7 @@ use crate::subsystems::network::{Desired, Network};
 
 const APPLY_HINT: &str = "apply-config --insecure -n ADDRESS -f FILE";
 
+/// Boots the machine, and returns at shutdown.
 pub(crate) async fn run(machine: Arc<Machine>, shutdown: Shutdown) -> daemon::Outcome {
     if machine.paths.kernel_command_line().split_ascii_whitespace().any(|word| word == MAINTENANCE_ARGUMENT) {
         let id = machine_id(&machine)?;
@@ -106,7 +110,7 @@ async fn repair(machine: &Arc<Machine>, id: &str, error: &ConfigError, shutdown:
     Ok(())
 }
 
-/// A server of the machine API for the time until the machine has its certificates.
+/// A server of the machine API for the time before the machine has its certificates.
 struct InterimServer {
     trigger: ShutdownTrigger,
     serving: JoinHandle<()>,
@@ -138,6 +142,7 @@ async fn print_hint(machine: &Machine, command: &str, network: Option<&mut Netwo
     std::future::pending().await
 }
 
+/// Starts the network, retrying until that succeeds.
 async fn bring_up(machine: &Machine, wanted: Desired, id: &str) -> Network {
     let mut backoff = Backoff::default();
     loop {
@@ -149,7 +154,7 @@ async fn bring_up(machine: &Machine, wanted: Desired, id: &str) -> Network {
     }
 }
 
-/// Sets PID 1's target, retrying because it may still be starting.
+/// Sets PID 1's target, which selects the services that run. Retries, because PID 1 may still be starting.
 async fn target(machine: &Machine, target: Target) {
     let mut backoff = Backoff::default();
     while let Err(error) = machine.init.call(Request::SetTarget(target)).await {

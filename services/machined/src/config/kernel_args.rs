@@ -1,6 +1,7 @@
 //! Keeps the kernel arguments of the next boot equal to those of the stored configuration.
 //!
-//! The addon is written after the configuration is stored, and again at each boot, which makes up for a power cut.
+//! The arguments are in an addon, a file on the EFI system partition that systemd-stub reads. It is written after the
+//! configuration is stored, and again at each boot, in case a power cut came in between.
 
 use std::sync::Arc;
 

@@ -1,7 +1,8 @@
-//! Hands each configuration to the subsystems, and collects their statuses.
+//! Hands each new machine configuration to the subsystems, and collects their statuses.
 //!
-//! Every publication is a new generation, even of an unchanged configuration, so that applying it again retries what
-//! has failed.
+//! This works like `generation` and `observedGeneration` in Kubernetes. Every publication is a new generation, even of
+//! an unchanged configuration, so that applying it again retries what has failed. A subsystem reads the configuration,
+//! works through it (a pass), and then reports the generation that it has acted on.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,6 +14,7 @@ use tokio::sync::watch;
 use crate::machine::Machine;
 use crate::machine::reports::SubsystemStatus;
 
+/// The sending side of the configuration. Clones share their state.
 #[derive(Debug, Clone)]
 pub(crate) struct Publisher {
     config: watch::Sender<Arc<Config>>,
@@ -77,7 +79,8 @@ impl Publisher {
     }
 }
 
-/// The current problems of work without an end; `None` until its first attempt is over.
+/// The current problems of a subsystem that works continuously, such as the watchdog. The value is `None` until its
+/// first attempt is over.
 pub(crate) type LiveProblems = watch::Sender<Option<Vec<String>>>;
 
 /// A subsystem's view of the configuration. It must acknowledge each generation, or `apply-config` waits for it.
@@ -96,7 +99,7 @@ impl Subscription {
         self.publisher.latest()
     }
 
-    /// Returns the configuration and acknowledges it at once, for work without an end, such as polling NTP servers.
+    /// Returns the configuration and acknowledges it at once. This is for continuous work, such as polling NTP servers.
     pub(crate) fn accept(&mut self) -> Arc<Config> {
         let config = self.begin();
         self.acknowledge();
@@ -119,7 +122,7 @@ impl Subscription {
         let _ = self.generations.changed().await;
     }
 
-    /// Waits for a configuration that `differs` in the subsystem's settings, and acknowledges all others. Cancel safe.
+    /// Waits for a configuration for which `differs` returns true, and acknowledges all others. Cancel safe.
     pub(crate) async fn changed(&mut self, differs: impl Fn(&Config) -> bool) {
         loop {
             self.published().await;
@@ -130,8 +133,8 @@ impl Subscription {
         }
     }
 
-    /// Keeps reporting `problems` until a configuration `differs`. While there are any, every new generation ends the
-    /// wait, so that it gets a fresh attempt. Cancel safe.
+    /// Keeps reporting `problems` until there is a configuration for which `differs` returns true. While there are
+    /// problems, any new generation ends the wait, so that the subsystem tries again. Cancel safe.
     pub(crate) async fn report_until(&mut self, problems: &LiveProblems, differs: impl Fn(&Config) -> bool) {
         let mut changes = problems.subscribe();
         loop {

@@ -1,4 +1,5 @@
-//! The configuration in effect, with the addresses and certificates that the machine has under it.
+//! The configuration that has taken effect, together with the addresses and certificates that the machine has under it.
+//! The subsystem `services` makes a new value after each change.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -26,6 +27,7 @@ pub(crate) struct Running {
     pub(crate) verifier: Arc<dyn ClientCertVerifier>,
     /// A time at which the network had been set up for this configuration.
     pub(crate) since: std::time::Instant,
+    /// The files with the machine's certificates, keys and kubeconfigs.
     pub(crate) credentials: Vec<Entry>,
 }
 
@@ -38,6 +40,7 @@ impl Running {
         Ok(Self { config, node, certificate, verifier, since: std::time::Instant::now(), credentials })
     }
 
+    /// Lists the machine's leaf certificates, that is, all but those of CAs.
     pub(crate) fn leaves(&self) -> Vec<Certificate> {
         certificates::leaves(&self.config, &self.credentials)
     }

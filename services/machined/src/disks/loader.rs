@@ -1,7 +1,9 @@
-//! Upgrades the boot loader, of which each image carries its own in a section.
+//! Upgrades the boot loader on the EFI system partition (ESP). Each system image carries its own loader in a PE
+//! section.
 //!
-//! For the trial of a slot, the firmware starts a copy of that loader, once. Only a loader that has so started a system
-//! which passes its trial replaces the installed one. While it does, the firmware can start the good slot directly.
+//! An upgrade boots the new image once, on trial. For that boot the firmware starts a copy of the image's loader. Only
+//! if that copy has started a system which passes its trial does it replace the installed loader. Should a power cut
+//! interrupt the replacement, the firmware has a second entry that starts the good image directly.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _};
@@ -16,14 +18,14 @@ use crate::host::files;
 const INSTALLED: &str = arch::NATIVE.efi.loader;
 /// The copy on the ESP that the firmware starts for a trial.
 pub(super) const TRIAL_LOADER: &str = "EFI/BOOT/TRIAL.EFI";
-/// Far more than the headers of an image, or a loader.
+/// A limit that is far above the size of an image's headers, and of a loader.
 const MAX_BYTES: usize = 4 << 20;
 
 /// The boot loader of an image.
 pub(super) struct Loader(Vec<u8>);
 
 impl Loader {
-    /// Reads it without holding the image in memory. Returns `None` for an image that has none, as older ones do.
+    /// Reads the loader of an image without loading the whole image. Returns `None` for older images, which have none.
     pub(super) fn of(image: &Path) -> Result<Option<Loader>, Error> {
         let file = File::open(image).map_err(Error::at(image))?;
         let mut head = Vec::new();
@@ -60,7 +62,7 @@ impl Loader {
                 file.write_all_at(&contents, 0)?;
                 file.set_len(contents.len() as u64)?;
                 file.sync_all()?;
-                // Without the cached pages, the comparison reads the disk.
+                // Dropping the cached pages makes the comparison read the disk.
                 posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED)?;
                 if fs::read(path)? != contents {
                     return Err(io::Error::other("it differs from what was written; the disk may be faulty"));
@@ -72,21 +74,23 @@ impl Loader {
     }
 }
 
-/// Lists the contents that a file goes through. Whichever sectors of a step reach the disk, it is the old program, the
-/// new one, or lacks its magic number, so that the firmware goes on to its next entry. A mixture might hang instead.
+/// Lists the successive contents with which a file is overwritten. Whichever sectors of a step reach the disk, the file
+/// is the old program, the new one, or lacks the magic number `MZ`. In the last case the firmware goes on to its next
+/// boot entry, whereas a mixture of two programs might hang.
 fn steps(old: &[u8], new: &[u8]) -> [Vec<u8>; 3] {
     let without_magic = |program: &[u8]| [&[0, 0], program.get(2..).unwrap_or_default()].concat();
     [without_magic(old), without_magic(new), new.to_vec()]
 }
 
-/// Removes the copy of a trial. If a power cut has left no loader, installs that of the `good` image and returns true.
+/// Removes the loader's copy for a trial. If a power cut has left no valid loader, this installs the one from the image
+/// at `good` and returns true.
 pub(super) fn clean_up(esp: &Path, good: &Path) -> Result<bool, Error> {
     files::remove(&esp.join(TRIAL_LOADER))?;
     if fs::read(esp.join(INSTALLED)).is_ok_and(|bytes| pe::Program::parse(&bytes).is_ok()) {
         return Ok(false);
     }
     let loader = Loader::of(good)?.ok_or(Error::Image("has no boot loader to replace the damaged one"))?;
-    // Its chain of clusters may be damaged too.
+    // The file is removed first, since its chain of FAT clusters may be damaged too.
     files::remove(&esp.join(INSTALLED))?;
     loader.install(esp).map(|()| true)
 }

@@ -7,10 +7,10 @@ use super::Error;
 /// Largest image of which the ESP can hold two.
 pub(crate) const MAX_BYTES: u64 = 500 * disk_layout::MIB;
 
-/// Machine type in the header of a PE file for this processor.
+/// The machine type in the header of a PE file for this CPU architecture.
 const MACHINE: &[u8] = &arch::NATIVE.efi.machine.to_le_bytes();
 
-/// A complete image of Corten for this processor.
+/// A complete image of Corten for this CPU architecture.
 #[derive(Debug)]
 pub(super) struct Uki(Vec<u8>);
 
@@ -52,7 +52,7 @@ impl Uki {
     }
 }
 
-/// Returns true if the program is for this processor.
+/// Returns true if the program is for this CPU architecture.
 pub(super) fn is_native(program: &Program<'_>) -> bool {
     program.machine() == MACHINE
 }

@@ -1,4 +1,5 @@
-//! Reads a file from a volume that is known by its label.
+//! Finds a file system by its label, on any disk or partition, and reads a file from it. This is how a machine gets its
+//! first configuration from a USB stick or from cloud-init's `cidata` volume.
 
 use std::fs::File;
 use std::io::Read as _;
@@ -10,11 +11,12 @@ use super::esp::Mounted;
 use super::{Error, inventory};
 use crate::machine::Paths;
 
-/// Enough for the superblocks that hold labels.
+/// The number of bytes to read at the start of a device, which covers the superblocks that hold labels.
 const HEAD_BYTES: u64 = 64 << 10;
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
-/// Ignores the case of the label, since FAT and ISO 9660 tools often force upper case.
+/// Reads the file `name` from the volume with this label. Returns `DEVICE:NAME` and the file's text, or `None` if there
+/// is no such volume. The label's case is ignored, since FAT and ISO 9660 tools often force upper case.
 pub(super) fn read(paths: &Paths, label: &str, name: &str) -> Result<Option<(String, String)>, Error> {
     let labelled = |device: &String, size: u64| {
         // Without O_NONBLOCK, opening a CD drive closes its tray. A device that cannot be read has no label.
@@ -61,7 +63,8 @@ fn fat_label(device: &File, boot_sector: &[u8]) -> Option<String> {
     let [sector_bytes, cluster_sectors, reserved, tables] =
         [number(11, 2), number(13, 1), number(14, 2), number(16, 1)];
     let sector = match number(22, 2) {
-        // FAT32 has a wider size of a table, and its root in a cluster. Those count from 2.
+        // FAT32 stores the size of a table in a wider field, and keeps its root directory in a cluster. Clusters count
+        // from 2.
         0 => reserved + tables * number(36, 4) + number(44, 4).checked_sub(2)? * cluster_sectors,
         table_sectors => reserved + tables * table_sectors,
     };

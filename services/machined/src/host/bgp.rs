@@ -1,4 +1,4 @@
-//! The sessions and routes of `bgp-speaker`.
+//! A client for the status socket of the service `bgp-speaker`, which reports its sessions and routes.
 
 use std::io;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use tokio::net::UnixStream;
 
 use crate::machine::Paths;
 
-/// Less than a health check has, which fails if it is late.
+/// Shorter than the timeout of a health check, so that a silent service causes a warning instead of a failed check.
 const TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Returns a [`bgp_api::Status`] as JSON.

@@ -46,7 +46,7 @@ pub(crate) fn scan(root: &Path) -> Vec<DeviceStatus> {
     device_inventory::scan(root).into_iter().map(status).collect()
 }
 
-/// A configuration that gives whole cards both to pods and to the machine's network.
+/// The error for a configuration that gives whole NICs both to pods and to the machine's own network.
 #[derive(Debug, thiserror::Error)]
 #[error("{}", .0.join("; "))]
 pub(crate) struct Conflicts(Vec<String>);
@@ -116,10 +116,10 @@ fn pooled(class: &Class, own: IpAddr) -> Option<String> {
     ))
 }
 
-/// Refuses a class that selects a whole card while the machine's network takes all cards. A card that is contested
-/// by the classes from `before` too gets only a note, so that other changes remain possible.
+/// Rejects a class that selects a whole NIC while the machine's network uses all NICs. If the classes from `before`
+/// already selected that NIC, there is only a note, so that other changes remain possible.
 ///
-/// The network cannot leave such cards out by itself, since one of them may be the only way to the machine.
+/// The network cannot leave such NICs out by itself, since one of them may be the only way to reach the machine.
 fn review_cards(before: &[Class], classes: &[Class], found: &[Device]) -> Result<Vec<String>, Conflicts> {
     let added = found.iter().filter(|device| contested(before, device).is_none());
     let refusals: Vec<String> = added.filter_map(|device| contested(classes, device)).collect();

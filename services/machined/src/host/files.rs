@@ -1,10 +1,12 @@
-//! Generated files, and the operations of [`daemon::fs`] with errors that name the path.
+//! Writes the files that machined generates, such as certificates and the services' arguments. The functions wrap those
+//! of [`daemon::fs`] with errors that name the path.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use daemon::fs::{self, WriteOptions};
 
+/// A generated file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Entry {
     /// Absolute path on the machine.

@@ -1,4 +1,5 @@
-//! Access to the operating system and to outside servers. Nothing here keeps state or runs a task of its own.
+//! Helpers for access to the operating system, to other services' sockets and to outside servers. None of them runs a
+//! task of its own.
 
 pub(crate) mod bgp;
 pub(crate) mod blocking;

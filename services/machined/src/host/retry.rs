@@ -1,5 +1,5 @@
-//! Retries for the parts of machined that its surroundings can make fail, such as by using up the inotify instances.
-//! Ending the process would not help, and would close the machine API.
+//! Retries for the parts of machined that can fail for outside reasons, for example because pods have used up the
+//! inotify instances. Ending the process would not help then, and would close the machine API.
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use daemon::backoff::Backoff;
 
 pub(crate) const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 
-/// Runs `attempt` until it returns without an error.
+/// Runs `attempt` with exponential backoff until it succeeds. `what` names it in the log.
 pub(crate) async fn until_ok<T, E: Display, F>(what: &str, mut attempt: impl FnMut() -> F)
 where
     F: Future<Output = Result<T, E>>,

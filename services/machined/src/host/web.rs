@@ -1,4 +1,4 @@
-//! An HTTP client for servers outside the cluster.
+//! An HTTP client for servers outside the cluster, from which machined downloads configurations, upgrades and layers.
 
 use std::io;
 
@@ -14,7 +14,7 @@ use pki::Roots;
 
 use crate::machine::Paths;
 
-/// Trusts the PEM-encoded certificates `ca`, or else the public authorities. Plain HTTP works without any.
+/// Creates a client that trusts the PEM-encoded certificates `ca`, or else the public CAs. Plain HTTP needs neither.
 pub(crate) fn client(paths: &Paths, ca: Option<&str>) -> Result<Client, pki::Error> {
     let roots = match ca {
         Some(ca) => Roots::from_pem(ca.as_bytes())?,
@@ -25,7 +25,8 @@ pub(crate) fn client(paths: &Paths, ca: Option<&str>) -> Result<Client, pki::Err
 
 pub(crate) type Chunks = BoxStream<'static, io::Result<Vec<u8>>>;
 
-/// Returns the chunks of the file at this URL. `verifies` makes an HTTPS server need a certificate from a public CA.
+/// Starts to download a URL, and returns the chunks of the body. If `verifies` is set, an HTTPS server needs a
+/// certificate from a public CA.
 ///
 /// # Errors
 /// The request fails, or the status after redirects is not 200.

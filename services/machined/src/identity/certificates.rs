@@ -1,4 +1,5 @@
-//! Lists a machine's certificates, and judges how urgently they need attention. Pure.
+//! Lists a machine's certificates and CAs, and rates how close they are to expiry, for the health checks, the metrics
+//! and the Node condition. This module does no I/O.
 
 use apimachinery::time::rfc3339;
 use jiff::Timestamp;
@@ -11,9 +12,9 @@ use crate::identity::credentials::front_proxy_ca;
 use crate::identity::kubeconfig;
 
 const DAY: i64 = 24 * 3600;
-/// By then, renewal has been failing for a month.
+/// A certificate causes a warning this long before it expires. By then its renewal has been failing for a month.
 const CERTIFICATE_WARNING: i64 = 90 * DAY;
-/// A rotation needs planning, as it involves every client.
+/// A CA causes a warning this long before it expires. Its rotation needs planning, as it involves every client.
 const AUTHORITY_WARNING: i64 = 365 * DAY;
 
 #[derive(Debug, Clone)]
@@ -30,7 +31,7 @@ impl Certificate {
         (self.info.not_before..self.info.not_after).contains(&now)
     }
 
-    /// Returns its name, and the Unix time at which it ends.
+    /// Returns the certificate's name, and the Unix time at which it expires.
     pub(crate) fn end(&self) -> (&str, i64) {
         (&self.name, self.info.not_after)
     }

@@ -69,8 +69,8 @@ pub(crate) struct Identity {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
-    /// Serves the machine API and authenticates certificate renewals. Signed by the machine CA; all other kinds are
-    /// signed by the cluster CA.
+    /// Serves the machine API and authenticates certificate renewals. The machine CA signs this kind, and the cluster
+    /// CA all others.
     Machine,
     /// The kubelet's serving certificate.
     KubeletServing,
@@ -99,7 +99,7 @@ pub(crate) fn node_requests(hostname: &str, addresses: &[IpAddr], extra_names: &
 }
 
 impl Identity {
-    /// Returns true if a worker can run without it. One that has joined before there was such a service has no
+    /// Returns true if a worker can run without this identity. A worker that joined before the service existed has no
     /// certificate for it, and an older control plane issues none.
     pub(crate) fn is_optional(self) -> bool {
         matches!(self.name, "gateway-proxy" | "watch-proxy")
@@ -159,7 +159,8 @@ impl Authorities {
     }
 }
 
-/// Verifies clients of the machine API by PEM bundles. Administrators outlast the `signer`, which they must renew.
+/// Builds the verifier for clients of the machine API from PEM bundles. Administrators are still accepted after the CA
+/// `signer` has expired, since they have to renew it.
 pub(crate) fn client_verifier(
     trusted: &str,
     signer: &str,

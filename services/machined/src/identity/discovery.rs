@@ -32,7 +32,7 @@ pub(crate) const BROADCAST_WINDOW: Duration = Duration::from_millis(300);
 pub(crate) const PORT: u16 = 7446;
 const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 pub(crate) const REMEMBERED: &str = "/var/lib/corten/control-planes";
-/// Limits every list of control-plane machines. Nobody runs more.
+/// The limit on the length of every list of control-plane machines. No cluster has more.
 const MAX: usize = 9;
 /// Limits the senders of broadcasts that a machine keeps. Workers that wait to join are among them.
 const MAX_CLIENTS: usize = 64;

@@ -194,7 +194,7 @@ async fn ask(machine: &Machine, config: &Config, node: &Node, request: JoinReque
             Err(error) => error,
             Ok(mut client) => match client.join(request).await {
                 Ok(response) => {
-                    // The API proxy needs a start if the endpoint is dead.
+                    // The API proxy needs a first address if the endpoint is down.
                     if host != *endpoint
                         && let Ok(address) = host.parse::<IpAddr>()
                     {

@@ -1,4 +1,5 @@
-//! The machine's identity in its cluster: certificates, joining, revocation, and discovery of the control plane.
+//! The machine's identity in its cluster: its certificates, joining as a worker, the revocation of users and machines,
+//! and the discovery of control-plane machines.
 
 pub(crate) mod certificates;
 pub(crate) mod credentials;

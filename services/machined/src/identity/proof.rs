@@ -1,7 +1,9 @@
-//! The proof that a request to join comes from the holder of its machine key, for which no certificate is needed.
+//! Signs and verifies a request to join with the machine key. This lets a worker whose certificates expired while it
+//! was powered off prove that it is the same machine.
 //!
-//! A bare CSR is no such proof: whoever has seen one could send it beside keys of their own for the other identities.
-//! So the machine's CSR has a digest of the rest as its subject. A replay gets certificates only for the same keys.
+//! A bare CSR would prove nothing: whoever has seen one could send it along with their own keys for the other
+//! identities. The machine's CSR therefore has a digest of the rest of the request as its subject. Replaying a request
+//! then yields certificates only for the same keys.
 
 use std::collections::BTreeMap;
 
@@ -11,20 +13,21 @@ use serde_json::json;
 
 use crate::identity::credentials::MACHINE;
 
-/// Sets the machine's CSR in a request that is otherwise complete.
+/// Signs a request that is otherwise complete, by setting its CSR for the machine key.
 pub(crate) fn sign(request: &mut JoinRequest, machine_key: &KeyPair) -> Result<(), pki::Error> {
     let csr = pki::csr(machine_key, &digest(request))?;
     request.csrs.insert(MACHINE.to_owned(), csr);
     Ok(())
 }
 
-/// Returns the fingerprint of the machine key, if that has signed this very request.
+/// Returns the fingerprint of the machine key, provided that this key has signed this very request.
 pub(crate) fn signer(request: &JoinRequest) -> Option<String> {
     let csr = Requested::from_pem(request.csrs.get(MACHINE)?).ok()?;
     (csr.common_name == digest(request)).then(|| pki::fingerprint(&csr.public_key_info))
 }
 
-/// A sleeper may be of any earlier version, so this must never change.
+/// Hashes all of a request but the machine's CSR and the token. This must never change, since a worker that was powered
+/// off may run any earlier version.
 fn digest(request: &JoinRequest) -> String {
     let others: BTreeMap<_, _> = request.csrs.iter().filter(|(name, _)| *name != MACHINE).collect();
     pki::fingerprint(json!([request.hostname, request.addresses, others]).to_string().as_bytes())

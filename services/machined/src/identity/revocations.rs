@@ -98,8 +98,8 @@ async fn follow_all(machine: &Machine, peers: impl Fn() -> BTreeSet<String>) {
 
 /// Asks all hosts for their revocations, and returns true if this machine cannot have missed any now.
 ///
-/// That takes the answer of one that has missed none itself, or else of all. A quorum of the store stands in for
-/// those that are gone for good.
+/// That needs an answer from one host that is up to date itself, or else from all hosts. Since some hosts may be gone
+/// for good, being part of a quorum of the store also suffices.
 async fn catch_up(machine: &Machine, hosts: &BTreeSet<String>) -> bool {
     let has_quorum = *machine.membership.state.borrow() == MemberState::Member;
     let ask = |host| timeout(CATCH_UP_TIMEOUT, subscribe(machine, host));

@@ -1,4 +1,5 @@
-//! What a Machine object says about its name while that has no Node.
+//! Reads from a Machine object why its name has no Node: the worker may have been powered off by the autoscaler, or
+//! newly installed by provisioning. The Join RPC uses this to decide who may take the name.
 
 use apimachinery::tree::{bool_at, str_at};
 use client::{Client, Resource};
@@ -9,9 +10,10 @@ pub(crate) const MACHINES: Resource = Resource::new("metal.corten.dev", "v1", "m
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Standing {
+    /// There is no Machine, or it says nothing about who may use the name.
     #[default]
     Ordinary,
-    /// From the autoscaler's order to sleep until the Node is back.
+    /// The autoscaler has powered the worker off, or is doing so, and its Node is not back yet.
     Sleeping,
     /// Provisioning has configured a new installation at this time, so all earlier keys are gone.
     Installed(Timestamp),
@@ -33,7 +35,8 @@ impl Standing {
         if text(&["provisioning", "step"]) == "Joining" {
             return text(&["provisioning", "since"]).parse().map_or(Self::Ordinary, Self::Installed);
         }
-        // Either may end first: `spec.power` replaces the operation, and a Machine can leave its pool.
+        // After the autoscaler has asked the worker to wake, two fields show that it is still awaited. Either may be
+        // cleared first: setting `spec.power` replaces the operation, and a Machine can leave its pool.
         let is_awaited = matches!(text(&["autoscaler", "reason"]), "Waking" | "WakeTimedOut")
             || (text(&["lastOperation", "cause"]) == "Sleep"
                 && !matches!(text(&["lastOperation", "step"]), "Succeeded" | "Cancelled"));

@@ -1,4 +1,8 @@
-//! Writes and follows the [`Tenure`] of node names, by which the certificates of former machines are revoked.
+//! Reads, writes and watches the [`Tenure`] of node names.
+//!
+//! A tenure records which machine holds a node name, and which certificates of earlier machines with that name are
+//! revoked. It is stored in the annotations of a Lease in `kube-system`. A machine is identified by a fingerprint,
+//! which its certificates carry as their organizational unit (OU).
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -22,7 +26,7 @@ use crate::machine::{Machine, Paths};
 const LABEL: &str = "corten.dev/node-certificates";
 const RETRY: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(2));
 
-/// A name's tenure as it was read.
+/// The tenure of one node name, with the Lease from which it was read.
 pub(crate) struct Record {
     pub(crate) tenure: Tenure,
     name: String,
@@ -36,7 +40,8 @@ impl Record {
         Ok(Self { tenure: lease.as_ref().map(read).unwrap_or_default(), name, lease })
     }
 
-    /// Stores a change, if it is one. Fails with a conflict if somebody else has made one meanwhile.
+    /// Applies `change`, and stores the result if it differs. Fails with a conflict if the Lease has changed since it
+    /// was read.
     pub(crate) async fn change(self, api: &Client, change: impl FnOnce(&mut Tenure)) -> Result<(), client::Error> {
         let mut tenure = self.tenure.clone();
         change(&mut tenure);
@@ -66,7 +71,8 @@ fn read(lease: &Value) -> Tenure {
     Tenure::read(|name| lease["metadata"]["annotations"][name].as_str())
 }
 
-/// Names the machine of a machine certificate. That of an earlier version has no OU, but has the machine's key.
+/// Returns the fingerprint of the machine that a machine certificate belongs to. A certificate from an earlier version
+/// has no OU, but its key has the same fingerprint.
 pub(crate) fn machine_of(certificate: &CertInfo) -> String {
     if certificate.unit.is_empty() { pki::fingerprint(&certificate.public_key_info) } else { certificate.unit.clone() }
 }
@@ -76,7 +82,8 @@ pub(crate) fn is_revoked(tenures: &HashMap<String, Tenure>, certificate: &CertIn
     tenures.get(&certificate.common_name).is_some_and(revokes)
 }
 
-/// Names this control-plane machine. It has new keys at each boot, but keeps its ID until a reset.
+/// Returns the fingerprint of this control-plane machine. It derives from the machine ID, which lasts until a reset,
+/// because such a machine has new keys at each boot.
 pub(crate) fn own_fingerprint(paths: &Paths) -> String {
     pki::fingerprint(&std::fs::read(paths.at("/run/machine-id")).unwrap_or_default())
 }
@@ -88,7 +95,8 @@ fn machine_id_time(paths: &Paths) -> Option<i64> {
     Some(time.duration_since(UNIX_EPOCH).ok()?.as_secs().cast_signed().min(pki::now()) - 1)
 }
 
-/// Keeps a control-plane machine the holder of its name, and [`Machine::tenures`] current.
+/// Runs on a control-plane machine. Keeps it registered as the holder of its name, and keeps the cache
+/// [`Machine::tenures`] current.
 pub(crate) async fn run(machine: Arc<Machine>, name: String) {
     let mut backoff = RETRY;
     loop {
@@ -105,7 +113,8 @@ pub(crate) async fn run(machine: Arc<Machine>, name: String) {
     }
 }
 
-/// Returns when the watch ends or the machine loses its name.
+/// Lists all tenures, claims this machine's name, and then watches. Returns when the watch ends or the machine loses
+/// its name.
 async fn follow(machine: &Machine, name: &str) -> Result<(), client::Error> {
     // A removed member cannot write through its own API server, and so cannot take its name back.
     let api = Client::for_server(&machine.paths.at("/etc/kubernetes/machined.conf"), OWN_API)?;
@@ -116,7 +125,7 @@ async fn follow(machine: &Machine, name: &str) -> Result<(), client::Error> {
     let own = own_fingerprint(&machine.paths);
     let record = Record::get(&api, name).await?;
     let is_taken = !record.tenure.is_vacant() && !record.tenure.is_held_by(&own);
-    // A host name that was mistyped must not revoke a worker.
+    // The name is left alone if it is a worker's, so that a mistyped host name does not revoke that worker.
     if lease(&api, &join::lease_name(name)).await?.is_some()
         || (is_taken && matches!(Standing::get(&api, name).await, Ok(Standing::Sleeping)))
     {

@@ -1,4 +1,4 @@
-//! An indexed tar file, whose entries can be read in any order without unpacking.
+//! Indexes the tar file of an image archive, so that its entries can be read in any order without unpacking it.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -13,7 +13,7 @@ use super::ImportError;
 
 /// Size limit in bytes for a JSON document, as in containerd.
 const MAX_DOCUMENT: u64 = 20 * 1024 * 1024;
-/// Limits a chain of links, which may be a circle.
+/// Limits the length of a chain of links, which may be a cycle.
 const MAX_LINKS: usize = 8;
 
 #[derive(Debug)]
@@ -91,7 +91,7 @@ impl Archive {
         serde_json::from_reader(reader).map_err(|error| ImportError::Format(format!("{name}: {error}")))
     }
 
-    /// Opens an entry for streaming. The limit is its size.
+    /// Opens an entry for reading, following links. The reader's limit is the entry's size.
     pub(super) fn open(&self, name: &str) -> Result<io::Take<Box<dyn Read + Send>>, ImportError> {
         let sized = |reader: Box<dyn Read + Send>, size| Ok(reader.take(size));
         let mut path = name;
@@ -107,7 +107,7 @@ impl Archive {
     }
 }
 
-/// Resolves `.` and `..` lexically. The result only ever names an entry.
+/// Resolves `.` and `..` lexically. The result is only used as a key of the index, never as a path on the disk.
 fn clean(path: &str) -> String {
     let mut parts = Vec::new();
     for part in path.split('/').filter(|part| !matches!(*part, "" | ".")) {

@@ -1,6 +1,9 @@
-//! The imported images that a machine keeps, and those that were removed: a last-writer-wins map by name, on STATE.
+//! The catalog lists the imported images that a machine keeps. It is stored on the STATE partition, and machines
+//! replicate it from the control plane.
 //!
-//! A change gets the time as its version, but always one above the last, so a slow clock loses no change.
+//! It is a last-writer-wins map from image names to entries. An entry with an empty digest is a tombstone for a removed
+//! image. The version of a change is the current time, but always above the previous version, so that a slow clock
+//! loses no change.
 
 use std::collections::HashMap;
 use std::io::ErrorKind;
@@ -15,9 +18,10 @@ use crate::host::blocking::STATE_WRITES;
 use crate::host::files::{self, FileError};
 use crate::machine::Machine;
 
-/// Holds an encoded [`ImageCatalogResponse`].
+/// The file that holds the catalog, as an encoded [`ImageCatalogResponse`].
 const FILE: &str = "/var/lib/corten/images";
 
+/// Loads the stored catalog during the boot. Blocks.
 pub(crate) fn load(machine: &Machine) {
     let read = std::fs::read(machine.paths.at(FILE)).and_then(|bytes| Ok(ImageCatalogResponse::decode(&*bytes)?));
     match read {
@@ -27,6 +31,7 @@ pub(crate) fn load(machine: &Machine) {
     }
 }
 
+/// Returns the entry for a name. An unknown name has version 0 and an empty digest.
 pub(super) fn get(machine: &Machine, name: &str) -> CatalogEntry {
     machine.images.catalog.borrow().images.get(name).cloned().unwrap_or_default()
 }
@@ -49,7 +54,7 @@ pub(super) fn describe(image: &Image, version: i64) -> CatalogEntry {
     }
 }
 
-/// Stores entries and announces them. The caller holds the lock for changes.
+/// Stores entries durably, and then announces them to other machines. The caller must hold the lock `Images::changes`.
 pub(super) async fn record(machine: &Machine, entries: HashMap<String, CatalogEntry>) -> Result<(), FileError> {
     if !entries.is_empty() {
         let mut catalog = machine.images.catalog.borrow().clone();
@@ -64,11 +69,12 @@ pub(super) async fn record(machine: &Machine, entries: HashMap<String, CatalogEn
     Ok(())
 }
 
-/// The way from this machine's entry to that of another.
+/// What this machine has to do to adopt another machine's entry for a name.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Step {
+    /// The other entry is not newer, or its image cannot run on this machine.
     Ignore,
-    /// Only the version differs.
+    /// Only the version differs, so it is enough to record that.
     Note,
     Fetch,
     Remove,

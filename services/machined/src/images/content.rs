@@ -1,4 +1,4 @@
-//! Finds the blobs of one image in an archive, and the manifest that the runtime will choose on this machine.
+//! Collects the blobs of one image in an archive, and finds the manifest that containerd will choose on this machine.
 //!
 //! The documents are those of the OCI Image Format Specification.
 
@@ -11,9 +11,9 @@ use super::ImportError;
 use super::archive::Archive;
 use super::platform::{self, Platform};
 
-/// The prefix of the labels with which a blob keeps others from containerd's garbage collector.
+/// The prefix of the labels by which a blob refers to others, and so protects them from containerd's garbage collector.
 pub(super) const REFERS_TO: &str = "containerd.io/gc.ref.content";
-/// Limits the nesting of indexes, of which tools write one.
+/// Limits the nesting of indexes. Real tools nest only one.
 const MAX_DEPTH: usize = 4;
 
 /// An OCI content descriptor.
@@ -30,7 +30,7 @@ pub(super) struct Descriptor {
     pub(super) platform: Option<Platform>,
 }
 
-/// An index or a manifest: the fields of both. Go writes an empty list as `null`.
+/// An index or a manifest, with the fields of both. They are optional also because Go writes an empty list as `null`.
 #[derive(Debug, Deserialize)]
 pub(super) struct Document {
     pub(super) manifests: Option<Vec<Descriptor>>,
@@ -51,9 +51,9 @@ pub(super) struct RootFs {
     pub(super) manifest: Descriptor,
     /// The digest of the config, which is the image's ID.
     pub(super) config: String,
-    /// In order, from the lowest one up.
+    /// The layers from the lowest one up.
     pub(super) layers: Vec<Layer>,
-    /// The result of [`platform::rank`].
+    /// How well the platform fits this machine, with 0 for the best; see [`platform::rank`].
     pub(super) rank: usize,
 }
 
@@ -66,17 +66,19 @@ pub(super) struct Layer {
     pub(super) chain_id: String,
 }
 
-/// The parts of an image. Those of other platforms are kept for the machines that fetch it from this one.
+/// The blobs of an image. Those for other platforms are kept too, since other machines may fetch the image from this
+/// one.
 #[derive(Debug, Default)]
 pub(super) struct Content {
-    /// Children before the blobs that refer to them.
+    /// Each blob comes before the blobs that refer to it.
     pub(super) blobs: Vec<Blob>,
     /// The platforms of which no blob is missing.
     pub(super) platforms: BTreeSet<String>,
 }
 
 impl Content {
-    /// Adds an index or a manifest with all that it refers to, and returns the part that runs here.
+    /// Adds an index or a manifest with all blobs that it refers to. Returns the manifest that runs on this machine, if
+    /// any.
     pub(super) fn add(
         &mut self,
         archive: &Archive,
@@ -93,7 +95,7 @@ impl Content {
         let chosen = choose(&children);
         for (i, child) in children.iter().enumerate().filter(|(_, child)| archive.has(&blob_path(&child.digest))) {
             labels.insert(format!("{REFERS_TO}.m.{i}"), child.digest.clone());
-            // Archives leave out the layers of other platforms, so those may fail.
+            // Archives often leave out the layers of other platforms, so only an error of the chosen manifest counts.
             let added = self.add(archive, child, depth + 1);
             if chosen == Some(i) {
                 root = added?;
@@ -138,7 +140,8 @@ fn choose(children: &[Descriptor]) -> Option<usize> {
     children.iter().enumerate().filter_map(|(i, child)| Some((rank(child)?, i))).min().map(|(_, i)| i)
 }
 
-/// Returns platform and layers; `None` for an artifact that is no image, such as an attestation or a Helm chart.
+/// Returns the platform and the layers of an image. Returns `None` for another kind of artifact, such as an attestation
+/// or a Helm chart.
 fn read_config(archive: &Archive, config: &Descriptor, blobs: Vec<Descriptor>) -> Option<(String, Vec<Layer>)> {
     let config: serde_json::Value = archive.json(&blob_path(&config.digest)).ok()?;
     let diff_ids = config["rootfs"]["diff_ids"].as_array().filter(|ids| ids.len() == blobs.len())?;

@@ -1,4 +1,5 @@
-//! The format of `docker save` up to Docker 24, which skopeo, podman and crane also write. It has no manifests.
+//! Converts the archive format of `docker save` up to Docker 24, which skopeo, podman and crane also write. That format
+//! has no image manifests, so this module generates them.
 
 use serde::Deserialize;
 use serde_json::json;
@@ -10,7 +11,7 @@ use super::content::{Descriptor, blob_path, digest};
 
 const MANIFEST: &str = "application/vnd.docker.distribution.manifest.v2+json";
 const CONFIG: &str = "application/vnd.docker.container.image.v1+json";
-/// The runtime detects the compression of such a layer itself.
+/// The media type of an uncompressed layer. It suits any layer, since containerd detects the compression itself.
 const LAYER: &str = "application/vnd.docker.image.rootfs.diff.tar";
 
 /// One image of `manifest.json`.
@@ -23,7 +24,8 @@ pub(super) struct Saved {
 }
 
 impl Saved {
-    /// Gives the image a manifest, and its files the names that they would have in an OCI layout.
+    /// Adds a manifest for the image to the archive's index, and links its files under the names that they would have
+    /// in an OCI layout. Returns the manifest's descriptor.
     pub(super) fn convert(&self, archive: &mut Archive) -> Result<Descriptor, ImportError> {
         let config = as_blob(archive, &self.config, CONFIG)?;
         let layers: Result<Vec<_>, _> =
@@ -36,6 +38,7 @@ impl Saved {
     }
 }
 
+/// Hashes a file of the archive, and links it under the path for its digest.
 fn as_blob(archive: &mut Archive, name: &str, media_type: &str) -> Result<Descriptor, ImportError> {
     let mut hash = Sha256::new();
     let size = std::io::copy(&mut archive.open(name)?, &mut hash)?;

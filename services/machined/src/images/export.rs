@@ -1,4 +1,5 @@
-//! Streams an imported image from containerd to another machine, as an OCI archive without names.
+//! Serves the RPC ImageExport, which streams an imported image from containerd to another machine. The stream is an OCI
+//! archive without image names.
 
 use std::collections::BTreeSet;
 
@@ -16,10 +17,11 @@ use tonic::{Code, Status};
 use super::content::{REFERS_TO, blob_path};
 use crate::machine::Machine;
 
-/// The unit of a tar file in bytes.
+/// The block size of a tar file, in bytes.
 const BLOCK: u64 = 512;
 
-/// Serves only what the catalog lists: an image that a pod has pulled with its Secret is not for other machines.
+/// Starts to stream the image with this digest. Only images in the catalog of imported images are served, because an
+/// image that a pod has pulled with its Secret must not reach other machines.
 ///
 /// # Errors
 /// `NotFound` if the catalog lacks the digest. Later errors are in the stream.
@@ -38,6 +40,7 @@ pub(crate) fn export(machine: &Machine, digest: &str) -> Result<ReceiverStream<R
     Ok(ReceiverStream::new(receiver))
 }
 
+/// Writes the image's blobs, which it finds by following containerd's reference labels, and then the index.
 async fn write(mut content: ContentClient<Channel>, image: CatalogEntry, tar: &Tar) -> Result<(), Status> {
     let mut seen = BTreeSet::from([image.digest.clone()]);
     let mut waiting = vec![image.digest.clone()];
@@ -71,7 +74,8 @@ async fn write(mut content: ContentClient<Channel>, image: CatalogEntry, tar: &T
     tar.send(vec![0; 2 * BLOCK as usize]).await
 }
 
-/// A tar file on its way to the caller. The library's builder would block a thread for as long as the caller likes.
+/// Writes a tar file to the response stream. The builder of the crate `tar` is synchronous, and would block a thread
+/// for as long as the client takes to read.
 struct Tar(mpsc::Sender<Result<Data, Status>>);
 
 impl Tar {

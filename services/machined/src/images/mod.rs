@@ -1,8 +1,10 @@
-//! Images without a registry: imports archives into containerd, and keeps them on all machines.
+//! Container images without a registry. This module imports archives into containerd, and keeps the imported images on
+//! all machines.
 //!
-//! `archive.rs` indexes the tar file, `plan.rs` decides what to store, `store.rs` stores it, and `unpack.rs` makes its
-//! snapshots, which containerd's own import would not sync. `catalog.rs` records the result. With `replication.rs`,
-//! each machine follows the catalogs of the control plane, whose `export.rs` sends what it lacks.
+//! For an import, `archive.rs` indexes the tar file, `plan.rs` decides what to store, `store.rs` stores it, and
+//! `unpack.rs` makes its snapshots, which containerd's own import would not sync to the disk. `catalog.rs` records the
+//! result. In `replication.rs` each machine follows the catalogs of the control-plane machines, and fetches what it
+//! lacks from their `export.rs`.
 
 mod archive;
 mod catalog;
@@ -42,7 +44,7 @@ use plan::{Image, Plan};
 pub(crate) use pull::pull;
 pub(crate) use remove::remove;
 
-/// The directory for archives that arrive, since importing needs random access.
+/// The directory in which incoming archives are buffered, since importing needs random access.
 const SPOOL: &str = "/var/tmp";
 
 #[derive(Debug, thiserror::Error)]
@@ -93,9 +95,10 @@ impl From<ImportError> for Status {
 /// The sender of an archive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Origin {
-    /// With `no_keep`, names that the catalog lacks are treated like those of pulled images.
+    /// An administrator uploads the archive. With `no_keep`, new names are not added to the catalog, so the images may
+    /// be garbage-collected like pulled ones.
     Administrator { no_keep: bool },
-    /// The version is that of its catalog's entry.
+    /// A control-plane machine sends the archive for replication. `version` is that of the entry in its catalog.
     ControlPlane { version: i64 },
 }
 
@@ -105,7 +108,7 @@ pub(crate) async fn run(machine: Arc<Machine>, peers: impl Fn() -> BTreeSet<Stri
     replication::follow(&machine, peers).await;
 }
 
-/// Writes an archive to a file without a name, which not even a power cut leaves behind.
+/// Writes an incoming archive to an unnamed temporary file, which not even a power cut leaves behind.
 ///
 /// # Errors
 /// The stream fails, or the disk cannot be written.
@@ -122,7 +125,7 @@ pub(crate) async fn spool(
     Ok(Arc::new(file.into_std().await))
 }
 
-/// Imports an archive, and returns once pods find its images. Those without a name get `name`. Idempotent.
+/// Imports an archive, and returns once pods can use its images. Images without a name get `name`. Idempotent.
 ///
 /// # Errors
 /// The archive is unusable, containerd fails, or the catalog cannot be written.
@@ -138,6 +141,7 @@ pub(crate) async fn import(
     Ok(ImageImportResponse { names: Vec::from_iter(names), refused })
 }
 
+/// Stores the images in containerd, pins them against garbage collection, and records them in the catalog.
 async fn keep(machine: Arc<Machine>, archive: Archive, images: Vec<Image>, origin: Origin) -> Result<(), ImportError> {
     let mut store = store::Store::connect(&machine.paths.containerd());
     let version = |name: &str| match origin {
@@ -146,12 +150,13 @@ async fn keep(machine: Arc<Machine>, archive: Archive, images: Vec<Image>, origi
     };
     for image in images {
         let mut kept = image.names();
-        // An administrator may have changed it during the transfer.
+        // An administrator may have replaced or removed the image during the transfer.
         if kept.iter().any(|name| version(name) < catalog::get(&machine, name).version) {
             continue;
         }
         kept.retain(|name| origin != Origin::Administrator { no_keep: true } || catalog::is_kept(&machine, name));
-        // The added names by digest pin nothing, so that an image whose tag has moved on can be collected.
+        // The names by digest that the import adds are not pinned, so that an image can be collected once its tag
+        // points to another.
         let mut pinned: BTreeSet<String> = image.records().into_keys().collect();
         pinned.retain(|name| kept.contains(name) || catalog::is_kept(&machine, name));
         store.import(&archive, &image, &pinned).await?;
@@ -162,6 +167,7 @@ async fn keep(machine: Arc<Machine>, archive: Archive, images: Vec<Image>, origi
     Ok(())
 }
 
+/// Indexes an archive and plans its import, on a blocking thread.
 async fn read(file: Arc<File>, name: String) -> Result<(Archive, Plan), ImportError> {
     let work = move || {
         let mut archive = Archive::index(file)?;
@@ -170,7 +176,7 @@ async fn read(file: Arc<File>, name: String) -> Result<(Archive, Plan), ImportEr
     tokio::task::spawn_blocking(work).await.map_err(io::Error::from)?
 }
 
-/// Makes one change at a time, in a task of its own, so that a caller who hangs up cannot cancel it halfway.
+/// Runs one change at a time, in a task of its own, so that a client that disconnects cannot cancel it halfway.
 async fn exclusively<T: Send + 'static>(
     machine: &Arc<Machine>,
     change: impl Future<Output = Result<T, ImportError>> + Send + 'static,

@@ -1,8 +1,9 @@
-//! The names under which the runtime looks for an image, as `ParseDockerRef` of distribution/reference has them. Pure.
+//! Parses and normalizes image references as containerd does, with the rules of `ParseDockerRef` in
+//! distribution/reference. For example, `nginx` becomes `docker.io/library/nginx:latest`.
 
 use super::ImportError;
 
-/// An image reference whose repository has its registry.
+/// An image reference. Its repository always includes the registry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Reference {
     pub(super) repository: String,
@@ -26,13 +27,14 @@ impl Reference {
         Ok(Self { repository: format!("{host}/{library}{path}"), tag, digest })
     }
 
-    /// Lists the forms in which the runtime stores it, none of which has both tag and digest.
+    /// Lists the names under which containerd stores this reference. None of them has both a tag and a digest.
     pub(super) fn names(&self) -> Vec<String> {
         let tag = self.tag.as_deref().or(self.digest.is_none().then_some("latest"));
         let tagged = tag.map(|tag| format!("{}:{tag}", self.repository));
         tagged.into_iter().chain(self.digest.as_deref().map(|digest| self.at(digest))).collect()
     }
 
+    /// Returns the name of `digest` in this reference's repository.
     pub(super) fn at(&self, digest: &str) -> String {
         format!("{}@{digest}", self.repository)
     }

@@ -1,4 +1,4 @@
-//! Plans an import: the images of an archive that this machine runs, and their names.
+//! Plans the import of an archive: finds the images in it that can run on this machine, and decides on their names.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,6 +20,7 @@ pub(super) struct Plan {
     pub(super) refused: Vec<String>,
 }
 
+/// An image to import. `target` is its top index or manifest, and `root` is the manifest for this machine.
 #[derive(Debug)]
 pub(super) struct Image {
     pub(super) target: Descriptor,
@@ -33,7 +34,8 @@ impl Image {
         self.references.iter().flat_map(Reference::names).collect()
     }
 
-    /// Lists its names, and those by digest that a registry would know: of the index and of this platform's manifest.
+    /// Lists the image records to create in containerd, each with its target. Besides the image's own names, these are
+    /// the names by digest that a pull would create, for the index and for this platform's manifest.
     pub(super) fn records(&self) -> BTreeMap<String, &Descriptor> {
         let targets = [&self.target, &self.root.manifest];
         let digests = self.references.iter().flat_map(|name| targets.map(|target| (name.at(&target.digest), target)));
@@ -41,7 +43,7 @@ impl Image {
     }
 }
 
-/// Plans all images. Those without a name get `fallback`, or a made one if that is empty.
+/// Plans the import of all images. An image without a name gets `fallback`, or a generated name if that is empty.
 pub(super) fn plan(archive: &mut Archive, fallback: &str) -> Result<Plan, ImportError> {
     let mut images = Vec::new();
     let mut foreign: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
@@ -49,7 +51,7 @@ pub(super) fn plan(archive: &mut Archive, fallback: &str) -> Result<Plan, Import
         let mut content = Content::default();
         let root = content.add(archive, &target, 0)?;
         let mut references = names.iter().map(|name| Reference::parse(name)).collect::<Result<Vec<_>, _>>()?;
-        // Attestations and signatures stand beside their image without a name.
+        // An unnamed entry without a platform is an attestation or a signature, and needs no name.
         if references.is_empty() && !content.platforms.is_empty() {
             references.push(made_name(&target, fallback)?);
         }
@@ -60,7 +62,7 @@ pub(super) fn plan(archive: &mut Archive, fallback: &str) -> Result<Plan, Import
             }),
         }
     }
-    // Of several images with one name, that of the best platform gets it, and then the last.
+    // If several images have the same name, the one with the best platform gets it, and among equals the last.
     images.reverse();
     images.sort_by_key(|image| image.root.rank);
     let mut taken = BTreeSet::new();
@@ -77,7 +79,7 @@ pub(super) fn plan(archive: &mut Archive, fallback: &str) -> Result<Plan, Import
     }
 }
 
-/// Lists the archive's top indexes and manifests with their names.
+/// Lists the archive's top-level indexes and manifests, each with its names.
 fn listed(archive: &mut Archive) -> Result<Vec<(Descriptor, Vec<String>)>, ImportError> {
     let saved: Vec<Saved> = if archive.has("manifest.json") { archive.json("manifest.json")? } else { Vec::new() };
     let tags = |image: &Saved| image.repo_tags.clone().unwrap_or_default();
@@ -105,7 +107,7 @@ fn annotation<'a>(target: &'a Descriptor, key: &str) -> Option<&'a String> {
     target.annotations.as_ref()?.get(key).filter(|value| !value.is_empty())
 }
 
-/// Completes the name of an image that has at most a tag.
+/// Builds the name of an image for which the archive gives at most a tag.
 fn made_name(target: &Descriptor, fallback: &str) -> Result<Reference, ImportError> {
     let own = format!("localhost/import-{:.12}", target.digest.rsplit(':').next().unwrap_or_default());
     let mut reference = Reference::parse(if fallback.is_empty() { &own } else { fallback })?;
@@ -116,6 +118,7 @@ fn made_name(target: &Descriptor, fallback: &str) -> Result<Reference, ImportErr
     Ok(reference)
 }
 
+/// Explains why the image of this name cannot run, given the platforms that the archive has for it.
 fn refusal(name: &str, platforms: BTreeSet<String>) -> String {
     let own = arch::NATIVE.oci;
     match Vec::from_iter(platforms).join(", ").as_str() {

@@ -1,4 +1,5 @@
-//! The platforms that this machine runs, written `OS/ARCHITECTURE[/VARIANT]`. Pure.
+//! Decides which image platforms this machine can run, and which it prefers, as containerd does. A platform is written
+//! `OS/ARCHITECTURE[/VARIANT]`.
 
 use serde::Deserialize;
 
@@ -12,7 +13,8 @@ pub(super) struct Platform {
 }
 
 impl Platform {
-    /// Normalizes it as containerd's `platforms.Normalize` does. An image that names no platform fits any.
+    /// Returns the platform's name, normalized as by containerd's `platforms.Normalize`. An image that names no
+    /// platform is taken to be for this machine's.
     pub(super) fn name(&self) -> String {
         let os = if self.os.is_empty() { "linux" } else { &self.os };
         let architecture = match self.architecture.as_str() {
@@ -40,7 +42,8 @@ pub(super) fn rank(name: &str) -> Option<usize> {
     [arch::NATIVE.oci].iter().chain(older).position(|own| *own == architecture)
 }
 
-/// Ranks the platform of a lone manifest. The runtime refuses higher variants only in an index.
+/// Like [`rank`], for a manifest that is not in an index. containerd runs such a manifest even if its variant is higher
+/// than the machine's, so that ranks last.
 pub(super) fn rank_alone(name: &str) -> Option<usize> {
     rank(name).or_else(|| rank(name.rsplit_once('/')?.0).map(|_| usize::MAX))
 }

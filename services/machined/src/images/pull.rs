@@ -1,4 +1,5 @@
-//! Pulls through CRI as the kubelet does for a pod without Secrets, so the machine's registry settings apply.
+//! Pulls an image through CRI, as the kubelet does for a pod without pull Secrets. The mirrors and credentials of the
+//! machine configuration therefore apply.
 
 use cri_api::logins;
 use cri_api::v1::{ImageSpec, PullImageRequest};
@@ -6,7 +7,7 @@ use tonic::Status;
 
 use crate::machine::Machine;
 
-/// Returns the image's ID, or the error of the first attempt.
+/// Tries each of the configured credentials in order. Returns the image's ID, or the error of the first attempt.
 pub(crate) async fn pull(machine: &Machine, reference: &str) -> Result<String, Status> {
     let mut runtime = cri_api::Runtime::connect(machine.paths.containerd()).images;
     let mut first = None;

@@ -1,4 +1,5 @@
-//! Removes images, except for those of the operating system.
+//! Removes images from containerd and from the catalog of imported images. The images that ship with the operating
+//! system cannot be removed.
 
 use std::sync::Arc;
 
@@ -9,7 +10,7 @@ use super::store::Store;
 use super::{ImportError, catalog, exclusively, shipped};
 use crate::machine::Machine;
 
-/// Removes an image with all its names, and records that for the machines that follow this one.
+/// Removes an image with all its names, and records the removal in the catalog, from which other machines replicate it.
 pub(crate) async fn remove(machine: &Arc<Machine>, reference: &str) -> Result<Image, ImportError> {
     exclusively(machine, whole(machine.clone(), reference.to_owned())).await
 }
@@ -24,13 +25,14 @@ async fn whole(machine: Arc<Machine>, reference: String) -> Result<Image, Import
     let removed = |name| CatalogEntry { version: catalog::next_version(&machine, name), ..CatalogEntry::default() };
     let kept = names(&image).filter(|name| catalog::is_kept(&machine, name));
     let entries = kept.map(|name| (name.clone(), removed(name))).collect();
-    // First, because the command can be repeated only while the image is there.
+    // The catalog is changed first, because the user can repeat a failed command only while the image still exists.
     catalog::record(&machine, entries).await?;
     store.remove(&image.id).await?;
     Ok(image)
 }
 
-/// Removes one name, and its image unless that is kept under another. The caller holds the lock for changes.
+/// Removes one name of an image, and the image itself unless it is kept under another name. The caller must hold the
+/// lock `Images::changes`.
 pub(super) async fn name(machine: &Machine, name: &str) -> Result<(), ImportError> {
     let mut store = Store::connect(&machine.paths.containerd());
     let of_system = shipped::names(machine).await?;

@@ -1,6 +1,7 @@
-//! Repeats the imports and removals of the control-plane machines, so that a new or absent machine misses none.
+//! Replicates the imported images of the control-plane machines. This machine streams the catalog of each, fetches the
+//! images that it lacks, and repeats the removals. So a machine that is new or was offline misses nothing.
 //!
-//! It never listens to a worker, which could otherwise choose the code that runs on other machines.
+//! It never replicates from a worker, which could otherwise choose the code that runs on other machines.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -22,14 +23,14 @@ use crate::machine::Machine;
 use crate::machine::events::Kind;
 
 const RECONNECT: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
-/// Slow in the end, since each attempt may transfer gigabytes.
+/// The backoff after a failed fetch. It grows long, since each attempt may transfer gigabytes.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(600));
 /// Free space that a fetch needs, in multiples of the image's size: for the archive, its blobs and their files.
 const SPACE_FACTOR: u64 = 4;
 
 type Entries = HashMap<String, CatalogEntry>;
 
-/// Follows the hosts that `sources` lists, which may change with the API servers.
+/// Follows the catalogs of the hosts that `sources` returns, and asks it again whenever the API servers change.
 pub(crate) async fn follow(machine: &Arc<Machine>, sources: impl Fn() -> BTreeSet<String>) {
     let mut api_servers = machine.membership.api_servers.subscribe();
     loop {
@@ -53,6 +54,7 @@ async fn follow_one(machine: &Arc<Machine>, host: &str) {
     }
 }
 
+/// Applies each catalog that a host sends, and retries what fails. Returns when the stream ends.
 async fn subscribe(machine: &Arc<Machine>, host: &str) -> Result<(), Failure> {
     let mut client = discovery::connect(&machine.paths, host).await?;
     let mut stream = client.image_catalog(ImageCatalogRequest {}).await?.into_inner();
@@ -76,13 +78,13 @@ async fn subscribe(machine: &Arc<Machine>, host: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Takes over all newer entries, and describes those that fail.
+/// Adopts all entries of `theirs` that are newer than this machine's. Returns a message for each failure.
 async fn converge(machine: &Arc<Machine>, client: &mut Client, theirs: &Entries) -> Vec<String> {
     let _turn = machine.images.replicating.lock().await;
-    // cortenctl may be sending the same images to this machine.
+    // Wait for uploads in progress, since cortenctl may be sending the same images to this machine.
     machine.images.uploads.closed().await;
     let mut problems = Vec::new();
-    // Removals come first, since they make room.
+    // Removals come first, since they free disk space.
     if let Err(error) = exclusively(machine, note_and_remove(machine.clone(), theirs.clone())).await {
         problems.push(error.to_string());
     }
@@ -102,6 +104,7 @@ async fn converge(machine: &Arc<Machine>, client: &mut Client, theirs: &Entries)
     problems
 }
 
+/// Adopts the entries that need no transfer: removals, and new versions of unchanged images.
 async fn note_and_remove(machine: Arc<Machine>, theirs: Entries) -> Result<(), ImportError> {
     let mut noted = Entries::new();
     for (name, entry) in theirs {

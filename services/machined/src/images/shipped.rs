@@ -1,4 +1,5 @@
-//! The images that come with the operating system.
+//! Imports the container images that ship with the operating system, such as the pod sandbox's, into containerd at each
+//! boot. They are pinned, and cannot be removed.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -19,6 +20,7 @@ fn archives(machine: &Machine) -> BTreeSet<PathBuf> {
     files.map(|file| file.path()).filter(|path| path.extension().is_some_and(|end| end == "tar")).collect()
 }
 
+/// Lists the names of all shipped images.
 pub(super) async fn names(machine: &Machine) -> Result<BTreeSet<String>, ImportError> {
     let mut names = BTreeSet::new();
     for path in archives(machine) {

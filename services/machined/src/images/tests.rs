@@ -1,4 +1,4 @@
-//! Decisions about odd archives and catalogs. The scenario `images` has the archives of real tools.
+//! Tests of the decisions about unusual archives and catalogs. The scenario `images` covers archives from real tools.
 
 use machine_api::v1::CatalogEntry;
 use serde_json::{Value, json};

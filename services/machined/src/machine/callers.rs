@@ -1,5 +1,5 @@
-//! The addresses from which the cluster's machines call the machine API. The firewall admits them, which is how a
-//! machine gets in while it has no Node yet, or has a new address.
+//! Tracks the addresses from which other machines of the cluster have recently called the machine API. The firewall
+//! admits these addresses, which lets a machine through while it has no Node yet, or has a new address.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -10,18 +10,19 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// The least time for which a call admits its address.
+/// The minimum time for which a call keeps its address admitted.
 pub(crate) const LINGER: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 pub(crate) struct Callers {
-    /// The start of each address's last call, and a value that its unfinished calls share.
+    /// The calls from each address.
     calls: Mutex<HashMap<IpAddr, (Instant, Arc<()>)>>,
+    /// Wakes the firewall when there is a new address.
     pub(crate) added: Notify,
 }
 
 impl Callers {
-    /// Notes a call, which lasts until the result is dropped.
+    /// Registers a call from `address`. The call counts as unfinished until the result is dropped.
     pub(crate) fn add(&self, address: IpAddr) -> Arc<()> {
         let mut calls = self.calls.lock();
         let (began, unfinished) = calls.entry(address).or_insert_with(|| {
@@ -32,7 +33,7 @@ impl Callers {
         unfinished.clone()
     }
 
-    /// Forgets the addresses whose calls are over, and lists the others.
+    /// Forgets the addresses that have neither a recent nor an unfinished call, and lists the others.
     pub(crate) fn sweep(&self) -> Vec<IpAddr> {
         let mut calls = self.calls.lock();
         calls.retain(|_, (began, unfinished)| began.elapsed() < LINGER || Arc::strong_count(unfinished) > 1);

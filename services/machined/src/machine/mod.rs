@@ -113,7 +113,7 @@ pub(crate) struct Images {
     pub(crate) catalog: watch::Sender<ImageCatalogResponse>,
     /// Held while an image and its entry in the catalog change.
     pub(crate) changes: Mutex<()>,
-    /// Held while another machine's catalog is taken over, so that only one of them sends an image.
+    /// Held while another machine's catalog is replicated, so that an image is fetched from only one machine.
     pub(crate) replicating: Mutex<()>,
     /// Has a receiver for each import by an administrator that is under way.
     pub(crate) uploads: watch::Sender<()>,
@@ -143,13 +143,13 @@ pub(crate) struct Membership {
 /// The relation of a control-plane machine to the cluster's store.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) enum MemberState {
-    /// It has data, but no quorum has confirmed its membership yet. Workers stay here.
+    /// The machine has data, but no quorum has confirmed its membership yet. Workers stay in this state.
     #[default]
     Unconfirmed,
     Member,
-    /// It has no data and has found no cluster. The text says what it waits for.
+    /// The machine has no data and has found no cluster. The text says what it waits for.
     Waiting(String),
-    /// It has no data and has found its cluster. The text says what keeps it from joining.
+    /// The machine has no data and has found its cluster. The text says what keeps it from joining.
     Joining(String),
     Removed,
 }

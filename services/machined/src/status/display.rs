@@ -1,6 +1,6 @@
 //! Draws the dashboard on the machine's display, on the second virtual terminal. The first keeps PID 1's messages.
 //!
-//! The kernel prints at the cursor of the terminal in front. The cursor therefore rests in a scrolling region below the
+//! The kernel prints at the cursor of the terminal in front. The cursor therefore stays in a scrolling region below the
 //! picture, where kernel messages do no harm and a panic is still visible. The sequences are in console_codes(4).
 
 use std::convert::Infallible;

@@ -1,4 +1,4 @@
-//! Read-only views of the machine: health checks, metrics, the dashboard and events.
+//! Read-only views of the machine: health checks, metrics, the dashboard on its display, and the events of services.
 
 pub(crate) mod display;
 pub(crate) mod health;

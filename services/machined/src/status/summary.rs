@@ -125,7 +125,7 @@ fn tail(path: &Path) -> std::io::Result<String> {
     Ok(String::from_utf8_lossy(&bytes).split_inclusive('\n').skip(usize::from(start > 0)).collect())
 }
 
-/// Selects lines, and drops the date and the module from each to leave room for its message.
+/// Selects lines, and drops the date and the module from each to leave more space for its message.
 fn log_lines(text: &str, log: Log) -> Vec<String> {
     let shorten = |line: &str| {
         let (time, rest) = line.split_once(' ')?;

@@ -1,4 +1,4 @@
-//! The reasons for which an operation on a volume is refused or fails.
+//! The errors of backing up, restoring and moving a local volume. Their messages are shown to the user of `cortenctl`.
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {

@@ -1,7 +1,8 @@
-//! What administrators do with the volumes of `local-storage`: list, back up, restore and move them.
+//! Lists, backs up, restores and moves the volumes of the service `local-storage`, on behalf of `cortenctl volumes`.
 //!
-//! machined only states a wish in a claim or a LocalVolume and follows its progress; that service does the work. So an
-//! operation outlasts the caller and machined, and a repeated call takes up the one under way.
+//! machined only writes a request into a PersistentVolumeClaim or a LocalVolume, and follows its progress.
+//! `local-storage` does the work. An operation therefore outlasts both the caller and machined, and repeating a call
+//! resumes waiting for the operation in progress.
 
 mod error;
 mod objects;

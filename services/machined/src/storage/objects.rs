@@ -1,4 +1,4 @@
-//! The objects of Kubernetes that the operations look at.
+//! Reads the Kubernetes objects on which a backup, a restore or a move of a volume depends.
 
 use std::fmt;
 
@@ -28,6 +28,7 @@ impl fmt::Display for Claim {
     }
 }
 
+/// The custom resource with which `local-storage` represents one volume on one node.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct LocalVolume {
@@ -51,7 +52,7 @@ impl LocalVolume {
 
     pub(super) async fn list(api: &Client) -> Result<Vec<Self>, Error> {
         match api.list(LOCAL_VOLUMES, None, &ListParams::default()).await {
-            // Without the service, the kind is not defined.
+            // The CRD does not exist if `local-storage` has never run.
             Err(error) if error.is_not_found() => Ok(Vec::new()),
             list => Ok(list?.items.into_iter().map(serde_json::from_value).collect::<Result<_, _>>()?),
         }
@@ -70,7 +71,7 @@ impl LocalVolume {
     }
 }
 
-/// All that decides an operation on one claim.
+/// The objects that decide an operation on one claim.
 #[derive(Debug, Default)]
 pub(super) struct Situation {
     pub(super) claim: Option<Value>,
@@ -114,6 +115,7 @@ impl Situation {
     }
 }
 
+/// Gets an object, or returns `None` if it does not exist.
 pub(super) async fn find(
     api: &Client,
     resource: Resource<'_>,
@@ -136,6 +138,7 @@ pub(super) fn is_ready(node: &Value) -> bool {
     items(node, &["status", "conditions"]).iter().any(|it| it["type"] == "Ready" && it["status"] == "True")
 }
 
+/// Returns true if a pod uses the claim, by name or as a generic ephemeral volume.
 pub(super) fn uses(pod: &Value, claim: &str) -> bool {
     let ephemeral = |volume: &Value| format!("{}-{}", str_at(pod, &["metadata", "name"]), str_at(volume, &["name"]));
     items(pod, &["spec", "volumes"]).iter().any(|volume| {

@@ -1,4 +1,5 @@
-//! Carries out the decisions of `plan`, and waits for `local-storage`.
+//! Backs up, restores or moves the volume of a claim. `plan` decides on the write that starts an operation. This module
+//! makes that write, and polls until `local-storage` has done the work.
 
 use std::time::Duration;
 
@@ -15,16 +16,16 @@ use super::Error;
 use super::objects::{self, Claim, LOCAL_VOLUMES, LocalVolume, Situation};
 use super::plan::{self, Restore, Stage, Start};
 
-/// The limit for a few requests to the API server.
+/// The timeout for a few requests to the API server.
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
-/// Terabytes take hours.
+/// The timeout for a whole operation. Transferring terabytes takes hours.
 const WORK_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
-/// An operation on one claim. Each method returns a last line for the user.
+/// An operation on one claim. Each method returns the final message for the user.
 pub(crate) struct Operation {
     pub(crate) api: Client,
     pub(crate) claim: Claim,
-    /// Takes the lines before that.
+    /// Receives the progress messages.
     pub(crate) say: Box<dyn Fn(String) + Send + Sync>,
 }
 
@@ -52,6 +53,7 @@ impl Operation {
         Ok(if is_replacement { outcome + kept } else { outcome })
     }
 
+    /// Makes the write that starts a restore or a move, and waits for the result.
     async fn carry_out(&self, start: Start, backup: Option<&BackupId>) -> Result<String, Error> {
         let Self { api, claim: Claim { namespace, name }, .. } = self;
         let claim = match start {
@@ -81,7 +83,8 @@ impl Operation {
         self.wait(stage).await
     }
 
-    /// Waits until a LocalVolume has taken the place of another.
+    /// Waits until the LocalVolume `name` has replaced the claim's old volume. If its node lacks the space, it is
+    /// deleted.
     async fn replace(&self, name: &str) -> Result<String, Error> {
         let stage = || async {
             let new = self.volume(name).await?;
@@ -103,6 +106,7 @@ impl Operation {
         outcome
     }
 
+    /// Deletes the pods that use the claim but are bound to another node than `node`, which has the volume now.
     async fn delete_stranded_pods(&self, node: &str) -> Result<(), Error> {
         let seen = self.observe().await?;
         for (pod, is_node_gone) in plan::stranded(&seen, node) {
@@ -127,7 +131,8 @@ impl Operation {
         LocalVolume::get(&self.api, name).await?.ok_or_else(|| Error::Aborted(name.to_owned()))
     }
 
-    /// Reports each new stage until the last. An API server that is away for a while does not end the wait.
+    /// Polls `stage` and reports each new message, until the operation is done. An API server that is temporarily
+    /// unreachable does not end the wait.
     async fn wait<F: Future<Output = Result<Stage, Error>>>(&self, stage: impl Fn() -> F) -> Result<String, Error> {
         let deadline = Instant::now() + WORK_TIMEOUT;
         let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
@@ -153,7 +158,7 @@ pub(super) async fn in_time<T, E: Into<Error>>(requests: impl Future<Output = Re
     timeout(STEP_TIMEOUT, requests).await.map_err(|_| Error::Timeout("the API server"))?.map_err(Into::into)
 }
 
-/// Accepts that somebody else has deleted or replaced the object first.
+/// Treats a deletion as successful if somebody else has deleted or replaced the object first.
 fn gone<T>(deletion: Result<T, client::Error>) -> Result<(), client::Error> {
     match deletion {
         Err(error) if !error.is_not_found() && !error.is_conflict() => Err(error),

@@ -1,4 +1,8 @@
-//! Decides what a backup, a restore or a move asks of the cluster, and when it is over. Pure.
+//! Decides how a backup, a restore or a move of a volume is started, and when it is finished. This module does no I/O.
+//!
+//! A claim that has a volume is restored or moved by creating a new LocalVolume whose `spec.replaces` names the old
+//! one. `local-storage` fills it from a backup, and then switches the claim over. A claim without a volume only gets an
+//! annotation that names the backup.
 
 use apimachinery::quantity::Quantity;
 use apimachinery::tree::{items, str_at};
@@ -10,7 +14,7 @@ use volume_backup::About;
 use super::Error;
 use super::objects::{Claim, LOCAL_VOLUMES, LocalVolume, Situation};
 
-/// An administrator's wishes for a restore.
+/// The parameters of a restore. The node and the StorageClass are optional.
 #[derive(Debug)]
 pub(crate) struct Restore {
     pub(crate) backup: BackupId,
@@ -25,20 +29,20 @@ pub(super) enum Start {
     /// A merge patch for a claim that has no volume yet.
     PatchClaim(Value),
     CreateVolume(Value),
-    /// The LocalVolume of this name was already asked for.
+    /// Nothing needs to be written, since the LocalVolume of this name was already requested.
     Resume(String),
 }
 
+/// The progress of an operation, with a message for the user.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Stage {
-    /// Both have a line for the user.
     Waiting(String),
     Done(String),
 }
 
 /// Returns the volume of which to request a backup.
 pub(super) fn back_up(seen: &Situation) -> Result<&LocalVolume, Error> {
-    // A move has a request of its own, which must not be overwritten.
+    // A move makes a backup request of its own, which must not be overwritten.
     if let Some(other) = replacement(seen, claim(seen)?) {
         return Err(Error::UnderWay(other.metadata.name.clone()));
     }
@@ -95,12 +99,14 @@ pub(super) fn restore(seen: &Situation, name: &Claim, wish: &Restore, about: &Ab
     replace(seen, old, node, source, about.bytes)
 }
 
+/// Returns the claim, unless it is missing or being deleted.
 fn claim(seen: &Situation) -> Result<&Value, Error> {
     let claim = seen.claim.as_ref().ok_or(Error::NoClaim)?;
     if claim["metadata"]["deletionTimestamp"].is_null() { Ok(claim) } else { Err(Error::ClaimDeleted) }
 }
 
-/// Finds the volume that is taking the place of the claim's. For a moment, the claim has no PersistentVolume.
+/// Finds the volume that is replacing the claim's. It is also matched by the claim's UID, because the claim briefly has
+/// no PersistentVolume during the switch.
 fn replacement<'a>(seen: &'a Situation, claim: &Value) -> Option<&'a LocalVolume> {
     let bound = seen.bound().map(|volume| &volume.metadata.name);
     seen.volumes.iter().filter(|volume| !volume.is_deleted()).find(|volume| {
@@ -109,6 +115,7 @@ fn replacement<'a>(seen: &'a Situation, claim: &Value) -> Option<&'a LocalVolume
     })
 }
 
+/// Builds the LocalVolume that replaces `old` on `node`. Without a `source`, it gets a last backup of `old`.
 fn replace(
     seen: &Situation,
     old: &LocalVolume,
@@ -167,7 +174,8 @@ fn claim_patch(seen: &Situation, claim: &Value, wish: &Restore, about: &About) -
     Ok(json!({"metadata": {"resourceVersion": claim["metadata"]["resourceVersion"], "annotations": annotations(wish)}}))
 }
 
-/// Returns the named or the default class. Another driver would ignore the backup, and provide an empty volume.
+/// Returns the name of the given or the default StorageClass, provided that it makes image volumes of `local-storage`.
+/// Any other class would ignore the backup, and provide an empty volume.
 fn own_class<'a>(seen: &'a Situation, name: Option<&'a str>) -> Result<&'a str, Error> {
     let name = name.or(newest_class(seen.classes.iter().filter(|class| is_default_class(class)))).unwrap_or_default();
     let has_images = |class: &Value| class["provisioner"] == DRIVER && class["parameters"]["type"] != "directory";
@@ -201,15 +209,15 @@ fn is_running(pod: &Value) -> bool {
     pod["status"]["phase"] == "Running" || init_containers.iter().any(|it| it["state"]["running"].is_object())
 }
 
-/// Lists the pods that will never get the volume, now that it is on `node`. With each comes true if no kubelet would
-/// confirm its deletion.
+/// Lists the pods that can never get the volume, now that it is on `node`.
 pub(super) fn stranded<'a>(seen: &'a Situation, node: &str) -> Vec<(&'a Value, bool)> {
     let is_finished = |pod: &Value| matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
     let elsewhere = seen.pods.iter().filter(|pod| !["", node].contains(&node_of(pod)) && !is_finished(pod));
     elsewhere.map(|pod| (pod, !seen.is_ready(node_of(pod)))).collect()
 }
 
-/// Judges the request that has made `generation`. A backup for a later request serves as well.
+/// Returns the progress of the backup that was requested in `generation` of the volume. A backup for a later request
+/// counts too.
 pub(super) fn backup_stage(volume: &LocalVolume, generation: i64) -> Result<Stage, Error> {
     let backup = &volume.status.backup;
     let node = &volume.spec.node_name;
@@ -224,6 +232,7 @@ pub(super) fn backup_stage(volume: &LocalVolume, generation: i64) -> Result<Stag
     }
 }
 
+/// Returns the progress of the volume `new` in replacing `old`.
 pub(super) fn replacement_stage(new: &LocalVolume, old: Option<&LocalVolume>) -> Result<Stage, Error> {
     let LocalVolume { metadata, spec, status } = new;
     let node = &spec.node_name;
@@ -241,7 +250,7 @@ pub(super) fn replacement_stage(new: &LocalVolume, old: Option<&LocalVolume>) ->
     })
 }
 
-/// Judges a claim that was given a node and a backup.
+/// Returns the progress of restoring `backup` into a claim that had no volume, and for which a node was selected.
 pub(super) fn claim_stage(claim: &Value, volumes: &[LocalVolume], backup: &BackupId) -> Result<Stage, Error> {
     let is_bound = claim["status"]["phase"] == "Bound";
     let selected = claim["metadata"]["annotations"][SELECTED_NODE].as_str();
@@ -251,7 +260,7 @@ pub(super) fn claim_stage(claim: &Value, volumes: &[LocalVolume], backup: &Backu
         (Some(LocalVolume { metadata, spec, .. }), _) if is_bound => {
             Stage::Done(format!("the claim has LocalVolume {} on {}", metadata.name, spec.node_name))
         }
-        // A provisioner takes the annotation away to ask for another node.
+        // A provisioner removes the annotation to ask for another node.
         (_, None) => return Err(Error::NodeRefused),
         (None, Some(_)) => Stage::Waiting("waiting for a volume; see the claim's events if it lasts".to_owned()),
         (Some(volume), Some(node)) => Stage::Waiting(match &volume.status.problem {

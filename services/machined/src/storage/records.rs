@@ -1,4 +1,5 @@
-//! The volumes that are on this machine's disks, according to the record beside each.
+//! Lists the volumes of `local-storage` on this machine's disks, from the record file beside each. This needs no API
+//! server, so it also works while the cluster is down.
 
 use std::io;
 use std::path::Path;
@@ -11,10 +12,10 @@ use super::report;
 use crate::host::blocking::BlockingQueue;
 use crate::machine::Paths;
 
-/// Shorter than the limit of a health check.
+/// Shorter than the timeout of a health check, which calls [`read`].
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Lists what can be read, and names the rest.
+/// Returns the volumes whose records can be read, and a message for each failure.
 pub(crate) async fn read(paths: &Paths) -> VolumesResponse {
     // A queue of its own, since the disk of a user volume may hang while all others work.
     static SCANS: BlockingQueue = BlockingQueue::new();
@@ -35,7 +36,7 @@ fn scan(paths: &Paths) -> VolumesResponse {
             match std::fs::read(&file).and_then(|bytes| Ok(serde_json::from_slice::<Record>(&bytes)?)) {
                 Ok(record) if record.id == name => found.volumes.push(row(record, &disk)),
                 Err(error) if !is_absent(&error) => found.failures.push(format!("{}: {error}", file.display())),
-                // It is being made or removed.
+                // The volume is being created or removed.
                 Ok(_) | Err(_) => {}
             }
         }
@@ -43,6 +44,7 @@ fn scan(paths: &Paths) -> VolumesResponse {
     found
 }
 
+/// Lists a directory in order. A missing one is empty, and any other error is added to `failures`.
 fn names(folder: &Path, failures: &mut Vec<String>) -> Vec<String> {
     let name = |entry: io::Result<std::fs::DirEntry>| Ok(entry?.file_name().to_string_lossy().into_owned());
     let listed = std::fs::read_dir(folder).and_then(|entries| entries.map(name).collect::<io::Result<Vec<_>>>());

@@ -1,4 +1,4 @@
-//! The cluster's volumes as rows for an administrator.
+//! Builds the rows that `cortenctl volumes` shows, one for each LocalVolume of the cluster.
 
 use client::resource::{NODES, PERSISTENTVOLUMES};
 use client::{Client, ListParams};
@@ -28,7 +28,7 @@ pub(crate) async fn list(api: &Client) -> Result<Vec<Volume>, Error> {
     Ok(volumes.iter().map(row).collect())
 }
 
-/// Fills in the fields that a LocalVolume and a record have in the same form.
+/// Fills in the fields of a row that are the same for a LocalVolume and for a volume's record on the disk.
 pub(super) fn base(claim: &ClaimRef, backup: &BackupStatus) -> Volume {
     Volume {
         claim: Some(VolumeClaim { namespace: claim.namespace.clone(), name: claim.name.clone() }),
@@ -38,6 +38,7 @@ pub(super) fn base(claim: &ClaimRef, backup: &BackupStatus) -> Volume {
     }
 }
 
+/// Sums up the state of a volume in a word or two, from its Node, its PersistentVolume and any replacement.
 pub(super) fn state(volume: &LocalVolume, all: &[LocalVolume], nodes: &[Value], persistent: &[Value]) -> &'static str {
     let name = volume.metadata.name.as_str();
     let node = nodes.iter().find(|node| node["metadata"]["name"] == volume.spec.node_name.as_str());

@@ -1,4 +1,5 @@
-//! Tables for the decisions about the claim shop/data, whose volume `old` is on the node n1.
+//! Table tests of the decisions about volumes. Each row changes one initial state, in which the claim `shop/data` is
+//! bound to the volume `old` on the node `n1`.
 
 use serde_json::{Value, json};
 use storage_api::{BackupId, DRIVER, Format, Problem, Reason, SELECTED_NODE, Source};
@@ -71,6 +72,7 @@ fn under_way(seen: &mut Situation) {
     seen.volumes.push(new);
 }
 
+/// Asserts that a description of the outcome contains each of the space-separated `parts`.
 fn assert_starts(outcome: Result<Start, Error>, parts: &str) {
     let found = match outcome {
         Ok(Start::CreateClaim(object)) => format!("claim {object}"),

@@ -1,4 +1,7 @@
-//! Authorization of the machine API. Every call passes the [`Guard`], which applies [`table`].
+//! Authorization of the machine API. Every call passes through the [`Guard`], which checks the caller's certificate and
+//! the machine's state against the rules in [`table`].
+//!
+//! A caller is a user (with one of the API's roles), another machine of the cluster, or an unauthenticated client.
 
 mod table;
 
@@ -23,7 +26,8 @@ use crate::identity::tenure;
 use crate::machine::RevocationSync;
 use table::{Callers, RULES, Rule, Stage};
 
-/// The decoder reserves what a message announces. A request to join has about 5 KiB.
+/// The size limit for messages of unauthenticated clients, since the decoder allocates as much as a message announces.
+/// A request to join has about 5 KiB.
 const MAX_ANONYMOUS_MESSAGE: usize = 32 << 10;
 
 /// The machine API behind its authorization.
@@ -51,7 +55,7 @@ impl Guard {
         let admission = peer.as_ref().and_then(|peer| admit(&self.api, peer));
         let call = Arc::new(Call { api: self.api, rule, peer, _admission: admission });
         if call.person().is_some() {
-            // The person may have been revoked while this machine was off.
+            // The user's credentials may have been revoked while this machine was off, so wait until it has caught up.
             let mut revocation_sync = call.api.machine.revocation_sync.subscribe();
             let _ = revocation_sync.wait_for(|state| *state != RevocationSync::CatchingUp).await;
         }
@@ -102,7 +106,8 @@ fn rule(path: &str) -> Option<&'static Rule> {
     RULES.iter().find(|rule| rule.rpc == rpc)
 }
 
-/// Opens the firewall to a machine of the cluster. A worker cannot know whether that is revoked.
+/// Opens the firewall to the caller if that is a machine of the cluster, for as long as the result is held. A worker
+/// never does so, since it cannot know whether the caller's certificate is revoked.
 fn admit(api: &Api, peer: &Peer) -> Option<Arc<()>> {
     let identity = peer.identity.as_ref().filter(|identity| is_in(identity, &[machine_api::MACHINE]))?;
     let is_control_plane = api.member().is_ok_and(|running| running.config.role != Role::Worker);
@@ -110,6 +115,7 @@ fn admit(api: &Api, peer: &Peer) -> Option<Arc<()>> {
     (is_control_plane && !is_revoked).then(|| api.machine.callers.add(peer.address.ip()))
 }
 
+/// One RPC in progress, with all that is needed to authorize it again while it streams.
 struct Call {
     api: Arc<Api>,
     rule: &'static Rule,
@@ -186,7 +192,7 @@ impl Call {
         }
     }
 
-    /// Logs the calls that the table marks, and the refusals of callers who have a certificate.
+    /// Logs the calls that the table marks as logged, and the denied calls of clients that have a certificate.
     fn log(&self, verdict: &Result<(), Status>) {
         let Some(peer) = &self.peer else { return };
         let rpc = self.rule.rpc;

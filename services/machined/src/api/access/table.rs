@@ -1,4 +1,5 @@
-//! The callers and the states in which each RPC is allowed. An RPC without a row is refused.
+//! The table of who may call each RPC of the machine API, and in which states of the machine. An RPC without a row is
+//! denied.
 
 use machine_api::{ADMIN, BACKUP, OPERATOR, READER};
 
@@ -30,7 +31,7 @@ pub(super) enum Stage {
     Running,
 }
 
-/// Opens a call to everyone while the machine is in maintenance mode.
+/// Every state but the locked one. In maintenance mode nobody can be authenticated, so the call is open to everyone.
 const ALWAYS: &[Stage] = &[Stage::Maintenance, Stage::Joining, Stage::Running];
 /// Like [`ALWAYS`], and open to everyone while the machine's disk is locked too.
 const EVEN_LOCKED: &[Stage] = &[Stage::Locked, Stage::Maintenance, Stage::Joining, Stage::Running];
@@ -67,7 +68,7 @@ pub(super) const RULES: &[Rule] = &[
     // These two withhold the audit log and the URLs in kernel messages from all but administrators.
     quiet("Logs", READERS, CONFIGURED),
     quiet("Dmesg", READERS, CONFIGURED),
-    // It withholds the logs of the kernel and of pods likewise.
+    // This one withholds the logs of the kernel and of pods from all but administrators.
     logged("ClusterLogs", READERS, RUNNING),
     quiet("Alerts", READERS, RUNNING),
     quiet("ClusterAlerts", READERS, RUNNING),
@@ -125,7 +126,7 @@ pub(super) const RULES: &[Rule] = &[
     logged("TokenCreate", ADMINS, RUNNING),
     logged("TokenList", ADMINS, RUNNING),
     logged("TokenDelete", ADMINS, RUNNING),
-    // Volumes. A backup prunes the oldest, so whoever may repeat it can do away with all the earlier ones.
+    // Volumes. A backup prunes the oldest one, so whoever may repeat it can destroy all earlier backups.
     quiet("VolumeRecords", READERS, CONFIGURED),
     quiet("Volumes", READERS, RUNNING),
     quiet("VolumeBackups", READERS, RUNNING),

@@ -1,4 +1,8 @@
-//! Leave: revokes the certificates of a worker that was reset or is gone, and deletes its Node.
+//! The RPC Leave, with which an administrator removes a worker that was reset or is gone. It revokes the worker's
+//! certificates and deletes its Node.
+//!
+//! The request may carry a CSR of the worker's machine key, to prove which machine is leaving. The [`Tenure`] of a node
+//! name records which machine key holds that name, and which keys are revoked.
 
 use client::DeleteParams;
 use client::resource::NODES;
@@ -29,7 +33,7 @@ pub(in crate::api) async fn leave(
     let record = Record::get(&api, name).await.map_err(api_status)?;
     let is_unknown = node.is_none() && holder.is_none() && record.tenure == Tenure::default();
     let holds = |key: &str| record.tenure.is_held_by(key) || holder.as_ref().is_some_and(|holder| holder.key == key);
-    // A worker reports its name itself, and must not get another one removed.
+    // A worker reports its own name, and must not be able to get another worker removed.
     let owns_name = is_unknown || key.as_deref().is_none_or(holds);
     let revoke = |tenure: &mut Tenure| {
         if owns_name {
@@ -43,7 +47,7 @@ pub(in crate::api) async fn leave(
             "no worker is named {name}; any certificates for that name are revoked"
         )));
     }
-    // The administrator may have deleted it before.
+    // The administrator may have deleted the Node already.
     let Some(node) = node else { return Ok(LeaveResponse {}) };
     if !owns_name {
         return Err(Status::permission_denied(format!("Node {name} does not belong to this machine")));

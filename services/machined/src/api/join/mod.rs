@@ -1,11 +1,14 @@
-//! Join and Leave. A machine obtains certificates for its own name and addresses, authenticating with a bootstrap token
-//! or, for renewal, its machine certificate. `plan` authorizes the request. Certificate contents derive only from the
-//! name and addresses, using the same templates as on control-plane machines.
+//! The RPCs Join and Leave, as a control-plane machine serves them. With Join, a worker obtains certificates for its
+//! own name and addresses. It authenticates with a bootstrap token or, for a renewal, with its machine certificate.
+//! `plan` authorizes the request. The certificates' contents derive only from the name and addresses, with the same
+//! templates as on control-plane machines.
 //!
 //! The Lease `kube-system/machine-NAME` records which machine key holds a name. The Node owns the Lease once it
-//! registers, so deleting the Node frees the name. Only an administrator may do that: the Node carries the taints
-//! and the cordon that confine its machine. The machine's certificates hold until [`tenure`] revokes them.
-//! A sleeper has neither Node nor Lease: its [`Standing`] keeps the name for the holder of the tenure.
+//! registers, so deleting the Node frees the name. Only an administrator may do that, because the Node carries the
+//! taints and the cordon that confine its machine. The machine's certificates stay valid until [`tenure`] revokes them.
+//!
+//! A worker that the autoscaler has powered off has neither a Node nor a Lease. Its Machine object (see [`Standing`])
+//! then keeps the name reserved for the key that held it.
 
 mod leave;
 mod plan;
@@ -106,7 +109,7 @@ pub(super) async fn call(
     Ok(JoinResponse { certificates })
 }
 
-/// Describes the caller's machine certificate, if that has the name and the key of the request.
+/// Describes the caller's machine certificate, provided that it has the name and the key of the request.
 fn certificate(peer: &Peer, request: &JoinRequest) -> Option<Certificate> {
     let identity = peer.identity.as_ref()?;
     let key = pki::csr_key_fingerprint(request.csrs.get(credentials::MACHINE)?).ok()?;
@@ -116,7 +119,8 @@ fn certificate(peer: &Peer, request: &JoinRequest) -> Option<Certificate> {
     fits.then(|| Certificate { issued_at: identity.issued_at(), names_machine: identity.unit == key })
 }
 
-/// Judges from memory, so that a stranger costs the API server nothing. `plan` looks at the stored record.
+/// Returns true if the request is signed by the key that holds its name. This uses only the cache, so that
+/// unauthenticated clients cause no load on the API server. `plan` checks the stored record later.
 fn is_signed_by_holder(machine: &Machine, request: &JoinRequest) -> bool {
     let holds = |key: String| machine.tenures.borrow().get(&request.hostname).is_some_and(|it| it.is_held_by(&key));
     proof::signer(request).is_some_and(holds)

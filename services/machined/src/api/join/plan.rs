@@ -1,4 +1,5 @@
-//! Authorizes join requests. Pure.
+//! Decides whether a machine that asks to join may have certificates for its name and addresses. This module does no
+//! I/O.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -147,7 +148,7 @@ pub(super) enum Grant {
     Return,
 }
 
-/// Decides whether the applicant may have certificates for its name and addresses.
+/// Decides whether the requester may have certificates for its name and addresses.
 pub(super) fn decide(requester: &Requester, in_use: &InUse, now: Timestamp) -> Result<Grant, Rejection> {
     let tenure = &in_use.tenure;
     if tenure.has_revoked(&requester.key) {
@@ -163,7 +164,7 @@ pub(super) fn decide(requester: &Requester, in_use: &InUse, now: Timestamp) -> R
     let is_sleeping = in_use.standing == Standing::Sleeping && !tenure.is_vacant();
     let wakes = is_sleeping && requester.is_proven && tenure.is_held_by(&requester.key);
     let renews = wakes || if is_holder { certificate.is_some() } else { latest.is_some_and(|own| own.names_machine) };
-    // Every later rejection tells something about the cluster.
+    // Authenticate first, because every later rejection reveals something about the cluster.
     if !renews {
         requester.token.require()?;
     }
@@ -188,7 +189,7 @@ pub(super) fn decide(requester: &Requester, in_use: &InUse, now: Timestamp) -> R
     }
 }
 
-/// Returns the Unix time until which certificates for the name were those of predecessors, as far as that is known.
+/// Returns the Unix time up to which certificates for this name belong to earlier machines, or 0 if that is unknown.
 pub(super) fn cutoff(grant: Grant, in_use: &InUse, now: Timestamp) -> i64 {
     match (grant, &in_use.holder) {
         (Grant::Joining, _) => now.as_second() - 1,

@@ -1,6 +1,7 @@
-//! PacketCapture: streams a link's packets in pcap format (pcap-savefile(5)).
+//! The RPC PacketCapture, which streams a link's packets in pcap format (pcap-savefile(5)).
 //!
-//! A slow client makes the kernel drop packets, not machined hoard them. `filter.rs` decides which packets to keep.
+//! machined buffers little, so the kernel drops packets if the client is slow. `filter.rs` decides which packets to
+//! keep.
 
 mod filter;
 
@@ -70,7 +71,7 @@ struct Capture {
     _registration: Registration,
 }
 
-/// The kernel's account of a packet that it has delivered.
+/// The kernel's metadata about a packet that it has delivered.
 struct Received {
     time: TimeVal,
     /// The length on the wire, which may exceed [`SNAP_LENGTH`].

@@ -99,7 +99,7 @@ pub(crate) async fn adopt_late(
         review::unattended(machine, &found).await?;
         config::adopt(machine, found).await
     };
-    // A network card may appear late too.
+    // A NIC may appear late too, so a configuration that fails its review is retried without waiting for a disk.
     let mut needs_change = match &found {
         Some(found) => review::unattended(machine, found).await.is_ok(),
         None => true,

@@ -1,5 +1,8 @@
-//! Accepts new configurations on a running machine: checks each against the current one, stores it or puts it on trial,
-//! and publishes it to the subsystems.
+//! Accepts new configurations on a running machine.
+//!
+//! The [`Applier`] turns a [`Request`] into a [`Proposal`], which the subsystems review. It then commits the proposal
+//! and publishes it to the subsystems. A commit either stores the configuration or starts a trial. A configuration on
+//! trial is in effect but not stored, and is reverted unless it is confirmed in time.
 
 pub(crate) mod fallback;
 pub(crate) mod plan;
@@ -24,7 +27,8 @@ use crate::machine::{Machine, Paths};
 use plan::{Action, Refusal};
 pub(crate) use unjoined::Unjoined;
 
-/// Leaves time for a switch to open its port, and for the services to restart at a new address.
+/// The default length of a trial. It leaves time for a switch to open its port, and for the services to restart at a
+/// new address.
 const TRIAL_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Debug, thiserror::Error)]
@@ -47,6 +51,7 @@ pub(crate) enum Error {
     Pki(#[from] pki::Error),
 }
 
+/// An administrator's request to change the configuration.
 pub(crate) struct Request<'a> {
     /// The text to patch; `None` selects the stored configuration.
     pub(crate) text: Option<&'a str>,
@@ -73,7 +78,7 @@ impl Request<'_> {
 pub(crate) struct Proposal {
     /// The configuration in effect; `None` if there is none, or only an invalid one.
     pub(crate) old: Option<Arc<Config>>,
-    /// Its fields, even if they are invalid; null if there is none.
+    /// The unvalidated fields of the old configuration; null if there is none.
     pub(crate) old_tree: Value,
     pub(crate) new: Checked,
     /// The differences from `old`; empty without that.
@@ -84,7 +89,7 @@ pub(crate) struct Proposal {
 }
 
 impl Proposal {
-    /// Proposes to apply `new` at once, on a machine that is no member.
+    /// Proposes to apply `new` at once, on a machine that is not a member of a cluster.
     pub(crate) fn new(old: Option<&Checked>, new: Checked) -> Self {
         let mut changes = old.map(|old| machine_config::changes(&old.document, &new.document)).unwrap_or_default();
         let renewed =
@@ -102,7 +107,8 @@ impl Proposal {
         }
     }
 
-    /// Returns the time after which the machine would go back unless it is confirmed or reached.
+    /// Returns the time after which the change would be undone, by the end of its trial or by the [`fallback`]. Returns
+    /// `None` if it is permanent.
     pub(crate) fn timeout(&self, request: &Request<'_>) -> Option<Duration> {
         if self.action == Action::Try {
             return Some(request.timeout.unwrap_or(TRIAL_TIMEOUT));
@@ -124,6 +130,7 @@ impl Proposal {
     }
 }
 
+/// Holds the current configuration of a running machine, and makes all changes to it.
 #[derive(Debug)]
 pub(crate) struct Applier {
     machine: Arc<Machine>,
@@ -143,6 +150,7 @@ struct State {
 }
 
 impl State {
+    /// Makes `new` the current configuration under a new revision, and returns the previous one.
     fn replace(&mut self, new: Checked) -> Checked {
         self.revision = new_revision();
         std::mem::replace(&mut self.current, new)
@@ -153,13 +161,14 @@ fn new_revision() -> u64 {
     rand::random::<u64>().max(1)
 }
 
+/// A trial in progress, with the configuration to revert to at its deadline.
 #[derive(Debug)]
 struct TryMode {
     previous: Checked,
     deadline: Instant,
 }
 
-/// Validates a text with its patches.
+/// Applies patches to a document, and validates the result.
 pub(crate) fn patched(document: Document, patches: &[ConfigPatch]) -> Result<Checked, Problems> {
     Checked::new(patches.iter().try_fold(document, |document, patch| document.patch(&patch.name, &patch.text))?)
 }
@@ -180,6 +189,7 @@ impl Applier {
         })
     }
 
+    /// Returns the last configuration that has taken effect, which may lag behind [`Self::current`].
     pub(crate) fn running(&self) -> Arc<Running> {
         self.running.borrow().clone()
     }
@@ -296,7 +306,8 @@ impl Applier {
         while !self.is_settled() && running.changed().await.is_ok() {}
     }
 
-    /// Ends the trial and stores its configuration. With a `revision`, it confirms no other, and can be repeated.
+    /// Ends the trial and stores its configuration. With a `revision`, only that revision is confirmed, and the call is
+    /// idempotent.
     ///
     /// # Errors
     /// There is no such trial, or a file cannot be written.
@@ -345,7 +356,7 @@ impl Applier {
         CONFIG_WRITES.run(revert).await
     }
 
-    /// Undoes the effects of a reverted trial, and only then forgets it.
+    /// Undoes the effects of a reverted trial, and only then removes the trial's file.
     pub(crate) async fn undo(self: Arc<Self>) {
         self.publish();
         self.settled().await;

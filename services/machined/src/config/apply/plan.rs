@@ -1,21 +1,23 @@
-//! Decides what to do with a new configuration on a running machine. Pure.
+//! Decides what a running machine does with a new configuration, given the requested mode and the fields that change.
+//! This module does no I/O.
 
 use machine_api::v1::ApplyMode;
 use machine_config::{Change, Effect};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// Store it and put it into effect.
+    /// Store the configuration and put it into effect.
     Apply,
-    /// Put it into effect without storing it.
+    /// Put the configuration into effect on trial, without storing it.
     Try,
-    /// Store it for the next boot.
+    /// Store the configuration for the next boot.
     Stage,
-    /// Store it and reboot.
+    /// Store the configuration and reboot.
     Reboot,
 }
 
 impl Action {
+    /// Returns true if the configuration takes effect without a reboot.
     pub(crate) fn is_live(self) -> bool {
         matches!(self, Self::Apply | Self::Try)
     }

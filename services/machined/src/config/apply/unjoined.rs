@@ -1,4 +1,7 @@
-//! Accepts corrections to the configuration of a worker that cannot join, or to a stored one that is invalid.
+//! Accepts corrections to the configuration of a machine that cannot run with it: a worker that fails to join its
+//! cluster, or a machine whose stored configuration is invalid.
+//!
+//! Unlike on a running machine there are no trials. A correction is stored, and machined is restarted.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

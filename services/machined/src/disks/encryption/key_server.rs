@@ -1,4 +1,7 @@
-//! Carries the exchange with a Tang server over HTTP. The calls block, like all work on disks.
+//! An HTTP client for a Tang key server, which helps to recover a disk's key but never learns it.
+//!
+//! The crate `disk-keys` has the cryptography, which needs no verified TLS. The functions here block, like all work on
+//! disks.
 
 use std::time::Duration;
 
@@ -25,12 +28,13 @@ pub(crate) enum Error {
     Offline,
 }
 
-/// Makes a new secret, and the token from which the server helps to recover it.
+/// Makes a new secret. Returns it with the LUKS token from which [`recover`] gets it back.
 pub(super) fn bind(server: &KeyServer) -> Result<(Secret, Value), Error> {
     let advertisement = Handle::current().block_on(ask(Method::GET, format!("{}/adv", server.url), String::new()))?;
     Ok(tang::bind(&advertisement, &server.url, &server.thumbprint)?)
 }
 
+/// Recovers the secret of a LUKS token with the help of the server that the token names.
 pub(super) fn recover(token: &Value) -> Result<Secret, Error> {
     let recovery = tang::Recovery::new(token)?;
     let answer = Handle::current().block_on(ask(Method::POST, recovery.url.clone(), recovery.request.to_string()))?;

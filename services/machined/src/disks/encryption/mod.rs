@@ -67,7 +67,7 @@ pub(crate) enum Fault {
     Legacy,
 }
 
-/// The wish to encrypt a disk, with the text of the configuration that has it.
+/// A request to encrypt a disk, with the text of the configuration that asks for it.
 pub(crate) struct Request {
     pub(crate) keys: Encryption,
     pub(crate) config: String,

@@ -1,4 +1,5 @@
-//! Reads partition tables and superblocks, and names what they hold as blkid does.
+//! Reads the partition tables and superblocks of a disk, and describes them with the udev properties that blkid(8)
+//! would give.
 
 use std::fs::File;
 use std::io::{self, Cursor};
@@ -14,20 +15,22 @@ use super::sysfs::{Device, Disk};
 use crate::disks::signature::Ends;
 use crate::machine::Paths;
 
-/// The bytes to read at either end, which hold all signatures.
+/// The number of bytes to read at either end of a device, which covers all known signatures.
 const END_BYTES: u64 = 132 * 1024;
-/// Direct reads need a buffer that begins at a multiple of this.
+/// `O_DIRECT` needs a buffer whose address is a multiple of this.
 const ALIGNMENT: usize = 4096;
 
-/// Reads partitions through their disk: while a partition is open, nobody can have the kernel reread the table. The
-/// reads are direct, because the disk's cache knows nothing of what was written to a partition.
+/// Examines a disk and its partitions. Blocks.
+///
+/// Partitions are read through the whole disk, because the kernel refuses to reread the table while a partition is
+/// open. The reads use `O_DIRECT`, because the disk's page cache does not see what was written through a partition.
 pub(super) fn read(paths: &Paths, disk: &Disk) -> Found {
     let node = paths.at("/dev").join(&disk.whole.name);
     let file = File::options().read(true).custom_flags(O_DIRECT | O_NONBLOCK).open(node);
     file.map(|file| examine(&file, disk)).unwrap_or_default()
 }
 
-/// Leaves out the devices that cannot be read.
+/// Examines an open disk. The result is empty if the disk cannot be read.
 pub(super) fn examine(file: &File, disk: &Disk) -> Found {
     let Ok(whole) = ends(file, &disk.whole) else { return Found::new() };
     let table = Table::read(&mut Cursor::new(&whole.head), disk.sector_size, disk.whole.bytes).ok().flatten();
@@ -48,6 +51,7 @@ pub(super) fn examine(file: &File, disk: &Disk) -> Found {
     found
 }
 
+/// Reads the first and the last bytes of `device` from the file of its whole disk.
 fn ends(file: &File, device: &Device) -> io::Result<Ends> {
     let start = device.partition.as_ref().map_or(0, |partition| partition.start);
     let length = device.bytes.min(END_BYTES);
@@ -60,6 +64,7 @@ fn ends(file: &File, device: &Device) -> io::Result<Ends> {
     Ok(Ends { head: read(start)?, tail: read(start + device.bytes - length)? })
 }
 
+/// Adds the properties of a GPT and, for a partition, those of its entry with this `number`.
 fn gpt(table: &Table, number: Option<u32>, facts: &mut Facts) {
     facts.set("ID_PART_TABLE_TYPE", "gpt");
     facts.set("ID_PART_TABLE_UUID", &table.guid.to_string());
@@ -72,6 +77,7 @@ fn gpt(table: &Table, number: Option<u32>, facts: &mut Facts) {
     facts.link("by-partlabel", &encode(&entry.name));
 }
 
+/// Like [`gpt`], for an MBR.
 fn mbr(head: &[u8], number: Option<u32>, facts: &mut Facts) {
     let Some(id) = head.get(440..444).filter(|_| head.get(510..512) == Some(b"\x55\xaa")) else { return };
     let id = little_endian_hex(id);
@@ -89,7 +95,8 @@ fn little_endian_hex(bytes: &[u8]) -> String {
     hex::encode(bytes.iter().rev().copied().collect::<Vec<u8>>())
 }
 
-/// Every known format has a type, since lsblk believes the record and Rook takes a disk without one for empty.
+/// Describes the file system or other format of a device. Every recognized format gets an `ID_FS_TYPE`, since lsblk
+/// trusts the record, and Rook treats a disk without a type as empty.
 fn format(ends: &Ends) -> Facts {
     let mut facts = Facts::default();
     let Some(name) = ends.format() else { return facts };
@@ -114,7 +121,7 @@ fn format(ends: &Ends) -> Facts {
         "vfat" => (name, "filesystem", fat(if bytes(82..87) == b"FAT32" { 67 } else { 39 })),
         "iso9660" => (name, "filesystem", (String::new(), ends.iso_label().unwrap_or_default().to_owned())),
         "swap" => (name, "other", (uuid(1036), text(1052..1068))),
-        // Only the second version has a label.
+        // Only LUKS2 has a label.
         "LUKS" => ("crypto_LUKS", "crypto", (text(168..208), text(if bytes(7..8) == [2] { 24..72 } else { 0..0 }))),
         "LVM" => ("LVM2_member", "raid", none()),
         "Linux RAID" => ("linux_raid_member", "raid", none()),

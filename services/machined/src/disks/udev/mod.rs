@@ -1,7 +1,8 @@
-//! Keeps what udev would for block devices: the links in `/dev/disk`, and the records in `/run/udev/data`.
+//! Stands in for udev, which Corten does not run, for block devices. It maintains the links in `/dev/disk` and the
+//! records in `/run/udev/data`, on which storage drivers such as Rook and Longhorn rely.
 //!
-//! [`sysfs`] describes a device at once, from the kernel's memory. [`contents`] reads it, on a thread for each disk,
-//! since a disk on the network may never answer. [`record`] makes files of both.
+//! [`sysfs`] describes a device from what the kernel knows, without opening it. [`contents`] reads the device, on a
+//! thread for each disk, since a disk on the network may never answer. [`record`] turns both into files.
 
 mod contents;
 mod record;
@@ -30,15 +31,15 @@ use crate::machine::{Machine, Paths};
 use record::{Facts, File};
 use sysfs::Disk;
 
-/// Bounds the work that a stream of events causes.
+/// The pause after each round, which bounds the work that a stream of events causes.
 const PAUSE: Duration = Duration::from_millis(50);
 const RETRY: Duration = Duration::from_secs(10);
 
-/// The facts that were read from a disk and its partitions, by their names.
+/// The facts that were read from a disk and its partitions, by device name.
 type Found = BTreeMap<String, Facts>;
 
 pub(crate) async fn run(machine: Arc<Machine>) {
-    // The devices that such a node can see are its host's.
+    // A node that shares its host's kernel sees the host's devices, which are not its business.
     if !machine.owns_kernel {
         return std::future::pending().await;
     }
@@ -49,6 +50,7 @@ pub(crate) async fn run(machine: Arc<Machine>) {
     }
 }
 
+/// Keeps the files current. Returns only with an error.
 async fn follow(paths: &Paths) -> Result<Infallible, Failure> {
     let uevents = Uevents::new(may_be_of_block_device)?;
     let writes = Writes::watch(&paths.at("/dev"))?;
@@ -86,22 +88,25 @@ async fn scan(paths: &Paths) -> BTreeMap<String, Disk> {
     task::blocking(move || sysfs::disks(&paths)).await
 }
 
-/// Leaves out the uevents that every pod causes.
+/// Filters out the uevents of virtual network links, which every pod causes.
 fn may_be_of_block_device(uevent: &str) -> bool {
     uevent.contains("@/devices/") && !uevent.contains("@/devices/virtual/net/")
 }
 
-/// All by the name of a disk.
+/// What is known about the disks. The keys are the disks' names.
 #[derive(Default)]
 struct State {
     disks: BTreeMap<String, Disk>,
     found: BTreeMap<String, Found>,
+    /// The disks that need to be read.
     due: BTreeSet<String>,
-    /// Each with its sequence number, so that a hanging read does not hold up the next disk of that name.
+    /// The disks that are being read, each with its sequence number. A read that hangs thus does not hold up the next
+    /// disk that gets the same name.
     reading: BTreeSet<(String, String)>,
 }
 
 impl State {
+    /// Takes a new list of disks, and marks the new and changed ones as due.
     fn update(&mut self, now: BTreeMap<String, Disk>) {
         self.due.extend(now.iter().filter(|(name, disk)| self.disks.get(*name) != Some(disk)).map(|it| it.0.clone()));
         let sequence = |disks: &BTreeMap<String, Disk>, name: &str| disks.get(name).map(|disk| disk.sequence.clone());
@@ -121,6 +126,7 @@ impl State {
         taken
     }
 
+    /// Stores the result of a read, unless the disk has changed in the meantime.
     fn finish(&mut self, disk: &Disk, found: Found) {
         let name = &disk.whole.name;
         self.reading.remove(&(name.clone(), disk.sequence.clone()));
@@ -129,7 +135,7 @@ impl State {
         }
     }
 
-    /// Of several devices that claim a link, the first by name gets it.
+    /// Returns all files that should exist, by path. If several devices claim a link, the first by name gets it.
     fn files(&self) -> BTreeMap<String, File> {
         let files = |(name, disk): (&String, &Disk)| record::files(disk, self.found.get(name));
         self.disks.iter().rev().flat_map(files).collect()
@@ -150,7 +156,7 @@ impl Writes {
         Ok(Self { inotify, readiness })
     }
 
-    /// Waits for some of the disks, and returns their names. Cancelling it loses none.
+    /// Waits until some of the disks have been written, and returns their names. Cancel safe.
     async fn next(&self, disks: &BTreeMap<String, Disk>) -> io::Result<BTreeSet<String>> {
         let mut written = BTreeSet::new();
         while written.is_empty() {
@@ -170,7 +176,8 @@ impl Writes {
     }
 }
 
-/// Lists the files of an earlier machined, as if they had no content.
+/// Lists the files that an earlier machined has left. Their contents are given as empty, so that [`publish`] rewrites
+/// or removes each.
 fn leftovers(paths: &Paths) -> BTreeMap<String, File> {
     let names = |folder: &str| {
         let entries = fs::read_dir(paths.at(folder)).into_iter().flatten().flatten();
@@ -181,11 +188,12 @@ fn leftovers(paths: &Paths) -> BTreeMap<String, File> {
     links.chain(records).map(|path| (path, File::Record(String::new()))).collect()
 }
 
-/// Replaces each file at once. A failure concerns one name, such as a label that is too long, and is not retried.
+/// Brings the files in line with `wanted`, replacing each atomically. A failure concerns a single name, such as a label
+/// that is too long, so it is logged and not retried.
 fn publish(paths: &Paths, published: &mut BTreeMap<String, File>, wanted: BTreeMap<String, File>) {
     let gone = published.keys().filter(|path| !wanted.contains_key(*path));
     let removals = gone.map(|path| (path, daemon::fs::remove_if_exists(&paths.at(path))));
-    // Records first, so that whoever has waited for a link finds the record.
+    // The reverse order puts /run before /dev, so that whoever has waited for a link also finds the record.
     let changed = wanted.iter().rev().filter(|(path, file)| published.get(*path) != Some(file));
     for (path, outcome) in removals.chain(changed.map(|(path, file)| (path, write(paths.at(path), file)))) {
         if let Err(error) = outcome {
@@ -200,7 +208,7 @@ fn write(path: PathBuf, file: &File) -> io::Result<()> {
     match file {
         File::Record(text) => daemon::fs::write_atomic(&path, text.as_bytes(), WriteOptions::PUBLIC),
         File::Link { device } => {
-            // No label has a backslash that is not followed by `x`.
+            // This temporary name cannot be that of a link, since a backslash in a label is always followed by `x`.
             let next = path.with_file_name(".\\next");
             daemon::fs::remove_if_exists(&next)?;
             std::os::unix::fs::symlink(format!("../../{device}"), &next)?;

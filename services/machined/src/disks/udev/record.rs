@@ -1,4 +1,5 @@
-//! The formats of udev's database and of its names. Pure.
+//! Renders what is known about block devices in udev's formats: the records of its database, and the escaped names of
+//! the links in `/dev/disk`. This module does no I/O.
 
 use std::collections::BTreeMap;
 
@@ -7,6 +8,7 @@ use super::sysfs::Disk;
 
 pub(super) const FOLDER: &str = "/run/udev/data";
 
+/// A record with its text, or a symbolic link to a device.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum File {
     Record(String),
@@ -21,14 +23,14 @@ pub(super) struct Facts {
 }
 
 impl Facts {
-    /// Ignores an empty value.
+    /// Sets a property, unless the value is empty.
     pub(super) fn set(&mut self, key: &'static str, value: &str) {
         if !value.is_empty() {
             self.properties.insert(key, value.to_owned());
         }
     }
 
-    /// Takes a name from [`encode`] or [`plain`], and ignores one that cannot be a file's.
+    /// Adds a link, unless `name` cannot be the name of a file. The name must come from [`encode`] or [`plain`].
     pub(super) fn link(&mut self, folder: &str, name: &str) {
         if !matches!(name, "" | "." | "..") {
             self.links.push(format!("{folder}/{name}"));
@@ -55,12 +57,12 @@ pub(super) fn files(disk: &Disk, found: Option<&Found>) -> Vec<(String, File)> {
     files
 }
 
-/// ceph-volume fails on an empty record, and on a value with `=`.
+/// Renders a record. It is never empty and has no `=` in a value, because ceph-volume fails on either.
 fn text(facts: &Facts) -> String {
     let links = facts.links.iter().map(|link| format!("S:disk/{link}\n"));
     let clean = |value: &str| value.replace('=', "\\x3d").replace(char::is_control, "_");
     let properties = facts.properties.iter().map(|(key, value)| format!("E:{key}={}\n", clean(value)));
-    // The time of its initialization, which only has to be positive, and the version of the format.
+    // `I` is the time of the device's initialization, which only has to be positive. `V` is the version of the format.
     links.chain(["I:1\n".to_owned()]).chain(properties).chain(["V:1\n".to_owned()]).collect()
 }
 
@@ -68,12 +70,12 @@ fn is_allowed(character: char) -> bool {
     character.is_ascii_alphanumeric() || "#+-.:=@_".contains(character) || !character.is_ascii()
 }
 
-/// Escapes a label reversibly.
+/// Escapes a label reversibly, with `\xNN` for each character that udev does not allow.
 pub(super) fn encode(label: &str) -> String {
     label.chars().map(|it| if is_allowed(it) { it.to_string() } else { format!("\\x{:02x}", u32::from(it)) }).collect()
 }
 
-/// Makes a name of a model or a serial number.
+/// Turns a model or a serial number into a name, with underscores for whitespace and other disallowed characters.
 pub(super) fn plain(text: &str) -> String {
     let words: Vec<&str> = text.split([' ', '\t', '\n', '\0']).filter(|word| !word.is_empty()).collect();
     words.join("_").replace(|it| !is_allowed(it), "_")

@@ -1,4 +1,5 @@
-//! Describes block devices from sysfs, with the names of udev's `60-persistent-storage.rules`. Opens no device.
+//! Describes block devices from sysfs, with the properties and link names of udev's `60-persistent-storage.rules`. It
+//! never opens a device.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -14,11 +15,12 @@ const UNIT: u64 = 512;
 pub(super) struct Disk {
     pub(super) whole: Device,
     pub(super) partitions: Vec<Device>,
-    /// Differs for every medium, and for every file behind a loop device.
+    /// The kernel's `diskseq`, which differs for every medium, and for every file behind a loop device.
     pub(super) sequence: String,
     pub(super) sector_size: u64,
+    /// False if the device must not be opened to examine its contents.
     pub(super) may_be_read: bool,
-    /// Its partitions have them too.
+    /// The properties and links of the disk, which its partitions inherit.
     pub(super) facts: Facts,
 }
 
@@ -35,7 +37,7 @@ pub(super) struct Device {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Partition {
     pub(super) number: u32,
-    /// In bytes.
+    /// The offset on the disk, in bytes.
     pub(super) start: u64,
 }
 
@@ -45,13 +47,15 @@ impl Disk {
     }
 }
 
+/// Lists all block devices by name. Blocks.
 pub(super) fn disks(paths: &Paths) -> BTreeMap<String, Disk> {
     let entries = fs::read_dir(paths.at("/sys/block")).into_iter().flatten().flatten();
     let disks = entries.filter_map(|entry| disk(&entry.path().canonicalize().ok()?));
     disks.map(|disk| (disk.whole.name.clone(), disk)).collect()
 }
 
-/// Returns `None` for a hidden path to an NVMe namespace, which has no numbers.
+/// Describes the disk at a sysfs directory. Returns `None` for a hidden path to an NVMe namespace, which has no device
+/// numbers.
 fn disk(folder: &Path) -> Option<Disk> {
     let whole = device(folder)?;
     let below = fs::read_dir(folder).ok()?.flatten().filter(|entry| entry.path().join("partition").exists());
@@ -68,11 +72,12 @@ fn disk(folder: &Path) -> Option<Disk> {
     let path = path_id(folder).unwrap_or_default();
     facts.set("ID_PATH", &path);
     facts.link("by-path", &path);
-    // Their owners remove these without waiting for a reader, since no udev runs. That fails while one has them open.
+    // Without udev, the owners of these devices remove them without waiting for readers. That would fail while machined
+    // has one open.
     let is_removed_at_will =
         whole.name.starts_with("dm-") || text(folder, "loop/backing_file").contains("/local-storage/");
     Some(Disk {
-        // An empty drive reports a made-up size.
+        // An empty CD drive reports a made-up size.
         may_be_read: whole.bytes > 0 && !is_removed_at_will && !whole.name.starts_with("sr"),
         sector_size: text(folder, "queue/logical_block_size").parse().unwrap_or(UNIT),
         sequence: text(folder, "diskseq"),
@@ -93,7 +98,7 @@ fn device(folder: &Path) -> Option<Device> {
     })
 }
 
-/// Empty if the file is missing.
+/// Reads a sysfs attribute. The result is empty if the file is missing.
 fn text(folder: &Path, file: &str) -> String {
     String::from_utf8_lossy(&fs::read(folder.join(file)).unwrap_or_default()).trim().to_owned()
 }
@@ -102,6 +107,7 @@ fn last(path: &Path) -> &str {
     path.file_name().and_then(|name| name.to_str()).unwrap_or_default()
 }
 
+/// Sets the serial number, and adds the link in `by-id` for it.
 fn identify(facts: &mut Facts, prefix: &str, serial: &str) {
     if !serial.is_empty() {
         facts.set("ID_SERIAL", serial);
@@ -109,6 +115,7 @@ fn identify(facts: &mut Facts, prefix: &str, serial: &str) {
     }
 }
 
+/// Adds the facts of a device-mapper device.
 fn mapping(folder: &Path, facts: &mut Facts) {
     let [name, uuid] = ["dm/name", "dm/uuid"].map(|file| text(folder, file));
     for (key, prefix, value) in [("DM_NAME", "dm-name", &name), ("DM_UUID", "dm-uuid", &uuid)] {
@@ -141,7 +148,8 @@ fn nvme(folder: &Path, facts: &mut Facts) {
     }
 }
 
-/// Reads the kernel's copies of the pages of vital product data (SPC-4, and SAT for ATA).
+/// Adds the facts of a SCSI or SATA disk, from the kernel's copies of its pages of vital product data (SPC-4, and SAT
+/// for ATA).
 fn scsi(folder: &Path, facts: &mut Facts) {
     let page = |number: &str| fs::read(folder.join(format!("device/vpd_pg{number}"))).unwrap_or_default();
     let name = |bytes: Option<&[u8]>| plain(&String::from_utf8_lossy(bytes.unwrap_or_default()));
@@ -175,7 +183,7 @@ fn scsi(folder: &Path, facts: &mut Facts) {
     identify(facts, "scsi", &plain(&id));
 }
 
-/// Names the way to a disk. Returns `None` for the transports that are left out: SAS, Fibre Channel, USB and others.
+/// Builds the disk's name in `by-path`. Returns `None` for unsupported transports, such as SAS, Fibre Channel and USB.
 fn path_id(folder: &Path) -> Option<String> {
     let is_numbered = |path: &Path, prefix| last(path).strip_prefix(prefix).is_some_and(|n| n.parse::<u32>().is_ok());
     let above = |prefix| folder.ancestors().find(|path| is_numbered(path, prefix));
@@ -193,7 +201,7 @@ fn path_id(folder: &Path) -> Option<String> {
         (Some(port), [_, _, target, _]) => {
             Some(format!("{pci}-ata-{}.{target}", text(port, &format!("ata_port/{}/port_no", last(port)))))
         }
-        // udev counts the hosts of each card from 0, and few cards have several.
+        // udev counts the SCSI hosts of each controller from 0, and few controllers have more than one.
         (None, [_, channel, target, lun]) => Some(format!("{pci}-scsi-0:{channel}:{target}:{lun}")),
         _ if between.starts_with("nvme/") => Some(format!("{pci}-nvme-{}", text(folder, "nsid"))),
         _ => between.starts_with("virtio").then_some(pci),

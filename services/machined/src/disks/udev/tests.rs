@@ -1,3 +1,5 @@
+//! Tests of the udev links and records, with a made-up sysfs tree and disk images in files.
+
 use std::os::unix::fs::symlink;
 use std::process::Command;
 
@@ -6,7 +8,7 @@ use crate::tests::shell;
 
 const CARD: &str = "pci0000:00/0000:00:04.0";
 
-/// A root with a sysfs, which has one PCI card.
+/// A temporary root directory whose sysfs has one PCI controller.
 struct Root(tempfile::TempDir, Paths);
 
 impl Root {
@@ -31,7 +33,7 @@ impl Root {
         sysfs::disks(&self.1).remove(name).unwrap()
     }
 
-    /// Has a command fill a file, and reads that as the disk.
+    /// Runs a command that formats an image file, and examines that file as if it were `disk`.
     fn examine(&self, disk: &Disk, command: &str) -> Found {
         shell(self.0.path(), &format!("rm -f disk && truncate -s 320M disk && echo text > key && {command}"));
         contents::examine(&fs::File::open(self.0.path().join("disk")).unwrap(), disk)

@@ -10,7 +10,7 @@ use crate::disks::Error;
 use crate::disks::inventory::{Contents, Disk};
 use crate::disks::plan::{check_erasable, check_writable, fits, listed, select, unsuitable};
 
-/// Room for the partition table and a file system with a journal.
+/// Enough space for the partition table and a file system with a journal.
 const MIN_DISK_BYTES: u64 = 64 * disk_layout::MIB;
 
 #[derive(Debug)]
@@ -55,7 +55,8 @@ pub(super) fn decide<'a>(volumes: &[Volume], observed: &Observed<'a, '_>) -> Vec
     steps
 }
 
-/// Refuses to format a disk that a pod has. The pod gets only its node, so the kernel knows of no use.
+/// Refuses to format a disk that is allocated to a pod. The pod gets only the device node, so the kernel does not show
+/// the disk as in use.
 fn check_allocations(step: &Step<'_>, devices: Option<&[DeviceStatus]>) -> Result<(), Error> {
     let Some(disk) = step.formats() else { return Ok(()) };
     let devices = devices.ok_or_else(|| Error::MaybeAllocated(disk.to_string()))?;

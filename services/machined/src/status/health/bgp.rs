@@ -1,4 +1,5 @@
-//! The sessions of BGP. They only ever warn: a router that is down must not end the trial of an upgrade.
+//! The health check `bgp`, which looks at the sessions of `bgp-speaker`. It only ever warns, because a failed check
+//! would roll back an upgrade just because a router is down.
 
 use bgp_api::Session;
 
@@ -26,7 +27,7 @@ fn problem(session: &Session) -> Option<String> {
     if session.state != "Established" {
         return Some(format!("no session with {peer}: {}", session.last_error.as_deref().unwrap_or("connecting")));
     }
-    // Some routers keep BGP up beside a BFD session that never came up.
+    // Some routers keep a BGP session up although its BFD session never came up.
     let bfd = session.bfd.as_ref().filter(|state| *state != "Up").map(|state| format!("BFD with {peer} is {state}"));
     bfd.or_else(|| session.withheld.as_ref().map(|reason| format!("{peer} does not get all routes: {reason}")))
 }

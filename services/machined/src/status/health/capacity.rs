@@ -1,4 +1,7 @@
-//! What a growing cluster runs out of. It only warns, and leaves out what it cannot count: other checks say why.
+//! The health check `capacity`, which warns before a growing cluster runs out of pod CIDRs, Service addresses, file
+//! descriptors or neighbour table entries.
+//!
+//! It never fails. Whatever it cannot count is left out, since other checks report why.
 
 use std::time::Duration;
 
@@ -15,11 +18,12 @@ use crate::identity::tokens::KUBECONFIG;
 use crate::machine::{Machine, Paths};
 
 const WARN_AT_PERCENT: u128 = 80;
-/// Shorter than the limit of a check, beyond which that would fail.
+/// Shorter than the timeout of a health check, after which the check would count as failed.
 const TIMEOUT: Duration = Duration::from_secs(3);
 const ADDRESSES: Resource = Resource::new("networking.k8s.io", "v1", "ipaddresses", "IPAddress", false);
 const SERVICE_CIDRS: Resource = Resource::new("networking.k8s.io", "v1", "servicecidrs", "ServiceCIDR", false);
 
+/// An IP address family.
 #[derive(Clone, Copy)]
 struct Family {
     name: &'static str,
@@ -35,6 +39,7 @@ const FAMILIES: [Family; 2] = [
     Family { name: "IPv6", bits: 128, node_mask_size: 64, neighbours: "ndisc_cache" },
 ];
 
+/// The usage of one limited resource, with the advice to give when it runs low.
 struct Usage {
     what: String,
     used: u128,
@@ -53,7 +58,8 @@ pub(super) async fn check(machine: &Machine, running: &Running) -> Option<Verdic
     judge(counted.chain(neighbours).collect(), overlaps)
 }
 
-/// Names the overlaps and all that is scarce, or else what is scarcest.
+/// Warns about overlapping subnets and about every resource that is nearly used up. Without warnings, the verdict names
+/// the resource with the highest usage.
 fn judge(mut all: Vec<Usage>, overlaps: Vec<String>) -> Option<Verdict> {
     let per_million = |usage: &Usage| (usage.used * 1_000_000).checked_div(usage.limit).unwrap_or_default();
     let text = |Usage { what, used, limit, .. }: &Usage| match used > limit {
@@ -66,6 +72,8 @@ fn judge(mut all: Vec<Usage>, overlaps: Vec<String>) -> Option<Verdict> {
     Some(worst(warnings.map(|warning| (Status::Warning, warning)), text(all.first()?)))
 }
 
+/// Counts pod CIDRs and Service addresses, on a control-plane machine only. Adds a warning to `overlaps` for each
+/// ServiceCIDR that overlaps a pod subnet.
 async fn of_cluster(machine: &Machine, running: &Running, overlaps: &mut Vec<String>) -> Option<Vec<Usage>> {
     let Role::ControlPlane(own) = &running.config.role else { return None };
     let api = Client::from_kubeconfig(&machine.paths.at(KUBECONFIG)).ok()?;
@@ -101,7 +109,8 @@ async fn service_addresses(api: &Client, ranges: &[IpNet]) -> Option<Vec<Usage>>
         let is_dual_stack = ranges.iter().any(|range| range.max_prefix_len() != family.bits);
         let used = match is_dual_stack {
             false => total,
-            // The server does not count for a selector, so this takes a list. It is left out while it cannot matter.
+            // The server gives no count for a label selector, so this needs a full list. It is skipped while even the
+            // total of both families is below the threshold.
             true if limit == 0 || total * 100 / WARN_AT_PERCENT < limit => continue,
             true => {
                 let label_selector = format!("ipaddress.kubernetes.io/ip-family={}", family.name);
@@ -119,6 +128,7 @@ async fn service_addresses(api: &Client, ranges: &[IpNet]) -> Option<Vec<Usage>>
     Some(all)
 }
 
+/// Counts the objects of a resource by listing only one.
 async fn count(api: &Client, resource: Resource<'_>) -> Option<u128> {
     let page = api.get_raw(&format!("{}?limit=1", resource.path(None, None, None))).await.ok()?;
     let remaining = page["metadata"]["remainingItemCount"].as_u64().unwrap_or_default();
@@ -130,7 +140,7 @@ fn node_mask_size(flags: &ExtraArgs, family: Family) -> u8 {
     names.iter().find_map(|name| flags.get(name)?.last()?.parse().ok()).unwrap_or(family.node_mask_size)
 }
 
-/// Counts the networks with this prefix length in those of a family.
+/// Counts how many blocks of size `prefix_len` fit into those `networks` that are of this family.
 fn blocks(networks: &[IpNet], family: Family, prefix_len: u8) -> u128 {
     let own = networks.iter().filter(|network| network.max_prefix_len() == family.bits);
     own.map(|network| 1 << prefix_len.saturating_sub(network.prefix_len()).min(64)).sum()
@@ -145,7 +155,7 @@ async fn descriptors(machine: &Machine) -> Option<Vec<Usage>> {
         let LimitValue::Value(limit) = limits.max_open_files.soft_limit else { return None };
         Some(Usage {
             what: format!("descriptors of {}", service.name),
-            // Since Linux 6.2 that is their number.
+            // Since Linux 6.2, the size of this directory is the number of open descriptors.
             used: std::fs::metadata(process.join("fd")).ok()?.len().into(),
             limit: limit.into(),
             remedy: more_descriptors(&service.name),
@@ -154,7 +164,8 @@ async fn descriptors(machine: &Machine) -> Option<Vec<Usage>> {
     Some(services.iter().filter_map(usage).collect())
 }
 
-/// The limit has no setting of its own: PID 1 derives it from the service's size.
+/// Advises on a service that is running out of descriptors. The limit has no setting of its own: PID 1 derives it from
+/// the service's sizing.
 fn more_descriptors(service: &str) -> String {
     match service {
         "kube-apiserver" => "add control planes, or give this one more memory".to_owned(),

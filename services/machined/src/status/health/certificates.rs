@@ -1,4 +1,5 @@
-//! The expiry of the machine's certificates and of their authorities.
+//! The health checks `certificates` and `authorities`, which warn before the machine's certificates or their CAs
+//! expire.
 
 use super::Verdict;
 use crate::config::Running;

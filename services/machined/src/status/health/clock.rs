@@ -1,4 +1,5 @@
-//! The system clock: its synchronization, and jumps by whomever they are caused.
+//! The health check `clock`, which reports whether the clock is synchronized and whether it has jumped recently, and
+//! the task that detects such jumps.
 
 use std::io;
 use std::os::fd::AsFd as _;

@@ -1,4 +1,5 @@
-//! The data disk: its free space, and the time that a durable write takes.
+//! The health checks `disk-space` and `disk-latency`, which measure the data disk's free space and the time of a
+//! durable write.
 
 use std::fs::File;
 use std::io;

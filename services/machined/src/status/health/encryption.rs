@@ -1,4 +1,5 @@
-//! The protection that its keys give to an encrypted disk.
+//! The health check `encryption`, which reports whether the disk is encrypted as configured, and how well its keys
+//! protect it.
 
 use machine_config::Encryption;
 

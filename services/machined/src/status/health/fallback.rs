@@ -1,4 +1,5 @@
-//! A stored change that the machine has undone by itself.
+//! The health check `fallback`. It warns if the machine has undone a change of its configuration by itself, because it
+//! was unreachable afterwards.
 
 use super::{Status, Verdict};
 use crate::machine::Machine;

@@ -1,4 +1,5 @@
-//! The firewall. Rules that are not in force are a failure, so that neither a trial nor an upgrade passes without them.
+//! The health check `firewall`. It fails if the configured rules are not in force, so that neither a configuration on
+//! trial nor an upgrade is accepted without them.
 
 use std::time::Instant;
 

@@ -1,4 +1,4 @@
-//! The machine as Kubernetes sees it: its own API server, and its Node.
+//! The health checks `kube-apiserver` and `node`, which look at the machine's own API server and at its Node.
 
 use client::{Client, resource};
 use machine_config::Role;

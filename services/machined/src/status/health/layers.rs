@@ -1,4 +1,5 @@
-//! The driver layers, each a subject of its own, so that one that failed before an upgrade excuses no other.
+//! The health check `layers`. Each driver layer is a subject of its own, so that a layer that already failed before an
+//! upgrade does not hide the failure of another.
 
 use machine_api::v1::LayerState;
 

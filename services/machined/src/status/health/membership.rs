@@ -1,4 +1,4 @@
-//! The machine's membership in the store, and the state of the other members.
+//! The health check `membership`, which looks at this machine's member of the store and at the other members.
 
 use machine_api::v1::StoreMember;
 use machine_config::Role;

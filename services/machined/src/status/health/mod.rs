@@ -1,4 +1,5 @@
-//! The machine's health: one file per subject, whose checks each give a verdict with its reason.
+//! The machine's health checks, with one file for each area. A check gives a verdict, that is, a status with its
+//! reason. A check that covers several things, such as services, gives a verdict for each of these subjects.
 //!
 //! A check only observes, and must work while the things that it looks at are down.
 

@@ -1,4 +1,5 @@
-//! The server for network boot. It only ever warns: the cluster runs without it.
+//! The health check `netboot`, which reads the status file of the network boot server on a control-plane machine. It
+//! only ever warns, since the cluster runs without that server.
 
 use machine_config::Role;
 use netboot_api::{CLIENTS_FILE, STATUS_FILE};

@@ -1,4 +1,5 @@
-//! The rules of NetworkPolicies and Services: a running service may still fail to put them in force.
+//! The health check `rules`. A service that runs may still fail to program the kernel's rules for NetworkPolicies or
+//! Services. Such a service keeps a marker file while it has changes pending, and this check fails if one is too old.
 
 use std::time::Duration;
 
@@ -8,6 +9,7 @@ use node_services::SERVICES;
 use super::{Status, Verdict, worst};
 use crate::machine::Machine;
 
+/// The age at which pending changes count as a failure.
 const LATE: Duration = Duration::from_secs(10);
 
 pub(super) async fn check(machine: &Machine) -> Option<Verdict> {

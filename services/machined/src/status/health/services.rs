@@ -1,4 +1,4 @@
-//! The services that PID 1 should be running.
+//! The health check `services`, which verifies that PID 1 runs all services that this machine should have.
 
 use std::time::Duration;
 

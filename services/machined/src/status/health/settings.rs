@@ -1,10 +1,11 @@
-//! The settings that subsystems could not apply. They are a warning, since the machine runs without them.
+//! The health check `machine-settings`, which lists the settings that subsystems could not apply. It only warns, since
+//! the machine runs without them.
 
 use super::{Status, Verdict};
 use crate::machine::Machine;
 use crate::subsystems::{firewall, layers, virtual_ip};
 
-/// The subsystems whose problems a check of their own shows.
+/// The subsystems that have a health check of their own.
 const CHECKED_ELSEWHERE: [&str; 3] = [firewall::NAME, layers::NAME, virtual_ip::NAME];
 
 pub(super) async fn check(machine: &Machine) -> Option<Verdict> {

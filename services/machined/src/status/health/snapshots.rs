@@ -1,4 +1,5 @@
-//! The age of the newest scheduled snapshot in each destination. A failure is a warning, since the cluster works.
+//! The health check `snapshots`, which shows the newest scheduled snapshot of the store in each destination. A failure
+//! is only a warning, since the cluster still works.
 
 use super::{Status, Verdict};
 use crate::machine::Machine;

@@ -1,4 +1,5 @@
-//! The local member of the store: its alarms, its size, and the time that its log takes to reach the disk.
+//! The health check `store`, which looks at this machine's member of the store (Corten's etcd): its alarms, its size,
+//! and the time that it takes to sync its log to the disk.
 
 use std::time::Duration;
 
@@ -12,10 +13,10 @@ use crate::config::Running;
 use crate::machine::Machine;
 use crate::subsystems::membership::peers;
 
-/// Leaves time to act before Events are refused.
+/// The share of the quota from which the check warns. It leaves time to act before the API server rejects new Events.
 const WARN_AT_PERCENT: i64 = STORE_PERCENT_FOR_EVENTS - 10;
 
-/// Says nothing about a member that does not answer, which the check of the membership reports.
+/// Gives no verdict on a member that does not answer, since the check `membership` reports that.
 pub(super) async fn check(machine: &Machine, running: &Running) -> Option<Verdict> {
     if running.config.role == Role::Worker {
         return None;

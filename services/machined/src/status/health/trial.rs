@@ -1,4 +1,7 @@
-//! Selects the health checks that keep a trial boot from being marked good.
+//! Decides which health checks keep an upgrade from being marked good during its trial boot.
+//!
+//! Checks that already failed before the upgrade are recorded as known failures. They are ignored during the trial,
+//! since they say nothing about the new system.
 
 use std::sync::Arc;
 
@@ -26,8 +29,8 @@ fn blockers(checks: &[Check], excused: &[String]) -> Vec<String> {
     new.map(|check| format!("{}: {}", check.name, check.reason)).collect()
 }
 
-/// Lists the checks that keep failing before an upgrade, which the new system need not mend. A check that fails once is
-/// not excused, or a lost request would let a broken system pass.
+/// Lists the keys of the checks that keep failing before an upgrade. A check must fail in every round to be listed, or
+/// one lost request would let a broken system pass its trial.
 pub(crate) async fn persistent_failures<F: Future<Output = Vec<Check>>>(mut check: impl FnMut() -> F) -> Vec<String> {
     let mut lasting = excuses(&check().await);
     for _ in 1..ROUNDS {
@@ -45,7 +48,8 @@ fn excuses(checks: &[Check]) -> Vec<String> {
     checks.iter().filter(|check| is_failure(check)).map(Check::key).collect()
 }
 
-/// Counts a missing CNI plugin too: the new system must keep the administrator's pod network working.
+/// Returns true for a failed check. A missing CNI plugin counts too, although it is only a warning, because the new
+/// system must keep the administrator's pod network working.
 fn is_failure(check: &Check) -> bool {
     check.status == Status::Failed || check.subject.as_deref() == Some(CNI)
 }

@@ -1,4 +1,4 @@
-//! The chain of trust of this boot: Secure Boot and dm-verity.
+//! The health check `trust`, which reports whether this boot was verified by Secure Boot and dm-verity.
 
 use disk_layout::verity;
 

@@ -1,4 +1,4 @@
-//! The last upgrade, if there was one.
+//! The health check `upgrade`, which shows the outcome of the last upgrade, if there was one.
 
 use machine_api::v1::UpgradeState;
 

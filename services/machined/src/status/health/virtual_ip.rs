@@ -1,4 +1,4 @@
-//! The holder of the virtual IP.
+//! The health check `virtual-ip`, which shows the machine that holds the control plane's virtual IP.
 
 use super::{Status, Verdict};
 use crate::machine::Machine;

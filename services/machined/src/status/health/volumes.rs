@@ -1,4 +1,5 @@
-//! The backups of this machine's volumes. A failure is a warning, since a bucket that is away must not undo an upgrade.
+//! The health check `volumes`, which reports on the backups of this machine's local volumes. A failure is only a
+//! warning, since an unreachable bucket must not roll back an upgrade.
 
 use machine_api::v1::{Volume, VolumesResponse};
 

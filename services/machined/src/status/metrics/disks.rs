@@ -1,4 +1,4 @@
-//! What the disks say of their own health.
+//! Metrics from the disks' SMART data: whether a disk reports a failure, and how worn it is.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -12,10 +12,10 @@ use tokio::sync::watch;
 use super::family;
 use crate::machine::Machine;
 
-/// Rare, since some disks take the question for activity and put off their standby.
+/// The disks are asked rarely, since some treat the query as activity and postpone their standby.
 const INTERVAL: Duration = Duration::from_secs(3600);
 
-/// Keeps the disks' part of the page current. A disk that hangs holds up only this.
+/// Keeps `text`, the disks' part of the metrics page, current. A disk that hangs delays only these metrics.
 pub(super) async fn follow(machine: &Machine, text: &watch::Sender<String>) {
     if !machine.owns_kernel {
         return;
@@ -32,7 +32,7 @@ pub(super) async fn follow(machine: &Machine, text: &watch::Sender<String>) {
     }
 }
 
-/// A disk that sleeps or does not answer keeps its last answer.
+/// Queries all disks in /sys/block. A disk that is in standby or does not answer keeps its value from `known`. Blocks.
 #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
 fn ask(directory: &Path, known: &BTreeMap<String, Health>) -> BTreeMap<String, Health> {
     let answer = |disk: linux::block::Disk| {

@@ -1,4 +1,4 @@
-//! Certificates, the clock, backups and the store.
+//! Metrics about the expiry of certificates, the clock's synchronization, backups, and the store (Corten's etcd).
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use crate::machine::Machine;
 use crate::subsystems::membership::plan::Cluster;
 use crate::subsystems::membership::{self, peers};
 
-/// Longer than the two rounds in which the members are asked.
+/// Longer than the two rounds of requests with which `membership::cluster` asks the members.
 const STORE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) async fn write(page: &mut Page, machine: &Machine, running: &Running) {
@@ -38,7 +38,7 @@ pub(super) async fn write(page: &mut Page, machine: &Machine, running: &Running)
     }
 }
 
-/// Says nothing of a clock that is not meant to follow a server.
+/// Writes the clock's metrics, unless NTP is disabled.
 fn clock(page: &mut Page, time: &TimeResponse) {
     let is_synchronized = time.state() == TimeState::Synchronized;
     if is_synchronized || time.state() == TimeState::Unsynchronized {
@@ -67,12 +67,13 @@ fn backups(page: &mut Page, machine: &Machine, running: &Running) {
     }
 }
 
-/// A node backs up its volumes one after another, which may take hours.
+/// Returns the last scheduled time whose backups should be complete by now. That allows six hours, since a node backs
+/// up its volumes one after another.
 fn due(schedule: &Schedule, now: Timestamp) -> Option<Timestamp> {
     schedule.last(Timestamp::UNIX_EPOCH, now.checked_sub(SignedDuration::from_hours(6)).ok()?)
 }
 
-/// Without a quorum no member is healthy, which would say nothing about any of them.
+/// Writes the metrics of the store's members. Without a quorum all would look unhealthy, so they are left out then.
 fn members(page: &mut Page, cluster: &Cluster) {
     let help = "Whether this machine reaches a member of the store that has a leader.";
     page.single("corten_store_has_quorum", Gauge, help, u8::from(cluster.has_quorum));

@@ -1,6 +1,6 @@
-//! The page of metrics, from which `telemetry` raises the alerts about what only machined knows.
+//! machined's Prometheus metrics. The service `telemetry` scrapes them, and raises alerts from them.
 //!
-//! What takes a call or a disk is gathered in the background, so a scrape never waits for it.
+//! Metrics that need a request or a disk are gathered in the background, so that a scrape never waits for either.
 
 mod disks;
 mod facts;
@@ -19,7 +19,7 @@ use crate::subsystems::METRICS_PORT;
 
 const INTERVAL: Duration = Duration::from_secs(30);
 
-/// Serves the page on loopback, once there is one.
+/// Gathers the metrics, and serves them on loopback once the first round is complete.
 pub(crate) async fn run(machine: Arc<Machine>, running: watch::Receiver<Arc<Running>>) {
     let of_disks = watch::Sender::new(String::new());
     let gathered = watch::Sender::new(String::new());
@@ -38,7 +38,7 @@ pub(crate) async fn run(machine: Arc<Machine>, running: watch::Receiver<Arc<Runn
         let _ = gathered.wait_for(|text| !text.is_empty()).await.map(drop);
         let page = move || {
             let mut page = Page::default();
-            // Read now, or the rates of its counters would depend on when the scrapes fall.
+            // These counters are read at scrape time, or their rates would depend on how scrapes and rounds interleave.
             services::usage(&mut page, &paths);
             page.process();
             page.into_text() + &gathered.borrow() + &of_disks.borrow()
@@ -48,7 +48,7 @@ pub(crate) async fn run(machine: Arc<Machine>, running: watch::Receiver<Arc<Runn
     tokio::join!(gathering, disks::follow(&machine, &of_disks), serving);
 }
 
-/// Writes a family with one label, unless it has no samples.
+/// Writes a metric family with one label, unless it has no samples. It is a counter if its name ends in `_total`.
 fn family<'a, V: std::fmt::Display>(
     page: &mut Page,
     (name, label): (&str, &str),

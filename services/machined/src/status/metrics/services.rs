@@ -1,4 +1,4 @@
-//! The services of PID 1: their states, restarts, processor time and memory.
+//! Metrics about the services that PID 1 runs: their states, restarts, CPU time and memory.
 
 use std::time::Duration;
 
@@ -17,7 +17,8 @@ pub(super) async fn states(page: &mut Page, machine: &Machine) {
     }
 }
 
-/// Leaves out those that wait: they are not for this machine, or what they wait for is down and shows as such.
+/// Writes the states and restart counts. Services in the state `Waiting` are left out: either they do not run on this
+/// machine, or they wait for another service, which is reported as down.
 fn write_states(page: &mut Page, all: &[Service]) {
     let due = || all.iter().filter(|service| service.state != State::Waiting);
     let running = due().map(|one| (one.name.as_str(), u8::from(matches!(one.state, State::Running { .. }))));
@@ -26,7 +27,7 @@ fn write_states(page: &mut Page, all: &[Service]) {
     family(page, ("corten_service_restarts_total", "service"), "Restarts after the service ended unasked.", restarts);
 }
 
-/// Reads the services' cgroups, which outlast their processes.
+/// Writes the CPU and memory usage from the services' cgroups, whose counters outlast a restart of the service.
 pub(super) fn usage(page: &mut Page, paths: &Paths) {
     let of = |file: &'static str, key: &'static str| {
         SERVICES.iter().filter_map(move |spec| {

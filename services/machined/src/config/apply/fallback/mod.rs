@@ -1,7 +1,11 @@
-//! Undoes a stored change after which neither a person nor another machine reaches this one.
+//! The fallback undoes a stored change of the configuration if the machine is unreachable afterwards.
 //!
-//! The old values are written to STATE before the change, so they outlast a reboot. Only the fields that can cut a
-//! machine off are restored: data may depend on the keys, authorities and volumes that came with them.
+//! A change that could cut the machine off first arms the fallback, by writing the old values to the STATE partition,
+//! where they outlast a reboot. An authenticated API call cancels it, and so does a successful call from this machine
+//! to the control plane. If neither happens before the timeout, the old values are restored.
+//!
+//! Only the fields that can cut a machine off are restored, since data may already depend on keys, CAs or volumes that
+//! came with the same change.
 
 mod plan;
 
@@ -31,9 +35,10 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// The longest time for which an API call waits until the fallback that it cancels is removed from the disk.
 const API_CALL_TIMEOUT: Duration = Duration::from_secs(1);
 const RECORD: &str = "/var/lib/corten/fallback.json";
-/// Says what was undone, until the next change is stored.
+/// A file that says what was undone. It is removed when the next change is stored.
 const REASON: &str = "/var/lib/corten/fallback.txt";
 
+/// The contents of [`RECORD`], which exists while the fallback is armed.
 #[derive(Serialize, Deserialize)]
 struct Record {
     /// The values with which the machine was last reached.
@@ -43,7 +48,7 @@ struct Record {
 
 /// A change that is in effect, while nobody has reached the machine.
 struct Pending {
-    /// The merge patch of `machine` that undoes it.
+    /// The merge patch of the section `machine` that undoes the change.
     patch: Map<String, Value>,
     timeout: Duration,
 }
@@ -52,7 +57,7 @@ pub(super) fn may_cut_off(old: &Value, new: &Value) -> bool {
     plan::fields(old) != plan::fields(new)
 }
 
-/// Records the way back to the configuration `old`.
+/// Arms the fallback to the configuration `old`. Blocks.
 #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
 pub(super) fn arm(paths: &Paths, old: &Value, timeout: Duration) -> Result<(), FileError> {
     let record = json!(Record { fields: plan::fields(old), timeout });
@@ -73,10 +78,11 @@ fn disarm(paths: &Paths) -> Result<(), FileError> {
     daemon::fs::sync_parent(&path).map_err(|error| FileError::new(&path, error))
 }
 
+/// Returns the change that the fallback would undo, if it is armed and that change is in effect. Blocks.
 fn pending(paths: &Paths) -> Option<Pending> {
     let Record { fields, timeout } = serde_json::from_slice(&std::fs::read(paths.at(RECORD)).ok()?).ok()?;
     let patch = plan::difference(&plan::fields(config::kept(paths).ok()?.tree()), &fields);
-    // It is empty while the change is only staged.
+    // The patch is empty while the change is only staged for the next boot.
     (!patch.is_empty()).then_some(Pending { patch, timeout })
 }
 
@@ -108,7 +114,8 @@ pub(super) async fn run_for_api_call(job: impl FnOnce() + Send + 'static) {
     let _ = timeout(API_CALL_TIMEOUT, uncancellable(CONFIG_WRITES.run(job))).await;
 }
 
-/// Enforces the deadline of each change. It must start before the boot waits for anything that the change may prevent.
+/// Enforces the timeout of each change. This task must start before the boot waits for anything that the change may
+/// prevent, such as an address.
 pub(crate) async fn run(machine: Arc<Machine>, mut published: watch::Receiver<Arc<Config>>) {
     loop {
         let config = published.borrow_and_update().clone();
@@ -127,7 +134,7 @@ pub(crate) async fn run(machine: Arc<Machine>, mut published: watch::Receiver<Ar
 
 async fn enforce_deadline(machine: &Arc<Machine>, config: &Config) -> Result<(), Failure> {
     let Some(change) = STATE_READS.with_paths(&machine.paths, pending).await else { return Ok(()) };
-    // On a running machine, an answer at once could come over the old network.
+    // On a running machine, an immediate answer could still come over the old network.
     let delay = if *machine.phase.borrow() == Phase::Running { change.timeout / 2 } else { Duration::ZERO };
     sleep(delay).await;
     let probing = async {
@@ -162,8 +169,8 @@ async fn conclude(machine: Arc<Machine>, change: Pending, is_cut_off: bool) -> R
     Ok(())
 }
 
-/// Returns true if another control-plane machine answers. One that knows of none has no such witness, and takes an
-/// address as proof that its drivers work.
+/// Returns true if another control-plane machine answers. A control-plane machine that knows no others cannot ask any.
+/// If only drivers have changed, it takes having an address as proof that they work.
 async fn is_connected(machine: &Machine, config: &Config, change: &Pending) -> bool {
     if *machine.phase.borrow() != Phase::Running {
         return false;
@@ -205,7 +212,8 @@ fn roll_back(machine: &Machine, change: &Pending) -> Result<Request, Failure> {
     if change.patch.keys().any(|key| plan::concerns_drivers(key)) {
         return Ok(Request::Reboot);
     }
-    // As after an interrupted trial, the next machined restarts the services that have the failed settings.
+    // Pretend that a trial was interrupted, so that the next machined restarts the services that have the failed
+    // settings.
     config::begin_trial(paths, &failed)?;
     config::keep(paths, &restored)?;
     disarm(paths)?;

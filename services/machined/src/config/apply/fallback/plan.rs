@@ -1,8 +1,9 @@
-//! Selects the fields that can cut a machine off, and makes the patch that restores them. Pure.
+//! Selects the fields of a configuration that can make a machine unreachable, and builds the patch with which the
+//! fallback restores them. This module does no I/O.
 
 use serde_json::{Map, Value, json};
 
-/// Fields of `machine` that decide which cards the machine has. Only a reboot undoes a change for certain.
+/// The fields of `machine` that decide which NICs the machine has. Only a reboot reliably undoes a change of these.
 const DRIVERS: [&str; 3] = ["kernel", "layers", "devices"];
 
 /// Returns the part of the section `machine` that decides whether the machine can be reached.
