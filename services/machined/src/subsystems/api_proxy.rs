@@ -94,6 +94,7 @@ fn preferring(mut servers: Servers, first: Option<&String>) -> Servers {
     servers
 }
 
+/// Keeps `order` current, and moves to another server when the one in use is not ready.
 async fn choose(
     machine: &Machine,
     mut running: watch::Receiver<Arc<Running>>,
@@ -130,7 +131,7 @@ async fn choose(
         };
         tokio::select! {
             () = probing => {}
-            // Its client does not follow renewed certificates.
+            // The probe's client is dropped, since it does not follow renewed certificates.
             Ok(()) = running.changed() => probe = None,
             Ok(()) = member_state.changed() => {}
             Ok(()) = seen.changed() => {}
@@ -138,6 +139,7 @@ async fn choose(
     }
 }
 
+/// Periodically moves a worker to the best-ranked server that is ready.
 async fn rebalance(
     machine: &Machine,
     running: watch::Receiver<Arc<Running>>,
@@ -245,7 +247,7 @@ async fn forward(mut client: TcpStream, mut servers: watch::Receiver<Servers>) {
     };
     tokio::select! {
         biased;
-        // The API server bounds strangers, so no client may outstay its connection there.
+        // The API server limits its unauthenticated connections. When it closes one, the client's side must close too.
         _ = copy(&mut from_server, &mut to_client) => {}
         Err(_) = requests => {}
         _ = async { servers.wait_for(is_abandoned).await.map(drop) } => {}

@@ -1,8 +1,9 @@
-//! Keeps pods from speaking in the machine's name, for the services that run only by choice.
+//! Loads nftables rules that keep pods from impersonating the machine in BGP, BFD and network boot.
 //!
-//! Their ports are not among the reserved ones, since other clusters may run DHCP, TFTP or BFD in pods. The services
-//! cannot write these rules: the capability would let them install routes too. Each table is removed with the service
-//! of its name, in `services/switches.rs`.
+//! The ports of `bgp-speaker` and `netboot` are not reserved in general, since clusters without these optional services
+//! may run DHCP, TFTP or BFD in pods. The services cannot load the rules themselves, because CAP_NET_ADMIN would let
+//! them install routes too. Each table is named after its service, and `services/switches.rs` removes it when that is
+//! switched off.
 
 use daemon::backoff::Backoff;
 use machine_config::Role;
@@ -10,8 +11,9 @@ use netboot_api::{DHCP_PORT, HTTP_PORT, PXE_PORT, TFTP_PORT};
 
 use crate::config::Subscription;
 
-/// A router knows its peer by the address, and pods reach it masqueraded as their node. It answers at each of its own
-/// addresses, so the rule names none. The priority is just after that of source NAT.
+/// A chain that drops BGP connections from pods. A router knows its peer by address, and pods reach it masqueraded as
+/// their node. The router answers at all of its addresses, so the rule matches any destination. The priority is just
+/// after that of source NAT.
 const BGP: &str = "chain guard { type filter hook postrouting priority 110; tcp dport 179 ct status snat drop; }";
 
 pub(super) async fn run(mut updates: Subscription) {
@@ -41,7 +43,8 @@ fn render(has_bgp: bool, has_netboot: bool) -> String {
     tables.concat()
 }
 
-/// A connection is translated only once, so a translation to its own destination keeps host ports and Services off it.
+/// Renders a table that protects `ports` and also has `chains`. It translates packets for these ports to their own
+/// destination. Since a connection is translated only once, no host port or Service can redirect them afterwards.
 fn table(family: &str, service: &str, ports: &str, chains: &str) -> String {
     let table = format!("table {family} {service}");
     format!(

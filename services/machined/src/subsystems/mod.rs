@@ -1,9 +1,11 @@
-//! The parts of a machine that follow its configuration.
+//! The subsystems: the parts of machined that each keep one aspect of the machine in line with its configuration.
 //!
-//! Each is a row of [`table`], with its checks of a new configuration and its tasks. [`review`] runs the checks, and
-//! the [`Supervisor`] starts the tasks as the boot reaches their [`Stage`]. A task gets the configuration, and reports
-//! its status, through a [`crate::config::Subscription`]; that of `services` is the [`crate::config::Running`] one.
-//! The shape is that of Talos's controllers, without their database of resources.
+//! Each subsystem is a row of [`table`], with its checks of a new configuration and its tasks. [`review`] runs the
+//! checks, and the [`Supervisor`] starts each task when the boot reaches its [`Stage`]. A task gets the configuration
+//! and reports its status through a [`crate::config::Subscription`]. The subsystem `services` instead publishes a new
+//! [`crate::config::Running`] when it is done.
+//!
+//! The design follows Talos's controllers, without their database of resources.
 
 pub(crate) mod api_proxy;
 pub(crate) mod firewall;

@@ -1,4 +1,5 @@
-//! Starts and stops the tasks of the table. One that fails ends machined, which PID 1 restarts.
+//! Starts the tasks in the table of subsystems as the boot reaches their stages, and stops them at shutdown. A task
+//! that fails ends machined, which PID 1 then restarts.
 
 use std::sync::Arc;
 
@@ -11,7 +12,8 @@ use super::task::{Inputs, Lifetime, Stage, Task};
 use crate::config::Publisher;
 use crate::machine::Machine;
 
-/// Dropping it aborts all tasks but the graceful ones. So a machined that fails leaves the watchdog armed.
+/// Owns the subsystems' tasks. Dropping it aborts all but the graceful ones, and does not make those clean up. So a
+/// machined that fails leaves the watchdog armed.
 pub(crate) struct Supervisor {
     pub(crate) inputs: Inputs,
     tasks: Vec<(&'static Task, JoinHandle<()>)>,

@@ -1,4 +1,7 @@
-//! The table of subsystems. A configuration is checked from the top down, and the first refusal is the answer.
+//! The table of subsystems. Each row has the checks that a new configuration must pass, and the tasks that apply it.
+//!
+//! The checks run from the top down, and the first error rejects the configuration. `--force` overrides a `forcible`
+//! check, but not a `strict` one. A task starts when the boot reaches its [`Stage`].
 
 use futures_util::future::BoxFuture;
 
@@ -51,7 +54,7 @@ pub(super) static SUBSYSTEMS: &[Subsystem] = &[
             forcible(|_, new| Box::pin(async { links::gateways(new) })),
         ],
         tasks: &[
-            // Before the boot waits for anything that the last change may prevent.
+            // This starts before the boot waits for anything that the last change may prevent.
             lasting("fallback", Stage::Clock, |it| run(fallback::run(it.machine(), it.publisher.watch()))),
             lasting("network events", Stage::Links, |it| {
                 run(network::events::run(it.machine(), it.network_status.clone()?))
@@ -77,7 +80,7 @@ pub(super) static SUBSYSTEMS: &[Subsystem] = &[
         checks: &[strict(|machine, new| Box::pin(hardware::firmware(machine, new)))],
         tasks: &[
             lasting("kernel", Stage::Clock, |it| run(kernel::run(it.machine(), it.subscribe()))),
-            // Before joining, which an argument of the previous configuration may prevent.
+            // This runs before joining, which a kernel argument of the previous configuration may prevent.
             finite("kernel arguments", Stage::Volumes, |it| {
                 run(kernel_args::at_boot(it.machine(), it.publisher.latest()))
             }),
@@ -113,7 +116,7 @@ pub(super) static SUBSYSTEMS: &[Subsystem] = &[
             }),
             lasting("MAC addresses", Stage::Target, |it| run(services::macs::run(it.machine(), it.running()?))),
             lasting("sleep", Stage::Target, |it| run(services::sleep::run(it.machine(), it.running()?))),
-            // It also reconfigures the network, since certificates and arguments name the machine's addresses.
+            // This task also reconfigures the network, since certificates and arguments name the machine's addresses.
             lasting("converge", Stage::Credentials, |it| {
                 run(services::run(it.machine(), it.network.take()?, it.publisher.watch(), it.running.clone()?))
             }),
@@ -177,6 +180,7 @@ pub(super) static SUBSYSTEMS: &[Subsystem] = &[
     },
 ];
 
+/// Boxes a task's future. The result is an `Option` so that a row can use `?` on inputs that may be missing.
 fn run(work: impl Future<Output = ()> + Send + 'static) -> Option<BoxFuture<'static, ()>> {
     Some(Box::pin(work))
 }

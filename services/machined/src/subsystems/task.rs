@@ -1,4 +1,5 @@
-//! The description of a subsystem's task: when it starts, on which machines, with which inputs, and how it ends.
+//! The types with which the table of subsystems describes a task: when it starts, on which machines, with which inputs,
+//! and how it ends.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -47,7 +48,7 @@ pub(super) enum Lifetime {
     Graceful,
 }
 
-/// Makes a task's future; `None` if the boot has not provided one of its inputs.
+/// Creates a task's future. Returns `None` if the boot has not provided one of the task's inputs yet.
 pub(super) type Start = fn(&mut Inputs) -> Option<BoxFuture<'static, ()>>;
 
 pub(super) struct Task {
@@ -99,7 +100,7 @@ impl Inputs {
         self.machine.clone()
     }
 
-    /// Subscribes to the configuration. Only one task of a subsystem may, since it has one status.
+    /// Subscribes to the configuration. Only one task of a subsystem may do so, since a subsystem has a single status.
     pub(super) fn subscribe(&self) -> Subscription {
         self.publisher.subscribe(self.subsystem)
     }

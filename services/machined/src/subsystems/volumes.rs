@@ -1,4 +1,5 @@
-//! Keeps the volumes of `machine.volumes` mounted as the configuration and the disks change.
+//! The task that keeps the user volumes of `machine.volumes` mounted. It runs `disks::user_volumes` again when the
+//! configuration changes and, while a volume has failed, when the disks change.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,10 +14,11 @@ use crate::machine::{Machine, Paths};
 pub(crate) const NAME: &str = "volumes";
 /// Time after which the boot goes on without the volumes. A file system check may take hours.
 const BOOT_TIMEOUT: Duration = Duration::from_secs(60);
-/// Interval of the attempts to format a disk that a pod may have. No event tells of its release.
+/// The interval for retrying a volume whose disk may be allocated to a pod. No event reports the end of an allocation.
 const ALLOCATION_RETRY: Duration = Duration::from_secs(10);
 
-/// Reports for the first time within [`BOOT_TIMEOUT`]. The boot waits for that, so the kubelet finds the volumes.
+/// Follows the configuration. The first report comes within [`BOOT_TIMEOUT`]. The boot waits for it, so that the
+/// volumes are mounted before the kubelet starts.
 pub(super) async fn run(machine: Arc<Machine>, mut updates: Subscription) {
     let count = updates.begin().machine.volumes.len();
     let first = tokio::time::timeout(BOOT_TIMEOUT, converge(&machine, updates.publisher().watch())).await;

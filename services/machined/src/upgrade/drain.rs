@@ -126,8 +126,8 @@ fn is_reserved(node: &Value) -> bool {
     taints.any(|taint| taint["key"] == "node-role.kubernetes.io/control-plane" && taint["effect"] == "NoSchedule")
 }
 
-/// Counts a node that is cordoned or not Ready too, since that is when disruption budgets matter most. `are_tolerant`
-/// says that the pods come from a node that [`is_reserved`].
+/// Returns true if a node could take the drained pods. A node that is cordoned or not Ready counts too, since that is
+/// when disruption budgets matter most. `are_tolerant` says that the pods come from a node that [`is_reserved`].
 fn could_take_pods(node: &Value, are_tolerant: bool) -> bool {
     are_tolerant || !is_reserved(node)
 }

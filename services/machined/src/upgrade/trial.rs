@@ -19,7 +19,7 @@ use crate::upgrade::{self, Error};
 pub(crate) const INTERVAL: Duration = Duration::from_secs(2);
 /// Time for pods and services to stop, before the software watchdog cuts a shutdown short.
 const SHUTDOWN: Duration = Duration::from_secs(200);
-/// Healthy rounds in a row that pass a trial. A service that keeps crashing can look well in one.
+/// The number of consecutive healthy rounds that pass a trial. A service that keeps crashing can look healthy in one.
 pub(crate) const ROUNDS: u32 = 3;
 
 /// Keeps the trial's deadline and its watchdogs, from the moment that machined starts.
@@ -81,7 +81,7 @@ async fn reboot_after(machine: &Machine, length: Duration) -> Infallible {
     // A disk that hangs may be the reason why the trial has failed, and must not prevent the reboot.
     let (_, state) = tokio::time::timeout(INTERVAL, upgrade::state(machine)).await.unwrap_or_default();
     machine.console_warn(&format!("upgrade: rebooting after {} s; {state}", length.as_secs()));
-    // Dropping it leaves it running.
+    // The watchdog keeps running after its handle is dropped.
     if let Err(error) = Watchdog::arm(&machine.paths.at(SOFTWARE_WATCHDOG)).and_then(|it| it.set_timeout(SHUTDOWN)) {
         tracing::warn!("{error}");
     }

@@ -1,4 +1,5 @@
-//! The table in the kernel. nft loads the rules; a machine that comes or goes is one element, sent over netlink.
+//! Manages the firewall's nftables table in the kernel. The program nft loads the rules. Adding or removing a machine
+//! only changes an element of a set, which is sent directly over netlink.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -8,6 +9,7 @@ use netlink::nftables::{Batch, Connection, Family, Key, TableMonitor};
 
 use super::rules::{TABLE, list, set_of};
 
+/// The table as machined has loaded it.
 pub(super) struct Table {
     pub(super) rules: String,
     machines: BTreeSet<IpAddr>,
@@ -23,7 +25,7 @@ impl Table {
             commands += &format!("add element inet {TABLE} {} {}\n", set_of(*family[0]), list(family));
         }
         netlink::nft(&commands).await?;
-        // Only now, or it would take nft for somebody else.
+        // The monitor starts only now, or it would report nft's changes as those of another program.
         let connection = Connection::new()?;
         let monitor = TableMonitor::new(&connection, Family::Inet, TABLE)?;
         if connection.contents(Family::Inet, TABLE).await?.chains.is_empty() {
@@ -32,6 +34,7 @@ impl Table {
         Ok(Self { rules, machines, connection, monitor })
     }
 
+    /// Changes the sets of machines. After a failure the table's state is unknown, so this consumes it.
     pub(super) async fn update(self, machines: BTreeSet<IpAddr>) -> Result<Self, Failure> {
         let mut batch = Batch::new(Family::Inet, TABLE);
         for gone in self.machines.difference(&machines) {
@@ -50,7 +53,7 @@ impl Table {
     }
 }
 
-/// Needs no nft, whose failure may be the reason for going back.
+/// Deletes the table over netlink. This avoids nft, whose failure may be the reason why the firewall is being reverted.
 pub(super) async fn delete() -> Outcome {
     let mut batch = Batch::new(Family::Inet, TABLE);
     batch.delete_table();

@@ -1,7 +1,9 @@
-//! The host firewall: keeps one table of nftables in line with `machine.network.firewall` and the cluster's machines.
+//! The host firewall. It keeps one nftables table in line with `machine.network.firewall`, and admits all traffic from
+//! the cluster's own machines.
 //!
-//! Those are the Nodes, the store's members, and the [`crate::machine::callers`] of the machine API. The last two need
-//! no API server, so a cluster can start and grow behind its firewalls. The table outlives machined.
+//! These machines are the Nodes, the members of the store, and the recent [`crate::machine::callers`] of the machine
+//! API. The last two sources need no API server, so a cluster can start and grow behind its firewalls. The table stays
+//! in the kernel when machined stops.
 
 mod kernel;
 mod nodes;
@@ -31,13 +33,15 @@ use crate::machine::reports::FirewallStatus;
 use crate::machine::{Machine, Paths, Phase};
 
 pub(crate) const NAME: &str = "firewall";
-/// The Nodes' addresses, for a machined that restarts while the API is down. It exists whenever the table does.
+/// A file with the Nodes' addresses, in case machined restarts while the API server is down. It exists whenever the
+/// table does.
 const RECORD: &str = "/run/corten/firewall-nodes";
-/// Time to list the Nodes before a running machine gets its first rules, which would otherwise interrupt its tunnels.
+/// The time to wait for the list of Nodes before a running machine gets its first rules. Without the Nodes' addresses,
+/// the rules would interrupt the pod network's tunnels.
 const LIST_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 
-/// The boot waits for the first report before it brings up the network.
+/// Follows the configuration. The boot waits for this task's first report before it brings up the network.
 pub(super) async fn run(machine: Arc<Machine>, mut updates: Subscription) {
     loop {
         if updates.begin().machine.network.firewall.is_some() {
@@ -64,7 +68,7 @@ async fn remove(paths: &Paths) -> Outcome {
     Ok(())
 }
 
-/// Returns when the configuration no longer has a firewall.
+/// Keeps the table current. Returns when the configuration no longer has a firewall.
 async fn enforce(machine: &Machine, updates: &mut Subscription, mut nodes: watch::Receiver<Nodes>) {
     if *machine.phase.borrow() == Phase::Running {
         tokio::select! {
@@ -109,6 +113,8 @@ async fn enforce(machine: &Machine, updates: &mut Subscription, mut nodes: watch
     }
 }
 
+/// Loads `rules` if they have changed, and updates the sets of machines. `nodes` is `None` until the Nodes are listed,
+/// in which case the recorded addresses are used.
 async fn converge(machine: &Machine, table: &mut Option<Table>, rules: String, nodes: Option<Vec<IpAddr>>) -> Outcome {
     let path = machine.paths.at(RECORD);
     let recorded = || std::fs::read_to_string(&path).unwrap_or_default().lines().flat_map(str::parse).collect();
@@ -127,7 +133,7 @@ async fn converge(machine: &Machine, table: &mut Option<Table>, rules: String, n
 }
 
 fn report(machine: &Machine, updates: &Subscription, outcome: &Outcome) {
-    // nft goes on to quote the rule, which may have thousands of addresses.
+    // The rest of nft's message quotes the rule, which may have thousands of addresses.
     let first_line = |error: &daemon::Failure| error.to_string().lines().next().unwrap_or_default().to_owned();
     let new = outcome.as_ref().err().map(|error| format!("machine.network.firewall: {}", first_line(error)));
     if let Some(text) = new.as_ref().filter(|_| new != problem(machine)) {

@@ -1,4 +1,5 @@
-//! Follows the addresses of the Nodes, on the watch that pod-network has anyway.
+//! Watches the internal addresses of all Nodes, which the firewall admits. The watch goes through the watch proxy,
+//! which shares it with pod-network, so it adds no load on the API server.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -15,7 +16,8 @@ use tokio::time::{sleep, timeout};
 use crate::machine::Paths;
 use crate::subsystems::watch_proxy::KUBECONFIG;
 
-/// A node writes its own status, and must not fill the sets of all others.
+/// The limit on addresses per Node. A node writes its own status, and must not be able to flood the other machines'
+/// sets.
 const MAX_ADDRESSES: usize = 8;
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -46,6 +48,7 @@ impl PartialObject for Node {
     }
 }
 
+/// The addresses of all Nodes, by the Node's name.
 #[derive(Default)]
 pub(super) struct Nodes {
     by_name: HashMap<Box<str>, Box<[IpAddr]>>,
@@ -53,15 +56,16 @@ pub(super) struct Nodes {
 }
 
 impl Nodes {
+    /// Returns `None` until the first list of Nodes is complete.
     pub(super) fn addresses(&self) -> Option<Vec<IpAddr>> {
         self.is_listed.then(|| self.by_name.values().flatten().copied().collect())
     }
 
-    /// Returns true if [`Self::addresses`] may have changed.
+    /// Applies an event of the watch. Returns true if [`Self::addresses`] may have changed.
     pub(super) fn apply(&mut self, delta: Delta<Node>) -> bool {
         let is_changed = match delta {
             Delta::Applied(Node { metadata, status }) => {
-                // An external address may be that of a NAT, which strangers share.
+                // An external address may be that of a NAT gateway, which hosts outside the cluster share.
                 let internal = status.addresses.iter().filter(|it| it.r#type == "InternalIP");
                 let new: Box<[IpAddr]> =
                     internal.filter_map(|it| it.address.parse().ok()).take(MAX_ADDRESSES).collect();
@@ -74,7 +78,7 @@ impl Nodes {
     }
 }
 
-/// Never returns.
+/// Keeps `nodes` current. Never returns.
 pub(super) async fn follow(paths: &Paths, nodes: &watch::Sender<Nodes>) {
     let client = connect(paths).await.with_watch_proxy().with_node_view();
     let (sender, mut deltas) = mpsc::channel(64);
@@ -86,7 +90,8 @@ pub(super) async fn follow(paths: &Paths, nodes: &watch::Sender<Nodes>) {
     tokio::join!(client::follow::follow(client, NODES, "", sender, std::convert::identity::<Delta<Node>>), applying);
 }
 
-/// Waits for the certificate and an API server. A watch would meanwhile fill the console with warnings.
+/// Waits until the kubeconfig exists and an API server answers. Starting the watch earlier would fill the console with
+/// warnings.
 async fn connect(paths: &Paths) -> Client {
     let mut backoff = RETRY;
     loop {

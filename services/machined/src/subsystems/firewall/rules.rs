@@ -1,7 +1,8 @@
-//! Renders the table, with empty sets of machines. Pure.
+//! Renders the firewall's table in the syntax of nft. The sets of machines are left empty, for `kernel.rs` to fill.
 //!
-//! It filters before DNAT, since an input chain never sees node ports and host ports. pod-network exempts the machine's
-//! own ports from connection tracking, so a rule must admit every packet of a connection, and not only a new one.
+//! The table filters in prerouting, before DNAT, since an input chain never sees node ports and host ports. pod-network
+//! exempts the machine's own ports from connection tracking, so a rule must admit every packet of a connection, and not
+//! only the first.
 
 use std::fmt::Display;
 use std::net::{IpAddr, Ipv4Addr};
@@ -15,22 +16,23 @@ use crate::identity::discovery;
 
 pub(super) const TABLE: &str = "corten-firewall";
 
-/// The store, the kubelet, telemetry and the tunnels, which are closed to strangers under either default.
+/// The ports of the store, the kubelet, telemetry and the tunnels. They are closed to hosts outside the cluster, even
+/// if the default is to accept.
 const INTERNAL: [&str; 2] = ["tcp dport { 2379, 2380, 10250, 10261 }", "udp dport { 4789, 51873 }"];
 /// BGP, and BFD over a single hop.
 const ROUTING: [&str; 2] = ["tcp dport 179", "udp dport 3784"];
 /// The port by which the control plane knows that a gateway runs.
 const GATEWAY_PRESENCE: &str = "tcp dport 61000";
-/// Protocols go by their numbers where nft would look for a name in /etc/protocols.
+/// Protocols are given by number wherever nft would have to look their name up in /etc/protocols.
 const VRRP: &str = "meta l4proto 112";
 const ICMP_AND_IGMP: &str = "meta l4proto { 1, 2, 58 }";
 
-/// Names the set for a machine's address.
+/// Returns the name of the set for a machine's address.
 pub(super) fn set_of(address: IpAddr) -> &'static str {
     if address.is_ipv4() { "machines-ip" } else { "machines-ip6" }
 }
 
-/// `subnets` are those of the machine's own addresses.
+/// Renders the whole table. `subnets` are those of the machine's own addresses.
 pub(super) fn render(firewall: &Firewall, config: &Config, subnets: &[IpNet]) -> String {
     let (api, discovery) = (machine_api::PORT, discovery::PORT);
     let services = each_family("daddr", &config.cluster.service_subnets, "goto host").join("\n");
@@ -67,20 +69,22 @@ pub(super) fn render(firewall: &Firewall, config: &Config, subnets: &[IpNet]) ->
     )
 }
 
-/// Lists the rules for sources outside the cluster. All that accept come first, so the owner's have no order.
+/// Lists the rules for sources outside the cluster. All accepting rules come first, so the order of the configured
+/// rules does not matter.
 pub(super) fn strangers(firewall: &Firewall, config: &Config, subnets: &[IpNet]) -> Vec<String> {
     let accept = |sources: &[IpNet], packets: &str| each_family("saddr", sources, &format!("{packets} accept"));
     let api = format!("tcp dport {}", machine_api::PORT);
     let query = format!("udp dport {}", discovery::PORT);
     let answer = format!("udp sport {} udp dport @discovering", discovery::PORT);
     let boot = [format!("udp dport {}", list([DHCP_PORT, TFTP_PORT, PXE_PORT])), format!("tcp dport {HTTP_PORT}")];
-    // Machines need these before they know each other. One that heard no VRRP would take the virtual IP for itself.
+    // Machines on the same subnet need these before they know each other. A machine that received no VRRP would take
+    // the virtual IP for itself.
     let mut nearby = vec![query.as_str()];
     nearby.extend(config.cluster.virtual_ip.map(|_| VRRP));
     let mut rules = [accept(subnets, &api), accept(subnets, &answer)].concat();
     if let Some(netboot) = config.cluster.netboot.as_ref().filter(|_| config.role != Role::Worker) {
         nearby.extend(boot.iter().map(String::as_str));
-        // Firmware has no address when it first asks.
+        // A client's firmware has no address yet when it sends its first DHCP request.
         let sources = list(netboot.relays.iter().chain([&Ipv4Addr::UNSPECIFIED]));
         rules.push(format!("ip saddr {sources} udp dport {DHCP_PORT} accept"));
     }
@@ -119,9 +123,9 @@ fn ports(rule: &FirewallRule) -> String {
     format!("{} dport {}", rule.protocol, list(ranges))
 }
 
-/// Returns a rule for each family of the networks.
+/// Returns one rule for each address family among `networks`. It matches them in `field`, and continues with `rest`.
 fn each_family(field: &str, networks: &[IpNet], rest: &str) -> Vec<String> {
-    // Leaves out networks within others, so that the virtual IP comes and goes without a change of the rules.
+    // Networks within others are left out, so that gaining or losing the virtual IP does not change the rules.
     let is_outermost = |net: &IpNet| !networks.iter().any(|it| it.prefix_len() < net.prefix_len() && it.contains(net));
     let mut outermost: Vec<IpNet> = networks.iter().map(IpNet::trunc).filter(is_outermost).collect();
     outermost.sort();

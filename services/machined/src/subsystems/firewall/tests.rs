@@ -1,3 +1,5 @@
+//! Tests of the firewall's rules, and of loading them into the kernel in a network namespace of the test's own.
+
 use std::sync::LazyLock;
 
 use client::follow::{Delta, Identity};
@@ -27,7 +29,7 @@ machine:
 ";
 
 fn patched(patch: &str) -> Checked {
-    // Its keys take long to generate.
+    // The base configuration is shared, since its keys take long to generate.
     static BASE: LazyLock<String> = LazyLock::new(|| crate::tests::document().0);
     Checked::new(Document::read("c", &BASE).unwrap().patch("p", patch).unwrap()).unwrap()
 }
@@ -83,7 +85,7 @@ async fn nft_takes_the_rules_and_a_large_cluster_changes_by_elements() {
     }
     let has_moved_on = |text: String| text.contains("172.16.19.137") && !text.contains("fd01::1:1");
     assert!(has_moved_on(ruleset().await));
-    // As after a restart while the API is down.
+    // This simulates a restart of machined while the API server is down.
     converge(&machine, &mut None, rules, None).await.unwrap();
     assert!(has_moved_on(ruleset().await));
     remove(&machine.paths).await.unwrap();

@@ -1,6 +1,8 @@
-//! Keeps a change of the firewall from locking its administrator out.
+//! Keeps a change of the firewall from locking the administrator out. Such a change must be applied on trial, and is
+//! reverted unless the administrator confirms it over a connection that has passed the new rules.
 //!
-//! The fallback of stored changes is of no use here: it is content when another machine gets in, as those always do.
+//! The automatic fallback of stored changes would not help here. It is cancelled as soon as another machine of the
+//! cluster gets through, and the firewall always admits those.
 
 use std::net::IpAddr;
 use std::time::Instant;
@@ -12,13 +14,14 @@ use crate::config::apply::Proposal;
 use crate::config::apply::plan::Action;
 use crate::machine::Machine;
 
-/// Returns the proposed firewall, if it is another. Removing one locks nobody out.
+/// Returns the proposed firewall if it differs from the present one. Removing the firewall locks nobody out.
 fn changed(proposal: &Proposal) -> Option<&Firewall> {
     let old = proposal.old.as_ref().and_then(|old| old.machine.network.firewall.as_ref());
     proposal.new.config.machine.network.firewall.as_ref().filter(|new| Some(*new) != old)
 }
 
-/// For a running machine; the others have no trials.
+/// Rejects a change of the firewall that is not made on trial. This applies only to running machines, since others have
+/// no trials.
 pub(crate) fn require_trial(proposal: &Proposal) -> Result<(), Status> {
     if changed(proposal).is_some() && proposal.action != Action::Try {
         return Err(Status::failed_precondition(
@@ -29,8 +32,8 @@ pub(crate) fn require_trial(proposal: &Proposal) -> Result<(), Status> {
     Ok(())
 }
 
-/// Refuses rules for the machine API that leave the caller out. That includes the dashboard, which would pass the trial
-/// as a part of the cluster.
+/// Rejects rules for the machine API's port that do not admit the caller. A trial alone would not catch this if the
+/// caller is the dashboard, which gets through as a part of the cluster.
 pub(crate) fn require_way_in(proposal: &Proposal, caller: IpAddr) -> Result<(), Status> {
     let port = machine_api::PORT;
     let rules = changed(proposal).into_iter().flat_map(|firewall| &firewall.rules);
@@ -45,7 +48,8 @@ pub(crate) fn require_way_in(proposal: &Proposal, caller: IpAddr) -> Result<(), 
     )))
 }
 
-/// Returns true if a connection that was opened at that time has passed the firewall of `config`, or there is none.
+/// Returns true if a connection that was opened at `opened` has passed the firewall of `config`, or if `config` has
+/// none.
 pub(crate) fn has_passed(machine: &Machine, config: &Config, opened: Instant) -> bool {
     let Some(firewall) = &config.machine.network.firewall else { return true };
     machine.reports.firewall.borrow().as_ref().is_some_and(|now| now.in_force == *firewall && now.since <= opened)

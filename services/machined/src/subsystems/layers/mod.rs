@@ -1,8 +1,9 @@
-//! Driver layers: fetches those of `machine.layers`, mounts them, and has their modules loaded.
+//! Driver layers: fetches those of `machine.layers`, mounts them, and has their modules loaded. A layer is a signed
+//! squashfs image with optional drivers, firmware or programs.
 //!
 //! Nothing is unmounted before the machine shuts down, since modules and pods may be using it. A layer whose source has
-//! changed is only fetched, for the next boot. Until it has an image for a kernel, the last one for that kernel stands
-//! in. [`store`] keeps the images, and [`plan`] has the decisions.
+//! changed is only fetched, for the next boot. Until the new source has provided an image for a kernel, the last image
+//! for that kernel is used. [`store`] keeps the images, and [`plan`] has the decisions.
 
 mod mount;
 mod plan;
@@ -35,7 +36,8 @@ pub(crate) use plan::sentence;
 use store::Store;
 
 pub(crate) const NAME: &str = "layers";
-/// Time for which `apply-config` waits for the first attempts: enough for a refusal, but not for a long download.
+/// The time for which `apply-config` waits for the first attempts. It is enough to report an error, but not for a long
+/// download.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time after which the boot goes on, and leaves the stored layers to [`run`].
 const BOOT_TIMEOUT: Duration = Duration::from_secs(180);
@@ -49,7 +51,7 @@ type Attempts = watch::Sender<BTreeMap<String, Option<String>>>;
 #[error("{0}")]
 pub(crate) struct Missing(String);
 
-/// Mounts the stored layers. It needs no network, so a layer can hold the driver of the machine's card.
+/// Mounts the stored layers. This needs no network, so a layer can hold the driver of the machine's NIC.
 pub(crate) async fn at_boot(machine: &Machine, config: &Config) {
     collect(machine, config).await;
     let layers = &config.machine.settings.layers;

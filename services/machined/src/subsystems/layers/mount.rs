@@ -44,7 +44,7 @@ pub(super) fn all(paths: &Paths) -> Vec<LayerManifest> {
 /// Verifies and mounts the image, unless a layer of its name is mounted. Blocks.
 #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
 pub(super) fn once(paths: &Paths, stored: &Stored) -> Result<(), Failure> {
-    // A call goes on after its caller has given way to a new configuration.
+    // A call keeps running after a new configuration has cancelled its caller, so two calls may overlap.
     static MOUNTING: Mutex<()> = Mutex::new(());
     let _guard = MOUNTING.lock().unwrap_or_else(PoisonError::into_inner);
     let name = &stored.manifest.layer.name;
@@ -57,6 +57,6 @@ pub(super) fn once(paths: &Paths, stored: &Stored) -> Result<(), Failure> {
     let target = point(paths, name);
     let flags = MsFlags::MS_RDONLY | MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
     let mounted = mount::mount_dir(&device.path.display().to_string(), &target, "squashfs", flags, None);
-    // Others take every directory here for a layer.
+    // The directory is removed after a failure, because other programs treat every directory here as a layer.
     Ok(mounted.inspect_err(|_| drop(fs::remove_dir(&target)))?)
 }

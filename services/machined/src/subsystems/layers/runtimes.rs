@@ -1,4 +1,5 @@
-//! Has containerd read the runtime handlers of a layer, which it does only when it starts.
+//! Makes containerd load the runtime handlers that a driver layer brings, such as NVIDIA's. containerd reads its
+//! configuration only when it starts.
 
 use daemon::Outcome;
 use init_api::Request;
@@ -9,7 +10,7 @@ use crate::machine::Machine;
 /// containerd's configuration imports the files in this directory of every layer.
 const DIRECTORY: &str = "etc/containerd/conf.d";
 
-/// Restarts containerd if it has listened since before the layer was mounted. Containers keep running.
+/// Restarts containerd if the layer has handlers and was mounted after containerd started. Containers keep running.
 pub(super) async fn announce(machine: &Machine, layer: &str) -> Outcome {
     let listening = std::fs::metadata(machine.paths.containerd()).and_then(|socket| socket.modified());
     let is_newer = listening.ok().zip(mount::time(&machine.paths, layer)).is_some_and(|(start, mount)| start < mount);

@@ -1,4 +1,7 @@
-//! Prepares the machine for the programs of the layer `storage`: their settings, names and modules, LVM and iscsid.
+//! Prepares the machine for the layer `storage`, which has the programs for iSCSI, NVMe over Fabrics and LVM.
+//!
+//! It copies the layer's settings to /etc, derives the machine's initiator names, loads kernel modules, activates LVM
+//! volume groups, and starts iscsid.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -22,16 +25,17 @@ use crate::subsystems::kernel;
 
 pub(super) const NAME: &str = "storage";
 
-/// Nothing asks the kernel for these: a login would succeed without a disk, and `/dev/nvme-fabrics` would be missing.
-/// Longhorn checks for the last.
+/// Modules that are not loaded on demand. Without them an iSCSI login would succeed but yield no disk, and
+/// `/dev/nvme-fabrics` would be missing. Longhorn checks for `dm_crypt`.
 const MODULES: [&str; 4] = ["iscsi_tcp", "sd_mod", "nvme_fabrics", "dm_crypt"];
-/// Kept in memory: another version of open-iscsi refuses the records, and they hold passwords.
+/// The directory of open-iscsi's records. It is a tmpfs, because the records hold passwords, and another version of
+/// open-iscsi would reject them.
 const ISCSI_RECORDS: &str = "/var/lib/iscsi";
-/// Volume groups on these devices belong to pods.
+/// Makes LVM ignore loop, RBD and NBD devices, since volume groups on those belong to pods.
 const LVM_FILTER: &str = r#"devices/global_filter=["r|^/dev/loop|","r|^/dev/[rn]bd|"]"#;
 const LVM_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Does its work once for each boot, given the layer's mount point. A failed call can be repeated.
+/// Prepares the machine once per boot. `root` is the layer's mount point. A failed call can be repeated.
 pub(super) async fn prepare(machine: &Machine, root: &Path) -> Outcome {
     let Some(iscsid) = SERVICES.iter().find(|spec| spec.switch == Some(Switch::StorageLayer)) else { return Ok(()) };
     if !machine.is_switched_off(iscsid) {
@@ -46,11 +50,11 @@ pub(super) async fn prepare(machine: &Machine, root: &Path) -> Outcome {
         kernel::load(machine, &Module { name: name.to_owned(), parameters: Vec::new() }).await?;
     }
     DATA_DISK.with_paths(&machine.paths, mount_iscsi_records).await?;
-    // A group with a dead disk must not keep iSCSI from the machine.
+    // A volume group with a dead disk must not keep iSCSI from starting.
     if let Err(error) = activate_volume_groups(machine).await {
         machine.console_warn(&format!("layer {NAME}: activating volume groups: {error}"));
     }
-    // Last, because the file also records that all else is done.
+    // The argument file is written last, because it also records that all other steps are done.
     files::write_all(&machine.paths, &[Entry::secret(iscsid.args_file(), "--foreground\n")])?;
     machine.init.call(Request::ServiceStart(iscsid.name.to_owned())).await?;
     Ok(())
@@ -66,7 +70,8 @@ fn mount_iscsi_records(paths: &Paths) -> linux::Result<()> {
     Ok(())
 }
 
-/// Reads the layer's files below `folder`. They are copied, since links would lead out of a pod's mount of them.
+/// Reads the layer's files below `folder`, recursively. They are copied instead of linked, since a link would dangle in
+/// a pod that mounts the directory. Blocks.
 fn settings(root: &Path, folder: &str) -> std::io::Result<Vec<Entry>> {
     let source = root.join(folder.trim_start_matches('/'));
     let mut found = BTreeMap::new();
@@ -85,7 +90,8 @@ fn settings(root: &Path, folder: &str) -> std::io::Result<Vec<Entry>> {
     Ok(entries)
 }
 
-/// Derives the names under which targets know the machine. They do not give its ID away, as machine-id(5) asks.
+/// Derives the iSCSI and NVMe names by which targets know the machine. They are hashed, since machine-id(5) asks not to
+/// reveal the ID.
 fn names(machine_id: &str) -> [Entry; 3] {
     let digest = Sha256::digest(format!("storage initiator {machine_id}"));
     let id = Guid::from_random(digest.iter().take(16).fold(0, |bits, byte| bits << 8 | u128::from(*byte)));

@@ -1,4 +1,5 @@
-//! Starts the program of the layer `victoria-metrics`, if the configuration asks for it. Only `telemetry` talks to it.
+//! Starts VictoriaMetrics from the layer `victoria-metrics`, on a control-plane machine whose configuration enables it.
+//! Only the service `telemetry` talks to it.
 
 use daemon::Outcome;
 use disk_layout::MIB;
@@ -13,9 +14,11 @@ use crate::machine::Machine;
 
 pub(super) const NAME: &str = "victoria-metrics";
 
-/// It stops taking samples after `cortenctl health` has warned of the disk (15 %), and before pods are evicted (10 %).
+/// The share of free disk space below which VictoriaMetrics stops taking samples. That is after `cortenctl health` has
+/// warned (15 %), and before pods are evicted (10 %).
 const FREE_PERCENT: u64 = 12;
-/// A large disk is filled by others, and the series of that time are the ones that its owner will want.
+/// The upper limit of that free space. A large disk is filled by other data, and its owner will want the metrics of
+/// just that time.
 const MAX_FREE: u64 = 8192 * MIB;
 
 fn is_wanted(config: &Config) -> bool {
@@ -28,7 +31,8 @@ pub(super) fn missing_layer(config: &Config) -> Option<String> {
     is_missing.then(|| format!("cluster.telemetry.victoriaMetrics.enabled needs the layer {NAME} in machine.layers"))
 }
 
-/// Called once the layer is mounted, for each configuration. The subsystem of services switches it off.
+/// Starts the service unless it runs already. This is called for each configuration once the layer is mounted. The
+/// subsystem `services` switches it off again.
 pub(super) async fn start(machine: &Machine, config: &Config) -> Outcome {
     let spec = SERVICES.iter().find(|spec| spec.switch == Some(Switch::VictoriaMetrics));
     let Some(spec) = spec.filter(|spec| is_wanted(config) && machine.is_switched_off(spec)) else { return Ok(()) };
@@ -40,7 +44,7 @@ pub(super) async fn start(machine: &Machine, config: &Config) -> Outcome {
     Ok(())
 }
 
-/// Takes the bytes of the machine's memory and of its data disk.
+/// Builds the command line from the sizes of the machine's memory and of its data disk, in bytes.
 fn args(memory: u64, disk: u64) -> Vec<String> {
     vec![
         format!("-httpListenAddr={ADDRESS}"),
@@ -49,11 +53,12 @@ fn args(memory: u64, disk: u64) -> Vec<String> {
         format!("-storageDataPath={DATA_DIRECTORY}"),
         format!("-storage.minFreeDiskSpaceBytes={}", (disk / 100 * FREE_PERCENT).min(MAX_FREE)),
         "-retentionPeriod=31d".to_owned(),
-        // For its caches, and a quarter of it for queries. The default is 60 % of the machine.
+        // This memory is for its caches, and a quarter of it for queries. The default would be 60 % of the machine's.
         format!("-memory.allowedBytes={}", (memory / 64).clamp(16 * MIB, 2048 * MIB)),
-        // Or it keeps both copies of a request that was repeated.
+        // Without this, it would keep both copies of the samples in a repeated request.
         "-dedup.minScrapeInterval=1ms".to_owned(),
-        // It drops a series with more after answering 204. The scraper's limit on a series' length allows no more.
+        // It silently drops a series with more labels. The scraper's limit on the length of a series allows no more
+        // than this.
         "-maxLabelsPerTimeseries=512".to_owned(),
         "-loggerLevel=WARN".to_owned(),
     ]

@@ -1,4 +1,5 @@
-//! The changes of the membership that an administrator asks for.
+//! The changes to the store's membership that an administrator requests: bootstrapping the cluster, removing a member,
+//! and leaving before a reset.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -100,7 +101,7 @@ pub(crate) async fn leave(machine: &Machine, running: &Running, request: &ResetR
     }
     let cluster = cluster(machine, running).await;
     let is_last = match &cluster {
-        // It has just been removed, and has not stopped yet.
+        // The member has just been removed, and has not stopped yet.
         Ok(cluster) if plan::is_removed(cluster) => return decommission(machine).await,
         Ok(cluster) => quorum::voters(&cluster.members).all(|member| member.id == cluster.own),
         Err(_) => {

@@ -78,7 +78,7 @@ fn waiting(running: &Running) -> MemberState {
     ))
 }
 
-/// Sets the standing, and prints it if it is new.
+/// Sets the membership state, and prints its reason on the console if it has changed.
 fn publish(machine: &Machine, member_state: MemberState) {
     let replace = |old: &mut MemberState| std::mem::replace(old, member_state.clone()) != member_state;
     if machine.membership.state.send_if_modified(replace)
@@ -109,7 +109,7 @@ pub(crate) async fn connect(machine: &Machine, running: &Running) -> Result<Chan
     }
 }
 
-/// Tends the membership of a control-plane machine, and answers those who look for it.
+/// Reconciles the membership of a control-plane machine, and answers the discovery broadcasts of other machines.
 pub(crate) async fn run(machine: Arc<Machine>, running: watch::Receiver<Arc<Running>>) {
     let own = || async { has_store(&machine).await.then(|| running.borrow().node.ip) };
     let config = || running.borrow().config.clone();
@@ -259,7 +259,7 @@ async fn add(machine: &Machine, running: &Running, views: &[View]) -> Result<(),
 /// Refuses the name of a worker, whose Node this machine's kubelet would take over.
 async fn check_name(paths: &Paths, name: &str, views: &[View]) -> Result<(), Status> {
     let lease = crate::identity::join::lease_name(name);
-    // The endpoint's account may be under a name instead of an address.
+    // The members' peer URLs are used, since the endpoint's view may have a name instead of an address as its host.
     let hosts: BTreeSet<String> = views.iter().flat_map(|view| &view.members).filter_map(peers::host).collect();
     for host in hosts {
         let client = admin::api_client(paths, &host)?;

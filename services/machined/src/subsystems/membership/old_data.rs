@@ -1,4 +1,5 @@
-//! Data of the store that was set aside, in directories beside the one in use: `store.PREFIX-MILLISECONDS`.
+//! Names and lists the old data directories of the store, which a restore sets aside instead of deleting them. Each is
+//! a sibling of the directory in use, and is called `store.PREFIX-MILLISECONDS`.
 
 use std::path::{Path, PathBuf};
 
@@ -21,7 +22,7 @@ pub(crate) fn path(paths: &Paths, name: &str) -> PathBuf {
     paths.at(STORE_DATA).with_extension(name)
 }
 
-/// Lists those that hold a database, beginning with the oldest.
+/// Lists the old directories that hold a database, beginning with the oldest. Blocks.
 pub(crate) fn list(paths: &Paths) -> std::io::Result<Vec<StoreBackup>> {
     let describe = |directory: PathBuf| {
         let name = directory.extension()?.to_str()?.to_owned();

@@ -21,13 +21,14 @@ use crate::identity::discovery::{self, CONTROL_PLANE_NAME};
 use crate::machine::Paths;
 
 pub(crate) const PORT: u16 = 2380;
-/// Time for a member to answer, and again to reach a quorum. An election fits into it.
+/// The time for a member to answer, and the same again for it to reach a quorum. This is longer than an election.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Silence after which a member is taken to be behind a firewall. The kernel repeats the SYN after a second.
+/// If a connection is not accepted within this time, the member is assumed to be behind a firewall. The kernel repeats
+/// the SYN after a second.
 const SILENCE: Duration = Duration::from_millis(200);
 
-/// A member's account of its cluster.
+/// What one member reports about its cluster.
 #[derive(Debug, Clone, Default)]
 pub(super) struct View {
     pub(super) host: String,
@@ -117,7 +118,7 @@ async fn view(paths: &Paths, host: &str) -> Option<View> {
     })
 }
 
-/// Lists the members that the one at `own` knows, with or without a quorum; none if it does not answer.
+/// Lists the members that the member at `own` knows, with or without a quorum. The list is empty if it does not answer.
 pub(crate) async fn known(paths: &Paths, own: IpAddr) -> Vec<StoreMember> {
     let listed = async { list(connect(paths, &own.to_string(), PORT).await?, false).await };
     timeout(ANSWER_TIMEOUT, listed).await.ok().and_then(Result::ok).unwrap_or_default()

@@ -71,7 +71,7 @@ pub(crate) struct Cluster {
     pub(crate) members: Vec<StoreMember>,
 }
 
-/// Selects the most reliable account of a cluster.
+/// Selects the most reliable view of the cluster that `record` names.
 fn best<'a>(record: &Record, views: &'a [View]) -> Option<&'a View> {
     let of_cluster = views.iter().filter(|view| view.cluster == record.cluster && !view.members.is_empty());
     of_cluster.max_by_key(|view| (view.has_quorum, view.revision))
@@ -96,7 +96,7 @@ pub(super) fn record(old: Option<&Record>, host: &str, views: &[View]) -> Option
     Some(record)
 }
 
-/// The way into a cluster.
+/// How a machine joins a cluster: the member to ask, and what to remove first.
 #[derive(Debug)]
 pub(super) struct Entry<'a> {
     pub(super) via: &'a View,
@@ -124,7 +124,7 @@ pub(super) fn join<'a>(name: &str, url: &str, views: &'a [View]) -> Result<Entry
     }
 }
 
-/// The next step of a machine that has data. A text is the host to ask.
+/// The next step of a machine that has data. The string in a variant is the host of the member to ask.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Step {
     Stay,
@@ -135,7 +135,7 @@ pub(super) enum Step {
     Move(String),
     /// The member was removed.
     Retire,
-    /// The cluster was restored there, so this data is obsolete.
+    /// The cluster was restored on this host, so the local data is obsolete and the machine has to join again.
     Yield(String),
 }
 

@@ -1,8 +1,8 @@
-//! Looks for other machines one last time before a bootstrap or a restore.
+//! Checks that no other machine runs the cluster, just before a bootstrap or a restore would found a new one.
 //!
-//! This delays every first boot, so a host that accepts no connection is given up quickly. A busy machine must not be
-//! taken for an absent one, though, or there would be two clusters. Its kernel accepts connections long before its
-//! servers answer, and that tells the two apart.
+//! The check delays every first boot, so it quickly gives up on a host that accepts no connection. But a busy machine
+//! must not be mistaken for an absent one, or there would be two clusters. The two can be told apart because a busy
+//! machine's kernel accepts connections long before its servers answer.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -22,19 +22,20 @@ use crate::machine::{Machine, Paths};
 const DISCOVERY_WINDOW: Duration = Duration::from_millis(30);
 /// Time for a host to accept a connection. The kernel repeats a lost SYN or ARP request after a second.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1250);
-/// Time for a host that has accepted a connection to answer. It ends before the machine API's client gives up, whose
-/// error would look like that of an absent host.
+/// The time for a host that has accepted a connection to answer. It is shorter than the timeout of the machine API's
+/// client, whose error would look like that of an absent host.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// Fails if an API server or a store presents a certificate of this cluster, if another machine is founding it, or if
-/// one of the cluster's machines is too busy to say.
+/// Fails if an API server or a store presents a certificate of this cluster, if another machine is being bootstrapped,
+/// or if one of the cluster's machines is too busy to answer.
 pub(super) async fn check_no_cluster(machine: &Machine, running: &Running) -> Result<(), Refusal> {
     let paths = &machine.paths;
     let endpoint = &running.config.cluster.endpoint;
     let node = &running.node;
     let machines = async {
         let nearby = discovery::broadcast(&running.config, node, DISCOVERY_WINDOW).await;
-        // A busy machine may miss the window, but one that waits for the cluster has been asking for it.
+        // A busy machine may not answer the broadcast in time. But if it is waiting for the cluster, it has sent
+        // broadcasts of its own, and is among the discovery clients.
         let known =
             [nearby, discovery::remembered(machine), machine.membership.discovery_clients.borrow().clone()].concat();
         let known: BTreeSet<String> = known.iter().map(ToString::to_string).collect();
@@ -54,9 +55,10 @@ pub(super) async fn check_no_cluster(machine: &Machine, running: &Running) -> Re
 /// What is known about a host before it is asked.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum HostKind {
-    /// It has been seen as a machine of this cluster.
+    /// The host has been seen as a machine of this cluster.
     Machine,
-    /// It may be a load balancer, which accepts connections but cannot answer until the cluster exists.
+    /// The host is only the cluster's endpoint. It may be a load balancer, which accepts connections but cannot answer
+    /// until the cluster exists.
     Endpoint,
 }
 
@@ -76,7 +78,7 @@ pub(crate) async fn check_no_cluster_at(paths: &Paths, host: &str, kind: HostKin
     }
 }
 
-/// Fails if a store runs on one of these hosts, which have not answered a survey. It may well have a quorum.
+/// Fails if a store runs on one of these hosts. They have not answered earlier requests in time, but may have a quorum.
 pub(super) async fn check_no_store(paths: &Paths, hosts: &[&str]) -> Result<(), Refusal> {
     let checks = hosts.iter().map(|host| async move {
         match ask_store(paths, host).await {
@@ -91,7 +93,7 @@ async fn ask_store(paths: &Paths, host: &str) -> Reply<()> {
     ask(host, peers::PORT, async { peers::connect(paths, host, peers::PORT).await.ok().map(drop) }).await
 }
 
-/// What came of a request to a server.
+/// The outcome of a request to a server.
 enum Reply<T> {
     Answer(T),
     /// Nothing accepts connections, or it is not a server of this cluster.
@@ -110,7 +112,8 @@ async fn ask<T>(host: &str, port: u16, request: impl Future<Output = Option<T>>)
         Reply::Silent
     };
     tokio::select! {
-        // If this machine is busy too, the request's own timeout may have run out as well.
+        // The deadline has priority, since on a busy machine the request's own timeout may have expired at the same
+        // time.
         biased;
         reply = deadline => reply,
         answer = request => answer.map_or(Reply::Absent, Reply::Answer),

@@ -1,4 +1,4 @@
-//! The cluster's machines, from its Nodes and the store's members.
+//! Lists the cluster's machines with their addresses, by combining its Nodes and the members of the store.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -11,19 +11,21 @@ use serde_json::Value;
 use super::peers;
 use crate::machine::Machine;
 
-/// Short, since a change of the configuration may be the repair of the API server.
+/// The timeout of [`known`]. It is short, since the configuration under review may be meant to repair the API server.
 const REVIEW_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
 
-/// Lists the Nodes as their view shows them: all, or at least those that have one of `hosts` as name or address.
+/// Lists Nodes in the API server's reduced node view. With `hosts`, the result has at least the Nodes that have one of
+/// them as name or address. Without, it has all.
 pub(crate) async fn nodes(api: &Client, hosts: &[String]) -> Result<Vec<Value>, client::Error> {
     let path = NODES.path(None, None, None) + &query_string(&[("host", &hosts.join(","))]);
     let items = api.with_node_view().get_raw(&path).await?.get_mut("items").map(Value::take).unwrap_or_default();
     serde_json::from_value(items).map_err(|error| client::Error::Response { request: path, reason: error.to_string() })
 }
 
-/// Lists the machines as far as the API server and the store's member at `own` answer.
+/// Lists the machines for the review of a configuration. If the API server or the store's member at `own` does not
+/// answer, its part is missing.
 pub(crate) async fn known(machine: &Machine, own: IpAddr) -> Vec<ClusterMachine> {
     let nodes = tokio::time::timeout(REVIEW_TIMEOUT, async {
         let client = Client::from_kubeconfig(&machine.paths.at("/etc/kubernetes/machined.conf")).ok()?;

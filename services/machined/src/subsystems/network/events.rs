@@ -1,4 +1,4 @@
-//! Turns changes of the network into events.
+//! Records changes of the network's links and addresses in the machine's event log, which `cortenctl events` shows.
 
 use std::sync::Arc;
 

@@ -1,7 +1,8 @@
-//! The cards that `device-manager` has moved into pods.
+//! Hides the NICs that `device-manager` has moved into pods from the machine's own network.
 //!
-//! It restores the name, MAC address and MTU of a card that comes back, and only then forgets it. Setting the link up
-//! before that could keep it from doing so, and would ask DHCP for a lease in the pod's name.
+//! When such a NIC comes back, `device-manager` restores its name, MAC address and MTU, and only then deletes its
+//! record. Setting the link up before that could make this fail, and would ask DHCP for a lease with the pod's MAC
+//! address.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +22,7 @@ struct Record {
 /// Takes the cards that are on their way to or from a pod out of the snapshot. Returns false if there is none.
 pub(super) fn hide(snapshot: &mut Snapshot, paths: &Paths) -> bool {
     let Ok(json) = std::fs::read(paths.at(RECORDS)) else { return false };
-    // Nobody would finish the job.
+    // Without `device-manager`, nothing would ever delete the records.
     if crate::host::devices::is_switched_off(paths) {
         return false;
     }

@@ -1,4 +1,5 @@
-//! Checks the links of a new configuration against the machine's cards.
+//! Checks `machine.network.interfaces` of a proposed configuration against the machine's NICs, so that a misspelt name
+//! does not leave the machine unreachable.
 
 use machine_config::network::Interface;
 
@@ -9,10 +10,11 @@ use super::snapshot::Snapshot;
 use super::{Error, list};
 use crate::machine::Machine;
 
-/// Returns notes on the links that `interfaces` name but the machine lacks.
+/// Returns a note for each link that `interfaces` name but the machine lacks.
 ///
 /// # Errors
-/// No card would get an address, and the configuration `brings_drivers` for no others.
+/// No NIC would get an address. This is not checked if `brings_drivers` says that the configuration adds layers or
+/// modules, since those may bring further NICs.
 pub(crate) async fn review(
     machine: &Machine,
     interfaces: &[Interface],
@@ -30,7 +32,7 @@ pub(crate) async fn review(
 }
 
 fn check(interfaces: &[Interface], plan: &Plan, snapshot: &Snapshot) -> Result<(), Error> {
-    // A bond or bridge is no card, even if it exists already.
+    // A bond or a bridge does not count as a NIC, even if it exists already.
     let mut cards = plan.wanted.iter().filter(|link| link.create.is_none() && link.name != "lo");
     if cards.all(|link| snapshot.named(&link.name).is_none()) {
         return Err(Error::Unreachable(list(&plan.problems)));

@@ -23,7 +23,8 @@ use crate::machine::{Machine, Paths};
 /// More plans than the longest chain needs: replacing a bond under a VLAN under a bridge.
 const MAX_ROUNDS: usize = 10;
 
-/// Time for which link events wait after a refusal, because a refused step can cause such events itself.
+/// The time for which link events are ignored after the kernel has rejected a step, because that step can cause such
+/// events itself.
 const HOLD_OFF: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
@@ -154,7 +155,7 @@ impl Task {
         loop {
             round += 1;
             let mut snapshot = Snapshot::read(&self.handle, &self.paths).await?;
-            // The end of a card's return causes no event.
+            // No event reports that a NIC has finished returning from a pod, so plan again later.
             self.is_stale = pod_cards::hide(&mut snapshot, &self.paths);
             let plan = plan(&self.desired.network.interfaces, &snapshot, &self.record);
             self.remember(&plan.record);

@@ -1,4 +1,5 @@
-//! New addresses that belong to another host, as in the file of another machine. Both would be cut off.
+//! Rejects a configuration that gives this machine an address of another host, which would disconnect both. This
+//! happens when another machine's file is applied by mistake.
 
 use std::io::ErrorKind;
 use std::net::IpAddr;
@@ -20,7 +21,7 @@ pub(crate) async fn check(machine: &Machine, proposal: &Proposal) -> Verdict {
     let is_gateway = |ip: IpAddr| network.gateways.contains(&ip.to_string());
     let new = &proposal.new.config;
     let mut added: Vec<IpAddr> = new.machine.network.static_addresses().collect();
-    // Beyond the segment, a firewall may answer for any address.
+    // Only new addresses on the machine's own subnets are probed. Beyond those, a firewall may answer for any address.
     added.retain(|ip| own.iter().any(|net| net.contains(ip)) && own.iter().all(|net| net.addr() != *ip));
     for ip in added {
         if is_gateway(ip) || answers(ip).await {
@@ -34,6 +35,7 @@ pub(crate) async fn check(machine: &Machine, proposal: &Proposal) -> Verdict {
     }
 }
 
+/// Returns true if some host has the address, which shows in its accepting or refusing a TCP connection.
 async fn answers(ip: IpAddr) -> bool {
     let outcome = tokio::time::timeout(PROBE_TIMEOUT, TcpStream::connect((ip, machine_api::PORT))).await;
     outcome.is_ok_and(|connected| connected.err().is_none_or(|error| error.kind() == ErrorKind::ConnectionRefused))

@@ -1,4 +1,5 @@
-//! Changes on a control plane that concern the cluster's other machines, or its snapshots.
+//! Checks changes on a control-plane machine that affect the rest of the cluster. It rejects a virtual IP or a host
+//! name that another machine has, and warns if the store would lose its quorum or the snapshots their name.
 
 use std::net::IpAddr;
 
@@ -20,7 +21,8 @@ pub(crate) async fn check(machine: &Machine, proposal: &Proposal) -> Verdict {
     let virtual_ip = |config: &Config| config.cluster.virtual_ip.map(|shared| shared.address.to_string());
     let shared = virtual_ip(new).filter(|_| virtual_ip(new) != virtual_ip(old));
     let name = new.machine.network.hostname.as_ref().filter(|it| old.machine.network.hostname.as_ref() != Some(it));
-    // A probe would not do: the control planes that were patched before answer at the virtual IP.
+    // Probing the address would not work, since control-plane machines that were patched earlier answer at the virtual
+    // IP.
     let known = if shared.is_some() || name.is_some() { roster::known(machine, own).await } else { Vec::new() };
     if let Some(it) = known.iter().find(|it| Some(&it.address) == shared.as_ref()) {
         return Err(refuse(format!("cluster.virtualIP.address: {} is the own address of {}", it.address, it.name)));

@@ -1,4 +1,5 @@
-//! Asks the subsystems whether the machine has the cards, firmware, disks and devices that a configuration needs.
+//! Checks that the machine has the NICs, firmware, disks and devices that a proposed configuration needs. Each function
+//! adapts the check of another module to the review.
 
 use std::sync::Arc;
 
@@ -25,6 +26,7 @@ pub(crate) async fn cards(machine: &Machine, proposal: &Proposal) -> Verdict {
     network::review(machine, &new.network.interfaces, adds_layer || adds_module).await.map_err(refuse)
 }
 
+/// Checks that the kernel arguments can be used under Secure Boot, and that a TPM exists if one is asked for.
 pub(crate) async fn firmware(machine: &Arc<Machine>, proposal: &Proposal) -> Verdict {
     let new = &proposal.new.config.machine;
     let args = &new.settings.kernel.args;
@@ -49,7 +51,7 @@ pub(crate) async fn volumes(machine: &Arc<Machine>, proposal: &Proposal) -> Verd
         Action::Try if formats => {
             Err(refuse_trial(&format!("a trial cannot revert the formatting of a disk ({})", notes.join("; "))))
         }
-        // The revert would take the volume for a new one.
+        // Reverting the trial would treat the volume as a new one, and could format a disk for it.
         Action::Try if removes => Err(refuse_trial("a trial cannot revert the removal of a volume")),
         _ => Ok(notes),
     }

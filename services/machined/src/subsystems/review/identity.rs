@@ -1,4 +1,5 @@
-//! The fields that tie a machine to its cluster and to its disk. Pure.
+//! Rejects changes to the fields that tie a machine to its cluster and to its disk, such as its CAs, its subnets and
+//! its disk encryption. Changing these needs a reset.
 
 use apimachinery::tree::items;
 use machine_config::{ENCRYPTION_PATH, Effect};
@@ -33,6 +34,7 @@ pub(crate) fn unchanged(proposal: &Proposal) -> Verdict {
     }
 }
 
+/// Returns true if the `old` configuration knows neither the machine CA nor the cluster CA of the `new` one.
 fn is_foreign(old: &Value, new: &Value) -> bool {
     ["machine", "cluster"].into_iter().all(|section| {
         let mut known = items(&old[section], &["acceptedCAs"]).iter().chain([&old[section]["ca"]]);

@@ -1,4 +1,5 @@
-//! Node IPs and gateways that fit none of the machine's addresses. A trial would notice neither. Pure.
+//! Rejects a node IP that the machine would not have, and a gateway that is in none of its link's subnets. Applying the
+//! configuration on trial would reveal neither mistake, since the machine stays reachable.
 
 use std::net::IpAddr;
 
@@ -13,7 +14,7 @@ fn is_dynamic(link: &Settings, ip: IpAddr) -> bool {
     if ip.is_ipv4() { link.dhcp.ipv4 } else { link.dhcp.ipv6 || link.slaac }
 }
 
-/// `own` has the machine's present addresses, with their prefix lengths.
+/// Checks `machine.kubelet.nodeIP`. `own` lists the machine's present addresses, with their prefix lengths.
 pub(crate) fn node_ips(own: &[String], proposal: &Proposal) -> Verdict {
     let old = proposal.old.as_ref().map(|old| &old.machine);
     let new = &proposal.new.config.machine;
@@ -42,6 +43,7 @@ pub(crate) fn gateways(proposal: &Proposal) -> Verdict {
     }
 }
 
+/// Lists the destination and gateway of each route whose gateway cannot be reached on its link.
 fn stray_routes(network: &Network) -> Vec<(IpNet, IpAddr)> {
     let routes = network.links().flat_map(|link| link.routes.iter().map(move |route| (link, route)));
     routes.filter_map(|(link, it)| Some((it.network, next_hop(it).filter(|ip| !may_reach(link, *ip))?))).collect()

@@ -1,4 +1,5 @@
-//! The addresses and ports that a configuration gives to services. A service that cannot bind its own never starts.
+//! Checks the addresses and ports that a proposed configuration gives to the services. A service that cannot bind its
+//! socket would never start.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, TcpListener};
@@ -12,9 +13,10 @@ use crate::subsystems::api_proxy::{self, API_PORT};
 
 const API_SERVER: &str = "cluster.apiServer";
 
+/// A TCP socket on which a service listens.
 #[derive(Debug, PartialEq)]
 struct Listener {
-    /// Its section of the configuration, or its name if it has none.
+    /// The service's section of the configuration, or its name if it has no section.
     owner: &'static str,
     /// `None` for the default, and for all addresses.
     address: Option<IpAddr>,
@@ -29,7 +31,7 @@ impl Listener {
         Self { owner, address: address.filter(|ip| !ip.is_unspecified()), port }
     }
 
-    /// Reads `host:port` or a bare address.
+    /// Like [`Self::new`], for a setting that is `host:port` or a bare address.
     fn at(owner: &'static str, text: Option<String>, default: u16) -> Self {
         match text.as_ref().filter(|text| text.parse::<IpAddr>().is_err()).and_then(|text| text.rsplit_once(':')) {
             Some((host, port)) => Self::new(owner, Some(host.to_owned()), Some(port.to_owned()), default),
@@ -51,6 +53,7 @@ fn text(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }
 
+/// Lists the sockets that the services would listen on under a configuration.
 fn listeners(config: &Config) -> Vec<Listener> {
     let fixed = |owner, port| Listener { owner, address: None, port };
     let own = &config.machine.kubelet;
@@ -104,7 +107,8 @@ pub(crate) fn check(proposal: &Proposal) -> Verdict {
     judge(proposal, |ip, port| TcpListener::bind((ip, port)).err().map(|error| error.kind()))
 }
 
-/// `bind` returns the error with which the kernel would refuse a socket now.
+/// Checks the listeners that are new in the proposal. `bind` returns the error with which the kernel would refuse a
+/// socket now.
 fn judge(proposal: &Proposal, bind: impl Fn(IpAddr, u16) -> Option<ErrorKind>) -> Verdict {
     let new = &proposal.new.config;
     let before = proposal.old.as_deref().map(listeners).unwrap_or_default();

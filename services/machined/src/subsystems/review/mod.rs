@@ -1,7 +1,8 @@
-//! The subsystems' checks, which a valid configuration must pass before a machine takes it, in any state.
+//! The review: the checks that a valid configuration must pass before a machine accepts it. While validation looks only
+//! at the text, these checks compare it with the machine and its cluster.
 //!
-//! A check changes nothing, so a dry run has them all. It refuses only what the proposal makes worse, or a machine
-//! with one fault could not have another repaired.
+//! A check changes nothing, so a dry run includes all of them. It rejects only what the proposal makes worse. Otherwise
+//! a machine with two problems could not have just one of them repaired.
 
 pub(super) mod addresses;
 pub(super) mod cluster;
@@ -24,15 +25,16 @@ use crate::config::apply::Proposal;
 use crate::config::{Checked, ConfigError};
 use crate::machine::Machine;
 
-/// Notes for the administrator, or a refusal.
+/// The result of a check: notes for the administrator, or the error that rejects the configuration.
 type Verdict = Result<Vec<String>, Status>;
 pub(super) type Run = for<'a> fn(&'a Arc<Machine>, &'a Proposal) -> BoxFuture<'a, Verdict>;
 
 pub(super) struct Check {
     run: Run,
-    /// The administrator may know better, as of a card that is about to be plugged in.
+    /// True if `--force` overrides the check. The administrator may know better, for example that a NIC is about to be
+    /// plugged in.
     can_force: bool,
-    /// The fault would close the machine API, through which any other can be repaired.
+    /// True if the mistake would make the machine API unreachable, through which any other mistake can be repaired.
     locks_out: bool,
 }
 
@@ -55,7 +57,7 @@ fn checks() -> Vec<&'static Check> {
     SUBSYSTEMS.iter().flat_map(|subsystem| subsystem.checks).collect()
 }
 
-/// Runs the checks in order, and returns their notes or the first refusal.
+/// Runs the checks in order, and returns their notes or the first error.
 pub(crate) async fn run(machine: &Arc<Machine>, proposal: &Proposal, force: bool) -> Verdict {
     let mut notes = proposal.new.config.warnings.clone();
     for check in checks() {
@@ -69,8 +71,8 @@ pub(crate) async fn run(machine: &Arc<Machine>, proposal: &Proposal, force: bool
     Ok(notes)
 }
 
-/// Checks a first configuration from a URL or a volume. A refusal leaves the machine open to anyone, in maintenance
-/// mode, so only a fault that its owner could not repair is worth one.
+/// Checks a first configuration from a URL or a volume. Rejecting it leaves the machine in maintenance mode, open to
+/// anyone. So this runs only the checks for mistakes that the owner could not repair later.
 pub(crate) async fn unattended(machine: &Arc<Machine>, found: &Checked) -> Result<(), ConfigError> {
     let proposal = Proposal::new(None, found.clone());
     for check in checks() {
@@ -90,7 +92,7 @@ fn refuse_trial(reason: &str) -> Status {
     refuse(format!("{reason}; apply that without --mode try, and apart from any change of the network"))
 }
 
-/// Proposes one patch to a control plane that has another.
+/// Proposes `patch` to a control-plane machine whose configuration already has the patch `before`.
 #[cfg(test)]
 fn patched(before: &str, patch: &str) -> Proposal {
     let old = machine_config::Document::read("c", &crate::tests::document().0).unwrap().patch("b", before).unwrap();
@@ -98,7 +100,7 @@ fn patched(before: &str, patch: &str) -> Proposal {
     Proposal { is_member: true, ..Proposal::new(Some(&Checked::new(old).unwrap()), new) }
 }
 
-/// Asserts a refusal with this text, or none if it is empty.
+/// Asserts an error that contains `expected`, or success if that is empty.
 #[cfg(test)]
 #[track_caller]
 fn assert_verdict(verdict: Verdict, expected: &str) {

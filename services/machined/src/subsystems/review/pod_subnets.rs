@@ -1,4 +1,5 @@
-//! Changes of the pod subnets that would cut pods or machines off.
+//! Checks changes of the cluster's pod subnets. A subnet cannot be removed, since Nodes may use it, and a new one must
+//! not overlap the machine's own networks.
 
 use ipnet::IpNet;
 

@@ -1,4 +1,7 @@
-//! Asks the services whether they accept their flags and configuration files. One that does not would never start.
+//! Checks the extra flags and configuration files that a proposed configuration gives to the services. A service that
+//! rejects its settings would never start.
+//!
+//! Each affected service is run once with its new arguments and a flag that makes it exit after checking them.
 
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -20,15 +23,15 @@ use crate::subsystems::services::args;
 const CHECK_DEADLINE: Duration = Duration::from_secs(60);
 
 const SCRATCH: &str = "/run/corten/check";
-/// Ends a service once it has parsed the flags before it.
+/// Makes a service exit once it has parsed the preceding flags.
 const FLAGS: &str = "--help";
-/// Ends a service once it has also checked its flags against each other and read its configuration files.
+/// Makes a service exit once it has also checked its flags against each other and read its configuration files.
 const FILES: &str = "--check-config";
 
-/// A service, its section of the configuration, and its flag for a check.
+/// A service to check.
 type Subject = (&'static str, &'static str, &'static str);
 
-/// Lists the services for which the configuration has settings that only they can judge.
+/// Lists the services for which the configuration has settings that only the service itself can validate.
 fn subjects(config: &Config) -> Vec<Subject> {
     let kubelet = &config.machine.kubelet;
     let devices = &config.machine.devices;
@@ -91,6 +94,8 @@ pub(crate) async fn check(paths: &Paths, proposal: &Proposal) -> Verdict {
     Ok(Vec::new())
 }
 
+/// Runs a service's check, with copies of its files in the directory `scratch`. `own` lists the credential files that
+/// machined will write, and which therefore need not exist yet.
 async fn ask(
     paths: &Paths,
     (service, section, flag): Subject,
@@ -136,7 +141,7 @@ fn own_credentials(config: &Config) -> Vec<String> {
     words.filter(|word| word.starts_with(args::PKI)).map(str::to_owned).collect()
 }
 
-/// Lists the flags that name a certificate or key. A service's own check opens none of these.
+/// Lists the flags that name a certificate or a key, with their paths. A service's own check does not open these files.
 fn credential_files(arguments: &str) -> impl Iterator<Item = (&str, &str)> {
     const ENDINGS: [&str; 7] = ["ca-file", "cafile", "cert-file", "certfile", "key-file", "keyfile", "-authority"];
     let names_file =
@@ -145,7 +150,8 @@ fn credential_files(arguments: &str) -> impl Iterator<Item = (&str, &str)> {
     flags.filter(move |(flag, _)| names_file(flag))
 }
 
-/// Rewrites a service's complaint for someone who has never seen the files that machined renders, or their lines.
+/// Rewrites a service's error message in terms of the machine configuration, since the user has never seen the files
+/// that machined renders.
 fn in_terms_of_fields(complaint: &str, service: &str) -> String {
     let first = complaint.lines().next().unwrap_or_default();
     let is_noise = |part: &str| {

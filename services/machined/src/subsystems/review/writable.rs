@@ -1,4 +1,5 @@
-//! Paths at which a service must be able to write. Most of a machine's file system is read-only.
+//! Checks that the services can write to the paths that extra flags give them, such as the kubelet's `root-dir`. Most
+//! of a machine's file system is read-only.
 
 use std::io;
 use std::path::Path;
@@ -9,6 +10,7 @@ use super::{Verdict, refuse};
 use crate::config::apply::Proposal;
 use crate::machine::Paths;
 
+/// A path that a service writes to, with the field of the configuration that sets it.
 #[derive(PartialEq)]
 struct Output<'a> {
     field: String,
@@ -23,7 +25,7 @@ fn outputs(config: &Config) -> Vec<Output<'_>> {
         flags.push(("cluster.apiServer", &own.api_server.extra_args, "audit-log-path"));
     }
     let outputs = flags.into_iter().filter_map(|(section, args, flag)| {
-        // These two stand for no log and for standard output.
+        // These two values mean no log and standard output.
         let path = args.get(flag)?.last().filter(|path| !["", "-"].contains(&path.as_str()))?;
         Some(Output { field: format!("{section}.extraArgs.{flag}"), path, is_directory: flag.ends_with("-dir") })
     });
@@ -37,7 +39,7 @@ pub(crate) async fn check(paths: &Paths, proposal: &Proposal) -> Verdict {
             continue;
         }
         let Output { field, path, is_directory } = output;
-        // A first configuration comes before the disk that /var is on.
+        // A first configuration is checked before the disk for /var is mounted.
         if proposal.old_tree.is_null() && path.starts_with("/var/") {
             continue;
         }
@@ -48,7 +50,8 @@ pub(crate) async fn check(paths: &Paths, proposal: &Proposal) -> Verdict {
     Ok(Vec::new())
 }
 
-/// Leaves nothing behind. The services create missing directories, so the nearest one that exists counts.
+/// Tests whether a path is writable, without leaving a file behind. The services create missing directories, so the
+/// nearest existing one is tested. Blocks.
 fn probe(path: &Path, is_directory: bool) -> io::Result<()> {
     match path.ancestors().find(|ancestor| ancestor.exists()) {
         Some(found) if found != path || is_directory => tempfile::tempfile_in(found).map(drop),

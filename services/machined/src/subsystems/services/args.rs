@@ -15,7 +15,7 @@ const ADDITIVE_FLAGS: [&str; 3] = ["disable-admission-plugins", "enable-admissio
 pub(crate) const STORE_DATA: &str = "/var/lib/store";
 /// Makes a store without data join the members that it lists.
 pub(crate) const STORE_JOIN_FILE: &str = "/var/lib/store/join";
-/// Where telemetry reads the store's page.
+/// The address at which telemetry scrapes the store's metrics.
 pub(crate) const STORE_METRICS: &str = "http://127.0.0.1:2381";
 pub(crate) const PKI: &str = "/etc/kubernetes/pki";
 const AUDIT_POLICY: &str = "/etc/kubernetes/audit-policy.yaml";
@@ -190,7 +190,8 @@ fn computed(service: &str, config: &Config, node: &Node) -> Option<Vec<String>> 
     })
 }
 
-/// It acts for the node, as upstream expects of a DRA driver, so it has the kubelet's identity.
+/// Builds the arguments of `device-manager`. It has the kubelet's identity, since it acts for the node, as upstream
+/// expects of a DRA driver.
 fn device_manager(config: &Config, node: &Node) -> Vec<String> {
     vec![
         "--kubeconfig=/etc/kubernetes/kubelet.conf".to_owned(),

@@ -1,4 +1,7 @@
-//! The arguments and settings of `bgp-speaker`. The arguments do not name the file, so its changes restart nothing.
+//! Renders the arguments and the settings file of the service `bgp-speaker`.
+//!
+//! A service is restarted when a file that its arguments name changes. These arguments do not name the settings file on
+//! purpose: the service reloads it, and keeps its sessions.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -15,7 +18,7 @@ pub(super) fn file(config: &Config) -> Option<Entry> {
 
 pub(super) fn args(config: &Config, node: &Node) -> Vec<String> {
     let mut args = vec![
-        // It reads what the announcer at layer 2 does.
+        // It shares the identity of the layer 2 announcer, since both read the same objects.
         "--kubeconfig=/etc/kubernetes/announcer.conf".to_owned(),
         format!("--node-name={}", node.hostname),
         format!("--router-id={}", router_id(node)),
@@ -25,7 +28,8 @@ pub(super) fn args(config: &Config, node: &Node) -> Vec<String> {
     args
 }
 
-/// Without IPv4 it is made from the name, in the form of a unicast address, on which older routers insist.
+/// Returns the BGP router ID, which is the node's IPv4 address. Without one it is derived from the host name, in the
+/// form of a unicast address, which older routers require.
 fn router_id(node: &Node) -> IpAddr {
     node.ips().find(IpAddr::is_ipv4).unwrap_or_else(|| {
         let hash = Sha256::digest(&node.hostname);

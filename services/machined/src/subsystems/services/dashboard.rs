@@ -1,4 +1,5 @@
-//! The command line and the files of `dashboard`. Pure.
+//! Renders the command line of the web dashboard, and the files with its session key, certificate and OpenID Connect
+//! settings.
 
 use apimachinery::tree::{items, str_at};
 use machine_config::{ApiServer, Config, ControlPlane, Role};
@@ -38,7 +39,7 @@ pub(super) fn args(config: &Config, own: &ControlPlane, pki: &str, bind_address:
     args.push(format!("--oidc-client-id={}", client.id));
     args.extend(client.secret.as_ref().map(|_| format!("--oidc-client-secret={OIDC_SECRET}")));
     args.extend(client.scopes.iter().map(|scope| format!("--oidc-scope={scope}")));
-    // Without one, the service refuses its flags.
+    // If there is no such provider, the service rejects its flags, and so the review of the configuration fails.
     if let Some(Provider { discovery_url, ca, ca_file }) = provider(&own.api_server, &client.id) {
         args.push(format!("--oidc-discovery-url={discovery_url}"));
         args.extend(ca.map(|_| OIDC_CA.to_owned()).or(ca_file).map(|file| format!("--oidc-ca={file}")));
@@ -50,7 +51,8 @@ pub(super) fn files(config: &Config) -> Vec<Entry> {
     let (Some(dashboard), Role::ControlPlane(own)) = (&config.cluster.dashboard, &config.role) else {
         return Vec::new();
     };
-    // All control planes must have the same, and this way it needs no secret of its own.
+    // All control-plane machines need the same session key. Deriving it from the service account key avoids a further
+    // secret.
     let secret = format!("dashboard sessions {}", own.service_account_key.split_whitespace().collect::<String>());
     let mut files = vec![Entry::secret(SESSION_KEY, pki::fingerprint(secret.as_bytes()))];
     files.extend(
@@ -63,7 +65,8 @@ pub(super) fn files(config: &Config) -> Vec<Entry> {
     files
 }
 
-/// Finds the provider whose tokens for this client the API server accepts.
+/// Finds the provider from which the API server accepts tokens for the OAuth client ID `client`. It is configured
+/// either by `oidc-*` flags or in an AuthenticationConfiguration.
 fn provider(server: &ApiServer, client: &str) -> Option<Provider> {
     let well_known = |issuer: &str| format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
     let Some(config) = &server.authentication_config else {

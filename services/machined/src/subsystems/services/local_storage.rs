@@ -1,4 +1,5 @@
-//! The command line and the settings of `local-storage`. Pure.
+//! Renders the command line and the settings file of the service `local-storage`. The settings include the disk space
+//! that it must leave free, so that its volumes never make the kubelet evict pods.
 
 use apimachinery::config_file::without_nulls;
 use apimachinery::quantity::Quantity;
@@ -12,7 +13,7 @@ use crate::host::files::Entry;
 use crate::identity::credentials::Node;
 
 const FILE: &str = "/etc/kubernetes/local-storage.json";
-/// The signals about free space on DATA, with the kubelet's default hard thresholds.
+/// The kubelet's eviction signals for free space on the data disk, with their default hard thresholds.
 const SIGNALS: [(&str, &str); 2] = [("nodefs.available", "10%"), ("imagefs.available", "15%")];
 
 /// The fields of a KubeletConfiguration that decide when pods are evicted.
@@ -24,7 +25,8 @@ struct Eviction {
     merge_default_eviction_settings: bool,
 }
 
-/// Its node's part acts with the kubelet's identity, which the API server confines to that node.
+/// Builds the arguments. The node agent uses the kubelet's identity, which the API server confines to this node. On a
+/// control-plane machine, the controller has an identity of its own.
 pub(super) fn args(config: &Config, node: &Node) -> Vec<String> {
     let mut args = vec![
         "--kubeconfig=/etc/kubernetes/kubelet.conf".to_owned(),
@@ -52,7 +54,8 @@ pub(super) fn file(config: &Config) -> Option<Entry> {
     storage.enabled.then(|| Entry::secret(FILE, format!("{:#}\n", json!(settings))))
 }
 
-/// Returns the highest threshold in percent and the highest in bytes. The kubelet itself refuses malformed ones.
+/// Returns the kubelet's highest eviction threshold in percent, and its highest in bytes. Malformed thresholds are
+/// ignored here, since the kubelet itself rejects them.
 fn keep_free(kubelet: &Kubelet) -> (u8, u64) {
     let mut fields = without_nulls(json!(kubelet.extra_config));
     let flags = kubelet.extra_args.iter().filter(|(name, _)| name.starts_with("eviction"));

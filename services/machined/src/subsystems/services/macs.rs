@@ -1,5 +1,7 @@
-//! The Node's annotation with its MAC addresses, by which metal-controller-manager checks its Machine and its BMC.
-//! It also sends Wake-on-LAN to them, so their cards are armed for that.
+//! Keeps the MAC addresses of the machine's NICs in an annotation on its Node, and arms these NICs for Wake-on-LAN.
+//!
+//! metal-controller-manager uses the annotation to verify that a Machine object and its BMC belong to this Node, and
+//! sends its Wake-on-LAN packets to these addresses.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,11 +24,13 @@ use crate::machine::Machine;
 use crate::subsystems::network::snapshot::{Card, Snapshot};
 
 pub(crate) const ANNOTATION: &str = "corten.dev/macs";
-/// Drivers of the USB link from a host to its BMC, whose address is the same in whole series of servers.
+/// The drivers of the USB link between a host and its BMC. That link's MAC address is the same in whole series of
+/// servers, so it identifies nothing.
 pub(crate) const BMC_LINKS: [&str; 4] = ["cdc_eem", "cdc_ether", "cdc_ncm", "rndis_host"];
 
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 
+/// Maintains the annotation while `cluster.machines` is enabled.
 pub(crate) async fn run(machine: Arc<Machine>, mut running: watch::Receiver<Arc<Running>>) {
     let mut backoff = RETRY;
     loop {
@@ -44,7 +48,7 @@ pub(crate) async fn run(machine: Arc<Machine>, mut running: watch::Receiver<Arc<
     }
 }
 
-/// Keeps the annotation on the Node, even if that is registered again.
+/// Keeps the annotation on the Node, also when the Node is deleted and registered again.
 async fn annotate(machine: &Machine, name: &str) -> Result<(), client::Error> {
     let api = Client::from_kubeconfig(&machine.paths.at(KUBECONFIG))?;
     let nodes = NodeMetadata::informer(&api.with_watch_proxy(), name);
@@ -82,7 +86,7 @@ impl Reconciler<'_> {
     }
 }
 
-/// Many drivers start with it off, whatever the firmware says.
+/// Enables Wake-on-LAN, since many drivers start with it off, whatever the firmware's setting is. Blocks.
 #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
 fn arm_wake_on_lan(snapshot: &Snapshot) {
     for link in snapshot.links.iter().filter(|link| snapshot.cards.get(&link.index).is_some_and(is_own)) {
@@ -98,6 +102,7 @@ fn is_own(card: &Card) -> bool {
     !card.is_virtual_function && !BMC_LINKS.contains(&card.driver.as_str())
 }
 
+/// Formats the annotation's value: the sorted MAC addresses, separated by commas.
 fn list<'a>(cards: impl Iterator<Item = &'a Card>) -> String {
     let own = cards.filter(|card| is_own(card));
     Vec::from_iter(own.map(|card| card.hardware_address.as_str()).collect::<BTreeSet<_>>()).join(",")

@@ -1,5 +1,7 @@
-//! Shuts a worker down when its Node says so. metal-controller-manager has no access to the machine API, and a server
-//! that only has Wake-on-LAN has no power button to press.
+//! Shuts a worker down when an annotation on its Node requests that, which is how the autoscaler powers workers off.
+//!
+//! The request goes through the Node because metal-controller-manager has no access to the machine API, and a server
+//! with only Wake-on-LAN has no BMC that could press its power button.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +20,7 @@ use super::condition::KUBECONFIG;
 use crate::identity::node_metadata::NodeMetadata;
 use crate::machine::Machine;
 
-/// Its value is the ID of the boot that is to end.
+/// The annotation that requests a shutdown. Its value is the ID of the boot to end, so it has no effect on later boots.
 const ANNOTATION: &str = "metal.corten.dev/shutdown";
 
 pub(crate) async fn run(machine: Arc<Machine>, mut running: watch::Receiver<Arc<Running>>) {

@@ -1,8 +1,9 @@
 //! Switches off the services that the configuration no longer enables, and removes what they leave behind.
 //!
-//! A service keeps its rules and addresses when it stops, so that a restart interrupts nothing. Its argument file is
-//! removed last and thus records that cleaning up is due, even if machined dies halfway. Without that file nothing is
-//! touched, since a replacement may use the same names.
+//! A service keeps its nftables rules and addresses when it stops, so that a restart interrupts no traffic. They are
+//! removed here. The service's argument file is removed last, so its presence shows that the cleanup is still due, even
+//! if machined dies halfway. Without that file nothing is touched, since a third-party replacement may use the same
+//! names.
 
 use daemon::Outcome;
 use init_api::Request;
@@ -16,14 +17,16 @@ use crate::host::files;
 use crate::machine::Machine;
 use crate::subsystems::services::args;
 
-/// Would let containerd go on handing out devices that nobody keeps track of.
+/// The CDI file of `device-manager`. If it stayed, containerd would keep handing out devices that nothing tracks.
 const CDI_SPECIFICATION: &str = "/var/run/cdi/corten.json";
 
+/// Stops and cleans up each service that is switched on but that `config` disables.
 pub(super) async fn turn_off(machine: &Machine, config: &Config) -> Outcome {
     for spec in SERVICES.iter().filter(|spec| !args::is_enabled(spec, config) && !machine.is_switched_off(spec)) {
         tracing::info!("switching off {}", spec.name);
         if spec.switch == Some(Switch::Bgp) {
-            // Otherwise it would leave its routes with the routers, as for a restart.
+            // Without its settings the speaker withdraws its routes when it stops. Otherwise it would leave them with
+            // the routers, as for a restart.
             files::remove(&machine.paths.at(bgp_api::SETTINGS_FILE))?;
         }
         machine.init.stop(spec.name).await?;
@@ -39,7 +42,7 @@ pub(super) async fn turn_off(machine: &Machine, config: &Config) -> Outcome {
             }
             Some(Switch::Devices) => files::remove(&machine.paths.at(CDI_SPECIFICATION))?,
             Some(Switch::Gateway) if !matches!(config.role, Role::Worker) => {
-                // An API server that is down must not keep the machine from the configuration that mends it.
+                // Failures are only logged, since this configuration may be the one that repairs the API server.
                 if let Err(error) = clean_up(machine, spec).await {
                     tracing::warn!(%error, "the gateway's Services may be left");
                 }
@@ -66,7 +69,8 @@ pub(super) async fn turn_off(machine: &Machine, config: &Config) -> Outcome {
         // This only lifts the stop: the service starts once it has arguments again.
         machine.init.call(Request::ServiceStart(spec.name.to_owned())).await?;
     }
-    // Also without arguments: a machine can boot into a configuration that it has not applied before.
+    // Data directories are removed even if the service had no argument file, since a machine can boot into a
+    // configuration that it has not applied before.
     let telemetry = config.cluster.telemetry.as_ref();
     let has_victoria_metrics = telemetry.is_some_and(|it| it.settings.victoria_metrics);
     for (directory, is_used) in [
@@ -98,7 +102,7 @@ async fn clean_up(machine: &Machine, spec: &Spec) -> Outcome {
 }
 
 async fn delete_tables(name: &str) -> Outcome {
-    // Only a table that exists can be deleted.
+    // Each table is added first, because deleting one that does not exist is an error.
     let commands = ["ip", "ip6"].map(|family| format!("add table {family} {name}\ndelete table {family} {name}\n"));
     netlink::nft(&commands.concat()).await?;
     Ok(())

@@ -1,4 +1,5 @@
-//! The command line and the settings of `telemetry`, and its stand-in on a worker that cannot join.
+//! Renders the command line and the settings file of the service `telemetry`. It also runs that program in a reduced
+//! mode on a worker that cannot join, so that the worker's logs still reach their destinations.
 
 use std::convert::Infallible;
 use std::process::Command;
@@ -16,7 +17,8 @@ use crate::machine::Machine;
 
 const FILE: &str = "/etc/kubernetes/telemetry.json";
 
-/// It has the kubelet's identity and certificate, so the API server confines it to its node and knows it there.
+/// Builds the arguments. The service uses the kubelet's identity and serving certificate, so the API server confines it
+/// to this node and can verify it there.
 pub(super) fn args(config: &Config, node: &Node, pki: &str, bind_address: &str) -> Vec<String> {
     let mut args = vec![
         "--kubeconfig=/etc/kubernetes/kubelet.conf".to_owned(),
@@ -45,7 +47,8 @@ pub(super) fn file(config: &Config) -> Option<Entry> {
     Some(Entry::secret(FILE, format!("{:#}\n", json!(settings))))
 }
 
-/// Ships the logs of a worker that cannot join, and so runs no service: they say why. Dropping the future ends that.
+/// Ships the logs of a worker that cannot join and therefore runs no services, since these logs explain the failure.
+/// Dropping the future stops the shipping.
 pub(crate) async fn ship_logs(machine: &Machine, config: &Config, hostname: &str) -> Infallible {
     const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
     let shipping = async {
@@ -65,7 +68,7 @@ pub(crate) async fn ship_logs(machine: &Machine, config: &Config, hostname: &str
     std::future::pending().await
 }
 
-/// A new destination gets no earlier lines.
+/// Logs again and again why the machine cannot join, because a new log destination gets no earlier lines.
 async fn repeat_reason(machine: &Machine) -> Infallible {
     let mut backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(300));
     loop {

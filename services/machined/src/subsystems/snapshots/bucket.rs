@@ -1,4 +1,5 @@
-//! Snapshots in a bucket. No call is repeated here: the job does that, and reports each failure.
+//! Lists, uploads, downloads and deletes snapshots of the store in an S3 bucket. Nothing is retried here, since the
+//! snapshot job retries and reports each failure.
 
 use daemon::Failure;
 use daemon::tls::SYSTEM_CA_BUNDLE;
@@ -16,12 +17,12 @@ fn client(paths: &Paths, bucket: &Bucket) -> Result<s3::Client, s3::Error> {
     s3::Client::new(bucket, &paths.at(SYSTEM_CA_BUNDLE))
 }
 
-/// Lists the names in the bucket's folder that begin with `start`.
+/// Lists the names below the bucket's prefix that begin with `start`.
 pub(super) async fn list(paths: &Paths, bucket: &Bucket, start: &str) -> Result<Vec<String>, Failure> {
     Ok(client(paths, bucket)?.list(start, |name, _| Some(name.to_owned())).await?)
 }
 
-/// A snapshot ends with its own hash, which a restore checks.
+/// Uploads a snapshot. It needs no separate checksum, since it ends with its own hash, which a restore verifies.
 pub(super) async fn put(paths: &Paths, bucket: &Bucket, name: &str, snapshot: Snapshot) -> Result<(), Failure> {
     let body = Body::new(StreamBody::new(snapshot.chunks.map_ok(Frame::data).map_err(Failure::from)));
     Ok(client(paths, bucket)?.put_stream(name, snapshot.bytes, body).await?)

@@ -52,7 +52,7 @@ pub(super) async fn get(path: &Path) -> io::Result<Chunks> {
     })))
 }
 
-/// Accepts that the file has gone to make room.
+/// Deletes a snapshot. A missing file is no error, since it may have been deleted to free space.
 pub(super) async fn delete(path: &Path) -> io::Result<()> {
     match fs::remove_file(path).await {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),

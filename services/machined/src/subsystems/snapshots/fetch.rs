@@ -1,4 +1,5 @@
-//! Lists and reads scheduled snapshots. Neither needs the store or the API server.
+//! Lists and reads the scheduled snapshots of the store, for `cortenctl`. Both work while the store and the API server
+//! are down, which is when a snapshot is needed.
 
 use machine_api::v1::{StoreBackup, StoreBackupsResponse};
 use machine_config::Cluster;
@@ -7,7 +8,8 @@ use tonic::Status;
 use super::{Chunks, Destination, plan};
 use crate::machine::Paths;
 
-/// Includes the snapshots of an earlier cluster of the same name, which its successor may want to restore.
+/// Lists the snapshots in all destinations, oldest first. Those of an earlier cluster with the same name are included,
+/// since its successor may want to restore one.
 pub(crate) async fn list(paths: &Paths, cluster: &Cluster) -> StoreBackupsResponse {
     let mut found = StoreBackupsResponse::default();
     for destination in cluster.snapshots.as_ref().map(Destination::all).unwrap_or_default() {

@@ -1,16 +1,19 @@
-//! Bounds the snapshots on the store's own disk.
+//! Limits the space that snapshots take on the store's own disk, so that they never fill it. Old snapshots are deleted
+//! early if necessary.
 
 use std::io;
 use std::path::Path;
 
 use disk_layout::format_size;
 
-/// The share of the disk beyond which old snapshots give way to a new one, as a divisor.
+/// Snapshots may take the disk's size divided by this. Beyond that, old ones are deleted for a new one.
 const SHARE: u64 = 10;
-/// The space that a snapshot leaves free, or a fifth of a small disk. A compaction needs the store's size besides.
+/// The space that must remain free after a snapshot, or a fifth of the disk if that is less. The store's own size must
+/// be free in addition, for a compaction.
 const HEADROOM_BYTES: u64 = 1 << 30;
 
-/// Deletes as many of the `old` snapshots, which are in ascending order, as a new one of this size requires.
+/// Frees space for a new snapshot of `bytes` by deleting as many of the `old` ones as needed. `old` lists their names,
+/// oldest first. Deletes nothing if that would not free enough.
 pub(super) async fn enforce(directory: &Path, old: &[String], bytes: u64) -> io::Result<()> {
     tokio::fs::create_dir_all(directory).await?;
     let mut sizes = Vec::new();
@@ -19,7 +22,7 @@ pub(super) async fn enforce(directory: &Path, old: &[String], bytes: u64) -> io:
     }
     let disk = crate::host::blocking::statvfs(directory.to_owned()).await?;
     let total = disk.blocks() * disk.fragment_size();
-    // Without the reserved blocks, which are the store's.
+    // This leaves out the file system's reserved blocks, which are for the store.
     let available = disk.blocks_available() * disk.fragment_size();
     let count = surplus(total, available, &sizes, bytes).ok_or_else(|| {
         io::Error::other(format!("a snapshot of {} would leave the store too little room", format_size(bytes)))
@@ -31,7 +34,8 @@ pub(super) async fn enforce(directory: &Path, old: &[String], bytes: u64) -> io:
     Ok(())
 }
 
-/// Returns the number of old snapshots to delete, never including the newest; `None` if that would not help.
+/// Returns how many of the oldest snapshots to delete, or `None` if no number would do. The newest is always kept. All
+/// arguments are sizes in bytes.
 fn surplus(total: u64, available: u64, old: &[u64], new: u64) -> Option<usize> {
     let most = old.len().saturating_sub(1);
     (0..=most).find(|&count| {

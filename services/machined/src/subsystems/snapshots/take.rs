@@ -1,7 +1,7 @@
-//! Takes a snapshot from the store, and labels it with its cluster and time.
+//! Takes a snapshot from the store (Corten's etcd), and labels it with its cluster and time while it streams.
 //!
-//! The store sends a tar archive followed by its SHA-256 digest. The label becomes the first entry, under a new digest.
-//! A restore unpacks it as one more file, which the database ignores.
+//! The store sends a tar archive followed by its SHA-256 digest. The label is inserted as the first entry, and the
+//! digest is computed anew. A restore unpacks the label as one more file, which the database ignores.
 
 use futures_util::stream::BoxStream;
 use hyper::body::Bytes;
@@ -34,6 +34,7 @@ pub(crate) async fn take(channel: Channel, cluster: ClusterIdentity) -> Result<S
     Ok(prepend(entry(&label.prepend_to(""))?, Snapshot { bytes, chunks: Box::pin(chunks) }))
 }
 
+/// Encodes the label as an entry of a tar archive.
 fn entry(text: &str) -> std::io::Result<Bytes> {
     let mut header = tar::Header::new_ustar();
     header.set_path(Label::ENTRY)?;
@@ -47,7 +48,8 @@ fn entry(text: &str) -> std::io::Result<Bytes> {
     Ok(entry.into())
 }
 
-/// Checks the old digest too, so that the new one never vouches for damaged data.
+/// Puts `entry` before the archive, and replaces the digest at the end. The old digest is verified, so that damaged
+/// data never gets a valid new one.
 fn prepend(entry: Bytes, snapshot: Snapshot) -> Snapshot {
     let mut archive_left = (snapshot.bytes as usize).saturating_sub(DIGEST_BYTES);
     let mut old = Sha256::new();

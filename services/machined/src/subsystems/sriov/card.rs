@@ -1,4 +1,4 @@
-//! Observes a card and its virtual functions.
+//! Reads the state of an SR-IOV physical function, such as a NIC, and of its virtual functions.
 //!
 //! The files are described in the kernel's `Documentation/ABI/testing/sysfs-bus-pci`.
 

@@ -7,7 +7,8 @@ use netlink::FunctionSetting;
 use super::card::Card;
 use super::plan::{Holders, NO_DRIVER, Step};
 
-/// Returns true if a step could cut somebody off. Drivers take seconds, in which a function may get a holder.
+/// Returns true if a step could disconnect a user of a function. Drivers take seconds, in which a function may be
+/// allocated.
 pub(super) fn is_disruptive(card: &Card, step: &Step) -> bool {
     match *step {
         Step::Count(_) | Step::Unbind(_) => true,
@@ -16,7 +17,7 @@ pub(super) fn is_disruptive(card: &Card, step: &Step) -> bool {
     }
 }
 
-/// Returns true if somebody holds what a step changes.
+/// Returns true if a pod or the machine is using what a step changes.
 pub(super) fn is_held(card: &Card, step: &Step, holders: &Holders) -> bool {
     let mut functions = (0..).zip(&card.functions).filter(|(number, _)| function(step).is_none_or(|n| n == *number));
     functions.any(|(_, function)| holders.of(function).is_some())

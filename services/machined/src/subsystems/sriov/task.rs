@@ -28,7 +28,8 @@ const RECHECK: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_sec
 struct Task {
     machine: Arc<Machine>,
     record: Record,
-    /// The steps that have failed on a card. They wait for other circumstances, since each attempt may cut its link.
+    /// The steps that have failed, by PCI address. They are not retried until the plan changes, since each attempt may
+    /// interrupt the link.
     failed: BTreeMap<String, (Vec<Step>, Fault)>,
     problems: Vec<Problem>,
 }

@@ -1,7 +1,8 @@
-//! Limits the steps of a clock that was synchronized before. NTP is not authenticated, and years on the clock would
-//! end every certificate.
+//! Limits how far NTP may step a clock that was synchronized before. NTP is not authenticated, and a forged jump of
+//! years would expire every certificate.
 //!
-//! Times are in Unix seconds. The limits hold for the sum of a boot's steps, so that many small ones get no further.
+//! Times are in Unix seconds. The limits apply to the sum of all steps in a boot, so that many small steps get no
+//! further than one large one.
 
 use std::ops::RangeInclusive;
 
@@ -12,16 +13,19 @@ use crate::host::blocking::STATE_READS;
 use crate::machine::{Machine, Paths};
 
 const DAY: i64 = 24 * 3600;
-/// Less than the time by which authorities are backdated.
+/// The limit for steps backwards. It is less than the time by which CAs are backdated.
 const BACK: i64 = DAY / 2;
-/// Enough for a paused virtual machine, and far less than a certificate has left when it is renewed.
+/// The limit for steps forwards. It is enough for a paused virtual machine, and far less than a certificate has left
+/// when it is renewed.
 const FORWARD: i64 = 30 * DAY;
-/// Without a clock battery, a machine cannot know for how long it was off.
+/// The limit for a machine without a clock battery, which cannot know for how long it was off.
 const FORWARD_WITHOUT_RTC: i64 = 365 * DAY;
-/// This many agreeing servers are believed in any case. Two may be the IPv4 and IPv6 addresses of one.
+/// If this many servers agree, the limits do not apply. Two are not enough, since they may be the IPv4 and IPv6
+/// addresses of one server.
 pub(super) const QUORUM: usize = 3;
 
-/// Holds the time of this boot according to its first synchronization. It outlasts a restart of machined.
+/// A file with the time at which this boot began, according to its first synchronization. It outlasts a restart of
+/// machined.
 const BOOT_TIME: &str = "/run/corten/boot-time";
 
 /// The machine's own knowledge of the time.
@@ -45,7 +49,8 @@ impl History {
         }
     }
 
-    /// Makes `time`, the true time when this was read, the one from which the steps of this boot count.
+    /// Records when this boot began, given that `time` was the true time when this history was read. Later steps are
+    /// measured from there.
     pub(super) fn anchor(&self, paths: &Paths, time: i64) {
         floor::write(paths, BOOT_TIME, time - self.uptime);
     }
@@ -59,20 +64,22 @@ pub(super) struct Limit {
 }
 
 impl Limit {
-    /// Returns `None` if the owner has lifted it.
+    /// Returns `None` if the configuration allows large steps.
     pub(super) fn of(config: &Config) -> Option<Self> {
         (!config.machine.settings.time.allow_large_steps).then(|| Self { authorities: floor::authorities(config) })
     }
 
-    /// Returns the times that a single server may tell, or `None` for any. An earlier time at which the CAs are not
-    /// valid is not defended: no administrator could connect to lift the limit.
+    /// Returns the range of times to accept from a single server, or `None` to accept any.
+    ///
+    /// A last known time at which the CAs are not valid sets no limit, since no administrator could connect to lift it.
     pub(super) fn credible(&self, history: History) -> Option<RangeInclusive<i64>> {
         let History { clock, uptime, boot_time, last_synchronized } = history;
         let known = boot_time.map(|time| time.saturating_add(uptime)).or(last_synchronized);
         let known = known.filter(|time| self.authorities.contains(time))?;
         let latest = match boot_time {
             Some(_) => known + FORWARD,
-            // By the clock, this boot began before the previous one ended: the clock was raised to its floor.
+            // According to the clock, this boot began before the previous one ended. So the clock was reset, and
+            // machined has raised it to the last known time.
             None if clock - uptime <= known => known + uptime + FORWARD_WITHOUT_RTC,
             None => clock + FORWARD,
         };

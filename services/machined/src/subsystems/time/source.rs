@@ -1,4 +1,4 @@
-//! Queries NTP servers and obeys their kiss-o'-death packets (RFC 5905, section 7.4).
+//! Queries NTP servers and honours their kiss-o'-death packets (RFC 5905, section 7.4).
 
 use std::io;
 use std::net::SocketAddr;

@@ -1,8 +1,9 @@
-//! The watch proxy: serves the watches of this node's services on a Unix socket, from one connection to the API server
-//! and one watch for all that ask for the same objects.
+//! The watch proxy serves the watches of this node's services on a Unix socket. It uses one connection to the API
+//! server, and [`feeds`] shares one watch among all services that ask for the same objects.
 //!
-//! It keeps no objects. A service that starts gets them from the API server, as fresh as without the proxy, and then
-//! joins a [`feeds`] watch. A service that the proxy cannot serve watches with its own identity.
+//! The proxy caches no objects. A service that starts gets them from the API server, as fresh as without the proxy, and
+//! then joins the shared watch. If the proxy cannot serve a service, that service watches directly with its own
+//! identity.
 
 mod feeds;
 
@@ -28,19 +29,20 @@ use self::feeds::{Event, Events, Feeds, Lines};
 use crate::machine::Machine;
 
 pub(super) const KUBECONFIG: &str = "/etc/kubernetes/watch-proxy.conf";
-/// The parameters that say where a watch begins, rather than what it follows.
+/// The query parameters that say where a watch begins, rather than which objects it follows.
 const START: [&str; 3] = ["resourceVersion=", "resourceVersionMatch=", "sendInitialEvents="];
 
 type Body = StreamBody<BoxStream<'static, Result<Frame<Bytes>, Infallible>>>;
 
 struct Proxy {
     kubeconfig: PathBuf,
-    /// Unset while the machine lacks the certificate, which an older control plane does not issue.
+    /// The client is created on first use. That fails while the machine lacks the proxy's certificate, which an older
+    /// control plane does not issue.
     client: OnceLock<Client>,
     feeds: Arc<Feeds>,
 }
 
-/// Never returns.
+/// Serves the socket. Never returns, even if the socket cannot be opened.
 pub(crate) async fn run(machine: Arc<Machine>) {
     let proxy = Proxy { kubeconfig: machine.paths.at(KUBECONFIG), client: OnceLock::new(), feeds: Arc::default() };
     let proxy = Arc::new(proxy);
@@ -57,7 +59,7 @@ impl Proxy {
             let proxy = Arc::clone(&self);
             async move { respond(proxy.watch(request).await) }
         });
-        // A watch ends by its client's leaving.
+        // An error is normal here, since a watch ends when its client disconnects.
         let _ = connection::serve_http1(&http1::Builder::new(), Box::new(stream), handler).await;
     }
 
@@ -83,7 +85,8 @@ impl Proxy {
     }
 }
 
-/// Returns what a request watches, and the revision after which it begins unless it asks for the existing objects.
+/// Splits a request into the collection that it watches and the revision after which it begins. The revision is `None`
+/// if the watch begins with the existing objects. Returns `None` for a request that is not a watch.
 fn parse(uri: &Uri) -> Option<(String, Option<u64>)> {
     let is_start = |parameter: &&str| START.iter().any(|name| parameter.starts_with(name));
     let (start, rest): (Vec<&str>, Vec<&str>) = uri.query()?.split('&').partition(is_start);
@@ -94,7 +97,8 @@ fn parse(uri: &Uri) -> Option<(String, Option<u64>)> {
     rest.contains(&"watch=true").then(|| (format!("{}?{}", uri.path(), rest.join("&")), revision))
 }
 
-/// Splits a response into its events, up to the last whole one that its client would accept.
+/// Splits a response into its lines. The stream ends at an incomplete line, or at one that is longer than clients
+/// accept.
 fn events(chunks: BoxStream<'static, Result<Bytes, client::Error>>) -> Events {
     let reader = StreamReader::new(chunks.map_err(std::io::Error::other));
     let next = stream::unfold(reader, |mut reader| async move {

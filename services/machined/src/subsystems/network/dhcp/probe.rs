@@ -1,5 +1,5 @@
-//! Checks that no other host uses a leased address: with ARP probes (RFC 5227) or duplicate address detection (RFC
-//! 4862).
+//! Checks that no other host uses an address that DHCP has just leased. IPv4 uses ARP probes (RFC 5227), and IPv6 uses
+//! duplicate address detection (RFC 4862).
 
 use std::io;
 use std::net::IpAddr;
@@ -14,12 +14,13 @@ use crate::host::blocking::NETWORK;
 use crate::subsystems::network::snapshot::mac_text;
 
 const PROBES: usize = 3;
-/// RFC 5227 takes about six seconds in all, but the boot is waiting. The lease has just shown that the link works, and
-/// a neighbour answers within a millisecond.
+/// The time to wait after each probe. RFC 5227 takes about six seconds in all, which would delay the boot. The lease
+/// has just shown that the link works, and a neighbour answers within a millisecond.
 const INTERVAL: Duration = Duration::from_millis(40);
 const ETHER_TYPE_IPV6: u16 = 0x86dd;
 
-/// Returns true if another host answers for the address. A check that fails must not leave the machine without one.
+/// Returns true if another host answers for the address. If the check itself fails, the address counts as free, so that
+/// the machine is not left without one.
 pub(super) async fn is_in_use(port: &Port, address: IpAddr) -> bool {
     match find_owner(port, address).await {
         Ok(Some(owner)) => {
@@ -34,6 +35,7 @@ pub(super) async fn is_in_use(port: &Port, address: IpAddr) -> bool {
     }
 }
 
+/// Returns the MAC address of the host that uses `address`. If there is none, announces the address as this machine's.
 async fn find_owner(port: &Port, address: IpAddr) -> io::Result<Option<Mac>> {
     let own_macs = NETWORK.run(own_macs).await?;
     let hears = if address.is_ipv4() { FrameFilter::Arp } else { FrameFilter::Type(ETHER_TYPE_IPV6) };

@@ -1,4 +1,5 @@
-//! The keys of an EncryptionConfiguration, as they apply to each resource. Pure.
+//! Works out which keys of a Kubernetes EncryptionConfiguration read and write each resource, and which of them a new
+//! configuration would drop.
 
 use apimachinery::tree::items;
 use serde_json::Value;
@@ -8,13 +9,10 @@ const ENCRYPTED: &str = "k8s:enc:";
 /// A way to read and write stored values.
 #[derive(Clone, PartialEq)]
 pub(super) enum Key<'a> {
+    /// The provider `identity`, which stores values unencrypted.
     Identity,
-    /// A KMS plugin has no secret.
-    Named {
-        provider: &'a str,
-        name: &'a str,
-        secret: &'a Value,
-    },
+    /// A key of an encrypting provider. For a KMS plugin, `secret` is null.
+    Named { provider: &'a str, name: &'a str, secret: &'a Value },
 }
 
 impl Key<'_> {
@@ -44,6 +42,7 @@ pub(super) fn resources(config: &Value) -> Vec<&str> {
         .collect()
 }
 
+/// Returns true if a pattern such as `*.apps` includes a resource, which is written as `plural.group`.
 fn covers(pattern: &str, resource: &str) -> bool {
     let [pattern, resource] = [pattern, resource].map(|text| text.split_once('.').unwrap_or((text, "")));
     ["*", resource.0].contains(&pattern.0) && ["*", resource.1].contains(&pattern.1)

@@ -1,4 +1,5 @@
-//! Changes after which the API server could not read what it has stored. A key that is dropped may have no other copy.
+//! Rejects changes of the API server's encryption at rest, or of its storage flags, after which it could not read the
+//! stored objects. A key that is dropped from the configuration may have no other copy.
 
 mod keys;
 
@@ -20,7 +21,7 @@ use keys::Key;
 const FIELD: &str = "cluster.apiServer.encryptionConfiguration";
 /// Flags that lead the API server to other data or other keys.
 const STORAGE_FLAGS: [&str; 3] = ["etcd-prefix", "etcd-servers", "encryption-provider-config"];
-/// Objects per request, each of which can have a megabyte or two.
+/// The number of objects to read per request. It is small, since each object can have a megabyte or two.
 const PAGE: i64 = 16;
 const SCAN_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -29,6 +30,7 @@ fn field<'a>(proposal: &'a Proposal, name: &str) -> [&'a Value; 2] {
     [&proposal.old_tree, proposal.new.document.tree()].map(|tree| &tree["cluster"]["apiServer"][name])
 }
 
+/// Rejects a change of the keys on trial, since objects written with a new key would be unreadable after a revert.
 pub(crate) fn not_on_trial(proposal: &Proposal) -> Verdict {
     let [old, new] = field(proposal, "encryptionConfiguration");
     if old != new && proposal.action == Action::Try {
@@ -39,6 +41,7 @@ pub(crate) fn not_on_trial(proposal: &Proposal) -> Verdict {
     Ok(Vec::new())
 }
 
+/// Rejects a change that drops a key which is still needed, and scans the store to find that out.
 pub(crate) async fn check(machine: &Machine, proposal: &Proposal) -> Verdict {
     let mut notes = Vec::new();
     if proposal.old_tree.is_null() || !membership::has_store(machine).await {
@@ -50,7 +53,8 @@ pub(crate) async fn check(machine: &Machine, proposal: &Proposal) -> Verdict {
     }
     let [old, new] = field(proposal, "encryptionConfiguration");
     let mut loses_keys = false;
-    // Any other resource has the keys of one of these, or none before and after.
+    // It is enough to check the resources that either configuration names. Any other has the same keys as one of these,
+    // or is unencrypted in both.
     for resource in [keys::resources(old), keys::resources(new)].concat() {
         let mut lost = keys::lost(old, new, resource);
         loses_keys |= !lost.is_empty();
@@ -79,7 +83,8 @@ pub(crate) async fn check(machine: &Machine, proposal: &Proposal) -> Verdict {
     Ok(notes)
 }
 
-/// Searches the store for an object that only the `old` configuration reads.
+/// Searches the store for an object that only the `old` configuration can read, and describes the first. Resources that
+/// lose no key are skipped.
 async fn first_unreadable(machine: &Machine, root: &str, old: &Value, new: &Value) -> Result<Option<String>, Status> {
     let channel = peers::connect(&machine.paths, "127.0.0.1", 2379).await?;
     let mut store = KvClient::new(channel).max_decoding_message_size(usize::MAX);
@@ -110,7 +115,7 @@ async fn first_unreadable(machine: &Machine, root: &str, old: &Value, new: &Valu
     }
 }
 
-/// Returns the folder of an object's resource in the store, and that resource as `plural.group`.
+/// Returns the key prefix under which an object's resource is stored, and that resource as `plural.group`.
 fn resource_at(registry: &Registry, path: &str) -> Option<(String, String)> {
     let is_in = |folder: &str| path.strip_prefix(folder).is_some_and(|rest| rest.starts_with('/'));
     if let Some(builtin) = registry.resources().iter().find(|resource| is_in(&resource.storage)) {

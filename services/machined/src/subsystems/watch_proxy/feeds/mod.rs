@@ -1,8 +1,11 @@
-//! Merges watches of the same objects into one.
+//! Merges several clients' watches of the same objects into one watch on the API server.
 //!
-//! A watch is its client's own while it delivers the existing objects, or lags behind. Then it becomes the feed of its
-//! collection, or, if there is one that has not passed it, is closed in favour of that. A client thus gets each event
-//! once and in order. When a feed ends, so do the streams of its clients, which resume as from an API server.
+//! A feed is the shared watch of one collection, that is, of one resource with its selectors. A client first has a
+//! private watch, as long as it is receiving the existing objects or is behind the feed. Once it has caught up, it
+//! subscribes to the feed and its private watch is closed. If there is no feed yet, its private watch becomes the feed.
+//! A client thus gets each event once and in order.
+//!
+//! When a feed ends, so do the streams of its subscribers, which then resume as they would with an API server.
 
 #[cfg(test)]
 mod simulation;
@@ -19,15 +22,17 @@ use serde::Deserialize;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 
-/// The bytes that may wait for a client. One that is slower must resume, so that it holds up no other.
+/// The number of bytes that may be queued for a client. A slower client is disconnected and has to resume, so that it
+/// delays no other.
 const BACKLOG: usize = 4 << 20;
 
 pub(super) type Events = BoxStream<'static, Event>;
 pub(super) type Lines = BoxStream<'static, Bytes>;
 
+/// One line of a watch response.
 pub(super) struct Event {
     line: Bytes,
-    /// An error has none.
+    /// The resource version of the event; `None` for an error event.
     revision: Option<u64>,
     is_bookmark: bool,
 }
@@ -57,26 +62,27 @@ impl Event {
     }
 }
 
-/// The shared watches by their collections.
+/// The feeds, by collection.
 #[derive(Default)]
 pub(super) struct Feeds(Mutex<HashMap<String, Feed>>);
 
 struct Feed {
-    /// All events up to this have been passed on.
+    /// All events up to this revision have been sent to the subscribers.
     revision: u64,
     subscribers: Vec<Subscriber>,
 }
 
 struct Subscriber {
-    /// It has had the events up to this revision.
+    /// The subscriber already had all events up to this revision when it subscribed.
     after: u64,
     sender: mpsc::UnboundedSender<(Bytes, OwnedSemaphorePermit)>,
+    /// Has a permit for each byte of [`BACKLOG`] that is not queued.
     room: Arc<Semaphore>,
 }
 
 impl Feeds {
-    /// Returns a collection's events after `revision`, or, without one, beginning with its objects. `open` makes that
-    /// request of the API server, and is not polled if a feed will do.
+    /// Returns a collection's events after `revision`. Without a revision, the stream begins with the existing objects.
+    /// `open` starts the same watch on the API server, and is not polled if the client can subscribe to a feed at once.
     pub(super) async fn watch<E>(
         self: &Arc<Self>,
         collection: String,
@@ -97,7 +103,8 @@ impl Feeds {
                 }
             }
             let event = own.next().await?;
-            // The existing objects come in no order of revisions, and a bookmark follows them.
+            // The existing objects are not ordered by revision, so the position is known only from the bookmark that
+            // follows them.
             if revision.is_some() || event.is_bookmark {
                 revision = event.revision.or(revision);
             }
@@ -106,7 +113,8 @@ impl Feeds {
         Ok(parts.flatten().boxed())
     }
 
-    /// Exchanges a watch that has reached `revision` for a subscription, or gives it back if the feed is ahead.
+    /// Exchanges a private watch that has reached `revision` for a subscription. If the feed is already past that
+    /// revision, the watch is given back as the error.
     fn merge(self: &Arc<Self>, collection: &str, revision: u64, own: Events) -> Result<Lines, Events> {
         let mut feeds = self.0.lock();
         if let Some(feed) = feeds.get_mut(collection) {
@@ -122,21 +130,22 @@ impl Feeds {
     }
 }
 
-/// What fills a feed, which ends with it.
+/// The task that fills a feed. Dropping it removes the feed, which ends the subscribers' streams.
 struct Source {
     feeds: Arc<Feeds>,
     collection: String,
 }
 
 impl Source {
-    /// Runs until the watch ends, or an event finds no subscriber.
+    /// Forwards events until the watch ends or no subscriber is left.
     async fn run(self, mut events: Events) {
         while let Some(event) = events.next().await {
             let mut feeds = self.feeds.0.lock();
             let Some(feed) = feeds.get_mut(&self.collection) else { return };
             match event.revision {
                 Some(revision) => feed.revision = revision.max(feed.revision),
-                // The feed's revision may have expired where a later one has not.
+                // The feed's revision may have expired although a later one has not. Subscribers that are ahead of the
+                // feed are therefore disconnected without the error, and resume instead of listing again.
                 None => feed.subscribers.retain(|subscriber| subscriber.after <= feed.revision),
             }
             feed.subscribers.retain(|subscriber| subscriber.send(&event));
@@ -154,7 +163,7 @@ impl Drop for Source {
 }
 
 impl Feed {
-    /// Returns the events after a revision, unless some have passed.
+    /// Subscribes to the events after a revision. Returns `None` if the feed has already sent some of them.
     fn subscribe(&mut self, after: u64) -> Option<Lines> {
         (self.revision <= after).then(|| {
             let (sender, receiver) = mpsc::unbounded_channel();
@@ -165,7 +174,7 @@ impl Feed {
 }
 
 impl Subscriber {
-    /// Returns false if it has left, or is too slow.
+    /// Queues an event, unless the subscriber already has it. Returns false if the subscriber has left or is too slow.
     fn send(&self, event: &Event) -> bool {
         if event.revision.is_some_and(|revision| revision <= self.after) {
             return true;
