@@ -62,6 +62,8 @@ scrape_configs:
   - {<<: *control-plane, job_name: kube-scheduler/slis, metrics_path: /metrics/kube-scheduler/slis}
   - {<<: *control-plane, job_name: kube-controller-manager, metrics_path: /metrics/kube-controller-manager}
   - {<<: *control-plane, job_name: kube-controller-manager/slis, metrics_path: /metrics/kube-controller-manager/slis}
+  - {<<: *control-plane, job_name: local-storage, metrics_path: /metrics/local-storage}
+  - {<<: *control-plane, job_name: metal-controller-manager, metrics_path: /metrics/metal-controller-manager}
 
   - job_name: apiserver
     <<: &apiserver

@@ -179,6 +179,7 @@ impl Metrics {
             page.family(name, Kind::Histogram, help);
             histogram.iter().for_each(|histogram| page.histogram(name, &[], histogram));
         }
+        controller::metrics::write(&mut page);
         client::metrics::finish(page)
     }
 }

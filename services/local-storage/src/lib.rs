@@ -47,6 +47,9 @@ struct Flags {
     /// The kubelet's root directory.
     #[arg(long, default_value = "/var/lib/kubelet")]
     kubelet_root_dir: PathBuf,
+    /// Address on which to serve /metrics, in plain HTTP and without authentication. By default none is served.
+    #[arg(long)]
+    metrics_bind_address: Option<std::net::SocketAddr>,
     /// Remove the classes, the driver and the unused definitions from the cluster, and exit.
     #[arg(long, requires = "controller_kubeconfig")]
     cleanup: bool,
@@ -73,6 +76,9 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     let mut tasks = JoinSet::new();
     let socket = csi::serve(Arc::clone(&driver), flags.node_name.clone(), flags.kubelet_root_dir);
     tasks.spawn(task::lasting("CSI", socket));
+    if let Some(address) = flags.metrics_bind_address {
+        tasks.spawn(task::lasting("metrics", ::controller::metrics::serve(address)));
+    }
     if let Some(path) = &flags.kubeconfig {
         let agent = agent::run(Client::from_kubeconfig(path)?, flags.node_name, Arc::clone(&driver), schedule);
         tasks.spawn(task::lasting("agent", agent));

@@ -53,6 +53,9 @@ struct Config {
     /// Keep a Machine for each Node, and control power and repairs through BMCs
     #[arg(long, conflicts_with = "announce_only")]
     enable_machines: bool,
+    /// Address on which to serve /metrics, in plain HTTP and without authentication. By default none is served
+    #[arg(long)]
+    metrics_bind_address: Option<std::net::SocketAddr>,
 }
 
 /// Runs until `shutdown`.
@@ -69,6 +72,11 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
         pool.excluded = config.virtual_ip;
     }
     let client = Client::from_kubeconfig(&config.kubeconfig)?;
+    // The server stops when the set is dropped.
+    let mut metrics_server = tokio::task::JoinSet::new();
+    if let Some(address) = config.metrics_bind_address {
+        metrics_server.spawn(task::lasting("metrics", controller::metrics::serve(address)));
+    }
     // The allocator also needs Services that are no longer of type LoadBalancer, to release their addresses.
     let field_selector = if config.announce_only { "spec.type=LoadBalancer".to_owned() } else { String::new() };
     let params = InformerParams { field_selector, ..InformerParams::default() };

@@ -195,6 +195,7 @@ fn collectors(alerts: Option<Arc<Alerts>>, logs: Arc<Logs>, sinks: Arc<Sinks>) -
         sinks.remote_write.metrics(&mut page);
         alerts.iter().for_each(|alerts| alerts.metrics(&mut page));
         logs.metrics(&mut page);
+        controller::metrics::write(&mut page);
         client::metrics::finish(page)
     };
     vec![(job::NODE, Arc::new(node_exporter::page)), (job::TELEMETRY, Arc::new(own))]

@@ -24,10 +24,12 @@ pub struct Component {
     pub service: &'static str,
     origin: &'static str,
     pub paths: &'static [&'static str],
+    /// True if the service also runs on workers, but serves no metrics there.
+    is_control_plane_only: bool,
 }
 
 const fn component(job: &'static str, service: &'static str, origin: &'static str) -> Component {
-    Component { job, service, origin, paths: &["/metrics"] }
+    Component { job, service, origin, paths: &["/metrics"], is_control_plane_only: false }
 }
 
 const WITH_SLIS: &[&str] = &["/metrics", "/metrics/slis"];
@@ -60,11 +62,19 @@ pub const PRIVATE: &[Component] = &[
     component(job::DNS, "cluster-dns", "http://127.0.0.1:9153"),
     component(job::GATEWAY, "gateway", "http://127.0.0.1:61001"),
     component(job::DEVICE_MANAGER, "device-manager", "http://127.0.0.1:9400"),
+    Component {
+        is_control_plane_only: true,
+        ..component(job::LOCAL_STORAGE, "local-storage", "http://127.0.0.1:10276")
+    },
+    Component {
+        is_control_plane_only: true,
+        ..component(job::METAL_CONTROLLER_MANAGER, "metal-controller-manager", "http://127.0.0.1:10277")
+    },
 ];
 
 impl Component {
-    /// Tells whether this machine is meant to run it. A service that is switched off has no arguments.
-    pub fn is_configured(&self) -> bool {
+    /// Returns true if the service is enabled on this machine. machined writes no arguments for a disabled service.
+    fn is_enabled(&self) -> bool {
         let spec = node_services::SERVICES.iter().find(|spec| spec.name == self.service);
         self.job == job::MACHINED || spec.is_some_and(|spec| Path::new(&spec.args_file()).exists())
     }
@@ -96,6 +106,12 @@ impl Pages {
             node: loopback_client(kubeconfig)?,
             control_plane: controller_kubeconfig.map(loopback_client).transpose()?,
         })
+    }
+
+    /// Returns true if the component should be serving its pages on this machine. Any other is not a scrape target.
+    pub fn is_expected(&self, component: &Component) -> bool {
+        let is_control_plane = self.control_plane.is_some();
+        (is_control_plane || !component.is_control_plane_only) && component.is_enabled()
     }
 
     pub async fn read(&self, component: &Component, path: &str) -> Result<String, FetchError> {
@@ -149,6 +165,14 @@ pub async fn fetch(client: &web::Client, url: &str, limit: usize, timeout: Durat
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn controllers_are_scraped_on_the_ports_that_machined_gives_them() {
+        use telemetry_api::metrics_port::{LOCAL_STORAGE, METAL_CONTROLLER_MANAGER};
+        let controllers = PRIVATE.iter().filter(|component| component.is_control_plane_only);
+        let origins: Vec<_> = controllers.map(|component| component.origin).collect();
+        assert_eq!(origins, [LOCAL_STORAGE, METAL_CONTROLLER_MANAGER].map(|port| format!("http://127.0.0.1:{port}")));
+    }
 
     #[test]
     fn every_component_is_a_service() {

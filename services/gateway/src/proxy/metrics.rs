@@ -91,6 +91,7 @@ impl Metrics {
             "Connections that were closed to make room.",
             shed,
         );
+        controller::metrics::write(&mut page);
         client::metrics::finish(page)
     }
 }

@@ -6,16 +6,22 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use futures_util::future::join_all;
 use telemetry_api::job;
 
-use super::{FAST, SLOW, Sinks, Target, blocking, ticks};
+use super::{FAST, Keep, SLOW, Sinks, Target, blocking, ticks};
 use crate::pages::{Component, PRIVATE, PUBLIC, Pages};
 
-/// The beginnings of the names that the history keeps, by job and path. Other pages are read only for remote write.
-const KEPT: &[(&str, &str, &[&str])] = &[
-    (job::MACHINED, "/metrics", &[""]),
-    (job::KUBELET, "/metrics", &["kubelet_volume_stats_", "kubelet_running_", "kubelet_evictions"]),
-    (job::KUBELET, "/metrics/cadvisor", CONTAINERS),
-    (job::GATEWAY, "/metrics", &["gateway_route_requests_total"]),
-];
+/// Decides what the history keeps of a component's page. A page of which it keeps nothing is scraped only while remote
+/// write has a receiver.
+fn kept_series(job: &str, path: &str) -> Keep {
+    match (job, path) {
+        (job::MACHINED, "/metrics") => Keep::AllButControllerMetrics,
+        (job::KUBELET, "/metrics") => {
+            Keep::Prefixes(&["kubelet_volume_stats_", "kubelet_running_", "kubelet_evictions"])
+        }
+        (job::KUBELET, "/metrics/cadvisor") => Keep::Prefixes(CONTAINERS),
+        (job::GATEWAY, "/metrics") => Keep::Prefixes(&["gateway_route_requests_total"]),
+        _ => Keep::Nothing,
+    }
+}
 
 /// All but `container_pressure_`, which would add six series for every container and pod.
 const CONTAINERS: &[&str] = &[
@@ -41,7 +47,7 @@ pub async fn run(sinks: Arc<Sinks>, pages: Arc<Pages>, collectors: Vec<Collector
 }
 
 async fn follow(sinks: &Arc<Sinks>, pages: &Pages, leads: &AtomicBool, component: &Component, path: &'static str) {
-    let kept = KEPT.iter().find(|row| (row.0, row.1) == (component.job, path)).map_or(&[][..], |row| row.2);
+    let keep = kept_series(component.job, path);
     let mut labels = sinks.labels(component.job, &sinks.node);
     if component.paths.len() > 1 {
         labels.insert("metrics_path".into(), path.into());
@@ -51,14 +57,14 @@ async fn follow(sinks: &Arc<Sinks>, pages: &Pages, leads: &AtomicBool, component
         labels.remove("node");
         labels.insert("instance".into(), job::KUBE_STATE.into());
     }
-    let target = Target { labels, kept, sample_limit: None };
+    let target = Target { labels, keep, sample_limit: None };
     let mut ticks = ticks(if component.job == job::GATEWAY { FAST } else { SLOW });
     // Whether the last scrape succeeded, if there was one.
     let mut was_up = None;
     loop {
         ticks.tick().await;
         let is_ours = component.job != job::KUBE_STATE || leads.load(Ordering::Relaxed);
-        if is_ours && (!kept.is_empty() || sinks.takes_all()) && component.is_configured() {
+        if is_ours && (keep != Keep::Nothing || sinks.takes_all()) && pages.is_expected(component) {
             let outcome = sinks.record(target.clone(), pages.read(component, path).await).await;
             if let (Err(error), Some(true)) = (&outcome, was_up) {
                 tracing::warn!(job = component.job, path, %error, "a scrape failed");
@@ -71,7 +77,8 @@ async fn follow(sinks: &Arc<Sinks>, pages: &Pages, leads: &AtomicBool, component
 }
 
 async fn collect(sinks: &Arc<Sinks>, (job, page): Collector) {
-    let target = Target { labels: sinks.labels(job, &sinks.node), kept: &[""], sample_limit: None };
+    let target =
+        Target { labels: sinks.labels(job, &sinks.node), keep: Keep::AllButControllerMetrics, sample_limit: None };
     let mut ticks = ticks(SLOW);
     loop {
         ticks.tick().await;

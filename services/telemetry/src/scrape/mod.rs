@@ -36,10 +36,32 @@ pub struct Sinks {
 #[derive(Debug, Clone)]
 struct Target {
     labels: Labels,
-    /// The history keeps the series whose names begin with one of these.
-    kept: &'static [&'static str],
+    keep: Keep,
     /// Set for a page that is not trusted.
     sample_limit: Option<usize>,
+}
+
+/// Selects the series of a page that the history stores. Remote write always gets the whole page.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Keep {
+    Nothing,
+    /// `up`, and the series whose names begin with one of these prefixes.
+    Prefixes(&'static [&'static str]),
+    /// The standard metrics of controllers have many series, and neither alerts nor the dashboard read them.
+    AllButControllerMetrics,
+    All,
+}
+
+impl Keep {
+    fn includes(self, series: &str) -> bool {
+        let starts_with_any = |prefixes: &[&str]| prefixes.iter().any(|prefix| series.starts_with(prefix));
+        match self {
+            Keep::Nothing => false,
+            Keep::Prefixes(prefixes) => series == "up" || starts_with_any(prefixes),
+            Keep::AllButControllerMetrics => !starts_with_any(controller::metrics::NAME_PREFIXES),
+            Keep::All => true,
+        }
+    }
 }
 
 /// As in Prometheus, a page is taken whole or not at all.
@@ -95,9 +117,8 @@ impl Sinks {
     fn append(&self, target: &Target, mut samples: Vec<Sample<'_>>) {
         let time = Timestamp::now().as_millisecond();
         self.remote_write.append(&target.labels, time, &samples);
-        if !target.kept.is_empty() {
-            let is_kept = |series: &str| series == "up" || target.kept.iter().any(|prefix| series.starts_with(prefix));
-            samples.retain(|sample| is_kept(sample.series));
+        if target.keep != Keep::Nothing {
+            samples.retain(|sample| target.keep.includes(sample.series));
             self.history.append(&target.labels, time, &samples);
         }
     }
@@ -136,6 +157,17 @@ fn ticks(period: Duration) -> Interval {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_history_has_controller_metrics_only_from_pods() {
+        let mut page = daemon::metrics::Page::default();
+        controller::metrics::write(&mut page);
+        let page = page.into_text() + "workqueue_depth{name=\"a\"} 0\n";
+        for Sample { series, .. } in parse(&page, None).unwrap() {
+            assert!(Keep::All.includes(series) && !Keep::AllButControllerMetrics.includes(series), "{series}");
+        }
+        assert!(Keep::AllButControllerMetrics.includes("corten_store_alarms"));
+    }
 
     #[test]
     fn an_untrusted_page_is_taken_whole_or_not_at_all() {

@@ -14,7 +14,7 @@ use serde_json::json;
 use telemetry_api::job;
 use tokio::task::JoinSet;
 
-use super::{FAST, ScrapeError, Sinks, Target, ticks};
+use super::{FAST, Keep, ScrapeError, Sinks, Target, ticks};
 use crate::pages::fetch;
 use crate::pods::{Pod, Pods};
 
@@ -144,7 +144,7 @@ impl Scraper {
     fn target(&self, pod: &Pod) -> Target {
         let mut labels = self.sinks.labels(job::PODS, &pod.name);
         labels.extend([("namespace".to_owned(), pod.namespace.clone()), ("pod".to_owned(), pod.name.clone())]);
-        Target { labels, kept: &[""], sample_limit: Some(POD_SERIES) }
+        Target { labels, keep: Keep::All, sample_limit: Some(POD_SERIES) }
     }
 
     async fn report(&self, pod: &Pod, problem: &Problem) {

@@ -86,7 +86,7 @@ impl Routes {
             let (job, below) = name.split_at(name.find('/').unwrap_or(name.len()));
             let path = format!("/metrics{below}");
             let component = PRIVATE.iter().find(|one| one.job == job && one.paths.contains(&path.as_str()));
-            let component = component.filter(|component| component.is_configured()).ok_or_else(not_found)?;
+            let component = component.filter(|component| self.pages.is_expected(component)).ok_or_else(not_found)?;
             let page = self.pages.read(component, &path).await;
             page.map_err(|error| refuse(StatusCode::BAD_GATEWAY, format!("{}: {error}", component.service)))?
         };

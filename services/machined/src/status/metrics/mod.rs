@@ -40,6 +40,7 @@ pub(crate) async fn run(machine: Arc<Machine>, running: watch::Receiver<Arc<Runn
             let mut page = Page::default();
             // These counters are read at scrape time, or their rates would depend on how scrapes and rounds interleave.
             services::usage(&mut page, &paths);
+            controller::metrics::write(&mut page);
             page.process();
             page.into_text() + &gathered.borrow() + &of_disks.borrow()
         };

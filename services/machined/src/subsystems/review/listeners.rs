@@ -95,6 +95,8 @@ fn listeners(config: &Config) -> Vec<Listener> {
         }
         all.extend(config.cluster.dashboard.as_ref().map(|_| fixed("the dashboard", machine_api::web::PORT)));
         all.extend([2379, 2380].map(|port| fixed("the store", port)));
+        all.push(fixed("local-storage's metrics", telemetry_api::metrics_port::LOCAL_STORAGE));
+        all.push(fixed("metal-controller-manager's metrics", telemetry_api::metrics_port::METAL_CONTROLLER_MANAGER));
         let default = vec![crate::subsystems::services::args::STORE_METRICS.to_owned()];
         let urls =
             own.store_args.get("listen-metrics-urls").unwrap_or(&default).iter().flat_map(|list| list.split(','));
@@ -157,6 +159,7 @@ mod tests {
             ("cluster: {etcd: {extraArgs: {listen-metrics-urls: 'http://0.0.0.0:2379'}}}", "taken by the store"),
             (clash, "machine.kubelet: port 6443 is taken by cluster.apiServer"),
             ("machine: {kubelet: {extraArgs: {healthz-port: 10250}}}", "taken by machine.kubelet"),
+            ("machine: {kubelet: {extraArgs: {healthz-port: 10276}}}", "taken by local-storage's metrics"),
             ("machine: {kubelet: {extraArgs: {port: 9100}}}", "port 9100 is in use"),
         ] {
             assert_verdict(judge(&patched("{}", patch), bind), expected);

@@ -369,6 +369,7 @@ fn metal_controller_manager(config: &Config, node: &Node) -> Vec<String> {
         return vec![kubeconfig, node_name, "--announce-only".to_owned()];
     }
     let mut args = vec!["--kubeconfig=/etc/kubernetes/metal-controller-manager.conf".to_owned(), node_name];
+    args.push(format!("--metrics-bind-address=127.0.0.1:{}", telemetry_api::metrics_port::METAL_CONTROLLER_MANAGER));
     if config.cluster.load_balancer_pools.is_none() {
         args.push("--no-load-balancer".to_owned());
     }

@@ -37,6 +37,7 @@ pub(super) fn args(config: &Config, node: &Node) -> Vec<String> {
     args.extend(root.map(|root| format!("--kubelet-root-dir={root}")));
     if config.role != Role::Worker {
         args.push("--controller-kubeconfig=/etc/kubernetes/local-storage.conf".to_owned());
+        args.push(format!("--metrics-bind-address=127.0.0.1:{}", telemetry_api::metrics_port::LOCAL_STORAGE));
     }
     args
 }
