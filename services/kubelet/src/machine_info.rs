@@ -5,6 +5,8 @@ use std::path::Path;
 
 use apimachinery::quantity::Quantity;
 use nix::sys::statvfs::statvfs;
+use procfs::sys::kernel;
+use procfs::{Current as _, LoadAverage, Meminfo};
 
 use crate::config::KubeletConfiguration;
 use crate::config::thresholds::{self, Signal};
@@ -48,11 +50,12 @@ impl MachineInfo {
         let line = |path: &str| fs::read_to_string(path).map(|t| t.trim().to_owned()).unwrap_or_default();
         let machine_id = line("/etc/machine-id");
         let uuid = line("/sys/class/dmi/id/product_uuid");
+        let memory = memory().unwrap_or_default();
         MachineInfo {
             cpus: std::thread::available_parallelism().map_or(1, usize::from),
-            memory: meminfo("MemTotal").unwrap_or(0),
-            swap: meminfo("SwapTotal").unwrap_or(0),
-            disk: disk(root).map_or(0, |(total, _)| total),
+            memory: memory.total,
+            swap: memory.swap,
+            disk: disk_capacity(root).unwrap_or(0),
             huge_pages: huge_pages(Path::new("/sys/kernel/mm/hugepages")),
             cgroup2: Path::new("/sys/fs/cgroup/cgroup.controllers").exists(),
             apparmor: line("/sys/module/apparmor/parameters/enabled") == "Y",
@@ -113,7 +116,7 @@ impl MachineInfo {
     }
 }
 
-/// Tells any other `uid_map` from that of the initial user namespace. Without user namespaces there is none.
+/// Returns true unless `uid_map` is that of the initial user namespace, or empty on a kernel without any.
 fn maps_users(uid_map: &str) -> bool {
     !uid_map.is_empty() && !uid_map.split_whitespace().eq(["0", "0", "4294967295"])
 }
@@ -150,53 +153,49 @@ pub fn huge_pages(dir: &Path) -> Vec<(u64, i128)> {
     sizes
 }
 
-pub fn available_memory() -> Option<i128> {
-    available_of(&fs::read_to_string("/proc/meminfo").ok()?)
+/// The machine's memory in bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Memory {
+    pub total: i128,
+    /// `MemAvailable`, which leaves out huge pages, used or not. Capacity less working set would not.
+    pub available: Option<i128>,
+    pub swap: i128,
 }
 
-/// Returns `MemAvailable` in bytes, which leaves out huge pages, used or not. Capacity less working set would not.
-fn available_of(meminfo: &str) -> Option<i128> {
-    bytes_of(meminfo, "MemAvailable")
+impl From<Meminfo> for Memory {
+    fn from(info: Meminfo) -> Self {
+        Memory {
+            total: info.mem_total.into(),
+            available: info.mem_available.map(i128::from),
+            swap: info.swap_total.into(),
+        }
+    }
 }
 
-/// Reads `MemTotal` in bytes.
-pub fn total_memory() -> Option<i128> {
-    meminfo("MemTotal")
+/// Reads /proc/meminfo.
+pub fn memory() -> Option<Memory> {
+    Meminfo::current().ok().map(Memory::from)
 }
 
 /// Returns the available and maximum number of PIDs.
 pub fn process_ids() -> Option<(i128, i128)> {
-    let all: i128 = fs::read_to_string("/proc/sys/kernel/pid_max").ok()?.trim().parse().ok()?;
-    let running = tasks(&fs::read_to_string("/proc/loadavg").ok()?)?;
-    Some((all - i128::from(running), all))
+    let limit = i128::from(kernel::pid_max().ok()?);
+    // The field `max` is the number of tasks that exist.
+    let tasks = i128::from(LoadAverage::current().ok()?.max);
+    Some((limit - tasks, limit))
 }
 
 /// Returns true while less than half of the tasks that the kernel allows exist.
 pub fn has_tasks_to_spare() -> bool {
-    let threads = fs::read_to_string("/proc/sys/kernel/threads-max").ok().and_then(|text| text.trim().parse().ok());
+    let threads = kernel::threads_max().ok().map(i128::from);
     process_ids().is_some_and(|(available, all)| all - available < all.min(threads.unwrap_or(all)) / 2)
 }
 
+/// Returns the size of the file system that contains `path`, in bytes.
 #[expect(clippy::disallowed_methods, reason = "runs before the kubelet serves anything")]
-fn disk(root: &Path) -> Option<(u128, u128)> {
-    let stat = statvfs(root).ok()?;
-    let unit = u128::from(stat.fragment_size());
-    Some((u128::from(stat.blocks()) * unit, u128::from(stat.blocks_available()) * unit))
-}
-
-fn meminfo(field: &str) -> Option<i128> {
-    bytes_of(&fs::read_to_string("/proc/meminfo").ok()?, field)
-}
-
-fn bytes_of(meminfo: &str, field: &str) -> Option<i128> {
-    let line = meminfo.lines().find_map(|l| l.strip_prefix(field)?.strip_prefix(':'))?;
-    let kibibytes: i128 = line.split_whitespace().next()?.parse().ok()?;
-    Some(kibibytes * 1024)
-}
-
-/// The number of tasks in the fourth field of /proc/loadavg: `running/all`.
-fn tasks(loadavg: &str) -> Option<u64> {
-    loadavg.split_whitespace().nth(3)?.split('/').nth(1)?.parse().ok()
+fn disk_capacity(path: &Path) -> Option<u128> {
+    let stat = statvfs(path).ok()?;
+    Some(u128::from(stat.blocks()) * u128::from(stat.fragment_size()))
 }
 
 fn os_image(os_release: &str) -> String {
@@ -229,12 +228,17 @@ pub fn node_labels(name: &str, flags: &[String]) -> serde_json::Map<String, serd
 
 #[cfg(test)]
 mod tests {
+    use procfs::FromRead as _;
+
     use super::*;
 
     #[test]
     fn huge_pages_do_not_count_as_available_memory() {
-        let meminfo = "MemTotal: 8192 kB\nMemFree: 512 kB\nMemAvailable: 1024 kB\nHugetlb: 6144 kB\n";
-        assert_eq!(available_of(meminfo), Some(1 << 20));
+        // The parser needs all of the usual fields, and takes the last value of each.
+        let overrides = "MemTotal: 8192 kB\nMemFree: 512 kB\nMemAvailable: 1024 kB\nHugetlb: 6144 kB\n";
+        let text = fs::read_to_string("/proc/meminfo").unwrap() + overrides;
+        let memory = Memory::from(Meminfo::from_read(text.as_bytes()).unwrap());
+        assert_eq!((memory.total, memory.available), (8 << 20, Some(1 << 20)));
     }
 
     #[test]
@@ -244,7 +248,8 @@ mod tests {
 
     #[test]
     fn parses_kernel_files() {
-        assert_eq!(tasks("0.00 0.01 0.05 1/123 4567"), Some(123));
+        assert_eq!(LoadAverage::from_read(&b"0.00 0.01 0.05 1/123 4567"[..]).unwrap().max, 123);
+        assert!(process_ids().is_some_and(|(available, limit)| available < limit));
         assert_eq!(os_image("ID=x\nPRETTY_NAME=\"Corten 0.1\"\n"), "Corten 0.1");
         assert_eq!(os_image(""), "Linux");
     }

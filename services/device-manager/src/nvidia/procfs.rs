@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use ::procfs::{CharDeviceEntry, Devices, FromRead as _};
 use device_api::Node;
 
 const UVM: &str = "nvidia-uvm";
@@ -98,13 +99,12 @@ fn version(text: &str) -> Option<&str> {
     field(text, "NVRM version")?.split_whitespace().find(is_version)
 }
 
+/// Maps the names of the character devices in /proc/devices to their major numbers.
 fn majors(text: &str) -> BTreeMap<String, u32> {
-    let parse = |line: &str| {
-        let (number, name) = line.trim().split_once(' ')?;
-        // Older drivers register the GPUs' nodes as `nvidia-frontend`.
-        Some((name.trim_end_matches("-frontend").to_owned(), number.parse().ok()?))
-    };
-    text.lines().take_while(|line| *line != "Block devices:").filter_map(parse).collect()
+    let Ok(devices) = Devices::from_read(text.as_bytes()) else { return BTreeMap::new() };
+    // Older drivers register the GPUs' nodes as `nvidia-frontend`.
+    let entry = |device: CharDeviceEntry| (device.name.trim_end_matches("-frontend").to_owned(), device.major);
+    devices.char_devices.into_iter().map(entry).collect()
 }
 
 /// Older drivers serve `nvidia-modeset` through their frontend, so only the list of modules shows that it is there.

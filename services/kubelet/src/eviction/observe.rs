@@ -14,8 +14,10 @@ use crate::volumes::volume_dir;
 /// Samples memory, nodefs, imagefs and PIDs. Blocks.
 pub fn observe(node: &Path, images: Option<&Path>) -> Observations {
     let mut observed = Observations::new();
-    if let (Some(available), Some(all)) = (machine_info::available_memory(), machine_info::total_memory()) {
-        observed.insert(Signal::Memory, (available, all));
+    if let Some(memory) = machine_info::memory()
+        && let Some(available) = memory.available
+    {
+        observed.insert(Signal::Memory, (available, memory.total));
     }
     file_system(&mut observed, node, Signal::NodeFsAvailable, Signal::NodeFsInodesFree);
     file_system(&mut observed, images.unwrap_or(node), Signal::ImageFsAvailable, Signal::ImageFsInodesFree);

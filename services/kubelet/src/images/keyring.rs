@@ -104,7 +104,7 @@ fn source(secret: &Value, auth: &AuthConfig, email: &str) -> Secret {
         uid: of("uid"),
         namespace: of("namespace"),
         name: of("name"),
-        credential_hash: format!("{:x}", sha2::Sha256::digest(text)),
+        credential_hash: hex::encode(sha2::Sha256::digest(text)),
     }
 }
 
@@ -213,7 +213,7 @@ mod tests {
         };
         let plain = of(json!({"username": "u", "password": "<p&q>", "email": "m"}));
         let text = r#"{"username":"u","password":"\u003cp\u0026q\u003e","email":"m"}"#;
-        let hash: String = sha2::Sha256::digest(text).iter().map(|byte| format!("{byte:02x}")).collect();
+        let hash = hex::encode(sha2::Sha256::digest(text));
         assert_eq!(plain, Secret { uid: "u".into(), namespace: "n".into(), name: "s".into(), credential_hash: hash });
         assert_eq!(of(json!({"auth": encode("u:<p&q>"), "email": "m"})), plain);
         assert_ne!(of(json!({"username": "u", "password": "x"})).credential_hash, plain.credential_hash);

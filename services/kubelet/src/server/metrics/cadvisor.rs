@@ -11,7 +11,7 @@ use super::Kind::{Counter, Gauge};
 use super::{Kind, Page, instant, seconds};
 use crate::cgroups::usage::{CgroupStats, PRESSURES};
 use crate::server::ErrorResponse;
-use crate::server::stats::{self, ContainerStats, NodeStats, PodStats, Usage};
+use crate::server::stats::{self, ContainerStats, NodeMemory, NodeStats, PodStats, Usage};
 use crate::shared::Shared;
 
 pub async fn serve(State(shared): State<Arc<Shared>>, headers: HeaderMap) -> Result<HttpResponse, ErrorResponse> {
@@ -27,7 +27,7 @@ pub async fn serve(State(shared): State<Arc<Shared>>, headers: HeaderMap) -> Res
 
 /// Describes the root cgroup, which is the whole machine, as a pod without a name.
 fn root(host: NodeStats, now: jiff::Timestamp) -> PodStats {
-    let [all, free, available, anonymous] = host.memory;
+    let NodeMemory { total: all, free, available, anonymous } = host.memory;
     let usage = Usage {
         time: i64::try_from(now.as_nanosecond()).unwrap_or(0),
         cpu: Some(host.cpu),

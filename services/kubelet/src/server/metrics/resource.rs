@@ -8,7 +8,7 @@ use daemon::http::{HttpResponse, metrics_response};
 
 use super::Kind::{Counter, Gauge};
 use super::{Page, instant, seconds};
-use crate::server::stats::{self, ContainerStats, NodeStats, PodStats, Usage};
+use crate::server::stats::{self, ContainerStats, NodeMemory, NodeStats, PodStats, Usage};
 use crate::shared::Shared;
 
 /// Reports runtime failures through `resource_scrape_error` instead of an error status.
@@ -29,7 +29,7 @@ fn stamped(value: impl std::fmt::Display, millis: i64) -> String {
 }
 
 fn node(page: &mut Page, host: &NodeStats, now: i64) {
-    let [all, _, available, _] = host.memory;
+    let NodeMemory { total: all, available, .. } = host.memory;
     let help = "Cumulative cpu time consumed by the node in core-seconds";
     page.single("node_cpu_usage_seconds_total", Counter, help, stamped(seconds(host.cpu), now));
     let help = "Current working set of the node in bytes";
@@ -108,7 +108,8 @@ mod tests {
             ..PodStats::default()
         };
         let mut page = Page::default();
-        node(&mut page, &NodeStats { memory: [100, 0, 60, 0], cpu: 1, ..NodeStats::default() }, 9);
+        let memory = NodeMemory { total: 100, available: 60, ..NodeMemory::default() };
+        node(&mut page, &NodeStats { memory, cpu: 1, ..NodeStats::default() }, 9);
         pods(&mut page, &[pod]);
         let text = page.into_text();
         for line in [

@@ -1,13 +1,14 @@
-//! Node-level resource usage, read from the kernel.
+//! Reads the resource usage of the node as a whole from /proc and statfs(2), for the Summary API and the metrics.
 
 use std::fs;
 use std::path::Path;
 
 use nix::sys::statvfs::statvfs;
+use procfs::net::{DeviceStatus, InterfaceDeviceStatus, RouteEntry};
+use procfs::{CpuTime, Current as _, CurrentSI as _, FromRead as _, KernelStats, LoadAverage, Meminfo};
 
 use super::Interface;
 use crate::cgroups::usage::{PRESSURES, Psi};
-use crate::machine_info::available_memory;
 
 /// File system capacity and availability, in bytes and inodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -33,12 +34,21 @@ impl FsStats {
     }
 }
 
+/// The node's memory in bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct NodeMemory {
+    pub total: u64,
+    pub free: u64,
+    /// The kernel's estimate of what is free or can be reclaimed.
+    pub available: u64,
+    pub anonymous: u64,
+}
+
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct NodeStats {
     /// CPU time since boot in nanoseconds.
     pub cpu: u64,
-    /// Total, free, available and anonymous bytes.
-    pub memory: [u64; 4],
+    pub memory: NodeMemory,
     /// Bytes in the page cache.
     pub cache: u64,
     /// Total and free bytes.
@@ -57,91 +67,101 @@ pub struct NodeStats {
 impl NodeStats {
     /// Blocks while the kernel lists the network interfaces and routes.
     pub(super) fn read() -> NodeStats {
-        let file = |path: &str| fs::read_to_string(path).unwrap_or_default();
-        let stat = file("/proc/stat");
-        let memory = file("/proc/meminfo");
-        let vm = file("/proc/vmstat");
-        let kib = |name: &str| field(&memory, &format!("{name}:")) * 1024;
-        let available = available_memory().and_then(|bytes| u64::try_from(bytes).ok()).unwrap_or(0);
-        NodeStats {
-            cpu: cpu_time(&stat),
-            memory: [kib("MemTotal"), kib("MemFree"), available, kib("AnonPages")],
-            cache: kib("Cached") + kib("Buffers"),
-            swap: (kib("SwapTotal"), kib("SwapFree")),
-            faults: (field(&vm, "pgfault"), field(&vm, "pgmajfault")),
-            tasks: (tasks(&file("/proc/loadavg")), file("/proc/sys/kernel/pid_max").trim().parse().unwrap_or(0)),
-            pressure: PRESSURES.map(|resource| Psi::parse(&file(&format!("/proc/pressure/{resource}")))),
-            booted_at: field(&stat, "btime"),
-            interfaces: interfaces(&file("/proc/net/dev"), &file("/proc/net/route")),
+        let mut stats = NodeStats::default();
+        if let Ok(kernel) = KernelStats::current() {
+            stats.cpu = busy_nanoseconds(&kernel.total);
+            stats.booted_at = kernel.btime;
         }
+        if let Ok(info) = Meminfo::current() {
+            stats.memory = NodeMemory {
+                total: info.mem_total,
+                free: info.mem_free,
+                available: info.mem_available.unwrap_or(0),
+                anonymous: info.anon_pages.unwrap_or(0),
+            };
+            stats.cache = info.cached + info.buffers;
+            stats.swap = (info.swap_total, info.swap_free);
+        }
+        let vmstat = procfs::vmstat().unwrap_or_default();
+        let counter = |name: &str| vmstat.get(name).map_or(0, |count| count.unsigned_abs());
+        stats.faults = (counter("pgfault"), counter("pgmajfault"));
+        // The field `max` is the number of tasks that exist.
+        let tasks = LoadAverage::current().map_or(0, |load| load.max);
+        let pid_max = procfs::sys::kernel::pid_max().map_or(0, i32::unsigned_abs);
+        stats.tasks = (tasks.into(), pid_max.into());
+        // These files have the same format as those of cgroups, whose parser reads both.
+        let pressure = |resource| fs::read_to_string(format!("/proc/pressure/{resource}")).unwrap_or_default();
+        stats.pressure = PRESSURES.map(|resource| Psi::parse(&pressure(resource)));
+        if let Ok(devices) = InterfaceDeviceStatus::current() {
+            stats.interfaces = interfaces(devices, &procfs::net::route().unwrap_or_default());
+        }
+        stats
     }
 }
 
-/// Parses the number on the line that starts with `name`.
-fn field(text: &str, name: &str) -> u64 {
-    let line = text.lines().find_map(|l| l.strip_prefix(name)?.strip_prefix([' ', '\t']));
-    line.and_then(|l| l.split_whitespace().next()?.parse().ok()).unwrap_or(0)
+/// Sums the CPU time in all states except idle and iowait. The time of guests is part of the user time already.
+fn busy_nanoseconds(time: &CpuTime) -> u64 {
+    let interrupts_and_steal: u64 = [time.irq_ms(), time.softirq_ms(), time.steal_ms()].into_iter().flatten().sum();
+    (time.user_ms() + time.nice_ms() + time.system_ms() + interrupts_and_steal) * 1_000_000
 }
 
-/// Sums the 10 ms ticks in the first line of /proc/stat, excluding idle and iowait.
-fn cpu_time(stat: &str) -> u64 {
-    let line = stat.lines().next().unwrap_or_default();
-    let ticks = line.split_whitespace().skip(1).take(8).map(|n| n.parse::<u64>().unwrap_or(0));
-    ticks.enumerate().filter(|(at, _)| !matches!(at, 3 | 4)).map(|(_, n)| n).sum::<u64>() * 10_000_000
-}
-
-fn tasks(loadavg: &str) -> u64 {
-    loadavg.split_whitespace().nth(3).and_then(|t| t.split('/').nth(1)?.parse().ok()).unwrap_or(0)
-}
-
-fn interfaces(devices: &str, routes: &str) -> Vec<Interface> {
-    let default = routes.lines().skip(1).find_map(|l| {
-        let mut columns = l.split_whitespace();
-        let name = columns.next()?;
-        (columns.next()? == "00000000").then_some(name)
-    });
-    let mut found: Vec<Interface> = devices.lines().skip(2).filter_map(interface).collect();
-    found.sort_by_key(|i| Some(i.name.as_str()) != default);
+/// Lists the interfaces by name, except that the one with the default route comes first. Leaves out the loopback
+/// interface, and the veth interfaces, whose traffic is attributed to the pods.
+fn interfaces(devices: InterfaceDeviceStatus, routes: &[RouteEntry]) -> Vec<Interface> {
+    let default = routes.iter().find(|route| route.destination.is_unspecified()).map(|route| &route.iface);
+    let is_listed = |device: &DeviceStatus| device.name != "lo" && !device.name.starts_with("veth");
+    let mut found: Vec<Interface> = devices.0.into_values().filter(is_listed).map(interface).collect();
+    found.sort_by_key(|interface| (Some(&interface.name) != default, interface.name.clone()));
     found
 }
 
 /// Lists the interfaces in the network namespace of a process.
 pub(super) fn interfaces_of(pid: i32) -> Vec<Interface> {
-    interfaces(&fs::read_to_string(format!("/proc/{pid}/net/dev")).unwrap_or_default(), "")
+    match InterfaceDeviceStatus::from_file(format!("/proc/{pid}/net/dev")) {
+        Ok(devices) => interfaces(devices, &[]),
+        Err(_) => Vec::new(),
+    }
 }
 
-fn interface(line: &str) -> Option<Interface> {
-    let (name, numbers) = line.split_once(':')?;
-    let numbers: Vec<u64> = numbers.split_whitespace().map(|n| n.parse().unwrap_or(0)).collect();
-    let name = name.trim();
-    // veth traffic is attributed to the pods.
-    if name == "lo" || name.starts_with("veth") || numbers.len() < 12 {
-        return None;
+fn interface(device: DeviceStatus) -> Interface {
+    Interface {
+        received: (device.recv_bytes, device.recv_errs),
+        sent: (device.sent_bytes, device.sent_errs),
+        packets: Some([device.recv_packets, device.recv_drop, device.sent_packets, device.sent_drop]),
+        name: device.name,
     }
-    let packets = Some([1, 3, 9, 11].map(|at| numbers[at]));
-    Some(Interface {
-        name: name.to_owned(),
-        received: (numbers[0], numbers[2]),
-        sent: (numbers[8], numbers[10]),
-        packets,
-    })
 }
 
 #[cfg(test)]
 mod tests {
+    use procfs::FromReadSI as _;
+    use procfs::net::RouteEntries;
+
     use super::*;
 
     #[test]
-    fn parses_host_stats() {
-        assert_eq!(cpu_time("cpu  1 2 3 100 50 4 5 6 7 8\ncpu0 1\n"), 21 * 10_000_000);
-        assert_eq!(field("MemFree:        7 kB\nMemTotal: 9 kB\n", "MemTotal:"), 9);
-        assert_eq!(field("pgfaults 3\npgfault 4\n", "pgfault"), 4);
-        assert_eq!(tasks("0.1 0.2 0.3 1/77 9"), 77);
-        let devices = "Inter-|\n face |\n    lo: 1 0 0 0 0 0 0 0 1 0 0 0 0 0 0 0\n  eth1: 5 11 1 12 0 0 0 0 6 13 2 14 0 0 0 0\n  eth0: 7 0 0 0 0 0 0 0 8 0 0 0 0 0 0 0\n veth1: 9 0 0 0 0 0 0 0 9 0 0 0 0 0 0 0\n";
-        let routes = "Iface Destination\neth1 0001A8C0 0\neth0 00000000 1\n";
-        let found = interfaces(devices, routes);
-        assert_eq!(found.iter().map(|i| i.name.as_str()).collect::<Vec<_>>(), ["eth0", "eth1"]);
+    fn idle_time_and_guests_do_not_count_as_busy() {
+        let text = "cpu  1 2 3 100 50 4 5 6 7 8\nctxt 1\nbtime 1\nprocesses 1\n";
+        let kernel = KernelStats::from_read(text.as_bytes(), procfs::current_system_info()).unwrap();
+        assert_eq!(busy_nanoseconds(&kernel.total), 21 * 10_000_000);
+    }
+
+    #[test]
+    fn the_interface_with_the_default_route_comes_first() {
+        let devices = "Inter-|\n face |\n    lo: 1 0 0 0 0 0 0 0 1 0 0 0 0 0 0 0\n  eth0: 5 11 1 12 0 0 0 0 6 13 2 14 0 0 0 0\n  eth1: 7 0 0 0 0 0 0 0 8 0 0 0 0 0 0 0\n veth1: 9 0 0 0 0 0 0 0 9 0 0 0 0 0 0 0\n";
+        let routes = "Iface\neth0 0001A8C0 0 1 0 0 0 00FFFFFF 0 0 0\neth1 00000000 1 3 0 0 0 00000000 0 0 0\n";
+        let devices = InterfaceDeviceStatus::from_read(devices.as_bytes()).unwrap();
+        let found = interfaces(devices, &RouteEntries::from_read(routes.as_bytes()).unwrap().0);
+        assert_eq!(found.iter().map(|interface| interface.name.as_str()).collect::<Vec<_>>(), ["eth1", "eth0"]);
         assert_eq!((found[1].received, found[1].sent), ((5, 1), (6, 2)));
         assert_eq!(found[1].packets, Some([11, 12, 13, 14]));
+    }
+
+    #[test]
+    fn the_files_of_this_kernel_are_read() {
+        let stats = NodeStats::read();
+        assert!(stats.cpu > 0 && stats.booted_at > 0 && stats.faults.0 > 0, "{stats:?}");
+        assert!(0 < stats.memory.available && stats.memory.available <= stats.memory.total, "{stats:?}");
+        assert!(0 < stats.tasks.0 && stats.tasks.1 > 0, "{stats:?}");
     }
 }

@@ -21,7 +21,7 @@ use crate::resources::{NodeResources, cgroup_resources};
 use crate::shared::Shared;
 use crate::volumes::csi;
 
-pub use host::{FsStats, NodeStats};
+pub use host::{FsStats, NodeMemory, NodeStats};
 
 /// Held while a request reads /proc or cgroups.
 static KERNEL_READS: Mutex<()> = Mutex::const_new(());

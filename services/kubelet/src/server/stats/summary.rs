@@ -6,7 +6,7 @@ use axum::extract::State;
 use axum::response::Json;
 use serde_json::{Value, json};
 
-use super::{ContainerStats, FsStats, Interface, NodeStats, PodStats, Usage, VolumeStats};
+use super::{ContainerStats, FsStats, Interface, NodeMemory, NodeStats, PodStats, Usage, VolumeStats};
 use crate::cgroups::usage::{PRESSURES, Psi};
 use crate::server::ErrorResponse;
 use crate::shared::Shared;
@@ -21,7 +21,7 @@ pub async fn serve(State(shared): State<Arc<Shared>>) -> Result<Json<Value>, Err
 }
 
 fn node(name: &str, host: &NodeStats, disk: FsStats, now: &str) -> Value {
-    let [all, free, available, anonymous] = host.memory;
+    let NodeMemory { total: all, free, available, anonymous } = host.memory;
     let started =
         jiff::Timestamp::from_second(i64::try_from(host.booted_at).unwrap_or(0)).map(apimachinery::time::rfc3339);
     let mut node = json!({
@@ -206,7 +206,8 @@ mod tests {
 
     #[test]
     fn the_node_counts_what_is_in_use() {
-        let host = NodeStats { memory: [100, 20, 60, 30], swap: (10, 4), ..NodeStats::default() };
+        let memory = NodeMemory { total: 100, free: 20, available: 60, anonymous: 30 };
+        let host = NodeStats { memory, swap: (10, 4), ..NodeStats::default() };
         let entry = node("n", &host, FsStats { capacity: 100, available: 40, inodes: 9, inodes_free: 5 }, "now");
         assert_eq!((&entry["memory"]["workingSetBytes"], &entry["memory"]["usageBytes"]), (&json!(40), &json!(80)));
         assert_eq!((&entry["fs"]["usedBytes"], &entry["swap"]["swapUsageBytes"]), (&json!(60), &json!(6)));

@@ -301,7 +301,7 @@ pub fn paths(root: &Path, uid: &str, record: &VolumeData, block: bool) -> Volume
         };
     }
     let dir = pod_volumes(root, uid).join(name);
-    let digest = format!("{:x}", Sha256::digest(&record.handle));
+    let digest = hex::encode(Sha256::digest(&record.handle));
     VolumePaths {
         record: dir.join(VOLUME_DATA_FILE),
         target: dir.join("mount"),
