@@ -254,7 +254,7 @@ fn restore_state(args: &Restore, dir: &Path, digest: [u8; 32]) -> Result<(), Off
     let (engine, _) = Engine::open(dir)?;
     // Opening verifies every record before anything is changed.
     Mvcc::open(engine.clone(), &mut LeaseTable::default())?;
-    let salt: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
+    let salt = hex::encode(digest);
     let own = (args.name.as_str(), args.initial_advertise_peer_urls.as_slice());
     let (cluster, member, initial_members) = membership::restored(&args.cluster, own, &salt)?;
     let identity = Identity { cluster, member, incarnation: membership::random_id(), is_initial_member: true };

@@ -65,11 +65,7 @@ impl Corruption {
 
 fn printable(key: &[u8]) -> String {
     let readable = !key.is_empty() && key.iter().all(|b| b.is_ascii_graphic());
-    if readable { String::from_utf8_lossy(key).into_owned() } else { format!("0x{}", hex(key)) }
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|b| format!("{b:02x}")).collect()
+    if readable { String::from_utf8_lossy(key).into_owned() } else { format!("0x{}", hex::encode(key)) }
 }
 
 fn checksum(family: &str, key: &[u8], payload: &[u8]) -> u32 {

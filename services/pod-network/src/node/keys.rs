@@ -101,7 +101,7 @@ mod tests {
     /// The first pair of RFC 7748, section 6.1.
     #[test]
     fn the_public_key_is_that_of_x25519() {
-        let key = |hex: &str| -> Key { std::array::from_fn(|i| u8::from_str_radix(&hex[2 * i..][..2], 16).unwrap()) };
+        let key = |text: &str| -> Key { hex::decode(text).unwrap().try_into().unwrap() };
         let pair = KeyPair::new(key("77076d0a7318a57d3c16c17251b26645df4c2f87ebc0992ab177fba51db92c2a")).unwrap();
         assert_eq!(pair.public, key("8520f0098930a754748b7ddcb43ef75a0dbf3a0d26381af4eba4a98eaa9b4e6a"));
     }

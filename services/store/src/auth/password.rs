@@ -15,7 +15,7 @@ pub fn hash(password: &str) -> String {
     let salt: [u8; SALT_BYTES] = rand::random();
     let mut sum = [0; SUM_BYTES];
     pbkdf2::derive(PBKDF2_HMAC_SHA512, ROUNDS, &salt, password.as_bytes(), &mut sum);
-    format!("{NAME}${ROUNDS}${}${}", hex(&salt), hex(&sum))
+    format!("{NAME}${ROUNDS}${}${}", hex::encode(salt), hex::encode(sum))
 }
 
 /// Compares a password with a hash; false for hashes of another format. Slow: must not run on a worker thread of the
@@ -23,17 +23,8 @@ pub fn hash(password: &str) -> String {
 pub fn verify(kept: &str, password: &str) -> bool {
     let parts: Vec<&str> = kept.split('$').collect();
     let [NAME, rounds, salt, sum] = parts[..] else { return false };
-    let (Ok(rounds), Some(salt), Some(sum)) = (rounds.parse(), unhex(salt), unhex(sum)) else { return false };
+    let (Ok(rounds), Ok(salt), Ok(sum)) = (rounds.parse(), hex::decode(salt), hex::decode(sum)) else { return false };
     pbkdf2::verify(PBKDF2_HMAC_SHA512, rounds, &salt, password.as_bytes(), &sum).is_ok()
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|b| format!("{b:02x}")).collect()
-}
-
-fn unhex(text: &str) -> Option<Vec<u8>> {
-    let pairs = text.as_bytes().chunks(2);
-    pairs.map(|pair| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok()).collect()
 }
 
 #[cfg(test)]

@@ -142,8 +142,7 @@ impl Auth {
 
 /// Generates a random token.
 fn new_token() -> String {
-    let letters = rand::random::<[u8; TOKEN_LETTERS]>();
-    letters.iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(rand::random::<[u8; TOKEN_LETTERS]>())
 }
 
 type Answer<'a, T> = Pin<Box<dyn Future<Output = Result<Response<T>, Status>> + Send + 'a>>;
