@@ -90,6 +90,7 @@ pub const SCENARIOS: &[Scenario] = &[
         ..namespace_only("autoscaling_long", CGROUPS, operations::autoscaling::long::run)
     },
     everywhere("streams", pods::streams::run),
+    namespace_only("blocked_calls", "it traces the node's processes from this host", faults::blocked_calls::run),
     everywhere("extension", cluster::extension::run),
     everywhere("refusals", operations::refusals::run),
     everywhere("configuration", config::configuration::run),

@@ -26,6 +26,7 @@ const FIRST: &[&str] = &[
     "controllers",
     "autoscaling",
     "streams",
+    "blocked_calls",
     "extension",
     "refusals",
     "configuration",

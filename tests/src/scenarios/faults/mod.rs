@@ -1,5 +1,6 @@
-//! Recovery from killed processes, restarts and power cuts.
+//! Recovery from killed processes, restarts, power cuts and system calls that hang.
 
+pub mod blocked_calls;
 pub mod control_plane_faults;
 pub mod kills;
 pub mod node_faults;

@@ -98,11 +98,12 @@ fn has_lost_a_task(status: &init_api::Service) -> bool {
     status.last_exit == format!("exit code {EXIT_CODE}")
 }
 
-struct Service<'a> {
-    context: &'a Context,
+/// A service of a node in namespaces, seen from this host.
+pub(super) struct Service<'a> {
+    pub context: &'a Context,
     /// The ID that the node's PID 1 has on this host.
-    init: &'a str,
-    name: &'static str,
+    pub init: &'a str,
+    pub name: &'static str,
 }
 
 impl Service<'_> {
@@ -125,7 +126,7 @@ impl Service<'_> {
     }
 
     /// Lists the tasks, as soon as the service runs.
-    fn tasks(&self) -> Result<BTreeSet<String>> {
+    pub fn tasks(&self) -> Result<BTreeSet<String>> {
         let earlier = self.last_logged(LIST_PREFIX);
         let mut tasks = BTreeSet::new();
         self.context.eventually(&format!("the tasks of {}", self.name), || {
@@ -183,7 +184,7 @@ impl Service<'_> {
         Ok(())
     }
 
-    fn process(&self) -> Result<Pid> {
+    pub fn process(&self) -> Result<Pid> {
         let is_it = |id: &&String| {
             let arguments = fs::read_to_string(format!("/proc/{id}/cmdline")).unwrap_or_default();
             arguments.split('\0').next().is_some_and(|program| Path::new(program).ends_with(self.name))
