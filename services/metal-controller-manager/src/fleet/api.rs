@@ -13,8 +13,8 @@ use tokio::time::timeout;
 use tracing::info;
 
 use super::job::NAMESPACE;
-use super::kinds::{MACHINES, Machine, Metadata, POOLS, Pool, SHUTDOWN, Taint, out_of_service};
-use super::plan::{Event, Fleet, Write};
+use super::kinds::{MACHINES, Machine, Metadata, POOLS, Pool, SHUTDOWN, TaintOwner, out_of_service};
+use super::plan::{Event, Snapshot, Write};
 
 static NODE: FieldMask = FieldMask::Except(&[METADATA, ("status", FieldMask::Except(&[("images", FieldMask::Skip)]))]);
 const CACHE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -54,13 +54,20 @@ impl Api {
         api
     }
 
-    pub fn read(&self, leader: &str) -> Fleet {
+    pub fn read(&self, leader: &str) -> Snapshot {
         let mut machines: Vec<Arc<Machine>> = self.machines.cached_in("").iter().map(CachedObject::typed).collect();
         machines.sort_by(|a, b| a.metadata.name.cmp(&b.metadata.name));
         let mut pools: Vec<Arc<Pool>> = self.pools.cached_in("").iter().map(CachedObject::typed).collect();
         pools.sort_by(|a, b| a.metadata.name.cmp(&b.metadata.name));
         let nodes = self.nodes.cached_in("").iter().map(CachedObject::typed).collect();
-        Fleet { machines, pools, nodes, leader: leader.to_owned(), now: Instant::now(), time: jiff::Timestamp::now() }
+        Snapshot {
+            machines,
+            pools,
+            nodes,
+            leader: leader.to_owned(),
+            now: Instant::now(),
+            time: jiff::Timestamp::now(),
+        }
     }
 
     pub async fn write(&self, write: Write) -> Result<(), Error> {
@@ -88,7 +95,7 @@ impl Api {
             Write::Taint { node, version, is_wanted } => {
                 let Some(cached) = self.nodes.get("", &node) else { return Ok(()) };
                 let mut taints = tree::items(&cached, &["spec", "taints"]).to_vec();
-                taints.retain(|taint| Taint::read(taint) != Some(Taint::Ours));
+                taints.retain(|taint| TaintOwner::read(taint) != Some(TaintOwner::Ours));
                 if is_wanted {
                     let mut taint = out_of_service();
                     taint["timeAdded"] = time::now_rfc3339().into();

@@ -14,7 +14,7 @@ use tracing::{info, warn};
 
 use super::evacuation;
 use super::kinds::{MACHINES, Machine, Node, Reason, reason};
-use super::plan::{Job, NO_NETWORK_BOOT, Report, UNAUTHORIZED, WAKE_ON_LAN};
+use super::plan::{Job, JobReport, NO_NETWORK_BOOT, UNAUTHORIZED, WAKE_ON_LAN};
 
 /// The only namespace whose Secrets this process may read.
 pub const NAMESPACE: &str = "corten-machines";
@@ -54,7 +54,7 @@ pub struct Runner {
 }
 
 impl Runner {
-    pub async fn run(&self, job: &Job, access: Access) -> Report {
+    pub async fn run(&self, job: &Job, access: Access) -> JobReport {
         let machine = job.machine.metadata.name.as_str();
         let mut is_evacuated = None;
         if job.checks_evacuation {
@@ -77,7 +77,7 @@ impl Runner {
             order = Some((action, outcome));
         }
         let reading = async { Ok::<_, Reason>((identity?, bmc?.power().await.map_err(fault)?)) }.await;
-        Report { at: Instant::now(), order, reading, is_evacuated }
+        JobReport { at: Instant::now(), order, reading, is_evacuated }
     }
 
     async fn order(&self, job: &Job, bmc: &Bmc, action: Action, seen: &Result<Identity, Reason>) -> Result<(), Reason> {

@@ -25,7 +25,7 @@ use tracing::{info, warn};
 use api::Api;
 use job::{Access, Runner};
 use kinds::{MACHINES, definitions, reason};
-use plan::{Fleet, Job, Memory, Report};
+use plan::{Job, JobReport, ObservedState, Snapshot};
 
 /// The resolution of the plan's waits, and of the polling of BMCs.
 const TICK: Duration = Duration::from_secs(1);
@@ -47,7 +47,7 @@ pub async fn run(client: &Client, kubeconfig: &Path, node_name: &str) {
         }
         let fleet = api.read(node_name);
         jobs.follow(&fleet, &api.secrets);
-        let plan = plan::plan(&fleet, &mut jobs.memories);
+        let plan = plan::plan(&fleet, &mut jobs.observed);
         // A node can change its Node as often as it likes.
         let rest = sleep(cooldown_after(fleet.now.elapsed()));
         plan.jobs.into_iter().for_each(|job| jobs.start(&runner, job));
@@ -65,7 +65,7 @@ pub async fn run(client: &Client, kubeconfig: &Path, node_name: &str) {
         }
         rest.await;
         let is_urgent =
-            fleet.machines.iter().any(|it| it.is_waking() || (it.operation().is_some() && !it.is_excused()));
+            fleet.machines.iter().any(|it| it.is_waking() || (it.operation().is_some() && !it.is_planned_outage()));
         tokio::select! {
             _ = machines.recv() => {}
             _ = nodes.recv() => {}
@@ -86,9 +86,9 @@ async fn install(client: &Client) {
 /// The maps are by the Machine's UID.
 #[derive(Default)]
 struct Jobs {
-    memories: HashMap<String, Memory>,
+    observed: HashMap<String, ObservedState>,
     bmcs: HashMap<String, Contact>,
-    running: JoinSet<(Job, Report)>,
+    running: JoinSet<(Job, JobReport)>,
 }
 
 struct Contact {
@@ -104,18 +104,18 @@ impl Drop for Contact {
 
 impl Jobs {
     /// Forgets Machines that are gone, and all that was read through another address or password.
-    fn follow(&mut self, fleet: &Fleet, secrets: &Informer) {
+    fn follow(&mut self, fleet: &Snapshot, secrets: &Informer) {
         for machine in &fleet.machines {
             let (uid, access) = (&machine.metadata.uid, job::access(machine, secrets));
             if self.bmcs.get(uid).is_none_or(|known| known.access != access) {
                 self.bmcs.insert(uid.clone(), Contact { access, job: None });
-                self.memories.remove(uid);
+                self.observed.remove(uid);
             }
         }
         if self.bmcs.len() > fleet.machines.len() {
             let present: HashSet<&String> = fleet.machines.iter().map(|machine| &machine.metadata.uid).collect();
             self.bmcs.retain(|uid, _| present.contains(uid));
-            self.memories.retain(|uid, _| present.contains(uid));
+            self.observed.retain(|uid, _| present.contains(uid));
         }
     }
 
@@ -129,14 +129,14 @@ impl Jobs {
         })));
     }
 
-    fn finish(&mut self, api: &Api, done: Option<(Id, (Job, Report))>) {
+    fn finish(&mut self, api: &Api, done: Option<(Id, (Job, JobReport))>) {
         let Some((id, (job, report))) = done else { return };
         let metadata = &job.machine.metadata;
         if let Some((action, Ok(()))) = &report.order {
             api.note(MACHINES, metadata, ("Normal", reason("PowerOrdered", format!("sent the order {action:?}"))));
         }
         let awaited = self.bmcs.get_mut(&metadata.uid).and_then(|contact| contact.job.take_if(|job| job.id() == id));
-        if let Some(memory) = self.memories.get_mut(&metadata.uid).filter(|_| awaited.is_some()) {
+        if let Some(memory) = self.observed.get_mut(&metadata.uid).filter(|_| awaited.is_some()) {
             memory.finish(report);
         }
     }

@@ -32,16 +32,15 @@ impl From<&Value> for Machine {
 }
 
 impl Machine {
-    pub fn step(&self) -> Option<Step> {
+    pub fn step(&self) -> Option<OperationStep> {
         self.status.last_operation.as_ref().map(|operation| operation.step)
     }
 
     /// The operation that has not ended.
     pub fn operation(&self) -> Option<&Operation> {
-        self.status
-            .last_operation
-            .as_ref()
-            .filter(|it| !matches!(it.step, Step::Succeeded | Step::Cancelled | Step::Failed))
+        self.status.last_operation.as_ref().filter(|it| {
+            !matches!(it.step, OperationStep::Succeeded | OperationStep::Cancelled | OperationStep::Failed)
+        })
     }
 
     /// Of the last operation, even if that has ended.
@@ -49,12 +48,15 @@ impl Machine {
         self.status.last_operation.as_ref().map(|operation| operation.cause)
     }
 
-    pub fn stage(&self) -> Option<Stage> {
+    pub fn stage(&self) -> Option<ProvisioningStep> {
         self.provisioning.as_ref().map(|provisioning| provisioning.step)
     }
 
     pub fn is_provisioning(&self) -> bool {
-        matches!(self.stage(), Some(Stage::Booting | Stage::Installing | Stage::Joining))
+        matches!(
+            self.stage(),
+            Some(ProvisioningStep::Booting | ProvisioningStep::Installing | ProvisioningStep::Joining)
+        )
     }
 
     /// An order that is used up may stay in the spec.
@@ -63,15 +65,15 @@ impl Machine {
             .erase
             .as_ref()
             .zip(self.provisioning.as_ref())
-            .is_some_and(|(order, it)| !it.spent_orders.contains(order))
+            .is_some_and(|(order, it)| !it.used_erase_requests.contains(order))
     }
 
     pub fn is_waking(&self) -> bool {
-        (self.cause(), self.step()) == (Some(Cause::Sleep), Some(Step::PoweringOn))
+        (self.cause(), self.step()) == (Some(Cause::Sleep), Some(OperationStep::PoweringOn))
     }
 
     /// Tells whether it may be down on purpose.
-    pub fn is_excused(&self) -> bool {
+    pub fn is_planned_outage(&self) -> bool {
         self.operation().is_some_and(|it| it.cause != Cause::Repair || self.spec.power == PowerPolicy::Off)
     }
 
@@ -146,7 +148,7 @@ pub struct PowerStatus {
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 pub struct Operation {
     pub cause: Cause,
-    pub step: Step,
+    pub step: OperationStep,
     pub since: String,
     pub attempts: u32,
     pub erase: Option<String>,
@@ -161,7 +163,7 @@ pub enum Cause {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Deserialize, Serialize)]
-pub enum Step {
+pub enum OperationStep {
     ShuttingDown,
     PoweringOff,
     Fenced,
@@ -176,13 +178,14 @@ pub enum Step {
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Provisioning {
-    pub step: Stage,
+    pub step: ProvisioningStep,
     pub message: String,
-    pub spent_orders: Vec<String>,
+    #[serde(rename = "spentOrders")]
+    pub used_erase_requests: Vec<String>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Deserialize)]
-pub enum Stage {
+pub enum ProvisioningStep {
     #[default]
     Discovered,
     Booting,

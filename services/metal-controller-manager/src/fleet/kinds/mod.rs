@@ -10,8 +10,10 @@ use client::Resource;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-pub use machine::{Cause, Hardware, Machine, Operation, PowerPolicy, PowerStatus, Stage, Status, Step};
-pub use node::{Health, Node, SHUTDOWN, Taint, out_of_service};
+pub use machine::{
+    Cause, Hardware, Machine, Operation, OperationStep, PowerPolicy, PowerStatus, ProvisioningStep, Status,
+};
+pub use node::{Health, Node, SHUTDOWN, TaintOwner, out_of_service};
 pub use pool::{Pool, PoolStatus, Repair};
 
 const GROUP: &str = "metal.corten.dev";

@@ -28,11 +28,11 @@ pub struct Node {
     pub name: String,
     pub version: String,
     pub health: Health,
-    pub taint: Option<Taint>,
+    pub taint: Option<TaintOwner>,
     pub is_cordoned: bool,
     pub is_to_be_deleted: bool,
     pub boot_id: String,
-    pub is_told_to_shut_down: bool,
+    pub is_shutdown_requested: bool,
     /// The kubelet's last word before the power goes.
     pub is_shutting_down: bool,
     pub is_control_plane: bool,
@@ -47,17 +47,17 @@ pub enum Health {
     Ready,
     /// The kubelet says so itself, so the server has power.
     NotReady,
-    Silent,
+    Unknown,
 }
 
 /// Whose out-of-service taint it is.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Taint {
+pub enum TaintOwner {
     Ours,
     Foreign,
 }
 
-impl Taint {
+impl TaintOwner {
     pub fn read(taint: &Value) -> Option<Self> {
         (taint["key"] == OUT_OF_SERVICE).then(|| if taint["value"] == FENCED { Self::Ours } else { Self::Foreign })
     }
@@ -79,12 +79,12 @@ impl From<&Value> for Node {
             version: meta::resource_version(node).to_owned(),
             health: match ready.and_then(|ready| ready["status"].as_str()) {
                 Some("True") => Health::Ready,
-                Some("Unknown") => Health::Silent,
+                Some("Unknown") => Health::Unknown,
                 _ => Health::NotReady,
             },
-            taint: taints.iter().find_map(Taint::read),
+            taint: taints.iter().find_map(TaintOwner::read),
             is_to_be_deleted: taints.iter().any(|taint| taint["key"] == TO_BE_DELETED),
-            is_told_to_shut_down: meta::annotation(node, SHUTDOWN) == Some(boot_id.as_str()),
+            is_shutdown_requested: meta::annotation(node, SHUTDOWN) == Some(boot_id.as_str()),
             boot_id,
             is_shutting_down: ready.is_some_and(|it| tree::str_at(it, &["message"]).contains("node is shutting down")),
             is_cordoned: tree::bool_at(node, &["spec", "unschedulable"]),

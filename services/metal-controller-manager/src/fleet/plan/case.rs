@@ -4,10 +4,10 @@ use std::time::{Duration, Instant};
 
 use bmc::Power;
 
-use super::identity::Claims;
+use super::identity::IdentityIndex;
 use super::limits::{Limits, Quorum};
-use super::{Fleet, Memory};
-use crate::fleet::kinds::{Health, Machine, Node, Pool, Reason, Repair, Step, reason};
+use super::{ObservedState, Snapshot};
+use crate::fleet::kinds::{Health, Machine, Node, OperationStep, Pool, Reason, Repair, reason};
 
 /// After this time a shutdown has ended, an order has taken effect, and a Node without power is no longer Ready.
 pub const SETTLE: Duration = Duration::from_secs(300);
@@ -16,35 +16,35 @@ const BOOT: Duration = Duration::from_secs(900);
 /// The reason for as long as this leader has not heard from the BMC. It is never shown.
 pub const NOT_READ: &str = "NotRead";
 
-pub struct Case<'a> {
-    pub fleet: &'a Fleet,
+pub struct MachineContext<'a> {
+    pub fleet: &'a Snapshot,
     pub machine: &'a Machine,
     pub node: Option<&'a Node>,
     pub pool: Option<&'a Pool>,
-    pub memory: &'a Memory,
+    pub memory: &'a ObservedState,
     pub identity: Result<Reason, Reason>,
     /// Whether the BMC can be trusted with a power-off.
     pub control: Result<(), Reason>,
     pub is_contradicted: bool,
     pub quorum: Result<Quorum, Reason>,
-    pub restraint: Option<Reason>,
+    pub repair_blocker: Option<Reason>,
 }
 
-impl<'a> Case<'a> {
+impl<'a> MachineContext<'a> {
     pub fn new(
-        fleet: &'a Fleet,
+        fleet: &'a Snapshot,
         machine: &'a Machine,
-        memory: &'a mut Memory,
-        claims: &Claims<'_>,
+        memory: &'a mut ObservedState,
+        claims: &IdentityIndex<'_>,
         limits: &Limits<'a>,
     ) -> Self {
         let name = machine.metadata.name.as_str();
         let node = limits.nodes.get(name).copied();
         memory.observe(machine, node, fleet.now);
         let unready = node.filter(|node| node.health != Health::Ready);
-        let restraint = unready.and_then(|node| limits.restraint(machine, node));
-        if restraint.is_some() {
-            memory.spared_at = Some(fleet.now);
+        let repair_blocker = unready.and_then(|node| limits.repair_blocker(machine, node));
+        if repair_blocker.is_some() {
+            memory.grace_period_start = Some(fleet.now);
         }
         let was_contradicted = machine.status.power.as_ref().is_some_and(|power| power.contradicted);
         let is_contradicted = (was_contradicted && memory.power() != Some(Power::On))
@@ -53,7 +53,7 @@ impl<'a> Case<'a> {
             _ if machine.spec.bmc.is_none() => Err(reason("NoBMC", "spec.bmc is not set")),
             None => Err(reason(NOT_READ, "")),
             Some(Err(fault)) => Err(fault.clone()),
-            Some(Ok((seen, _))) => claims.judge_bmc(machine, seen).and_then(|()| match is_contradicted {
+            Some(Ok((seen, _))) => claims.check_bmc(machine, seen).and_then(|()| match is_contradicted {
                 true => Err(reason("Contradicted", "the BMC reported Off while the Node stayed Ready")),
                 false => Ok(()),
             }),
@@ -64,11 +64,11 @@ impl<'a> Case<'a> {
             node,
             pool: fleet.pools_of(machine).next(),
             memory,
-            identity: claims.judge_node(machine, node),
+            identity: claims.check_node(machine, node),
             control,
             is_contradicted,
             quorum: limits.quorum_without(name),
-            restraint,
+            repair_blocker,
         }
     }
 
@@ -102,21 +102,22 @@ impl<'a> Case<'a> {
         self.memory.quiet_for(self.fleet.now) >= SETTLE
     }
 
-    pub fn is_beyond_doubt(&self) -> Result<(), Reason> {
+    pub fn verify_identity(&self) -> Result<(), Reason> {
         self.identity.clone().and(self.control.clone())
     }
 
     pub fn may_power_off(&self) -> Result<(), Reason> {
-        self.quorum.clone().and(self.is_beyond_doubt())
+        self.quorum.clone().and(self.verify_identity())
     }
 
     pub fn may_repair(&self) -> Result<(), Reason> {
-        self.restraint.clone().map_or(Ok(()), Err)?;
+        self.repair_blocker.clone().map_or(Ok(()), Err)?;
         self.may_power_off()?;
         // Otherwise the last nodes to return from an outage would be fenced as soon as they are few enough.
         let after = self.policy().map_or(Duration::MAX, |policy| policy.after);
-        let is_down = self.reads(Power::Off) && matches!(self.machine.step(), Some(Step::PoweringOff | Step::Fenced));
-        if !is_down && !self.has_lasted(self.memory.spared_at, after) {
+        let is_down = self.reads(Power::Off)
+            && matches!(self.machine.step(), Some(OperationStep::PoweringOff | OperationStep::Fenced));
+        if !is_down && !self.has_lasted(self.memory.grace_period_start, after) {
             return Err(reason("GracePeriod", "the repair was interrupted, so repair.after begins again"));
         }
         Ok(())

@@ -15,9 +15,9 @@ pub const WRONG_SERVER: &str = "WrongServer";
 pub const SHARED_UUID: &str = "SharedUUID";
 
 /// The names of the Machines that have each MAC address and UUID.
-pub struct Claims<'a>(HashMap<&'a str, Vec<&'a str>>);
+pub struct IdentityIndex<'a>(HashMap<&'a str, Vec<&'a str>>);
 
-impl<'a> Claims<'a> {
+impl<'a> IdentityIndex<'a> {
     pub fn new(machines: &'a [Arc<Machine>]) -> Self {
         let mut claims: HashMap<&str, Vec<&str>> = HashMap::with_capacity(2 * machines.len());
         for machine in machines {
@@ -37,7 +37,7 @@ impl<'a> Claims<'a> {
     }
 
     /// The condition Identified.
-    pub fn judge_node(&self, machine: &Machine, node: Option<&Node>) -> Result<Reason, Reason> {
+    pub fn check_node(&self, machine: &Machine, node: Option<&Node>) -> Result<Reason, Reason> {
         if let Some(field) = node.and_then(|node| mismatch(machine, node)) {
             let message = format!("the Node does not match {field}; if the hardware was changed, remove that field");
             return Err(reason("NodeMismatch", message));
@@ -58,7 +58,7 @@ impl<'a> Claims<'a> {
         })
     }
 
-    pub fn judge_bmc(&self, machine: &Machine, seen: &Identity) -> Result<(), Reason> {
+    pub fn check_bmc(&self, machine: &Machine, seen: &Identity) -> Result<(), Reason> {
         let wrong = |why: &str| Err(reason(WRONG_SERVER, format!("spec.bmc.url leads to another server: {why}")));
         if let Some(clash) = self.clash(machine, &seen.macs) {
             return wrong(&clash);

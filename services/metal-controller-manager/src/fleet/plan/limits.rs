@@ -5,8 +5,8 @@ use std::net::IpAddr;
 
 use apimachinery::intstr::{self, Round};
 
-use super::Fleet;
-use crate::fleet::kinds::{Health, Machine, Node, Pool, Reason, Taint, reason};
+use super::Snapshot;
+use crate::fleet::kinds::{Health, Machine, Node, Pool, Reason, TaintOwner, reason};
 
 #[derive(Clone, Copy, Default)]
 pub struct Count {
@@ -24,7 +24,7 @@ pub struct Quorum {
 }
 
 pub struct Limits<'a> {
-    fleet: &'a Fleet,
+    fleet: &'a Snapshot,
     pub nodes: HashMap<&'a str, &'a Node>,
     /// The control plane, with an address for each machine that can be relied on.
     members: BTreeMap<&'a str, Option<IpAddr>>,
@@ -33,7 +33,7 @@ pub struct Limits<'a> {
 }
 
 impl<'a> Limits<'a> {
-    pub fn new(fleet: &'a Fleet) -> Self {
+    pub fn new(fleet: &'a Snapshot) -> Self {
         let nodes: HashMap<&str, &Node> = fleet.nodes.iter().map(|node| (node.name.as_str(), &**node)).collect();
         let mut members = BTreeMap::new();
         for node in fleet.nodes.iter().filter(|node| node.is_control_plane) {
@@ -47,7 +47,7 @@ impl<'a> Limits<'a> {
             if machine.status.control_plane || members.contains_key(name) {
                 members.entry(name).or_default().take_if(|_| machine.operation().is_some());
             }
-            let node = nodes.get(name).filter(|_| !machine.is_excused() && !machine.is_provisioning());
+            let node = nodes.get(name).filter(|_| !machine.is_planned_outage() && !machine.is_provisioning());
             let add = |count: &mut Count| {
                 count.machines += 1;
                 count.expected += i64::from(node.is_some());
@@ -85,7 +85,7 @@ impl<'a> Limits<'a> {
     }
 
     /// The condition RepairAllowed. Many failures at once have a common cause, which no power cycle mends.
-    pub fn judge_pool(&self, pool: &Pool) -> Result<(), Reason> {
+    pub fn check_pool(&self, pool: &Pool) -> Result<(), Reason> {
         let repair = pool.repair.as_ref().map_err(Reason::clone)?;
         let leader = self.fleet.leader.as_str();
         if self.nodes.get(leader).is_none_or(|node| node.health != Health::Ready) {
@@ -103,7 +103,7 @@ impl<'a> Limits<'a> {
     }
 
     /// Says why an unready Node must be left alone, whatever its BMC could do.
-    pub fn restraint(&self, machine: &Machine, node: &Node) -> Option<Reason> {
+    pub fn repair_blocker(&self, machine: &Machine, node: &Node) -> Option<Reason> {
         let mut pools = self.fleet.pools_of(machine);
         let Some(pool) = pools.next() else { return Some(reason("NoPolicy", "no MachinePool selects it")) };
         if let Some(other) = pools.next() {
@@ -114,9 +114,13 @@ impl<'a> Limits<'a> {
             (machine.spec.paused, "Paused", "spec.paused is set"),
             (machine.is_provisioning(), "Provisioning", "its installation has not ended"),
             (node.is_cordoned, "Cordoned", "the Node is cordoned, as for an upgrade or maintenance"),
-            (node.taint == Some(Taint::Foreign), "OutOfService", "somebody else has taken the Node out of service"),
+            (
+                node.taint == Some(TaintOwner::Foreign),
+                "OutOfService",
+                "somebody else has taken the Node out of service",
+            ),
         ];
         let own = table.into_iter().find(|(applies, ..)| *applies).map(|(_, name, message)| reason(name, message));
-        own.or_else(|| self.judge_pool(pool).err())
+        own.or_else(|| self.check_pool(pool).err())
     }
 }

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use bmc::{Action, Identity, Power};
 
-use crate::fleet::kinds::{Health, Machine, Node, Reason, Stage, Step};
+use crate::fleet::kinds::{Health, Machine, Node, OperationStep, ProvisioningStep, Reason};
 
 /// A BMC takes up to 11 s to follow an order, and may lose one that comes meanwhile.
 const ORDER_INTERVAL: Duration = Duration::from_secs(30);
@@ -18,7 +18,7 @@ pub const WAKE_ON_LAN: &str = "WakeOnLAN";
 
 /// The outcome of a [`super::Job`].
 #[derive(Clone, Debug)]
-pub struct Report {
+pub struct JobReport {
     pub at: Instant,
     pub order: Option<(Action, Result<(), Reason>)>,
     /// Taken after the order.
@@ -28,8 +28,8 @@ pub struct Report {
 }
 
 #[derive(Debug, Default)]
-pub struct Memory {
-    pub(super) report: Option<Report>,
+pub struct ObservedState {
+    pub(super) report: Option<JobReport>,
     /// Why the last order failed.
     pub(super) refusal: Option<Reason>,
     pub(super) is_busy: bool,
@@ -39,21 +39,21 @@ pub struct Memory {
     pub(super) readiness: Option<(Option<bool>, Instant)>,
     pub(super) unready_since: Option<Instant>,
     /// When it was last Ready, or kept from being repaired by a limit. A new leader must assume that it just was.
-    pub(super) spared_at: Option<Instant>,
+    pub(super) grace_period_start: Option<Instant>,
     pub(super) off_but_ready_since: Option<Instant>,
     pub(super) step_since: Option<Instant>,
     /// When the power button was first pressed in this step.
     pub(super) shutdown_since: Option<Instant>,
     /// The kubelet has reported a shutdown, and nothing since.
     pub(super) has_seen_shutdown: bool,
-    step: Option<Step>,
+    step: Option<OperationStep>,
     order: Option<(Action, Instant)>,
     /// The BMC has taken a ForceOff, and has answered for the same server ever since.
     is_forced_off: bool,
 }
 
-impl Memory {
-    pub fn finish(&mut self, report: Report) {
+impl ObservedState {
+    pub fn finish(&mut self, report: JobReport) {
         let reading = report.reading.as_ref().ok();
         let has_started = self.power() == Some(Power::Off) && reading.is_some_and(|(_, power)| *power != Power::Off);
         if has_started {
@@ -71,12 +71,12 @@ impl Memory {
 
     pub(super) fn observe(&mut self, machine: &Machine, node: Option<&Node>, now: Instant) {
         let health = node.map(|node| node.health);
-        if health != Some(Health::Silent) {
+        if health != Some(Health::Unknown) {
             self.has_seen_shutdown = node.is_some_and(|node| node.is_shutting_down);
         }
         let since = |old: Option<Instant>, holds: bool| holds.then(|| old.unwrap_or(now));
         let is_ready = health == Some(Health::Ready);
-        self.spared_at = self.spared_at.filter(|_| !is_ready).or(Some(now));
+        self.grace_period_start = self.grace_period_start.filter(|_| !is_ready).or(Some(now));
         self.unready_since = since(self.unready_since, health.is_some() && !is_ready);
         self.off_but_ready_since = since(self.off_but_ready_since, is_ready && self.power() == Some(Power::Off));
         let readiness = health.map(|_| is_ready);
@@ -85,9 +85,9 @@ impl Memory {
             (self.step, self.step_since) = (machine.step(), Some(now));
             (self.refusal, self.shutdown_since) = (None, None);
             // That order has been followed, and must not delay the next start.
-            self.order.take_if(|(action, _)| *action == Action::On && self.step == Some(Step::Succeeded));
+            self.order.take_if(|(action, _)| *action == Action::On && self.step == Some(OperationStep::Succeeded));
         }
-        self.is_forced_off &= matches!(self.step, Some(Step::PoweringOff | Step::Fenced));
+        self.is_forced_off &= matches!(self.step, Some(OperationStep::PoweringOff | OperationStep::Fenced));
     }
 
     pub(super) fn identity(&self) -> Option<&Identity> {
@@ -107,7 +107,7 @@ impl Memory {
     }
 
     /// An Off that follows no order of ours may be the moment before a start.
-    pub(super) fn has_obeyed(&self) -> bool {
+    pub(super) fn power_off_confirmed(&self) -> bool {
         self.is_forced_off && self.power() == Some(Power::Off)
     }
 
@@ -128,11 +128,11 @@ impl Memory {
     /// BMCs have no events that work everywhere, so they are polled.
     pub(super) fn is_reading_due(&self, machine: &Machine, now: Instant) -> bool {
         let Some(report) = &self.report else { return true };
-        let is_at_rest = machine.operation().is_none_or(|operation| operation.step == Step::Asleep);
+        let is_at_rest = machine.operation().is_none_or(|operation| operation.step == OperationStep::Asleep);
         let interval = match &report.reading {
             // BMCs lock an account after a few failures.
             Err(fault) if fault.name == UNAUTHORIZED => Duration::from_secs(600),
-            _ if is_at_rest && machine.stage() != Some(Stage::Booting) => Duration::from_secs(60),
+            _ if is_at_rest && machine.stage() != Some(ProvisioningStep::Booting) => Duration::from_secs(60),
             Ok(_) if self.quiet_for(now) < ORDER_INTERVAL => Duration::from_millis(500),
             _ => Duration::from_secs(10),
         };

@@ -20,19 +20,19 @@ use bmc::{Action, Identity};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::kinds::{Cause, Health, Machine, Node, Pool, PoolStatus, PowerPolicy, Status, Step};
-use case::Case;
-use identity::Claims;
+use super::kinds::{Cause, Health, Machine, Node, OperationStep, Pool, PoolStatus, PowerPolicy, Status};
+use case::MachineContext;
+use identity::IdentityIndex;
 use limits::{Limits, Quorum};
-pub use memory::{Memory, NO_NETWORK_BOOT, Report, UNAUTHORIZED, WAKE_ON_LAN};
+pub use memory::{JobReport, NO_NETWORK_BOOT, ObservedState, UNAUTHORIZED, WAKE_ON_LAN};
 pub use status::Event;
-use steps::{Move, Next};
+use steps::{Decision, Next};
 
 /// No routine reading begins while this many jobs run.
 const MAX_JOBS: usize = 64;
 
 #[derive(Clone)]
-pub struct Fleet {
+pub struct Snapshot {
     /// Machines and pools are sorted by name, so that every pass gives the same messages.
     pub machines: Vec<Arc<Machine>>,
     pub pools: Vec<Arc<Pool>>,
@@ -44,7 +44,7 @@ pub struct Fleet {
     pub time: Timestamp,
 }
 
-impl Fleet {
+impl Snapshot {
     fn pools_of<'a>(&'a self, machine: &'a Machine) -> impl Iterator<Item = &'a Pool> {
         self.pools.iter().map(|pool| &**pool).filter(|pool| pool.selector.matches(machine.metadata.labels.as_ref()))
     }
@@ -98,34 +98,34 @@ pub struct Plan {
     pub jobs: Vec<Job>,
 }
 
-/// `memories` are by the Machine's UID. Each job that is not replaced must end in [`Memory::finish`].
-pub fn plan(fleet: &Fleet, memories: &mut HashMap<String, Memory>) -> Plan {
-    let claims = Claims::new(&fleet.machines);
+/// `observed` are by the Machine's UID. Each job that is not replaced must end in [`ObservedState::finish`].
+pub fn plan(fleet: &Snapshot, observed: &mut HashMap<String, ObservedState>) -> Plan {
+    let claims = IdentityIndex::new(&fleet.machines);
     let mut limits = Limits::new(fleet);
     let mut unclaimed = limits.nodes.clone();
     let mut plan = Plan::default();
     let mut routine = Vec::new();
     for machine in &fleet.machines {
         unclaimed.remove(machine.metadata.name.as_str());
-        let memory = memories.entry(machine.metadata.uid.clone()).or_default();
-        let case = Case::new(fleet, machine, memory, &claims, &limits);
-        let next = steps::next(&case);
-        plan.writes.extend(write(machine, &case, &next));
-        let is_urgent = (machine.operation().is_some() && !machine.is_excused())
-            || (machine.is_waking() && case.memory.read_at().is_none());
-        match job(machine, &case, &next) {
+        let memory = observed.entry(machine.metadata.uid.clone()).or_default();
+        let context = MachineContext::new(fleet, machine, memory, &claims, &limits);
+        let next = steps::next(&context);
+        plan.writes.extend(write(machine, &context, &next));
+        let is_urgent = (machine.operation().is_some() && !machine.is_planned_outage())
+            || (machine.is_waking() && context.memory.read_at().is_none());
+        match job(machine, &context, &next) {
             Some(job) if job.order.is_some() || is_urgent => plan.jobs.push(job),
-            job => routine.extend(job.map(|job| (case.memory.read_at(), job))),
+            job => routine.extend(job.map(|job| (context.memory.read_at(), job))),
         }
-        if matches!(next, Ok(Move::Begin(..))) {
+        if matches!(next, Ok(Decision::Begin(..))) {
             limits.withdraw(&machine.metadata.name);
         }
     }
     routine.sort_by_key(|(read_at, _)| *read_at);
-    let room = MAX_JOBS.saturating_sub(memories.values().filter(|memory| memory.is_busy).count());
+    let room = MAX_JOBS.saturating_sub(observed.values().filter(|memory| memory.is_busy).count());
     plan.jobs.extend(routine.into_iter().take(room).map(|(_, job)| job));
     for job in &plan.jobs {
-        let memory = memories.entry(job.machine.metadata.uid.clone()).or_default();
+        let memory = observed.entry(job.machine.metadata.uid.clone()).or_default();
         (memory.is_busy, memory.is_ordering) = (true, job.order.is_some());
     }
     for pool in &fleet.pools {
@@ -136,21 +136,25 @@ pub fn plan(fleet: &Fleet, memories: &mut HashMap<String, Memory>) -> Plan {
     plan
 }
 
-fn write(machine: &Arc<Machine>, case: &Case<'_>, next: &Next) -> Option<Write> {
-    if let Some(fields) = case.node.and_then(|node| identity::learn(machine, node)) {
+fn write(machine: &Arc<Machine>, context: &MachineContext<'_>, next: &Next) -> Option<Write> {
+    if let Some(fields) = context.node.and_then(|node| identity::learn(machine, node)) {
         return Some(Write::Learn(Arc::clone(machine), fields));
     }
-    if let (Some(found), Ok(change @ (Move::Taint | Move::Untaint | Move::Shutdown(_) | Move::DeleteNode))) =
-        (case.node, next)
+    if let (
+        Some(found),
+        Ok(change @ (Decision::Taint | Decision::Untaint | Decision::Shutdown(_) | Decision::DeleteNode)),
+    ) = (context.node, next)
     {
         let (node, version) = (found.name.clone(), found.version.clone());
         return Some(match change {
-            Move::Shutdown(is_due) => Write::Shutdown { node, version, boot_id: is_due.then(|| found.boot_id.clone()) },
-            Move::DeleteNode => Write::DeleteNode { node, version },
-            _ => Write::Taint { node, version, is_wanted: *change == Move::Taint },
+            Decision::Shutdown(is_due) => {
+                Write::Shutdown { node, version, boot_id: is_due.then(|| found.boot_id.clone()) }
+            }
+            Decision::DeleteNode => Write::DeleteNode { node, version },
+            _ => Write::Taint { node, version, is_wanted: *change == Decision::Taint },
         });
     }
-    let (status, events) = status::of_machine(case, next);
+    let (status, events) = status::of_machine(context, next);
     if status != machine.status {
         return Some(Write::Status(Arc::clone(machine), Box::new(status), events));
     }
@@ -159,10 +163,10 @@ fn write(machine: &Arc<Machine>, case: &Case<'_>, next: &Next) -> Option<Write> 
     is_member.then(|| Write::Learn(Arc::clone(machine), json!({"accepted": true})))
 }
 
-fn job(machine: &Arc<Machine>, case: &Case<'_>, next: &Next) -> Option<Job> {
-    let (memory, now) = (case.memory, case.fleet.now);
+fn job(machine: &Arc<Machine>, context: &MachineContext<'_>, next: &Next) -> Option<Job> {
+    let (memory, now) = (context.memory, context.fleet.now);
     let order = match *next {
-        Ok(Move::Order(action)) if memory.may_order(machine, action, now) => Some(action),
+        Ok(Decision::Order(action)) if memory.may_order(machine, action, now) => Some(action),
         _ => None,
     };
     // Pods wait for a waking machine, so its order does not wait for a reading that is under way.
@@ -171,13 +175,15 @@ fn job(machine: &Arc<Machine>, case: &Case<'_>, next: &Next) -> Option<Job> {
     is_due.then(|| Job {
         machine: Arc::clone(machine),
         order,
-        boots_from_network: order == Some(Action::On) && install::is_wanted(case) && !machine.wakes_on_lan(),
-        identity: memory.identity().filter(|_| case.control.is_ok()).cloned(),
-        health: case.node.map(|node| node.health),
-        quorum: case.quorum.clone().unwrap_or_default(),
-        checks_evacuation: case.node.is_some_and(|node| match machine.step() {
-            Some(Step::Fenced) => order.is_none() && machine.spec.power != PowerPolicy::Off && node.taint.is_some(),
-            Some(Step::ShuttingDown | Step::PoweringOff) => machine.cause() == Some(Cause::Sleep),
+        boots_from_network: order == Some(Action::On) && install::is_wanted(context) && !machine.wakes_on_lan(),
+        identity: memory.identity().filter(|_| context.control.is_ok()).cloned(),
+        health: context.node.map(|node| node.health),
+        quorum: context.quorum.clone().unwrap_or_default(),
+        checks_evacuation: context.node.is_some_and(|node| match machine.step() {
+            Some(OperationStep::Fenced) => {
+                order.is_none() && machine.spec.power != PowerPolicy::Off && node.taint.is_some()
+            }
+            Some(OperationStep::ShuttingDown | OperationStep::PoweringOff) => machine.cause() == Some(Cause::Sleep),
             _ => false,
         }),
     })

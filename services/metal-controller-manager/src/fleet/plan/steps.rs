@@ -7,20 +7,20 @@ use std::time::Duration;
 
 use bmc::{Action, Power};
 
-use super::case::{Case, SETTLE};
+use super::case::{MachineContext, SETTLE};
 use super::identity::WRONG_SERVER;
 use super::{install, sleep};
-use crate::fleet::kinds::{Cause, Health, PowerPolicy, Reason, Step, Taint, reason};
+use crate::fleet::kinds::{Cause, Health, OperationStep, PowerPolicy, Reason, TaintOwner, reason};
 
 /// A repair that is needed again within this time has not helped.
 const PROBATION: Duration = Duration::from_secs(3600);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Move {
+pub enum Decision {
     Wait,
     /// With the number of the attempt.
-    Begin(Cause, Step, u32),
-    Enter(Step),
+    Begin(Cause, OperationStep, u32),
+    Enter(OperationStep),
     Order(Action),
     Taint,
     Untaint,
@@ -30,167 +30,179 @@ pub enum Move {
 }
 
 /// The error says why a move that is due cannot be made.
-pub type Next = Result<Move, Reason>;
+pub type Next = Result<Decision, Reason>;
 
-pub fn next(case: &Case<'_>) -> Next {
-    let next = match case.machine.operation().map(|operation| (operation.cause, operation.step)) {
-        Some((Cause::Sleep | Cause::Install, _)) if wants_off(case) => begin_request(case),
-        Some((Cause::Sleep, _)) if install::is_wanted(case) => install::begin(case),
-        Some((Cause::Sleep, step)) => sleep::next(case, step),
-        Some((Cause::Install, step)) => install::next(case, step),
+pub fn next(context: &MachineContext<'_>) -> Next {
+    let next = match context.machine.operation().map(|operation| (operation.cause, operation.step)) {
+        Some((Cause::Sleep | Cause::Install, _)) if wants_off(context) => begin_request(context),
+        Some((Cause::Sleep, _)) if install::is_wanted(context) => install::begin(context),
+        Some((Cause::Sleep, step)) => sleep::next(context, step),
+        Some((Cause::Install, step)) => install::next(context, step),
         // Whoever has deleted the Node has taken over.
-        _ if is_repair(case) && case.node.is_none() => Ok(Move::Enter(Step::Cancelled)),
-        Some((_, Step::ShuttingDown)) => shutting_down(case),
-        Some((_, Step::PoweringOff)) => powering_off(case, Move::Enter(Step::Fenced)),
-        Some((_, Step::Fenced)) => fenced(case),
-        Some((_, Step::PoweringOn)) => powering_on(case),
-        _ if case.machine.step() == Some(Step::Failed) && case.is_ready() => Ok(Move::Enter(Step::Succeeded)),
-        _ => idle(case),
+        _ if is_repair(context) && context.node.is_none() => Ok(Decision::Enter(OperationStep::Cancelled)),
+        Some((_, OperationStep::ShuttingDown)) => shutting_down(context),
+        Some((_, OperationStep::PoweringOff)) => powering_off(context, Decision::Enter(OperationStep::Fenced)),
+        Some((_, OperationStep::Fenced)) => fenced(context),
+        Some((_, OperationStep::PoweringOn)) => powering_on(context),
+        _ if context.machine.step() == Some(OperationStep::Failed) && context.is_ready() => {
+            Ok(Decision::Enter(OperationStep::Succeeded))
+        }
+        _ => idle(context),
     };
-    if case.machine.spec.paused && next != Ok(Move::Wait) {
+    if context.machine.spec.paused && next != Ok(Decision::Wait) {
         return Err(reason("Paused", "spec.paused is set"));
     }
     next
 }
 
-fn is_repair(case: &Case<'_>) -> bool {
-    case.machine.operation().is_some() && !case.machine.is_excused()
+fn is_repair(context: &MachineContext<'_>) -> bool {
+    context.machine.operation().is_some() && !context.machine.is_planned_outage()
 }
 
-fn wants_off(case: &Case<'_>) -> bool {
-    case.machine.spec.power == PowerPolicy::Off
+fn wants_off(context: &MachineContext<'_>) -> bool {
+    context.machine.spec.power == PowerPolicy::Off
 }
 
-fn idle(case: &Case<'_>) -> Next {
-    if case.is_ready() && case.node.is_some_and(|node| node.taint == Some(Taint::Ours)) {
-        return Ok(Move::Untaint);
+fn idle(context: &MachineContext<'_>) -> Next {
+    if context.is_ready() && context.node.is_some_and(|node| node.taint == Some(TaintOwner::Ours)) {
+        return Ok(Decision::Untaint);
     }
-    if wants_off(case) {
-        return begin_request(case);
+    if wants_off(context) {
+        return begin_request(context);
     }
-    if install::is_wanted(case) {
-        return install::begin(case);
+    if install::is_wanted(context) {
+        return install::begin(context);
     }
-    if sleep::is_wanted(case) && case.is_ready() {
-        return sleep::begin(case);
+    if sleep::is_wanted(context) && context.is_ready() {
+        return sleep::begin(context);
     }
     // The order has outlived its operation, as when the cache showed it late. Somebody must start the server again.
-    if case.node.is_some_and(|node| node.is_told_to_shut_down && (case.is_ready() || node.is_shutting_down))
-        && case.machine.cause() == Some(Cause::Sleep)
+    if context.node.is_some_and(|node| node.is_shutdown_requested && (context.is_ready() || node.is_shutting_down))
+        && context.machine.cause() == Some(Cause::Sleep)
     {
-        return Ok(Move::Enter(Step::PoweringOn));
+        return Ok(Decision::Enter(OperationStep::PoweringOn));
     }
-    let failed = case.machine.cause().filter(|_| case.machine.step() == Some(Step::Failed));
-    let repair = if failed == Some(Cause::Repair) { Ok(Move::Wait) } else { begin_repair(case) };
+    let failed = context.machine.cause().filter(|_| context.machine.step() == Some(OperationStep::Failed));
+    let repair = if failed == Some(Cause::Repair) { Ok(Decision::Wait) } else { begin_repair(context) };
     // Another operation may have replaced its sleep, as for an order to erase that was then withdrawn.
-    let is_missed = case.machine.should_wake && case.node.is_none() && !case.machine.is_provisioning();
-    let is_awaited = is_missed || (failed == Some(Cause::Sleep) && !sleep::is_wanted(case));
-    let wants_on = case.machine.spec.power == PowerPolicy::On || is_awaited;
-    if wants_on && !case.is_ready() { or_power_on(case, repair) } else { repair }
+    let is_missed = context.machine.should_wake && context.node.is_none() && !context.machine.is_provisioning();
+    let is_awaited = is_missed || (failed == Some(Cause::Sleep) && !sleep::is_wanted(context));
+    let wants_on = context.machine.spec.power == PowerPolicy::On || is_awaited;
+    if wants_on && !context.is_ready() { or_power_on(context, repair) } else { repair }
 }
 
-fn begin_request(case: &Case<'_>) -> Next {
-    case.may_power_off().map(|()| Move::Begin(Cause::Request, Step::ShuttingDown, 0))
+fn begin_request(context: &MachineContext<'_>) -> Next {
+    context.may_power_off().map(|()| Decision::Begin(Cause::Request, OperationStep::ShuttingDown, 0))
 }
 
-fn begin_repair(case: &Case<'_>) -> Next {
-    if !case.has_lasted(case.memory.unready_since, case.policy().map_or(Duration::ZERO, |policy| policy.after)) {
-        return Ok(Move::Wait);
+fn begin_repair(context: &MachineContext<'_>) -> Next {
+    if !context.has_lasted(context.memory.unready_since, context.policy().map_or(Duration::ZERO, |policy| policy.after))
+    {
+        return Ok(Decision::Wait);
     }
-    case.may_repair()?;
-    let last = case.machine.status.last_operation.as_ref();
-    let recent = last.filter(|last| last.step == Step::PoweringOn || !case.fleet.is_older(&last.since, PROBATION));
-    Ok(Move::Begin(Cause::Repair, Step::PoweringOff, recent.map_or(0, |last| last.attempts) + 1))
+    context.may_repair()?;
+    let last = context.machine.status.last_operation.as_ref();
+    let recent =
+        last.filter(|last| last.step == OperationStep::PoweringOn || !context.fleet.is_older(&last.since, PROBATION));
+    Ok(Decision::Begin(Cause::Repair, OperationStep::PoweringOff, recent.map_or(0, |last| last.attempts) + 1))
 }
 
 /// A repair goes first, since the pods of a server that cannot start must move too.
-pub fn or_power_on(case: &Case<'_>, repair: Next) -> Next {
-    match &case.control {
-        _ if matches!(repair, Ok(Move::Begin(..))) => repair,
-        _ if case.machine.wakes_on_lan() => Ok(Move::Order(Action::On)),
+pub fn or_power_on(context: &MachineContext<'_>, repair: Next) -> Next {
+    match &context.control {
+        _ if matches!(repair, Ok(Decision::Begin(..))) => repair,
+        _ if context.machine.wakes_on_lan() => Ok(Decision::Order(Action::On)),
         // A lesser doubt does not keep a server off.
-        Err(fault) if fault.name == WRONG_SERVER || case.memory.power().is_none() => Err(fault.clone()),
-        _ if case.reads(Power::Off) => Ok(Move::Order(Action::On)),
-        _ if case.reads(Power::Changing) && case.is_steady_for(SETTLE) => {
+        Err(fault) if fault.name == WRONG_SERVER || context.memory.power().is_none() => Err(fault.clone()),
+        _ if context.reads(Power::Off) => Ok(Decision::Order(Action::On)),
+        _ if context.reads(Power::Changing) && context.is_steady_for(SETTLE) => {
             repair.and(Err(reason("NotConfirmed", "the BMC reports neither On nor Off")))
         }
         _ => repair,
     }
 }
 
-fn shutting_down(case: &Case<'_>) -> Next {
-    if !wants_off(case) {
-        return Ok(turn_back(case));
+fn shutting_down(context: &MachineContext<'_>) -> Next {
+    if !wants_off(context) {
+        return Ok(turn_back(context));
     }
-    if case.reads(Power::Off) {
-        return Ok(Move::Enter(Step::PoweringOff));
+    if context.reads(Power::Off) {
+        return Ok(Decision::Enter(OperationStep::PoweringOff));
     }
-    case.may_power_off()?;
-    let is_late = case.has_lasted(case.memory.shutdown_since, SETTLE);
-    Ok(if is_late { Move::Enter(Step::PoweringOff) } else { Move::Order(Action::SoftOff) })
+    context.may_power_off()?;
+    let is_late = context.has_lasted(context.memory.shutdown_since, SETTLE);
+    Ok(if is_late { Decision::Enter(OperationStep::PoweringOff) } else { Decision::Order(Action::SoftOff) })
 }
 
 /// Makes the move `confirmed` once the BMC and the Node agree that the server is off.
-fn powering_off(case: &Case<'_>, confirmed: Move) -> Next {
-    let is_wanted = wants_off(case) || (is_repair(case) && !case.is_ready());
+fn powering_off(context: &MachineContext<'_>, confirmed: Decision) -> Next {
+    let is_wanted = wants_off(context) || (is_repair(context) && !context.is_ready());
     if !is_wanted {
-        return Ok(turn_back(case));
+        return Ok(turn_back(context));
     }
-    if case.memory.has_obeyed() {
-        case.is_beyond_doubt()?;
-        if case.node.is_some_and(|node| node.health != Health::Silent) {
-            return wait_for(case, reason("StillRunning", "the BMC reports Off, but the kubelet still reports too"));
+    if context.memory.power_off_confirmed() {
+        context.verify_identity()?;
+        if context.node.is_some_and(|node| node.health != Health::Unknown) {
+            return wait_for(context, reason("StillRunning", "the BMC reports Off, but the kubelet still reports too"));
         }
-        return Ok(if case.memory.is_fresh(case.fleet.now) { confirmed } else { Move::Wait });
+        return Ok(if context.memory.is_fresh(context.fleet.now) { confirmed } else { Decision::Wait });
     }
-    let allowed = if wants_off(case) { case.may_power_off() } else { case.may_repair() };
-    allowed.map(|()| Move::Order(Action::ForceOff))
+    let allowed = if wants_off(context) { context.may_power_off() } else { context.may_repair() };
+    allowed.map(|()| Decision::Order(Action::ForceOff))
 }
 
 /// An order cannot be recalled, so the operation stays open until it is clear what became of it.
-pub fn turn_back(case: &Case<'_>) -> Move {
-    match (case.reads(Power::Off), case.has_settled()) {
-        (true, _) => Move::Enter(Step::PoweringOn),
-        (false, true) => Move::Enter(Step::Cancelled),
-        (false, false) => Move::Wait,
+pub fn turn_back(context: &MachineContext<'_>) -> Decision {
+    match (context.reads(Power::Off), context.has_settled()) {
+        (true, _) => Decision::Enter(OperationStep::PoweringOn),
+        (false, true) => Decision::Enter(OperationStep::Cancelled),
+        (false, false) => Decision::Wait,
     }
 }
 
-fn wait_for(case: &Case<'_>, overdue: Reason) -> Next {
-    if case.has_settled() { Err(overdue) } else { Ok(Move::Wait) }
+fn wait_for(context: &MachineContext<'_>, overdue: Reason) -> Next {
+    if context.has_settled() { Err(overdue) } else { Ok(Decision::Wait) }
 }
 
-fn fenced(case: &Case<'_>) -> Next {
-    if case.node.is_some_and(|node| node.taint.is_none()) {
-        return powering_off(case, Move::Taint);
+fn fenced(context: &MachineContext<'_>) -> Next {
+    if context.node.is_some_and(|node| node.taint.is_none()) {
+        return powering_off(context, Decision::Taint);
     }
-    let is_evacuated = case.memory.is_evacuated();
-    if (case.node.is_none() || is_evacuated == Some(true)) && !wants_off(case) {
-        let attempts = case.machine.operation().map_or(0, |operation| operation.attempts);
-        let is_hopeless = case.policy().is_some_and(|policy| attempts > policy.retries + 1);
-        let step = if is_hopeless { Step::Failed } else { Step::PoweringOn };
-        return Ok(if case.reads(Power::Off) || case.has_settled() { Move::Enter(step) } else { Move::Wait });
+    let is_evacuated = context.memory.is_evacuated();
+    if (context.node.is_none() || is_evacuated == Some(true)) && !wants_off(context) {
+        let attempts = context.machine.operation().map_or(0, |operation| operation.attempts);
+        let is_hopeless = context.policy().is_some_and(|policy| attempts > policy.retries + 1);
+        let step = if is_hopeless { OperationStep::Failed } else { OperationStep::PoweringOn };
+        return Ok(if context.reads(Power::Off) || context.has_settled() {
+            Decision::Enter(step)
+        } else {
+            Decision::Wait
+        });
     }
     // An earlier order, the return of mains power or a hand can start it.
-    if !case.reads(Power::Off) {
-        return case.may_power_off().map(|()| Move::Order(Action::ForceOff));
+    if !context.reads(Power::Off) {
+        return context.may_power_off().map(|()| Decision::Order(Action::ForceOff));
     }
-    if wants_off(case) || is_evacuated.is_none() {
-        return Ok(Move::Wait);
+    if wants_off(context) || is_evacuated.is_none() {
+        return Ok(Decision::Wait);
     }
-    wait_for(case, reason("NotEvacuated", "pods or VolumeAttachments have not left the Node"))
+    wait_for(context, reason("NotEvacuated", "pods or VolumeAttachments have not left the Node"))
 }
 
-fn powering_on(case: &Case<'_>) -> Next {
-    if wants_off(case) {
-        return begin_request(case);
+fn powering_on(context: &MachineContext<'_>) -> Next {
+    if wants_off(context) {
+        return begin_request(context);
     }
     // A Node stays Ready for a while without power.
-    let is_on = case.reads(Power::On);
-    if (case.is_ready() && (is_on || case.has_lasted(case.memory.step_since, SETTLE))) || (case.node.is_none() && is_on)
+    let is_on = context.reads(Power::On);
+    if (context.is_ready() && (is_on || context.has_lasted(context.memory.step_since, SETTLE)))
+        || (context.node.is_none() && is_on)
     {
-        return Ok(Move::Enter(Step::Succeeded));
+        return Ok(Decision::Enter(OperationStep::Succeeded));
     }
-    let boot = case.boot_time();
-    or_power_on(case, if case.has_lasted(case.memory.step_since, boot) { begin_repair(case) } else { Ok(Move::Wait) })
+    let boot = context.boot_time();
+    or_power_on(
+        context,
+        if context.has_lasted(context.memory.step_since, boot) { begin_repair(context) } else { Ok(Decision::Wait) },
+    )
 }

@@ -12,12 +12,12 @@ use bmc::{Action, Power};
 use serde_json::json;
 
 use super::{Write, identity, plan};
-use crate::fleet::kinds::{Health, Machine, Node, PowerPolicy, Taint};
-use server::{Fault, Habit};
+use crate::fleet::kinds::{Health, Machine, Node, PowerPolicy, TaintOwner};
+use server::{BmcBehavior, Fault};
 use world::{World, mac, pool, uuid};
 
 /// A worker.
-const W: usize = 7;
+const WORKER: usize = 7;
 const FENCED: &str = "PoweringOff ForceOff! Fenced taint";
 const RETURNED: &str = "PoweringOn On! Succeeded untaint";
 
@@ -28,13 +28,13 @@ fn hung(prepare: Change) -> World {
     let mut world = World::new(8, 3);
     prepare(&mut world);
     world.run(6);
-    world.servers[W].fault.get_or_insert(Fault::Hung);
+    world.servers[WORKER].fault.get_or_insert(Fault::Hung);
     world
 }
 
 fn until(world: &mut World, entry: &str) {
-    while world.history[W].last().is_none_or(|last| last != entry) {
-        assert!(world.time < 7200, "no {entry} in {:?}", world.history[W]);
+    while world.history[WORKER].last().is_none_or(|last| last != entry) {
+        assert!(world.time < 7200, "no {entry} in {:?}", world.history[WORKER]);
         world.pass();
     }
 }
@@ -56,17 +56,17 @@ fn cut_off(world: &mut World, servers: std::ops::Range<usize>, until: u64) {
 fn an_unready_node_is_fenced_and_returns() {
     let table: [Change; 7] = [
         |_| {},
-        |it| it.servers[W].habit = Habit::Slow,
-        |it| it.servers[W].has_ipmi = true,
-        |it| it.servers[W].fault = Some(Fault::Sick),
-        |it| it.machine(W).spec.power = PowerPolicy::On,
-        |it| it.servers[W].is_off = true,
-        |it| it.share_uuid(W, 6),
+        |it| it.servers[WORKER].bmc = BmcBehavior::Slow,
+        |it| it.servers[WORKER].has_ipmi = true,
+        |it| it.servers[WORKER].fault = Some(Fault::KubeletNotReady),
+        |it| it.machine(WORKER).spec.power = PowerPolicy::On,
+        |it| it.servers[WORKER].is_off = true,
+        |it| it.share_uuid(WORKER, 6),
     ];
     for prepare in table {
         let mut world = hung(|_| {});
         prepare(&mut world);
-        expect(&mut world, W, &format!("{FENCED} {RETURNED}"), "None");
+        expect(&mut world, WORKER, &format!("{FENCED} {RETURNED}"), "None");
     }
 }
 
@@ -79,47 +79,47 @@ fn doubts_and_limits_prevent_a_repair_and_say_so() {
         (|it| cut_off(it, 5..8, u64::MAX), "TooManyUnhealthy"),
         (|it| cut_off(it, 3..8, u64::MAX), "CutOff"),
         (|it| cut_off(it, 0..1, u64::MAX), "CutOff"),
-        (|it| it.machine(W).spec.paused = true, "Paused"),
-        (|it| it.node(W).is_cordoned = true, "Cordoned"),
-        (|it| it.node(W).taint = Some(Taint::Foreign), "OutOfService"),
-        (|it| it.machine(W).spec.bmc = None, "NoBMC"),
-        (|it| it.servers[W].habit = Habit::Gone, "Unreachable"),
-        (|it| it.servers[W].habit = Habit::Stuck(Power::Off), "Contradicted"),
-        (|it| it.servers[W].habit = Habit::Miswired(6), "WrongServer"),
-        (|it| (it.servers[W].habit, it.servers[W].has_ipmi) = (Habit::Miswired(6), true), "WrongServer"),
+        (|it| it.machine(WORKER).spec.paused = true, "Paused"),
+        (|it| it.node(WORKER).is_cordoned = true, "Cordoned"),
+        (|it| it.node(WORKER).taint = Some(TaintOwner::Foreign), "OutOfService"),
+        (|it| it.machine(WORKER).spec.bmc = None, "NoBMC"),
+        (|it| it.servers[WORKER].bmc = BmcBehavior::Unreachable, "Unreachable"),
+        (|it| it.servers[WORKER].bmc = BmcBehavior::Stuck(Power::Off), "Contradicted"),
+        (|it| it.servers[WORKER].bmc = BmcBehavior::Miswired(6), "WrongServer"),
+        (|it| (it.servers[WORKER].bmc, it.servers[WORKER].has_ipmi) = (BmcBehavior::Miswired(6), true), "WrongServer"),
         (
             |it| {
-                it.servers[W].has_ipmi = true;
-                it.share_uuid(W, 6)
+                it.servers[WORKER].has_ipmi = true;
+                it.share_uuid(WORKER, 6)
             },
             "Unverified",
         ),
-        (|it| it.machine(6).spec.macs.push(mac(W)), "MACClash"),
-        (|it| it.node(W).macs.clear(), "NoMACs"),
-        (|it| it.node(W).macs = vec![mac(6)], "NodeMismatch"),
-        (|it| it.node(W).uuid = Some(uuid(6)), "NodeMismatch"),
+        (|it| it.machine(6).spec.macs.push(mac(WORKER)), "MACClash"),
+        (|it| it.node(WORKER).macs.clear(), "NoMACs"),
+        (|it| it.node(WORKER).macs = vec![mac(6)], "NodeMismatch"),
+        (|it| it.node(WORKER).uuid = Some(uuid(6)), "NodeMismatch"),
     ];
     for (prepare, blocked) in table {
         let mut world = hung(*prepare);
         world.elect(0);
-        expect(&mut world, W, "", blocked);
+        expect(&mut world, WORKER, "", blocked);
         assert!(world.history.iter().all(Vec::is_empty), "{blocked}");
     }
 }
 
 #[test]
 fn without_a_confirmed_off_there_is_no_taint() {
-    for (habit, fault, blocked) in [
-        (Habit::Deaf, Fault::Hung, "NotConfirmed"),
-        (Habit::Stuck(Power::Changing), Fault::Hung, "NotConfirmed"),
-        (Habit::Stuck(Power::Off), Fault::Sick, "StillRunning"),
+    for (bmc, fault, blocked) in [
+        (BmcBehavior::IgnoresCommands, Fault::Hung, "NotConfirmed"),
+        (BmcBehavior::Stuck(Power::Changing), Fault::Hung, "NotConfirmed"),
+        (BmcBehavior::Stuck(Power::Off), Fault::KubeletNotReady, "StillRunning"),
     ] {
         let mut world = hung(|_| {});
-        (world.servers[W].habit, world.servers[W].fault) = (habit, Some(fault));
-        expect(&mut world, W, "PoweringOff ForceOff!", blocked);
-        (world.servers[W].habit, world.servers[W].fault) = (Habit::Deaf, None);
+        (world.servers[WORKER].bmc, world.servers[WORKER].fault) = (bmc, Some(fault));
+        expect(&mut world, WORKER, "PoweringOff ForceOff!", blocked);
+        (world.servers[WORKER].bmc, world.servers[WORKER].fault) = (BmcBehavior::IgnoresCommands, None);
         world.elect(0);
-        expect(&mut world, W, "Cancelled", "None");
+        expect(&mut world, WORKER, "Cancelled", "None");
     }
 }
 
@@ -130,29 +130,29 @@ fn a_new_leader_goes_on_from_any_step() {
         until(&mut world, entry);
         world.elect(1);
         let fenced = if entry == "Fenced" { "PoweringOff ForceOff! Fenced ForceOff! taint" } else { FENCED };
-        expect(&mut world, W, &format!("{fenced} {RETURNED}"), "None");
+        expect(&mut world, WORKER, &format!("{fenced} {RETURNED}"), "None");
     }
 }
 
 #[test]
 fn a_fenced_machine_is_kept_off_until_it_is_empty() {
-    let mut world = hung(|it| it.servers[W].has_stuck_pod = true);
-    expect(&mut world, W, FENCED, "NotEvacuated");
-    world.servers[W].order(Action::On, 0);
-    expect(&mut world, W, "ForceOff!", "NotEvacuated");
-    (world.servers[W].has_stuck_pod, world.machine(W).spec.paused) = (false, true);
-    expect(&mut world, W, "", "Paused");
-    world.machine(W).spec.paused = false;
-    expect(&mut world, W, RETURNED, "None");
+    let mut world = hung(|it| it.servers[WORKER].has_stuck_pod = true);
+    expect(&mut world, WORKER, FENCED, "NotEvacuated");
+    world.servers[WORKER].order(Action::On, 0);
+    expect(&mut world, WORKER, "ForceOff!", "NotEvacuated");
+    (world.servers[WORKER].has_stuck_pod, world.machine(WORKER).spec.paused) = (false, true);
+    expect(&mut world, WORKER, "", "Paused");
+    world.machine(WORKER).spec.paused = false;
+    expect(&mut world, WORKER, RETURNED, "None");
 }
 
 #[test]
 fn after_the_retries_it_is_left_off() {
-    let mut world = hung(|it| it.servers[W].fault = Some(Fault::Broken));
+    let mut world = hung(|it| it.servers[WORKER].fault = Some(Fault::Broken));
     let again = "PoweringOn On! PoweringOff ForceOff! Fenced";
-    expect(&mut world, W, &format!("{FENCED} {again} {again} Failed"), "None");
-    (world.servers[W].fault, world.machine(W).spec.power) = (None, PowerPolicy::On);
-    expect(&mut world, W, "On! Succeeded untaint", "None");
+    expect(&mut world, WORKER, &format!("{FENCED} {again} {again} Failed"), "None");
+    (world.servers[WORKER].fault, world.machine(WORKER).spec.power) = (None, PowerPolicy::On);
+    expect(&mut world, WORKER, "On! Succeeded untaint", "None");
 }
 
 #[test]
@@ -160,19 +160,19 @@ fn the_last_to_return_from_an_outage_is_spared() {
     let mut world = World::new(8, 3);
     cut_off(&mut world, 4..7, 1000);
     cut_off(&mut world, 7..8, 1200);
-    expect(&mut world, W, "", "None");
+    expect(&mut world, WORKER, "", "None");
 }
 
 #[test]
 fn power_follows_the_spec_within_the_quorum() {
     let mut world = hung(|_| {});
-    [1, 2, W].into_iter().for_each(|index| world.machine(index).spec.power = PowerPolicy::Off);
+    [1, 2, WORKER].into_iter().for_each(|index| world.machine(index).spec.power = PowerPolicy::Off);
     let asleep = format!("ShuttingDown SoftOff! {FENCED}");
-    expect(&mut world, W, &asleep, "None");
+    expect(&mut world, WORKER, &asleep, "None");
     expect(&mut world, 1, &asleep, "None");
     assert_eq!(world.machine(1).status.phase, "Asleep");
     expect(&mut world, 2, "", "Quorum");
-    (world.servers[2].fault, world.machine(2).spec.power) = (Some(Fault::Sick), PowerPolicy::Auto);
+    (world.servers[2].fault, world.machine(2).spec.power) = (Some(Fault::KubeletNotReady), PowerPolicy::Auto);
     expect(&mut world, 2, "", "Quorum");
     world.machine(1).spec.power = PowerPolicy::Auto;
     expect(&mut world, 1, RETURNED, "None");
@@ -181,10 +181,10 @@ fn power_follows_the_spec_within_the_quorum() {
 
 #[test]
 fn wake_on_lan_needs_no_reading_and_a_wrong_password_is_rarely_tried() {
-    let mut world = hung(|it| it.servers[W].habit = Habit::WrongPassword);
-    expect(&mut world, W, "", "Unauthorized");
-    assert_eq!(world.servers[W].visits, 7);
-    let spec = &mut world.machine(W).spec;
+    let mut world = hung(|it| it.servers[WORKER].bmc = BmcBehavior::WrongPassword);
+    expect(&mut world, WORKER, "", "Unauthorized");
+    assert_eq!(world.servers[WORKER].bmc_jobs, 7);
+    let spec = &mut world.machine(WORKER).spec;
     (spec.bmc.as_mut().unwrap().url, spec.power) = ("wol://192.0.2.255".into(), PowerPolicy::On);
     assert_eq!(plan(&world.api, &mut HashMap::new()).jobs[0].order, Some(Action::On));
 }

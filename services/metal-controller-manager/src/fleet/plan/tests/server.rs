@@ -5,16 +5,16 @@ use bmc::{Action, Power};
 use crate::fleet::kinds::{Health, Node};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub enum Habit {
+pub enum BmcBehavior {
     #[default]
-    Honest,
+    Normal,
     /// Follows an order after 20 s, and loses those that come meanwhile.
     Slow,
-    Gone,
+    Unreachable,
     WrongPassword,
     /// Takes orders, and does nothing.
-    Deaf,
-    /// Deaf, and always reads this.
+    IgnoresCommands,
+    /// IgnoresCommands, and always reads this.
     Stuck(Power),
     /// Belongs to this other server.
     Miswired(usize),
@@ -24,14 +24,14 @@ pub enum Habit {
 pub enum Fault {
     Hung,
     /// It runs and votes, but its kubelet says that it is not ready.
-    Sick,
+    KubeletNotReady,
     /// No power cycle helps.
     Broken,
 }
 
 #[derive(Clone, Debug, Default)]
 pub struct Server {
-    pub habit: Habit,
+    pub bmc: BmcBehavior,
     pub fault: Option<Fault>,
     pub is_off: bool,
     pub cut_off_until: u64,
@@ -48,7 +48,7 @@ pub struct Server {
     /// When its shutdown will have ended.
     pub halts_at: Option<u64>,
     pub pending: Option<(Action, u64)>,
-    pub visits: usize,
+    pub bmc_jobs: usize,
     pub ready_at: u64,
     boots_at: u64,
     reported_boot: u64,
@@ -57,20 +57,20 @@ pub struct Server {
 
 impl Server {
     pub fn runs(&self, time: u64) -> bool {
-        !self.is_off && time >= self.boots_at && matches!(self.fault, None | Some(Fault::Sick))
+        !self.is_off && time >= self.boots_at && matches!(self.fault, None | Some(Fault::KubeletNotReady))
     }
 
     pub fn order(&mut self, action: Action, time: u64) {
-        let delay = if self.habit == Habit::Slow || action == Action::SoftOff { 20 } else { 0 };
+        let delay = if self.bmc == BmcBehavior::Slow || action == Action::SoftOff { 20 } else { 0 };
         let is_heard = action != Action::SoftOff || self.runs(time);
-        if is_heard && !matches!(self.habit, Habit::Deaf | Habit::Stuck(_)) {
+        if is_heard && !matches!(self.bmc, BmcBehavior::IgnoresCommands | BmcBehavior::Stuck(_)) {
             self.pending.get_or_insert((action, time + delay));
         }
     }
 
     pub fn power(&self) -> Power {
-        match self.habit {
-            Habit::Stuck(power) => power,
+        match self.bmc {
+            BmcBehavior::Stuck(power) => power,
             _ if self.is_off => Power::Off,
             _ => Power::On,
         }
@@ -81,16 +81,16 @@ impl Server {
         let (is_off, is_hung) = (self.is_off, self.fault == Some(Fault::Hung));
         self.is_off |= self.halts_at.take_if(|due| is_off || (*due <= time && !is_hung)).is_some();
         node.health = self.health(time, node.health);
-        node.is_shutting_down &= node.health != Health::Silent;
+        node.is_shutting_down &= node.health != Health::Unknown;
         if self.heartbeat != time {
             return;
         }
         if std::mem::take(&mut self.has_no_node) {
-            (node.is_to_be_deleted, node.is_told_to_shut_down, node.taint) = (false, false, None);
+            (node.is_to_be_deleted, node.is_shutdown_requested, node.taint) = (false, false, None);
             self.has_workload = true;
         }
-        node.is_told_to_shut_down &= std::mem::replace(&mut self.reported_boot, self.boots_at) == self.boots_at;
-        node.is_shutting_down = node.is_told_to_shut_down && !self.ignores_annotation;
+        node.is_shutdown_requested &= std::mem::replace(&mut self.reported_boot, self.boots_at) == self.boots_at;
+        node.is_shutting_down = node.is_shutdown_requested && !self.ignores_annotation;
         if node.is_shutting_down {
             (node.health, self.halts_at) = (Health::NotReady, Some(time + 30));
         }
@@ -109,7 +109,7 @@ impl Server {
             || self.is_blank
             || self.boots_from_network
         {
-            return if time - self.heartbeat > 50 { Health::Silent } else { before };
+            return if time - self.heartbeat > 50 { Health::Unknown } else { before };
         }
         self.heartbeat = time;
         if self.fault.is_some() {

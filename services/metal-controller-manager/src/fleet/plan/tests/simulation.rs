@@ -5,9 +5,9 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 
-use super::server::{Fault, Habit};
+use super::server::{BmcBehavior, Fault};
 use super::world::{PASS, World};
-use crate::fleet::kinds::{Cause, Health, PowerPolicy, Stage};
+use crate::fleet::kinds::{Cause, Health, PowerPolicy, ProvisioningStep};
 
 const SIZE: usize = 1000;
 const CONTROL_PLANES: usize = 5;
@@ -30,13 +30,13 @@ fn build(random: &mut StdRng) -> World {
     let mut world = World::new(SIZE, CONTROL_PLANES);
     for index in CONTROL_PLANES..SIZE {
         world.servers[index].has_ipmi = random.random_bool(0.3);
-        world.servers[index].habit = match random.random_range(0..25) {
-            0 => Habit::Deaf,
-            1 => Habit::Stuck(Power::Off),
-            2 => Habit::Stuck(Power::Changing),
-            3 => Habit::Miswired(index - 1),
-            4..12 => Habit::Slow,
-            _ => Habit::Honest,
+        world.servers[index].bmc = match random.random_range(0..25) {
+            0 => BmcBehavior::IgnoresCommands,
+            1 => BmcBehavior::Stuck(Power::Off),
+            2 => BmcBehavior::Stuck(Power::Changing),
+            3 => BmcBehavior::Miswired(index - 1),
+            4..12 => BmcBehavior::Slow,
+            _ => BmcBehavior::Normal,
         };
         if index > 900 {
             world.share_uuid(index, 900);
@@ -45,7 +45,7 @@ fn build(random: &mut StdRng) -> World {
         server.ignores_annotation = random.random_bool(0.1);
         if NEW.contains(&index) {
             (server.is_blank, server.has_no_node, server.is_off) = (true, true, index % 2 == 0);
-        } else if AUTOSCALED.contains(&index) && server.habit == Habit::Honest && index % 4 == 0 {
+        } else if AUTOSCALED.contains(&index) && server.bmc == BmcBehavior::Normal && index % 4 == 0 {
             world.use_wake_on_lan(index);
         }
     }
@@ -75,8 +75,8 @@ fn simulate(seed: u64, minutes: u64) {
         let spec = &mut world.machine(index).spec;
         (spec.power, spec.paused) = (PowerPolicy::Auto, false);
         let server = &mut world.servers[index];
-        server.habit = if server.habit == Habit::Gone { Habit::Honest } else { server.habit };
-        server.fault.take_if(|fault| index < CONTROL_PLANES && *fault == Fault::Sick);
+        server.bmc = if server.bmc == BmcBehavior::Unreachable { BmcBehavior::Normal } else { server.bmc };
+        server.fault.take_if(|fault| index < CONTROL_PLANES && *fault == Fault::KubeletNotReady);
     }
     let leader = world.voters().next().unwrap();
     world.elect(leader);
@@ -91,7 +91,7 @@ fn check(world: &World) {
     for (index, server) in world.servers.iter().enumerate() {
         let machine = &world.api.machines[index];
         let (node, status) = (&world.api.nodes[index], &machine.status);
-        let is_reachable = matches!(server.habit, Habit::Honest | Habit::Slow)
+        let is_reachable = matches!(server.bmc, BmcBehavior::Normal | BmcBehavior::Slow)
             && !(index >= 900 && server.has_ipmi)
             && !machine.wakes_on_lan();
         let is_explained =
@@ -99,7 +99,7 @@ fn check(world: &World) {
         let is_well = if server.has_no_node {
             // An installation that was ordered needs power, and the rest is machined's.
             match machine.stage() {
-                Some(Stage::Booting) => !server.is_off,
+                Some(ProvisioningStep::Booting) => !server.is_off,
                 // Without a Node, a cycle of `spec.power` ends as soon as the server is on.
                 _ if machine.cause() == Some(Cause::Request) => machine.operation().is_none(),
                 _ => NEW.contains(&index),
@@ -140,23 +140,23 @@ fn provision(world: &mut World, random: &mut StdRng) {
     let index = random.random_range(NEW);
     if world.machine(index).provisioning.is_none() {
         world.machine(index).spec.erase = random.random_bool(0.5).then(|| "serial".into());
-        world.set_stage(index, Stage::Booting);
+        world.set_provisioning_step(index, ProvisioningStep::Booting);
     }
     install(world);
     // Not even machined's mistake may send a healthy machine to its installation.
     let healthy = random.random_range(0..100);
     world.machine(healthy).spec.erase = Some("serial".into());
-    world.set_stage(healthy, Stage::Booting);
+    world.set_provisioning_step(healthy, ProvisioningStep::Booting);
 }
 
 fn install(world: &mut World) {
     for index in (0..100).chain(NEW) {
         let server = &mut world.servers[index];
         if !server.has_no_node {
-            world.set_stage(index, Stage::Provisioned);
+            world.set_provisioning_step(index, ProvisioningStep::Provisioned);
         } else if server.boots_from_network && server.runs(world.time) {
             (server.boots_from_network, server.is_blank) = (false, false);
-            world.set_stage(index, Stage::Joining);
+            world.set_provisioning_step(index, ProvisioningStep::Joining);
         }
     }
 }
@@ -169,10 +169,10 @@ fn disturb_worker(world: &mut World, random: &mut StdRng) {
     let server = &mut world.servers[index];
     match random.random_range(0..12) {
         0..3 => server.fault = Some(Fault::Hung),
-        3 => server.fault = Some(Fault::Sick),
+        3 => server.fault = Some(Fault::KubeletNotReady),
         4 => server.fault = None,
         5 | 6 => server.cut_off_until = world.time + random.random_range(30..600),
-        7 if server.habit == Habit::Honest => server.habit = Habit::Gone,
+        7 if server.bmc == BmcBehavior::Normal => server.bmc = BmcBehavior::Unreachable,
         7 | 8 => server.is_off = true,
         9 => world.machine(index).spec.paused ^= true,
         _ => {
@@ -192,7 +192,7 @@ fn disturb_control_plane(world: &mut World, random: &mut StdRng) {
     match random.random_range(0..120) {
         // Fate alone never takes the quorum.
         0..3 if voters.len() > 3 => world.servers[index].fault = Some(Fault::Hung),
-        3 => world.servers[index].fault = world.servers[index].fault.or(Some(Fault::Sick)),
+        3 => world.servers[index].fault = world.servers[index].fault.or(Some(Fault::KubeletNotReady)),
         4..8 => world.machine(index).spec.power = PowerPolicy::Off,
         8..16 => world.machine(index).spec.power = PowerPolicy::Auto,
         16 => world.stale = Some(world.view()),

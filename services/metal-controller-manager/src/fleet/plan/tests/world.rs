@@ -7,25 +7,27 @@ use std::time::{Duration, Instant};
 use bmc::{Action, Identity};
 use serde_json::{Value, json};
 
-use super::server::{Habit, Server};
-use crate::fleet::kinds::{Cause, Health, Machine, Node, Pool, PowerPolicy, Stage, Step, Taint, reason};
-use crate::fleet::plan::{Fleet, Job, Memory, Report, UNAUTHORIZED, WAKE_ON_LAN, Write, plan};
+use super::server::{BmcBehavior, Server};
+use crate::fleet::kinds::{
+    Cause, Health, Machine, Node, OperationStep, Pool, PowerPolicy, ProvisioningStep, TaintOwner, reason,
+};
+use crate::fleet::plan::{Job, JobReport, ObservedState, Snapshot, UNAUTHORIZED, WAKE_ON_LAN, Write, plan};
 
 /// Seconds from one pass to the next.
 pub const PASS: u64 = 15;
 
 /// The name and UID of everything is its index.
 pub struct World {
-    pub api: Fleet,
+    pub api: Snapshot,
     pub servers: Vec<Server>,
     pub time: u64,
     /// The caches of a leader that is cut off.
-    pub stale: Option<Fleet>,
+    pub stale: Option<Snapshot>,
     /// Steps, orders and taints by server.
     pub history: Vec<Vec<String>>,
     control_planes: usize,
-    pub memories: HashMap<String, Memory>,
-    reports: Vec<(String, Report)>,
+    pub observed: HashMap<String, ObservedState>,
+    reports: Vec<(String, JobReport)>,
 }
 
 pub fn mac(index: usize) -> String {
@@ -57,7 +59,7 @@ impl World {
             uuid: Some(uuid(index)),
             ..Node::from(&json!({}))
         };
-        let api = Fleet {
+        let api = Snapshot {
             machines: (0..size).map(machine).map(Arc::new).collect(),
             pools: vec![pool("all", json!("25%"))],
             nodes: (0..size).map(node).map(Arc::new).collect(),
@@ -66,8 +68,8 @@ impl World {
             time: jiff::Timestamp::UNIX_EPOCH,
         };
         let (servers, history) = (vec![Server::default(); size], vec![Vec::new(); size]);
-        let (memories, reports) = Default::default();
-        Self { api, servers, time: 0, stale: None, history, control_planes, memories, reports }
+        let (observed, reports) = Default::default();
+        Self { api, servers, time: 0, stale: None, history, control_planes, observed, reports }
     }
 
     pub fn machine(&mut self, index: usize) -> &mut Machine {
@@ -84,7 +86,7 @@ impl World {
     }
 
     /// [`Self::api`] without the deleted Nodes.
-    pub fn view(&self) -> Fleet {
+    pub fn view(&self) -> Snapshot {
         let (mut view, mut servers) = (self.api.clone(), self.servers.iter());
         view.nodes.retain(|_| !servers.next().unwrap().has_no_node);
         view
@@ -96,19 +98,19 @@ impl World {
         self.servers[index].has_workload = !sleep && !self.servers[index].has_no_node;
     }
 
-    pub fn set_stage(&mut self, index: usize, stage: Stage) {
+    pub fn set_provisioning_step(&mut self, index: usize, stage: ProvisioningStep) {
         self.machine(index).provisioning.get_or_insert_default().step = stage;
     }
 
     pub fn use_wake_on_lan(&mut self, index: usize) {
         self.machine(index).spec.bmc.as_mut().unwrap().url = "wol://192.0.2.255".into();
-        self.memories.remove(&index.to_string());
+        self.observed.remove(&index.to_string());
         self.reports.retain(|(uid, _)| *uid != index.to_string());
     }
 
     pub fn elect(&mut self, leader: usize) {
         self.api.leader = leader.to_string();
-        (self.memories, self.reports, self.stale) = Default::default();
+        (self.observed, self.reports, self.stale) = Default::default();
     }
 
     pub fn voters(&self) -> impl Iterator<Item = usize> {
@@ -128,11 +130,11 @@ impl World {
         }
         assert!(2 * self.voters().count() > self.control_planes, "the quorum is lost at {}", self.time);
         for (uid, report) in self.reports.drain(..) {
-            self.memories.get_mut(&uid).unwrap().finish(report);
+            self.observed.get_mut(&uid).unwrap().finish(report);
         }
-        let stale = self.stale.clone().map(|stale| Fleet { now: self.api.now, time: self.api.time, ..stale });
+        let stale = self.stale.clone().map(|stale| Snapshot { now: self.api.now, time: self.api.time, ..stale });
         let is_cut_off = stale.is_some();
-        let plan = plan(&stale.unwrap_or_else(|| self.view()), &mut self.memories);
+        let plan = plan(&stale.unwrap_or_else(|| self.view()), &mut self.observed);
         plan.jobs.iter().for_each(|job| self.visit(job));
         plan.writes.into_iter().filter(|_| !is_cut_off).for_each(|write| self.write(write));
     }
@@ -153,15 +155,15 @@ impl World {
                     "{index} is tainted while on: {server:?} {:?}",
                     self.history[index]
                 );
-                assert_eq!(self.machine(index).step() == Some(Step::Fenced), is_wanted);
+                assert_eq!(self.machine(index).step() == Some(OperationStep::Fenced), is_wanted);
                 self.history[index].push(if is_wanted { "taint" } else { "untaint" }.into());
-                self.node(index).taint = is_wanted.then_some(Taint::Ours);
+                self.node(index).taint = is_wanted.then_some(TaintOwner::Ours);
             }
             Write::Shutdown { node, boot_id, .. } => {
                 let index: usize = node.parse().unwrap();
                 assert!(boot_id.is_none() || (self.node(index).is_to_be_deleted && index >= self.control_planes));
                 self.history[index].push(if boot_id.is_some() { "tell" } else { "untell" }.into());
-                self.node(index).is_told_to_shut_down = boot_id.is_some();
+                self.node(index).is_shutdown_requested = boot_id.is_some();
             }
             Write::DeleteNode { node, .. } => {
                 let index: usize = node.parse().unwrap();
@@ -177,13 +179,13 @@ impl World {
 
     fn visit(&mut self, job: &Job) {
         let index: usize = job.machine.metadata.name.parse().unwrap();
-        let Server { habit, has_ipmi, has_stuck_pod, has_workload, .. } = self.servers[index];
-        self.servers[index].visits += 1;
-        let target = if let Habit::Miswired(other) = habit { other } else { index };
+        let Server { bmc, has_ipmi, has_stuck_pod, has_workload, .. } = self.servers[index];
+        self.servers[index].bmc_jobs += 1;
+        let target = if let BmcBehavior::Miswired(other) = bmc { other } else { index };
         let uuids = Vec::from_iter(self.api.machines[target].spec.uuid.clone());
-        let identity = match habit {
-            Habit::Gone => Err(reason("Unreachable", "")),
-            Habit::WrongPassword => Err(reason(UNAUTHORIZED, "")),
+        let identity = match bmc {
+            BmcBehavior::Unreachable => Err(reason("Unreachable", "")),
+            BmcBehavior::WrongPassword => Err(reason(UNAUTHORIZED, "")),
             _ => Ok(Identity { uuids, macs: Vec::from_iter((!has_ipmi).then(|| mac(target))) }),
         };
         let has_pods = if job.machine.cause() == Some(Cause::Sleep) { has_workload } else { has_stuck_pod };
@@ -206,7 +208,7 @@ impl World {
         });
         let reading = identity.map(|identity| (identity, self.servers[target].power()));
         let reading = if job.machine.wakes_on_lan() { Err(reason(WAKE_ON_LAN, "")) } else { reading };
-        self.reports.push((index.to_string(), Report { at: self.api.now, order, reading, is_evacuated }));
+        self.reports.push((index.to_string(), JobReport { at: self.api.now, order, reading, is_evacuated }));
     }
 
     fn order(&mut self, index: usize, action: Action, from_network: bool) {
