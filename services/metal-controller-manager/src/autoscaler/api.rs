@@ -18,8 +18,8 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
-use super::kinds::{Member, Pool, Resident};
-use super::plan::{Fleet, Notice, Outlook, Write};
+use super::kinds::{CachedMachine, Drainability, Pool};
+use super::plan::{PendingPod, ScaleUpStatus, Snapshot, Write};
 use crate::fleet::kinds::{MACHINES, POOLS};
 
 const CACHE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -46,12 +46,13 @@ impl Api {
         Self { client: client.clone(), machines, pools, recorder, events: EventQueue::start(), drains: HashMap::new() }
     }
 
-    pub fn read(&self) -> Fleet {
-        let mut members: Vec<Arc<Member>> = self.machines.cached_in("").iter().map(CachedObject::typed).collect();
-        members.sort_by(|a, b| a.name().cmp(b.name()));
+    pub fn read(&self) -> Snapshot {
+        let mut machines: Vec<Arc<CachedMachine>> =
+            self.machines.cached_in("").iter().map(CachedObject::typed).collect();
+        machines.sort_by(|a, b| a.name().cmp(b.name()));
         let mut pools: Vec<Arc<Pool>> = self.pools.cached_in("").iter().map(CachedObject::typed).collect();
         pools.sort_by(|a, b| a.metadata.name.cmp(&b.metadata.name));
-        Fleet { members, pools, now: Instant::now(), time: jiff::Timestamp::now() }
+        Snapshot { machines, pools, now: Instant::now(), time: jiff::Timestamp::now() }
     }
 
     /// Returns true if all succeeded.
@@ -103,7 +104,7 @@ impl Api {
         let pods = self.client.list(PODS, None, &ListParams { field_selector, ..ListParams::default() }).await?;
         Ok(pods.items.iter().all(|pod| {
             let metadata = Meta::deserialize(&pod["metadata"]).unwrap_or_default();
-            matches!(Resident::from(&PodObject { metadata, ..PodObject::default() }), Resident::Daemon(_))
+            matches!(Drainability::from(&PodObject { metadata, ..PodObject::default() }), Drainability::Daemon(_))
         }))
     }
 
@@ -118,18 +119,18 @@ impl Api {
         }
     }
 
-    pub fn tell(&self, notice: &Notice) {
+    pub fn tell(&self, notice: &PendingPod) {
         let refusal = |why: &str| ("NotTriggerScaleUp", format!("pod didn't trigger scale-up: {why}"));
         let (reason, message) = match &notice.outlook {
-            Outlook::Wakes(machine) => ("TriggeredScaleUp", format!("pod triggered scale-up: Machine {machine}")),
-            Outlook::Fits => refusal("it fits on a running node"),
-            Outlook::Waits(why) => refusal(why),
+            ScaleUpStatus::Wakes(machine) => ("TriggeredScaleUp", format!("pod triggered scale-up: Machine {machine}")),
+            ScaleUpStatus::Fits => refusal("it fits on a running node"),
+            ScaleUpStatus::Waits(why) => refusal(why),
         };
         self.events.note(&self.recorder, &notice.pod.reference(), "Normal", reason, message);
     }
 }
 
-fn reference(member: &Member) -> Value {
+fn reference(member: &CachedMachine) -> Value {
     let metadata = json!({"name": member.name(), "uid": member.machine.metadata.uid});
     json!({"apiVersion": MACHINES.api_version(), "kind": MACHINES.kind, "metadata": metadata})
 }

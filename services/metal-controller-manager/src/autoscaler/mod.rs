@@ -23,10 +23,10 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use api::Api;
-use notices::Notices;
+use notices::PodEventQueue;
 use plan::Planner;
 use watches::Watches;
-use world::World;
+use world::ClusterState;
 
 /// As for the threads of the main runtime: the selectors of devices are CEL, which nests deeply.
 const STACK_SIZE: usize = 4 << 20;
@@ -74,10 +74,10 @@ async fn serve(client: &Client) {
 
 /// Follows the cluster until no pool autoscales and every Machine has been given back.
 async fn scale(client: &Client, api: &mut Api) {
-    let mut world = World::default();
+    let mut world = ClusterState::default();
     let mut watches = Watches::start(client, &mut world).await;
     let [mut machines, mut pools] = [&api.machines, &api.pools].map(Informer::subscribe_from_now);
-    let (mut planner, mut notices, mut retry) = (Planner::default(), Notices::default(), RETRY);
+    let (mut planner, mut notices, mut retry) = (Planner::default(), PodEventQueue::default(), RETRY);
     let mut next_notice = Instant::now();
     loop {
         while machines.try_recv().is_ok() {}

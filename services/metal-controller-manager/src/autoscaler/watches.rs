@@ -10,7 +10,7 @@ use storage_api::{GROUP, Kind, VERSION};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::world::World;
+use super::world::ClusterState;
 
 const DAEMONSETS: Resource = Resource::new("apps", "v1", "daemonsets", "DaemonSet", true);
 
@@ -43,7 +43,7 @@ pub struct Watches {
 
 impl Watches {
     /// Returns when the world has all initial lists.
-    pub async fn start(client: &Client, world: &mut World) -> Self {
+    pub async fn start(client: &Client, world: &mut ClusterState) -> Self {
         let (mut updates, mut tasks, resources) = informers::start(client, false);
         // A watch may list twice before another has listed once.
         let mut synced = std::collections::HashSet::new();
@@ -66,7 +66,7 @@ impl Watches {
     }
 
     /// Applies the next change, and tells whether it is urgent. Cancel-safe.
-    pub async fn next(&mut self, world: &mut World) -> bool {
+    pub async fn next(&mut self, world: &mut ClusterState) -> bool {
         tokio::select! {
             Some(update) = self.updates.recv() => return world.apply(update),
             Some(delta) = self.others.recv() => apply(world, delta),
@@ -76,7 +76,7 @@ impl Watches {
     }
 }
 
-fn apply(world: &mut World, delta: Delta<Other>) {
+fn apply(world: &mut ClusterState, delta: Delta<Other>) {
     match delta {
         Delta::Applied(Other { metadata, spec }) => match spec.template {
             Some(template) => world.set_daemon(metadata, *template),

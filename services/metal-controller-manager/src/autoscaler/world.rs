@@ -14,22 +14,22 @@ use scheduler_framework::spec::SpecInterner;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
-use super::kinds::{Index, Member, NodeFacts, Offers, Resident, SHADOW};
+use super::kinds::{CachedMachine, Drainability, Index, NodeDetails, NodeResources, RECORDED_GENERATION};
 
 #[derive(Default)]
-pub struct World {
+pub struct ClusterState {
     pub cache: Cache,
     pub facts: Facts,
     specs: SpecInterner,
     /// The Machines whose `lastNode` has its devices and storage in the cache, by name.
-    shadows: HashMap<String, Arc<Member>>,
+    shadows: HashMap<String, Arc<CachedMachine>>,
 }
 
 #[derive(Default)]
 pub struct Facts {
-    pub nodes: BTreeMap<Arc<str>, NodeFacts>,
+    pub nodes: BTreeMap<Arc<str>, NodeDetails>,
     /// The pods with a node, and those that the scheduler has found none for, by UID.
-    pub residents: HashMap<Arc<str>, Resident>,
+    pub drainability: HashMap<Arc<str>, Drainability>,
     pub pending: HashMap<Arc<str>, Arc<Pod>>,
     /// A pod for each DaemonSet, with the UID of that, by namespace.
     pub daemons: Index<Arc<Pod>>,
@@ -42,10 +42,10 @@ pub struct Facts {
 }
 
 impl Facts {
-    pub fn offers<'a>(&'a self, cache: &'a Cache, node: &str) -> Offers<'a> {
+    pub fn node_resources<'a>(&'a self, cache: &'a Cache, node: &str) -> NodeResources<'a> {
         let mut slices = cache.devices.slices_of(node);
-        slices.retain(|slice| slice.pool.generation != SHADOW);
-        Offers { slices, csi_node: self.csi_nodes.get(node), capacities: self.capacities.of(node).collect() }
+        slices.retain(|slice| slice.pool.generation != RECORDED_GENERATION);
+        NodeResources { slices, csi_node: self.csi_nodes.get(node), capacities: self.capacities.of(node).collect() }
     }
 
     fn note(&mut self, update: &Update) {
@@ -83,7 +83,7 @@ fn required_values(selector: &Value) -> Vec<String> {
     listed.chain(equal).filter_map(Value::as_str).map(str::to_owned).collect()
 }
 
-impl World {
+impl ClusterState {
     /// Returns true for what must not wait: a new pending pod, and a new Node, which may lack its taints.
     pub fn apply(&mut self, update: Update) -> bool {
         self.facts.note(&update);
@@ -92,13 +92,13 @@ impl World {
                 Delta::Applied(object) => return self.set_pod(object),
                 Delta::Deleted(id) => {
                     self.facts.pending.remove(&*id.uid);
-                    self.facts.residents.remove(&*id.uid);
+                    self.facts.drainability.remove(&*id.uid);
                     self.cache.remove_pod(&id.uid);
                 }
                 Delta::Synced => {}
             },
             Update::Node(Delta::Applied(object)) => {
-                let facts = NodeFacts::from(object);
+                let facts = NodeDetails::from(object);
                 self.cache.set_node(Arc::clone(&facts.node));
                 return self.facts.nodes.insert(Arc::clone(&facts.node.name), facts).is_none();
             }
@@ -116,7 +116,7 @@ impl World {
     }
 
     fn set_pod(&mut self, mut object: PodObject) -> bool {
-        let resident = Resident::from(&object);
+        let resident = Drainability::from(&object);
         // Read without its node, it keeps the claims that a successor would need.
         let node = std::mem::take(&mut object.spec.node_name);
         let mut pod = Pod::read(object, &mut self.specs);
@@ -127,12 +127,12 @@ impl World {
                 pod.unassigned = None;
             }
             pod.node_name = node.into();
-            self.facts.residents.insert(Arc::clone(&pod.uid), resident);
+            self.facts.drainability.insert(Arc::clone(&pod.uid), resident);
             self.cache.set_pod(Arc::new(pod));
             return false;
         }
         let is_unschedulable = verdict.is_some_and(|it| &*it.reason == "Unschedulable");
-        let is_pending = is_unschedulable && !pod.terminating && !matches!(resident, Resident::Daemon(_));
+        let is_pending = is_unschedulable && !pod.terminating && !matches!(resident, Drainability::Daemon(_));
         self.facts.pending.extend(is_pending.then(|| (Arc::clone(&pod.uid), Arc::new(pod))));
         is_pending && !was_pending
     }
@@ -150,9 +150,9 @@ impl World {
     }
 
     /// Keeps the devices and storage of each `lastNode` in the cache, where the filters look for them.
-    pub fn cast_shadows(&mut self, members: &[Arc<Member>]) {
+    pub fn cast_shadows(&mut self, machines: &[Arc<CachedMachine>]) {
         let mut old = std::mem::take(&mut self.shadows);
-        for (member, last) in members.iter().filter_map(|it| Some((it, it.last_node.as_ref()?))) {
+        for (member, last) in machines.iter().filter_map(|it| Some((it, it.last_node.as_ref()?))) {
             let known = old.remove(member.name());
             if !known.as_ref().is_some_and(|known| Arc::ptr_eq(known, member)) {
                 known.iter().for_each(|known| self.set_shadow(known, false));
@@ -168,13 +168,13 @@ impl World {
         }
     }
 
-    fn set_shadow(&mut self, member: &Member, is_present: bool) {
+    fn set_shadow(&mut self, member: &CachedMachine, is_present: bool) {
         let Some(last) = &member.last_node else { return };
         // No real object has a slash in its name.
         let name = |index: usize| format!("{}/{index}", member.name());
         for (index, text) in last.slices.iter().enumerate() {
             let slice = serde_json::from_str(text).ok().filter(|_| is_present).map(|mut spec: SliceSpec| {
-                spec.pool.generation = SHADOW;
+                spec.pool.generation = RECORDED_GENERATION;
                 SliceObject { spec, ..SliceObject::default() }
             });
             self.cache.devices.set_slice(&name(index), slice);

@@ -8,10 +8,10 @@ use scheduler_framework::objects::{CsiNodeObject, NodeObject, SliceSpec};
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
-use super::{CANDIDATE, NodeFacts, TO_BE_DELETED};
+use super::{CANDIDATE, NodeDetails, TO_BE_DELETED};
 
 /// The generation of a sleeper's pools of devices in the cache. It hides real slices, so that no device counts twice.
-pub const SHADOW: i64 = i64::MAX;
+pub const RECORDED_GENERATION: i64 = i64::MAX;
 /// These tell of a state, which does not outlast the Node.
 const PASSING_TAINTS: [&str; 4] =
     ["node.kubernetes.io/", "node.cloudprovider.kubernetes.io/", CANDIDATE, TO_BE_DELETED];
@@ -19,7 +19,7 @@ const PASSING_TAINTS: [&str; 4] =
 const DERIVED_LABELS: [&str; 2] = ["feature.node.kubernetes.io/", "runtime.corten.dev/"];
 
 /// The objects that go away with a Node.
-pub struct Offers<'a> {
+pub struct NodeResources<'a> {
     pub slices: Vec<&'a SliceSpec>,
     pub csi_node: Option<&'a CsiNodeObject>,
     pub capacities: Vec<&'a Value>,
@@ -37,7 +37,7 @@ pub struct LastNode {
 }
 
 impl LastNode {
-    pub fn record(facts: &NodeFacts, offers: &Offers<'_>) -> Value {
+    pub fn record(facts: &NodeDetails, offers: &NodeResources<'_>) -> Value {
         let lasts = |taint: &&Value| !PASSING_TAINTS.iter().any(|key| tree::str_at(taint, &["key"]).starts_with(key));
         let drivers = offers.csi_node.iter().flat_map(|it| &it.spec.drivers);
         let drivers = drivers.map(|it| json!({"name": it.name, "allocatable": {"count": it.allocatable.count}}));
@@ -80,7 +80,7 @@ impl LastNode {
     }
 
     /// Returns the labels and taints that the new Node lacks. Where it has registered with another value, that stays.
-    pub fn missing_from(&self, new: &NodeFacts) -> (Map, Vec<Value>) {
+    pub fn missing_from(&self, new: &NodeDetails) -> (Map, Vec<Value>) {
         let mut labels = self.node.labels.clone();
         labels.retain(|key, _| {
             !new.node.labels.contains_key(key) && !DERIVED_LABELS.iter().any(|it| key.starts_with(it))
@@ -91,7 +91,7 @@ impl LastNode {
     }
 
     /// Drivers come later than Ready. Their pods would wake a second machine if the first were judged without them.
-    pub fn is_matched_by(&self, new: &Node, offers: &Offers<'_>) -> bool {
+    pub fn is_matched_by(&self, new: &Node, offers: &NodeResources<'_>) -> bool {
         self.node.allocatable.scalar_resources.keys().all(|name| new.allocatable.get(name) > 0)
             && self.node.labels.keys().all(|key| new.labels.contains_key(key))
             && offers.slices.len() >= self.slices.len()

@@ -8,9 +8,9 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::LastNode;
-use crate::fleet::kinds::{Cause, Machine, Metadata, PowerPolicy, Reason, Stage, reason};
+use crate::fleet::kinds::{Cause, Machine, Metadata, PowerPolicy, ProvisioningStep, Reason, reason};
 
-pub struct Member {
+pub struct CachedMachine {
     pub machine: Machine,
     pub status: Option<Status>,
     /// Present from the order to sleep until the Node is whole again.
@@ -24,7 +24,7 @@ pub struct Status {
     pub message: String,
 }
 
-impl From<&Value> for Member {
+impl From<&Value> for CachedMachine {
     fn from(object: &Value) -> Self {
         let machine = Machine::from(object);
         let last_node = LastNode::read(&machine.metadata.name, &object["status"]["lastNode"]);
@@ -32,7 +32,7 @@ impl From<&Value> for Member {
     }
 }
 
-impl Member {
+impl CachedMachine {
     pub fn name(&self) -> &str {
         &self.machine.metadata.name
     }
@@ -57,7 +57,7 @@ impl Member {
         if machine.operation().is_some_and(|it| it.cause != Cause::Sleep) {
             return Err(reason("NotReady", "it is in the middle of a power cycle"));
         }
-        if machine.stage() == Some(Stage::Failed) {
+        if machine.stage() == Some(ProvisioningStep::Failed) {
             return Err(reason("CannotWake", "its provisioning has failed"));
         }
         let needed = if machine.wakes_on_lan() { &["Identified"][..] } else { &["Identified", "PowerControl"] };

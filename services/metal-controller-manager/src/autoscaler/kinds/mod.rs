@@ -7,10 +7,10 @@ mod resident;
 
 use std::collections::{BTreeMap, HashMap};
 
-pub use last_node::{LastNode, Offers, SHADOW};
-pub use member::{Member, Pool};
-pub use node::{CANDIDATE, NodeFacts, TO_BE_DELETED};
-pub use resident::{Resident, is_expendable};
+pub use last_node::{LastNode, NodeResources, RECORDED_GENERATION};
+pub use member::{CachedMachine, Pool};
+pub use node::{CANDIDATE, NodeDetails, TO_BE_DELETED};
+pub use resident::{Drainability, is_expendable};
 
 /// Objects by the name of a node or a namespace, and then by UID.
 pub struct Index<T> {

@@ -12,7 +12,7 @@ pub const CANDIDATE: &str = "DeletionCandidateOfClusterAutoscaler";
 pub const TO_BE_DELETED: &str = "ToBeDeletedByClusterAutoscaler";
 const SCALE_DOWN_DISABLED: &str = "cluster-autoscaler.kubernetes.io/scale-down-disabled";
 
-pub struct NodeFacts {
+pub struct NodeDetails {
     pub node: Arc<Node>,
     pub uid: Box<str>,
     pub version: Box<str>,
@@ -23,7 +23,7 @@ pub struct NodeFacts {
     pub is_scale_down_disabled: bool,
 }
 
-impl From<NodeObject> for NodeFacts {
+impl From<NodeObject> for NodeDetails {
     fn from(mut object: NodeObject) -> Self {
         // Only scores read them.
         object.status.images.clear();
@@ -39,7 +39,7 @@ impl From<NodeObject> for NodeFacts {
     }
 }
 
-impl NodeFacts {
+impl NodeDetails {
     pub fn has_taint(&self, key: &str) -> bool {
         self.node.taints.iter().any(|taint| taint.key == key)
     }

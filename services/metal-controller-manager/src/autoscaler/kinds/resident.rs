@@ -13,7 +13,7 @@ pub fn is_expendable(pod: &Pod) -> bool {
 }
 
 #[derive(Debug, PartialEq)]
-pub enum Resident {
+pub enum Drainability {
     /// It ends with its node: a static pod, or one of the DaemonSet with this UID.
     Daemon(Box<str>),
     /// With a reason and the end of a sentence.
@@ -25,7 +25,7 @@ pub enum Resident {
     },
 }
 
-impl From<&PodObject> for Resident {
+impl From<&PodObject> for Drainability {
     fn from(pod: &PodObject) -> Self {
         let annotation = |key: &str| pod.metadata.annotations.get(key).and_then(Value::as_str);
         let owner = pod.metadata.owner_references.iter().find(|owner| owner.controller);

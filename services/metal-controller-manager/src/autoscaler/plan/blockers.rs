@@ -10,8 +10,8 @@ use scheduler_framework::pod::Pod;
 use scheduler_framework::resource::Resource;
 
 use super::Pass;
-use super::case::{Case, FAILED};
-use crate::autoscaler::kinds::{Resident, TO_BE_DELETED, is_expendable};
+use super::case::{FAILED, MachineContext};
+use crate::autoscaler::kinds::{Drainability, TO_BE_DELETED, is_expendable};
 use crate::fleet::kinds::{PowerPolicy, Reason, reason};
 
 /// Upstream's `--scale-down-utilization-threshold`, in thousandths.
@@ -20,7 +20,7 @@ const THRESHOLD: i128 = 500;
 const HOLD_AFTER_FAILURE: Duration = Duration::from_secs(1800);
 
 /// Returns the slot of a candidate's node.
-pub fn of_machine(pass: &Pass<'_>, case: &Case<'_>, cache: &Cache) -> Result<usize, Reason> {
+pub fn of_machine(pass: &Pass<'_>, case: &MachineContext<'_>, cache: &Cache) -> Result<usize, Reason> {
     let (machine, name) = (&case.member.machine, case.member.name());
     let refuse = |applies: bool, name, message: &str| if applies { Err(reason(name, message)) } else { Ok(()) };
     refuse(machine.status.control_plane, "ControlPlane", "only workers sleep")?;
@@ -52,8 +52,8 @@ pub fn of_machine(pass: &Pass<'_>, case: &Case<'_>, cache: &Cache) -> Result<usi
 
 /// The pods that a drain has to see gone.
 pub fn leaving<'a>(pass: &'a Pass<'_>, info: &'a NodeInfo) -> impl Iterator<Item = &'a Arc<Pod>> {
-    let residents = &pass.facts.residents;
-    info.pods.iter().filter(move |pod| !matches!(residents.get(&pod.uid), Some(Resident::Daemon(_))))
+    let drainability = &pass.facts.drainability;
+    info.pods.iter().filter(move |pod| !matches!(drainability.get(&pod.uid), Some(Drainability::Daemon(_))))
 }
 
 /// Returns the thousandths that are requested of the scarcest resource, and its name.
@@ -72,13 +72,13 @@ pub fn blame(pod: &Pod, name: &'static str, why: &str) -> Reason {
 
 /// Tells whether a pod that leaves needs room elsewhere.
 pub fn of_pod(pass: &Pass<'_>, pod: &Pod, is_draining: bool) -> Result<bool, Reason> {
-    let resident = pass.facts.residents.get(&pod.uid);
+    let resident = pass.facts.drainability.get(&pod.uid);
     if pod.terminating {
         return Ok(is_draining
             && !is_expendable(pod)
-            && matches!(resident, Some(Resident::Movable { is_stateful: true, .. })));
+            && matches!(resident, Some(Drainability::Movable { is_stateful: true, .. })));
     }
-    if let Some(Resident::Blocking(name, why)) = resident
+    if let Some(Drainability::Blocking(name, why)) = resident
         && (!is_expendable(pod) || *name == "NotSafeToEvict")
     {
         return Err(blame(pod, name, why));
@@ -94,7 +94,7 @@ pub fn of_pod(pass: &Pass<'_>, pod: &Pod, is_draining: bool) -> Result<bool, Rea
         (Some((_, ..=0)), _) if !is_draining => {
             Err(blame(pod, "NotEnoughPdb", "has a budget that allows no disruption"))
         }
-        (None, _) if matches!(resident, Some(Resident::Movable { needs_budget: true, .. })) => {
+        (None, _) if matches!(resident, Some(Drainability::Movable { needs_budget: true, .. })) => {
             Err(blame(pod, "UnmovableKubeSystemPod", "has no disruption budget"))
         }
         _ => Ok(!is_expendable(pod)),

@@ -8,7 +8,7 @@ use scheduler_framework::cache::Cache;
 use serde_json::Value;
 
 use super::Pass;
-use crate::autoscaler::kinds::{LastNode, Member, NodeFacts, Pool};
+use crate::autoscaler::kinds::{CachedMachine, LastNode, NodeDetails, Pool};
 use crate::fleet::kinds::{PowerPolicy, Reason, reason};
 
 /// Upstream's `--max-node-provision-time`.
@@ -19,7 +19,7 @@ const WAKE_TIMED_OUT: &str = "WakeTimedOut";
 pub const FAILED: &str = "ScaleDownFailed";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Stage {
+pub enum ScalingState {
     Draining,
     Unneeded,
     /// The autoscaler leaves it as it is.
@@ -30,8 +30,8 @@ pub enum Stage {
     Lost,
 }
 
-pub struct Memory {
-    pub stage: Stage,
+pub struct ObservedState {
+    pub stage: ScalingState,
     pub since: Instant,
     /// When the taint of this drain was first seen.
     pub tainted: Option<Instant>,
@@ -41,28 +41,28 @@ pub struct Memory {
     pub woken_for: Option<Arc<str>>,
 }
 
-pub struct Case<'a> {
-    pub member: &'a Arc<Member>,
+pub struct MachineContext<'a> {
+    pub member: &'a Arc<CachedMachine>,
     /// Only one that autoscales, with its position among the pools.
     pub pool: Option<(usize, &'a Pool)>,
-    pub node: Option<&'a NodeFacts>,
-    pub memory: Memory,
+    pub node: Option<&'a NodeDetails>,
+    pub memory: ObservedState,
     pub why: Reason,
     /// Set at the end of a drain: the new `lastNode`.
     pub record: Option<Value>,
     now: Instant,
 }
 
-impl<'a> Case<'a> {
-    pub fn new(pass: &Pass<'a>, cache: &Cache, member: &'a Arc<Member>, memory: Option<Memory>) -> Self {
+impl<'a> MachineContext<'a> {
+    pub fn new(pass: &Pass<'a>, cache: &Cache, member: &'a Arc<CachedMachine>, memory: Option<ObservedState>) -> Self {
         let (now, labels) = (pass.fleet.now, member.machine.metadata.labels.as_ref());
         let pool = pass.fleet.pools.iter().map(|it| &**it).enumerate().find(|(_, it)| it.selector.matches(labels));
         let mut case = Self {
             member,
             pool: pool.filter(|(_, pool)| pool.sleep_after.is_some()),
             node: pass.facts.nodes.get(member.name()),
-            memory: memory.unwrap_or(Memory {
-                stage: Stage::Kept,
+            memory: memory.unwrap_or(ObservedState {
+                stage: ScalingState::Kept,
                 since: now,
                 tainted: None,
                 failure: None,
@@ -84,7 +84,7 @@ impl<'a> Case<'a> {
     fn follow_sleep(&mut self, pass: &Pass<'_>, last: &LastNode) {
         let machine = &self.member.machine;
         let why = self.member.can_wake().err().unwrap_or_else(|| reason("Asleep", "it wakes when a pod needs it"));
-        self.enter(Stage::Asleep, why);
+        self.enter(ScalingState::Asleep, why);
         let has_not_begun = self.node.is_some() && machine.operation().is_none();
         if self.pool.is_none() {
             self.wake("it is in no pool with sleepAfter");
@@ -102,21 +102,25 @@ impl<'a> Case<'a> {
 
     fn follow_return(&mut self, pass: &Pass<'_>, cache: &Cache, last: &LastNode) {
         let member = self.member;
-        if !member.says(WAKE_TIMED_OUT) && self.stage() != Stage::Lost {
+        if !member.says(WAKE_TIMED_OUT) && self.stage() != ScalingState::Lost {
             self.wake(member.status.as_ref().map_or("", |status| &status.message));
         }
-        let is_late = self.stage() != Stage::Waking || pass.has_lasted(self.memory.since, WAKE_TIMEOUT);
-        let is_whole = |new: &NodeFacts| last.is_matched_by(&new.node, &pass.facts.offers(cache, member.name()));
+        let is_late = self.stage() != ScalingState::Waking || pass.has_lasted(self.memory.since, WAKE_TIMEOUT);
+        let is_whole =
+            |new: &NodeDetails| last.is_matched_by(&new.node, &pass.facts.node_resources(cache, member.name()));
         // The old Node looks well in the first moments of a shutdown.
         let is_back = self.is_ready() && !self.needs_restoring() && member.machine.operation().is_none();
         if is_back && (is_late || self.node.is_some_and(is_whole)) {
             self.release();
         } else if is_late {
-            self.enter(Stage::Lost, reason(WAKE_TIMED_OUT, "it has no Ready Node 15 minutes after it was woken"));
+            self.enter(
+                ScalingState::Lost,
+                reason(WAKE_TIMED_OUT, "it has no Ready Node 15 minutes after it was woken"),
+            );
         }
     }
 
-    pub fn enter(&mut self, stage: Stage, why: Reason) {
+    pub fn enter(&mut self, stage: ScalingState, why: Reason) {
         if self.memory.stage != stage {
             (self.memory.stage, self.memory.since, self.memory.tainted) = (stage, self.now, None);
         }
@@ -125,34 +129,34 @@ impl<'a> Case<'a> {
 
     /// A Machine in a pool gets its reason later in the pass.
     fn release(&mut self) {
-        self.enter(Stage::Kept, reason("NoPool", "it is in no pool with sleepAfter"));
+        self.enter(ScalingState::Kept, reason("NoPool", "it is in no pool with sleepAfter"));
     }
 
     pub fn wake(&mut self, why: &str) {
-        self.enter(Stage::Waking, reason("Waking", why));
+        self.enter(ScalingState::Waking, reason("Waking", why));
     }
 
     pub fn fail(&mut self, why: String) {
-        self.enter(Stage::Kept, reason(FAILED, &why));
+        self.enter(ScalingState::Kept, reason(FAILED, &why));
         self.memory.failure = Some((self.now, why));
     }
 
-    pub fn stage(&self) -> Stage {
+    pub fn stage(&self) -> ScalingState {
         self.memory.stage
     }
 
     pub fn is_awake(&self) -> bool {
-        self.stage() <= Stage::Kept
+        self.stage() <= ScalingState::Kept
     }
 
     pub fn is_ready(&self) -> bool {
-        self.member.is("Ready") && self.node.is_some_and(NodeFacts::is_ready)
+        self.member.is("Ready") && self.node.is_some_and(NodeDetails::is_ready)
     }
 
     /// Whether it counts for `minOn` and `maxOn`.
     pub fn is_on(&self) -> bool {
         let machine = &self.member.machine;
-        let runs = self.stage() == Stage::Waking || (self.is_awake() && self.node.is_some());
+        let runs = self.stage() == ScalingState::Waking || (self.is_awake() && self.node.is_some());
         runs && !machine.status.control_plane
             && machine.spec.power != PowerPolicy::Off
             && machine.status.phase != "Failed"
@@ -168,15 +172,19 @@ impl<'a> Case<'a> {
 }
 
 /// Counts Machines by the position of their pool.
-pub fn count(pass: &Pass<'_>, cases: &[Case<'_>], counts: impl Fn(&Case<'_>) -> bool) -> Vec<usize> {
+pub fn count(
+    pass: &Pass<'_>,
+    contexts: &[MachineContext<'_>],
+    counts: impl Fn(&MachineContext<'_>) -> bool,
+) -> Vec<usize> {
     let mut all = vec![0; pass.fleet.pools.len()];
-    cases.iter().filter(|case| counts(case)).filter_map(|case| case.pool).for_each(|(pool, _)| all[pool] += 1);
+    contexts.iter().filter(|case| counts(case)).filter_map(|case| case.pool).for_each(|(pool, _)| all[pool] += 1);
     all
 }
 
 /// The slots of the nodes that take pods now, those without a Machine too.
-pub fn open_slots(pass: &Pass<'_>, cases: &[Case<'_>], cache: &Cache) -> Vec<usize> {
-    let away = cases.iter().filter(|case| !matches!(case.stage(), Stage::Kept | Stage::Unneeded));
+pub fn open_slots(pass: &Pass<'_>, contexts: &[MachineContext<'_>], cache: &Cache) -> Vec<usize> {
+    let away = contexts.iter().filter(|case| !matches!(case.stage(), ScalingState::Kept | ScalingState::Unneeded));
     let away: HashSet<&str> = away.map(|case| case.member.name()).collect();
     let running = pass.facts.nodes.values().filter(|it| it.is_ready() && !away.contains(&*it.node.name));
     running.filter_map(|it| cache.slot(&it.node.name)).collect()

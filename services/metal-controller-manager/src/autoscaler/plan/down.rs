@@ -10,9 +10,9 @@ use scheduler_framework::pod::Pod;
 
 use super::Pass;
 use super::blockers::{self, blame, leaving, utilization};
-use super::case::{Case, DRAIN_TIMEOUT, Stage, count, open_slots};
-use super::search::{Host, Miss, Search};
-use super::trial::Trial;
+use super::case::{DRAIN_TIMEOUT, MachineContext, ScalingState, count, open_slots};
+use super::search::{NodeCapacity, NodeSearch, PlacementError};
+use super::trial::Simulation;
 use crate::autoscaler::kinds::{LastNode, TO_BE_DELETED};
 use crate::fleet::kinds::{Reason, reason};
 
@@ -21,28 +21,33 @@ const DELAY_AFTER_TAINT: Duration = Duration::from_secs(2);
 /// A node writes its own labels and slices, and its Machine must stay writable.
 const MAX_RECORD: usize = 256 << 10;
 
-pub fn find_unneeded(pass: &Pass<'_>, cases: &mut [Case<'_>], trial: &mut Trial<'_>, mut search: Search<'_>) {
+pub fn find_unneeded(
+    pass: &Pass<'_>,
+    contexts: &mut [MachineContext<'_>],
+    trial: &mut Simulation<'_>,
+    mut search: NodeSearch<'_>,
+) {
     let mut candidates = Vec::new();
-    for (index, case) in cases.iter_mut().enumerate().filter(|(_, it)| it.is_awake() && it.pool.is_some()) {
+    for (index, case) in contexts.iter_mut().enumerate().filter(|(_, it)| it.is_awake() && it.pool.is_some()) {
         match blockers::of_machine(pass, case, trial.cache) {
             Ok(slot) => {
                 // Those that are under way keep their turn, or two machines could spoil each other's waits for ever.
-                let since = (case.stage() != Stage::Kept).then_some(case.memory.since);
+                let since = (case.stage() != ScalingState::Kept).then_some(case.memory.since);
                 candidates.push(((case.stage(), since, utilization(pass, trial.cache.node_info(slot)).0), index, slot));
             }
-            Err(why) => case.enter(Stage::Kept, why),
+            Err(why) => case.enter(ScalingState::Kept, why),
         }
     }
     candidates.sort_unstable();
-    let slots = open_slots(pass, cases, trial.cache).into_iter();
-    let mut hosts = Vec::from_iter(slots.map(|slot| Host::new(slot, trial.cache.node_info(slot))));
+    let slots = open_slots(pass, contexts, trial.cache).into_iter();
+    let mut hosts = Vec::from_iter(slots.map(|slot| NodeCapacity::new(slot, trial.cache.node_info(slot))));
     // Pods go first to the nodes that stay anyway, and then to the worst candidates.
     let turns: HashMap<usize, usize> = candidates.iter().enumerate().map(|(turn, it)| (it.2, turn)).collect();
     hosts.sort_by_cached_key(|host| turns.get(&host.index).copied().map(Reverse));
-    let mut staying = count(pass, cases, |case| case.is_on() && case.is_awake() && case.is_ready());
+    let mut staying = count(pass, contexts, |case| case.is_on() && case.is_awake() && case.is_ready());
     let mut receivers = HashSet::new();
     for (_, index, slot) in candidates {
-        let case = &mut cases[index];
+        let case = &mut contexts[index];
         let Some((position, pool)) = case.pool else { continue };
         let (mark, mut others) = (trial.mark(), hosts.clone());
         others.retain(|host| host.index != slot);
@@ -51,17 +56,20 @@ pub fn find_unneeded(pass: &Pass<'_>, cases: &mut [Case<'_>], trial: &mut Trial<
         } else if receivers.contains(&slot) {
             Err(reason("PodsExpected", "it takes the pods of an unneeded machine"))
         } else {
-            move_pods(pass, trial, &mut search, slot, &mut others, case.stage() == Stage::Draining)
+            move_pods(pass, trial, &mut search, slot, &mut others, case.stage() == ScalingState::Draining)
         };
         match moved {
             Ok(destinations) => {
                 receivers.extend(destinations);
                 (hosts, staying[position]) = (others, staying[position] - 1);
-                case.enter(case.stage().min(Stage::Unneeded), reason("Unneeded", "it is drained after sleepAfter"));
+                case.enter(
+                    case.stage().min(ScalingState::Unneeded),
+                    reason("Unneeded", "it is drained after sleepAfter"),
+                );
             }
             Err(why) => {
                 trial.undo_to(mark);
-                case.enter(Stage::Kept, why);
+                case.enter(ScalingState::Kept, why);
             }
         }
     }
@@ -70,10 +78,10 @@ pub fn find_unneeded(pass: &Pass<'_>, cases: &mut [Case<'_>], trial: &mut Trial<
 /// Returns the slots to which they went. The node stays in the cache, as it does for the scheduler during the drain.
 fn move_pods(
     pass: &Pass<'_>,
-    trial: &mut Trial<'_>,
-    search: &mut Search<'_>,
+    trial: &mut Simulation<'_>,
+    search: &mut NodeSearch<'_>,
     slot: usize,
-    hosts: &mut [Host],
+    hosts: &mut [NodeCapacity],
     is_draining: bool,
 ) -> Result<Vec<usize>, Reason> {
     let too_costly = |pod: &Pod| blame(pod, "TooCostly", "is in a namespace whose pods take too long to judge");
@@ -82,7 +90,7 @@ fn move_pods(
     let mut successors = Vec::new();
     for pod in &pods {
         let evict =
-            |_: &Search<'_>| blockers::of_pod(pass, pod, is_draining).map(|moves| moves.then(|| trial.evict(pod)));
+            |_: &NodeSearch<'_>| blockers::of_pod(pass, pod, is_draining).map(|moves| moves.then(|| trial.evict(pod)));
         successors.extend(search.charge(pod, evict).ok_or_else(|| too_costly(pod))??);
     }
     let mut destinations = Vec::new();
@@ -91,12 +99,12 @@ fn move_pods(
             let position = search.find(trial.cache, pod, hosts, None)?;
             let slot = hosts[position].index;
             trial.place(pod, slot);
-            hosts[position] = Host::new(slot, trial.cache.node_info(slot));
+            hosts[position] = NodeCapacity::new(slot, trial.cache.node_info(slot));
             Ok(slot)
         });
         match placed {
             Some(Ok(slot)) => destinations.push(slot),
-            None | Some(Err(Miss::TooCostly)) => return Err(too_costly(pod)),
+            None | Some(Err(PlacementError::TooCostly)) => return Err(too_costly(pod)),
             Some(Err(_)) => return Err(blame(pod, "NoPlaceToMovePods", "fits on no other node")),
         }
     }
@@ -104,18 +112,18 @@ fn move_pods(
 }
 
 /// Begins, follows and ends drains. Returns the pods to evict, by node.
-pub fn drain(pass: &Pass<'_>, cases: &mut [Case<'_>], cache: &Cache) -> HashMap<Arc<str>, Vec<Arc<Pod>>> {
-    let running = count(pass, cases, |case| case.is_on());
+pub fn drain(pass: &Pass<'_>, contexts: &mut [MachineContext<'_>], cache: &Cache) -> HashMap<Arc<str>, Vec<Arc<Pod>>> {
+    let running = count(pass, contexts, |case| case.is_on());
     // A shutdown that hangs must not hold up the pool for good.
-    let mut going = count(pass, cases, |case| match case.stage() {
-        Stage::Asleep => case.node.is_some() && !pass.has_lasted(case.memory.since, DRAIN_TIMEOUT),
-        stage => stage == Stage::Draining,
+    let mut going = count(pass, contexts, |case| match case.stage() {
+        ScalingState::Asleep => case.node.is_some() && !pass.has_lasted(case.memory.since, DRAIN_TIMEOUT),
+        stage => stage == ScalingState::Draining,
     });
     let mut evictions = HashMap::new();
-    for case in cases.iter_mut().filter(|case| case.stage() < Stage::Kept) {
+    for case in contexts.iter_mut().filter(|case| case.stage() < ScalingState::Kept) {
         let (Some((position, pool)), Some(node)) = (case.pool, case.node) else { continue };
         let (name, Some(slot)) = (&node.node.name, cache.slot(&node.node.name)) else { continue };
-        if case.stage() == Stage::Unneeded {
+        if case.stage() == ScalingState::Unneeded {
             if !pass.has_lasted(case.memory.since, pool.sleep_after.unwrap_or_default()) {
                 continue;
             }
@@ -125,8 +133,8 @@ pub fn drain(pass: &Pass<'_>, cases: &mut [Case<'_>], cache: &Cache) -> HashMap<
             }
             going[position] += 1;
         }
-        case.enter(Stage::Draining, reason("Draining", "its pods are being evicted"));
-        let record = LastNode::record(node, &pass.facts.offers(cache, name));
+        case.enter(ScalingState::Draining, reason("Draining", "its pods are being evicted"));
+        let record = LastNode::record(node, &pass.facts.node_resources(cache, name));
         let pods = Vec::from_iter(leaving(pass, cache.node_info(slot)).cloned());
         if record.to_string().len() > MAX_RECORD {
             case.fail("its labels and ResourceSlices are too large for status.lastNode".to_owned());

@@ -1,4 +1,4 @@
-//! Decides which machines wake and sleep. Pure, but for the meter of processor time that it is given.
+//! Decides which machines wake and sleep. Pure, but for the cpu_clock of processor time that it is given.
 //!
 //! A pass finds the stage of each machine ([`case`]), places the pending pods ([`up`]), and then moves the pods of
 //! underused machines ([`down`]), all in a [`trial`] that is taken back. [`write`] says what differs from the API.
@@ -25,11 +25,11 @@ use scheduler_framework::pod::Pod;
 use scheduler_framework::profile::Profile;
 use scheduler_framework::spec::DEFAULT_SCHEDULER_NAME;
 
-use super::kinds::{Member, Pool};
-use super::world::{Facts, World};
-use case::{Case, Memory};
-use search::Search;
-use trial::Trial;
+use super::kinds::{CachedMachine, Pool};
+use super::world::{ClusterState, Facts};
+use case::{MachineContext, ObservedState};
+use search::NodeSearch;
+use trial::Simulation;
 pub use write::Write;
 
 /// Even a quiet cluster gets a pass, which repeats the Events that are about to expire.
@@ -37,22 +37,22 @@ const LONGEST_REST: Duration = Duration::from_secs(600);
 /// A pod that turns up must not wait for a thousand writes that only explain. Each write leads to another pass.
 const MAX_ROUTINE_WRITES: usize = 32;
 
-pub struct Fleet {
+pub struct Snapshot {
     /// Both are sorted by name.
-    pub members: Vec<Arc<Member>>,
+    pub machines: Vec<Arc<CachedMachine>>,
     pub pools: Vec<Arc<Pool>>,
     pub now: Instant,
     pub time: Timestamp,
 }
 
-impl Fleet {
+impl Snapshot {
     pub fn has_work(&self) -> bool {
-        self.pools.iter().any(|pool| pool.sleep_after.is_some()) || self.members.iter().any(|it| it.status.is_some())
+        self.pools.iter().any(|pool| pool.sleep_after.is_some()) || self.machines.iter().any(|it| it.status.is_some())
     }
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum Outlook {
+pub enum ScaleUpStatus {
     /// With the name of the Machine.
     Wakes(Arc<str>),
     /// The scheduler should find a running node for it.
@@ -61,9 +61,9 @@ pub enum Outlook {
     Waits(Arc<str>),
 }
 
-pub struct Notice {
+pub struct PendingPod {
     pub pod: Arc<Pod>,
-    pub outlook: Outlook,
+    pub outlook: ScaleUpStatus,
 }
 
 pub struct Plan {
@@ -71,7 +71,7 @@ pub struct Plan {
     /// By node.
     pub evictions: HashMap<Arc<str>, Vec<Arc<Pod>>>,
     /// One for each pending pod.
-    pub notices: Vec<Notice>,
+    pub notices: Vec<PendingPod>,
     /// The time of the next pass, if nothing changes.
     pub due: Instant,
 }
@@ -80,13 +80,13 @@ pub struct Plan {
 #[derive(Default)]
 pub struct Planner {
     /// By the Machine's UID.
-    memories: HashMap<String, Memory>,
+    memories: HashMap<String, ObservedState>,
     /// The machine that each pod waits for. Packed anew, the same pods might need one more.
     hints: HashMap<Arc<str>, Arc<str>>,
 }
 
 pub struct Pass<'a> {
-    fleet: &'a Fleet,
+    fleet: &'a Snapshot,
     facts: &'a Facts,
     due: Cell<Instant>,
 }
@@ -103,31 +103,36 @@ impl Pass<'_> {
 }
 
 impl Planner {
-    pub fn plan(&mut self, fleet: &Fleet, world: &mut World, meter: &dyn Fn() -> Duration) -> Plan {
-        world.cast_shadows(&fleet.members);
+    pub fn plan(&mut self, fleet: &Snapshot, world: &mut ClusterState, cpu_clock: &dyn Fn() -> Duration) -> Plan {
+        world.cast_shadows(&fleet.machines);
         let pass = Pass { fleet, facts: &world.facts, due: Cell::new(fleet.now + LONGEST_REST) };
-        let mut cases = Vec::new();
-        for member in &fleet.members {
-            cases.push(Case::new(&pass, &world.cache, member, self.memories.remove(&member.machine.metadata.uid)));
+        let mut contexts = Vec::new();
+        for member in &fleet.machines {
+            contexts.push(MachineContext::new(
+                &pass,
+                &world.cache,
+                member,
+                self.memories.remove(&member.machine.metadata.uid),
+            ));
         }
         let mut notices = Vec::new();
         // This fails only for arguments.
         if let Ok(profile) = Profile::with_args(DEFAULT_SCHEDULER_NAME, &BTreeMap::new()) {
-            let mut trial = Trial::new(&mut world.cache);
-            notices = up::wake(&pass, &mut cases, &mut trial, Search::new(&profile, meter), &self.hints);
-            down::find_unneeded(&pass, &mut cases, &mut trial, Search::new(&profile, meter));
+            let mut trial = Simulation::new(&mut world.cache);
+            notices = up::wake(&pass, &mut contexts, &mut trial, NodeSearch::new(&profile, cpu_clock), &self.hints);
+            down::find_unneeded(&pass, &mut contexts, &mut trial, NodeSearch::new(&profile, cpu_clock));
             trial.undo_to(0);
         }
-        let hint = |notice: &Notice| match &notice.outlook {
-            Outlook::Wakes(machine) => Some((Arc::clone(&notice.pod.uid), Arc::clone(machine))),
+        let hint = |notice: &PendingPod| match &notice.outlook {
+            ScaleUpStatus::Wakes(machine) => Some((Arc::clone(&notice.pod.uid), Arc::clone(machine))),
             _ => None,
         };
         self.hints = notices.iter().filter_map(hint).collect();
-        let evictions = down::drain(&pass, &mut cases, &world.cache);
-        let all = cases.iter().filter_map(|case| write::of(fleet, case));
+        let evictions = down::drain(&pass, &mut contexts, &world.cache);
+        let all = contexts.iter().filter_map(|case| write::of(fleet, case));
         let (mut writes, routine): (Vec<_>, Vec<_>) = all.partition(|write| write.is_urgent);
         writes.extend(routine.into_iter().take(MAX_ROUTINE_WRITES));
-        self.memories = cases.into_iter().map(|it| (it.member.machine.metadata.uid.clone(), it.memory)).collect();
+        self.memories = contexts.into_iter().map(|it| (it.member.machine.metadata.uid.clone(), it.memory)).collect();
         Plan { writes, evictions, notices, due: pass.due.get() }
     }
 }

@@ -16,19 +16,19 @@ use super::node_groups::{GROUP_FILTERS, NodeGroups};
 
 /// Counting pods would not do: one with many terms or with selectors of devices costs as much as thousands.
 const SHARE: Duration = Duration::from_millis(300);
-/// Reading the meter costs as much as some runs of ordinary filters.
+/// Reading the cpu_clock costs as much as some runs of ordinary filters.
 const RUNS_PER_READING: usize = 32;
 
 /// A node with the room that it has left. Most are full, and this tells so without running a filter.
 #[derive(Clone, Copy)]
-pub struct Host {
+pub struct NodeCapacity {
     /// The slot in the cache, or the position among the spares.
     pub index: usize,
     /// Pods, processors, memory, and all extended resources together.
     free: [i64; 4],
 }
 
-impl Host {
+impl NodeCapacity {
     pub fn new(index: usize, info: &NodeInfo) -> Self {
         let (all, used) = (&info.node.allocatable, &info.requested);
         let left = |all: i64, used: i64| all.saturating_sub(used).max(0);
@@ -44,19 +44,19 @@ impl Host {
 }
 
 /// Numbers of machines by reason.
-pub type Tally = BTreeMap<Cow<'static, str>, usize>;
+pub type ReasonCounts = BTreeMap<Cow<'static, str>, usize>;
 
-pub enum Miss {
+pub enum PlacementError {
     TooCostly,
     /// No node could take it, for this reason.
     Hopeless(String),
     /// The tally is made only for spares.
-    NoRoom(Tally),
+    NoRoom(ReasonCounts),
 }
 
-pub struct Search<'a> {
+pub struct NodeSearch<'a> {
     profile: &'a Profile,
-    meter: &'a dyn Fn() -> Duration,
+    cpu_clock: &'a dyn Fn() -> Duration,
     spent: HashMap<String, Duration>,
     /// The reading at which the current namespace has had its share.
     limit: Duration,
@@ -64,24 +64,24 @@ pub struct Search<'a> {
     groups: [RefCell<NodeGroups>; 2],
 }
 
-impl<'a> Search<'a> {
-    pub fn new(profile: &'a Profile, meter: &'a dyn Fn() -> Duration) -> Self {
-        Self { profile, meter, spent: HashMap::new(), limit: Duration::ZERO, groups: Default::default() }
+impl<'a> NodeSearch<'a> {
+    pub fn new(profile: &'a Profile, cpu_clock: &'a dyn Fn() -> Duration) -> Self {
+        Self { profile, cpu_clock, spent: HashMap::new(), limit: Duration::ZERO, groups: Default::default() }
     }
 
     /// Does work at the cost of a pod's namespace, unless that has had its share.
     pub fn charge<T>(&mut self, pod: &Pod, work: impl FnOnce(&Self) -> T) -> Option<T> {
         let spent = self.spent.get(&pod.spec.namespace).copied().unwrap_or_default();
         let left = SHARE.checked_sub(spent)?;
-        let began = (self.meter)();
+        let began = (self.cpu_clock)();
         self.limit = began + left;
         let outcome = work(self);
-        self.spent.insert(pod.spec.namespace.clone(), spent + (self.meter)().saturating_sub(began));
+        self.spent.insert(pod.spec.namespace.clone(), spent + (self.cpu_clock)().saturating_sub(began));
         Some(outcome)
     }
 
     pub fn is_exhausted(&self, runs: usize) -> bool {
-        runs % RUNS_PER_READING == 1 && (self.meter)() > self.limit
+        runs % RUNS_PER_READING == 1 && (self.cpu_clock)() > self.limit
     }
 
     /// Returns a position in `hosts`. Those are in the cache, or else among `spares`: in the cache, a sleeper would
@@ -90,14 +90,14 @@ impl<'a> Search<'a> {
         &self,
         cache: &mut Cache,
         pod: &Pod,
-        hosts: &[Host],
+        hosts: &[NodeCapacity],
         spares: Option<&[NodeInfo]>,
-    ) -> Result<usize, Miss> {
+    ) -> Result<usize, PlacementError> {
         cache.ensure_counts(&self.profile.count_queries(pod, &[]));
         let cache = &*cache;
         let cycle = Cycle { pod, cache, default_constraints: &[] };
         for plugin in self.profile.filter_plugins() {
-            plugin.pre_filter(&cycle).map_err(|status| Miss::Hopeless(status.reasons.join(", ")))?;
+            plugin.pre_filter(&cycle).map_err(|status| PlacementError::Hopeless(status.reasons.join(", ")))?;
         }
         let plugins = self.profile.filter_plugins();
         let filters = Vec::from_iter(plugins.filter_map(|plugin| Some((plugin.name(), plugin.filter(&cycle)?))));
@@ -108,7 +108,7 @@ impl<'a> Search<'a> {
         let requests = &pod.spec.requests;
         let extended = requests.scalar_resources.iter().find(|(name, _)| cache.devices.class_of(name).is_none());
         let (extended, amount) = extended.map_or(("", 0), |(name, amount)| (&**name, *amount));
-        let (mut tally, mut short, mut runs) = (Tally::new(), [0; 4], 0);
+        let (mut tally, mut short, mut runs) = (ReasonCounts::new(), [0; 4], 0);
         let mut count = |status: Status, hosts: usize| {
             let reasons = status.reasons.into_iter().filter(|_| spares.is_some());
             reasons.for_each(|reason| *tally.entry(reason).or_default() += hosts);
@@ -128,10 +128,10 @@ impl<'a> Search<'a> {
                     }
                     let refusal = filters.iter().find_map(|(plugin, filter)| Some((plugin, filter(info)?)));
                     let Some((plugin, status)) = refusal else { return Ok(position) };
-                    // A search for devices can be long, so the meter is read after each.
+                    // A search for devices can be long, so the cpu_clock is read after each.
                     runs = if pod.spec.num_resource_claims > 0 { 1 } else { runs + 1 };
                     if self.is_exhausted(runs) {
-                        return Err(Miss::TooCostly);
+                        return Err(PlacementError::TooCostly);
                     }
                     if GROUP_FILTERS.contains(plugin) {
                         refusals.resize(refusals.len().max(group + 1), None);
@@ -148,6 +148,6 @@ impl<'a> Search<'a> {
                 *tally.entry(format!("Insufficient {name}").into()).or_default() += count;
             }
         }
-        Err(Miss::NoRoom(tally))
+        Err(PlacementError::NoRoom(tally))
     }
 }

@@ -18,12 +18,12 @@ enum Undo {
     Released(Box<ResourceClaimObject>),
 }
 
-pub struct Trial<'a> {
+pub struct Simulation<'a> {
     pub cache: &'a mut Cache,
     log: Vec<Undo>,
 }
 
-impl<'a> Trial<'a> {
+impl<'a> Simulation<'a> {
     pub fn new(cache: &'a mut Cache) -> Self {
         Self { cache, log: Vec::new() }
     }

@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use scheduler_framework::pod::Pod;
 
-use super::case::{Case, open_slots};
-use super::search::{Host, Miss, Search};
-use super::spares::Spares;
-use super::trial::Trial;
-use super::{Notice, Outlook, Pass};
+use super::case::{MachineContext, open_slots};
+use super::search::{NodeCapacity, NodeSearch, PlacementError};
+use super::spares::ScaleUpCandidates;
+use super::trial::Simulation;
+use super::{Pass, PendingPod, ScaleUpStatus};
 use crate::autoscaler::kinds::is_expendable;
 
 const TOO_COSTLY: &str = "the pods of its namespace take too long to judge; it waits for those before it";
@@ -19,19 +19,19 @@ const MAX_MESSAGE: usize = 900;
 
 pub fn wake(
     pass: &Pass<'_>,
-    cases: &mut [Case<'_>],
-    trial: &mut Trial<'_>,
-    mut search: Search<'_>,
+    contexts: &mut [MachineContext<'_>],
+    trial: &mut Simulation<'_>,
+    mut search: NodeSearch<'_>,
     hints: &HashMap<Arc<str>, Arc<str>>,
-) -> Vec<Notice> {
-    let mut spares = Spares::new(pass, cases, trial.cache);
+) -> Vec<PendingPod> {
+    let mut spares = ScaleUpCandidates::new(pass, contexts, trial.cache);
     if pass.facts.pending.is_empty() {
         return Vec::new();
     }
     spares.add_daemons(pass, &mut search);
-    let mut slots = open_slots(pass, cases, trial.cache);
+    let mut slots = open_slots(pass, contexts, trial.cache);
     let running = slots.len();
-    let upcoming = spares.admit_upcoming(pass, cases, trial);
+    let upcoming = spares.admit_upcoming(pass, contexts, trial);
     let mut pods: Vec<&Arc<Pod>> = pass.facts.pending.values().collect();
     pods.sort_by_cached_key(|&pod| {
         let spec = &pod.spec;
@@ -41,55 +41,62 @@ pub fn wake(
     pods.retain(|&pod| {
         let hint = hints.get(&pod.uid).and_then(|name| trial.cache.slot(name)).filter(|it| upcoming.contains(it));
         let Some(outlook) = settle(trial, &mut search, pod, hint) else { return true };
-        notices.push(Notice { pod: Arc::clone(pod), outlook });
+        notices.push(PendingPod { pod: Arc::clone(pod), outlook });
         false
     });
     slots.extend(upcoming);
-    let hosts = slots.into_iter().map(|slot| Host::new(slot, trial.cache.node_info(slot))).collect();
+    let hosts = slots.into_iter().map(|slot| NodeCapacity::new(slot, trial.cache.node_info(slot))).collect();
     let mut packing = Packing { hosts, running, spares };
-    let too_costly = Outlook::Waits(TOO_COSTLY.into());
+    let too_costly = ScaleUpStatus::Waits(TOO_COSTLY.into());
     let are_alike = |a: &&Arc<Pod>, b: &&Arc<Pod>| {
         a.spec.id == b.spec.id && a.spec.volume_claims.is_empty() && a.spec.num_resource_claims == 0
     };
     for replicas in pods.chunk_by(are_alike) {
-        let (mut outlook, mut start) = (Outlook::Fits, 0);
+        let (mut outlook, mut start) = (ScaleUpStatus::Fits, 0);
         for &pod in replicas {
-            if !matches!(outlook, Outlook::Waits(_)) {
+            if !matches!(outlook, ScaleUpStatus::Waits(_)) {
                 let placed = search.charge(pod, |search| {
-                    packing.place(pass, cases, trial, search, pod, &mut start).unwrap_or_else(|it| packing.explain(it))
+                    packing
+                        .place(pass, contexts, trial, search, pod, &mut start)
+                        .unwrap_or_else(|it| packing.explain(it))
                 });
                 outlook = placed.unwrap_or_else(|| too_costly.clone());
             }
-            notices.push(Notice { pod: Arc::clone(pod), outlook: outlook.clone() });
+            notices.push(PendingPod { pod: Arc::clone(pod), outlook: outlook.clone() });
         }
     }
     notices
 }
 
 /// Deals with a pod that needs no search.
-fn settle(trial: &mut Trial<'_>, search: &mut Search<'_>, pod: &Pod, hint: Option<usize>) -> Option<Outlook> {
+fn settle(
+    trial: &mut Simulation<'_>,
+    search: &mut NodeSearch<'_>,
+    pod: &Pod,
+    hint: Option<usize>,
+) -> Option<ScaleUpStatus> {
     if is_expendable(pod) {
-        return Some(Outlook::Waits("its priority is below -10".into()));
+        return Some(ScaleUpStatus::Waits("its priority is below -10".into()));
     }
     let nominated = trial.cache.slot(pod.nominated_node_name());
     nominated.or(hint)?;
     search.charge(pod, |search| {
         if let Some(slot) = nominated {
             trial.place(pod, slot);
-            return Some(Outlook::Waits("it is nominated to a node".into()));
+            return Some(ScaleUpStatus::Waits("it is nominated to a node".into()));
         }
-        let host = hint.map(|slot| Host::new(slot, trial.cache.node_info(slot)))?;
+        let host = hint.map(|slot| NodeCapacity::new(slot, trial.cache.node_info(slot)))?;
         search.find(trial.cache, pod, &[host], None).ok()?;
         trial.place(pod, host.index);
-        Some(Outlook::Wakes(Arc::clone(&trial.cache.node_info(host.index).node.name)))
+        Some(ScaleUpStatus::Wakes(Arc::clone(&trial.cache.node_info(host.index).node.name)))
     })?
 }
 
 struct Packing {
     /// The running nodes, and then the upcoming ones.
-    hosts: Vec<Host>,
+    hosts: Vec<NodeCapacity>,
     running: usize,
-    spares: Spares,
+    spares: ScaleUpCandidates,
 }
 
 impl Packing {
@@ -97,42 +104,42 @@ impl Packing {
     fn place(
         &mut self,
         pass: &Pass<'_>,
-        cases: &mut [Case<'_>],
-        trial: &mut Trial<'_>,
-        search: &Search<'_>,
+        contexts: &mut [MachineContext<'_>],
+        trial: &mut Simulation<'_>,
+        search: &NodeSearch<'_>,
         pod: &Pod,
         start: &mut usize,
-    ) -> Result<Outlook, Miss> {
+    ) -> Result<ScaleUpStatus, PlacementError> {
         let (before, after) = self.hosts.split_at(*start);
         let mut found = search.find(trial.cache, pod, after, None).map(|position| before.len() + position);
-        if matches!(found, Err(Miss::NoRoom(_))) && !before.is_empty() {
+        if matches!(found, Err(PlacementError::NoRoom(_))) && !before.is_empty() {
             found = search.find(trial.cache, pod, before, None);
         }
-        if matches!(found, Err(Miss::NoRoom(_))) {
-            let slot = self.spares.take(pass, cases, trial, search, pod)?;
+        if matches!(found, Err(PlacementError::NoRoom(_))) {
+            let slot = self.spares.take(pass, contexts, trial, search, pod)?;
             found = Ok(self.hosts.len());
-            self.hosts.push(Host::new(slot, trial.cache.node_info(slot)));
+            self.hosts.push(NodeCapacity::new(slot, trial.cache.node_info(slot)));
         }
         *start = found?;
         let slot = self.hosts[*start].index;
         trial.place(pod, slot);
         let info = trial.cache.node_info(slot);
-        self.hosts[*start] = Host::new(slot, info);
-        Ok(if *start < self.running { Outlook::Fits } else { Outlook::Wakes(Arc::clone(&info.node.name)) })
+        self.hosts[*start] = NodeCapacity::new(slot, info);
+        Ok(if *start < self.running { ScaleUpStatus::Fits } else { ScaleUpStatus::Wakes(Arc::clone(&info.node.name)) })
     }
 
-    fn explain(&self, miss: Miss) -> Outlook {
+    fn explain(&self, miss: PlacementError) -> ScaleUpStatus {
         let why = match miss {
-            Miss::TooCostly => TOO_COSTLY.to_owned(),
-            Miss::Hopeless(why) => why,
-            Miss::NoRoom(tally) if tally.is_empty() && self.spares.barred.is_empty() => {
+            PlacementError::TooCostly => TOO_COSTLY.to_owned(),
+            PlacementError::Hopeless(why) => why,
+            PlacementError::NoRoom(tally) if tally.is_empty() && self.spares.barred.is_empty() => {
                 "no machine is asleep".to_owned()
             }
-            Miss::NoRoom(tally) => {
+            PlacementError::NoRoom(tally) => {
                 let all = tally.iter().chain(&self.spares.barred);
                 Vec::from_iter(all.map(|(why, count)| format!("{count} {why}"))).join(", ")
             }
         };
-        Outlook::Waits(why[..why.floor_char_boundary(MAX_MESSAGE)].into())
+        ScaleUpStatus::Waits(why[..why.floor_char_boundary(MAX_MESSAGE)].into())
     }
 }

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use apimachinery::time::rfc3339;
 use serde_json::{Value, json};
 
-use super::Fleet;
-use super::case::{Case, FAILED, Stage};
-use crate::autoscaler::kinds::{CANDIDATE, Member, TO_BE_DELETED};
+use super::Snapshot;
+use super::case::{FAILED, MachineContext, ScalingState};
+use crate::autoscaler::kinds::{CANDIDATE, CachedMachine, TO_BE_DELETED};
 use crate::fleet::kinds::{Reason, reason};
 
 /// The value of our taints, which tells them from those of upstream's autoscaler.
@@ -15,7 +15,7 @@ const MARK: &str = "corten";
 
 /// Merge patches, in this order, each only if all before it has succeeded and its object has not changed.
 pub struct Write {
-    pub member: Arc<Member>,
+    pub member: Arc<CachedMachine>,
     pub node: Option<Value>,
     /// The Node must have no pods to drain.
     pub must_be_empty: bool,
@@ -25,7 +25,7 @@ pub struct Write {
     pub is_urgent: bool,
 }
 
-pub fn of(fleet: &Fleet, case: &Case<'_>) -> Option<Write> {
+pub fn of(fleet: &Snapshot, case: &MachineContext<'_>) -> Option<Write> {
     let member = case.member;
     let (is_released, is_paused) = (case.pool.is_none() && case.is_awake(), member.machine.spec.paused);
     let is_tainted = case.node.is_some_and(|node| node.has_taint(CANDIDATE) || node.has_taint(TO_BE_DELETED));
@@ -37,7 +37,7 @@ pub fn of(fleet: &Fleet, case: &Case<'_>) -> Option<Write> {
         return None;
     }
     let restores = case.needs_restoring();
-    let sleep = case.stage() == Stage::Asleep || case.record.is_some();
+    let sleep = case.stage() == ScalingState::Asleep || case.record.is_some();
     let why = if case.record.is_some() { reason("Asleep", "it wakes when a pod needs it") } else { case.why.clone() };
     let is_new = !member.says(why.name) || sleep != member.machine.should_sleep;
     let mut status = Value::Null;
@@ -68,13 +68,13 @@ pub fn of(fleet: &Fleet, case: &Case<'_>) -> Option<Write> {
     })
 }
 
-fn node_patch(case: &Case<'_>, even_if_empty: bool) -> Option<Value> {
+fn node_patch(case: &MachineContext<'_>, even_if_empty: bool) -> Option<Value> {
     let (node, last) = (case.node?, case.member.last_node.as_ref());
     let is_shutting_down = last.is_some_and(|last| last.uid == node.uid)
         && (case.member.machine.should_sleep || case.member.machine.operation().is_some());
     let wanted = match case.stage() {
-        Stage::Unneeded => Some((CANDIDATE, "PreferNoSchedule")),
-        stage => (stage == Stage::Draining || is_shutting_down).then_some((TO_BE_DELETED, "NoSchedule")),
+        ScalingState::Unneeded => Some((CANDIDATE, "PreferNoSchedule")),
+        stage => (stage == ScalingState::Draining || is_shutting_down).then_some((TO_BE_DELETED, "NoSchedule")),
     };
     let mut taints = node.taints.clone();
     for key in [CANDIDATE, TO_BE_DELETED] {
@@ -92,17 +92,19 @@ fn node_patch(case: &Case<'_>, even_if_empty: bool) -> Option<Value> {
         .then(|| json!({"metadata": {"resourceVersion": node.version, "labels": labels}, "spec": {"taints": taints}}))
 }
 
-fn event(case: &Case<'_>) -> Option<(&'static str, Reason)> {
+fn event(case: &MachineContext<'_>) -> Option<(&'static str, Reason)> {
     let why = &case.why.message;
     Some(match case.stage() {
-        Stage::Draining if case.record.is_some() => {
+        ScalingState::Draining if case.record.is_some() => {
             ("Normal", reason("ScaleDown", "node removed by cluster autoscaler"))
         }
-        Stage::Draining => ("Normal", reason("ScaleDown", "marked the node as toBeDeleted/unschedulable")),
-        Stage::Waking => ("Normal", reason("ScaledUpGroup", format!("waking it: {why}"))),
-        Stage::Lost => ("Warning", reason("ScaleUpTimedOut", why)),
-        Stage::Unneeded if case.member.says("Draining") => ("Warning", reason(FAILED, "a new leader undid the drain")),
-        Stage::Kept if case.member.says("Draining") => {
+        ScalingState::Draining => ("Normal", reason("ScaleDown", "marked the node as toBeDeleted/unschedulable")),
+        ScalingState::Waking => ("Normal", reason("ScaledUpGroup", format!("waking it: {why}"))),
+        ScalingState::Lost => ("Warning", reason("ScaleUpTimedOut", why)),
+        ScalingState::Unneeded if case.member.says("Draining") => {
+            ("Warning", reason(FAILED, "a new leader undid the drain"))
+        }
+        ScalingState::Kept if case.member.says("Draining") => {
             ("Warning", reason(FAILED, format!("the drain is undone: {why}")))
         }
         _ => return None,

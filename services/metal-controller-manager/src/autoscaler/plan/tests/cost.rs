@@ -5,7 +5,7 @@ use rand::{Rng as _, SeedableRng as _};
 
 use super::*;
 use crate::autoscaler::kinds::LastNode;
-use crate::autoscaler::notices::Notices;
+use crate::autoscaler::notices::PodEventQueue;
 use crate::autoscaler::processor_time;
 
 #[test]
@@ -14,13 +14,13 @@ fn a_costly_namespace_holds_up_only_itself() {
     (0..1000).for_each(|it| cluster.pod(&format!("p{it}"), "", &format!("{}", 5 + it), &PLAIN));
     cluster.pod("modest", "", "1", &json!({"metadata": {"namespace": "other"}}));
     let (fleet, time) = (cluster.fleet(), Cell::new(Duration::ZERO));
-    let meter = || time.replace(time.get() + Duration::from_millis(10));
-    let plan = cluster.planner.plan(&fleet, &mut cluster.world, &meter);
+    let cpu_clock = || time.replace(time.get() + Duration::from_millis(10));
+    let plan = cluster.planner.plan(&fleet, &mut cluster.world, &cpu_clock);
     assert!(time.get() < Duration::from_secs(1));
     assert!(outlooks(&plan).starts_with("1 Insufficient cpu; "));
     assert!(outlooks(&plan).ends_with("it waits for those before it; a"));
 
-    let mut notices = Notices::default();
+    let mut notices = PodEventQueue::default();
     let mut told = |seconds| {
         notices.replace(cluster.after(seconds).notices, cluster.now);
         Vec::from_iter(std::iter::from_fn(|| notices.pop(cluster.now)).map(|notice| notice.pod.name.to_string()))
@@ -50,8 +50,8 @@ fn site() -> Cluster {
                 cluster.pod(&format!("{name}-{it}"), &name, &format!("{}m", cpu * (20 + index % 30)), &owner)
             });
         } else {
-            let World { facts, cache, .. } = &cluster.world;
-            let record = LastNode::record(&facts.nodes[&*name], &facts.offers(cache, &name));
+            let ClusterState { facts, cache, .. } = &cluster.world;
+            let record = LastNode::record(&facts.nodes[&*name], &facts.node_resources(cache, &name));
             cluster.machine(&name, json!({"status": {"autoscaler": {"sleep": true}, "lastNode": record}}));
             cluster.world.apply(Update::Node(deleted(&name)));
         }
@@ -105,7 +105,7 @@ fn soak_a_decision_for_a_thousand_machines() {
         let plan = cluster.planner.plan(&fleet, &mut cluster.world, &processor_time);
         let cost = processor_time() - began;
         let woken = plan.writes.iter().filter(|write| write.is_urgent).count();
-        let waiting = plan.notices.iter().filter(|notice| matches!(notice.outlook, Outlook::Waits(_))).count();
+        let waiting = plan.notices.iter().filter(|notice| matches!(notice.outlook, ScaleUpStatus::Waits(_))).count();
         let skipped = outlooks(&plan).matches("too long").count();
         println!("{name}: {cost:.2?}, {woken} woken, {waiting} pods wait, {skipped} of them not judged");
     }

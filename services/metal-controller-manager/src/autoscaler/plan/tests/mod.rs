@@ -14,8 +14,8 @@ use scheduler_framework::informers::Update;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::{Fleet, Outlook, Plan, Planner};
-use crate::autoscaler::world::World;
+use super::{Plan, Planner, ScaleUpStatus, Snapshot};
+use crate::autoscaler::world::ClusterState;
 
 const HOST: &str = "kubernetes.io/hostname";
 const PLAIN: Value = Value::Null;
@@ -42,7 +42,7 @@ fn requesting(requests: Value) -> Value {
 }
 
 struct Cluster {
-    world: World,
+    world: ClusterState,
     planner: Planner,
     pool: Value,
     machines: BTreeMap<String, Value>,
@@ -93,10 +93,10 @@ impl Cluster {
         self.world.apply(Update::Pod(Box::new(applied(name, pod))));
     }
 
-    fn fleet(&self) -> Fleet {
-        let members = self.machines.values().map(|machine| Arc::new(machine.into())).collect();
+    fn fleet(&self) -> Snapshot {
+        let machines = self.machines.values().map(|machine| Arc::new(machine.into())).collect();
         let pools = vec![Arc::new((&json!({"spec": self.pool})).into())];
-        Fleet { members, pools, now: self.now, time: jiff::Timestamp::UNIX_EPOCH }
+        Snapshot { machines, pools, now: self.now, time: jiff::Timestamp::UNIX_EPOCH }
     }
 
     /// Lets time go by, and makes passes until nothing is left to write.
@@ -107,7 +107,7 @@ impl Cluster {
             let plan = self.planner.plan(&fleet, &mut self.world, &Duration::default);
             let cache = &self.world.cache;
             let sizes = (cache.nodes().count(), cache.num_assigned_pods());
-            assert_eq!(sizes, (self.nodes.len(), self.world.facts.residents.len()), "the trial is taken back");
+            assert_eq!(sizes, (self.nodes.len(), self.world.facts.drainability.len()), "the trial is taken back");
             if plan.writes.is_empty() {
                 return plan;
             }
@@ -182,8 +182,8 @@ impl Cluster {
 
 fn outlooks(plan: &Plan) -> String {
     let all = plan.notices.iter().map(|notice| match &notice.outlook {
-        Outlook::Wakes(text) | Outlook::Waits(text) => &**text,
-        Outlook::Fits => "fits",
+        ScaleUpStatus::Wakes(text) | ScaleUpStatus::Waits(text) => &**text,
+        ScaleUpStatus::Fits => "fits",
     });
     Vec::from_iter(all).join("; ")
 }
