@@ -18,13 +18,13 @@ use netboot_api::{Clients, STATUS_FILE, Status};
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
-use super::fleet::{Fleet, MAX_WAITING};
+use super::fleet::{MAX_WAITING, Snapshot};
 use super::kinds::{MACHINES, POOLS, Reason};
-use super::plan::Case;
+use super::plan::MachineContext;
 use super::schedule::Schedule;
 use super::server::Server;
 use super::site::{CONFIGURE_FAILED, Cluster, INSTALL_FAILED};
-use super::visit::{Halt, Site as _, visit};
+use super::visit::{AttemptError, Environment as _, visit};
 use crate::config::LiveProblems;
 use crate::host::files;
 
@@ -41,8 +41,8 @@ pub(super) async fn run(
     discovery: bool,
     problems: &LiveProblems,
 ) -> Result<Infallible, Failure> {
-    let (folder, status_file) = STATUS_FILE.rsplit_once('/').unwrap_or_default();
-    let watcher = Watcher::new(&site.paths.at(folder), Events::Complete)?;
+    let (directory, status_file) = STATUS_FILE.rsplit_once('/').unwrap_or_default();
+    let watcher = Watcher::new(&site.paths.at(directory), Events::Complete)?;
     let caches = Caches::start(site).await;
     let [mut machines, mut pools, mut nodes] = caches.0.each_ref().map(Informer::subscribe_from_now);
     // Strangers have their own places, so that a flood of them delays no Machine.
@@ -93,31 +93,32 @@ pub(super) async fn run(
     }
 }
 
-fn start_visits(site: &Arc<Cluster>, fleet: &Fleet, visits: &mut Schedule<Result<(), Halt>>) {
+fn start_visits(site: &Arc<Cluster>, fleet: &Snapshot, visits: &mut Schedule<Result<(), AttemptError>>) {
     let now = site.now();
     // The record is no news, or each failure would bring on the next attempt.
-    let news = |case: &Case| {
-        let pools: BTreeSet<_> = case.pools.iter().map(|pool| pool.spec.to_string()).collect();
-        format!("{:?}", (&case.machine.spec, &case.node, &case.heard, pools, case.identify(None)))
+    let news = |context: &MachineContext| {
+        let pools: BTreeSet<_> = context.pools.iter().map(|pool| pool.spec.to_string()).collect();
+        format!("{:?}", (&context.machine.spec, &context.node, &context.heard, pools, context.identify(None)))
     };
-    let open = fleet.cases.iter().filter(|case| case.needs_visit(now));
-    visits.start(open.map(|case| (case.machine.uid.clone(), news(case), case.clone())), |case| {
+    let open = fleet.contexts.iter().filter(|context| context.needs_attempt(now));
+    visits.start(open.map(|context| (context.machine.uid.clone(), news(context), context.clone())), |context| {
         let site = site.clone();
-        async move { visit(&*site, case).await }
+        async move { visit(&*site, context).await }
     });
 }
 
-fn start_probes(site: &Arc<Cluster>, fleet: &Fleet, probes: &mut Schedule<Result<Server, Reason>>) {
-    let wanted = fleet.strangers.iter().map(|(mac, address, heard)| (mac.clone(), (heard.time, *address), *address));
+fn start_probes(site: &Arc<Cluster>, fleet: &Snapshot, probes: &mut Schedule<Result<Server, Reason>>) {
+    let wanted =
+        fleet.unknown_clients.iter().map(|(mac, address, heard)| (mac.clone(), (heard.time, *address), *address));
     probes.start(wanted, |address| {
         let site = site.clone();
         async move { site.probe(address).await }
     });
 }
 
-fn delays(outcome: &Result<(), Halt>) -> Backoff {
+fn delays(outcome: &Result<(), AttemptError>) -> Backoff {
     match outcome {
-        Err(Halt::Failed(Reason { name: INSTALL_FAILED | CONFIGURE_FAILED, .. })) => AFTER_WRITING,
+        Err(AttemptError::Failed(Reason { name: INSTALL_FAILED | CONFIGURE_FAILED, .. })) => AFTER_WRITING,
         _ => SOON,
     }
 }
@@ -136,12 +137,12 @@ impl Caches {
         Self(all)
     }
 
-    fn read(&self, site: &Cluster) -> Fleet {
+    fn read(&self, site: &Cluster) -> Snapshot {
         let [machines, pools, nodes] = &self.0;
         // It is missing until `netboot` has started.
         let text = std::fs::read(site.paths.at(STATUS_FILE)).unwrap_or_default();
         let status: Status = serde_json::from_slice(&text).unwrap_or_default();
-        Fleet::new(typed(machines), &typed(pools), &typed(nodes), &status.clients)
+        Snapshot::new(typed(machines), &typed(pools), &typed(nodes), &status.clients)
     }
 
     async fn discover(&self, site: &Cluster, mac: &str, found: Result<Server, Reason>) -> Result<(), Failure> {

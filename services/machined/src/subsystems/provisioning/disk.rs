@@ -23,17 +23,17 @@ pub(super) enum Target {
 
 pub(super) fn choose(machine: &Machine, selector: &DiskSelector, server: &Server) -> Result<Target, Reason> {
     let Machine { spec, record, .. } = machine;
-    match machine.new_order() {
-        None if server.has_data => return Ok(Target::Installed { device: None }),
-        Some(_) if server.has_data => {
+    match machine.pending_erase_request() {
+        None if server.has_mounted_data => return Ok(Target::Installed { device: None }),
+        Some(_) if server.has_mounted_data => {
             return Err(reason("DiskHasData", "spec.erase: the server has mounted a Corten disk, and would keep it"));
         }
         _ => {}
     }
-    let order = machine.new_order().or(record.erasing.as_ref());
+    let order = machine.pending_erase_request().or(record.erasing.as_ref());
     // By another boot, the disk may hold new data.
     let goes_on = spec.erase == record.erasing && record.erasing_on.as_ref() == Some(&server.fingerprint);
-    let may_erase = machine.new_order().is_some() || (order.is_some() && goes_on);
+    let may_erase = machine.pending_erase_request().is_some() || (order.is_some() && goes_on);
     let mut found: Vec<&Disk> = server.disks.iter().filter(|it| it.size_bytes >= MIN_DISK_BYTES).collect();
     found.retain(|it| it.kind != "cd");
     let field = if let Some(order) = order {
@@ -51,7 +51,7 @@ pub(super) fn choose(machine: &Machine, selector: &DiskSelector, server: &Server
     };
     let list = Vec::from_iter(found.iter().map(|it| format!("{} ({})", name(it), it.contents))).join(", ");
     // A boot that takes no configuration is ended only by another installation.
-    let is_written = record.awaits_node && machine.new_order().is_none() && !server.only_installs;
+    let is_written = record.awaits_node && machine.pending_erase_request().is_none() && !server.is_install_only;
     match found[..] {
         [] => Err(reason("NoDisk", format!("{field} matches no disk that is large enough"))),
         [disk] if is_prepared(disk) && (disk.is_system_disk() || is_written) => {

@@ -8,37 +8,37 @@ use netboot_api::{Client, Clients};
 use serde_json::{Value, json};
 
 use super::kinds::{MACHINES, Machine, Node, Pool, Reason, reason};
-use super::plan::{Case, Claims};
+use super::plan::{MacOwners, MachineContext};
 use super::server::Server;
 
 /// Anybody on the segment can make up servers.
 pub(super) const MAX_WAITING: usize = 100;
 
-pub(super) struct Fleet {
-    pub(super) cases: Vec<Case>,
+pub(super) struct Snapshot {
+    pub(super) contexts: Vec<MachineContext>,
     /// The MAC addresses that have tried a network boot and belong to no Machine or Node.
-    pub(super) strangers: Vec<(String, Ipv4Addr, Client)>,
+    pub(super) unknown_clients: Vec<(String, Ipv4Addr, Client)>,
     known: BTreeSet<String>,
 }
 
-impl Fleet {
+impl Snapshot {
     pub(super) fn new(
         machines: Vec<Arc<Machine>>,
         pools: &[Arc<Pool>],
         nodes: &[Arc<Node>],
         heard: &BTreeMap<String, Client>,
     ) -> Self {
-        let mut claims = Claims::new();
+        let mut claims = MacOwners::new();
         let mut known: BTreeSet<String> = nodes.iter().flat_map(|node| &node.macs).cloned().collect();
         for machine in &machines {
-            known.extend(machine.spec.macs.iter().chain(&machine.seen_macs).cloned());
+            known.extend(machine.spec.macs.iter().chain(&machine.inventory_macs).cloned());
             for mac in &machine.spec.macs {
                 claims.entry(mac.clone()).or_default().push(machine.name.clone());
             }
         }
         let claims = Arc::new(claims);
         let nodes: HashMap<&str, &Arc<Node>> = nodes.iter().map(|node| (node.name.as_str(), node)).collect();
-        let case = |machine: Arc<Machine>| Case {
+        let context = |machine: Arc<Machine>| MachineContext {
             node: nodes.get(machine.name.as_str()).copied().cloned(),
             pools: pools.iter().filter(|pool| pool.selector.matches(machine.labels.as_ref())).cloned().collect(),
             heard: machine.spec.macs.iter().filter_map(|mac| heard.get(mac)).cloned().collect(),
@@ -46,18 +46,23 @@ impl Fleet {
             machine,
         };
         let unknown = heard.iter().filter(|(mac, _)| !known.contains(*mac));
-        let strangers = unknown.filter_map(|(mac, it)| Some((mac.clone(), it.address?, it.clone()))).collect();
-        Self { cases: machines.into_iter().map(case).collect(), strangers, known }
+        let unknown_clients = unknown.filter_map(|(mac, it)| Some((mac.clone(), it.address?, it.clone()))).collect();
+        Self { contexts: machines.into_iter().map(context).collect(), unknown_clients, known }
     }
 
     pub(super) fn is_full(&self) -> bool {
-        let waits = |case: &&Case| case.machine.name.starts_with("m-") && !case.machine.spec.accepted;
-        self.cases.iter().filter(waits).count() >= MAX_WAITING
+        let waits =
+            |context: &&MachineContext| context.machine.name.starts_with("m-") && !context.machine.spec.accepted;
+        self.contexts.iter().filter(waits).count() >= MAX_WAITING
     }
 
     /// Names the Machines that may have a token.
     pub(super) fn joining(&self) -> BTreeSet<String> {
-        self.cases.iter().filter(|case| case.machine.needs_token()).map(|case| case.machine.name.clone()).collect()
+        self.contexts
+            .iter()
+            .filter(|context| context.machine.needs_token())
+            .map(|context| context.machine.name.clone())
+            .collect()
     }
 
     /// Lists the MAC addresses that get the ordinary image. All others get the one that mounts no disk.
@@ -65,13 +70,14 @@ impl Fleet {
     /// A signed one also goes to those that are to be erased, since their firmware may refuse any other.
     pub(super) fn with_disks(&self, is_signed: bool) -> impl Iterator<Item = &String> {
         let is_ordinary = move |machine: &Machine| machine.boots_with_disks() || (is_signed && machine.spec.accepted);
-        let cases = self.cases.iter().filter(move |case| case.may_boot() && is_ordinary(&case.machine));
-        cases.flat_map(|case| &case.machine.spec.macs)
+        let contexts = self.contexts.iter().filter(move |context| context.may_boot() && is_ordinary(&context.machine));
+        contexts.flat_map(|context| &context.machine.spec.macs)
     }
 
     /// Returns the clients file without the image.
     pub(super) fn clients(&self, discovery: bool) -> Clients {
-        let boot = self.cases.iter().filter(|case| case.may_boot()).flat_map(|case| &case.machine.spec.macs);
+        let boot =
+            self.contexts.iter().filter(|context| context.may_boot()).flat_map(|context| &context.machine.spec.macs);
         Clients {
             discovery: discovery && !self.is_full(),
             boot: boot.cloned().collect(),
@@ -94,7 +100,7 @@ impl Fleet {
             return Err(reason("MACClash", format!("its card {taken} belongs to a Machine or a Node")));
         }
         let mut spec = json!({"macs": macs});
-        if server.uuid.is_some() && self.cases.iter().all(|case| case.machine.spec.uuid != server.uuid) {
+        if server.uuid.is_some() && self.contexts.iter().all(|context| context.machine.spec.uuid != server.uuid) {
             spec["uuid"] = json!(server.uuid);
         }
         let metadata = json!({"name": format!("m-{}", mac.replace(':', ""))});

@@ -13,16 +13,16 @@ use crate::disks::slots;
 use crate::host::files;
 use crate::machine::Machine;
 
-const FOLDER: &str = "/var/lib/netboot";
+const DIRECTORY: &str = "/var/lib/netboot";
 const NO_IMAGE: &str =
     "this machine has no image to serve, because it did not boot from an installed disk through UEFI";
 
 /// Returns the path of the image. A boot from another medium makes do with an earlier copy of the same version.
 pub(super) async fn provide(machine: &Arc<Machine>) -> Result<PathBuf, Failure> {
-    let folder = machine.paths.at(FOLDER);
-    let image = folder.join(format!("corten-{}.efi", crate::upgrade::version(machine)));
-    fs::create_dir_all(&folder).map_err(with_path(&folder))?;
-    let copies = fs::read_dir(&folder).map_err(with_path(&folder))?.flatten().map(|entry| entry.path());
+    let directory = machine.paths.at(DIRECTORY);
+    let image = directory.join(format!("corten-{}.efi", crate::upgrade::version(machine)));
+    fs::create_dir_all(&directory).map_err(with_path(&directory))?;
+    let copies = fs::read_dir(&directory).map_err(with_path(&directory))?.flatten().map(|entry| entry.path());
     copies.filter(|path| *path != image).try_for_each(|path| files::remove(&path))?;
     if slots::spare(machine).await.is_ok() {
         slots::copy_running(machine, image.clone()).await?;
@@ -65,7 +65,7 @@ fn in_maintenance(mut file: Vec<u8>) -> Result<(Vec<u8>, bool), pe::Error> {
 
 pub(super) fn remove(machine: &Machine) {
     // Mostly there is none.
-    let _ = fs::remove_dir_all(machine.paths.at(FOLDER));
+    let _ = fs::remove_dir_all(machine.paths.at(DIRECTORY));
 }
 
 #[cfg(test)]

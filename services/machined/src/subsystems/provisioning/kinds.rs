@@ -19,9 +19,9 @@ pub(super) struct Machine {
     pub(super) uid: String,
     pub(super) labels: Option<Map>,
     pub(super) spec: Spec,
-    pub(super) record: Record,
+    pub(super) record: ProvisioningStatus,
     /// All cards of its inventory, of which an administrator may have listed only one.
-    pub(super) seen_macs: Vec<String>,
+    pub(super) inventory_macs: Vec<String>,
     pub(super) is_control_plane: bool,
     /// By the other controllers' account, which reaches back to before network boot was on.
     pub(super) had_node: bool,
@@ -41,8 +41,8 @@ pub(super) struct Spec {
 /// `status.provisioning`.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(super) struct Record {
-    pub(super) step: Step,
+pub(super) struct ProvisioningStatus {
+    pub(super) step: ProvisioningStep,
     pub(super) since: String,
     pub(super) reason: String,
     pub(super) message: String,
@@ -52,11 +52,12 @@ pub(super) struct Record {
     pub(super) had_node: bool,
     pub(super) erasing: Option<String>,
     pub(super) erasing_on: Option<String>,
-    pub(super) spent_orders: Vec<String>,
+    #[serde(rename = "spentOrders")]
+    pub(super) used_erase_requests: Vec<String>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Deserialize, Serialize)]
-pub(super) enum Step {
+pub(super) enum ProvisioningStep {
     #[default]
     Discovered,
     Booting,
@@ -69,9 +70,11 @@ pub(super) enum Step {
 impl From<&Value> for Machine {
     fn from(object: &Value) -> Self {
         let status = &object["status"];
-        let record = status.get("provisioning").map_or(Some(Record::default()), |it| Record::deserialize(it).ok());
+        let record = status
+            .get("provisioning")
+            .map_or(Some(ProvisioningStatus::default()), |it| ProvisioningStatus::deserialize(it).ok());
         // Only a later release writes what cannot be read here. Such a Machine is left alone.
-        let unreadable = || (Spec { paused: true, ..Spec::default() }, Record::default());
+        let unreadable = || (Spec { paused: true, ..Spec::default() }, ProvisioningStatus::default());
         let (spec, record) = Spec::deserialize(&object["spec"]).ok().zip(record).unwrap_or_else(unreadable);
         let cards = tree::items(status, &["inventory", "cards"]);
         Self {
@@ -80,7 +83,7 @@ impl From<&Value> for Machine {
             labels: meta::labels(object).cloned(),
             spec,
             record,
-            seen_macs: cards.iter().map(|card| tree::str_at(card, &["mac"]).to_owned()).collect(),
+            inventory_macs: cards.iter().map(|card| tree::str_at(card, &["mac"]).to_owned()).collect(),
             is_control_plane: status["controlPlane"] == true,
             had_node: !tree::str_at(status, &["hardware", "architecture"]).is_empty() || status["lastNode"].is_object(),
         }
@@ -89,8 +92,8 @@ impl From<&Value> for Machine {
 
 impl Machine {
     /// Returns `spec.erase` unless it is spent.
-    pub(super) fn new_order(&self) -> Option<&String> {
-        self.spec.erase.as_ref().filter(|order| !self.record.spent_orders.contains(order))
+    pub(super) fn pending_erase_request(&self) -> Option<&String> {
+        self.spec.erase.as_ref().filter(|order| !self.record.used_erase_requests.contains(order))
     }
 
     /// Also after a failure: the server may have stored the token all the same.
@@ -103,7 +106,7 @@ impl Machine {
     pub(super) fn boots_with_disks(&self) -> bool {
         let was_configured = self.had_node || self.record.had_node || self.record.awaits_node;
         // A Machine that was deleted and made again has lost its spent orders, so its server keeps its system.
-        if was_configured { !self.spec.accepted || self.new_order().is_none() } else { self.spec.accepted }
+        if was_configured { !self.spec.accepted || self.pending_erase_request().is_none() } else { self.spec.accepted }
     }
 }
 

@@ -28,14 +28,14 @@ pub(super) struct Server {
     pub(super) fingerprint: String,
     pub(super) uuid: Option<String>,
     pub(super) model: String,
-    pub(super) processors: u32,
+    pub(super) cpus: u32,
     pub(super) memory_bytes: u64,
-    pub(super) cards: Vec<Link>,
+    pub(super) nics: Vec<Link>,
     pub(super) disks: Vec<Disk>,
     /// It has mounted STATE and DATA, as after an interrupted configuration.
-    pub(super) has_data: bool,
+    pub(super) has_mounted_data: bool,
     /// It has booted with [`MAINTENANCE_ARGUMENT`], and takes a configuration only in its next boot.
-    pub(super) only_installs: bool,
+    pub(super) is_install_only: bool,
 }
 
 impl Server {
@@ -62,17 +62,17 @@ impl Server {
             fingerprint: first.fingerprint,
             uuid: Some(version.uuid.to_ascii_lowercase()).filter(|uuid| uuid.len() == 36),
             model: version.model,
-            processors: summary.cpus,
+            cpus: summary.cpus,
             memory_bytes: summary.memory.unwrap_or_default().total_bytes,
-            cards: links.into_iter().filter(is_card).take(64).collect(),
+            nics: links.into_iter().filter(is_card).take(64).collect(),
             disks,
-            has_data: summary.data.is_some(),
-            only_installs: version.reason.contains(MAINTENANCE_ARGUMENT),
+            has_mounted_data: summary.data.is_some(),
+            is_install_only: version.reason.contains(MAINTENANCE_ARGUMENT),
         })
     }
 
     pub(super) fn macs(&self) -> Vec<String> {
-        self.cards.iter().map(|card| card.hardware_address.clone()).collect()
+        self.nics.iter().map(|card| card.hardware_address.clone()).collect()
     }
 
     /// Returns `status.inventory`.
@@ -91,8 +91,8 @@ impl Server {
         };
         json!({
             "model": text(&self.model), "uuid": text(self.uuid.as_deref().unwrap_or_default()),
-            "processors": self.processors, "memoryBytes": self.memory_bytes,
-            "cards": Value::from_iter(self.cards.iter().map(card)),
+            "processors": self.cpus, "memoryBytes": self.memory_bytes,
+            "cards": Value::from_iter(self.nics.iter().map(card)),
             "disks": Value::from_iter(self.disks.iter().take(128).map(disk)),
         })
     }
@@ -104,7 +104,7 @@ impl Server {
         let image_bytes = Some(file.metadata().await?.len());
         // The server checks all three, in case that the disk was swapped meanwhile.
         let [device, serial, wwid] = [&disk.device, &disk.serial, &disk.wwid].map(|text| Some(text.clone()));
-        let (wipe, reboot) = (disk.contents != BLANK, self.only_installs);
+        let (wipe, reboot) = (disk.contents != BLANK, self.is_install_only);
         let options = Some(InstallOptions { device, serial, wwid, wipe, reboot, image_bytes, ..Default::default() });
         // After an error in reading, the server refuses the short image.
         let chunks = ReaderStream::with_capacity(file, machine_api::CHUNK)

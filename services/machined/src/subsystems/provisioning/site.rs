@@ -1,4 +1,4 @@
-//! The real [`Site`]: records and tokens in the API server, and calls to servers.
+//! The real [`Environment`]: records and tokens in the API server, and calls to servers.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -16,11 +16,11 @@ use serde_json::{Value, json};
 use tokio::sync::{Mutex, watch};
 
 use super::disk::Target;
-use super::kinds::{MACHINES, Machine, Reason, Record, Step, reason};
-use super::plan::{Case, ERASE_REFUSED, JOIN_TIMEOUT, WRITE_TIMEOUT};
+use super::kinds::{MACHINES, Machine, ProvisioningStatus, ProvisioningStep, Reason, reason};
+use super::plan::{ERASE_REFUSED, JOIN_TIMEOUT, MachineContext, WRITE_TIMEOUT};
 use super::server::{Server, call};
-use super::visit::{Halt, Site};
-use super::worker::{INVALID, Worker};
+use super::visit::{AttemptError, Environment};
+use super::worker::{INVALID, WorkerConfig};
 use crate::config::{self, Running};
 use crate::identity::tokens;
 use crate::machine::Paths;
@@ -87,11 +87,18 @@ impl Cluster {
         }
     }
 
-    /// Returns false if the case is out of date.
-    async fn write(&self, case: &Case, record: &Record, server: Option<&Server>) -> Result<bool, Error> {
-        let Machine { name, record: old, .. } = &*case.machine;
+    /// Returns false if the context is out of date.
+    async fn write(
+        &self,
+        context: &MachineContext,
+        record: &ProvisioningStatus,
+        server: Option<&Server>,
+    ) -> Result<bool, Error> {
+        let Machine { name, record: old, .. } = &*context.machine;
         let Some(object) = self.get(MACHINES, name).await? else { return Ok(false) };
-        if Machine::from(&object) != *case.machine || self.get(NODES, name).await?.is_some() != case.node.is_some() {
+        if Machine::from(&object) != *context.machine
+            || self.get(NODES, name).await?.is_some() != context.node.is_some()
+        {
             return Ok(false);
         }
         let mut status = json!({"provisioning": record});
@@ -102,8 +109,8 @@ impl Cluster {
         }
         let patch = json!({"metadata": {"resourceVersion": meta::resource_version(&object)}, "status": status});
         self.api.patch(MACHINES, None, name, Some("status"), &Patch::Merge(patch)).await?;
-        let is_bad = record.step == Step::Failed || record.reason == ERASE_REFUSED;
-        let joined_by_hand = old.since.is_empty() && record.step == Step::Provisioned;
+        let is_bad = record.step == ProvisioningStep::Failed || record.reason == ERASE_REFUSED;
+        let joined_by_hand = old.since.is_empty() && record.step == ProvisioningStep::Provisioned;
         if record.reason != old.reason && (is_bad || !joined_by_hand) {
             tracing::info!(name, reason = record.reason, "provisioning: {}", record.message);
             let kind = if is_bad { "Warning" } else { "Normal" };
@@ -112,33 +119,41 @@ impl Cluster {
         Ok(true)
     }
 
-    fn worker(&self, case: &Case) -> Result<Worker, Reason> {
-        Worker::new(config::kept(&self.paths).map_err(|error| reason(INVALID, error.to_string()))?.tree(), case)
+    fn worker(&self, context: &MachineContext) -> Result<WorkerConfig, Reason> {
+        WorkerConfig::new(
+            config::kept(&self.paths).map_err(|error| reason(INVALID, error.to_string()))?.tree(),
+            context,
+        )
     }
 }
 
-impl Site for Cluster {
+impl Environment for Cluster {
     fn now(&self) -> Timestamp {
         Timestamp::now()
     }
 
-    async fn record(&self, case: &Case, record: &Record, server: Option<&Server>) -> Result<(), Halt> {
+    async fn record(
+        &self,
+        context: &MachineContext,
+        record: &ProvisioningStatus,
+        server: Option<&Server>,
+    ) -> Result<(), AttemptError> {
         // The other writers of the status answer each step with a write of their own.
         for _ in 0..5 {
-            match self.write(case, record, server).await {
-                Ok(is_current) => return is_current.then_some(()).ok_or(Halt::Stale),
+            match self.write(context, record, server).await {
+                Ok(is_current) => return is_current.then_some(()).ok_or(AttemptError::Stale),
                 Err(error) if error.is_conflict() => {}
                 Err(error) => {
-                    tracing::info!(name = case.machine.name, "provisioning: cannot record the step: {error}");
+                    tracing::info!(name = context.machine.name, "provisioning: cannot record the step: {error}");
                     break;
                 }
             }
         }
-        Err(Halt::Stale)
+        Err(AttemptError::Stale)
     }
 
-    fn selector(&self, case: &Case) -> Result<DiskSelector, Reason> {
-        Ok(self.worker(case)?.selector)
+    fn selector(&self, context: &MachineContext) -> Result<DiskSelector, Reason> {
+        Ok(self.worker(context)?.selector)
     }
 
     async fn probe(&self, address: Ipv4Addr) -> Result<Server, Reason> {
@@ -148,8 +163,8 @@ impl Site for Cluster {
         call("NotFound", READ_TIMEOUT, Server::probe(address, tls)).await
     }
 
-    async fn dry_run(&self, case: &Case, server: &Server, target: &Target) -> Result<(), Reason> {
-        let config = self.worker(case)?.text(target, None)?;
+    async fn dry_run(&self, context: &MachineContext, server: &Server, target: &Target) -> Result<(), Reason> {
+        let config = self.worker(context)?.text(target, None)?;
         call(INVALID, WRITE_TIMEOUT, server.apply(&config, true)).await
     }
 
@@ -157,10 +172,10 @@ impl Site for Cluster {
         call(INSTALL_FAILED, WRITE_TIMEOUT, server.install(device, &self.image)).await
     }
 
-    async fn configure(&self, case: &Case, server: &Server, target: &Target) -> Result<(), Reason> {
-        let token = self.token(&case.machine.name).await;
+    async fn configure(&self, context: &MachineContext, server: &Server, target: &Target) -> Result<(), Reason> {
+        let token = self.token(&context.machine.name).await;
         let token = token.map_err(|error| reason(CONFIGURE_FAILED, format!("cannot make a token: {error}")))?;
-        let config = self.worker(case)?.text(target, Some(&token))?;
+        let config = self.worker(context)?.text(target, Some(&token))?;
         call(CONFIGURE_FAILED, WRITE_TIMEOUT, server.apply(&config, false)).await
     }
 }

@@ -7,88 +7,93 @@ use jiff::Timestamp;
 use machine_config::DiskSelector;
 
 use super::disk::{self, Target};
-use super::kinds::{Reason, Record, Step, reason};
-use super::plan::Case;
+use super::kinds::{ProvisioningStatus, ProvisioningStep, Reason, reason};
+use super::plan::MachineContext;
 use super::server::Server;
 
 /// The API server and the servers; in the simulation, stand-ins for them. A call that takes a [`Server`] reaches only
 /// that boot of it.
-pub(super) trait Site {
+pub(super) trait Environment {
     fn now(&self) -> Timestamp;
     /// Fails if the Machine has changed, or its Node has come or gone. Writes only what differs.
-    async fn record(&self, case: &Case, record: &Record, server: Option<&Server>) -> Result<(), Halt>;
+    async fn record(
+        &self,
+        context: &MachineContext,
+        record: &ProvisioningStatus,
+        server: Option<&Server>,
+    ) -> Result<(), AttemptError>;
     /// Validates the Machine's configuration, and returns its conditions on the disk.
-    fn selector(&self, case: &Case) -> Result<DiskSelector, Reason>;
+    fn selector(&self, context: &MachineContext) -> Result<DiskSelector, Reason>;
     async fn probe(&self, address: Ipv4Addr) -> Result<Server, Reason>;
     /// Sends the configuration without a token.
-    async fn dry_run(&self, case: &Case, server: &Server, target: &Target) -> Result<(), Reason>;
+    async fn dry_run(&self, context: &MachineContext, server: &Server, target: &Target) -> Result<(), Reason>;
     async fn install(&self, server: &Server, device: &str) -> Result<(), Reason>;
-    async fn configure(&self, case: &Case, server: &Server, target: &Target) -> Result<(), Reason>;
+    async fn configure(&self, context: &MachineContext, server: &Server, target: &Target) -> Result<(), Reason>;
 }
 
 #[derive(Debug, PartialEq)]
-pub(super) enum Halt {
-    /// The case is out of date, or the API server cannot tell.
+pub(super) enum AttemptError {
+    /// The context is out of date, or the API server cannot tell.
     Stale,
     Failed(Reason),
 }
 
-impl From<Reason> for Halt {
+impl From<Reason> for AttemptError {
     fn from(why: Reason) -> Self {
         Self::Failed(why)
     }
 }
 
-pub(super) async fn visit<S: Site>(site: &S, case: Case) -> Result<(), Halt> {
-    let mut visit = Visit { site, case, server: None };
+pub(super) async fn visit<S: Environment>(site: &S, context: MachineContext) -> Result<(), AttemptError> {
+    let mut visit = Attempt { site, context, server: None };
     let outcome = visit.advance().await;
-    if let Err(Halt::Failed(why)) = &outcome {
-        visit.record(visit.case.at(Step::Failed, why.clone(), site.now())).await?;
+    if let Err(AttemptError::Failed(why)) = &outcome {
+        visit.record(visit.context.at(ProvisioningStep::Failed, why.clone(), site.now())).await?;
     }
     outcome
 }
 
-struct Visit<'a, S> {
+struct Attempt<'a, S> {
     site: &'a S,
-    case: Case,
+    context: MachineContext,
     server: Option<Server>,
 }
 
-impl<S: Site> Visit<'_, S> {
-    async fn advance(&mut self) -> Result<(), Halt> {
+impl<S: Environment> Attempt<'_, S> {
+    async fn advance(&mut self) -> Result<(), AttemptError> {
         let site = self.site;
-        if self.case.is_finished() {
-            return self.record(self.case.finished(site.now())).await;
+        if self.context.is_finished() {
+            return self.record(self.context.finished(site.now())).await;
         }
         let miss = self.find().await;
-        if !self.case.machine.spec.accepted {
-            return self.record(self.case.unaccepted(site.now())).await;
+        if !self.context.machine.spec.accepted {
+            return self.record(self.context.unaccepted(site.now())).await;
         }
-        let Some(server) = self.server.clone().filter(|server| !self.case.awaits_reboot_of(server)) else {
-            let record = self.case.absent(miss, site.now());
+        let Some(server) = self.server.clone().filter(|server| !self.context.awaits_reboot_of(server)) else {
+            let record = self.context.absent(miss, site.now());
             // That step has the server powered on, which should not be in vain.
-            if record.step == Step::Booting {
-                self.case.identify(None)?;
-                site.selector(&self.case)?;
+            if record.step == ProvisioningStep::Booting {
+                self.context.identify(None)?;
+                site.selector(&self.context)?;
             }
             return self.record(record).await;
         };
-        self.case.identify(Some(&server))?;
-        let mut target = disk::choose(&self.case.machine, &site.selector(&self.case)?, &server)?;
-        if let (Target::Install { device, .. }, true) = (&target, server.only_installs) {
-            self.record(self.case.before(&target, &server, site.now())).await?;
+        self.context.identify(Some(&server))?;
+        let mut target = disk::choose(&self.context.machine, &site.selector(&self.context)?, &server)?;
+        if let (Target::Install { device, .. }, true) = (&target, server.is_install_only) {
+            self.record(self.context.before(&target, &server, site.now())).await?;
             return Ok(site.install(&server, device).await?);
         }
         // Even without its token, the configuration is not for a Machine that only the cache shows as accepted.
-        site.record(&self.case, &self.case.machine.record, None).await?;
-        site.dry_run(&self.case, &server, &target).await?;
+        site.record(&self.context, &self.context.machine.record, None).await?;
+        site.dry_run(&self.context, &server, &target).await?;
         if let Target::Install { device, .. } = &target {
-            self.record(self.case.before(&target, &server, site.now())).await?;
+            self.record(self.context.before(&target, &server, site.now())).await?;
             site.install(&server, device).await?;
             target = Target::Installed { device: Some(device.clone()) };
         }
-        self.record(self.case.before(&target, &server, site.now())).await?;
-        match site.configure(&self.case, &server, &target).await {
+        self.record(self.context.before(&target, &server, site.now())).await?;
+        match site.configure(&self.context, &server, &target).await {
             // Its reboot may have cut off the answer. The next visit finds out.
             Err(why) if why.name == super::server::UNREACHABLE => Ok(()),
             outcome => Ok(outcome?),
@@ -98,9 +103,9 @@ impl<S: Site> Visit<'_, S> {
     /// Looks for a server in maintenance mode with one of the Machine's cards. Returns what else it last found.
     async fn find(&mut self) -> Option<Reason> {
         let mut miss = None;
-        for address in self.case.addresses() {
+        for address in self.context.addresses() {
             match self.site.probe(address).await {
-                Ok(server) if server.macs().iter().any(|mac| self.case.machine.spec.macs.contains(mac)) => {
+                Ok(server) if server.macs().iter().any(|mac| self.context.machine.spec.macs.contains(mac)) => {
                     self.server = Some(server);
                     return None;
                 }
@@ -111,17 +116,17 @@ impl<S: Site> Visit<'_, S> {
         miss
     }
 
-    async fn record(&mut self, mut record: Record) -> Result<(), Halt> {
+    async fn record(&mut self, mut record: ProvisioningStatus) -> Result<(), AttemptError> {
         if let Some(server) = &self.server {
             (record.address, record.fingerprint) = (Some(server.address), Some(server.fingerprint.clone()));
-        } else if record == self.case.machine.record {
+        } else if record == self.context.machine.record {
             return Ok(());
         }
-        self.site.record(&self.case, &record, self.server.as_ref()).await?;
-        let machine = Arc::make_mut(&mut self.case.machine);
+        self.site.record(&self.context, &record, self.server.as_ref()).await?;
+        let machine = Arc::make_mut(&mut self.context.machine);
         machine.record = record;
         if let Some(server) = &self.server {
-            machine.seen_macs = server.macs();
+            machine.inventory_macs = server.macs();
         }
         Ok(())
     }

@@ -5,35 +5,35 @@ use serde_json::{Value, json};
 
 use super::disk::Target;
 use super::kinds::{Reason, reason};
-use super::plan::Case;
+use super::plan::MachineContext;
 
 pub(super) const INVALID: &str = "InvalidConfig";
 /// The fields of `machine` that hold no secret and do not depend on the hardware.
 const INHERITED: [&str; 3] = ["acceptedCAs", "time", "upgrade"];
 
-pub(super) struct Worker {
+pub(super) struct WorkerConfig {
     document: Document,
     pub(super) selector: DiskSelector,
 }
 
-impl Worker {
-    pub(super) fn new(control_plane: &Value, case: &Case) -> Result<Self, Reason> {
-        let name = &case.machine.name;
-        if case.pools.len() > 1 {
-            let mut names = Vec::from_iter(case.pools.iter().map(|pool| pool.name.as_str()));
+impl WorkerConfig {
+    pub(super) fn new(control_plane: &Value, context: &MachineContext) -> Result<Self, Reason> {
+        let name = &context.machine.name;
+        if context.pools.len() > 1 {
+            let mut names = Vec::from_iter(context.pools.iter().map(|pool| pool.name.as_str()));
             names.sort_unstable();
             return Err(reason("SeveralPools", format!("the pools {} all select it", names.join(", "))));
         }
         let mut document = Document::read("the control plane", &base(control_plane).to_string()).map_err(invalid)?;
         document = patch(document, "metadata.name", &json!({"machine": {"network": {"hostname": name}}}))?;
-        for pool in &case.pools {
+        for pool in &context.pools {
             if let Some(disk) = pool.spec["install"].get("disk") {
                 let install = json!({"machine": {"install": {"diskSelector": disk}}});
                 document = patch(document, &format!("spec.install.disk of the pool {}", pool.name), &install)?;
             }
             document = patch(document, &format!("spec.patch of the pool {}", pool.name), &pool.spec["patch"])?;
         }
-        document = patch(document, "spec.patch", &case.machine.spec.patch)?;
+        document = patch(document, "spec.patch", &context.machine.spec.patch)?;
         let config = document.check().map_err(invalid)?;
         let machine = config.machine;
         let faults = [

@@ -11,11 +11,11 @@ use machine_config::{DiskSelector, Document};
 use serde_json::{Value, json};
 
 use super::disk::{Target, choose};
-use super::fleet::{Fleet, MAX_WAITING};
+use super::fleet::{MAX_WAITING, Snapshot};
 use super::kinds::{Machine, Pool};
-use super::plan::Case;
+use super::plan::MachineContext;
 use super::server::Server;
-use super::worker::Worker;
+use super::worker::WorkerConfig;
 
 fn yaml(fields: &str) -> Value {
     apimachinery::yaml::parse(format!("---\n{{{fields}}}").as_bytes()).unwrap().0
@@ -25,8 +25,8 @@ fn machine(name: &str, spec: &str, status: &str) -> Arc<Machine> {
     Arc::new(Machine::from(&json!({"metadata": {"name": name}, "spec": yaml(spec), "status": yaml(status)})))
 }
 
-fn fleet(machines: Vec<Arc<Machine>>) -> Fleet {
-    Fleet::new(machines, &[], &[], &BTreeMap::new())
+fn fleet(machines: Vec<Arc<Machine>>) -> Snapshot {
+    Snapshot::new(machines, &[], &[], &BTreeMap::new())
 }
 
 /// `disks` has a `SERIAL=CONTENTS;` for each, and they are named by their numbers.
@@ -43,12 +43,12 @@ fn server(macs: &str, disks: &str) -> Server {
         fingerprint: "now".to_owned(),
         uuid: Some("u".to_owned()),
         model: String::new(),
-        processors: 1,
+        cpus: 1,
         memory_bytes: 1,
-        cards: macs.split(' ').map(|mac| Link { hardware_address: mac.to_owned(), ..Link::default() }).collect(),
+        nics: macs.split(' ').map(|mac| Link { hardware_address: mac.to_owned(), ..Link::default() }).collect(),
         disks: disks.split(';').filter_map(|disk| disk.split_once('=')).enumerate().map(disk).collect(),
-        has_data: disks.contains("in use"),
-        only_installs: false,
+        has_mounted_data: disks.contains("in use"),
+        is_install_only: false,
     }
 }
 
@@ -127,9 +127,9 @@ fn disks_stay_unmounted_before_acceptance_and_before_erasure() {
 #[test]
 fn an_order_does_not_lie_in_wait() {
     let paused = machine("m", "paused: true, erase: a", "");
-    let case = Case { machine: paused, node: Some(Arc::default()), ..Case::default() };
-    assert!(case.needs_visit(Timestamp::UNIX_EPOCH));
-    assert_eq!(case.finished(Timestamp::UNIX_EPOCH).spent_orders, ["a"]);
+    let context = MachineContext { machine: paused, node: Some(Arc::default()), ..MachineContext::default() };
+    assert!(context.needs_attempt(Timestamp::UNIX_EPOCH));
+    assert_eq!(context.finished(Timestamp::UNIX_EPOCH).used_erase_requests, ["a"]);
 }
 
 #[test]
@@ -142,7 +142,7 @@ fn a_shared_uuid_does_no_harm_but_a_shared_card_does() {
         ("macs: [a], uuid: v", "a", "WrongUUID"),
     ] {
         let fleet = fleet(vec![machine("m", spec, ""), machine("other", "macs: [b], uuid: u", "")]);
-        assert_eq!(fleet.cases[0].identify(Some(&server(cards, ""))).err().map_or("", |why| why.name), expected);
+        assert_eq!(fleet.contexts[0].identify(Some(&server(cards, ""))).err().map_or("", |why| why.name), expected);
     }
 }
 
@@ -174,15 +174,19 @@ fn an_absent_server_has_its_time() {
         ("step: Failed, awaitsNode: true, reason: ConfigureFailed", 0, "Joining"),
     ] {
         let status = format!("provisioning: {{since: '1970-01-01T00:00:00Z', {record}}}");
-        let case = Case { machine: machine("m", "", &status), ..Case::default() };
-        assert_eq!(case.absent(None, Timestamp::from_second(seconds).unwrap()).reason, expected, "{record}");
+        let context = MachineContext { machine: machine("m", "", &status), ..MachineContext::default() };
+        assert_eq!(context.absent(None, Timestamp::from_second(seconds).unwrap()).reason, expected, "{record}");
     }
 }
 
-fn worker(control_plane: &Document, pools: &[&str], spec: &str) -> Result<Worker, super::kinds::Reason> {
+fn worker(control_plane: &Document, pools: &[&str], spec: &str) -> Result<WorkerConfig, super::kinds::Reason> {
     let pool = |spec: &&str| Arc::new(Pool::from(&json!({"metadata": {"name": "p"}, "spec": yaml(spec)})));
-    let case = Case { machine: machine("m", spec, ""), pools: pools.iter().map(pool).collect(), ..Case::default() };
-    Worker::new(control_plane.tree(), &case)
+    let context = MachineContext {
+        machine: machine("m", spec, ""),
+        pools: pools.iter().map(pool).collect(),
+        ..MachineContext::default()
+    };
+    WorkerConfig::new(control_plane.tree(), &context)
 }
 
 #[test]

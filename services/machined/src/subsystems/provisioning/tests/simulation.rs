@@ -12,9 +12,9 @@ use netboot_api::{Client, Clients};
 use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
 
-use super::super::fleet::Fleet;
-use super::super::kinds::{Machine, Node, Step};
-use super::super::visit::{Site as _, visit};
+use super::super::fleet::Snapshot;
+use super::super::kinds::{Machine, Node, ProvisioningStep};
+use super::super::visit::{Environment as _, visit};
 use super::world::{DATA, Host, World};
 
 const HOSTS: usize = 1000;
@@ -69,24 +69,24 @@ fn simulate(seed: u64) {
             }
         }
         discover(&world, &fleet);
-        for case in fleet.cases.iter().filter(|case| case.needs_visit(world.now())) {
-            let begin = || visit(&world, case.clone()).map(drop).boxed_local();
-            visits.entry((term, case.machine.uid.clone())).or_insert_with(begin);
+        for context in fleet.contexts.iter().filter(|context| context.needs_attempt(world.now())) {
+            let begin = || visit(&world, context.clone()).map(drop).boxed_local();
+            visits.entry((term, context.machine.uid.clone())).or_insert_with(begin);
         }
         visits.retain(|_, visit| visit.now_or_never().is_none());
     }
     judge(&world.hosts.borrow());
 }
 
-fn read(world: &World, heard: &BTreeMap<String, Client>) -> Fleet {
+fn read(world: &World, heard: &BTreeMap<String, Client>) -> Snapshot {
     let hosts = world.hosts.borrow();
     let node = |machine: &Arc<Machine>| Arc::new(Node { name: machine.name.clone(), ..Node::default() });
     let nodes: Vec<_> = hosts.iter().filter(|it| it.has_node).flat_map(|it| &it.machine).map(node).collect();
-    Fleet::new(hosts.iter().flat_map(|it| it.machine.clone()).collect(), &[], &nodes, heard)
+    Snapshot::new(hosts.iter().flat_map(|it| it.machine.clone()).collect(), &[], &nodes, heard)
 }
 
-fn discover(world: &World, fleet: &Fleet) {
-    for (mac, address, _) in fleet.strangers.iter().take(if fleet.is_full() { 0 } else { 100 }) {
+fn discover(world: &World, fleet: &Snapshot) {
+    for (mac, address, _) in fleet.unknown_clients.iter().take(if fleet.is_full() { 0 } else { 100 }) {
         if let Ok(object) = world.at(*address).and_then(|server| fleet.discover(mac, &server)) {
             let machine = Arc::new(Machine { uid: mac.clone(), ..Machine::from(&object) });
             world.hosts.borrow_mut()[mac.parse::<usize>().unwrap()].machine.get_or_insert(machine);
@@ -98,7 +98,7 @@ fn discover(world: &World, fleet: &Fleet) {
 fn meddle(host: &mut Host, orders: &mut u32, random: &mut SmallRng) {
     let event = random.random_range(0..100);
     let Some(machine) = host.machine.as_mut().filter(|_| event < 32).map(Arc::make_mut) else { return };
-    let is_pending = machine.new_order().is_some();
+    let is_pending = machine.pending_erase_request().is_some();
     match event {
         0..20 => machine.spec.accepted = !machine.uid.ends_with("00"),
         20..22 if !machine.record.awaits_node && !machine.had_node => machine.spec.accepted = false,
@@ -113,7 +113,7 @@ fn meddle(host: &mut Host, orders: &mut u32, random: &mut SmallRng) {
             machine.spec.erase = Some(random.random_range(0..=*orders)).filter(|n| *n > 0).map(|n| format!("disk#{n}"));
         }
         // It is put to another use, or gets a new disk, and is then started from a stick.
-        30..32 if host.has_node && !is_pending && machine.record.step == Step::Provisioned => {
+        30..32 if host.has_node && !is_pending && machine.record.step == ProvisioningStep::Provisioned => {
             (host.has_node, host.is_configured, host.is_given_up, host.is_retired) = (false, false, false, true);
             (host.is_in_maintenance, host.boots) = (true, host.boots + 1);
             host.contents = if event == 30 { DATA } else { BLANK };
@@ -127,7 +127,7 @@ fn live(host: &mut Host, mac: &str, clients: &Clients, tick: i64) {
     let is_answered = clients.boot.contains(mac) || (clients.discovery && !clients.known.contains(mac));
     let is_installed = ![DATA, BLANK].contains(&host.contents);
     if !host.is_in_maintenance && !host.is_configured && (is_answered || is_installed) {
-        host.only_installs = host.machine.as_ref().is_none_or(|it| !it.boots_with_disks());
+        host.is_install_only = host.machine.as_ref().is_none_or(|it| !it.boots_with_disks());
         (host.is_in_maintenance, host.boots) = (true, host.boots + 1);
     }
     let Some(machine) = &mut host.machine else { return };
@@ -143,8 +143,9 @@ fn live(host: &mut Host, mac: &str, clients: &Clients, tick: i64) {
 fn judge(hosts: &[Host]) {
     for host in hosts {
         let Some(machine) = host.machine.as_ref().filter(|it| it.spec.accepted) else { continue };
-        let is_kept = host.is_retired || (machine.record.reason == "DiskHasData" && machine.new_order().is_none());
-        let has_joined = host.has_node && machine.record.step == Step::Provisioned && !host.has_token;
+        let is_kept =
+            host.is_retired || (machine.record.reason == "DiskHasData" && machine.pending_erase_request().is_none());
+        let has_joined = host.has_node && machine.record.step == ProvisioningStep::Provisioned && !host.has_token;
         assert!(has_joined || (is_kept && !host.is_configured), "stuck: {host:?}");
     }
     let joined = hosts.iter().filter(|it| it.has_node).count();

@@ -9,10 +9,10 @@ use machine_api::disk_contents::{BLANK, WITHOUT_DATA};
 use machine_config::DiskSelector;
 
 use super::super::disk::Target;
-use super::super::kinds::{Machine, Reason, Record, reason};
-use super::super::plan::Case;
+use super::super::kinds::{Machine, ProvisioningStatus, Reason, reason};
+use super::super::plan::MachineContext;
 use super::super::server::{Server, UNREACHABLE};
-use super::super::visit::{Halt, Site};
+use super::super::visit::{AttemptError, Environment};
 
 pub(super) const DATA: &str = "ext4";
 
@@ -24,7 +24,7 @@ pub(super) struct Host {
     pub(super) address: usize,
     pub(super) boots: u32,
     pub(super) is_in_maintenance: bool,
-    pub(super) only_installs: bool,
+    pub(super) is_install_only: bool,
     pub(super) contents: &'static str,
     pub(super) is_configured: bool,
     pub(super) has_token: bool,
@@ -49,8 +49,8 @@ impl World {
         let found = hosts.iter().position(|it| it.address == address.to_bits() as usize && it.is_in_maintenance);
         let number = found.ok_or_else(|| reason(UNREACHABLE, ""))?;
         let made = super::server(&number.to_string(), &format!("disk={}", hosts[number].contents));
-        let Host { boots, only_installs, .. } = hosts[number];
-        Ok(Server { address, fingerprint: format!("{number} {boots}"), only_installs, ..made })
+        let Host { boots, is_install_only, .. } = hosts[number];
+        Ok(Server { address, fingerprint: format!("{number} {boots}"), is_install_only, ..made })
     }
 
     /// The call and its answer each take a tick, in which anything can happen.
@@ -70,22 +70,27 @@ impl World {
     }
 }
 
-impl Site for World {
+impl Environment for World {
     fn now(&self) -> Timestamp {
         Timestamp::from_second(self.tick.get() * 60).unwrap()
     }
 
-    async fn record(&self, case: &Case, record: &Record, server: Option<&Server>) -> Result<(), Halt> {
+    async fn record(
+        &self,
+        context: &MachineContext,
+        record: &ProvisioningStatus,
+        server: Option<&Server>,
+    ) -> Result<(), AttemptError> {
         futures_util::pending!();
-        let host = &mut self.hosts.borrow_mut()[case.machine.uid.parse::<usize>().unwrap()];
-        let is_current = host.machine.as_ref() == Some(&case.machine) && host.has_node == case.node.is_some();
-        let machine = Arc::make_mut(host.machine.as_mut().filter(|_| is_current).ok_or(Halt::Stale)?);
+        let host = &mut self.hosts.borrow_mut()[context.machine.uid.parse::<usize>().unwrap()];
+        let is_current = host.machine.as_ref() == Some(&context.machine) && host.has_node == context.node.is_some();
+        let machine = Arc::make_mut(host.machine.as_mut().filter(|_| is_current).ok_or(AttemptError::Stale)?);
         machine.record = record.clone();
-        machine.seen_macs = server.map_or(machine.seen_macs.clone(), Server::macs);
+        machine.inventory_macs = server.map_or(machine.inventory_macs.clone(), Server::macs);
         Ok(())
     }
 
-    fn selector(&self, _: &Case) -> Result<DiskSelector, Reason> {
+    fn selector(&self, _: &MachineContext) -> Result<DiskSelector, Reason> {
         Ok(DiskSelector::default())
     }
 
@@ -94,8 +99,8 @@ impl Site for World {
         self.at(address)
     }
 
-    async fn dry_run(&self, _: &Case, server: &Server, _: &Target) -> Result<(), Reason> {
-        self.call(server, |host| assert!(!host.only_installs)).await
+    async fn dry_run(&self, _: &MachineContext, server: &Server, _: &Target) -> Result<(), Reason> {
+        self.call(server, |host| assert!(!host.is_install_only)).await
     }
 
     async fn install(&self, server: &Server, _: &str) -> Result<(), Reason> {
@@ -105,14 +110,14 @@ impl Site for World {
                 host.erasures += 1;
             }
             (host.contents, host.is_given_up) = (WITHOUT_DATA, false);
-            host.is_in_maintenance = !host.only_installs;
+            host.is_in_maintenance = !host.is_install_only;
         };
         self.call(server, write).await
     }
 
-    async fn configure(&self, case: &Case, server: &Server, _: &Target) -> Result<(), Reason> {
+    async fn configure(&self, context: &MachineContext, server: &Server, _: &Target) -> Result<(), Reason> {
         let store = |host: &mut Host| {
-            assert_eq!(host.machine.as_ref().unwrap().name, case.machine.name);
+            assert_eq!(host.machine.as_ref().unwrap().name, context.machine.name);
             assert_eq!(host.contents, WITHOUT_DATA);
             (host.contents, host.is_configured, host.has_token, host.is_in_maintenance) = (DATA, true, true, false);
         };
