@@ -1,15 +1,15 @@
 //! The cluster autoscaler: wakes the Machines on which pending pods would fit, and drains those that are not needed.
 //!
 //! It only sets `status.autoscaler.sleep`; [`crate::fleet`] switches the servers. It must never remove a pod other than
-//! by eviction, or put a Machine to sleep that it could not wake. [`world`] keeps what [`watches`] bring, [`plan`]
+//! by eviction, or put a Machine to sleep that it could not wake. [`cluster_state`] keeps what [`watches`] bring, [`plan`]
 //! decides, and [`api`] writes.
 
 mod api;
+mod cluster_state;
 mod kinds;
-mod notices;
 mod plan;
+mod pod_events;
 mod watches;
-mod world;
 
 use std::path::Path;
 use std::time::Duration;
@@ -23,10 +23,10 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use api::Api;
-use notices::PodEventQueue;
+use cluster_state::ClusterState;
 use plan::Planner;
+use pod_events::PodEventQueue;
 use watches::Watches;
-use world::ClusterState;
 
 /// As for the threads of the main runtime: the selectors of devices are CEL, which nests deeply.
 const STACK_SIZE: usize = 4 << 20;

@@ -10,7 +10,7 @@ use storage_api::{GROUP, Kind, VERSION};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::world::ClusterState;
+use super::cluster_state::ClusterState;
 
 const DAEMONSETS: Resource = Resource::new("apps", "v1", "daemonsets", "DaemonSet", true);
 

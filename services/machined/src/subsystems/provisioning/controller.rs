@@ -18,13 +18,13 @@ use netboot_api::{Clients, STATUS_FILE, Status};
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
-use super::fleet::{MAX_WAITING, Snapshot};
+use super::attempt::{AttemptError, Environment as _, visit};
+use super::environment::{CONFIGURE_FAILED, Cluster, INSTALL_FAILED};
 use super::kinds::{MACHINES, POOLS, Reason};
 use super::plan::MachineContext;
 use super::schedule::Schedule;
 use super::server::Server;
-use super::site::{CONFIGURE_FAILED, Cluster, INSTALL_FAILED};
-use super::visit::{AttemptError, Environment as _, visit};
+use super::snapshot::{MAX_WAITING, Snapshot};
 use crate::config::LiveProblems;
 use crate::host::files;
 

@@ -1,21 +1,21 @@
 //! Makes workers of the servers that `netboot` has started. One elected control plane does it.
 //!
-//! [`controller`] tells `netboot` whom to answer, and has each unfinished Machine visited. A [`visit`] takes the steps
-//! that [`plan`] allows, through a [`site`]. All that a new leader needs is in `status.provisioning`.
+//! [`controller`] tells `netboot` whom to answer, and has each unfinished Machine visited. A [`attempt`] takes the steps
+//! that [`plan`] allows, through a [`environment`]. All that a new leader needs is in `status.provisioning`.
 
+mod attempt;
 mod controller;
 mod disk;
-mod fleet;
+mod environment;
 mod image;
 mod kinds;
 mod plan;
 mod schedule;
 mod server;
-mod site;
+mod snapshot;
 #[cfg(test)]
 mod tests;
-mod visit;
-mod worker;
+mod worker_config;
 
 use std::convert::Infallible;
 use std::path::PathBuf;
@@ -90,7 +90,7 @@ async fn campaign(
 ) -> Result<Infallible, Failure> {
     let image = image::provide(machine).await?;
     let api = Client::from_kubeconfig(&machine.paths.at(KUBECONFIG))?;
-    let site = Arc::new(site::Cluster::new(api, machine.paths.clone(), running.clone(), image));
+    let site = Arc::new(environment::Cluster::new(api, machine.paths.clone(), running.clone(), image));
     let elector = LeaderElector::new(&site.api, "kube-system", NAME).config(ELECTION);
     // The subsystem is stopped by dropping it, so this signal is never triggered.
     let (_trigger, shutdown) = Shutdown::pair();

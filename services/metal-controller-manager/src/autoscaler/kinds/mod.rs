@@ -1,16 +1,16 @@
 //! The objects as the autoscaler reads them.
 
+mod drainability;
 mod last_node;
-mod member;
+mod machine;
 mod node;
-mod resident;
 
 use std::collections::{BTreeMap, HashMap};
 
+pub use drainability::{Drainability, is_expendable};
 pub use last_node::{LastNode, NodeResources, RECORDED_GENERATION};
-pub use member::{CachedMachine, Pool};
+pub use machine::{CachedMachine, Pool};
 pub use node::{CANDIDATE, NodeDetails, TO_BE_DELETED};
-pub use resident::{Drainability, is_expendable};
 
 /// Objects by the name of a node or a namespace, and then by UID.
 pub struct Index<T> {

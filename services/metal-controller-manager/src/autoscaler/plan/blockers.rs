@@ -10,7 +10,7 @@ use scheduler_framework::pod::Pod;
 use scheduler_framework::resource::Resource;
 
 use super::Pass;
-use super::case::{FAILED, MachineContext};
+use super::context::{FAILED, MachineContext};
 use crate::autoscaler::kinds::{Drainability, TO_BE_DELETED, is_expendable};
 use crate::fleet::kinds::{PowerPolicy, Reason, reason};
 

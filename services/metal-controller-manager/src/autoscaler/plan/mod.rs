@@ -1,18 +1,18 @@
 //! Decides which machines wake and sleep. Pure, but for the cpu_clock of processor time that it is given.
 //!
-//! A pass finds the stage of each machine ([`case`]), places the pending pods ([`up`]), and then moves the pods of
-//! underused machines ([`down`]), all in a [`trial`] that is taken back. [`write`] says what differs from the API.
+//! A pass finds the stage of each machine ([`context`]), places the pending pods ([`scale_up`]), and then moves the pods of
+//! underused machines ([`scale_down`]), all in a [`simulation`] that is taken back. [`write`] says what differs from the API.
 
 mod blockers;
-mod case;
-mod down;
+mod candidates;
+mod context;
 mod node_groups;
+mod scale_down;
+mod scale_up;
 mod search;
-mod spares;
+mod simulation;
 #[cfg(test)]
 mod tests;
-mod trial;
-mod up;
 mod write;
 
 use std::cell::Cell;
@@ -25,11 +25,11 @@ use scheduler_framework::pod::Pod;
 use scheduler_framework::profile::Profile;
 use scheduler_framework::spec::DEFAULT_SCHEDULER_NAME;
 
+use super::cluster_state::{ClusterState, Facts};
 use super::kinds::{CachedMachine, Pool};
-use super::world::{ClusterState, Facts};
-use case::{MachineContext, ObservedState};
+use context::{MachineContext, ObservedState};
 use search::NodeSearch;
-use trial::Simulation;
+use simulation::Simulation;
 pub use write::Write;
 
 /// Even a quiet cluster gets a pass, which repeats the Events that are about to expire.
@@ -119,8 +119,9 @@ impl Planner {
         // This fails only for arguments.
         if let Ok(profile) = Profile::with_args(DEFAULT_SCHEDULER_NAME, &BTreeMap::new()) {
             let mut trial = Simulation::new(&mut world.cache);
-            notices = up::wake(&pass, &mut contexts, &mut trial, NodeSearch::new(&profile, cpu_clock), &self.hints);
-            down::find_unneeded(&pass, &mut contexts, &mut trial, NodeSearch::new(&profile, cpu_clock));
+            notices =
+                scale_up::wake(&pass, &mut contexts, &mut trial, NodeSearch::new(&profile, cpu_clock), &self.hints);
+            scale_down::find_unneeded(&pass, &mut contexts, &mut trial, NodeSearch::new(&profile, cpu_clock));
             trial.undo_to(0);
         }
         let hint = |notice: &PendingPod| match &notice.outlook {
@@ -128,7 +129,7 @@ impl Planner {
             _ => None,
         };
         self.hints = notices.iter().filter_map(hint).collect();
-        let evictions = down::drain(&pass, &mut contexts, &world.cache);
+        let evictions = scale_down::drain(&pass, &mut contexts, &world.cache);
         let all = contexts.iter().filter_map(|case| write::of(fleet, case));
         let (mut writes, routine): (Vec<_>, Vec<_>) = all.partition(|write| write.is_urgent);
         writes.extend(routine.into_iter().take(MAX_ROUTINE_WRITES));

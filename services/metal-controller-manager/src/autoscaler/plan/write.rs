@@ -6,7 +6,7 @@ use apimachinery::time::rfc3339;
 use serde_json::{Value, json};
 
 use super::Snapshot;
-use super::case::{FAILED, MachineContext, ScalingState};
+use super::context::{FAILED, MachineContext, ScalingState};
 use crate::autoscaler::kinds::{CANDIDATE, CachedMachine, TO_BE_DELETED};
 use crate::fleet::kinds::{Reason, reason};
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bmc::{Action, Power};
 
-use super::case::MachineContext;
+use super::context::MachineContext;
 use super::steps::{Decision, Next, or_power_on, turn_back};
 use crate::fleet::kinds::{Cause, OperationStep, PowerPolicy, ProvisioningStep};
 

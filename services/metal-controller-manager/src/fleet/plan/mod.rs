@@ -1,10 +1,10 @@
 //! Decides what to record, what to ask of each BMC and which Nodes to taint. Pure. Start reading at [`steps`].
 
-mod case;
+mod context;
 mod identity;
 mod install;
 mod limits;
-mod memory;
+mod observed;
 mod phase;
 mod sleep;
 mod status;
@@ -21,10 +21,10 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::kinds::{Cause, Health, Machine, Node, OperationStep, Pool, PoolStatus, PowerPolicy, Status};
-use case::MachineContext;
+use context::MachineContext;
 use identity::IdentityIndex;
 use limits::{Limits, Quorum};
-pub use memory::{JobReport, NO_NETWORK_BOOT, ObservedState, UNAUTHORIZED, WAKE_ON_LAN};
+pub use observed::{JobReport, NO_NETWORK_BOOT, ObservedState, UNAUTHORIZED, WAKE_ON_LAN};
 pub use status::Event;
 use steps::{Decision, Next};
 

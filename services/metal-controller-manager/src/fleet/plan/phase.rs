@@ -1,6 +1,6 @@
 //! The words for a Machine's state and steps.
 
-use super::case::MachineContext;
+use super::context::MachineContext;
 use super::status::Event;
 use crate::fleet::kinds::{Cause, Operation, OperationStep, ProvisioningStep, Reason, Status, reason};
 

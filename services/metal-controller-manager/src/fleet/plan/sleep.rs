@@ -4,8 +4,8 @@
 
 use bmc::{Action, Power};
 
-use super::case::{MachineContext, SETTLE};
-use super::memory::WAKE_ON_LAN;
+use super::context::{MachineContext, SETTLE};
+use super::observed::WAKE_ON_LAN;
 use super::steps::{Decision, Next, or_power_on};
 use crate::fleet::kinds::{Cause, Health, Node, OperationStep, PowerPolicy, reason};
 

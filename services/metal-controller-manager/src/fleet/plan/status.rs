@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use apimachinery::time::rfc3339;
 
-use super::case::{MachineContext, NOT_READ, SETTLE};
+use super::context::{MachineContext, NOT_READ, SETTLE};
 use super::identity::{self, SHARED_UUID};
 use super::limits::Limits;
-use super::memory::NO_NETWORK_BOOT;
+use super::observed::NO_NETWORK_BOOT;
 use super::steps::{Decision, Next};
 use super::{Snapshot, phase};
 use crate::fleet::kinds::{

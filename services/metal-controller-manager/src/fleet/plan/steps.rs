@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bmc::{Action, Power};
 
-use super::case::{MachineContext, SETTLE};
+use super::context::{MachineContext, SETTLE};
 use super::identity::WRONG_SERVER;
 use super::{install, sleep};
 use crate::fleet::kinds::{Cause, Health, OperationStep, PowerPolicy, Reason, TaintOwner, reason};

@@ -11,11 +11,11 @@ use machine_config::{DiskSelector, Document};
 use serde_json::{Value, json};
 
 use super::disk::{Target, choose};
-use super::fleet::{MAX_WAITING, Snapshot};
 use super::kinds::{Machine, Pool};
 use super::plan::MachineContext;
 use super::server::Server;
-use super::worker::WorkerConfig;
+use super::snapshot::{MAX_WAITING, Snapshot};
+use super::worker_config::WorkerConfig;
 
 fn yaml(fields: &str) -> Value {
     apimachinery::yaml::parse(format!("---\n{{{fields}}}").as_bytes()).unwrap().0

@@ -12,9 +12,9 @@ use netboot_api::{Client, Clients};
 use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
 
-use super::super::fleet::Snapshot;
+use super::super::attempt::{Environment as _, visit};
 use super::super::kinds::{Machine, Node, ProvisioningStep};
-use super::super::visit::{Environment as _, visit};
+use super::super::snapshot::Snapshot;
 use super::world::{DATA, Host, World};
 
 const HOSTS: usize = 1000;

@@ -8,11 +8,11 @@ use jiff::Timestamp;
 use machine_api::disk_contents::{BLANK, WITHOUT_DATA};
 use machine_config::DiskSelector;
 
+use super::super::attempt::{AttemptError, Environment};
 use super::super::disk::Target;
 use super::super::kinds::{Machine, ProvisioningStatus, Reason, reason};
 use super::super::plan::MachineContext;
 use super::super::server::{Server, UNREACHABLE};
-use super::super::visit::{AttemptError, Environment};
 
 pub(super) const DATA: &str = "ext4";
 

@@ -5,7 +5,7 @@ use rand::{Rng as _, SeedableRng as _};
 
 use super::*;
 use crate::autoscaler::kinds::LastNode;
-use crate::autoscaler::notices::PodEventQueue;
+use crate::autoscaler::pod_events::PodEventQueue;
 use crate::autoscaler::processor_time;
 
 #[test]

@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::{Plan, Planner, ScaleUpStatus, Snapshot};
-use crate::autoscaler::world::ClusterState;
+use crate::autoscaler::cluster_state::ClusterState;
 
 const HOST: &str = "kubernetes.io/hostname";
 const PLAIN: Value = Value::Null;

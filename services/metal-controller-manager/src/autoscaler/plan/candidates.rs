@@ -8,9 +8,9 @@ use scheduler_framework::node::{Node, NodeInfo};
 use scheduler_framework::pod::Pod;
 
 use super::Pass;
-use super::case::{MachineContext, ScalingState, count};
+use super::context::{MachineContext, ScalingState, count};
 use super::search::{NodeCapacity, NodeSearch, PlacementError, ReasonCounts};
-use super::trial::Simulation;
+use super::simulation::Simulation;
 use crate::autoscaler::kinds::{Drainability, TO_BE_DELETED};
 use crate::fleet::kinds::reason;
 

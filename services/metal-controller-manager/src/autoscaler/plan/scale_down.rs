@@ -10,9 +10,9 @@ use scheduler_framework::pod::Pod;
 
 use super::Pass;
 use super::blockers::{self, blame, leaving, utilization};
-use super::case::{DRAIN_TIMEOUT, MachineContext, ScalingState, count, open_slots};
+use super::context::{DRAIN_TIMEOUT, MachineContext, ScalingState, count, open_slots};
 use super::search::{NodeCapacity, NodeSearch, PlacementError};
-use super::trial::Simulation;
+use super::simulation::Simulation;
 use crate::autoscaler::kinds::{LastNode, TO_BE_DELETED};
 use crate::fleet::kinds::{Reason, reason};
 

@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use scheduler_framework::pod::Pod;
 
-use super::case::{MachineContext, open_slots};
+use super::candidates::ScaleUpCandidates;
+use super::context::{MachineContext, open_slots};
 use super::search::{NodeCapacity, NodeSearch, PlacementError};
-use super::spares::ScaleUpCandidates;
-use super::trial::Simulation;
+use super::simulation::Simulation;
 use super::{Pass, PendingPod, ScaleUpStatus};
 use crate::autoscaler::kinds::is_expendable;
 

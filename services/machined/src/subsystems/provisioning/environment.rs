@@ -15,12 +15,12 @@ use machine_config::DiskSelector;
 use serde_json::{Value, json};
 use tokio::sync::{Mutex, watch};
 
+use super::attempt::{AttemptError, Environment};
 use super::disk::Target;
 use super::kinds::{MACHINES, Machine, ProvisioningStatus, ProvisioningStep, Reason, reason};
 use super::plan::{ERASE_REFUSED, JOIN_TIMEOUT, MachineContext, WRITE_TIMEOUT};
 use super::server::{Server, call};
-use super::visit::{AttemptError, Environment};
-use super::worker::{INVALID, WorkerConfig};
+use super::worker_config::{INVALID, WorkerConfig};
 use crate::config::{self, Running};
 use crate::identity::tokens;
 use crate::machine::Paths;
