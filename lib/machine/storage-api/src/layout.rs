@@ -1,19 +1,21 @@
-//! The place and form of a volume, as the parameters of a class choose them.
+//! The layout of a volume: its disk, its format, and whether its space is reserved. The parameters of a StorageClass
+//! choose the layout.
 
 use std::fmt;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The disk that holds /var. No user volume can have this name.
 pub const DATA: &str = "DATA";
 
 const MIB: u64 = 1 << 20;
-/// The largest file of ext4, on which an image may lie.
+/// The size limit of a volume. It is the largest file size of ext4, because a disk that holds images may use ext4.
 const MAX_BYTES: u64 = (16 << 40) - MIB;
 const FS_TYPE: &str = "csi.storage.k8s.io/fstype";
 
-/// The form in which a pod gets a volume. All but [`Format::Directory`] are image files.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// The form in which a pod gets a volume. Every format except `Directory` is stored as an image file.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Format {
     #[default]
@@ -24,7 +26,7 @@ pub enum Format {
 }
 
 impl Format {
-    /// Returns the `volumeMode` of its claims.
+    /// Returns the `volumeMode` that a claim needs for a volume of this format.
     pub fn volume_mode(self) -> &'static str {
         if self == Format::Block { "Block" } else { "Filesystem" }
     }
@@ -68,13 +70,15 @@ pub struct InvalidParameter {
     reason: &'static str,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+// The doc comments of the fields are the descriptions that `kubectl explain` shows for a LocalVolume's spec.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Layout {
-    /// [`DATA`], or the name of an entry of `machine.volumes`.
+    /// The disk that holds the data: DATA, or the name of an entry of machine.volumes.
     pub disk: String,
+    /// The requested format. A copy of a file system keeps the format of its source, whatever this field says.
     pub format: Format,
-    /// The image takes its blocks when they are written, so the disk can be overbooked.
+    /// If true, the image allocates its blocks only when they are written, so the disk can be overcommitted.
     pub sparse: bool,
 }
 
@@ -85,10 +89,10 @@ impl Default for Layout {
 }
 
 impl Layout {
-    /// Reads the parameters of a class, for a claim in `volumeMode: Block` or for another.
+    /// Parses the parameters of a StorageClass. `is_block` is true for a claim with `volumeMode: Block`.
     ///
     /// # Errors
-    /// A parameter is unknown, has an invalid value, or does not go with the others or with the mode.
+    /// A parameter is unknown, has an invalid value, or conflicts with another parameter or with the volume mode.
     pub fn parse<'a>(
         parameters: impl IntoIterator<Item = (&'a str, &'a str)>,
         is_block: bool,
@@ -96,37 +100,47 @@ impl Layout {
         let invalid = |name: &str, reason| InvalidParameter { name: name.to_owned(), reason };
         let mut layout = Layout::default();
         let mut is_directory = false;
-        let mut for_images = None;
+        // The name of a parameter that is only valid for images, if there is one.
+        let mut image_parameter = None;
         for (name, value) in parameters {
             match (name, value) {
                 ("type", "image" | "directory") => is_directory = value == "directory",
                 ("type", _) => return Err(invalid(name, "must be image or directory")),
                 ("disk", _) if is_disk_name(value) => layout.disk = value.to_owned(),
                 ("disk", _) => return Err(invalid(name, "must be DATA or a name in machine.volumes")),
-                (FS_TYPE | "fsType", "ext4") => (layout.format, for_images) = (Format::Ext4, Some(name)),
-                (FS_TYPE | "fsType", "xfs") => (layout.format, for_images) = (Format::Xfs, Some(name)),
+                (FS_TYPE | "fsType", "ext4" | "xfs") => {
+                    layout.format = if value == "xfs" { Format::Xfs } else { Format::Ext4 };
+                    image_parameter = Some(name);
+                }
                 (FS_TYPE | "fsType", _) => return Err(invalid(name, "must be ext4 or xfs")),
-                ("sparse", "true" | "false") => (layout.sparse, for_images) = (value == "true", Some(name)),
+                ("sparse", "true" | "false") => {
+                    layout.sparse = value == "true";
+                    image_parameter = Some(name);
+                }
                 ("sparse", _) => return Err(invalid(name, "must be \"true\" or \"false\"")),
                 _ => return Err(invalid(name, "is unknown; the parameters are type, disk, fsType and sparse")),
             }
         }
-        layout.format = match (is_directory, is_block, for_images) {
-            (true, true, _) => return Err(invalid("type", "a directory cannot have volumeMode: Block")),
-            (true, false, Some(name)) => return Err(invalid(name, "does not go with type: directory")),
-            (true, false, None) => Format::Directory,
-            (false, true, _) => Format::Block,
-            (false, false, _) => layout.format,
-        };
+        if is_directory {
+            if is_block {
+                return Err(invalid("type", "a directory cannot have volumeMode: Block"));
+            }
+            if let Some(name) = image_parameter {
+                return Err(invalid(name, "does not go with type: directory"));
+            }
+            layout.format = Format::Directory;
+        } else if is_block {
+            layout.format = Format::Block;
+        }
         Ok(layout)
     }
 
-    /// Returns true if the volume takes its whole size from the disk at once.
+    /// Returns true if the volume reserves its whole size on the disk when it is created.
     pub fn is_reserved(&self) -> bool {
         !self.sparse && self.format != Format::Directory
     }
 
-    /// Returns the size of the largest volume that a disk can take now.
+    /// Returns the size of the largest volume with this layout that fits on a disk now.
     pub fn largest_on(&self, disk: &crate::Disk) -> u64 {
         match disk.available_bytes {
             0 => 0,

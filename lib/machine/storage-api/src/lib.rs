@@ -1,36 +1,38 @@
-//! The vocabulary of `local-storage`: its settings, the parameters of its classes, the objects through which the
-//! control plane instructs a node, and the records that a node keeps on its disks.
+//! The types that `local-storage` shares with other components: its settings, the parameters of its StorageClasses, the
+//! custom resources through which the control plane instructs a node, and the records that a node keeps on its disks.
 //!
-//! Must never do I/O. Start reading at [`Spec`], then [`Record`].
+//! Must never perform I/O. Start reading at [`LocalVolume`] and its [`Spec`], then [`Record`].
 
 mod backup_id;
 mod layout;
 mod objects;
 mod record;
 mod settings;
+mod spec;
+mod status;
 
 pub use backup_id::{BackupId, InvalidBackupId};
 pub use layout::{DATA, Format, InvalidParameter, InvalidSize, Layout};
-pub use objects::{
-    BackupStatus, ClaimRef, Disk, Kind, NodeStatus, Problem, Reason, STORAGE_NODES, Source, Spec, Status,
-};
+pub use objects::{Kind, LocalData, LocalSnapshot, LocalVolume, NodeSpec, STORAGE_NODES, StorageNode};
 pub use record::{RECORD_FILE, Record, directory};
 pub use settings::{Backups, Bucket, Settings};
+pub use spec::{ClaimRef, Source, Spec};
+pub use status::{BackupStatus, Disk, NodeStatus, Problem, Reason, Status};
 
 /// The name of the CSI driver, and the provisioner of its classes.
 pub const DRIVER: &str = "local.corten.dev";
-/// The provisioner of classes that make a folder on an NFS server for each claim.
+/// The provisioner of the classes that create a directory on an NFS server for each claim.
 pub const NFS_PROVISIONER: &str = "nfs.corten.dev";
 /// The API group of LocalVolumes, LocalSnapshots and StorageNodes.
 pub const GROUP: &str = "storage.corten.dev";
 pub const VERSION: &str = "v1";
-/// The label of Nodes to which a volume is pinned.
+/// The Node label by which a PersistentVolume is pinned to its node.
 pub const TOPOLOGY_KEY: &str = "kubernetes.io/hostname";
-/// Keeps a LocalVolume or LocalSnapshot until its node has erased the data.
+/// The finalizer that keeps a LocalVolume or LocalSnapshot until its node has erased the data.
 pub const FINALIZER: &str = "storage.corten.dev/data";
-/// The annotation by which the scheduler has a claim provisioned on a node.
+/// The annotation of a claim that names the node on which its volume is to be provisioned. The scheduler sets it.
 pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
-/// The label of a claim that, with the value `true`, has it backed up on the schedule.
+/// The label that enables scheduled backups of a claim, if its value is `true`.
 pub const BACKUP_LABEL: &str = "storage.corten.dev/backup";
 /// The annotation of a new claim that names the [`BackupId`] with which its volume is filled.
 pub const RESTORE_ANNOTATION: &str = "storage.corten.dev/restore-from";

@@ -1,14 +1,31 @@
-//! The objects of the group [`crate::GROUP`]. The control plane writes their specs, and the node that `spec.nodeName`
-//! names writes their statuses. A node sees no others.
+//! The custom resources of `local-storage`: LocalVolume, LocalSnapshot and StorageNode.
+//!
+//! The control plane writes their specs. The node that `spec.nodeName` names writes their statuses, and cannot see the
+//! objects of other nodes. The CustomResourceDefinitions are derived from these types, so the doc comments are the
+//! descriptions that `kubectl explain` shows.
 
+use api_types::{CustomResource, Object, ObjectMeta, PrinterColumn, Resource, impl_object};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{BackupId, Format, Layout};
+use crate::{Format, GROUP, NodeStatus, Reason, Spec, Status, VERSION};
 
-/// The resource of StorageNodes, which are named after their Nodes and have a [`NodeStatus`].
+/// The plural resource name of StorageNodes.
 pub const STORAGE_NODES: &str = "storagenodes";
 
-/// LocalVolume or LocalSnapshot. Both have a [`Spec`] and a [`Status`], and their names are their IDs in CSI.
+const SELECTABLE_FIELDS: &[&str] = &[".spec.nodeName"];
+const DATA_COLUMNS: &[PrinterColumn] = &[
+    PrinterColumn::string("Namespace", ".spec.claimRef.namespace"),
+    PrinterColumn::string("For", ".spec.claimRef.name"),
+    PrinterColumn::string("Node", ".spec.nodeName"),
+    PrinterColumn::string("Disk", ".spec.disk"),
+    PrinterColumn::string("Format", ".status.format"),
+    PrinterColumn::integer("Bytes", ".status.bytes"),
+    PrinterColumn::string("Problem", ".status.problem.reason"),
+    PrinterColumn::AGE,
+];
+
+/// Distinguishes volumes from snapshots, in the API and on a node's disks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Kind {
@@ -33,119 +50,119 @@ impl Kind {
             Kind::Snapshot => "localsnapshots",
         }
     }
+
+    pub const fn resource(self) -> Resource<'static> {
+        Resource::new(GROUP, VERSION, self.plural(), self.name(), false)
+    }
 }
 
-/// The PersistentVolumeClaim for which a volume was made, or the VolumeSnapshot of a snapshot.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct ClaimRef {
-    pub namespace: String,
-    pub name: String,
-    pub uid: String,
+/// A LocalVolume or a LocalSnapshot. Both have the same fields, and the name of each is its ID in CSI.
+pub trait LocalData: Object + Serialize {
+    const KIND: Kind;
+
+    fn spec(&self) -> &Spec;
+
+    fn status(&self) -> &Status;
 }
 
-/// The first content of a volume or snapshot.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Source {
-    /// A volume on the same node.
-    Volume(String),
-    /// A snapshot on the same node.
-    Snapshot(String),
-    Backup(BackupId),
+/// A volume on a disk of one node. Deleting this object erases the data, as soon as no claim is bound to it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct LocalVolume {
+    pub metadata: ObjectMeta,
+    /// The desired state of the volume, which the control plane writes.
+    pub spec: Spec,
+    /// The state of the volume, as its node reports it.
+    #[serde(default)]
+    pub status: Status,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-pub struct Spec {
+impl_object!(LocalVolume, Kind::Volume.resource());
+
+impl LocalVolume {
+    /// Returns the format that the node reports, or the requested one if the volume has not been created yet.
+    pub fn format(&self) -> Format {
+        self.status.format.unwrap_or(self.spec.layout.format)
+    }
+
+    /// Returns true if the node reports that it no longer has the data.
+    pub fn is_lost(&self) -> bool {
+        self.status.has_problem(Reason::Lost)
+    }
+}
+
+impl CustomResource for LocalVolume {
+    const PRINTER_COLUMNS: &'static [PrinterColumn] = DATA_COLUMNS;
+    const SELECTABLE_FIELDS: &'static [&'static str] = SELECTABLE_FIELDS;
+}
+
+impl LocalData for LocalVolume {
+    const KIND: Kind = Kind::Volume;
+
+    fn spec(&self) -> &Spec {
+        &self.spec
+    }
+
+    fn status(&self) -> &Status {
+        &self.status
+    }
+}
+
+/// A snapshot of a LocalVolume, on the same disk as that volume. Deleting this object erases the snapshot.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct LocalSnapshot {
+    pub metadata: ObjectMeta,
+    /// The desired state of the snapshot, which the control plane writes.
+    pub spec: Spec,
+    /// The state of the snapshot, as its node reports it.
+    #[serde(default)]
+    pub status: Status,
+}
+
+impl_object!(LocalSnapshot, Kind::Snapshot.resource());
+
+impl CustomResource for LocalSnapshot {
+    const PRINTER_COLUMNS: &'static [PrinterColumn] = DATA_COLUMNS;
+    const SELECTABLE_FIELDS: &'static [&'static str] = SELECTABLE_FIELDS;
+}
+
+impl LocalData for LocalSnapshot {
+    const KIND: Kind = Kind::Snapshot;
+
+    fn spec(&self) -> &Spec {
+        &self.spec
+    }
+
+    fn status(&self) -> &Status {
+        &self.status
+    }
+}
+
+/// The disks on which a node offers volumes. A StorageNode has the same name as its Node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct StorageNode {
+    pub metadata: ObjectMeta,
+    /// Identifies the node that may write the status.
+    pub spec: NodeSpec,
+    /// The disks, as the node reports them.
+    #[serde(default)]
+    pub status: NodeStatus,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct NodeSpec {
+    /// The name of the Node.
     pub node_name: String,
-    pub claim_ref: ClaimRef,
-    /// A copy of a file system has the format of its source, whatever this says.
-    #[serde(flatten)]
-    pub layout: Layout,
-    /// The size that a volume should have at least.
-    pub bytes: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub source: Option<Source>,
-    /// Set once a PersistentVolume has had this volume. From then on, only its reclaim policy or an administrator
-    /// deletes it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub persistent_volume_name: Option<String>,
-    /// The LocalVolume whose place behind its PersistentVolume this one is to take. Without a `source`, that is a move:
-    /// the control plane fills in a last backup of the other. Cleared when it is done.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub replaces: Option<String>,
-    /// No pod may start to use it. A requested backup waits until none does.
-    pub sealed: bool,
-    pub scheduled_backups: bool,
-    /// Any new value asks for one backup.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub backup_request: Option<String>,
-    /// The only order on which a node deletes data. The control plane gives it once nothing refers to the object.
-    pub erase: bool,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-pub struct Status {
-    /// The `metadata.generation` that the rest answers.
-    pub observed_generation: i64,
-    /// In RFC 3339. Set once it exists and never cleared, so that a node that has lost it does not make an empty one.
-    pub created: Option<String>,
-    pub format: Option<Format>,
-    pub bytes: u64,
-    /// The reason that the spec is not fulfilled.
-    pub problem: Option<Problem>,
-    pub backup: BackupStatus,
-    /// The answer to [`Spec::erase`].
-    pub erased: bool,
-}
+impl_object!(StorageNode, Resource::new(GROUP, VERSION, STORAGE_NODES, "StorageNode", false));
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Problem {
-    pub reason: Reason,
-    /// Names the remedy.
-    pub message: String,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Reason {
-    /// Another node may do: this one lacks the room or the disk.
-    NoRoom,
-    /// It has existed, and the node no longer has it.
-    Lost,
-    /// The node tries again.
-    Failed,
-}
-
-/// The backups of one volume.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-pub struct BackupStatus {
-    /// The newest that is complete and verified.
-    pub last: Option<BackupId>,
-    /// The bytes that were uploaded for it.
-    pub sent_bytes: u64,
-    /// The last [`Spec::backup_request`] that a backup has fulfilled.
-    pub request: Option<String>,
-    /// The reason that the latest attempt has failed. The node tries again.
-    pub failure: Option<String>,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-pub struct NodeStatus {
-    pub disks: Vec<Disk>,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-pub struct Disk {
-    /// As in [`Layout::disk`].
-    pub name: String,
-    pub total_bytes: u64,
-    /// The room for new reserved volumes and snapshots.
-    pub available_bytes: u64,
-    /// The reason that the disk cannot be used, such as that it is not mounted.
-    pub failure: Option<String>,
+impl CustomResource for StorageNode {
+    const PRINTER_COLUMNS: &'static [PrinterColumn] = &[
+        PrinterColumn::integer("Total", ".status.disks[0].totalBytes").description("The size of DATA, in bytes."),
+        PrinterColumn::integer("Available", ".status.disks[0].availableBytes")
+            .description("The bytes of DATA that are available for new volumes."),
+        PrinterColumn::AGE,
+    ];
+    const SELECTABLE_FIELDS: &'static [&'static str] = SELECTABLE_FIELDS;
 }

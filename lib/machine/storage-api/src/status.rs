@@ -1,0 +1,130 @@
+//! The statuses that a node writes: that of each of its volumes and snapshots, and that of its StorageNode.
+//!
+//! A node is trusted less than the control plane. The schema therefore limits the length of every text, and every value
+//! that the schema admits can be deserialized, so that a node cannot hide an object from the controller.
+//!
+//! The doc comments of the fields are the descriptions that `kubectl explain` shows.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::Number;
+
+use crate::{BackupId, Format};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Status {
+    /// The metadata.generation that the node had seen when it wrote this status.
+    #[serde(deserialize_with = "saturating_i64")]
+    pub observed_generation: i64,
+    /// The time at which the node created the data. It is never cleared, so that a node that has lost the data does not
+    /// create an empty volume in its place.
+    #[schemars(extend("format" = "date-time"))]
+    pub created: Option<String>,
+    /// The actual format of the data.
+    pub format: Option<Format>,
+    /// The actual size in bytes.
+    #[serde(deserialize_with = "saturating_u64")]
+    pub bytes: u64,
+    /// The reason that the node cannot fulfil the spec, if there is one.
+    pub problem: Option<Problem>,
+    /// The state of the volume's backups.
+    pub backup: BackupStatus,
+    /// True once the node has erased the data, as spec.erase requests.
+    pub erased: bool,
+}
+
+impl Status {
+    pub fn has_problem(&self, reason: Reason) -> bool {
+        self.problem.as_ref().is_some_and(|problem| problem.reason == reason)
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Problem {
+    /// NoRoom if the node lacks the free space or the disk, Lost if it no longer has the data, and Failed for any other
+    /// error, which the node retries.
+    pub reason: Reason,
+    /// A description of the problem and its remedy.
+    #[schemars(length(max = 1000))]
+    pub message: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum Reason {
+    /// The node lacks the free space or the disk. Another node may be able to hold the volume.
+    NoRoom,
+    /// The data existed, but the node no longer has it.
+    Lost,
+    /// Any other error. The node retries.
+    Failed,
+}
+
+/// The state of the backups of one volume.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase")]
+pub struct BackupStatus {
+    /// The ID of the newest backup that is complete and verified.
+    #[serde(deserialize_with = "backup_id_if_valid")]
+    #[schemars(with = "Option<String>", length(max = 1000))]
+    pub last: Option<BackupId>,
+    /// The number of bytes that were uploaded for the newest backup.
+    #[serde(deserialize_with = "saturating_u64")]
+    pub sent_bytes: u64,
+    /// The last value of spec.backupRequest that a backup has fulfilled.
+    #[schemars(length(max = 253))]
+    pub request: Option<String>,
+    /// The error of the latest attempt, if that failed. The node retries.
+    #[schemars(length(max = 1000))]
+    pub failure: Option<String>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase")]
+pub struct NodeStatus {
+    /// The disks that can hold volumes. The first is DATA.
+    #[schemars(length(max = 256))]
+    pub disks: Vec<Disk>,
+}
+
+impl NodeStatus {
+    pub fn disk(&self, name: &str) -> Option<&Disk> {
+        self.disks.iter().find(|disk| disk.name == name)
+    }
+}
+
+/// The capacity of one disk.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Disk {
+    /// DATA, or the name of an entry of machine.volumes.
+    #[schemars(length(max = 64))]
+    pub name: String,
+    /// The size of the disk's file system, in bytes.
+    #[serde(deserialize_with = "saturating_u64")]
+    pub total_bytes: u64,
+    /// The number of bytes that new volumes and snapshots can reserve.
+    #[serde(deserialize_with = "saturating_u64")]
+    pub available_bytes: u64,
+    /// The reason that the disk cannot be used, for example that it is not mounted.
+    #[schemars(length(max = 1000))]
+    pub failure: Option<String>,
+}
+
+/// Treats a text that is no [`BackupId`] as if there were no backup.
+fn backup_id_if_valid<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<BackupId>, D::Error> {
+    let text = Option::<String>::deserialize(deserializer)?;
+    Ok(text.and_then(|text| text.parse().ok()))
+}
+
+/// Accepts any number, because JSON Schema also counts `1.0` and `1e30` as integers.
+fn saturating_u64<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
+    let number = Number::deserialize(deserializer)?;
+    Ok(number.as_u64().unwrap_or_else(|| number.as_f64().unwrap_or_default() as u64))
+}
+
+/// The signed counterpart of [`saturating_u64`].
+fn saturating_i64<'de, D: Deserializer<'de>>(deserializer: D) -> Result<i64, D::Error> {
+    let number = Number::deserialize(deserializer)?;
+    Ok(number.as_i64().unwrap_or_else(|| number.as_f64().unwrap_or_default() as i64))
+}
