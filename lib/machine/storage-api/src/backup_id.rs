@@ -1,4 +1,4 @@
-//! The name of a backup.
+//! The ID of a backup, which appears in the status of a LocalVolume, in annotations of claims, and in the bucket.
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,8 +8,8 @@ use jiff::civil::DateTime;
 use jiff::tz::Offset;
 use serde::{Deserialize, Serialize};
 
-/// `NODE/NAMESPACE/CLAIM/VOLUME/TIME`, which is also its path in the bucket. The node comes first, so that a server can
-/// confine each to its own folder.
+/// Identifies a backup as `NODE/NAMESPACE/CLAIM/VOLUME/TIME`, which is also the backup's path in the bucket. The node
+/// comes first, so that an S3 policy can confine each node to its own prefix.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct BackupId {
@@ -17,7 +17,7 @@ pub struct BackupId {
     pub namespace: String,
     pub claim: String,
     pub volume: String,
-    /// The moment of its snapshot, in whole seconds.
+    /// The time of the snapshot from which the backup was made, in whole seconds.
     pub time: Timestamp,
 }
 
@@ -40,9 +40,15 @@ impl FromStr for BackupId {
         let [node, namespace, claim, volume, time] = parts[..] else { return Err(InvalidBackupId) };
         let time = time.strip_suffix('Z').and_then(|time| time.parse::<DateTime>().ok()).ok_or(InvalidBackupId)?;
         let time = Offset::UTC.to_timestamp(time).map_err(|_| InvalidBackupId)?;
-        let [node, namespace, claim, volume] = [node, namespace, claim, volume].map(str::to_owned);
-        let id = BackupId { node, namespace, claim, volume, time };
-        // A tenant may write one, and its namespace decides who may have the data.
+        let id = BackupId {
+            node: node.to_owned(),
+            namespace: namespace.to_owned(),
+            claim: claim.to_owned(),
+            volume: volume.to_owned(),
+            time,
+        };
+        // A tenant can write an ID into an annotation, and the namespace in the ID decides who may restore the data. A
+        // part such as `..` must therefore not lead into another namespace's path.
         let is_valid = parts.iter().all(|part| is_name(part)) && id.to_string() == text;
         if is_valid { Ok(id) } else { Err(InvalidBackupId) }
     }

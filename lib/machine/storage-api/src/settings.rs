@@ -1,16 +1,18 @@
-//! What machined tells `local-storage` about the machine configuration, in JSON.
+//! The settings of `local-storage`. machined derives them from the machine configuration and writes them to a JSON
+//! file, which `local-storage` reads when it starts.
 
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Settings {
-    /// The names in `machine.volumes`.
+    /// The names of the entries of `machine.volumes`. Each is a disk that can hold volumes, in addition to DATA.
     pub user_volumes: Vec<String>,
-    /// The part of DATA that is never offered, since the kubelet would evict pods to keep it free. The larger counts.
+    /// The share of DATA that is never offered to volumes, because the kubelet would evict pods to keep it free.
     pub keep_free_percent: u8,
+    /// The same limit in bytes. The larger of the two limits applies.
     pub keep_free_bytes: u64,
-    /// Whether to define VolumeSnapshots and bind them to their contents, for every driver.
+    /// Whether to install the VolumeSnapshot CRDs and bind VolumeSnapshots to their contents, for every CSI driver.
     pub snapshot_controller: bool,
     pub backups: Option<Backups>,
 }
@@ -30,7 +32,7 @@ impl Default for Settings {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Backups {
-    /// As for a CronJob.
+    /// The times of scheduled backups, in the syntax of a CronJob's schedule.
     pub schedule: String,
     /// The number of backups to keep of each volume; at least one.
     pub retention: u32,
@@ -53,6 +55,6 @@ pub struct Bucket {
     pub secret_key: String,
     /// PEM-encoded certificates that are trusted instead of the public ones.
     pub ca: Option<String>,
-    /// Names the bucket in the URL's path instead of its host.
+    /// If true, requests name the bucket in the URL's path instead of its host.
     pub path_style: bool,
 }
