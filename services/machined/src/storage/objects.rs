@@ -5,14 +5,12 @@ use std::fmt;
 use apimachinery::tree::{items, str_at};
 use client::resource::{NODES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, PODS};
 use client::{Client, ListParams, Resource};
-use serde::Deserialize;
 use serde_json::Value;
-use storage_api::{DRIVER, Format, GROUP, Kind, Reason, Spec, Status, VERSION};
+use storage_api::{DRIVER, Kind, LocalVolume};
 
 use super::Error;
 
-pub(super) const LOCAL_VOLUMES: Resource =
-    Resource::new(GROUP, VERSION, Kind::Volume.plural(), Kind::Volume.name(), false);
+pub(super) const LOCAL_VOLUMES: Resource = Kind::Volume.resource();
 const STORAGE_CLASSES: Resource = Resource::new("storage.k8s.io", "v1", "storageclasses", "StorageClass", false);
 
 /// The name of a PersistentVolumeClaim.
@@ -28,46 +26,15 @@ impl fmt::Display for Claim {
     }
 }
 
-/// The custom resource with which `local-storage` represents one volume on one node.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
-pub(super) struct LocalVolume {
-    pub(super) metadata: Metadata,
-    pub(super) spec: Spec,
-    pub(super) status: Status,
+pub(super) async fn get_volume(api: &Client, name: &str) -> Result<Option<LocalVolume>, Error> {
+    Ok(find(api, LOCAL_VOLUMES, None, name).await?.map(serde_json::from_value).transpose()?)
 }
 
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-pub(super) struct Metadata {
-    pub(super) name: String,
-    pub(super) generation: i64,
-    pub(super) deletion_timestamp: Option<String>,
-}
-
-impl LocalVolume {
-    pub(super) async fn get(api: &Client, name: &str) -> Result<Option<Self>, Error> {
-        Ok(find(api, LOCAL_VOLUMES, None, name).await?.map(serde_json::from_value).transpose()?)
-    }
-
-    pub(super) async fn list(api: &Client) -> Result<Vec<Self>, Error> {
-        match api.list(LOCAL_VOLUMES, None, &ListParams::default()).await {
-            // The CRD does not exist if `local-storage` has never run.
-            Err(error) if error.is_not_found() => Ok(Vec::new()),
-            list => Ok(list?.items.into_iter().map(serde_json::from_value).collect::<Result<_, _>>()?),
-        }
-    }
-
-    pub(super) fn is_deleted(&self) -> bool {
-        self.metadata.deletion_timestamp.is_some()
-    }
-
-    pub(super) fn is_lost(&self) -> bool {
-        self.status.problem.as_ref().is_some_and(|problem| problem.reason == Reason::Lost)
-    }
-
-    pub(super) fn format(&self) -> Format {
-        self.status.format.unwrap_or(self.spec.layout.format)
+pub(super) async fn list_volumes(api: &Client) -> Result<Vec<LocalVolume>, Error> {
+    match api.list(LOCAL_VOLUMES, None, &ListParams::default()).await {
+        // The resource does not exist if local-storage is disabled.
+        Err(error) if error.is_not_found() => Ok(Vec::new()),
+        list => Ok(list?.items.into_iter().map(serde_json::from_value).collect::<Result<_, _>>()?),
     }
 }
 
@@ -97,7 +64,7 @@ impl Situation {
         Ok(Situation {
             claim,
             persistent_volume,
-            volumes: LocalVolume::list(api).await?,
+            volumes: list_volumes(api).await?,
             nodes: api.list(NODES, None, &every).await?.items,
             classes: api.list(STORAGE_CLASSES, None, &every).await?.items,
             pods,

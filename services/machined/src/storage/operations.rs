@@ -8,12 +8,12 @@ use client::resource::{PERSISTENTVOLUMECLAIMS, PODS};
 use client::{Client, DeleteParams, Patch};
 use daemon::backoff::Backoff;
 use serde_json::json;
-use storage_api::{BACKUP_LABEL, BackupId, SELECTED_NODE};
+use storage_api::{BACKUP_LABEL, BackupId, LocalVolume, SELECTED_NODE};
 use tokio::time::{Instant, timeout};
 use volume_backup::Repository;
 
 use super::Error;
-use super::objects::{self, Claim, LOCAL_VOLUMES, LocalVolume, Situation};
+use super::objects::{self, Claim, LOCAL_VOLUMES, Situation};
 use super::plan::{self, Restore, Stage, Start};
 
 /// The timeout for a few requests to the API server.
@@ -78,7 +78,7 @@ impl Operation {
         };
         let stage = || async {
             let claim = objects::find(api, PERSISTENTVOLUMECLAIMS, Some(namespace), name).await?;
-            plan::claim_stage(&claim.ok_or(Error::NoClaim)?, &LocalVolume::list(api).await?, backup)
+            plan::claim_stage(&claim.ok_or(Error::NoClaim)?, &objects::list_volumes(api).await?, backup)
         };
         self.wait(stage).await
     }
@@ -89,7 +89,7 @@ impl Operation {
         let stage = || async {
             let new = self.volume(name).await?;
             let old = match &new.spec.replaces {
-                Some(old) => LocalVolume::get(&self.api, old).await?,
+                Some(old) => objects::get_volume(&self.api, old).await?,
                 None => None,
             };
             plan::replacement_stage(&new, old.as_ref())
@@ -128,7 +128,7 @@ impl Operation {
     }
 
     async fn volume(&self, name: &str) -> Result<LocalVolume, Error> {
-        LocalVolume::get(&self.api, name).await?.ok_or_else(|| Error::Aborted(name.to_owned()))
+        objects::get_volume(&self.api, name).await?.ok_or_else(|| Error::Aborted(name.to_owned()))
     }
 
     /// Polls `stage` and reports each new message, until the operation is done. An API server that is temporarily

@@ -8,11 +8,13 @@ use apimachinery::quantity::Quantity;
 use apimachinery::tree::{items, str_at};
 use component_helpers::storage::{is_default_class, newest_class};
 use serde_json::{Value, json};
-use storage_api::{BackupId, DRIVER, FINALIZER, Format, RESTORE_ANNOTATION, Reason, SELECTED_NODE, Source, Spec};
+use storage_api::{
+    BackupId, DRIVER, FINALIZER, Format, LocalVolume, RESTORE_ANNOTATION, Reason, SELECTED_NODE, Source, Spec,
+};
 use volume_backup::About;
 
 use super::Error;
-use super::objects::{Claim, LOCAL_VOLUMES, LocalVolume, Situation};
+use super::objects::{Claim, LOCAL_VOLUMES, Situation};
 
 /// The parameters of a restore. The node and the StorageClass are optional.
 #[derive(Debug)]
@@ -109,7 +111,7 @@ fn claim(seen: &Situation) -> Result<&Value, Error> {
 /// no PersistentVolume during the switch.
 fn replacement<'a>(seen: &'a Situation, claim: &Value) -> Option<&'a LocalVolume> {
     let bound = seen.bound().map(|volume| &volume.metadata.name);
-    seen.volumes.iter().filter(|volume| !volume.is_deleted()).find(|volume| {
+    seen.volumes.iter().filter(|volume| !volume.metadata.is_terminating()).find(|volume| {
         let is_for_claim = claim["metadata"]["uid"] == volume.spec.claim_ref.uid.as_str();
         volume.spec.replaces.as_ref().is_some_and(|old| is_for_claim || Some(old) == bound)
     })
@@ -193,7 +195,9 @@ fn quantity(bytes: u64) -> String {
 }
 
 fn provisioned<'a>(volumes: &'a [LocalVolume], claim: &Value) -> Option<&'a LocalVolume> {
-    volumes.iter().find(|volume| claim["metadata"]["uid"] == volume.spec.claim_ref.uid.as_str() && !volume.is_deleted())
+    volumes.iter().find(|volume| {
+        claim["metadata"]["uid"] == volume.spec.claim_ref.uid.as_str() && !volume.metadata.is_terminating()
+    })
 }
 
 fn holds(volume: &LocalVolume, backup: &BackupId) -> bool {
@@ -238,7 +242,7 @@ pub(super) fn replacement_stage(new: &LocalVolume, old: Option<&LocalVolume>) ->
     let node = &spec.node_name;
     let failure = old.and_then(|old| old.status.backup.failure.as_ref());
     Ok(match (&status.problem, &spec.source, failure) {
-        _ if new.is_deleted() => return Err(Error::Aborted(metadata.name.clone())),
+        _ if new.metadata.is_terminating() => return Err(Error::Aborted(metadata.name.clone())),
         _ if spec.replaces.is_none() => Stage::Done(format!("the claim has LocalVolume {} on {node}", metadata.name)),
         (Some(problem), ..) if problem.reason == Reason::NoRoom => {
             return Err(Error::NoRoom(format!("{node}: {}", problem.message)));

@@ -4,15 +4,15 @@ use client::resource::{NODES, PERSISTENTVOLUMES};
 use client::{Client, ListParams};
 use machine_api::v1::{Volume, VolumeClaim};
 use serde_json::Value;
-use storage_api::{BackupStatus, ClaimRef};
+use storage_api::{BackupStatus, ClaimRef, LocalVolume};
 
 use super::Error;
-use super::objects::{LocalVolume, handle, is_ready};
+use super::objects::{handle, is_ready, list_volumes};
 use super::operations::in_time;
 
 pub(crate) async fn list(api: &Client) -> Result<Vec<Volume>, Error> {
     let every = ListParams::default();
-    let volumes = in_time(LocalVolume::list(api)).await?;
+    let volumes = in_time(list_volumes(api)).await?;
     let nodes = in_time(api.list(NODES, None, &every)).await?.items;
     let persistent_volumes = in_time(api.list(PERSISTENTVOLUMES, None, &every)).await?.items;
     let row = |volume: &LocalVolume| Volume {
@@ -46,7 +46,7 @@ pub(super) fn state(volume: &LocalVolume, all: &[LocalVolume], nodes: &[Value], 
     match node {
         None => "node gone",
         Some(node) if !is_ready(node) => "node down",
-        _ if volume.is_deleted() || volume.spec.erase => "deleting",
+        _ if volume.metadata.is_terminating() || volume.spec.erase => "deleting",
         _ if volume.is_lost() => "lost",
         _ if volume.spec.replaces.is_some() => "replacing",
         _ if all.iter().any(|other| other.spec.replaces.as_deref() == Some(name)) => "being replaced",

@@ -2,10 +2,10 @@
 //! bound to the volume `old` on the node `n1`.
 
 use serde_json::{Value, json};
-use storage_api::{BackupId, DRIVER, Format, Problem, Reason, SELECTED_NODE, Source};
+use storage_api::{BackupId, DRIVER, Format, LocalVolume, Problem, Reason, SELECTED_NODE, Source};
 use volume_backup::About;
 
-use super::objects::{self, LocalVolume, Situation};
+use super::objects::{self, Situation};
 use super::plan::{self, Stage, Start};
 use super::{Claim, Error, Restore, records, report};
 use crate::machine::Machine;
@@ -209,7 +209,7 @@ fn a_replacement_tells_what_it_waits_for() {
         ),
         (|seen| seen.volumes[1].status.problem = problem(Reason::Failed), "Waiting(n2: trouble"),
         (|seen| seen.volumes[1].status.problem = problem(Reason::NoRoom), "NoRoom(n2: trouble"),
-        (|seen| seen.volumes[1].metadata.deletion_timestamp = Some("now".into()), "Aborted(new"),
+        (|seen| seen.volumes[1].metadata.deletion_timestamp = Some(jiff::Timestamp::now()), "Aborted(new"),
         (|seen| seen.volumes[1].spec.replaces = None, "Done("),
     ];
     for (change, expected) in table {
