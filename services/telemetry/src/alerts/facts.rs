@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use jiff::{SignedDuration, Timestamp};
-use serde_json::Value;
 use telemetry_api::series::{Labels, Query, Range, Series};
 
+use super::node::Node;
 use crate::pods::Pod;
 
 /// The source of the history, which gives `None` if a query fails.
@@ -26,7 +26,7 @@ pub struct Observed {
     pub pods: Option<Vec<Arc<Pod>>>,
     /// Whether this control plane fails to read from the API servers.
     pub is_api_down: Option<bool>,
-    pub nodes: Option<Vec<Arc<Value>>>,
+    pub nodes: Option<Vec<Arc<Node>>>,
     /// The nodes that did not answer when asked for their alerts.
     pub silent_nodes: Option<Vec<String>>,
     pub volumes: Option<Arc<Vec<Volume>>>,

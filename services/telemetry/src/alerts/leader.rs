@@ -41,7 +41,7 @@ pub(super) async fn run(alerts: &Arc<Alerts>, client: &Client) {
     let fired: Vec<_> = ledger.entries().filter(|it| it.resolved.is_none()).map(|it| it.alert.clone()).collect();
     let tracker = Arc::new(Mutex::new(Tracker::new(rules::OF_CLUSTER, Labels::new(), &fired)));
     let events = EventRecorder::new(client.clone(), "telemetry", Some(&alerts.node));
-    let nodes = objects::follow_nodes(client);
+    let nodes = super::node::Node::watch_all(client);
     let (mut volumes, mut volumes_read) = (None, None::<Instant>);
     let mut own = alerts.own.subscribe();
     loop {

@@ -7,6 +7,7 @@
 mod alone;
 mod facts;
 mod leader;
+mod node;
 mod notify;
 mod objects;
 mod rules;

@@ -3,11 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use apimachinery::meta;
-use apimachinery::tree::{items, str_at};
-use client::resource::{CONFIGMAPS, NODES, PERSISTENTVOLUMECLAIMS};
+use api_types::{ObjectMeta, impl_object};
+use client::resource::{CONFIGMAPS, PERSISTENTVOLUMECLAIMS};
 use client::{Client, ListParams, Patch, Resource};
-use controller::{Informer, InformerParams};
+use controller::Api;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use storage_api::{Kind, Reason, Spec, Status};
@@ -16,8 +15,9 @@ use telemetry_api::alerts::Alert;
 use super::facts::Volume;
 use super::notify::ledger::Ledger;
 
-/// The ConfigMap that carries the ledger from one leader to the next.
-const LEDGER: (Option<&str>, &str) = (Some("kube-system"), "telemetry");
+/// The ConfigMap in which the notification log passes from one leader to the next.
+const NAMESPACE: &str = "kube-system";
+const CONFIG_MAP: &str = "telemetry";
 const LEDGER_KEY: &str = "alerts.json";
 const LOCAL_VOLUMES: Resource =
     Resource::new(storage_api::GROUP, storage_api::VERSION, Kind::Volume.plural(), Kind::Volume.name(), false);
@@ -35,32 +35,52 @@ pub enum Error {
     Timeout,
 }
 
-/// Gives `None` for what does not exist.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct ConfigMap {
+    metadata: ObjectMeta,
+    data: BTreeMap<String, String>,
+}
+
+impl_object!(ConfigMap, CONFIGMAPS);
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct PersistentVolumeClaim {
+    metadata: ObjectMeta,
+}
+
+impl_object!(PersistentVolumeClaim, PERSISTENTVOLUMECLAIMS);
+
+async fn with_timeout<T>(request: impl Future<Output = Result<T, client::Error>>) -> Result<T, Error> {
+    Ok(tokio::time::timeout(TIMEOUT, request).await.map_err(|_| Error::Timeout)??)
+}
+
+/// Like [`with_timeout`], but maps a NotFound error to `None`.
 async fn found<T>(request: impl Future<Output = Result<T, client::Error>>) -> Result<Option<T>, Error> {
-    match tokio::time::timeout(TIMEOUT, request).await.map_err(|_| Error::Timeout)? {
-        Err(error) if error.is_not_found() => Ok(None),
-        outcome => Ok(Some(outcome?)),
-    }
+    with_timeout(async { controller::ignore_not_found(request.await) }).await
 }
 
 /// A ledger that cannot be read is begun anew, since silence would be worse than a message too many.
 pub async fn read_ledger(client: &Client) -> Result<Ledger, Error> {
-    let object = found(client.get(CONFIGMAPS, LEDGER.0, LEDGER.1)).await?.unwrap_or_default();
-    Ok(serde_json::from_str(str_at(&object, &["data", LEDGER_KEY])).unwrap_or_default())
+    let config_map = with_timeout(Api::<ConfigMap>::new(client).get(NAMESPACE, CONFIG_MAP)).await?.unwrap_or_default();
+    Ok(config_map.data.get(LEDGER_KEY).and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default())
 }
 
 pub async fn write_ledger(client: &Client, ledger: &Ledger) -> Result<(), Error> {
     let data = json!({LEDGER_KEY: serde_json::to_string(ledger)?});
-    let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": LEDGER.1}, "data": data});
-    if found(client.patch(CONFIGMAPS, LEDGER.0, LEDGER.1, None, &Patch::Merge(object.clone()))).await?.is_none() {
-        found(client.create(CONFIGMAPS, LEDGER.0, &object)).await?;
+    let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": CONFIG_MAP}, "data": data});
+    let patch = Patch::Merge(object.clone());
+    if found(client.patch(CONFIGMAPS, Some(NAMESPACE), CONFIG_MAP, None, &patch)).await?.is_none() {
+        found(client.create(CONFIGMAPS, Some(NAMESPACE), &object)).await?;
     }
     Ok(())
 }
 
 /// Removes what an earlier leader has kept, when alerts are switched off.
 pub async fn delete_ledger(client: &Client) -> Result<(), Error> {
-    found(client.delete(CONFIGMAPS, LEDGER.0, LEDGER.1, &client::DeleteParams::default())).await.map(drop)
+    found(client.delete(CONFIGMAPS, Some(NAMESPACE), CONFIG_MAP, &client::DeleteParams::default())).await?;
+    Ok(())
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -73,21 +93,11 @@ pub struct AlertList {
 
 pub async fn list_alerts(client: &Client) -> Result<AlertList, Error> {
     let path = format!("/apis/{}/v1/alerts", telemetry_api::GROUP);
-    let text = tokio::time::timeout(TIMEOUT, client.get_text(&path)).await.map_err(|_| Error::Timeout)??;
+    let text = with_timeout(client.get_text(&path)).await?;
     Ok(serde_json::from_str(&text)?)
 }
 
-pub fn follow_nodes(client: &Client) -> Informer {
-    let trim = |node: &mut Value| {
-        let condition = |one: &Value| json!({"type": one["type"], "status": one["status"]});
-        let conditions: Vec<_> = items(node, &["status", "conditions"]).iter().map(condition).collect();
-        let metadata = json!({"name": meta::name(node), "resourceVersion": node["metadata"]["resourceVersion"]});
-        *node = json!({"metadata": metadata, "status": {"conditions": conditions}});
-    };
-    Informer::start(client.clone(), NODES, InformerParams { trim: Some(trim), compact: true, ..Default::default() })
-}
-
-/// Lists instead of watching, since the kind is not defined while local storage is switched off.
+/// Lists the LocalVolumes. They are not watched, because their CRD does not exist while local storage is disabled.
 pub async fn list_volumes(client: &Client) -> Result<Vec<Volume>, Error> {
     let mut params = ListParams { limit: 100, ..ListParams::default() };
     let mut volumes = Vec::new();
@@ -127,8 +137,8 @@ pub async fn subject(client: &Client, alert: &Alert, leader: &str) -> Value {
     match (label("namespace"), label("pod"), label("persistentvolumeclaim")) {
         (Some(namespace), Some(pod), _) => object("Pod", namespace, pod, label("uid").unwrap_or_default()),
         (Some(namespace), _, Some(name)) => {
-            let claim = found(client.get(PERSISTENTVOLUMECLAIMS, Some(namespace), name)).await;
-            object("PersistentVolumeClaim", namespace, name, meta::uid(&claim.ok().flatten().unwrap_or_default()))
+            let claim = with_timeout(Api::<PersistentVolumeClaim>::new(client).get(namespace, name)).await;
+            object("PersistentVolumeClaim", namespace, name, &claim.ok().flatten().unwrap_or_default().metadata.uid)
         }
         _ => {
             // As in the kubelet's Events, the name stands for the UID.
@@ -141,6 +151,12 @@ pub async fn subject(client: &Client, alert: &Alert, leader: &str) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn all_fields_exist() {
+        controller_testing::schemas::assert_fields_exist::<ConfigMap>();
+        controller_testing::schemas::assert_fields_exist::<PersistentVolumeClaim>();
+    }
 
     #[test]
     fn a_volume_is_safe_until_its_last_backup_or_else_its_creation() {

@@ -9,14 +9,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use apimachinery::tree::{items, str_at};
+use api_types::{ObjectMeta, impl_object};
 use client::Client;
 use client::resource::ENDPOINTS;
+use controller::Api;
 use daemon::backoff::Backoff;
 use daemon::fs::{WriteOptions, with_path};
 use daemon::{Failure, Reloading};
 use rustls::ClientConfig;
-use serde_json::Value;
+use serde::Deserialize;
 use telemetry_api::PORT;
 use telemetry_api::settings::Endpoint;
 use tokio::time::Instant;
@@ -32,6 +33,27 @@ const PATIENCE: Duration = Duration::from_secs(3 * 3600);
 
 /// When each control plane was last an endpoint.
 type Seen = BTreeMap<IpAddr, Instant>;
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Endpoints {
+    metadata: ObjectMeta,
+    subsets: Vec<EndpointSubset>,
+}
+
+impl_object!(Endpoints, ENDPOINTS);
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct EndpointSubset {
+    addresses: Vec<EndpointAddress>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct EndpointAddress {
+    ip: String,
+}
 
 /// Returns the settings with which this node proves who it is, and knows the others by their kubelets' certificates.
 pub fn credentials(kubeconfig: &Path, ca: &Path) -> Result<Reloading<ClientConfig>, Failure> {
@@ -62,20 +84,25 @@ pub async fn follow(client: Client, tls: Reloading<ClientConfig>, file: PathBuf,
             }
         }
         tokio::time::sleep(pause).await;
-        pause = match tokio::time::timeout(INTERVAL, client.get(ENDPOINTS, Some("default"), "kubernetes")).await {
-            Ok(Ok(endpoints)) if update(&mut seen, &endpoints, Instant::now()) => INTERVAL,
+        pause = match tokio::time::timeout(INTERVAL, Api::new(&client).get("default", "kubernetes")).await {
+            Ok(Ok(Some(endpoints))) if update(&mut seen, &endpoints, Instant::now()) => INTERVAL,
             _ => backoff.next_delay(),
         };
     }
 }
 
 /// Returns false, and changes nothing, if there are no endpoints yet.
-fn update(seen: &mut Seen, endpoints: &Value, now: Instant) -> bool {
-    let addresses = items(endpoints, &["subsets"]).iter().flat_map(|subset| items(subset, &["addresses"]));
-    let addresses: Vec<IpAddr> = addresses.filter_map(|address| str_at(address, &["ip"]).parse().ok()).collect();
-    seen.extend(addresses.iter().map(|address| (*address, now)));
-    seen.retain(|_, last| addresses.is_empty() || now.duration_since(*last) < PATIENCE);
-    !addresses.is_empty()
+fn update(seen: &mut Seen, endpoints: &Endpoints, now: Instant) -> bool {
+    let addresses = endpoints.subsets.iter().flat_map(|subset| &subset.addresses);
+    let addresses: Vec<IpAddr> = addresses.filter_map(|address| address.ip.parse().ok()).collect();
+    if addresses.is_empty() {
+        return false;
+    }
+    for address in addresses {
+        seen.insert(address, now);
+    }
+    seen.retain(|_, last| now.duration_since(*last) < PATIENCE);
+    true
 }
 
 fn apply(addresses: &[IpAddr], tls: &ClientConfig, file: &Path, remote_write: &RemoteWrite) -> Result<(), Failure> {
@@ -95,6 +122,11 @@ mod tests {
     use super::*;
 
     #[test]
+    fn all_fields_exist() {
+        controller_testing::schemas::assert_fields_exist::<Endpoints>();
+    }
+
+    #[test]
     fn a_control_plane_is_forgotten_only_long_after_it_was_an_endpoint() {
         let (mut seen, start) = (Seen::new(), Instant::now());
         for (hours, endpoints, want) in [
@@ -105,7 +137,8 @@ mod tests {
         ] {
             let addresses: Vec<_> = endpoints.iter().map(|ip| json!({"ip": ip})).collect();
             let now = start + Duration::from_secs(hours * 3600);
-            assert_eq!(update(&mut seen, &json!({"subsets": [{"addresses": addresses}]}), now), !endpoints.is_empty());
+            let object = serde_json::from_value(json!({"subsets": [{"addresses": addresses}]})).unwrap();
+            assert_eq!(update(&mut seen, &object, now), !endpoints.is_empty());
             assert_eq!(Vec::from_iter(seen.keys().map(IpAddr::to_string)), want);
         }
     }

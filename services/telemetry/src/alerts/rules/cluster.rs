@@ -1,29 +1,23 @@
 //! What no node can say of itself, or all would say alike.
 
-use apimachinery::meta;
 use apimachinery::time::rfc3339;
-use apimachinery::tree::{items, str_at};
-use serde_json::Value;
 use telemetry_api::job::MACHINED;
 
 use super::machine::ends_within;
 use crate::alerts::facts::{Facts, Finding, Findings, Volume, each};
+use crate::alerts::node::Node;
 
-fn status<'a>(node: &'a Value, condition: &str) -> &'a str {
-    let found = items(node, &["status", "conditions"]).iter().find(|one| one["type"] == condition);
-    found.map_or("Unknown", |one| str_at(one, &["status"]))
-}
-
-fn each_node(facts: &Facts, describe: impl Fn(&Value) -> Option<String>) -> Findings {
-    let finding = |node: &Value| {
-        let name = meta::name(node);
+/// Returns a finding for each Node for which `describe` returns the rest of the sentence "Node NAME …".
+fn each_node(facts: &Facts, describe: impl Fn(&Node) -> Option<String>) -> Findings {
+    let finding = |node: &Node| {
+        let name = &node.metadata.name;
         Some(Finding::new(&[("node", name)], format!("Node {name} {}.", describe(node)?)))
     };
     Some(facts.observed.nodes.as_ref()?.iter().filter_map(|node| finding(node)).collect())
 }
 
 pub fn not_ready(facts: &Facts) -> Findings {
-    each_node(facts, |node| match status(node, "Ready") {
+    each_node(facts, |node| match node.readiness() {
         "True" => None,
         "False" => Some("is not ready".to_owned()),
         _ => Some("has stopped reporting".to_owned()),
@@ -33,21 +27,21 @@ pub fn not_ready(facts: &Facts) -> Findings {
 pub fn pressure(facts: &Facts) -> Findings {
     each_node(facts, |node| {
         let all = ["DiskPressure", "MemoryPressure", "PIDPressure"].into_iter();
-        let found: Vec<_> = all.filter(|condition| status(node, condition) == "True").collect();
+        let found: Vec<_> = all.filter(|condition| node.has_condition(condition)).collect();
         (!found.is_empty()).then(|| format!("has {}", found.join(" and ")))
     })
 }
 
-/// A node that is not ready has an alert already.
+/// Finds ready nodes whose `telemetry` does not respond. A node that is not ready has an alert already.
 pub fn silent(facts: &Facts) -> Findings {
     let silent = facts.observed.silent_nodes.as_ref()?;
     each_node(facts, |node| {
-        let is_silent = status(node, "Ready") == "True" && silent.iter().any(|name| name == meta::name(node));
+        let is_silent = node.has_condition("Ready") && silent.contains(&node.metadata.name);
         is_silent.then(|| "is ready, but its telemetry does not answer, so its alerts are not known".to_owned())
     })
 }
 
-/// A rotation needs planning, as it involves every client.
+/// Finds CAs that expire within a year. The warning comes early because a rotation involves every client.
 pub fn authorities(facts: &Facts) -> Findings {
     let all = facts.latest(MACHINED, "corten_authority_expiration_timestamp_seconds");
     each(all, &["field"], |authority| ends_within(facts, authority, "field", 365))
@@ -68,7 +62,7 @@ pub fn lost_volumes(facts: &Facts) -> Findings {
         if volume.is_lost {
             return Some("is lost: the machine was reset, or its disk replaced".to_owned());
         }
-        nodes.iter().all(|node| meta::name(node) != volume.node).then(|| "has left the cluster with it".to_owned())
+        nodes.iter().all(|node| node.metadata.name != volume.node).then(|| "has left the cluster with it".to_owned())
     })
 }
 

@@ -203,8 +203,9 @@ fn nodes_and_volumes_are_judged_for_the_cluster() {
         ("True", "False", false, Volume { safe_until: None, ..volume.clone() }, ""),
     ] {
         let conditions = json!([{"type": "Ready", "status": ready}, {"type": "DiskPressure", "status": pressure}]);
+        let node = json!({"metadata": {"name": "b"}, "status": {"conditions": conditions}});
         let observed = Observed {
-            nodes: Some(vec![Arc::new(json!({"metadata": {"name": "b"}, "status": {"conditions": conditions}}))]),
+            nodes: Some(vec![Arc::new(serde_json::from_value(node).unwrap())]),
             silent_nodes: Some(is_silent.then(|| "b".to_owned()).into_iter().collect()),
             volumes: Some(Arc::new(vec![volume])),
             ..Observed::default()
