@@ -1,54 +1,75 @@
-//! Without an API server there is no leader, just when the alerts matter most. So every control plane watches for
-//! that, and then sends its own alerts by itself.
+//! Sends a control plane's own alerts when no leader can.
+//!
+//! Leader election needs the API server, so there is no leader during an outage, when alerts matter most. Every control
+//! plane therefore probes the API server. Once its alert `KubeAPIDown` fires, it notifies the receivers of its own
+//! alerts directly, with a notification log that it keeps on its disk.
 
 use client::Client;
+use controller::{Action, All, Controller, Error};
 use jiff::Timestamp;
 use telemetry_api::alerts::Alert;
+use tokio::sync::Mutex;
 
 use super::notify::ledger::Ledger;
 use super::rules::{self, API_DOWN};
 use super::{Alerts, INTERVAL, objects};
 
-/// A reboot is a likely end of the outage, and the receivers must still hear of that.
+/// The log is kept on disk because an outage often ends with a reboot, after which the alerts must still be resolved.
 const FILE: &str = "sent-alone.json";
 
-pub(super) async fn run(alerts: &Alerts, client: &Client) {
-    let mut ledger: Ledger = alerts.load(FILE);
-    // What the last leader has sent about this node.
-    let mut known = Ledger::default();
-    loop {
-        // Unlike a probe of health, this needs the store too.
-        let read = objects::read_ledger(client).await;
-        let is_down = read.is_err();
-        *alerts.is_api_down.lock() = Some(is_down);
-        if let Ok(read) = read {
-            known = read;
-            known.retain(|it| it.labels.get("node") == Some(&alerts.node) && !rules::is_of_cluster(&it.name));
-        }
-        let (before, own, now) = (ledger.clone(), alerts.own.borrow().clone(), Timestamp::now().as_second());
-        let has_changed = plan(&mut ledger, &mut known, own, is_down, now);
-        if ledger.entries().next().is_some() {
-            alerts.notifier.send(&mut ledger, has_changed, now).await;
-        } else if before.entries().next().is_some() {
-            alerts.notifier.rest();
-        }
-        if ledger.differs_from(&before) {
-            alerts.save(FILE, &ledger).await;
-        }
-        tokio::time::sleep(INTERVAL).await;
-    }
+struct State {
+    /// The notifications that this node has sent by itself.
+    ledger: Ledger,
+    /// The notifications that the leader has sent about this node, as last read. They are not repeated in an outage.
+    sent_by_leader: Ledger,
 }
 
-/// Takes over this node's alerts while the API is down, and otherwise keeps only those that say so. Returns true
-/// if any has begun or ended.
-fn plan(ledger: &mut Ledger, known: &mut Ledger, mut own: Vec<Alert>, is_down: bool, now: i64) -> bool {
-    if is_down && own.iter().any(|alert| alert.name == API_DOWN) {
-        ledger.adopt(std::mem::take(known));
+/// Runs on every control plane, whether or not it is the leader. Never returns.
+pub(super) async fn run(alerts: &Alerts, client: &Client) {
+    let path = alerts.directory.join(FILE);
+    let ledger = daemon::task::blocking(move || super::load(&path)).await;
+    let state = Mutex::new(State { ledger, sent_by_leader: Ledger::default() });
+    Controller::singleton("fallback-alerts").run(|All| reconcile(alerts, client, &state)).await;
+}
+
+async fn reconcile(alerts: &Alerts, client: &Client, state: &Mutex<State>) -> Result<Action, Error> {
+    let mut state = state.lock().await;
+    let State { ledger, sent_by_leader } = &mut *state;
+    // This read is also the probe. Unlike a health check, it fails if the API server has no working store.
+    let response = objects::read_ledger(client).await;
+    let is_api_down = response.is_err();
+    *alerts.is_api_down.lock() = Some(is_api_down);
+    if let Ok(stored) = response {
+        *sent_by_leader = stored;
+        sent_by_leader
+            .retain(|alert| alert.labels.get("node") == Some(&alerts.node) && !rules::is_of_cluster(&alert.name));
+    }
+
+    let before = ledger.clone();
+    let firing = alerts.own.borrow().clone();
+    let now = Timestamp::now().as_second();
+    let has_changed = plan(ledger, sent_by_leader, firing, is_api_down, now);
+    if !ledger.is_empty() {
+        alerts.notifier.send(ledger, has_changed, now).await;
+    } else if !before.is_empty() {
+        alerts.notifier.rest();
+    }
+    if ledger.differs_from(&before) {
+        alerts.save(FILE, &*ledger).await;
+    }
+    Ok(Action::Requeue(INTERVAL))
+}
+
+/// Updates this node's notification log. During an outage it holds all alerts of this node. Otherwise it holds only the
+/// alerts about the outage itself, which a leader never sends. Returns true if an alert has begun or ended.
+fn plan(ledger: &mut Ledger, sent_by_leader: &mut Ledger, mut firing: Vec<Alert>, is_api_down: bool, now: i64) -> bool {
+    if is_api_down && firing.iter().any(|alert| alert.name == API_DOWN) {
+        ledger.adopt(std::mem::take(sent_by_leader));
     } else {
         ledger.retain(|alert| rules::is_sent_alone(&alert.name));
-        own.retain(|alert| rules::is_sent_alone(&alert.name));
+        firing.retain(|alert| rules::is_sent_alone(&alert.name));
     }
-    !ledger.update(own, |_| false, now).changes.is_empty()
+    !ledger.update(firing, |_| false, now).changes.is_empty()
 }
 
 #[cfg(test)]

@@ -1,114 +1,175 @@
-//! The work of the elected node: once for the cluster, it gathers the alerts, records their Events and sends them.
+//! The alert controller of the elected control plane. It runs once for the whole cluster.
+//!
+//! Each pass evaluates the cluster's rules, collects the alerts of all nodes through the API server, notifies the
+//! receivers, and records an Event for each alert that has begun or ended. The notification log is stored in a
+//! ConfigMap, so that the next leader repeats no message.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use client::{Client, EventRecorder};
+use controller::{Action, All, Controller, Informer};
+use daemon::backoff::Backoff;
+use futures_util::stream;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use telemetry_api::alerts::Alert;
 use telemetry_api::series::Labels;
 
-use super::facts::Observed;
+use super::facts::{Observed, Volume};
+use super::node::Node;
 use super::notify::ledger::{Entry, Ledger};
 use super::objects::{self, AlertList, Error};
 use super::tracker::Tracker;
 use super::{Alerts, INTERVAL, rules};
 
 const VOLUMES_INTERVAL: Duration = Duration::from_mins(2);
+/// No alert is sent until the notification log has been read, so retries stay frequent.
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(5));
 
-/// Withdraws what only a leader may say, however its work ends.
-struct Term<'a>(&'a Alerts);
-
-impl Drop for Term<'_> {
-    fn drop(&mut self) {
-        self.0.of_cluster.lock().clear();
-        self.0.left_out.store(0, Ordering::Relaxed);
-        self.0.notifier.rest();
-    }
+struct Leader<'a> {
+    alerts: &'a Arc<Alerts>,
+    client: &'a Client,
+    events: EventRecorder,
+    nodes: Informer<Node>,
+    /// `None` until the notification log has been read.
+    state: tokio::sync::Mutex<Option<State>>,
 }
 
+/// What one pass leaves for the next.
+struct State {
+    ledger: Ledger,
+    /// The notification log as the ConfigMap has it.
+    saved: Ledger,
+    tracker: Arc<Mutex<Tracker>>,
+    /// `None` if the last attempt to list the volumes has failed.
+    volumes: Option<Arc<Vec<Volume>>>,
+    volumes_listed_at: Option<Instant>,
+}
+
+/// Runs a pass periodically, and whenever an alert of this node begins or ends, until the future is dropped.
 pub(super) async fn run(alerts: &Arc<Alerts>, client: &Client) {
-    let _term = Term(alerts);
-    let mut ledger = loop {
-        match logged("read the record of sent alerts", objects::read_ledger(client).await) {
-            Some(ledger) => break ledger,
-            None => tokio::time::sleep(INTERVAL / 6).await,
-        }
+    let leader = Leader {
+        alerts,
+        client,
+        events: EventRecorder::new(client.clone(), "telemetry", Some(&alerts.node)),
+        nodes: Node::watch_all(client),
+        state: tokio::sync::Mutex::new(None),
     };
-    let mut saved = ledger.clone();
-    let fired: Vec<_> = ledger.entries().filter(|it| it.resolved.is_none()).map(|it| it.alert.clone()).collect();
-    let tracker = Arc::new(Mutex::new(Tracker::new(rules::OF_CLUSTER, Labels::new(), &fired)));
-    let events = EventRecorder::new(client.clone(), "telemetry", Some(&alerts.node));
-    let nodes = super::node::Node::watch_all(client);
-    let (mut volumes, mut volumes_read) = (None, None::<Instant>);
-    let mut own = alerts.own.subscribe();
-    loop {
-        if volumes_read.is_none_or(|time| time.elapsed() >= VOLUMES_INTERVAL) {
-            volumes = logged("list the volumes", objects::list_volumes(client).await).map(Arc::new);
-            volumes_read = Some(Instant::now());
-        }
-        let listed = logged("list the alerts of the nodes", objects::list_alerts(client).await);
-        let observed = Observed {
-            nodes: nodes.is_synced().then(|| nodes.list()),
-            silent_nodes: listed.as_ref().map(|list| list.left_out.keys().cloned().collect()),
-            volumes: volumes.clone(),
-            ..Observed::default()
+    let local_changes = stream::unfold(alerts.own.subscribe(), |mut receiver| async move {
+        receiver.changed().await.ok()?;
+        Some((All, receiver))
+    });
+    let controller = Controller::singleton("cluster-alerts").backoff(BACKOFF).reconcile_on(local_changes);
+    controller.run(|All| leader.reconcile()).await;
+}
+
+impl Leader<'_> {
+    async fn reconcile(&self) -> Result<Action, controller::Error> {
+        let mut guard = self.state.lock().await;
+        let state = match &mut *guard {
+            Some(state) => state,
+            empty @ None => empty.insert(State::new(objects::read_ledger(self.client).await?)),
         };
-        let of_cluster = alerts.evaluate(&tracker, observed).await;
-        alerts.of_cluster.lock().clone_from(&of_cluster);
+        let listed = logged("list the alerts of the nodes", objects::list_alerts(self.client).await);
+        let of_cluster = self.evaluate_cluster_rules(state, listed.as_ref()).await;
+        self.alerts.of_cluster.lock().clone_from(&of_cluster);
 
         let now = Timestamp::now().as_second();
-        let local = [own.borrow_and_update().clone(), of_cluster].concat();
-        let (firing, is_unknown) = merge(&alerts.node, local, listed);
-        let update = ledger.update(firing, is_unknown, now);
-        if alerts.left_out.swap(update.left_out, Ordering::Relaxed) < update.left_out {
+        let (firing, is_unknown) = merge(&self.alerts.node, self.alerts.firing(), listed);
+        let update = state.ledger.update(firing, is_unknown, now);
+        if self.alerts.left_out.swap(update.left_out, Ordering::Relaxed) < update.left_out {
             tracing::warn!(count = update.left_out, "too many alerts fire: some are not sent");
         }
-        alerts.notifier.send(&mut ledger, !update.changes.is_empty(), now).await;
-        save(client, &ledger, &mut saved).await;
+        self.alerts.notifier.send(&mut state.ledger, !update.changes.is_empty(), now).await;
+        // The log is saved after sending. If the leader dies in between, a message is repeated instead of lost.
+        state.save(self.client).await;
         for entry in &update.changes {
-            record(&events, client, entry, &alerts.node).await;
+            self.record_event(entry).await;
         }
-        let _ = tokio::time::timeout(INTERVAL, own.changed()).await;
+        Ok(Action::Requeue(INTERVAL))
+    }
+
+    async fn evaluate_cluster_rules(&self, state: &mut State, listed: Option<&AlertList>) -> Vec<Alert> {
+        if state.volumes_listed_at.is_none_or(|time| time.elapsed() >= VOLUMES_INTERVAL) {
+            state.volumes = logged("list the volumes", objects::list_volumes(self.client).await).map(Arc::new);
+            state.volumes_listed_at = Some(Instant::now());
+        }
+        let observed = Observed {
+            nodes: self.nodes.is_synced().then(|| self.nodes.list()),
+            silent_nodes: listed.map(|list| list.left_out.keys().cloned().collect()),
+            volumes: state.volumes.clone(),
+            ..Observed::default()
+        };
+        self.alerts.evaluate(&state.tracker, observed).await
+    }
+
+    async fn record_event(&self, Entry { alert, resolved, .. }: &Entry) {
+        let (kind, message) = match resolved {
+            None => ("Warning", format!("{} {}", alert.description, alert.remedy)),
+            Some(_) => ("Normal", format!("Resolved: {}", alert.description)),
+        };
+        let subject = objects::subject(self.client, alert, &self.alerts.node).await;
+        self.events.event(&subject, kind, &alert.name, &message).await;
     }
 }
 
+/// When the Lease is lost, this node stops reporting the cluster's alerts and the failures of their receivers.
+impl Drop for Leader<'_> {
+    fn drop(&mut self) {
+        self.alerts.of_cluster.lock().clear();
+        self.alerts.left_out.store(0, Ordering::Relaxed);
+        self.alerts.notifier.rest();
+    }
+}
+
+impl State {
+    /// Continues from the notification log of the previous leader.
+    fn new(ledger: Ledger) -> Self {
+        let unresolved = ledger.entries().filter(|entry| entry.resolved.is_none());
+        let firing: Vec<_> = unresolved.map(|entry| entry.alert.clone()).collect();
+        let tracker = Arc::new(Mutex::new(Tracker::new(rules::OF_CLUSTER, Labels::new(), &firing)));
+        State { saved: ledger.clone(), ledger, tracker, volumes: None, volumes_listed_at: None }
+    }
+
+    /// Writes the notification log if it has changed. After a failure, the next pass tries again.
+    async fn save(&mut self, client: &Client) {
+        if !self.ledger.differs_from(&self.saved) {
+            return;
+        }
+        match objects::write_ledger(client, &self.ledger).await {
+            Ok(()) => self.saved.clone_from(&self.ledger),
+            Err(error) => tracing::warn!(%error, "failed to record the sent alerts"),
+        }
+    }
+}
+
+/// Logs an error and discards it, for requests without which a pass can continue.
 fn logged<T>(what: &str, outcome: Result<T, Error>) -> Option<T> {
     outcome.inspect_err(|error| tracing::warn!(%error, "failed to {what}")).ok()
 }
 
-/// Returns what is known to fire, and a test for the alerts whose nodes have not said. The leader's `local` alerts
-/// replace their older copies in the list.
+/// Combines the leader's `local` alerts with those that were `listed` through the API server, which may include older
+/// copies of the local ones.
+///
+/// Returns the alerts that fire, and a predicate for alerts whose state is unknown because their node has not
+/// responded. Such alerts must not be resolved.
 fn merge(leader: &str, local: Vec<Alert>, listed: Option<AlertList>) -> (Vec<Alert>, impl Fn(&Alert) -> bool) {
     let is_local = move |alert: &Alert| {
         rules::is_of_cluster(&alert.name) || alert.labels.get("node").is_none_or(|node| node == leader)
     };
-    let (items, silent) = listed.map(|list| (list.items, list.left_out)).unzip();
-    let all = items.into_iter().flatten().filter(|alert| !is_local(alert)).chain(local);
-    let firing = all.filter(|alert| !rules::is_sent_alone(&alert.name)).collect();
+    let (mut firing, silent) = match listed {
+        Some(list) => (list.items, Some(list.left_out)),
+        None => (Vec::new(), None),
+    };
+    firing.retain(|alert| !is_local(alert));
+    firing.extend(local);
+    firing.retain(|alert| !rules::is_sent_alone(&alert.name));
     let is_unknown = move |alert: &Alert| {
         !is_local(alert) && silent.as_ref().is_none_or(|silent| silent.contains_key(&alert.labels["node"]))
     };
     (firing, is_unknown)
-}
-
-/// Follows the messages, so that a leader that dies in between causes one too many rather than one too few.
-async fn save(client: &Client, ledger: &Ledger, saved: &mut Ledger) {
-    if ledger.differs_from(saved)
-        && logged("record the sent alerts", objects::write_ledger(client, ledger).await).is_some()
-    {
-        saved.clone_from(ledger);
-    }
-}
-
-async fn record(events: &EventRecorder, client: &Client, Entry { alert, resolved, .. }: &Entry, leader: &str) {
-    let (kind, message) = match resolved {
-        None => ("Warning", format!("{} {}", alert.description, alert.remedy)),
-        Some(_) => ("Normal", format!("Resolved: {}", alert.description)),
-    };
-    events.event(&objects::subject(client, alert, leader).await, kind, &alert.name, &message).await;
 }
 
 #[cfg(test)]

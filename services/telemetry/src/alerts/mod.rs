@@ -13,14 +13,17 @@ mod objects;
 mod rules;
 mod tracker;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use client::Client;
+use controller::{Action, All, Controller};
+use daemon::backoff::Backoff;
 use daemon::fs::WriteOptions;
 use daemon::metrics::{Kind, Page};
+use futures_util::stream;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -63,10 +66,11 @@ pub async fn lead(alerts: Option<&Arc<Alerts>>, client: &Client) {
     if let Some(alerts) = alerts {
         return leader::run(alerts, client).await;
     }
-    while objects::delete_ledger(client).await.is_err() {
-        tokio::time::sleep(INTERVAL).await;
-    }
-    std::future::pending().await
+    let delete = |All| async {
+        objects::delete_ledger(client).await?;
+        Ok(Action::AwaitChange)
+    };
+    Controller::singleton("alerts-cleanup").backoff(Backoff::new(Duration::from_secs(1), INTERVAL)).run(delete).await;
 }
 
 impl Alerts {
@@ -77,11 +81,16 @@ impl Alerts {
         settings: &settings::Alerts,
         external_labels: &Labels,
     ) -> Result<Self, InvalidEndpoint> {
-        let notifier = Notifier::new(settings, external_labels.clone())?;
-        let (own, of_cluster, left_out, is_api_down) = Default::default();
-        let alerts = Alerts { node: node.into(), directory, history, notifier, own, of_cluster, left_out, is_api_down };
-        alerts.own.send_replace(alerts.load(FIRING_FILE));
-        Ok(alerts)
+        Ok(Alerts {
+            node: node.to_owned(),
+            history,
+            notifier: Notifier::new(settings, external_labels.clone())?,
+            own: watch::Sender::new(load(&directory.join(FIRING_FILE))),
+            of_cluster: Mutex::default(),
+            left_out: AtomicUsize::new(0),
+            is_api_down: Mutex::default(),
+            directory,
+        })
     }
 
     pub fn firing(&self) -> Vec<Alert> {
@@ -89,36 +98,47 @@ impl Alerts {
         [own, self.of_cluster.lock().clone()].concat()
     }
 
-    /// Runs for the life of the process. Only a control plane has a `controller`.
-    pub async fn run(self: Arc<Self>, pods: Arc<Pods>, controller: Option<Client>) {
-        let standing_by = async {
-            if let Some(client) = &controller {
+    /// Evaluates this node's rules for the life of the process. `control_plane_client` is `None` on a worker.
+    pub async fn run(self: Arc<Self>, pods: Arc<Pods>, control_plane_client: Option<Client>) {
+        let fallback = async {
+            if let Some(client) = &control_plane_client {
                 alone::run(&self, client).await;
             }
         };
-        tokio::join!(self.follow(&pods), standing_by);
+        tokio::join!(self.run_node_rules(&pods), fallback);
     }
 
-    async fn follow(self: &Arc<Self>, pods: &Pods) {
+    async fn run_node_rules(self: &Arc<Self>, pods: &Pods) {
         let labels = Labels::from([("node".to_owned(), self.node.clone())]);
         let tracker = Arc::new(Mutex::new(Tracker::new(rules::OF_NODE, labels, &self.own.borrow())));
-        let mut changes = pods.changes();
-        loop {
-            let (pods, is_api_down) = (pods.is_synced().then(|| pods.all()), *self.is_api_down.lock());
-            let firing = self.evaluate(&tracker, Observed { pods, is_api_down, ..Observed::default() }).await;
-            let has_changed = self.own.send_if_modified(|own| {
-                let before = std::mem::replace(own, firing.clone());
-                let identity = |alert: &Alert| (alert.name.clone(), alert.labels.clone());
-                !before.iter().map(identity).eq(own.iter().map(identity))
-            });
-            if has_changed {
-                self.save(FIRING_FILE, &firing).await;
-            }
+        let pod_changes = stream::unfold(pods.changes(), |mut receiver| async move {
             tokio::time::sleep(PAUSE).await;
-            let _ = tokio::time::timeout(INTERVAL - PAUSE, changes.changed()).await;
-        }
+            receiver.changed().await.ok()?;
+            Some((All, receiver))
+        });
+        Controller::singleton("node-alerts").reconcile_on(pod_changes).run(|All| self.reconcile(&tracker, pods)).await;
     }
 
+    async fn reconcile(
+        self: &Arc<Self>,
+        tracker: &Arc<Mutex<Tracker>>,
+        pods: &Pods,
+    ) -> Result<Action, controller::Error> {
+        let is_api_down = *self.is_api_down.lock();
+        let observed = Observed { pods: pods.is_synced().then(|| pods.all()), is_api_down, ..Observed::default() };
+        let firing = self.evaluate(tracker, observed).await;
+        let has_changed = self.own.send_if_modified(|current| {
+            let has_changed = !current.iter().map(identity).eq(firing.iter().map(identity));
+            current.clone_from(&firing);
+            has_changed
+        });
+        if has_changed {
+            self.save(FIRING_FILE, &firing).await;
+        }
+        Ok(Action::Requeue(INTERVAL))
+    }
+
+    /// Evaluates the rules of a tracker on a blocking thread, since they read the history from disk.
     async fn evaluate(self: &Arc<Self>, tracker: &Arc<Mutex<Tracker>>, observed: Observed) -> Vec<Alert> {
         let (alerts, tracker) = (Arc::clone(self), Arc::clone(tracker));
         blocking(move || {
@@ -133,13 +153,7 @@ impl Alerts {
         .await
     }
 
-    /// A file that is missing or damaged costs only some messages that are sent again.
-    fn load<T: DeserializeOwned + Default>(&self, file: &str) -> T {
-        let bytes = std::fs::read(self.directory.join(file)).unwrap_or_default();
-        serde_json::from_slice(&bytes).unwrap_or_default()
-    }
-
-    /// A full disk must not keep its own alert from firing, so a failure is only logged.
+    /// Writes a state file. A failure is only logged, because a full disk must not suppress the alert about it.
     async fn save(&self, file: &str, state: &impl Serialize) {
         let (path, bytes) = (self.directory.join(file), serde_json::to_vec(state).unwrap_or_default());
         if let Err(error) = blocking(move || daemon::fs::write_atomic(&path, &bytes, WriteOptions::PRIVATE)).await {
@@ -153,4 +167,14 @@ impl Alerts {
         page.single("telemetry_alerts_left_out", Kind::Gauge, help, self.left_out.load(Ordering::Relaxed));
         self.notifier.metrics(page);
     }
+}
+
+fn identity(alert: &Alert) -> (&str, &Labels) {
+    (&alert.name, &alert.labels)
+}
+
+/// Reads a state file. Blocks. A missing or damaged file counts as empty, which at worst repeats some notifications.
+fn load<T: DeserializeOwned + Default>(path: &Path) -> T {
+    let bytes = std::fs::read(path).unwrap_or_default();
+    serde_json::from_slice(&bytes).unwrap_or_default()
 }

@@ -25,6 +25,12 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 /// Characters of a backup's failure that an alert quotes.
 const QUOTED: usize = 300;
 
+impl From<Error> for controller::Error {
+    fn from(error: Error) -> Self {
+        controller::Error::Other(error.into())
+    }
+}
+
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error(transparent)]

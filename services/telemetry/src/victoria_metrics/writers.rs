@@ -12,7 +12,7 @@ use std::time::Duration;
 use api_types::{ObjectMeta, impl_object};
 use client::Client;
 use client::resource::ENDPOINTS;
-use controller::Api;
+use controller::{Action, All, Api, Controller, Error};
 use daemon::backoff::Backoff;
 use daemon::fs::{WriteOptions, with_path};
 use daemon::{Failure, Reloading};
@@ -20,6 +20,7 @@ use rustls::ClientConfig;
 use serde::Deserialize;
 use telemetry_api::PORT;
 use telemetry_api::settings::Endpoint;
+use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use super::{PREFIX, WRITE};
@@ -66,28 +67,60 @@ pub fn credentials(kubeconfig: &Path, ca: &Path) -> Result<Reloading<ClientConfi
     })
 }
 
-/// Runs for the life of the process.
+struct Reconciler {
+    endpoints: Api<Endpoints>,
+    tls: Reloading<ClientConfig>,
+    /// Holds the addresses of the control planes, one per line.
+    file: PathBuf,
+    remote_write: Arc<RemoteWrite>,
+    state: Mutex<State>,
+}
+
+struct State {
+    seen: Seen,
+    /// The addresses and the generation of the credentials that remote write uses now.
+    applied: Option<(Vec<IpAddr>, u64)>,
+}
+
+/// Keeps the receivers of remote write in line with the control planes. Never returns.
 pub async fn follow(client: Client, tls: Reloading<ClientConfig>, file: PathBuf, remote_write: Arc<RemoteWrite>) {
-    let stored = std::fs::read_to_string(&file).unwrap_or_default();
-    let mut seen: Seen = stored.lines().filter_map(|line| Some((line.parse().ok()?, Instant::now()))).collect();
-    let mut applied = None;
-    let mut backoff = Backoff::new(Duration::from_secs(1), INTERVAL);
-    let mut pause = Duration::ZERO;
-    loop {
-        let wanted = (Vec::from_iter(seen.keys().copied()), tls.generation());
-        if !seen.is_empty() && applied.as_ref() != Some(&wanted) {
-            let (addresses, tls) = (wanted.0.clone(), tls.current());
-            let (file, remote_write) = (file.clone(), Arc::clone(&remote_write));
-            match blocking(move || apply(&addresses, &tls, &file, &remote_write)).await {
-                Ok(()) => applied = Some(wanted),
-                Err(error) => tracing::warn!(%error, "failed to record the control planes"),
-            }
+    let path = file.clone();
+    let stored = blocking(move || std::fs::read_to_string(path).unwrap_or_default()).await;
+    let seen = stored.lines().filter_map(|line| Some((line.parse().ok()?, Instant::now()))).collect();
+    let state = Mutex::new(State { seen, applied: None });
+    let reconciler = Reconciler { endpoints: Api::new(&client), tls, file, remote_write, state };
+    let backoff = Backoff::new(Duration::from_secs(1), INTERVAL);
+    Controller::singleton("victoria-metrics-receivers").backoff(backoff).run(|All| reconciler.reconcile()).await;
+}
+
+impl Reconciler {
+    async fn reconcile(&self) -> Result<Action, Error> {
+        let mut state = self.state.lock().await;
+        // Stored addresses and renewed credentials must take effect even if the API server is down.
+        self.apply_changes(&mut state).await;
+        let request = self.endpoints.get("default", "kubernetes");
+        let response = tokio::time::timeout(INTERVAL, request).await.map_err(Failure::from)?;
+        if !update(&mut state.seen, &response?.unwrap_or_default(), Instant::now()) {
+            return Err(Error::Object("the Service kubernetes has no endpoints yet".to_owned()));
         }
-        tokio::time::sleep(pause).await;
-        pause = match tokio::time::timeout(INTERVAL, Api::new(&client).get("default", "kubernetes")).await {
-            Ok(Ok(Some(endpoints))) if update(&mut seen, &endpoints, Instant::now()) => INTERVAL,
-            _ => backoff.next_delay(),
-        };
+        self.apply_changes(&mut state).await;
+        Ok(Action::Requeue(INTERVAL))
+    }
+
+    /// Passes the known addresses to remote write if they or the credentials have changed.
+    async fn apply_changes(&self, state: &mut State) {
+        let addresses: Vec<IpAddr> = state.seen.keys().copied().collect();
+        let wanted = Some((addresses.clone(), self.tls.generation()));
+        if addresses.is_empty() || state.applied == wanted {
+            return;
+        }
+        let tls = self.tls.current();
+        let file = self.file.clone();
+        let remote_write = Arc::clone(&self.remote_write);
+        match blocking(move || apply(&addresses, &tls, &file, &remote_write)).await {
+            Ok(()) => state.applied = wanted,
+            Err(error) => tracing::warn!(%error, "failed to record the control planes"),
+        }
     }
 }
 

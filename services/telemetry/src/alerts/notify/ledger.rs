@@ -51,6 +51,10 @@ impl Ledger {
         self.0.values()
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     pub fn retain(&mut self, keep: impl Fn(&Alert) -> bool) {
         self.0.retain(|_, entry| keep(&entry.alert));
     }
