@@ -5,7 +5,6 @@
 //! server is down, or evaluate a query language. Start reading at [`run`], which connects the parts.
 
 mod alerts;
-mod blocking;
 mod logs;
 mod node_exporter;
 mod pages;
@@ -148,8 +147,11 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
         None => shutdown.wait().await,
     }
     tasks.shutdown().await;
-    history.close();
-    remote_write.close();
+    task::blocking(move || {
+        history.close();
+        remote_write.close();
+    })
+    .await;
     logging.await?
 }
 
@@ -198,7 +200,7 @@ fn collectors(alerts: Option<Arc<Alerts>>, logs: Arc<Logs>, sinks: Arc<Sinks>) -
         controller::metrics::write(&mut page);
         client::metrics::finish(page)
     };
-    vec![(job::NODE, Arc::new(node_exporter::page)), (job::TELEMETRY, Arc::new(own))]
+    vec![Collector::new(job::NODE, node_exporter::page), Collector::new(job::TELEMETRY, own)]
 }
 
 async fn serve(

@@ -107,9 +107,13 @@ pub struct Unsynced {
 }
 
 impl Unsynced {
+    #[expect(clippy::disallowed_methods, reason = "all methods of the store block, and its callers know that")]
     pub fn sync(self) -> io::Result<()> {
-        let synced = self.file.sync_data();
-        synced.and_then(|()| if self.is_new { daemon::fs::sync_parent(&self.path) } else { Ok(()) })
+        self.file.sync_data()?;
+        if self.is_new {
+            daemon::fs::sync_parent(&self.path)?;
+        }
+        Ok(())
     }
 }
 

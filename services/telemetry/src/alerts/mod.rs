@@ -23,6 +23,7 @@ use controller::{Action, All, Controller};
 use daemon::backoff::Backoff;
 use daemon::fs::WriteOptions;
 use daemon::metrics::{Kind, Page};
+use daemon::task::blocking;
 use futures_util::stream;
 use jiff::Timestamp;
 use parking_lot::Mutex;
@@ -34,7 +35,6 @@ use telemetry_api::settings;
 use tokio::sync::watch;
 use tsdb::Db;
 
-use crate::blocking::blocking;
 use crate::pods::Pods;
 use crate::receiver::InvalidEndpoint;
 use facts::{Facts, Observed};

@@ -57,7 +57,7 @@ impl Logs {
         let destinations: Vec<_> = destinations.into_iter().map(Arc::new).collect();
         let shipper = |destination| Shipper::new(&store, destination, node, &settings.external_labels);
         let shippers = destinations.iter().map(shipper).collect::<Result<Vec<_>, _>>().map_err(io::Error::other)?;
-        let collector = Collector::new(&store, inputs, pods, settings.logs, &destinations)?.start().await?;
+        let collector = Collector::new(&store, inputs, pods, settings.logs, &destinations)?.start().await;
         let work = async move {
             let shipping = join_all(shippers.into_iter().map(|shipper| shipper.run(shutdown.clone())));
             tokio::select! {

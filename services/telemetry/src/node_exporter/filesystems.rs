@@ -105,6 +105,7 @@ fn select(mounted: Vec<Mounted>) -> Vec<Mounted> {
 }
 
 fn usage(path: &Path) -> nix::Result<Usage> {
+    #[expect(clippy::disallowed_methods, reason = "runs on a thread of its own")]
     let stat = statvfs(path)?;
     let [size, free, available] = [stat.blocks(), stat.blocks_free(), stat.blocks_available()]
         .map(|blocks| blocks.saturating_mul(stat.fragment_size()));

@@ -218,6 +218,7 @@ impl Backlog {
         Ok(())
     }
 
+    #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
     fn sync(&mut self) -> io::Result<()> {
         self.synced = Instant::now();
         let Some((file, last)) = self.writer.as_ref().zip(self.segments.back()) else { return Ok(()) };

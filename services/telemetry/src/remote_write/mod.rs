@@ -10,7 +10,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
 use daemon::metrics::{Kind, Page};
 use daemon::task;
@@ -36,13 +36,15 @@ pub enum Group {
     VictoriaMetrics,
 }
 
-/// All methods block.
+/// Sends scrapes to all receivers. Every method except [`RemoteWrite::has_receivers`] may wait for the disk.
 pub struct RemoteWrite {
     directory: PathBuf,
     external_labels: Labels,
     backlog_bytes: u64,
     runtime: Handle,
     remotes: Mutex<BTreeMap<(Group, String), Remote>>,
+    /// True if `remotes` is not empty. Async code must not take that lock, which is held while backlogs are opened.
+    has_receivers: AtomicBool,
     known: Mutex<BTreeMap<Labels, Known>>,
     highest_time: AtomicI64,
 }
@@ -71,6 +73,7 @@ impl RemoteWrite {
             backlog_bytes,
             runtime: Handle::current(),
             remotes: Mutex::default(),
+            has_receivers: AtomicBool::new(false),
             known: Mutex::default(),
             highest_time: AtomicI64::new(0),
         };
@@ -117,10 +120,11 @@ impl RemoteWrite {
             let sender = self.runtime.spawn(task::lasting("remote write", Arc::clone(&queue).run())).abort_handle();
             remotes.insert((group, name), Remote { queue, sender });
         }
+        self.has_receivers.store(!remotes.is_empty(), Ordering::Relaxed);
     }
 
     pub fn has_receivers(&self) -> bool {
-        !self.remotes.lock().is_empty()
+        self.has_receivers.load(Ordering::Relaxed)
     }
 
     fn queues(&self) -> Vec<(String, Arc<Queue>)> {
@@ -168,7 +172,9 @@ impl RemoteWrite {
 
     /// Stops sending, and moves what is in memory to disk for the next process.
     pub fn close(&self) {
-        for remote in std::mem::take(&mut *self.remotes.lock()).into_values() {
+        self.has_receivers.store(false, Ordering::Relaxed);
+        let remotes = std::mem::take(&mut *self.remotes.lock());
+        for remote in remotes.into_values() {
             remote.sender.abort();
             remote.queue.backlog.lock().spill(true);
         }

@@ -8,12 +8,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use daemon::backoff::Backoff;
+use daemon::task::blocking;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::backlog::{Backlog, Batch};
-use crate::blocking::blocking;
 use crate::receiver::{Failure, Receiver};
 
 /// Version 1.0, since older receivers answer 2.0 with success and store nothing.

@@ -3,10 +3,12 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use daemon::task::blocking;
 use futures_util::future::join_all;
 use telemetry_api::job;
+use tokio::sync::Mutex;
 
-use super::{FAST, Keep, SLOW, Sinks, Target, blocking, ticks};
+use super::{FAST, Keep, SLOW, Sinks, Target, ticks};
 use crate::pages::{Component, PRIVATE, PUBLIC, Pages};
 
 /// Decides what the history keeps of a component's page. A page of which it keeps nothing is scraped only while remote
@@ -35,8 +37,26 @@ const CONTAINERS: &[&str] = &[
     "container_start_",
 ];
 
-/// A page that this process makes itself, with its job.
-pub type Collector = (&'static str, Arc<dyn Fn() -> String + Send + Sync>);
+/// A metrics page that this process renders itself. Clones refer to the same page.
+#[derive(Clone)]
+pub struct Collector {
+    pub job: &'static str,
+    render: Arc<Mutex<dyn Fn() -> String + Send>>,
+}
+
+impl Collector {
+    /// `render` may block.
+    pub fn new(job: &'static str, render: impl Fn() -> String + Send + 'static) -> Self {
+        Collector { job, render: Arc::new(Mutex::new(render)) }
+    }
+
+    /// Renders the page on a blocking thread, for one caller at a time. If a read of sysfs or of the disk hangs, the
+    /// requests that arrive meanwhile therefore do not use up the pool of threads.
+    pub async fn render(&self) -> String {
+        let render = Arc::clone(&self.render).lock_owned().await;
+        blocking(move || (*render)()).await
+    }
+}
 
 /// Runs for the life of the process. The objects of the cluster are scraped only while this node `leads`.
 pub async fn run(sinks: Arc<Sinks>, pages: Arc<Pages>, collectors: Vec<Collector>, leads: Arc<AtomicBool>) {
@@ -76,14 +96,15 @@ async fn follow(sinks: &Arc<Sinks>, pages: &Pages, leads: &AtomicBool, component
     }
 }
 
-async fn collect(sinks: &Arc<Sinks>, (job, page): Collector) {
+async fn collect(sinks: &Arc<Sinks>, collector: Collector) {
+    let job = collector.job;
     let target =
         Target { labels: sinks.labels(job, &sinks.node), keep: Keep::AllButControllerMetrics, sample_limit: None };
     let mut ticks = ticks(SLOW);
     loop {
         ticks.tick().await;
-        let page = Arc::clone(&page);
-        if let Err(error) = sinks.record(target.clone(), Ok(blocking(move || page()).await)).await {
+        let page = collector.render().await;
+        if let Err(error) = sinks.record(target.clone(), Ok(page)).await {
             tracing::warn!(job, %error, "a scrape failed");
         }
     }

@@ -7,13 +7,13 @@ pub mod pods;
 use std::sync::Arc;
 use std::time::Duration;
 
+use daemon::task::blocking;
 use jiff::Timestamp;
 use telemetry_api::exposition::{self, Sample, SyntaxError};
 use telemetry_api::series::Labels;
 use tokio::time::{Interval, MissedTickBehavior};
 use tsdb::Db;
 
-use crate::blocking::blocking;
 use crate::pages::FetchError;
 use crate::remote_write::RemoteWrite;
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use daemon::task::blocking;
 use daemon::{Failure, web};
 use futures_util::StreamExt as _;
 use http::request::Parts;
@@ -17,7 +18,6 @@ use tsdb::Db;
 use super::turns::Turns;
 use super::{Response, refuse, response};
 use crate::alerts::Alerts;
-use crate::blocking::blocking;
 use crate::logs::{Logs, QueryError};
 use crate::pages::{PRIVATE, Pages};
 use crate::scrape::components::Collector;
@@ -80,8 +80,8 @@ impl Routes {
 
     /// Serves a page by its job, which `/slis` may follow.
     async fn page(&self, head: &Parts, name: &str) -> Answer {
-        let page = if let Some((_, page)) = self.collectors.iter().find(|(job, _)| *job == name).cloned() {
-            blocking(move || page()).await
+        let page = if let Some(collector) = self.collectors.iter().find(|collector| collector.job == name) {
+            collector.render().await
         } else {
             let (job, below) = name.split_at(name.find('/').unwrap_or(name.len()));
             let path = format!("/metrics{below}");

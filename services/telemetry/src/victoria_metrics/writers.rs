@@ -15,6 +15,7 @@ use client::resource::ENDPOINTS;
 use controller::{Action, All, Api, Controller, Error};
 use daemon::backoff::Backoff;
 use daemon::fs::{WriteOptions, with_path};
+use daemon::task::blocking;
 use daemon::{Failure, Reloading};
 use rustls::ClientConfig;
 use serde::Deserialize;
@@ -24,7 +25,6 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use super::{PREFIX, WRITE};
-use crate::blocking::blocking;
 use crate::receiver::Receiver;
 use crate::remote_write::{Group, RemoteWrite};
 

@@ -103,7 +103,7 @@ impl Collector {
     }
 
     /// Takes in what is there now, so that the first query sees it.
-    pub async fn start(self) -> io::Result<Self> {
+    pub async fn start(self) -> Self {
         self.work(Round { scans: true, ..Round::default() }).await
     }
 
@@ -132,17 +132,18 @@ impl Collector {
             if round.sweeps {
                 next_sweep = Instant::now() + SWEEP;
             }
-            self = self.work(round).await?;
+            self = self.work(round).await;
             sleep(PAUSE).await;
         }
     }
 
-    async fn work(mut self, round: Round) -> io::Result<Self> {
-        let work = move || {
+    /// Runs one round on a blocking thread.
+    async fn work(mut self, round: Round) -> Self {
+        task::blocking(move || {
             self.round(round);
             self
-        };
-        Ok(tokio::task::spawn_blocking(task::isolated_blocking(work)).await?)
+        })
+        .await
     }
 
     fn round(&mut self, round: Round) {

@@ -47,6 +47,7 @@ pub fn sweep(store: &Store, retention: Option<Retention>, destinations: &[Arc<De
     let holdings: Vec<_> = streams.iter().filter_map(|stream| Some((stream, Holding::of(stream)?))).collect();
     let (holders, holdings): (Vec<_>, Vec<_>) = holdings.into_iter().unzip();
     if let Some(first) = holders.first() {
+        #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
         let disk = statvfs(&first.directory())?;
         let bytes = |blocks| blocks * disk.fragment_size();
         let held = holdings.iter().map(|holding| holding.bytes).sum();

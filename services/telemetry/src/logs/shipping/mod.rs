@@ -105,6 +105,8 @@ impl Destination {
         store.streams().iter().filter(|stream| self.takes(stream.origin.source())).map(|stream| of_stream(stream)).sum()
     }
 
+    /// Writes the cursors to disk. Blocks.
+    #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
     fn save(&self) -> io::Result<()> {
         let saved = self.cursors.lock().save();
         write_atomic(&self.file, &serde_json::to_vec(&saved)?, WriteOptions::PRIVATE.durable().directory_mode(0o700))
