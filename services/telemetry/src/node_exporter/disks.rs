@@ -1,46 +1,59 @@
-//! Whole disks and RAID arrays.
+//! The metrics of whole disks, from /proc/diskstats, and of software RAID arrays, from /proc/mdstat.
 
 use std::path::Path;
 
 use daemon::metrics::Page;
+use procfs::DiskStat;
 
-use super::{Column, family, numbers, read, table};
+use super::{DeviceFamily, family, read, write_devices};
 
-/// /proc/diskstats counts in these whatever the disk's own are.
+/// /proc/diskstats counts sectors of 512 bytes, whatever the sector size of the disk is.
 const SECTOR: f64 = 512.0;
 const MILLISECOND: f64 = 1e-3;
 
-const COLUMNS: &[Column] = &[
-    ("node_disk_reads_completed_total", "Reads.", 0, 1.0),
-    ("node_disk_read_bytes_total", "Bytes read.", 2, SECTOR),
-    ("node_disk_read_time_seconds_total", "Sum of the durations of reads.", 3, MILLISECOND),
-    ("node_disk_writes_completed_total", "Writes.", 4, 1.0),
-    ("node_disk_written_bytes_total", "Bytes written.", 6, SECTOR),
-    ("node_disk_write_time_seconds_total", "Sum of the durations of writes.", 7, MILLISECOND),
-    ("node_disk_io_time_seconds_total", "Time with a request under way.", 9, MILLISECOND),
-    ("node_disk_io_time_weighted_seconds_total", "Time multiplied by the requests under way.", 10, MILLISECOND),
+#[rustfmt::skip]
+const FAMILIES: &[DeviceFamily<DiskStat>] = &[
+    DeviceFamily::new("node_disk_reads_completed_total", "Reads.",
+        |disk| disk.reads as f64),
+    DeviceFamily::new("node_disk_read_bytes_total", "Bytes read.",
+        |disk| disk.sectors_read as f64 * SECTOR),
+    DeviceFamily::new("node_disk_read_time_seconds_total", "Sum of the durations of reads.",
+        |disk| disk.time_reading as f64 * MILLISECOND),
+    DeviceFamily::new("node_disk_writes_completed_total", "Writes.",
+        |disk| disk.writes as f64),
+    DeviceFamily::new("node_disk_written_bytes_total", "Bytes written.",
+        |disk| disk.sectors_written as f64 * SECTOR),
+    DeviceFamily::new("node_disk_write_time_seconds_total", "Sum of the durations of writes.",
+        |disk| disk.time_writing as f64 * MILLISECOND),
+    DeviceFamily::new("node_disk_io_time_seconds_total", "Time with a request under way.",
+        |disk| disk.time_in_progress as f64 * MILLISECOND),
+    DeviceFamily::new("node_disk_io_time_weighted_seconds_total", "Time multiplied by the requests under way.",
+        |disk| disk.weighted_time_in_progress as f64 * MILLISECOND),
 ];
 
 pub fn write(root: &Path, page: &mut Page) {
     let text = read(root, "proc/diskstats");
-    // The device's two numbers stand before its name.
-    let lines = text.lines().map(|line| line.trim_start_matches(|letter: char| !letter.is_alphabetic()));
-    let disks = lines.filter_map(|line| line.split_once(' ')).filter(|(name, _)| is_disk(name));
-    table(page, "device", COLUMNS, &disks.map(|(name, rest)| (name, numbers(rest))).collect::<Vec<_>>());
+    let devices = text.lines().filter_map(|line| DiskStat::from_line(line).ok());
+    let disks = devices.filter(|device| is_disk(&device.name)).map(|disk| (disk.name.clone(), disk)).collect();
+    write_devices(page, "device", FAMILIES, &disks);
     arrays(&read(root, "proc/mdstat"), page);
 }
 
-/// Returns false for partitions, and for devices in memory or in a file.
+/// Returns false for partitions, floppy drives, loop devices and RAM disks, as the node exporter's default filter does.
 fn is_disk(name: &str) -> bool {
     let stem = name.trim_end_matches(|letter: char| letter.is_ascii_digit());
-    let has_partitions = ["hd", "sd", "vd", "xvd"].iter().any(|kind| stem.starts_with(kind));
-    let is_partition = has_partitions || stem.starts_with("nvme") && stem.ends_with('p');
-    stem == name || !(is_partition || matches!(stem, "fd" | "loop" | "ram" | "zram"))
+    if stem == name {
+        return true;
+    }
+    let is_partition = ["hd", "sd", "vd", "xvd"].iter().any(|prefix| stem.starts_with(prefix))
+        || (stem.starts_with("nvme") && stem.ends_with('p'));
+    !is_partition && !matches!(stem, "fd" | "loop" | "ram" | "zram")
 }
 
 struct Array<'a> {
     name: &'a str,
     required: usize,
+    /// The number of member disks in each state.
     states: [(&'static str, usize); 3],
 }
 
@@ -62,7 +75,7 @@ fn arrays(mdstat: &str, page: &mut Page) {
     }
 }
 
-/// Reads `md0 : active raid1 sdb[1](F) sda[0]` and `1024 blocks [2/1] [U_]`.
+/// Parses the two lines of an array, such as `md0 : active raid1 sdb[1](F) sda[0]` and `1024 blocks [2/1] [U_]`.
 fn array<'a>(first: &'a str, second: &str) -> Option<Array<'a>> {
     let (name, members) = first.split_once(" : ").filter(|(name, _)| name.starts_with("md"))?;
     let counts = second.split(' ').find_map(|word| {
@@ -70,7 +83,7 @@ fn array<'a>(first: &'a str, second: &str) -> Option<Array<'a>> {
         required.parse().ok().zip(active.parse().ok())
     });
     let count = |mark| members.matches(mark).count();
-    // A level without redundancy has no counts.
+    // A RAID level without redundancy has no `[required/active]`, so its members are counted instead.
     let all = if members.starts_with("active") { count("[") } else { 0 };
     let (required, active) = counts.unwrap_or((all, all));
     Some(Array { name, required, states: [("active", active), ("failed", count("(F)")), ("spare", count("(S)"))] })

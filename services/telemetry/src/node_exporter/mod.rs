@@ -1,7 +1,8 @@
-//! The machine's own series, with the names, labels and units of Prometheus's node exporter.
+//! The machine's own metrics, with the names, labels and units of Prometheus's node exporter.
 //!
-//! These are the ones that kube-prometheus's rules and dashboards use, and a few of their neighbours. History keeps
-//! them all, so pods' links and mounts are left out. A family whose source the kernel lacks is absent.
+//! It covers the families that kube-prometheus's rules and dashboards use, and a few related ones. The history stores
+//! all of them, so the network interfaces and mounts of pods, which come and go, are left out. A family is absent if
+//! the kernel lacks its source.
 
 mod disks;
 mod filesystems;
@@ -10,16 +11,17 @@ mod system;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use daemon::metrics::{Kind, Page};
 
-/// Blocks, but not for long on a mount that hangs.
+/// Renders the metrics page. Blocks, but a hung mount delays it by only a few seconds.
 pub fn page() -> String {
     page_of(Path::new("/"))
 }
 
-/// `root` has `proc` and `sys`.
+/// Renders the page from the directories `proc` and `sys` below `root`, which tests replace.
 fn page_of(root: &Path) -> String {
     let mut page = Page::default();
     page.family("node_exporter_build_info", Kind::Gauge, "1. Dashboards find the machines by it.");
@@ -32,21 +34,27 @@ fn page_of(root: &Path) -> String {
     page.into_text()
 }
 
-/// A file that cannot be read is empty.
+/// Reads a file below `root`. A file that cannot be read counts as empty.
 fn read(root: &Path, path: &str) -> String {
     String::from_utf8_lossy(&std::fs::read(root.join(path)).unwrap_or_default()).into_owned()
 }
 
-/// Returns the numbers among the words of a text.
+/// Reads a file below `root` with a parser of `procfs`. Returns `None` if the file is missing or malformed.
+fn parse<T: procfs::FromRead>(root: &Path, path: &str) -> Option<T> {
+    T::from_read(read(root, path).as_bytes()).ok()
+}
+
+/// Returns the words of a text that are numbers.
 fn numbers(text: &str) -> Vec<f64> {
     text.split_ascii_whitespace().filter_map(|word| word.parse().ok()).collect()
 }
 
-/// Starts a family, whose kind follows from its name.
+/// Starts a family. It is a counter if its name ends in `_total`, and otherwise a gauge.
 fn family(page: &mut Page, name: &str, help: &str) {
     page.family(name, if name.ends_with("_total") { Kind::Counter } else { Kind::Gauge }, help);
 }
 
+/// Writes a family with one unlabelled sample, or nothing if the value is not known.
 fn single(page: &mut Page, name: &str, help: &str, value: Option<f64>) {
     if let Some(value) = value {
         family(page, name, help);
@@ -54,15 +62,28 @@ fn single(page: &mut Page, name: &str, help: &str, value: Option<f64>) {
     }
 }
 
-/// The name and help of a family, the index of its number in a row, and the factor that gives its unit.
-type Column = (&'static str, &'static str, usize, f64);
+/// A family with one sample for each device. `value` takes the sample from the statistics `T` of a device.
+struct DeviceFamily<T> {
+    name: &'static str,
+    help: &'static str,
+    value: fn(&T) -> f64,
+}
 
-/// Writes a table of the kernel whose rows are named by `label`.
-fn table(page: &mut Page, label: &str, columns: &[Column], rows: &[(&str, Vec<f64>)]) {
-    for (name, help, index, factor) in columns.iter().filter(|_| !rows.is_empty()) {
+impl<T> DeviceFamily<T> {
+    const fn new(name: &'static str, help: &'static str, value: fn(&T) -> f64) -> Self {
+        DeviceFamily { name, help, value }
+    }
+}
+
+/// Writes the families for all devices, with the name of the device in `label`. Writes nothing if there are none.
+fn write_devices<T>(page: &mut Page, label: &str, families: &[DeviceFamily<T>], devices: &BTreeMap<String, T>) {
+    if devices.is_empty() {
+        return;
+    }
+    for DeviceFamily { name, help, value } in families {
         family(page, name, help);
-        for (row, number) in rows.iter().filter_map(|(row, numbers)| Some((row, numbers.get(*index)?))) {
-            page.sample(name, &[(label, row)], number * factor);
+        for (device, statistics) in devices {
+            page.sample(name, &[(label, device)], value(statistics));
         }
     }
 }

@@ -1,99 +1,98 @@
-//! Processors, memory, the kernel's tables and the clock.
+//! The metrics of CPUs, memory, kernel tables and the clock.
 
 use std::path::Path;
 
 use daemon::metrics::{Kind, Page};
+use procfs::{LoadAverage, Meminfo, VmStat};
 
-use super::{Column, family, numbers, read, single};
+use super::{family, numbers, parse, read, single};
 
-/// The columns of a processor's line in /proc/stat. The two for guests that follow are part of the first two.
+/// The columns of a CPU's line in /proc/stat. The two guest columns that follow are included in `user` and `nice`.
 const MODES: [&str; 8] = ["user", "nice", "system", "idle", "iowait", "irq", "softirq", "steal"];
-/// `USER_HZ`, a fixed part of the Linux ABI.
-const TICKS: f64 = 100.0;
-
-const MEMORY: &[&str] =
-    &["Buffers", "Cached", "MemAvailable", "MemFree", "MemTotal", "SReclaimable", "Slab", "SwapFree", "SwapTotal"];
-
-/// Files of a few numbers.
-const FILES: &[(&str, &[Column])] = &[
-    (
-        "proc/loadavg",
-        &[
-            ("node_load1", "Load average over a minute.", 0, 1.0),
-            ("node_load5", "Load average over 5 minutes.", 1, 1.0),
-            ("node_load15", "Load average over 15 minutes.", 2, 1.0),
-        ],
-    ),
-    (
-        "proc/sys/fs/file-nr",
-        &[
-            ("node_filefd_allocated", "Open files of all processes.", 0, 1.0),
-            ("node_filefd_maximum", "Limit on open files of all processes.", 2, 1.0),
-        ],
-    ),
-    ("proc/sys/net/netfilter/nf_conntrack_count", &[("node_nf_conntrack_entries", "Tracked connections.", 0, 1.0)]),
-    (
-        "proc/sys/net/netfilter/nf_conntrack_max",
-        &[("node_nf_conntrack_entries_limit", "Limit on tracked connections.", 0, 1.0)],
-    ),
-];
 
 pub fn write(root: &Path, page: &mut Page) {
-    let stat = read(root, "proc/stat");
-    processors(&stat, page);
-    single(page, "node_boot_time_seconds", "Unix time of the boot.", field(&stat, "btime"));
-    let memory = read(root, "proc/meminfo");
-    for name in MEMORY {
-        let bytes = field(&memory, name).map(|kib| kib * 1024.0);
-        single(page, &format!("node_memory_{name}_bytes"), &format!("{name} of /proc/meminfo."), bytes);
+    cpus(&read(root, "proc/stat"), page);
+    if let Some(meminfo) = parse(root, "proc/meminfo") {
+        memory(&meminfo, page);
     }
-    let events = read(root, "proc/vmstat");
-    for (name, help) in [("oom_kill", "Kills for lack of memory."), ("pgmajfault", "Page faults that read a disk.")] {
-        if let Some(count) = field(&events, name) {
-            page.single(&format!("node_vmstat_{name}"), Kind::Counter, help, count);
+    if let Some(VmStat(counters)) = parse(root, "proc/vmstat") {
+        for (name, help) in [("oom_kill", "Kills for lack of memory."), ("pgmajfault", "Page faults that read a disk.")]
+        {
+            if let Some(count) = counters.get(name) {
+                page.single(&format!("node_vmstat_{name}"), Kind::Counter, help, *count);
+            }
         }
     }
-    for (file, columns) in FILES {
-        let numbers = numbers(&read(root, file));
-        for (name, help, index, factor) in *columns {
-            single(page, name, help, numbers.get(*index).map(|number| number * factor));
-        }
+    if let Some(load) = parse::<LoadAverage>(root, "proc/loadavg") {
+        // The kernel writes two decimal places. Rounding removes the error of the parser's `f32`.
+        let exact = |load: f32| Some((f64::from(load) * 100.0).round() / 100.0);
+        single(page, "node_load1", "Load average over a minute.", exact(load.one));
+        single(page, "node_load5", "Load average over 5 minutes.", exact(load.five));
+        single(page, "node_load15", "Load average over 15 minutes.", exact(load.fifteen));
     }
+    kernel_tables(root, page);
     uname(page);
 }
 
-/// Returns the number after `name` in a file with one on each line.
-fn field(text: &str, name: &str) -> Option<f64> {
-    let rest = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix([' ', ':']))?;
-    numbers(rest).first().copied()
-}
-
-fn processors(stat: &str, page: &mut Page) {
+/// Parses /proc/stat by hand, because `procfs` drops the numbers of the CPUs, which have gaps if some are offline.
+fn cpus(stat: &str, page: &mut Page) {
     const NAME: &str = "node_cpu_seconds_total";
     family(page, NAME, "Time of each processor in each mode.");
+    let ticks_per_second = procfs::ticks_per_second() as f64;
     let lines = stat.lines().filter_map(|line| line.strip_prefix("cpu")?.split_once(' '));
-    // The line without a number has the sums.
+    // The line without a number holds the totals of all CPUs.
     for (cpu, times) in lines.filter(|(cpu, _)| !cpu.is_empty()) {
         for (mode, ticks) in MODES.into_iter().zip(numbers(times)) {
-            page.sample(NAME, &[("cpu", cpu), ("mode", mode)], ticks / TICKS);
+            page.sample(NAME, &[("cpu", cpu), ("mode", mode)], ticks / ticks_per_second);
         }
+    }
+    let boot_time = stat.lines().find_map(|line| line.strip_prefix("btime ")?.parse().ok());
+    single(page, "node_boot_time_seconds", "Unix time of the boot.", boot_time);
+}
+
+fn memory(meminfo: &Meminfo, page: &mut Page) {
+    for (name, bytes) in [
+        ("Buffers", Some(meminfo.buffers)),
+        ("Cached", Some(meminfo.cached)),
+        ("MemAvailable", meminfo.mem_available),
+        ("MemFree", Some(meminfo.mem_free)),
+        ("MemTotal", Some(meminfo.mem_total)),
+        ("SReclaimable", meminfo.s_reclaimable),
+        ("Slab", Some(meminfo.slab)),
+        ("SwapFree", Some(meminfo.swap_free)),
+        ("SwapTotal", Some(meminfo.swap_total)),
+    ] {
+        let help = format!("{name} of /proc/meminfo.");
+        single(page, &format!("node_memory_{name}_bytes"), &help, bytes.map(|bytes| bytes as f64));
     }
 }
 
+/// Writes the size and the limit of the table of open files and of the conntrack table.
+fn kernel_tables(root: &Path, page: &mut Page) {
+    if let [allocated, _unused, maximum] = numbers(&read(root, "proc/sys/fs/file-nr"))[..] {
+        single(page, "node_filefd_allocated", "Open files of all processes.", Some(allocated));
+        single(page, "node_filefd_maximum", "Limit on open files of all processes.", Some(maximum));
+    }
+    let sysctl = |name: &str| read(root, &format!("proc/sys/net/netfilter/{name}")).trim().parse().ok();
+    single(page, "node_nf_conntrack_entries", "Tracked connections.", sysctl("nf_conntrack_count"));
+    single(page, "node_nf_conntrack_entries_limit", "Limit on tracked connections.", sysctl("nf_conntrack_max"));
+}
+
 fn uname(page: &mut Page) {
-    let kernel = |file| read(Path::new("/proc/sys/kernel"), file);
-    let [domain, node, release, system, version] =
-        ["domainname", "hostname", "osrelease", "ostype", "version"].map(kernel);
-    let labels = [
-        ("domainname", domain.trim()),
-        ("machine", std::env::consts::ARCH),
-        ("nodename", node.trim()),
-        ("release", release.trim()),
-        ("sysname", system.trim()),
-        ("version", version.trim()),
-    ];
+    let sysctl = |name| read(Path::new("/proc/sys/kernel"), name).trim().to_owned();
     family(page, "node_uname_info", "1, with the names of the machine and its kernel as labels.");
-    page.sample("node_uname_info", &labels, 1);
+    page.sample(
+        "node_uname_info",
+        &[
+            ("domainname", &sysctl("domainname")),
+            ("machine", std::env::consts::ARCH),
+            ("nodename", &sysctl("hostname")),
+            ("release", &sysctl("osrelease")),
+            ("sysname", &sysctl("ostype")),
+            ("version", &sysctl("version")),
+        ],
+        1,
+    );
 }
 
 pub fn clock(page: &mut Page) {

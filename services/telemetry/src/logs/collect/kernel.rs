@@ -28,8 +28,9 @@ pub struct Kernel {
 impl Kernel {
     pub fn open(store: &Store) -> io::Result<Self> {
         let device = File::options().read(true).custom_flags(nix::libc::O_NONBLOCK).open("/dev/kmsg")?;
-        let id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id")?;
-        let boot = id.chars().filter_map(|digit| digit.to_digit(16)).fold(0, |sum, digit| sum << 4 | u64::from(digit));
+        let uuid = procfs::sys::kernel::random::boot_id().map_err(io::Error::other)?;
+        // The lower half of the UUID is enough to tell boots apart.
+        let boot = u128::from_str_radix(&uuid.trim().replace('-', ""), 16).map_err(io::Error::other)? as u64;
         Self::new(store, device.into(), boot)
     }
 

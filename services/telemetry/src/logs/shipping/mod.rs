@@ -54,7 +54,7 @@ impl Destination {
                 0 => url.clone(),
                 earlier => format!("{url} ({})", earlier + 1),
             };
-            let file = directory.join(&format!("{:x}", Sha256::digest(&name))[..16]);
+            let file = directory.join(hex::encode(&Sha256::digest(&name)[..8]));
             let saved = serde_json::from_slice(&std::fs::read(&file).unwrap_or_default()).unwrap_or_default();
             let cursors = Mutex::new(Cursors::restore(store, &settings.sources, &saved));
             let (counts, losses) = Default::default();
