@@ -16,7 +16,9 @@ use daemon::backoff::Backoff;
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::{Stream, StreamExt as _};
 
+use self::timers::Timers;
 use self::workers::{Reconcile, Workers};
+use crate::metrics::ControllerMetrics;
 use crate::{All, Change, Error, Informer, Key, ObjectRef, WorkQueue};
 
 /// The delays of client-go's default rate limiter.
@@ -35,6 +37,8 @@ pub enum Action {
 ///
 /// - A key is never reconciled by two workers at once. Events that arrive meanwhile cause one more call.
 /// - A key whose reconciliation fails is retried with exponential backoff, or earlier if an event reports it.
+/// - After a reconciliation that took much CPU time, the key waits nine times as long before the next one, so that a
+///   busy object cannot take more than a tenth of a CPU.
 /// - Workers start once the caches of all watched informers are synced.
 /// - Sources and workers share the task that awaits [`Controller::run`]. They may borrow from the caller, and they all
 ///   stop when that future is dropped, for example because leadership was lost.
@@ -44,6 +48,7 @@ pub struct Controller<'a, K = ObjectRef> {
     queue: WorkQueue<K>,
     workers: usize,
     backoff: Backoff,
+    has_cooldown: bool,
     /// Each of these adds keys to the queue.
     sources: Vec<BoxFuture<'a, ()>>,
     /// Each of these resolves when a cache is synced.
@@ -93,7 +98,15 @@ impl<'a, K: Key> Controller<'a, K> {
 
     /// Like [`Controller::new`], for a queue to which the caller also adds keys itself.
     pub fn with_queue(name: &'static str, queue: WorkQueue<K>) -> Self {
-        Controller { name, queue, workers: 1, backoff: DEFAULT_BACKOFF, sources: Vec::new(), caches: Vec::new() }
+        Controller {
+            name,
+            queue,
+            workers: 1,
+            backoff: DEFAULT_BACKOFF,
+            has_cooldown: true,
+            sources: Vec::new(),
+            caches: Vec::new(),
+        }
     }
 
     /// Sets how many keys are reconciled at the same time.
@@ -105,6 +118,13 @@ impl<'a, K: Key> Controller<'a, K> {
     /// Sets the delays before a failed key is retried. By default they double from 5 ms to 1,000 s.
     pub fn backoff(mut self, backoff: Backoff) -> Self {
         self.backoff = backoff;
+        self
+    }
+
+    /// Reconciles a key again at once, however much CPU time it has taken. It is for keys that no tenant can keep busy,
+    /// and whose latency matters.
+    pub fn without_cooldown(mut self) -> Self {
+        self.has_cooldown = false;
         self
     }
 
@@ -179,14 +199,16 @@ impl<'a, K: Key> Controller<'a, K> {
 
     /// The body of [`Controller::run`]. It is compiled once for each type of key instead of once for each controller.
     async fn run_boxed(self, reconcile: &Reconcile<'_, K>) {
-        let Controller { name, queue, workers, backoff, sources, caches } = self;
+        let Controller { name, queue, workers, backoff, has_cooldown, sources, caches } = self;
         let receiving = async {
             join_all(sources).await;
             pending().await
         };
         let working = async {
             join_all(caches).await;
-            Workers::new(name, queue, backoff, reconcile).run(workers).await;
+            let timers = Timers::new(queue.clone());
+            let metrics = ControllerMetrics::register(name, &queue);
+            Workers { controller: name, queue, backoff, has_cooldown, reconcile, timers, metrics }.run(workers).await;
         };
         tokio::select! {
             // Events that have arrived are queued first, so that one reconciliation covers all of them.

@@ -22,26 +22,16 @@ const COSTLY: Duration = Duration::from_millis(2);
 pub(super) type Reconcile<'a, K> = dyn Fn(K) -> BoxFuture<'a, Result<Action, Error>> + Sync + 'a;
 
 pub(super) struct Workers<'r, 'a, K> {
-    controller: &'static str,
-    queue: WorkQueue<K>,
-    backoff: Backoff,
-    reconcile: &'r Reconcile<'a, K>,
-    timers: Timers<K>,
-    metrics: ControllerMetrics,
+    pub controller: &'static str,
+    pub queue: WorkQueue<K>,
+    pub backoff: Backoff,
+    pub has_cooldown: bool,
+    pub reconcile: &'r Reconcile<'a, K>,
+    pub timers: Timers<K>,
+    pub metrics: ControllerMetrics,
 }
 
-impl<'r, 'a, K: Key> Workers<'r, 'a, K> {
-    pub fn new(
-        controller: &'static str,
-        queue: WorkQueue<K>,
-        backoff: Backoff,
-        reconcile: &'r Reconcile<'a, K>,
-    ) -> Self {
-        let timers = Timers::new(queue.clone());
-        let metrics = ControllerMetrics::register(controller, &queue);
-        Workers { controller, queue, backoff, reconcile, timers, metrics }
-    }
-
+impl<K: Key> Workers<'_, '_, K> {
     /// Runs `count` workers until the queue is closed and empty.
     pub async fn run(&self, count: usize) {
         join_all((0..count).map(|_| self.work())).await;
@@ -54,7 +44,7 @@ impl<'r, 'a, K: Key> Workers<'r, 'a, K> {
             tokio::task::yield_now().await;
             let (result, cpu_time) = measure_cpu_time((self.reconcile)(key.clone())).await;
             self.schedule_next_attempt(&key, result);
-            if cpu_time < COSTLY {
+            if cpu_time < COSTLY || !self.has_cooldown {
                 self.queue.done(&key);
             } else {
                 // Until the key is marked as done, the queue collects its events without handing it out.
