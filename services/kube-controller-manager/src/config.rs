@@ -129,22 +129,15 @@ pub struct Config {
 }
 
 macro_rules! concurrent {
-    ($($field:ident: $queue:literal, $default:literal;)*) => {
+    ($($field:ident: $controller:literal, $default:literal;)*) => {
         /// The number of workers per controller, with upstream's flags and defaults.
         #[derive(Clone, Copy, Debug, clap::Args)]
         pub struct Concurrent {
             $(
-                #[doc = concat!("Number of concurrent syncs in the ", $queue, " controller")]
+                #[doc = concat!("Number of concurrent syncs in the ", $controller, " controller")]
                 #[arg(long, default_value_t = $default, value_parser = clap::value_parser!(u16).range(1..))]
                 pub $field: u16,
             )*
-        }
-
-        impl Concurrent {
-            /// Returns the worker counts by queue name.
-            pub fn by_queue(self) -> HashMap<&'static str, usize> {
-                HashMap::from([$(($queue, usize::from(self.$field)),)*])
-            }
         }
     };
 }
@@ -377,7 +370,7 @@ mod tests {
         };
         assert_eq!(parse(&[]).election().unwrap(), ElectionConfig::default());
         assert!(parse(&["--leader-elect-renew-deadline=20s"]).election().is_err());
-        assert_eq!(parse(&["--concurrent-job-syncs=7"]).concurrent.by_queue()["job"], 7);
+        assert_eq!(parse(&["--concurrent-job-syncs=7"]).concurrent.concurrent_job_syncs, 7);
         let zero = ["kube-controller-manager", "--kubeconfig=x", "--concurrent-job-syncs=0"];
         assert!(Config::try_parse_from(zero).unwrap_err().to_string().contains("--concurrent-job-syncs"));
     }

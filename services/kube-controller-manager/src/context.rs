@@ -6,7 +6,7 @@ use std::time::Duration;
 use client::Client;
 use daemon::Shutdown;
 
-use crate::config::{ClusterCidr, HpaConfig};
+use crate::config::{ClusterCidr, Concurrent, HpaConfig};
 use crate::events::Events;
 use crate::informers::Informers;
 use crate::resources::Resources;
@@ -35,6 +35,8 @@ pub struct Context {
     /// Number of terminated pods to keep; 0 keeps all.
     pub terminated_pod_gc_threshold: usize,
     pub autoscaling: HpaConfig,
+    /// The numbers of workers that flags can set.
+    pub concurrent: Concurrent,
     pub use_service_account_credentials: bool,
     pub shutdown: Shutdown,
 }

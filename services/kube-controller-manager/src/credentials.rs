@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime};
 use apimachinery::tree;
 use client::resource::SERVICEACCOUNTS;
 use client::{Client, EventRecorder};
+use controller::{Error, ignore_not_found};
 use daemon::task;
 use jiff::Timestamp;
 use serde_json::json;
@@ -16,7 +17,6 @@ use tracing::warn;
 
 use crate::clock;
 use crate::context::Context;
-use crate::error::{Error, ignore_not_found};
 use crate::events::Events;
 
 const NAMESPACE: &str = "kube-system";

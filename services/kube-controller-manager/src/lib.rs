@@ -3,7 +3,7 @@
 //! Owns the controllers in [`controllers::TABLE`]. Each is a directory with a pure `plan`, which maps observed state to
 //! actions, and a thin `mod`, which watches and writes. It must never depend on state that is not in the API, poll with
 //! lists, or bypass the API server. Start reading at [`controllers`], then any controller's `plan`. Shared code is in
-//! [`context`], [`worker`], [`pods`], [`owners`] and [`index`].
+//! [`context`], [`handlers`], [`pods`], [`owners`] and [`index`].
 
 mod attach_detach;
 mod bootstrap_signer;
@@ -27,10 +27,10 @@ mod endpoints;
 mod endpointslice;
 mod endpointslice_mirroring;
 mod ephemeral_volume;
-mod error;
 mod events;
 mod expectations;
 mod garbage_collector;
+mod handlers;
 mod hash;
 mod horizontal_pod_autoscaler;
 mod index;
@@ -78,7 +78,6 @@ mod trust_bundle_publisher;
 mod ttl_after_finished;
 mod vac_protection;
 mod volume_expand;
-mod worker;
 mod written;
 
 use std::sync::Arc;
@@ -119,7 +118,6 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> daemon::Outcome {
     }
     let root_ca = config.read_root_ca()?;
     let autoscaling = config.autoscaling.settings();
-    worker::set_concurrency(config.concurrent.by_queue());
     let signing = config.read_signing()?.map(Arc::new);
     let spiffe = config.read_spiffe()?.map(Arc::new);
     // An update without managedFields keeps them.
@@ -141,6 +139,7 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> daemon::Outcome {
         node_monitor_grace_period: config.node_monitor_grace_period,
         terminated_pod_gc_threshold: config.terminated_pod_gc_threshold,
         autoscaling,
+        concurrent: config.concurrent,
         use_service_account_credentials: config.use_service_account_credentials,
         shutdown: shutdown.clone(),
     };

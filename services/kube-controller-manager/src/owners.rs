@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use apimachinery::meta;
 use client::{Client, Patch, Resource};
+use controller::{Error, ignore_not_found};
 use serde_json::{Value, json};
 
-use crate::error::{Error, ignore_not_found};
 use crate::object::Object;
 
 /// The candidates of an owner, classified by the action that they need.

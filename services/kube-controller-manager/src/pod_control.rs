@@ -6,16 +6,15 @@ use std::time::{Duration, Instant};
 use apimachinery::{meta, tree};
 use client::resource::PODS;
 use client::{Client, DeleteParams};
-use controller::{Change, Informer, WorkQueue};
+use controller::{Change, Error, Informer, WorkQueue, ignore_not_found};
 use futures_util::{StreamExt as _, stream};
 use serde_json::{Value, json};
 
 use crate::context::Context;
-use crate::error::{Error, ignore_not_found};
 use crate::events::Events;
 use crate::expectations::Expectations;
 use crate::object::Object;
-use crate::{index, worker};
+use crate::{handlers, index};
 
 /// Maximum number of pods that one sync creates or deletes.
 pub const BURST: usize = 500;
@@ -72,7 +71,7 @@ impl PodControl {
                 }
             }
         };
-        worker::on_later_change(&self.pods, move |change| {
+        handlers::on_later_change(&self.pods, move |change| {
             this.observe(&change);
             if let Change::Applied { old: Some(old), new } = &change
                 && meta::controller_of(old).map(|c| &c["uid"]) != meta::controller_of(new).map(|c| &c["uid"])

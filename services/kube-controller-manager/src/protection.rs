@@ -2,9 +2,8 @@
 
 use apimachinery::meta;
 use client::{Client, Resource};
+use controller::{Error, ignore_not_found};
 use serde_json::Value;
-
-use crate::error::{Error, ignore_not_found};
 
 /// Returns the new finalizers, or `None` if they are unchanged. The finalizer is added to live objects and removed from
 /// terminating ones that are no longer in use.

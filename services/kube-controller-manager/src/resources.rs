@@ -15,8 +15,8 @@ use tokio::task::AbortHandle;
 use tracing::{info, warn};
 
 use crate::discovery::{self, Discovered, Discovery};
+use crate::handlers;
 use crate::informers::Informers;
-use crate::worker;
 
 pub type ResourceChange = (Resource<'static>, Change);
 
@@ -112,7 +112,7 @@ impl Resources {
         let changed = Arc::new(Notify::new());
         for resource in DEFINITIONS {
             let changed = Arc::clone(&changed);
-            worker::on_change(&self.informers.get(resource), move |change| {
+            handlers::on_change(&self.informers.get(resource), move |change| {
                 if affects_discovery(&change) {
                     changed.notify_one();
                 }

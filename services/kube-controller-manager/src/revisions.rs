@@ -8,10 +8,9 @@ use std::sync::Arc;
 use apimachinery::selector::LabelSelector;
 use apimachinery::{meta, tree};
 use client::{Client, DeleteParams, Patch, Resource};
-use controller::Informer;
+use controller::{Error, Informer, ignore_not_found};
 use serde_json::{Value, json};
 
-use crate::error::{Error, ignore_not_found};
 use crate::index;
 use crate::resource::CONTROLLERREVISIONS;
 use crate::{hash, owners};

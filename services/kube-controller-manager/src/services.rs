@@ -8,7 +8,7 @@ use controller::{Change, Informer, WorkQueue};
 use serde_json::{Value, json};
 
 use crate::pods::{self, Pod};
-use crate::{index, worker};
+use crate::{handlers, index};
 
 /// The label on the Endpoints and EndpointSlices of a headless Service.
 pub const HEADLESS_LABEL: &str = "service.kubernetes.io/headless";
@@ -53,10 +53,10 @@ pub fn address_of<'a>(pod: &'a Pod, family: &str) -> Option<&'a str> {
 
 /// Enqueues a Service when it changes, or when a pod changes that it selects or used to select.
 pub fn watch(services: &Informer, pods: &Informer, queue: &WorkQueue<String>) {
-    worker::on_own_change(services, queue, |_| {});
+    handlers::on_own_change(services, queue, |_| {});
     let services = services.clone();
     let to = queue.clone();
-    worker::on_later_change(pods, move |change| {
+    handlers::on_later_change(pods, move |change| {
         let (old, new) = match &change {
             Change::Applied { old, new } => (old.as_ref(), new),
             Change::Deleted(last) => (None, last),

@@ -19,19 +19,18 @@ use std::time::Instant;
 use apimachinery::{meta, tree};
 use client::resource::{NODES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, PODS};
 use client::{Client, DeleteParams, Patch};
-use controller::{Change, Informer, WorkQueue};
+use controller::{Action, Change, Controller, Error, Informer, WorkQueue, ignore_not_found};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tracing::info;
 
-use self::plan::{Action, User};
+use self::plan::User;
 use crate::context::Context;
-use crate::error::{Error, ignore_not_found};
 use crate::events::Events;
+use crate::handlers;
 use crate::index::{self, Key};
 use crate::pods;
 use crate::resource::{CSIDRIVERS, VOLUMEATTACHMENTS};
-use crate::worker::{self, Next};
 
 /// Prefixes of the queue's keys.
 const VOLUME: &str = "volume/";
@@ -87,14 +86,14 @@ pub async fn run(context: Context) {
     let queue = WorkQueue::new();
     watch_users(&reconciler, &queue);
     watch_attachments(&reconciler, &queue);
-    worker::run("attach-detach", queue, 1, |key| sync(&reconciler, key)).await;
+    Controller::with_queue("attach-detach", queue).run(|key| sync(&reconciler, key)).await;
 }
 
 /// Watches the desired state: pods, claims, volumes and drivers.
 fn watch_users(reconciler: &Arc<Reconciler>, queue: &WorkQueue<String>) {
     let this = Arc::clone(reconciler);
     let to = queue.clone();
-    worker::on_change(&reconciler.pods, move |change| {
+    handlers::on_change(&reconciler.pods, move |change| {
         let pod = change.object();
         for claim in pods::claims(pod) {
             if let Some(claim) = this.claims.get(meta::namespace(pod), &claim) {
@@ -106,16 +105,16 @@ fn watch_users(reconciler: &Arc<Reconciler>, queue: &WorkQueue<String>) {
         }
     });
     let to = queue.clone();
-    worker::on_change(&reconciler.claims, move |change| {
+    handlers::on_change(&reconciler.claims, move |change| {
         to.add(format!("{VOLUME}{}", tree::str_at(change.object(), &["spec", "volumeName"])));
     });
     let to = queue.clone();
-    worker::on_change(&reconciler.volumes, move |change| {
+    handlers::on_change(&reconciler.volumes, move |change| {
         to.add(format!("{VOLUME}{}", meta::name(change.object())));
     });
     let this = Arc::clone(reconciler);
     let to = queue.clone();
-    worker::on_change(&reconciler.drivers, move |change| {
+    handlers::on_change(&reconciler.drivers, move |change| {
         let volumes = index::find(&this.volumes, Key::Driver(meta::name(change.object())));
         volumes.for_each(|volume| to.add(format!("{VOLUME}{}", meta::name(&volume))));
     });
@@ -125,7 +124,7 @@ fn watch_users(reconciler: &Arc<Reconciler>, queue: &WorkQueue<String>) {
 fn watch_attachments(reconciler: &Arc<Reconciler>, queue: &WorkQueue<String>) {
     let this = Arc::clone(reconciler);
     let to = queue.clone();
-    worker::on_change(&reconciler.attachments, move |change| {
+    handlers::on_change(&reconciler.attachments, move |change| {
         let attachment = change.object();
         match &change {
             Change::Applied { old, new } => this.record_outcome(old.as_deref(), new),
@@ -140,7 +139,7 @@ fn watch_attachments(reconciler: &Arc<Reconciler>, queue: &WorkQueue<String>) {
     });
     let this = Arc::clone(reconciler);
     let to = queue.clone();
-    worker::on_change(&reconciler.nodes, move |change| {
+    handlers::on_change(&reconciler.nodes, move |change| {
         if let Change::Applied { old: Some(old), new } = &change
             && !plan::is_relevant_update(old, new)
         {
@@ -154,24 +153,24 @@ fn watch_attachments(reconciler: &Arc<Reconciler>, queue: &WorkQueue<String>) {
     });
 }
 
-async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
+async fn sync(reconciler: &Reconciler, key: String) -> Result<Action, Error> {
     match (key.strip_prefix(VOLUME), key.strip_prefix(NODE)) {
         (Some(name), _) => reconciler.volume(name).await,
-        (None, Some(name)) => reconciler.update_node_status(name).await.map(|()| Next::Done),
-        (None, None) => Ok(Next::Done),
+        (None, Some(name)) => reconciler.update_node_status(name).await.map(|()| Action::AwaitChange),
+        (None, None) => Ok(Action::AwaitChange),
     }
 }
 
 impl Reconciler {
-    async fn volume(&self, name: &str) -> Result<Next, Error> {
+    async fn volume(&self, name: &str) -> Result<Action, Error> {
         let Some(volume) = self.volumes.get("", name).filter(|volume| plan::is_attachable(volume)) else {
-            return Ok(Next::Done);
+            return Ok(Action::AwaitChange);
         };
         let attachments: Vec<Arc<Value>> = index::find(&self.attachments, Key::Volume(name)).collect();
         let driver = self.drivers.get("", tree::str_at(&volume, &["spec", "csi", "driver"]));
         let requires_attach = !driver.is_some_and(|driver| driver["spec"]["attachRequired"] == false);
         if !requires_attach && attachments.is_empty() {
-            return Ok(Next::Done);
+            return Ok(Action::AwaitChange);
         }
         let pods = if requires_attach { self.users(&volume) } else { Vec::new() };
         let users: Vec<User<'_>> = pods.iter().map(|pod| User::of(pod)).collect();
@@ -188,13 +187,15 @@ impl Reconciler {
             };
             plan::plan(&volume, &users, &attachments, node, &mut unused_for)
         };
-        let mut next = Next::Done;
+        let mut next = Action::AwaitChange;
         for action in actions {
             match action {
-                Action::Attach { node } => self.attach(&volume, &node).await?,
-                Action::Detach { attachment } => self.detach(&attachment).await?,
-                Action::MultiAttachError { node, message } => self.report_multi_attach(&volume, &pods, &node, &message),
-                Action::Wait(delay) => next = Next::After(delay),
+                plan::Action::Attach { node } => self.attach(&volume, &node).await?,
+                plan::Action::Detach { attachment } => self.detach(&attachment).await?,
+                plan::Action::MultiAttachError { node, message } => {
+                    self.report_multi_attach(&volume, &pods, &node, &message)
+                }
+                plan::Action::Wait(delay) => next = Action::Requeue(delay),
             }
         }
         Ok(next)

@@ -8,16 +8,15 @@ use std::collections::BTreeMap;
 use apimachinery::{meta, tree};
 use client::Patch;
 use client::resource::{CONFIGMAPS, SECRETS};
-use controller::WorkQueue;
+use controller::{Action, Controller, Error, WorkQueue};
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 
 use crate::clock;
 use crate::context::Context;
-use crate::error::Error;
+use crate::handlers;
 use crate::index::{self, Key};
 use crate::token_cleaner::{self, entry, expiry, is_token};
-use crate::worker::{self, Next};
 
 const NAMESPACE: &str = "kube-public";
 const NAME: &str = "cluster-info";
@@ -30,29 +29,29 @@ pub async fn run(context: Context) {
     secrets.synced().await;
     let queue = WorkQueue::new();
     let to = queue.clone();
-    worker::on_change(&maps, move |change| {
+    handlers::on_change(&maps, move |change| {
         if meta::name(change.object()) == NAME && meta::namespace(change.object()) == NAMESPACE {
             to.add(NAME.to_owned());
         }
     });
     let to = queue.clone();
-    worker::on_change(&secrets, move |change| {
+    handlers::on_change(&secrets, move |change| {
         if is_token(change.object()) {
             to.add(NAME.to_owned());
         }
     });
-    let sync = async |_: String| -> Result<Next, Error> {
-        let Some(info) = maps.get(NAMESPACE, NAME) else { return Ok(Next::Done) };
+    let sync = async |_: String| -> Result<Action, Error> {
+        let Some(info) = maps.get(NAMESPACE, NAME) else { return Ok(Action::AwaitChange) };
         let now = Timestamp::now();
         let tokens = index::find(&secrets, Key::BootstrapToken(token_cleaner::NAMESPACE));
         let tokens: BTreeMap<String, String> = tokens.filter_map(|secret| signing_token(&secret, now)).collect();
-        let Some(changes) = plan(&info, &tokens) else { return Ok(Next::Done) };
+        let Some(changes) = plan(&info, &tokens) else { return Ok(Action::AwaitChange) };
         let metadata = json!({"uid": meta::uid(&info), "resourceVersion": meta::resource_version(&info)});
         let patch = Patch::Merge(json!({"metadata": metadata, "data": changes}));
         context.client.patch(CONFIGMAPS, Some(NAMESPACE), NAME, None, &patch).await?;
-        Ok(Next::Done)
+        Ok(Action::AwaitChange)
     };
-    worker::run("bootstrap-signer", queue, 1, sync).await;
+    Controller::with_queue("bootstrap_signer_queue", queue).run(sync).await;
 }
 
 /// Returns the ID and secret of an unexpired bootstrap token that is enabled for signing.

@@ -6,13 +6,12 @@ use apimachinery::selector::LabelSelector;
 use apimachinery::{meta, tree};
 use client::Patch;
 use client::resource::CLUSTERROLES;
-use controller::WorkQueue;
+use controller::{Action, Controller, Error, WorkQueue, ignore_not_found};
 use serde_json::{Value, json};
 
 use crate::context::Context;
-use crate::error::{Error, ignore_not_found};
+use crate::handlers;
 use crate::index::{self, Key};
-use crate::worker::{self, Next};
 
 pub async fn run(context: Context) {
     let roles = context.informers.get(CLUSTERROLES);
@@ -20,22 +19,22 @@ pub async fn run(context: Context) {
     let queue = WorkQueue::new();
     let all = roles.clone();
     let to = queue.clone();
-    worker::on_change(&roles, move |_| {
+    handlers::on_change(&roles, move |_| {
         // Any role can contribute to any aggregated role, and there are few of those.
         index::find(&all, Key::Aggregated).for_each(|role| to.add(meta::name(&role).to_owned()));
     });
-    let sync = async |name: String| -> Result<Next, Error> {
-        let Some(role) = roles.get("", &name) else { return Ok(Next::Done) };
+    let sync = async |name: String| -> Result<Action, Error> {
+        let Some(role) = roles.get("", &name) else { return Ok(Action::AwaitChange) };
         let selectors = tree::items(&role, &["aggregationRule", "clusterRoleSelectors"]).iter();
         let selectors = selectors.filter_map(|selector| LabelSelector::from_object(selector).ok());
         let parts = selectors.flat_map(|selector| index::selected(&roles, "", &selector)).collect();
-        let Some(rules) = plan(&role, parts)? else { return Ok(Next::Done) };
+        let Some(rules) = plan(&role, parts)? else { return Ok(Action::AwaitChange) };
         let metadata = json!({"uid": meta::uid(&role), "resourceVersion": meta::resource_version(&role)});
         let patch = Patch::Merge(json!({"metadata": metadata, "rules": rules}));
         ignore_not_found(context.client.patch(CLUSTERROLES, None, &name, None, &patch).await)?;
-        Ok(Next::Done)
+        Ok(Action::AwaitChange)
     };
-    worker::run("clusterrole-aggregation", queue, 2, sync).await;
+    Controller::with_queue("ClusterRoleAggregator", queue).workers(2).run(sync).await;
 }
 
 fn is_aggregated(role: &Value) -> bool {

@@ -8,17 +8,14 @@ use std::sync::Arc;
 
 use apimachinery::{meta, tree};
 use client::{Client, DeleteParams};
-use controller::{Informer, WorkQueue};
+use controller::{Action, Controller, Error, Informer, WorkQueue, ignore_not_found};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use crate::context::Context;
-use crate::error::{Error, ignore_not_found};
 use crate::events::Events;
+use crate::handlers;
 use crate::resource::{CRONJOBS, JOBS};
-use crate::worker::{self, Next};
-
-const WORKERS: usize = 5;
 
 struct Reconciler {
     client: Client,
@@ -28,6 +25,7 @@ struct Reconciler {
 }
 
 pub async fn run(context: Context) {
+    let workers = usize::from(context.concurrent.concurrent_cron_job_syncs);
     let reconciler = Arc::new(Reconciler {
         crons: context.informers.get(CRONJOBS),
         jobs: context.informers.get(JOBS),
@@ -38,20 +36,20 @@ pub async fn run(context: Context) {
     reconciler.jobs.synced().await;
     let queue = WorkQueue::new();
     let to = queue.clone();
-    worker::on_change(&reconciler.crons, move |change| to.add(meta::key(change.object())));
+    handlers::on_change(&reconciler.crons, move |change| to.add(meta::key(change.object())));
     let to = queue.clone();
-    worker::on_change(&reconciler.jobs, move |change| {
+    handlers::on_change(&reconciler.jobs, move |change| {
         let job = change.object();
         if let Some(owner) = meta::controller_of(job).filter(|owner| owner["kind"] == "CronJob") {
             to.add(format!("{}/{}", meta::namespace(job), tree::str_at(owner, &["name"])));
         }
     });
-    worker::run("cronjob", queue, WORKERS, |key| sync(&reconciler, key)).await;
+    Controller::with_queue("cronjob", queue).workers(workers).run(|key| sync(&reconciler, key)).await;
 }
 
-async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
+async fn sync(reconciler: &Reconciler, key: String) -> Result<Action, Error> {
     let (namespace, name) = meta::split_key(&key);
-    let Some(cron) = reconciler.crons.get(namespace, name) else { return Ok(Next::Done) };
+    let Some(cron) = reconciler.crons.get(namespace, name) else { return Ok(Action::AwaitChange) };
     let mut jobs = reconciler.jobs.by_owner_uid(meta::uid(&cron));
     // An active Job that the cache lacks may just be new. Taking it for deleted would defeat the concurrency policy.
     for active in tree::items(&cron, &["status", "active"]) {
@@ -80,7 +78,7 @@ async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
         new["status"] = status;
         reconciler.client.update_sub(CRONJOBS, Some(namespace), name, "status", &new).await?;
     }
-    Ok(plan.next.map_or(Next::Done, Next::After))
+    Ok(plan.next.map_or(Action::AwaitChange, Action::Requeue))
 }
 
 impl Reconciler {

@@ -4,33 +4,32 @@ use apimachinery::{meta, time, tree};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use client::resource::SUBJECTACCESSREVIEWS;
-use controller::WorkQueue;
+use controller::{Action, Controller, Error, WorkQueue};
 use jiff::Timestamp;
 use pki::Requested;
 use serde_json::{Value, json};
 
 use crate::context::Context;
 use crate::csr_signing::plan::permit;
-use crate::error::Error;
+use crate::handlers;
 use crate::object;
 use crate::resource::CERTIFICATESIGNINGREQUESTS;
 use crate::signers::KUBELET_CLIENT;
-use crate::worker::{self, Next};
 
 pub async fn run(context: Context) {
     let requests = context.informers.get(CERTIFICATESIGNINGREQUESTS);
     requests.synced().await;
     let queue = WorkQueue::new();
     let to = queue.clone();
-    worker::on_change(&requests, move |change| {
+    handlers::on_change(&requests, move |change| {
         if is_pending(change.object()) {
             to.add(meta::name(change.object()).to_owned());
         }
     });
-    let sync = async |name: String| -> Result<Next, Error> {
-        let Some(csr) = requests.get("", &name).filter(|csr| is_pending(csr)) else { return Ok(Next::Done) };
+    let sync = async |name: String| -> Result<Action, Error> {
+        let Some(csr) = requests.get("", &name).filter(|csr| is_pending(csr)) else { return Ok(Action::AwaitChange) };
         let Some(requested) = read(&csr).filter(|requested| permit(&csr, requested).is_ok()) else {
-            return Ok(Next::Done);
+            return Ok(Action::AwaitChange);
         };
         for (permission, message) in permissions(&csr, &requested) {
             let review = review(&csr, permission);
@@ -38,12 +37,12 @@ pub async fn run(context: Context) {
             if response["status"]["allowed"] == true {
                 let new = approved(&csr, message, Timestamp::now());
                 context.client.update_sub(CERTIFICATESIGNINGREQUESTS, None, &name, "approval", &new).await?;
-                return Ok(Next::Done);
+                return Ok(Action::AwaitChange);
             }
         }
-        Ok(Next::Done)
+        Ok(Action::AwaitChange)
     };
-    worker::run("csr-approving", queue, 2, sync).await;
+    Controller::with_queue("csr-approving", queue).workers(2).run(sync).await;
 }
 
 /// Tells whether this is a kubelet client CSR that is not yet approved, denied or issued.

@@ -4,16 +4,15 @@ use apimachinery::meta;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use client::DeleteParams;
-use controller::WorkQueue;
+use controller::{Action, Controller, Error, WorkQueue, ignore_not_found};
 use jiff::Timestamp;
 use pki::CertInfo;
 use serde_json::Value;
 
 use crate::clock;
 use crate::context::Context;
-use crate::error::{Error, ignore_not_found};
+use crate::handlers;
 use crate::resource::CERTIFICATESIGNINGREQUESTS;
-use crate::worker::{self, Next};
 
 /// Seconds to keep an approved, denied or failed request, so that the requester can read the result.
 const DECIDED_RETENTION: i64 = 3600;
@@ -25,19 +24,19 @@ pub async fn run(context: Context) {
     requests.synced().await;
     let queue = WorkQueue::new();
     let to = queue.clone();
-    worker::on_change(&requests, move |change| to.add(meta::name(change.object()).to_owned()));
-    let sync = async |name: String| -> Result<Next, Error> {
-        let Some(csr) = requests.get("", &name) else { return Ok(Next::Done) };
-        let Some(expiry) = expiry(&csr) else { return Ok(Next::Done) };
+    handlers::on_change(&requests, move |change| to.add(meta::name(change.object()).to_owned()));
+    let sync = async |name: String| -> Result<Action, Error> {
+        let Some(csr) = requests.get("", &name) else { return Ok(Action::AwaitChange) };
+        let Some(expiry) = expiry(&csr) else { return Ok(Action::AwaitChange) };
         let left = clock::until(Timestamp::now(), expiry);
         if !left.is_zero() {
-            return Ok(Next::After(left));
+            return Ok(Action::Requeue(left));
         }
         let preconditions = DeleteParams { uid: Some(meta::uid(&csr).to_owned()), ..DeleteParams::default() };
         ignore_not_found(context.client.delete(CERTIFICATESIGNINGREQUESTS, None, &name, &preconditions).await)?;
-        Ok(Next::Done)
+        Ok(Action::AwaitChange)
     };
-    worker::run("csr-cleaner", queue, 1, sync).await;
+    Controller::with_queue("csr-cleaner", queue).run(sync).await;
 }
 
 /// Returns the end of the retention period, or the certificate's expiry if that is earlier.

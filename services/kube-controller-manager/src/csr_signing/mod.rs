@@ -10,17 +10,16 @@ use std::sync::Arc;
 use apimachinery::{meta, time, tree};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use controller::WorkQueue;
+use controller::{Action, Controller, Error, WorkQueue};
 use jiff::Timestamp;
 use pki::{Ca, Requested};
 use serde_json::{Value, json};
 use tracing::info;
 
 use crate::context::Context;
-use crate::error::Error;
+use crate::handlers;
 use crate::object;
 use crate::resource::CERTIFICATESIGNINGREQUESTS;
-use crate::worker::{self, Next};
 
 /// Runs the controller, or idles if no CA is configured.
 pub async fn run(context: Context) {
@@ -33,21 +32,21 @@ pub async fn run(context: Context) {
     let queue = WorkQueue::new();
     let this = Arc::clone(&signing);
     let to = queue.clone();
-    worker::on_change(&requests, move |change| {
+    handlers::on_change(&requests, move |change| {
         if plan::needs_signing(change.object()) && this.authority(change.object()).is_some() {
             to.add(meta::name(change.object()).to_owned());
         }
     });
-    let sync = async |name: String| -> Result<Next, Error> {
+    let sync = async |name: String| -> Result<Action, Error> {
         let Some(csr) = requests.get("", &name).filter(|csr| plan::needs_signing(csr)) else {
-            return Ok(Next::Done);
+            return Ok(Action::AwaitChange);
         };
-        let Some(ca) = signing.authority(&csr) else { return Ok(Next::Done) };
+        let Some(ca) = signing.authority(&csr) else { return Ok(Action::AwaitChange) };
         let new = sign(ca, signing.max_duration, &csr, Timestamp::now());
         context.client.update_sub(CERTIFICATESIGNINGREQUESTS, None, &name, "status", &new).await?;
-        Ok(Next::Done)
+        Ok(Action::AwaitChange)
     };
-    worker::run("csr-signing", queue, 2, sync).await;
+    Controller::with_queue("csr-signing", queue).workers(2).run(sync).await;
 }
 
 /// Returns the request with either its certificate or a Failed condition.

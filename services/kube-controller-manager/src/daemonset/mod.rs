@@ -13,26 +13,24 @@ use apimachinery::meta;
 use apimachinery::selector::LabelSelector;
 use client::Client;
 use client::resource::{NODES, PODS};
-use controller::{Change, Informer, WorkQueue};
+use controller::{Action, Change, Controller, Error, Informer, WorkQueue};
 use daemon::backoff::Backoff;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use serde_json::Value;
 
 use crate::context::Context;
-use crate::error::Error;
 use crate::events::Events;
+use crate::handlers;
 use crate::object::Object as _;
 use crate::owners;
 use crate::pod_control::{PodControl, burst};
 use crate::pods::{Phase, Pod};
 use crate::resource::{CONTROLLERREVISIONS, DAEMONSETS};
 use crate::revisions::{self, HASH_LABEL, History};
-use crate::worker::{self, Next};
 
 use plan::{Observed, fit};
 
-const WORKERS: usize = 4;
 const MAX_BACKOFF: Duration = Duration::from_secs(15 * 60);
 /// Backoff for replacing pods that fail repeatedly on the same node.
 const FAILED_POD_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), MAX_BACKOFF);
@@ -49,6 +47,7 @@ struct Reconciler {
 }
 
 pub async fn run(context: Context) {
+    let workers = usize::from(context.concurrent.concurrent_daemonset_syncs);
     let revisions = context.informers.get(CONTROLLERREVISIONS);
     let reconciler = Arc::new(Reconciler {
         sets: context.informers.get(DAEMONSETS),
@@ -64,7 +63,7 @@ pub async fn run(context: Context) {
         informer.synced().await;
     }
     let this = Arc::clone(&reconciler);
-    worker::on_own_change(&reconciler.sets, &queue, move |change| {
+    handlers::on_own_change(&reconciler.sets, &queue, move |change| {
         if let Change::Deleted(set) = change {
             this.pods.forget(set);
             this.replaced.lock().retain(|(uid, _), _| uid != meta::uid(set));
@@ -72,7 +71,7 @@ pub async fn run(context: Context) {
     });
     let sets = reconciler.sets.clone();
     let to = queue.clone();
-    worker::on_later_change(&reconciler.nodes, move |change| {
+    handlers::on_later_change(&reconciler.nodes, move |change| {
         for set in sets.list() {
             let concerned = match &change {
                 Change::Applied { old: Some(old), new } => {
@@ -89,7 +88,7 @@ pub async fn run(context: Context) {
     reconciler.pods.watch(&reconciler.sets, DAEMONSETS.kind, &queue, |set, pod| {
         selector(set).is_ok_and(|s| s.matches(meta::labels(pod)))
     });
-    worker::run("daemonset", queue, WORKERS, |key| sync(&reconciler, key)).await;
+    Controller::with_queue("daemonset", queue).workers(workers).run(|key| sync(&reconciler, key)).await;
 }
 
 fn selector(set: &Value) -> Result<LabelSelector, Error> {
@@ -97,24 +96,24 @@ fn selector(set: &Value) -> Result<LabelSelector, Error> {
         .map_err(|e| Error::Object(format!("DaemonSet {}: spec.selector: {e}", meta::key(set))))
 }
 
-async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
+async fn sync(reconciler: &Reconciler, key: String) -> Result<Action, Error> {
     let (namespace, name) = meta::split_key(&key);
-    let Some(set) = reconciler.sets.get(namespace, name) else { return Ok(Next::Done) };
+    let Some(set) = reconciler.sets.get(namespace, name) else { return Ok(Action::AwaitChange) };
     let selector = selector(&set)?;
     if selector.is_empty() {
         let message = "This daemon set is selecting all pods. A non-empty selector is required.".to_owned();
         reconciler.events.record(&set, "Warning", "SelectingAll", message);
-        return Ok(Next::Done);
+        return Ok(Action::AwaitChange);
     }
     let (candidates, waiting) = reconciler.pods.candidates(&set);
     let claim = owners::claim(&set, candidates, |pod: &Pod| pod.is_selected_by(&selector));
     let pods = owners::apply(&reconciler.client, &set, DAEMONSETS, PODS, claim).await?;
     if let Some(left) = waiting {
-        return Ok(Next::After(left));
+        return Ok(Action::Requeue(left));
     }
     // The garbage collector deletes revisions and pods in any order, so no accurate status can be computed.
     if meta::deletion_timestamp(&set).is_some() {
-        return Ok(Next::Done);
+        return Ok(Action::AwaitChange);
     }
     let history = reconciler.history.of(&set, &selector).await?;
     let (current, collisions) = reconciler.history.ensure_revision(&set, &history).await?;
@@ -138,7 +137,7 @@ async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
     live.extend(pods.iter().filter_map(|pod| pod.labels.get(HASH_LABEL)).map(str::to_owned));
     reconciler.history.truncate(&set, &history, &live).await?;
     let next = [plan.next, wait].into_iter().flatten().min();
-    Ok(next.map_or(Next::Done, Next::After))
+    Ok(next.map_or(Action::AwaitChange, Action::Requeue))
 }
 
 impl Reconciler {

@@ -16,20 +16,17 @@ use apimachinery::selector::LabelSelector;
 use apimachinery::{meta, tree};
 use client::resource::{DEPLOYMENTS, PODS, REPLICASETS};
 use client::{Client, DeleteParams, Patch};
-use controller::{Informer, WorkQueue};
+use controller::{Action, Controller, Error, Informer, WorkQueue, ignore_not_found};
 use jiff::Timestamp;
 use serde_json::Value;
 
 use crate::context::Context;
-use crate::error::{Error, ignore_not_found};
 use crate::events::Events;
+use crate::handlers;
 use crate::index;
 use crate::owners;
-use crate::worker::{self, Next};
 
 use plan::{Observed, Plan, Step};
-
-const WORKERS: usize = 5;
 
 struct Reconciler {
     client: Client,
@@ -40,6 +37,7 @@ struct Reconciler {
 }
 
 pub async fn run(context: Context) {
+    let workers = usize::from(context.concurrent.concurrent_deployment_syncs);
     let reconciler = Arc::new(Reconciler {
         deployments: context.informers.get(DEPLOYMENTS),
         sets: context.informers.get(REPLICASETS),
@@ -52,14 +50,14 @@ pub async fn run(context: Context) {
         informer.synced().await;
     }
     watch(&reconciler, &queue);
-    worker::run("deployment", queue, WORKERS, |key| sync(&reconciler, key)).await;
+    Controller::with_queue("deployment", queue).workers(workers).run(|key| sync(&reconciler, key)).await;
 }
 
 fn watch(reconciler: &Arc<Reconciler>, queue: &WorkQueue<String>) {
-    worker::on_own_change(&reconciler.deployments, queue, |_| {});
+    handlers::on_own_change(&reconciler.deployments, queue, |_| {});
     let this = Arc::clone(reconciler);
     let to = queue.clone();
-    worker::on_later_change(&reconciler.sets, move |change| {
+    handlers::on_later_change(&reconciler.sets, move |change| {
         if let controller::Change::Applied { old: Some(old), .. } = &change {
             this.set_changed(old, &to);
         }
@@ -68,7 +66,7 @@ fn watch(reconciler: &Arc<Reconciler>, queue: &WorkQueue<String>) {
     // Only a Recreate rollout depends on pods: it waits until all old ones have terminated.
     let this = Arc::clone(reconciler);
     let to = queue.clone();
-    worker::on_later_change(&reconciler.pods, move |change| {
+    handlers::on_later_change(&reconciler.pods, move |change| {
         let pod = change.object();
         let ended = matches!(change, controller::Change::Deleted(_)) || crate::pods::is_finished(pod);
         if !ended {
@@ -105,9 +103,9 @@ fn selector(deployment: &Value) -> Result<LabelSelector, Error> {
         .map_err(|e| Error::Object(format!("Deployment {}: spec.selector: {e}", meta::key(deployment))))
 }
 
-async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
+async fn sync(reconciler: &Reconciler, key: String) -> Result<Action, Error> {
     let (namespace, name) = meta::split_key(&key);
-    let Some(deployment) = reconciler.deployments.get(namespace, name) else { return Ok(Next::Done) };
+    let Some(deployment) = reconciler.deployments.get(namespace, name) else { return Ok(Action::AwaitChange) };
     let selector = selector(&deployment)?;
     let claim = owners::claim(&deployment, index::candidates(&reconciler.sets, &deployment), |set| {
         selector.matches(meta::labels(set))
@@ -127,7 +125,7 @@ async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
 }
 
 impl Reconciler {
-    async fn apply(&self, deployment: &Value, plan: Plan) -> Result<Next, Error> {
+    async fn apply(&self, deployment: &Value, plan: Plan) -> Result<Action, Error> {
         let namespace = meta::namespace(deployment);
         let name = meta::name(deployment);
         for step in plan.steps {
@@ -152,7 +150,7 @@ impl Reconciler {
             }
             self.client.update_sub(DEPLOYMENTS, Some(namespace), name, "status", &new).await?;
         }
-        Ok(plan.next.map_or(Next::Done, Next::After))
+        Ok(plan.next.map_or(Action::AwaitChange, Action::Requeue))
     }
 
     async fn create(&self, deployment: &Value, set: &Value) -> Result<(), Error> {

@@ -12,22 +12,20 @@ use std::time::Duration;
 use apimachinery::{meta, tree};
 use client::resource::PODS;
 use client::{Client, Patch};
-use controller::{Change, Informer, WorkQueue};
+use controller::{Action, Change, Controller, Error, Informer, WorkQueue, ignore_not_found};
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::context::Context;
-use crate::error::{Error, ignore_not_found};
 use crate::events::Events;
+use crate::handlers;
 use crate::index::{self, Key};
 use crate::resource::{DEVICETAINTRULES, RESOURCECLAIMS, RESOURCESLICES};
-use crate::worker::{self, Next};
 use crate::{clock, devices, pods, taint_eviction};
 
 /// Changes are coalesced for this long, since the status of a rule takes a look at all that it selects.
 const STATUS_DELAY: Duration = Duration::from_secs(1);
-const WORKERS: usize = 8;
 const EVENT_REASON: &str = "DeviceTaintManagerEviction";
 
 struct Reconciler {
@@ -51,6 +49,7 @@ struct Reconciler {
 }
 
 pub async fn run(context: Context) {
+    let workers = usize::from(context.concurrent.concurrent_device_taint_eviction_syncs);
     let reconciler = Arc::new(Reconciler {
         pods: context.informers.get(PODS),
         claims: context.informers.get(RESOURCECLAIMS),
@@ -71,7 +70,7 @@ pub async fn run(context: Context) {
     let queue = reconciler.queue.clone();
     let this = Arc::clone(&reconciler);
     let to = queue.clone();
-    worker::on_change(&reconciler.slices, move |change| {
+    handlers::on_change(&reconciler.slices, move |change| {
         let was_evicting = matches!(&change, Change::Applied { old: Some(old), .. } if plan::is_evicting(old));
         if was_evicting || plan::is_evicting(change.object()) {
             let affected = index::find(&this.claims, Key::of_slice(change.object()));
@@ -79,9 +78,9 @@ pub async fn run(context: Context) {
         }
     });
     let this = Arc::clone(&reconciler);
-    worker::on_change(&reconciler.rules, move |change| this.rule_changed(&change));
+    handlers::on_change(&reconciler.rules, move |change| this.rule_changed(&change));
     let this = Arc::clone(&reconciler);
-    worker::on_change(&reconciler.claims, move |change| {
+    handlers::on_change(&reconciler.claims, move |change| {
         enqueue_consumers(&this.queue, change.object());
         this.enqueue_evicting_rules(std::slice::from_ref(change.object()));
         if let Change::Applied { old: Some(old), .. } = change {
@@ -90,7 +89,7 @@ pub async fn run(context: Context) {
     });
     let this = Arc::clone(&reconciler);
     let to = queue.clone();
-    worker::on_change(&reconciler.pods, move |change| match &change {
+    handlers::on_change(&reconciler.pods, move |change| match &change {
         Change::Deleted(pod) => {
             this.scheduled.lock().remove(meta::uid(pod));
             this.counted.lock().remove(meta::uid(pod));
@@ -102,7 +101,10 @@ pub async fn run(context: Context) {
             }
         }
     });
-    worker::run("device-taint-eviction-controller", queue, WORKERS, |key| sync(&reconciler, key)).await;
+    Controller::with_queue("device-taint-eviction-controller", queue)
+        .workers(workers)
+        .run(|key| sync(&reconciler, key))
+        .await;
 }
 
 fn enqueue_consumers(queue: &WorkQueue<String>, claim: &Value) {
@@ -162,9 +164,9 @@ impl Reconciler {
         }
     }
 
-    async fn write_rule_status(&self, name: &str) -> Result<Next, Error> {
+    async fn write_rule_status(&self, name: &str) -> Result<Action, Error> {
         self.coalescing.lock().remove(name);
-        let Some(rule) = self.rules.get("", name) else { return Ok(Next::Done) };
+        let Some(rule) = self.rules.get("", name) else { return Ok(Action::AwaitChange) };
         let is_running = |namespace: &str, consumer: &Value| {
             let pod = self.pods.get(namespace, tree::str_at(consumer, &["name"]));
             pod.is_some_and(|pod| consumer["uid"] == meta::uid(&pod) && is_evictable(&pod))
@@ -178,16 +180,18 @@ impl Reconciler {
             let patch = Patch::Strategic(patch);
             ignore_not_found(self.client.patch(DEVICETAINTRULES, None, name, Some("status"), &patch).await)?;
         }
-        Ok(Next::Done)
+        Ok(Action::AwaitChange)
     }
 }
 
-async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
+async fn sync(reconciler: &Reconciler, key: String) -> Result<Action, Error> {
     let (namespace, name) = meta::split_key(&key);
     if namespace.is_empty() {
         return reconciler.write_rule_status(name).await;
     }
-    let Some(pod) = reconciler.pods.get(namespace, name).filter(|pod| is_evictable(pod)) else { return Ok(Next::Done) };
+    let Some(pod) = reconciler.pods.get(namespace, name).filter(|pod| is_evictable(pod)) else {
+        return Ok(Action::AwaitChange);
+    };
     let uid = meta::uid(&pod);
     let now = Timestamp::now();
     let reserved = reconciler.reserved_for(&pod);
@@ -203,11 +207,11 @@ async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
         if reconciler.scheduled.lock().remove(uid).is_some() {
             reconciler.events.record(&pod, "Normal", EVENT_REASON, "Cancelling deletion".to_owned());
         }
-        return Ok(Next::Done);
+        return Ok(Action::AwaitChange);
     };
     let due = *reconciler.scheduled.lock().entry(uid.to_owned()).and_modify(|at| *at = due.min(*at)).or_insert(due);
     if due > now {
-        return Ok(Next::After(clock::until(now, due)));
+        return Ok(Action::Requeue(clock::until(now, due)));
     }
     reconciler.events.record(&pod, "Normal", EVENT_REASON, "Marking for deletion".to_owned());
     let detail = "Device Taint manager: deleting due to NoExecute taint";
@@ -222,5 +226,5 @@ async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
         }
     }
     reconciler.enqueue_evicting_rules(&reserved);
-    Ok(Next::Done)
+    Ok(Action::AwaitChange)
 }

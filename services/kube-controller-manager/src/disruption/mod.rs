@@ -12,19 +12,18 @@ use apimachinery::selector::LabelSelector;
 use apimachinery::{meta, time, tree};
 use client::resource::{DEPLOYMENTS, PODS, REPLICASETS};
 use client::{Client, Patch};
-use controller::{Change, Informer, WorkQueue};
+use controller::{Action, Change, Controller, Error, Informer, WorkQueue, ignore_not_found};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use crate::context::Context;
-use crate::error::{Error, ignore_not_found};
 use crate::events::Events;
+use crate::handlers;
 use crate::index;
 use crate::object::Object as _;
 use crate::pods::{self, Pod};
 use crate::resource::{PODDISRUPTIONBUDGETS, REPLICATIONCONTROLLERS, STATEFULSETS};
 use crate::resources::Resources;
-use crate::worker::{self, Next};
 
 use plan::Scale;
 
@@ -41,6 +40,7 @@ struct Reconciler {
 }
 
 pub async fn run(context: Context) {
+    let workers = usize::from(context.concurrent.concurrent_disruption_syncs);
     let reconciler = Arc::new(Reconciler {
         budgets: context.informers.get(PODDISRUPTIONBUDGETS),
         pods: context.informers.get(PODS),
@@ -64,11 +64,11 @@ pub async fn run(context: Context) {
     let queue = WorkQueue::new();
     let stale = WorkQueue::new();
     let to = queue.clone();
-    worker::on_change(&reconciler.budgets, move |change| to.add(meta::key(change.object())));
+    handlers::on_change(&reconciler.budgets, move |change| to.add(meta::key(change.object())));
     let this = Arc::clone(&reconciler);
     let to = queue.clone();
     let to_stale = stale.clone();
-    worker::on_change(&reconciler.pods, move |change| {
+    handlers::on_change(&reconciler.pods, move |change| {
         if plan::stale_in(change.object(), Timestamp::now()).is_some() {
             to_stale.add(meta::key(change.object()));
         }
@@ -89,7 +89,7 @@ pub async fn run(context: Context) {
     for informer in workloads {
         let budgets = reconciler.budgets.clone();
         let to = queue.clone();
-        worker::on_change(informer, move |change| {
+        handlers::on_change(informer, move |change| {
             let Change::Applied { old: Some(old), new } = &change else { return };
             if old["spec"]["replicas"] != new["spec"]["replicas"] {
                 let concerned = budgets.list_namespace(meta::namespace(new)).into_iter();
@@ -98,19 +98,19 @@ pub async fn run(context: Context) {
         });
     }
     tokio::join!(
-        worker::run("disruption", queue, 4, |key| sync(&reconciler, key)),
-        worker::run("disruption-spared", stale, 1, |key| clear_stale_condition(&reconciler, key)),
+        Controller::with_queue("disruption", queue).workers(workers).run(|key| sync(&reconciler, key)),
+        Controller::with_queue("stale_pod_disruption", stale).run(|key| clear_stale_condition(&reconciler, key)),
     );
 }
 
 /// Resets a stale DisruptionTarget condition on a pod that was never deleted.
-async fn clear_stale_condition(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
+async fn clear_stale_condition(reconciler: &Reconciler, key: String) -> Result<Action, Error> {
     let (namespace, name) = meta::split_key(&key);
-    let Some(pod) = reconciler.pods.get(namespace, name) else { return Ok(Next::Done) };
+    let Some(pod) = reconciler.pods.get(namespace, name) else { return Ok(Action::AwaitChange) };
     let now = Timestamp::now();
     match plan::stale_in(&pod, now) {
-        None => return Ok(Next::Done),
-        Some(left) if !left.is_zero() => return Ok(Next::After(left)),
+        None => return Ok(Action::AwaitChange),
+        Some(left) if !left.is_zero() => return Ok(Action::Requeue(left)),
         Some(_) => {}
     }
     let condition = json!({"type": "DisruptionTarget", "status": "False", "reason": null, "message": null,
@@ -118,7 +118,7 @@ async fn clear_stale_condition(reconciler: &Reconciler, key: String) -> Result<N
     let metadata = json!({"uid": meta::uid(&pod), "resourceVersion": meta::resource_version(&pod)});
     let patch = Patch::Strategic(json!({"metadata": metadata, "status": {"conditions": [condition]}}));
     ignore_not_found(reconciler.client.patch(PODS, Some(namespace), name, Some("status"), &patch).await)?;
-    Ok(Next::Done)
+    Ok(Action::AwaitChange)
 }
 
 /// Tells whether a pod update is irrelevant to budgets.
@@ -129,11 +129,11 @@ fn is_irrelevant_update(old: &Value, new: &Value) -> bool {
         && meta::owner_references(old) == meta::owner_references(new)
 }
 
-async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
+async fn sync(reconciler: &Reconciler, key: String) -> Result<Action, Error> {
     let (namespace, name) = meta::split_key(&key);
-    let Some(budget) = reconciler.budgets.get(namespace, name) else { return Ok(Next::Done) };
+    let Some(budget) = reconciler.budgets.get(namespace, name) else { return Ok(Action::AwaitChange) };
     if meta::deletion_timestamp(&budget).is_some() {
-        return Ok(Next::Done);
+        return Ok(Action::AwaitChange);
     }
     let selector = selector(&budget)?;
     let mut pods = index::selected::<Pod>(&reconciler.pods, namespace, &selector);
@@ -160,7 +160,7 @@ async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
         new["status"] = status;
         reconciler.client.update_sub(PODDISRUPTIONBUDGETS, Some(namespace), name, "status", &new).await?;
     }
-    Ok(plan.next.map_or(Next::Done, Next::After))
+    Ok(plan.next.map_or(Action::AwaitChange, Action::Requeue))
 }
 
 fn selector(budget: &Value) -> Result<LabelSelector, Error> {

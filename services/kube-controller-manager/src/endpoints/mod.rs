@@ -5,16 +5,16 @@ mod plan;
 use apimachinery::{meta, time};
 use client::resource::{ENDPOINTS, PODS, SERVICES};
 use client::{Client, DeleteParams};
-use controller::WorkQueue;
+use controller::{Action, Controller, Error, WorkQueue, ignore_not_found};
 use jiff::Timestamp;
 use serde_json::Value;
 
 use crate::context::Context;
-use crate::error::{Error, ignore_not_found};
+use crate::handlers;
 use crate::services;
-use crate::worker::{self, Next};
 
 pub async fn run(context: Context) {
+    let workers = usize::from(context.concurrent.concurrent_endpoint_syncs);
     let all = context.informers.get(SERVICES);
     let pods = context.informers.get(PODS);
     let endpoints = context.informers.get(ENDPOINTS);
@@ -24,7 +24,7 @@ pub async fn run(context: Context) {
     let queue = WorkQueue::new();
     services::watch(&all, &pods, &queue);
     let (services, to) = (all.clone(), queue.clone());
-    worker::on_later_change(&endpoints, move |change| {
+    handlers::on_later_change(&endpoints, move |change| {
         let found = change.object();
         if plan::is_managed(found) || services.get(meta::namespace(found), meta::name(found)).is_some() {
             to.add(meta::key(found));
@@ -37,17 +37,17 @@ pub async fn run(context: Context) {
         .iter()
         .filter(|found| plan::is_managed(found) || plan::may_be_left_over(found, start))
         .for_each(|found| queue.add_with_low_priority(meta::key(&found)));
-    let sync = async |key: String| -> Result<Next, Error> {
+    let sync = async |key: String| -> Result<Action, Error> {
         let (namespace, name) = meta::split_key(&key);
         let found = endpoints.get(namespace, name);
         let Some(service) = all.get(namespace, name) else {
             if let Some(found) = found {
                 delete_without_service(&context.client, &found).await?;
             }
-            return Ok(Next::Done);
+            return Ok(Action::AwaitChange);
         };
         if !services::is_managed(&service) || meta::deletion_timestamp(&service).is_some() {
-            return Ok(Next::Done);
+            return Ok(Action::AwaitChange);
         }
         let now = time::rfc3339(Timestamp::now());
         let desired = plan::endpoints(&service, &services::pods_of(&service, &pods), found.as_deref(), &now);
@@ -60,9 +60,9 @@ pub async fn run(context: Context) {
                 context.client.update(ENDPOINTS, Some(namespace), name, &desired).await?;
             }
         }
-        Ok(Next::Done)
+        Ok(Action::AwaitChange)
     };
-    worker::run("endpoints", queue, 5, sync).await;
+    Controller::with_queue("endpoint", queue).workers(workers).run(sync).await;
 }
 
 /// Endpoints have no owner reference. They are deleted with their Service regardless of who created them. Nobody would

@@ -11,18 +11,15 @@ use std::time::Instant;
 use apimachinery::{meta, time};
 use client::resource::{ENDPOINTSLICES, NODES, PODS, SERVICES};
 use client::{Client, DeleteParams};
-use controller::{Change, Informer, WorkQueue};
+use controller::{Action, Change, Controller, Error, Informer, WorkQueue, ignore_not_found};
 use jiff::Timestamp;
 use serde_json::Value;
 
 use crate::context::Context;
-use crate::error::{Error, ignore_not_found};
 use crate::expectations::Expectations;
+use crate::handlers;
 use crate::pods::Pod;
 use crate::services;
-use crate::worker::{self, Next};
-
-const WORKERS: usize = 5;
 
 struct Reconciler {
     client: Client,
@@ -35,6 +32,7 @@ struct Reconciler {
 }
 
 pub async fn run(context: Context) {
+    let workers = usize::from(context.concurrent.concurrent_service_endpoint_syncs);
     let reconciler = Arc::new(Reconciler {
         services: context.informers.get(SERVICES),
         pods: context.informers.get(PODS),
@@ -50,7 +48,7 @@ pub async fn run(context: Context) {
     services::watch(&reconciler.services, &reconciler.pods, &queue);
     let this = Arc::clone(&reconciler);
     let to = queue.clone();
-    worker::on_later_change(&reconciler.slices, move |change| {
+    handlers::on_later_change(&reconciler.slices, move |change| {
         match &change {
             Change::Applied { new, .. } => this.expectations.observe(new),
             Change::Deleted(slice) => this.expectations.remove(meta::uid(slice)),
@@ -59,20 +57,20 @@ pub async fn run(context: Context) {
             to.add(service);
         }
     });
-    worker::run("endpointslice", queue, WORKERS, |key| sync(&reconciler, key)).await;
+    Controller::with_queue("endpoint_slice", queue).workers(workers).run(|key| sync(&reconciler, key)).await;
 }
 
-async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
+async fn sync(reconciler: &Reconciler, key: String) -> Result<Action, Error> {
     let (namespace, name) = meta::split_key(&key);
     let Some(service) = reconciler.services.get(namespace, name) else {
         reconciler.expectations.forget(&key);
-        return Ok(Next::Done);
+        return Ok(Action::AwaitChange);
     };
     if !services::is_managed(&service) || meta::deletion_timestamp(&service).is_some() {
-        return Ok(Next::Done);
+        return Ok(Action::AwaitChange);
     }
     if let Some(left) = reconciler.expectations.pending(&key, Instant::now()) {
-        return Ok(Next::After(left));
+        return Ok(Action::Requeue(left));
     }
     let pods = services::pods_of(&service, &reconciler.pods);
     let existing = reconciler.existing(&service);
@@ -80,7 +78,7 @@ async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
     for change in plan::plan(&service, &pods, &existing, &zones, &time::rfc3339(Timestamp::now())) {
         reconciler.apply(&key, namespace, change).await?;
     }
-    Ok(Next::Done)
+    Ok(Action::AwaitChange)
 }
 
 impl Reconciler {

@@ -7,12 +7,11 @@ use std::sync::Arc;
 use apimachinery::meta;
 use client::resource::{ENDPOINTS, ENDPOINTSLICES, SERVICES};
 use client::{Client, DeleteParams};
-use controller::{Informer, WorkQueue};
+use controller::{Action, Controller, Error, Informer, WorkQueue, ignore_not_found};
 
 use crate::context::Context;
-use crate::error::{Error, ignore_not_found};
+use crate::handlers;
 use crate::index::{self, Key};
-use crate::worker::{self, Next};
 
 use plan::Change;
 
@@ -24,6 +23,7 @@ struct Reconciler {
 }
 
 pub async fn run(context: Context) {
+    let workers = usize::from(context.concurrent.mirroring_concurrent_service_endpoint_syncs);
     let reconciler = Arc::new(Reconciler {
         endpoints: context.informers.get(ENDPOINTS),
         services: context.informers.get(SERVICES),
@@ -36,18 +36,18 @@ pub async fn run(context: Context) {
     }
     for informer in [&reconciler.endpoints, &reconciler.services] {
         let to = queue.clone();
-        worker::on_change(informer, move |change| to.add(meta::key(change.object())));
+        handlers::on_change(informer, move |change| to.add(meta::key(change.object())));
     }
     let to = queue.clone();
-    worker::on_change(&reconciler.slices, move |change| {
+    handlers::on_change(&reconciler.slices, move |change| {
         if let Some(service) = plan::service_of(change.object()) {
             to.add(service);
         }
     });
-    worker::run("endpointslice-mirroring", queue, 5, |key| sync(&reconciler, key)).await;
+    Controller::with_queue("endpoint_slice_mirroring", queue).workers(workers).run(|key| sync(&reconciler, key)).await;
 }
 
-async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
+async fn sync(reconciler: &Reconciler, key: String) -> Result<Action, Error> {
     let (namespace, name) = meta::split_key(&key);
     let mut existing: Vec<_> =
         index::find(&reconciler.slices, Key::Label(namespace, plan::SERVICE_NAME, name)).collect();
@@ -71,5 +71,5 @@ async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
             }
         }
     }
-    Ok(Next::Done)
+    Ok(Action::AwaitChange)
 }

@@ -2,22 +2,22 @@
 
 use apimachinery::{meta, tree};
 use client::resource::{PERSISTENTVOLUMECLAIMS, PODS};
-use controller::{Change, WorkQueue};
+use controller::{Action, Change, Controller, Error, WorkQueue};
 use serde_json::{Value, json};
 
 use crate::context::Context;
-use crate::error::Error;
+use crate::handlers;
 use crate::pods;
-use crate::worker::{self, Next};
 
 pub async fn run(context: Context) {
+    let workers = usize::from(context.concurrent.concurrent_ephemeralvolume_syncs);
     let claims = context.informers.get(PERSISTENTVOLUMECLAIMS);
     let all = context.informers.get(PODS);
     claims.synced().await;
     all.synced().await;
     let queue = WorkQueue::new();
     let to = queue.clone();
-    worker::on_change(&all, move |change| {
+    handlers::on_change(&all, move |change| {
         if let Change::Applied { old: None, new } = &change
             && !desired_claims(new).is_empty()
         {
@@ -25,16 +25,18 @@ pub async fn run(context: Context) {
         }
     });
     let to = queue.clone();
-    worker::on_change(&claims, move |change| {
+    handlers::on_change(&claims, move |change| {
         if let Change::Deleted(claim) = &change
             && let Some(pod) = meta::controller_of(claim).filter(|owner| owner["kind"] == "Pod")
         {
             to.add(format!("{}/{}", meta::namespace(claim), tree::str_at(pod, &["name"])));
         }
     });
-    let sync = async |key: String| -> Result<Next, Error> {
+    let sync = async |key: String| -> Result<Action, Error> {
         let (namespace, name) = meta::split_key(&key);
-        let Some(pod) = all.get(namespace, name).filter(|pod| pods::is_active(pod)) else { return Ok(Next::Done) };
+        let Some(pod) = all.get(namespace, name).filter(|pod| pods::is_active(pod)) else {
+            return Ok(Action::AwaitChange);
+        };
         for claim in desired_claims(&pod) {
             match claims.get(namespace, meta::name(&claim)) {
                 Some(found) if meta::is_controlled_by(&found, &pod) => {}
@@ -58,9 +60,9 @@ pub async fn run(context: Context) {
                 },
             }
         }
-        Ok(Next::Done)
+        Ok(Action::AwaitChange)
     };
-    worker::run("ephemeral-volume", queue, 2, sync).await;
+    Controller::with_queue("ephemeral_volume", queue).workers(workers).run(sync).await;
 }
 
 /// Builds the PVCs for a pod's ephemeral volumes.

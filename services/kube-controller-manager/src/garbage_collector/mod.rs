@@ -14,22 +14,19 @@ use std::time::Duration;
 
 use apimachinery::meta;
 use client::{Client, DeleteParams, Patch, Resource};
-use controller::{Change, WorkQueue};
+use controller::{Action, Change, Controller, Error, WorkQueue, ignore_not_found};
 use daemon::task;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tracing::{debug, info};
 
 use crate::context::Context;
-use crate::error::{Error, ignore_not_found};
 use crate::events::Events;
 use crate::resources::Resources;
-use crate::worker::{self, Next};
 
 use graph::{FOREGROUND, Graph, Identity, Node, ORPHAN, Owner, Work};
 use plan::{Decision, OwnerState};
 
-const WORKERS: usize = 8;
 /// As upstream, collection starts without a resource that cannot be listed, such as one with a dead conversion webhook.
 const INITIAL_SYNC_TIMEOUT: Duration = Duration::from_secs(30);
 /// Recheck interval for an existing owner whose kind cannot be watched.
@@ -62,6 +59,7 @@ impl fmt::Display for Work {
 }
 
 pub async fn run(context: Context) {
+    let workers = usize::from(context.concurrent.concurrent_gc_syncs);
     context.resources.start().await;
     let collector = Arc::new(Collector {
         client: context.client,
@@ -94,7 +92,10 @@ pub async fn run(context: Context) {
         informer.iter().for_each(|object| collector.observe(&object));
     }
     info!("the initial sync has ended");
-    worker::run("garbage-collector", collector.queue.clone(), WORKERS, |work| collector.process(work)).await;
+    Controller::with_queue("garbage_collector_attempt_to_delete", collector.queue.clone())
+        .workers(workers)
+        .run(|work| collector.process(work))
+        .await;
 }
 
 impl Collector {
@@ -119,7 +120,7 @@ impl Collector {
         self.enqueue(work);
     }
 
-    async fn process(&self, work: Work) -> Result<Next, Error> {
+    async fn process(&self, work: Work) -> Result<Action, Error> {
         match work {
             Work::Delete(uid) => self.attempt_to_delete(&uid).await,
             Work::Orphan(uid) => self.attempt_to_orphan(&uid).await,
@@ -154,32 +155,32 @@ impl Collector {
         })
     }
 
-    async fn attempt_to_delete(&self, uid: &str) -> Result<Next, Error> {
-        let Some(node) = self.graph.lock().node(uid).cloned() else { return Ok(Next::Done) };
+    async fn attempt_to_delete(&self, uid: &str) -> Result<Action, Error> {
+        let Some(node) = self.graph.lock().node(uid).cloned() else { return Ok(Action::AwaitChange) };
         if node.seen && node.being_deleted && !node.deleting_dependents {
-            return Ok(Next::Done);
+            return Ok(Action::AwaitChange);
         }
         // An object without owners that is not in foreground deletion needs no lookup.
         if node.seen && node.owners.is_empty() && !node.deleting_dependents {
-            return Ok(Next::Done);
+            return Ok(Action::AwaitChange);
         }
         let live = match self.look_up(&node.identity).await? {
             Lookup::Live(live) => live,
             Lookup::Missing(identity) => {
                 self.missing(&identity);
-                return Ok(Next::Done);
+                return Ok(Action::AwaitChange);
             }
-            Lookup::Unresolvable => return Ok(Next::Done),
+            Lookup::Unresolvable => return Ok(Action::AwaitChange),
         };
         if !node.seen {
-            return Ok(Next::After(UNWATCHED_OWNER_RECHECK));
+            return Ok(Action::Requeue(UNWATCHED_OWNER_RECHECK));
         }
         if meta::deletion_timestamp(&live).is_some() {
             // If the graph has not observed the foreground deletion yet, it enqueues the object again when it does.
             return if node.deleting_dependents && graph::waits_for_dependents(&live) {
                 self.finish_foreground(&node, &live).await
             } else {
-                Ok(Next::Done)
+                Ok(Action::AwaitChange)
             };
         }
         let mut states = Vec::new();
@@ -192,7 +193,7 @@ impl Collector {
             plan::decide(&live, &states, &graph.dependents(uid))
         };
         self.apply(&node, &live, decision).await?;
-        Ok(Next::Done)
+        Ok(Action::AwaitChange)
     }
 
     async fn apply(&self, node: &Node, live: &Value, decision: Decision) -> Result<(), Error> {
@@ -263,7 +264,7 @@ impl Collector {
     }
 
     /// Removes the foregroundDeletion finalizer if no dependent blocks it, or else enqueues the blocking dependents.
-    async fn finish_foreground(&self, node: &Node, live: &Value) -> Result<Next, Error> {
+    async fn finish_foreground(&self, node: &Node, live: &Value) -> Result<Action, Error> {
         let blocking: Vec<Work> = {
             let graph = self.graph.lock();
             let dependents = graph.dependents(&node.identity.uid);
@@ -276,7 +277,7 @@ impl Collector {
         };
         if blocking.is_empty() {
             self.patch(&node.identity, plan::without_finalizer(live, FOREGROUND)).await?;
-            return Ok(Next::Done);
+            return Ok(Action::AwaitChange);
         }
         let waiting = |work: &Work| {
             let Work::Delete(uid) = work else { return false };
@@ -284,16 +285,16 @@ impl Collector {
         };
         let work: Vec<Work> = blocking.into_iter().filter(|work| !waiting(work)).collect();
         self.enqueue(work);
-        Ok(Next::Done)
+        Ok(Action::AwaitChange)
     }
 
-    async fn attempt_to_orphan(&self, uid: &str) -> Result<Next, Error> {
+    async fn attempt_to_orphan(&self, uid: &str) -> Result<Action, Error> {
         for informer in self.resources.watched() {
             informer.by_owner_uid(uid).iter().for_each(|object| self.observe(object));
         }
         let (node, dependents) = {
             let graph = self.graph.lock();
-            let Some(node) = graph.node(uid).cloned() else { return Ok(Next::Done) };
+            let Some(node) = graph.node(uid).cloned() else { return Ok(Action::AwaitChange) };
             (node, graph.dependents(uid).into_iter().map(|n| Arc::clone(&n.identity)).collect::<Vec<_>>())
         };
         for dependent in dependents {
@@ -308,7 +309,7 @@ impl Collector {
         {
             self.patch(&node.identity, plan::without_finalizer(&live, ORPHAN)).await?;
         }
-        Ok(Next::Done)
+        Ok(Action::AwaitChange)
     }
 
     async fn patch(&self, identity: &Identity, patch: Value) -> Result<(), Error> {

@@ -17,21 +17,20 @@ use apimachinery::selector::LabelSelector;
 use apimachinery::{meta, tree};
 use client::resource::PODS;
 use client::{Client, Resource};
-use controller::{Change, Informer, WorkQueue};
+use controller::{Action, Change, Controller, Error, Informer, WorkQueue};
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use serde_json::Value;
 
 use crate::config::HpaConfig;
 use crate::context::Context;
-use crate::error::Error;
 use crate::events::Events;
+use crate::handlers;
 use crate::index;
 use crate::object;
 use crate::pods::Pod;
 use crate::resource::HORIZONTALPODAUTOSCALERS;
 use crate::resources::Resources;
-use crate::worker::{self, Next};
 use crate::written::Written;
 
 use behavior::History;
@@ -54,6 +53,7 @@ struct Reconciler {
 }
 
 pub async fn run(context: Context) {
+    let workers = usize::from(context.concurrent.concurrent_horizontal_pod_autoscaler_syncs);
     let reconciler = Arc::new(Reconciler {
         autoscalers: context.informers.get(HORIZONTALPODAUTOSCALERS),
         pods: context.informers.get(PODS),
@@ -70,7 +70,7 @@ pub async fn run(context: Context) {
     let queue = WorkQueue::new();
     let this = Arc::clone(&reconciler);
     let to = queue.clone();
-    worker::on_change(&reconciler.autoscalers, move |change| match &change {
+    handlers::on_change(&reconciler.autoscalers, move |change| match &change {
         Change::Deleted(hpa) => {
             this.histories.lock().remove(meta::uid(hpa));
             this.written.forget(hpa);
@@ -79,14 +79,14 @@ pub async fn run(context: Context) {
         Change::Applied { old: Some(old), new } if old["spec"] == new["spec"] => {}
         Change::Applied { new, .. } => to.add(meta::key(new)),
     });
-    worker::run("horizontal-pod-autoscaler", queue, 5, |key| sync(&reconciler, key)).await;
+    Controller::with_queue("horizontalpodautoscaler", queue).workers(workers).run(|key| sync(&reconciler, key)).await;
 }
 
-async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
+async fn sync(reconciler: &Reconciler, key: String) -> Result<Action, Error> {
     let (namespace, name) = meta::split_key(&key);
-    let Some(hpa) = reconciler.autoscalers.get(namespace, name) else { return Ok(Next::Done) };
+    let Some(hpa) = reconciler.autoscalers.get(namespace, name) else { return Ok(Action::AwaitChange) };
     if reconciler.written.is_stale(&hpa) {
-        return Ok(Next::After(reconciler.settings.period));
+        return Ok(Action::Requeue(reconciler.settings.period));
     }
     let mut hpa = Value::clone(&hpa);
     let now = Timestamp::now();
@@ -107,7 +107,7 @@ async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
     if let Some(status) = plan::status(&hpa, current, &decision, now) {
         reconciler.write_status(&mut hpa, status).await?;
     }
-    Ok(Next::After(reconciler.settings.period))
+    Ok(Action::Requeue(reconciler.settings.period))
 }
 
 impl Reconciler {

@@ -14,22 +14,19 @@ use apimachinery::selector::LabelSelector;
 use apimachinery::{meta, tree};
 use client::resource::PODS;
 use client::{Client, Patch};
-use controller::{Change, Informer, WorkQueue};
+use controller::{Action, Change, Controller, Error, Informer, WorkQueue, ignore_not_found};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use crate::context::Context;
-use crate::error::{Error, ignore_not_found};
 use crate::events::Events;
+use crate::handlers;
 use crate::object::Object;
 use crate::pod_control::{PodControl, send_all};
 use crate::pods::{self, JOB_TRACKING, Pod};
 use crate::resource::JOBS;
-use crate::worker::{self, Next};
 use crate::written::Written;
 use crate::{index, owners};
-
-const WORKERS: usize = 5;
 
 struct Reconciler {
     client: Client,
@@ -41,6 +38,7 @@ struct Reconciler {
 }
 
 pub async fn run(context: Context) {
+    let workers = usize::from(context.concurrent.concurrent_job_syncs);
     let reconciler = Arc::new(Reconciler {
         jobs: context.informers.get(JOBS),
         pods: PodControl::new(&context),
@@ -54,7 +52,7 @@ pub async fn run(context: Context) {
     reconciler.pods.pods().synced().await;
     let this = Arc::clone(&reconciler);
     let lost = orphans.clone();
-    worker::on_own_change(&reconciler.jobs, &queue, move |change| {
+    handlers::on_own_change(&reconciler.jobs, &queue, move |change| {
         if let Change::Deleted(job) = change {
             this.pods.forget(job);
             this.written.forget(job);
@@ -64,7 +62,7 @@ pub async fn run(context: Context) {
     });
     let this = Arc::clone(&reconciler);
     let lost = orphans.clone();
-    worker::on_change(reconciler.pods.pods(), move |change| {
+    handlers::on_change(reconciler.pods.pods(), move |change| {
         if let Change::Applied { new, .. } = &change
             && pods::is_tracked(new)
             && this.job_of(new).is_none()
@@ -76,8 +74,8 @@ pub async fn run(context: Context) {
         selector(job).is_ok_and(|s| s.matches(meta::labels(pod)))
     });
     tokio::join!(
-        worker::run("job", queue, WORKERS, |key| sync(&reconciler, key)),
-        worker::run("job-orphans", orphans, 1, |key| sync_orphan(&reconciler, key)),
+        Controller::with_queue("job", queue).workers(workers).run(|key| sync(&reconciler, key)),
+        Controller::with_queue("job_orphan_pod", orphans).run(|key| sync_orphan(&reconciler, key)),
     );
 }
 
@@ -86,22 +84,22 @@ fn selector(job: &Value) -> Result<LabelSelector, Error> {
         .map_err(|e| Error::Object(format!("Job {}: spec.selector: {e}", meta::key(job))))
 }
 
-async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
+async fn sync(reconciler: &Reconciler, key: String) -> Result<Action, Error> {
     let (namespace, name) = meta::split_key(&key);
-    let Some(job) = reconciler.jobs.get(namespace, name) else { return Ok(Next::Done) };
+    let Some(job) = reconciler.jobs.get(namespace, name) else { return Ok(Action::AwaitChange) };
     if plan::is_managed_externally(&job) {
-        return Ok(Next::Done);
+        return Ok(Action::AwaitChange);
     }
     if reconciler.written.is_stale(&job) {
         // The key is enqueued again when the informer observes our write.
-        return Ok(Next::Done);
+        return Ok(Action::AwaitChange);
     }
     let selector = selector(&job)?;
     let (candidates, waiting) = reconciler.pods.candidates(&job);
     let claim = owners::claim(&job, candidates, |pod: &Pod| pod.is_selected_by(&selector));
     let pods = owners::apply(&reconciler.client, &job, JOBS, PODS, claim).await?;
     if let Some(left) = waiting {
-        return Ok(Next::After(left));
+        return Ok(Action::Requeue(left));
     }
     let plan = plan::plan(&job, &pods, Timestamp::now());
     send_all(plan.untrack.iter().map(|pod| reconciler.release(&**pod)).collect()).await?;
@@ -118,25 +116,25 @@ async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
     }
     send_all(plan.release.iter().map(|pod| reconciler.release(&**pod)).collect()).await?;
     deleted.and(created)?;
-    Ok(plan.next.map_or(Next::Done, Next::After))
+    Ok(plan.next.map_or(Action::AwaitChange, Action::Requeue))
 }
 
 /// Removes the tracking finalizer from a pod whose Job no longer exists.
-async fn sync_orphan(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
+async fn sync_orphan(reconciler: &Reconciler, key: String) -> Result<Action, Error> {
     let (namespace, name) = meta::split_key(&key);
-    let Some(pod) = reconciler.pods.pods().get(namespace, name) else { return Ok(Next::Done) };
+    let Some(pod) = reconciler.pods.pods().get(namespace, name) else { return Ok(Action::AwaitChange) };
     if !pods::is_tracked(&pod) || reconciler.job_of(&pod).is_some() {
-        return Ok(Next::Done);
+        return Ok(Action::AwaitChange);
     }
     if let Some(owner) = meta::controller_of(&pod) {
         // The Job may not be cached yet.
         let job = reconciler.client.get(JOBS, Some(namespace), tree::str_at(owner, &["name"])).await;
         if ignore_not_found(job)?.is_some_and(|job| job["metadata"]["uid"] == owner["uid"]) {
-            return Ok(Next::Done);
+            return Ok(Action::AwaitChange);
         }
     }
     reconciler.release(&*pod).await?;
-    Ok(Next::Done)
+    Ok(Action::AwaitChange)
 }
 
 impl Reconciler {

@@ -11,17 +11,16 @@ use std::sync::Arc;
 use apimachinery::meta;
 use client::resource::{CONFIGMAPS, PODS, SECRETS, SERVICEACCOUNTS};
 use client::{Client, DeleteParams, ListParams, Patch};
-use controller::{Informer, WorkQueue};
+use controller::{Action, Controller, Error, Informer, WorkQueue, ignore_not_found};
 use jiff::Timestamp;
 use serde_json::json;
 
 use self::plan::Step;
 use crate::clock;
 use crate::context::Context;
-use crate::error::{Error, ignore_not_found};
+use crate::handlers;
 use crate::index::{self, Key};
 use crate::trim::LEGACY_TOKEN_TRACKING;
-use crate::worker::{self, Next};
 
 struct Reconciler {
     client: Client,
@@ -45,37 +44,37 @@ pub async fn run(context: Context) {
     }
     let queue = WorkQueue::new();
     let to = queue.clone();
-    worker::on_change(&reconciler.secrets, move |change| {
+    handlers::on_change(&reconciler.secrets, move |change| {
         if plan::is_token(change.object()) {
             to.add(meta::key(change.object()));
         }
     });
     let this = Arc::clone(&reconciler);
     let to = queue.clone();
-    worker::on_change(&reconciler.config_maps, move |change| {
+    handlers::on_change(&reconciler.config_maps, move |change| {
         if meta::name(change.object()) == LEGACY_TOKEN_TRACKING && meta::namespace(change.object()) == plan::NAMESPACE {
             index::find(&this.secrets, Key::AccountToken).for_each(|secret| to.add(meta::key(&secret)));
         }
     });
-    worker::run("legacy-service-account-token-cleaner", queue, 1, |key| sync(&reconciler, key)).await;
+    Controller::with_queue("legacy-service-account-token-cleaner", queue).run(|key| sync(&reconciler, key)).await;
 }
 
-async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
+async fn sync(reconciler: &Reconciler, key: String) -> Result<Action, Error> {
     let (namespace, name) = meta::split_key(&key);
     let Some(tracking) = reconciler.config_maps.get(plan::NAMESPACE, LEGACY_TOKEN_TRACKING) else {
-        return Ok(Next::Done);
+        return Ok(Action::AwaitChange);
     };
     let Some(secret) = reconciler.secrets.get(namespace, name).filter(|s| plan::is_token(s)) else {
-        return Ok(Next::Done);
+        return Ok(Action::AwaitChange);
     };
     let account = reconciler.accounts.get(namespace, plan::account_of(&secret));
     let now = Timestamp::now();
     match plan::plan(&secret, account.as_deref(), &tracking, reconciler.period, now) {
-        Step::Nothing => return Ok(Next::Done),
-        Step::WaitUntil(then) => return Ok(Next::After(clock::until(now, then))),
+        Step::Nothing => return Ok(Action::AwaitChange),
+        Step::WaitUntil(then) => return Ok(Action::Requeue(clock::until(now, then))),
         Step::Invalidate | Step::Delete if reconciler.is_mounted(namespace, name).await? => {
             // This controller does not watch pods, so check again tomorrow.
-            return Ok(Next::After(clock::until(now, clock::plus(now, plan::DAY))));
+            return Ok(Action::Requeue(clock::until(now, clock::plus(now, plan::DAY))));
         }
         Step::Invalidate => {
             let labels = json!({(plan::INVALID_SINCE): plan::date(now)});
@@ -94,7 +93,7 @@ async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
             ignore_not_found(reconciler.client.delete(SECRETS, Some(namespace), name, &preconditions).await)?;
         }
     }
-    Ok(Next::Done)
+    Ok(Action::AwaitChange)
 }
 
 impl Reconciler {

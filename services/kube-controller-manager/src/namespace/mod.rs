@@ -9,21 +9,19 @@ use std::time::Duration;
 use apimachinery::{meta, tree};
 use client::resource::{NAMESPACES, PODS};
 use client::{Client, DeleteParams, ListParams, Resource};
-use controller::{Change, Informer, WorkQueue};
+use controller::{Action, Change, Controller, Error, Informer, WorkQueue, ignore_not_found};
 use daemon::task;
 use jiff::Timestamp;
 use serde_json::Value;
 
 use crate::context::Context;
 use crate::discovery::Discovered;
-use crate::error::{Error, ignore_not_found};
+use crate::handlers;
 use crate::resources::Resources;
-use crate::worker::{self, Next};
 
 pub use plan::is_active;
 use plan::{DeletionResult, Remaining};
 
-const WORKERS: usize = 4;
 /// Recheck interval for resources that cannot be watched. Other deletions trigger a sync directly.
 const UNWATCHED_RECHECK: Duration = Duration::from_secs(15);
 
@@ -34,6 +32,7 @@ struct Reconciler {
 }
 
 pub async fn run(context: Context) {
+    let workers = usize::from(context.concurrent.concurrent_namespace_syncs);
     context.resources.start().await;
     let reconciler = Arc::new(Reconciler {
         namespaces: context.informers.get(NAMESPACES),
@@ -43,7 +42,7 @@ pub async fn run(context: Context) {
     reconciler.namespaces.synced().await;
     let queue: WorkQueue<String> = WorkQueue::new();
     let to = queue.clone();
-    worker::on_change(&reconciler.namespaces, move |change| {
+    handlers::on_change(&reconciler.namespaces, move |change| {
         if plan::needs_finalization(change.object()) && matches!(change, Change::Applied { .. }) {
             to.add(meta::name(change.object()).to_owned());
         }
@@ -61,15 +60,15 @@ pub async fn run(context: Context) {
             }
         }
     }));
-    worker::run("namespace", queue, WORKERS, |name| sync(&reconciler, name)).await;
+    Controller::with_queue("namespace", queue).workers(workers).run(|name| sync(&reconciler, name)).await;
 }
 
-async fn sync(reconciler: &Reconciler, name: String) -> Result<Next, Error> {
+async fn sync(reconciler: &Reconciler, name: String) -> Result<Action, Error> {
     let Some(namespace) = ignore_not_found(reconciler.client.get(NAMESPACES, None, &name).await)? else {
-        return Ok(Next::Done);
+        return Ok(Action::AwaitChange);
     };
     if !plan::needs_finalization(&namespace) {
-        return Ok(Next::Done);
+        return Ok(Action::AwaitChange);
     }
     let found = reconciler.delete_content(&name).await?;
     let mut current = namespace;
@@ -82,11 +81,11 @@ async fn sync(reconciler: &Reconciler, name: String) -> Result<Next, Error> {
         return Err(Error::Object([found.undiscovered, found.failures].concat().join("; ")));
     }
     if !found.remaining.is_empty() {
-        return Ok(Next::After(UNWATCHED_RECHECK));
+        return Ok(Action::Requeue(UNWATCHED_RECHECK));
     }
     let released = plan::finalized(&current);
     ignore_not_found(reconciler.client.update_sub(NAMESPACES, None, &name, "finalize", &released).await)?;
-    Ok(Next::Done)
+    Ok(Action::AwaitChange)
 }
 
 impl Reconciler {

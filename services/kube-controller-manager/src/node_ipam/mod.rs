@@ -7,15 +7,14 @@ use std::sync::Arc;
 use apimachinery::{meta, tree};
 use client::Patch;
 use client::resource::NODES;
-use controller::{Change, WorkQueue};
+use controller::{Action, Change, Controller, Error, WorkQueue};
 use parking_lot::Mutex;
 use serde_json::json;
 use tracing::info;
 
 use self::plan::Allocations;
 use crate::context::Context;
-use crate::error::Error;
-use crate::worker::{self, Next};
+use crate::handlers;
 
 /// Runs the controller, or idles if allocation is disabled.
 pub async fn run(context: Context) {
@@ -30,19 +29,19 @@ pub async fn run(context: Context) {
     {
         // Locked first, so that the deletion of a listed node is handled after the list.
         let (mut initial, shared, to) = (allocations.lock(), Arc::clone(&allocations), queue.clone());
-        worker::on_change(&nodes, move |change| match &change {
+        handlers::on_change(&nodes, move |change| match &change {
             Change::Deleted(node) => shared.lock().release(node),
             Change::Applied { new, .. } if shared.lock().occupy(new) => {}
             Change::Applied { new, .. } => to.add(meta::name(new).to_owned()),
         });
         nodes.iter().for_each(|node| _ = initial.occupy(&node));
     }
-    let sync = async |name: String| -> Result<Next, Error> {
+    let sync = async |name: String| -> Result<Action, Error> {
         // Read under the lock, so that the node's deletion is handled after the allocation.
         let (node, ranges) = {
             let mut allocations = allocations.lock();
             let node = nodes.get("", &name).filter(|node| tree::items(node, &["spec", "podCIDRs"]).is_empty());
-            let Some(node) = node else { return Ok(Next::Done) };
+            let Some(node) = node else { return Ok(Action::AwaitChange) };
             let ranges = allocations.allocate(&context.cluster_cidrs, &node);
             (node, ranges)
         };
@@ -57,7 +56,7 @@ pub async fn run(context: Context) {
             json!({"metadata": {"resourceVersion": version}, "spec": {"podCIDR": ranges[0], "podCIDRs": ranges}});
         context.client.patch(NODES, None, &name, None, &Patch::Strategic(patch)).await?;
         info!(node = %name, cidrs = ?ranges, "allocated pod CIDRs");
-        Ok(Next::Done)
+        Ok(Action::AwaitChange)
     };
-    worker::run("node-ipam", queue, 1, sync).await;
+    Controller::with_queue("node-ipam", queue).run(sync).await;
 }

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use apimachinery::meta;
 use client::resource::{LEASES, NODES, PODS};
 use client::{Client, Patch};
-use controller::{Change, Informer, WorkQueue};
+use controller::{Action, Change, Controller, Error, Informer, WorkQueue, ignore_not_found};
 use daemon::backoff::Backoff;
 use jiff::Timestamp;
 use parking_lot::Mutex;
@@ -19,11 +19,10 @@ use serde_json::{Value, json};
 use tracing::warn;
 
 use crate::context::Context;
-use crate::error::{Error, ignore_not_found};
 use crate::events::Events;
+use crate::handlers;
 use crate::index::{self, Key};
 use crate::pods;
-use crate::worker::{self, Next};
 
 use zones::{Eviction, Zones};
 
@@ -79,7 +78,7 @@ pub async fn run(context: Context) {
     let queue = WorkQueue::new();
     let this = Arc::clone(&reconciler);
     let to = queue.clone();
-    worker::on_change(&reconciler.nodes, move |change| {
+    handlers::on_change(&reconciler.nodes, move |change| {
         let name = meta::name(change.object()).to_owned();
         if let Some((reason, text)) = plan::registration_event(&change) {
             let message = format!("Node {name} event: {text} Controller");
@@ -98,7 +97,7 @@ pub async fn run(context: Context) {
     });
     let this = Arc::clone(&reconciler);
     let to = queue.clone();
-    worker::on_change(&leases, move |change| {
+    handlers::on_change(&leases, move |change| {
         if this.pulse.lock().beat(Instant::now()) {
             this.note_outage();
         }
@@ -114,15 +113,18 @@ pub async fn run(context: Context) {
             }
         }
     });
-    worker::run("node-lifecycle", queue, WORKERS, |name| sync(&reconciler, name)).await;
+    Controller::with_queue("node_lifecycle_controller", queue)
+        .workers(WORKERS)
+        .run(|name| sync(&reconciler, name))
+        .await;
 }
 
-async fn sync(reconciler: &Reconciler, name: String) -> Result<Next, Error> {
+async fn sync(reconciler: &Reconciler, name: String) -> Result<Action, Error> {
     let Some(mut node) = reconciler.nodes.get("", &name) else {
         reconciler.last_heartbeat.lock().remove(&name);
         reconciler.lease_versions.lock().remove(&name);
         reconciler.marked.lock().remove(&name);
-        return Ok(Next::Done);
+        return Ok(Action::AwaitChange);
     };
     let silence = reconciler.last_heartbeat.lock().entry(name.clone()).or_insert_with(Instant::now).elapsed();
     let silence = reconciler.outage.lock().map_or(silence, |at| at.elapsed().min(silence));
@@ -134,8 +136,8 @@ async fn sync(reconciler: &Reconciler, name: String) -> Result<Next, Error> {
         // The silence may be that of our own watch, and evicting a healthy node's pods costs more than one request.
         let asked = Instant::now();
         match reconciler.read_lease(&name).await {
-            Ok(lease) if reconciler.observe_lease(&lease) => return Ok(Next::After(Duration::ZERO)),
-            _ if reconciler.outage.lock().is_some_and(|at| at >= asked) => return Ok(Next::After(Duration::ZERO)),
+            Ok(lease) if reconciler.observe_lease(&lease) => return Ok(Action::Requeue(Duration::ZERO)),
+            _ if reconciler.outage.lock().is_some_and(|at| at >= asked) => return Ok(Action::Requeue(Duration::ZERO)),
             // The role that an older API server of upstream gives us has no access to Leases.
             Err(error) if error.status().is_none_or(|status| ![403, 404].contains(&status.code)) => {
                 return Err(error.into());
@@ -147,7 +149,7 @@ async fn sync(reconciler: &Reconciler, name: String) -> Result<Next, Error> {
         let patched = reconciler.noting_outage(reconciler.client.patch(NODES, None, &name, Some("status"), &patch));
         match ignore_not_found(patched.await)? {
             Some(patched) => node = Arc::new(patched),
-            None => return Ok(Next::Done),
+            None => return Ok(Action::AwaitChange),
         }
         reconciler.events.record(&node, "Normal", "NodeNotReady", format!("Node {name} status is now: NodeNotReady"));
     }
@@ -173,7 +175,7 @@ async fn sync(reconciler: &Reconciler, name: String) -> Result<Next, Error> {
         Eviction::Later(wait) => Some(wait),
         Eviction::Now | Eviction::Never => None,
     };
-    Ok([deadline, later].into_iter().flatten().min().map_or(Next::Done, Next::After))
+    Ok([deadline, later].into_iter().flatten().min().map_or(Action::AwaitChange, Action::Requeue))
 }
 
 fn is_outage(error: &client::Error) -> bool {

@@ -8,13 +8,12 @@ use std::sync::Arc;
 use apimachinery::meta;
 use client::Patch;
 use client::resource::NODES;
-use controller::{Change, WorkQueue};
+use controller::{Action, Change, Controller, Error, WorkQueue, ignore_not_found};
 use parking_lot::Mutex;
 use serde_json::json;
 
 use crate::context::Context;
-use crate::error::{Error, ignore_not_found};
-use crate::worker::{self, Next};
+use crate::handlers;
 
 const ANNOTATION: &str = "node.alpha.kubernetes.io/ttl";
 
@@ -26,7 +25,7 @@ pub async fn run(context: Context) {
     let all = nodes.clone();
     let to = queue.clone();
     let now = Arc::clone(&step);
-    worker::on_change(&nodes, move |change| {
+    handlers::on_change(&nodes, move |change| {
         if now.lock().follow(all.count()) {
             all.list().iter().for_each(|node| to.add(meta::name(node).to_owned()));
         }
@@ -34,14 +33,14 @@ pub async fn run(context: Context) {
             to.add(meta::name(change.object()).to_owned());
         }
     });
-    let sync = async |name: String| -> Result<Next, Error> {
-        let Some(node) = nodes.get("", &name) else { return Ok(Next::Done) };
+    let sync = async |name: String| -> Result<Action, Error> {
+        let Some(node) = nodes.get("", &name) else { return Ok(Action::AwaitChange) };
         let seconds = step.lock().seconds().to_string();
         if meta::annotation(&node, ANNOTATION) != Some(seconds.as_str()) {
             let patch = Patch::Merge(json!({"metadata": {"annotations": {ANNOTATION: seconds}}}));
             ignore_not_found(context.client.patch(NODES, None, &name, None, &patch).await)?;
         }
-        Ok(Next::Done)
+        Ok(Action::AwaitChange)
     };
-    worker::run("ttl", queue, 1, sync).await;
+    Controller::with_queue("ttlcontroller", queue).run(sync).await;
 }

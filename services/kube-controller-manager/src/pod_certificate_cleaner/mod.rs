@@ -4,15 +4,14 @@ use std::time::Duration;
 
 use apimachinery::meta;
 use client::DeleteParams;
-use controller::WorkQueue;
+use controller::{Action, Controller, Error, WorkQueue, ignore_not_found};
 use jiff::Timestamp;
 use serde_json::Value;
 
 use crate::clock;
 use crate::context::Context;
-use crate::error::{Error, ignore_not_found};
+use crate::handlers;
 use crate::resource::PODCERTIFICATEREQUESTS;
-use crate::worker::{self, Next};
 
 /// Seconds to keep a request.
 const RETENTION: i64 = 15 * 60;
@@ -22,19 +21,19 @@ pub async fn run(context: Context) {
     requests.synced().await;
     let queue = WorkQueue::new();
     let to = queue.clone();
-    worker::on_change(&requests, move |change| to.add(meta::key(change.object())));
-    let sync = async |key: String| -> Result<Next, Error> {
+    handlers::on_change(&requests, move |change| to.add(meta::key(change.object())));
+    let sync = async |key: String| -> Result<Action, Error> {
         let (namespace, name) = meta::split_key(&key);
-        let Some(request) = requests.get(namespace, name) else { return Ok(Next::Done) };
+        let Some(request) = requests.get(namespace, name) else { return Ok(Action::AwaitChange) };
         let left = time_left(&request, Timestamp::now());
         if !left.is_zero() {
-            return Ok(Next::After(left));
+            return Ok(Action::Requeue(left));
         }
         let preconditions = DeleteParams { uid: Some(meta::uid(&request).to_owned()), ..DeleteParams::default() };
         ignore_not_found(context.client.delete(PODCERTIFICATEREQUESTS, Some(namespace), name, &preconditions).await)?;
-        Ok(Next::Done)
+        Ok(Action::AwaitChange)
     };
-    worker::run("podcertificaterequest-cleaner", queue, 1, sync).await;
+    Controller::with_queue("podcertificaterequest-cleaner", queue).run(sync).await;
 }
 
 fn time_left(request: &Value, now: Timestamp) -> Duration {

@@ -10,17 +10,16 @@ use std::time::{Duration, Instant};
 use apimachinery::{meta, tree};
 use client::resource::{NODES, PODS};
 use client::{Client, DeleteParams, Patch};
-use controller::{Change, Informer, WorkQueue};
+use controller::{Action, Change, Controller, Error, Informer, WorkQueue, ignore_not_found};
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tracing::info;
 
 use crate::context::Context;
-use crate::error::{Error, ignore_not_found};
+use crate::handlers;
 use crate::index::{self, Key};
 use crate::pods;
-use crate::worker::{self, Next};
 
 /// Time for which a node must be missing, since a deleted node can register again.
 const QUARANTINE: Duration = Duration::from_secs(40);
@@ -52,7 +51,7 @@ pub async fn run(context: Context) {
     let queue = WorkQueue::new();
     let this = Arc::clone(&reconciler);
     let to = queue.clone();
-    worker::on_change(&reconciler.nodes, move |change| {
+    handlers::on_change(&reconciler.nodes, move |change| {
         let name = meta::name(change.object());
         let stays = matches!(change, Change::Applied { .. });
         if stays {
@@ -64,7 +63,7 @@ pub async fn run(context: Context) {
     });
     let this = Arc::clone(&reconciler);
     let to = queue.clone();
-    worker::on_change(&reconciler.pods, move |change| {
+    handlers::on_change(&reconciler.pods, move |change| {
         if this.finished.lock().observe(&change) {
             to.add(FINISHED.to_owned());
         }
@@ -75,10 +74,10 @@ pub async fn run(context: Context) {
             to.add(meta::key(new));
         }
     });
-    worker::run("pod-garbage-collector", queue, 4, |key| sync(&reconciler, key)).await;
+    Controller::with_queue("pod-garbage-collector", queue).workers(4).run(|key| sync(&reconciler, key)).await;
 }
 
-async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
+async fn sync(reconciler: &Reconciler, key: String) -> Result<Action, Error> {
     if key == FINISHED {
         let surplus = reconciler.finished.lock().surplus(reconciler.threshold);
         for plan::Entry { namespace, name, uid, .. } in surplus {
@@ -86,10 +85,10 @@ async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
                 reconciler.remove(&pod).await?;
             }
         }
-        return Ok(Next::Done);
+        return Ok(Action::AwaitChange);
     }
     let (namespace, name) = meta::split_key(&key);
-    let Some(pod) = reconciler.pods.get(namespace, name) else { return Ok(Next::Done) };
+    let Some(pod) = reconciler.pods.get(namespace, name) else { return Ok(Action::AwaitChange) };
     let node = tree::str_at(&pod, &["spec", "nodeName"]);
     let found = reconciler.nodes.get("", node);
     if node.is_empty() || found.is_some() {
@@ -97,21 +96,21 @@ async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
             reconciler.fail(&pod, Vec::new()).await?;
             reconciler.remove(&pod).await?;
         }
-        return Ok(Next::Done);
+        return Ok(Action::AwaitChange);
     }
     let absent_for = reconciler.absent.lock().entry(node.to_owned()).or_insert_with(Instant::now).elapsed();
     if absent_for < QUARANTINE {
-        return Ok(Next::After(QUARANTINE - absent_for));
+        return Ok(Action::Requeue(QUARANTINE - absent_for));
     }
     if ignore_not_found(reconciler.client.get(NODES, None, node).await)?.is_some() {
-        return Ok(Next::Done);
+        return Ok(Action::AwaitChange);
     }
     info!(pod = %key, node, "deleting pod whose node no longer exists");
     let message = "PodGC: node no longer exists";
     let lost = pods::disruption_target(&pod, "DeletionByPodGC", message, Timestamp::now());
     reconciler.fail(&pod, vec![lost]).await?;
     reconciler.remove(&pod).await?;
-    Ok(Next::Done)
+    Ok(Action::AwaitChange)
 }
 
 impl Reconciler {

@@ -7,12 +7,11 @@ mod types;
 use apimachinery::{meta, tree};
 use cel::Type;
 use client::{Client, Patch, Resource};
-use controller::WorkQueue;
+use controller::{Action, Controller, Error, WorkQueue, ignore_not_found};
 use serde_json::{Value, json};
 
 use crate::context::Context;
-use crate::error::{Error, ignore_not_found};
-use crate::worker::{self, Next};
+use crate::handlers;
 
 const POLICIES: Resource<'static> = Resource::new(
     "admissionregistration.k8s.io",
@@ -23,22 +22,23 @@ const POLICIES: Resource<'static> = Resource::new(
 );
 
 pub async fn run(context: Context) {
+    let workers = usize::from(context.concurrent.concurrent_validating_admission_policy_status_syncs);
     let policies = context.informers.get(POLICIES);
     policies.synced().await;
     let queue = WorkQueue::new();
     let to = queue.clone();
-    worker::on_change(&policies, move |change| to.add(meta::name(change.object()).to_owned()));
-    let sync = async |name: String| -> Result<Next, Error> {
-        let Some(policy) = policies.get("", &name) else { return Ok(Next::Done) };
+    handlers::on_change(&policies, move |change| to.add(meta::name(change.object()).to_owned()));
+    let sync = async |name: String| -> Result<Action, Error> {
+        let Some(policy) = policies.get("", &name) else { return Ok(Action::AwaitChange) };
         let generation = &policy["metadata"]["generation"];
         if policy["status"]["observedGeneration"] != *generation {
             let checking = json!({"expressionWarnings": check(&context.client, &policy).await?});
             let patch = Patch::Merge(json!({"status": {"observedGeneration": generation, "typeChecking": checking}}));
             ignore_not_found(context.client.patch(POLICIES, None, &name, Some("status"), &patch).await)?;
         }
-        Ok(Next::Done)
+        Ok(Action::AwaitChange)
     };
-    worker::run("validatingadmissionpolicy-status", queue, 5, sync).await;
+    Controller::with_queue("validatingadmissionpolicy-status", queue).workers(workers).run(sync).await;
 }
 
 /// Returns the warnings for a policy. Kinds that are not served are left out.

@@ -10,15 +10,14 @@ use apimachinery::{meta, tree};
 use client::Client;
 use client::resource::{PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES};
 use component_helpers::storage;
-use controller::{Change, Informer, WorkQueue};
+use controller::{Action, Change, Controller, Error, Informer, WorkQueue, ignore_not_found};
 use serde_json::Value;
 
 use crate::context::Context;
-use crate::error::{Error, ignore_not_found};
 use crate::events::Events;
+use crate::handlers;
 use crate::index::{self, Key};
 use crate::resource::STORAGECLASSES;
-use crate::worker::{self, Next};
 
 use plan::{Observed, Step};
 
@@ -45,7 +44,7 @@ pub async fn run(context: Context) {
         informer.synced().await;
     }
     let this = Arc::clone(&reconciler);
-    worker::on_change(&reconciler.claims, move |change| {
+    handlers::on_change(&reconciler.claims, move |change| {
         let claim = change.object();
         this.queue.add(meta::key(claim));
         let volume = plan::volume_name(claim);
@@ -59,7 +58,7 @@ pub async fn run(context: Context) {
         }
     });
     let this = Arc::clone(&reconciler);
-    worker::on_change(&reconciler.volumes, move |change| {
+    handlers::on_change(&reconciler.volumes, move |change| {
         let volume = change.object();
         this.queue.add(meta::name(volume).to_owned());
         this.enqueue_claims(Key::Volume(meta::name(volume)));
@@ -74,23 +73,23 @@ pub async fn run(context: Context) {
         }
     });
     let this = Arc::clone(&reconciler);
-    worker::on_change(&reconciler.classes, move |change| {
+    handlers::on_change(&reconciler.classes, move |change| {
         this.enqueue_claims(Key::Unbound(meta::name(change.object())));
         if storage::is_default_class(change.object()) {
             this.enqueue_claims(Key::Unbound(""));
         }
     });
-    worker::run("persistentvolume-binder", reconciler.queue.clone(), 1, |key| sync(&reconciler, key)).await;
+    Controller::with_queue("persistentvolume-binder", reconciler.queue.clone()).run(|key| sync(&reconciler, key)).await;
 }
 
-async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
+async fn sync(reconciler: &Reconciler, key: String) -> Result<Action, Error> {
     let Some((namespace, name)) = key.split_once('/') else {
-        let Some(volume) = reconciler.volumes.get("", &key) else { return Ok(Next::Done) };
+        let Some(volume) = reconciler.volumes.get("", &key) else { return Ok(Action::AwaitChange) };
         let holder = reconciler.holder(&volume).await?;
         let steps = plan::volume(&volume, holder.as_deref());
         return reconciler.apply(&volume, steps).await;
     };
-    let Some(claim) = reconciler.claims.get(namespace, name) else { return Ok(Next::Done) };
+    let Some(claim) = reconciler.claims.get(namespace, name) else { return Ok(Action::AwaitChange) };
     let class = reconciler.classes.get("", storage::class_of(&claim));
     let volumes = reconciler.candidates(&claim, class.as_deref());
     let classes = index::find(&reconciler.classes, Key::DefaultClass).collect::<Vec<_>>();
@@ -141,7 +140,7 @@ impl Reconciler {
         Ok(ignore_not_found(self.client.get(PERSISTENTVOLUMECLAIMS, Some(namespace), name).await)?.map(Arc::new))
     }
 
-    async fn apply(&self, about: &Value, steps: Vec<Step>) -> Result<Next, Error> {
+    async fn apply(&self, about: &Value, steps: Vec<Step>) -> Result<Action, Error> {
         for step in steps {
             match step {
                 Step::Claim(claim) => {
@@ -168,6 +167,6 @@ impl Reconciler {
                 }
             }
         }
-        Ok(Next::Done)
+        Ok(Action::AwaitChange)
     }
 }

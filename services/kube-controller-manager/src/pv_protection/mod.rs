@@ -2,12 +2,11 @@
 
 use apimachinery::{meta, tree};
 use client::resource::PERSISTENTVOLUMES;
-use controller::WorkQueue;
+use controller::{Action, Controller, Error, WorkQueue};
 
 use crate::context::Context;
-use crate::error::Error;
+use crate::handlers;
 use crate::protection;
-use crate::worker::{self, Next};
 
 const FINALIZER: &str = "kubernetes.io/pv-protection";
 
@@ -16,12 +15,12 @@ pub async fn run(context: Context) {
     volumes.synced().await;
     let queue = WorkQueue::new();
     let to = queue.clone();
-    worker::on_change(&volumes, move |change| to.add(meta::key(change.object())));
-    let sync = async |name: String| -> Result<Next, Error> {
-        let Some(volume) = volumes.get("", &name) else { return Ok(Next::Done) };
+    handlers::on_change(&volumes, move |change| to.add(meta::key(change.object())));
+    let sync = async |name: String| -> Result<Action, Error> {
+        let Some(volume) = volumes.get("", &name) else { return Ok(Action::AwaitChange) };
         let plan = protection::plan(&volume, FINALIZER, tree::str_at(&volume, &["status", "phase"]) == "Bound");
         protection::apply(&context.client, PERSISTENTVOLUMES, &volume, plan).await?;
-        Ok(Next::Done)
+        Ok(Action::AwaitChange)
     };
-    worker::run("pv-protection", queue, 2, sync).await;
+    Controller::with_queue("pvprotection", queue).workers(2).run(sync).await;
 }

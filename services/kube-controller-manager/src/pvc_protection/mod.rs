@@ -8,15 +8,14 @@ use std::collections::BTreeMap;
 use apimachinery::{meta, tree};
 use client::resource::{PERSISTENTVOLUMECLAIMS, PODS};
 use client::{Client, ListParams};
-use controller::{Change, Informer, WorkQueue};
+use controller::{Action, Change, Controller, Error, Informer, WorkQueue, ignore_not_found};
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use serde_json::Value;
 
 use crate::context::Context;
-use crate::error::{Error, ignore_not_found};
+use crate::handlers;
 use crate::index::{self, Key};
-use crate::worker::{self, Next};
 use crate::{pods, protection};
 
 const FINALIZER: &str = "kubernetes.io/pvc-protection";
@@ -28,7 +27,7 @@ pub async fn run(context: Context) {
     all.synced().await;
     let queue = WorkQueue::new();
     let to = queue.clone();
-    worker::on_change(&claims, move |change| to.add(meta::key(change.object())));
+    handlers::on_change(&claims, move |change| to.add(meta::key(change.object())));
     let users = Mutex::new(unused::Users::default());
     let observe = |change: Change| {
         users.lock().observe(&change).into_iter().for_each(|key| queue.add(key));
@@ -46,12 +45,12 @@ pub async fn run(context: Context) {
             observe(change);
         }
     };
-    let sync = async |key: String| -> Result<Next, Error> {
+    let sync = async |key: String| -> Result<Action, Error> {
         // A key without a slash is a namespace.
         let Some((namespace, name)) = key.split_once('/') else {
             return release(&context.client, &claims, &all, &key).await;
         };
-        let Some(claim) = claims.get(namespace, name) else { return Ok(Next::Done) };
+        let Some(claim) = claims.get(namespace, name) else { return Ok(Action::AwaitChange) };
         if seems_released(&claim, &all) {
             queue.add(namespace.to_owned());
         }
@@ -59,7 +58,7 @@ pub async fn run(context: Context) {
         if plan.is_some() {
             // This write causes the next sync.
             protection::apply(&context.client, PERSISTENTVOLUMECLAIMS, &claim, plan).await?;
-            return Ok(Next::Done);
+            return Ok(Action::AwaitChange);
         }
         let is_user = |pod: &String| all.get(namespace, pod).is_some_and(|pod| refers_to(&pod, &claim));
         let is_used = users.lock().of(&key).any(is_user);
@@ -67,9 +66,9 @@ pub async fn run(context: Context) {
             let written = context.client.update_sub(PERSISTENTVOLUMECLAIMS, Some(namespace), name, "status", &new);
             ignore_not_found(written.await)?;
         }
-        Ok(Next::Done)
+        Ok(Action::AwaitChange)
     };
-    tokio::join!(follow, worker::run("pvc-protection", queue.clone(), 2, sync));
+    tokio::join!(follow, Controller::with_queue("pvcprotection", queue.clone()).workers(2).run(sync));
 }
 
 /// Tells whether a deleted claim waits for this controller, and no cached pod uses it.
@@ -82,11 +81,11 @@ fn seems_released(claim: &Value, all: &Informer) -> bool {
 
 /// Removes the finalizer from a namespace's deleted claims that are not in use. The cache may not show yet that a pod
 /// has got a node, so the server is asked: as upstream does, once for all claims that were deleted until then.
-async fn release(client: &Client, claims: &Informer, all: &Informer, namespace: &str) -> Result<Next, Error> {
+async fn release(client: &Client, claims: &Informer, all: &Informer, namespace: &str) -> Result<Action, Error> {
     let released = index::find(claims, Key::Terminating(namespace)).filter(|claim| seems_released(claim, all));
     let mut released: BTreeMap<_, _> = released.map(|claim| (meta::name(&claim).to_owned(), claim)).collect();
     if released.is_empty() {
-        return Ok(Next::Done);
+        return Ok(Action::AwaitChange);
     }
     for pod in client.list(PODS, Some(namespace), &ListParams::default()).await?.items {
         for name in pods::claims(&pod) {
@@ -96,7 +95,7 @@ async fn release(client: &Client, claims: &Informer, all: &Informer, namespace: 
         }
     }
     // A claim that cannot be written must not hold up the others.
-    let mut outcome = Ok(Next::Done);
+    let mut outcome = Ok(Action::AwaitChange);
     for claim in released.values() {
         let plan = protection::plan(claim, FINALIZER, false);
         outcome = protection::apply(client, PERSISTENTVOLUMECLAIMS, claim, plan).await.and(outcome);

@@ -12,21 +12,16 @@ use apimachinery::selector::LabelSelector;
 use apimachinery::{meta, tree};
 use client::resource::{PODS, REPLICASETS};
 use client::{Client, Resource};
-use controller::{Change, Informer, WorkQueue};
+use controller::{Action, Change, Controller, Error, Informer, WorkQueue};
 use jiff::Timestamp;
 use serde_json::Value;
 
 use crate::context::Context;
-use crate::error::Error;
+use crate::handlers;
 use crate::object::Object as _;
 use crate::pod_control::{self, PodControl};
 use crate::pods::Pod;
-use crate::worker::{self, Next};
 use crate::{index, owners};
-
-use plan::Action;
-
-const WORKERS: usize = 5;
 
 struct Reconciler {
     client: Client,
@@ -36,11 +31,12 @@ struct Reconciler {
 }
 
 pub async fn run(context: Context) {
-    run_for(context, REPLICASETS).await;
+    let workers = usize::from(context.concurrent.concurrent_replicaset_syncs);
+    run_for(context, REPLICASETS, "replicaset", workers).await;
 }
 
-/// Runs the controller for either ReplicaSets or ReplicationControllers.
-pub async fn run_for(context: Context, resource: Resource<'static>) {
+/// Runs the controller for either ReplicaSets or ReplicationControllers. `name` is that of its work queue.
+pub async fn run_for(context: Context, resource: Resource<'static>, name: &'static str, workers: usize) {
     let reconciler = Reconciler {
         sets: context.informers.get(resource),
         pods: PodControl::new(&context),
@@ -51,7 +47,7 @@ pub async fn run_for(context: Context, resource: Resource<'static>) {
     reconciler.sets.synced().await;
     reconciler.pods.pods().synced().await;
     let pods = Arc::clone(&reconciler.pods);
-    worker::on_own_change(&reconciler.sets, &queue, move |change| {
+    handlers::on_own_change(&reconciler.sets, &queue, move |change| {
         if let Change::Deleted(set) = change {
             pods.forget(set);
         }
@@ -59,7 +55,7 @@ pub async fn run_for(context: Context, resource: Resource<'static>) {
     reconciler.pods.watch(&reconciler.sets, resource.kind, &queue, |set, pod| {
         selector(set).is_ok_and(|s| s.matches(meta::labels(pod)))
     });
-    worker::run(resource.plural, queue, WORKERS, |key| sync(&reconciler, key)).await;
+    Controller::with_queue(name, queue).workers(workers).run(|key| sync(&reconciler, key)).await;
 }
 
 /// Parses the selector. A ReplicationController's is a plain map, which selects nothing if it is empty.
@@ -72,9 +68,9 @@ fn selector(set: &Value) -> Result<LabelSelector, Error> {
         .map_err(|e| Error::Object(format!("ReplicaSet {}: spec.selector: {e}", meta::key(set))))
 }
 
-async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
+async fn sync(reconciler: &Reconciler, key: String) -> Result<Action, Error> {
     let (namespace, name) = meta::split_key(&key);
-    let Some(set) = reconciler.sets.get(namespace, name) else { return Ok(Next::Done) };
+    let Some(set) = reconciler.sets.get(namespace, name) else { return Ok(Action::AwaitChange) };
     let selector = selector(&set)?;
     let (candidates, waiting) = reconciler.pods.candidates(&set);
     let claim = owners::claim(&set, candidates, |pod: &Pod| pod.is_selected_by(&selector));
@@ -84,13 +80,13 @@ async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
     let mut failure = None;
     if waiting.is_none() && meta::deletion_timestamp(&set).is_none() {
         failure = match plan::manage(&set, &pods) {
-            Action::Nothing => None,
-            Action::Create(count) => {
+            plan::Action::Nothing => None,
+            plan::Action::Create(count) => {
                 let pod = pod_control::from_template(&set, &set["spec"]["template"]);
                 let created = reconciler.pods.create(&set, &vec![pod; count]).await;
                 created.err().map(|e| ("FailedCreate", e))
             }
-            Action::Delete(count) => {
+            plan::Action::Delete(count) => {
                 let victims = ranking::victims(&pods, &reconciler.related_pods(&set), count, now);
                 reconciler.pods.delete(&set, &victims).await.err().map(|e| ("FailedDelete", e))
             }
@@ -107,7 +103,7 @@ async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
         return Err(error);
     }
     let deadline = [outcome.next, waiting].into_iter().flatten().min();
-    Ok(deadline.map_or(Next::Done, Next::After))
+    Ok(deadline.map_or(Action::AwaitChange, Action::Requeue))
 }
 
 impl Reconciler {

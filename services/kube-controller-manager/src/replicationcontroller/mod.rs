@@ -5,5 +5,6 @@ use crate::replicaset;
 use crate::resource::REPLICATIONCONTROLLERS;
 
 pub async fn run(context: Context) {
-    replicaset::run_for(context, REPLICATIONCONTROLLERS).await;
+    let workers = usize::from(context.concurrent.concurrent_rc_syncs);
+    replicaset::run_for(context, REPLICATIONCONTROLLERS, "replicationmanager", workers).await;
 }

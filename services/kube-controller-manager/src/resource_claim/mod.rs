@@ -11,18 +11,17 @@ use std::time::Instant;
 use apimachinery::{meta, tree};
 use client::resource::PODS;
 use client::{Client, DeleteParams, Patch};
-use controller::{Informer, WorkQueue};
+use controller::{Action, Controller, Error, Informer, WorkQueue, ignore_not_found};
 use serde_json::{Value, json};
 
 use self::plan::{Claim, Step};
 use crate::context::Context;
 use crate::devices::claims_of;
-use crate::error::{Error, ignore_not_found};
 use crate::events::Events;
 use crate::expectations::Expectations;
+use crate::handlers;
 use crate::index::{self, Key};
 use crate::resource::{RESOURCECLAIMS, RESOURCECLAIMTEMPLATES};
-use crate::worker::{self, Next};
 
 /// Prefixes of the queue's keys.
 const POD: &str = "pod/";
@@ -52,7 +51,7 @@ pub async fn run(context: Context) {
     }
     let queue = WorkQueue::new();
     let to = queue.clone();
-    worker::on_change(&reconciler.pods, move |change| {
+    handlers::on_change(&reconciler.pods, move |change| {
         let pod = change.object();
         if tree::items(pod, &["spec", "resourceClaims"]).is_empty() && claims_of(pod).next().is_none() {
             return;
@@ -64,7 +63,7 @@ pub async fn run(context: Context) {
     });
     let this = Arc::clone(&reconciler);
     let to = queue.clone();
-    worker::on_change(&reconciler.claims, move |change| {
+    handlers::on_change(&reconciler.claims, move |change| {
         let claim = change.object();
         this.expectations.remove(meta::uid(claim));
         to.add(format!("{CLAIM}{}", meta::key(claim)));
@@ -74,34 +73,34 @@ pub async fn run(context: Context) {
     });
     let this = Arc::clone(&reconciler);
     let to = queue.clone();
-    worker::on_change(&reconciler.templates, move |change| {
+    handlers::on_change(&reconciler.templates, move |change| {
         let template = change.object();
         let users = index::find(&this.pods, Key::ClaimTemplate(meta::namespace(template), meta::name(template)));
         users.for_each(|pod| to.add(format!("{POD}{}", meta::key(&pod))));
     });
     // A single worker serializes the syncs of a pod and its claims, which avoids duplicate claims.
-    worker::run("resource-claim", queue, 1, |key| sync(&reconciler, key)).await;
+    Controller::with_queue("resource_claim", queue).run(|key| sync(&reconciler, key)).await;
 }
 
-async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
+async fn sync(reconciler: &Reconciler, key: String) -> Result<Action, Error> {
     if let Some(key) = key.strip_prefix(POD) {
         return reconciler.pod(key).await;
     }
     if let Some(key) = key.strip_prefix(CLAIM) {
         reconciler.claim(key).await?;
     }
-    Ok(Next::Done)
+    Ok(Action::AwaitChange)
 }
 
 impl Reconciler {
-    async fn pod(&self, key: &str) -> Result<Next, Error> {
+    async fn pod(&self, key: &str) -> Result<Action, Error> {
         let (namespace, name) = meta::split_key(key);
-        let Some(pod) = self.pods.get(namespace, name) else { return Ok(Next::Done) };
+        let Some(pod) = self.pods.get(namespace, name) else { return Ok(Action::AwaitChange) };
         if plan::is_done(&pod) || meta::deletion_timestamp(&pod).is_some() {
-            return Ok(Next::Done);
+            return Ok(Action::AwaitChange);
         }
         if let Some(left) = self.expectations.pending(meta::uid(&pod), Instant::now()) {
-            return Ok(Next::After(left));
+            return Ok(Action::Requeue(left));
         }
         let owned = self.claims.by_owner_uid(meta::uid(&pod));
         let desired = plan::claims(&pod, &owned, |template| self.templates.get(namespace, template));
@@ -128,7 +127,7 @@ impl Reconciler {
                 self.client.patch(PODS, Some(namespace), name, Some("status"), &Patch::Strategic(patch)).await;
             ignore_not_found(response)?;
         }
-        Ok(Next::Done)
+        Ok(Action::AwaitChange)
     }
 
     /// Makes the pod wait until the informer has its new claim, and returns the claim's name.

@@ -16,18 +16,17 @@ use client::{Client, Resource};
 use component_helpers::devices::EXTENDED_CLAIM;
 use component_helpers::resource::{Amount as _, ResourceList};
 use component_helpers::{quota, storage};
-use controller::{Change, Informer, WorkQueue};
+use controller::{Action, Change, Controller, Error, Informer, WorkQueue};
 use daemon::task;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use serde_json::Value;
 
 use crate::context::Context;
-use crate::error::Error;
+use crate::handlers;
 use crate::informers::Informers;
 use crate::resource::{DEVICECLASSES, RESOURCECLAIMS, RESOURCEQUOTAS};
 use crate::resources::Resources;
-use crate::worker::{self, Next};
 use crate::{clock, trim};
 
 use plan::{Charged, Count};
@@ -115,6 +114,7 @@ struct Reconciler {
 }
 
 pub async fn run(context: Context) {
+    let workers = usize::from(context.concurrent.concurrent_resource_quota_syncs);
     context.resources.start().await;
     let reconciler = Arc::new(Reconciler {
         quotas: context.informers.get(RESOURCEQUOTAS),
@@ -127,7 +127,7 @@ pub async fn run(context: Context) {
     });
     reconciler.quotas.synced().await;
     let this = Arc::clone(&reconciler);
-    worker::on_change(&reconciler.quotas, move |change| match change {
+    handlers::on_change(&reconciler.quotas, move |change| match change {
         Change::Applied { old: Some(old), new } if old["spec"] == new["spec"] => {
             let key = meta::key(&new);
             if old["status"]["used"] != new["status"]["used"] {
@@ -157,7 +157,10 @@ pub async fn run(context: Context) {
             }
         }
     }));
-    worker::run("resourcequota", reconciler.queue.clone(), 5, |key| sync(&reconciler, key)).await;
+    Controller::with_queue("resourcequota_primary", reconciler.queue.clone())
+        .workers(workers)
+        .run(|key| sync(&reconciler, key))
+        .await;
 }
 
 /// Tells whether a change can affect usage. Additions and deletions always can.
@@ -235,11 +238,11 @@ impl Reconciler {
     }
 }
 
-async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
+async fn sync(reconciler: &Reconciler, key: String) -> Result<Action, Error> {
     let (namespace, name) = meta::split_key(&key);
-    let Some(quota) = reconciler.quotas.get(namespace, name) else { return Ok(Next::Done) };
+    let Some(quota) = reconciler.quotas.get(namespace, name) else { return Ok(Action::AwaitChange) };
     if meta::deletion_timestamp(&quota).is_some() {
-        return Ok(Next::Done);
+        return Ok(Action::AwaitChange);
     }
     let claimed = reconciler.claimed(&quota).await;
     let mut sources = Vec::new();
@@ -280,5 +283,5 @@ async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
     // The pod still counts at the deadline itself, so requeue just after it.
     let counted_until = count.next.map(|then| clock::until(now, then) + Duration::from_millis(1));
     let arrived = charged.filter(|_| count.has_pending_charges).map(|at| at.saturating_duration_since(Instant::now()));
-    Ok([counted_until, arrived].into_iter().flatten().min().map_or(Next::Done, Next::After))
+    Ok([counted_until, arrived].into_iter().flatten().min().map_or(Action::AwaitChange, Action::Requeue))
 }

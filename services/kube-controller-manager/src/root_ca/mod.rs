@@ -2,14 +2,13 @@
 
 use apimachinery::meta;
 use client::resource::{CONFIGMAPS, NAMESPACES};
-use controller::WorkQueue;
+use controller::{Action, Controller, Error, WorkQueue};
 use serde_json::{Value, json};
 use tracing::warn;
 
 use crate::context::Context;
-use crate::error::Error;
+use crate::handlers;
 use crate::namespace::is_active;
-use crate::worker::{self, Next};
 
 const NAME: &str = "kube-root-ca.crt";
 const DESCRIPTION: &str = "Contains a CA bundle that can be used to verify the kube-apiserver when using internal \
@@ -28,30 +27,32 @@ pub async fn run(context: Context) {
     maps.synced().await;
     let queue = WorkQueue::new();
     let to = queue.clone();
-    worker::on_change(&namespaces, move |change| to.add(meta::name(change.object()).to_owned()));
+    handlers::on_change(&namespaces, move |change| to.add(meta::name(change.object()).to_owned()));
     let to = queue.clone();
-    worker::on_change(&maps, move |change| {
+    handlers::on_change(&maps, move |change| {
         if meta::name(change.object()) == NAME {
             to.add(meta::namespace(change.object()).to_owned());
         }
     });
-    let sync = async |namespace: String| -> Result<Next, Error> {
+    let sync = async |namespace: String| -> Result<Action, Error> {
         if !namespaces.get("", &namespace).is_some_and(|ns| is_active(&ns)) {
-            return Ok(Next::Done);
+            return Ok(Action::AwaitChange);
         }
         let found = maps.get(&namespace, NAME);
-        let Some(desired) = plan(found.as_deref(), &namespace, &context.root_ca) else { return Ok(Next::Done) };
+        let Some(desired) = plan(found.as_deref(), &namespace, &context.root_ca) else {
+            return Ok(Action::AwaitChange);
+        };
         let written = match found {
             None => context.client.create(CONFIGMAPS, Some(&namespace), &desired).await,
             Some(_) => context.client.update(CONFIGMAPS, Some(&namespace), NAME, &desired).await,
         };
         match written {
-            Ok(_) => Ok(Next::Done),
-            Err(error) if error.is_already_exists() => Ok(Next::Done),
+            Ok(_) => Ok(Action::AwaitChange),
+            Err(error) if error.is_already_exists() => Ok(Action::AwaitChange),
             Err(error) => Err(error.into()),
         }
     };
-    worker::run("root-ca-publisher", queue, 2, sync).await;
+    Controller::with_queue("root_ca_cert_publisher", queue).workers(2).run(sync).await;
 }
 
 /// Returns the desired ConfigMap, or `None` if `found` is up to date.

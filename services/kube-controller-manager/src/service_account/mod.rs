@@ -2,13 +2,12 @@
 
 use apimachinery::meta;
 use client::resource::{NAMESPACES, SERVICEACCOUNTS};
-use controller::{Change, WorkQueue};
+use controller::{Action, Change, Controller, Error, WorkQueue};
 use serde_json::json;
 
 use crate::context::Context;
-use crate::error::Error;
+use crate::handlers;
 use crate::namespace::is_active;
-use crate::worker::{self, Next};
 
 const NAME: &str = "default";
 
@@ -19,27 +18,27 @@ pub async fn run(context: Context) {
     accounts.synced().await;
     let queue = WorkQueue::new();
     let to = queue.clone();
-    worker::on_change(&namespaces, move |change| to.add(meta::name(change.object()).to_owned()));
+    handlers::on_change(&namespaces, move |change| to.add(meta::name(change.object()).to_owned()));
     let to = queue.clone();
-    worker::on_change(&accounts, move |change| {
+    handlers::on_change(&accounts, move |change| {
         if let Change::Deleted(account) = &change
             && meta::name(account) == NAME
         {
             to.add(meta::namespace(account).to_owned());
         }
     });
-    let sync = async |namespace: String| -> Result<Next, Error> {
+    let sync = async |namespace: String| -> Result<Action, Error> {
         let is_needed = namespaces.get("", &namespace).is_some_and(|ns| is_active(&ns));
         if !is_needed || accounts.get(&namespace, NAME).is_some() {
-            return Ok(Next::Done);
+            return Ok(Action::AwaitChange);
         }
         let account =
             json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": NAME, "namespace": namespace}});
         match context.client.create(SERVICEACCOUNTS, Some(&namespace), &account).await {
-            Ok(_) => Ok(Next::Done),
-            Err(error) if error.is_already_exists() => Ok(Next::Done),
+            Ok(_) => Ok(Action::AwaitChange),
+            Err(error) if error.is_already_exists() => Ok(Action::AwaitChange),
             Err(error) => Err(error.into()),
         }
     };
-    worker::run("serviceaccount", queue, 2, sync).await;
+    Controller::with_queue("serviceaccount", queue).workers(2).run(sync).await;
 }

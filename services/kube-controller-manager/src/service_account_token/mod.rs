@@ -12,14 +12,13 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use client::resource::{SECRETS, SERVICEACCOUNTS};
 use client::{Client, DeleteParams};
-use controller::{Change, Informer, WorkQueue};
+use controller::{Action, Change, Controller, Error, Informer, WorkQueue, ignore_not_found};
 use serde_json::json;
 
 use self::plan::Step;
 use crate::context::Context;
-use crate::error::{Error, ignore_not_found};
+use crate::handlers;
 use crate::index::{self, Key};
-use crate::worker::{self, Next};
 
 /// Maximum lifetime of a TokenRequest in seconds, about 136 years.
 const LIFETIME: i64 = 1 << 32;
@@ -32,6 +31,7 @@ struct Reconciler {
 }
 
 pub async fn run(context: Context) {
+    let workers = usize::from(context.concurrent.concurrent_serviceaccount_token_syncs);
     let reconciler = Arc::new(Reconciler {
         secrets: context.informers.get(SECRETS),
         accounts: context.informers.get(SERVICEACCOUNTS),
@@ -42,14 +42,14 @@ pub async fn run(context: Context) {
     reconciler.accounts.synced().await;
     let queue = WorkQueue::new();
     let to = queue.clone();
-    worker::on_change(&reconciler.secrets, move |change| {
+    handlers::on_change(&reconciler.secrets, move |change| {
         if plan::is_token(change.object()) {
             to.add(meta::key(change.object()));
         }
     });
     let this = Arc::clone(&reconciler);
     let to = queue.clone();
-    worker::on_change(&reconciler.accounts, move |change| {
+    handlers::on_change(&reconciler.accounts, move |change| {
         // Only the creation or deletion of an account affects its tokens.
         if matches!(&change, Change::Applied { old: Some(_), .. }) {
             return;
@@ -58,21 +58,24 @@ pub async fn run(context: Context) {
         let tokens = index::find(&this.secrets, Key::TokenOf(meta::namespace(account), meta::name(account)));
         tokens.for_each(|secret| to.add(meta::key(&secret)));
     });
-    worker::run("serviceaccount-token", queue, 5, |key| sync(&reconciler, key)).await;
+    Controller::with_queue("serviceaccount_tokens_service", queue)
+        .workers(workers)
+        .run(|key| sync(&reconciler, key))
+        .await;
 }
 
-async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
+async fn sync(reconciler: &Reconciler, key: String) -> Result<Action, Error> {
     let (namespace, name) = meta::split_key(&key);
     let Some(known) = reconciler.secrets.get(namespace, name).filter(|secret| plan::is_token(secret)) else {
-        return Ok(Next::Done);
+        return Ok(Action::AwaitChange);
     };
     let account = reconciler.accounts.get(namespace, plan::account_of(&known));
     if plan::plan(&known, account.as_deref(), &reconciler.root_ca) == Step::Nothing {
-        return Ok(Next::Done);
+        return Ok(Action::AwaitChange);
     }
     // The caches can be stale, so reread both objects before writing.
     let Some(mut secret) = ignore_not_found(reconciler.client.get(SECRETS, Some(namespace), name).await)? else {
-        return Ok(Next::Done);
+        return Ok(Action::AwaitChange);
     };
     let owner = plan::account_of(&secret).to_owned();
     let account = ignore_not_found(reconciler.client.get(SERVICEACCOUNTS, Some(namespace), &owner).await)?;
@@ -99,7 +102,7 @@ async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
             ignore_not_found(reconciler.client.update(SECRETS, Some(namespace), name, &secret).await)?;
         }
     }
-    Ok(Next::Done)
+    Ok(Action::AwaitChange)
 }
 
 impl Reconciler {

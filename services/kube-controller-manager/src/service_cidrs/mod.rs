@@ -7,14 +7,13 @@ use std::sync::Arc;
 
 use apimachinery::meta;
 use client::{Client, Patch};
-use controller::{Informer, WorkQueue};
+use controller::{Action, Controller, Error, Informer, WorkQueue, ignore_not_found};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use crate::context::Context;
-use crate::error::{Error, ignore_not_found};
+use crate::handlers;
 use crate::resource::{IPADDRESSES, SERVICECIDRS};
-use crate::worker::{self, Next};
 
 struct Reconciler {
     client: Client,
@@ -35,17 +34,17 @@ pub async fn run(context: Context) {
     for (informer, all) in [(&reconciler.ranges, true), (&reconciler.addresses, false)] {
         let ranges = reconciler.ranges.clone();
         let to = queue.clone();
-        worker::on_change(informer, move |change| {
+        handlers::on_change(informer, move |change| {
             let holds = |range: &Value| meta::name(change.object()).parse().is_ok_and(|ip| plan::contains(range, ip));
             let concerned = ranges.iter().filter(|r| all || meta::deletion_timestamp(r).is_some() && holds(r));
             concerned.for_each(|range| to.add(meta::name(&range).to_owned()));
         });
     }
-    worker::run("service-cidrs", queue, 1, |name| sync(&reconciler, name)).await;
+    Controller::with_queue("service-cidrs", queue).run(|name| sync(&reconciler, name)).await;
 }
 
-async fn sync(reconciler: &Reconciler, name: String) -> Result<Next, Error> {
-    let Some(range) = reconciler.ranges.get("", &name) else { return Ok(Next::Done) };
+async fn sync(reconciler: &Reconciler, name: String) -> Result<Action, Error> {
+    let Some(range) = reconciler.ranges.get("", &name) else { return Ok(Action::AwaitChange) };
     let addresses = if meta::deletion_timestamp(&range).is_some() { reconciler.addresses.list() } else { Vec::new() };
     let used: Vec<&str> = addresses.iter().map(|address| meta::name(address)).collect();
     let plan = plan::plan(&range, &reconciler.ranges.list(), &used, Timestamp::now());
@@ -54,12 +53,12 @@ async fn sync(reconciler: &Reconciler, name: String) -> Result<Next, Error> {
                               "finalizers": finalizers});
         let patch = Patch::Merge(json!({"metadata": metadata}));
         ignore_not_found(reconciler.client.patch(SERVICECIDRS, None, &name, None, &patch).await)?;
-        return Ok(Next::Done);
+        return Ok(Action::AwaitChange);
     }
     if let Some(status) = plan.status {
         let mut new = Value::clone(&range);
         new["status"] = status;
         ignore_not_found(reconciler.client.update_sub(SERVICECIDRS, None, &name, "status", &new).await)?;
     }
-    Ok(plan.next.map_or(Next::Done, Next::After))
+    Ok(plan.next.map_or(Action::AwaitChange, Action::Requeue))
 }

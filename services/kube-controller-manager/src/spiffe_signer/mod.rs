@@ -7,17 +7,16 @@ use apimachinery::meta::{self, Condition};
 use apimachinery::{time, tree};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use controller::WorkQueue;
+use controller::{Action, Controller, Error, WorkQueue, ignore_not_found};
 use jiff::Timestamp;
 use pki::{Requested, Uses};
 use serde_json::{Value, json};
 use tracing::info;
 
 use crate::context::Context;
-use crate::error::{Error, ignore_not_found};
+use crate::handlers;
 use crate::resource::PODCERTIFICATEREQUESTS;
 use crate::signers::{SPIFFE, SpiffeConfig};
-use crate::worker::{self, Next};
 use crate::{clock, trust_bundle_publisher};
 
 /// In seconds. Nothing revokes a certificate, so it lasts no longer, whatever the pod would take.
@@ -40,12 +39,12 @@ async fn sign(context: &Context, config: &SpiffeConfig) {
     let requests = context.informers.get(PODCERTIFICATEREQUESTS);
     let queue = WorkQueue::new();
     let to = queue.clone();
-    worker::on_change(&requests, move |change| {
+    handlers::on_change(&requests, move |change| {
         if is_waiting(change.object()) {
             to.add(meta::key(change.object()));
         }
     });
-    let sync = async |key: String| -> Result<Next, Error> {
+    let sync = async |key: String| -> Result<Action, Error> {
         let (namespace, name) = meta::split_key(&key);
         if let Some(request) = requests.get(namespace, name).filter(|request| is_waiting(request)) {
             let new = answer(config, &request, Timestamp::now());
@@ -53,9 +52,9 @@ async fn sign(context: &Context, config: &SpiffeConfig) {
                 context.client.update_sub(PODCERTIFICATEREQUESTS, Some(namespace), name, "status", &new).await,
             )?;
         }
-        Ok(Next::Done)
+        Ok(Action::AwaitChange)
     };
-    worker::run("spiffe-signer", queue, 5, sync).await;
+    Controller::with_queue("spiffe-signer", queue).workers(5).run(sync).await;
 }
 
 fn is_waiting(request: &Value) -> bool {

@@ -12,24 +12,21 @@ use apimachinery::selector::LabelSelector;
 use apimachinery::{meta, tree};
 use client::Client;
 use client::resource::{PERSISTENTVOLUMECLAIMS, PODS};
-use controller::{Change, Informer, WorkQueue};
+use controller::{Action, Change, Controller, Error, Informer, WorkQueue, ignore_not_found};
 use jiff::Timestamp;
 use serde_json::Value;
 
 use crate::context::Context;
-use crate::error::{Error, ignore_not_found};
 use crate::events::Events;
+use crate::handlers;
 use crate::object::Object;
 use crate::owners;
 use crate::pod_control::PodControl;
 use crate::pods::Pod;
 use crate::resource::{CONTROLLERREVISIONS, STATEFULSETS};
 use crate::revisions::{HASH_LABEL, History};
-use crate::worker::{self, Next};
 
-use plan::{Action, Observed, Spec};
-
-const WORKERS: usize = 5;
+use plan::{Observed, Spec};
 
 struct Reconciler {
     client: Client,
@@ -41,6 +38,7 @@ struct Reconciler {
 }
 
 pub async fn run(context: Context) {
+    let workers = usize::from(context.concurrent.concurrent_statefulset_syncs);
     let revisions = context.informers.get(CONTROLLERREVISIONS);
     let reconciler = Reconciler {
         sets: context.informers.get(STATEFULSETS),
@@ -55,7 +53,7 @@ pub async fn run(context: Context) {
         informer.synced().await;
     }
     let pods = Arc::clone(&reconciler.pods);
-    worker::on_own_change(&reconciler.sets, &queue, move |change| {
+    handlers::on_own_change(&reconciler.sets, &queue, move |change| {
         if let Change::Deleted(set) = change {
             pods.forget(set);
         }
@@ -63,7 +61,7 @@ pub async fn run(context: Context) {
     reconciler.pods.watch(&reconciler.sets, STATEFULSETS.kind, &queue, |set, pod| {
         pod::ordinal(meta::name(set), pod.name()).is_some() && selector(set).is_ok_and(|s| s.matches(meta::labels(pod)))
     });
-    worker::run("statefulset", queue, WORKERS, |key| sync(&reconciler, key)).await;
+    Controller::with_queue("statefulset", queue).workers(workers).run(|key| sync(&reconciler, key)).await;
 }
 
 fn selector(set: &Value) -> Result<LabelSelector, Error> {
@@ -71,9 +69,9 @@ fn selector(set: &Value) -> Result<LabelSelector, Error> {
         .map_err(|e| Error::Object(format!("StatefulSet {}: spec.selector: {e}", meta::key(set))))
 }
 
-async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
+async fn sync(reconciler: &Reconciler, key: String) -> Result<Action, Error> {
     let (namespace, name) = meta::split_key(&key);
-    let Some(set) = reconciler.sets.get(namespace, name) else { return Ok(Next::Done) };
+    let Some(set) = reconciler.sets.get(namespace, name) else { return Ok(Action::AwaitChange) };
     let selector = selector(&set)?;
     let (candidates, waiting) = reconciler.pods.candidates(&set);
     let claim = owners::claim(&set, candidates, |pod: &Pod| {
@@ -81,7 +79,7 @@ async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
     });
     let pods = owners::apply(&reconciler.client, &set, STATEFULSETS, PODS, claim).await?;
     if let Some(left) = waiting {
-        return Ok(Next::After(left));
+        return Ok(Action::Requeue(left));
     }
     let revisions = reconciler.history.of(&set, &selector).await?;
     let (update, collisions) = reconciler.history.ensure_revision(&set, &revisions).await?;
@@ -100,19 +98,19 @@ async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
     let mut live = BTreeSet::from([meta::name(current).to_owned(), meta::name(&update).to_owned()]);
     live.extend(pods.iter().filter_map(|pod| pod.labels.get(HASH_LABEL)).map(str::to_owned));
     reconciler.history.truncate(&set, &revisions, &live).await?;
-    Ok(plan.next.map_or(Next::Done, Next::After))
+    Ok(plan.next.map_or(Action::AwaitChange, Action::Requeue))
 }
 
 impl Reconciler {
-    async fn apply(&self, set: &Value, actions: Vec<Action>) -> Result<(), Error> {
+    async fn apply(&self, set: &Value, actions: Vec<plan::Action>) -> Result<(), Error> {
         for action in actions {
             match action {
-                Action::Create(pod) => {
+                plan::Action::Create(pod) => {
                     self.create_claims(set, &pod).await?;
                     self.pods.create_one(set, &pod).await?;
                 }
-                Action::Claims(pod) => self.create_claims(set, &*pod).await?,
-                Action::Replace(pod) | Action::Delete(pod) => self.pods.delete(set, &[pod]).await?,
+                plan::Action::Claims(pod) => self.create_claims(set, &*pod).await?,
+                plan::Action::Replace(pod) | plan::Action::Delete(pod) => self.pods.delete(set, &[pod]).await?,
             }
         }
         Ok(())

@@ -6,12 +6,11 @@ mod plan;
 use apimachinery::{meta, time};
 use client::resource::LEASES;
 use client::{DeleteParams, Resource};
-use controller::{Change, WorkQueue};
+use controller::{Action, Change, Controller, Error, WorkQueue, ignore_not_found};
 use serde_json::Value;
 
 use crate::context::Context;
-use crate::error::{Error, ignore_not_found};
-use crate::worker::{self, Next};
+use crate::handlers;
 
 use plan::Step;
 
@@ -29,25 +28,25 @@ pub async fn run(context: Context) {
     leases.synced().await;
     let queue = WorkQueue::new();
     let to = queue.clone();
-    worker::on_change(&versions, move |change| to.add(meta::name(change.object()).to_owned()));
+    handlers::on_change(&versions, move |change| to.add(meta::name(change.object()).to_owned()));
     let all = versions.clone();
     let to = queue.clone();
-    worker::on_change(&leases, move |change| {
+    handlers::on_change(&leases, move |change| {
         if let Change::Deleted(lease) = &change
             && plan::is_identity(lease)
         {
             all.iter().for_each(|version| to.add(meta::name(&version).to_owned()));
         }
     });
-    let sync = async |name: String| -> Result<Next, Error> {
-        let Some(version) = versions.get("", &name) else { return Ok(Next::Done) };
+    let sync = async |name: String| -> Result<Action, Error> {
+        let Some(version) = versions.get("", &name) else { return Ok(Action::AwaitChange) };
         let is_alive = |server: &str| leases.get(NAMESPACE, server).is_some_and(|lease| plan::is_identity(&lease));
         if let Some(step) = plan::plan(&version, is_alive, &time::now_rfc3339()) {
             apply(&context, resource, &version, step).await?;
         }
-        Ok(Next::Done)
+        Ok(Action::AwaitChange)
     };
-    worker::run("storage-version-garbage-collector", queue, 1, sync).await;
+    Controller::with_queue("storage-version-garbage-collector", queue).run(sync).await;
 }
 
 async fn apply(context: &Context, resource: Resource<'static>, version: &Value, step: Step) -> Result<(), Error> {

@@ -6,13 +6,12 @@ mod plan;
 
 use apimachinery::{meta, time, tree};
 use client::{Client, ListParams, Patch, Resource};
-use controller::WorkQueue;
+use controller::{Action, Controller, Error, WorkQueue};
 use serde_json::{Value, json};
 
 use crate::context::Context;
 use crate::discovery;
-use crate::error::Error;
-use crate::worker::{self, Next};
+use crate::handlers;
 use plan::Phase;
 
 const MIGRATIONS: Resource<'static> =
@@ -26,8 +25,8 @@ pub async fn run(context: Context) {
     migrations.synced().await;
     let queue = WorkQueue::new();
     let to = queue.clone();
-    worker::on_change(&migrations, move |change| to.add(meta::name(change.object()).to_owned()));
-    let sync = async |name: String| -> Result<Next, Error> {
+    handlers::on_change(&migrations, move |change| to.add(meta::name(change.object()).to_owned()));
+    let sync = async |name: String| -> Result<Action, Error> {
         if let Some(migration) = migrations.get("", &name).filter(|migration| !plan::is_finished(migration)) {
             let phase = advance(&context.client, &migration).await?;
             if !matches!(phase, Phase::Running(_)) {
@@ -38,9 +37,9 @@ pub async fn run(context: Context) {
             let next = plan::enter(&migration, &phase, &time::now_rfc3339());
             context.client.update_sub(MIGRATIONS, None, &name, "status", &next).await?;
         }
-        Ok(Next::Done)
+        Ok(Action::AwaitChange)
     };
-    worker::run("storage-version-migrator", queue, 5, sync).await;
+    Controller::with_queue("storage-version-migrator", queue).workers(5).run(sync).await;
 }
 
 /// Performs the next step of a migration and returns the phase that it has reached.

@@ -9,16 +9,15 @@ use std::sync::Arc;
 use apimachinery::{meta, tree};
 use client::resource::{NODES, PODS};
 use client::{Client, DeleteParams, Patch};
-use controller::{Change, Informer, WorkQueue};
+use controller::{Action, Change, Controller, Error, Informer, WorkQueue, ignore_not_found};
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::context::Context;
-use crate::error::{Error, ignore_not_found};
 use crate::events::Events;
+use crate::handlers;
 use crate::index::{self, Key};
-use crate::worker::{self, Next};
 use crate::{clock, pods};
 
 const WORKERS: usize = 8;
@@ -46,7 +45,7 @@ pub async fn run(context: Context) {
     let queue = WorkQueue::new();
     let this = Arc::clone(&reconciler);
     let to = queue.clone();
-    worker::on_later_change(&reconciler.pods, move |change| match &change {
+    handlers::on_later_change(&reconciler.pods, move |change| match &change {
         Change::Deleted(pod) => {
             this.scheduled.lock().remove(meta::uid(pod));
         }
@@ -60,21 +59,21 @@ pub async fn run(context: Context) {
     // This finds the earlier pods of tainted nodes, so it must come second.
     let this = Arc::clone(&reconciler);
     let to = queue.clone();
-    worker::on_change(&reconciler.nodes, move |change| {
+    handlers::on_change(&reconciler.nodes, move |change| {
         let Change::Applied { old, new } = &change else { return };
         let before = old.as_ref().map(|old| plan::no_execute_taints(old)).unwrap_or_default();
         if plan::no_execute_taints(new) != before {
             index::find(&this.pods, Key::Node(meta::name(new))).for_each(|pod| to.add(meta::key(&pod)));
         }
     });
-    worker::run("taint-eviction", queue, WORKERS, |key| sync(&reconciler, key)).await;
+    Controller::with_queue("noexec_taint_pod", queue).workers(WORKERS).run(|key| sync(&reconciler, key)).await;
 }
 
-async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
+async fn sync(reconciler: &Reconciler, key: String) -> Result<Action, Error> {
     let (namespace, name) = meta::split_key(&key);
-    let Some(pod) = reconciler.pods.get(namespace, name) else { return Ok(Next::Done) };
+    let Some(pod) = reconciler.pods.get(namespace, name) else { return Ok(Action::AwaitChange) };
     if meta::deletion_timestamp(&pod).is_some() || pods::is_finished(&pod) {
-        return Ok(Next::Done);
+        return Ok(Action::AwaitChange);
     }
     let node = reconciler.nodes.get("", tree::str_at(&pod, &["spec", "nodeName"]));
     let taints = node.as_ref().map(|node| plan::no_execute_taints(node)).unwrap_or_default();
@@ -87,17 +86,17 @@ async fn sync(reconciler: &Reconciler, key: String) -> Result<Next, Error> {
             let message = format!("Cancelling deletion of Pod {key}");
             reconciler.events.record(&pod, "Normal", "TaintManagerEviction", message);
         }
-        return Ok(Next::Done);
+        return Ok(Action::AwaitChange);
     };
     let due = *reconciler.scheduled.lock().entry(uid).or_insert_with(|| clock::plus(now, min_toleration_seconds));
     let left = clock::until(now, due);
     if min_toleration_seconds > 0 && !left.is_zero() {
-        return Ok(Next::After(left));
+        return Ok(Action::Requeue(left));
     }
     reconciler.events.record(&pod, "Normal", "TaintManagerEviction", format!("Marking for deletion Pod {key}"));
     let detail = "Taint manager: deleting due to NoExecute taint";
     evict(&reconciler.client, &pod, pods::disruption_target(&pod, "DeletionByTaintManager", detail, now)).await?;
-    Ok(Next::Done)
+    Ok(Action::AwaitChange)
 }
 
 /// Gives a pod its DisruptionTarget condition and deletes it.

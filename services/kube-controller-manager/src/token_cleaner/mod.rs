@@ -5,14 +5,13 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use client::DeleteParams;
 use client::resource::SECRETS;
-use controller::WorkQueue;
+use controller::{Action, Controller, Error, WorkQueue, ignore_not_found};
 use jiff::Timestamp;
 use serde_json::Value;
 
 use crate::clock;
 use crate::context::Context;
-use crate::error::{Error, ignore_not_found};
-use crate::worker::{self, Next};
+use crate::handlers;
 
 /// The namespace of bootstrap token Secrets.
 pub const NAMESPACE: &str = "kube-system";
@@ -23,17 +22,19 @@ pub async fn run(context: Context) {
     secrets.synced().await;
     let queue = WorkQueue::new();
     let to = queue.clone();
-    worker::on_change(&secrets, move |change| {
+    handlers::on_change(&secrets, move |change| {
         if is_token(change.object()) {
             to.add(meta::name(change.object()).to_owned());
         }
     });
-    let sync = async |name: String| -> Result<Next, Error> {
-        let Some(secret) = secrets.get(NAMESPACE, &name).filter(|s| is_token(s)) else { return Ok(Next::Done) };
-        let Some(expiry) = expiry(&secret) else { return Ok(Next::Done) };
+    let sync = async |name: String| -> Result<Action, Error> {
+        let Some(secret) = secrets.get(NAMESPACE, &name).filter(|s| is_token(s)) else {
+            return Ok(Action::AwaitChange);
+        };
+        let Some(expiry) = expiry(&secret) else { return Ok(Action::AwaitChange) };
         let left = clock::until(Timestamp::now(), expiry);
         if !left.is_zero() {
-            return Ok(Next::After(left));
+            return Ok(Action::Requeue(left));
         }
         let preconditions = DeleteParams {
             uid: Some(meta::uid(&secret).to_owned()),
@@ -42,9 +43,9 @@ pub async fn run(context: Context) {
             ..DeleteParams::default()
         };
         ignore_not_found(context.client.delete(SECRETS, Some(NAMESPACE), &name, &preconditions).await)?;
-        Ok(Next::Done)
+        Ok(Action::AwaitChange)
     };
-    worker::run("token-cleaner", queue, 1, sync).await;
+    Controller::with_queue("token-cleaner", queue).run(sync).await;
 }
 
 /// Tells whether a Secret is a bootstrap token.

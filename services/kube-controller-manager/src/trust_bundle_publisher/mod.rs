@@ -4,15 +4,14 @@ use std::sync::Arc;
 
 use apimachinery::meta;
 use client::DeleteParams;
-use controller::WorkQueue;
+use controller::{Action, Controller, Error, WorkQueue, ignore_not_found};
 use serde_json::{Value, json};
 use tracing::info;
 
 use crate::context::Context;
-use crate::error::{Error, ignore_not_found};
+use crate::handlers;
 use crate::index::{self, Key};
 use crate::resource::CLUSTERTRUSTBUNDLES;
-use crate::worker::{self, Next};
 
 /// Runs the controller, or idles if `--root-ca-file` is unset.
 pub async fn run(context: Context) {
@@ -31,14 +30,14 @@ pub async fn publish(context: &Context, queue_name: &'static str, signer: &'stat
     let queue = WorkQueue::new();
     queue.add(signer);
     let to = queue.clone();
-    worker::on_change(&bundles, move |change| {
+    handlers::on_change(&bundles, move |change| {
         if change.object()["spec"]["signerName"] == signer {
             to.add(signer);
         }
     });
     let desired = bundle(signer, anchors);
     let name = meta::name(&desired);
-    let sync = async |_: &'static str| -> Result<Next, Error> {
+    let sync = async |_: &'static str| -> Result<Action, Error> {
         match bundles.get("", name) {
             None => drop(context.client.create(CLUSTERTRUSTBUNDLES, None, &desired).await?),
             Some(found) if found["spec"] != desired["spec"] => {
@@ -54,9 +53,9 @@ pub async fn publish(context: &Context, queue_name: &'static str, signer: &'stat
                 context.client.delete(CLUSTERTRUSTBUNDLES, None, meta::name(&old), &DeleteParams::default()).await;
             ignore_not_found(deleted)?;
         }
-        Ok(Next::Done)
+        Ok(Action::AwaitChange)
     };
-    worker::run(queue_name, queue, 1, sync).await;
+    Controller::with_queue(queue_name, queue).run(sync).await;
 }
 
 /// The name ends in the first 12 bytes of the hash of the anchors.

@@ -2,33 +2,33 @@
 
 use apimachinery::{meta, tree};
 use client::DeleteParams;
-use controller::WorkQueue;
+use controller::{Action, Controller, Error, WorkQueue, ignore_not_found};
 use jiff::Timestamp;
 use serde_json::Value;
 
 use crate::clock;
 use crate::context::Context;
-use crate::error::{Error, ignore_not_found};
+use crate::handlers;
 use crate::resource::JOBS;
-use crate::worker::{self, Next};
 
 pub async fn run(context: Context) {
+    let workers = usize::from(context.concurrent.concurrent_ttl_after_finished_syncs);
     let jobs = context.informers.get(JOBS);
     jobs.synced().await;
     let queue = WorkQueue::new();
     let to = queue.clone();
-    worker::on_change(&jobs, move |change| {
+    handlers::on_change(&jobs, move |change| {
         if expiry(change.object()).is_some() {
             to.add(meta::key(change.object()));
         }
     });
-    let sync = async |key: String| -> Result<Next, Error> {
+    let sync = async |key: String| -> Result<Action, Error> {
         let (namespace, name) = meta::split_key(&key);
-        let Some(job) = jobs.get(namespace, name) else { return Ok(Next::Done) };
-        let Some(expiry) = expiry(&job) else { return Ok(Next::Done) };
+        let Some(job) = jobs.get(namespace, name) else { return Ok(Action::AwaitChange) };
+        let Some(expiry) = expiry(&job) else { return Ok(Action::AwaitChange) };
         let left = clock::until(Timestamp::now(), expiry);
         if !left.is_zero() {
-            return Ok(Next::After(left));
+            return Ok(Action::Requeue(left));
         }
         let params = DeleteParams {
             uid: Some(meta::uid(&job).to_owned()),
@@ -38,9 +38,9 @@ pub async fn run(context: Context) {
             ..DeleteParams::default()
         };
         ignore_not_found(context.client.delete(JOBS, Some(namespace), name, &params).await)?;
-        Ok(Next::Done)
+        Ok(Action::AwaitChange)
     };
-    worker::run("ttl-after-finished", queue, 2, sync).await;
+    Controller::with_queue("ttl_jobs_to_delete", queue).workers(workers).run(sync).await;
 }
 
 /// Returns the time at which the TTL expires, or `None` if the Job is unfinished, terminating or has no TTL.

@@ -3,15 +3,14 @@
 use apimachinery::meta;
 use client::resource::{PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES};
 use component_helpers::storage;
-use controller::{Change, WorkQueue};
+use controller::{Action, Change, Controller, Error, WorkQueue};
 use serde_json::Value;
 
 use crate::context::Context;
-use crate::error::Error;
+use crate::handlers;
 use crate::index::{self, Key};
 use crate::protection;
 use crate::resource::VOLUMEATTRIBUTESCLASSES;
-use crate::worker::{self, Next};
 
 const FINALIZER: &str = "kubernetes.io/vac-protection";
 
@@ -23,10 +22,10 @@ pub async fn run(context: Context) {
     }
     let queue = WorkQueue::new();
     let to = queue.clone();
-    worker::on_change(&classes, move |change| to.add(meta::name(change.object()).to_owned()));
+    handlers::on_change(&classes, move |change| to.add(meta::name(change.object()).to_owned()));
     for informer in &users {
         let to = queue.clone();
-        worker::on_change(informer, move |change| {
+        handlers::on_change(informer, move |change| {
             // The classes that the object used to refer to may have become unused.
             let before = match &change {
                 Change::Applied { old, .. } => old.as_ref(),
@@ -35,14 +34,14 @@ pub async fn run(context: Context) {
             named(before.map_or(&Value::Null, |user| user)).for_each(|class| to.add(class.to_owned()));
         });
     }
-    let sync = async |name: String| -> Result<Next, Error> {
-        let Some(class) = classes.get("", &name) else { return Ok(Next::Done) };
+    let sync = async |name: String| -> Result<Action, Error> {
+        let Some(class) = classes.get("", &name) else { return Ok(Action::AwaitChange) };
         let in_use = users.iter().any(|informer| index::count(informer, Key::AttributesClass(&name)) > 0);
         let plan = protection::plan(&class, FINALIZER, in_use);
         protection::apply(&context.client, VOLUMEATTRIBUTESCLASSES, &class, plan).await?;
-        Ok(Next::Done)
+        Ok(Action::AwaitChange)
     };
-    worker::run("vac-protection", queue, 1, sync).await;
+    Controller::with_queue("vacprotection", queue).run(sync).await;
 }
 
 /// Iterates over the classes that a volume or claim refers to.

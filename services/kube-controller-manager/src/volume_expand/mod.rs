@@ -4,12 +4,11 @@
 use apimachinery::quantity::Quantity;
 use apimachinery::{meta, tree};
 use client::resource::{PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES};
-use controller::WorkQueue;
+use controller::{Action, Controller, Error, WorkQueue};
 use serde_json::Value;
 
 use crate::context::Context;
-use crate::error::Error;
-use crate::worker::{self, Next};
+use crate::handlers;
 
 pub async fn run(context: Context) {
     let claims = context.informers.get(PERSISTENTVOLUMECLAIMS);
@@ -18,18 +17,18 @@ pub async fn run(context: Context) {
     volumes.synced().await;
     let queue = WorkQueue::new();
     let to = queue.clone();
-    worker::on_change(&claims, move |change| {
+    handlers::on_change(&claims, move |change| {
         if needs_expansion(change.object()) {
             to.add(meta::key(change.object()));
         }
     });
-    let sync = async |key: String| -> Result<Next, Error> {
+    let sync = async |key: String| -> Result<Action, Error> {
         let (namespace, name) = meta::split_key(&key);
         let Some(claim) = claims.get(namespace, name).filter(|claim| needs_expansion(claim)) else {
-            return Ok(Next::Done);
+            return Ok(Action::AwaitChange);
         };
         let Some(volume) = volumes.get("", tree::str_at(&claim, &["spec", "volumeName"])) else {
-            return Ok(Next::Done);
+            return Ok(Action::AwaitChange);
         };
         let (kind, reason, message) = if volume["spec"]["csi"].is_object() {
             ("Normal", "ExternalExpanding", "waiting for an external controller to expand this PVC")
@@ -41,9 +40,9 @@ pub async fn run(context: Context) {
             )
         };
         context.events.record(&claim, kind, reason, message.to_owned());
-        Ok(Next::Done)
+        Ok(Action::AwaitChange)
     };
-    worker::run("volume-expand", queue, 1, sync).await;
+    Controller::with_queue("volume_expand", queue).run(sync).await;
 }
 
 /// Tells whether a bound claim requests more storage than its capacity.
