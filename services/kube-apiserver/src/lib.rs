@@ -21,7 +21,7 @@ mod authn;
 mod authz;
 mod beat;
 mod bootstrap;
-mod change_queue;
+mod cache_controller;
 mod config;
 mod config_file;
 mod context;

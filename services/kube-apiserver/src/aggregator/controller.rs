@@ -4,7 +4,7 @@
 use super::availability::Verdict;
 use super::monitor::{Monitor, record};
 use super::{Aggregator, ApiService, Server};
-use crate::change_queue::ChangeQueue;
+use crate::cache_controller;
 use crate::config::Config;
 use crate::storage::Storage;
 use crate::storage::scope::Scope;
@@ -13,6 +13,8 @@ use api_resources::errors::ApiError;
 use api_resources::resource::Resource;
 use apimachinery::meta;
 use apimachinery::tree::{int_at, str_at};
+use controller::{Action, All};
+use daemon::Failure;
 use daemon::task;
 use serde_json::Value;
 use std::collections::HashMap;
@@ -22,7 +24,7 @@ use tokio::task::JoinSet;
 /// The servers by the name of their APIService, each with its monitor, which ends when it is dropped.
 type Monitored = HashMap<String, (Arc<Server>, JoinSet<()>)>;
 
-struct Controller {
+struct Reconciler {
     aggregator: Arc<Aggregator>,
     storage: Storage,
     flags: Config,
@@ -33,24 +35,24 @@ struct Controller {
 pub async fn run(aggregator: Arc<Aggregator>, storage: Storage, flags: Config) {
     let Ok(res) = api_services(&storage) else { return };
     let cache = storage.cache(res);
-    let mut queue = ChangeQueue::start("APIServiceRegistrationController", cache.clone());
-    let mut controller = Controller { aggregator, storage: storage.clone(), flags, monitored: Monitored::new() };
-    loop {
-        queue.next().await;
+    let reconciler = Reconciler { aggregator, storage: storage.clone(), flags, monitored: Monitored::new() };
+    let reconciler = tokio::sync::Mutex::new(reconciler);
+    let reconcile_all = async |All| {
+        let mut reconciler = reconciler.lock().await;
         let (stored, ..) = cache.snapshot_and_cursor(&Scope::All);
         let objects: Vec<Value> = stored.iter().map(|stored| stored.object()).collect();
-        controller.adopt(&objects);
-        let marked = controller.mark_local(&objects).await;
-        let marked = marked.inspect_err(|error| tracing::warn!(%error, "failed to update an APIService"));
-        queue.done(marked.is_ok());
-    }
+        reconciler.adopt(&objects);
+        reconciler.mark_local(&objects).await.map_err(Failure::from)?;
+        Ok(Action::AwaitChange)
+    };
+    cache_controller::for_cache("APIServiceRegistrationController", cache.clone()).run(reconcile_all).await;
 }
 
 pub(super) fn api_services(storage: &Storage) -> Result<&Resource, ApiError> {
     storage.require("apiregistration.k8s.io", "apiservices")
 }
 
-impl Controller {
+impl Reconciler {
     fn adopt(&mut self, objects: &[Value]) {
         let mut before = std::mem::take(&mut self.monitored);
         let mut api_services = Vec::new();

@@ -1,10 +1,11 @@
 //! Writes the status of definitions, and starts the finalizer for deleted ones.
 
 use super::{Definitions, Entry, finalizer};
-use crate::change_queue::ChangeQueue;
+use crate::cache_controller;
 use api_resources::custom::Outline;
 use api_resources::errors::ApiError;
-use daemon::task;
+use controller::{Action, All};
+use daemon::{Failure, task};
 use std::collections::HashMap;
 use std::sync::Arc;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -15,18 +16,16 @@ type Finalizers = HashMap<String, DropGuard>;
 /// Reconciles on every change of a definition, until shutdown.
 pub async fn run(definitions: Arc<Definitions>, shutdown: daemon::Shutdown) {
     let Ok(resource) = definitions.resource() else { return };
-    let mut queue = ChangeQueue::start("crd_naming_condition_controller", definitions.storage.cache(resource));
-    let mut finalizers = Finalizers::new();
-    loop {
-        tokio::select! {
-            () = shutdown.wait() => return,
-            () = queue.next() => {}
-        }
-        let outcome = reconcile(&definitions, &mut finalizers).await;
-        if let Err(error) = &outcome {
-            tracing::warn!(%error, "failed to update a CustomResourceDefinition; retrying");
-        }
-        queue.done(outcome.is_ok());
+    let controller =
+        cache_controller::for_cache("crd_naming_condition_controller", definitions.storage.cache(resource));
+    let finalizers = tokio::sync::Mutex::new(Finalizers::new());
+    let reconcile_all = async |All| {
+        reconcile(&definitions, &mut *finalizers.lock().await).await.map_err(Failure::from)?;
+        Ok(Action::AwaitChange)
+    };
+    tokio::select! {
+        () = shutdown.wait() => {}
+        () = controller.run(reconcile_all) => {}
     }
 }
 

@@ -1,9 +1,9 @@
 //! The /metrics page: request metrics plus those of audit, storage, flow control and the process.
 
 use super::routes::version;
+use crate::flowcontrol;
 use crate::metrics;
 use crate::state::State;
-use crate::{change_queue, flowcontrol};
 use daemon::metrics::{Kind, Page};
 
 /// The labels of `kubernetes_build_info` that only this server has, with their fields in /version.
@@ -27,7 +27,7 @@ pub fn text(state: &State) -> String {
     if let Some(flow) = state.limiter.flow_control() {
         flowcontrol::metrics::write(&mut page, flow);
     }
-    controller::metrics::work_queues(&mut page, &change_queue::metrics());
+    controller::metrics::write(&mut page);
     let version = version();
     let build = BUILD.map(|(label, field)| (label, version[field].as_str().unwrap_or_default()));
     client::metrics::finish_with_build(page, &build)

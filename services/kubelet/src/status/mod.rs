@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::{Client, DeleteParams, Patch, resource};
-use controller::WorkQueue;
+use controller::{Action, Controller, WorkQueue};
 use daemon::backoff::jitter;
 use daemon::task;
 use parking_lot::Mutex;
@@ -103,15 +103,11 @@ struct Inner {
 impl StatusManager {
     pub fn start(client: Client) -> Self {
         let inner = Arc::new(Inner { client, entries: Mutex::default(), queue: WorkQueue::new(), sent: Notify::new() });
-        for _ in 0..SENDERS {
-            let inner = Arc::clone(&inner);
-            tokio::spawn(task::lasting("pod status", async move {
-                while let Some(uid) = inner.queue.next().await {
-                    inner.send(&uid).await;
-                    inner.queue.done(&uid);
-                }
-            }));
-        }
+        let sender = Arc::clone(&inner);
+        tokio::spawn(task::lasting("pod status", async move {
+            let controller = Controller::with_queue("pod-status", sender.queue.clone()).workers(SENDERS);
+            controller.without_cooldown().run(async |uid| Ok(sender.send(&uid).await)).await;
+        }));
         StatusManager(inner)
     }
 
@@ -190,15 +186,15 @@ impl StatusManager {
 }
 
 impl Inner {
-    async fn send(&self, uid: &str) {
-        let Some(entry) = self.entries.lock().get(uid).cloned() else { return };
-        match self.sync_pod(uid, &entry).await {
-            Ok(()) => self.sent.notify_waiters(),
-            Err(error) => {
-                tracing::warn!(pod = %entry.name, namespace = %entry.namespace, %error, "failed to update pod status");
-                self.queue.add_after(uid.to_owned(), jitter(RETRY, JITTER));
-            }
+    async fn send(&self, uid: &str) -> Action {
+        let Some(entry) = self.entries.lock().get(uid).cloned() else { return Action::AwaitChange };
+        if let Err(error) = self.sync_pod(uid, &entry).await {
+            tracing::warn!(pod = %entry.name, namespace = %entry.namespace, %error, "failed to update pod status");
+            // All nodes fail together when the API server is away, so this needs the jitter that backoff lacks.
+            return Action::Requeue(jitter(RETRY, JITTER));
         }
+        self.sent.notify_waiters();
+        Action::AwaitChange
     }
 
     async fn sync_pod(&self, uid: &str, entry: &Entry) -> Result<(), client::Error> {
