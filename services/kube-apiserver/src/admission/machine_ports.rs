@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::{AdmissionFuture, AdmissionRequest, Operation, Plugin, list_objects};
 use crate::context::Context;
-use crate::proxy::machine::Machine;
+use crate::proxy::local_addresses;
 use crate::request_info::Attributes;
 use api_resources::errors::ApiError;
 use api_resources::strategy::tree::{bool_at, int_at, items, str_at};
@@ -70,7 +70,7 @@ async fn check_service(cx: &Context<'_>, request: &AdmissionRequest<'_>) -> Resu
     let has_reserved = items(request.object, &["spec", "ports"]).iter().any(|port| reserved(port, "port").is_some());
     if has_reserved && balanced(request.object).next().is_some() {
         machines = node_addresses(cx).await?;
-        machines.extend(Machine::current(&[]).addresses);
+        machines.extend(local_addresses::current().await);
     }
     let had = request.old.map(|old| conflicts(old, &machines)).unwrap_or_default();
     Ok(conflicts(request.object, &machines).into_iter().find(|conflict| !had.contains(conflict)))

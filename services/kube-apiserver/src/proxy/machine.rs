@@ -4,7 +4,8 @@
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use nix::ifaddrs::getifaddrs;
+
+use super::local_addresses;
 
 /// The machine that this server runs on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -18,15 +19,10 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Reads hostname and addresses from the kernel. Either is empty if the call fails.
-    pub fn current(service_ranges: &[IpNet]) -> Self {
+    /// Reads the hostname, which is empty if that fails, and the [addresses](local_addresses::current).
+    pub async fn current(service_ranges: &[IpNet]) -> Self {
         let name = nix::unistd::gethostname().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
-        let addresses = getifaddrs().into_iter().flatten().filter_map(|interface| {
-            let address = interface.address?;
-            let v4 = address.as_sockaddr_in().map(|address| IpAddr::V4(address.ip()));
-            v4.or_else(|| address.as_sockaddr_in6().map(|address| IpAddr::V6(address.ip())))
-        });
-        Self { name, addresses: addresses.collect(), service_ranges: service_ranges.to_vec() }
+        Self { name, addresses: local_addresses::current().await, service_ranges: service_ranges.to_vec() }
     }
 
     /// Returns true if a Node, or a pod on it, may use the address. It must be routable and no cluster IP, and this
@@ -52,8 +48,8 @@ fn is_reachable(address: IpAddr) -> bool {
 mod tests {
     use super::*;
 
-    #[test]
-    fn local_addresses_are_reserved_for_the_local_node() {
+    #[tokio::test]
+    async fn local_addresses_are_reserved_for_the_local_node() {
         let own = "192.0.2.1".parse().expect("an address");
         let machine = Machine { name: "cp".into(), addresses: vec![own], ..Machine::default() };
         let table = [
@@ -75,6 +71,6 @@ mod tests {
         for (node, address, want) in table {
             assert_eq!(machine.admits(node, address.parse().expect("an address")), want, "{node} at {address}");
         }
-        assert!(Machine::current(&[]).addresses.iter().any(IpAddr::is_loopback));
+        assert!(Machine::current(&[]).await.addresses.iter().any(IpAddr::is_loopback));
     }
 }

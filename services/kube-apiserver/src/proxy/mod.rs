@@ -6,6 +6,7 @@
 
 pub mod backend;
 pub mod headers;
+pub mod local_addresses;
 pub mod location;
 pub mod machine;
 pub mod rewrite;

@@ -25,7 +25,8 @@ pub async fn serve(call: &Call) -> Result<Response, ApiError> {
     let not_ready = if a.namespace.is_empty() { NotReady::Ask } else { NotReady::Skip };
     let budget = &Budget::default();
     let ask = |node| async move { nodes::client(&call.state).ask(&node, path::ALERTS, None::<&()>, budget).await };
-    let mut answers = nodes::locate(&call.state, nodes::all(&call.state).await?, not_ready).ask(call, ask).await;
+    let located = nodes::locate(&call.state, nodes::all(&call.state).await?, not_ready).await;
+    let mut answers = located.ask(call, ask).await;
     let is_foreign = |node: &str, namespace: &str, pod: &str| {
         trust::foreign_since(&call.state.storage, node, namespace, pod).is_some()
     };

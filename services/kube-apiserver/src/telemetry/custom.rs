@@ -116,7 +116,8 @@ pub async fn serve(call: &Call) -> Result<Response, ApiError> {
         query.labels.insert(subject.job_and_label().1.into(), names);
         first_found(&call.state, node, query, subject.sources(metric), &budget)
     };
-    let answers = nodes::locate(&call.state, witnesses.keys(), NotReady::Skip).ask(call, ask).await;
+    let names = witnesses.keys().map(ToString::to_string).collect();
+    let answers = nodes::locate(&call.state, names, NotReady::Skip).await.ask(call, ask).await;
     answers.check_refusal()?;
     let points = combine(subject, &witnesses, &answers.found, &selector, Timestamp::now());
     let item = |object: &Arc<Stored>| {

@@ -61,12 +61,12 @@ pub async fn all(state: &State) -> Result<Vec<String>, ApiError> {
 }
 
 /// Finds the ports of nodes.
-pub fn locate(state: &State, names: impl IntoIterator<Item: Into<String>>, not_ready: NotReady) -> ByNode<Node> {
+pub async fn locate(state: &State, names: Vec<String>, not_ready: NotReady) -> ByNode<Node> {
     state.telemetry.sweep();
-    let machine = Machine::current(&state.config.service_cluster_ip_range);
+    let machine = Machine::current(&state.config.service_cluster_ip_range).await;
     let nodes = state.resource("", "v1", "nodes");
     let mut located = ByNode { found: BTreeMap::new(), left_out: BTreeMap::new() };
-    for name in names.into_iter().map(Into::into) {
+    for name in names {
         let stored = nodes.and_then(|nodes| state.storage.cached_get(nodes, "", &name));
         let node = stored.ok_or(Failure::Unknown).and_then(|stored| port_of(&stored.object(), &machine, not_ready));
         located.add(name, node);

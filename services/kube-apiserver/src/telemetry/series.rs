@@ -42,8 +42,8 @@ pub async fn serve(call: &Call) -> Result<Response, ApiError> {
     let _seat = nodes::seat(call, "series")?;
     query.not_before = trust::horizon(call, a).await?.map(Timestamp::as_millisecond);
     let located = match parameters::repeated(&call.query, "node") {
-        named if named.is_empty() => nodes::locate(&call.state, nodes::all(&call.state).await?, NotReady::Skip),
-        named => nodes::locate(&call.state, named, NotReady::Ask),
+        named if named.is_empty() => nodes::locate(&call.state, nodes::all(&call.state).await?, NotReady::Skip).await,
+        named => nodes::locate(&call.state, named, NotReady::Ask).await,
     };
     let (question, budget) = (&for_nodes(&query), &Budget::default());
     let ask = |node| async move { nodes::client(&call.state).ask(&node, path::SERIES, Some(question), budget).await };

@@ -71,7 +71,8 @@ async fn reports(call: &Call, names: BTreeSet<&str>, with_containers: bool) -> B
         let is_stale = report.node.is_some_and(|usage| !trust::is_fresh(usage.time, Timestamp::now()));
         if is_stale { Err(Failure::Stale) } else { Ok(report) }
     };
-    nodes::locate(&call.state, names, NotReady::Skip).ask(call, ask).await
+    let names = names.into_iter().map(str::to_owned).collect();
+    nodes::locate(&call.state, names, NotReady::Skip).await.ask(call, ask).await
 }
 
 /// Builds the metrics of a pod, if each container and sidecar of its spec runs and has been measured since it started.

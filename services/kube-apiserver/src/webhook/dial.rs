@@ -3,13 +3,17 @@
 use super::{ClientConfig, Credentials, Error};
 use crate::proxy::backend::errno;
 use daemon::web::LenientEof;
-use futures_util::future::BoxFuture;
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, Shared};
 use hyper::rt::{Read, ReadBufCursor, Write};
 use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use pki::Roots;
 use rustls_pki_types::ServerName;
+use std::collections::BTreeMap;
 use std::io;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -65,10 +69,36 @@ impl Dialer {
     }
 }
 
+/// A running lookup of a host name. It yields no addresses if it fails.
+type Lookup = Shared<BoxFuture<'static, Vec<SocketAddr>>>;
+
+/// Resolves a host name. Concurrent callers share one lookup: getaddrinfo(3) occupies a blocking thread until a dead
+/// name server times out, so one lookup for each request would use up all of those threads.
+async fn resolve(address: &Address) -> Vec<SocketAddr> {
+    static RUNNING: Mutex<BTreeMap<Address, Lookup>> = Mutex::new(BTreeMap::new());
+    let start = || {
+        let address = address.clone();
+        // A task of its own removes the entry even if all callers are dropped.
+        let task = tokio::spawn(daemon::task::isolated(async move {
+            let found = tokio::net::lookup_host(address.clone()).await;
+            RUNNING.lock().remove(&address);
+            found.map(Vec::from_iter).unwrap_or_default()
+        }));
+        task.map(Result::unwrap_or_default).boxed().shared()
+    };
+    let lookup = RUNNING.lock().entry(address.clone()).or_insert_with(start).clone();
+    lookup.await
+}
+
 /// Tries each address of the host in turn.
-async fn connect((host, port): &Address) -> Result<TcpStream, Error> {
+async fn connect(address: &Address) -> Result<TcpStream, Error> {
+    let (host, port) = address;
     let mut error = Error::Lookup(host.clone());
-    for peer in tokio::net::lookup_host((host.as_str(), *port)).await.map_err(|_| error.clone())? {
+    let peers = match host.parse() {
+        Ok(ip) => vec![SocketAddr::new(ip, *port)],
+        Err(_) => resolve(address).await,
+    };
+    for peer in peers {
         error = match timeout(CONNECT_TIMEOUT, TcpStream::connect(peer)).await {
             Ok(Ok(stream)) => return stream.set_nodelay(true).map(|()| stream).map_err(|e| Error::of_io(&e)),
             Ok(Err(cause)) => Error::Connect(peer, errno(&cause)),

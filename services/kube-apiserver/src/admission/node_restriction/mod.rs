@@ -51,9 +51,13 @@ impl Plugin for NodeRestriction {
                 ("", "nodes", _) if let Some(key) = service.and_then(NodeClient::annotation) => {
                     check_annotation(node, key, request)
                 }
-                ("", "nodes", _) => check_request(node, request).or_else(|| {
-                    check_addresses(node, request, || Machine::current(&cx.state.config.service_cluster_ip_range))
-                }),
+                ("", "nodes", _) => match check_request(node, request) {
+                    Some(reason) => Some(reason),
+                    None => {
+                        let machine = Machine::current(&cx.state.config.service_cluster_ip_range);
+                        check_addresses(node, request, machine).await
+                    }
+                },
                 _ => check_request(node, request),
             };
             refusal.map_or(Ok(()), |reason| Err(request.forbidden(&reason)))
@@ -152,15 +156,20 @@ fn check_annotation(node: &str, key: &str, request: &AdmissionRequest<'_>) -> Op
     })
 }
 
-/// Returns the reason for rejection if a node reports a new address that it must not have.
-fn check_addresses(node: &str, request: &AdmissionRequest<'_>, machine: impl Fn() -> Machine) -> Option<String> {
+/// Returns the reason for rejection if a node reports a new address that it must not have. `machine` is awaited only if
+/// the addresses have changed.
+async fn check_addresses(
+    node: &str,
+    request: &AdmissionRequest<'_>,
+    machine: impl Future<Output = Machine>,
+) -> Option<String> {
     let path = &["status", "addresses"];
     if request.operation == Operation::Delete
         || same(at(request.object, path), request.old.and_then(|old| at(old, path)))
     {
         return None;
     }
-    let machine = machine();
+    let machine = machine.await;
     let addresses = items(request.object, path).iter().filter_map(|address| str_at(address, &["address"]).parse().ok());
     let foreign = { addresses }.find(|address| !machine.admits(node, *address))?;
     Some(format!("node {node:?} is not allowed to have the address {foreign}"))

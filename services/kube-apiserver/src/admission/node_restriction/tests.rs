@@ -188,9 +188,9 @@ fn nodes_modify_only_their_own_objects() {
     }
 }
 
-#[test]
-fn a_node_does_not_claim_the_api_servers_addresses() {
-    let machine = || Machine { name: "cp".into(), addresses: vec![[192, 0, 2, 1].into()], ..Machine::default() };
+#[tokio::test]
+async fn a_node_does_not_claim_the_api_servers_addresses() {
+    let machine = async || Machine { name: "cp".into(), addresses: vec![[192, 0, 2, 1].into()], ..Machine::default() };
     let at = |ip: &str| json!({"status": {"addresses": [{"type": "Hostname", "address": "n1"}, {"type": "InternalIP", "address": ip}]}});
     let table = [
         ("n1", "192.0.2.2", Value::Null, ""),
@@ -208,7 +208,7 @@ fn a_node_does_not_claim_the_api_servers_addresses() {
             old: Some(&old),
             ..AdmissionRequest::new(Operation::Update, nodes, "", node, &mut object)
         };
-        assert_eq!(check_addresses(node, &request, machine).unwrap_or_default(), want, "{node} at {ip}");
+        assert_eq!(check_addresses(node, &request, machine()).await.unwrap_or_default(), want, "{node} at {ip}");
     }
 }
 

@@ -126,7 +126,8 @@ async fn kubelet_of(state: &State, pod: &Value) -> Result<(Endpoint, Value), Api
         return Err(ApiError::bad_request(format!("pod {} does not have a host assigned", meta::name(pod))));
     }
     let node = object(state, "nodes", "", node).await?;
-    Ok((location::kubelet(&node, &Machine::current(&state.config.service_cluster_ip_range))?, node))
+    let machine = Machine::current(&state.config.service_cluster_ip_range).await;
+    Ok((location::kubelet(&node, &machine)?, node))
 }
 
 /// Reads a core/v1 object; 404 if it does not exist.

@@ -88,7 +88,7 @@ async fn locate(call: &Call, target: &Target) -> Result<Endpoint, ApiError> {
     let id = target.name.as_str();
     let namespace = target.namespace.as_str();
     let state = &call.state;
-    let machine = Machine::current(&state.config.service_cluster_ip_range);
+    let machine = Machine::current(&state.config.service_cluster_ip_range).await;
     match target.res.plural() {
         "pods" => {
             let requested = SchemeNamePort::parse("pod", id)?;

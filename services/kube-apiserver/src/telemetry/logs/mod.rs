@@ -76,7 +76,7 @@ pub async fn serve(call: &Call) -> Result<Response, ApiError> {
     let named = repeated(&call.query, "node");
     let not_ready = if named.is_empty() && query.services.is_empty() { NotReady::Skip } else { NotReady::Ask };
     let names = if named.is_empty() { nodes::all(&call.state).await? } else { named };
-    let located = nodes::locate(&call.state, names, not_ready);
+    let located = nodes::locate(&call.state, names, not_ready).await;
     let (sender, receiver) = mpsc::channel(QUEUE);
     let state = call.state.clone();
     tokio::spawn(task::isolated(async move {
