@@ -47,8 +47,8 @@ const CBC: [(usize, &str); 3] = [
 /// With a seed of bytes 0 to 31.
 const SEALED_BY_SEED: &str = "32333435363738393a3b3c3d3e3f404142434445464748494a4b4c4d4e4f50516465666768696a6b6c6d6e6f02ef6680898348546f96d10e6c58ad51ae8b64177bcf0b4aba5dfb5629b9d06bd5682d0608187fcbc51644e2df8e736d10a410";
 
-fn bytes_of(hex: &str) -> Vec<u8> {
-    (0..hex.len()).step_by(2).map(|i| u8::from_str_radix(&hex[i..i + 2], 16).expect("hex")).collect()
+fn bytes_of(text: &str) -> Vec<u8> {
+    hex::decode(text).expect("hex")
 }
 
 fn counting(n: usize) -> Vec<u8> {
