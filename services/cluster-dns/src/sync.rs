@@ -42,8 +42,8 @@ pub async fn follow_zone(client: Client, resolver: Arc<Resolver>) {
 
 /// Keeps the last valid ConfigMap in force.
 ///
-/// A copy on disk covers a start while the ConfigMap is invalid or the API server is down. Without it, private names would
-/// go to the machine's servers, and without TLS.
+/// A copy on disk covers a start while the ConfigMap is invalid or the API server is down. Without it, private names
+/// would go to the machine's servers, and without TLS.
 pub struct Configurator {
     resolver: Arc<Resolver>,
     identity: Identity,
