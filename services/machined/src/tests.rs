@@ -513,11 +513,11 @@ async fn a_control_plane_without_data_waits_for_one_bootstrap() {
     let served = serve().await;
     let mut admin = served.connect(Some(served.client("os:admin"))).await;
     let running = services::start(&served.machine, Arc::new(configuration()), node(), None).await.unwrap();
-    assert_eq!(crate::subsystems::membership::first_target(&served.machine, &running), Target::Worker);
+    assert_eq!(crate::subsystems::membership::first_target(&served.machine, &running).await, Target::Worker);
     let waits = admin.store_members(StoreRequest {}).await.unwrap_err();
     assert!(waits.message().contains("cortenctl bootstrap -n 10.0.2.15"), "{waits}");
     std::fs::create_dir_all(served.machine.paths.at("/var/lib/store/member")).unwrap();
-    assert_eq!(crate::subsystems::membership::first_target(&served.machine, &running), Target::ControlPlane);
+    assert_eq!(crate::subsystems::membership::first_target(&served.machine, &running).await, Target::ControlPlane);
     let refused = admin.bootstrap(BootstrapRequest {}).await.unwrap_err();
     assert_eq!(refused.message(), "this machine is already a member of a cluster");
 }

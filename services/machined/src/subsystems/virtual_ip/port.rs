@@ -182,7 +182,7 @@ fn open_sockets(interface: &Interface) -> Result<(UdpSocket, File), Error> {
     socket.set_multicast_loop_v4(false)?;
     socket.set_nonblocking(true)?;
     // A socket for type 0 receives nothing.
-    let ethernet = linux::packet::open(interface.index, Hears::Type(0))?.into();
+    let ethernet = linux::packet::open(interface.index, FrameFilter::Type(0))?.into();
     Ok((UdpSocket::from_std(socket.into())?, ethernet))
 }
 
