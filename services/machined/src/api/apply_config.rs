@@ -83,8 +83,9 @@ async fn first(
     let checked = document.and_then(|document| apply::patched(document, request.patches)).map_err(status)?;
     let mut notes = check(machine, &Proposal::new(None, checked.clone()), peer.as_ref(), request.force).await?;
     if request.dry_run {
-        let args = &checked.config.machine.settings.kernel.args;
-        notes.extend((!args.list.is_empty()).then(|| "machine.kernel.args needs a reboot afterwards".to_owned()));
+        if !checked.config.machine.settings.kernel.args.list.is_empty() {
+            notes.push("machine.kernel.args needs a reboot afterwards".to_owned());
+        }
         let disk = disks::preview(machine, checked.config.machine.install.clone()).await?;
         let disk = disk.unwrap_or_else(|| "erase no disk".to_owned());
         return Ok(answer(&format!("dry run: the configuration is valid; applying it would {disk}"), &notes));
@@ -111,7 +112,11 @@ async fn first(
         Ok::<_, Status>(note)
     });
     let note = finish.await?;
-    notes.extend(note.map_or_else(|error| Some(error.to_string()), |note| note.map(str::to_owned)));
+    match note {
+        Ok(Some(note)) => notes.push(note.to_owned()),
+        Ok(None) => {}
+        Err(error) => notes.push(error.to_string()),
+    }
     Ok(answer(
         if reboots { "configuration stored; rebooting" } else { "configuration stored; applying it now" },
         &notes,
@@ -207,7 +212,7 @@ async fn check(
     peer: Option<&Peer>,
     force: bool,
 ) -> Result<Vec<String>, Status> {
-    if let Some(peer) = peer.filter(|_| !force) {
+    if !force && let Some(peer) = peer {
         firewall::trial::require_way_in(proposal, peer.address.ip())?;
     }
     review::run(machine, proposal, force).await
@@ -216,12 +221,12 @@ async fn check(
 /// Lists the static addresses and the host name that the proposal adds, so that a client which changes several machines
 /// can detect duplicates.
 fn claims(proposal: &Proposal) -> Vec<String> {
-    let of = |config: &Config| -> Vec<String> {
+    let claims_of = |config: &Config| -> Vec<String> {
         let network = &config.machine.network;
         network.static_addresses().map(|ip| ip.to_string()).chain(network.hostname.clone()).collect()
     };
-    let before = proposal.old.as_deref().map(of).unwrap_or_default();
-    of(&proposal.new.config).into_iter().filter(|claim| !before.contains(claim)).collect()
+    let before = proposal.old.as_deref().map(claims_of).unwrap_or_default();
+    claims_of(&proposal.new.config).into_iter().filter(|claim| !before.contains(claim)).collect()
 }
 
 /// Describes a change so that the client can reconnect and follow it. The caller fills in the revision.
@@ -288,7 +293,10 @@ async fn write_addon(machine: Arc<Machine>, reboot: bool) -> Result<(), Status> 
 
 /// Tells the user that the machine will undo the change unless it is reached, if that is so.
 fn fallback_note(proposal: &Proposal, request: &apply::Request<'_>) -> Option<String> {
-    let seconds = proposal.timeout(request).filter(|_| proposal.action != Action::Try)?.as_secs();
+    if proposal.action == Action::Try {
+        return None;
+    }
+    let seconds = proposal.timeout(request)?.as_secs();
     let start = if proposal.action.is_live() { "" } else { " of its next boot" };
     Some(format!("the machine goes back unless cortenctl or another machine reaches it within {seconds}s{start}"))
 }
@@ -353,7 +361,9 @@ pub(super) async fn end_trial(
         settled(applier).await?;
         if !has_passed_firewall {
             applier.publisher().applied(SETTLE_TIMEOUT).await;
-            firewall::problem(machine).map_or(Ok(()), |problem| Err(Status::failed_precondition(problem)))?;
+            if let Some(problem) = firewall::problem(machine) {
+                return Err(Status::failed_precondition(problem));
+            }
         }
         return Err(Status::aborted("the configuration has only just taken effect: confirm it again"));
     }

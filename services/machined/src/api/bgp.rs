@@ -10,6 +10,8 @@ pub(super) async fn call(machine: &Machine, config: &Config, with_routes: bool) 
     if config.machine.network.bgp.is_none() {
         return Ok(BgpResponse { status: b"{}".to_vec() });
     }
-    let status = crate::host::bgp::status(&machine.paths, with_routes).await;
-    status.map(|status| BgpResponse { status }).map_err(|error| Status::failed_precondition(error.to_string()))
+    match crate::host::bgp::status(&machine.paths, with_routes).await {
+        Ok(status) => Ok(BgpResponse { status }),
+        Err(error) => Err(Status::failed_precondition(error.to_string())),
+    }
 }

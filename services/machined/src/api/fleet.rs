@@ -23,7 +23,8 @@ pub(super) async fn call(machine: &Machine, running: &Running) -> Result<FleetRe
         return Err(Status::failed_precondition("the cluster keeps no Machines: set cluster.machines.enabled"));
     }
     let client = api_client(machine, running)?;
-    let (mut machines, mut token) = (Vec::new(), String::new());
+    let mut machines = Vec::new();
+    let mut token = String::new();
     loop {
         let query = client::query_string(&[("limit", "200"), ("continue", &token)]);
         let page = client.get_raw(&format!("{MACHINES}{query}")).await.map_err(api_status)?;
@@ -37,13 +38,16 @@ pub(super) async fn call(machine: &Machine, running: &Running) -> Result<FleetRe
 
 fn summary(machine: &Value) -> FleetMachine {
     let text = |path: &[&str]| str_at(machine, path).to_owned();
-    let (operations, faults): (Vec<_>, Vec<_>) = activities(&machine["status"]).unzip();
+    let activities = activities(&machine["status"]);
+    let operations: Vec<&str> = activities.iter().map(|activity| activity.description.as_str()).collect();
     let url = text(&["spec", "bmc", "url"]);
     let should_run =
         !matches!(text(&["status", "phase"]).as_str(), "Asleep" | "Available" | "Discovered" | "Installing");
     let conditions = items(machine, &["status", "conditions"]).iter().filter(|it| should_run || it["type"] != "Ready");
     let mut problems: Vec<String> = conditions.filter_map(problem).collect();
-    problems.extend(Vec::from_iter(faults.into_iter().flatten().filter(|fault| !problems.contains(fault))));
+    let mut failures: Vec<String> = activities.iter().filter_map(|activity| activity.failure.clone()).collect();
+    failures.retain(|failure| !problems.contains(failure));
+    problems.extend(failures);
     if machine["spec"]["accepted"] == true && is_unattended(&machine["status"]) {
         problems.push("no control plane serves network boot; see cluster.machines.netboot and their health".to_owned());
     }
@@ -67,22 +71,42 @@ fn is_unattended(status: &Value) -> bool {
         && str_at(status, &["hardware", "cpu"]).is_empty()
 }
 
+/// Something that a controller is doing with a Machine.
+struct Activity {
+    description: String,
+    /// The controller's message, if it reports a failure.
+    failure: Option<String>,
+}
+
 /// Describes what power control, provisioning and the autoscaler are doing with a Machine.
-fn activities(status: &Value) -> impl Iterator<Item = (String, Option<String>)> {
-    let [cause, step] = ["cause", "step"].map(|field| str_at(status, &["lastOperation", field]));
-    let others = [("Provisioning", "provisioning"), ("Autoscaler", "autoscaler")].map(|(title, part)| {
-        let [step, reason, message] = ["step", "reason", "message"].map(|field| str_at(&status[part], &[field]));
-        let fault = (step == "Failed" || FAULTS.contains(&reason)).then(|| message.to_owned());
-        let detail = if fault.is_some() || message.is_empty() { String::new() } else { format!(" ({message})") };
-        (!matches!(reason, "" | "Joined")).then(|| (format!("{title}: {reason}{detail}"), fault))
-    });
-    [(!cause.is_empty()).then(|| (format!("{cause}: {step}"), None))].into_iter().chain(others).flatten()
+fn activities(status: &Value) -> Vec<Activity> {
+    let mut activities = Vec::new();
+    let cause = str_at(status, &["lastOperation", "cause"]);
+    if !cause.is_empty() {
+        let step = str_at(status, &["lastOperation", "step"]);
+        activities.push(Activity { description: format!("{cause}: {step}"), failure: None });
+    }
+    for (title, field) in [("Provisioning", "provisioning"), ("Autoscaler", "autoscaler")] {
+        let part = &status[field];
+        let reason = str_at(part, &["reason"]);
+        let message = str_at(part, &["message"]);
+        if matches!(reason, "" | "Joined") {
+            continue;
+        }
+        let has_failed = str_at(part, &["step"]) == "Failed" || FAULTS.contains(&reason);
+        let detail = if has_failed || message.is_empty() { String::new() } else { format!(" ({message})") };
+        let failure = has_failed.then(|| message.to_owned());
+        activities.push(Activity { description: format!("{title}: {reason}{detail}"), failure });
+    }
+    activities
 }
 
 /// Returns the message of a condition that reports a problem, or its reason if it has no message.
 fn problem(condition: &Value) -> Option<String> {
-    let [kind, status, reason, message] =
-        ["type", "status", "reason", "message"].map(|field| str_at(condition, &[field]));
+    let kind = str_at(condition, &["type"]);
+    let status = str_at(condition, &["status"]);
+    let reason = str_at(condition, &["reason"]);
+    let message = str_at(condition, &["message"]);
     let is_bad = if kind == "Blocked" { status == "True" } else { status == "False" && !CHOSEN.contains(&reason) };
     is_bad.then(|| if message.is_empty() { reason } else { message }.to_owned())
 }

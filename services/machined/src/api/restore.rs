@@ -110,7 +110,10 @@ async fn replace_data(
     if had_data {
         message += &format!("; `cortenctl store undo-restore {name}` brings the previous data back");
     }
-    message.extend(report.lines().filter(|line| line.starts_with("warning: ")).flat_map(|line| ["\n", line]));
+    for warning in report.lines().filter(|line| line.starts_with("warning: ")) {
+        message.push('\n');
+        message.push_str(warning);
+    }
     Ok(StoreRestoreResponse { message })
 }
 

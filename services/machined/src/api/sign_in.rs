@@ -35,24 +35,33 @@ pub(super) fn link(machine: &Machine, running: &Running, caller: &CertInfo) -> R
     let mut links: Vec<_> = entries.filter_map(|it| Some((it.metadata().ok()?.modified().ok()?, it.path()))).collect();
     links.sort();
     // Errors are ignored, since the dashboard may be removing the same files.
-    links.iter().rev().skip(MAX_LINKS - 1).for_each(|(_, path)| drop(files::remove(path)));
+    for (_, path) in links.iter().rev().skip(MAX_LINKS - 1) {
+        let _ = files::remove(path);
+    }
     let code = format!("{:032x}", rand::random::<u128>());
     files::replace(&directory.join(&code), &sign_in.encode_to_vec(), WriteOptions::PRIVATE.directory_mode(0o700))
         .map_err(|error| Status::internal(error.to_string()))?;
-    let served = std::fs::read_to_string(machine.paths.at(format!("{PKI}/dashboard.crt"))).unwrap_or_default();
-    let served = pki::certificates_from_pem(&served).ok().and_then(|chain| Some(pki::fingerprint(chain.first()?)));
+    // Only the certificate from the cluster's CA needs a fingerprint, since browsers do not trust it.
+    let fingerprint = if dashboard.certificate.is_none() { dashboard_fingerprint(machine) } else { None };
     Ok(SignInLinkResponse {
         code,
         host: dashboard.name.clone().unwrap_or_default(),
-        fingerprint: served.filter(|_| dashboard.certificate.is_none()).unwrap_or_default(),
+        fingerprint: fingerprint.unwrap_or_default(),
     })
+}
+
+fn dashboard_fingerprint(machine: &Machine) -> Option<String> {
+    let pem = std::fs::read_to_string(machine.paths.at(format!("{PKI}/dashboard.crt"))).ok()?;
+    let chain = pki::certificates_from_pem(&pem).ok()?;
+    Some(pki::fingerprint(chain.first()?))
 }
 
 /// Issues the session's certificates for the machine API and for Kubernetes. An administrator gets `system:masters`,
 /// since administrators can fetch any kubeconfig anyway. Other users get only the rights that the owner has bound to
 /// the groups of their roles.
 fn issue(config: &Config, keys: &ControlPlane, caller: &CertInfo) -> Result<SignIn, pki::Error> {
-    let (user, now) = (caller.common_name.clone(), pki::now());
+    let user = caller.common_name.clone();
+    let now = pki::now();
     let roles: Vec<_> = caller.organizations.iter().filter(|group| ROLES.contains(&group.as_str())).cloned().collect();
     let seconds = web::SESSION_SECONDS.min(caller.not_after - now);
     let key = KeyPair::generate()?;

@@ -79,10 +79,11 @@ pub(super) async fn logs(
     }
     settings(running)?;
     let busy = |_| Status::resource_exhausted("too many merged logs are being read; end one and try again");
-    let seat = (!is_admin).then(|| OTHER_ROLES.try_acquire()).transpose().map_err(busy)?;
+    let permit = if is_admin { None } else { Some(OTHER_ROLES.try_acquire().map_err(busy)?) };
     let response = within(SEARCH_TIMEOUT, get(machine, running, &logs_path(request)?)).await?;
     let chunks = response.into_body().into_data_stream().inspect(move |_| {
-        let _held = &seat;
+        // The stream holds the permit until it is dropped.
+        let _permit = &permit;
     });
     Ok(chunks.map_ok(|chunk| Data { bytes: chunk.into() }).map_err(|error| unavailable(&error)).boxed())
 }

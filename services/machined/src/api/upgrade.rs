@@ -130,5 +130,8 @@ pub(super) async fn uncordon(machine: &Machine, running: &Running, node: &str) -
 /// Refuses a name that would change the meaning of a path or a selector.
 fn node_name(name: &str) -> Result<&str, Status> {
     let is_valid = !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte));
-    is_valid.then_some(name).ok_or_else(|| Status::invalid_argument(format!("{name:?} is not the name of a Node")))
+    if !is_valid {
+        return Err(Status::invalid_argument(format!("{name:?} is not the name of a Node")));
+    }
+    Ok(name)
 }

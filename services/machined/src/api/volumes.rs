@@ -45,7 +45,8 @@ pub(super) fn move_to(machine: &Machine, running: &Running, request: VolumeMoveR
 pub(super) fn restore(machine: &Machine, running: &Running, request: VolumeRestoreRequest) -> Result<Progress, Status> {
     let VolumeRestoreRequest { claim, backup, node, storage_class } = request;
     let backup = backup.parse().map_err(|error| Status::invalid_argument(format!("{backup:?} {error}")))?;
-    let [node, class] = [node, storage_class].map(|text| Some(text).filter(|text| !text.is_empty()));
+    let node = Some(node).filter(|node| !node.is_empty());
+    let class = Some(storage_class).filter(|class| !class.is_empty());
     let config = running.config.clone();
     start(machine, running, claim, |operation| async move {
         operation.restore(&storage::repository(&config)?, &Restore { backup, node, class }).await
@@ -68,8 +69,11 @@ fn start<F: Future<Output = Result<String, Error>> + Send + 'static>(
         return Err(Status::invalid_argument(format!("{claim} is not the name of a claim")));
     }
     let settings = &running.config.cluster.storage;
-    if !settings.enabled || settings.backups.is_none() {
-        return Err(if settings.enabled { Error::NoBackups } else { Error::Disabled }.into());
+    if !settings.enabled {
+        return Err(Error::Disabled.into());
+    }
+    if settings.backups.is_none() {
+        return Err(Error::NoBackups.into());
     }
     let (sender, receiver) = mpsc::unbounded_channel();
     let lines = sender.clone();

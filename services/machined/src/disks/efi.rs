@@ -155,7 +155,8 @@ impl Variables {
             linux::attributes::make_mutable(&path)?;
             fs::remove_file(&path).map_err(Error::at(&path))?;
         }
-        text.map_or(Ok(()), |text| fs::write(&path, [&ATTRIBUTES[..], &ucs2(text)].concat()).map_err(Error::at(&path)))
+        let Some(text) = text else { return Ok(()) };
+        fs::write(&path, [&ATTRIBUTES[..], &ucs2(text)].concat()).map_err(Error::at(&path))
     }
 
     fn read(&self, name: &str, vendor: &str) -> Option<Vec<u8>> {

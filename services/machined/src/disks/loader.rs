@@ -92,7 +92,8 @@ pub(super) fn clean_up(esp: &Path, good: &Path) -> Result<bool, Error> {
     let loader = Loader::of(good)?.ok_or(Error::Image("has no boot loader to replace the damaged one"))?;
     // The file is removed first, since its chain of FAT clusters may be damaged too.
     files::remove(&esp.join(INSTALLED))?;
-    loader.install(esp).map(|()| true)
+    loader.install(esp)?;
+    Ok(true)
 }
 
 #[cfg(test)]

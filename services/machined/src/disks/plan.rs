@@ -40,7 +40,10 @@ pub(super) fn data_disks(disks: &[Disk]) -> Vec<&Disk> {
 /// Refuses a reset after which the machine would start with the data of another.
 pub(super) fn check_reset(disks: &[Disk]) -> Result<(), Error> {
     let other = disks.iter().filter(|disk| disk.has_data() && !disk.is_in_use).find(|disk| !disk.is_boot_medium);
-    other.map_or(Ok(()), |disk| Err(unsuitable(disk, "would be used after a reset; remove it first")))
+    match other {
+        Some(disk) => Err(unsuitable(disk, "would be used after a reset; remove it first")),
+        None => Ok(()),
+    }
 }
 
 /// Plans for a configured machine whose PID 1 has mounted nothing, for the given `reason`.

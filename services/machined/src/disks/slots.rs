@@ -288,10 +288,14 @@ impl<'a> Esp<'a> {
         let renames = renames(&folder.files()?, self.running);
         let [promotion, demotion] = renames.ok_or(Error::Slots("the image that it runs is no longer on its disk"))?;
         self.variables.set_text(variables::ONE_SHOT, None)?;
-        promotion.map_or(Ok(()), |(from, to)| folder.rename(&from, &to))?;
+        if let Some((from, to)) = promotion {
+            folder.rename(&from, &to)?;
+        }
         let good = format!("{DIRECTORY}/{}", self.running.file(GOOD));
         self.variables.boot_second(&self.partition, self.sector_size, &good)?;
-        demotion.map_or(Ok(()), |(from, to)| folder.rename(&from, &to))?;
+        if let Some((from, to)) = demotion {
+            folder.rename(&from, &to)?;
+        }
         self.variables.set_text(variables::TRIAL, None)?;
         // The good slot starts even without a loader, so this fails no trial.
         match self.variables.cancel_once().and_then(|()| loader::clean_up(folder.esp(), &folder.esp().join(good))) {

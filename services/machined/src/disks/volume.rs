@@ -38,12 +38,13 @@ pub(super) fn read(paths: &Paths, label: &str, name: &str) -> Result<Option<(Str
     let mounted = Mounted::new(paths, &paths.at(device), fstype, MsFlags::MS_RDONLY | MsFlags::MS_NODEV)?;
     let place = format!("{device}:{name}");
     let mut text = String::new();
-    let read =
-        File::open(mounted.0.join(name)).and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_string(&mut text));
-    let read = read
-        .and_then(|n| if n as u64 > MAX_FILE_BYTES { Err(std::io::ErrorKind::FileTooLarge.into()) } else { Ok(()) });
-    read.map_err(Error::at(place.as_ref()))?;
-    Ok(Some((place, text)))
+    let failed = Error::at(place.as_ref());
+    let file = File::open(mounted.0.join(name)).map_err(&failed)?;
+    let length = file.take(MAX_FILE_BYTES + 1).read_to_string(&mut text).map_err(&failed)?;
+    if length as u64 > MAX_FILE_BYTES {
+        return Err(failed(std::io::ErrorKind::FileTooLarge.into()));
+    }
+    Ok(Some((place.clone(), text)))
 }
 
 /// Returns the type and label of the file system on a device of `size` bytes.
@@ -60,8 +61,11 @@ fn fat_label(device: &File, boot_sector: &[u8]) -> Option<String> {
     const ARCHIVE: u8 = 0x20;
     const DELETED: u8 = 0xe5;
     let number = |at: usize, bytes| boot_sector[at..][..bytes].iter().rfold(0, |n, byte| (n << 8) | u64::from(*byte));
-    let [sector_bytes, cluster_sectors, reserved, tables] =
-        [number(11, 2), number(13, 1), number(14, 2), number(16, 1)];
+    // These are fields of the BIOS parameter block, each given by its offset and size.
+    let sector_bytes = number(11, 2);
+    let cluster_sectors = number(13, 1);
+    let reserved = number(14, 2);
+    let tables = number(16, 1);
     let sector = match number(22, 2) {
         // FAT32 stores the size of a table in a wider field, and keeps its root directory in a cluster. Clusters count
         // from 2.

@@ -19,6 +19,9 @@ pub(crate) async fn status(paths: &Paths, with_routes: bool) -> io::Result<Vec<u
         stream.write_u8(with_routes.into()).await?;
         stream.read_to_end(&mut json).await
     };
-    let outcome = tokio::time::timeout(TIMEOUT, ask).await.unwrap_or_else(|late| Err(late.into()));
-    outcome.map(|_| json).map_err(|error| io::Error::other(format!("bgp-speaker does not answer: {error}")))
+    let outcome = tokio::time::timeout(TIMEOUT, ask).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
+    match outcome {
+        Ok(_) => Ok(json),
+        Err(error) => Err(io::Error::other(format!("bgp-speaker does not answer: {error}"))),
+    }
 }

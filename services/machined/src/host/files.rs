@@ -42,10 +42,11 @@ impl FileError {
 
 /// Writes files without syncing them, for use on tmpfs.
 pub(crate) fn write_all(paths: &crate::machine::Paths, entries: &[Entry]) -> Result<(), FileError> {
-    entries.iter().try_for_each(|entry| {
+    for entry in entries {
         let options = if entry.secret { WriteOptions::PRIVATE } else { WriteOptions::PUBLIC };
-        replace(&paths.at(&entry.path), entry.content.as_bytes(), options)
-    })
+        replace(&paths.at(&entry.path), entry.content.as_bytes(), options)?;
+    }
+    Ok(())
 }
 
 /// Removes a file if it exists.

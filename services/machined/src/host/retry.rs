@@ -14,7 +14,11 @@ where
     F: Future<Output = Result<T, E>>,
 {
     let mut backoff = RETRY;
-    while attempt().await.inspect_err(|error| tracing::warn!("{what} has failed; retrying: {error}")).is_err() {
+    loop {
+        match attempt().await {
+            Ok(_) => return,
+            Err(error) => tracing::warn!("{what} has failed; retrying: {error}"),
+        }
         tokio::time::sleep(backoff.next_delay()).await;
     }
 }

@@ -45,11 +45,13 @@ impl Record {
     pub(crate) async fn change(self, api: &Client, change: impl FnOnce(&mut Tenure)) -> Result<(), client::Error> {
         let mut tenure = self.tenure.clone();
         change(&mut tenure);
+        if tenure == self.tenure {
+            return Ok(());
+        }
         let annotations = Value::from_iter(tenure.annotations());
         let metadata = json!({"name": self.name, "labels": {LABEL: ""}, "annotations": annotations});
         let mut new = json!({"apiVersion": LEASES.api_version(), "kind": LEASES.kind, "metadata": metadata});
         match self.lease {
-            _ if tenure == self.tenure => Ok(()),
             None => api.create(LEASES, Some(NAMESPACE), &new).await.map(drop),
             Some(old) => {
                 new["metadata"]["resourceVersion"] = old["metadata"]["resourceVersion"].clone();

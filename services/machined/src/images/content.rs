@@ -147,7 +147,10 @@ fn read_config(archive: &Archive, config: &Descriptor, blobs: Vec<Descriptor>) -
     let diff_ids = config["rootfs"]["diff_ids"].as_array().filter(|ids| ids.len() == blobs.len())?;
     let mut layers: Vec<Layer> = Vec::new();
     for (blob, diff_id) in blobs.into_iter().zip(diff_ids) {
-        let diff_id = diff_id.as_str().filter(|_| !blob.media_type.ends_with("json"))?.to_owned();
+        if blob.media_type.ends_with("json") {
+            return None;
+        }
+        let diff_id = diff_id.as_str()?.to_owned();
         let chain_id = match layers.last() {
             Some(below) => digest(format!("{} {diff_id}", below.chain_id).as_bytes()),
             None => diff_id.clone(),

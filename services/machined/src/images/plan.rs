@@ -57,9 +57,11 @@ pub(super) fn plan(archive: &mut Archive, fallback: &str) -> Result<Plan, Import
         }
         match root {
             Some(root) => images.push(Image { target, content, root, references }),
-            None => references.iter().flat_map(Reference::names).for_each(|name| {
-                foreign.entry(name).or_default().extend(content.platforms.iter().cloned());
-            }),
+            None => {
+                for name in references.iter().flat_map(Reference::names) {
+                    foreign.entry(name).or_default().extend(content.platforms.iter().cloned());
+                }
+            }
         }
     }
     // If several images have the same name, the one with the best platform gets it, and among equals the last.
@@ -72,11 +74,13 @@ pub(super) fn plan(archive: &mut Archive, fallback: &str) -> Result<Plan, Import
     });
     foreign.retain(|name, _| !taken.iter().any(|names| names.contains(name)));
     let refused: Vec<String> = foreign.into_iter().map(|(name, platforms)| refusal(&name, platforms)).collect();
-    match (images.is_empty(), refused.is_empty()) {
-        (false, _) => Ok(Plan { images, refused }),
-        (true, false) => Err(ImportError::CannotRun(refused.join("; "))),
-        (true, true) => Err(ImportError::Format("it contains no image".to_owned())),
+    if !images.is_empty() {
+        return Ok(Plan { images, refused });
     }
+    if refused.is_empty() {
+        return Err(ImportError::Format("it contains no image".to_owned()));
+    }
+    Err(ImportError::CannotRun(refused.join("; ")))
 }
 
 /// Lists the archive's top-level indexes and manifests, each with its names.

@@ -37,7 +37,10 @@ pub(super) async fn name(machine: &Machine, name: &str) -> Result<(), ImportErro
     let mut store = Store::connect(&machine.paths.containerd());
     let of_system = shipped::names(machine).await?;
     let is_needed = |other: &String| other != name && (of_system.contains(other) || catalog::is_kept(machine, other));
-    match store.find(name).await?.filter(|_| !of_system.contains(name)) {
+    if of_system.contains(name) {
+        return Ok(());
+    }
+    match store.find(name).await? {
         Some(image) if names(&image).any(is_needed) => store.remove_name(name).await,
         Some(image) => store.remove(&image.id).await,
         None => Ok(()),

@@ -110,7 +110,9 @@ async fn note_and_remove(machine: Arc<Machine>, theirs: Entries) -> Result<(), I
     for (name, entry) in theirs {
         let own = catalog::get(&machine, &name);
         match catalog::step(&own, &entry) {
-            Step::Note => noted.extend([(name, CatalogEntry { version: entry.version, ..own })]),
+            Step::Note => {
+                noted.insert(name, CatalogEntry { version: entry.version, ..own });
+            }
             Step::Remove => {
                 remove::name(&machine, &name).await?;
                 catalog::record(&machine, [(name, entry)].into()).await?;

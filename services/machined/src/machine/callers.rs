@@ -16,27 +16,34 @@ pub(crate) const LINGER: Duration = Duration::from_secs(60);
 #[derive(Debug, Default)]
 pub(crate) struct Callers {
     /// The calls from each address.
-    calls: Mutex<HashMap<IpAddr, (Instant, Arc<()>)>>,
+    calls: Mutex<HashMap<IpAddr, Calls>>,
     /// Wakes the firewall when there is a new address.
     pub(crate) added: Notify,
+}
+
+#[derive(Debug)]
+struct Calls {
+    last_began: Instant,
+    /// Each unfinished call holds a clone, so the reference count tells whether there are any.
+    unfinished: Arc<()>,
 }
 
 impl Callers {
     /// Registers a call from `address`. The call counts as unfinished until the result is dropped.
     pub(crate) fn add(&self, address: IpAddr) -> Arc<()> {
         let mut calls = self.calls.lock();
-        let (began, unfinished) = calls.entry(address).or_insert_with(|| {
+        let calls = calls.entry(address).or_insert_with(|| {
             self.added.notify_one();
-            (Instant::now(), Arc::default())
+            Calls { last_began: Instant::now(), unfinished: Arc::default() }
         });
-        *began = Instant::now();
-        unfinished.clone()
+        calls.last_began = Instant::now();
+        calls.unfinished.clone()
     }
 
     /// Forgets the addresses that have neither a recent nor an unfinished call, and lists the others.
     pub(crate) fn sweep(&self) -> Vec<IpAddr> {
         let mut calls = self.calls.lock();
-        calls.retain(|_, (began, unfinished)| began.elapsed() < LINGER || Arc::strong_count(unfinished) > 1);
+        calls.retain(|_, calls| calls.last_began.elapsed() < LINGER || Arc::strong_count(&calls.unfinished) > 1);
         calls.keys().copied().collect()
     }
 }

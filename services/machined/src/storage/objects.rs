@@ -98,7 +98,7 @@ pub(super) async fn find(
 /// Returns the name of the LocalVolume of a PersistentVolume, unless it belongs to another driver.
 pub(super) fn handle(persistent_volume: &Value) -> Option<&str> {
     let csi = &persistent_volume["spec"]["csi"];
-    csi["volumeHandle"].as_str().filter(|_| csi["driver"] == DRIVER)
+    if csi["driver"] == DRIVER { csi["volumeHandle"].as_str() } else { None }
 }
 
 pub(super) fn is_ready(node: &Value) -> bool {

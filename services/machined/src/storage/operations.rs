@@ -73,7 +73,9 @@ impl Operation {
                 in_time(api.patch(PERSISTENTVOLUMECLAIMS, Some(namespace), name, None, &Patch::Merge(patch))).await?
             }
         };
-        let Some(backup) = backup.filter(|_| claim["metadata"]["annotations"][SELECTED_NODE].is_string()) else {
+        let has_node = claim["metadata"]["annotations"][SELECTED_NODE].is_string();
+        let backup = if has_node { backup } else { None };
+        let Some(backup) = backup else {
             return Ok("the claim is filled from the backup when a pod uses it".to_owned());
         };
         let stage = || async {
@@ -109,7 +111,7 @@ impl Operation {
     /// Deletes the pods that use the claim but are bound to another node than `node`, which has the volume now.
     async fn delete_stranded_pods(&self, node: &str) -> Result<(), Error> {
         let seen = self.observe().await?;
-        for (pod, is_node_gone) in plan::stranded(&seen, node) {
+        for plan::StrandedPod { pod, is_node_gone } in plan::stranded(&seen, node) {
             let name = str_at(pod, &["metadata", "name"]);
             let params = DeleteParams {
                 uid: Some(str_at(pod, &["metadata", "uid"]).to_owned()),

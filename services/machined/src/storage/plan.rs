@@ -213,11 +213,18 @@ fn is_running(pod: &Value) -> bool {
     pod["status"]["phase"] == "Running" || init_containers.iter().any(|it| it["state"]["running"].is_object())
 }
 
+/// A pod that is bound to another node than its volume.
+pub(super) struct StrandedPod<'a> {
+    pub(super) pod: &'a Value,
+    /// True if the pod's node is down, so that no kubelet would confirm its deletion.
+    pub(super) is_node_gone: bool,
+}
+
 /// Lists the pods that can never get the volume, now that it is on `node`.
-pub(super) fn stranded<'a>(seen: &'a Situation, node: &str) -> Vec<(&'a Value, bool)> {
+pub(super) fn stranded<'a>(seen: &'a Situation, node: &str) -> Vec<StrandedPod<'a>> {
     let is_finished = |pod: &Value| matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
     let elsewhere = seen.pods.iter().filter(|pod| !["", node].contains(&node_of(pod)) && !is_finished(pod));
-    elsewhere.map(|pod| (pod, !seen.is_ready(node_of(pod)))).collect()
+    elsewhere.map(|pod| StrandedPod { pod, is_node_gone: !seen.is_ready(node_of(pod)) }).collect()
 }
 
 /// Returns the progress of the backup that was requested in `generation` of the volume. A backup for a later request

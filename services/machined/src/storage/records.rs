@@ -49,7 +49,9 @@ fn names(folder: &Path, failures: &mut Vec<String>) -> Vec<String> {
     let name = |entry: io::Result<std::fs::DirEntry>| Ok(entry?.file_name().to_string_lossy().into_owned());
     let listed = std::fs::read_dir(folder).and_then(|entries| entries.map(name).collect::<io::Result<Vec<_>>>());
     let mut names = listed.unwrap_or_else(|error| {
-        failures.extend((!is_absent(&error)).then(|| format!("{}: {error}", folder.display())));
+        if !is_absent(&error) {
+            failures.push(format!("{}: {error}", folder.display()));
+        }
         Vec::new()
     });
     names.sort();

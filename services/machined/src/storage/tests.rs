@@ -173,7 +173,11 @@ fn only_pods_that_cannot_get_the_volume_are_deleted() {
         ("deleted", "Running", Some(true)),
     ] {
         let seen = Situation { pods: vec![pod(node, phase)], ..situation(|_| {}) };
-        assert_eq!(plan::stranded(&seen, "n2").first().map(|(_, is_forced)| *is_forced), expected, "{node} {phase}");
+        assert_eq!(
+            plan::stranded(&seen, "n2").first().map(|stranded| stranded.is_node_gone),
+            expected,
+            "{node} {phase}"
+        );
     }
     let volumes =
         json!([{"name": "a", "persistentVolumeClaim": {"claimName": "data"}}, {"name": "b", "ephemeral": {}}]);

@@ -134,7 +134,9 @@ fn set_sysctls_blocking(machine: &Machine, config: &Config) {
     let mut originals = read_originals(machine);
     for name in wanted.keys() {
         // A sysctl that cannot be read, such as vm.drop_caches, has no value to restore.
-        if let (false, Ok(value)) = (originals.contains_key(name), linux::sysctl::get(name)) {
+        if !originals.contains_key(name)
+            && let Ok(value) = linux::sysctl::get(name)
+        {
             originals.insert(name.clone(), value);
         }
     }
@@ -168,7 +170,9 @@ fn report(machine: &Machine, stage: &str, count: usize, failures: &Failures) {
     } else if is_first {
         machine.stages.failed(stage, lines.join("; "));
     }
-    lines.iter().for_each(|line| machine.console_warn(&format!("{stage}: {line}")));
+    for line in &lines {
+        machine.console_warn(&format!("{stage}: {line}"));
+    }
     replace_problems(machine, stage, &lines);
 }
 

@@ -31,7 +31,9 @@ pub(super) async fn run(machine: Arc<Machine>, mut updates: Subscription) {
     let mut reported = Vec::new();
     loop {
         if !outcome.awaits_release || outcome.failures != reported {
-            outcome.failures.iter().for_each(|failure| machine.console_warn(failure));
+            for failure in &outcome.failures {
+                machine.console_warn(failure);
+            }
         }
         updates.report(outcome.failures.clone());
         tokio::select! {

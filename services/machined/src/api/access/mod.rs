@@ -213,7 +213,10 @@ impl Call {
         let mut frames = BodyStream::new(body);
         Body::new(StreamBody::new(stream::poll_fn(move |context| {
             let frame = ready!(frames.poll_next_unpin(context));
-            Poll::Ready(self.authorize().map_or_else(|refusal| Some(Err(refusal)), |()| frame))
+            Poll::Ready(match self.authorize() {
+                Ok(()) => frame,
+                Err(status) => Some(Err(status)),
+            })
         })))
     }
 

@@ -23,8 +23,12 @@ pub(in crate::api) async fn leave(
     let api = api_client(machine, running)?;
     let name = &request.hostname;
     plan::check_host_name(name)?;
-    let key = (!request.machine_csr.is_empty()).then(|| pki::csr_key_fingerprint(&request.machine_csr)).transpose();
-    let key = key.map_err(|error| Status::invalid_argument(format!("machine_csr: {error}")))?;
+    let key = match request.machine_csr.as_str() {
+        "" => None,
+        csr => Some(
+            pki::csr_key_fingerprint(csr).map_err(|error| Status::invalid_argument(format!("machine_csr: {error}")))?,
+        ),
+    };
     let node = nodes(&api, name, &[]).await.map_err(api_status)?.into_iter().find(|node| node.name == *name);
     let holder = tenure::lease(&api, &lease_name(name)).await.map_err(api_status)?.as_ref().and_then(holder);
     if *name == running.node.hostname || (holder.is_none() && node.as_ref().is_some_and(|node| node.is_control_plane)) {

@@ -157,7 +157,10 @@ async fn download(machine: &Machine, id: &str, url: &Uri, sha256: Option<&str>) 
             Err(error) => daemon::chain(&*error),
         };
         // The machine's clock may be the one that is wrong.
-        if let (true, Ok(network)) = (!knows_time && error.contains("certificate"), &network) {
+        if !knows_time
+            && error.contains("certificate")
+            && let Ok(network) = &network
+        {
             let offered = network.status().borrow().time_servers.clone();
             knows_time = time::catch_up(machine, &offered).await;
         }

@@ -91,11 +91,14 @@ pub(crate) struct Proposal {
 impl Proposal {
     /// Proposes to apply `new` at once, on a machine that is not a member of a cluster.
     pub(crate) fn new(old: Option<&Checked>, new: Checked) -> Self {
-        let mut changes = old.map(|old| machine_config::changes(&old.document, &new.document)).unwrap_or_default();
-        let renewed =
-            old.map(|old| crate::identity::certificates::renewed(&old.config, &new.config)).unwrap_or_default();
-        for change in changes.iter_mut().filter(|change| renewed.contains(&change.path)) {
-            change.effect = machine_config::Effect::Live;
+        let mut changes = Vec::new();
+        if let Some(old) = old {
+            changes = machine_config::changes(&old.document, &new.document);
+            // A CA certificate that is renewed with the same key is no rotation, and can be applied at once.
+            let renewed = crate::identity::certificates::renewed(&old.config, &new.config);
+            for change in changes.iter_mut().filter(|change| renewed.contains(&change.path)) {
+                change.effect = machine_config::Effect::Live;
+            }
         }
         Self {
             old: old.map(|old| old.config.clone()),

@@ -79,7 +79,10 @@ fn gpt(table: &Table, number: Option<u32>, facts: &mut Facts) {
 
 /// Like [`gpt`], for an MBR.
 fn mbr(head: &[u8], number: Option<u32>, facts: &mut Facts) {
-    let Some(id) = head.get(440..444).filter(|_| head.get(510..512) == Some(b"\x55\xaa")) else { return };
+    if head.get(510..512) != Some(b"\x55\xaa") {
+        return;
+    }
+    let id = &head[440..444];
     let id = little_endian_hex(id);
     facts.set("ID_PART_TABLE_TYPE", "dos");
     facts.set("ID_PART_TABLE_UUID", &id);

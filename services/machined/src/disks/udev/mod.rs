@@ -108,7 +108,11 @@ struct State {
 impl State {
     /// Takes a new list of disks, and marks the new and changed ones as due.
     fn update(&mut self, now: BTreeMap<String, Disk>) {
-        self.due.extend(now.iter().filter(|(name, disk)| self.disks.get(*name) != Some(disk)).map(|it| it.0.clone()));
+        for (name, disk) in &now {
+            if self.disks.get(name) != Some(disk) {
+                self.due.insert(name.clone());
+            }
+        }
         let sequence = |disks: &BTreeMap<String, Disk>, name: &str| disks.get(name).map(|disk| disk.sequence.clone());
         self.found.retain(|name, _| sequence(&now, name) == sequence(&self.disks, name));
         self.disks = now;
@@ -120,7 +124,9 @@ impl State {
         self.due.retain(|name| {
             let Some(disk) = self.disks.get(name).filter(|disk| disk.may_be_read) else { return false };
             let is_free = self.reading.insert((name.clone(), disk.sequence.clone()));
-            taken.extend(is_free.then(|| disk.clone()));
+            if is_free {
+                taken.push(disk.clone());
+            }
             !is_free
         });
         taken
@@ -191,12 +197,16 @@ fn leftovers(paths: &Paths) -> BTreeMap<String, File> {
 /// Brings the files in line with `wanted`, replacing each atomically. A failure concerns a single name, such as a label
 /// that is too long, so it is logged and not retried.
 fn publish(paths: &Paths, published: &mut BTreeMap<String, File>, wanted: BTreeMap<String, File>) {
-    let gone = published.keys().filter(|path| !wanted.contains_key(*path));
-    let removals = gone.map(|path| (path, daemon::fs::remove_if_exists(&paths.at(path))));
+    for path in published.keys().filter(|path| !wanted.contains_key(*path)) {
+        if let Err(error) = daemon::fs::remove_if_exists(&paths.at(path)) {
+            tracing::warn!("{path}: {error}");
+        }
+    }
     // The reverse order puts /run before /dev, so that whoever has waited for a link also finds the record.
-    let changed = wanted.iter().rev().filter(|(path, file)| published.get(*path) != Some(file));
-    for (path, outcome) in removals.chain(changed.map(|(path, file)| (path, write(paths.at(path), file)))) {
-        if let Err(error) = outcome {
+    for (path, file) in wanted.iter().rev() {
+        if published.get(path) != Some(file)
+            && let Err(error) = write(paths.at(path), file)
+        {
             tracing::warn!("{path}: {error}");
         }
     }
@@ -204,7 +214,9 @@ fn publish(paths: &Paths, published: &mut BTreeMap<String, File>, wanted: BTreeM
 }
 
 fn write(path: PathBuf, file: &File) -> io::Result<()> {
-    path.parent().map_or(Ok(()), fs::create_dir_all)?;
+    if let Some(parent) = path.parent() {
+        fs::create_dir_all(parent)?;
+    }
     match file {
         File::Record(text) => daemon::fs::write_atomic(&path, text.as_bytes(), WriteOptions::PUBLIC),
         File::Link { device } => {

@@ -44,7 +44,9 @@ pub(super) fn files(disk: &Disk, found: Option<&Found>) -> Vec<(String, File)> {
     for device in disk.devices() {
         let mut facts = disk.facts.clone();
         if let Some(partition) = &device.partition {
-            facts.links.iter_mut().for_each(|link| *link = format!("{link}-part{}", partition.number));
+            for link in &mut facts.links {
+                *link = format!("{link}-part{}", partition.number);
+            }
             facts.set("ID_PART_ENTRY_NUMBER", &partition.number.to_string());
         }
         let own = found.and_then(|found| found.get(&device.name)).cloned().unwrap_or_default();

@@ -117,7 +117,8 @@ fn identify(facts: &mut Facts, prefix: &str, serial: &str) {
 
 /// Adds the facts of a device-mapper device.
 fn mapping(folder: &Path, facts: &mut Facts) {
-    let [name, uuid] = ["dm/name", "dm/uuid"].map(|file| text(folder, file));
+    let name = text(folder, "dm/name");
+    let uuid = text(folder, "dm/uuid");
     for (key, prefix, value) in [("DM_NAME", "dm-name", &name), ("DM_UUID", "dm-uuid", &uuid)] {
         if !value.is_empty() {
             facts.set(key, value);
@@ -134,7 +135,10 @@ fn mapping(folder: &Path, facts: &mut Facts) {
 }
 
 fn nvme(folder: &Path, facts: &mut Facts) {
-    let [wwid, model, serial, number] = ["wwid", "device/model", "device/serial", "nsid"].map(|it| text(folder, it));
+    let wwid = text(folder, "wwid");
+    let model = text(folder, "device/model");
+    let serial = text(folder, "device/serial");
+    let number = text(folder, "nsid");
     facts.set("ID_MODEL", &model);
     facts.set("ID_SERIAL_SHORT", &serial);
     facts.set("ID_WWN", &wwid);
@@ -153,7 +157,8 @@ fn nvme(folder: &Path, facts: &mut Facts) {
 fn scsi(folder: &Path, facts: &mut Facts) {
     let page = |number: &str| fs::read(folder.join(format!("device/vpd_pg{number}"))).unwrap_or_default();
     let name = |bytes: Option<&[u8]>| plain(&String::from_utf8_lossy(bytes.unwrap_or_default()));
-    let [vendor, model] = ["device/vendor", "device/model"].map(|file| plain(&text(folder, file)));
+    let vendor = plain(&text(folder, "device/vendor"));
+    let model = plain(&text(folder, "device/model"));
     let serial = name(page("80").get(4..));
     facts.set("ID_BUS", "scsi");
     facts.set("ID_VENDOR", &vendor);
@@ -166,7 +171,9 @@ fn scsi(folder: &Path, facts: &mut Facts) {
         facts.link("by-id", &format!("wwn-0x{number}"));
     }
     // ATA has the whole model in words 27 to 46 of its identification, with their bytes swapped.
-    if let Some(words) = page("89").get(60 + 54..60 + 94).filter(|_| vendor == "ATA") {
+    if vendor == "ATA"
+        && let Some(words) = page("89").get(60 + 54..60 + 94)
+    {
         let model = name(Some(&words.chunks(2).flat_map(|word| word.iter().rev().copied()).collect::<Vec<_>>()));
         facts.set("ID_BUS", "ata");
         facts.set("ID_MODEL", &model);
@@ -211,8 +218,9 @@ fn path_id(folder: &Path) -> Option<String> {
 fn iscsi_path(session: &Path, lun: u64) -> Option<String> {
     let target = text(session, &format!("iscsi_session/{}/targetname", last(session)));
     let connection = format!("connection{}:0", last(session).strip_prefix("session")?);
-    let [address, port] = ["persistent_address", "persistent_port"]
-        .map(|file| text(session, &format!("{connection}/iscsi_connection/{connection}/{file}")));
+    let attribute = |file: &str| text(session, &format!("{connection}/iscsi_connection/{connection}/{file}"));
+    let address = attribute("persistent_address");
+    let port = attribute("persistent_port");
     let lun =
         if lun < 256 { lun.to_string() } else { format!("0x{:04x}{:04x}00000000", lun & 0xffff, lun >> 16 & 0xffff) };
     (!target.is_empty() && !address.is_empty()).then(|| plain(&format!("ip-{address}:{port}-iscsi-{target}-lun-{lun}")))

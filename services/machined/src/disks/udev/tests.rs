@@ -9,34 +9,38 @@ use crate::tests::shell;
 const CARD: &str = "pci0000:00/0000:00:04.0";
 
 /// A temporary root directory whose sysfs has one PCI controller.
-struct Root(tempfile::TempDir, Paths);
+struct Root {
+    temporary: tempfile::TempDir,
+    paths: Paths,
+}
 
 impl Root {
     fn new() -> Self {
         let folder = tempfile::tempdir().unwrap();
         let paths = Machine::new(folder.path().to_owned()).paths;
         let card = paths.at("/sys/devices").join(CARD);
-        [&card, &paths.at("/sys/block")].iter().for_each(|folder| fs::create_dir_all(folder).unwrap());
+        fs::create_dir_all(&card).unwrap();
+        fs::create_dir_all(paths.at("/sys/block")).unwrap();
         symlink("../../../bus/pci", card.join("subsystem")).unwrap();
-        Self(folder, paths)
+        Self { temporary: folder, paths }
     }
 
     /// Adds a disk of 320 MiB at `location` in /sys/devices. The paths of `files` are relative to it.
     fn add(&self, location: &str, files: &[(&str, &str)]) -> Disk {
-        let folder = self.1.at("/sys/devices").join(location.replace("CARD", CARD));
+        let folder = self.paths.at("/sys/devices").join(location.replace("CARD", CARD));
         for (file, text) in [("dev", "8:0\n"), ("size", "655360\n")].iter().chain(files) {
             fs::create_dir_all(folder.join(file).parent().unwrap()).unwrap();
             fs::write(folder.join(file), text).unwrap();
         }
         let name = location.rsplit('/').next().unwrap();
-        symlink(folder, self.1.at("/sys/block").join(name)).unwrap();
-        sysfs::disks(&self.1).remove(name).unwrap()
+        symlink(folder, self.paths.at("/sys/block").join(name)).unwrap();
+        sysfs::disks(&self.paths).remove(name).unwrap()
     }
 
     /// Runs a command that formats an image file, and examines that file as if it were `disk`.
     fn examine(&self, disk: &Disk, command: &str) -> Found {
-        shell(self.0.path(), &format!("rm -f disk && truncate -s 320M disk && echo text > key && {command}"));
-        contents::examine(&fs::File::open(self.0.path().join("disk")).unwrap(), disk)
+        shell(self.temporary.path(), &format!("rm -f disk && truncate -s 320M disk && echo text > key && {command}"));
+        contents::examine(&fs::File::open(self.temporary.path().join("disk")).unwrap(), disk)
     }
 }
 
@@ -112,7 +116,8 @@ fn contents_are_described_as_by_blkid() {
         "echo label: gpt | sfdisk disk",
     ] {
         let ours = &root.examine(&disk, command)["loop0"].properties;
-        let blkid = Command::new("blkid").args(["-p", "-o", "udev"]).arg(root.0.path().join("disk")).output().unwrap();
+        let blkid =
+            Command::new("blkid").args(["-p", "-o", "udev"]).arg(root.temporary.path().join("disk")).output().unwrap();
         let theirs = String::from_utf8(blkid.stdout).unwrap();
         for key in ["ID_FS_TYPE", "ID_FS_USAGE", "ID_FS_UUID_ENC", "ID_FS_LABEL_ENC", "ID_PART_TABLE_UUID"] {
             let expected = theirs.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('='));
@@ -129,7 +134,7 @@ fn every_device_has_a_record_that_ceph_volume_can_parse_and_files_follow_changes
     let disk = root.add("CARD/virtio1/block/vda", &partition);
     root.add("virtual/block/loop0", &[("dev", "7:0"), ("size", "0")]);
     let mut state = State::default();
-    state.update(sysfs::disks(&root.1));
+    state.update(sysfs::disks(&root.paths));
     assert_eq!(state.take_due(), std::slice::from_ref(&disk), "an empty loop device is not opened");
     state.due.insert("vda".to_owned());
     assert_eq!(state.take_due(), [], "it is still being read");
@@ -138,18 +143,18 @@ fn every_device_has_a_record_that_ceph_volume_can_parse_and_files_follow_changes
     state.finish(&disk, root.examine(&disk, &format!("{table} && mkfs.ext4 -F -L a=b -E offset=1048576 disk 4M")));
     assert_eq!(state.take_due().len(), 1);
 
-    publish(&root.1, &mut BTreeMap::new(), state.files());
+    publish(&root.paths, &mut BTreeMap::new(), state.files());
     for link in ["by-label/a=b", "by-path/pci-0000:00:04.0-part1", &format!("by-partuuid/{uuid}")] {
-        assert_eq!(fs::read_link(root.1.at("/dev/disk").join(link)).unwrap(), Path::new("../../vda1"));
+        assert_eq!(fs::read_link(root.paths.at("/dev/disk").join(link)).unwrap(), Path::new("../../vda1"));
     }
     for numbers in ["7:0", "8:0", "8:1"] {
-        let text = fs::read_to_string(root.1.at(format!("/run/udev/data/b{numbers}"))).unwrap();
+        let text = fs::read_to_string(root.paths.at(format!("/run/udev/data/b{numbers}"))).unwrap();
         let is_valid = |line: &str| line.contains(':') && (!line.starts_with("E:") || line.matches('=').count() == 1);
         assert!(!text.is_empty() && text.lines().all(is_valid), "{text}");
     }
 
-    fs::remove_file(root.1.at("/sys/block/vda")).unwrap();
-    state.update(sysfs::disks(&root.1));
-    publish(&root.1, &mut leftovers(&root.1), state.files());
-    assert_eq!(leftovers(&root.1).into_keys().collect::<Vec<_>>(), ["/run/udev/data/b7:0"]);
+    fs::remove_file(root.paths.at("/sys/block/vda")).unwrap();
+    state.update(sysfs::disks(&root.paths));
+    publish(&root.paths, &mut leftovers(&root.paths), state.files());
+    assert_eq!(leftovers(&root.paths).into_keys().collect::<Vec<_>>(), ["/run/udev/data/b7:0"]);
 }

@@ -28,8 +28,13 @@ fn problem(session: &Session) -> Option<String> {
         return Some(format!("no session with {peer}: {}", session.last_error.as_deref().unwrap_or("connecting")));
     }
     // Some routers keep a BGP session up although its BFD session never came up.
-    let bfd = session.bfd.as_ref().filter(|state| *state != "Up").map(|state| format!("BFD with {peer} is {state}"));
-    bfd.or_else(|| session.withheld.as_ref().map(|reason| format!("{peer} does not get all routes: {reason}")))
+    if let Some(state) = &session.bfd
+        && state != "Up"
+    {
+        return Some(format!("BFD with {peer} is {state}"));
+    }
+    let reason = session.withheld.as_ref()?;
+    Some(format!("{peer} does not get all routes: {reason}"))
 }
 
 #[cfg(test)]

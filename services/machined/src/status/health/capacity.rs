@@ -53,18 +53,27 @@ pub(super) async fn check(machine: &Machine, running: &Running) -> Option<Verdic
         tokio::time::timeout(TIMEOUT, of_cluster(machine, running, &mut overlaps)),
         tokio::time::timeout(TIMEOUT, descriptors(machine))
     );
-    let counted = [cluster, descriptors].into_iter().flatten().flatten().flatten();
-    let neighbours = FAMILIES.into_iter().filter_map(|family| neighbours(&machine.paths, family));
-    judge(counted.chain(neighbours).collect(), overlaps)
+    let mut all = Vec::new();
+    if let Ok(Some(usages)) = cluster {
+        all.extend(usages);
+    }
+    if let Ok(Some(usages)) = descriptors {
+        all.extend(usages);
+    }
+    all.extend(FAMILIES.into_iter().filter_map(|family| neighbours(&machine.paths, family)));
+    judge(all, overlaps)
 }
 
 /// Warns about overlapping subnets and about every resource that is nearly used up. Without warnings, the verdict names
 /// the resource with the highest usage.
 fn judge(mut all: Vec<Usage>, overlaps: Vec<String>) -> Option<Verdict> {
     let per_million = |usage: &Usage| (usage.used * 1_000_000).checked_div(usage.limit).unwrap_or_default();
-    let text = |Usage { what, used, limit, .. }: &Usage| match used > limit {
-        true => format!("{used} {what} are needed, but there are only {limit}"),
-        false => format!("{used} of {limit} {what} are used"),
+    let text = |Usage { what, used, limit, .. }: &Usage| {
+        if used > limit {
+            format!("{used} {what} are needed, but there are only {limit}")
+        } else {
+            format!("{used} of {limit} {what} are used")
+        }
     };
     all.sort_by_key(|usage| std::cmp::Reverse(per_million(usage)));
     let scarce = all.iter().filter(|usage| per_million(usage) >= WARN_AT_PERCENT * 10_000);
@@ -107,16 +116,17 @@ async fn service_addresses(api: &Client, ranges: &[IpNet]) -> Option<Vec<Usage>>
     for family in FAMILIES {
         let limit = blocks(ranges, family, family.bits);
         let is_dual_stack = ranges.iter().any(|range| range.max_prefix_len() != family.bits);
-        let used = match is_dual_stack {
-            false => total,
+        let used = if !is_dual_stack {
+            total
+        } else {
             // The server gives no count for a label selector, so this needs a full list. It is skipped while even the
             // total of both families is below the threshold.
-            true if limit == 0 || total * 100 / WARN_AT_PERCENT < limit => continue,
-            true => {
-                let label_selector = format!("ipaddress.kubernetes.io/ip-family={}", family.name);
-                let params = ListParams { label_selector, ..ListParams::default() };
-                api.list(ADDRESSES, None, &params).await.ok()?.items.len() as u128
+            if limit == 0 || total * 100 / WARN_AT_PERCENT < limit {
+                continue;
             }
+            let label_selector = format!("ipaddress.kubernetes.io/ip-family={}", family.name);
+            let params = ListParams { label_selector, ..ListParams::default() };
+            api.list(ADDRESSES, None, &params).await.ok()?.items.len() as u128
         };
         all.push(Usage {
             what: format!("{} Service addresses", family.name),

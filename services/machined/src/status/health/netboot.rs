@@ -9,7 +9,9 @@ use crate::config::Running;
 use crate::machine::Machine;
 
 pub(super) async fn check(machine: &Machine, running: &Running) -> Option<Verdict> {
-    running.config.cluster.netboot.as_ref().filter(|_| running.config.role != Role::Worker)?;
+    if running.config.cluster.netboot.is_none() || running.config.role == Role::Worker {
+        return None;
+    }
     let json = tokio::fs::read(machine.paths.at(STATUS_FILE)).await.unwrap_or_default();
     Some(judge(&json, machine.paths.at(CLIENTS_FILE).exists()))
 }

@@ -13,10 +13,18 @@ use crate::machine::Machine;
 const LATE: Duration = Duration::from_secs(10);
 
 pub(super) async fn check(machine: &Machine) -> Option<Verdict> {
-    let late = SERVICES.iter().filter(|spec| !machine.is_switched_off(spec)).filter_map(|spec| {
+    let mut late = Vec::new();
+    for spec in SERVICES.iter().filter(|spec| !machine.is_switched_off(spec)) {
         let name = spec.name;
-        let seconds = pending::age(&machine.paths.at(pending::path(name))).filter(|age| *age >= LATE)?.as_secs();
-        Some((Status::Failed, format!("the rules of {name} are {seconds} s late: see `cortenctl logs {name}`")))
-    });
+        if let Some(age) = pending::age(&machine.paths.at(pending::path(name)))
+            && age >= LATE
+        {
+            let seconds = age.as_secs();
+            late.push((
+                Status::Failed,
+                format!("the rules of {name} are {seconds} s late: see `cortenctl logs {name}`"),
+            ));
+        }
+    }
     Some(worst(late, "none are late"))
 }

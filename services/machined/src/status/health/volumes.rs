@@ -14,14 +14,19 @@ pub(super) async fn check(machine: &Machine, running: &Running) -> Option<Verdic
 
 fn judge(VolumesResponse { volumes, failures }: VolumesResponse) -> Option<Verdict> {
     let failed = |volume: &Volume| {
-        let claim = volume.claim.as_ref().filter(|_| !volume.backup_failure.is_empty())?;
+        if volume.backup_failure.is_empty() {
+            return None;
+        }
+        let claim = volume.claim.as_ref()?;
         Some(format!("the backup of {}/{} has failed: {}", claim.namespace, claim.name, volume.backup_failure))
     };
     let problems: Vec<String> = volumes.iter().filter_map(failed).chain(failures).collect();
     let backed_up = volumes.iter().filter(|volume| !volume.last_backup_time.is_empty()).count();
     let fine = format!("{backed_up} of {} have a backup", volumes.len());
-    let applies = !volumes.is_empty() || !problems.is_empty();
-    applies.then(|| worst(problems.into_iter().map(|problem| (Status::Warning, problem)), fine))
+    if volumes.is_empty() && problems.is_empty() {
+        return None;
+    }
+    Some(worst(problems.into_iter().map(|problem| (Status::Warning, problem)), fine))
 }
 
 #[cfg(test)]

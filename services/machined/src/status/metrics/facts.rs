@@ -22,7 +22,8 @@ use crate::subsystems::membership::{self, peers};
 const STORE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) async fn write(page: &mut Page, machine: &Machine, running: &Running) {
-    let (leaves, authorities) = (running.leaves(), certificates::authorities(&running.config));
+    let leaves = running.leaves();
+    let authorities = certificates::authorities(&running.config);
     let name = ("corten_certificate_expiration_timestamp_seconds", "file");
     family(page, name, "Unix time at which the certificate ends.", leaves.iter().map(Certificate::end));
     let name = ("corten_authority_expiration_timestamp_seconds", "field");
@@ -82,13 +83,13 @@ fn members(page: &mut Page, cluster: &Cluster) {
     family(page, ("corten_store_member_healthy", "member"), "Whether the member answers and has a leader.", healthy);
 }
 
-async fn store(page: &mut Page, machine: &Machine, running: &Running) -> Option<()> {
-    let channel = peers::connect(&machine.paths, &running.node.ip.to_string(), peers::PORT).await.ok()?;
-    let status = MaintenanceClient::new(channel).status(StatusRequest {}).await.ok()?.into_inner();
+async fn store(page: &mut Page, machine: &Machine, running: &Running) {
+    let Ok(channel) = peers::connect(&machine.paths, &running.node.ip.to_string(), peers::PORT).await else { return };
+    let Ok(response) = MaintenanceClient::new(channel).status(StatusRequest {}).await else { return };
+    let status = response.into_inner();
     page.single("corten_store_size_bytes", Gauge, "Size of this member's data.", status.db_size);
     page.single("corten_store_quota_bytes", Gauge, "Size at which it refuses writes.", status.db_size_quota);
     page.single("corten_store_alarms", Gauge, "Alarms of the store, a full disk among them.", status.errors.len());
-    Some(())
 }
 
 #[cfg(test)]

@@ -34,7 +34,9 @@ pub(crate) async fn run(machine: Arc<Machine>, running: watch::Receiver<Arc<Runn
         }
     };
     let serving = async {
-        let (mut gathered, of_disks, paths) = (gathered.subscribe(), of_disks.subscribe(), machine.paths.clone());
+        let mut gathered = gathered.subscribe();
+        let of_disks = of_disks.subscribe();
+        let paths = machine.paths.clone();
         let _ = gathered.wait_for(|text| !text.is_empty()).await.map(drop);
         let page = move || {
             let mut page = Page::default();

@@ -136,7 +136,9 @@ fn report(machine: &Machine, updates: &Subscription, outcome: &Outcome) {
     // The rest of nft's message quotes the rule, which may have thousands of addresses.
     let first_line = |error: &daemon::Failure| error.to_string().lines().next().unwrap_or_default().to_owned();
     let new = outcome.as_ref().err().map(|error| format!("machine.network.firewall: {}", first_line(error)));
-    if let Some(text) = new.as_ref().filter(|_| new != problem(machine)) {
+    if let Some(text) = &new
+        && new != problem(machine)
+    {
         machine.console_warn(text);
     }
     updates.report(Vec::from_iter(new));

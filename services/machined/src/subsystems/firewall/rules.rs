@@ -34,7 +34,8 @@ pub(super) fn set_of(address: IpAddr) -> &'static str {
 
 /// Renders the whole table. `subnets` are those of the machine's own addresses.
 pub(super) fn render(firewall: &Firewall, config: &Config, subnets: &[IpNet]) -> String {
-    let (api, discovery) = (machine_api::PORT, discovery::PORT);
+    let api = machine_api::PORT;
+    let discovery = discovery::PORT;
     let services = each_family("daddr", &config.cluster.service_subnets, "goto host").join("\n");
     let pods = each_family("saddr", &config.cluster.pod_subnets, "accept").join("\n");
     let strangers = strangers(firewall, config, subnets).join("\n");
@@ -80,9 +81,13 @@ pub(super) fn strangers(firewall: &Firewall, config: &Config, subnets: &[IpNet])
     // Machines on the same subnet need these before they know each other. A machine that received no VRRP would take
     // the virtual IP for itself.
     let mut nearby = vec![query.as_str()];
-    nearby.extend(config.cluster.virtual_ip.map(|_| VRRP));
+    if config.cluster.virtual_ip.is_some() {
+        nearby.push(VRRP);
+    }
     let mut rules = [accept(subnets, &api), accept(subnets, &answer)].concat();
-    if let Some(netboot) = config.cluster.netboot.as_ref().filter(|_| config.role != Role::Worker) {
+    if let Some(netboot) = &config.cluster.netboot
+        && config.role != Role::Worker
+    {
         nearby.extend(boot.iter().map(String::as_str));
         // A client's firmware has no address yet when it sends its first DHCP request.
         let sources = list(netboot.relays.iter().chain([&Ipv4Addr::UNSPECIFIED]));
@@ -95,8 +100,12 @@ pub(super) fn strangers(firewall: &Firewall, config: &Config, subnets: &[IpNet])
 
     let named: Vec<String> = firewall.rules.iter().map(ports).collect();
     let mut closed: Vec<&str> = named.iter().map(String::as_str).chain(INTERNAL).chain(nearby).collect();
-    closed.extend(ROUTING.into_iter().filter(|_| !routers.is_empty()));
-    closed.extend(config.cluster.gateway_enabled.then_some(GATEWAY_PRESENCE));
+    if !routers.is_empty() {
+        closed.extend(ROUTING);
+    }
+    if config.cluster.gateway_enabled {
+        closed.push(GATEWAY_PRESENCE);
+    }
     rules.extend(closed.iter().map(|packets| format!("{packets} counter drop")));
     if firewall.drops_by_default {
         rules.extend([format!("{api} accept"), "counter drop".to_owned()]);

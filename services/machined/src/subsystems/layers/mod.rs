@@ -79,7 +79,10 @@ pub(crate) async fn run(machine: Arc<Machine>, mut updates: Subscription) {
     loop {
         let config = updates.begin();
         let layers = &config.machine.settings.layers;
-        machine.reports.layers.send_modify(|reports| reports.retain(|_, it| layers.iter().any(|l| it.name == l.name)));
+        machine
+            .reports
+            .layers
+            .send_modify(|reports| reports.retain(|name, _| layers.iter().any(|layer| layer.name == *name)));
         let attempts = Attempts::new(BTreeMap::new());
         let problems = LiveProblems::new(None);
         let all = async {
@@ -126,7 +129,7 @@ async fn converge_with_retry(machine: &Machine, config: &Config, layer: &Layer, 
 /// Takes a layer as far as possible and reports its state. Returns false if another attempt may get further.
 async fn converge(machine: &Machine, config: &Config, layer: &Layer, may_fetch: bool) -> bool {
     let provided = provide(machine, config, layer, may_fetch).await.map_err(|error| daemon::chain(&*error));
-    let has_fallback = !matches!(provided, Ok(Some(_))) && mount_fallback(machine, config, layer).await.is_some();
+    let has_fallback = !matches!(provided, Ok(Some(_))) && mount_fallback(machine, config, layer).await;
     let mounted = {
         let name = layer.name.clone();
         SYSTEM.with_paths(&machine.paths, move |paths| mount::manifest(paths, &name)).await
@@ -190,15 +193,18 @@ async fn find(
     DATA_DISK.run(move || store.find(&system, &keys)).await
 }
 
-/// Mounts the image of an earlier source, unless one of its name is mounted. Returns `None` if there is no usable one.
-async fn mount_fallback(machine: &Machine, config: &Config, layer: &Layer) -> Option<()> {
-    let system = upgrade::release(machine).ok()?;
+/// Mounts the image of an earlier source, unless one of its name is mounted. Returns false if there is no usable one.
+async fn mount_fallback(machine: &Machine, config: &Config, layer: &Layer) -> bool {
+    let Ok(system) = upgrade::release(machine) else { return false };
     let paths = machine.paths.clone();
     let store = Store::of(&paths, layer);
     let keys = config.machine.settings.upgrade_keys.clone();
-    let stored = DATA_DISK.run(move || store.fallback_image(&system, &keys)).await?;
-    let mounted = tokio::task::spawn_blocking(move || mount::once(&paths, &stored)).await.ok()?;
-    mounted.inspect_err(|error| tracing::warn!("layer {}: its earlier image: {error}", layer.name)).ok()
+    let Some(stored) = DATA_DISK.run(move || store.fallback_image(&system, &keys)).await else { return false };
+    let Ok(mounted) = tokio::task::spawn_blocking(move || mount::once(&paths, &stored)).await else { return false };
+    if let Err(error) = &mounted {
+        tracing::warn!("layer {}: its earlier image: {error}", layer.name);
+    }
+    mounted.is_ok()
 }
 
 /// Downloads and stores the layer's image for `system`.

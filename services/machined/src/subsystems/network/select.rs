@@ -48,7 +48,9 @@ pub(super) fn select(interfaces: &[Interface], snapshot: &Snapshot) -> (Vec<Desi
         }
     }
     for master in wanted.clone() {
-        master.members.iter().for_each(|member| join(&mut wanted, member, &master));
+        for member in &master.members {
+            join(&mut wanted, member, &master);
+        }
     }
     (wanted, cards.problems)
 }

@@ -19,7 +19,7 @@ pub(crate) async fn check(machine: &Machine, proposal: &Proposal) -> Verdict {
     let old = proposal.old.as_ref().filter(|old| proposal.is_member && old.role != Role::Worker);
     let (Some(old), Ok(own)) = (old, own) else { return Ok(Vec::new()) };
     let virtual_ip = |config: &Config| config.cluster.virtual_ip.map(|shared| shared.address.to_string());
-    let shared = virtual_ip(new).filter(|_| virtual_ip(new) != virtual_ip(old));
+    let shared = if virtual_ip(new) == virtual_ip(old) { None } else { virtual_ip(new) };
     let name = new.machine.network.hostname.as_ref().filter(|it| old.machine.network.hostname.as_ref() != Some(it));
     // Probing the address would not work, since control-plane machines that were patched earlier answer at the virtual
     // IP.
@@ -31,7 +31,8 @@ pub(crate) async fn check(machine: &Machine, proposal: &Proposal) -> Verdict {
         return Err(refuse(format!("machine.network.hostname: {} is the machine at {}", it.name, it.address)));
     }
     let mut notes = Vec::new();
-    let moves = ![Some(own), fixed_node_ip(old, own)].contains(&fixed_node_ip(new, own));
+    let new_ip = fixed_node_ip(new, own);
+    let moves = new_ip != Some(own) && new_ip != fixed_node_ip(old, own);
     if moves && data::QUEUE.with_paths(&machine.paths, data::record).await.is_some_and(|record| record.peers.len() == 1)
     {
         notes.push(TWO_MEMBERS.to_owned());

@@ -40,8 +40,10 @@ pub(crate) async fn firmware(machine: &Arc<Machine>, proposal: &Proposal) -> Ver
     };
     SYSTEM.run(check).await?;
     let are_changed = proposal.old.as_ref().is_some_and(|old| old.machine.settings.kernel.args != *args);
-    let are_in_vain = are_changed && !args.list.is_empty() && !disks::has_esp(machine).await?;
-    Ok(Vec::from_iter(are_in_vain.then(|| kernel_args::NO_ESP.to_owned())))
+    if are_changed && !args.list.is_empty() && !disks::has_esp(machine).await? {
+        return Ok(vec![kernel_args::NO_ESP.to_owned()]);
+    }
+    Ok(Vec::new())
 }
 
 pub(crate) async fn volumes(machine: &Arc<Machine>, proposal: &Proposal) -> Verdict {
@@ -60,7 +62,10 @@ pub(crate) async fn volumes(machine: &Arc<Machine>, proposal: &Proposal) -> Verd
 pub(crate) async fn devices(machine: &Machine, proposal: &Proposal) -> Verdict {
     let new = &proposal.new.config;
     let mut notes = devices::review(machine, proposal.old.as_deref(), new).await.map_err(refuse)?;
-    if let Some(old) = proposal.old.as_ref().filter(|_| proposal.is_member && proposal.action.is_live()) {
+    if let Some(old) = &proposal.old
+        && proposal.is_member
+        && proposal.action.is_live()
+    {
         notes.extend(sriov::review(machine, old, new).await.map_err(refuse)?);
     }
     Ok(notes)

@@ -23,7 +23,10 @@ pub(crate) fn unchanged(proposal: &Proposal) -> Verdict {
         let reason = "counts only when the disk is formatted: reset the machine to change it";
         return Err(refuse(format!("{ENCRYPTION_PATH} {reason}")));
     }
-    match plan::fields(&proposal.changes, Effect::Never).filter(|_| proposal.is_member) {
+    if !proposal.is_member {
+        return Ok(Vec::new());
+    }
+    match plan::fields(&proposal.changes, Effect::Never) {
         Some(fields) if fields == "cluster.network.podSubnets" => Err(refuse(format!(
             "{fields} cannot change in this way on a member of a cluster: subnets can only be appended"
         ))),

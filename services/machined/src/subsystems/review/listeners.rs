@@ -70,7 +70,9 @@ fn listeners(config: &Config) -> Vec<Listener> {
     if config.cluster.dns_enabled {
         all.extend([9153, 10053].map(|port| fixed("cluster DNS", port)));
     }
-    all.extend(config.cluster.telemetry.as_ref().map(|_| fixed("telemetry", telemetry_api::PORT)));
+    if config.cluster.telemetry.is_some() {
+        all.push(fixed("telemetry", telemetry_api::PORT));
+    }
     if config.machine.devices.enabled {
         all.push(Listener::at(
             "machine.devices",
@@ -93,7 +95,9 @@ fn listeners(config: &Config) -> Vec<Listener> {
         ] {
             all.push(Listener::new(owner, flag(args, "bind-address"), flag(args, "secure-port"), default));
         }
-        all.extend(config.cluster.dashboard.as_ref().map(|_| fixed("the dashboard", machine_api::web::PORT)));
+        if config.cluster.dashboard.is_some() {
+            all.push(fixed("the dashboard", machine_api::web::PORT));
+        }
         all.extend([2379, 2380].map(|port| fixed("the store", port)));
         all.push(fixed("local-storage's metrics", telemetry_api::metrics_port::LOCAL_STORAGE));
         all.push(fixed("metal-controller-manager's metrics", telemetry_api::metrics_port::METAL_CONTROLLER_MANAGER));

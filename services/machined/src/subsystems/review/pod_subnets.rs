@@ -13,8 +13,11 @@ pub(crate) fn check(machine: &Machine, proposal: &Proposal) -> Verdict {
 }
 
 fn judge(proposal: &Proposal, own: &[IpNet]) -> Verdict {
-    let Some(old) = proposal.old.as_ref().filter(|_| proposal.is_member) else { return Ok(Vec::new()) };
-    let (old, new) = (&old.cluster.pod_subnets, &proposal.new.config.cluster.pod_subnets);
+    let old = match &proposal.old {
+        Some(old) if proposal.is_member => &old.cluster.pod_subnets,
+        _ => return Ok(Vec::new()),
+    };
+    let new = &proposal.new.config.cluster.pod_subnets;
     let gone: Vec<String> = old.iter().filter(|subnet| !new.contains(subnet)).map(ToString::to_string).collect();
     if !gone.is_empty() {
         let reason = format!("this removes {}, but subnets can only be appended: Nodes may use them", gone.join(", "));

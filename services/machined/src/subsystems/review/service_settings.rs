@@ -29,39 +29,50 @@ const FLAGS: &str = "--help";
 const FILES: &str = "--check-config";
 
 /// A service to check.
-type Subject = (&'static str, &'static str, &'static str);
+#[derive(Clone, Copy)]
+struct Subject {
+    service: &'static str,
+    /// The service's section of the machine configuration.
+    section: &'static str,
+    /// [`FLAGS`] or [`FILES`].
+    check_flag: &'static str,
+}
 
 /// Lists the services for which the configuration has settings that only the service itself can validate.
 fn subjects(config: &Config) -> Vec<Subject> {
+    let mut all = Vec::new();
+    let mut add = |service, section, check_flag| all.push(Subject { service, section, check_flag });
     let kubelet = &config.machine.kubelet;
-    let devices = &config.machine.devices;
-    let proxy = config.cluster.proxy.as_ref();
-    let mut all = vec![
-        (("kubelet", "machine.kubelet", FILES), !kubelet.extra_args.is_empty() || !kubelet.extra_config.is_empty()),
-        (("kube-proxy", "cluster.proxy", FILES), proxy.is_some_and(|p| !p.extra_args.is_empty() || p.config.is_some())),
-        (("device-manager", "machine.devices", FLAGS), !devices.extra_args.is_empty()),
-    ];
-    if let Role::ControlPlane(own) = &config.role {
-        let server = &own.api_server;
-        let scheduler = &own.scheduler;
-        let documents = [&server.audit_policy, &server.authentication_config, &server.encryption_configuration];
-        let has_files = !server.admission_control.is_empty() || documents.iter().any(|document| document.is_some());
-        let dashboard = config.cluster.dashboard.as_ref();
-        all.extend([
-            (
-                ("dashboard", "cluster.dashboard", FILES),
-                dashboard.is_some_and(|it| it.certificate.is_some() || it.oidc.is_some()),
-            ),
-            (("store", "cluster.etcd", FILES), !own.store_args.is_empty()),
-            (("kube-apiserver", "cluster.apiServer", FILES), !server.extra_args.is_empty() || has_files),
-            (("kube-controller-manager", "cluster.controllerManager", FILES), !own.controller_manager_args.is_empty()),
-            (
-                ("kube-scheduler", "cluster.scheduler", FILES),
-                !scheduler.extra_args.is_empty() || scheduler.config.is_some(),
-            ),
-        ]);
+    if !kubelet.extra_args.is_empty() || !kubelet.extra_config.is_empty() {
+        add("kubelet", "machine.kubelet", FILES);
     }
-    all.into_iter().filter_map(|(subject, has_settings)| has_settings.then_some(subject)).collect()
+    if config.cluster.proxy.as_ref().is_some_and(|proxy| !proxy.extra_args.is_empty() || proxy.config.is_some()) {
+        add("kube-proxy", "cluster.proxy", FILES);
+    }
+    if !config.machine.devices.extra_args.is_empty() {
+        add("device-manager", "machine.devices", FLAGS);
+    }
+    let Role::ControlPlane(own) = &config.role else { return all };
+    let dashboard = config.cluster.dashboard.as_ref();
+    if dashboard.is_some_and(|dashboard| dashboard.certificate.is_some() || dashboard.oidc.is_some()) {
+        add("dashboard", "cluster.dashboard", FILES);
+    }
+    if !own.store_args.is_empty() {
+        add("store", "cluster.etcd", FILES);
+    }
+    let server = &own.api_server;
+    let documents = [&server.audit_policy, &server.authentication_config, &server.encryption_configuration];
+    let has_files = !server.admission_control.is_empty() || documents.iter().any(|document| document.is_some());
+    if !server.extra_args.is_empty() || has_files {
+        add("kube-apiserver", "cluster.apiServer", FILES);
+    }
+    if !own.controller_manager_args.is_empty() {
+        add("kube-controller-manager", "cluster.controllerManager", FILES);
+    }
+    if !own.scheduler.extra_args.is_empty() || own.scheduler.config.is_some() {
+        add("kube-scheduler", "cluster.scheduler", FILES);
+    }
+    all
 }
 
 fn render(config: &Config) -> Vec<Entry> {
@@ -82,7 +93,8 @@ fn inputs(config: &Config, service: &str) -> Vec<Entry> {
 /// Checks the services whose settings change.
 pub(crate) async fn check(paths: &Paths, proposal: &Proposal) -> Verdict {
     let new = &proposal.new.config;
-    for subject @ (service, ..) in subjects(new) {
+    for subject in subjects(new) {
+        let service = subject.service;
         let inputs = inputs(new, service);
         if proposal.old.as_ref().is_none_or(|old| self::inputs(old, service) != inputs) {
             let scratch = paths.at(SCRATCH).join(format!("{:x}", rand::random::<u64>()));
@@ -98,7 +110,7 @@ pub(crate) async fn check(paths: &Paths, proposal: &Proposal) -> Verdict {
 /// machined will write, and which therefore need not exist yet.
 async fn ask(
     paths: &Paths,
-    (service, section, flag): Subject,
+    Subject { service, section, check_flag }: Subject,
     inputs: &[Entry],
     own: &[String],
     scratch: &Path,
@@ -119,7 +131,7 @@ async fn ask(
         return Err(Status::invalid_argument(format!("{section}: {service} would not start: {reason}")));
     }
     let mut command = Command::new(paths.at("/usr/bin").join(service));
-    command.args(arguments.lines()).arg(flag).env("RUST_LOG", "off");
+    command.args(arguments.lines()).arg(check_flag).env("RUST_LOG", "off");
     let output = daemon::child::run(command, Vec::new(), CHECK_DEADLINE).await.map_err(|error| failed(&error))?;
     if output.status.success() {
         return Ok(());

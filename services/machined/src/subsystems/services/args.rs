@@ -154,7 +154,9 @@ fn gateway(config: &Config) -> Vec<String> {
         Role::ControlPlane(_) => vec!["--kubeconfig=/etc/kubernetes/gateway.conf".to_owned()],
         Role::Worker => vec![format!("--kubeconfig={GATEWAY_PROXY_FILE}"), "--proxy-only".to_owned()],
     };
-    args.extend(config.cluster.gateway_host_ownership.then(|| "--host-ownership".to_owned()));
+    if config.cluster.gateway_host_ownership {
+        args.push("--host-ownership".to_owned());
+    }
     args
 }
 
@@ -269,10 +271,14 @@ fn kube_apiserver(config: &Config, own: &ControlPlane, node: &Node) -> Vec<Strin
         "--audit-log-maxsize=100".to_owned(),
     ];
     args.extend(telemetry::api_server_flags(config));
-    args.extend(config.cluster.machines_enabled.then(|| "--enable-machines".to_owned()));
+    if config.cluster.machines_enabled {
+        args.push("--enable-machines".to_owned());
+    }
     if config.cluster.gateway_enabled {
         args.push("--enable-gateway".to_owned());
-        args.extend(config.cluster.gateway_host_ownership.then(|| "--record-host-claims".to_owned()));
+        if config.cluster.gateway_host_ownership {
+            args.push("--record-host-claims".to_owned());
+        }
     }
     if config.cluster.cni.is_none() {
         // Another pod network may give out addresses without regard to the Nodes' ranges.
@@ -373,7 +379,9 @@ fn metal_controller_manager(config: &Config, node: &Node) -> Vec<String> {
     if config.cluster.load_balancer_pools.is_none() {
         args.push("--no-load-balancer".to_owned());
     }
-    args.extend(config.cluster.machines_enabled.then(|| "--enable-machines".to_owned()));
+    if config.cluster.machines_enabled {
+        args.push("--enable-machines".to_owned());
+    }
     args.extend(config.cluster.virtual_ip.map(|shared| format!("--virtual-ip={}", shared.address)));
     for pool in config.cluster.load_balancer_pools.iter().flatten() {
         let bgp = pool.bgp.as_ref().map(|communities| format!(";bgp={}", communities.join(","))).unwrap_or_default();

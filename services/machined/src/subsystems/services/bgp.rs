@@ -24,7 +24,9 @@ pub(super) fn args(config: &Config, node: &Node) -> Vec<String> {
         format!("--router-id={}", router_id(node)),
     ];
     args.extend(config.cluster.pod_subnets.iter().map(|subnet| format!("--cluster-cidr={subnet}")));
-    args.extend(config.cluster.proxy.is_some().then(|| "--wait-for-proxy".to_owned()));
+    if config.cluster.proxy.is_some() {
+        args.push("--wait-for-proxy".to_owned());
+    }
     args
 }
 

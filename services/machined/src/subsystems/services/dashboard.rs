@@ -34,15 +34,23 @@ pub(super) fn args(config: &Config, own: &ControlPlane, pki: &str, bind_address:
         format!("--cluster-name={}", config.cluster.name),
     ];
     let Some(dashboard) = &config.cluster.dashboard else { return args };
-    args.extend(dashboard.certificate.as_ref().map(|_| format!("--certificate={CERTIFICATE}")));
+    if dashboard.certificate.is_some() {
+        args.push(format!("--certificate={CERTIFICATE}"));
+    }
     let Some(client) = &dashboard.oidc else { return args };
     args.push(format!("--oidc-client-id={}", client.id));
-    args.extend(client.secret.as_ref().map(|_| format!("--oidc-client-secret={OIDC_SECRET}")));
+    if client.secret.is_some() {
+        args.push(format!("--oidc-client-secret={OIDC_SECRET}"));
+    }
     args.extend(client.scopes.iter().map(|scope| format!("--oidc-scope={scope}")));
     // If there is no such provider, the service rejects its flags, and so the review of the configuration fails.
     if let Some(Provider { discovery_url, ca, ca_file }) = provider(&own.api_server, &client.id) {
         args.push(format!("--oidc-discovery-url={discovery_url}"));
-        args.extend(ca.map(|_| OIDC_CA.to_owned()).or(ca_file).map(|file| format!("--oidc-ca={file}")));
+        if ca.is_some() {
+            args.push(format!("--oidc-ca={OIDC_CA}"));
+        } else if let Some(file) = ca_file {
+            args.push(format!("--oidc-ca={file}"));
+        }
     }
     args
 }
@@ -55,12 +63,16 @@ pub(super) fn files(config: &Config) -> Vec<Entry> {
     // secret.
     let secret = format!("dashboard sessions {}", own.service_account_key.split_whitespace().collect::<String>());
     let mut files = vec![Entry::secret(SESSION_KEY, pki::fingerprint(secret.as_bytes()))];
-    files.extend(
-        dashboard.certificate.as_ref().map(|(chain, key)| Entry::secret(CERTIFICATE, format!("{chain}\n{key}"))),
-    );
+    if let Some((chain, key)) = &dashboard.certificate {
+        files.push(Entry::secret(CERTIFICATE, format!("{chain}\n{key}")));
+    }
     if let Some(client) = &dashboard.oidc {
-        files.extend(client.secret.as_ref().map(|secret| Entry::secret(OIDC_SECRET, secret)));
-        files.extend(provider(&own.api_server, &client.id).and_then(|it| it.ca).map(|ca| Entry::public(OIDC_CA, ca)));
+        if let Some(secret) = &client.secret {
+            files.push(Entry::secret(OIDC_SECRET, secret));
+        }
+        if let Some(Provider { ca: Some(ca), .. }) = provider(&own.api_server, &client.id) {
+            files.push(Entry::public(OIDC_CA, ca));
+        }
     }
     files
 }
@@ -71,7 +83,10 @@ fn provider(server: &ApiServer, client: &str) -> Option<Provider> {
     let well_known = |issuer: &str| format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
     let Some(config) = &server.authentication_config else {
         let flag = |name| server.extra_args.get(name).and_then(|values| values.last());
-        let issuer = flag("oidc-issuer-url").filter(|_| flag("oidc-client-id").is_some_and(|id| id == client))?;
+        if flag("oidc-client-id")? != client {
+            return None;
+        }
+        let issuer = flag("oidc-issuer-url")?;
         return Some(Provider { discovery_url: well_known(issuer), ca: None, ca_file: flag("oidc-ca-file").cloned() });
     };
     let mut issuers = items(config, &["jwt"]).iter().map(|jwt| &jwt["issuer"]);

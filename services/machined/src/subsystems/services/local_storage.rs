@@ -33,8 +33,9 @@ pub(super) fn args(config: &Config, node: &Node) -> Vec<String> {
         format!("--node-name={}", node.hostname),
         format!("--config={FILE}"),
     ];
-    let root = config.machine.kubelet.extra_args.get("root-dir").and_then(|values| values.last());
-    args.extend(root.map(|root| format!("--kubelet-root-dir={root}")));
+    if let Some(root) = config.machine.kubelet.extra_args.get("root-dir").and_then(|values| values.last()) {
+        args.push(format!("--kubelet-root-dir={root}"));
+    }
     if config.role != Role::Worker {
         args.push("--controller-kubeconfig=/etc/kubernetes/local-storage.conf".to_owned());
         args.push(format!("--metrics-bind-address=127.0.0.1:{}", telemetry_api::metrics_port::LOCAL_STORAGE));

@@ -52,8 +52,10 @@ pub(super) fn file(config: &Config) -> Option<Entry> {
 pub(crate) async fn ship_logs(machine: &Machine, config: &Config, hostname: &str) -> Infallible {
     const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
     let shipping = async {
-        let has_destinations = !config.machine.settings.log_destinations.is_empty();
-        let Some(settings) = file(config).filter(|_| has_destinations) else { return Outcome::Ok(()) };
+        if config.machine.settings.log_destinations.is_empty() {
+            return Outcome::Ok(());
+        }
+        let Some(settings) = file(config) else { return Ok(()) };
         files::write_all(&machine.paths, &[settings])?;
         let mut command = Command::new(machine.paths.at("/usr/bin/telemetry"));
         command.args(["--only-logs", "--config", FILE, "--node-name", hostname]).env("RUST_LOG", "error");

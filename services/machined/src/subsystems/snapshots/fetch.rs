@@ -34,9 +34,11 @@ pub(crate) async fn list(paths: &Paths, cluster: &Cluster) -> StoreBackupsRespon
 pub(crate) async fn read(paths: &Paths, cluster: &Cluster, backup: &StoreBackup) -> Result<Chunks, Status> {
     let StoreBackup { name, place, .. } = backup;
     let is_snapshot = !plan::own(&cluster.name, std::slice::from_ref(name)).is_empty();
-    let destination = cluster.snapshots.iter().flat_map(Destination::all).find(|one| one.to_string() == *place);
-    let destination = destination.filter(|_| is_snapshot);
-    let destination = destination.ok_or_else(|| Status::not_found(format!("{place} has no snapshot {name}")))?;
+    let mut destinations = cluster.snapshots.iter().flat_map(Destination::all);
+    let destination = match destinations.find(|destination| destination.to_string() == *place) {
+        Some(destination) if is_snapshot => destination,
+        _ => return Err(Status::not_found(format!("{place} has no snapshot {name}"))),
+    };
     let chunks = destination.get(paths, name).await;
     chunks.map_err(|error| Status::unavailable(format!("{name} in {place}: {}", daemon::chain(&*error))))
 }

@@ -89,11 +89,17 @@ pub(super) fn plan(card: &Card, wanted: &[DesiredFunction], earlier: &[DesiredFu
     }
     let mut plan = Plan::default();
     // The functions of a card that is down have no link, and their drivers learn no MAC address.
-    plan.steps.extend((card.link.is_some() && !card.is_up && !wanted.is_empty()).then_some(Step::Raise));
+    if card.link.is_some() && !card.is_up && !wanted.is_empty() {
+        plan.steps.push(Step::Raise);
+    }
     if wanted.len() != card.functions.len() {
-        plan.steps.extend((!card.functions.is_empty()).then_some(Step::Count(0)));
+        if !card.functions.is_empty() {
+            plan.steps.push(Step::Count(0));
+        }
         if !wanted.is_empty() {
-            plan.steps.extend(card.autoprobe.then_some(Step::Autoprobe(false)));
+            if card.autoprobe {
+                plan.steps.push(Step::Autoprobe(false));
+            }
             plan.steps.push(Step::Count(wanted.len()));
         }
         return plan;
@@ -107,7 +113,9 @@ pub(super) fn plan(card: &Card, wanted: &[DesiredFunction], earlier: &[DesiredFu
             _ => binds.extend(plan.change(number, function, change)),
         }
     }
-    plan.steps.extend((!card.autoprobe).then_some(Step::Autoprobe(true)));
+    if !card.autoprobe {
+        plan.steps.push(Step::Autoprobe(true));
+    }
     plan.steps.extend(binds);
     plan
 }
@@ -185,7 +193,9 @@ impl Plan {
     fn change(&mut self, number: u16, function: &Function, change: Change) -> Option<Step> {
         // A driver reads the MAC address when it binds.
         let is_bound_anew = function.driver.is_none() || change.has_wrong_driver || change.has_mac();
-        self.steps.extend((is_bound_anew && function.driver.is_some()).then_some(Step::Unbind(number)));
+        if is_bound_anew && function.driver.is_some() {
+            self.steps.push(Step::Unbind(number));
+        }
         self.steps.extend(change.settings.iter().map(|setting| Step::Set(number, *setting)));
         if !is_bound_anew {
             return None;

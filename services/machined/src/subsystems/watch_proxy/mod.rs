@@ -94,7 +94,10 @@ fn parse(uri: &Uri) -> Option<(String, Option<u64>)> {
         [only] => only.strip_prefix(START[0]).and_then(|text| text.parse().ok()).filter(|revision| *revision > 0),
         _ => None,
     };
-    rest.contains(&"watch=true").then(|| (format!("{}?{}", uri.path(), rest.join("&")), revision))
+    if !rest.contains(&"watch=true") {
+        return None;
+    }
+    Some((format!("{}?{}", uri.path(), rest.join("&")), revision))
 }
 
 /// Splits a response into its lines. The stream ends at an incomplete line, or at one that is longer than clients

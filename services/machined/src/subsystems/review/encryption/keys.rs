@@ -44,8 +44,9 @@ pub(super) fn resources(config: &Value) -> Vec<&str> {
 
 /// Returns true if a pattern such as `*.apps` includes a resource, which is written as `plural.group`.
 fn covers(pattern: &str, resource: &str) -> bool {
-    let [pattern, resource] = [pattern, resource].map(|text| text.split_once('.').unwrap_or((text, "")));
-    ["*", resource.0].contains(&pattern.0) && ["*", resource.1].contains(&pattern.1)
+    let (pattern_plural, pattern_group) = pattern.split_once('.').unwrap_or((pattern, ""));
+    let (plural, group) = resource.split_once('.').unwrap_or((resource, ""));
+    (pattern_plural == "*" || pattern_plural == plural) && (pattern_group == "*" || pattern_group == group)
 }
 
 /// Lists the keys that read a resource. The first one writes it.
@@ -55,9 +56,14 @@ pub(super) fn of<'a>(config: &'a Value, resource: &str) -> Vec<Key<'a>> {
     let Some(rule) = items(config, &["resources"]).iter().find(applies) else { return vec![Key::Identity] };
     let mut keys = Vec::new();
     for (provider, settings) in items(rule, &["providers"]).iter().filter_map(Value::as_object).flatten() {
-        keys.extend((provider == "identity").then_some(Key::Identity));
+        if provider == "identity" {
+            keys.push(Key::Identity);
+        }
+        // A KMS provider has its name in its own settings, and the others have a list of keys.
         for key in items(settings, &["keys"]).iter().chain([settings]) {
-            keys.extend(key["name"].as_str().map(|name| Key::Named { provider, name, secret: &key["secret"] }));
+            if let Some(name) = key["name"].as_str() {
+                keys.push(Key::Named { provider, name, secret: &key["secret"] });
+            }
         }
     }
     keys

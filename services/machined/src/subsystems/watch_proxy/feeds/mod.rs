@@ -93,23 +93,8 @@ impl Feeds {
         if let Some(lines) = joined {
             return Ok(lines);
         }
-        let start = (Arc::clone(self), collection, open.await?, revision);
-        let parts = stream::unfold(Some(start), |state| async move {
-            let (feeds, collection, mut own, mut revision) = state?;
-            if let Some(revision) = revision {
-                match feeds.merge(&collection, revision, own) {
-                    Ok(rest) => return Some((rest, None)),
-                    Err(lagging) => own = lagging,
-                }
-            }
-            let event = own.next().await?;
-            // The existing objects are not ordered by revision, so the position is known only from the bookmark that
-            // follows them.
-            if revision.is_some() || event.is_bookmark {
-                revision = event.revision.or(revision);
-            }
-            Some((stream::iter([event.line]).boxed(), Some((feeds, collection, own, revision))))
-        });
+        let start = PrivateWatch { feeds: Arc::clone(self), collection, events: open.await?, revision };
+        let parts = stream::unfold(Some(start), |watch| async move { watch?.advance().await });
         Ok(parts.flatten().boxed())
     }
 
@@ -127,6 +112,34 @@ impl Feeds {
         let source = Source { feeds: Arc::clone(self), collection: collection.to_owned() };
         tokio::spawn(task::isolated(source.run(own)));
         Ok(lines)
+    }
+}
+
+/// A client's own watch on the API server, which it uses until it can subscribe to the feed.
+struct PrivateWatch {
+    feeds: Arc<Feeds>,
+    collection: String,
+    events: Events,
+    /// The revision up to which the client has all events; `None` while it receives the existing objects.
+    revision: Option<u64>,
+}
+
+impl PrivateWatch {
+    /// Returns the next part of the client's stream, or `None` at its end. That part is either one line, with the watch
+    /// to continue from, or the subscription that has all further lines.
+    async fn advance(mut self) -> Option<(Lines, Option<Self>)> {
+        if let Some(revision) = self.revision {
+            match self.feeds.merge(&self.collection, revision, self.events) {
+                Ok(subscription) => return Some((subscription, None)),
+                Err(events) => self.events = events,
+            }
+        }
+        let event = self.events.next().await?;
+        // The existing objects are not ordered by revision, so the position is known only from the bookmark after them.
+        if self.revision.is_some() || event.is_bookmark {
+            self.revision = event.revision.or(self.revision);
+        }
+        Some((stream::iter([event.line]).boxed(), Some(self)))
     }
 }
 
@@ -165,11 +178,12 @@ impl Drop for Source {
 impl Feed {
     /// Subscribes to the events after a revision. Returns `None` if the feed has already sent some of them.
     fn subscribe(&mut self, after: u64) -> Option<Lines> {
-        (self.revision <= after).then(|| {
-            let (sender, receiver) = mpsc::unbounded_channel();
-            self.subscribers.push(Subscriber { after, sender, room: Arc::new(Semaphore::new(BACKLOG)) });
-            UnboundedReceiverStream::new(receiver).map(|(line, _room)| line).boxed()
-        })
+        if self.revision > after {
+            return None;
+        }
+        let (sender, receiver) = mpsc::unbounded_channel();
+        self.subscribers.push(Subscriber { after, sender, room: Arc::new(Semaphore::new(BACKLOG)) });
+        Some(UnboundedReceiverStream::new(receiver).map(|(line, _permit)| line).boxed())
     }
 }
 
@@ -180,8 +194,8 @@ impl Subscriber {
             return true;
         }
         let size = event.line.len().min(BACKLOG).try_into().unwrap_or(u32::MAX);
-        let room = Arc::clone(&self.room).try_acquire_many_owned(size);
-        room.is_ok_and(|room| self.sender.send((event.line.clone(), room)).is_ok())
+        let Ok(permit) = Arc::clone(&self.room).try_acquire_many_owned(size) else { return false };
+        self.sender.send((event.line.clone(), permit)).is_ok()
     }
 }
 
