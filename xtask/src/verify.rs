@@ -23,8 +23,11 @@ const LINTS: &[Lane] =
 /// The lanes of a stage run at the same time, since they spend much of it waiting: for timeouts, leases and clients.
 const STAGES: &[&[Lane]] = &[
     &[
-        // There are no doctests.
-        &[("unit", "test --workspace --tests --no-fail-fast --quiet -- --include-ignored --skip soak_ --skip bless_")],
+        &[
+            ("unit", "test --workspace --tests --no-fail-fast --quiet -- --include-ignored --skip soak_ --skip bless_"),
+            // No other crate has any, and rustdoc takes seconds to find that out for each.
+            ("doctests", "test --package controller --doc --quiet"),
+        ],
         &[
             ("image", "run --quiet --bin tests -- image"),
             ("repository", "run --quiet --bin tests -- repository"),
