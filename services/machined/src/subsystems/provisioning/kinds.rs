@@ -8,7 +8,7 @@ use client::Resource;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-pub(super) use crate::identity::standing::MACHINES;
+pub(super) use crate::identity::lifecycle::MACHINES;
 use crate::subsystems::services::macs;
 
 pub(super) const POOLS: Resource = Resource::new("metal.corten.dev", "v1", "machinepools", "MachinePool", false);
