@@ -31,16 +31,16 @@ pub(super) static SUBSYSTEMS: &[Subsystem] = &[
         name: "identity",
         checks: &[strict(|_, new| Box::pin(async { identity::unchanged(new) }))],
         tasks: &[
-            graceful("revocations", Stage::Listening, |it| {
-                run(revocations::follow(it.machine(), it.peers()?, it.shutdown.clone()))
+            graceful("revocations", Stage::Listening, |inputs| {
+                run(revocations::follow(inputs.machine(), inputs.peers()?, inputs.shutdown.clone()))
             }),
-            lasting("tenure", Stage::Target, |it| {
-                let name = it.running()?.borrow().node.hostname.clone();
-                run(tenure::run(it.machine(), name))
+            lasting("tenure", Stage::Target, |inputs| {
+                let name = inputs.running()?.borrow().node.hostname.clone();
+                run(tenure::run(inputs.machine(), name))
             })
             .control_plane_only(),
-            finite("bootstrap token", Stage::Target, |it| {
-                run(tokens::bootstrap(it.machine(), it.publisher.latest().machine.token.clone()))
+            finite("bootstrap token", Stage::Target, |inputs| {
+                run(tokens::bootstrap(inputs.machine(), inputs.publisher.latest().machine.token.clone()))
             })
             .control_plane_only(),
         ],
@@ -48,23 +48,23 @@ pub(super) static SUBSYSTEMS: &[Subsystem] = &[
     Subsystem {
         name: "network",
         checks: &[
-            forcible(|machine, new| Box::pin(hardware::cards(machine, new))).prevents_lockout(),
+            forcible(|machine, new| Box::pin(hardware::nics(machine, new))).prevents_lockout(),
             forcible(|machine, new| Box::pin(addresses::check(machine, new))),
             forcible(|machine, new| Box::pin(async { links::node_ips(&machine.network.borrow().addresses, new) })),
             forcible(|_, new| Box::pin(async { links::gateways(new) })),
         ],
         tasks: &[
             // This starts before the boot waits for anything that the last change may prevent.
-            lasting("fallback", Stage::Clock, |it| run(fallback::run(it.machine(), it.publisher.watch()))),
-            lasting("network events", Stage::Links, |it| {
-                run(network::events::run(it.machine(), it.network_status.clone()?))
+            lasting("fallback", Stage::Clock, |inputs| run(fallback::run(inputs.machine(), inputs.publisher.watch()))),
+            lasting("network events", Stage::Links, |inputs| {
+                run(network::events::run(inputs.machine(), inputs.network_status.clone()?))
             }),
         ],
     },
     Subsystem {
         name: firewall::NAME,
         checks: &[],
-        tasks: &[lasting("firewall", Stage::Clock, |it| run(firewall::run(it.machine(), it.subscribe())))],
+        tasks: &[lasting("firewall", Stage::Clock, |inputs| run(firewall::run(inputs.machine(), inputs.subscribe())))],
     },
     Subsystem {
         name: "membership",
@@ -72,34 +72,38 @@ pub(super) static SUBSYSTEMS: &[Subsystem] = &[
             forcible(|machine, new| Box::pin(cluster::check(machine, new))),
             forcible(|machine, new| Box::pin(async { pod_subnets::check(machine, new) })),
         ],
-        tasks: &[lasting("membership", Stage::Target, |it| run(membership::run(it.machine(), it.running()?)))
-            .control_plane_only()],
+        tasks: &[lasting("membership", Stage::Target, |inputs| {
+            run(membership::run(inputs.machine(), inputs.running()?))
+        })
+        .control_plane_only()],
     },
     Subsystem {
         name: kernel::NAME,
         checks: &[strict(|machine, new| Box::pin(hardware::firmware(machine, new)))],
         tasks: &[
-            lasting("kernel", Stage::Clock, |it| run(kernel::run(it.machine(), it.subscribe()))),
+            lasting("kernel", Stage::Clock, |inputs| run(kernel::run(inputs.machine(), inputs.subscribe()))),
             // This runs before joining, which a kernel argument of the previous configuration may prevent.
-            finite("kernel arguments", Stage::Volumes, |it| {
-                run(kernel_args::at_boot(it.machine(), it.publisher.latest()))
+            finite("kernel arguments", Stage::Volumes, |inputs| {
+                run(kernel_args::at_boot(inputs.machine(), inputs.publisher.latest()))
             }),
         ],
     },
     Subsystem {
         name: volumes::NAME,
         checks: &[strict(|machine, new| Box::pin(hardware::volumes(machine, new)))],
-        tasks: &[lasting("user volumes", Stage::Drivers, |it| run(volumes::run(it.machine(), it.subscribe())))],
+        tasks: &[lasting("user volumes", Stage::Drivers, |inputs| {
+            run(volumes::run(inputs.machine(), inputs.subscribe()))
+        })],
     },
     Subsystem {
         name: "block devices",
         checks: &[],
-        tasks: &[lasting("block devices", Stage::Volumes, |it| run(udev::run(it.machine())))],
+        tasks: &[lasting("block devices", Stage::Volumes, |inputs| run(udev::run(inputs.machine())))],
     },
     Subsystem {
         name: sriov::NAME,
         checks: &[strict(|machine, new| Box::pin(hardware::devices(machine, new)))],
-        tasks: &[lasting("SR-IOV", Stage::Volumes, |it| run(sriov::run(it.machine(), it.subscribe())))],
+        tasks: &[lasting("SR-IOV", Stage::Volumes, |inputs| run(sriov::run(inputs.machine(), inputs.subscribe())))],
     },
     Subsystem {
         name: "services",
@@ -111,62 +115,71 @@ pub(super) static SUBSYSTEMS: &[Subsystem] = &[
             forcible(|machine, new| Box::pin(encryption::check(machine, new))),
         ],
         tasks: &[
-            lasting("node condition", Stage::Credentials, |it| {
-                run(services::condition::run(it.machine(), it.running()?))
+            lasting("node condition", Stage::Credentials, |inputs| {
+                run(services::condition::run(inputs.machine(), inputs.running()?))
             }),
-            lasting("MAC addresses", Stage::Target, |it| run(services::macs::run(it.machine(), it.running()?))),
-            lasting("sleep", Stage::Target, |it| run(services::sleep::run(it.machine(), it.running()?))),
+            lasting("MAC addresses", Stage::Target, |inputs| {
+                run(services::macs::run(inputs.machine(), inputs.running()?))
+            }),
+            lasting("sleep", Stage::Target, |inputs| run(services::sleep::run(inputs.machine(), inputs.running()?))),
             // This task also reconfigures the network, since certificates and arguments name the machine's addresses.
-            lasting("converge", Stage::Credentials, |it| {
-                run(services::run(it.machine(), it.network.take()?, it.publisher.watch(), it.running.clone()?))
+            lasting("converge", Stage::Credentials, |inputs| {
+                run(services::run(
+                    inputs.machine(),
+                    inputs.network.take()?,
+                    inputs.publisher.watch(),
+                    inputs.running.clone()?,
+                ))
             }),
-            lasting("API proxy", Stage::Listening, |it| {
-                run(api_proxy::run(it.proxy_listener.take()?, it.machine(), it.running()?))
+            lasting("API proxy", Stage::Listening, |inputs| {
+                run(api_proxy::run(inputs.proxy_listener.take()?, inputs.machine(), inputs.running()?))
             }),
-            lasting("watch proxy", Stage::Listening, |it| run(watch_proxy::run(it.machine()))),
+            lasting("watch proxy", Stage::Listening, |inputs| run(watch_proxy::run(inputs.machine()))),
         ],
     },
     Subsystem {
         name: "watchdog",
         checks: &[],
-        tasks: &[graceful("watchdog", Stage::Config, |it| {
-            run(watchdog::run(it.machine(), it.subscribe(), it.shutdown.clone()))
+        tasks: &[graceful("watchdog", Stage::Config, |inputs| {
+            run(watchdog::run(inputs.machine(), inputs.subscribe(), inputs.shutdown.clone()))
         })],
     },
     Subsystem {
         name: virtual_ip::NAME,
         checks: &[],
-        tasks: &[graceful("virtual IP", Stage::Config, |it| {
-            run(virtual_ip::run(it.machine(), it.subscribe(), it.shutdown.clone()))
+        tasks: &[graceful("virtual IP", Stage::Config, |inputs| {
+            run(virtual_ip::run(inputs.machine(), inputs.subscribe(), inputs.shutdown.clone()))
         })],
     },
     Subsystem {
         name: "guards",
         checks: &[],
-        tasks: &[lasting("guards", Stage::Links, |it| run(guards::run(it.subscribe())))],
+        tasks: &[lasting("guards", Stage::Links, |inputs| run(guards::run(inputs.subscribe())))],
     },
     Subsystem {
         name: "time",
         checks: &[],
-        tasks: &[lasting("time", Stage::Address, |it| {
-            run(time::run(it.machine(), it.subscribe(), it.network_status.clone()?))
+        tasks: &[lasting("time", Stage::Address, |inputs| {
+            run(time::run(inputs.machine(), inputs.subscribe(), inputs.network_status.clone()?))
         })],
     },
     Subsystem {
         name: layers::NAME,
         checks: &[],
-        tasks: &[lasting("layers", Stage::Time, |it| run(layers::run(it.machine(), it.subscribe())))],
+        tasks: &[lasting("layers", Stage::Time, |inputs| run(layers::run(inputs.machine(), inputs.subscribe())))],
     },
     Subsystem {
         name: "snapshots",
         checks: &[],
-        tasks: &[lasting("snapshots", Stage::Credentials, |it| run(snapshots::run(it.machine(), it.running()?)))],
+        tasks: &[lasting("snapshots", Stage::Credentials, |inputs| {
+            run(snapshots::run(inputs.machine(), inputs.running()?))
+        })],
     },
     Subsystem {
         name: provisioning::NAME,
         checks: &[],
-        tasks: &[lasting("provisioning", Stage::Target, |it| {
-            run(provisioning::run(it.machine(), it.running()?, it.subscribe()))
+        tasks: &[lasting("provisioning", Stage::Target, |inputs| {
+            run(provisioning::run(inputs.machine(), inputs.running()?, inputs.subscribe()))
         })
         .control_plane_only()],
     },
@@ -174,8 +187,8 @@ pub(super) static SUBSYSTEMS: &[Subsystem] = &[
         name: "container runtime",
         checks: &[],
         tasks: &[
-            lasting("images", Stage::Target, |it| run(images::run(it.machine(), it.peers()?))),
-            lasting("runtime GC", Stage::Target, |it| run(runtime_gc::run(it.machine()))),
+            lasting("images", Stage::Target, |inputs| run(images::run(inputs.machine(), inputs.peers()?))),
+            lasting("runtime GC", Stage::Target, |inputs| run(runtime_gc::run(inputs.machine()))),
         ],
     },
 ];

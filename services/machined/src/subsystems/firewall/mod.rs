@@ -83,12 +83,14 @@ async fn enforce(machine: &Machine, updates: &mut Subscription, mut nodes: watch
         let began = Instant::now();
         let config = updates.begin();
         let Some(firewall) = &config.machine.network.firewall else { return };
-        let subnets: Vec<_> = network.borrow_and_update().addresses.iter().filter_map(|it| it.parse().ok()).collect();
+        let subnets: Vec<_> =
+            network.borrow_and_update().addresses.iter().filter_map(|address| address.parse().ok()).collect();
         let listed = nodes.borrow_and_update().addresses();
         let knows_nodes = listed.is_some();
         let outcome = converge(machine, &mut table, rules::render(firewall, &config, &subnets), listed).await;
         machine.reports.firewall.send_modify(|status| {
-            let since = status.take().filter(|old| old.in_force == *firewall).map_or_else(Instant::now, |it| it.since);
+            let since =
+                status.take().filter(|old| old.in_force == *firewall).map_or_else(Instant::now, |old| old.since);
             *status = outcome.is_ok().then(|| FirewallStatus { in_force: firewall.clone(), since, knows_nodes });
         });
         report(machine, updates, &outcome);

@@ -66,9 +66,9 @@ impl Nodes {
         let is_changed = match delta {
             Delta::Applied(Node { metadata, status }) => {
                 // An external address may be that of a NAT gateway, which hosts outside the cluster share.
-                let internal = status.addresses.iter().filter(|it| it.r#type == "InternalIP");
+                let internal = status.addresses.iter().filter(|entry| entry.r#type == "InternalIP");
                 let new: Box<[IpAddr]> =
-                    internal.filter_map(|it| it.address.parse().ok()).take(MAX_ADDRESSES).collect();
+                    internal.filter_map(|entry| entry.address.parse().ok()).take(MAX_ADDRESSES).collect();
                 self.by_name.insert(metadata.name, new.clone()) != Some(new)
             }
             Delta::Deleted(identity) => self.by_name.remove(&identity.name).is_some(),

@@ -38,7 +38,7 @@ pub(super) fn render(firewall: &Firewall, config: &Config, subnets: &[IpNet]) ->
     let discovery = discovery::PORT;
     let services = each_family("daddr", &config.cluster.service_subnets, "goto host").join("\n");
     let pods = each_family("saddr", &config.cluster.pod_subnets, "accept").join("\n");
-    let strangers = strangers(firewall, config, subnets).join("\n");
+    let external_rules = external_rules(firewall, config, subnets).join("\n");
     format!(
         "table inet {TABLE} {{
             set machines-ip {{ type ipv4_addr; }}
@@ -51,7 +51,7 @@ pub(super) fn render(firewall: &Firewall, config: &Config, subnets: &[IpNet]) ->
                 {pods}
                 {ICMP_AND_IGMP} accept
                 udp dport {{ 68, 546 }} accept
-                {strangers}
+                {external_rules}
             }}
             chain prerouting {{
                 type filter hook prerouting priority -110; policy accept;
@@ -72,7 +72,7 @@ pub(super) fn render(firewall: &Firewall, config: &Config, subnets: &[IpNet]) ->
 
 /// Lists the rules for sources outside the cluster. All accepting rules come first, so the order of the configured
 /// rules does not matter.
-pub(super) fn strangers(firewall: &Firewall, config: &Config, subnets: &[IpNet]) -> Vec<String> {
+pub(super) fn external_rules(firewall: &Firewall, config: &Config, subnets: &[IpNet]) -> Vec<String> {
     let accept = |sources: &[IpNet], packets: &str| each_family("saddr", sources, &format!("{packets} accept"));
     let api = format!("tcp dport {}", machine_api::PORT);
     let query = format!("udp dport {}", discovery::PORT);
@@ -135,7 +135,8 @@ fn ports(rule: &FirewallRule) -> String {
 /// Returns one rule for each address family among `networks`. It matches them in `field`, and continues with `rest`.
 fn each_family(field: &str, networks: &[IpNet], rest: &str) -> Vec<String> {
     // Networks within others are left out, so that gaining or losing the virtual IP does not change the rules.
-    let is_outermost = |net: &IpNet| !networks.iter().any(|it| it.prefix_len() < net.prefix_len() && it.contains(net));
+    let is_outermost =
+        |net: &IpNet| !networks.iter().any(|other| other.prefix_len() < net.prefix_len() && other.contains(net));
     let mut outermost: Vec<IpNet> = networks.iter().map(IpNet::trunc).filter(is_outermost).collect();
     outermost.sort();
     outermost.dedup();

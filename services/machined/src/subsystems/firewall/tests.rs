@@ -10,7 +10,7 @@ use serde_json::json;
 use super::*;
 use crate::config::apply::Proposal;
 use crate::config::apply::plan::Action;
-use crate::config::{Checked, Publisher};
+use crate::config::{Publisher, ValidConfig};
 
 const EVERYTHING: &str = "
 cluster:
@@ -28,13 +28,13 @@ machine:
         - {ports: [9], protocol: sctp, from: []}
 ";
 
-fn patched(patch: &str) -> Checked {
+fn patched(patch: &str) -> ValidConfig {
     // The base configuration is shared, since its keys take long to generate.
     static BASE: LazyLock<String> = LazyLock::new(|| crate::tests::document().0);
-    Checked::new(Document::read("c", &BASE).unwrap().patch("p", patch).unwrap()).unwrap()
+    ValidConfig::new(Document::read("c", &BASE).unwrap().patch("p", patch).unwrap()).unwrap()
 }
 
-fn with(firewall: &str) -> Checked {
+fn with(firewall: &str) -> ValidConfig {
     patched(&format!("machine: {{network: {{firewall: {firewall}}}}}"))
 }
 
@@ -46,7 +46,7 @@ async fn ruleset() -> String {
 fn ports_of_a_feature_are_filtered_only_with_it() {
     let subnets = ["10.0.0.5/24", "10.0.0.9/32"].map(|net| net.parse().unwrap());
     let [plain, full] = [with("{default: accept}").config, patched(EVERYTHING).config]
-        .map(|config| rules::strangers(config.machine.network.firewall.as_ref().unwrap(), &config, &subnets));
+        .map(|config| rules::external_rules(config.machine.network.firewall.as_ref().unwrap(), &config, &subnets));
     for (rule, is_always) in [
         ("ip saddr { 10.0.0.0/24 } tcp dport 50000 accept", true),
         ("tcp dport { 2379, 2380, 10250, 10261 } counter drop", true),
@@ -94,7 +94,7 @@ async fn nft_takes_the_rules_and_a_large_cluster_changes_by_elements() {
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn only_a_connection_through_the_new_rules_vouches_for_them() {
+async fn only_a_connection_through_the_new_rules_confirms_them() {
     unshare(CloneFlags::CLONE_NEWNET).unwrap();
     let dir = tempfile::tempdir().unwrap();
     let machine = Arc::new(Machine::new(dir.path().to_owned()));
@@ -115,7 +115,7 @@ async fn only_a_connection_through_the_new_rules_vouches_for_them() {
 }
 
 #[test]
-fn a_change_needs_a_trial_and_a_way_in() {
+fn a_change_needs_a_trial_and_must_admit_the_caller() {
     let closed = "{default: accept, rules: [{ports: [40000-60000], from: [10.0.0.0/8]}]}";
     let open = "{default: drop, rules: [{ports: [50000], from: []}, {ports: [50000], from: [192.0.2.0/24]}]}";
     for (old, new, action, expected) in [
@@ -128,13 +128,13 @@ fn a_change_needs_a_trial_and_a_way_in() {
         (closed, "null", Action::Apply, (true, true)),
     ] {
         let proposal = Proposal { action, ..Proposal::new(Some(&with(old)), with(new)) };
-        let way_in = trial::require_way_in(&proposal, [192, 0, 2, 1].into());
-        assert_eq!((trial::require_trial(&proposal).is_ok(), way_in.is_ok()), expected, "{old} to {new}");
+        let admitted = trial::require_caller_admitted(&proposal, [192, 0, 2, 1].into());
+        assert_eq!((trial::require_trial(&proposal).is_ok(), admitted.is_ok()), expected, "{old} to {new}");
     }
 }
 
 #[test]
-fn only_a_change_of_addresses_is_news_and_a_node_has_few() {
+fn only_changed_addresses_are_reported_and_their_number_is_limited() {
     let node = |name: &str, kind: &str, count: u8| {
         let addresses = Vec::from_iter((0..count).map(|n| json!({"type": kind, "address": format!("10.0.0.{n}")})));
         let object = json!({"metadata": {"name": name}, "status": {"addresses": addresses}});

@@ -34,7 +34,7 @@ pub(crate) fn require_trial(proposal: &Proposal) -> Result<(), Status> {
 
 /// Rejects rules for the machine API's port that do not admit the caller. A trial alone would not catch this if the
 /// caller is the dashboard, which gets through as a part of the cluster.
-pub(crate) fn require_way_in(proposal: &Proposal, caller: IpAddr) -> Result<(), Status> {
+pub(crate) fn require_caller_admitted(proposal: &Proposal, caller: IpAddr) -> Result<(), Status> {
     let port = machine_api::PORT;
     let rules = changed(proposal).into_iter().flat_map(|firewall| &firewall.rules);
     let rules: Vec<_> =

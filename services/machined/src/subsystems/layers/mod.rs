@@ -65,7 +65,7 @@ pub(crate) async fn at_boot(machine: &Machine, config: &Config) {
         }
     };
     let _ = tokio::time::timeout(BOOT_TIMEOUT, all).await;
-    let states: Vec<_> = list(machine, config).await.iter().map(|it| (it.state(), sentence(it))).collect();
+    let states: Vec<_> = list(machine, config).await.iter().map(|report| (report.state(), sentence(report))).collect();
     let detail = states.iter().map(|(_, sentence)| sentence.as_str()).collect::<Vec<_>>().join("; ");
     if states.iter().any(|(state, _)| *state == LayerState::Failed) {
         machine.stages.failed(NAME, detail);
@@ -307,6 +307,6 @@ pub(crate) async fn list(machine: &Machine, config: &Config) -> Vec<v1::Layer> {
         let report = reports.get(&layer.name).filter(|report| report.source == layer.source).cloned();
         report.unwrap_or_else(|| plan::report(layer, Ok(None), None, None, false))
     };
-    let removed = mounted.into_iter().filter(|it| layers.iter().all(|l| l.name != it.layer.name));
+    let removed = mounted.into_iter().filter(|manifest| layers.iter().all(|l| l.name != manifest.layer.name));
     layers.iter().map(current).chain(removed.map(|manifest| plan::removed(&manifest))).collect()
 }

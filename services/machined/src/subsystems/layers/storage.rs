@@ -70,14 +70,14 @@ fn mount_iscsi_records(paths: &Paths) -> linux::Result<()> {
     Ok(())
 }
 
-/// Reads the layer's files below `folder`, recursively. They are copied instead of linked, since a link would dangle in
+/// Reads the layer's files below `directory`, recursively. They are copied instead of linked, since a link would dangle in
 /// a pod that mounts the directory. Blocks.
-fn settings(root: &Path, folder: &str) -> std::io::Result<Vec<Entry>> {
-    let source = root.join(folder.trim_start_matches('/'));
+fn settings(root: &Path, directory: &str) -> std::io::Result<Vec<Entry>> {
+    let source = root.join(directory.trim_start_matches('/'));
     let mut found = BTreeMap::new();
     for entry in fs::read_dir(&source).map_err(with_path(&source))? {
         let entry = entry?;
-        found.insert(format!("{folder}/{}", entry.file_name().display()), entry.path());
+        found.insert(format!("{directory}/{}", entry.file_name().display()), entry.path());
     }
     let mut entries = Vec::new();
     for (path, file) in found {

@@ -22,7 +22,8 @@ const FREE_PERCENT: u64 = 12;
 const MAX_FREE: u64 = 8192 * MIB;
 
 fn is_wanted(config: &Config) -> bool {
-    config.role != Role::Worker && config.cluster.telemetry.as_ref().is_some_and(|it| it.settings.victoria_metrics)
+    config.role != Role::Worker
+        && config.cluster.telemetry.as_ref().is_some_and(|telemetry| telemetry.settings.victoria_metrics)
 }
 
 /// Returns the problem of a configuration that asks for the program but not for its layer.

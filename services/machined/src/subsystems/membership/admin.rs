@@ -11,7 +11,7 @@ use node_services::tenure::Tenure;
 use tokio::time::timeout;
 use tonic::Status;
 
-use super::plan::{self, Cluster, Refusal};
+use super::plan::{self, Cluster, MembershipError};
 use super::{Discovered, RETRY, data, discover, internal, observe, peers, probe, publish, quorum, start, stop};
 use crate::config::Running;
 use crate::identity::tenure::Record;
@@ -35,7 +35,7 @@ pub(crate) async fn bootstrap(machine: &Machine, running: &Running) -> Result<()
         return Err(Status::failed_precondition(format!("the cluster already exists; {reason}")));
     }
     if data::QUEUE.with_paths(&machine.paths, data::exists).await {
-        return Err(Refusal::AlreadyMember.into());
+        return Err(MembershipError::AlreadyMember.into());
     }
     // Announced before the probe, so that of two machines at least one sees the other.
     let _bootstrapping = machine.membership.bootstrapping.write().await;
@@ -109,16 +109,16 @@ pub(crate) async fn leave(machine: &Machine, running: &Running, request: &ResetR
         }
     };
     if is_last {
-        return Err(Refusal::LastMember.into());
+        return Err(MembershipError::LastMember.into());
     }
     let left = async {
         let cluster = cluster?;
         if !cluster.has_quorum {
-            return Err(Refusal::NoQuorum.into());
+            return Err(MembershipError::NoQuorum.into());
         }
         remove_member(machine, &cluster, plan::find(&cluster, &format!("{:x}", cluster.own))?).await
     };
-    let trouble = match left.await {
+    let failure = match left.await {
         Ok(via) => delete_node(machine, &via, &running.node.hostname).await.err(),
         Err(status) if request.force => Some(status),
         Err(status) => {
@@ -126,7 +126,7 @@ pub(crate) async fn leave(machine: &Machine, running: &Running, request: &ResetR
             return Err(Status::new(status.code(), text));
         }
     };
-    if let Some(status) = trouble {
+    if let Some(status) = failure {
         machine.console_warn(&format!("leaving the cluster: {}", status.message()));
     }
     Ok(())

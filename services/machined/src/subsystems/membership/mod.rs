@@ -264,7 +264,7 @@ async fn check_name(paths: &Paths, name: &str, views: &[View]) -> Result<(), Sta
     for host in hosts {
         let client = admin::api_client(paths, &host)?;
         match tokio::time::timeout(NAME_TIMEOUT, client.get(LEASES, Some("kube-system"), &lease)).await {
-            Ok(Ok(_)) => return Err(plan::Refusal::Worker(name.to_owned()).into()),
+            Ok(Ok(_)) => return Err(plan::MembershipError::Worker(name.to_owned()).into()),
             Ok(Err(error)) if error.is_not_found() => return Ok(()),
             _ => {}
         }
@@ -294,8 +294,8 @@ async fn reconcile(machine: &Machine, running: &Running, record: &Record, views:
             peers::update(paths, &via, record.member, url.clone()).await?;
             machine.console_info(&format!("the other members of the store now reach this one at {url}"));
         }
-        Step::Retire => admin::notice_removal(machine, running, plan::cluster(record, views)).await?,
-        Step::Yield(host) => {
+        Step::Decommission => admin::notice_removal(machine, running, plan::cluster(record, views)).await?,
+        Step::Rejoin(host) => {
             publish(machine, MemberState::Joining(format!("the cluster was restored at {host}: joining it again")));
             stop(machine).await?;
             let old = data::QUEUE.with_paths(paths, data::set_aside).await.map_err(internal)?;
@@ -326,7 +326,9 @@ async fn stop(machine: &Machine) -> Result<(), Status> {
     }
     let stopped = async {
         let mut backoff = RETRY;
-        let is_live = |one: &machine_api::v1::Service| SERVICES.contains(&one.name.as_str()) && one.state != "Waiting";
+        let is_live = |service: &machine_api::v1::Service| {
+            SERVICES.contains(&service.name.as_str()) && service.state != "Waiting"
+        };
         while machine.init.services().await.map_err(internal)?.iter().any(is_live) {
             tokio::time::sleep(backoff.next_delay()).await;
         }

@@ -26,7 +26,7 @@ pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// If a connection is not accepted within this time, the member is assumed to be behind a firewall. The kernel repeats
 /// the SYN after a second.
-const SILENCE: Duration = Duration::from_millis(200);
+const FIREWALL_SUSPECTED_AFTER: Duration = Duration::from_millis(200);
 
 /// What one member reports about its cluster.
 #[derive(Debug, Clone, Default)]
@@ -82,7 +82,7 @@ pub(crate) async fn connect(paths: &Paths, host: &str, port: u16) -> Result<Chan
 /// Opens a connection. A firewall that does not know this machine yet admits it after any call of the machine API.
 async fn dial(paths: &Paths, host: &str, port: u16) -> std::io::Result<TcpStream> {
     let introduction = async {
-        tokio::time::sleep(SILENCE).await;
+        tokio::time::sleep(FIREWALL_SUSPECTED_AFTER).await;
         if let Ok(mut client) = discovery::connect(paths, host).await {
             let _ = client.version(VersionRequest {}).await;
         }

@@ -13,13 +13,13 @@ use super::quorum;
 pub(crate) const REVISION_BUMP: i64 = 1_000_000_000;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Refusal {
+pub(crate) enum MembershipError {
     #[error("this machine is already a member of a cluster")]
     AlreadyMember,
     #[error("the cluster already exists at {0}: this machine joins it by itself")]
     Exists(String),
     #[error("the machine at {0} has the cluster's store, or is being bootstrapped too: bootstrap only one machine")]
-    Rival(String),
+    OtherFounder(String),
     #[error("the machine at {0} does not answer in time, and may be running the cluster: try again, or turn it off")]
     Busy(String),
     #[error(
@@ -53,11 +53,11 @@ pub(crate) enum Refusal {
     WouldSplit(String),
 }
 
-impl From<Refusal> for Status {
-    fn from(refusal: Refusal) -> Self {
-        match refusal {
-            Refusal::Busy(_) | Refusal::BusyStore(_) => Status::unavailable(refusal.to_string()),
-            _ => Status::failed_precondition(refusal.to_string()),
+impl From<MembershipError> for Status {
+    fn from(error: MembershipError) -> Self {
+        match error {
+            MembershipError::Busy(_) | MembershipError::BusyStore(_) => Status::unavailable(error.to_string()),
+            _ => Status::failed_precondition(error.to_string()),
         }
     }
 }
@@ -79,7 +79,11 @@ fn best<'a>(record: &Record, views: &'a [View]) -> Option<&'a View> {
 
 pub(super) fn cluster(record: &Record, views: &[View]) -> Option<Cluster> {
     let view = best(record, views)?;
-    let is_healthy = |id| views.iter().any(|one| (one.cluster, one.member) == (record.cluster, id) && one.has_quorum);
+    let is_healthy = |id| {
+        views
+            .iter()
+            .any(|other_view| (other_view.cluster, other_view.member) == (record.cluster, id) && other_view.has_quorum)
+    };
     let members = view.members.iter().map(|member| StoreMember { healthy: is_healthy(member.id), ..member.clone() });
     Some(Cluster { own: record.member, has_quorum: view.has_quorum, members: members.collect() })
 }
@@ -106,11 +110,15 @@ pub(super) struct Entry<'a> {
 
 /// Decides whether a machine without data may join. It never takes the place of a member that has run, since it cannot
 /// tell a dead one from one that it cannot reach.
-pub(super) fn join<'a>(name: &str, url: &str, views: &'a [View]) -> Result<Entry<'a>, Refusal> {
-    let via = views.iter().filter(|view| view.has_quorum).max_by_key(|view| view.revision).ok_or(Refusal::NoQuorum)?;
+pub(super) fn join<'a>(name: &str, url: &str, views: &'a [View]) -> Result<Entry<'a>, MembershipError> {
+    let via = views
+        .iter()
+        .filter(|view| view.has_quorum)
+        .max_by_key(|view| view.revision)
+        .ok_or(MembershipError::NoQuorum)?;
     let mut leftover = None;
     for member in &via.members {
-        let taken = |what| Refusal::Taken { id: member.id, name: member.name.clone(), what };
+        let taken = |what| MembershipError::Taken { id: member.id, name: member.name.clone(), what };
         match (member.peer_urls.iter().any(|other| other == url), member.name.as_str()) {
             (true, "") => leftover = Some(member.id),
             (true, _) => return Err(taken("address")),
@@ -119,7 +127,7 @@ pub(super) fn join<'a>(name: &str, url: &str, views: &'a [View]) -> Result<Entry
         }
     }
     match via.members.iter().find(|member| member.learner && Some(member.id) != leftover) {
-        Some(learner) => Err(Refusal::Learner(learner.id)),
+        Some(learner) => Err(MembershipError::Learner(learner.id)),
         None => Ok(Entry { via, leftover }),
     }
 }
@@ -134,9 +142,9 @@ pub(super) enum Step {
     /// Publish the machine's new address.
     Move(String),
     /// The member was removed.
-    Retire,
+    Decommission,
     /// The cluster was restored on this host, so the local data is obsolete and the machine has to join again.
-    Yield(String),
+    Rejoin(String),
 }
 
 pub(super) fn reconcile(record: &Record, url: &str, views: &[View]) -> Step {
@@ -145,12 +153,13 @@ pub(super) fn reconcile(record: &Record, url: &str, views: &[View]) -> Step {
         view.cluster != record.cluster && view.has_quorum && view.revision - record.revision > REVISION_BUMP / 2
     };
     if let Some(successor) = views.iter().find(is_successor) {
-        return Step::Yield(successor.host.clone());
+        return Step::Rejoin(successor.host.clone());
     }
     let Some(view) = best(record, views).filter(|view| view.has_quorum) else { return Step::Wait };
-    let Some(own) = view.members.iter().find(|member| member.id == record.member) else { return Step::Retire };
+    let Some(own) = view.members.iter().find(|member| member.id == record.member) else { return Step::Decommission };
     // A confirmed answer shows that the member has applied all that was committed.
-    let has_caught_up = !own.name.is_empty() && views.iter().any(|one| one.member == own.id && one.has_quorum);
+    let has_caught_up =
+        !own.name.is_empty() && views.iter().any(|other_view| other_view.member == own.id && other_view.has_quorum);
     match (own.peer_urls == [url], own.learner) {
         (false, _) => Step::Move(view.host.clone()),
         (true, true) if has_caught_up => Step::Promote(view.host.clone()),
@@ -160,20 +169,20 @@ pub(super) fn reconcile(record: &Record, url: &str, views: &[View]) -> Step {
 }
 
 /// Finds a member by its name or its hexadecimal ID.
-pub(super) fn find<'a>(cluster: &'a Cluster, text: &str) -> Result<&'a StoreMember, Refusal> {
+pub(super) fn find<'a>(cluster: &'a Cluster, text: &str) -> Result<&'a StoreMember, MembershipError> {
     let is_named = |member: &&StoreMember| !text.is_empty() && member.name == text;
     let by_id = cluster.members.iter().find(|member| format!("{:x}", member.id) == text);
-    by_id.or_else(|| cluster.members.iter().find(is_named)).ok_or_else(|| Refusal::Unknown(text.to_owned()))
+    by_id.or_else(|| cluster.members.iter().find(is_named)).ok_or_else(|| MembershipError::Unknown(text.to_owned()))
 }
 
 /// Checks the removal of a member, and returns the host of one that stays.
-pub(super) fn removal(cluster: &Cluster, member: &StoreMember) -> Result<String, Refusal> {
+pub(super) fn removal(cluster: &Cluster, member: &StoreMember) -> Result<String, MembershipError> {
     if !cluster.has_quorum {
-        return Err(Refusal::NoQuorum);
+        return Err(MembershipError::NoQuorum);
     }
     let stays = quorum::voters(&cluster.members).find(|other| other.healthy && other.id != member.id);
     let via = stays.and_then(peers::host).filter(|_| quorum::survives_removal_of(&cluster.members, member.id));
-    via.ok_or_else(|| Refusal::Needed(member.name.clone()))
+    via.ok_or_else(|| MembershipError::Needed(member.name.clone()))
 }
 
 /// Returns true if this machine's member has been removed. A member without a quorum may not have heard of it yet.
@@ -187,16 +196,18 @@ pub(super) fn unanswered<'a>(hosts: &'a BTreeSet<String>, views: &[View]) -> Vec
 }
 
 /// Checks that no other machine would go on with the old data. Returns the highest revision that any has reached.
-pub(super) fn restore(record: Option<&Record>, views: &[View]) -> Result<i64, Refusal> {
+pub(super) fn restore(record: Option<&Record>, views: &[View]) -> Result<i64, MembershipError> {
     let own = record.map(|record| record.member);
     let others = || views.iter().filter(|view| Some(view.member) != own);
     // Busy members may not confirm their quorum in time, so it is enough that they could form one.
     let has_majority = |view: &View| {
-        let runs = |voter: &&StoreMember| others().any(|one| (one.cluster, one.member) == (view.cluster, voter.id));
+        let runs = |voter: &&StoreMember| {
+            others().any(|other_view| (other_view.cluster, other_view.member) == (view.cluster, voter.id))
+        };
         2 * quorum::voters(&view.members).filter(runs).count() > quorum::voters(&view.members).count()
     };
     match others().find(|view| view.has_quorum || has_majority(view)) {
-        Some(view) => Err(Refusal::WouldSplit(view.host.clone())),
+        Some(view) => Err(MembershipError::WouldSplit(view.host.clone())),
         None => Ok(views.iter().map(|view| view.revision).chain(record.map(|r| r.revision)).max().unwrap_or(0)),
     }
 }
@@ -211,14 +222,14 @@ mod tests {
 
     /// Builds the account of a member of cluster 7. Members count from 1: voters, learners, unstarted ones and gaps.
     fn view(member: u64, has_quorum: bool, kinds: &str) -> View {
-        let one = |(id, kind): (u64, char)| StoreMember {
+        let other_view = |(id, kind): (u64, char)| StoreMember {
             id,
             name: if kind == 'u' { String::new() } else { format!("m{id}") },
             peer_urls: vec![url(id)],
             learner: kind != 'v',
             ..StoreMember::default()
         };
-        let members = (1..).zip(kinds.chars()).filter(|(_, kind)| *kind != '-').map(one).collect();
+        let members = (1..).zip(kinds.chars()).filter(|(_, kind)| *kind != '-').map(other_view).collect();
         View { host: format!("10.0.0.{member}"), cluster: 7, member, revision: 100, has_quorum, members }
     }
 
@@ -228,12 +239,12 @@ mod tests {
 
     #[test]
     fn joining_displaces_no_member() {
-        let taken = |id, what| Err(Refusal::Taken { id, name: format!("m{id}"), what });
+        let taken = |id, what| Err(MembershipError::Taken { id, name: format!("m{id}"), what });
         for (name, has_quorum, kinds, expected) in [
             ("m2", true, "v", Ok(None)),
-            ("m2", false, "v-v", Err(Refusal::NoQuorum)),
+            ("m2", false, "v-v", Err(MembershipError::NoQuorum)),
             ("m2", true, "vu", Ok(Some(2))),
-            ("m2", true, "v-u", Err(Refusal::Learner(3))),
+            ("m2", true, "v-u", Err(MembershipError::Learner(3))),
             ("new", true, "vvv", taken(2, "address")),
             ("m1", true, "v", taken(1, "host name")),
         ] {
@@ -250,13 +261,13 @@ mod tests {
             (vec![], Step::Wait),
             (vec![view(1, true, "vvv")], Step::Stay),
             (vec![view(1, false, "v-v")], Step::Wait),
-            (vec![view(1, true, "v-v"), view(2, false, "vvv")], Step::Retire),
+            (vec![view(1, true, "v-v"), view(2, false, "vvv")], Step::Decommission),
             (vec![view(1, true, "vl"), view(2, false, "vl")], Step::Wait),
             (vec![view(2, true, "vu"), view(1, true, "vu")], Step::Wait),
             (vec![view(2, true, "vl"), view(1, true, "vl")], Step::Promote(first())),
             (vec![other(5000, true), view(2, false, "vvv")], Step::Wait),
             (vec![other(REVISION_BUMP + 50, false), view(2, false, "vvv")], Step::Wait),
-            (vec![other(REVISION_BUMP + 50, true), view(2, true, "vvv")], Step::Yield(first())),
+            (vec![other(REVISION_BUMP + 50, true), view(2, true, "vvv")], Step::Rejoin(first())),
         ] {
             assert_eq!(reconcile(&second(), &url(2), &views), expected, "{views:?}");
         }
@@ -309,9 +320,9 @@ mod tests {
         let cluster = cluster(&second(), &two_of_three).unwrap();
         let remove = |text| removal(&cluster, find(&cluster, text)?);
         assert_eq!(remove("m3"), Ok("10.0.0.1".into()));
-        assert_eq!(remove("2"), Err(Refusal::Needed("m2".into())));
-        assert_eq!(remove(""), Err(Refusal::Unknown(String::new())));
-        assert_eq!(restore(Some(&second()), &two_of_three), Err(Refusal::WouldSplit("10.0.0.1".into())));
+        assert_eq!(remove("2"), Err(MembershipError::Needed("m2".into())));
+        assert_eq!(remove(""), Err(MembershipError::Unknown(String::new())));
+        assert_eq!(restore(Some(&second()), &two_of_three), Err(MembershipError::WouldSplit("10.0.0.1".into())));
         assert_eq!(restore(Some(&second()), &[view(2, true, "-v")]), Ok(100));
         assert_eq!(restore(None, &[view(1, false, "vvv")]), Ok(100));
         assert_eq!(restore(Some(&second()), &[]), Ok(90));

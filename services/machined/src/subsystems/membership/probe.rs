@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
 use super::peers;
-use super::plan::Refusal;
+use super::plan::MembershipError;
 use crate::config::Running;
 use crate::identity::discovery;
 use crate::machine::{Machine, Paths};
@@ -28,7 +28,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Fails if an API server or a store presents a certificate of this cluster, if another machine is being bootstrapped,
 /// or if one of the cluster's machines is too busy to answer.
-pub(super) async fn check_no_cluster(machine: &Machine, running: &Running) -> Result<(), Refusal> {
+pub(super) async fn check_no_cluster(machine: &Machine, running: &Running) -> Result<(), MembershipError> {
     let paths = &machine.paths;
     let endpoint = &running.config.cluster.endpoint;
     let node = &running.node;
@@ -47,8 +47,8 @@ pub(super) async fn check_no_cluster(machine: &Machine, running: &Running) -> Re
     };
     let api_servers = discovery::through_endpoint(paths, &running.config, ANSWER_TIMEOUT);
     match tokio::join!(ask(&endpoint.host, endpoint.port, api_servers), machines) {
-        (Reply::Answer(_), _) => Err(Refusal::Exists(endpoint.to_string())),
-        (Reply::Absent | Reply::Silent, machines) => machines.into_iter().collect(),
+        (Reply::Answer(_), _) => Err(MembershipError::Exists(endpoint.to_string())),
+        (Reply::Absent | Reply::Unresponsive, machines) => machines.into_iter().collect(),
     }
 }
 
@@ -63,27 +63,34 @@ pub(crate) enum HostKind {
 }
 
 /// Checks one host. `own` is this machine's address, to which the endpoint may lead.
-pub(crate) async fn check_no_cluster_at(paths: &Paths, host: &str, kind: HostKind, own: IpAddr) -> Result<(), Refusal> {
+pub(crate) async fn check_no_cluster_at(
+    paths: &Paths,
+    host: &str,
+    kind: HostKind,
+    own: IpAddr,
+) -> Result<(), MembershipError> {
     let Ok((name, port)) = machine_client::split(host) else { return Ok(()) };
     let version = async { Some(discovery::connect(paths, host).await.ok()?.version(VersionRequest {}).await) };
     match tokio::join!(ask_store(paths, &name), ask(&name, port, version)) {
-        (Reply::Answer(()), _) => Err(Refusal::Exists(host.to_owned())),
+        (Reply::Answer(()), _) => Err(MembershipError::Exists(host.to_owned())),
         (_, Reply::Answer(Ok(version))) => match version.get_ref().store_address.parse::<IpAddr>() {
-            Ok(address) if address != own => Err(Refusal::Rival(address.to_string())),
+            Ok(address) if address != own => Err(MembershipError::OtherFounder(address.to_string())),
             _ => Ok(()),
         },
-        (_, Reply::Answer(Err(_))) => Err(Refusal::Busy(host.to_owned())),
-        (Reply::Silent, _) | (_, Reply::Silent) if kind == HostKind::Machine => Err(Refusal::Busy(host.to_owned())),
+        (_, Reply::Answer(Err(_))) => Err(MembershipError::Busy(host.to_owned())),
+        (Reply::Unresponsive, _) | (_, Reply::Unresponsive) if kind == HostKind::Machine => {
+            Err(MembershipError::Busy(host.to_owned()))
+        }
         _ => Ok(()),
     }
 }
 
 /// Fails if a store runs on one of these hosts. They have not answered earlier requests in time, but may have a quorum.
-pub(super) async fn check_no_store(paths: &Paths, hosts: &[&str]) -> Result<(), Refusal> {
+pub(super) async fn check_no_store(paths: &Paths, hosts: &[&str]) -> Result<(), MembershipError> {
     let checks = hosts.iter().map(|host| async move {
         match ask_store(paths, host).await {
             Reply::Absent => Ok(()),
-            Reply::Answer(()) | Reply::Silent => Err(Refusal::BusyStore((*host).to_owned())),
+            Reply::Answer(()) | Reply::Unresponsive => Err(MembershipError::BusyStore((*host).to_owned())),
         }
     });
     join_all(checks).await.into_iter().collect()
@@ -99,7 +106,7 @@ enum Reply<T> {
     /// Nothing accepts connections, or it is not a server of this cluster.
     Absent,
     /// Something accepts connections, but has not answered in time.
-    Silent,
+    Unresponsive,
 }
 
 /// Waits for `request`, which goes to `host` and `port` and returns `None` unless a server of this cluster is there.
@@ -109,7 +116,7 @@ async fn ask<T>(host: &str, port: u16, request: impl Future<Output = Option<T>>)
             return Reply::Absent;
         }
         sleep(ANSWER_TIMEOUT).await;
-        Reply::Silent
+        Reply::Unresponsive
     };
     tokio::select! {
         // The deadline has priority, since on a busy machine the request's own timeout may have expired at the same

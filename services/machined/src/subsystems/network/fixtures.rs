@@ -6,7 +6,7 @@ use dhcproto::{Decodable as _, Encodable as _, v6};
 use netlink::{AddressEntry, Link};
 
 use super::Desired;
-use super::snapshot::{Card, Snapshot, mac_text};
+use super::snapshot::{Nic, Snapshot, mac_text};
 
 /// Parses the items of `machine.network.interfaces`, given in YAML's flow style.
 pub(super) fn desired(interfaces: &str) -> Desired {
@@ -18,17 +18,15 @@ pub(super) fn desired(interfaces: &str) -> Desired {
     Desired::from_config(&machine_config::parse("c", &text).unwrap())
 }
 
-/// Returns a machine whose cards `eth0`, `eth1` and so on are down. Their indexes start at 1.
-pub(super) fn machine(cards: u8) -> Snapshot {
+/// Returns a machine whose NICs `eth0`, `eth1` and so on are down. Their indexes start at 1.
+pub(super) fn machine(nics: u8) -> Snapshot {
     let mut snapshot = Snapshot::default();
-    for n in 0..cards {
+    for n in 0..nics {
         let index = u32::from(n) + 1;
         let address = vec![2, 0, 0, 0, 0, n];
         let driver = if n < 2 { "igb" } else { "ice" }.to_owned();
         let bus_path = format!("0000:03:00.{n}");
-        snapshot
-            .cards
-            .insert(index, Card { hardware_address: mac_text(&address), driver, bus_path, ..Card::default() });
+        snapshot.nics.insert(index, Nic { hardware_address: mac_text(&address), driver, bus_path, ..Nic::default() });
         snapshot.links.push(Link { index, name: format!("eth{n}"), address, mtu: 1500, ..Link::default() });
         snapshot.slaac.insert(index, false);
     }

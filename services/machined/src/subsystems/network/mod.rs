@@ -11,7 +11,7 @@ pub(crate) mod events;
 mod fixtures;
 mod identity;
 mod plan;
-mod pod_cards;
+mod pod_nics;
 mod problem;
 mod record;
 mod resolver;

@@ -7,7 +7,7 @@ pub(crate) enum Problem {
     #[error("{0}: there is no such link")]
     NoLink(String),
     #[error("{0}: no unused network card matches")]
-    NoCard(Selector),
+    NoMatchingNic(Selector),
     #[error("{selector}: several network cards match, but only {chosen} can have the static addresses")]
     Ambiguous { selector: Selector, chosen: String },
     #[error("{0}: another link has this name")]

@@ -33,15 +33,15 @@ pub(crate) async fn review(
 
 fn check(interfaces: &[Interface], plan: &Plan, snapshot: &Snapshot) -> Result<(), Error> {
     // A bond or a bridge does not count as a NIC, even if it exists already.
-    let mut cards = plan.wanted.iter().filter(|link| link.create.is_none() && link.name != "lo");
-    if cards.all(|link| snapshot.named(&link.name).is_none()) {
+    let mut nics = plan.wanted.iter().filter(|link| link.create.is_none() && link.name != "lo");
+    if nics.all(|link| snapshot.named(&link.name).is_none()) {
         return Err(Error::Unreachable(list(&plan.problems)));
     }
     let present = plan.wanted.iter().filter(|link| !plan.problems.contains(&Problem::NoLink(link.name.clone())));
     // The plan lacks the VLANs of links that are yet to be created.
     let vlans = interfaces.iter().flat_map(|interface| &interface.vlans).map(|vlan| &vlan.settings);
     let mut settings = present.map(|link| &link.settings).chain(vlans);
-    let has_address = settings.any(|it| it.dhcp.ipv4 || it.dhcp.ipv6 || it.slaac || !it.addresses.is_empty());
+    let has_address = settings.any(|link| link.dhcp.ipv4 || link.dhcp.ipv6 || link.slaac || !link.addresses.is_empty());
     if has_address { Ok(()) } else { Err(Error::NoAddress) }
 }
 
@@ -51,7 +51,7 @@ mod tests {
     use crate::subsystems::network::fixtures::{desired, machine};
 
     #[test]
-    fn some_card_must_get_an_address() {
+    fn some_nic_must_get_an_address() {
         let mut snapshot = machine(2);
         snapshot.links.push(netlink::Link { index: 9, name: "br0".into(), ..netlink::Link::default() });
         for (interfaces, is_ok) in [

@@ -6,7 +6,7 @@ use machine_config::network::{Bond, Device, Interface, Master, MasterKind, Selec
 use netlink::{Link, VirtualLink};
 
 use super::problem::Problem;
-use super::snapshot::{Card, Snapshot};
+use super::snapshot::{Nic, Snapshot};
 use crate::host::glob;
 
 /// The desired state of one link, which may not exist yet.
@@ -23,20 +23,20 @@ pub(super) struct DesiredLink {
 
 /// Lists the links in the order of the configuration, followed by the members that have no entry of their own.
 pub(super) fn select(interfaces: &[Interface], snapshot: &Snapshot) -> (Vec<DesiredLink>, Vec<Problem>) {
-    let mut cards = Cards::new(interfaces, snapshot);
+    let mut nics = NicPool::new(interfaces, snapshot);
     if interfaces.is_empty() {
         // Virtual functions are for pods.
-        let ordinary = cards.free.iter().filter(|(link, card)| link.master.is_none() && !card.is_virtual_function);
+        let ordinary = nics.free.iter().filter(|(link, nic)| link.master.is_none() && !nic.is_virtual_function);
         return (ordinary.map(|(link, _)| plain(&link.name, &Settings::automatic())).collect(), Vec::new());
     }
-    // Bonds and bridges choose first, so that a broad selector on an interface gets only the remaining cards.
+    // Bonds and bridges choose first, so that a broad selector on an interface gets only the remaining NICs.
     let members: Vec<Vec<String>> =
-        interfaces.iter().map(|i| members(i).flat_map(|member| cards.take(member, false)).collect()).collect();
+        interfaces.iter().map(|i| members(i).flat_map(|member| nics.take(member, false)).collect()).collect();
     let mut wanted = Vec::new();
     for (interface, members) in interfaces.iter().zip(members) {
         let is_static = !interface.settings.addresses.is_empty()
             || interface.vlans.iter().any(|vlan| !vlan.settings.addresses.is_empty());
-        for name in cards.take(&interface.device, is_static) {
+        for name in nics.take(&interface.device, is_static) {
             let (create, primary) = interface.master.as_ref().map(creation).unzip();
             let own = plain(&name, &interface.settings);
             wanted.push(DesiredLink { create, primary: primary.flatten(), members: members.clone(), ..own });
@@ -52,7 +52,7 @@ pub(super) fn select(interfaces: &[Interface], snapshot: &Snapshot) -> (Vec<Desi
             join(&mut wanted, member, &master);
         }
     }
-    (wanted, cards.problems)
+    (wanted, nics.problems)
 }
 
 fn plain(name: &str, settings: &Settings) -> DesiredLink {
@@ -83,21 +83,21 @@ fn join(wanted: &mut Vec<DesiredLink>, member: &str, master: &DesiredLink) {
     }
 }
 
-/// Hands out each network card once.
-struct Cards<'a> {
+/// Hands out each NIC once.
+struct NicPool<'a> {
     /// Sorted by bus path, because the kernel's names depend on which driver loads first.
-    free: Vec<(&'a Link, &'a Card)>,
+    free: Vec<(&'a Link, &'a Nic)>,
     problems: Vec<Problem>,
 }
 
-impl<'a> Cards<'a> {
-    /// Sets aside the cards that the configuration calls by name.
+impl<'a> NicPool<'a> {
+    /// Sets aside the NICs that the configuration calls by name.
     fn new(interfaces: &[Interface], snapshot: &'a Snapshot) -> Self {
         let devices = interfaces.iter().flat_map(|interface| members(interface).chain([&interface.device]));
         let named: BTreeSet<&str> = devices.filter_map(Device::name).collect();
         let unnamed = snapshot.links.iter().filter(|link| !named.contains(link.name.as_str()));
-        let mut free: Vec<_> = unnamed.filter_map(|link| Some((link, snapshot.cards.get(&link.index)?))).collect();
-        free.sort_by_key(|&(link, card)| (&card.bus_path, link.index));
+        let mut free: Vec<_> = unnamed.filter_map(|link| Some((link, snapshot.nics.get(&link.index)?))).collect();
+        free.sort_by_key(|&(link, nic)| (&nic.bus_path, link.index));
         Self { free, problems: Vec::new() }
     }
 
@@ -106,10 +106,10 @@ impl<'a> Cards<'a> {
             Device::Named(name) => return vec![name.clone()],
             Device::Selected(selector) => selector,
         };
-        let matching = self.free.iter().filter(|(_, card)| matches(selector, card));
+        let matching = self.free.iter().filter(|(_, nic)| matches(selector, nic));
         let mut names: Vec<String> = matching.map(|(link, _)| link.name.clone()).collect();
         if names.is_empty() {
-            self.problems.push(Problem::NoCard(selector.clone()));
+            self.problems.push(Problem::NoMatchingNic(selector.clone()));
         } else if only_one && names.len() > 1 {
             names.truncate(1);
             self.problems.push(Problem::Ambiguous { selector: selector.clone(), chosen: names[0].clone() });
@@ -119,14 +119,14 @@ impl<'a> Cards<'a> {
     }
 }
 
-fn matches(selector: &Selector, card: &Card) -> bool {
+fn matches(selector: &Selector, nic: &Nic) -> bool {
     let fits =
         |pattern: &Option<String>, text: &str| pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, text));
-    // Virtual functions are for pods, but may have their card's driver and addresses next to its own.
-    let is_singled_out = selector.hardware_address.as_ref() == Some(&card.hardware_address)
-        || selector.bus_path.as_ref() == Some(&card.bus_path);
-    (!card.is_virtual_function || is_singled_out)
-        && fits(&selector.hardware_address, &card.hardware_address)
-        && fits(&selector.driver, &card.driver)
-        && fits(&selector.bus_path, &card.bus_path)
+    // Virtual functions are for pods, but may have their NIC's driver and addresses next to its own.
+    let is_singled_out = selector.hardware_address.as_ref() == Some(&nic.hardware_address)
+        || selector.bus_path.as_ref() == Some(&nic.bus_path);
+    (!nic.is_virtual_function || is_singled_out)
+        && fits(&selector.hardware_address, &nic.hardware_address)
+        && fits(&selector.driver, &nic.driver)
+        && fits(&selector.bus_path, &nic.bus_path)
 }

@@ -1,4 +1,4 @@
-//! Observes the kernel's links, addresses and routes, and the network cards behind the links.
+//! Observes the kernel's links, addresses and routes, and the NICs behind the links.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -13,7 +13,7 @@ use crate::machine::Paths;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Snapshot {
     pub(crate) links: Vec<Link>,
-    pub(crate) cards: BTreeMap<u32, Card>,
+    pub(crate) nics: BTreeMap<u32, Nic>,
     pub(crate) addresses: Vec<AddressEntry>,
     pub(super) routes: Vec<Route>,
     /// Has an entry for each link with IPv6: true if it accepts router advertisements.
@@ -22,7 +22,7 @@ pub(crate) struct Snapshot {
 
 /// The hardware behind an Ethernet link.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Card {
+pub(crate) struct Nic {
     /// The permanent MAC address. The link's own changes when it joins a bond.
     pub(crate) hardware_address: String,
     pub(crate) driver: String,
@@ -47,7 +47,7 @@ impl Snapshot {
     fn of_links(links: Vec<Link>, paths: &Paths) -> Self {
         let slaac = |link: &Link| linux::sysctl::get(&ipv6_sysctl(&link.name, "accept_ra")).ok();
         Self {
-            cards: links.iter().filter_map(|link| Some((link.index, Card::read(link, paths)?))).collect(),
+            nics: links.iter().filter_map(|link| Some((link.index, Nic::read(link, paths)?))).collect(),
             slaac: links.iter().filter_map(|link| Some((link.index, slaac(link)? == ACCEPT_RA))).collect(),
             links,
             ..Self::default()
@@ -73,16 +73,16 @@ impl Snapshot {
     }
 }
 
-impl Card {
-    /// Recognizes a card by its device in sysfs. A machine in a container has only the veth `eth0`, which counts too.
+impl Nic {
+    /// Recognizes a NIC by its device in sysfs. A machine in a container has only the veth `eth0`, which counts too.
     pub(super) fn read(link: &Link, paths: &Paths) -> Option<Self> {
         let device = fs::canonicalize(sysfs(link, paths).join("device")).ok();
         if link.address.len() != 6 || (device.is_none() && link.name != "eth0") {
             return None;
         }
         let address = if link.permanent_address.is_empty() { &link.address } else { &link.permanent_address };
-        let card = Self { hardware_address: mac_text(address), ..Self::default() };
-        let Some(device) = device else { return Some(card) };
+        let nic = Self { hardware_address: mac_text(address), ..Self::default() };
+        let Some(device) = device else { return Some(nic) };
         // A virtio device is the child of the device on the real bus.
         let on_bus = device.parent().filter(|_| file_name(&device).starts_with("virtio")).unwrap_or(&device);
         Some(Self {
@@ -90,7 +90,7 @@ impl Card {
             bus_path: file_name(on_bus),
             is_virtual_function: device.join("physfn").exists(),
             has_virtual_functions: device.join("virtfn0").exists(),
-            ..card
+            ..nic
         })
     }
 }

@@ -13,8 +13,8 @@ use super::identity::Family;
 use super::plan::{Plan, plan};
 use super::problem::Problem;
 use super::record::Record;
-use super::snapshot::{self, Card, Snapshot};
-use super::{Desired, apply, identity, pod_cards, resolver};
+use super::snapshot::{self, Nic, Snapshot};
+use super::{Desired, apply, identity, pod_nics, resolver};
 use crate::host::blocking::{NETWORK, STATE_READS};
 use crate::host::files::{self, Entry};
 use crate::identity::credentials::Node;
@@ -125,7 +125,7 @@ impl Task {
     async fn note_change(&mut self, link: Option<Link>) {
         self.is_stale = match link {
             Some(link) if !self.is_stale && !self.names.contains(&link.name) => {
-                NETWORK.with_paths(&self.paths, move |paths| Card::read(&link, paths).is_some()).await
+                NETWORK.with_paths(&self.paths, move |paths| Nic::read(&link, paths).is_some()).await
             }
             _ => true,
         };
@@ -133,7 +133,7 @@ impl Task {
 
     /// Returns false for the links of pods.
     fn is_relevant(&self, link: &Link, snapshot: &Snapshot) -> bool {
-        self.names.contains(&link.name) || snapshot.cards.contains_key(&link.index)
+        self.names.contains(&link.name) || snapshot.nics.contains_key(&link.index)
     }
 
     async fn converge(&mut self) {
@@ -156,7 +156,7 @@ impl Task {
             round += 1;
             let mut snapshot = Snapshot::read(&self.handle, &self.paths).await?;
             // No event reports that a NIC has finished returning from a pod, so plan again later.
-            self.is_stale = pod_cards::hide(&mut snapshot, &self.paths);
+            self.is_stale = pod_nics::hide(&mut snapshot, &self.paths);
             let plan = plan(&self.desired.network.interfaces, &snapshot, &self.record);
             self.remember(&plan.record);
             let mut refused = Vec::new();

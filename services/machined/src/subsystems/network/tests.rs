@@ -89,11 +89,11 @@ impl Lab {
         Self { paths, machine: new_namespaces(), switch, lan, dnsmasq }
     }
 
-    /// Adds a card with the driver `igb` to the machine, and connects it to the switch.
+    /// Adds a NIC with the driver `igb` to the machine, and connects it to the switch.
     async fn plug(&self, name: &str, bus_path: &str) {
         let device = self.paths.at("/sys/devices").join(bus_path);
         let class = self.paths.at("/sys/class/net").join(name);
-        [&device, &class].iter().for_each(|folder| fs::create_dir_all(folder).unwrap());
+        [&device, &class].iter().for_each(|directory| fs::create_dir_all(directory).unwrap());
         symlink("../drivers/igb", device.join("driver")).unwrap();
         symlink(device, class.join("device")).unwrap();
         let port = format!("to-{name}");
@@ -174,7 +174,7 @@ fn a_refused_item_stops_no_other() {
 
 #[test]
 #[ignore = "needs root, ip and dnsmasq"]
-fn a_late_card_joins_a_bridge_whose_lease_survives_a_restart() {
+fn a_late_nic_joins_a_bridge_whose_lease_survives_a_restart() {
     in_lab(async |lab| {
         let bridge = |metric: u32| {
             format!(

@@ -8,14 +8,14 @@ use std::time::Duration;
 use ipnet::IpNet;
 use tokio::net::TcpStream;
 
-use super::{Verdict, refuse};
+use super::{CheckResult, refuse};
 use crate::config::apply::Proposal;
 use crate::machine::Machine;
 
 /// Time for a host on the same segment to answer.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
-pub(crate) async fn check(machine: &Machine, proposal: &Proposal) -> Verdict {
+pub(crate) async fn check(machine: &Machine, proposal: &Proposal) -> CheckResult {
     let network = machine.network.borrow().clone();
     let own: Vec<IpNet> = network.addresses.iter().filter_map(|net| net.parse().ok()).collect();
     let is_gateway = |ip: IpAddr| network.gateways.contains(&ip.to_string());

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use machine_config::{Config, Role};
 
-use super::{Verdict, refuse};
+use super::{CheckResult, refuse};
 use crate::config::apply::Proposal;
 use crate::machine::Machine;
 use crate::subsystems::membership::{data, roster};
@@ -13,22 +13,25 @@ use crate::subsystems::membership::{data, roster};
 const TWO_MEMBERS: &str = "warning: if one of only two members changes its address, the store has no quorum until it \
                            has the old one back: add a third member first";
 
-pub(crate) async fn check(machine: &Machine, proposal: &Proposal) -> Verdict {
+pub(crate) async fn check(machine: &Machine, proposal: &Proposal) -> CheckResult {
     let new = &proposal.new.config;
     let own = machine.network.borrow().node_address.parse::<IpAddr>();
     let old = proposal.old.as_ref().filter(|old| proposal.is_member && old.role != Role::Worker);
     let (Some(old), Ok(own)) = (old, own) else { return Ok(Vec::new()) };
     let virtual_ip = |config: &Config| config.cluster.virtual_ip.map(|shared| shared.address.to_string());
     let shared = if virtual_ip(new) == virtual_ip(old) { None } else { virtual_ip(new) };
-    let name = new.machine.network.hostname.as_ref().filter(|it| old.machine.network.hostname.as_ref() != Some(it));
+    let name = new.machine.network.hostname.as_ref().filter(|name| old.machine.network.hostname.as_ref() != Some(name));
     // Probing the address would not work, since control-plane machines that were patched earlier answer at the virtual
     // IP.
     let known = if shared.is_some() || name.is_some() { roster::known(machine, own).await } else { Vec::new() };
-    if let Some(it) = known.iter().find(|it| Some(&it.address) == shared.as_ref()) {
-        return Err(refuse(format!("cluster.virtualIP.address: {} is the own address of {}", it.address, it.name)));
+    if let Some(other) = known.iter().find(|other| Some(&other.address) == shared.as_ref()) {
+        return Err(refuse(format!(
+            "cluster.virtualIP.address: {} is the own address of {}",
+            other.address, other.name
+        )));
     }
-    if let Some(it) = known.iter().find(|it| Some(&it.name) == name && it.address != own.to_string()) {
-        return Err(refuse(format!("machine.network.hostname: {} is the machine at {}", it.name, it.address)));
+    if let Some(other) = known.iter().find(|other| Some(&other.name) == name && other.address != own.to_string()) {
+        return Err(refuse(format!("machine.network.hostname: {} is the machine at {}", other.name, other.address)));
     }
     let mut notes = Vec::new();
     let new_ip = fixed_node_ip(new, own);

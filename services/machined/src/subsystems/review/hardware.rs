@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use super::{Verdict, refuse, refuse_trial};
+use super::{CheckResult, refuse, refuse_trial};
 use crate::config::apply::Proposal;
 use crate::config::apply::plan::Action;
 use crate::config::kernel_args;
@@ -14,20 +14,20 @@ use crate::host::devices;
 use crate::machine::Machine;
 use crate::subsystems::{network, sriov};
 
-pub(crate) async fn cards(machine: &Machine, proposal: &Proposal) -> Verdict {
+pub(crate) async fn nics(machine: &Machine, proposal: &Proposal) -> CheckResult {
     let old = proposal.old.as_ref().map(|old| &old.machine);
     let new = &proposal.new.config.machine;
     if old.is_some_and(|old| old.network.interfaces == new.network.interfaces) {
         return Ok(Vec::new());
     }
-    let adds_layer = new.settings.layers.iter().any(|it| old.is_none_or(|old| !old.settings.layers.contains(it)));
+    let adds_layer = new.settings.layers.iter().any(|layer| old.is_none_or(|old| !old.settings.layers.contains(layer)));
     let mut modules = new.settings.kernel.modules.iter();
-    let adds_module = modules.any(|it| old.is_none_or(|old| !old.settings.kernel.modules.contains(it)));
+    let adds_module = modules.any(|module| old.is_none_or(|old| !old.settings.kernel.modules.contains(module)));
     network::review(machine, &new.network.interfaces, adds_layer || adds_module).await.map_err(refuse)
 }
 
 /// Checks that the kernel arguments can be used under Secure Boot, and that a TPM exists if one is asked for.
-pub(crate) async fn firmware(machine: &Arc<Machine>, proposal: &Proposal) -> Verdict {
+pub(crate) async fn firmware(machine: &Arc<Machine>, proposal: &Proposal) -> CheckResult {
     let new = &proposal.new.config.machine;
     let args = &new.settings.kernel.args;
     let (job_machine, config, is_first) = (machine.clone(), proposal.new.config.clone(), proposal.old_tree.is_null());
@@ -46,7 +46,7 @@ pub(crate) async fn firmware(machine: &Arc<Machine>, proposal: &Proposal) -> Ver
     Ok(Vec::new())
 }
 
-pub(crate) async fn volumes(machine: &Arc<Machine>, proposal: &Proposal) -> Verdict {
+pub(crate) async fn volumes(machine: &Arc<Machine>, proposal: &Proposal) -> CheckResult {
     let preview = user_volumes::preview(machine, proposal.old.as_deref(), &proposal.new.config).await?;
     let Preview { notes, formats, removes } = preview;
     match proposal.action {
@@ -59,7 +59,7 @@ pub(crate) async fn volumes(machine: &Arc<Machine>, proposal: &Proposal) -> Verd
     }
 }
 
-pub(crate) async fn devices(machine: &Machine, proposal: &Proposal) -> Verdict {
+pub(crate) async fn devices(machine: &Machine, proposal: &Proposal) -> CheckResult {
     let new = &proposal.new.config;
     let mut notes = devices::review(machine, proposal.old.as_deref(), new).await.map_err(refuse)?;
     if let Some(old) = &proposal.old

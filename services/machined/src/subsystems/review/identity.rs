@@ -5,11 +5,11 @@ use apimachinery::tree::items;
 use machine_config::{ENCRYPTION_PATH, Effect};
 use serde_json::Value;
 
-use super::{Verdict, refuse};
+use super::{CheckResult, refuse};
 use crate::config::apply::{Proposal, plan};
 use crate::identity::certificates::renewed;
 
-pub(crate) fn unchanged(proposal: &Proposal) -> Verdict {
+pub(crate) fn unchanged(proposal: &Proposal) -> CheckResult {
     let is_renewal = proposal.old.as_ref().is_some_and(|old| !renewed(old, &proposal.new.config).is_empty());
     if proposal.is_member && !is_renewal && is_foreign(&proposal.old_tree, proposal.new.document.tree()) {
         return Err(refuse(format!(
@@ -48,7 +48,7 @@ fn is_foreign(old: &Value, new: &Value) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::subsystems::review::{assert_verdict, patched};
+    use crate::subsystems::review::{assert_result, patched};
 
     #[test]
     fn only_a_member_is_tied_to_its_cluster() {
@@ -61,7 +61,7 @@ mod tests {
             ("cluster: {network: {podSubnets: [10.8.0.0/16, 10.244.0.0/16]}}", true, "subnets can only be appended"),
             ("machine: {systemDiskEncryption: {tpm: true}}", false, "when the disk is formatted"),
         ] {
-            assert_verdict(unchanged(&Proposal { is_member, ..patched("{}", patch) }), expected);
+            assert_result(unchanged(&Proposal { is_member, ..patched("{}", patch) }), expected);
         }
     }
 }

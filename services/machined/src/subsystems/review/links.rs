@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use machine_config::network::{Network, Route, Settings};
 
-use super::{Verdict, refuse};
+use super::{CheckResult, refuse};
 use crate::config::apply::Proposal;
 
 /// Returns true if the link may get addresses of this family that the configuration does not name.
@@ -15,7 +15,7 @@ fn is_dynamic(link: &Settings, ip: IpAddr) -> bool {
 }
 
 /// Checks `machine.kubelet.nodeIP`. `own` lists the machine's present addresses, with their prefix lengths.
-pub(crate) fn node_ips(own: &[String], proposal: &Proposal) -> Verdict {
+pub(crate) fn node_ips(own: &[String], proposal: &Proposal) -> CheckResult {
     let old = proposal.old.as_ref().map(|old| &old.machine);
     let new = &proposal.new.config.machine;
     for &ip in &new.kubelet.node_ips {
@@ -25,17 +25,17 @@ pub(crate) fn node_ips(own: &[String], proposal: &Proposal) -> Verdict {
         } else {
             new.network.interfaces.is_empty() || new.network.links().any(|link| is_dynamic(link, ip))
         };
-        let is_old_fault = !has_it && old.is_some_and(|old| old.kubelet.node_ips.contains(&ip));
-        if !may_have_it && !is_old_fault && new.network.static_addresses().all(|fixed| fixed != ip) {
+        let was_already_missing = !has_it && old.is_some_and(|old| old.kubelet.node_ips.contains(&ip));
+        if !may_have_it && !was_already_missing && new.network.static_addresses().all(|fixed| fixed != ip) {
             return Err(refuse(format!("machine.kubelet.nodeIP: the machine would not have the address {ip}")));
         }
     }
     Ok(Vec::new())
 }
 
-pub(crate) fn gateways(proposal: &Proposal) -> Verdict {
-    let before = proposal.old.as_ref().map(|old| stray_routes(&old.machine.network)).unwrap_or_default();
-    match stray_routes(&proposal.new.config.machine.network).iter().find(|route| !before.contains(route)) {
+pub(crate) fn gateways(proposal: &Proposal) -> CheckResult {
+    let before = proposal.old.as_ref().map(|old| unreachable_routes(&old.machine.network)).unwrap_or_default();
+    match unreachable_routes(&proposal.new.config.machine.network).iter().find(|route| !before.contains(route)) {
         Some((network, gateway)) => Err(refuse(format!(
             "machine.network.interfaces: the gateway {gateway} for {network} is in none of its link's subnets"
         ))),
@@ -44,9 +44,11 @@ pub(crate) fn gateways(proposal: &Proposal) -> Verdict {
 }
 
 /// Lists the destination and gateway of each route whose gateway cannot be reached on its link.
-fn stray_routes(network: &Network) -> Vec<(IpNet, IpAddr)> {
+fn unreachable_routes(network: &Network) -> Vec<(IpNet, IpAddr)> {
     let routes = network.links().flat_map(|link| link.routes.iter().map(move |route| (link, route)));
-    routes.filter_map(|(link, it)| Some((it.network, next_hop(it).filter(|ip| !may_reach(link, *ip))?))).collect()
+    routes
+        .filter_map(|(link, route)| Some((route.network, next_hop(route).filter(|ip| !may_reach(link, *ip))?)))
+        .collect()
 }
 
 fn next_hop(route: &Route) -> Option<IpAddr> {
@@ -63,7 +65,7 @@ fn may_reach(link: &Settings, ip: IpAddr) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::subsystems::review::{assert_verdict, patched};
+    use crate::subsystems::review::{assert_result, patched};
 
     const FIXED: &str = "addresses: [10.0.0.5/24]";
 
@@ -84,23 +86,23 @@ mod tests {
             ((FIXED, other), (FIXED, other), ""),
         ] {
             let proposal = patched(&machine(before.0, before.1), &machine(after.0, after.1));
-            assert_verdict(node_ips(&["10.0.0.5/24".to_owned()], &proposal), expected);
+            assert_result(node_ips(&["10.0.0.5/24".to_owned()], &proposal), expected);
         }
     }
 
     #[test]
     fn a_gateway_is_on_its_link() {
-        let stray = "{network: 0.0.0.0/0, gateway: 10.9.0.1}";
+        let unreachable = "{network: 0.0.0.0/0, gateway: 10.9.0.1}";
         for (link, routes, expected) in [
             (FIXED, "{network: 0.0.0.0/0, gateway: 10.0.0.1}", ""),
-            (FIXED, stray, "the gateway 10.9.0.1"),
-            (FIXED, &format!("{stray}, {{network: 10.9.0.1/32}}"), ""),
+            (FIXED, unreachable, "the gateway 10.9.0.1"),
+            (FIXED, &format!("{unreachable}, {{network: 10.9.0.1/32}}"), ""),
             ("addresses: ['fd00::5/64']", "{network: '::/0', gateway: 'fe80::1'}", ""),
-            ("dhcp: true", stray, ""),
+            ("dhcp: true", unreachable, ""),
         ] {
             let patch = machine(&format!("{link}, routes: [{routes}]"), "");
-            assert_verdict(gateways(&patched("{}", &patch)), expected);
-            assert_verdict(gateways(&patched(&patch, "machine: {token: null}")), "");
+            assert_result(gateways(&patched("{}", &patch)), expected);
+            assert_result(gateways(&patched(&patch, "machine: {token: null}")), "");
         }
     }
 }

@@ -7,7 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, TcpListener};
 use machine_config::{Config, ExtraArgs, Role};
 use serde_json::Value;
 
-use super::{Verdict, refuse};
+use super::{CheckResult, refuse};
 use crate::config::apply::Proposal;
 use crate::subsystems::api_proxy::{self, API_PORT};
 
@@ -109,22 +109,22 @@ fn listeners(config: &Config) -> Vec<Listener> {
     all
 }
 
-pub(crate) fn check(proposal: &Proposal) -> Verdict {
-    judge(proposal, |ip, port| TcpListener::bind((ip, port)).err().map(|error| error.kind()))
+pub(crate) fn check(proposal: &Proposal) -> CheckResult {
+    evaluate(proposal, |ip, port| TcpListener::bind((ip, port)).err().map(|error| error.kind()))
 }
 
 /// Checks the listeners that are new in the proposal. `bind` returns the error with which the kernel would refuse a
 /// socket now.
-fn judge(proposal: &Proposal, bind: impl Fn(IpAddr, u16) -> Option<ErrorKind>) -> Verdict {
+fn evaluate(proposal: &Proposal, bind: impl Fn(IpAddr, u16) -> Option<ErrorKind>) -> CheckResult {
     let new = &proposal.new.config;
     let before = proposal.old.as_deref().map(listeners).unwrap_or_default();
     let after = listeners(new);
     let lacks = |ip: &IpAddr| new.machine.network.static_addresses().all(|own| own != *ip) && bind(*ip, 0).is_some();
-    let count = |all: &[Listener], one: &Listener| all.iter().filter(|other| *other == one).count();
-    for listener in after.iter().filter(|one| count(&after, one) > count(&before, one)) {
+    let count = |all: &[Listener], listener: &Listener| all.iter().filter(|other| *other == listener).count();
+    for listener in after.iter().filter(|listener| count(&after, listener) > count(&before, listener)) {
         let Listener { owner, address, port } = *listener;
         let is_new_port = proposal.old.is_some() && before.iter().all(|old| old.port != port);
-        let fault = if let Some(ip) = address.filter(lacks) {
+        let reason = if let Some(ip) = address.filter(lacks) {
             format!("cannot listen at {ip}, which is no address of this machine")
         } else if owner == API_SERVER && (address.is_some() || port != API_PORT) {
             format!("bind-address and secure-port must keep port {API_PORT} on all addresses, where nodes look for it")
@@ -137,7 +137,7 @@ fn judge(proposal: &Proposal, bind: impl Fn(IpAddr, u16) -> Option<ErrorKind>) -
         } else {
             continue;
         };
-        return Err(refuse(format!("{owner}: {fault}")));
+        return Err(refuse(format!("{owner}: {reason}")));
     }
     Ok(Vec::new())
 }
@@ -145,7 +145,7 @@ fn judge(proposal: &Proposal, bind: impl Fn(IpAddr, u16) -> Option<ErrorKind>) -
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::subsystems::review::{assert_verdict, patched};
+    use crate::subsystems::review::{assert_result, patched};
 
     #[test]
     fn every_service_can_bind_its_socket() {
@@ -166,8 +166,8 @@ mod tests {
             ("machine: {kubelet: {extraArgs: {healthz-port: 10276}}}", "taken by local-storage's metrics"),
             ("machine: {kubelet: {extraArgs: {port: 9100}}}", "port 9100 is in use"),
         ] {
-            assert_verdict(judge(&patched("{}", patch), bind), expected);
+            assert_result(evaluate(&patched("{}", patch), bind), expected);
         }
-        assert_verdict(judge(&patched(clash, "machine: {token: null}"), bind), "");
+        assert_result(evaluate(&patched(clash, "machine: {token: null}"), bind), "");
     }
 }

@@ -22,12 +22,12 @@ use tonic::Status;
 
 use super::table::SUBSYSTEMS;
 use crate::config::apply::Proposal;
-use crate::config::{Checked, ConfigError};
+use crate::config::{ConfigError, ValidConfig};
 use crate::machine::Machine;
 
 /// The result of a check: notes for the administrator, or the error that rejects the configuration.
-type Verdict = Result<Vec<String>, Status>;
-pub(super) type Run = for<'a> fn(&'a Arc<Machine>, &'a Proposal) -> BoxFuture<'a, Verdict>;
+type CheckResult = Result<Vec<String>, Status>;
+pub(super) type Run = for<'a> fn(&'a Arc<Machine>, &'a Proposal) -> BoxFuture<'a, CheckResult>;
 
 pub(super) struct Check {
     run: Run,
@@ -58,7 +58,7 @@ fn checks() -> Vec<&'static Check> {
 }
 
 /// Runs the checks in order, and returns their notes or the first error.
-pub(crate) async fn run(machine: &Arc<Machine>, proposal: &Proposal, force: bool) -> Verdict {
+pub(crate) async fn run(machine: &Arc<Machine>, proposal: &Proposal, force: bool) -> CheckResult {
     let mut notes = proposal.new.config.warnings.clone();
     for check in checks() {
         match (check.run)(machine, proposal).await {
@@ -73,7 +73,7 @@ pub(crate) async fn run(machine: &Arc<Machine>, proposal: &Proposal, force: bool
 
 /// Checks a first configuration from a URL or a volume. Rejecting it leaves the machine in maintenance mode, open to
 /// anyone. So this runs only the checks for mistakes that the owner could not repair later.
-pub(crate) async fn unattended(machine: &Arc<Machine>, found: &Checked) -> Result<(), ConfigError> {
+pub(crate) async fn unattended(machine: &Arc<Machine>, found: &ValidConfig) -> Result<(), ConfigError> {
     let proposal = Proposal::new(None, found.clone());
     for check in checks() {
         if check.locks_out {
@@ -96,14 +96,14 @@ fn refuse_trial(reason: &str) -> Status {
 #[cfg(test)]
 fn patched(before: &str, patch: &str) -> Proposal {
     let old = machine_config::Document::read("c", &crate::tests::document().0).unwrap().patch("b", before).unwrap();
-    let new = Checked::new(old.clone().patch("p", patch).unwrap()).unwrap();
-    Proposal { is_member: true, ..Proposal::new(Some(&Checked::new(old).unwrap()), new) }
+    let new = ValidConfig::new(old.clone().patch("p", patch).unwrap()).unwrap();
+    Proposal { is_member: true, ..Proposal::new(Some(&ValidConfig::new(old).unwrap()), new) }
 }
 
 /// Asserts an error that contains `expected`, or success if that is empty.
 #[cfg(test)]
 #[track_caller]
-fn assert_verdict(verdict: Verdict, expected: &str) {
-    let found = verdict.err().map(|status| status.message().to_owned()).unwrap_or_default();
+fn assert_result(result: CheckResult, expected: &str) {
+    let found = result.err().map(|status| status.message().to_owned()).unwrap_or_default();
     assert!(found.contains(expected) && found.is_empty() == expected.is_empty(), "{found:?} is not {expected:?}");
 }

@@ -3,16 +3,16 @@
 
 use ipnet::IpNet;
 
-use super::{Verdict, refuse};
+use super::{CheckResult, refuse};
 use crate::config::apply::Proposal;
 use crate::machine::Machine;
 
-pub(crate) fn check(machine: &Machine, proposal: &Proposal) -> Verdict {
+pub(crate) fn check(machine: &Machine, proposal: &Proposal) -> CheckResult {
     let own: Vec<IpNet> = machine.network.borrow().addresses.iter().filter_map(|net| net.parse().ok()).collect();
-    judge(proposal, &own)
+    evaluate(proposal, &own)
 }
 
-fn judge(proposal: &Proposal, own: &[IpNet]) -> Verdict {
+fn evaluate(proposal: &Proposal, own: &[IpNet]) -> CheckResult {
     let old = match &proposal.old {
         Some(old) if proposal.is_member => &old.cluster.pod_subnets,
         _ => return Ok(Vec::new()),
@@ -34,7 +34,7 @@ fn judge(proposal: &Proposal, own: &[IpNet]) -> Verdict {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{assert_verdict, patched};
+    use super::super::{assert_result, patched};
     use super::*;
 
     #[test]
@@ -46,8 +46,8 @@ mod tests {
             ("", "192.0.3.0/24", "192.0.3.0/24 overlaps 192.0.2.0/23"),
             ("10.8.0.0/16, 10.9.0.0/16", "", "removes 10.8.0.0/16, 10.9.0.0/16, but subnets can only be appended"),
         ] {
-            assert_verdict(
-                judge(&patched(&patch(before), &patch(after)), &["192.0.2.7/23".parse().unwrap()]),
+            assert_result(
+                evaluate(&patched(&patch(before), &patch(after)), &["192.0.2.7/23".parse().unwrap()]),
                 expected,
             );
         }

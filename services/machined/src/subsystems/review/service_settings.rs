@@ -13,7 +13,7 @@ use machine_config::{Config, Role};
 use node_services::SERVICES;
 use tonic::Status;
 
-use super::Verdict;
+use super::CheckResult;
 use crate::config::apply::Proposal;
 use crate::host::files::{self, Entry};
 use crate::identity::credentials::Node;
@@ -91,7 +91,7 @@ fn inputs(config: &Config, service: &str) -> Vec<Entry> {
 }
 
 /// Checks the services whose settings change.
-pub(crate) async fn check(paths: &Paths, proposal: &Proposal) -> Verdict {
+pub(crate) async fn check(paths: &Paths, proposal: &Proposal) -> CheckResult {
     let new = &proposal.new.config;
     for subject in subjects(new) {
         let service = subject.service;
@@ -164,8 +164,8 @@ fn credential_files(arguments: &str) -> impl Iterator<Item = (&str, &str)> {
 
 /// Rewrites a service's error message in terms of the machine configuration, since the user has never seen the files
 /// that machined renders.
-fn in_terms_of_fields(complaint: &str, service: &str) -> String {
-    let first = complaint.lines().next().unwrap_or_default();
+fn in_terms_of_fields(message: &str, service: &str) -> String {
+    let first = message.lines().next().unwrap_or_default();
     let is_noise = |part: &str| {
         let is_line = part.strip_prefix("line ").is_some_and(|number| number.parse::<u32>().is_ok());
         is_line || ["error", service].contains(&part)
@@ -190,12 +190,12 @@ mod tests {
     }
 
     #[test]
-    fn complaints_name_fields_instead_of_files() {
-        for (complaint, expected) in [
+    fn errors_name_fields_instead_of_files() {
+        for (message, expected) in [
             ("error: unexpected argument '--x' found\n\nUsage: kubelet", "unexpected argument '--x' found"),
             ("kubelet: /etc/kubernetes/kubelet.yaml: line 25: maxPods: no number", "extraConfig: maxPods: no number"),
         ] {
-            assert_eq!(super::in_terms_of_fields(complaint, "kubelet"), expected);
+            assert_eq!(super::in_terms_of_fields(message, "kubelet"), expected);
         }
     }
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use machine_config::{Config, Role};
 
-use super::{Verdict, refuse};
+use super::{CheckResult, refuse};
 use crate::config::apply::Proposal;
 use crate::machine::Paths;
 
@@ -32,7 +32,7 @@ fn outputs(config: &Config) -> Vec<Output<'_>> {
     outputs.collect()
 }
 
-pub(crate) async fn check(paths: &Paths, proposal: &Proposal) -> Verdict {
+pub(crate) async fn check(paths: &Paths, proposal: &Proposal) -> CheckResult {
     let before = proposal.old.as_deref().map(outputs).unwrap_or_default();
     for output in &outputs(&proposal.new.config) {
         if before.contains(output) {

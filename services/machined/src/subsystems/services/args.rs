@@ -78,7 +78,9 @@ pub(crate) fn is_enabled(spec: &Spec, config: &Config) -> bool {
         Switch::Devices => config.machine.devices.enabled,
         Switch::Storage => cluster.storage.enabled,
         Switch::Telemetry => cluster.telemetry.is_some(),
-        Switch::VictoriaMetrics => cluster.telemetry.as_ref().is_some_and(|it| it.settings.victoria_metrics),
+        Switch::VictoriaMetrics => {
+            cluster.telemetry.as_ref().is_some_and(|telemetry| telemetry.settings.victoria_metrics)
+        }
         Switch::Dashboard => cluster.dashboard.is_some(),
         Switch::Gateway => cluster.gateway_enabled,
         Switch::Bgp => config.machine.network.bgp.is_some(),

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use super::{CHECK_INTERVAL, FIRST_CHECK, Running};
-use crate::identity::certificates::{authorities, judge_authorities, judge_leaves};
+use crate::identity::certificates::{authorities, evaluate_authorities, evaluate_leaves};
 use crate::machine::Machine;
 
 const TYPE: &str = "CertificatesExpiring";
@@ -41,7 +41,7 @@ async fn report(machine: &Machine, running: &Running) -> Result<(), client::Erro
     let name = &running.node.hostname;
     let node = api.get(NODES, None, name).await?;
     let now = pki::now();
-    let verdicts = [judge_leaves(&running.leaves(), now), judge_authorities(&authorities(&running.config), now)];
+    let verdicts = [evaluate_leaves(&running.leaves(), now), evaluate_authorities(&authorities(&running.config), now)];
     if let Some(condition) = plan(&node, verdicts, &apimachinery::time::now_rfc3339()) {
         let patch = Patch::Strategic(json!({"status": {"conditions": [condition]}}));
         api.patch(NODES, None, name, Some("status"), &patch).await?;

@@ -21,7 +21,7 @@ use super::condition::KUBECONFIG;
 use crate::host::blocking::NETWORK;
 use crate::identity::node_metadata::NodeMetadata;
 use crate::machine::Machine;
-use crate::subsystems::network::snapshot::{Card, Snapshot};
+use crate::subsystems::network::snapshot::{Nic, Snapshot};
 
 pub(crate) const ANNOTATION: &str = "corten.dev/macs";
 /// The drivers of the USB link between a host and its BMC. That link's MAC address is the same in whole series of
@@ -72,7 +72,7 @@ impl Reconciler<'_> {
     async fn reconcile(&self) -> Result<Action, controller::Error> {
         let read = async { Snapshot::read(&netlink::Handle::new()?, &self.machine.paths).await };
         let snapshot = read.await.map_err(Failure::from)?;
-        let macs = list(snapshot.cards.values());
+        let macs = list(snapshot.nics.values());
         let is_armed = *self.armed.lock() == macs;
         if !is_armed {
             NETWORK.run(move || arm_wake_on_lan(&snapshot)).await;
@@ -89,7 +89,7 @@ impl Reconciler<'_> {
 /// Enables Wake-on-LAN, since many drivers start with it off, whatever the firmware's setting is. Blocks.
 #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
 fn arm_wake_on_lan(snapshot: &Snapshot) {
-    for link in snapshot.links.iter().filter(|link| snapshot.cards.get(&link.index).is_some_and(is_own)) {
+    for link in snapshot.links.iter().filter(|link| snapshot.nics.get(&link.index).is_some_and(is_own)) {
         match linux::ethtool::arm_wake_on_lan(&link.name) {
             Ok(true) => tracing::info!("{} is armed for Wake-on-LAN", link.name),
             Ok(false) => tracing::info!("{} has no Wake-on-LAN", link.name),
@@ -98,12 +98,12 @@ fn arm_wake_on_lan(snapshot: &Snapshot) {
     }
 }
 
-fn is_own(card: &Card) -> bool {
-    !card.is_virtual_function && !BMC_LINKS.contains(&card.driver.as_str())
+fn is_own(nic: &Nic) -> bool {
+    !nic.is_virtual_function && !BMC_LINKS.contains(&nic.driver.as_str())
 }
 
 /// Formats the annotation's value: the sorted MAC addresses, separated by commas.
-fn list<'a>(cards: impl Iterator<Item = &'a Card>) -> String {
-    let own = cards.filter(|card| is_own(card));
-    Vec::from_iter(own.map(|card| card.hardware_address.as_str()).collect::<BTreeSet<_>>()).join(",")
+fn list<'a>(nics: impl Iterator<Item = &'a Nic>) -> String {
+    let own = nics.filter(|nic| is_own(nic));
+    Vec::from_iter(own.map(|nic| nic.hardware_address.as_str()).collect::<BTreeSet<_>>()).join(",")
 }

@@ -72,7 +72,7 @@ pub(super) async fn turn_off(machine: &Machine, config: &Config) -> Outcome {
     // Data directories are removed even if the service had no argument file, since a machine can boot into a
     // configuration that it has not applied before.
     let telemetry = config.cluster.telemetry.as_ref();
-    let has_victoria_metrics = telemetry.is_some_and(|it| it.settings.victoria_metrics);
+    let has_victoria_metrics = telemetry.is_some_and(|telemetry| telemetry.settings.victoria_metrics);
     for (directory, is_used) in [
         (DATA_DIRECTORY, telemetry.is_some()),
         (victoria_metrics::DATA_DIRECTORY, has_victoria_metrics),

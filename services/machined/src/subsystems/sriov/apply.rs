@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use machine_config::Module;
 use netlink::Handle;
 
-use super::card::{self, BUS, Card};
+use super::pf::{self, BUS, PhysicalFunction};
 use super::plan::Step;
 use crate::machine::Machine;
 use crate::subsystems::kernel;
@@ -23,14 +23,14 @@ pub(super) enum Error {
     NotTaken,
 }
 
-pub(super) async fn apply(machine: &Machine, handle: &Handle, card: &Card, step: &Step) -> Result<(), Error> {
-    let address = |number: u16| card.functions[usize::from(number)].address.as_str();
-    let file = |address: &str, name: &str| card::folder(&machine.paths, address).join(name);
-    let link = card.link.unwrap_or_default();
+pub(super) async fn apply(machine: &Machine, handle: &Handle, pf: &PhysicalFunction, step: &Step) -> Result<(), Error> {
+    let address = |number: u16| pf.functions[usize::from(number)].address.as_str();
+    let file = |address: &str, name: &str| pf::directory(&machine.paths, address).join(name);
+    let link = pf.link.unwrap_or_default();
     match *step {
         Step::Raise => Ok(handle.set_up(link).await?),
-        Step::Autoprobe(on) => write(file(&card.address, "sriov_drivers_autoprobe"), u8::from(on).to_string()).await,
-        Step::Count(count) => write(file(&card.address, "sriov_numvfs"), count.to_string()).await,
+        Step::Autoprobe(on) => write(file(&pf.address, "sriov_drivers_autoprobe"), u8::from(on).to_string()).await,
+        Step::Count(count) => write(file(&pf.address, "sriov_numvfs"), count.to_string()).await,
         Step::Unbind(number) => write(file(address(number), "driver/unbind"), address(number).to_owned()).await,
         Step::Set(number, setting) => Ok(handle.set_function(link, number, setting).await?),
         Step::Override(number, ref name) => {
@@ -42,16 +42,16 @@ pub(super) async fn apply(machine: &Machine, handle: &Handle, card: &Card, step:
 
 async fn bind(machine: &Machine, address: &str, driver: Option<&str>) -> Result<(), Error> {
     let bus = machine.paths.at(BUS);
-    let folder = card::folder(&machine.paths, address);
+    let directory = pf::directory(&machine.paths, address);
     // Writing succeeds even if no driver takes the device.
     let probe = async || {
         write(bus.join("drivers_probe"), address.to_owned()).await?;
-        Ok::<_, Error>(card::driver(&folder).is_some())
+        Ok::<_, Error>(pf::driver(&directory).is_some())
     };
     if probe().await? {
         return Ok(());
     }
-    let name = driver.map(str::to_owned).or_else(|| card::text(&folder.join("modalias"))).ok_or(Error::NotTaken)?;
+    let name = driver.map(str::to_owned).or_else(|| pf::text(&directory.join("modalias"))).ok_or(Error::NotTaken)?;
     kernel::load(machine, &Module { name, parameters: Vec::new() }).await?;
     if probe().await? { Ok(()) } else { Err(Error::NotTaken) }
 }

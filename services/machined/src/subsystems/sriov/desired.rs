@@ -1,4 +1,4 @@
-//! Matches the entries of `machine.devices.sriov` to cards. Pure.
+//! Matches the entries of `machine.devices.sriov` to PFs. Pure.
 
 use std::collections::BTreeMap;
 use std::mem::discriminant;
@@ -8,7 +8,7 @@ use machine_config::SriovCard;
 use netlink::FunctionSetting;
 use serde::{Deserialize, Serialize};
 
-use super::problem::{Fault, Problem};
+use super::problem::{Problem, Reason};
 
 /// The configuration of one virtual function. Whatever it does not mention is left as it is.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,10 +17,10 @@ pub(super) struct DesiredFunction {
     pub(super) driver: Option<String>,
 }
 
-/// The functions that machined has configured, by the address of their card.
+/// The functions that machined has configured, by the address of their PF.
 pub(super) type Record = BTreeMap<String, Vec<DesiredFunction>>;
 
-/// A card, and the functions that it should have.
+/// A PF, and the functions that it should have.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Job {
     pub(super) address: String,
@@ -30,8 +30,8 @@ pub(super) struct Job {
 }
 
 impl Job {
-    pub(super) fn problem(&self, fault: Fault) -> Problem {
-        Problem { entry: self.entry, card: Some(self.address.clone()), fault }
+    pub(super) fn problem(&self, reason: Reason) -> Problem {
+        Problem { entry: self.entry, pf: Some(self.address.clone()), reason }
     }
 }
 
@@ -39,7 +39,7 @@ impl DesiredFunction {
     fn of(entry: &SriovCard, number: u16) -> Self {
         let own = entry.functions.get(&number).unwrap_or(&entry.defaults);
         let all = &entry.defaults;
-        // Some cards refuse a spoof check while the function has no address.
+        // Some PFs refuse a spoof check while the function has no address.
         let settings = [
             own.mac.map(FunctionSetting::Mac),
             own.vlan.or(all.vlan).map(FunctionSetting::Vlan),
@@ -62,22 +62,22 @@ impl DesiredFunction {
     }
 }
 
-/// Lists the cards to converge. A card without an entry is among them only if the record has it, and one whose entry is
+/// Lists the PFs to converge. A PF without an entry is among them only if the record has it, and one whose entry is
 /// in doubt stays as it is.
 pub(super) fn jobs(entries: &[SriovCard], devices: &[Device], record: &Record) -> (Vec<Job>, Vec<Problem>) {
     let mut jobs = Vec::new();
     let mut problems = Vec::new();
     let mut is_used = vec![false; entries.len()];
     for device in devices.iter().filter(|device| device.sriov.is_some()) {
-        let problem = |entry, fault| Problem { entry: Some(entry), card: Some(device.address.clone()), fault };
+        let problem = |entry, reason| Problem { entry: Some(entry), pf: Some(device.address.clone()), reason };
         let mut chosen = None;
         let known_problems = problems.len();
         for (index, entry) in entries.iter().enumerate() {
             match (entry.selector.matches(device), chosen) {
                 (Ok(false), _) => continue,
                 (Ok(true), None) => chosen = Some(index),
-                (Ok(true), Some(first)) => problems.push(problem(index, Fault::SelectedTwice(first))),
-                (Err(error), _) => problems.push(problem(index, Fault::Selector(error.to_string()))),
+                (Ok(true), Some(first)) => problems.push(problem(index, Reason::SelectedTwice(first))),
+                (Err(error), _) => problems.push(problem(index, Reason::Selector(error.to_string()))),
             }
             is_used[index] = true;
         }
@@ -89,6 +89,6 @@ pub(super) fn jobs(entries: &[SriovCard], devices: &[Device], record: &Record) -
         }
     }
     let unused = (0..entries.len()).filter(|index| !is_used[*index]);
-    problems.extend(unused.map(|index| Problem { entry: Some(index), card: None, fault: Fault::NoCard }));
+    problems.extend(unused.map(|index| Problem { entry: Some(index), pf: None, reason: Reason::NoMatchingDevice }));
     (jobs, problems)
 }

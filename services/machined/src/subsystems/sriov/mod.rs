@@ -1,13 +1,14 @@
-//! The SR-IOV virtual functions of `machine.devices.sriov`.
+//! Creates and configures the SR-IOV virtual functions of `machine.devices.sriov`. A physical function (PF) is the
+//! device that provides them, usually a port of a NIC. "Function" alone means a virtual function.
 //!
-//! A task converges on the configuration whenever that changes or a device does. `card.rs` observes, `desired.rs`,
+//! A task converges on the configuration whenever that changes or a device does. `pf.rs` observes, `desired.rs`,
 //! `plan.rs` and `executor.rs` decide, and `apply.rs` acts. Only what the record lists is ever undone, and nothing is
 //! done to a function that would cut off whoever has it.
 
 mod apply;
-mod card;
 mod desired;
 mod executor;
+mod pf;
 mod plan;
 mod problem;
 mod task;
@@ -22,8 +23,8 @@ use netlink::Handle;
 
 use crate::config::Publisher;
 use crate::machine::{Machine, Paths};
-use card::Card;
 use desired::Record;
+use pf::PhysicalFunction;
 use plan::Holders;
 use problem::Problem;
 pub(super) use task::run;
@@ -35,14 +36,14 @@ const RECORD: &str = "/run/corten/sriov.json";
 const BOOT_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Refusal {
+pub(crate) enum ReviewError {
     #[error("{0}; end that use first, or use --mode staged or --mode reboot")]
     InUse(String),
     #[error("machine.devices.sriov: cannot tell which functions are in use: {0}")]
     Unobservable(#[from] netlink::Error),
 }
 
-/// Holds up the boot for the task's first pass: a change of a card's count interrupts its link.
+/// Holds up the boot for the task's first pass: a change of a PF's count interrupts its link.
 pub(crate) async fn wait_for_functions(machine: &Machine, publisher: &Publisher) {
     if tokio::time::timeout(BOOT_TIMEOUT, publisher.started(NAME)).await.is_err() {
         machine.console_warn("machine.devices.sriov: the functions are not ready yet; the boot goes on");
@@ -52,8 +53,8 @@ pub(crate) async fn wait_for_functions(machine: &Machine, publisher: &Publisher)
 /// Checks a change that is to take effect at once, and returns the parts of it that will not.
 ///
 /// # Errors
-/// It would disturb a function that is in use, or the cards cannot be read.
-pub(crate) async fn review(machine: &Machine, old: &Config, new: &Config) -> Result<Vec<String>, Refusal> {
+/// It would disturb a function that is in use, or the PFs cannot be read.
+pub(crate) async fn review(machine: &Machine, old: &Config, new: &Config) -> Result<Vec<String>, ReviewError> {
     let entries = &new.machine.devices.sriov;
     if *entries == old.machine.devices.sriov || !machine.owns_kernel {
         return Ok(Vec::new());
@@ -63,14 +64,14 @@ pub(crate) async fn review(machine: &Machine, old: &Config, new: &Config) -> Res
     let holders = holders(machine).await;
     let (jobs, mut problems) = desired::jobs(entries, &scan(&machine.paths).await, &record);
     for job in jobs {
-        let card = Card::read(&handle, &machine.paths, &job.address).await?;
+        let pf = PhysicalFunction::read(&handle, &machine.paths, &job.address).await?;
         let earlier = record.get(&job.address).map(Vec::as_slice).unwrap_or_default();
-        let faults = plan::plan(&card, &job.functions, earlier, &holders).faults;
-        problems.extend(faults.into_iter().map(|fault| job.problem(fault)));
+        let reasons = plan::plan(&pf, &job.functions, earlier, &holders).reasons;
+        problems.extend(reasons.into_iter().map(|reason| job.problem(reason)));
     }
     let in_use: Vec<String> = problems.iter().filter(|problem| problem.is_in_use()).map(Problem::to_string).collect();
     if !in_use.is_empty() {
-        return Err(Refusal::InUse(in_use.join("; ")));
+        return Err(ReviewError::InUse(in_use.join("; ")));
     }
     Ok(problems.iter().map(Problem::to_string).collect())
 }

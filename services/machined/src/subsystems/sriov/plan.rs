@@ -1,4 +1,4 @@
-//! Decides the steps from an observed card to the desired one. Pure.
+//! Decides the steps from an observed PF to the desired one. Pure.
 //!
 //! New functions get their settings in the next plan, once they have addresses. No driver may bind before that: it
 //! would miss the MAC address, and a pod could get the function while it is still outside its VLAN.
@@ -8,15 +8,15 @@ use std::fmt;
 
 use netlink::FunctionSetting;
 
-use super::card::{Card, Function};
 use super::desired::DesiredFunction;
-use super::problem::Fault;
+use super::pf::{Function, PhysicalFunction};
+use super::problem::Reason;
 use crate::subsystems::network::snapshot::mac_text;
 
 /// The `driver_override` of a function whose settings were refused. No driver has this name.
 pub(super) const NO_DRIVER: &str = "none";
 
-/// A change of a card. The first number of the last four is that of a function.
+/// A change of a PF. The first number of the last four is that of a function.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Step {
     Raise,
@@ -33,7 +33,7 @@ pub(super) enum Step {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Plan {
     pub(super) steps: Vec<Step>,
-    pub(super) faults: Vec<Fault>,
+    pub(super) reasons: Vec<Reason>,
 }
 
 /// The pods and claims that have devices.
@@ -48,9 +48,9 @@ pub(super) enum Holders {
 }
 
 impl Holders {
-    pub(super) fn of_card(&self, card: &Card) -> Option<String> {
+    pub(super) fn of_pf(&self, pf: &PhysicalFunction) -> Option<String> {
         match self {
-            Self::Known(holders) => holders.get(&card.address).cloned(),
+            Self::Known(holders) => holders.get(&pf.address).cloned(),
             Self::Unknown | Self::Unmanaged => None,
         }
     }
@@ -73,31 +73,36 @@ impl Holders {
     }
 }
 
-/// Some cards have a variant of their own, such as `mlx5_vfio_pci`.
+/// Some PFs have a variant of their own, such as `mlx5_vfio_pci`.
 fn is_vfio(driver: &str) -> bool {
     driver.contains("vfio")
 }
 
 /// Plans for the functions `wanted`. `earlier` has the configuration that may have to be undone.
-pub(super) fn plan(card: &Card, wanted: &[DesiredFunction], earlier: &[DesiredFunction], holders: &Holders) -> Plan {
-    if wanted.is_empty() && card.functions.is_empty() {
+pub(super) fn plan(
+    pf: &PhysicalFunction,
+    wanted: &[DesiredFunction],
+    earlier: &[DesiredFunction],
+    holders: &Holders,
+) -> Plan {
+    if wanted.is_empty() && pf.functions.is_empty() {
         return Plan::default();
     }
-    let faults = blockers(card, wanted, holders);
-    if !faults.is_empty() {
-        return Plan { steps: Vec::new(), faults };
+    let reasons = blockers(pf, wanted, holders);
+    if !reasons.is_empty() {
+        return Plan { steps: Vec::new(), reasons };
     }
     let mut plan = Plan::default();
-    // The functions of a card that is down have no link, and their drivers learn no MAC address.
-    if card.link.is_some() && !card.is_up && !wanted.is_empty() {
+    // The functions of a PF that is down have no link, and their drivers learn no MAC address.
+    if pf.link.is_some() && !pf.is_up && !wanted.is_empty() {
         plan.steps.push(Step::Raise);
     }
-    if wanted.len() != card.functions.len() {
-        if !card.functions.is_empty() {
+    if wanted.len() != pf.functions.len() {
+        if !pf.functions.is_empty() {
             plan.steps.push(Step::Count(0));
         }
         if !wanted.is_empty() {
-            if card.autoprobe {
+            if pf.autoprobe {
                 plan.steps.push(Step::Autoprobe(false));
             }
             plan.steps.push(Step::Count(wanted.len()));
@@ -106,42 +111,42 @@ pub(super) fn plan(card: &Card, wanted: &[DesiredFunction], earlier: &[DesiredFu
     }
     let mut binds = Vec::new();
     let nothing = DesiredFunction::default();
-    for (number, (function, wanted)) in (0..).zip(card.functions.iter().zip(wanted)) {
+    for (number, (function, wanted)) in (0..).zip(pf.functions.iter().zip(wanted)) {
         let change = Change::of(function, wanted, earlier.get(usize::from(number)).unwrap_or(&nothing));
         match (change.disruptive_field(), holders.of(function)) {
-            (Some(field), Some(holder)) => plan.faults.push(in_use(field, number, function, holder)),
+            (Some(field), Some(holder)) => plan.reasons.push(in_use(field, number, function, holder)),
             _ => binds.extend(plan.change(number, function, change)),
         }
     }
-    if !card.autoprobe {
+    if !pf.autoprobe {
         plan.steps.push(Step::Autoprobe(true));
     }
     plan.steps.extend(binds);
     plan
 }
 
-/// Lists the reasons to leave a card as it is.
-fn blockers(card: &Card, wanted: &[DesiredFunction], holders: &Holders) -> Vec<Fault> {
-    let is_recounted = wanted.len() != card.functions.len();
-    if let Some(holder) = holders.of_card(card).filter(|_| is_recounted) {
-        vec![Fault::InUse { field: "count", device: "the card".to_owned(), holder }]
-    } else if !card.has_driver {
-        vec![Fault::NoDriver]
-    } else if wanted.len() > card.limit.into() {
-        vec![Fault::TooMany { count: wanted.len(), limit: card.limit }]
-    } else if card.is_network && card.link.is_none() {
-        vec![Fault::NoInterface]
-    } else if !card.is_network && wanted.iter().any(|function| !function.settings.is_empty()) {
-        vec![Fault::NoNetworkCard]
+/// Lists the reasons to leave a PF as it is.
+fn blockers(pf: &PhysicalFunction, wanted: &[DesiredFunction], holders: &Holders) -> Vec<Reason> {
+    let is_recounted = wanted.len() != pf.functions.len();
+    if let Some(holder) = holders.of_pf(pf).filter(|_| is_recounted) {
+        vec![Reason::InUse { field: "count", device: "the card".to_owned(), holder }]
+    } else if !pf.has_driver {
+        vec![Reason::NoDriver]
+    } else if wanted.len() > pf.limit.into() {
+        vec![Reason::TooMany { count: wanted.len(), limit: pf.limit }]
+    } else if pf.is_network && pf.link.is_none() {
+        vec![Reason::NoInterface]
+    } else if !pf.is_network && wanted.iter().any(|function| !function.settings.is_empty()) {
+        vec![Reason::NotANic]
     } else {
         // The kernel would take them out of their pods without a word.
-        let doomed = (0..).zip(&card.functions).filter(|_| is_recounted);
+        let doomed = (0..).zip(&pf.functions).filter(|_| is_recounted);
         doomed.filter_map(|(number, function)| Some(in_use("count", number, function, holders.of(function)?))).collect()
     }
 }
 
-fn in_use(field: &'static str, number: u16, function: &Function, holder: String) -> Fault {
-    Fault::InUse { field, device: format!("function {number} ({})", function.address), holder }
+fn in_use(field: &'static str, number: u16, function: &Function, holder: String) -> Reason {
+    Reason::InUse { field, device: format!("function {number} ({})", function.address), holder }
 }
 
 /// The difference between a function and its configuration.
@@ -205,7 +210,7 @@ impl Plan {
         }
         match change.driver {
             Some(driver) if is_vfio(&driver) && !function.has_iommu => {
-                self.faults.push(Fault::NoIommu { number, driver });
+                self.reasons.push(Reason::NoIommu { number, driver });
                 None
             }
             driver => Some(Step::Bind(number, driver)),

@@ -7,15 +7,15 @@ const FIELD: &str = "machine.devices.sriov";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Problem {
     pub(super) entry: Option<usize>,
-    /// The address of the card.
-    pub(super) card: Option<String>,
-    pub(super) fault: Fault,
+    /// The address of the PF.
+    pub(super) pf: Option<String>,
+    pub(super) reason: Reason,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Fault {
+pub(super) enum Reason {
     #[error("selector matches no card that can have virtual functions")]
-    NoCard,
+    NoMatchingDevice,
     #[error("selector: {0}")]
     Selector(String),
     #[error("entry {0} selects it too, so it is left as it is")]
@@ -25,7 +25,7 @@ pub(super) enum Fault {
     #[error("its interface is not on the machine")]
     NoInterface,
     #[error("it is no network card, so mac, vlan, trust and spoofCheck do not apply")]
-    NoNetworkCard,
+    NotANic,
     #[error("count is {count}, but it can have only {limit} functions")]
     TooMany { count: usize, limit: u16 },
     #[error("{field} cannot change while {device} is held by {holder}")]
@@ -39,19 +39,19 @@ pub(super) enum Fault {
 }
 
 impl Problem {
-    pub(super) fn general(fault: Fault) -> Self {
-        Self { entry: None, card: None, fault }
+    pub(super) fn general(reason: Reason) -> Self {
+        Self { entry: None, pf: None, reason }
     }
 
     pub(super) fn is_in_use(&self) -> bool {
-        matches!(self.fault, Fault::InUse { .. })
+        matches!(self.reason, Reason::InUse { .. })
     }
 }
 
 impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let entry = self.entry.map(|index| format!("[{index}]")).unwrap_or_default();
-        let card = self.card.as_ref().map(|address| format!(" card {address}:")).unwrap_or_default();
-        write!(f, "{FIELD}{entry}:{card} {}", self.fault)
+        let pf = self.pf.as_ref().map(|address| format!(" card {address}:")).unwrap_or_default();
+        write!(f, "{FIELD}{entry}:{pf} {}", self.reason)
     }
 }

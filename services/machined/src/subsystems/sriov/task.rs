@@ -9,10 +9,10 @@ use daemon::fs::WriteOptions;
 use machine_config::SriovCard;
 use netlink::{Handle, Uevents};
 
-use super::card::Card;
 use super::desired::{DesiredFunction, Job, Record, jobs};
+use super::pf::PhysicalFunction;
 use super::plan::{Step, plan};
-use super::problem::{Fault, Problem};
+use super::problem::{Problem, Reason};
 use super::{RECORD, apply, executor, holders, read_record, scan};
 use crate::config::Subscription;
 use crate::host::files;
@@ -20,7 +20,7 @@ use crate::machine::Machine;
 
 /// Two plans make the functions and configure them. The others are further attempts.
 const MAX_ROUNDS: u32 = 4;
-/// Pauses after a failed step. Some cards refuse settings until a new function has finished its reset.
+/// Pauses after a failed step. Some PFs refuse settings until a new function has finished its reset.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(300), Duration::from_secs(2));
 /// Pauses while a change waits for a function, since the end of an allocation causes no event in the kernel.
 const RECHECK: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
@@ -30,7 +30,7 @@ struct Task {
     record: Record,
     /// The steps that have failed, by PCI address. They are not retried until the plan changes, since each attempt may
     /// interrupt the link.
-    failed: BTreeMap<String, (Vec<Step>, Fault)>,
+    failed: BTreeMap<String, (Vec<Step>, Reason)>,
     problems: Vec<Problem>,
 }
 
@@ -70,41 +70,41 @@ fn is_of_hardware(uevent: &str) -> bool {
 impl Task {
     async fn converge(&mut self, entries: &[SriovCard]) -> Vec<Problem> {
         if !self.machine.owns_kernel {
-            return vec![Problem::general(Fault::SharedKernel)];
+            return vec![Problem::general(Reason::SharedKernel)];
         }
         let (jobs, mut problems) = jobs(entries, &scan(&self.machine.paths).await, &self.record);
         for job in jobs {
-            let faults = self.converge_card(&job).await;
+            let reasons = self.converge_pf(&job).await;
             let unread =
-                |error: netlink::Error| Fault::Failed { step: "reading".to_owned(), reason: error.to_string() };
-            problems.extend(faults.unwrap_or_else(|error| vec![unread(error)]).into_iter().map(|f| job.problem(f)));
+                |error: netlink::Error| Reason::Failed { step: "reading".to_owned(), reason: error.to_string() };
+            problems.extend(reasons.unwrap_or_else(|error| vec![unread(error)]).into_iter().map(|f| job.problem(f)));
         }
         problems
     }
 
     /// Plans and applies until no step is left. Returns what is not in effect then.
-    async fn converge_card(&mut self, job: &Job) -> Result<Vec<Fault>, netlink::Error> {
+    async fn converge_pf(&mut self, job: &Job) -> Result<Vec<Reason>, netlink::Error> {
         let handle = Handle::new()?;
         let mut retry = RETRY;
         let mut round = 0;
         let mut failure = None;
         loop {
-            let card = Card::read(&handle, &self.machine.paths, &job.address).await?;
+            let pf = PhysicalFunction::read(&handle, &self.machine.paths, &job.address).await?;
             let earlier = self.record.get(&job.address).cloned().unwrap_or_default();
-            let mut plan = plan(&card, &job.functions, &earlier, &holders(&self.machine).await);
+            let mut plan = plan(&pf, &job.functions, &earlier, &holders(&self.machine).await);
             let before = self.failed.remove(&job.address).filter(|(steps, _)| *steps == plan.steps);
             let Some(first) = plan.steps.first() else {
-                if plan.faults.is_empty() {
+                if plan.reasons.is_empty() {
                     self.remember(&job.address, job.functions.clone());
                 }
-                return Ok(plan.faults);
+                return Ok(plan.reasons);
             };
             if before.is_some() || round == MAX_ROUNDS {
-                let in_vain = || Fault::Failed { step: first.to_string(), reason: "no lasting effect".to_owned() };
-                let fault = before.map(|(_, fault)| fault).or(failure).unwrap_or_else(in_vain);
-                plan.faults.push(fault.clone());
-                self.failed.insert(job.address.clone(), (plan.steps, fault));
-                return Ok(plan.faults);
+                let in_vain = || Reason::Failed { step: first.to_string(), reason: "no lasting effect".to_owned() };
+                let reason = before.map(|(_, reason)| reason).or(failure).unwrap_or_else(in_vain);
+                plan.reasons.push(reason.clone());
+                self.failed.insert(job.address.clone(), (plan.steps, reason));
+                return Ok(plan.reasons);
             }
             if !job.functions.is_empty() {
                 let earlier = earlier.into_iter().chain(std::iter::repeat(DesiredFunction::default()));
@@ -113,7 +113,7 @@ impl Task {
                     job.functions.iter().zip(earlier).map(|(new, old)| new.with(&old)).collect(),
                 );
             }
-            failure = self.perform(&handle, &card, plan.steps).await?;
+            failure = self.perform(&handle, &pf, plan.steps).await?;
             round += 1;
             if failure.is_some() && round < MAX_ROUNDS {
                 tokio::time::sleep(retry.next_delay()).await;
@@ -122,21 +122,26 @@ impl Task {
     }
 
     /// Returns the first failure. A step whose function has got a holder is left out, and the next plan says why.
-    async fn perform(&self, handle: &Handle, card: &Card, steps: Vec<Step>) -> Result<Option<Fault>, netlink::Error> {
+    async fn perform(
+        &self,
+        handle: &Handle,
+        pf: &PhysicalFunction,
+        steps: Vec<Step>,
+    ) -> Result<Option<Reason>, netlink::Error> {
         let mut steps = VecDeque::from(steps);
         let mut failure = None;
         while let Some(step) = steps.pop_front() {
-            if executor::is_disruptive(card, &step) {
-                let now = Card::read(handle, &self.machine.paths, &card.address).await?;
+            if executor::is_disruptive(pf, &step) {
+                let now = PhysicalFunction::read(handle, &self.machine.paths, &pf.address).await?;
                 if executor::is_held(&now, &step, &holders(&self.machine).await) {
                     executor::skip(&step, &mut steps);
                     continue;
                 }
             }
-            match apply::apply(&self.machine, handle, card, &step).await {
-                Ok(()) => tracing::info!("card {}: {step}", card.address),
+            match apply::apply(&self.machine, handle, pf, &step).await {
+                Ok(()) => tracing::info!("card {}: {step}", pf.address),
                 Err(error) => {
-                    failure.get_or_insert_with(|| Fault::Failed { step: step.to_string(), reason: error.to_string() });
+                    failure.get_or_insert_with(|| Reason::Failed { step: step.to_string(), reason: error.to_string() });
                     executor::skip(&step, &mut steps);
                 }
             }

@@ -9,19 +9,19 @@ use device_api::{Device, Sriov};
 use machine_config::SriovCard;
 use netlink::FunctionSetting::{Mac, SpoofCheck, Trust, Vlan};
 
-use super::card::{self, Card, Function};
 use super::desired::{Record, jobs};
 use super::executor;
+use super::pf::{self, Function, PhysicalFunction};
 use super::plan::{Holders, Step, plan};
 use crate::machine::Machine;
 
-const CARD: &str = "0000:01:00.0";
+const PF_ADDRESS: &str = "0000:01:00.0";
 
 /// Parses the items of `machine.devices.sriov`, given in YAML's flow style.
 fn entries(items: &str) -> Vec<SriovCard> {
     let document = machine_config::Document::read("c", &crate::tests::document().0).unwrap();
     let patched = document.patch("p", &format!("machine: {{devices: {{sriov: [{items}]}}}}")).unwrap();
-    crate::config::Checked::new(patched).unwrap().config.machine.devices.sriov.clone()
+    crate::config::ValidConfig::new(patched).unwrap().config.machine.devices.sriov.clone()
 }
 
 fn device(address: &str) -> Device {
@@ -29,11 +29,11 @@ fn device(address: &str) -> Device {
 }
 
 struct Model {
-    card: Card,
+    pf: PhysicalFunction,
     has_iommu: bool,
     holders: Holders,
     record: Record,
-    /// The text of a step that the card refuses.
+    /// The text of a step that the PF refuses.
     refused: &'static str,
     /// The address of a device that a pod gets right after the next plan is made.
     taken: Option<&'static str>,
@@ -41,23 +41,31 @@ struct Model {
 
 impl Model {
     fn new() -> Self {
-        let card = Card { has_driver: true, is_network: true, limit: 7, autoprobe: true, ..Card::default() };
-        let card = Card { address: CARD.to_owned(), link: Some(2), ..card };
+        let pf = PhysicalFunction {
+            has_driver: true,
+            is_network: true,
+            limit: 7,
+            autoprobe: true,
+            ..PhysicalFunction::default()
+        };
+        let pf = PhysicalFunction { address: PF_ADDRESS.to_owned(), link: Some(2), ..pf };
         let holders = Holders::Known(BTreeMap::new());
-        Self { card, has_iommu: true, holders, record: Record::new(), refused: "", taken: None }
+        Self { pf, has_iommu: true, holders, record: Record::new(), refused: "", taken: None }
     }
 
     /// Converges on an entry with these fields, or on none. Returns the steps and then the faults as text.
     fn settle(&mut self, fields: &str) -> String {
         let item = if fields.is_empty() { String::new() } else { format!("{{selector: sriov, {fields}}}") };
-        let Some(job) = jobs(&entries(&item), &[device(CARD)], &self.record).0.pop() else { return String::new() };
-        let earlier = self.record.get(CARD).cloned().unwrap_or_default();
+        let Some(job) = jobs(&entries(&item), &[device(PF_ADDRESS)], &self.record).0.pop() else {
+            return String::new();
+        };
+        let earlier = self.record.get(PF_ADDRESS).cloned().unwrap_or_default();
         let mut log = Vec::new();
         for _ in 0..3 {
-            let plan = plan(&self.card, &job.functions, &earlier, &self.holders);
+            let plan = plan(&self.pf, &job.functions, &earlier, &self.holders);
             if plan.steps.is_empty() {
-                self.record.insert(CARD.to_owned(), job.functions);
-                log.extend(plan.faults.iter().map(ToString::to_string));
+                self.record.insert(PF_ADDRESS.to_owned(), job.functions);
+                log.extend(plan.reasons.iter().map(ToString::to_string));
                 return log.join(", ");
             }
             if let Some(address) = self.taken.take() {
@@ -72,11 +80,11 @@ impl Model {
 
     /// Returns false if a step has failed.
     fn perform(&mut self, mut steps: VecDeque<Step>, log: &mut Vec<String>) -> bool {
-        let planned = self.card.clone();
+        let planned = self.pf.clone();
         let mut has_succeeded = true;
         while let Some(step) = steps.pop_front() {
             let text = step.to_string().replace("function ", "");
-            if executor::is_disruptive(&planned, &step) && executor::is_held(&self.card, &step, &self.holders) {
+            if executor::is_disruptive(&planned, &step) && executor::is_held(&self.pf, &step, &self.holders) {
                 executor::skip(&step, &mut steps);
             } else if text == self.refused {
                 has_succeeded = false;
@@ -91,35 +99,35 @@ impl Model {
     }
 
     fn apply(&mut self, step: &Step) {
-        let card = &mut self.card;
+        let pf = &mut self.pf;
         match step.clone() {
-            Step::Raise => card.is_up = true,
-            Step::Autoprobe(on) => card.autoprobe = on,
-            Step::Count(0) => card.functions.clear(),
+            Step::Raise => pf.is_up = true,
+            Step::Autoprobe(on) => pf.autoprobe = on,
+            Step::Count(0) => pf.functions.clear(),
             Step::Count(count) => {
-                assert!(card.functions.is_empty(), "EBUSY");
-                assert!(card.has_driver && count <= card.limit.into(), "ENOENT or ERANGE");
-                assert!(!card.autoprobe, "drivers would bind before the settings are made");
+                assert!(pf.functions.is_empty(), "EBUSY");
+                assert!(pf.has_driver && count <= pf.limit.into(), "ENOENT or ERANGE");
+                assert!(!pf.autoprobe, "drivers would bind before the settings are made");
                 let function = |number: usize| Function {
                     address: format!("0000:01:10.{}", 2 * number),
                     settings: vec![Mac([0; 6]), Vlan(0), Trust(false), SpoofCheck(true)],
                     has_iommu: self.has_iommu,
                     ..Function::default()
                 };
-                card.functions = (0..count).map(function).collect();
+                pf.functions = (0..count).map(function).collect();
             }
-            Step::Unbind(number) => drop(card.functions[usize::from(number)].driver.take().unwrap()),
+            Step::Unbind(number) => drop(pf.functions[usize::from(number)].driver.take().unwrap()),
             Step::Set(number, setting) => {
-                let function = &mut card.functions[usize::from(number)];
+                let function = &mut pf.functions[usize::from(number)];
                 assert!(function.driver.is_none() || !matches!(setting, Mac(_)), "the driver would miss the address");
                 *function.settings.iter_mut().find(|old| discriminant(*old) == discriminant(&setting)).unwrap() =
                     setting;
             }
-            Step::Override(number, name) => card.functions[usize::from(number)].driver_override = name,
+            Step::Override(number, name) => pf.functions[usize::from(number)].driver_override = name,
             Step::Bind(number, _) => {
-                let function = &mut card.functions[usize::from(number)];
-                assert!(card.is_up || !card.is_network, "the function would get a random address");
-                assert!(card.autoprobe || function.driver_override.is_some(), "ENODEV");
+                let function = &mut pf.functions[usize::from(number)];
+                assert!(pf.is_up || !pf.is_network, "the function would get a random address");
+                assert!(pf.autoprobe || function.driver_override.is_some(), "ENODEV");
                 assert!(function.has_iommu || function.driver_override.is_none(), "EINVAL");
                 function.driver = Some(function.driver_override.clone().unwrap_or_else(|| "igbvf".to_owned()));
             }
@@ -154,7 +162,7 @@ fn functions_are_made_on_a_card_that_is_up_and_bound_last() {
         ("", |_| {}, ONE, "link up, autoprobe false, count 1, autoprobe true, 0 driver default"),
         (
             "",
-            |m| m.card.is_up = true,
+            |m| m.pf.is_up = true,
             "count: 2, vlan: 9, trust: true, driver: vfio-pci, \
              functions: [{number: 0, mac: '02:00:00:00:00:01', vlan: 0, spoofCheck: false, driver: igbvf}]",
             "autoprobe false, count 2, 0 mac 02:00:00:00:00:01, 0 trust true, 0 spoofCheck false, 0 override igbvf, \
@@ -167,17 +175,12 @@ fn functions_are_made_on_a_card_that_is_up_and_bound_last() {
             MAC,
             "count 0, autoprobe false, count 1, 0 mac 02:00:00:00:00:01, autoprobe true, 0 driver default",
         ),
-        // The card's driver was unbound, and bound again.
-        (ONE, |m| (m.card.has_driver, m.card.functions) = (false, Vec::new()), ONE, "it has no driver"),
-        (ONE, |m| m.card.functions.clear(), ONE, MADE),
-        ("", |m| (m.card.is_network, m.card.link) = (false, None), ONE, MADE),
+        // The PF's driver was unbound, and bound again.
+        (ONE, |m| (m.pf.has_driver, m.pf.functions) = (false, Vec::new()), ONE, "it has no driver"),
+        (ONE, |m| m.pf.functions.clear(), ONE, MADE),
+        ("", |m| (m.pf.is_network, m.pf.link) = (false, None), ONE, MADE),
         // machined was killed halfway.
-        (
-            ONE,
-            |m| (m.card.autoprobe, m.card.functions[0].driver) = (false, None),
-            ONE,
-            "autoprobe true, 0 driver default",
-        ),
+        (ONE, |m| (m.pf.autoprobe, m.pf.functions[0].driver) = (false, None), ONE, "autoprobe true, 0 driver default"),
     ]);
 }
 
@@ -191,7 +194,7 @@ fn only_differences_are_touched() {
         (ONE, |_| {}, MAC, "0 unbind, 0 mac 02:00:00:00:00:01, 0 driver default"),
         (ONE, |_| {}, VFIO, "0 unbind, 0 override vfio-pci, 0 driver vfio-pci"),
         // The module was unloaded.
-        (VFIO, |m| m.card.functions[0].driver = None, VFIO, "0 driver vfio-pci"),
+        (VFIO, |m| m.pf.functions[0].driver = None, VFIO, "0 driver vfio-pci"),
     ]);
 }
 
@@ -231,10 +234,10 @@ fn functions_in_use_stay_as_they_are() {
             "1 vlan 9, vlan cannot change while function 0 (0000:01:10.0) is held by pod a/b",
         ),
         (ONE, hold, "count: 1, trust: true", "0 trust true"),
-        ("", |m| m.hold(CARD), ONE, "count cannot change while the card is held by pod a/b"),
+        ("", |m| m.hold(PF_ADDRESS), ONE, "count cannot change while the card is held by pod a/b"),
         (
             ONE,
-            |m| m.card.functions[0].is_away = true,
+            |m| m.pf.functions[0].is_away = true,
             "",
             "count cannot change while function 0 (0000:01:10.0) is held by another network namespace",
         ),
@@ -245,13 +248,13 @@ fn functions_in_use_stay_as_they_are() {
             "count cannot change while function 0 (0000:01:10.0) is held by a pod, for all that is known while \
              device-manager does not answer",
         ),
-        ("", |m| (m.card.is_up, m.holders) = (true, Holders::Unknown), ONE, MADE),
+        ("", |m| (m.pf.is_up, m.holders) = (true, Holders::Unknown), ONE, MADE),
     ]);
 }
 
 #[test]
 fn functions_are_held_without_device_manager_too() {
-    let own = |model: &mut Model| model.card.functions[0].is_used_by_machine = true;
+    let own = |model: &mut Model| model.pf.functions[0].is_used_by_machine = true;
     let count = "count cannot change while function 0 (0000:01:10.0) is held by the machine's own network";
     let disabled = |model: &mut Model| model.holders = Holders::Unmanaged;
     check(&[
@@ -289,7 +292,7 @@ fn a_function_that_gets_a_holder_after_the_plan_is_spared() {
         ),
         (
             "",
-            |m| m.taken = Some(CARD),
+            |m| m.taken = Some(PF_ADDRESS),
             ONE,
             "link up, autoprobe false, count cannot change while the card is held by pod a/b",
         ),
@@ -301,16 +304,16 @@ fn a_refused_step_stops_only_its_own_function() {
     check(&[
         (
             "",
-            |m| (m.card.is_up, m.refused) = (true, "0 vlan 9"),
+            |m| (m.pf.is_up, m.refused) = (true, "0 vlan 9"),
             "count: 2, vlan: 9",
             "autoprobe false, count 2, 0 vlan 9 fails, 0 override none, 1 vlan 9, autoprobe true, 1 driver default",
         ),
         ("count: 2", |m| m.refused = "0 vlan 9", "count: 2, vlan: 9", "0 vlan 9 fails, 1 vlan 9"),
         ("count: 2", |m| m.refused = "count 0", ONE, "count 0 fails"),
-        // The card accepts the setting at last.
+        // The PF accepts the setting at last.
         (
             ONE,
-            |m| (m.card.functions[0].driver, m.card.functions[0].driver_override) = (None, Some("none".to_owned())),
+            |m| (m.pf.functions[0].driver, m.pf.functions[0].driver_override) = (None, Some("none".to_owned())),
             "count: 1, vlan: 9",
             "0 vlan 9, 0 override off, 0 driver default",
         ),
@@ -322,16 +325,16 @@ fn impossible_entries_say_why() {
     check(&[
         // The limit is that of the bound driver, not the one in the inventory.
         (ONE, |_| {}, "count: 8", "count is 8, but it can have only 7 functions"),
-        ("", |m| m.card.link = None, ONE, "its interface is not on the machine"),
+        ("", |m| m.pf.link = None, ONE, "its interface is not on the machine"),
         (
             "",
-            |m| m.card.is_network = false,
+            |m| m.pf.is_network = false,
             MAC,
             "it is no network card, so mac, vlan, trust and spoofCheck do not apply",
         ),
         (
             "",
-            |m| (m.card.is_up, m.has_iommu) = (true, false),
+            |m| (m.pf.is_up, m.has_iommu) = (true, false),
             VFIO,
             "autoprobe false, count 1, 0 override vfio-pci, autoprobe true, \
              function 0: driver vfio-pci needs an IOMMU; turn it on in the firmware",
@@ -358,31 +361,32 @@ fn functions_are_found_by_their_links() {
     let first = "0000:01:10.0";
     let second = "0000:01:10.2";
     for (address, name, content) in [
-        (CARD, "sriov_totalvfs", "7\n"),
-        (CARD, "net/eth1/ifindex", "3\n"),
-        (CARD, "net/eth1/flags", "0x1003\n"),
+        (PF_ADDRESS, "sriov_totalvfs", "7\n"),
+        (PF_ADDRESS, "net/eth1/ifindex", "3\n"),
+        (PF_ADDRESS, "net/eth1/flags", "0x1003\n"),
         (first, "driver_override", "(null)\n"),
         (second, "driver_override", "vfio-pci\n"),
     ] {
-        let file = card::folder(&paths, address).join(name);
+        let file = pf::directory(&paths, address).join(name);
         fs::create_dir_all(file.parent().unwrap()).unwrap();
         fs::write(file, content).unwrap();
     }
-    fs::create_dir(card::folder(&paths, first).join("net")).unwrap();
-    symlink(format!("../{first}"), card::folder(&paths, CARD).join("virtfn0")).unwrap();
-    symlink(format!("../{second}"), card::folder(&paths, CARD).join("virtfn1")).unwrap();
-    let card = Card::from_sysfs(&paths, CARD, &[3]);
-    assert_eq!((card.limit, card.link, card.is_up), (7, Some(3), true));
+    fs::create_dir(pf::directory(&paths, first).join("net")).unwrap();
+    symlink(format!("../{first}"), pf::directory(&paths, PF_ADDRESS).join("virtfn0")).unwrap();
+    symlink(format!("../{second}"), pf::directory(&paths, PF_ADDRESS).join("virtfn1")).unwrap();
+    let pf = PhysicalFunction::from_sysfs(&paths, PF_ADDRESS, &[3]);
+    assert_eq!((pf.limit, pf.link, pf.is_up), (7, Some(3), true));
     let functions = [
         Function { address: first.to_owned(), is_away: true, ..Function::default() },
         Function { address: second.to_owned(), driver_override: Some("vfio-pci".to_owned()), ..Function::default() },
     ];
-    assert_eq!(card.functions, functions);
+    assert_eq!(pf.functions, functions);
 
-    let interface = card::folder(&paths, first).join("net/eth2");
+    let interface = pf::directory(&paths, first).join("net/eth2");
     fs::create_dir(&interface).unwrap();
     fs::write(interface.join("ifindex"), "4\n").unwrap();
-    let is_used = |addressed| Card::from_sysfs(&paths, CARD, addressed).functions[0].is_used_by_machine;
+    let is_used =
+        |addressed| PhysicalFunction::from_sysfs(&paths, PF_ADDRESS, addressed).functions[0].is_used_by_machine;
     assert!(!is_used(&[3]) && is_used(&[3, 4]));
     symlink("../bond0", interface.join("upper_bond0")).unwrap();
     assert!(is_used(&[]));

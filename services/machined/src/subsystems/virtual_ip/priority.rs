@@ -39,7 +39,7 @@ enum Probe {
 }
 
 /// Forgives one failure of a server that is still there, so that an election in the store does not move the address.
-fn judge(previous: Probe, probe: Probe, is_member: bool) -> Priority {
+fn evaluate(previous: Probe, probe: Probe, is_member: bool) -> Priority {
     match (previous, probe) {
         (_, Probe::Passed) | (Probe::Passed, Probe::Failed | Probe::TimedOut) => Priority::Ready,
         _ if !is_member => Priority::Waiting,
@@ -57,7 +57,7 @@ pub(super) async fn follow(machine: &Machine, priority: &watch::Sender<Priority>
             let probe = probe(machine, &mut client).await;
             // A machine whose API server is ready is a member, so the usual case needs no disk.
             let is_member = probe == Probe::Passed || data::is_member(&machine.paths).await;
-            let new = judge(previous, probe, is_member);
+            let new = evaluate(previous, probe, is_member);
             priority.send_if_modified(|old| std::mem::replace(old, new) != new);
             previous = probe;
             tokio::time::sleep(PERIOD).await;
@@ -107,7 +107,7 @@ mod tests {
             (Failed, Failed, false, Priority::Waiting),
             (Refused, Refused, false, Priority::Waiting),
         ] {
-            assert_eq!(judge(previous, probe, is_member), expected, "{previous:?} {probe:?}");
+            assert_eq!(evaluate(previous, probe, is_member), expected, "{previous:?} {probe:?}");
         }
     }
 }

@@ -77,8 +77,8 @@ async fn serve(port: &Port, held: &mut Option<Binding>, changes: &UnboundedSende
             },
             () = tokio::time::sleep(remaining) => Event::Timer,
         };
-        let is_refusal = event == Event::Received(Incoming::Nak);
-        if is_refusal && exchange.last.take().is_some_and(|last| !matches!(last, Outgoing::Decline { .. })) {
+        let is_rejection = event == Event::Received(Incoming::Nak);
+        if is_rejection && exchange.last.take().is_some_and(|last| !matches!(last, Outgoing::Decline { .. })) {
             tracing::warn!("{}: the DHCP server refuses the address, or grants it for no time", port.name);
         }
         actions = client.step(event, now()?);

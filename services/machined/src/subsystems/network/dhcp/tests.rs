@@ -123,7 +123,7 @@ fn answered(client: &mut Client, answer: Incoming, now: u64) -> Vec<Action> {
 }
 
 #[test]
-fn refusals_back_off() {
+fn rejections_back_off() {
     let (mut client, discover) = Client::start(0);
     assert_eq!(answered(&mut client, Incoming::Nak, 0), discover);
     let mut now = 0;

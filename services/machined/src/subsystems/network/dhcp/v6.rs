@@ -76,11 +76,11 @@ pub(super) fn decode(packet: &[u8], identity: Identity) -> Option<Incoming> {
     let server = server?;
     let lease = association.and_then(|association| lease(association, server, settings));
     // A failure of the server is no reason to give up an address.
-    let is_refusal = association.is_some() || has_status(message.opts(), Status::NotOnLink);
+    let is_rejection = association.is_some() || has_status(message.opts(), Status::NotOnLink);
     match (message.msg_type(), lease) {
         (MessageType::Advertise, lease) => lease.map(Incoming::Offer),
         (MessageType::Reply, Some(lease)) => Some(Incoming::Ack(lease)),
-        (MessageType::Reply, None) if is_refusal => Some(Incoming::Nak),
+        (MessageType::Reply, None) if is_rejection => Some(Incoming::Nak),
         _ => None,
     }
 }

@@ -84,8 +84,8 @@ impl<'a> Planner<'a> {
     }
 
     fn lower(&mut self, link: &Link) {
-        // Virtual functions have a link only while their card is up.
-        let stays_up = self.snapshot.cards.get(&link.index).is_some_and(|card| card.has_virtual_functions);
+        // Virtual functions have a link only while their NIC is up.
+        let stays_up = self.snapshot.nics.get(&link.index).is_some_and(|nic| nic.has_virtual_functions);
         if self.old.raised.contains(&link.index) && (self.leave(link) || link.up) && !stays_up {
             self.plan.record.raised.insert(link.index);
             self.step(link.index, Step::Down(link.index));

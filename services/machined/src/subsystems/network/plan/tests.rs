@@ -221,16 +221,16 @@ fn virtual_functions_are_taken_only_by_name_or_exact_address() {
         ("{interface: eth1}", &["eth1"]),
     ] {
         let mut model = Model::new();
-        model.kernel.cards.get_mut(&2).unwrap().is_virtual_function = true;
+        model.kernel.nics.get_mut(&2).unwrap().is_virtual_function = true;
         let names: Vec<String> = model.settle(interfaces).1.wanted.into_iter().map(|link| link.name).collect();
         assert_eq!(names, expected, "{interfaces}");
     }
 }
 
 #[test]
-fn a_card_with_virtual_functions_stays_up() {
+fn a_nic_with_virtual_functions_stays_up() {
     let mut model = Model::new();
-    model.kernel.cards.get_mut(&1).unwrap().has_virtual_functions = true;
+    model.kernel.nics.get_mut(&1).unwrap().has_virtual_functions = true;
     model.settle("{interface: eth0}, {interface: eth1}");
     assert_eq!(model.settle(NOTHING).0, "eth1 down");
 }

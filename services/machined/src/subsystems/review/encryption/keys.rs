@@ -51,8 +51,9 @@ fn covers(pattern: &str, resource: &str) -> bool {
 
 /// Lists the keys that read a resource. The first one writes it.
 pub(super) fn of<'a>(config: &'a Value, resource: &str) -> Vec<Key<'a>> {
-    let applies =
-        |rule: &&Value| items(rule, &["resources"]).iter().filter_map(Value::as_str).any(|it| covers(it, resource));
+    let applies = |rule: &&Value| {
+        items(rule, &["resources"]).iter().filter_map(Value::as_str).any(|pattern| covers(pattern, resource))
+    };
     let Some(rule) = items(config, &["resources"]).iter().find(applies) else { return vec![Key::Identity] };
     let mut keys = Vec::new();
     for (provider, settings) in items(rule, &["providers"]).iter().filter_map(Value::as_object).flatten() {

@@ -11,7 +11,7 @@ use store_api::etcdserverpb::RangeRequest;
 use store_api::etcdserverpb::kv_client::KvClient;
 use tonic::Status;
 
-use super::{Verdict, refuse, refuse_trial};
+use super::{CheckResult, refuse, refuse_trial};
 use crate::config::apply::Proposal;
 use crate::config::apply::plan::Action;
 use crate::machine::Machine;
@@ -31,7 +31,7 @@ fn field<'a>(proposal: &'a Proposal, name: &str) -> [&'a Value; 2] {
 }
 
 /// Rejects a change of the keys on trial, since objects written with a new key would be unreadable after a revert.
-pub(crate) fn not_on_trial(proposal: &Proposal) -> Verdict {
+pub(crate) fn not_on_trial(proposal: &Proposal) -> CheckResult {
     let [old, new] = field(proposal, "encryptionConfiguration");
     if old != new && proposal.action == Action::Try {
         return Err(refuse_trial(
@@ -42,7 +42,7 @@ pub(crate) fn not_on_trial(proposal: &Proposal) -> Verdict {
 }
 
 /// Rejects a change that drops a key which is still needed, and scans the store to find that out.
-pub(crate) async fn check(machine: &Machine, proposal: &Proposal) -> Verdict {
+pub(crate) async fn check(machine: &Machine, proposal: &Proposal) -> CheckResult {
     let mut notes = Vec::new();
     if proposal.old_tree.is_null() || !membership::has_store(machine).await {
         return Ok(notes);
@@ -74,8 +74,8 @@ pub(crate) async fn check(machine: &Machine, proposal: &Proposal) -> Verdict {
         let scanned = scanned.unwrap_or_else(|_| Err(Status::deadline_exceeded("the store takes too long")));
         let unknown =
             |status: Status| refuse(format!("{FIELD}: cannot tell which keys are in use: {}", status.message()));
-        if let Some(fault) = scanned.map_err(unknown)? {
-            return Err(refuse(format!("{FIELD}: {fault}: keep that until all objects are rewritten")));
+        if let Some(reason) = scanned.map_err(unknown)? {
+            return Err(refuse(format!("{FIELD}: {reason}: keep that until all objects are rewritten")));
         }
     }
     notes.sort_unstable();
@@ -100,13 +100,13 @@ async fn first_unreadable(machine: &Machine, root: &str, old: &Value, new: &Valu
             let path = String::from_utf8_lossy(&object.key);
             let path = path.strip_prefix(&prefix).unwrap_or_default();
             next = format!("{prefix}{path}\0");
-            let Some((folder, resource)) = resource_at(&registry, path) else { continue };
+            let Some((directory, resource)) = resource_at(&registry, path) else { continue };
             let lost = keys::lost(old, new, &resource);
             if let Some(key) = lost.iter().find(|key| key.has_written(&object.value)) {
                 return Ok(Some(format!("{path} still needs {key}")));
             }
             if lost.is_empty() {
-                next = format!("{prefix}{folder}0");
+                next = format!("{prefix}{directory}0");
             }
         }
         if !page.more {
@@ -117,7 +117,7 @@ async fn first_unreadable(machine: &Machine, root: &str, old: &Value, new: &Valu
 
 /// Returns the key prefix under which an object's resource is stored, and that resource as `plural.group`.
 fn resource_at(registry: &Registry, path: &str) -> Option<(String, String)> {
-    let is_in = |folder: &str| path.strip_prefix(folder).is_some_and(|rest| rest.starts_with('/'));
+    let is_in = |directory: &str| path.strip_prefix(directory).is_some_and(|rest| rest.starts_with('/'));
     if let Some(builtin) = registry.resources().iter().find(|resource| is_in(&resource.storage)) {
         return Some((builtin.storage.to_string(), format!("{}.{}", builtin.gvr.resource, builtin.storage_group)));
     }

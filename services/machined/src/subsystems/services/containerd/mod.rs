@@ -49,7 +49,7 @@ fn handler(name: &str, runtime: &Runtime) -> String {
         }
         Runtime::Shim(path) => format!("runtime_type = \"io.containerd.{name}.v2\"\nruntime_path = {}", quote(path)),
     };
-    // The hook that moves network cards into a pod reads their names in the annotation, and so needs no API server.
+    // The hook that moves NICs into a pod reads their names in the annotation, and so needs no API server.
     format!("\n[{HANDLERS}.{}]\npod_annotations = [{}]\n{fields}\n", quote(name), quote(NETWORKS_ANNOTATION))
 }
 

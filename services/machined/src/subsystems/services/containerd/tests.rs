@@ -57,7 +57,7 @@ fn credentials_are_bound_to_their_host_and_kept_secret() {
     assert!(!file(CONFIG).content.contains("two:5000"));
     let mut registries = registries();
     let of = |registries: &Registries, name: &str| -> Vec<String> {
-        let text = |it: &AuthConfig| format!("{} {}{}", it.server_address, it.username, it.identity_token);
+        let text = |auth: &AuthConfig| format!("{} {}{}", auth.server_address, auth.username, auth.identity_token);
         logins(registries)[name].iter().map(text).collect()
     };
     assert_eq!(of(&registries, "a.io"), ["https://two:5000 u"]);

@@ -77,7 +77,7 @@ struct Subscriber {
     after: u64,
     sender: mpsc::UnboundedSender<(Bytes, OwnedSemaphorePermit)>,
     /// Has a permit for each byte of [`BACKLOG`] that is not queued.
-    room: Arc<Semaphore>,
+    free_bytes: Arc<Semaphore>,
 }
 
 impl Feeds {
@@ -182,7 +182,7 @@ impl Feed {
             return None;
         }
         let (sender, receiver) = mpsc::unbounded_channel();
-        self.subscribers.push(Subscriber { after, sender, room: Arc::new(Semaphore::new(BACKLOG)) });
+        self.subscribers.push(Subscriber { after, sender, free_bytes: Arc::new(Semaphore::new(BACKLOG)) });
         Some(UnboundedReceiverStream::new(receiver).map(|(line, _permit)| line).boxed())
     }
 }
@@ -194,7 +194,7 @@ impl Subscriber {
             return true;
         }
         let size = event.line.len().min(BACKLOG).try_into().unwrap_or(u32::MAX);
-        let Ok(permit) = Arc::clone(&self.room).try_acquire_many_owned(size) else { return false };
+        let Ok(permit) = Arc::clone(&self.free_bytes).try_acquire_many_owned(size) else { return false };
         self.sender.send((event.line.clone(), permit)).is_ok()
     }
 }

@@ -19,7 +19,7 @@ struct Record {
     device: String,
 }
 
-/// Takes the cards that are on their way to or from a pod out of the snapshot. Returns false if there is none.
+/// Takes the NICs that are on their way to or from a pod out of the snapshot. Returns false if there is none.
 pub(super) fn hide(snapshot: &mut Snapshot, paths: &Paths) -> bool {
     let Ok(json) = std::fs::read(paths.at(RECORDS)) else { return false };
     // Without `device-manager`, nothing would ever delete the records.
@@ -29,7 +29,7 @@ pub(super) fn hide(snapshot: &mut Snapshot, paths: &Paths) -> bool {
     let records: BTreeMap<String, Record> = serde_json::from_slice(&json).unwrap_or_default();
     let count = snapshot.links.len();
     let is_lent =
-        |index| snapshot.cards.get(index).is_some_and(|card| records.values().any(|r| r.device == card.bus_path));
+        |index| snapshot.nics.get(index).is_some_and(|nic| records.values().any(|r| r.device == nic.bus_path));
     let kept = snapshot.links.iter().filter(|link| !is_lent(&link.index)).cloned().collect();
     snapshot.links = kept;
     snapshot.links.len() < count
@@ -43,7 +43,7 @@ mod tests {
     use crate::subsystems::network::fixtures::machine;
 
     #[test]
-    fn a_card_is_hidden_as_long_as_its_record_lasts() {
+    fn a_nic_is_hidden_as_long_as_its_record_lasts() {
         let root = tempfile::tempdir().unwrap();
         let paths = Machine::new(root.path().to_owned()).paths;
         for (records, expected) in [(r#"{"unit": {"device": "0000:03:00.0", "serial": 1}}"#, "eth1"), ("{}", "eth0")] {

@@ -14,7 +14,7 @@ pub(super) const BUS: &str = "/sys/bus/pci";
 
 /// A physical function of a PCI device.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Card {
+pub(super) struct PhysicalFunction {
     pub(super) address: String,
     pub(super) has_driver: bool,
     pub(super) is_network: bool,
@@ -40,37 +40,37 @@ pub(super) struct Function {
     pub(super) has_iommu: bool,
 }
 
-impl Card {
+impl PhysicalFunction {
     pub(super) async fn read(handle: &Handle, paths: &Paths, address: &str) -> Result<Self, netlink::Error> {
         let global = handle.address_entries().await?.into_iter().filter(|entry| entry.global);
         let addressed: Vec<u32> = global.map(|entry| entry.interface).collect();
         let address = address.to_owned();
-        let mut card = NETWORK.with_paths(paths, move |paths| Self::from_sysfs(paths, &address, &addressed)).await;
-        if let Some(index) = card.link.filter(|_| !card.functions.is_empty()) {
+        let mut pf = NETWORK.with_paths(paths, move |paths| Self::from_sysfs(paths, &address, &addressed)).await;
+        if let Some(index) = pf.link.filter(|_| !pf.functions.is_empty()) {
             let mut settings = handle.function_settings(index).await?;
-            for (number, function) in (0..).zip(&mut card.functions) {
+            for (number, function) in (0..).zip(&mut pf.functions) {
                 function.settings = settings.remove(&number).unwrap_or_default();
             }
         }
-        Ok(card)
+        Ok(pf)
     }
 
-    /// Reads all but the functions' settings. A card that has gone looks like one without a driver.
+    /// Reads all but the functions' settings. A PF that has gone looks like one without a driver.
     /// `addressed` has the indexes of the interfaces with an address.
     pub(super) fn from_sysfs(paths: &Paths, address: &str, addressed: &[u32]) -> Self {
-        let folder = folder(paths, address);
+        let directory = directory(paths, address);
         let indexed = |interface: PathBuf| Some((index(&interface)?, interface));
-        // In switchdev mode, the representors of the functions follow the card's own interface.
-        let link = entries(&folder.join("net")).filter_map(indexed).min();
+        // In switchdev mode, the representors of the functions follow the PF's own interface.
+        let link = entries(&directory.join("net")).filter_map(indexed).min();
         let flags = link.as_ref().and_then(|(_, interface)| text(&interface.join("flags")));
         let flags = flags.and_then(|flags| i32::from_str_radix(flags.strip_prefix("0x")?, 16).ok());
-        let addresses = (0..).map_while(|number: u32| link_name(&folder.join(format!("virtfn{number}"))));
+        let addresses = (0..).map_while(|number: u32| link_name(&directory.join(format!("virtfn{number}"))));
         Self {
             address: address.to_owned(),
-            has_driver: driver(&folder).is_some(),
-            is_network: text(&folder.join("class")).is_some_and(|class| class.starts_with("0x02")),
-            limit: text(&folder.join("sriov_totalvfs")).and_then(|limit| limit.parse().ok()).unwrap_or(0),
-            autoprobe: text(&folder.join("sriov_drivers_autoprobe")).is_none_or(|value| value != "0"),
+            has_driver: driver(&directory).is_some(),
+            is_network: text(&directory.join("class")).is_some_and(|class| class.starts_with("0x02")),
+            limit: text(&directory.join("sriov_totalvfs")).and_then(|limit| limit.parse().ok()).unwrap_or(0),
+            autoprobe: text(&directory.join("sriov_drivers_autoprobe")).is_none_or(|value| value != "0"),
             link: link.map(|(index, _)| index),
             is_up: flags.is_some_and(|flags| flags & nix::libc::IFF_UP != 0),
             functions: addresses.map(|address| Function::read(paths, address, addressed)).collect(),
@@ -80,8 +80,8 @@ impl Card {
 
 impl Function {
     fn read(paths: &Paths, address: String, addressed: &[u32]) -> Self {
-        let folder = folder(paths, &address);
-        let net = folder.join("net");
+        let directory = directory(paths, &address);
+        let net = directory.join("net");
         let is_upper =
             |file: PathBuf| file.file_name().is_some_and(|name| name.to_string_lossy().starts_with("upper_"));
         let is_used = |interface: PathBuf| {
@@ -89,17 +89,17 @@ impl Function {
         };
         Self {
             address,
-            driver: driver(&folder),
-            driver_override: text(&folder.join("driver_override")).filter(|name| name != "(null)"),
+            driver: driver(&directory),
+            driver_override: text(&directory.join("driver_override")).filter(|name| name != "(null)"),
             settings: Vec::new(),
             is_away: net.exists() && entries(&net).next().is_none(),
             is_used_by_machine: entries(&net).any(is_used),
-            has_iommu: folder.join("iommu_group").exists(),
+            has_iommu: directory.join("iommu_group").exists(),
         }
     }
 }
 
-pub(super) fn folder(paths: &Paths, address: &str) -> PathBuf {
+pub(super) fn directory(paths: &Paths, address: &str) -> PathBuf {
     paths.at(BUS).join("devices").join(address)
 }
 
@@ -115,8 +115,8 @@ fn index(interface: &Path) -> Option<u32> {
     text(&interface.join("ifindex"))?.parse().ok()
 }
 
-fn entries(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
-    fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path())
+fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path())
 }
 
 fn link_name(link: &Path) -> Option<String> {
