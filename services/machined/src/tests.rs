@@ -26,8 +26,8 @@ use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::api::{self, Api, Guard};
-use crate::config::apply::{Applier, Unjoined};
-use crate::config::{self, Checked};
+use crate::config::apply::{Applier, UnjoinedApplier};
+use crate::config::{self, ValidConfig};
 use crate::host::files;
 use crate::identity::credentials::{self, MACHINE_CA, Node};
 use crate::machine::Machine;
@@ -344,7 +344,7 @@ fn a_restart_keeps_the_configuration_of_this_boot_and_a_bad_one_is_an_error() {
     .unwrap();
     let wrong = config::load(&paths).unwrap_err().to_string();
     assert!(wrong.contains("config.yaml:3: machine.type: \"king\" is not a machine type"), "{wrong}");
-    config::keep(&paths, &Checked::parse("c", &text).unwrap()).unwrap();
+    config::keep(&paths, &ValidConfig::parse("c", &text).unwrap()).unwrap();
     assert_eq!(config::load(&paths).unwrap().unwrap().document.text(), text);
     // Keys of one cluster with the certificates of another.
     let other = document().0;
@@ -400,7 +400,7 @@ async fn serve() -> Served {
     let machine = Arc::new(Machine::new(dir.path().to_owned()));
     fake_init(&machine.paths.at(init_api::SOCKET));
     let (text, ca) = document();
-    let checked = Checked::parse("c", &text).unwrap();
+    let checked = ValidConfig::parse("c", &text).unwrap();
     config::store(&machine.paths, &checked).unwrap();
     let running = services::start(&machine, checked.config.clone(), node(), None).await.unwrap();
     let publisher = config::Publisher::new(&machine, checked.config.clone());
@@ -524,7 +524,7 @@ async fn a_control_plane_without_data_waits_for_one_bootstrap() {
 
 #[tokio::test]
 async fn a_bootstrap_is_seen_from_its_beginning() {
-    use crate::subsystems::membership::{plan::Refusal, probe::HostKind, probe::check_no_cluster_at};
+    use crate::subsystems::membership::{plan::MembershipError, probe::HostKind, probe::check_no_cluster_at};
     let served = serve().await;
     let paths = &served.machine.paths;
     let host = served.address.to_string();
@@ -532,13 +532,13 @@ async fn a_bootstrap_is_seen_from_its_beginning() {
     let other = IpAddr::from([10, 0, 2, 16]);
     assert_eq!(check(other).await, Ok(()));
     let _bootstrapping = served.machine.membership.bootstrapping.write().await;
-    assert_eq!(check(other).await, Err(Refusal::Rival("10.0.2.15".into())));
+    assert_eq!(check(other).await, Err(MembershipError::OtherFounder("10.0.2.15".into())));
     assert_eq!(check(node().ip).await, Ok(()), "the endpoint leads to the machine itself");
 }
 
 #[tokio::test]
 async fn a_busy_machine_is_not_taken_for_an_absent_one() {
-    use crate::subsystems::membership::{plan::Refusal, probe::HostKind, probe::check_no_cluster_at};
+    use crate::subsystems::membership::{plan::MembershipError, probe::HostKind, probe::check_no_cluster_at};
     let served = serve().await;
     let _bootstrapping = served.machine.membership.bootstrapping.write().await;
     let check =
@@ -562,8 +562,8 @@ async fn a_busy_machine_is_not_taken_for_an_absent_one() {
         check(&silent, HostKind::Machine),
         check(&silent, HostKind::Endpoint),
     );
-    assert_eq!(slow_endpoint, Err(Refusal::Rival("10.0.2.15".into())));
-    assert_eq!(silent_machine, Err(Refusal::Busy(silent)));
+    assert_eq!(slow_endpoint, Err(MembershipError::OtherFounder("10.0.2.15".into())));
+    assert_eq!(silent_machine, Err(MembershipError::Busy(silent)));
     assert_eq!(silent_endpoint, Ok(()), "it may be a load balancer without backends");
 }
 
@@ -683,7 +683,7 @@ async fn machine_certificate_authorizes_no_other_rpc() {
 async fn a_worker_that_cannot_join_serves_only_administrators() {
     use tonic::Request as Call;
     let dir = tempfile::tempdir().unwrap();
-    let unjoined = Unjoined::new(Some(Checked::parse("c", &document().0).unwrap()), "w1".into());
+    let unjoined = UnjoinedApplier::new(Some(ValidConfig::parse("c", &document().0).unwrap()), "w1".into());
     let api = Api::joining(Arc::new(Machine::new(dir.path().to_owned())), unjoined);
     let mut api = MachineServiceClient::new(Guard::new(api));
     for refused in [
@@ -759,8 +759,8 @@ async fn a_request_that_outlasts_maintenance_mode_is_refused() {
 }
 
 /// Runs outside tools in a folder. `cargo verify` installs them.
-pub(crate) fn shell(folder: &std::path::Path, script: &str) {
+pub(crate) fn shell(directory: &std::path::Path, script: &str) {
     let mut shell = std::process::Command::new("sh");
-    let output = shell.args(["-c", script]).env("PATH", "/usr/sbin:/usr/bin").current_dir(folder).output().unwrap();
+    let output = shell.args(["-c", script]).env("PATH", "/usr/sbin:/usr/bin").current_dir(directory).output().unwrap();
     assert!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
 }

@@ -21,8 +21,8 @@ use tonic::Status;
 use super::connection::Peer;
 use super::{Api, State, power};
 use crate::config::apply::plan::{self, Action};
-use crate::config::apply::{self, Applier, Error, Proposal, Unjoined};
-use crate::config::{self, Checked, ConfigError, Running, kernel_args};
+use crate::config::apply::{self, Applier, Error, Proposal, UnjoinedApplier};
+use crate::config::{self, ConfigError, Running, ValidConfig, kernel_args};
 use crate::disks;
 use crate::host::blocking::uncancellable;
 use crate::machine::events::Kind;
@@ -59,16 +59,16 @@ pub(super) async fn call(
         State::Maintenance { reason: reason @ ConfigError::Unused, .. } => {
             Err(Status::failed_precondition(reason.to_string()))
         }
-        State::Maintenance { apply, .. } => first(&api.machine, apply, peer, &request).await,
-        State::Joining(unjoined) => correct(&api.machine, unjoined, peer, &request).await,
+        State::Maintenance { apply, .. } => apply_first(&api.machine, apply, peer, &request).await,
+        State::Joining(unjoined) => apply_correction(&api.machine, unjoined, peer, &request).await,
         State::Running(applier) => change(&api.machine, applier, peer, &request).await,
     }
 }
 
 /// Accepts the configuration that ends maintenance mode.
-async fn first(
+async fn apply_first(
     machine: &Arc<Machine>,
-    apply: &mpsc::Sender<Checked>,
+    apply: &mpsc::Sender<ValidConfig>,
     peer: Option<Peer>,
     request: &apply::Request<'_>,
 ) -> Result<ApplyConfigResponse, Status> {
@@ -124,9 +124,9 @@ async fn first(
 }
 
 /// Accepts a corrected configuration for a worker that cannot join. Any field may differ, so machined is restarted.
-async fn correct(
+async fn apply_correction(
     machine: &Arc<Machine>,
-    unjoined: &Arc<Unjoined>,
+    unjoined: &Arc<UnjoinedApplier>,
     peer: Option<Peer>,
     request: &apply::Request<'_>,
 ) -> Result<ApplyConfigResponse, Status> {
@@ -213,7 +213,7 @@ async fn check(
     force: bool,
 ) -> Result<Vec<String>, Status> {
     if !force && let Some(peer) = peer {
-        firewall::trial::require_way_in(proposal, peer.address.ip())?;
+        firewall::trial::require_caller_admitted(proposal, peer.address.ip())?;
     }
     review::run(machine, proposal, force).await
 }
@@ -270,7 +270,7 @@ async fn take_effect(
         Action::Apply | Action::Try if plan::fields(&proposal.changes, Effect::Network).is_some() => {
             let applier = applier.clone();
             tokio::spawn(task::finite("configuration change", async move {
-                answered(peer).await;
+                wait_for_disconnect(peer).await;
                 applier.publish();
             }));
         }
@@ -347,7 +347,7 @@ pub(super) async fn end_trial(
         let reverting = uncancellable(async move {
             applier.revert().await.map_err(status)?;
             tokio::spawn(task::finite("configuration change", async move {
-                answered(peer).await;
+                wait_for_disconnect(peer).await;
                 applier.undo().await;
             }));
             Ok(())
@@ -394,7 +394,7 @@ async fn settled(applier: &Applier) -> Result<(), Status> {
 }
 
 /// Waits until the client has disconnected, or for [`ANSWER_TIMEOUT`].
-async fn answered(peer: Option<Peer>) {
+async fn wait_for_disconnect(peer: Option<Peer>) {
     if let Some(peer) = peer {
         let _ = timeout(ANSWER_TIMEOUT, peer.disconnected()).await;
     }

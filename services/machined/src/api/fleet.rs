@@ -8,14 +8,14 @@ use serde_json::Value;
 use tonic::Status;
 
 use super::{Running, api_client, api_status};
-use crate::identity::standing::Standing;
+use crate::identity::lifecycle::Lifecycle;
 use crate::machine::Machine;
 
 const MACHINES: &str = "/apis/metal.corten.dev/v1/machines";
 /// Reasons of false conditions that merely reflect how the owner has configured the Machine, and are no problems.
-const CHOSEN: [&str; 2] = ["NoBMC", "WakeOnLAN"];
+const EXPECTED_REASONS: [&str; 2] = ["NoBMC", "WakeOnLAN"];
 /// Reasons with which provisioning or the autoscaler asks the owner to act. The step `Failed` always does.
-const FAULTS: [&str; 3] = ["EraseRefused", "ScaleDownFailed", "WakeTimedOut"];
+const FAILURE_REASONS: [&str; 3] = ["EraseRefused", "ScaleDownFailed", "WakeTimedOut"];
 
 pub(super) async fn call(machine: &Machine, running: &Running) -> Result<FleetResponse, Status> {
     // Machine objects that remain from before the feature was switched off would be out of date.
@@ -43,7 +43,8 @@ fn summary(machine: &Value) -> FleetMachine {
     let url = text(&["spec", "bmc", "url"]);
     let should_run =
         !matches!(text(&["status", "phase"]).as_str(), "Asleep" | "Available" | "Discovered" | "Installing");
-    let conditions = items(machine, &["status", "conditions"]).iter().filter(|it| should_run || it["type"] != "Ready");
+    let conditions =
+        items(machine, &["status", "conditions"]).iter().filter(|condition| should_run || condition["type"] != "Ready");
     let mut problems: Vec<String> = conditions.filter_map(problem).collect();
     let mut failures: Vec<String> = activities.iter().filter_map(|activity| activity.failure.clone()).collect();
     failures.retain(|failure| !problems.contains(failure));
@@ -60,7 +61,7 @@ fn summary(machine: &Value) -> FleetMachine {
         bmc: if url.contains(['@', '?']) { "(invalid)".to_owned() } else { url },
         last_operation: operations.join("; "),
         problems,
-        is_sleeping: Standing::of(machine) == Standing::Sleeping,
+        is_sleeping: Lifecycle::of(machine) == Lifecycle::Sleeping,
     }
 }
 
@@ -93,7 +94,7 @@ fn activities(status: &Value) -> Vec<Activity> {
         if matches!(reason, "" | "Joined") {
             continue;
         }
-        let has_failed = str_at(part, &["step"]) == "Failed" || FAULTS.contains(&reason);
+        let has_failed = str_at(part, &["step"]) == "Failed" || FAILURE_REASONS.contains(&reason);
         let detail = if has_failed || message.is_empty() { String::new() } else { format!(" ({message})") };
         let failure = has_failed.then(|| message.to_owned());
         activities.push(Activity { description: format!("{title}: {reason}{detail}"), failure });
@@ -107,7 +108,8 @@ fn problem(condition: &Value) -> Option<String> {
     let status = str_at(condition, &["status"]);
     let reason = str_at(condition, &["reason"]);
     let message = str_at(condition, &["message"]);
-    let is_bad = if kind == "Blocked" { status == "True" } else { status == "False" && !CHOSEN.contains(&reason) };
+    let is_bad =
+        if kind == "Blocked" { status == "True" } else { status == "False" && !EXPECTED_REASONS.contains(&reason) };
     is_bad.then(|| if message.is_empty() { reason } else { message }.to_owned())
 }
 
@@ -118,8 +120,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_faults_are_problems() {
-        for (kind, status, reason, is_fault) in [
+    fn only_unexpected_conditions_are_problems() {
+        for (kind, status, reason, is_problem) in [
             ("Ready", "True", "Ready", false),
             ("PowerControl", "False", "NoBMC", false),
             ("PowerControl", "False", "Unauthorized", true),
@@ -128,7 +130,7 @@ mod tests {
             ("Blocked", "True", "NoBMC", true),
         ] {
             let found = problem(&json!({"type": kind, "status": status, "reason": reason}));
-            assert_eq!(found.as_deref(), is_fault.then_some(reason), "{kind} {reason}");
+            assert_eq!(found.as_deref(), is_problem.then_some(reason), "{kind} {reason}");
         }
     }
 

@@ -12,7 +12,7 @@ pub(super) async fn call(machine: &Machine) -> Result<LinksResponse, Status> {
     let snapshot = read.await.map_err(|error| Status::internal(error.to_string()))?;
     let describe_all = move |paths: &Paths| {
         let is_of_pod =
-            |link: &netlink::Link| link.kind.as_deref() == Some("veth") && !snapshot.cards.contains_key(&link.index);
+            |link: &netlink::Link| link.kind.as_deref() == Some("veth") && !snapshot.nics.contains_key(&link.index);
         let links = snapshot.links.iter().filter(|link| !is_of_pod(link));
         links.map(|link| describe(link, &snapshot, paths)).collect()
     };
@@ -21,8 +21,8 @@ pub(super) async fn call(machine: &Machine) -> Result<LinksResponse, Status> {
 
 /// Blocks, because reading the speed of a link takes the kernel's network lock.
 fn describe(link: &netlink::Link, snapshot: &Snapshot, paths: &Paths) -> Link {
-    let card = snapshot.cards.get(&link.index);
-    let kind = match (card, &link.kind) {
+    let nic = snapshot.nics.get(&link.index);
+    let kind = match (nic, &link.kind) {
         (Some(_), _) => "ethernet",
         (None, Some(kind)) => kind,
         (None, None) if link.loopback => "loopback",
@@ -33,9 +33,9 @@ fn describe(link: &netlink::Link, snapshot: &Snapshot, paths: &Paths) -> Link {
         name: link.name.clone(),
         kind: kind.to_owned(),
         state: snapshot::state(link).to_owned(),
-        hardware_address: card.map_or_else(|| snapshot::mac_text(&link.address), |card| card.hardware_address.clone()),
-        driver: card.map(|card| card.driver.clone()).unwrap_or_default(),
-        bus_path: card.map(|card| card.bus_path.clone()).unwrap_or_default(),
+        hardware_address: nic.map_or_else(|| snapshot::mac_text(&link.address), |nic| nic.hardware_address.clone()),
+        driver: nic.map(|nic| nic.driver.clone()).unwrap_or_default(),
+        bus_path: nic.map(|nic| nic.bus_path.clone()).unwrap_or_default(),
         speed_mbps: snapshot::speed(link, paths),
         mtu: link.mtu,
         master: master.map(|master| master.name.clone()).unwrap_or_default(),

@@ -50,8 +50,8 @@ use tonic::transport::Server;
 use tonic::transport::server::Connected as _;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::config::apply::{Applier, Unjoined};
-use crate::config::{Checked, ConfigError, Running};
+use crate::config::apply::{Applier, UnjoinedApplier};
+use crate::config::{ConfigError, Running, ValidConfig};
 use crate::host::blocking::PROCESSES;
 use crate::machine::{Machine, Phase};
 use crate::status::summary::{self, Log};
@@ -70,16 +70,16 @@ enum State {
     /// Waiting for a configuration, which needs no authentication.
     Maintenance {
         reason: ConfigError,
-        apply: mpsc::Sender<Checked>,
+        apply: mpsc::Sender<ValidConfig>,
     },
     /// A configured worker that has no certificates yet.
-    Joining(Arc<Unjoined>),
+    Joining(Arc<UnjoinedApplier>),
     Running(Arc<Applier>),
 }
 
 impl Api {
     /// Creates the API for maintenance mode, and a receiver for the applied configuration.
-    pub(crate) fn maintenance(machine: Arc<Machine>, reason: ConfigError) -> (Self, mpsc::Receiver<Checked>) {
+    pub(crate) fn maintenance(machine: Arc<Machine>, reason: ConfigError) -> (Self, mpsc::Receiver<ValidConfig>) {
         let (apply, applied) = mpsc::channel(1);
         (Self { machine, state: State::Maintenance { reason, apply } }, applied)
     }
@@ -88,7 +88,7 @@ impl Api {
         Self { machine, state: State::Locked(opened) }
     }
 
-    pub(crate) fn joining(machine: Arc<Machine>, unjoined: Unjoined) -> Self {
+    pub(crate) fn joining(machine: Arc<Machine>, unjoined: UnjoinedApplier) -> Self {
         Self { machine, state: State::Joining(Arc::new(unjoined)) }
     }
 

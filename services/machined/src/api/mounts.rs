@@ -48,7 +48,7 @@ async fn describe(mounted: Vec<Mounted>, usage: fn(&Path) -> io::Result<MountUsa
     stuck.retain(|_, measurement| matches!(measurement.try_recv(), Err(oneshot::error::TryRecvError::Empty)));
     let start = |mount: &Mounted| stuck.remove(&mount.target).unwrap_or_else(|| measure(mount.target.clone(), usage));
     let mut measurements: Vec<Measurement> = mounted.iter().map(start).collect();
-    let results = join_all(measurements.iter_mut().map(|one| tokio::time::timeout(timeout, one))).await;
+    let results = join_all(measurements.iter_mut().map(|measurement| tokio::time::timeout(timeout, measurement))).await;
     let mut mounts = Vec::new();
     for ((mount, result), measurement) in mounted.into_iter().zip(results).zip(measurements) {
         let (usage, error) = match result {

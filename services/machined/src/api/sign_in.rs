@@ -32,7 +32,8 @@ pub(super) fn link(machine: &Machine, running: &Running, caller: &CertInfo) -> R
     let sign_in = issue(config, keys, caller).map_err(|error| Status::internal(error.to_string()))?;
     let directory = machine.paths.at(web::LINKS);
     let entries = std::fs::read_dir(&directory).into_iter().flatten().flatten();
-    let mut links: Vec<_> = entries.filter_map(|it| Some((it.metadata().ok()?.modified().ok()?, it.path()))).collect();
+    let mut links: Vec<_> =
+        entries.filter_map(|entry| Some((entry.metadata().ok()?.modified().ok()?, entry.path()))).collect();
     links.sort();
     // Errors are ignored, since the dashboard may be removing the same files.
     for (_, path) in links.iter().rev().skip(MAX_LINKS - 1) {

@@ -35,13 +35,13 @@ const WITH_KERNEL: [&str; 2] = ["kernel", "*"];
 
 /// Limits the log streams of users who are not administrators to half of the concurrent requests that the API server
 /// allows machined, so that some always remain for administrators.
-static OTHER_ROLES: Semaphore = Semaphore::const_new(4);
+static NON_ADMIN_STREAMS: Semaphore = Semaphore::const_new(4);
 
 pub(super) type Lines = BoxStream<'static, Result<Data, Status>>;
 
 pub(super) async fn cluster_alerts(machine: &Machine, running: &Running) -> Result<AlertsResponse, Status> {
     require_alerts(running)?;
-    let answer = within(TIMEOUT, async {
+    let answer = with_timeout(TIMEOUT, async {
         let response = get(machine, running, &format!("/apis/{GROUP}/v1/alerts")).await?;
         let warnings = warnings(&response);
         let list = async { Ok::<_, Failure>(serde_json::from_value(json(response).await?["items"].take())?) };
@@ -64,7 +64,10 @@ pub(super) async fn own_alerts(machine: &Machine, running: &Running) -> Result<A
         Ok::<_, Failure>(messages(serde_json::from_value(json(response).await?)?))
     };
     let failure = |error| Status::unavailable(format!("telemetry does not answer: {error}"));
-    Ok(AlertsResponse { alerts: within(TIMEOUT, async { ask.await.map_err(failure) }).await?, warnings: Vec::new() })
+    Ok(AlertsResponse {
+        alerts: with_timeout(TIMEOUT, async { ask.await.map_err(failure) }).await?,
+        warnings: Vec::new(),
+    })
 }
 
 pub(super) async fn logs(
@@ -79,8 +82,8 @@ pub(super) async fn logs(
     }
     settings(running)?;
     let busy = |_| Status::resource_exhausted("too many merged logs are being read; end one and try again");
-    let permit = if is_admin { None } else { Some(OTHER_ROLES.try_acquire().map_err(busy)?) };
-    let response = within(SEARCH_TIMEOUT, get(machine, running, &logs_path(request)?)).await?;
+    let permit = if is_admin { None } else { Some(NON_ADMIN_STREAMS.try_acquire().map_err(busy)?) };
+    let response = with_timeout(SEARCH_TIMEOUT, get(machine, running, &logs_path(request)?)).await?;
     let chunks = response.into_body().into_data_stream().inspect(move |_| {
         // The stream holds the permit until it is dropped.
         let _permit = &permit;
@@ -144,9 +147,9 @@ fn require_alerts(running: &Running) -> Result<(), Status> {
     }
 }
 
-async fn within<T>(limit: Duration, work: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
-    let late = |_| Status::unavailable(format!("no answer within {} s", limit.as_secs()));
-    tokio::time::timeout(limit, work).await.map_err(late)?
+async fn with_timeout<T>(limit: Duration, work: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+    let timed_out = |_| Status::unavailable(format!("no answer within {} s", limit.as_secs()));
+    tokio::time::timeout(limit, work).await.map_err(timed_out)?
 }
 
 /// Sends a GET request to the API server. An error response becomes a status with the server's message.

@@ -95,14 +95,14 @@ pub(super) async fn start(
     let upgrade = Upgrade::begin(machine).await?;
     let image = upgrade.staged(request.sha256.as_deref()).await?;
     if !request.dry_run {
-        let mut excused = health::trial::persistent_failures(|| health::check(machine, running)).await;
+        let mut known_failures = health::trial::persistent_failures(|| health::check(machine, running)).await;
         // Either the caller has accepted their loss, or this is a rollback, which must stay possible.
         let absent = layers::absent(machine, &running.config, &image.release).await;
-        excused.extend(absent.iter().map(|layer| format!("{}/{}", health::LAYERS, layer.name)));
+        known_failures.extend(absent.iter().map(|layer| format!("{}/{}", health::LAYERS, layer.name)));
         if running.config.role != Role::Worker {
             quorum::transfer_leadership(machine, running).await;
         }
-        upgrade.arm(&image, Duration::from_secs(request.trial_seconds), excused).await?;
+        upgrade.arm(&image, Duration::from_secs(request.trial_seconds), known_failures).await?;
         if let Err(status) = power::call(machine, init_api::Request::Reboot).await {
             upgrade::disarm(machine).await?;
             return Err(status);

@@ -16,8 +16,8 @@ use tokio::task::JoinSet;
 
 use super::{InterimServer, bring_up, listen, target};
 use crate::api::{self, Api};
-use crate::config::apply::{Applier, Unjoined};
-use crate::config::{self, Checked, Running};
+use crate::config::apply::{Applier, UnjoinedApplier};
+use crate::config::{self, Running, ValidConfig};
 use crate::host::files;
 use crate::identity::credentials::Node;
 use crate::identity::{discovery, revocations};
@@ -32,7 +32,7 @@ use crate::subsystems::{
 /// The time that calls in progress get at shutdown to be answered, such as the call that restarts machined.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
-pub(super) async fn run(machine: Arc<Machine>, checked: Checked, id: &str, shutdown: Shutdown) -> Outcome {
+pub(super) async fn run(machine: Arc<Machine>, checked: ValidConfig, id: &str, shutdown: Shutdown) -> Outcome {
     let mut supervisor = Supervisor::new(machine.clone(), checked.config.clone(), shutdown.clone());
     supervisor.reach(Stage::Config)?;
     let drained = async {
@@ -47,7 +47,7 @@ pub(super) async fn run(machine: Arc<Machine>, checked: Checked, id: &str, shutd
 }
 
 /// Goes through the stages, and returns at shutdown.
-async fn boot(machine: &Arc<Machine>, supervisor: &mut Supervisor, checked: Checked, id: &str) -> Outcome {
+async fn boot(machine: &Arc<Machine>, supervisor: &mut Supervisor, checked: ValidConfig, id: &str) -> Outcome {
     let config = checked.config.clone();
     let publisher = supervisor.inputs.publisher.clone();
     let shutdown = supervisor.inputs.shutdown.clone();
@@ -91,7 +91,7 @@ async fn boot(machine: &Arc<Machine>, supervisor: &mut Supervisor, checked: Chec
     // These tasks are not in the table of subsystems, since they observe the subsystems. The set aborts them when this
     // function ends.
     let mut observers = JoinSet::new();
-    observers.spawn(task::finite("upgrade verdict", health::trial::judge(machine.clone(), running.clone())));
+    observers.spawn(task::finite("upgrade verdict", health::trial::evaluate(machine.clone(), running.clone())));
     observers.spawn(task::lasting("metrics", metrics::run(machine.clone(), running.clone())));
     supervisor.inputs.network = Some(network);
     supervisor.inputs.running = Some(converged);
@@ -136,13 +136,13 @@ async fn serve(machine: &Arc<Machine>, supervisor: &mut Supervisor, applier: Arc
 /// configuration.
 async fn provision(
     machine: &Arc<Machine>,
-    checked: &Checked,
+    checked: &ValidConfig,
     node: Node,
     trial: Option<&Config>,
     shutdown: &Shutdown,
 ) -> Result<Option<Running>, daemon::Failure> {
     let hostname = node.hostname.clone();
-    let unjoined = Unjoined::new(Some(checked.clone()), hostname.clone());
+    let unjoined = UnjoinedApplier::new(Some(checked.clone()), hostname.clone());
     let mut starting = std::pin::pin!(async {
         tokio::select! {
             biased;

@@ -9,9 +9,9 @@ use tokio::sync::Notify;
 
 use super::{InterimServer, bring_up, machine_id};
 use crate::api::{self, Api};
-use crate::config::{self, Checked, ConfigError};
+use crate::config::{self, ConfigError, ValidConfig};
 use crate::disks;
-use crate::disks::encryption::{self, Fault, KeySource};
+use crate::disks::encryption::{self, EncryptionError, KeySource};
 use crate::machine::{Machine, Phase};
 use crate::subsystems::network::{Desired, Network};
 
@@ -87,7 +87,7 @@ pub(super) async fn withhold_keys(machine: &Arc<Machine>) -> daemon::Outcome {
 }
 
 /// Adopts the configuration from a source. A key server is awaited with DHCP, as at every later boot.
-pub(super) async fn adopt(machine: &Arc<Machine>, id: &str, found: Checked) -> Result<Checked, ConfigError> {
+pub(super) async fn adopt(machine: &Arc<Machine>, id: &str, found: ValidConfig) -> Result<ValidConfig, ConfigError> {
     if found.config.machine.encryption.as_ref().is_none_or(|keys| keys.key_server.is_none()) {
         return config::adopt(machine, found).await;
     }
@@ -96,8 +96,8 @@ pub(super) async fn adopt(machine: &Arc<Machine>, id: &str, found: Checked) -> R
     let mut backoff = RETRIES;
     let outcome = loop {
         match config::adopt(machine, found.clone()).await {
-            Err(ConfigError::Disk(disks::Error::Encryption(fault @ Fault::KeyServer(..)))) => {
-                machine.console_warn(&format!("waiting for {fault}"));
+            Err(ConfigError::Disk(disks::Error::Encryption(reason @ EncryptionError::KeyServer(..)))) => {
+                machine.console_warn(&format!("waiting for {reason}"));
             }
             outcome => break outcome,
         }

@@ -8,7 +8,7 @@ use init_api::Target;
 use super::{APPLY_HINT, InterimServer, print_hint, target};
 use crate::api::{self, Api};
 use crate::boot::sources;
-use crate::config::{Checked, ConfigError};
+use crate::config::{ConfigError, ValidConfig};
 use crate::disks;
 use crate::machine::{Machine, Phase};
 use crate::subsystems::network::{Desired, Network};
@@ -19,7 +19,7 @@ const INSTALL_HINT: &str = "install --insecure -n ADDRESS --disk DISK --wipe";
 pub(super) struct Cause {
     pub(super) error: ConfigError,
     /// A configuration from a source, for which the machine has no disk so far.
-    pub(super) found: Option<Checked>,
+    pub(super) found: Option<ValidConfig>,
 }
 
 impl From<ConfigError> for Cause {
@@ -34,7 +34,7 @@ pub(super) async fn run(
     id: &str,
     Cause { error, found }: Cause,
     shutdown: &Shutdown,
-) -> Result<Option<Checked>, Failure> {
+) -> Result<Option<ValidConfig>, Failure> {
     machine.stages.failed("config", error.to_string());
     machine.console_warn(&format!("maintenance mode: {error}"));
     machine.phase.send_replace(Phase::Maintenance(error.to_string()));

@@ -24,8 +24,8 @@ use tokio::task::JoinHandle;
 
 use self::maintenance::Cause;
 use crate::api::{self, Api};
-use crate::config::apply::Unjoined;
-use crate::config::{self, Checked, ConfigError};
+use crate::config::apply::UnjoinedApplier;
+use crate::config::{self, ConfigError, ValidConfig};
 use crate::disks;
 use crate::host::files::{self, Entry};
 use crate::identity::revocations;
@@ -65,7 +65,7 @@ pub(crate) async fn run(machine: Arc<Machine>, shutdown: Shutdown) -> daemon::Ou
 }
 
 /// Loads the machine's configuration or, if it has none, takes its first one from a source.
-async fn find(machine: &Arc<Machine>, id: &str) -> Result<Checked, Cause> {
+async fn find(machine: &Arc<Machine>, id: &str) -> Result<ValidConfig, Cause> {
     if let Some(checked) = config::load(&machine.paths)? {
         config::keep(&machine.paths, &checked).map_err(ConfigError::from)?;
         return Ok(checked);
@@ -99,7 +99,7 @@ async fn repair(machine: &Arc<Machine>, id: &str, error: &ConfigError, shutdown:
     revocations::load(machine);
     let mut network = bring_up(machine, Desired::default(), id).await;
     let hostname = machine.paths.read_hostname().unwrap_or_default();
-    let api = Api::joining(machine.clone(), Unjoined::new(None, hostname));
+    let api = Api::joining(machine.clone(), UnjoinedApplier::new(None, hostname));
     let server = InterimServer::start(api::tls::joining(machine, &ca, &ca)?, api).await?;
     tokio::select! {
         () = shutdown.wait() => {}

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use machine_config::Config;
 
-use crate::config::{Checked, ConfigError};
+use crate::config::{ConfigError, ValidConfig};
 use crate::disks::{self, Written};
 use crate::machine::Machine;
 
@@ -24,7 +24,7 @@ pub(crate) async fn sync(machine: &Arc<Machine>) -> Result<Option<&'static str>,
     // Held from reading to writing, so that the configuration that was stored last is written last.
     static BUSY: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
     let _guard = BUSY.lock().await;
-    let args = Checked::new(super::read_stored(&machine.paths).await?)?.config.machine.settings.kernel.args.clone();
+    let args = ValidConfig::new(super::read_stored(&machine.paths).await?)?.config.machine.settings.kernel.args.clone();
     // A command line that cannot be read has none of the arguments.
     let running = machine.paths.kernel_command_line();
     Ok(note(disks::write_addon(machine, args.clone()).await?, &args.list, &running))
@@ -34,9 +34,9 @@ pub(crate) async fn sync(machine: &Arc<Machine>) -> Result<Option<&'static str>,
 pub(crate) async fn at_boot(machine: Arc<Machine>, config: Arc<Config>) {
     let count = config.machine.settings.kernel.args.list.len();
     match sync(&machine).await.map_or_else(|error| Some(error.to_string()), |note| note.map(str::to_owned)) {
-        Some(fault) => {
-            machine.console_warn(&fault);
-            machine.stages.failed(STAGE, fault);
+        Some(reason) => {
+            machine.console_warn(&reason);
+            machine.stages.failed(STAGE, reason);
         }
         None if count > 0 => machine.stages.done(STAGE, format!("{count} in effect")),
         None => {}

@@ -50,12 +50,12 @@ pub(crate) enum ConfigError {
 
 /// A valid configuration with its text.
 #[derive(Debug, Clone)]
-pub(crate) struct Checked {
+pub(crate) struct ValidConfig {
     pub(crate) document: Document,
     pub(crate) config: Arc<Config>,
 }
 
-impl Checked {
+impl ValidConfig {
     pub(crate) fn new(document: Document) -> Result<Self, Problems> {
         Ok(Self { config: Arc::new(document.check()?), document })
     }
@@ -100,9 +100,9 @@ pub(crate) fn stored_ca(paths: &Paths) -> Option<String> {
 ///
 /// # Errors
 /// A file exists, but is unreadable or invalid.
-pub(crate) fn load(paths: &Paths) -> Result<Option<Checked>, ConfigError> {
+pub(crate) fn load(paths: &Paths) -> Result<Option<ValidConfig>, ConfigError> {
     let exists = |path: &PathBuf| path.try_exists().unwrap_or(true);
-    [paths.at(KEPT), paths.stored_config()].into_iter().find(exists).map(|path| Checked::read(&path)).transpose()
+    [paths.at(KEPT), paths.stored_config()].into_iter().find(exists).map(|path| ValidConfig::read(&path)).transpose()
 }
 
 /// Returns the configuration that this boot uses outside of trials, once it has one.
@@ -112,7 +112,7 @@ pub(crate) fn kept(paths: &Paths) -> Result<Document, ConfigError> {
 
 /// Durably stores the configuration for the next boot. Blocks.
 #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread, or on the main thread during the boot")]
-pub(crate) fn store(paths: &Paths, checked: &Checked) -> Result<(), FileError> {
+pub(crate) fn store(paths: &Paths, checked: &ValidConfig) -> Result<(), FileError> {
     files::replace(&paths.stored_config(), checked.document.text().as_bytes(), WriteOptions::PRIVATE.durable())
 }
 
@@ -121,7 +121,7 @@ pub(crate) fn store(paths: &Paths, checked: &Checked) -> Result<(), FileError> {
 ///
 /// # Errors
 /// No disk can be set up or written, its encryption differs, or it holds a configuration already.
-pub(crate) async fn store_first(machine: &Arc<Machine>, checked: &Checked) -> Result<(), ConfigError> {
+pub(crate) async fn store_first(machine: &Arc<Machine>, checked: &ValidConfig) -> Result<(), ConfigError> {
     let _guard = STORING_FIRST.lock().await;
     if disks::ensure(machine, checked.config.machine.install.clone(), checked.encryption()).await? {
         return Ok(keep(&machine.paths, checked)?);
@@ -145,7 +145,7 @@ pub(crate) async fn store_first(machine: &Arc<Machine>, checked: &Checked) -> Re
 ///
 /// # Errors
 /// The kernel arguments or the encryption do not fit the machine, or no disk can be set up or written.
-pub(crate) async fn adopt(machine: &Arc<Machine>, found: Checked) -> Result<Checked, ConfigError> {
+pub(crate) async fn adopt(machine: &Arc<Machine>, found: ValidConfig) -> Result<ValidConfig, ConfigError> {
     let _guard = STORING_FIRST.lock().await;
     disks::check_addon(machine, &found.config.machine.settings.kernel.args)?;
     disks::ensure(machine, found.config.machine.install.clone().map(disks::unattended), found.encryption()).await?;
@@ -160,11 +160,11 @@ pub(crate) async fn adopt(machine: &Arc<Machine>, found: Checked) -> Result<Chec
 }
 
 /// Keeps the configuration for the rest of this boot.
-pub(crate) fn keep(paths: &Paths, checked: &Checked) -> Result<(), FileError> {
+pub(crate) fn keep(paths: &Paths, checked: &ValidConfig) -> Result<(), FileError> {
     files::replace(&paths.at(KEPT), checked.document.text().as_bytes(), WriteOptions::PRIVATE)
 }
 
-pub(crate) fn begin_trial(paths: &Paths, checked: &Checked) -> Result<(), FileError> {
+pub(crate) fn begin_trial(paths: &Paths, checked: &ValidConfig) -> Result<(), FileError> {
     files::replace(&paths.at(TRIAL), checked.document.text().as_bytes(), WriteOptions::PRIVATE)
 }
 
@@ -174,7 +174,7 @@ pub(crate) fn end_trial(paths: &Paths) -> Result<(), FileError> {
 
 /// Returns the configuration that was on trial when machined last stopped.
 pub(crate) fn interrupted_trial(paths: &Paths) -> Option<Arc<Config>> {
-    Some(Checked::read(&paths.at(TRIAL)).ok()?.config)
+    Some(ValidConfig::read(&paths.at(TRIAL)).ok()?.config)
 }
 
 #[cfg(test)]

@@ -23,8 +23,8 @@ pub(crate) enum Error {
     AppearedLate,
     #[error("{disk} is not blank; to erase it, {remedy}")]
     NotBlank { disk: String, remedy: &'static str },
-    #[error("{disk} {fault}")]
-    Unsuitable { disk: String, fault: &'static str },
+    #[error("{disk} {reason}")]
+    Unsuitable { disk: String, reason: &'static str },
     #[error("{disk} belongs to device {device}, which is in use by {holders}")]
     Allocated { disk: String, device: String, holders: String },
     #[error("{0} may be in use by a pod: device-manager does not answer")]
@@ -63,7 +63,7 @@ pub(crate) enum Error {
     #[error("{program} {device}: {output}")]
     Tool { program: &'static str, device: String, output: String },
     #[error(transparent)]
-    Encryption(#[from] super::encryption::Fault),
+    Encryption(#[from] super::encryption::EncryptionError),
     #[error(transparent)]
     File(#[from] FileError),
     #[error(transparent)]

@@ -118,8 +118,8 @@ mod tests {
 
     #[test]
     fn only_a_damaged_loader_is_replaced_without_a_trial() {
-        let folder = tempfile::tempdir().unwrap();
-        let esp = folder.path();
+        let directory = tempfile::tempdir().unwrap();
+        let esp = directory.path();
         let image = esp.join("image");
         fs::create_dir_all(esp.join("EFI/BOOT")).unwrap();
         let older = native(&[]);

@@ -102,7 +102,7 @@ pub(crate) async fn ensure(
                 image.map(|image| writer.install(&mut table, &image)).transpose()?;
                 format(&mut table)?;
             }
-            Plan::FormatLegacy(_) if keys.is_some() => return Err(encryption::Fault::Legacy.into()),
+            Plan::FormatLegacy(_) if keys.is_some() => return Err(encryption::EncryptionError::Legacy.into()),
             Plan::FormatLegacy(device) => writer.format_legacy(&device)?,
         }
         mount(paths)?;

@@ -167,8 +167,8 @@ pub(super) fn check_erasable(disk: &Disk, wipe: bool, remedy: &'static str) -> R
     }
 }
 
-pub(super) fn unsuitable(disk: &Disk, fault: &'static str) -> Error {
-    Error::Unsuitable { disk: disk.to_string(), fault }
+pub(super) fn unsuitable(disk: &Disk, reason: &'static str) -> Error {
+    Error::Unsuitable { disk: disk.to_string(), reason }
 }
 
 pub(super) fn listed<'a>(disks: impl IntoIterator<Item = &'a Disk>) -> String {

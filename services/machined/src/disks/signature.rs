@@ -126,9 +126,9 @@ mod tests {
             ("mkswap --pagesize 4096 disk", "swap", None),
             (luks, "LUKS", None),
         ] {
-            let folder = tempfile::tempdir().unwrap();
-            crate::tests::shell(folder.path(), &format!("truncate -s 320M disk && echo text > data && {command}"));
-            let disk = std::fs::File::open(folder.path().join("disk")).unwrap();
+            let directory = tempfile::tempdir().unwrap();
+            crate::tests::shell(directory.path(), &format!("truncate -s 320M disk && echo text > data && {command}"));
+            let disk = std::fs::File::open(directory.path().join("disk")).unwrap();
             let ends = crate::disks::inventory::read_ends(&disk, disk.metadata().unwrap().len(), 1 << 20).unwrap();
             assert_eq!((ends.describe().as_deref(), ends.label()), (Some(description), label), "{command}");
         }

@@ -101,11 +101,11 @@ pub(crate) async fn spare(machine: &Arc<Machine>) -> Result<Slot, Error> {
 pub(crate) async fn copy_running(machine: &Arc<Machine>, to: PathBuf) -> Result<(), Error> {
     exclusively(machine, move |machine| {
         let esp = Esp::find(machine)?;
-        let folder = Folder(Mounted::new(&machine.paths, &esp.device, "vfat", MsFlags::MS_RDONLY)?);
-        let files = folder.files()?;
+        let directory = SlotDirectory(Mounted::new(&machine.paths, &esp.device, "vfat", MsFlags::MS_RDONLY)?);
+        let files = directory.files()?;
         let image = esp.running.image(&files).ok_or(Error::Slots("the image that it runs is no longer on its disk"))?;
         let partial = to.with_extension("new");
-        let copied = fs::copy(folder.path(image), &partial).and_then(|_| File::open(&partial)?.sync_all());
+        let copied = fs::copy(directory.path(image), &partial).and_then(|_| File::open(&partial)?.sync_all());
         let renamed = copied.and_then(|()| fs::rename(&partial, &to));
         files::remove(&partial)?;
         renamed.map_err(Error::at(&to))
@@ -129,12 +129,12 @@ pub(crate) async fn mark_good(machine: &Arc<Machine>) -> Result<Option<String>, 
         let has_started = esp.variables.has_booted_once();
         esp.keep_running()?;
         let install = || -> Result<Option<String>, Error> {
-            let folder = esp.mount()?;
-            let Some(loader) = folder.new_loader(&esp.running.file(GOOD))? else { return Ok(None) };
+            let directory = esp.mount()?;
+            let Some(loader) = directory.new_loader(&esp.running.file(GOOD))? else { return Ok(None) };
             if !has_started {
                 return Ok(Some("the previous boot loader stays, because the new one did not start this boot".into()));
             }
-            loader.install(folder.esp()).map(|()| Some("its boot loader is installed".into()))
+            loader.install(directory.esp()).map(|()| Some("its boot loader is installed".into()))
         };
         Ok(install().unwrap_or_else(|error| Some(format!("its boot loader could not be installed: {error}"))))
     })
@@ -157,18 +157,18 @@ pub(crate) async fn write_spare(
         let esp = Esp::find(machine)?;
         esp.keep_running()?;
         let spare = esp.running.other();
-        let mut folder = esp.mount()?;
+        let mut directory = esp.mount()?;
         let name = spare.file(UNVERIFIED);
-        let path = folder.path(&spare.file(UNVERIFIED));
-        let remove_old = |folder: &Folder| {
+        let path = directory.path(&spare.file(UNVERIFIED));
+        let remove_old = |directory: &SlotDirectory| {
             replacing(machine)?;
-            let old = folder.files()?.into_iter().filter(|file| Slot::of(file) == Some(spare) && *file != name);
-            old.into_iter().try_for_each(|file| files::remove(&folder.path(&file)).map_err(Error::from))
+            let old = directory.files()?.into_iter().filter(|file| Slot::of(file) == Some(spare) && *file != name);
+            old.into_iter().try_for_each(|file| files::remove(&directory.path(&file)).map_err(Error::from))
         };
         let is_intact = || hash(&path).map(|found| found == (size, sha256.clone())).map_err(Error::at(&path));
         files::remove(&path)?;
-        if folder.free_bytes()? < size + MIB {
-            remove_old(&folder)?;
+        if directory.free_bytes()? < size + MIB {
+            remove_old(&directory)?;
         }
         // A new file has no read-only attribute, with which the loader could not count its boots.
         let mut file = File::create(&path).map_err(Error::at(&path))?;
@@ -188,14 +188,14 @@ pub(crate) async fn write_spare(
             files::remove(&path)?;
             return Err(error);
         }
-        remove_old(&folder)?;
+        remove_old(&directory)?;
         // Unmounting drops the cached pages, so the second comparison reads the disk.
-        drop(folder);
-        folder = esp.mount()?;
+        drop(directory);
+        directory = esp.mount()?;
         if !is_intact()? {
             return Err(Error::ReadBack("the spare slot"));
         }
-        folder.rename(&name, &spare.file(SPARE))
+        directory.rename(&name, &spare.file(SPARE))
     })
     .await
 }
@@ -279,26 +279,27 @@ impl<'a> Esp<'a> {
         Ok(Self { machine, variables, running, device, partition, sector_size: table.sector_size })
     }
 
-    fn mount(&self) -> Result<Folder, Error> {
-        Mounted::new(&self.machine.paths, &self.device, "vfat", MsFlags::MS_NOATIME).map(Folder)
+    fn mount(&self) -> Result<SlotDirectory, Error> {
+        Mounted::new(&self.machine.paths, &self.device, "vfat", MsFlags::MS_NOATIME).map(SlotDirectory)
     }
 
     fn keep_running(&self) -> Result<(), Error> {
-        let folder = self.mount()?;
-        let renames = renames(&folder.files()?, self.running);
+        let directory = self.mount()?;
+        let renames = renames(&directory.files()?, self.running);
         let [promotion, demotion] = renames.ok_or(Error::Slots("the image that it runs is no longer on its disk"))?;
         self.variables.set_text(variables::ONE_SHOT, None)?;
         if let Some((from, to)) = promotion {
-            folder.rename(&from, &to)?;
+            directory.rename(&from, &to)?;
         }
         let good = format!("{DIRECTORY}/{}", self.running.file(GOOD));
         self.variables.boot_second(&self.partition, self.sector_size, &good)?;
         if let Some((from, to)) = demotion {
-            folder.rename(&from, &to)?;
+            directory.rename(&from, &to)?;
         }
         self.variables.set_text(variables::TRIAL, None)?;
         // The good slot starts even without a loader, so this fails no trial.
-        match self.variables.cancel_once().and_then(|()| loader::clean_up(folder.esp(), &folder.esp().join(good))) {
+        match self.variables.cancel_once().and_then(|()| loader::clean_up(directory.esp(), &directory.esp().join(good)))
+        {
             Ok(false) => {}
             Ok(true) => self.machine.console_warn("upgrade: the boot loader was damaged, and is repaired"),
             Err(error) => self.machine.console_warn(&format!("upgrade: the boot loader: {error}")),
@@ -307,17 +308,17 @@ impl<'a> Esp<'a> {
     }
 
     fn arm_loader(&self, image: &str) -> Result<(), Error> {
-        let folder = self.mount()?;
-        let Some(loader) = folder.new_loader(image)? else { return Ok(()) };
-        loader.stage(folder.esp())?;
+        let directory = self.mount()?;
+        let Some(loader) = directory.new_loader(image)? else { return Ok(()) };
+        loader.stage(directory.esp())?;
         self.variables.boot_once(&self.partition, self.sector_size, TRIAL_LOADER)
     }
 }
 
 /// The directory of the slots, on a mounted ESP.
-struct Folder(Mounted);
+struct SlotDirectory(Mounted);
 
-impl Folder {
+impl SlotDirectory {
     fn esp(&self) -> &Path {
         &self.0.0
     }

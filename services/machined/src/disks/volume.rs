@@ -87,13 +87,13 @@ mod tests {
     #[ignore = "needs mkfs.vfat, mlabel and blkid"]
     fn the_label_of_fat_is_the_one_that_blkid_reads() {
         for (bits, copy) in [(16, 43), (32, 71)] {
-            let folder = tempfile::tempdir().unwrap();
+            let directory = tempfile::tempdir().unwrap();
             let script = format!(
                 "mkfs.vfat -C -F {bits} -n CIDATA disk 65536 && printf 'NO NAME' | dd of=disk bs=1 seek={copy} \
                  conv=notrunc && test $(blkid -p -s LABEL -o value disk) = CIDATA"
             );
-            crate::tests::shell(folder.path(), &script);
-            let disk = File::open(folder.path().join("disk")).unwrap();
+            crate::tests::shell(directory.path(), &script);
+            let disk = File::open(directory.path().join("disk")).unwrap();
             assert_eq!(identify(&disk, HEAD_BYTES), Some(("vfat", "CIDATA".to_owned())));
         }
     }

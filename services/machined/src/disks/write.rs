@@ -136,7 +136,7 @@ impl Writer<'_> {
     pub(super) fn device_of(&self, table: &Table, kind: Guid) -> Result<PathBuf, Error> {
         let current = block::Disk::read(&self.disk.sysfs);
         let device = current.as_ref().zip(table.find(kind)).and_then(|(disk, wanted)| disk.partition(wanted.number));
-        let missing = || Error::Unsuitable { disk: self.disk.device.clone(), fault: "lacks a partition of its table" };
+        let missing = || Error::Unsuitable { disk: self.disk.device.clone(), reason: "lacks a partition of its table" };
         device.map(|device| self.paths.at(device)).ok_or_else(missing)
     }
 }

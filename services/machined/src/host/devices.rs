@@ -53,20 +53,20 @@ pub(crate) struct Conflicts(Vec<String>);
 
 /// Checks the classes against the machine's devices and addresses. `old` is `None` for a first configuration.
 pub(crate) async fn review(machine: &Machine, old: Option<&Config>, new: &Config) -> Result<Vec<String>, Conflicts> {
-    let former_rivals = old.map(competing_classes).unwrap_or_default();
-    let rivals = competing_classes(new);
+    let competing_before = old.map(competing_classes).unwrap_or_default();
+    let competing = competing_classes(new);
     let old = old.map(|old| &old.machine.devices).filter(|old| old.enabled);
     let new = &new.machine.devices;
     let classes = &new.settings.classes;
     let is_changed = |class: &&Class| old.is_none_or(|old| !old.settings.classes.contains(class));
     let changed: Vec<&Class> = classes.iter().filter(is_changed).collect();
-    if !new.enabled || (changed.is_empty() && rivals.is_empty()) {
+    if !new.enabled || (changed.is_empty() && competing.is_empty()) {
         return Ok(Vec::new());
     }
     let root = host_root(&machine.paths, Some(new));
     let mut found = tokio::task::spawn_blocking(move || device_inventory::scan(&root)).await.unwrap_or_default();
     found.retain(|device| device.kind != Kind::Bridge);
-    let mut notes = review_cards(former_rivals, rivals, &found)?;
+    let mut notes = review_nics(competing_before, competing, &found)?;
     notes.extend(conflicts(classes, &changed, &found));
     // A scan sees neither MIG instances nor the virtual functions that this change is about to make.
     let adds_functions = !new.sriov.is_empty() && old.is_none_or(|old| old.sriov != new.sriov);
@@ -82,9 +82,9 @@ pub(crate) async fn review(machine: &Machine, old: Option<&Config>, new: &Config
 fn conflicts(classes: &[Class], changed: &[&Class], found: &[Device]) -> Vec<String> {
     let mut shared: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for device in found {
-        let rivals: Vec<&Class> = classes.iter().filter(|c| c.selector.matches(device).unwrap_or(false)).collect();
-        if rivals.len() > 1 && rivals.iter().any(|class| changed.contains(class)) {
-            let names: Vec<&str> = rivals.iter().map(|class| class.name.as_str()).collect();
+        let competing: Vec<&Class> = classes.iter().filter(|c| c.selector.matches(device).unwrap_or(false)).collect();
+        if competing.len() > 1 && competing.iter().any(|class| changed.contains(class)) {
+            let names: Vec<&str> = competing.iter().map(|class| class.name.as_str()).collect();
             shared.entry(names.join(" and ")).or_default().push(&device.name);
         }
     }
@@ -120,16 +120,16 @@ fn pooled(class: &Class, own: IpAddr) -> Option<String> {
 /// already selected that NIC, there is only a note, so that other changes remain possible.
 ///
 /// The network cannot leave such NICs out by itself, since one of them may be the only way to reach the machine.
-fn review_cards(before: &[Class], classes: &[Class], found: &[Device]) -> Result<Vec<String>, Conflicts> {
+fn review_nics(before: &[Class], classes: &[Class], found: &[Device]) -> Result<Vec<String>, Conflicts> {
     let added = found.iter().filter(|device| contested(before, device).is_none());
-    let refusals: Vec<String> = added.filter_map(|device| contested(classes, device)).collect();
-    if !refusals.is_empty() {
-        return Err(Conflicts(refusals));
+    let errors: Vec<String> = added.filter_map(|device| contested(classes, device)).collect();
+    if !errors.is_empty() {
+        return Err(Conflicts(errors));
     }
     Ok(found.iter().filter_map(|device| contested(classes, device)).collect())
 }
 
-/// Returns the classes in effect if the machine's network takes all cards, and otherwise none.
+/// Returns the classes in effect if the machine's network takes all NICs, and otherwise none.
 fn competing_classes(config: &Config) -> &[Class] {
     let devices = &config.machine.devices;
     if devices.enabled && config.machine.network.interfaces.is_empty() { &devices.settings.classes } else { &[] }
@@ -168,11 +168,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_change_that_gives_a_card_to_both_pods_and_the_machine_is_refused() {
+    async fn a_change_that_gives_a_nic_to_both_pods_and_the_machine_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         let tree = Tree::new(dir.path()).unwrap();
-        tree.add_card("0000:01:00.0", "eth0", &["vf0"]).unwrap();
-        tree.add_card("0000:02:00.0", "eth1", &[]).unwrap();
+        tree.add_nic("0000:01:00.0", "eth0", &["vf0"]).unwrap();
+        tree.add_nic("0000:02:00.0", "eth1", &[]).unwrap();
         let machine = Machine::new(dir.path().to_owned());
         let class = |selector: &str| format!("devices: {{classes: [{{name: fast, selector: '{selector}'}}]}}");
         let one = config(&class(r#"address == "0000:02:00.0""#));
@@ -181,7 +181,7 @@ mod tests {
         let listed = config(&(class("sriov") + ", network: {interfaces: [{interface: eth0, dhcp: true}]}"));
         let mut off = all.clone();
         off.machine.devices.enabled = false;
-        // The number of cards that are named in the notes or in the refusal.
+        // The number of NICs that are named in the notes or in the refusal.
         for (case, old, new, expected) in [
             ("a first configuration", None, &one, Err(1)),
             ("every card", None, &all, Err(2)),
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_whole_card_that_a_class_selects_is_contested() {
+    fn only_a_whole_nic_that_a_class_selects_is_contested() {
         let interfaces = vec![device_api::Interface::default()];
         let card = Device { name: "pci-1".into(), kind: Kind::Network, interfaces, ..Device::default() };
         for (selector, device, expected) in [

@@ -1,4 +1,4 @@
-//! The patterns with which a configuration selects disks and network cards.
+//! The patterns with which a configuration selects disks and NICs.
 
 /// Matches a pattern in which `*` stands for any text.
 pub(crate) fn matches(pattern: &str, text: &str) -> bool {

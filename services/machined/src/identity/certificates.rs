@@ -80,25 +80,30 @@ pub(crate) fn leaves(config: &Config, credentials: &[Entry]) -> Vec<Certificate>
     credentials.iter().filter_map(read).collect()
 }
 
-pub(crate) fn judge_leaves(leaves: &[Certificate], now: i64) -> (Status, String) {
+pub(crate) fn evaluate_leaves(leaves: &[Certificate], now: i64) -> (Status, String) {
     const ADVICE: &str = "renewal is failing, see `cortenctl logs machined`";
-    match (judge(leaves, now, CERTIFICATE_WARNING, ADVICE), leaves.iter().find(|one| !one.is_of_current_ca)) {
-        ((Status::Ok, _), Some(one)) => (Status::Warning, format!("{} is not from the current CA: {ADVICE}", one.name)),
+    match (
+        evaluate(leaves, now, CERTIFICATE_WARNING, ADVICE),
+        leaves.iter().find(|certificate| !certificate.is_of_current_ca),
+    ) {
+        ((Status::Ok, _), Some(certificate)) => {
+            (Status::Warning, format!("{} is not from the current CA: {ADVICE}", certificate.name))
+        }
         (verdict, _) => verdict,
     }
 }
 
-pub(crate) fn judge_authorities(authorities: &[Certificate], now: i64) -> (Status, String) {
-    let has_expired = authorities.iter().any(|one| one.info.not_after <= now);
+pub(crate) fn evaluate_authorities(authorities: &[Certificate], now: i64) -> (Status, String) {
+    let has_expired = authorities.iter().any(|certificate| certificate.info.not_after <= now);
     let advice = if has_expired { "run `cortenctl renew-ca`" } else { "replace it with `cortenctl rotate-ca`" };
-    judge(authorities, now, AUTHORITY_WARNING, advice)
+    evaluate(authorities, now, AUTHORITY_WARNING, advice)
 }
 
-fn judge(all: &[Certificate], now: i64, warning: i64, advice: &str) -> (Status, String) {
-    if let Some(Certificate { name, info, .. }) = all.iter().find(|one| now < one.info.not_before) {
+fn evaluate(all: &[Certificate], now: i64, warning: i64, advice: &str) -> (Status, String) {
+    if let Some(Certificate { name, info, .. }) = all.iter().find(|certificate| now < certificate.info.not_before) {
         return (Status::Failed, format!("{name} is not valid until {}: check the clock", time(info.not_before)));
     }
-    let Some(Certificate { name, info, .. }) = all.iter().min_by_key(|one| one.info.not_after) else {
+    let Some(Certificate { name, info, .. }) = all.iter().min_by_key(|certificate| certificate.info.not_after) else {
         return (Status::Failed, "none can be read".to_owned());
     };
     let end = time(info.not_after);
@@ -126,7 +131,7 @@ mod tests {
         let files = own_files(&config, keys(&config), &node(), "").unwrap();
         let own = leaves(&config, &files);
         let authorities = authorities(&config);
-        assert!(own.iter().any(|one| one.name.ends_with("kubelet.conf")) && authorities.len() == 3);
+        assert!(own.iter().any(|certificate| certificate.name.ends_with("kubelet.conf")) && authorities.len() == 3);
         for (day, is_due, of_leaves, of_authorities) in [
             (-2, true, Status::Failed, Status::Failed),
             (240, false, Status::Ok, Status::Ok),
@@ -137,12 +142,12 @@ mod tests {
             (3651, true, Status::Failed, Status::Failed),
         ] {
             let now = pki::now() + day * DAY;
-            assert!(own.iter().all(|one| one.is_due(now) == is_due), "day {day}");
-            let found = (judge_leaves(&own, now).0, judge_authorities(&authorities, now).0);
+            assert!(own.iter().all(|certificate| certificate.is_due(now) == is_due), "day {day}");
+            let found = (evaluate_leaves(&own, now).0, evaluate_authorities(&authorities, now).0);
             assert_eq!(found, (of_leaves, of_authorities), "day {day}");
         }
         let inherited = leaves(&configuration(), &files);
-        assert!(inherited.iter().all(|one| one.is_due(pki::now())));
-        assert!(judge_leaves(&inherited, pki::now()).1.contains("is not from the current CA"));
+        assert!(inherited.iter().all(|certificate| certificate.is_due(pki::now())));
+        assert!(evaluate_leaves(&inherited, pki::now()).1.contains("is not from the current CA"));
     }
 }

@@ -95,7 +95,7 @@ pub(crate) type PerIdentity<T> = Vec<(Identity, T)>;
 
 /// Builds the certificate templates of a node. Joining uses the same templates, so a node cannot request more.
 pub(crate) fn node_requests(hostname: &str, addresses: &[IpAddr], extra_names: &[String]) -> PerIdentity<IssueRequest> {
-    identities().map(|one| (one, one.request(hostname, addresses, extra_names))).collect()
+    identities().map(|identity| (identity, identity.request(hostname, addresses, extra_names))).collect()
 }
 
 impl Identity {

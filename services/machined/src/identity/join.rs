@@ -59,9 +59,9 @@ pub(crate) async fn certificates(machine: &Machine, config: &Config, node: &Node
     let now = pki::now();
     let valid = stored.filter(|all| every(all, |info| info.not_after > now));
     if let Some(all) = valid {
-        let is_of_current_ca = |(identity, one): &(Identity, Issued)| {
+        let is_of_current_ca = |(identity, issued_pair): &(Identity, Issued)| {
             let (current, trusted) = identity.authorities(config);
-            current == trusted || pki::is_issued_by(&one.cert_pem, current)
+            current == trusted || pki::is_issued_by(&issued_pair.cert_pem, current)
         };
         let has = |name: &str| all.iter().any(|(identity, _)| identity.name == name);
         let is_enough = has("watch-proxy") && (has("gateway-proxy") || !config.cluster.gateway_enabled);
@@ -141,16 +141,16 @@ async fn request_certificates(
             None if identity.is_optional() => continue,
             granted => granted.ok_or(JoinError::Missing(identity.name))?,
         };
-        let one = Issued { cert_pem, key_pem: key.private_pem().to_owned() };
-        let info = one.checked()?;
+        let issued_pair = Issued { cert_pem, key_pem: key.private_pem().to_owned() };
+        let info = issued_pair.checked()?;
         let now = pki::now();
         if now < info.not_before {
             return Err(JoinError::Clock { now: time(now), from: time(info.not_before) });
         }
-        if !pki::is_issued_by(&one.cert_pem, &identity.authorities(config).1) {
+        if !pki::is_issued_by(&issued_pair.cert_pem, &identity.authorities(config).1) {
             return Err(JoinError::Untrusted(identity.name));
         }
-        issued.push((identity, one));
+        issued.push((identity, issued_pair));
     }
     // One job writes all files, so that a cancelled renewal cannot leave keys beside the wrong certificates.
     let config = config.clone();
@@ -256,14 +256,22 @@ fn machine_key(paths: &Paths) -> Result<KeyPair, JoinError> {
 }
 
 fn every(all: &PerIdentity<Issued>, test: impl Fn(&CertInfo) -> bool) -> bool {
-    all.iter().all(|(_, one)| CertInfo::from_pem(&one.cert_pem).is_ok_and(|info| test(&info)))
+    all.iter().all(|(_, issued_pair)| CertInfo::from_pem(&issued_pair.cert_pem).is_ok_and(|info| test(&info)))
 }
 
 #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
 fn save(paths: &Paths, config: &Config, issued: &PerIdentity<Issued>) -> Result<(), files::FileError> {
-    for (identity, one) in issued {
-        files::replace(&file(paths, identity.name, "key"), one.key_pem.as_bytes(), WriteOptions::PRIVATE.durable())?;
-        files::replace(&file(paths, identity.name, "crt"), one.cert_pem.as_bytes(), WriteOptions::PUBLIC.durable())?;
+    for (identity, issued_pair) in issued {
+        files::replace(
+            &file(paths, identity.name, "key"),
+            issued_pair.key_pem.as_bytes(),
+            WriteOptions::PRIVATE.durable(),
+        )?;
+        files::replace(
+            &file(paths, identity.name, "crt"),
+            issued_pair.cert_pem.as_bytes(),
+            WriteOptions::PUBLIC.durable(),
+        )?;
     }
     let authorities = format!("{}{}", config.machine.ca_cert, config.cluster.ca_cert);
     files::replace(&file(paths, "ca", "crt"), authorities.as_bytes(), WriteOptions::PUBLIC.durable())
@@ -279,20 +287,21 @@ pub(crate) async fn stored(paths: &Paths, config: &Config, node: &Node) -> Optio
 fn load(paths: &Paths, config: &Config, node: &Node) -> Option<PerIdentity<Issued>> {
     let stored = |identity: Identity, wanted: &IssueRequest| {
         let read = |kind: &str| std::fs::read_to_string(file(paths, identity.name, kind)).ok();
-        let one = Issued { cert_pem: read("crt")?, key_pem: read("key")? };
-        let info = one.checked().ok()?;
+        let issued_pair = Issued { cert_pem: read("crt")?, key_pem: read("key")? };
+        let info = issued_pair.checked().ok()?;
         let fits = info.common_name == wanted.common_name && wanted.ips.iter().all(|ip| info.ips.contains(ip));
-        (fits && pki::is_issued_by(&one.cert_pem, &identity.authorities(config).1)).then_some(one)
+        (fits && pki::is_issued_by(&issued_pair.cert_pem, &identity.authorities(config).1)).then_some(issued_pair)
     };
     let wanted = node_requests(&node.hostname, &node.addresses, &[]);
     let found = wanted.into_iter().map(|(identity, wanted)| (identity, stored(identity, &wanted)));
-    let found = found.filter(|(identity, one)| !identity.is_optional() || one.as_ref().is_some_and(is_unexpired));
-    found.map(|(identity, one)| Some((identity, one?))).collect()
+    let found = found
+        .filter(|(identity, issued_pair)| !identity.is_optional() || issued_pair.as_ref().is_some_and(is_unexpired));
+    found.map(|(identity, issued_pair)| Some((identity, issued_pair?))).collect()
 }
 
 /// Returns true if a certificate still holds. An optional one that renewals have left out must not spoil the others.
-fn is_unexpired(one: &Issued) -> bool {
-    CertInfo::from_pem(&one.cert_pem).is_ok_and(|info| info.not_after > pki::now())
+fn is_unexpired(issued_pair: &Issued) -> bool {
+    CertInfo::from_pem(&issued_pair.cert_pem).is_ok_and(|info| info.not_after > pki::now())
 }
 
 fn file(paths: &Paths, name: &str, kind: &str) -> PathBuf {

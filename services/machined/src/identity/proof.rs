@@ -48,10 +48,10 @@ mod tests {
         sign(&mut request, &key).unwrap();
         assert_eq!(signer(&request), Some(pki::csr_key_fingerprint(&bare).unwrap()));
         let forgeries: [fn(&mut JoinRequest); 4] = [
-            |it| it.hostname.push('0'),
-            |it| it.addresses.push("10.0.0.9".into()),
-            |it| _ = it.csrs.insert("kubelet".into(), "foreign".into()),
-            |it| _ = it.csrs.insert("kube-proxy".into(), "foreign".into()),
+            |request| request.hostname.push('0'),
+            |request| request.addresses.push("10.0.0.9".into()),
+            |request| _ = request.csrs.insert("kubelet".into(), "foreign".into()),
+            |request| _ = request.csrs.insert("kube-proxy".into(), "foreign".into()),
         ];
         for forge in forgeries {
             let mut forged = request.clone();

@@ -20,7 +20,7 @@ use tokio_stream::StreamExt as _;
 use crate::host::blocking::STATE_READS;
 use crate::identity::credentials::OWN_API;
 use crate::identity::join;
-use crate::identity::standing::Standing;
+use crate::identity::lifecycle::Lifecycle;
 use crate::machine::{Machine, Paths};
 
 const LABEL: &str = "corten.dev/node-certificates";
@@ -129,7 +129,7 @@ async fn follow(machine: &Machine, name: &str) -> Result<(), client::Error> {
     let is_taken = !record.tenure.is_vacant() && !record.tenure.is_held_by(&own);
     // The name is left alone if it is a worker's, so that a mistyped host name does not revoke that worker.
     if lease(&api, &join::lease_name(name)).await?.is_some()
-        || (is_taken && matches!(Standing::get(&api, name).await, Ok(Standing::Sleeping)))
+        || (is_taken && matches!(Lifecycle::get(&api, name).await, Ok(Lifecycle::Sleeping)))
     {
         return Ok(());
     }

@@ -137,7 +137,9 @@ mod tests {
         fuzzing::check(2000, &[seed.into_inner().unwrap()], |bytes| {
             file.write_all_at(bytes, 0).unwrap();
             file.set_len(bytes.len() as u64).unwrap();
-            Archive::index(Arc::clone(&file)).and_then(|it| it.json::<serde_json::Value>("index.json")).is_ok()
+            Archive::index(Arc::clone(&file))
+                .and_then(|archive| archive.json::<serde_json::Value>("index.json"))
+                .is_ok()
         });
     }
 }

@@ -56,7 +56,7 @@ pub(crate) enum ImportError {
     #[error("the transfer failed: {}", .0.message())]
     Transfer(#[from] Box<Status>),
     #[error("it needs {} of free space", disk_layout::format_size(*.0))]
-    NoRoom(u64),
+    NoSpace(u64),
     #[error("not an image archive: {0}")]
     Format(String),
     #[error("{0:?} is not a name that a pod can use")]
@@ -183,7 +183,7 @@ async fn exclusively<T: Send + 'static>(
 ) -> Result<T, ImportError> {
     let machine = machine.clone();
     let task = tokio::spawn(task::isolated(async move {
-        let _turn = machine.images.changes.lock().await;
+        let _guard = machine.images.changes.lock().await;
         change.await
     }));
     task.await.map_err(io::Error::from)?

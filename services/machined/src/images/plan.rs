@@ -73,7 +73,8 @@ pub(super) fn plan(archive: &mut Archive, fallback: &str) -> Result<Plan, Import
         !image.references.is_empty()
     });
     foreign.retain(|name, _| !taken.iter().any(|names| names.contains(name)));
-    let refused: Vec<String> = foreign.into_iter().map(|(name, platforms)| refusal(&name, platforms)).collect();
+    let refused: Vec<String> =
+        foreign.into_iter().map(|(name, platforms)| cannot_run_message(&name, platforms)).collect();
     if !images.is_empty() {
         return Ok(Plan { images, refused });
     }
@@ -123,7 +124,7 @@ fn made_name(target: &Descriptor, fallback: &str) -> Result<Reference, ImportErr
 }
 
 /// Explains why the image of this name cannot run, given the platforms that the archive has for it.
-fn refusal(name: &str, platforms: BTreeSet<String>) -> String {
+fn cannot_run_message(name: &str, platforms: BTreeSet<String>) -> String {
     let own = arch::NATIVE.oci;
     match Vec::from_iter(platforms).join(", ").as_str() {
         "" => format!("{name} cannot run: the archive has no container image under that name"),

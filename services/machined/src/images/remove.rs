@@ -18,8 +18,8 @@ pub(crate) async fn remove(machine: &Arc<Machine>, reference: &str) -> Result<Im
 async fn whole(machine: Arc<Machine>, reference: String) -> Result<Image, ImportError> {
     let mut store = Store::connect(&machine.paths.containerd());
     let image = store.find(&reference).await?.ok_or_else(|| ImportError::NotFound(reference.clone()))?;
-    let of_system = shipped::names(&machine).await?;
-    if names(&image).any(|name| of_system.contains(name)) {
+    let shipped_names = shipped::names(&machine).await?;
+    if names(&image).any(|name| shipped_names.contains(name)) {
         return Err(ImportError::Shipped(reference));
     }
     let removed = |name| CatalogEntry { version: catalog::next_version(&machine, name), ..CatalogEntry::default() };
@@ -35,9 +35,10 @@ async fn whole(machine: Arc<Machine>, reference: String) -> Result<Image, Import
 /// lock `Images::changes`.
 pub(super) async fn name(machine: &Machine, name: &str) -> Result<(), ImportError> {
     let mut store = Store::connect(&machine.paths.containerd());
-    let of_system = shipped::names(machine).await?;
-    let is_needed = |other: &String| other != name && (of_system.contains(other) || catalog::is_kept(machine, other));
-    if of_system.contains(name) {
+    let shipped_names = shipped::names(machine).await?;
+    let is_needed =
+        |other: &String| other != name && (shipped_names.contains(other) || catalog::is_kept(machine, other));
+    if shipped_names.contains(name) {
         return Ok(());
     }
     match store.find(name).await? {

@@ -80,7 +80,7 @@ async fn subscribe(machine: &Arc<Machine>, host: &str) -> Result<(), Failure> {
 
 /// Adopts all entries of `theirs` that are newer than this machine's. Returns a message for each failure.
 async fn converge(machine: &Arc<Machine>, client: &mut Client, theirs: &Entries) -> Vec<String> {
-    let _turn = machine.images.replicating.lock().await;
+    let _guard = machine.images.replicating.lock().await;
     // Wait for uploads in progress, since cortenctl may be sending the same images to this machine.
     machine.images.uploads.closed().await;
     let mut problems = Vec::new();
@@ -133,7 +133,7 @@ async fn fetch(
     let needed = entries.values().map(|entry| entry.size_bytes).max().unwrap_or_default().saturating_mul(SPACE_FACTOR);
     let disk = blocking::statvfs(machine.paths.at(SPOOL)).await?;
     if disk.blocks_available() * disk.fragment_size() < needed {
-        return Err(ImportError::NoRoom(needed));
+        return Err(ImportError::NoSpace(needed));
     }
     let chunks = client.image_export(ImageExportRequest { digest }).await.map_err(Box::new)?.into_inner();
     let file = super::spool(machine, chunks.map_ok(|data| data.bytes)).await?;

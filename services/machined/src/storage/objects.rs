@@ -40,7 +40,7 @@ pub(super) async fn list_volumes(api: &Client) -> Result<Vec<LocalVolume>, Error
 
 /// The objects that decide an operation on one claim.
 #[derive(Debug, Default)]
-pub(super) struct Situation {
+pub(super) struct ClaimState {
     pub(super) claim: Option<Value>,
     /// The PersistentVolume that the claim names.
     pub(super) persistent_volume: Option<Value>,
@@ -51,28 +51,28 @@ pub(super) struct Situation {
     pub(super) pods: Vec<Value>,
 }
 
-impl Situation {
+impl ClaimState {
     pub(super) async fn observe(api: &Client, name: &Claim) -> Result<Self, Error> {
-        let every = ListParams::default();
+        let all_objects = ListParams::default();
         let claim = find(api, PERSISTENTVOLUMECLAIMS, Some(&name.namespace), &name.name).await?;
         let persistent_volume = match claim.as_ref().and_then(|claim| claim["spec"]["volumeName"].as_str()) {
             None | Some("") => None,
             Some(volume) => find(api, PERSISTENTVOLUMES, None, volume).await?,
         };
-        let mut pods = api.list(PODS, Some(&name.namespace), &every).await?.items;
+        let mut pods = api.list(PODS, Some(&name.namespace), &all_objects).await?.items;
         pods.retain(|pod| uses(pod, &name.name));
-        Ok(Situation {
+        Ok(ClaimState {
             claim,
             persistent_volume,
             volumes: list_volumes(api).await?,
-            nodes: api.list(NODES, None, &every).await?.items,
-            classes: api.list(STORAGE_CLASSES, None, &every).await?.items,
+            nodes: api.list(NODES, None, &all_objects).await?.items,
+            classes: api.list(STORAGE_CLASSES, None, &all_objects).await?.items,
             pods,
         })
     }
 
     pub(super) fn is_ready(&self, node: &str) -> bool {
-        self.nodes.iter().any(|it| it["metadata"]["name"] == node && is_ready(it))
+        self.nodes.iter().any(|object| object["metadata"]["name"] == node && is_ready(object))
     }
 
     /// Returns the LocalVolume behind the claim's PersistentVolume.
@@ -102,7 +102,9 @@ pub(super) fn handle(persistent_volume: &Value) -> Option<&str> {
 }
 
 pub(super) fn is_ready(node: &Value) -> bool {
-    items(node, &["status", "conditions"]).iter().any(|it| it["type"] == "Ready" && it["status"] == "True")
+    items(node, &["status", "conditions"])
+        .iter()
+        .any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
 }
 
 /// Returns true if a pod uses the claim, by name or as a generic ephemeral volume.

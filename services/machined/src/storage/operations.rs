@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout};
 use volume_backup::Repository;
 
 use super::Error;
-use super::objects::{self, Claim, LOCAL_VOLUMES, Situation};
+use super::objects::{self, Claim, ClaimState, LOCAL_VOLUMES};
 use super::plan::{self, Restore, Stage, Start};
 
 /// The timeout for a few requests to the API server.
@@ -26,51 +26,56 @@ pub(crate) struct Operation {
     pub(crate) api: Client,
     pub(crate) claim: Claim,
     /// Receives the progress messages.
-    pub(crate) say: Box<dyn Fn(String) + Send + Sync>,
+    pub(crate) report_progress: Box<dyn Fn(String) + Send + Sync>,
 }
 
 impl Operation {
     pub(crate) async fn back_up(&self) -> Result<String, Error> {
-        let seen = self.observe().await?;
-        let name = &plan::back_up(&seen)?.metadata.name;
+        let state = self.observe().await?;
+        let name = &plan::back_up(&state)?.metadata.name;
         let patch = Patch::Merge(json!({"spec": {"backupRequest": jiff::Timestamp::now().to_string()}}));
-        let patched = in_time(self.api.patch(LOCAL_VOLUMES, None, name, None, &patch)).await?;
+        let patched = with_timeout(self.api.patch(LOCAL_VOLUMES, None, name, None, &patch)).await?;
         let generation = serde_json::from_value::<LocalVolume>(patched)?.metadata.generation;
         self.wait(|| async { plan::backup_stage(&self.volume(name).await?, generation) }).await
     }
 
     pub(crate) async fn move_to(&self, node: &str) -> Result<String, Error> {
         let start = plan::move_to(&self.observe().await?, node)?;
-        self.carry_out(start, None).await
+        self.execute(start, None).await
     }
 
-    pub(crate) async fn restore(&self, repository: &Repository, wish: &Restore) -> Result<String, Error> {
-        let about = repository.about(&wish.backup).await?;
-        let start = plan::restore(&self.observe().await?, &self.claim, wish, &about)?;
+    pub(crate) async fn restore(&self, repository: &Repository, request: &Restore) -> Result<String, Error> {
+        let about = repository.about(&request.backup).await?;
+        let start = plan::restore(&self.observe().await?, &self.claim, request, &about)?;
         let is_replacement = matches!(start, Start::CreateVolume(_));
-        let outcome = self.carry_out(start, Some(&wish.backup)).await?;
+        let outcome = self.execute(start, Some(&request.backup)).await?;
         let kept = "; unless the old volume is lost, it stays as released until you delete its LocalVolume";
         Ok(if is_replacement { outcome + kept } else { outcome })
     }
 
     /// Makes the write that starts a restore or a move, and waits for the result.
-    async fn carry_out(&self, start: Start, backup: Option<&BackupId>) -> Result<String, Error> {
+    async fn execute(&self, start: Start, backup: Option<&BackupId>) -> Result<String, Error> {
         let Self { api, claim: Claim { namespace, name }, .. } = self;
         let claim = match start {
             Start::Resume(volume) => return self.replace(&volume).await,
             Start::CreateVolume(volume) => {
-                let created = in_time(api.create(LOCAL_VOLUMES, None, &volume)).await?;
+                let created = with_timeout(api.create(LOCAL_VOLUMES, None, &volume)).await?;
                 let volume = str_at(&created, &["metadata", "name"]);
-                (self.say)(format!("`kubectl delete localvolume {volume}` aborts this while it is under way"));
+                (self.report_progress)(format!(
+                    "`kubectl delete localvolume {volume}` aborts this while it is under way"
+                ));
                 return self.replace(volume).await;
             }
             Start::CreateClaim(claim) => {
-                let claim = in_time(api.create(PERSISTENTVOLUMECLAIMS, Some(namespace), &claim)).await?;
-                (self.say)(format!("created the claim; scheduled backups need its label {BACKUP_LABEL}=true"));
+                let claim = with_timeout(api.create(PERSISTENTVOLUMECLAIMS, Some(namespace), &claim)).await?;
+                (self.report_progress)(format!(
+                    "created the claim; scheduled backups need its label {BACKUP_LABEL}=true"
+                ));
                 claim
             }
             Start::PatchClaim(patch) => {
-                in_time(api.patch(PERSISTENTVOLUMECLAIMS, Some(namespace), name, None, &Patch::Merge(patch))).await?
+                with_timeout(api.patch(PERSISTENTVOLUMECLAIMS, Some(namespace), name, None, &Patch::Merge(patch)))
+                    .await?
             }
         };
         let has_node = claim["metadata"]["annotations"][SELECTED_NODE].is_string();
@@ -98,10 +103,12 @@ impl Operation {
         };
         let outcome = self.wait(stage).await;
         match outcome {
-            Ok(_) => self.delete_stranded_pods(&in_time(self.volume(name)).await?.spec.node_name).await?,
+            Ok(_) => self.delete_stranded_pods(&with_timeout(self.volume(name)).await?.spec.node_name).await?,
             Err(Error::NoRoom(_)) => {
-                in_time(async { gone(self.api.delete(LOCAL_VOLUMES, None, name, &DeleteParams::default()).await) })
-                    .await?;
+                with_timeout(async {
+                    ignore_already_deleted(self.api.delete(LOCAL_VOLUMES, None, name, &DeleteParams::default()).await)
+                })
+                .await?;
             }
             Err(_) => {}
         }
@@ -110,23 +117,26 @@ impl Operation {
 
     /// Deletes the pods that use the claim but are bound to another node than `node`, which has the volume now.
     async fn delete_stranded_pods(&self, node: &str) -> Result<(), Error> {
-        let seen = self.observe().await?;
-        for plan::StrandedPod { pod, is_node_gone } in plan::stranded(&seen, node) {
+        let state = self.observe().await?;
+        for plan::StrandedPod { pod, is_node_gone } in plan::stranded(&state, node) {
             let name = str_at(pod, &["metadata", "name"]);
             let params = DeleteParams {
                 uid: Some(str_at(pod, &["metadata", "uid"]).to_owned()),
                 grace_period_seconds: is_node_gone.then_some(0),
                 ..DeleteParams::default()
             };
-            in_time(async { gone(self.api.delete(PODS, Some(&self.claim.namespace), name, &params).await) }).await?;
+            with_timeout(async {
+                ignore_already_deleted(self.api.delete(PODS, Some(&self.claim.namespace), name, &params).await)
+            })
+            .await?;
             let from = str_at(pod, &["spec", "nodeName"]);
-            (self.say)(format!("deleted pod {name} on {from}, so that its controller makes a new one"));
+            (self.report_progress)(format!("deleted pod {name} on {from}, so that its controller makes a new one"));
         }
         Ok(())
     }
 
-    async fn observe(&self) -> Result<Situation, Error> {
-        in_time(Situation::observe(&self.api, &self.claim)).await
+    async fn observe(&self) -> Result<ClaimState, Error> {
+        with_timeout(ClaimState::observe(&self.api, &self.claim)).await
     }
 
     async fn volume(&self, name: &str) -> Result<LocalVolume, Error> {
@@ -138,17 +148,17 @@ impl Operation {
     async fn wait<F: Future<Output = Result<Stage, Error>>>(&self, stage: impl Fn() -> F) -> Result<String, Error> {
         let deadline = Instant::now() + WORK_TIMEOUT;
         let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
-        let mut said = String::new();
+        let mut last_reported = String::new();
         while Instant::now() < deadline {
-            let line = match in_time(stage()).await {
+            let line = match with_timeout(stage()).await {
                 Ok(Stage::Done(line)) => return Ok(line),
                 Ok(Stage::Waiting(line)) => line,
                 Err(error @ (Error::Api(_) | Error::Timeout(_))) => error.to_string(),
                 Err(error) => return Err(error),
             };
-            if line != said {
-                (self.say)(line.clone());
-                said = line;
+            if line != last_reported {
+                (self.report_progress)(line.clone());
+                last_reported = line;
             }
             tokio::time::sleep(backoff.next_delay()).await;
         }
@@ -156,12 +166,12 @@ impl Operation {
     }
 }
 
-pub(super) async fn in_time<T, E: Into<Error>>(requests: impl Future<Output = Result<T, E>>) -> Result<T, Error> {
+pub(super) async fn with_timeout<T, E: Into<Error>>(requests: impl Future<Output = Result<T, E>>) -> Result<T, Error> {
     timeout(STEP_TIMEOUT, requests).await.map_err(|_| Error::Timeout("the API server"))?.map_err(Into::into)
 }
 
 /// Treats a deletion as successful if somebody else has deleted or replaced the object first.
-fn gone<T>(deletion: Result<T, client::Error>) -> Result<(), client::Error> {
+fn ignore_already_deleted<T>(deletion: Result<T, client::Error>) -> Result<(), client::Error> {
     match deletion {
         Err(error) if !error.is_not_found() && !error.is_conflict() => Err(error),
         _ => Ok(()),

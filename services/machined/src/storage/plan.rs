@@ -14,7 +14,7 @@ use storage_api::{
 use volume_backup::About;
 
 use super::Error;
-use super::objects::{Claim, LOCAL_VOLUMES, Situation};
+use super::objects::{Claim, ClaimState, LOCAL_VOLUMES};
 
 /// The parameters of a restore. The node and the StorageClass are optional.
 #[derive(Debug)]
@@ -43,75 +43,76 @@ pub(super) enum Stage {
 }
 
 /// Returns the volume of which to request a backup.
-pub(super) fn back_up(seen: &Situation) -> Result<&LocalVolume, Error> {
+pub(super) fn back_up(state: &ClaimState) -> Result<&LocalVolume, Error> {
     // A move makes a backup request of its own, which must not be overwritten.
-    if let Some(other) = replacement(seen, claim(seen)?) {
+    if let Some(other) = replacement(state, claim(state)?) {
         return Err(Error::UnderWay(other.metadata.name.clone()));
     }
-    let volume = seen.bound().ok_or(Error::NotLocal)?;
+    let volume = state.bound().ok_or(Error::NotLocal)?;
     if volume.format() == Format::Directory {
         return Err(Error::Directory);
     }
-    if volume.is_lost() || !seen.is_ready(&volume.spec.node_name) {
+    if volume.is_lost() || !state.is_ready(&volume.spec.node_name) {
         return Err(Error::Unreachable(volume.spec.node_name.clone()));
     }
     Ok(volume)
 }
 
-pub(super) fn move_to(seen: &Situation, node: &str) -> Result<Start, Error> {
-    let current = replacement(seen, claim(seen)?).or(seen.bound());
+pub(super) fn move_to(state: &ClaimState, node: &str) -> Result<Start, Error> {
+    let current = replacement(state, claim(state)?).or(state.bound());
     if let Some(there) = current.filter(|volume| volume.spec.node_name == node && !volume.is_lost()) {
         return Ok(Start::Resume(there.metadata.name.clone()));
     }
-    replace(seen, back_up(seen)?, node, None, 0)
+    replace(state, back_up(state)?, node, None, 0)
 }
 
-pub(super) fn restore(seen: &Situation, name: &Claim, wish: &Restore, about: &About) -> Result<Start, Error> {
-    if wish.backup.namespace != name.namespace {
-        return Err(Error::OtherNamespace(wish.backup.namespace.clone()));
+pub(super) fn restore(state: &ClaimState, name: &Claim, request: &Restore, about: &About) -> Result<Start, Error> {
+    if request.backup.namespace != name.namespace {
+        return Err(Error::OtherNamespace(request.backup.namespace.clone()));
     }
-    if let Some(node) = wish.node.as_ref().filter(|node| !seen.is_ready(node)) {
+    if let Some(node) = request.node.as_ref().filter(|node| !state.is_ready(node)) {
         return Err(Error::NodeNotReady(node.clone()));
     }
-    if seen.claim.is_none() {
-        return new_claim(seen, name, wish, about).map(Start::CreateClaim);
+    if state.claim.is_none() {
+        return new_claim(state, name, request, about).map(Start::CreateClaim);
     }
-    let claim = claim(seen)?;
+    let claim = claim(state)?;
     let class = str_at(claim, &["spec", "storageClassName"]);
-    if wish.class.as_ref().is_some_and(|wanted| wanted != class) {
+    if request.class.as_ref().is_some_and(|wanted| wanted != class) {
         return Err(Error::OtherClass(class.to_owned()));
     }
     if claim["spec"]["volumeMode"].as_str().unwrap_or("Filesystem") != about.format.volume_mode() {
         return Err(Error::OtherMode(about.format.volume_mode()));
     }
     if str_at(claim, &["spec", "volumeName"]).is_empty() {
-        return claim_patch(seen, claim, wish, about).map(Start::PatchClaim);
+        return claim_patch(state, claim, request, about).map(Start::PatchClaim);
     }
-    let source = Some(Source::Backup(wish.backup.clone()));
-    if let Some(other) = replacement(seen, claim) {
-        let is_same = other.spec.source == source && wish.node.as_ref().is_none_or(|it| *it == other.spec.node_name);
+    let source = Some(Source::Backup(request.backup.clone()));
+    if let Some(other) = replacement(state, claim) {
+        let is_same =
+            other.spec.source == source && request.node.as_ref().is_none_or(|node| *node == other.spec.node_name);
         let name = other.metadata.name.clone();
         return if is_same { Ok(Start::Resume(name)) } else { Err(Error::UnderWay(name)) };
     }
-    let old = seen.bound().ok_or(Error::NotLocal)?;
-    let node = wish.node.as_ref().unwrap_or(&old.spec.node_name);
-    if !seen.is_ready(node) {
+    let old = state.bound().ok_or(Error::NotLocal)?;
+    let node = request.node.as_ref().unwrap_or(&old.spec.node_name);
+    if !state.is_ready(node) {
         return Err(Error::NeedsNode(node.clone()));
     }
-    replace(seen, old, node, source, about.bytes)
+    replace(state, old, node, source, about.bytes)
 }
 
 /// Returns the claim, unless it is missing or being deleted.
-fn claim(seen: &Situation) -> Result<&Value, Error> {
-    let claim = seen.claim.as_ref().ok_or(Error::NoClaim)?;
+fn claim(state: &ClaimState) -> Result<&Value, Error> {
+    let claim = state.claim.as_ref().ok_or(Error::NoClaim)?;
     if claim["metadata"]["deletionTimestamp"].is_null() { Ok(claim) } else { Err(Error::ClaimDeleted) }
 }
 
 /// Finds the volume that is replacing the claim's. It is also matched by the claim's UID, because the claim briefly has
 /// no PersistentVolume during the switch.
-fn replacement<'a>(seen: &'a Situation, claim: &Value) -> Option<&'a LocalVolume> {
-    let bound = seen.bound().map(|volume| &volume.metadata.name);
-    seen.volumes.iter().filter(|volume| !volume.metadata.is_terminating()).find(|volume| {
+fn replacement<'a>(state: &'a ClaimState, claim: &Value) -> Option<&'a LocalVolume> {
+    let bound = state.bound().map(|volume| &volume.metadata.name);
+    state.volumes.iter().filter(|volume| !volume.metadata.is_terminating()).find(|volume| {
         let is_for_claim = claim["metadata"]["uid"] == volume.spec.claim_ref.uid.as_str();
         volume.spec.replaces.as_ref().is_some_and(|old| is_for_claim || Some(old) == bound)
     })
@@ -119,16 +120,16 @@ fn replacement<'a>(seen: &'a Situation, claim: &Value) -> Option<&'a LocalVolume
 
 /// Builds the LocalVolume that replaces `old` on `node`. Without a `source`, it gets a last backup of `old`.
 fn replace(
-    seen: &Situation,
+    state: &ClaimState,
     old: &LocalVolume,
     node: &str,
     source: Option<Source>,
     bytes: u64,
 ) -> Result<Start, Error> {
-    if !seen.is_ready(node) {
+    if !state.is_ready(node) {
         return Err(Error::NodeNotReady(node.to_owned()));
     }
-    if let Some(pod) = seen.pods.iter().find(|pod| !old.is_lost() && is_running(pod) && seen.is_ready(node_of(pod))) {
+    if let Some(pod) = state.pods.iter().find(|pod| !old.is_lost() && is_running(pod) && state.is_ready(node_of(pod))) {
         return Err(Error::InUse { pod: str_at(pod, &["metadata", "name"]).to_owned(), node: node_of(pod).to_owned() });
     }
     let spec = Spec {
@@ -140,7 +141,7 @@ fn replace(
         replaces: Some(old.metadata.name.clone()),
         ..Spec::default()
     };
-    let prefix = str_at(claim(seen)?, &["spec", "volumeName"]);
+    let prefix = str_at(claim(state)?, &["spec", "volumeName"]);
     Ok(Start::CreateVolume(json!({
         "apiVersion": LOCAL_VOLUMES.api_version(),
         "kind": LOCAL_VOLUMES.kind,
@@ -149,23 +150,23 @@ fn replace(
     })))
 }
 
-fn new_claim(seen: &Situation, name: &Claim, wish: &Restore, about: &About) -> Result<Value, Error> {
+fn new_claim(state: &ClaimState, name: &Claim, request: &Restore, about: &About) -> Result<Value, Error> {
     Ok(json!({
         "apiVersion": "v1",
         "kind": "PersistentVolumeClaim",
-        "metadata": {"namespace": name.namespace, "name": name.name, "annotations": annotations(wish)},
+        "metadata": {"namespace": name.namespace, "name": name.name, "annotations": annotations(request)},
         "spec": {
             "accessModes": ["ReadWriteOnce"],
-            "storageClassName": own_class(seen, wish.class.as_deref())?,
+            "storageClassName": own_class(state, request.class.as_deref())?,
             "volumeMode": about.format.volume_mode(),
             "resources": {"requests": {"storage": quantity(about.bytes)}},
         },
     }))
 }
 
-fn claim_patch(seen: &Situation, claim: &Value, wish: &Restore, about: &About) -> Result<Value, Error> {
-    own_class(seen, claim["spec"]["storageClassName"].as_str())?;
-    if provisioned(&seen.volumes, claim).is_some_and(|volume| !holds(volume, &wish.backup)) {
+fn claim_patch(state: &ClaimState, claim: &Value, request: &Restore, about: &About) -> Result<Value, Error> {
+    own_class(state, claim["spec"]["storageClassName"].as_str())?;
+    if provisioned(&state.volumes, claim).is_some_and(|volume| !holds(volume, &request.backup)) {
         return Err(Error::OtherContent);
     }
     let requested = Quantity::parse(str_at(claim, &["spec", "resources", "requests", "storage"]));
@@ -173,21 +174,23 @@ fn claim_patch(seen: &Situation, claim: &Value, wish: &Restore, about: &About) -
     if about.format.size_for(requested).is_ok_and(|bytes| bytes < about.bytes) {
         return Err(Error::TooSmall(quantity(about.bytes)));
     }
-    Ok(json!({"metadata": {"resourceVersion": claim["metadata"]["resourceVersion"], "annotations": annotations(wish)}}))
+    Ok(
+        json!({"metadata": {"resourceVersion": claim["metadata"]["resourceVersion"], "annotations": annotations(request)}}),
+    )
 }
 
 /// Returns the name of the given or the default StorageClass, provided that it makes image volumes of `local-storage`.
 /// Any other class would ignore the backup, and provide an empty volume.
-fn own_class<'a>(seen: &'a Situation, name: Option<&'a str>) -> Result<&'a str, Error> {
-    let name = name.or(newest_class(seen.classes.iter().filter(|class| is_default_class(class)))).unwrap_or_default();
+fn own_class<'a>(state: &'a ClaimState, name: Option<&'a str>) -> Result<&'a str, Error> {
+    let name = name.or(newest_class(state.classes.iter().filter(|class| is_default_class(class)))).unwrap_or_default();
     let has_images = |class: &Value| class["provisioner"] == DRIVER && class["parameters"]["type"] != "directory";
-    let is_own = seen.classes.iter().any(|class| class["metadata"]["name"] == name && has_images(class));
+    let is_own = state.classes.iter().any(|class| class["metadata"]["name"] == name && has_images(class));
     if is_own { Ok(name) } else { Err(Error::ForeignClass(name.to_owned())) }
 }
 
-fn annotations(wish: &Restore) -> Value {
-    let node = wish.node.iter().map(|node| (SELECTED_NODE, node.clone()));
-    node.chain([(RESTORE_ANNOTATION, wish.backup.to_string())]).collect()
+fn annotations(request: &Restore) -> Value {
+    let node = request.node.iter().map(|node| (SELECTED_NODE, node.clone()));
+    node.chain([(RESTORE_ANNOTATION, request.backup.to_string())]).collect()
 }
 
 fn quantity(bytes: u64) -> String {
@@ -210,7 +213,8 @@ fn node_of(pod: &Value) -> &str {
 
 fn is_running(pod: &Value) -> bool {
     let init_containers = items(pod, &["status", "initContainerStatuses"]);
-    pod["status"]["phase"] == "Running" || init_containers.iter().any(|it| it["state"]["running"].is_object())
+    pod["status"]["phase"] == "Running"
+        || init_containers.iter().any(|container| container["state"]["running"].is_object())
 }
 
 /// A pod that is bound to another node than its volume.
@@ -221,10 +225,10 @@ pub(super) struct StrandedPod<'a> {
 }
 
 /// Lists the pods that can never get the volume, now that it is on `node`.
-pub(super) fn stranded<'a>(seen: &'a Situation, node: &str) -> Vec<StrandedPod<'a>> {
+pub(super) fn stranded<'a>(state: &'a ClaimState, node: &str) -> Vec<StrandedPod<'a>> {
     let is_finished = |pod: &Value| matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
-    let elsewhere = seen.pods.iter().filter(|pod| !["", node].contains(&node_of(pod)) && !is_finished(pod));
-    elsewhere.map(|pod| StrandedPod { pod, is_node_gone: !seen.is_ready(node_of(pod)) }).collect()
+    let elsewhere = state.pods.iter().filter(|pod| !["", node].contains(&node_of(pod)) && !is_finished(pod));
+    elsewhere.map(|pod| StrandedPod { pod, is_node_gone: !state.is_ready(node_of(pod)) }).collect()
 }
 
 /// Returns the progress of the backup that was requested in `generation` of the volume. A backup for a later request

@@ -30,9 +30,9 @@ fn scan(paths: &Paths) -> VolumesResponse {
     let mut found = VolumesResponse::default();
     let user_volumes = names(&paths.at("/var/mnt"), &mut found.failures);
     for disk in std::iter::once(DATA.to_owned()).chain(user_volumes) {
-        let folder = paths.at(storage_api::directory(&disk)).join(Kind::Volume.plural());
-        for name in names(&folder, &mut found.failures) {
-            let file = folder.join(&name).join(RECORD_FILE);
+        let directory = paths.at(storage_api::directory(&disk)).join(Kind::Volume.plural());
+        for name in names(&directory, &mut found.failures) {
+            let file = directory.join(&name).join(RECORD_FILE);
             match std::fs::read(&file).and_then(|bytes| Ok(serde_json::from_slice::<Record>(&bytes)?)) {
                 Ok(record) if record.id == name => found.volumes.push(row(record, &disk)),
                 Err(error) if !is_absent(&error) => found.failures.push(format!("{}: {error}", file.display())),
@@ -45,12 +45,12 @@ fn scan(paths: &Paths) -> VolumesResponse {
 }
 
 /// Lists a directory in order. A missing one is empty, and any other error is added to `failures`.
-fn names(folder: &Path, failures: &mut Vec<String>) -> Vec<String> {
+fn names(directory: &Path, failures: &mut Vec<String>) -> Vec<String> {
     let name = |entry: io::Result<std::fs::DirEntry>| Ok(entry?.file_name().to_string_lossy().into_owned());
-    let listed = std::fs::read_dir(folder).and_then(|entries| entries.map(name).collect::<io::Result<Vec<_>>>());
+    let listed = std::fs::read_dir(directory).and_then(|entries| entries.map(name).collect::<io::Result<Vec<_>>>());
     let mut names = listed.unwrap_or_else(|error| {
         if !is_absent(&error) {
-            failures.push(format!("{}: {error}", folder.display()));
+            failures.push(format!("{}: {error}", directory.display()));
         }
         Vec::new()
     });

@@ -8,13 +8,13 @@ use storage_api::{BackupStatus, ClaimRef, LocalVolume};
 
 use super::Error;
 use super::objects::{handle, is_ready, list_volumes};
-use super::operations::in_time;
+use super::operations::with_timeout;
 
 pub(crate) async fn list(api: &Client) -> Result<Vec<Volume>, Error> {
-    let every = ListParams::default();
-    let volumes = in_time(list_volumes(api)).await?;
-    let nodes = in_time(api.list(NODES, None, &every)).await?.items;
-    let persistent_volumes = in_time(api.list(PERSISTENTVOLUMES, None, &every)).await?.items;
+    let all_objects = ListParams::default();
+    let volumes = with_timeout(list_volumes(api)).await?;
+    let nodes = with_timeout(api.list(NODES, None, &all_objects)).await?.items;
+    let persistent_volumes = with_timeout(api.list(PERSISTENTVOLUMES, None, &all_objects)).await?.items;
     let row = |volume: &LocalVolume| Volume {
         name: volume.metadata.name.clone(),
         node: volume.spec.node_name.clone(),
@@ -42,7 +42,10 @@ pub(super) fn base(claim: &ClaimRef, backup: &BackupStatus) -> Volume {
 pub(super) fn state(volume: &LocalVolume, all: &[LocalVolume], nodes: &[Value], persistent: &[Value]) -> &'static str {
     let name = volume.metadata.name.as_str();
     let node = nodes.iter().find(|node| node["metadata"]["name"] == volume.spec.node_name.as_str());
-    let phase = persistent.iter().find(|it| handle(it) == Some(name)).and_then(|it| it["status"]["phase"].as_str());
+    let phase = persistent
+        .iter()
+        .find(|object| handle(object) == Some(name))
+        .and_then(|object| object["status"]["phase"].as_str());
     match node {
         None => "node gone",
         Some(node) if !is_ready(node) => "node down",

@@ -64,7 +64,8 @@ async fn has_other_node(api: &Client, name: &str, are_tolerant: bool) -> Result<
     let mut params = ListParams { limit: 16, ..ListParams::default() };
     loop {
         let page = api.list(NODES, None, &params).await?;
-        let is_found = page.items.iter().any(|it| it["metadata"]["name"] != name && could_take_pods(it, are_tolerant));
+        let is_found =
+            page.items.iter().any(|node| node["metadata"]["name"] != name && could_take_pods(node, are_tolerant));
         if is_found || page.continue_token.is_empty() {
             return Ok(is_found);
         }
@@ -107,9 +108,9 @@ async fn evict(api: &Client, node: &str, uids: &[Value]) -> Result<Vec<String>, 
         });
         let mut state = "is terminating".to_owned();
         if metadata["deletionTimestamp"].is_null()
-            && let Err(refusal) = api.create_sub(PODS, Some(namespace), name, "eviction", &eviction).await
+            && let Err(error) = api.create_sub(PODS, Some(namespace), name, "eviction", &eviction).await
         {
-            state = format!("stays: {refusal}");
+            state = format!("stays: {error}");
         }
         blockers.push(format!("pod {namespace}/{name} {state}"));
     }
@@ -181,10 +182,10 @@ mod tests {
     #[tokio::test]
     async fn a_pod_from_another_drain_is_evicted_when_the_budget_allows() {
         let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
-        let (ca, folder) = (pki::Ca::generate("ca").unwrap(), tempfile::tempdir().unwrap());
+        let (ca, directory) = (pki::Ca::generate("ca").unwrap(), tempfile::tempdir().unwrap());
         let write = |name: &str, text: &str| {
-            std::fs::write(folder.path().join(name), text).unwrap();
-            folder.path().join(name)
+            std::fs::write(directory.path().join(name), text).unwrap();
+            directory.path().join(name)
         };
         let (ips, usage) = (vec!["127.0.0.1".parse().unwrap()], pki::Usage::Server);
         let own = ca.issue(pki::IssueRequest { ips, usage, valid_for_days: 1, ..Default::default() }).unwrap();

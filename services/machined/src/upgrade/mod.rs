@@ -164,17 +164,24 @@ impl<'a> Upgrade<'a> {
         Ok(image)
     }
 
-    /// Makes the next boot a trial of the spare slot. `excused` names the health checks that are failing already.
+    /// Makes the next boot a trial of the spare slot. `known_failures` names the health checks that are failing already.
     ///
     /// # Errors
     /// Those of [`slots::arm`], or the record cannot be written.
-    pub(crate) async fn arm(&self, image: &Image, length: Duration, excused: Vec<String>) -> Result<(), Error> {
+    pub(crate) async fn arm(&self, image: &Image, length: Duration, known_failures: Vec<String>) -> Result<(), Error> {
         let slot = self.spare;
         let version = image.release.version.clone();
         self.machine.console_info(&format!("upgrade: the next boot tries version {version} in slot {}", slot.name()));
         let boot_id = boot_id(self.machine);
-        let attempt =
-            Attempt { slot, version, boot_id, excused, reason: String::new(), outcome: Outcome::Open, loader: None };
+        let attempt = Attempt {
+            slot,
+            version,
+            boot_id,
+            known_failures,
+            reason: String::new(),
+            outcome: Outcome::Open,
+            loader: None,
+        };
         let release = self.release.clone();
         // Recorded first, so that no trial goes without its record.
         Record::update(&self.machine.paths, move |record| {

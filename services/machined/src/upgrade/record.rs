@@ -39,7 +39,8 @@ pub(crate) struct Attempt {
     /// The boot in which the trial was armed.
     pub(crate) boot_id: String,
     /// The health checks that failed before the upgrade, and so say nothing about the new system.
-    pub(crate) excused: Vec<String>,
+    #[serde(rename = "excused")]
+    pub(crate) known_failures: Vec<String>,
     /// The last thing that kept the trial from passing.
     pub(crate) reason: String,
     pub(crate) outcome: Outcome,
@@ -132,7 +133,15 @@ mod tests {
         let version = "2".to_owned();
         let boot_id = "first".to_owned();
         let reason = reason.to_owned();
-        Attempt { slot: Slot::B, version, boot_id, excused: Vec::new(), reason, outcome: Outcome::Open, loader: None }
+        Attempt {
+            slot: Slot::B,
+            version,
+            boot_id,
+            known_failures: Vec::new(),
+            reason,
+            outcome: Outcome::Open,
+            loader: None,
+        }
     }
 
     #[test]

@@ -60,7 +60,7 @@ async fn feed(machine: &Machine, hardware: &mut Option<Watchdog>) -> Infallible 
     }
 }
 
-/// Records the reason why the machine is not yet a member of its cluster. After that, [`judge`] knows better.
+/// Records the reason why the machine is not yet a member of its cluster. After that, [`evaluate`] knows better.
 async fn note_phases(machine: &Machine) -> Infallible {
     let mut phases = machine.phase.subscribe();
     loop {
@@ -82,7 +82,9 @@ async fn reboot_after(machine: &Machine, length: Duration) -> Infallible {
     let (_, state) = tokio::time::timeout(INTERVAL, upgrade::state(machine)).await.unwrap_or_default();
     machine.console_warn(&format!("upgrade: rebooting after {} s; {state}", length.as_secs()));
     // The watchdog keeps running after its handle is dropped.
-    if let Err(error) = Watchdog::arm(&machine.paths.at(SOFTWARE_WATCHDOG)).and_then(|it| it.set_timeout(SHUTDOWN)) {
+    if let Err(error) =
+        Watchdog::arm(&machine.paths.at(SOFTWARE_WATCHDOG)).and_then(|watchdog| watchdog.set_timeout(SHUTDOWN))
+    {
         tracing::warn!("{error}");
     }
     if let Err(error) = machine.init.call(Request::Reboot).await {
@@ -94,7 +96,7 @@ async fn reboot_after(machine: &Machine, length: Duration) -> Infallible {
 /// Passes the trial once the machine is healthy. In the boot after a trial, records and reports its outcome.
 ///
 /// `check` takes the keys of the health checks that failed before the upgrade, and describes the other failures.
-pub(crate) async fn judge<F: Future<Output = Vec<String>>>(machine: Arc<Machine>, check: impl Fn(Vec<String>) -> F) {
+pub(crate) async fn evaluate<F: Future<Output = Vec<String>>>(machine: Arc<Machine>, check: impl Fn(Vec<String>) -> F) {
     let attempt = Record::latest(&machine.paths).await.attempt;
     if *machine.trial.borrow() == TrialBoot::None {
         let settled = match attempt.and_then(|attempt| leftover(&attempt, &upgrade::boot_id(&machine))) {
@@ -110,10 +112,10 @@ pub(crate) async fn judge<F: Future<Output = Vec<String>>>(machine: Arc<Machine>
         };
         return settled.unwrap_or_else(|error| machine.console_warn(&format!("upgrade: {error}")));
     }
-    let excused = attempt.map(|attempt| attempt.excused).unwrap_or_default();
+    let known_failures = attempt.map(|attempt| attempt.known_failures).unwrap_or_default();
     let mut healthy = 0;
     let loader = loop {
-        let blockers = check(excused.clone()).await;
+        let blockers = check(known_failures.clone()).await;
         healthy = if blockers.is_empty() { healthy + 1 } else { 0 };
         // Services that stop for a shutdown are not the reason for it.
         if machine.paths.at(init_api::ENDING).exists() {
@@ -192,12 +194,12 @@ mod tests {
             (Outcome::Open, "later", Some(Leftover::Ended)),
             (Outcome::Passed, "later", None),
         ] {
-            let (version, excused, reason) = Default::default();
+            let (version, known_failures, reason) = Default::default();
             let attempt = Attempt {
                 slot: slots::Slot::B,
                 version,
                 boot_id: "armed".into(),
-                excused,
+                known_failures,
                 reason,
                 outcome,
                 loader: None,

@@ -54,7 +54,7 @@ impl Guard {
         let peer = request.extensions().get::<Peer>().cloned();
         let admission = peer.as_ref().and_then(|peer| admit(&self.api, peer));
         let call = Arc::new(Call { api: self.api, rule, peer, _admission: admission });
-        if call.person().is_some() {
+        if call.user().is_some() {
             // The user's credentials may have been revoked while this machine was off, so wait until it has caught up.
             let mut revocation_sync = call.api.machine.revocation_sync.subscribe();
             let _ = revocation_sync.wait_for(|state| *state != RevocationSync::CatchingUp).await;
@@ -129,7 +129,7 @@ impl Call {
     }
 
     /// Returns the caller's name if revocations apply to the call. A machine may have the same name as a person.
-    fn person(&self) -> Option<&str> {
+    fn user(&self) -> Option<&str> {
         let identity = self.identity().filter(|_| self.rule.who != Callers::Anyone)?;
         is_in(identity, machine_api::ROLES).then_some(identity.common_name.as_str())
     }
@@ -151,7 +151,7 @@ impl Call {
         if self.machine().is_some_and(|machine| tenure::is_revoked(&self.api.machine.tenures.borrow(), machine)) {
             return Err(Status::unauthenticated("the certificates of this machine are revoked"));
         }
-        match self.person().filter(|name| self.api.machine.revoked.borrow().contains(*name)) {
+        match self.user().filter(|name| self.api.machine.revoked.borrow().contains(*name)) {
             Some(name) => Err(Status::unauthenticated(format!("the credentials of {name:?} are revoked"))),
             None => Ok(()),
         }
@@ -160,7 +160,7 @@ impl Call {
     /// Refuses people who may be revoked, except the administrators, who have to repair the control plane.
     fn require_caught_up(&self) -> Result<(), Status> {
         let is_admin = self.identity().is_some_and(|identity| is_in(identity, &[machine_api::ADMIN]));
-        if self.person().is_some() && !is_admin && self.api.machine.revocation_sync.borrow().is_stale() {
+        if self.user().is_some() && !is_admin && self.api.machine.revocation_sync.borrow().is_stale() {
             return Err(Status::unavailable(
                 "this machine admits only administrators until it has learned the revocations from the control plane",
             ));
@@ -222,7 +222,7 @@ impl Call {
 
     /// Ends a response with an error as soon as the caller is revoked.
     fn guard_response(self: Arc<Self>, body: Body) -> Body {
-        if self.person().is_none() && self.machine().is_none() {
+        if self.user().is_none() && self.machine().is_none() {
             return body;
         }
         let mut client_certificates = self.api.machine.revoked.subscribe();
@@ -233,11 +233,11 @@ impl Call {
                 tokio::select! { _ = client_certificates.changed() => {}, _ = machines.changed() => {} }
             }
         };
-        let refusal = async move {
+        let error_trailers = async move {
             let mut trailers = http::HeaderMap::new();
             Some(self.require_unrevoked().err()?.add_header(&mut trailers).map(|()| trailers))
         };
-        Body::new(StreamBody::new(BodyStream::new(body).take_until(revoked)).with_trailers(refusal))
+        Body::new(StreamBody::new(BodyStream::new(body).take_until(revoked)).with_trailers(error_trailers))
     }
 }
 

@@ -7,7 +7,7 @@
 //! registers, so deleting the Node frees the name. Only an administrator may do that, because the Node carries the
 //! taints and the cordon that confine its machine. The machine's certificates stay valid until [`tenure`] revokes them.
 //!
-//! A worker that the autoscaler has powered off has neither a Node nor a Lease. Its Machine object (see [`Standing`])
+//! A worker that the autoscaler has powered off has neither a Node nor a Lease. Its Machine object (see [`Lifecycle`])
 //! then keeps the name reserved for the key that held it.
 
 mod leave;
@@ -31,8 +31,8 @@ use super::connection::Peer;
 use super::{Running, api_client, api_status};
 use crate::identity::credentials::{self, Authorities, node_requests};
 use crate::identity::join::lease_name;
+use crate::identity::lifecycle::Lifecycle;
 use crate::identity::node_metadata::NodeMetadata;
-use crate::identity::standing::Standing;
 use crate::identity::tenure::{self, Record};
 use crate::identity::{proof, tokens};
 use crate::machine::Machine;
@@ -61,8 +61,8 @@ pub(super) async fn call(
     let certificate = certificate(peer, &request);
     let has_machines = running.config.cluster.machines_enabled;
     let is_proven = has_machines && is_signed_by_holder(machine, &request);
-    let is_stranger = certificate.is_none() && !is_proven;
-    if is_stranger && !machine_config::is_token(&request.token) {
+    let needs_token = certificate.is_none() && !is_proven;
+    if needs_token && !machine_config::is_token(&request.token) {
         (if request.token.is_empty() { Token::Missing } else { Token::Rejected }).require()?;
     }
     if machine.membership.state.borrow().inactive_reason().is_some() {
@@ -80,7 +80,7 @@ pub(super) async fn call(
         tracing::debug!("checking a bootstrap token: {error}");
         Status::unavailable("the API server cannot check the token")
     })?;
-    if is_stranger {
+    if needs_token {
         token.require()?;
     }
     peer.pre_auth_limits.lift();
@@ -92,7 +92,11 @@ pub(super) async fn call(
         nodes: nodes(&api, name, &requester.addresses).await.map_err(api_status)?,
         holder: lease.as_ref().and_then(holder),
         tenure: recorded.tenure.clone(),
-        standing: if has_machines { Standing::get(&api, name).await.map_err(api_status)? } else { Standing::Ordinary },
+        lifecycle: if has_machines {
+            Lifecycle::get(&api, name).await.map_err(api_status)?
+        } else {
+            Lifecycle::Ordinary
+        },
         ..reserved(running)
     };
     let grant = plan::decide(&requester, &in_use, Timestamp::now()).inspect_err(|rejection| {
@@ -122,7 +126,8 @@ fn certificate(peer: &Peer, request: &JoinRequest) -> Option<Certificate> {
 /// Returns true if the request is signed by the key that holds its name. This uses only the cache, so that
 /// unauthenticated clients cause no load on the API server. `plan` checks the stored record later.
 fn is_signed_by_holder(machine: &Machine, request: &JoinRequest) -> bool {
-    let holds = |key: String| machine.tenures.borrow().get(&request.hostname).is_some_and(|it| it.is_held_by(&key));
+    let holds =
+        |key: String| machine.tenures.borrow().get(&request.hostname).is_some_and(|tenure| tenure.is_held_by(&key));
     proof::signer(request).is_some_and(holds)
 }
 

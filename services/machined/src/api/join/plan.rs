@@ -9,7 +9,7 @@ use jiff::Timestamp;
 use node_services::tenure::Tenure;
 use tonic::{Code, Status};
 
-use crate::identity::standing::Standing;
+use crate::identity::lifecycle::Lifecycle;
 
 /// Time for which a name stays reserved between issuing certificates and Node registration.
 pub(super) const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -74,7 +74,7 @@ pub(super) struct InUse {
     /// The latest holder of the requested name.
     pub(super) holder: Option<Holder>,
     pub(super) tenure: Tenure,
-    pub(super) standing: Standing,
+    pub(super) lifecycle: Lifecycle,
 }
 
 /// A Node of the cluster.
@@ -157,11 +157,11 @@ pub(super) fn decide(requester: &Requester, in_use: &InUse, now: Timestamp) -> R
     let certificate = requester.certificate.filter(|own| !tenure.revokes(&requester.key, own.issued_at));
     let node = in_use.nodes.iter().find(|node| node.name == requester.name);
     let holder = in_use.holder.as_ref().filter(|holder| holder.holds(node, now) && !tenure.has_revoked(&holder.key));
-    let is_erased = |holder: &Holder| matches!(in_use.standing, Standing::Installed(at) if holder.since < at);
+    let is_erased = |holder: &Holder| matches!(in_use.lifecycle, Lifecycle::Installed(at) if holder.since < at);
     let holder = holder.filter(|holder| node.is_some() || !is_erased(holder));
     let is_holder = holder.is_some_and(|holder| holder.key == requester.key);
     let latest = certificate.filter(|own| holder.is_none_or(|holder| holder.since.as_second() < own.issued_at));
-    let is_sleeping = in_use.standing == Standing::Sleeping && !tenure.is_vacant();
+    let is_sleeping = in_use.lifecycle == Lifecycle::Sleeping && !tenure.is_vacant();
     let wakes = is_sleeping && requester.is_proven && tenure.is_held_by(&requester.key);
     let renews = wakes || if is_holder { certificate.is_some() } else { latest.is_some_and(|own| own.names_machine) };
     // Authenticate first, because every later rejection reveals something about the cluster.
@@ -251,7 +251,7 @@ fn check_addresses(requester: &Requester, in_use: &InUse) -> Result<(), Rejectio
 
 /// Checks that no Node other than `own` lists the name or address.
 fn check_unused(address: &str, own: &str, in_use: &InUse) -> Result<(), Rejection> {
-    let has_it = |node: &&Node| node.name != own && node.addresses.iter().any(|one| one == address);
+    let has_it = |node: &&Node| node.name != own && node.addresses.iter().any(|listed| listed == address);
     match in_use.nodes.iter().find(has_it) {
         Some(node) => Err(Rejection::AddressInUse { address: address.to_owned(), node: node.name.clone() }),
         None => Ok(()),
@@ -420,14 +420,14 @@ mod tests {
 
     #[test]
     fn a_sleeper_keeps_its_name_and_needs_only_its_key() {
-        use Standing::{Installed, Ordinary, Sleeping};
-        let ask = |standing, key: &str, is_proven, token, tenure: &Tenure| {
-            let in_use = InUse { standing, holder: None, tenure: tenure.clone(), ..in_use() };
+        use Lifecycle::{Installed, Ordinary, Sleeping};
+        let ask = |lifecycle, key: &str, is_proven, token, tenure: &Tenure| {
+            let in_use = InUse { lifecycle, holder: None, tenure: tenure.clone(), ..in_use() };
             decide(&Requester { key: key.into(), is_proven, token, ..requester("w3") }, &in_use, now())
         };
         let mut tenure = Tenure::default();
         tenure.hand_to("old", 0);
-        for (standing, key, is_proven, token, expected) in [
+        for (lifecycle, key, is_proven, token, expected) in [
             (Sleeping, "old", true, Token::Rejected, Ok(Grant::Return)),
             (Sleeping, "old", false, Token::Missing, Err(Rejection::TokenMissing)),
             (Sleeping, "new", true, Token::Missing, Err(Rejection::TokenMissing)),
@@ -437,7 +437,7 @@ mod tests {
             (Installed(now()), "old", true, Token::Missing, Err(Rejection::TokenMissing)),
             (Installed(now()), "new", true, Token::Valid, Ok(Grant::Joining)),
         ] {
-            assert_eq!(ask(standing, key, is_proven, token, &tenure), expected, "{standing:?} {key} {token:?}");
+            assert_eq!(ask(lifecycle, key, is_proven, token, &tenure), expected, "{lifecycle:?} {key} {token:?}");
         }
         tenure.vacate(0);
         assert_eq!(ask(Sleeping, "old", true, Token::Valid, &tenure), Err(Rejection::Revoked));
@@ -456,7 +456,7 @@ mod tests {
         };
         assert_eq!(decide(&requester("w3"), &since(60), now()), Err(Rejection::NameReserved("w3".into())));
         assert_eq!(decide(&requester("w3"), &since(3601), now()), Ok(Grant::Joining));
-        let installed = |ago| InUse { standing: Standing::Installed(now()), ..since(ago) };
+        let installed = |ago| InUse { lifecycle: Lifecycle::Installed(now()), ..since(ago) };
         assert_eq!(decide(&requester("w3"), &installed(60), now()), Ok(Grant::Joining), "the holder was erased");
         assert_eq!(decide(&requester("w3"), &installed(0), now()), Err(Rejection::NameReserved("w3".into())));
         let again = Requester { key: "first".into(), ..requester("w3") };

@@ -6,7 +6,7 @@ use daemon::Failure;
 use http::Uri;
 use sha2::{Digest as _, Sha256};
 
-use crate::config::Checked;
+use crate::config::ValidConfig;
 use crate::host::web;
 use crate::machine::Paths;
 
@@ -15,7 +15,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Makes one attempt. A `sha256` takes the place of the server's certificate, so that it also works with a private CA
 /// and before the clock is set.
-pub(super) async fn fetch(paths: &Paths, url: &Uri, sha256: Option<&str>) -> Result<Checked, Failure> {
+pub(super) async fn fetch(paths: &Paths, url: &Uri, sha256: Option<&str>) -> Result<ValidConfig, Failure> {
     let download = async {
         let chunks = web::get(paths, url, sha256.is_none()).await?;
         Ok::<_, Failure>(web::collect(chunks, MAX_BYTES).await?)
@@ -26,7 +26,7 @@ pub(super) async fn fetch(paths: &Paths, url: &Uri, sha256: Option<&str>) -> Res
         return Err(format!("its SHA-256 is {found}, not the one on the kernel command line").into());
     }
     let name = url.path().rsplit('/').find(|name| !name.is_empty()).unwrap_or("config");
-    Ok(Checked::parse(name, str::from_utf8(&bytes)?)?)
+    Ok(ValidConfig::parse(name, str::from_utf8(&bytes)?)?)
 }
 
 #[cfg(test)]
@@ -38,7 +38,7 @@ mod tests {
     use crate::machine::Machine;
 
     /// Fetches from a server that answers after one redirect.
-    async fn fetch_from(status: &str, body: &str, sha256: Option<&str>) -> Result<Checked, Failure> {
+    async fn fetch_from(status: &str, body: &str, sha256: Option<&str>) -> Result<ValidConfig, Failure> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}/m.yaml", listener.local_addr().unwrap()).parse().unwrap();
         let response = format!("HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n{body}", body.len());

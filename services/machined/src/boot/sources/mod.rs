@@ -12,9 +12,9 @@ use std::time::Duration;
 use ::http::Uri;
 use daemon::backoff::Backoff;
 
-use crate::config::{self, Checked, ConfigError};
+use crate::config::{self, ConfigError, ValidConfig};
 use crate::disks;
-use crate::disks::encryption::Fault;
+use crate::disks::encryption::EncryptionError;
 use crate::machine::{Machine, in_namespace};
 use crate::subsystems::network::{Desired, Network};
 use crate::subsystems::{review, time};
@@ -76,7 +76,7 @@ fn seed(datasource: &str) -> Option<&str> {
 }
 
 /// Reads the configuration from the first source that is present. A URL is retried until it yields a valid one.
-pub(crate) async fn find(machine: &Arc<Machine>, id: &str) -> Result<Checked, ConfigError> {
+pub(crate) async fn find(machine: &Arc<Machine>, id: &str) -> Result<ValidConfig, ConfigError> {
     let command_line = if in_namespace() {
         std::env::var("CORTEN_CMDLINE").unwrap_or_default()
     } else {
@@ -90,8 +90,8 @@ pub(crate) async fn find(machine: &Arc<Machine>, id: &str) -> Result<Checked, Co
 pub(crate) async fn adopt_late(
     machine: &Arc<Machine>,
     id: &str,
-    found: Option<Checked>,
-) -> Result<Checked, disks::Error> {
+    found: Option<ValidConfig>,
+) -> Result<ValidConfig, disks::Error> {
     let mut changes = disks::Changes::since(&machine.paths, Vec::new())?;
     let mut last = String::new();
     let attempt = async || {
@@ -116,7 +116,7 @@ pub(crate) async fn adopt_late(
         };
         needs_change = !matches!(
             error,
-            ConfigError::Refused(_) | ConfigError::Disk(disks::Error::Encryption(Fault::KeyServer(..)))
+            ConfigError::Refused(_) | ConfigError::Disk(disks::Error::Encryption(EncryptionError::KeyServer(..)))
         );
         if !matches!(error, ConfigError::None) {
             warn_once(machine, &mut last, error.to_string());
@@ -124,14 +124,14 @@ pub(crate) async fn adopt_late(
     }
 }
 
-async fn first_of(machine: &Arc<Machine>, id: &str, sources: &[Source]) -> Result<Checked, ConfigError> {
+async fn first_of(machine: &Arc<Machine>, id: &str, sources: &[Source]) -> Result<ValidConfig, ConfigError> {
     for source in sources {
         let found = match source {
-            Source::File(path) => Some(Checked::read(path)?),
+            Source::File(path) => Some(ValidConfig::read(path)?),
             Source::Url { url, sha256 } => Some(download(machine, id, url, sha256.as_deref()).await),
             Source::Volume { label, file } => {
                 let found = disks::read_labelled(machine, label, file).await?;
-                found.map(|(name, text)| Checked::parse(&name, &text)).transpose()?
+                found.map(|(name, text)| ValidConfig::parse(&name, &text)).transpose()?
             }
         };
         if let Some(checked) = found {
@@ -142,7 +142,7 @@ async fn first_of(machine: &Arc<Machine>, id: &str, sources: &[Source]) -> Resul
 }
 
 /// Uses DHCP for as long as the download takes.
-async fn download(machine: &Machine, id: &str, url: &Uri, sha256: Option<&str>) -> Checked {
+async fn download(machine: &Machine, id: &str, url: &Uri, sha256: Option<&str>) -> ValidConfig {
     let network = Network::bring_up(machine, Desired::default(), id).await;
     let network = network.inspect_err(|error| machine.console_warn(&format!("network: {error}")));
     let mut backoff = Backoff::default();

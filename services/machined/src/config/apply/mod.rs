@@ -20,12 +20,12 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::CONFIG_WRITES;
-use crate::config::{self, Checked, ConfigError, Publisher, Running};
+use crate::config::{self, ConfigError, Publisher, Running, ValidConfig};
 use crate::host::files::FileError;
 use crate::machine::events::Kind;
 use crate::machine::{Machine, Paths};
-use plan::{Action, Refusal};
-pub(crate) use unjoined::Unjoined;
+use plan::{Action, ModeError};
+pub(crate) use unjoined::UnjoinedApplier;
 
 /// The default length of a trial. It leaves time for a switch to open its port, and for the services to restart at a
 /// new address.
@@ -36,7 +36,7 @@ pub(crate) enum Error {
     #[error(transparent)]
     Invalid(#[from] Problems),
     #[error(transparent)]
-    Refused(#[from] Refusal),
+    Refused(#[from] ModeError),
     #[error("a configuration is on trial for another {0}s: end the trial with apply-config --confirm or --revert")]
     OnTrial(u64),
     #[error("changes are staged, and a patch would put them into effect too: reboot first, or use --mode staged")]
@@ -80,7 +80,7 @@ pub(crate) struct Proposal {
     pub(crate) old: Option<Arc<Config>>,
     /// The unvalidated fields of the old configuration; null if there is none.
     pub(crate) old_tree: Value,
-    pub(crate) new: Checked,
+    pub(crate) new: ValidConfig,
     /// The differences from `old`; empty without that.
     pub(crate) changes: Vec<Change>,
     pub(crate) action: Action,
@@ -90,7 +90,7 @@ pub(crate) struct Proposal {
 
 impl Proposal {
     /// Proposes to apply `new` at once, on a machine that is not a member of a cluster.
-    pub(crate) fn new(old: Option<&Checked>, new: Checked) -> Self {
+    pub(crate) fn new(old: Option<&ValidConfig>, new: ValidConfig) -> Self {
         let mut changes = Vec::new();
         if let Some(old) = old {
             changes = machine_config::changes(&old.document, &new.document);
@@ -147,14 +147,14 @@ pub(crate) struct Applier {
 
 #[derive(Debug)]
 struct State {
-    current: Checked,
+    current: ValidConfig,
     revision: u64,
-    trial: Option<TryMode>,
+    trial: Option<Trial>,
 }
 
 impl State {
     /// Makes `new` the current configuration under a new revision, and returns the previous one.
-    fn replace(&mut self, new: Checked) -> Checked {
+    fn replace(&mut self, new: ValidConfig) -> ValidConfig {
         self.revision = new_revision();
         std::mem::replace(&mut self.current, new)
     }
@@ -166,20 +166,20 @@ fn new_revision() -> u64 {
 
 /// A trial in progress, with the configuration to revert to at its deadline.
 #[derive(Debug)]
-struct TryMode {
-    previous: Checked,
+struct Trial {
+    previous: ValidConfig,
     deadline: Instant,
 }
 
 /// Applies patches to a document, and validates the result.
-pub(crate) fn patched(document: Document, patches: &[ConfigPatch]) -> Result<Checked, Problems> {
-    Checked::new(patches.iter().try_fold(document, |document, patch| document.patch(&patch.name, &patch.text))?)
+pub(crate) fn patched(document: Document, patches: &[ConfigPatch]) -> Result<ValidConfig, Problems> {
+    ValidConfig::new(patches.iter().try_fold(document, |document, patch| document.patch(&patch.name, &patch.text))?)
 }
 
 impl Applier {
     pub(crate) fn new(
         machine: Arc<Machine>,
-        current: Checked,
+        current: ValidConfig,
         publisher: Publisher,
         running: watch::Receiver<Arc<Running>>,
     ) -> Arc<Self> {
@@ -206,7 +206,7 @@ impl Applier {
         &self.publisher
     }
 
-    pub(crate) fn current(&self) -> Checked {
+    pub(crate) fn current(&self) -> ValidConfig {
         self.lock().current.clone()
     }
 
@@ -263,7 +263,7 @@ impl Applier {
                 config::begin_trial(paths, &proposal.new)?;
                 let deadline = Instant::now() + timeout.unwrap_or_default();
                 let mut state = self.lock();
-                state.trial = Some(TryMode { previous: state.replace(proposal.new), deadline });
+                state.trial = Some(Trial { previous: state.replace(proposal.new), deadline });
                 tokio::spawn(task::finite("configuration trial", self.clone().expire(deadline)));
             }
         }
@@ -347,7 +347,7 @@ impl Applier {
     /// Waits for a confirmation that is being written, so that a trial is never both stored and reverted.
     async fn revert_if(
         self: &Arc<Self>,
-        is_due: impl FnOnce(&mut TryMode) -> bool + Send + 'static,
+        is_due: impl FnOnce(&mut Trial) -> bool + Send + 'static,
     ) -> Result<(), Error> {
         let applier = self.clone();
         let revert = move || {

@@ -24,18 +24,18 @@ impl Action {
 }
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Refusal {
+pub(crate) enum ModeError {
     #[error("changing {0} needs a reboot: use --mode reboot or --mode staged")]
     NeedsReboot(String),
     #[error("until the machine has joined, a configuration takes effect at once: omit --mode")]
     NotJoined,
 }
 
-pub(super) fn decide(mode: ApplyMode, changes: &[Change]) -> Result<Action, Refusal> {
+pub(super) fn decide(mode: ApplyMode, changes: &[Change]) -> Result<Action, ModeError> {
     match (mode, fields(changes, Effect::Reboot)) {
         (ApplyMode::Reboot, _) => Ok(Action::Reboot),
         (ApplyMode::Staged, _) | (ApplyMode::Auto, Some(_)) => Ok(Action::Stage),
-        (ApplyMode::NoReboot | ApplyMode::Try, Some(fields)) => Err(Refusal::NeedsReboot(fields)),
+        (ApplyMode::NoReboot | ApplyMode::Try, Some(fields)) => Err(ModeError::NeedsReboot(fields)),
         (ApplyMode::Auto, None) if fields(changes, Effect::Network).is_some() => Ok(Action::Try),
         (ApplyMode::Auto | ApplyMode::NoReboot, None) => Ok(Action::Apply),
         (ApplyMode::Try, None) => Ok(Action::Try),
@@ -66,7 +66,7 @@ mod tests {
         assert_eq!(decisions("machine: {certSANs: [a]}"), live);
         let tried = [Action::Try, Action::Apply, Action::Try, Action::Stage, Action::Reboot].map(Ok);
         assert_eq!(decisions("machine: {certSANs: [a], network: {nameservers: [192.0.2.1]}}"), tried);
-        let refused = || Err(Refusal::NeedsReboot("machine.network.hostname".into()));
+        let refused = || Err(ModeError::NeedsReboot("machine.network.hostname".into()));
         let later = [Ok(Action::Stage), refused(), refused(), Ok(Action::Stage), Ok(Action::Reboot)];
         assert_eq!(decisions("machine: {certSANs: [a], network: {hostname: b}}"), later);
     }

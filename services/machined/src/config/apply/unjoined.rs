@@ -9,17 +9,17 @@ use std::time::Duration;
 
 use machine_api::v1::ApplyMode;
 
-use super::plan::Refusal;
+use super::plan::ModeError;
 use super::{Error, Proposal, Request, fallback, patched};
-use crate::config::{self, CONFIG_WRITES, Checked};
+use crate::config::{self, CONFIG_WRITES, ValidConfig};
 use crate::host::blocking::STATE_READS;
 use crate::identity::join;
 use crate::machine::{Machine, Paths};
 
 #[derive(Debug)]
-pub(crate) struct Unjoined {
+pub(crate) struct UnjoinedApplier {
     /// `None` while the stored configuration is invalid.
-    current: Mutex<Option<Checked>>,
+    current: Mutex<Option<ValidConfig>>,
     /// True once a correction has been committed.
     is_corrected: AtomicBool,
     /// False if no fallback can be pending, which saves each API call a look at the disk.
@@ -28,8 +28,8 @@ pub(crate) struct Unjoined {
     pub(crate) hostname: String,
 }
 
-impl Unjoined {
-    pub(crate) fn new(current: Option<Checked>, hostname: String) -> Self {
+impl UnjoinedApplier {
+    pub(crate) fn new(current: Option<ValidConfig>, hostname: String) -> Self {
         Self {
             current: Mutex::new(current),
             is_corrected: AtomicBool::new(false),
@@ -38,7 +38,7 @@ impl Unjoined {
         }
     }
 
-    pub(crate) fn current(&self) -> Option<Checked> {
+    pub(crate) fn current(&self) -> Option<ValidConfig> {
         self.lock().clone()
     }
 
@@ -48,7 +48,7 @@ impl Unjoined {
     /// The result is invalid, the mode is not immediate, or the stored configuration is needed but unreadable.
     pub(crate) async fn propose(&self, paths: &Paths, request: &Request<'_>) -> Result<Proposal, Error> {
         if !matches!(request.mode, ApplyMode::Auto | ApplyMode::NoReboot) {
-            return Err(Refusal::NotJoined.into());
+            return Err(ModeError::NotJoined.into());
         }
         let new = patched(request.document(paths).await?, request.patches)?;
         Ok(match self.current() {
@@ -97,7 +97,7 @@ impl Unjoined {
         .await;
     }
 
-    fn lock(&self) -> MutexGuard<'_, Option<Checked>> {
+    fn lock(&self) -> MutexGuard<'_, Option<ValidConfig>> {
         self.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

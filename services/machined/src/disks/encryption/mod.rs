@@ -29,7 +29,7 @@ use crate::machine::{Machine, Paths};
 
 const TPM_DEVICE: &str = "/dev/tpmrm0";
 /// The reason why the TPM did not give its key at this boot.
-const TPM_FAULT: &str = "/run/corten/tpm-fault";
+const TPM_ERROR_FILE: &str = "/run/corten/tpm-fault";
 /// The identities of the first volumes that this boot has seen.
 const FIRST_SEEN: &str = "/run/corten/encrypted-volumes";
 /// The first contents of STATE, while it is being formatted.
@@ -39,7 +39,7 @@ const SEED: &str = "/run/corten/new-state";
 const VOLUMES: [(Guid, &str, &str); 2] = [(STATE, "STATE", STATE_MAPPING), (DATA, "DATA", DATA_MAPPING)];
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Fault {
+pub(crate) enum EncryptionError {
     #[error("machine.systemDiskEncryption.tpm is set, but the machine has no TPM 2.0")]
     NoTpm,
     #[error(transparent)]
@@ -83,7 +83,7 @@ pub(super) struct Prepared {
 impl Prepared {
     /// Makes the keys, and proves that the TPM and the key server give them back.
     pub(super) fn new(paths: &Paths, request: Request) -> Result<Prepared, Error> {
-        let new_key = || luks::new_key().map_err(Fault::Random);
+        let new_key = || luks::new_key().map_err(EncryptionError::Random);
         let keys = [new_key()?, new_key()?];
         let Encryption { tpm, key_server, recovery_passphrase } = request.keys;
         let slots = [
@@ -166,7 +166,7 @@ type Opened = ([VolumeKey; 2], &'static str);
 impl Volumes {
     fn find(machine: &Machine) -> Result<Volumes, Error> {
         let paths = &machine.paths;
-        let (disk, mut table) = encrypted_disk(paths).ok_or(Fault::NoDisk)?;
+        let (disk, mut table) = encrypted_disk(paths).ok_or(EncryptionError::NoDisk)?;
         // The kernel does not fall back to the backup table, so a torn primary one has to be rewritten.
         if disk.partitions.is_empty() {
             Writer { paths, disk: &disk, report: &|step| machine.console_info(step) }.adopt(&mut table, false)?;
@@ -177,47 +177,47 @@ impl Volumes {
         Ok(Volumes { partitions, headers })
     }
 
-    fn open(&self, kind: Option<&str>, secret: &Secret, opener: &'static str) -> Result<Opened, Fault> {
+    fn open(&self, kind: Option<&str>, secret: &Secret, opener: &'static str) -> Result<Opened, EncryptionError> {
         let both = || Some([self.headers[0].open(kind, secret)?, self.headers[1].open(kind, secret)?]);
-        Ok((both().ok_or(Fault::WrongKey(opener))?, opener))
+        Ok((both().ok_or(EncryptionError::WrongKey(opener))?, opener))
     }
 
     fn open_with_tokens(&self, paths: &Paths, is_online: bool) -> Result<Opened, Error> {
-        let mut faults = Vec::new();
+        let mut errors = Vec::new();
         if let Some(token) = self.headers[0].token(tpm::TOKEN) {
-            let wrong = Fault::WrongKey("the TPM's key");
-            let is_known_wrong = tpm_fault(paths) == Some(wrong.to_string());
+            let wrong = EncryptionError::WrongKey("the TPM's key");
+            let is_known_wrong = tpm_error(paths) == Some(wrong.to_string());
             let secret = if is_known_wrong { Err(wrong) } else { unseal(paths, token) };
             let is_unsealed = secret.is_ok();
             match secret.and_then(|secret| self.open(Some(tpm::TOKEN), &secret, "the TPM's key")) {
-                Ok(opened) => return Ok(files::remove(&paths.at(TPM_FAULT)).map(|()| opened)?),
-                Err(fault) => faults.push(fault.to_string()),
+                Ok(opened) => return Ok(files::remove(&paths.at(TPM_ERROR_FILE)).map(|()| opened)?),
+                Err(reason) => errors.push(reason.to_string()),
             }
-            files::replace(&paths.at(TPM_FAULT), faults.concat().as_bytes(), WriteOptions::PUBLIC)?;
+            files::replace(&paths.at(TPM_ERROR_FILE), errors.concat().as_bytes(), WriteOptions::PUBLIC)?;
             if is_unsealed {
                 // A thief may have copied the token to his own disk, so that his pods find the secret in this process.
                 super::restart(paths)?;
-                return Err(Fault::NoKey(faults).into());
+                return Err(EncryptionError::NoKey(errors).into());
             }
         }
         if let Some(token) = self.headers[0].token(tang::TOKEN) {
             let secret = recover(token, is_online);
             match secret.and_then(|secret| self.open(Some(tang::TOKEN), &secret, "the key server's key")) {
                 Ok(opened) => return Ok(opened),
-                Err(fault) => faults.push(fault.to_string()),
+                Err(reason) => errors.push(reason.to_string()),
             }
         }
-        Err(Fault::NoKey(faults).into())
+        Err(EncryptionError::NoKey(errors).into())
     }
 
     fn reseal(&self, paths: &Paths, state_key: &VolumeKey) -> Result<(), Error> {
-        self.headers[0].token(tpm::TOKEN).ok_or(Fault::NotSealed)?;
+        self.headers[0].token(tpm::TOKEN).ok_or(EncryptionError::NotSealed)?;
         let token = seal(paths, state_key)?.token.unwrap_or_default();
         for partition in &self.partitions {
             let path = paths.at(&partition.device);
             read_header(paths, partition)?.replace_token(token.clone()).map_err(Error::at(&path))?;
         }
-        Ok(files::remove(&paths.at(TPM_FAULT))?)
+        Ok(files::remove(&paths.at(TPM_ERROR_FILE))?)
     }
 
     /// Returns true if the slots are those that `wanted` asks for.
@@ -235,7 +235,7 @@ impl Volumes {
 fn require_same(paths: &Paths, identity: &str) -> Result<(), Error> {
     match fs::read_to_string(paths.at(FIRST_SEEN)) {
         Ok(first) if first == identity => Ok(()),
-        Ok(_) => Err(Fault::Exchanged.into()),
+        Ok(_) => Err(EncryptionError::Exchanged.into()),
         Err(_) => Ok(files::replace(&paths.at(FIRST_SEEN), identity.as_bytes(), WriteOptions::PUBLIC)?),
     }
 }
@@ -253,7 +253,7 @@ pub(crate) async fn check_unchanged(machine: &Arc<Machine>, wanted: Option<Encry
     exclusively(machine, move |machine| match (wanted, is_open(&machine.paths)) {
         (None, false) => Ok(()),
         (Some(wanted), true) if Volumes::find(machine)?.has(&wanted) => Ok(()),
-        _ => Err(Fault::Changed.into()),
+        _ => Err(EncryptionError::Changed.into()),
     })
     .await
 }
@@ -266,12 +266,12 @@ pub(crate) async fn lock_tpm(machine: &Arc<Machine>) -> Result<(), Error> {
     if !machine.owns_kernel || !machine.paths.at(TPM_DEVICE).exists() {
         return Ok(());
     }
-    exclusively(machine, |machine| Ok(connect(&machine.paths)?.lock().map_err(Fault::Tpm)?)).await
+    exclusively(machine, |machine| Ok(connect(&machine.paths)?.lock().map_err(EncryptionError::Tpm)?)).await
 }
 
 /// Returns the reason why the TPM did not unlock the disk at this boot, if it was asked to.
-pub(crate) fn tpm_fault(paths: &Paths) -> Option<String> {
-    fs::read_to_string(paths.at(TPM_FAULT)).ok()
+pub(crate) fn tpm_error(paths: &Paths) -> Option<String> {
+    fs::read_to_string(paths.at(TPM_ERROR_FILE)).ok()
 }
 
 /// Returns true if the machine's disk is encrypted, be it locked or open.
@@ -304,7 +304,7 @@ pub(crate) fn close_unless_mounted(paths: &Paths) -> Result<(), Error> {
         let device = dm::find(&paths.at("/sys/block"), name);
         if !linux::mount::mounted()?.iter().any(|mount| device.as_deref() == Some(Path::new(&mount.source))) {
             close(paths)?;
-            return Err(Fault::Exchanged.into());
+            return Err(EncryptionError::Exchanged.into());
         }
     }
     Ok(())
@@ -324,7 +324,7 @@ fn encrypted_disk(paths: &Paths) -> Option<(block::Disk, Table)> {
 fn partitions(disk: &block::Disk, table: &Table) -> Result<[block::Partition; 2], Error> {
     let known = block::Disk::read(&disk.sysfs).map(|disk| disk.partitions).unwrap_or_default();
     let find = |kind| known.iter().find(|known| table.find(kind).is_some_and(|p| p.number == known.number)).cloned();
-    let missing = || Error::Unsuitable { disk: disk.device.clone(), fault: "lacks a partition of its table" };
+    let missing = || Error::Unsuitable { disk: disk.device.clone(), reason: "lacks a partition of its table" };
     find(STATE).zip(find(DATA)).map(Into::into).ok_or_else(missing)
 }
 
@@ -364,39 +364,39 @@ fn mount(paths: &Paths) -> Result<(), Error> {
     }
 }
 
-fn connect(paths: &Paths) -> Result<Tpm<File>, Fault> {
+fn connect(paths: &Paths) -> Result<Tpm<File>, EncryptionError> {
     match File::options().read(true).write(true).open(paths.at(TPM_DEVICE)) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Err(Fault::NoTpm),
+        Err(error) if error.kind() == ErrorKind::NotFound => Err(EncryptionError::NoTpm),
         opened => Ok(Tpm(opened.map_err(tpm::Error::Io)?)),
     }
 }
 
-fn seal(paths: &Paths, state_key: &VolumeKey) -> Result<Slot, Fault> {
+fn seal(paths: &Paths, state_key: &VolumeKey) -> Result<Slot, EncryptionError> {
     let secret = tpm::secret_for(state_key);
     let token = json!({"type": tpm::TOKEN, "blob": STANDARD.encode(connect(paths)?.seal(&secret)?)});
     if unseal(paths, &token)? != secret {
-        return Err(Fault::WrongKey("the TPM's key"));
+        return Err(EncryptionError::WrongKey("the TPM's key"));
     }
     Ok(Slot { secret, token: Some(token) })
 }
 
-fn unseal(paths: &Paths, token: &Value) -> Result<Secret, Fault> {
+fn unseal(paths: &Paths, token: &Value) -> Result<Secret, EncryptionError> {
     let blob = token["blob"].as_str().and_then(|text| STANDARD.decode(text).ok());
-    Ok(connect(paths)?.unseal(&blob.ok_or(Fault::WrongKey("the TPM's key"))?)?)
+    Ok(connect(paths)?.unseal(&blob.ok_or(EncryptionError::WrongKey("the TPM's key"))?)?)
 }
 
-fn bind(server: &KeyServer) -> Result<Slot, Fault> {
+fn bind(server: &KeyServer) -> Result<Slot, EncryptionError> {
     let bound = key_server::bind(server);
-    let (secret, token) = bound.map_err(|error| Fault::KeyServer(server.url.clone(), error))?;
+    let (secret, token) = bound.map_err(|error| EncryptionError::KeyServer(server.url.clone(), error))?;
     if recover(&token, true)? != secret {
-        return Err(Fault::WrongKey("the key server's key"));
+        return Err(EncryptionError::WrongKey("the key server's key"));
     }
     Ok(Slot { secret, token: Some(token) })
 }
 
-fn recover(token: &Value, is_online: bool) -> Result<Secret, Fault> {
+fn recover(token: &Value, is_online: bool) -> Result<Secret, EncryptionError> {
     let secret = if is_online { key_server::recover(token) } else { Err(key_server::Error::Offline) };
-    secret.map_err(|error| Fault::KeyServer(token["url"].as_str().unwrap_or_default().to_owned(), error))
+    secret.map_err(|error| EncryptionError::KeyServer(token["url"].as_str().unwrap_or_default().to_owned(), error))
 }
 
 #[cfg(test)]

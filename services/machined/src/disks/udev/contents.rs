@@ -10,7 +10,7 @@ use disk_layout::{Guid, Table};
 use nix::libc::{O_DIRECT, O_NONBLOCK};
 
 use super::Found;
-use super::record::{Facts, encode, plain};
+use super::record::{Facts, encode, sanitize};
 use super::sysfs::{Device, Disk};
 use crate::disks::signature::Ends;
 use crate::machine::Paths;
@@ -134,12 +134,12 @@ fn format(ends: &Ends) -> Facts {
     };
     facts.set("ID_FS_TYPE", kind);
     facts.set("ID_FS_USAGE", usage);
-    for (key, encoded_key, folder, value) in
+    for (key, encoded_key, directory, value) in
         [("ID_FS_UUID", "ID_FS_UUID_ENC", "by-uuid", id), ("ID_FS_LABEL", "ID_FS_LABEL_ENC", "by-label", label)]
     {
-        facts.set(key, &plain(&value));
+        facts.set(key, &sanitize(&value));
         facts.set(encoded_key, &encode(&value));
-        facts.link(folder, &encode(&value));
+        facts.link(directory, &encode(&value));
     }
     facts
 }

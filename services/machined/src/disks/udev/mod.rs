@@ -173,7 +173,8 @@ impl Writes {
                     events => events?,
                 };
                 // An event without a name is an overflow of the queue.
-                let has_event = |name: &str| events.iter().any(|it| it.name.as_ref().is_none_or(|node| node == name));
+                let has_event =
+                    |name: &str| events.iter().any(|event| event.name.as_ref().is_none_or(|node| node == name));
                 let hit = disks.values().filter(|disk| disk.devices().any(|device| has_event(&device.name)));
                 written.extend(hit.map(|disk| disk.whole.name.clone()));
             }
@@ -185,12 +186,13 @@ impl Writes {
 /// Lists the files that an earlier machined has left. Their contents are given as empty, so that [`publish`] rewrites
 /// or removes each.
 fn leftovers(paths: &Paths) -> BTreeMap<String, File> {
-    let names = |folder: &str| {
-        let entries = fs::read_dir(paths.at(folder)).into_iter().flatten().flatten();
-        entries.map(|entry| format!("{folder}/{}", entry.file_name().display())).collect::<Vec<_>>()
+    let names = |directory: &str| {
+        let entries = fs::read_dir(paths.at(directory)).into_iter().flatten().flatten();
+        entries.map(|entry| format!("{directory}/{}", entry.file_name().display())).collect::<Vec<_>>()
     };
-    let links = names("/dev/disk").into_iter().flat_map(|folder| names(&folder));
-    let records = names(record::FOLDER).into_iter().filter(|path| path.starts_with(&format!("{}/b", record::FOLDER)));
+    let links = names("/dev/disk").into_iter().flat_map(|directory| names(&directory));
+    let records =
+        names(record::DIRECTORY).into_iter().filter(|path| path.starts_with(&format!("{}/b", record::DIRECTORY)));
     links.chain(records).map(|path| (path, File::Record(String::new()))).collect()
 }
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use super::Found;
 use super::sysfs::Disk;
 
-pub(super) const FOLDER: &str = "/run/udev/data";
+pub(super) const DIRECTORY: &str = "/run/udev/data";
 
 /// A record with its text, or a symbolic link to a device.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,10 +30,10 @@ impl Facts {
         }
     }
 
-    /// Adds a link, unless `name` cannot be the name of a file. The name must come from [`encode`] or [`plain`].
-    pub(super) fn link(&mut self, folder: &str, name: &str) {
+    /// Adds a link, unless `name` cannot be the name of a file. The name must come from [`encode`] or [`sanitize`].
+    pub(super) fn link(&mut self, directory: &str, name: &str) {
         if !matches!(name, "" | "." | "..") {
-            self.links.push(format!("{folder}/{name}"));
+            self.links.push(format!("{directory}/{name}"));
         }
     }
 }
@@ -52,7 +52,7 @@ pub(super) fn files(disk: &Disk, found: Option<&Found>) -> Vec<(String, File)> {
         let own = found.and_then(|found| found.get(&device.name)).cloned().unwrap_or_default();
         facts.properties.extend(own.properties);
         facts.links.extend(own.links);
-        files.push((format!("{FOLDER}/b{}", device.numbers), File::Record(text(&facts))));
+        files.push((format!("{DIRECTORY}/b{}", device.numbers), File::Record(text(&facts))));
         let link = File::Link { device: device.name.clone() };
         files.extend(facts.links.iter().map(|name| (format!("/dev/disk/{name}"), link.clone())));
     }
@@ -74,11 +74,18 @@ fn is_allowed(character: char) -> bool {
 
 /// Escapes a label reversibly, with `\xNN` for each character that udev does not allow.
 pub(super) fn encode(label: &str) -> String {
-    label.chars().map(|it| if is_allowed(it) { it.to_string() } else { format!("\\x{:02x}", u32::from(it)) }).collect()
+    label
+        .chars()
+        .map(
+            |character| {
+                if is_allowed(character) { character.to_string() } else { format!("\\x{:02x}", u32::from(character)) }
+            },
+        )
+        .collect()
 }
 
 /// Turns a model or a serial number into a name, with underscores for whitespace and other disallowed characters.
-pub(super) fn plain(text: &str) -> String {
+pub(super) fn sanitize(text: &str) -> String {
     let words: Vec<&str> = text.split([' ', '\t', '\n', '\0']).filter(|word| !word.is_empty()).collect();
-    words.join("_").replace(|it| !is_allowed(it), "_")
+    words.join("_").replace(|character| !is_allowed(character), "_")
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-use super::record::{Facts, encode, plain};
+use super::record::{Facts, encode, sanitize};
 use crate::machine::Paths;
 
 /// The unit of sizes in sysfs, whatever a disk's sectors are.
@@ -56,51 +56,51 @@ pub(super) fn disks(paths: &Paths) -> BTreeMap<String, Disk> {
 
 /// Describes the disk at a sysfs directory. Returns `None` for a hidden path to an NVMe namespace, which has no device
 /// numbers.
-fn disk(folder: &Path) -> Option<Disk> {
-    let whole = device(folder)?;
-    let below = fs::read_dir(folder).ok()?.flatten().filter(|entry| entry.path().join("partition").exists());
+fn disk(directory: &Path) -> Option<Disk> {
+    let whole = device(directory)?;
+    let below = fs::read_dir(directory).ok()?.flatten().filter(|entry| entry.path().join("partition").exists());
     let mut partitions: Vec<Device> = below.filter_map(|entry| device(&entry.path())).collect();
-    partitions.sort_by(|one, other| one.name.cmp(&other.name));
+    partitions.sort_by(|character, other| character.name.cmp(&other.name));
     let mut facts = Facts::default();
-    match whole.name.trim_end_matches(|it: char| it.is_ascii_digit()) {
-        "dm-" => mapping(folder, &mut facts),
-        name if name.starts_with("nvme") => nvme(folder, &mut facts),
-        name if name.starts_with("sd") || name == "sr" => scsi(folder, &mut facts),
-        name if name.starts_with("vd") => identify(&mut facts, "virtio", &plain(&text(folder, "serial"))),
+    match whole.name.trim_end_matches(|character: char| character.is_ascii_digit()) {
+        "dm-" => mapping(directory, &mut facts),
+        name if name.starts_with("nvme") => nvme(directory, &mut facts),
+        name if name.starts_with("sd") || name == "sr" => scsi(directory, &mut facts),
+        name if name.starts_with("vd") => identify(&mut facts, "virtio", &sanitize(&text(directory, "serial"))),
         _ => {}
     }
-    let path = path_id(folder).unwrap_or_default();
+    let path = path_id(directory).unwrap_or_default();
     facts.set("ID_PATH", &path);
     facts.link("by-path", &path);
     // Without udev, the owners of these devices remove them without waiting for readers. That would fail while machined
     // has one open.
     let is_removed_at_will =
-        whole.name.starts_with("dm-") || text(folder, "loop/backing_file").contains("/local-storage/");
+        whole.name.starts_with("dm-") || text(directory, "loop/backing_file").contains("/local-storage/");
     Some(Disk {
         // An empty CD drive reports a made-up size.
         may_be_read: whole.bytes > 0 && !is_removed_at_will && !whole.name.starts_with("sr"),
-        sector_size: text(folder, "queue/logical_block_size").parse().unwrap_or(UNIT),
-        sequence: text(folder, "diskseq"),
+        sector_size: text(directory, "queue/logical_block_size").parse().unwrap_or(UNIT),
+        sequence: text(directory, "diskseq"),
         whole,
         partitions,
         facts,
     })
 }
 
-fn device(folder: &Path) -> Option<Device> {
-    let bytes = |file| Some(text(folder, file).parse::<u64>().ok()?.saturating_mul(UNIT));
-    let partition = text(folder, "partition").parse().ok().zip(bytes("start"));
+fn device(directory: &Path) -> Option<Device> {
+    let bytes = |file| Some(text(directory, file).parse::<u64>().ok()?.saturating_mul(UNIT));
+    let partition = text(directory, "partition").parse().ok().zip(bytes("start"));
     Some(Device {
-        name: last(folder).replace('!', "/"),
-        numbers: Some(text(folder, "dev")).filter(|numbers| !numbers.is_empty())?,
+        name: last(directory).replace('!', "/"),
+        numbers: Some(text(directory, "dev")).filter(|numbers| !numbers.is_empty())?,
         bytes: bytes("size")?,
         partition: partition.map(|(number, start)| Partition { number, start }),
     })
 }
 
 /// Reads a sysfs attribute. The result is empty if the file is missing.
-fn text(folder: &Path, file: &str) -> String {
-    String::from_utf8_lossy(&fs::read(folder.join(file)).unwrap_or_default()).trim().to_owned()
+fn text(directory: &Path, file: &str) -> String {
+    String::from_utf8_lossy(&fs::read(directory.join(file)).unwrap_or_default()).trim().to_owned()
 }
 
 fn last(path: &Path) -> &str {
@@ -116,9 +116,9 @@ fn identify(facts: &mut Facts, prefix: &str, serial: &str) {
 }
 
 /// Adds the facts of a device-mapper device.
-fn mapping(folder: &Path, facts: &mut Facts) {
-    let name = text(folder, "dm/name");
-    let uuid = text(folder, "dm/uuid");
+fn mapping(directory: &Path, facts: &mut Facts) {
+    let name = text(directory, "dm/name");
+    let uuid = text(directory, "dm/uuid");
     for (key, prefix, value) in [("DM_NAME", "dm-name", &name), ("DM_UUID", "dm-uuid", &uuid)] {
         if !value.is_empty() {
             facts.set(key, value);
@@ -134,17 +134,17 @@ fn mapping(folder: &Path, facts: &mut Facts) {
     }
 }
 
-fn nvme(folder: &Path, facts: &mut Facts) {
-    let wwid = text(folder, "wwid");
-    let model = text(folder, "device/model");
-    let serial = text(folder, "device/serial");
-    let number = text(folder, "nsid");
+fn nvme(directory: &Path, facts: &mut Facts) {
+    let wwid = text(directory, "wwid");
+    let model = text(directory, "device/model");
+    let serial = text(directory, "device/serial");
+    let number = text(directory, "nsid");
     facts.set("ID_MODEL", &model);
     facts.set("ID_SERIAL_SHORT", &serial);
     facts.set("ID_WWN", &wwid);
-    identify(facts, "nvme", &plain(&wwid));
+    identify(facts, "nvme", &sanitize(&wwid));
     if !model.is_empty() && !serial.is_empty() {
-        let name = plain(&format!("{model} {serial}"));
+        let name = sanitize(&format!("{model} {serial}"));
         if number == "1" {
             identify(facts, "nvme", &name);
         }
@@ -154,18 +154,18 @@ fn nvme(folder: &Path, facts: &mut Facts) {
 
 /// Adds the facts of a SCSI or SATA disk, from the kernel's copies of its pages of vital product data (SPC-4, and SAT
 /// for ATA).
-fn scsi(folder: &Path, facts: &mut Facts) {
-    let page = |number: &str| fs::read(folder.join(format!("device/vpd_pg{number}"))).unwrap_or_default();
-    let name = |bytes: Option<&[u8]>| plain(&String::from_utf8_lossy(bytes.unwrap_or_default()));
-    let vendor = plain(&text(folder, "device/vendor"));
-    let model = plain(&text(folder, "device/model"));
+fn scsi(directory: &Path, facts: &mut Facts) {
+    let page = |number: &str| fs::read(directory.join(format!("device/vpd_pg{number}"))).unwrap_or_default();
+    let name = |bytes: Option<&[u8]>| sanitize(&String::from_utf8_lossy(bytes.unwrap_or_default()));
+    let vendor = sanitize(&text(directory, "device/vendor"));
+    let model = sanitize(&text(directory, "device/model"));
     let serial = name(page("80").get(4..));
     facts.set("ID_BUS", "scsi");
     facts.set("ID_VENDOR", &vendor);
     facts.set("ID_MODEL", &model);
     facts.set("ID_SERIAL_SHORT", &serial);
-    let wwid = text(folder, "device/wwid");
-    if let Some(number) = wwid.strip_prefix("naa.").map(plain) {
+    let wwid = text(directory, "device/wwid");
+    if let Some(number) = wwid.strip_prefix("naa.").map(sanitize) {
         facts.set("ID_WWN_WITH_EXTENSION", &format!("0x{number}"));
         facts.set("ID_WWN", &format!("0x{}", number.get(..16).unwrap_or(&number)));
         facts.link("by-id", &format!("wwn-0x{number}"));
@@ -187,22 +187,22 @@ fn scsi(folder: &Path, facts: &mut Facts) {
         (_, Some([_, 0, _, length, rest @ ..])) => format!("0{vendor} {model} {}", name(rest.get(..(*length).into()))),
         _ => String::new(),
     };
-    identify(facts, "scsi", &plain(&id));
+    identify(facts, "scsi", &sanitize(&id));
 }
 
 /// Builds the disk's name in `by-path`. Returns `None` for unsupported transports, such as SAS, Fibre Channel and USB.
-fn path_id(folder: &Path) -> Option<String> {
+fn path_id(directory: &Path) -> Option<String> {
     let is_numbered = |path: &Path, prefix| last(path).strip_prefix(prefix).is_some_and(|n| n.parse::<u32>().is_ok());
-    let above = |prefix| folder.ancestors().find(|path| is_numbered(path, prefix));
+    let above = |prefix| directory.ancestors().find(|path| is_numbered(path, prefix));
     // HOST:CHANNEL:TARGET:LUN for SCSI.
-    let address: Vec<&str> = last(folder.parent()?.parent()?).split(':').collect();
+    let address: Vec<&str> = last(directory.parent()?.parent()?).split(':').collect();
     if let (Some(session), [.., lun]) = (above("session"), address.as_slice()) {
         return iscsi_path(session, lun.parse().ok()?);
     }
     let is_pci = |path: &&Path| fs::read_link(path.join("subsystem")).is_ok_and(|bus| bus.ends_with("pci"));
-    let card = folder.ancestors().find(is_pci)?;
-    let pci = format!("pci-{}", last(card));
-    let between = folder.strip_prefix(card).ok()?.to_string_lossy();
+    let controller = directory.ancestors().find(is_pci)?;
+    let pci = format!("pci-{}", last(controller));
+    let between = directory.strip_prefix(controller).ok()?.to_string_lossy();
     match (above("ata"), address.as_slice()) {
         _ if ["usb", "end_device-", "rport-", "mmc"].iter().any(|mark| between.contains(mark)) => None,
         (Some(port), [_, _, target, _]) => {
@@ -210,7 +210,7 @@ fn path_id(folder: &Path) -> Option<String> {
         }
         // udev counts the SCSI hosts of each controller from 0, and few controllers have more than one.
         (None, [_, channel, target, lun]) => Some(format!("{pci}-scsi-0:{channel}:{target}:{lun}")),
-        _ if between.starts_with("nvme/") => Some(format!("{pci}-nvme-{}", text(folder, "nsid"))),
+        _ if between.starts_with("nvme/") => Some(format!("{pci}-nvme-{}", text(directory, "nsid"))),
         _ => between.starts_with("virtio").then_some(pci),
     }
 }
@@ -223,5 +223,6 @@ fn iscsi_path(session: &Path, lun: u64) -> Option<String> {
     let port = attribute("persistent_port");
     let lun =
         if lun < 256 { lun.to_string() } else { format!("0x{:04x}{:04x}00000000", lun & 0xffff, lun >> 16 & 0xffff) };
-    (!target.is_empty() && !address.is_empty()).then(|| plain(&format!("ip-{address}:{port}-iscsi-{target}-lun-{lun}")))
+    (!target.is_empty() && !address.is_empty())
+        .then(|| sanitize(&format!("ip-{address}:{port}-iscsi-{target}-lun-{lun}")))
 }

@@ -6,7 +6,7 @@ use std::process::Command;
 use super::*;
 use crate::tests::shell;
 
-const CARD: &str = "pci0000:00/0000:00:04.0";
+const CONTROLLER: &str = "pci0000:00/0000:00:04.0";
 
 /// A temporary root directory whose sysfs has one PCI controller.
 struct Root {
@@ -16,24 +16,24 @@ struct Root {
 
 impl Root {
     fn new() -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let paths = Machine::new(folder.path().to_owned()).paths;
-        let card = paths.at("/sys/devices").join(CARD);
-        fs::create_dir_all(&card).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let paths = Machine::new(directory.path().to_owned()).paths;
+        let controller = paths.at("/sys/devices").join(CONTROLLER);
+        fs::create_dir_all(&controller).unwrap();
         fs::create_dir_all(paths.at("/sys/block")).unwrap();
-        symlink("../../../bus/pci", card.join("subsystem")).unwrap();
-        Self { temporary: folder, paths }
+        symlink("../../../bus/pci", controller.join("subsystem")).unwrap();
+        Self { temporary: directory, paths }
     }
 
     /// Adds a disk of 320 MiB at `location` in /sys/devices. The paths of `files` are relative to it.
     fn add(&self, location: &str, files: &[(&str, &str)]) -> Disk {
-        let folder = self.paths.at("/sys/devices").join(location.replace("CARD", CARD));
+        let directory = self.paths.at("/sys/devices").join(location.replace("CARD", CONTROLLER));
         for (file, text) in [("dev", "8:0\n"), ("size", "655360\n")].iter().chain(files) {
-            fs::create_dir_all(folder.join(file).parent().unwrap()).unwrap();
-            fs::write(folder.join(file), text).unwrap();
+            fs::create_dir_all(directory.join(file).parent().unwrap()).unwrap();
+            fs::write(directory.join(file), text).unwrap();
         }
         let name = location.rsplit('/').next().unwrap();
-        symlink(folder, self.paths.at("/sys/block").join(name)).unwrap();
+        symlink(directory, self.paths.at("/sys/block").join(name)).unwrap();
         sysfs::disks(&self.paths).remove(name).unwrap()
     }
 

@@ -36,7 +36,7 @@ pub(super) fn decide<'a>(volumes: &[Volume], observed: &Observed<'a, '_>) -> Vec
     let mut claimed: Vec<&Disk> = Vec::new();
     let mut steps = Vec::new();
     for volume in volumes {
-        let fault = |disk: &Disk| {
+        let reason = |disk: &Disk| {
             let is_in = |list: &[&Disk]| list.iter().any(|other| other.block == disk.block);
             if disk.has_data() || disk.is_boot_medium || is_in(observed.reserved.as_slice()) {
                 Some("is the system disk")
@@ -46,7 +46,7 @@ pub(super) fn decide<'a>(volumes: &[Volume], observed: &Observed<'a, '_>) -> Vec
                 None
             }
         };
-        let step = existing(volume, observed).unwrap_or_else(|| new(volume, observed.disks, fault));
+        let step = existing(volume, observed).unwrap_or_else(|| new(volume, observed.disks, reason));
         if let Ok(Step::Create(disk)) = step {
             claimed.push(disk);
         }
@@ -61,7 +61,8 @@ fn check_allocations(step: &Step<'_>, devices: Option<&[DeviceStatus]>) -> Resul
     let Some(disk) = step.formats() else { return Ok(()) };
     let devices = devices.ok_or_else(|| Error::MaybeAllocated(disk.to_string()))?;
     let mut allocated = devices.iter().filter(|status| !status.allocations.is_empty());
-    let Some(status) = allocated.find(|it| it.device.nodes.iter().any(|node| node.path == disk.block.device)) else {
+    let Some(status) = allocated.find(|status| status.device.nodes.iter().any(|node| node.path == disk.block.device))
+    else {
         return Ok(());
     };
     let holders: Vec<String> = status.allocations.iter().map(ToString::to_string).collect();
@@ -83,15 +84,15 @@ fn existing<'a>(volume: &Volume, observed: &Observed<'a, '_>) -> Option<Result<S
     }
 }
 
-/// Chooses a disk among those for which `fault` has no objection.
+/// Chooses a disk among those for which `reason` has no objection.
 fn new<'a>(
     volume: &Volume,
     disks: &'a [Disk],
-    fault: impl Fn(&Disk) -> Option<&'static str>,
+    reason: impl Fn(&Disk) -> Option<&'static str>,
 ) -> Result<Step<'a>, Error> {
     let matching = || disks.iter().filter(|disk| fits(disk, &volume.disk));
-    let free: Vec<&Disk> = matching().filter(|disk| fault(disk).is_none()).collect();
-    let disk = match (&free[..], matching().find_map(|disk| Some(unsuitable(disk, fault(disk)?)))) {
+    let free: Vec<&Disk> = matching().filter(|disk| reason(disk).is_none()).collect();
+    let disk = match (&free[..], matching().find_map(|disk| Some(unsuitable(disk, reason(disk)?)))) {
         (&[disk], _) => disk,
         ([], Some(objection)) => return Err(objection),
         ([], None) => select(disks, &volume.disk)?,

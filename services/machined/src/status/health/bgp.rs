@@ -11,12 +11,12 @@ pub(super) async fn check(machine: &Machine, running: &Running) -> Option<Verdic
     running.config.machine.network.bgp.as_ref()?;
     let json = crate::host::bgp::status(&machine.paths, false).await;
     Some(match json.and_then(|json| Ok(serde_json::from_slice(&json)?)) {
-        Ok(status) => judge(&status),
+        Ok(status) => evaluate(&status),
         Err(error) => (Status::Warning, error.to_string()),
     })
 }
 
-fn judge(status: &bgp_api::Status) -> Verdict {
+fn evaluate(status: &bgp_api::Status) -> Verdict {
     let waiting = status.waiting_for.iter().map(|what| format!("bgp-speaker waits for {what}"));
     let problems = waiting.chain(status.sessions.iter().filter_map(problem));
     worst(problems.map(|problem| (Status::Warning, problem)), "all sessions are established")

@@ -61,12 +61,12 @@ pub(super) async fn check(machine: &Machine, running: &Running) -> Option<Verdic
         all.extend(usages);
     }
     all.extend(FAMILIES.into_iter().filter_map(|family| neighbours(&machine.paths, family)));
-    judge(all, overlaps)
+    evaluate(all, overlaps)
 }
 
 /// Warns about overlapping subnets and about every resource that is nearly used up. Without warnings, the verdict names
 /// the resource with the highest usage.
-fn judge(mut all: Vec<Usage>, overlaps: Vec<String>) -> Option<Verdict> {
+fn evaluate(mut all: Vec<Usage>, overlaps: Vec<String>) -> Option<Verdict> {
     let per_million = |usage: &Usage| (usage.used * 1_000_000).checked_div(usage.limit).unwrap_or_default();
     let text = |Usage { what, used, limit, .. }: &Usage| {
         if used > limit {
@@ -106,7 +106,7 @@ async fn of_cluster(machine: &Machine, running: &Running, overlaps: &mut Vec<Str
 
 async fn service_ranges(api: &Client) -> Option<Vec<IpNet>> {
     let cidrs = api.list(SERVICE_CIDRS, None, &ListParams::default()).await.ok()?.items;
-    let ranges = cidrs.iter().filter_map(|it| it["spec"]["cidrs"].as_array()).flatten();
+    let ranges = cidrs.iter().filter_map(|object| object["spec"]["cidrs"].as_array()).flatten();
     Some(ranges.filter_map(|range| range.as_str()?.parse().ok()).collect())
 }
 
@@ -230,7 +230,7 @@ mod tests {
         ] {
             write("/proc/net/stat/arp_cache", &format!("entries  allocs\n{entries} 00000007\n"));
             let usage = neighbours(&paths, FAMILIES[0]).into_iter().collect();
-            assert_eq!(judge(usage, Vec::new()), Some((status, reason.to_owned())));
+            assert_eq!(evaluate(usage, Vec::new()), Some((status, reason.to_owned())));
         }
     }
 }

@@ -3,12 +3,12 @@
 
 use super::Verdict;
 use crate::config::Running;
-use crate::identity::certificates::{self, judge_authorities, judge_leaves};
+use crate::identity::certificates::{self, evaluate_authorities, evaluate_leaves};
 
 pub(super) async fn own(running: &Running) -> Option<Verdict> {
-    Some(judge_leaves(&running.leaves(), pki::now()))
+    Some(evaluate_leaves(&running.leaves(), pki::now()))
 }
 
 pub(super) async fn authorities(running: &Running) -> Option<Verdict> {
-    Some(judge_authorities(&certificates::authorities(&running.config), pki::now()))
+    Some(evaluate_authorities(&certificates::authorities(&running.config), pki::now()))
 }

@@ -22,10 +22,10 @@ const JUMP_SHOWN_FOR: Duration = Duration::from_secs(3600);
 const NEVER: i64 = 7_258_118_400;
 
 pub(super) async fn check(machine: &Machine) -> Option<Verdict> {
-    Some(judge(&machine.time.borrow(), *machine.clock_jump.borrow(), linux::clock::since_boot()))
+    Some(evaluate(&machine.time.borrow(), *machine.clock_jump.borrow(), linux::clock::since_boot()))
 }
 
-fn judge(time: &TimeResponse, jump: Option<ClockJump>, now: Duration) -> Verdict {
+fn evaluate(time: &TimeResponse, jump: Option<ClockJump>, now: Duration) -> Verdict {
     let jumped = jump.map(|jump| (jump.by, now.saturating_sub(jump.at))).filter(|(_, age)| *age < JUMP_SHOWN_FOR);
     let jumped = jumped.map(|(by, age)| format!("{} {} s ago", describe(by), age.as_secs()));
     let (unsynchronized, fine) = match time.state() {
@@ -86,7 +86,7 @@ mod tests {
             (TimeState::Unsynchronized, "a: timed out", None, Status::Warning, "not synchronized: a: timed out"),
         ] {
             let time = TimeResponse { state: state.into(), error: error.to_owned(), ..TimeResponse::default() };
-            assert_eq!(judge(&time, jump, Duration::from_secs(4000)), (status, reason.to_owned()));
+            assert_eq!(evaluate(&time, jump, Duration::from_secs(4000)), (status, reason.to_owned()));
         }
     }
 }

@@ -34,13 +34,13 @@ pub(super) async fn space(machine: &Machine) -> Option<Verdict> {
         Ok(stat) => {
             let bytes = |blocks: u64| blocks.saturating_mul(stat.fragment_size());
             let space = Free { available: bytes(stat.blocks_available()), total: bytes(stat.blocks()) };
-            judge_space(space, Free { available: stat.files_available(), total: stat.files() })
+            evaluate_space(space, Free { available: stat.files_available(), total: stat.files() })
         }
         Err(error) => (Status::Failed, format!("{DATA}: {error}")),
     })
 }
 
-fn judge_space(bytes: Free, inodes: Free) -> Verdict {
+fn evaluate_space(bytes: Free, inodes: Free) -> Verdict {
     let is_low = |free: Free| free.available < free.total / 100 * LOW_PERCENT;
     let free = format!("{} of {} free", format_size(bytes.available), format_size(bytes.total));
     let of_bytes = match bytes.available {
@@ -61,7 +61,7 @@ pub(super) async fn latency(machine: &Machine) -> Option<Verdict> {
         let _guard = guard;
         probe(&path)
     });
-    Some(judge_latency(probing.await.unwrap_or_else(|error| Err(error.into()))))
+    Some(evaluate_latency(probing.await.unwrap_or_else(|error| Err(error.into()))))
 }
 
 /// Returns the median time of three synced writes.
@@ -80,7 +80,7 @@ fn probe(path: &Path) -> io::Result<Duration> {
     Ok(times[1])
 }
 
-fn judge_latency(measured: io::Result<Duration>) -> Verdict {
+fn evaluate_latency(measured: io::Result<Duration>) -> Verdict {
     let takes = |time: Duration| format!("a synced write takes {:.1} ms", time.as_secs_f64() * 1e3);
     match measured {
         Ok(time) if time < SLOW => (Status::Ok, takes(time)),
@@ -103,7 +103,7 @@ mod tests {
             (1000, 0, Status::Failed, "free; the data disk has 0 inodes"),
         ] {
             let bytes = Free { available: mebibytes * MIB, total: 10_000 * MIB };
-            let verdict = judge_space(bytes, Free { available: inodes, total: 1000 });
+            let verdict = evaluate_space(bytes, Free { available: inodes, total: 1000 });
             assert!(verdict.0 == status && verdict.1.contains(reason), "{verdict:?}");
         }
     }
@@ -111,8 +111,8 @@ mod tests {
     #[test]
     fn a_slow_disk_is_named() {
         let slow = (Status::Warning, "the data disk is slow: a synced write takes 250.0 ms".to_owned());
-        assert_eq!(judge_latency(Ok(Duration::from_millis(250))), slow);
-        assert_eq!(judge_latency(Ok(Duration::from_millis(2))).0, Status::Ok);
-        assert_eq!(judge_latency(Err(io::ErrorKind::ReadOnlyFilesystem.into())).0, Status::Failed);
+        assert_eq!(evaluate_latency(Ok(Duration::from_millis(250))), slow);
+        assert_eq!(evaluate_latency(Ok(Duration::from_millis(2))).0, Status::Ok);
+        assert_eq!(evaluate_latency(Err(io::ErrorKind::ReadOnlyFilesystem.into())).0, Status::Failed);
     }
 }

@@ -15,14 +15,14 @@ pub(super) async fn check(machine: &Machine, running: &Running) -> Option<Verdic
     if !STATE_READS.with_paths(paths, encryption::is_used).await {
         return Some((Status::Failed, "the disk was formatted without encryption: reset the machine".to_owned()));
     }
-    Some(judge(keys, matches!(disks::secure_boot_state(machine).await, Ok(true)), encryption::tpm_fault(paths)))
+    Some(evaluate(keys, matches!(disks::secure_boot_state(machine).await, Ok(true)), encryption::tpm_error(paths)))
 }
 
-fn judge(keys: &Encryption, is_secure_boot: bool, tpm_fault: Option<String>) -> Verdict {
+fn evaluate(keys: &Encryption, is_secure_boot: bool, tpm_error: Option<String>) -> Verdict {
     let exposed = "Secure Boot is off, so the TPM gives the disk's key to any system that is booted on this machine";
     let warnings = [
         (keys.tpm && !is_secure_boot).then(|| exposed.to_owned()),
-        tpm_fault.map(|fault| format!("the TPM did not unlock the disk at this boot ({fault})")),
+        tpm_error.map(|reason| format!("the TPM did not unlock the disk at this boot ({reason})")),
     ];
     worst(warnings.into_iter().flatten().map(|reason| (Status::Warning, reason)), "STATE and DATA are encrypted")
 }
@@ -33,14 +33,14 @@ mod tests {
 
     #[test]
     fn a_tpm_needs_secure_boot_and_must_work() {
-        for (tpm, is_secure_boot, fault, status, reason) in [
+        for (tpm, is_secure_boot, reason, status, reason) in [
             (true, true, None, Status::Ok, "are encrypted"),
             (false, false, None, Status::Ok, "are encrypted"),
             (true, false, None, Status::Warning, "Secure Boot is off"),
             (true, true, Some("cleared"), Status::Warning, "(cleared)"),
         ] {
             let keys = Encryption { tpm, key_server: None, recovery_passphrase: None };
-            let verdict = judge(&keys, is_secure_boot, fault.map(str::to_owned));
+            let verdict = evaluate(&keys, is_secure_boot, reason.map(str::to_owned));
             assert!(verdict.0 == status && verdict.1.contains(reason), "{verdict:?}");
         }
     }

@@ -44,7 +44,7 @@ pub(super) async fn node(machine: &Machine, running: &Running) -> Findings {
     let node = async { Client::from_kubeconfig(&machine.paths.at(KUBELET))?.get(resource::NODES, None, name).await };
     let boot_id = std::fs::read_to_string(machine.paths.at(BOOT_ID)).unwrap_or_default();
     let verdict = match node.await {
-        Ok(node) => judge_node(&node, boot_id.trim()),
+        Ok(node) => evaluate_node(&node, boot_id.trim()),
         Err(error) if daemon::chain(&error).contains("Unauthorized") => {
             let hint = "if this machine was removed from the cluster, reset it to let it join again";
             return failed(format!("cannot read Node {name}: {}; {hint}", daemon::chain(&error)));
@@ -63,7 +63,7 @@ fn lacks_only_a_network(reason: &str) -> bool {
     reason.contains("NetworkPluginNotReady") && !reason.contains([',', ';'])
 }
 
-fn judge_node(node: &Value, boot_id: &str) -> Verdict {
+fn evaluate_node(node: &Value, boot_id: &str) -> Verdict {
     // After a quick reboot the Node is still Ready from before.
     if node["status"]["nodeInfo"]["bootID"] != boot_id {
         return (Status::Failed, "the kubelet has not reported since the machine booted".to_owned());
@@ -102,7 +102,7 @@ mod tests {
                 {"type": "DiskPressure", "status": pressure, "message": "b"},
             ]);
             let node = json!({"status": {"nodeInfo": {"bootID": boot_id}, "conditions": conditions}});
-            assert_eq!(judge_node(&node, "now"), (status, reason.to_owned()));
+            assert_eq!(evaluate_node(&node, "now"), (status, reason.to_owned()));
         }
     }
 

@@ -9,7 +9,7 @@ use crate::machine::Machine;
 use crate::subsystems::layers;
 
 pub(super) async fn check(machine: &Machine, running: &Running) -> Findings {
-    let judge = |layer: machine_api::v1::Layer| {
+    let evaluate = |layer: machine_api::v1::Layer| {
         let status = match layer.state() {
             LayerState::Mounted => Status::Ok,
             LayerState::Failed => Status::Failed,
@@ -17,5 +17,5 @@ pub(super) async fn check(machine: &Machine, running: &Running) -> Findings {
         };
         (Some(layer.name.clone()), (status, layers::sentence(&layer)))
     };
-    layers::list(machine, &running.config).await.into_iter().map(judge).collect()
+    layers::list(machine, &running.config).await.into_iter().map(evaluate).collect()
 }

@@ -13,14 +13,15 @@ pub(super) async fn check(machine: &Machine, running: &Running) -> Option<Verdic
         return None;
     }
     Some(match membership::cluster(machine, running).await {
-        Ok(cluster) => judge(&cluster, &membership::peers::url(running.node.ip)),
+        Ok(cluster) => evaluate(&cluster, &membership::peers::url(running.node.ip)),
         Err(status) => (Status::Failed, status.message().to_owned()),
     })
 }
 
 /// `url` is the peer URL that this machine should have.
-fn judge(cluster: &Cluster, url: &str) -> Verdict {
-    let name = |one: &StoreMember| if one.name.is_empty() { format!("{:x}", one.id) } else { one.name.clone() };
+fn evaluate(cluster: &Cluster, url: &str) -> Verdict {
+    let name =
+        |member: &StoreMember| if member.name.is_empty() { format!("{:x}", member.id) } else { member.name.clone() };
     let voters = quorum::voters(&cluster.members).count();
     let mut problems = Vec::new();
     if !cluster.has_quorum {
@@ -75,7 +76,7 @@ mod tests {
                 ..StoreMember::default()
             };
             let members = (0..).zip(kinds.chars()).map(member).collect();
-            let verdict = judge(&Cluster { own: 0, has_quorum, members }, url);
+            let verdict = evaluate(&Cluster { own: 0, has_quorum, members }, url);
             assert!(verdict.0 == status && verdict.1.contains(reason), "{kinds}: {verdict:?}");
         }
     }

@@ -69,40 +69,40 @@ type Findings = Vec<(Option<String>, Verdict)>;
 pub(crate) async fn check(machine: &Machine, running: &Running) -> Vec<Check> {
     let checks: Vec<(&'static str, BoxFuture<Findings>)> = vec![
         (SERVICES, Box::pin(services::check(machine, running))),
-        ("trust", whole(trust::check(machine))),
-        ("clock", whole(clock::check(machine))),
-        ("certificates", whole(certificates::own(running))),
-        ("authorities", whole(certificates::authorities(running))),
-        ("disk-space", whole(disk::space(machine))),
-        ("disk-latency", whole(disk::latency(machine))),
-        ("membership", whole(membership::check(machine, running))),
-        ("store", whole(store::check(machine, running))),
-        ("capacity", whole(capacity::check(machine, running))),
-        ("encryption", whole(encryption::check(machine, running))),
-        ("kube-apiserver", whole(kubernetes::api_server(machine, running))),
-        ("fallback", whole(fallback::check(machine))),
-        ("upgrade", whole(upgrade::check(machine))),
+        ("trust", without_subjects(trust::check(machine))),
+        ("clock", without_subjects(clock::check(machine))),
+        ("certificates", without_subjects(certificates::own(running))),
+        ("authorities", without_subjects(certificates::authorities(running))),
+        ("disk-space", without_subjects(disk::space(machine))),
+        ("disk-latency", without_subjects(disk::latency(machine))),
+        ("membership", without_subjects(membership::check(machine, running))),
+        ("store", without_subjects(store::check(machine, running))),
+        ("capacity", without_subjects(capacity::check(machine, running))),
+        ("encryption", without_subjects(encryption::check(machine, running))),
+        ("kube-apiserver", without_subjects(kubernetes::api_server(machine, running))),
+        ("fallback", without_subjects(fallback::check(machine))),
+        ("upgrade", without_subjects(upgrade::check(machine))),
         ("node", Box::pin(kubernetes::node(machine, running))),
-        ("rules", whole(rules::check(machine))),
-        ("firewall", whole(firewall::check(machine, running))),
-        ("machine-settings", whole(settings::check(machine))),
+        ("rules", without_subjects(rules::check(machine))),
+        ("firewall", without_subjects(firewall::check(machine, running))),
+        ("machine-settings", without_subjects(settings::check(machine))),
         (LAYERS, Box::pin(layers::check(machine, running))),
-        ("virtual-ip", whole(virtual_ip::check(machine))),
-        ("bgp", whole(bgp::check(machine, running))),
-        ("netboot", whole(netboot::check(machine, running))),
-        ("snapshots", whole(snapshots::check(machine))),
-        ("volumes", whole(volumes::check(machine, running))),
+        ("virtual-ip", without_subjects(virtual_ip::check(machine))),
+        ("bgp", without_subjects(bgp::check(machine, running))),
+        ("netboot", without_subjects(netboot::check(machine, running))),
+        ("snapshots", without_subjects(snapshots::check(machine))),
+        ("volumes", without_subjects(volumes::check(machine, running))),
     ];
-    let in_time = checks.into_iter().map(|(name, check)| async move {
-        let late = |_| vec![(None, (Status::Failed, format!("no answer within {} s", TIMEOUT.as_secs())))];
-        let findings = tokio::time::timeout(TIMEOUT, check).await.unwrap_or_else(late);
+    let with_timeout = checks.into_iter().map(|(name, check)| async move {
+        let timed_out = |_| vec![(None, (Status::Failed, format!("no answer within {} s", TIMEOUT.as_secs())))];
+        let findings = tokio::time::timeout(TIMEOUT, check).await.unwrap_or_else(timed_out);
         findings.into_iter().map(move |(subject, (status, reason))| Check { name, subject, status, reason })
     });
-    join_all(in_time).await.into_iter().flatten().collect()
+    join_all(with_timeout).await.into_iter().flatten().collect()
 }
 
 /// Adapts a check that has no subjects.
-fn whole<'a>(check: impl Future<Output = Option<Verdict>> + Send + 'a) -> BoxFuture<'a, Findings> {
+fn without_subjects<'a>(check: impl Future<Output = Option<Verdict>> + Send + 'a) -> BoxFuture<'a, Findings> {
     Box::pin(check.map(|verdict| verdict.into_iter().map(|verdict| (None, verdict)).collect()))
 }
 

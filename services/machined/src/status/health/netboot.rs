@@ -13,10 +13,10 @@ pub(super) async fn check(machine: &Machine, running: &Running) -> Option<Verdic
         return None;
     }
     let json = tokio::fs::read(machine.paths.at(STATUS_FILE)).await.unwrap_or_default();
-    Some(judge(&json, machine.paths.at(CLIENTS_FILE).exists()))
+    Some(evaluate(&json, machine.paths.at(CLIENTS_FILE).exists()))
 }
 
-fn judge(json: &[u8], has_clients: bool) -> Verdict {
+fn evaluate(json: &[u8], has_clients: bool) -> Verdict {
     match serde_json::from_slice(json).map(|status: netboot_api::Status| status.error) {
         Err(_) => (Status::Warning, "netboot has not started".to_owned()),
         Ok(Some(error)) => (Status::Warning, format!("cannot serve: {error}")),
@@ -36,7 +36,7 @@ mod tests {
             (r#"{"clients": {"stranger": {"error": "BIOS"}}}"#, true, Status::Ok, "serving"),
             ("{}", false, Status::Ok, "standing by"),
         ] {
-            assert_eq!(judge(json.as_bytes(), has_clients), (status, reason.to_owned()));
+            assert_eq!(evaluate(json.as_bytes(), has_clients), (status, reason.to_owned()));
         }
     }
 }

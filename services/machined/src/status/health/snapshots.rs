@@ -7,11 +7,11 @@ use crate::machine::reports::Backup;
 
 pub(super) async fn check(machine: &Machine) -> Option<Verdict> {
     let backups = machine.reports.snapshots.borrow();
-    let (statuses, reasons): (Vec<Status>, Vec<String>) = backups.iter().map(judge).unzip();
+    let (statuses, reasons): (Vec<Status>, Vec<String>) = backups.iter().map(evaluate).unzip();
     Some((statuses.into_iter().max()?, reasons.join("; ")))
 }
 
-fn judge((destination, backup): (&String, &Backup)) -> Verdict {
+fn evaluate((destination, backup): (&String, &Backup)) -> Verdict {
     let newest = backup.newest.map_or("none seen yet".to_owned(), |time| format!("newest from {time}"));
     match &backup.failure {
         None => (Status::Ok, format!("{destination}: {newest}")),

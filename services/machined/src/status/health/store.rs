@@ -24,10 +24,10 @@ pub(super) async fn check(machine: &Machine, running: &Running) -> Option<Verdic
     let channel = peers::connect(&machine.paths, &running.node.ip.to_string(), peers::PORT).await.ok()?;
     let response = MaintenanceClient::new(channel).status(StatusRequest {}).await.ok()?;
     let micros = response.metadata().get(store_api::SYNC_MICROS)?.to_str().ok()?.parse().ok()?;
-    Some(judge(response.get_ref(), Duration::from_micros(micros)))
+    Some(evaluate(response.get_ref(), Duration::from_micros(micros)))
 }
 
-fn judge(status: &StatusResponse, sync: Duration) -> Verdict {
+fn evaluate(status: &StatusResponse, sync: Duration) -> Verdict {
     let percent = status.db_size.saturating_mul(100).checked_div(status.db_size_quota).unwrap_or_default();
     let uses = match status.db_size_quota {
         0 | i64::MAX => "it has no quota".to_owned(),
@@ -60,7 +60,7 @@ mod tests {
             (vec![], 300, 0, Status::Warning, "too slow for the store"),
             (vec!["alarm:NOSPACE".to_owned()], 2, 0, Status::Failed, "NOSPACE"),
         ] {
-            let verdict = judge(
+            let verdict = evaluate(
                 &StatusResponse { errors, db_size, db_size_quota: 100 << 20, ..StatusResponse::default() },
                 Duration::from_millis(millis),
             );

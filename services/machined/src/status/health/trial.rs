@@ -12,39 +12,39 @@ use crate::config::Running;
 use crate::machine::Machine;
 use crate::upgrade::trial::{self, INTERVAL, ROUNDS};
 
-/// Runs [`trial::judge`] with the machine's health checks.
-pub(crate) async fn judge(machine: Arc<Machine>, running: watch::Receiver<Arc<Running>>) {
-    trial::judge(machine.clone(), move |excused| {
+/// Runs [`trial::evaluate`] with the machine's health checks.
+pub(crate) async fn evaluate(machine: Arc<Machine>, running: watch::Receiver<Arc<Running>>) {
+    trial::evaluate(machine.clone(), move |known_failures| {
         let machine = machine.clone();
         let running = running.borrow().clone();
-        async move { blockers(&super::check(&machine, &running).await, &excused) }
+        async move { blockers(&super::check(&machine, &running).await, &known_failures) }
     })
     .await;
 }
 
 /// Lists the failures that block the trial. The only warning that counts is a recent crash of a service.
-fn blockers(checks: &[Check], excused: &[String]) -> Vec<String> {
+fn blockers(checks: &[Check], known_failures: &[String]) -> Vec<String> {
     let is_bad = |check: &&Check| is_failure(check) || (check.status == Status::Warning && check.name == SERVICES);
-    let new = checks.iter().filter(is_bad).filter(|check| !excused.contains(&check.key()));
+    let new = checks.iter().filter(is_bad).filter(|check| !known_failures.contains(&check.key()));
     new.map(|check| format!("{}: {}", check.name, check.reason)).collect()
 }
 
 /// Lists the keys of the checks that keep failing before an upgrade. A check must fail in every round to be listed, or
 /// one lost request would let a broken system pass its trial.
 pub(crate) async fn persistent_failures<F: Future<Output = Vec<Check>>>(mut check: impl FnMut() -> F) -> Vec<String> {
-    let mut lasting = excuses(&check().await);
+    let mut persistent = failure_keys(&check().await);
     for _ in 1..ROUNDS {
-        if lasting.is_empty() {
+        if persistent.is_empty() {
             break;
         }
         tokio::time::sleep(INTERVAL).await;
-        let now = excuses(&check().await);
-        lasting.retain(|key| now.contains(key));
+        let now = failure_keys(&check().await);
+        persistent.retain(|key| now.contains(key));
     }
-    lasting
+    persistent
 }
 
-fn excuses(checks: &[Check]) -> Vec<String> {
+fn failure_keys(checks: &[Check]) -> Vec<String> {
     checks.iter().filter(|check| is_failure(check)).map(Check::key).collect()
 }
 
@@ -75,24 +75,24 @@ mod tests {
     fn a_cni_plugin_must_return_if_there_was_one() {
         let waits = [Check { name: "node", subject: Some(CNI.into()), status: Status::Warning, reason: "why".into() }];
         assert_eq!(blockers(&waits, &[]), ["node: why"]);
-        assert!(blockers(&waits, &excuses(&waits)).is_empty());
+        assert!(blockers(&waits, &failure_keys(&waits)).is_empty());
     }
 
     #[test]
-    fn a_failing_service_excuses_no_other() {
+    fn a_known_failure_of_one_service_hides_no_other() {
         let failing = |service: &str| {
             let subject = Some(service.to_owned());
             let reason = format!("{service} keeps ending");
             Check { name: SERVICES, subject, status: Status::Failed, reason }
         };
-        let excused = excuses(&[failing("kube-proxy")]);
-        assert_eq!(excused, ["services/kube-proxy"], "other versions read this");
+        let known_failures = failure_keys(&[failing("kube-proxy")]);
+        assert_eq!(known_failures, ["services/kube-proxy"], "other versions read this");
         let after = ["kube-proxy", "cluster-dns"].map(failing);
-        assert_eq!(blockers(&after, &excused), ["services: cluster-dns keeps ending"]);
+        assert_eq!(blockers(&after, &known_failures), ["services: cluster-dns keeps ending"]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_single_failure_is_no_excuse() {
+    async fn a_single_failure_is_not_recorded_as_known() {
         let failing = |name| Check { name, subject: None, status: Status::Failed, reason: String::new() };
         let mut rounds = [&["node", "disk-space"][..], &["disk-space"], &["node", "disk-space"]].into_iter();
         let check = || std::future::ready(rounds.next().unwrap().iter().copied().map(failing).collect());

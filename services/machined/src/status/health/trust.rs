@@ -14,13 +14,13 @@ pub(super) async fn check(machine: &Machine) -> Option<Verdict> {
     let block_devices = machine.paths.at("/sys/block");
     let is_verified = SYSTEM.run(move || linux::dm::find(&block_devices, verity::MAPPING).is_some()).await;
     Some(match disks::secure_boot_state(machine).await {
-        Ok(is_secure) => judge(is_secure, is_verified),
+        Ok(is_secure) => evaluate(is_secure, is_verified),
         Err(error) => (Status::Warning, format!("the state of Secure Boot is unknown: {error}")),
     })
 }
 
 /// Running without either is the owner's choice. Secure Boot without dm-verity is not an image that Corten builds.
-fn judge(is_secure: bool, is_verified: bool) -> Verdict {
+fn evaluate(is_secure: bool, is_verified: bool) -> Verdict {
     let status = if is_secure && !is_verified { Status::Warning } else { Status::Ok };
     let secure = if is_secure { "on" } else { "off" };
     let verified = if is_verified { "is" } else { "is not" };
@@ -38,7 +38,7 @@ mod tests {
             (true, false, Status::Warning, "Secure Boot is on, and the root file system is not verified"),
             (false, false, Status::Ok, "Secure Boot is off, and the root file system is not verified"),
         ] {
-            assert_eq!(judge(is_secure, is_verified), (status, reason.to_owned()));
+            assert_eq!(evaluate(is_secure, is_verified), (status, reason.to_owned()));
         }
     }
 }

@@ -9,10 +9,10 @@ use crate::machine::Machine;
 use crate::storage::records;
 
 pub(super) async fn check(machine: &Machine, running: &Running) -> Option<Verdict> {
-    if running.config.cluster.storage.enabled { judge(records::read(&machine.paths).await) } else { None }
+    if running.config.cluster.storage.enabled { evaluate(records::read(&machine.paths).await) } else { None }
 }
 
-fn judge(VolumesResponse { volumes, failures }: VolumesResponse) -> Option<Verdict> {
+fn evaluate(VolumesResponse { volumes, failures }: VolumesResponse) -> Option<Verdict> {
     let failed = |volume: &Volume| {
         if volume.backup_failure.is_empty() {
             return None;
@@ -47,7 +47,7 @@ mod tests {
             (vec![], vec!["no answer".to_owned()], Some((Status::Warning, "no answer"))),
         ] {
             let expected = expected.map(|(status, reason)| (status, reason.to_owned()));
-            assert_eq!(judge(VolumesResponse { volumes, failures }), expected);
+            assert_eq!(evaluate(VolumesResponse { volumes, failures }), expected);
         }
     }
 }

@@ -61,7 +61,8 @@ fn backups(page: &mut Page, machine: &Machine, running: &Running) {
     let help = "Unix time of the newest snapshot of the store.";
     family(page, ("corten_snapshot_newest_timestamp_seconds", "destination"), help, newest);
 
-    let schedule = running.config.cluster.storage.backups.as_ref().and_then(|it| cron::parse(&it.schedule).ok());
+    let schedule =
+        running.config.cluster.storage.backups.as_ref().and_then(|backups| cron::parse(&backups.schedule).ok());
     if let Some(due) = schedule.and_then(|schedule| due(&schedule, Timestamp::now())) {
         let help = "Unix time from which every volume with scheduled backups should have one by now.";
         page.single("corten_volume_backups_due_timestamp_seconds", Gauge, help, due.as_second());

@@ -21,9 +21,10 @@ pub(super) async fn states(page: &mut Page, machine: &Machine) {
 /// machine, or they wait for another service, which is reported as down.
 fn write_states(page: &mut Page, all: &[Service]) {
     let due = || all.iter().filter(|service| service.state != State::Waiting);
-    let running = due().map(|one| (one.name.as_str(), u8::from(matches!(one.state, State::Running { .. }))));
+    let running =
+        due().map(|service| (service.name.as_str(), u8::from(matches!(service.state, State::Running { .. }))));
     family(page, ("corten_service_running", "service"), "Whether the service runs.", running);
-    let restarts = due().map(|one| (one.name.as_str(), one.restarts));
+    let restarts = due().map(|service| (service.name.as_str(), service.restarts));
     family(page, ("corten_service_restarts_total", "service"), "Restarts after the service ended unasked.", restarts);
 }
 

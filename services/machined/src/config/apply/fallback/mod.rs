@@ -23,7 +23,7 @@ use serde_json::{Map, Value, json};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use crate::config::{self, CONFIG_WRITES, Checked, kernel_args};
+use crate::config::{self, CONFIG_WRITES, ValidConfig, kernel_args};
 use crate::host::blocking::{STATE_READS, uncancellable};
 use crate::host::files::{self, FileError};
 use crate::identity::discovery;
@@ -197,9 +197,9 @@ async fn hostname_of(paths: &Paths, host: &str) -> Option<String> {
 #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
 fn roll_back(machine: &Machine, change: &Pending) -> Result<Request, Failure> {
     let paths = &machine.paths;
-    let failed = Checked::new(config::kept(paths)?)?;
+    let failed = ValidConfig::new(config::kept(paths)?)?;
     let patch = json!({"machine": change.patch}).to_string();
-    let restored = Checked::new(failed.document.clone().patch(RECORD, &patch)?)?;
+    let restored = ValidConfig::new(failed.document.clone().patch(RECORD, &patch)?)?;
     let changes = machine_config::changes(&failed.document, &restored.document);
     let fields = changes.iter().map(|change| change.path.as_str()).collect::<Vec<_>>().join(", ");
     let seconds = change.timeout.as_secs();

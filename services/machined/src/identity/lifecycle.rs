@@ -9,7 +9,7 @@ use serde_json::Value;
 pub(crate) const MACHINES: Resource = Resource::new("metal.corten.dev", "v1", "machines", "Machine", false);
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) enum Standing {
+pub(crate) enum Lifecycle {
     /// There is no Machine, or it says nothing about who may use the name.
     #[default]
     Ordinary,
@@ -19,7 +19,7 @@ pub(crate) enum Standing {
     Installed(Timestamp),
 }
 
-impl Standing {
+impl Lifecycle {
     pub(crate) async fn get(api: &Client, name: &str) -> Result<Self, client::Error> {
         match api.get(MACHINES, None, name).await {
             Err(error) if error.is_not_found() => Ok(Self::Ordinary),
@@ -52,7 +52,7 @@ impl Standing {
 mod tests {
     use serde_json::json;
 
-    use super::Standing::{Installed, Ordinary, Sleeping};
+    use super::Lifecycle::{Installed, Ordinary, Sleeping};
     use super::*;
 
     #[test]
@@ -71,9 +71,9 @@ mod tests {
             (json!({"autoscaler": {"sleep": true}, "provisioning": joining}), Installed(Timestamp::UNIX_EPOCH)),
         ] {
             let mut machine = json!({"status": status});
-            assert_eq!(Standing::of(&machine), expected, "{status}");
+            assert_eq!(Lifecycle::of(&machine), expected, "{status}");
             machine["metadata"] = json!({"deletionTimestamp": "2026-01-01T00:00:00Z"});
-            assert_eq!(Standing::of(&machine), Ordinary, "deleted: {status}");
+            assert_eq!(Lifecycle::of(&machine), Ordinary, "deleted: {status}");
         }
     }
 }
