@@ -4,7 +4,7 @@ use daemon::web;
 use http::HeaderValue;
 use http::header::{CACHE_CONTROL, CONTENT_ENCODING, CONTENT_SECURITY_POLICY};
 
-use crate::reply::{self, Refusal, Response};
+use crate::reply::{self, HttpError, Response};
 
 /// Compressed with gzip, which every browser takes. Each name has a digest of the content.
 const FILES: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/assets.rs"));
@@ -25,8 +25,8 @@ pub fn page() -> Response {
     response
 }
 
-pub fn file(name: &str) -> Result<Response, Refusal> {
-    let (_, content) = FILES.iter().find(|(known, _)| *known == name).ok_or(Refusal::not_found("no such file"))?;
+pub fn file(name: &str) -> Result<Response, HttpError> {
+    let (_, content) = FILES.iter().find(|(known, _)| *known == name).ok_or(HttpError::not_found("no such file"))?;
     let content_type = match name.rsplit('.').next() {
         Some("css") => "text/css; charset=utf-8",
         Some("svg") => "image/svg+xml",

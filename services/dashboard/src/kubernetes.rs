@@ -18,7 +18,7 @@ use tokio::net::TcpStream;
 use tokio::sync::Mutex;
 use tokio_rustls::TlsConnector;
 
-use crate::reply::{self, Refusal, Request, Response};
+use crate::reply::{self, HttpError, Request, Response};
 
 /// The WebSocket protocol that carries a session, as a browser can set no header there.
 pub const SESSION_PROTOCOL: &str = "session.corten.dev.";
@@ -39,8 +39,8 @@ pub struct Api {
     connection: Mutex<Option<http2::SendRequest<Body>>>,
 }
 
-fn unreachable(error: impl std::error::Error) -> Refusal {
-    Refusal::unavailable(format!("the API server does not answer: {}", daemon::chain(&error)))
+fn unreachable(error: impl std::error::Error) -> HttpError {
+    HttpError::unavailable(format!("the API server does not answer: {}", daemon::chain(&error)))
 }
 
 fn only(headers: &HeaderMap, names: &[&str]) -> HeaderMap {
@@ -49,13 +49,13 @@ fn only(headers: &HeaderMap, names: &[&str]) -> HeaderMap {
 }
 
 impl Api {
-    pub fn new(address: SocketAddr, tls: ClientConfig, token: Option<&str>) -> Result<Api, Refusal> {
+    pub fn new(address: SocketAddr, tls: ClientConfig, token: Option<&str>) -> Result<Api, HttpError> {
         let authorization = token.map(|token| HeaderValue::try_from(format!("Bearer {token}"))).transpose();
-        let authorization = authorization.map_err(|_| Refusal::invalid("a token is one line of ASCII"))?;
+        let authorization = authorization.map_err(|_| HttpError::invalid("a token is one line of ASCII"))?;
         Ok(Api { address, tls, authorization, connection: Mutex::default() })
     }
 
-    async fn dial(&self, protocol: &[u8]) -> Result<Box<dyn web::Stream>, Refusal> {
+    async fn dial(&self, protocol: &[u8]) -> Result<Box<dyn web::Stream>, HttpError> {
         let mut tls = self.tls.clone();
         tls.alpn_protocols = vec![protocol.to_vec()];
         let connect = async {
@@ -66,19 +66,20 @@ impl Api {
         Ok(Box::new(tokio::time::timeout(CONNECT_TIMEOUT, connect).await.map_err(unreachable)?.map_err(unreachable)?))
     }
 
-    async fn send(&self, mut request: http::Request<Body>) -> Result<http::Response<Incoming>, Refusal> {
-        *request.uri_mut() = format!("https://{}{}", self.address, request.uri()).parse().map_err(Refusal::invalid)?;
-        let mut kept = self.connection.lock().await;
-        let mut sender = match kept.clone().filter(|sender| !sender.is_closed()) {
+    async fn send(&self, mut request: http::Request<Body>) -> Result<http::Response<Incoming>, HttpError> {
+        *request.uri_mut() =
+            format!("https://{}{}", self.address, request.uri()).parse().map_err(HttpError::invalid)?;
+        let mut cached = self.connection.lock().await;
+        let mut sender = match cached.clone().filter(|sender| !sender.is_closed()) {
             Some(sender) => sender,
             None => {
                 let mut builder = web::http2();
                 builder.initial_stream_window_size(STREAM_WINDOW).initial_connection_window_size(CONNECTION_WINDOW);
                 let (sender, _) = web::handshake_http2(&builder, self.dial(b"h2").await?).await.map_err(unreachable)?;
-                kept.insert(sender).clone()
+                cached.insert(sender).clone()
             }
         };
-        drop(kept);
+        drop(cached);
         sender.send_request(request).await.map_err(unreachable)
     }
 
@@ -88,16 +89,16 @@ impl Api {
         target: &str,
         from: IpAddr,
         body: Body,
-    ) -> Result<http::Request<Body>, Refusal> {
+    ) -> Result<http::Request<Body>, HttpError> {
         // The audit log names the browser's address.
         let request = http::Request::builder().method(method).uri(target).header("x-forwarded-for", from.to_string());
-        let mut request = request.header(USER_AGENT, "corten-dashboard").body(body).map_err(Refusal::invalid)?;
+        let mut request = request.header(USER_AGENT, "corten-dashboard").body(body).map_err(HttpError::invalid)?;
         request.headers_mut().extend(self.authorization.clone().map(|value| (AUTHORIZATION, value)));
         Ok(request)
     }
 
     /// Returns the name under which the API server knows these credentials.
-    pub async fn user(&self, from: IpAddr) -> Result<String, Refusal> {
+    pub async fn user(&self, from: IpAddr) -> Result<String, HttpError> {
         const REVIEW: &str = r#"{"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"}"#;
         let path = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
         let mut request = self.request(http::Method::POST, path, from, web::body(REVIEW))?;
@@ -107,14 +108,19 @@ impl Api {
         match answer["status"]["userInfo"]["username"].as_str() {
             Some(user) if user != "system:anonymous" => Ok(user.to_owned()),
             _ if head.status.is_server_error() || head.status == StatusCode::TOO_MANY_REQUESTS => {
-                Err(Refusal::unavailable(&answer["message"]))
+                Err(HttpError::unavailable(&answer["message"]))
             }
-            _ => Err(Refusal::unauthorized("the API server does not accept this token")),
+            _ => Err(HttpError::unauthorized("the API server does not accept this token")),
         }
     }
 
     /// `target` is the path and query at the API server.
-    pub async fn forward(&self, request: http::Request<Body>, target: &str, from: IpAddr) -> Result<Response, Refusal> {
+    pub async fn forward(
+        &self,
+        request: http::Request<Body>,
+        target: &str,
+        from: IpAddr,
+    ) -> Result<Response, HttpError> {
         let (head, body) = request.into_parts();
         let mut request = self.request(head.method, target, from, body)?;
         request.headers_mut().extend(only(&head.headers, SENT));
@@ -128,13 +134,13 @@ impl Api {
         target: &str,
         from: IpAddr,
         until: impl Future<Output = ()> + Send + 'static,
-    ) -> Result<Response, Refusal> {
+    ) -> Result<Response, HttpError> {
         let mut own = self.request(http::Method::GET, target, from, web::body(""))?;
         let protocols: Vec<_> =
             protocols(request.headers()).filter(|name| !name.starts_with(SESSION_PROTOCOL)).collect();
-        let header = |name: HeaderName, value: String| Ok((name, value.try_into().map_err(Refusal::invalid)?));
+        let header = |name: HeaderName, value: String| Ok((name, value.try_into().map_err(HttpError::invalid)?));
         own.headers_mut().extend(only(request.headers(), UPGRADE));
-        let added: [Result<(_, HeaderValue), Refusal>; 2] =
+        let added: [Result<(_, HeaderValue), HttpError>; 2] =
             [header(SEC_WEBSOCKET_PROTOCOL, protocols.join(", ")), header(HOST, self.address.to_string())];
         own.headers_mut().extend(added.into_iter().collect::<Result<Vec<_>, _>>()?);
         let stream = self.dial(b"http/1.1").await?;

@@ -5,21 +5,21 @@
 //! Start reading at [`routes`].
 //!
 //! A [`session`] is a credential that is sealed with a key of all control planes, so any of them can go on where
-//! another has failed. They share only the list of those that have [`ended`] early.
+//! another has failed. They share only the list of those that have [`signed_out`] early.
 
 mod assets;
-mod ended;
+mod auth;
 mod kubernetes;
+mod limiter;
 mod machines;
 mod oidc;
 mod peers;
 mod reply;
 mod routes;
-mod seats;
 mod server;
 mod session;
 mod sign_in;
-mod visitor;
+mod signed_out;
 #[cfg(test)]
 mod web_tests;
 
@@ -35,12 +35,12 @@ use machine_api::web;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-use ended::Ended;
+use auth::Authenticator;
 use peers::Peers;
 use routes::Routes;
 use session::Sealer;
 use sign_in::Links;
-use visitor::Door;
+use signed_out::SignedOutSessions;
 
 /// Serves the web dashboard.
 #[derive(Debug, Parser)]
@@ -101,32 +101,32 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     let tls = tls::server_config_with(certificate, None, ClientAuth::None, &[b"h2", b"http/1.1"])?;
     let secret = std::fs::read(&flags.session_key).map_err(with_path(&flags.session_key))?;
     let sealer = Arc::new(Sealer::new(&secret)?);
-    let ended = Arc::new(Ended::open(Path::new(web::DATA_DIRECTORY).join("ended")));
+    let signed_out = Arc::new(SignedOutSessions::open(Path::new(web::DATA_DIRECTORY).join("ended")));
     let peers = Arc::new(Peers::new(flags.peers, Arc::clone(&sealer)));
     let revocations = watch::Sender::new(());
     let watcher = Watcher::new(flags.revoked.parent().unwrap_or(Path::new("/")), Events::Entries)?;
-    let door = Door {
+    let authenticator = Authenticator {
         api_server: flags.api_server,
         api_server_ca: tls::roots(&flags.api_server_ca)?,
         machine_ca: tls::roots(&flags.machine_ca)?,
         sealer,
-        ended: Arc::clone(&ended),
-        seats: Arc::default(),
+        signed_out: Arc::clone(&signed_out),
+        limiter: Arc::default(),
         revocations: revocations.clone(),
     };
     let links = Links(web::LINKS.into());
-    let routes = Routes { cluster: flags.cluster_name, door, links, peers: Arc::clone(&peers), provider };
+    let routes = Routes { cluster: flags.cluster_name, authenticator, links, peers: Arc::clone(&peers), provider };
     let address = SocketAddr::new(flags.bind_address, web::PORT);
     let listener = TcpListener::bind(address).await.map_err(|error| format!("{address}: {error}"))?;
     tokio::select! {
         () = server::serve(listener, tls, Arc::new(routes), shutdown) => {}
-        () = task::lasting("ended sessions", peers.spread(&ended)) => {}
-        failed = announce(&watcher, &flags.revoked, &revocations) => failed?,
+        () = task::lasting("ended sessions", peers.replicate(&signed_out)) => {}
+        failed = watch_revocations(&watcher, &flags.revoked, &revocations) => failed?,
     }
     Ok(())
 }
 
-async fn announce(watcher: &Watcher, file: &Path, changes: &watch::Sender<()>) -> std::io::Result<()> {
+async fn watch_revocations(watcher: &Watcher, file: &Path, changes: &watch::Sender<()>) -> std::io::Result<()> {
     loop {
         watcher.entry_changed(&file.file_name().unwrap_or_default().to_string_lossy()).await?;
         changes.send_replace(());

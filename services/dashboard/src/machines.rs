@@ -14,7 +14,7 @@ use serde_json::json;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::{Code, Status};
 
-use crate::reply::{self, Refusal, Response};
+use crate::reply::{self, HttpError, Response};
 
 /// The calls that the page makes. Nothing that issues credentials is among them, so none outlasts a session.
 #[rustfmt::skip]
@@ -31,30 +31,31 @@ fn method(name: &str) -> Option<MethodDescriptor> {
 }
 
 /// Answers with a line for each message. A failure after the first is a last line with a Status.
-pub async fn call(tls: ClientConfig, address: &str, name: &str, body: &[u8]) -> Result<Response, Refusal> {
-    let method = method(name).ok_or_else(|| Refusal::not_found(format!("the dashboard does not pass on {name:?}")))?;
+pub async fn call(tls: ClientConfig, address: &str, name: &str, body: &[u8]) -> Result<Response, HttpError> {
+    let method =
+        method(name).ok_or_else(|| HttpError::not_found(format!("the dashboard does not pass on {name:?}")))?;
     let message = DynamicMessage::deserialize(method.input(), &mut serde_json::Deserializer::from_slice(body));
-    let message = message.map_err(Refusal::invalid)?;
-    let path = format!("/{}/{name}", method.parent_service().full_name()).try_into().map_err(Refusal::invalid)?;
+    let message = message.map_err(HttpError::invalid)?;
+    let path = format!("/{}/{name}", method.parent_service().full_name()).try_into().map_err(HttpError::invalid)?;
     // A connection for each call costs a millisecond, and an idle tab nothing.
     let channel = machine_client::channel(None, address, None, tls).await.map_err(|error| unreachable(&error))?;
     let mut client = tonic::client::Grpc::new(channel);
-    client.ready().await.map_err(Refusal::unavailable)?;
+    client.ready().await.map_err(HttpError::unavailable)?;
     let answer = client.server_streaming(tonic::Request::new(message), path, Dynamic(method.output())).await;
-    let lines = answer.map_err(|status| refusal(&status))?.into_inner().map(|message| {
+    let lines = answer.map_err(|status| from_status(&status))?.into_inner().map(|message| {
         let options = SerializeOptions::new().skip_default_fields(false);
         let value = message.map(|message| message.serialize_with_options(serde_json::value::Serializer, &options));
-        let value = value.map_or_else(|status| refusal(&status).status(), |value| value.unwrap_or(json!({})));
+        let value = value.map_or_else(|status| from_status(&status).status(), |value| value.unwrap_or(json!({})));
         Ok(Frame::data(format!("{value}\n").into()))
     });
     Ok(reply::typed("application/x-ndjson", Body::new(StreamBody::new(lines))))
 }
 
-pub fn unreachable(error: &machine_client::Error) -> Refusal {
-    Refusal::unavailable(daemon::chain(error))
+pub fn unreachable(error: &machine_client::Error) -> HttpError {
+    HttpError::unavailable(daemon::chain(error))
 }
 
-pub fn refusal(status: &Status) -> Refusal {
+pub fn from_status(status: &Status) -> HttpError {
     let code = match status.code() {
         Code::Unauthenticated => StatusCode::UNAUTHORIZED,
         Code::PermissionDenied => StatusCode::FORBIDDEN,
@@ -63,7 +64,7 @@ pub fn refusal(status: &Status) -> Refusal {
         Code::Aborted | Code::AlreadyExists => StatusCode::CONFLICT,
         _ => StatusCode::SERVICE_UNAVAILABLE,
     };
-    Refusal(code, status.message().to_owned())
+    HttpError(code, status.message().to_owned())
 }
 
 /// Writes any message, and reads those of one type.

@@ -14,7 +14,7 @@ use serde_json::Value;
 use tokio::sync::Semaphore;
 use url::form_urlencoded::{Serializer, byte_serialize};
 
-use crate::reply::Refusal;
+use crate::reply::HttpError;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Anybody can make this process call the provider.
@@ -46,7 +46,7 @@ pub struct Provider {
     discovery_url: String,
     scopes: String,
     client: web::Client,
-    turns: Semaphore,
+    concurrency: Semaphore,
 }
 
 pub struct Tokens {
@@ -69,37 +69,38 @@ impl Provider {
             discovery_url,
             scopes: format!("openid {}", flags.oidc_scope.join(" ")),
             client: web::Client::new(roots.client()),
-            turns: Semaphore::new(CONCURRENCY),
+            concurrency: Semaphore::new(CONCURRENCY),
         }))
     }
 
-    async fn ask(&self, request: http::request::Builder, body: String) -> Result<Value, Refusal> {
-        let failed = |why: &dyn std::fmt::Display| Refusal::unavailable(format!("the OpenID provider: {why}"));
-        let request = request.header(ACCEPT, "application/json").body(Bytes::from(body)).map_err(|why| failed(&why))?;
+    async fn ask(&self, request: http::request::Builder, body: String) -> Result<Value, HttpError> {
+        let failed = |reason: &dyn std::fmt::Display| HttpError::unavailable(format!("the OpenID provider: {reason}"));
+        let request =
+            request.header(ACCEPT, "application/json").body(Bytes::from(body)).map_err(|reason| failed(&reason))?;
         let exchange = async {
-            let _turn = self.turns.acquire().await;
+            let _permit = self.concurrency.acquire().await;
             self.client.fetch(request, 1 << 20).await
         };
         let response = tokio::time::timeout(TIMEOUT, exchange).await.map_err(|_| failed(&"no answer in time"))?;
-        let response = response.map_err(|why| failed(&why))?;
+        let response = response.map_err(|reason| failed(&reason))?;
         let answer: Value = serde_json::from_slice(response.body()).unwrap_or_default();
         match answer["error_description"].as_str().or(answer["error"].as_str()) {
-            Some(why) => Err(Refusal::unauthorized(format!("the OpenID provider refuses: {why}"))),
+            Some(reason) => Err(HttpError::unauthorized(format!("the OpenID provider refuses: {reason}"))),
             None if response.status().is_success() => Ok(answer),
             None => Err(failed(&response.status())),
         }
     }
 
     /// Returns the provider's metadata, and in it a URL.
-    async fn discover(&self, endpoint: &str) -> Result<(url::Url, Value), Refusal> {
+    async fn discover(&self, endpoint: &str) -> Result<(url::Url, Value), HttpError> {
         let metadata = self.ask(http::Request::get(&self.discovery_url), String::new()).await?;
         let url = metadata[endpoint].as_str().and_then(|url| url::Url::parse(url).ok());
-        let missing = || Refusal::unavailable(format!("the OpenID provider has no {endpoint} with HTTPS"));
+        let missing = || HttpError::unavailable(format!("the OpenID provider has no {endpoint} with HTTPS"));
         Ok((url.filter(|url| url.scheme() == "https").ok_or_else(missing)?, metadata))
     }
 
     /// The page adds its own address, the state and the challenge.
-    pub async fn authorization_url(&self) -> Result<String, Refusal> {
+    pub async fn authorization_url(&self) -> Result<String, HttpError> {
         let (mut url, _) = self.discover("authorization_endpoint").await?;
         let pairs = [("response_type", "code"), ("client_id", &self.client_id), ("scope", &self.scopes)];
         url.query_pairs_mut().extend_pairs(pairs);
@@ -107,7 +108,7 @@ impl Provider {
     }
 
     /// Redeems a code or a refresh token.
-    pub async fn tokens(&self, grant: &[(&str, &str)]) -> Result<Tokens, Refusal> {
+    pub async fn tokens(&self, grant: &[(&str, &str)]) -> Result<Tokens, HttpError> {
         let (url, metadata) = self.discover("token_endpoint").await?;
         let mut request = http::Request::post(url.as_str()).header(CONTENT_TYPE, "application/x-www-form-urlencoded");
         let mut fields = grant.to_vec();
@@ -124,7 +125,7 @@ impl Provider {
         let body = Serializer::new(String::new()).extend_pairs(fields).finish();
         let answer = self.ask(request, body).await?;
         let text = |name: &str| answer[name].as_str().map(str::to_owned);
-        let id = text("id_token").ok_or(Refusal::unauthorized("the OpenID provider gave no ID token"))?;
+        let id = text("id_token").ok_or(HttpError::unauthorized("the OpenID provider gave no ID token"))?;
         Ok(Tokens { id, refresh: text("refresh_token").unwrap_or_default() })
     }
 }

@@ -16,8 +16,8 @@ use futures_util::stream::FuturesUnordered;
 use machine_api::v1::SignIn;
 use tokio::time::{sleep, timeout};
 
-use crate::ended::{Ended, List};
 use crate::session::{Purpose, Sealer};
+use crate::signed_out::{SessionList, SignedOutSessions};
 
 pub const ENDED: &str = "/api/peers/ended";
 pub const LINK: &str = "/api/peers/link";
@@ -26,9 +26,9 @@ const ENDED_TIMEOUT: Duration = Duration::from_secs(3);
 /// Longer, because a link is lost if the peer has handed it over and the answer comes too late.
 const LINK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Between rounds, which bounds the writes that a flood of sign-outs causes.
-const PAUSE: Duration = Duration::from_millis(250);
+const MIN_SYNC_INTERVAL: Duration = Duration::from_millis(250);
 /// For a peer that is down, or new.
-const RETRY: Duration = Duration::from_secs(2);
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 pub struct Peers {
     file: PathBuf,
@@ -61,25 +61,25 @@ impl Peers {
     }
 
     /// Stores each new list, and sends it to every peer until that has it.
-    pub async fn spread(&self, ended: &Arc<Ended>) {
-        let mut changes = ended.list.subscribe();
-        let mut told = BTreeSet::new();
+    pub async fn replicate(&self, signed_out: &Arc<SignedOutSessions>) {
+        let mut changes = signed_out.list.subscribe();
+        let mut up_to_date = BTreeSet::new();
         loop {
             let list = changes.borrow().clone();
             if let (false, Ok(message)) = (list.sessions.is_empty(), &self.sealer.seal(Purpose::Ended, &list)) {
-                let others = self.addresses().into_iter().filter(|ip| !told.contains(ip));
+                let others = self.addresses().into_iter().filter(|ip| !up_to_date.contains(ip));
                 let tell = |ip| async move { post(ip, ENDED, message, ENDED_TIMEOUT).await.map(|_| ip) };
-                told.extend(join_all(others.map(tell)).await.into_iter().flatten());
+                up_to_date.extend(join_all(others.map(tell)).await.into_iter().flatten());
             }
             tokio::select! {
                 _ = changes.changed() => {
-                    told.clear();
-                    let ended = Arc::clone(ended);
-                    let _ = tokio::task::spawn_blocking(task::isolated_blocking(move || ended.save())).await;
-                    sleep(PAUSE).await;
+                    up_to_date.clear();
+                    let signed_out = Arc::clone(signed_out);
+                    let _ = tokio::task::spawn_blocking(task::isolated_blocking(move || signed_out.save())).await;
+                    sleep(MIN_SYNC_INTERVAL).await;
                 }
                 // Adding nothing drops what has expired.
-                () = sleep(RETRY), if !list.sessions.is_empty() => ended.add(List::default()),
+                () = sleep(RETRY_INTERVAL), if !list.sessions.is_empty() => signed_out.add(SessionList::default()),
             }
         }
     }

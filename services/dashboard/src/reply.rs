@@ -17,23 +17,23 @@ pub type Request = http::Request<Incoming>;
 pub type Response = http::Response<Body>;
 
 #[derive(Debug, PartialEq)]
-pub struct Refusal(pub StatusCode, pub String);
+pub struct HttpError(pub StatusCode, pub String);
 
-impl Refusal {
-    pub fn invalid(why: impl Display) -> Self {
-        Self(StatusCode::BAD_REQUEST, why.to_string())
+impl HttpError {
+    pub fn invalid(reason: impl Display) -> Self {
+        Self(StatusCode::BAD_REQUEST, reason.to_string())
     }
 
-    pub fn unauthorized(why: impl Display) -> Self {
-        Self(StatusCode::UNAUTHORIZED, why.to_string())
+    pub fn unauthorized(reason: impl Display) -> Self {
+        Self(StatusCode::UNAUTHORIZED, reason.to_string())
     }
 
-    pub fn not_found(why: impl Display) -> Self {
-        Self(StatusCode::NOT_FOUND, why.to_string())
+    pub fn not_found(reason: impl Display) -> Self {
+        Self(StatusCode::NOT_FOUND, reason.to_string())
     }
 
-    pub fn unavailable(why: impl Display) -> Self {
-        Self(StatusCode::SERVICE_UNAVAILABLE, why.to_string())
+    pub fn unavailable(reason: impl Display) -> Self {
+        Self(StatusCode::SERVICE_UNAVAILABLE, reason.to_string())
     }
 
     pub fn status(&self) -> Value {
@@ -58,7 +58,7 @@ pub fn json(value: &Value) -> Response {
 }
 
 /// Reads a whole body of at most `limit` bytes.
-pub async fn read(mut body: impl hyper::body::Body<Data = Bytes> + Unpin, limit: usize) -> Result<Bytes, Refusal> {
+pub async fn read(mut body: impl hyper::body::Body<Data = Bytes> + Unpin, limit: usize) -> Result<Bytes, HttpError> {
     let collect = async {
         let mut whole = Vec::new();
         while let Some(frame) = body.frame().await.map(Result::ok) {
@@ -68,5 +68,5 @@ pub async fn read(mut body: impl hyper::body::Body<Data = Bytes> + Unpin, limit:
         Some(whole.into())
     };
     let whole = tokio::time::timeout(BODY_TIMEOUT, collect).await.ok().flatten();
-    whole.ok_or_else(|| Refusal::invalid(format!("the body is incomplete, or over {limit} bytes")))
+    whole.ok_or_else(|| HttpError::invalid(format!("the body is incomplete, or over {limit} bytes")))
 }

@@ -21,13 +21,13 @@ use http::{Method, StatusCode};
 use serde_json::json;
 use tokio::sync::Mutex;
 
-use crate::ended::List;
+use crate::auth::{ActiveSession, Authenticator};
 use crate::oidc::Provider;
 use crate::peers::{self, Peers};
-use crate::reply::{self, Refusal, Request, Response};
+use crate::reply::{self, HttpError, Request, Response};
 use crate::session::{Purpose, tenant};
-use crate::sign_in::{self, Links, Proof};
-use crate::visitor::{Door, Visitor};
+use crate::sign_in::{self, Credentials, Links};
+use crate::signed_out::SessionList;
 use crate::{assets, kubernetes, machines};
 
 /// A stranger cannot send more than this anyway.
@@ -37,45 +37,47 @@ const CALL_BYTES: usize = 2 << 20;
 
 pub struct Routes {
     pub cluster: String,
-    pub door: Door,
+    pub authenticator: Authenticator,
     pub links: Links,
     pub peers: Arc<Peers>,
     pub provider: Option<Provider>,
 }
 
 /// One connection of a browser. All its tabs have the same session.
-pub struct Browser {
+pub struct BrowserConnection {
     pub address: IpAddr,
     pub pre_auth_limits: PreAuthLimits,
-    visitor: Mutex<Option<Arc<Visitor>>>,
+    active_session: Mutex<Option<Arc<ActiveSession>>>,
     /// A body without a session takes no seat, so a connection has one at a time.
     anonymous: Mutex<()>,
 }
 
-impl Browser {
+impl BrowserConnection {
     pub fn new(address: IpAddr, pre_auth_limits: PreAuthLimits) -> Self {
-        Browser { address, pre_auth_limits, visitor: Mutex::default(), anonymous: Mutex::default() }
+        BrowserConnection { address, pre_auth_limits, active_session: Mutex::default(), anonymous: Mutex::default() }
     }
 
     pub fn is_signed_in(&self) -> bool {
         // While it is locked, a session is being checked.
-        self.visitor.try_lock().map_or(true, |kept| kept.as_ref().is_some_and(|it| !it.over.is_cancelled()))
+        self.active_session
+            .try_lock()
+            .map_or(true, |cached| cached.as_ref().is_some_and(|it| !it.cancellation.is_cancelled()))
     }
 
-    async fn read_anonymous(&self, request: Request) -> Result<Bytes, Refusal> {
-        let busy = |_| Refusal(StatusCode::TOO_MANY_REQUESTS, "this connection is signing in already".into());
-        let _turn = self.anonymous.try_lock().map_err(busy)?;
+    async fn read_anonymous(&self, request: Request) -> Result<Bytes, HttpError> {
+        let busy = |_| HttpError(StatusCode::TOO_MANY_REQUESTS, "this connection is signing in already".into());
+        let _permit = self.anonymous.try_lock().map_err(busy)?;
         reply::read(request.into_body(), SIGN_IN_BYTES).await
     }
 }
 
 impl Routes {
-    pub async fn answer(&self, browser: &Browser, request: Request) -> Result<Response, Refusal> {
+    pub async fn answer(&self, browser: &BrowserConnection, request: Request) -> Result<Response, HttpError> {
         let uri = request.uri().clone();
         let (method, path) = (request.method().clone(), uri.path());
         if !path.starts_with("/api/") {
             return match path.strip_prefix("/assets/") {
-                _ if method != Method::GET && method != Method::HEAD => Err(Refusal::not_found("no such path")),
+                _ if method != Method::GET && method != Method::HEAD => Err(HttpError::not_found("no such path")),
                 Some(name) => assets::file(name),
                 None => Ok(assets::page()),
             };
@@ -89,93 +91,100 @@ impl Routes {
                 self.sign_in(&browser.read_anonymous(request).await?, browser.address).await
             }
             (Method::DELETE, "/api/session") => {
-                let session = self.door.session(sealed(&request))?;
-                self.door.ended.add(List { sessions: [(session.id, session.expires)].into() });
+                let session = self.authenticator.session(sealed(&request))?;
+                self.authenticator.signed_out.add(SessionList { sessions: [(session.id, session.expires)].into() });
                 Ok(reply::json(&json!({})))
             }
             (Method::GET, "/api/oidc") => Ok(reply::json(&json!({"url": self.provider()?.authorization_url().await?}))),
             (Method::POST, peers::ENDED | peers::LINK) => {
                 self.answer_peer(path, &browser.read_anonymous(request).await?)
             }
-            _ => self.pass_on(browser, request).await,
+            _ => self.proxy(browser, request).await,
         }
     }
 
-    fn provider(&self) -> Result<&Provider, Refusal> {
-        self.provider.as_ref().ok_or(Refusal::unauthorized("this cluster has no cluster.dashboard.oidc"))
+    fn provider(&self) -> Result<&Provider, HttpError> {
+        self.provider.as_ref().ok_or(HttpError::unauthorized("this cluster has no cluster.dashboard.oidc"))
     }
 
-    async fn sign_in(&self, proof: &[u8], from: IpAddr) -> Result<Response, Refusal> {
-        let door = &self.door;
-        let session = match serde_json::from_slice(proof).map_err(Refusal::invalid)? {
-            Proof::Link(code) => sign_in::by_link(&code, &self.links, &self.peers, from).await?,
-            Proof::Token(token) => sign_in::by_token(token, door, from).await?,
-            Proof::Code { code, verifier, redirect } => {
+    async fn sign_in(&self, credentials: &[u8], from: IpAddr) -> Result<Response, HttpError> {
+        let authenticator = &self.authenticator;
+        let session = match serde_json::from_slice(credentials).map_err(HttpError::invalid)? {
+            Credentials::Link(code) => sign_in::by_link(&code, &self.links, &self.peers, from).await?,
+            Credentials::Token(token) => sign_in::by_token(token, authenticator, from).await?,
+            Credentials::Code { code, verifier, redirect } => {
                 let grant = [
                     ("grant_type", "authorization_code"),
                     ("code", &code),
                     ("code_verifier", &verifier),
                     ("redirect_uri", &redirect),
                 ];
-                sign_in::by_grant(&grant, self.provider()?, door, from).await?
+                sign_in::by_grant(&grant, self.provider()?, authenticator, from).await?
             }
-            Proof::Renew(sealed) => sign_in::renew(door.session(&sealed)?, self.provider()?, door, from).await?,
+            Credentials::Renew(sealed) => {
+                sign_in::renew(authenticator.session(&sealed)?, self.provider()?, authenticator, from).await?
+            }
         };
         let (name, roles) = session.certificates.clone().map(|own| (own.user, own.roles)).unwrap_or_default();
-        let sealed = door.sealer.seal(Purpose::Session, &session)?;
+        let sealed = authenticator.sealer.seal(Purpose::Session, &session)?;
         let is_renewable = !session.refresh_token.is_empty();
         Ok(reply::json(&json!({"sealed": sealed, "name": name, "roles": roles, "renewable": is_renewable})))
     }
 
-    fn answer_peer(&self, path: &str, message: &[u8]) -> Result<Response, Refusal> {
-        let sealer = &self.door.sealer;
-        let foreign = Refusal::unauthorized("the message is not of this cluster");
+    fn answer_peer(&self, path: &str, message: &[u8]) -> Result<Response, HttpError> {
+        let sealer = &self.authenticator.sealer;
+        let foreign = HttpError::unauthorized("the message is not of this cluster");
         let answer = if path == peers::LINK {
             let code: String = sealer.open(Purpose::LinkWanted, message).ok_or(foreign)?;
-            sealer
-                .seal(Purpose::LinkFound(message), &self.links.take(&code).ok_or(Refusal::not_found("no such link"))?)?
+            sealer.seal(
+                Purpose::LinkFound(message),
+                &self.links.take(&code).ok_or(HttpError::not_found("no such link"))?,
+            )?
         } else {
-            self.door.ended.add(sealer.open(Purpose::Ended, message).ok_or(foreign)?);
+            self.authenticator.signed_out.add(sealer.open(Purpose::Ended, message).ok_or(foreign)?);
             String::new()
         };
         Ok(reply::typed("text/plain", web::body(answer)))
     }
 
-    async fn visitor(&self, browser: &Browser, sealed: &str) -> Result<Arc<Visitor>, Refusal> {
+    async fn active_session(&self, browser: &BrowserConnection, sealed: &str) -> Result<Arc<ActiveSession>, HttpError> {
         // The task that ends a visit may not have run yet.
-        self.door.session(sealed)?;
-        let mut kept = browser.visitor.lock().await;
-        let visitor = match kept.clone().filter(|visitor| visitor.sealed == sealed && !visitor.over.is_cancelled()) {
-            Some(visitor) => visitor,
-            None => Arc::clone(kept.insert(Arc::new(self.door.admit(sealed, browser.address).await?))),
+        self.authenticator.session(sealed)?;
+        let mut cached = browser.active_session.lock().await;
+        let active_session = match cached
+            .clone()
+            .filter(|active_session| active_session.sealed == sealed && !active_session.cancellation.is_cancelled())
+        {
+            Some(active_session) => active_session,
+            None => Arc::clone(cached.insert(Arc::new(self.authenticator.admit(sealed, browser.address).await?))),
         };
         browser.pre_auth_limits.lift();
-        Ok(visitor)
+        Ok(active_session)
     }
 
-    async fn pass_on(&self, browser: &Browser, request: Request) -> Result<Response, Refusal> {
-        let visitor = self.visitor(browser, sealed(&request)).await?;
-        let seat = self.door.seats.take(tenant(&visitor.session.id))?;
+    async fn proxy(&self, browser: &BrowserConnection, request: Request) -> Result<Response, HttpError> {
+        let active_session = self.active_session(browser, sealed(&request)).await?;
+        let permit = self.authenticator.limiter.take(tenant(&active_session.session.id))?;
         let uri = request.uri().clone();
         let target = uri.path_and_query().and_then(|target| target.as_str().strip_prefix("/api/kubernetes"));
         let target = target.filter(|target| target.starts_with('/'));
         if let Some(target) = target.filter(|_| request.headers().contains_key(UPGRADE)) {
-            let over = Arc::clone(&visitor).until_over(seat);
-            return visitor.kubernetes.upgrade(request, target, browser.address, over).await;
+            let cancellation = Arc::clone(&active_session).until_ended(permit);
+            return active_session.kubernetes.upgrade(request, target, browser.address, cancellation).await;
         }
-        let request = request.map(|body| visitor.guard_request(body));
+        let request = request.map(|body| active_session.guard_request(body));
         let response = match (target, uri.path().strip_prefix("/api/machines/")) {
-            (Some(target), _) => visitor.kubernetes.forward(request, target, browser.address).await?,
+            (Some(target), _) => active_session.kubernetes.forward(request, target, browser.address).await?,
             (_, Some(call)) if request.method() == Method::POST => {
-                let why = "machines need a role of the machine API: sign in with cortenctl ui";
-                let tls = visitor.machines.clone().ok_or(Refusal(StatusCode::FORBIDDEN, why.into()))?;
+                let reason = "machines need a role of the machine API: sign in with cortenctl ui";
+                let tls = active_session.machines.clone().ok_or(HttpError(StatusCode::FORBIDDEN, reason.into()))?;
                 let address = uri.query().map_or(Ok(IpAddr::from(Ipv4Addr::LOCALHOST)), str::parse);
                 let message = reply::read(request.into_body(), CALL_BYTES).await?;
-                machines::call(tls, &address.map_err(Refusal::invalid)?.to_string(), call, &message).await?
+                machines::call(tls, &address.map_err(HttpError::invalid)?.to_string(), call, &message).await?
             }
-            _ => return Err(Refusal::not_found("no such path")),
+            _ => return Err(HttpError::not_found("no such path")),
         };
-        Ok(visitor.guard_response(seat, response))
+        Ok(active_session.guard_response(permit, response))
     }
 }
 
@@ -186,12 +195,12 @@ fn sealed<B>(request: &http::Request<B>) -> &str {
 }
 
 /// Another site cannot read a session, but it should not even get to try one.
-fn check_origin<B>(request: &http::Request<B>) -> Result<(), Refusal> {
+fn check_origin<B>(request: &http::Request<B>) -> Result<(), HttpError> {
     let header = |name: &str| request.headers().get(name).map(|value| value.to_str().unwrap_or("?"));
     let host = request.uri().authority().map(http::uri::Authority::as_str).or(header(HOST.as_str()));
     let is_own = header(ORIGIN.as_str()).is_none_or(|origin| host.is_some() && origin.strip_prefix("https://") == host)
         && header("sec-fetch-site").is_none_or(|site| site == "same-origin");
-    if is_own { Ok(()) } else { Err(Refusal(StatusCode::FORBIDDEN, "the request comes from another origin".into())) }
+    if is_own { Ok(()) } else { Err(HttpError(StatusCode::FORBIDDEN, "the request comes from another origin".into())) }
 }
 
 #[cfg(test)]

@@ -12,8 +12,8 @@ use hyper_util::rt::TokioTimer;
 use tokio::net::TcpListener;
 use tokio::time::sleep;
 
-use crate::reply::{Refusal, Request, Response};
-use crate::routes::{Browser, Routes};
+use crate::reply::{HttpError, Request, Response};
+use crate::routes::{BrowserConnection, Routes};
 
 /// Unless a response has its own. Only the page may run scripts.
 const HEADERS: &[(&str, &str)] = &[
@@ -28,14 +28,14 @@ const HEADERS: &[(&str, &str)] = &[
 const MAX_STREAMS: u32 = 250;
 const SEND_BUFFER: usize = 64 << 10;
 /// A connection without a session is closed in good order after this, before the port's limit cuts a download off.
-const PATIENCE: Duration = Duration::from_secs(16);
+const SESSION_CHECK_INTERVAL: Duration = Duration::from_secs(16);
 
 pub async fn serve(listener: TcpListener, tls: Arc<rustls::ServerConfig>, routes: Arc<Routes>, shutdown: Shutdown) {
     accept::tls(listener, tls, shutdown, move |stream, peer| connection(stream, peer, Arc::clone(&routes))).await;
 }
 
 async fn connection(stream: accept::Connection, peer: SocketAddr, routes: Arc<Routes>) {
-    let browser = Arc::new(Browser::new(peer.ip().to_canonical(), stream.get_ref().0.pre_auth_limits()));
+    let browser = Arc::new(BrowserConnection::new(peer.ip().to_canonical(), stream.get_ref().0.pre_auth_limits()));
     let served = Arc::clone(&browser);
     let handler = Handler::new(move |request| {
         let (routes, browser) = (Arc::clone(&routes), Arc::clone(&served));
@@ -54,22 +54,22 @@ async fn connection(stream: accept::Connection, peer: SocketAddr, routes: Arc<Ro
         .max_header_list_size(64 << 10)
         .keep_alive_interval(Duration::from_secs(30));
     let signed_out = async {
-        sleep(PATIENCE).await;
+        sleep(SESSION_CHECK_INTERVAL).await;
         while browser.is_signed_in() {
-            sleep(PATIENCE).await;
+            sleep(SESSION_CHECK_INTERVAL).await;
         }
     };
     let signed_out = signed_out.shared();
     tokio::select! {
         // A browser that leaves is no error.
         _ = connection::serve_until(builder, Box::new(stream), handler, signed_out.clone().boxed()) => {}
-        () = signed_out.then(|()| sleep(PATIENCE)) => {}
+        () = signed_out.then(|()| sleep(SESSION_CHECK_INTERVAL)) => {}
     }
 }
 
-async fn answer(routes: &Routes, browser: &Browser, request: Request) -> Response {
+async fn answer(routes: &Routes, browser: &BrowserConnection, request: Request) -> Response {
     browser.pre_auth_limits.count_request();
-    let mut response = routes.answer(browser, request).await.unwrap_or_else(Refusal::into_response);
+    let mut response = routes.answer(browser, request).await.unwrap_or_else(HttpError::into_response);
     for (name, value) in HEADERS {
         response.headers_mut().entry(*name).or_insert(HeaderValue::from_static(value));
     }

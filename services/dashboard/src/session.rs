@@ -12,7 +12,7 @@ use machine_api::v1::SignIn;
 use machine_api::web::SESSION_SECONDS;
 use prost::Message;
 
-use crate::reply::Refusal;
+use crate::reply::HttpError;
 
 #[derive(Clone, PartialEq, Message)]
 pub struct Session {
@@ -75,10 +75,10 @@ impl Sealer {
     }
 
     /// The result is fit for a header, and for the name of a WebSocket's protocol.
-    pub fn seal(&self, purpose: Purpose, message: &impl Message) -> Result<String, Refusal> {
+    pub fn seal(&self, purpose: Purpose, message: &impl Message) -> Result<String, HttpError> {
         let mut bytes = message.encode_to_vec();
         let nonce = self.0.seal_in_place_append_tag(purpose.label(), &mut bytes);
-        bytes.extend(nonce.map_err(|_| Refusal::unavailable("encryption has failed"))?.as_ref());
+        bytes.extend(nonce.map_err(|_| HttpError::unavailable("encryption has failed"))?.as_ref());
         Ok(URL_SAFE_NO_PAD.encode(bytes))
     }
 

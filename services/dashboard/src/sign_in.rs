@@ -7,15 +7,15 @@ use machine_api::v1::SignIn;
 use prost::Message as _;
 use serde::Deserialize;
 
+use crate::auth::Authenticator;
 use crate::oidc::Provider;
 use crate::peers::Peers;
-use crate::reply::Refusal;
+use crate::reply::HttpError;
 use crate::session::Session;
-use crate::visitor::Door;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub enum Proof {
+pub enum Credentials {
     Link(String),
     Token(String),
     Code {
@@ -41,39 +41,44 @@ impl Links {
     }
 }
 
-pub async fn by_link(code: &str, links: &Links, peers: &Peers, from: IpAddr) -> Result<Session, Refusal> {
+pub async fn by_link(code: &str, links: &Links, peers: &Peers, from: IpAddr) -> Result<Session, HttpError> {
     let link = match links.take(code) {
         None => peers.take_link(code).await,
         found => found,
     };
-    let link = link.ok_or(Refusal::unauthorized("this link has been used or is too old: run cortenctl ui again"))?;
+    let link = link.ok_or(HttpError::unauthorized("this link has been used or is too old: run cortenctl ui again"))?;
     tracing::info!("{:?} has signed in with a link, from {from}", link.user);
     let session = Session::new(&format!("os:{}", link.user));
     Ok(Session { expires: link.expires, certificates: Some(link), ..session })
 }
 
-pub async fn by_token(token: String, door: &Door, from: IpAddr) -> Result<Session, Refusal> {
-    let user = door.with_token(&token)?.user(from).await?;
+pub async fn by_token(token: String, authenticator: &Authenticator, from: IpAddr) -> Result<Session, HttpError> {
+    let user = authenticator.with_token(&token)?.user(from).await?;
     Ok(Session { token, ..Session::new(&user) })
 }
 
 pub async fn by_grant(
     grant: &[(&str, &str)],
     provider: &Provider,
-    door: &Door,
+    authenticator: &Authenticator,
     from: IpAddr,
-) -> Result<Session, Refusal> {
+) -> Result<Session, HttpError> {
     let tokens = provider.tokens(grant).await?;
-    Ok(Session { refresh_token: tokens.refresh, ..by_token(tokens.id, door, from).await? })
+    Ok(Session { refresh_token: tokens.refresh, ..by_token(tokens.id, authenticator, from).await? })
 }
 
 /// The new session has the ID and the end of the old one.
-pub async fn renew(old: Session, provider: &Provider, door: &Door, from: IpAddr) -> Result<Session, Refusal> {
+pub async fn renew(
+    old: Session,
+    provider: &Provider,
+    authenticator: &Authenticator,
+    from: IpAddr,
+) -> Result<Session, HttpError> {
     if old.refresh_token.is_empty() {
-        return Err(Refusal::unauthorized("your token is no longer valid"));
+        return Err(HttpError::unauthorized("your token is no longer valid"));
     }
     let grant = [("grant_type", "refresh_token"), ("refresh_token", &old.refresh_token)];
-    let Session { token, refresh_token, .. } = by_grant(&grant, provider, door, from).await?;
+    let Session { token, refresh_token, .. } = by_grant(&grant, provider, authenticator, from).await?;
     // Not every provider replaces the refresh token.
     Ok(if refresh_token.is_empty() { Session { token, ..old } } else { Session { token, refresh_token, ..old } })
 }

@@ -19,66 +19,66 @@ use rustls::ClientConfig;
 use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::ended::Ended;
 use crate::kubernetes::Api;
+use crate::limiter::{Permit, TenantLimiter};
 use crate::machines;
-use crate::reply::{Refusal, Response};
-use crate::seats::{Seat, Seats};
+use crate::reply::{HttpError, Response};
 use crate::session::{Purpose, Sealer, Session, tenant};
+use crate::signed_out::SignedOutSessions;
 
-const RECHECK: Duration = Duration::from_secs(60);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// What it takes to let somebody in.
-pub struct Door {
+pub struct Authenticator {
     pub api_server: SocketAddr,
     pub api_server_ca: Roots,
     pub machine_ca: Roots,
     pub sealer: Arc<Sealer>,
-    pub ended: Arc<Ended>,
-    pub seats: Arc<Seats>,
+    pub signed_out: Arc<SignedOutSessions>,
+    pub limiter: Arc<TenantLimiter>,
     /// Tells when machined has stored a revocation.
     pub revocations: watch::Sender<()>,
 }
 
-pub struct Visitor {
+pub struct ActiveSession {
     pub sealed: String,
     pub session: Session,
     pub kubernetes: Arc<Api>,
     /// `None` without a role of the machine API.
     pub machines: Option<ClientConfig>,
     /// Cancelled when the session ends, or can no longer be vouched for.
-    pub over: CancellationToken,
-    _held: (Seat, DropGuard),
+    pub cancellation: CancellationToken,
+    _held: (Permit, DropGuard),
 }
 
-impl Door {
+impl Authenticator {
     /// Opens a session that has not ended.
-    pub fn session(&self, sealed: &str) -> Result<Session, Refusal> {
+    pub fn session(&self, sealed: &str) -> Result<Session, HttpError> {
         let session: Option<Session> = self.sealer.open(Purpose::Session, sealed.as_bytes());
-        match session.ok_or(Refusal::unauthorized("you are not signed in"))? {
-            session if session.expires <= pki::now() => Err(Refusal::unauthorized("your session has expired")),
-            session if self.ended.list.borrow().sessions.contains_key(&session.id) => {
-                Err(Refusal::unauthorized("you have signed out"))
+        match session.ok_or(HttpError::unauthorized("you are not signed in"))? {
+            session if session.expires <= pki::now() => Err(HttpError::unauthorized("your session has expired")),
+            session if self.signed_out.list.borrow().sessions.contains_key(&session.id) => {
+                Err(HttpError::unauthorized("you have signed out"))
             }
             session => Ok(session),
         }
     }
 
-    pub fn with_token(&self, token: &str) -> Result<Api, Refusal> {
+    pub fn with_token(&self, token: &str) -> Result<Api, HttpError> {
         Api::new(self.api_server, self.api_server_ca.client(), Some(token))
     }
 
-    pub async fn admit(&self, sealed: &str, from: IpAddr) -> Result<Visitor, Refusal> {
+    pub async fn admit(&self, sealed: &str, from: IpAddr) -> Result<ActiveSession, HttpError> {
         let session = self.session(sealed)?;
-        let seat = self.seats.take(tenant(&session.id))?;
+        let permit = self.limiter.take(tenant(&session.id))?;
         let (kubernetes, machines) = match &session.certificates {
             None => (self.with_token(&session.token)?, None),
             Some(own) => {
                 let client = |roots: &Roots, certificate: &str| {
                     let (mut tls, identity) =
                         (roots.client(), pki::certified_key(certificate.as_bytes(), own.key.as_bytes()));
-                    pki::present(&mut tls, identity.map_err(Refusal::unauthorized)?);
-                    Ok::<_, Refusal>(tls)
+                    pki::present(&mut tls, identity.map_err(HttpError::unauthorized)?);
+                    Ok::<_, HttpError>(tls)
                 };
                 let kubernetes = client(&self.api_server_ca, &own.kubernetes_certificate)?;
                 (
@@ -92,10 +92,15 @@ impl Door {
             Some(tls) => follow_revocations(tls.clone(), self.revocations.subscribe()).await?.boxed(),
             None => follow_token(Arc::clone(&kubernetes), &session, from).await?.boxed(),
         };
-        let over = CancellationToken::new();
-        tokio::spawn(task::isolated(end_with(session.clone(), Arc::clone(&self.ended), revoked, over.clone())));
-        let held = (seat, over.clone().drop_guard());
-        Ok(Visitor { sealed: sealed.to_owned(), session, kubernetes, machines, over, _held: held })
+        let cancellation = CancellationToken::new();
+        tokio::spawn(task::isolated(cancel_when_ended(
+            session.clone(),
+            Arc::clone(&self.signed_out),
+            revoked,
+            cancellation.clone(),
+        )));
+        let held = (permit, cancellation.clone().drop_guard());
+        Ok(ActiveSession { sealed: sealed.to_owned(), session, kubernetes, machines, cancellation, _held: held })
     }
 }
 
@@ -103,13 +108,13 @@ impl Door {
 async fn follow_revocations(
     tls: ClientConfig,
     mut changes: watch::Receiver<()>,
-) -> Result<impl Future<Output = ()>, Refusal> {
-    check_person(&tls).await?;
+) -> Result<impl Future<Output = ()>, HttpError> {
+    check_not_revoked(&tls).await?;
     Ok(async move {
         loop {
             // The time is for a revocation that a full disk has not taken.
-            let _ = tokio::time::timeout(RECHECK, changes.changed()).await;
-            if Box::pin(check_person(&tls)).await.is_err() {
+            let _ = tokio::time::timeout(RECHECK_INTERVAL, changes.changed()).await;
+            if Box::pin(check_not_revoked(&tls)).await.is_err() {
                 return;
             }
         }
@@ -117,10 +122,10 @@ async fn follow_revocations(
 }
 
 /// machined refuses this call to somebody who is revoked. Keeping it open would add a quarter to a visitor's memory.
-async fn check_person(tls: &ClientConfig) -> Result<(), Refusal> {
+async fn check_not_revoked(tls: &ClientConfig) -> Result<(), HttpError> {
     let client = machine_client::open(&Ipv4Addr::LOCALHOST.to_string(), tls.clone()).await;
     let mut client = client.map_err(|error| machines::unreachable(&error))?;
-    client.revocations(RevocationsRequest {}).await.map(drop).map_err(|status| machines::refusal(&status))
+    client.revocations(RevocationsRequest {}).await.map(drop).map_err(|status| machines::from_status(&status))
 }
 
 /// Likewise for a token, of whose end nothing tells. One that can be renewed ends often, and must not close a terminal.
@@ -128,12 +133,12 @@ async fn follow_token(
     api: Arc<Api>,
     session: &Session,
     from: IpAddr,
-) -> Result<impl Future<Output = ()> + use<>, Refusal> {
+) -> Result<impl Future<Output = ()> + use<>, HttpError> {
     api.user(from).await?;
     let is_renewable = !session.refresh_token.is_empty();
     Ok(async move {
         loop {
-            tokio::time::sleep(RECHECK).await;
+            tokio::time::sleep(RECHECK_INTERVAL).await;
             if !is_renewable && api.user(from).await.is_err_and(|refusal| refusal.0 == StatusCode::UNAUTHORIZED) {
                 return;
             }
@@ -141,22 +146,27 @@ async fn follow_token(
     })
 }
 
-async fn end_with(session: Session, ended: Arc<Ended>, revoked: BoxFuture<'static, ()>, over: CancellationToken) {
-    let mut list = ended.list.subscribe();
+async fn cancel_when_ended(
+    session: Session,
+    signed_out: Arc<SignedOutSessions>,
+    revoked: BoxFuture<'static, ()>,
+    cancellation: CancellationToken,
+) {
+    let mut list = signed_out.list.subscribe();
     let left = Duration::from_secs((session.expires - pki::now()).try_into().unwrap_or(0));
     tokio::select! {
-        () = over.cancelled() => {}
+        () = cancellation.cancelled() => {}
         () = tokio::time::sleep(left) => {}
         _ = list.wait_for(|list| list.sessions.contains_key(&session.id)) => {}
         () = revoked => {}
     }
-    over.cancel();
+    cancellation.cancel();
 }
 
-impl Visitor {
+impl ActiveSession {
     /// Completes when the visit is over. Until then, or until it is dropped, it keeps the seat.
-    pub async fn until_over(self: Arc<Self>, _seat: Seat) {
-        self.over.cancelled().await;
+    pub async fn until_ended(self: Arc<Self>, _permit: Permit) {
+        self.cancellation.cancelled().await;
     }
 
     /// Fails a request whose rest, or just its end, the client has held back beyond the session.
@@ -164,14 +174,14 @@ impl Visitor {
         if hyper::body::Body::is_end_stream(&body) {
             return web::body("");
         }
-        let (mut frames, over) = (BodyStream::new(body.map_err(Failure::from)), self.over.clone());
+        let (mut frames, cancellation) = (BodyStream::new(body.map_err(Failure::from)), self.cancellation.clone());
         Body::new(StreamBody::new(stream::poll_fn(move |context| {
             let frame = ready!(frames.poll_next_unpin(context));
-            Poll::Ready(if over.is_cancelled() { Some(Err("the session has ended".into())) } else { frame })
+            Poll::Ready(if cancellation.is_cancelled() { Some(Err("the session has ended".into())) } else { frame })
         })))
     }
 
-    pub fn guard_response(self: Arc<Self>, seat: Seat, response: Response) -> Response {
-        response.map(|body| Body::new(StreamBody::new(BodyStream::new(body).take_until(self.until_over(seat)))))
+    pub fn guard_response(self: Arc<Self>, permit: Permit, response: Response) -> Response {
+        response.map(|body| Body::new(StreamBody::new(BodyStream::new(body).take_until(self.until_ended(permit)))))
     }
 }

@@ -13,15 +13,15 @@ use crate::session::tenant;
 const MAX_SESSIONS: usize = 1024;
 
 #[derive(Clone, PartialEq, Message)]
-pub struct List {
+pub struct SessionList {
     /// Each ID with the Unix time at which its session expires.
     #[prost(btree_map = "string, int64", tag = "1")]
     pub sessions: BTreeMap<String, i64>,
 }
 
-impl List {
+impl SessionList {
     /// Beyond the bound, the tenant with the most loses its oldest.
-    fn merge(&mut self, other: List, now: i64) {
+    fn merge(&mut self, other: SessionList, now: i64) {
         self.sessions.extend(other.sessions);
         self.sessions.retain(|_, expires| *expires > now);
         while self.sessions.len() > MAX_SESSIONS {
@@ -34,22 +34,22 @@ impl List {
     }
 }
 
-pub struct Ended {
-    pub list: watch::Sender<List>,
+pub struct SignedOutSessions {
+    pub list: watch::Sender<SessionList>,
     file: PathBuf,
 }
 
-impl Ended {
-    pub fn open(file: PathBuf) -> Ended {
+impl SignedOutSessions {
+    pub fn open(file: PathBuf) -> SignedOutSessions {
         // Without the file, nobody has signed out yet.
-        let list = List::decode(&*std::fs::read(&file).unwrap_or_default()).unwrap_or_else(|error| {
+        let list = SessionList::decode(&*std::fs::read(&file).unwrap_or_default()).unwrap_or_else(|error| {
             tracing::warn!(?file, %error, "the list of ended sessions is damaged");
-            List::default()
+            SessionList::default()
         });
-        Ended { list: watch::Sender::new(list), file }
+        SignedOutSessions { list: watch::Sender::new(list), file }
     }
 
-    pub fn add(&self, more: List) {
+    pub fn add(&self, more: SessionList) {
         self.list.send_if_modified(|list| {
             let before = list.clone();
             list.merge(more, pki::now());
@@ -70,8 +70,8 @@ impl Ended {
 mod tests {
     use super::*;
 
-    fn list(sessions: impl IntoIterator<Item = (String, i64)>) -> List {
-        List { sessions: sessions.into_iter().collect() }
+    fn list(sessions: impl IntoIterator<Item = (String, i64)>) -> SessionList {
+        SessionList { sessions: sessions.into_iter().collect() }
     }
 
     #[test]
@@ -86,10 +86,10 @@ mod tests {
     #[test]
     fn the_list_outlasts_a_restart() {
         let directory = tempfile::tempdir().unwrap();
-        let open = || Ended::open(directory.path().join("dashboard/ended"));
-        let ended = open();
-        ended.add(list([("jane-1".into(), i64::MAX)]));
-        ended.save();
+        let open = || SignedOutSessions::open(directory.path().join("dashboard/ended"));
+        let signed_out = open();
+        signed_out.add(list([("jane-1".into(), i64::MAX)]));
+        signed_out.save();
         assert!(open().list.borrow().sessions.contains_key("jane-1"));
     }
 }
