@@ -6,7 +6,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use controller::All;
 use daemon::task;
+use futures_util::{Stream, stream};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -151,5 +153,13 @@ impl ViewReceiver {
         if self.0.changed().await.is_err() {
             std::future::pending().await
         }
+    }
+
+    /// Turns the receiver into an event source for a controller.
+    pub fn into_events(self) -> impl Stream<Item = All> {
+        stream::unfold(self, async |mut views| {
+            views.changed().await;
+            Some((All, views))
+        })
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use client::resource;
-use controller::{Informer, InformerParams};
+use controller::{Action, All, Change, Controller, Error, Informer, InformerParams, WorkQueue};
 use cri_api::pod_resources::ListPodResourcesRequest;
 use cri_api::pod_resources::pod_resources_lister_client::PodResourcesListerClient;
 use daemon::backoff::Backoff;
@@ -16,6 +16,7 @@ use tracing::debug;
 
 use crate::Context;
 use crate::ledger::{LivePod, Observation, PodReference};
+use crate::manager::ViewReceiver;
 
 const LIST_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -26,28 +27,48 @@ pub async fn follow(context: Arc<Context>) -> Outcome {
     let epoch = Instant::now();
     // The channel connects when it is first used, and again after a restart of the kubelet.
     let socket = context.flags.kubelet_root_dir.join("pod-resources/kubelet.sock");
-    let mut kubelet = Kubelet::new(cri_api::connect_unix(socket));
+    let kubelet = Kubelet::new(cri_api::connect_unix(socket));
     loop {
-        while views.latest().ledger.iter().next().is_none() {
-            views.changed().await;
-        }
-        let field_selector = format!("spec.nodeName={}", context.flags.node_name);
-        let params = InformerParams { field_selector, trim: Some(trim), compact: true, ..InformerParams::default() };
-        let pods = Informer::start(context.client.with_watch_proxy(), resource::PODS, params);
-        pods.synced().await;
-        let mut changes = pods.subscribe();
-        let mut backoff = Backoff::default();
-        while views.latest().ledger.iter().next().is_some() {
-            while changes.try_recv().is_ok() {}
-            let observed = observe(&context, &mut kubelet, &pods, epoch).await;
-            let is_settled = observed.inspect_err(|error| debug!(%error, "cannot observe the pods")).unwrap_or(false);
-            tokio::select! {
-                _ = changes.recv() => backoff.reset(),
-                () = views.changed() => {}
-                () = backoff.wait_after(is_settled) => {}
-            }
+        wait_until_allocated(&mut views, true).await;
+        tokio::select! {
+            () = reconcile_allocations(&context, &kubelet, epoch) => {}
+            () = wait_until_allocated(&mut views, false) => {}
         }
     }
+}
+
+/// Waits until some unit is allocated, or until none is.
+async fn wait_until_allocated(views: &mut ViewReceiver, is_allocated: bool) {
+    while views.latest().ledger.iter().next().is_some() != is_allocated {
+        views.changed().await;
+    }
+}
+
+/// Observes the pods whenever they or the devices change, and repeats that until the ledger is settled.
+async fn reconcile_allocations(context: &Context, kubelet: &Kubelet, epoch: Instant) {
+    let field_selector = format!("spec.nodeName={}", context.flags.node_name);
+    let params = InformerParams { field_selector, trim: Some(trim), compact: true, ..InformerParams::default() };
+    let pods = Informer::start(context.client.with_watch_proxy(), resource::PODS, params);
+    let reconcile = async |All| match observe(context, &mut kubelet.clone(), &pods, epoch).await {
+        Ok(true) => Ok(Action::AwaitChange),
+        // The kubelet, the pods and the ledger do not agree yet.
+        Ok(false) => Err(Error::StaleCache),
+        Err(error) => {
+            // This is routine while the kubelet restarts.
+            debug!(%error, "cannot observe the pods");
+            Err(Error::StaleCache)
+        }
+    };
+    let queue = WorkQueue::new();
+    queue.add(All);
+    let on_pod_change = |_: &Change| {
+        // The kubelet will soon have acted on the change, so the retries begin with short delays again.
+        queue.forget(&All);
+        [All]
+    };
+    let controller = Controller::with_queue("allocations", queue.clone()).backoff(Backoff::default());
+    let controller = controller.watches_changes(&pods, on_pod_change);
+    controller.reconcile_on(context.manager.subscribe().into_events()).run(reconcile).await;
 }
 
 /// Brings the ledger up to date, and returns whether it is settled.

@@ -6,10 +6,11 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
 use client::{DeleteParams, ListParams, Resource, resource};
-use controller::{Change, Changes, Informer, InformerParams};
+use controller::{Action, All, Controller, Informer, InformerParams, WorkQueue};
 use daemon::backoff::Backoff;
 use device_api::DRIVER;
 use serde_json::{Value, json};
+use tokio::sync::SetOnce;
 use tracing::{info, warn};
 
 use super::slices::{self, Features};
@@ -41,32 +42,39 @@ struct Publisher<'a> {
 pub async fn publish(context: &Context) {
     let selector = selector(context);
     let features = Features { taints: true, counters: true };
-    let mut publisher =
-        Publisher { context, selector, features, written: Vec::new(), generation: 0, is_current: false };
-    let mut views = context.manager.subscribe();
-    let mut backoff = Backoff::default();
-    // A node without devices needs no watch.
-    let mut watch: Option<(Informer, Changes)> = None;
-    loop {
+    let publisher = Publisher { context, selector, features, written: Vec::new(), generation: 0, is_current: false };
+    let publisher = tokio::sync::Mutex::new(publisher);
+    // A node without devices needs no watch, so the informer is started only when there is a slice.
+    let stored: SetOnce<Informer> = SetOnce::new();
+    let reconcile = async |All| {
+        let mut publisher = publisher.lock().await;
+        if stored.get().is_some_and(|stored| !publisher.matches(stored)) {
+            publisher.is_current = false;
+        }
         let features = publisher.features;
-        let outcome = publisher.write(slices::contents(&views.latest(), features)).await;
+        let outcome = publisher.write(slices::contents(&context.manager.view(), features)).await;
         publisher.is_current = outcome.is_ok() && publisher.features == features;
-        if let Err(error) = outcome {
-            warn!(%error, "cannot publish the ResourceSlices");
+        if !stored.initialized() && !publisher.written.is_empty() {
+            let _ = stored.set(publisher.start_informer());
         }
-        if watch.is_none() && !publisher.written.is_empty() {
-            watch = Some(publisher.watch().await);
-            // They may have been deleted before the watch began.
-            publisher.is_current &= watch.iter().all(|(cache, _)| cache.iter().count() == publisher.written.len());
+        outcome?;
+        // If the API server has turned out to lack a feature, the slices are written again without it.
+        Ok(if publisher.is_current { Action::AwaitChange } else { Action::Requeue(Duration::ZERO) })
+    };
+    let queue = WorkQueue::new();
+    queue.add(All);
+    let watching = async {
+        let stored = stored.wait().await;
+        stored.synced().await;
+        let mut changes = stored.subscribe_from_now();
+        loop {
+            // The first pass finds slices that were deleted before the watch began.
+            queue.add(All);
+            changes.recv().await;
         }
-        tokio::select! {
-            () = views.changed() => {}
-            () = foreign_change(watch.as_mut().map(|(_, changes)| changes), &publisher.written) => {
-                publisher.is_current = false;
-            }
-            () = backoff.wait_after(publisher.is_current) => {}
-        }
-    }
+    };
+    let controller = Controller::with_queue("resource-slices", queue.clone()).backoff(Backoff::default());
+    tokio::join!(controller.reconcile_on(context.manager.subscribe().into_events()).run(reconcile), watching);
 }
 
 /// Deletes the slices. The process may have been switched off, and nobody would then prepare the claims that the
@@ -90,16 +98,6 @@ fn selector(context: &Context) -> String {
     format!("spec.nodeName={},spec.driver={DRIVER}", context.flags.node_name)
 }
 
-/// Waits for a change that is not the echo of the last write.
-async fn foreign_change(changes: Option<&mut Changes>, written: &[PublishedSlice]) {
-    let Some(changes) = changes else { return std::future::pending().await };
-    while let Some(Change::Applied { new, .. }) = changes.recv().await {
-        if !written.iter().any(|slice| new["metadata"]["resourceVersion"] == *slice.resource_version) {
-            return;
-        }
-    }
-}
-
 fn digest(contents: &Value) -> u64 {
     BuildHasherDefault::<DefaultHasher>::default().hash_one(contents.to_string())
 }
@@ -119,13 +117,18 @@ fn has_counters(spec: &Value) -> bool {
 }
 
 impl Publisher<'_> {
-    async fn watch(&self) -> (Informer, Changes) {
+    fn start_informer(&self) -> Informer {
         let trim = |slice: &mut Value| slice["spec"] = Value::Null;
         let params = InformerParams { field_selector: self.selector.clone(), trim: Some(trim), ..Default::default() };
-        let informer = Informer::start(self.context.client.clone(), SLICES, params);
-        informer.synced().await;
-        let changes = informer.subscribe();
-        (informer, changes)
+        Informer::start(self.context.client.clone(), SLICES, params)
+    }
+
+    /// Returns false if the cache shows anything but the last writes: it lags, or someone else has changed a slice.
+    fn matches(&self, stored: &Informer) -> bool {
+        let is_as_written = |own: &PublishedSlice| {
+            stored.get("", &own.name).is_some_and(|slice| slice["metadata"]["resourceVersion"] == *own.resource_version)
+        };
+        stored.count() == self.written.len() && self.written.iter().all(is_as_written)
     }
 
     async fn write(&mut self, contents: Vec<Value>) -> Result<(), client::Error> {

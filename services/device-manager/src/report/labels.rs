@@ -4,11 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use client::{Patch, resource};
-use controller::{Informer, InformerParams};
+use controller::{Action, All, Controller, Informer, InformerParams};
 use daemon::backoff::Backoff;
 use device_api::Device;
 use serde_json::{Map, Value, json};
-use tracing::warn;
 
 use crate::Context;
 
@@ -23,29 +22,38 @@ pub async fn reconcile(context: &Context) {
     let field_selector = format!("metadata.name={}", flags.node_name);
     let params = InformerParams { field_selector, trim: Some(trim), compact: true, ..InformerParams::default() };
     let nodes = Informer::start(client.with_watch_proxy(), resource::NODES, params);
-    let mut changes = nodes.subscribe();
-    let mut views = manager.subscribe();
-    let mut backoff = Backoff::default();
-    let mut labelled: Option<Vec<Arc<Device>>> = None;
-    let mut wanted = BTreeMap::new();
-    loop {
-        let view = views.latest();
-        let devices: Vec<_> = view.entries.iter().filter(|e| !e.is_gone).map(|e| Arc::clone(&e.device)).collect();
-        if settings.node_labels && labelled.as_ref() != Some(&devices) {
-            let copies: Vec<Device> = devices.iter().map(|device| Device::clone(device)).collect();
-            (wanted, labelled) = (device_inventory::labels(&flags.host_root, &copies), Some(devices));
-        }
-        let mut has_succeeded = true;
+    let computed = tokio::sync::Mutex::new(None);
+    let reconcile = async |All| {
+        let wanted = if settings.node_labels { wanted_labels(context, &computed).await } else { BTreeMap::new() };
         if let Some(patch) = nodes.get("", &flags.node_name).and_then(|node| patch(&node["metadata"], &wanted)) {
-            let patched = client.patch(resource::NODES, None, &flags.node_name, None, &Patch::Merge(patch)).await;
-            has_succeeded = patched.inspect_err(|error| warn!(%error, "cannot label the Node")).is_ok();
+            client.patch(resource::NODES, None, &flags.node_name, None, &Patch::Merge(patch)).await?;
         }
-        tokio::select! {
-            _ = changes.recv() => {}
-            () = views.changed() => {}
-            () = backoff.wait_after(has_succeeded) => {}
-        }
+        Ok(Action::AwaitChange)
+    };
+    let controller = Controller::singleton("node-labels").backoff(Backoff::default());
+    controller.triggered_by(&nodes).reconcile_on(manager.subscribe().into_events()).run(reconcile).await;
+}
+
+/// The labels that were last computed, and the devices that the machine had then.
+struct Computed {
+    devices: Vec<Arc<Device>>,
+    labels: BTreeMap<String, String>,
+}
+
+/// Returns the labels of the machine. They are read from sysfs again only if its devices have changed.
+async fn wanted_labels(context: &Context, last: &tokio::sync::Mutex<Option<Computed>>) -> BTreeMap<String, String> {
+    let view = context.manager.view();
+    let present = view.entries.iter().filter(|entry| !entry.is_gone);
+    let devices: Vec<Arc<Device>> = present.map(|entry| Arc::clone(&entry.device)).collect();
+    let mut last = last.lock().await;
+    if let Some(computed) = last.as_ref().filter(|computed| computed.devices == devices) {
+        return computed.labels.clone();
     }
+    let copies: Vec<Device> = devices.iter().map(|device| Device::clone(device)).collect();
+    let host_root = context.flags.host_root.clone();
+    let labels = daemon::task::blocking(move || device_inventory::labels(&host_root, &copies)).await;
+    *last = Some(Computed { devices, labels: labels.clone() });
+    labels
 }
 
 /// Returns the merge patch that gives the Node these labels, if it needs one.

@@ -4,7 +4,7 @@
 use super::availability::Verdict;
 use super::monitor::{Monitor, record};
 use super::{Aggregator, ApiService, Server};
-use crate::cache_controller;
+use crate::cache_controller::for_caches;
 use crate::config::Config;
 use crate::storage::Storage;
 use crate::storage::scope::Scope;
@@ -45,7 +45,7 @@ pub async fn run(aggregator: Arc<Aggregator>, storage: Storage, flags: Config) {
         reconciler.mark_local(&objects).await.map_err(Failure::from)?;
         Ok(Action::AwaitChange)
     };
-    cache_controller::for_cache("APIServiceRegistrationController", cache.clone()).run(reconcile_all).await;
+    for_caches("APIServiceRegistrationController", std::slice::from_ref(&cache)).await.run(reconcile_all).await;
 }
 
 pub(super) fn api_services(storage: &Storage) -> Result<&Resource, ApiError> {

@@ -1,7 +1,7 @@
 //! Writes the status of definitions, and starts the finalizer for deleted ones.
 
 use super::{Definitions, Entry, finalizer};
-use crate::cache_controller;
+use crate::cache_controller::for_caches;
 use api_resources::custom::Outline;
 use api_resources::errors::ApiError;
 use controller::{Action, All};
@@ -16,8 +16,7 @@ type Finalizers = HashMap<String, DropGuard>;
 /// Reconciles on every change of a definition, until shutdown.
 pub async fn run(definitions: Arc<Definitions>, shutdown: daemon::Shutdown) {
     let Ok(resource) = definitions.resource() else { return };
-    let controller =
-        cache_controller::for_cache("crd_naming_condition_controller", definitions.storage.cache(resource));
+    let caches = [definitions.storage.cache(resource)];
     let finalizers = tokio::sync::Mutex::new(Finalizers::new());
     let reconcile_all = async |All| {
         reconcile(&definitions, &mut *finalizers.lock().await).await.map_err(Failure::from)?;
@@ -25,7 +24,7 @@ pub async fn run(definitions: Arc<Definitions>, shutdown: daemon::Shutdown) {
     };
     tokio::select! {
         () = shutdown.wait() => {}
-        () = controller.run(reconcile_all) => {}
+        () = async { for_caches("crd_naming_condition_controller", &caches).await.run(reconcile_all).await } => {}
     }
 }
 

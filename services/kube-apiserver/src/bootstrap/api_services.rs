@@ -8,11 +8,13 @@ use api_resources::discovery::Priority;
 use api_resources::errors::ApiError;
 use api_resources::resource::Resource;
 use apimachinery::meta;
-use daemon::backoff::Backoff;
-use futures_util::TryFutureExt;
+use controller::All;
+use daemon::Failure;
+use futures_util::{TryFutureExt, stream};
 use serde_json::{Value, json};
 
 use super::{Writer, write_all};
+use crate::cache_controller::for_caches;
 use crate::state::{Shared, State};
 use crate::storage::Preconditions;
 use crate::storage::scope::Scope;
@@ -43,21 +45,24 @@ pub async fn create_builtin(writer: &Writer<'_>) -> Result<(), ApiError> {
 pub async fn run(state: Shared) {
     let Ok(res) = state.storage.require(GROUP, PLURAL) else { return };
     let cache = state.storage.cache(res);
-    let mut changes = cache.subscribe();
-    let mut registry_changes = state.storage.registry_changes();
-    let mut backoff = Backoff::default();
-    loop {
-        let (stored, _, cursor) = cache.snapshot_and_cursor(&Scope::All);
+    let reconcile = async |All| {
+        let (stored, ..) = cache.snapshot_and_cursor(&Scope::All);
         let existing: Vec<Value> = stored.iter().map(|stored| stored.object()).collect();
         let actions = plan(desired(state.storage.registry().custom().iter()), existing);
-        let outcome = write_all(actions, |action| perform(&state, res, action)).await;
-        let outcome = outcome.inspect_err(|error| tracing::warn!(%error, "failed to register custom resources"));
-        tokio::select! {
-            () = state.shutdown.wait() => return,
-            () = backoff.wait_after(outcome.is_ok()) => {}
-            _ = registry_changes.changed() => {}
-            () = async { while cache.end_cursor() == cursor && changes.changed().await.is_ok() {} } => {}
-        }
+        write_all(actions, |action| perform(&state, res, action)).await.map_err(Failure::from)?;
+        Ok(controller::Action::AwaitChange)
+    };
+    let registry_changes = stream::unfold(state.storage.registry_changes(), async |mut changes| {
+        changes.changed().await.ok()?;
+        Some((All, changes))
+    });
+    let running = async {
+        let controller = for_caches("autoregister", std::slice::from_ref(&cache)).await;
+        controller.reconcile_on(registry_changes).run(reconcile).await;
+    };
+    tokio::select! {
+        () = state.shutdown.wait() => {}
+        () = running => {}
     }
 }
 

@@ -5,6 +5,7 @@
 //! takes them over, which the annotation `apf.kubernetes.io/autoupdate-spec` records. [`plan`] decides without IO.
 
 use super::Writer;
+use crate::cache_controller::for_caches;
 use crate::flowcontrol::FlowControl;
 use crate::state::Shared;
 use crate::storage::{Preconditions, Stored};
@@ -12,7 +13,8 @@ use api_resources::errors::ApiError;
 use api_resources::resource::Resource;
 use api_resources::strategy::flow_defaults;
 use api_resources::strategy::tree::{at, int_at, items, str_at};
-use daemon::backoff::Backoff;
+use controller::All;
+use daemon::Failure;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
@@ -117,36 +119,25 @@ pub async fn run(state: Shared) {
     let rows = [state.resource(GROUP, "v1", "prioritylevelconfigurations"), state.resource(GROUP, "v1", "flowschemas")];
     let [Some(levels), Some(schemas)] = rows else { return };
     let caches = [levels, schemas].map(|res| state.storage.cache(res));
-    let mut changes = [caches[0].subscribe(), caches[1].subscribe()];
-    for cache in &caches {
-        cache.synced().await;
-    }
-    let mut adjust = tokio::time::interval(ADJUST_INTERVAL);
-    adjust.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut seen = None;
-    let mut backoff = Backoff::default();
-    let mut retry = None;
-    loop {
-        let ends = [caches[0].end_cursor(), caches[1].end_cursor()];
-        if seen != Some(ends) || retry.is_some_and(|at| tokio::time::Instant::now() >= at) {
-            retry = None;
-            match sync(&state, control, levels, schemas).await {
-                Ok(()) => backoff.reset(),
-                Err(error) => {
-                    tracing::warn!(%error, "failed to sync the priority and fairness configuration; retrying");
-                    retry = Some(tokio::time::Instant::now() + backoff.next_delay());
-                }
-            }
-            seen = Some(ends);
+    let reconcile = async |All| {
+        sync(&state, control, levels, schemas).await.map_err(Failure::from)?;
+        Ok(controller::Action::AwaitChange)
+    };
+    let adjusting = async {
+        let mut interval = tokio::time::interval(ADJUST_INTERVAL);
+        interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        loop {
+            interval.tick().await;
+            control.adjust();
         }
-        let [one, other] = &mut changes;
-        tokio::select! {
-            () = state.shutdown.wait() => return,
-            _ = one.changed() => {}
-            _ = other.changed() => {}
-            () = async { match retry { Some(at) => tokio::time::sleep_until(at).await, None => std::future::pending().await } } => {}
-            _ = adjust.tick() => control.adjust(),
-        }
+    };
+    let running = async {
+        let controller = for_caches("priority_and_fairness_config_queue", &caches).await;
+        tokio::join!(controller.run(reconcile), adjusting);
+    };
+    tokio::select! {
+        () = state.shutdown.wait() => {}
+        () = running => {}
     }
 }
 

@@ -1,8 +1,11 @@
 //! Recreates the `kubernetes` and `kube-dns` Services if they are deleted while the server runs.
 
-use daemon::backoff::Backoff;
+use controller::{Action, All};
+use daemon::Failure;
+use parking_lot::Mutex;
 
 use super::{Writer, dns_service, kubernetes_service};
+use crate::cache_controller::for_caches;
 use crate::state::Shared;
 use api_resources::errors::ApiError;
 use api_resources::resource::Resource;
@@ -16,35 +19,26 @@ pub async fn run(state: Shared) {
         return;
     };
     let rows = [services, endpoints, slices];
-    let [mut one, mut two, mut three] = rows.map(|res| state.storage.cache(res).subscribe());
-    for res in rows {
-        state.storage.cache(res).synced().await;
-    }
-    let mut backoff = Backoff::default();
-    let mut last_error = String::new();
-    loop {
-        let outcome = restore(&state, rows).await;
-        let mut retry = None;
-        match outcome {
-            Ok(()) => backoff.reset(),
-            Err(error) => {
-                let text = error.to_string();
-                if last_error != text {
+    let caches = rows.map(|res| state.storage.cache(res));
+    let last_warning = Mutex::new(String::new());
+    let reconcile = async |All| {
+        match restore(&state, rows).await {
+            Ok(()) => {}
+            // Another Service holds the address. Its deletion starts the next pass, so no retry is needed.
+            Err(error) if error.code() == 422 => {
+                let mut last_warning = last_warning.lock();
+                if *last_warning != error.to_string() {
                     tracing::warn!(%error, "failed to restore the default Services");
-                    last_error = text;
+                    *last_warning = error.to_string();
                 }
-                // 422 means that another Service holds the address. Its deletion wakes this loop, so no timer is
-                // needed.
-                retry = (error.code() != 422).then(|| backoff.next_delay());
             }
+            Err(error) => return Err(Failure::from(error).into()),
         }
-        tokio::select! {
-            () = state.shutdown.wait() => return,
-            _ = one.changed() => {}
-            _ = two.changed() => {}
-            _ = three.changed() => {}
-            () = async { match retry { Some(delay) => tokio::time::sleep(delay).await, None => std::future::pending().await } } => {}
-        }
+        Ok(Action::AwaitChange)
+    };
+    tokio::select! {
+        () = state.shutdown.wait() => {}
+        () = async { for_caches("default_services", &caches).await.run(reconcile).await } => {}
     }
 }
 

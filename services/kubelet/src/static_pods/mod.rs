@@ -11,13 +11,14 @@ mod watch;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use controller::Changes;
+use controller::{Action, All, Controller, WorkQueue};
 use daemon::Shutdown;
 use daemon::backoff::Backoff;
 use serde_json::Value;
+use tokio::sync::Mutex;
 
 use crate::pod::{MIRROR_ANNOTATION, Pod};
 use crate::pod_workers::PodWorkers;
@@ -25,44 +26,45 @@ use crate::shared::Shared;
 use source::Manifests;
 use watch::ManifestWatch;
 
-const RETRY_FIRST: Duration = Duration::from_millis(500);
-const RETRY_LIMIT: Duration = Duration::from_secs(30);
+const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(30));
 
 /// Reconciles static pods and their mirrors until shutdown.
 pub async fn run(shared: Arc<Shared>, workers: PodWorkers, shutdown: Shutdown) {
     let path = Some(PathBuf::from(&shared.config.static_pod_path)).filter(|path| !path.as_os_str().is_empty());
     let mut files = ManifestWatch::new(path.clone());
-    let mut changes = shared.pods.subscribe();
+    let api_pods = shared.pods.clone();
     let exits = workers.exits();
-    let mut static_pods = StaticPods { shared, workers, path, pods: Manifests::new(), problems: Vec::new() };
-    static_pods.read();
-    let mut retry = Backoff::new(RETRY_FIRST, RETRY_LIMIT);
-    loop {
-        let is_synced = static_pods.shared.pods.is_synced();
-        let outcome = static_pods.reconcile().await;
-        if let Err(error) = &outcome {
-            tracing::debug!(%error, "failed to reconcile mirror pods");
+    let static_pods = Mutex::new(StaticPods { shared, workers, path, pods: Manifests::new(), problems: Vec::new() });
+    let have_files_changed = AtomicBool::new(true);
+    let reconcile = async |All| {
+        let mut static_pods = static_pods.lock().await;
+        if have_files_changed.swap(false, Ordering::Relaxed) {
+            static_pods.read();
         }
-        let pods = static_pods.shared.pods.clone();
-        tokio::select! {
-            () = shutdown.wait() => return,
-            () = files.changed() => static_pods.read(),
-            alive = mirror_changed(&mut changes) => if !alive { return },
-            () = pods.synced(), if !is_synced => {}
-            () = exits.notified() => {}
-            () = retry.wait_after(outcome.is_ok()) => {}
+        static_pods.reconcile().await?;
+        Ok(Action::AwaitChange)
+    };
+    let queue = WorkQueue::new();
+    let local_events = async {
+        let mut is_synced = false;
+        loop {
+            queue.add(All);
+            tokio::select! {
+                () = files.changed() => have_files_changed.store(true, Ordering::Relaxed),
+                () = api_pods.synced(), if !is_synced => is_synced = true,
+                () = exits.notified() => {}
+            }
         }
+    };
+    // Static pods must start without an API server, so the controller does not wait for the cache.
+    let controller = Controller::with_queue("static-pods", queue.clone())
+        .backoff(RETRY)
+        .watches_optional(&api_pods, |change| is_mirror(change.object()).then_some(All));
+    tokio::select! {
+        () = shutdown.wait() => {}
+        () = local_events => {}
+        () = controller.run(reconcile) => {}
     }
-}
-
-/// Waits for a change of a mirror pod; returns false if the informer has ended.
-async fn mirror_changed(changes: &mut Changes) -> bool {
-    while let Some(change) = changes.recv().await {
-        if is_mirror(change.object()) {
-            return true;
-        }
-    }
-    false
 }
 
 fn is_mirror(object: &Value) -> bool {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use daemon::backoff::Backoff;
 use daemon::fs::{Events, Watcher};
 
-use super::{RETRY_FIRST, RETRY_LIMIT};
+use super::RETRY;
 
 pub struct ManifestWatch {
     path: Option<PathBuf>,
@@ -20,7 +20,7 @@ impl ManifestWatch {
             // This fails for a file. Any other cause makes the watch fail too, which is logged.
             let _ = std::fs::create_dir_all(path);
         }
-        let mut watch = ManifestWatch { path, watcher: None, retry: Backoff::new(RETRY_FIRST, RETRY_LIMIT) };
+        let mut watch = ManifestWatch { path, watcher: None, retry: RETRY };
         watch.renew();
         watch
     }
