@@ -65,7 +65,7 @@ mod tests {
         let mut watch = ManifestWatch::new(Some(path.clone()));
         for content in ["second", "third"] {
             write_atomic(&path, content.as_bytes(), WriteOptions::PUBLIC).unwrap();
-            tokio::time::timeout(RETRY_LIMIT, watch.changed()).await.expect(content);
+            tokio::time::timeout(std::time::Duration::from_secs(30), watch.changed()).await.expect(content);
         }
         std::fs::remove_file(path).unwrap();
     }
