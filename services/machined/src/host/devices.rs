@@ -171,8 +171,8 @@ mod tests {
     async fn a_change_that_gives_a_nic_to_both_pods_and_the_machine_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         let tree = Tree::new(dir.path()).unwrap();
-        tree.add_nic("0000:01:00.0", "eth0", &["vf0"]).unwrap();
-        tree.add_nic("0000:02:00.0", "eth1", &[]).unwrap();
+        tree.add_card("0000:01:00.0", "eth0", &["vf0"]).unwrap();
+        tree.add_card("0000:02:00.0", "eth1", &[]).unwrap();
         let machine = Machine::new(dir.path().to_owned());
         let class = |selector: &str| format!("devices: {{classes: [{{name: fast, selector: '{selector}'}}]}}");
         let one = config(&class(r#"address == "0000:02:00.0""#));

@@ -174,9 +174,8 @@ fn claim_patch(state: &ClaimState, claim: &Value, request: &Restore, about: &Abo
     if about.format.size_for(requested).is_ok_and(|bytes| bytes < about.bytes) {
         return Err(Error::TooSmall(quantity(about.bytes)));
     }
-    Ok(
-        json!({"metadata": {"resourceVersion": claim["metadata"]["resourceVersion"], "annotations": annotations(request)}}),
-    )
+    let version = &claim["metadata"]["resourceVersion"];
+    Ok(json!({"metadata": {"resourceVersion": version, "annotations": annotations(request)}}))
 }
 
 /// Returns the name of the given or the default StorageClass, provided that it makes image volumes of `local-storage`.

@@ -164,7 +164,7 @@ impl<'a> Upgrade<'a> {
         Ok(image)
     }
 
-    /// Makes the next boot a trial of the spare slot. `known_failures` names the health checks that are failing already.
+    /// Makes the next boot a trial of the spare slot. `known_failures` names the health checks that fail already.
     ///
     /// # Errors
     /// Those of [`slots::arm`], or the record cannot be written.

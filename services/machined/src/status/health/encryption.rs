@@ -33,14 +33,14 @@ mod tests {
 
     #[test]
     fn a_tpm_needs_secure_boot_and_must_work() {
-        for (tpm, is_secure_boot, reason, status, reason) in [
+        for (tpm, is_secure_boot, tpm_error, status, reason) in [
             (true, true, None, Status::Ok, "are encrypted"),
             (false, false, None, Status::Ok, "are encrypted"),
             (true, false, None, Status::Warning, "Secure Boot is off"),
             (true, true, Some("cleared"), Status::Warning, "(cleared)"),
         ] {
             let keys = Encryption { tpm, key_server: None, recovery_passphrase: None };
-            let verdict = evaluate(&keys, is_secure_boot, reason.map(str::to_owned));
+            let verdict = evaluate(&keys, is_secure_boot, tpm_error.map(str::to_owned));
             assert!(verdict.0 == status && verdict.1.contains(reason), "{verdict:?}");
         }
     }

@@ -70,8 +70,8 @@ fn mount_iscsi_records(paths: &Paths) -> linux::Result<()> {
     Ok(())
 }
 
-/// Reads the layer's files below `directory`, recursively. They are copied instead of linked, since a link would dangle in
-/// a pod that mounts the directory. Blocks.
+/// Reads the layer's files below `directory`, recursively. They are copied instead of linked, since a link would
+/// dangle in a pod that mounts the directory. Blocks.
 fn settings(root: &Path, directory: &str) -> std::io::Result<Vec<Entry>> {
     let source = root.join(directory.trim_start_matches('/'));
     let mut found = BTreeMap::new();

@@ -121,7 +121,7 @@ impl Task {
         }
     }
 
-    /// Schedules a new plan after an event of the kernel, unless it is about the link of a pod. Those change all the time.
+    /// Schedules a new plan after an event of the kernel, unless it is about one of the pods' many links.
     async fn note_change(&mut self, link: Option<Link>) {
         self.is_stale = match link {
             Some(link) if !self.is_stale && !self.names.contains(&link.name) => {
