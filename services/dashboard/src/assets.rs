@@ -1,4 +1,4 @@
-//! The page's files, which `build.rs` has bundled.
+//! Serves the static files of the web page, which `build.rs` has bundled and which are embedded in the program.
 
 use daemon::web;
 use http::HeaderValue;
@@ -6,22 +6,23 @@ use http::header::{CACHE_CONTROL, CONTENT_ENCODING, CONTENT_SECURITY_POLICY};
 
 use crate::reply::{self, HttpError, Response};
 
-/// Compressed with gzip, which every browser takes. Each name has a digest of the content.
+/// Each file's name and gzipped content. A name contains a hash of the content, so browsers may cache it forever.
 const FILES: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/assets.rs"));
 const PAGE: &str = include_str!(concat!(env!("OUT_DIR"), "/index.html"));
 
-/// The nonce is for the style sheets that the editor and the terminal make. The terminal also needs attributes for
-/// its colours; these can load nothing from another host.
+/// The page's Content Security Policy. The nonce allows the style sheets that the editor and the terminal create. The
+/// terminal also needs style attributes for its colours, which cannot load anything from another host.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self' 'nonce-$nonce'; \
     style-src-attr 'unsafe-inline'; img-src 'self' data:; connect-src 'self'; base-uri 'none'; form-action 'none'; \
     frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'";
 
-/// Every view has the same document.
+/// Returns the HTML document with a new nonce. It is the same for every path, since the scripts do the routing.
 pub fn page() -> Response {
     let nonce = format!("{:032x}", rand::random::<u128>());
     let mut response = reply::typed("text/html; charset=utf-8", web::body(PAGE.replace("$nonce", &nonce)));
-    let policy = HeaderValue::try_from(POLICY.replace("$nonce", &nonce));
-    response.headers_mut().extend(policy.map(|policy| (CONTENT_SECURITY_POLICY, policy)));
+    if let Ok(policy) = HeaderValue::try_from(POLICY.replace("$nonce", &nonce)) {
+        response.headers_mut().insert(CONTENT_SECURITY_POLICY, policy);
+    }
     response
 }
 

@@ -1,5 +1,7 @@
-//! A session while a browser's connection uses it. It holds that person's connections, and ends all their streams
-//! when the session ends.
+//! Authenticates the session of a browser's connection, and keeps checking it.
+//!
+//! An [`ActiveSession`] holds the user's clients for the API server and the machine API. When the session expires, the
+//! user signs out or the credentials are revoked, it cancels all of that user's watches and terminals.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -26,9 +28,10 @@ use crate::reply::{HttpError, Response};
 use crate::session::{Purpose, Sealer, Session, tenant};
 use crate::signed_out::SignedOutSessions;
 
+/// How often the credentials of an active session are checked again.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 
-/// What it takes to let somebody in.
+/// Turns sealed sessions into active ones.
 pub struct Authenticator {
     pub api_server: SocketAddr,
     pub api_server_ca: Roots,
@@ -36,61 +39,58 @@ pub struct Authenticator {
     pub sealer: Arc<Sealer>,
     pub signed_out: Arc<SignedOutSessions>,
     pub limiter: Arc<TenantLimiter>,
-    /// Tells when machined has stored a revocation.
+    /// Notified when machined has stored a revocation.
     pub revocations: watch::Sender<()>,
 }
 
+/// A session that is in use on one connection.
 pub struct ActiveSession {
     pub sealed: String,
     pub session: Session,
     pub kubernetes: Arc<Api>,
     /// `None` without a role of the machine API.
     pub machines: Option<ClientConfig>,
-    /// Cancelled when the session ends, or can no longer be vouched for.
+    /// Cancelled when the session ends, or when its credentials can no longer be verified.
     pub cancellation: CancellationToken,
-    _held: (Permit, DropGuard),
+    _permit: Permit,
+    _cancel_on_drop: DropGuard,
 }
 
 impl Authenticator {
-    /// Opens a session that has not ended.
+    /// Decrypts a session, and fails if it has expired or its user has signed out.
     pub fn session(&self, sealed: &str) -> Result<Session, HttpError> {
         let session: Option<Session> = self.sealer.open(Purpose::Session, sealed.as_bytes());
-        match session.ok_or(HttpError::unauthorized("you are not signed in"))? {
-            session if session.expires <= pki::now() => Err(HttpError::unauthorized("your session has expired")),
-            session if self.signed_out.list.borrow().sessions.contains_key(&session.id) => {
-                Err(HttpError::unauthorized("you have signed out"))
-            }
-            session => Ok(session),
+        let session = session.ok_or(HttpError::unauthorized("you are not signed in"))?;
+        if session.expires <= pki::now() {
+            return Err(HttpError::unauthorized("your session has expired"));
         }
+        if self.signed_out.list.borrow().sessions.contains_key(&session.id) {
+            return Err(HttpError::unauthorized("you have signed out"));
+        }
+        Ok(session)
     }
 
+    /// Returns a client of the API server that authenticates with a bearer token.
     pub fn with_token(&self, token: &str) -> Result<Api, HttpError> {
         Api::new(self.api_server, self.api_server_ca.client(), Some(token))
     }
 
-    pub async fn admit(&self, sealed: &str, from: IpAddr) -> Result<ActiveSession, HttpError> {
+    /// Verifies a session's credentials, and spawns the task that cancels the session when it ends.
+    pub async fn activate(&self, sealed: &str, client_ip: IpAddr) -> Result<ActiveSession, HttpError> {
         let session = self.session(sealed)?;
-        let permit = self.limiter.take(tenant(&session.id))?;
+        let permit = self.limiter.acquire(tenant(&session.id))?;
         let (kubernetes, machines) = match &session.certificates {
             None => (self.with_token(&session.token)?, None),
-            Some(own) => {
-                let client = |roots: &Roots, certificate: &str| {
-                    let (mut tls, identity) =
-                        (roots.client(), pki::certified_key(certificate.as_bytes(), own.key.as_bytes()));
-                    pki::present(&mut tls, identity.map_err(HttpError::unauthorized)?);
-                    Ok::<_, HttpError>(tls)
-                };
-                let kubernetes = client(&self.api_server_ca, &own.kubernetes_certificate)?;
-                (
-                    Api::new(self.api_server, kubernetes, None)?,
-                    Some(client(&self.machine_ca, &own.machine_certificate)?),
-                )
+            Some(link) => {
+                let kubernetes = client_config(&self.api_server_ca, &link.kubernetes_certificate, &link.key)?;
+                let machines = client_config(&self.machine_ca, &link.machine_certificate, &link.key)?;
+                (Api::new(self.api_server, kubernetes, None)?, Some(machines))
             }
         };
         let kubernetes = Arc::new(kubernetes);
         let revoked = match &machines {
             Some(tls) => follow_revocations(tls.clone(), self.revocations.subscribe()).await?.boxed(),
-            None => follow_token(Arc::clone(&kubernetes), &session, from).await?.boxed(),
+            None => follow_token(Arc::clone(&kubernetes), &session, client_ip).await?.boxed(),
         };
         let cancellation = CancellationToken::new();
         tokio::spawn(task::isolated(cancel_when_ended(
@@ -99,12 +99,28 @@ impl Authenticator {
             revoked,
             cancellation.clone(),
         )));
-        let held = (permit, cancellation.clone().drop_guard());
-        Ok(ActiveSession { sealed: sealed.to_owned(), session, kubernetes, machines, cancellation, _held: held })
+        Ok(ActiveSession {
+            sealed: sealed.to_owned(),
+            session,
+            kubernetes,
+            machines,
+            _permit: permit,
+            _cancel_on_drop: cancellation.clone().drop_guard(),
+            cancellation,
+        })
     }
 }
 
-/// Returns a future that completes when the person is revoked, or machined can no longer say that they are not.
+/// Returns TLS settings that trust `roots` and present a client certificate. The certificate and the key are in PEM.
+fn client_config(roots: &Roots, certificate: &str, key: &str) -> Result<ClientConfig, HttpError> {
+    let identity = pki::certified_key(certificate.as_bytes(), key.as_bytes()).map_err(HttpError::unauthorized)?;
+    let mut tls = roots.client();
+    pki::present(&mut tls, identity);
+    Ok(tls)
+}
+
+/// Checks a user's certificate now. Returns a future that completes when the user is revoked, or when machined cannot
+/// be asked.
 async fn follow_revocations(
     tls: ClientConfig,
     mut changes: watch::Receiver<()>,
@@ -112,7 +128,7 @@ async fn follow_revocations(
     check_not_revoked(&tls).await?;
     Ok(async move {
         loop {
-            // The time is for a revocation that a full disk has not taken.
+            // Check periodically too: if the disk is full, machined enforces a revocation without writing the file.
             let _ = tokio::time::timeout(RECHECK_INTERVAL, changes.changed()).await;
             if Box::pin(check_not_revoked(&tls)).await.is_err() {
                 return;
@@ -121,31 +137,34 @@ async fn follow_revocations(
     })
 }
 
-/// machined refuses this call to somebody who is revoked. Keeping it open would add a quarter to a visitor's memory.
+/// Makes a call that machined rejects if the user is revoked. The connection is not kept, since it would add a quarter
+/// to the memory of an active session.
 async fn check_not_revoked(tls: &ClientConfig) -> Result<(), HttpError> {
     let client = machine_client::open(&Ipv4Addr::LOCALHOST.to_string(), tls.clone()).await;
     let mut client = client.map_err(|error| machines::unreachable(&error))?;
     client.revocations(RevocationsRequest {}).await.map(drop).map_err(|status| machines::from_status(&status))
 }
 
-/// Likewise for a token, of whose end nothing tells. One that can be renewed ends often, and must not close a terminal.
+/// Checks a token now. Returns a future that completes when the API server rejects the token, which is found by
+/// polling. A renewable token is not polled: it expires every few minutes, and that must not close a terminal.
 async fn follow_token(
     api: Arc<Api>,
     session: &Session,
-    from: IpAddr,
+    client_ip: IpAddr,
 ) -> Result<impl Future<Output = ()> + use<>, HttpError> {
-    api.user(from).await?;
+    api.user(client_ip).await?;
     let is_renewable = !session.refresh_token.is_empty();
     Ok(async move {
         loop {
             tokio::time::sleep(RECHECK_INTERVAL).await;
-            if !is_renewable && api.user(from).await.is_err_and(|refusal| refusal.0 == StatusCode::UNAUTHORIZED) {
+            if !is_renewable && api.user(client_ip).await.is_err_and(|error| error.code == StatusCode::UNAUTHORIZED) {
                 return;
             }
         }
     })
 }
 
+/// Cancels `cancellation` when the session expires, its user signs out, or `revoked` completes.
 async fn cancel_when_ended(
     session: Session,
     signed_out: Arc<SignedOutSessions>,
@@ -153,10 +172,10 @@ async fn cancel_when_ended(
     cancellation: CancellationToken,
 ) {
     let mut list = signed_out.list.subscribe();
-    let left = Duration::from_secs((session.expires - pki::now()).try_into().unwrap_or(0));
+    let remaining = Duration::from_secs((session.expires - pki::now()).try_into().unwrap_or(0));
     tokio::select! {
         () = cancellation.cancelled() => {}
-        () = tokio::time::sleep(left) => {}
+        () = tokio::time::sleep(remaining) => {}
         _ = list.wait_for(|list| list.sessions.contains_key(&session.id)) => {}
         () = revoked => {}
     }
@@ -164,23 +183,26 @@ async fn cancel_when_ended(
 }
 
 impl ActiveSession {
-    /// Completes when the visit is over. Until then, or until it is dropped, it keeps the seat.
+    /// Completes when the session ends. The future holds `_permit` until then, or until it is dropped.
     pub async fn until_ended(self: Arc<Self>, _permit: Permit) {
         self.cancellation.cancelled().await;
     }
 
-    /// Fails a request whose rest, or just its end, the client has held back beyond the session.
+    /// Wraps a request's body so that it fails once the session has ended. Otherwise a client could start a request,
+    /// hold back its last byte, and complete it after being revoked.
     pub fn guard_request(&self, body: Incoming) -> Body {
         if hyper::body::Body::is_end_stream(&body) {
             return web::body("");
         }
-        let (mut frames, cancellation) = (BodyStream::new(body.map_err(Failure::from)), self.cancellation.clone());
+        let mut frames = BodyStream::new(body.map_err(Failure::from));
+        let cancellation = self.cancellation.clone();
         Body::new(StreamBody::new(stream::poll_fn(move |context| {
             let frame = ready!(frames.poll_next_unpin(context));
             Poll::Ready(if cancellation.is_cancelled() { Some(Err("the session has ended".into())) } else { frame })
         })))
     }
 
+    /// Wraps a response's body so that it ends with the session, and holds `permit` until it ends.
     pub fn guard_response(self: Arc<Self>, permit: Permit, response: Response) -> Response {
         response.map(|body| Body::new(StreamBody::new(BodyStream::new(body).take_until(self.until_ended(permit)))))
     }

@@ -1,4 +1,5 @@
-//! Passes a person's requests on to the API server, with that person's credentials and nothing else.
+//! Proxies a user's requests and WebSockets to the Kubernetes API server. It authenticates with that user's credentials
+//! only: the dashboard has none of its outgoing.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -7,7 +8,7 @@ use std::time::Duration;
 use daemon::task;
 use daemon::web::{self, Body};
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST, SEC_WEBSOCKET_PROTOCOL, USER_AGENT};
-use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
+use http::{HeaderMap, HeaderValue, StatusCode};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::client::conn::{http1, http2};
@@ -20,18 +21,21 @@ use tokio_rustls::TlsConnector;
 
 use crate::reply::{self, HttpError, Request, Response};
 
-/// The WebSocket protocol that carries a session, as a browser can set no header there.
+/// The prefix of the WebSocket subprotocol that carries a session. A browser cannot set headers on a WebSocket.
 pub const SESSION_PROTOCOL: &str = "session.corten.dev.";
 
-const SENT: &[&str] = &["accept", "accept-encoding", "content-type"];
-const RETURNED: &[&str] = &["content-encoding", "content-type", "retry-after", "warning"];
-const UPGRADE: &[&str] =
+/// The headers that are passed on in each direction. All others are dropped.
+const REQUEST_HEADERS: &[&str] = &["accept", "accept-encoding", "content-type"];
+const RESPONSE_HEADERS: &[&str] = &["content-encoding", "content-type", "retry-after", "warning"];
+const UPGRADE_HEADERS: &[&str] =
     &["connection", "upgrade", "sec-websocket-accept", "sec-websocket-key", "sec-websocket-version"];
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// What waits for a tab that does not read. The connection's window has room for all of its streams.
+/// Bounds what is buffered for a tab that has stopped reading. The connection's window is large enough for all its
+/// streams, so a stalled stream does not block the others.
 const STREAM_WINDOW: u32 = 128 << 10;
 const CONNECTION_WINDOW: u32 = 64 << 20;
 
+/// A client of the API server with the credentials of one user.
 pub struct Api {
     address: SocketAddr,
     tls: ClientConfig,
@@ -40,10 +44,10 @@ pub struct Api {
 }
 
 fn unreachable(error: impl std::error::Error) -> HttpError {
-    HttpError::unavailable(format!("the API server does not answer: {}", daemon::chain(&error)))
+    HttpError::unavailable(format!("the API server does not upstream: {}", daemon::chain(&error)))
 }
 
-fn only(headers: &HeaderMap, names: &[&str]) -> HeaderMap {
+fn filter_headers(headers: &HeaderMap, names: &[&str]) -> HeaderMap {
     let chosen = headers.iter().filter(|(name, _)| names.contains(&name.as_str()));
     chosen.map(|(name, value)| (name.clone(), value.clone())).collect()
 }
@@ -66,6 +70,7 @@ impl Api {
         Ok(Box::new(tokio::time::timeout(CONNECT_TIMEOUT, connect).await.map_err(unreachable)?.map_err(unreachable)?))
     }
 
+    /// Sends a request over the cached HTTP/2 connection, and reconnects first if that is closed.
     async fn send(&self, mut request: http::Request<Body>) -> Result<http::Response<Incoming>, HttpError> {
         *request.uri_mut() =
             format!("https://{}{}", self.address, request.uri()).parse().map_err(HttpError::invalid)?;
@@ -87,71 +92,74 @@ impl Api {
         &self,
         method: http::Method,
         target: &str,
-        from: IpAddr,
+        client_ip: IpAddr,
         body: Body,
     ) -> Result<http::Request<Body>, HttpError> {
         // The audit log names the browser's address.
-        let request = http::Request::builder().method(method).uri(target).header("x-forwarded-for", from.to_string());
+        let request =
+            http::Request::builder().method(method).uri(target).header("x-forwarded-for", client_ip.to_string());
         let mut request = request.header(USER_AGENT, "corten-dashboard").body(body).map_err(HttpError::invalid)?;
-        request.headers_mut().extend(self.authorization.clone().map(|value| (AUTHORIZATION, value)));
+        if let Some(authorization) = &self.authorization {
+            request.headers_mut().insert(AUTHORIZATION, authorization.clone());
+        }
         Ok(request)
     }
 
     /// Returns the name under which the API server knows these credentials.
-    pub async fn user(&self, from: IpAddr) -> Result<String, HttpError> {
+    pub async fn user(&self, client_ip: IpAddr) -> Result<String, HttpError> {
         const REVIEW: &str = r#"{"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"}"#;
         let path = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
-        let mut request = self.request(http::Method::POST, path, from, web::body(REVIEW))?;
+        let mut request = self.request(http::Method::POST, path, client_ip, web::body(REVIEW))?;
         request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         let (head, body) = self.send(request).await?.into_parts();
-        let answer: Value = serde_json::from_slice(&reply::read(body, 1 << 20).await?).unwrap_or_default();
-        match answer["status"]["userInfo"]["username"].as_str() {
+        let upstream: Value = serde_json::from_slice(&reply::read(body, 1 << 20).await?).unwrap_or_default();
+        match upstream["status"]["userInfo"]["username"].as_str() {
             Some(user) if user != "system:anonymous" => Ok(user.to_owned()),
             _ if head.status.is_server_error() || head.status == StatusCode::TOO_MANY_REQUESTS => {
-                Err(HttpError::unavailable(&answer["message"]))
+                Err(HttpError::unavailable(&upstream["message"]))
             }
             _ => Err(HttpError::unauthorized("the API server does not accept this token")),
         }
     }
 
-    /// `target` is the path and query at the API server.
+    /// Proxies an ordinary request. `target` is the path and query at the API server.
     pub async fn forward(
         &self,
         request: http::Request<Body>,
         target: &str,
-        from: IpAddr,
+        client_ip: IpAddr,
     ) -> Result<Response, HttpError> {
         let (head, body) = request.into_parts();
-        let mut request = self.request(head.method, target, from, body)?;
-        request.headers_mut().extend(only(&head.headers, SENT));
-        Ok(returned(self.send(request).await?))
+        let mut request = self.request(head.method, target, client_ip, body)?;
+        request.headers_mut().extend(filter_headers(&head.headers, REQUEST_HEADERS));
+        Ok(filter_response(self.send(request).await?))
     }
 
-    /// Joins a WebSocket to the API server's, until either closes or `until` completes.
+    /// Proxies a WebSocket, such as that of a terminal, until either side closes it or `until` completes.
     pub async fn upgrade(
         &self,
         mut request: Request,
         target: &str,
-        from: IpAddr,
+        client_ip: IpAddr,
         until: impl Future<Output = ()> + Send + 'static,
     ) -> Result<Response, HttpError> {
-        let mut own = self.request(http::Method::GET, target, from, web::body(""))?;
+        let mut outgoing = self.request(http::Method::GET, target, client_ip, web::body(""))?;
         let protocols: Vec<_> =
             protocols(request.headers()).filter(|name| !name.starts_with(SESSION_PROTOCOL)).collect();
-        let header = |name: HeaderName, value: String| Ok((name, value.try_into().map_err(HttpError::invalid)?));
-        own.headers_mut().extend(only(request.headers(), UPGRADE));
-        let added: [Result<(_, HeaderValue), HttpError>; 2] =
-            [header(SEC_WEBSOCKET_PROTOCOL, protocols.join(", ")), header(HOST, self.address.to_string())];
-        own.headers_mut().extend(added.into_iter().collect::<Result<Vec<_>, _>>()?);
+        let header_value = |text: String| HeaderValue::try_from(text).map_err(HttpError::invalid);
+        let headers = outgoing.headers_mut();
+        headers.extend(filter_headers(request.headers(), UPGRADE_HEADERS));
+        headers.insert(SEC_WEBSOCKET_PROTOCOL, header_value(protocols.join(", "))?);
+        headers.insert(HOST, header_value(self.address.to_string())?);
         let stream = self.dial(b"http/1.1").await?;
         let mut sender = web::handshake_http1(&http1::Builder::new(), stream).await.map_err(unreachable)?;
-        let mut answer = sender.send_request(own).await.map_err(unreachable)?;
-        if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
-            return Ok(returned(answer));
+        let mut upstream = sender.send_request(outgoing).await.map_err(unreachable)?;
+        if upstream.status() != StatusCode::SWITCHING_PROTOCOLS {
+            return Ok(filter_response(upstream));
         }
-        let ends = [hyper::upgrade::on(&mut request), hyper::upgrade::on(&mut answer)];
+        let browser = hyper::upgrade::on(&mut request);
+        let server = hyper::upgrade::on(&mut upstream);
         tokio::spawn(task::isolated(async move {
-            let [browser, server] = ends;
             let (Ok(browser), Ok(server)) = tokio::join!(browser, server) else { return };
             let (mut browser, mut server) = (TokioIo::new(browser), TokioIo::new(server));
             tokio::select! {
@@ -161,7 +169,8 @@ impl Api {
         }));
         let mut response = Response::new(web::body(""));
         *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
-        *response.headers_mut() = only(answer.headers(), &[UPGRADE, &["sec-websocket-protocol"]].concat());
+        *response.headers_mut() =
+            filter_headers(upstream.headers(), &[UPGRADE_HEADERS, &["sec-websocket-protocol"]].concat());
         Ok(response)
     }
 }
@@ -172,10 +181,12 @@ pub fn protocols(headers: &HeaderMap) -> impl Iterator<Item = &str> {
     lists.flat_map(|list| list.split(',')).map(str::trim)
 }
 
-/// Through the subresources `proxy`, any pod can write this answer. It must set no cookie and send nobody elsewhere.
-fn returned(answer: http::Response<Incoming>) -> Response {
-    let (head, body) = answer.into_parts();
+/// Keeps only harmless headers. Any pod can write the response through the `proxy` subresources, and it must not be
+/// able to set a cookie or redirect the browser.
+fn filter_response(upstream: http::Response<Incoming>) -> Response {
+    let (head, body) = upstream.into_parts();
     let mut response = Response::new(Body::new(body.map_err(Into::into)));
-    (*response.status_mut(), *response.headers_mut()) = (head.status, only(&head.headers, RETURNED));
+    *response.status_mut() = head.status;
+    *response.headers_mut() = filter_headers(&head.headers, RESPONSE_HEADERS);
     response
 }

@@ -1,11 +1,12 @@
-//! The web page of a cluster, on every control plane.
+//! The web dashboard, which runs on every control plane.
 //!
-//! Owns the page's files (`web/`, embedded by [`assets`]), sessions, and the passing of a browser's calls to the API
-//! server ([`kubernetes`]) and to machines ([`machines`]). Must never have rights of its own, or keep a tab's objects.
-//! Start reading at [`routes`].
+//! The service serves a single-page application (`web/`, embedded by [`assets`]), signs users in, and proxies their
+//! requests to the API server ([`kubernetes`]) and to the machine API ([`machines`]). It must never have permissions of
+//! its own or cache a user's objects. Start reading at [`routes`].
 //!
-//! A [`session`] is a credential that is sealed with a key of all control planes, so any of them can go on where
-//! another has failed. They share only the list of those that have [`signed_out`] early.
+//! A [`session`] holds a user's credentials, encrypted with a key that all control planes share. The browser stores it,
+//! so any control plane can take over from one that has failed. The only state that the control planes replicate is the
+//! list of sessions that have [`signed_out`].
 
 mod assets;
 mod auth;
@@ -79,7 +80,8 @@ struct Flags {
     check_config: bool,
 }
 
-const DEFAULT_CERTIFICATE: [&str; 2] = ["/etc/kubernetes/pki/dashboard.crt", "/etc/kubernetes/pki/dashboard.key"];
+const DEFAULT_CERTIFICATE: &str = "/etc/kubernetes/pki/dashboard.crt";
+const DEFAULT_KEY: &str = "/etc/kubernetes/pki/dashboard.key";
 
 /// Runs until `shutdown`.
 ///
@@ -91,13 +93,15 @@ pub fn run(args: Vec<String>, shutdown: Shutdown) -> Running {
 
 async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     let flags = Flags::try_parse_from(args)?;
-    let own = flags.certificate.as_deref().map(|file| tls::key_pair(file, file)).transpose()?;
+    let custom_certificate = flags.certificate.as_deref().map(|file| tls::key_pair(file, file)).transpose()?;
     let provider = oidc::Provider::new(flags.oidc)?;
     if flags.check_config {
         return Ok(());
     }
-    let [chain, key] = DEFAULT_CERTIFICATE.map(Path::new);
-    let certificate = own.map_or_else(|| tls::key_pair(chain, key), Ok)?;
+    let certificate = match custom_certificate {
+        Some(certificate) => certificate,
+        None => tls::key_pair(Path::new(DEFAULT_CERTIFICATE), Path::new(DEFAULT_KEY))?,
+    };
     let tls = tls::server_config_with(certificate, None, ClientAuth::None, &[b"h2", b"http/1.1"])?;
     let secret = std::fs::read(&flags.session_key).map_err(with_path(&flags.session_key))?;
     let sealer = Arc::new(Sealer::new(&secret)?);
@@ -126,6 +130,7 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     Ok(())
 }
 
+/// Notifies `changes` whenever machined replaces the file of revoked users, so that all sessions are checked again.
 async fn watch_revocations(watcher: &Watcher, file: &Path, changes: &watch::Sender<()>) -> std::io::Result<()> {
     loop {
         watcher.entry_changed(&file.file_name().unwrap_or_default().to_string_lossy()).await?;

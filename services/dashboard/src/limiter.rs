@@ -1,4 +1,5 @@
-//! Bounds the connections and requests of one tenant.
+//! Limits how many connections and requests one tenant may have open, so that no tenant can exhaust the dashboard's
+//! memory. A tenant is a user, or all service accounts of a namespace.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -8,34 +9,43 @@ use parking_lot::Mutex;
 
 use crate::reply::HttpError;
 
-/// A tab has about ten watches. One whose client does not read holds about 200 kB.
+/// A tab has about ten watches. A watch whose client has stopped reading holds about 200 kB.
 const PER_TENANT: usize = 256;
 
 #[derive(Default)]
-pub struct TenantLimiter(Mutex<HashMap<String, usize>>);
+pub struct TenantLimiter {
+    /// The number of permits that each tenant holds. A tenant without any has no entry.
+    in_use: Mutex<HashMap<String, usize>>,
+}
 
-/// Free again when it is dropped.
-pub struct Permit(Arc<TenantLimiter>, String);
+/// Counts against a tenant's limit until it is dropped.
+pub struct Permit {
+    limiter: Arc<TenantLimiter>,
+    tenant: String,
+}
 
 impl TenantLimiter {
-    pub fn take(self: &Arc<Self>, tenant: &str) -> Result<Permit, HttpError> {
-        let mut limiter = self.0.lock();
-        let taken = limiter.entry(tenant.to_owned()).or_default();
+    /// Takes a permit, or fails with the status 429 if the tenant is at its limit.
+    pub fn acquire(self: &Arc<Self>, tenant: &str) -> Result<Permit, HttpError> {
+        let mut in_use = self.in_use.lock();
+        let taken = in_use.entry(tenant.to_owned()).or_default();
         if *taken == PER_TENANT {
             let reason = format!("you have {PER_TENANT} requests open on this dashboard: close some tabs");
-            return Err(HttpError(StatusCode::TOO_MANY_REQUESTS, reason));
+            return Err(HttpError::new(StatusCode::TOO_MANY_REQUESTS, reason));
         }
         *taken += 1;
-        Ok(Permit(Arc::clone(self), tenant.to_owned()))
+        Ok(Permit { limiter: Arc::clone(self), tenant: tenant.to_owned() })
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.0.0.lock().retain(|tenant, taken| {
-            *taken -= usize::from(*tenant == self.1);
-            *taken > 0
-        });
+        let mut in_use = self.limiter.in_use.lock();
+        let Some(taken) = in_use.get_mut(&self.tenant) else { return };
+        *taken -= 1;
+        if *taken == 0 {
+            in_use.remove(&self.tenant);
+        }
     }
 }
 
@@ -46,12 +56,12 @@ mod tests {
     #[test]
     fn a_tenant_takes_only_its_own() {
         let limiter = Arc::<TenantLimiter>::default();
-        let mut taken: Vec<_> = std::iter::from_fn(|| limiter.take("loud").ok()).take(1000).collect();
+        let mut taken: Vec<_> = std::iter::from_fn(|| limiter.acquire("loud").ok()).take(1000).collect();
         assert_eq!(taken.len(), PER_TENANT);
-        assert!(limiter.take("quiet").is_ok());
+        assert!(limiter.acquire("quiet").is_ok());
         taken.pop();
-        assert!(limiter.take("loud").is_ok());
+        assert!(limiter.acquire("loud").is_ok());
         taken.clear();
-        assert!(limiter.0.lock().is_empty());
+        assert!(limiter.in_use.lock().is_empty());
     }
 }

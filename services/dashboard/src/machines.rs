@@ -1,4 +1,5 @@
-//! Passes a person's calls on to the machine API, whose messages the page reads and writes in protobuf's JSON form.
+//! Proxies a user's calls to the machine API. The page sends and receives protobuf's JSON form, which this module
+//! translates to and from gRPC by reflection, so a new call needs no code here.
 
 use std::sync::LazyLock;
 
@@ -16,7 +17,8 @@ use tonic::{Code, Status};
 
 use crate::reply::{self, HttpError, Response};
 
-/// The calls that the page makes. Nothing that issues credentials is among them, so none outlasts a session.
+/// The calls that the page may make. None of them issues credentials, so a user cannot obtain any that outlast the
+/// session.
 #[rustfmt::skip]
 const CALLS: &[&str] = &[
     "ApplyConfig", "ClusterAlerts", "ConfigStatus", "Devices", "Disks", "Drain", "EndTrial", "Fleet", "GetConfig",
@@ -24,28 +26,36 @@ const CALLS: &[&str] = &[
     "StoreStatus", "Summary", "Uncordon", "UpgradeStatus", "Version", "Volumes",
 ];
 
+/// Looks up a call, if it is one of [`CALLS`].
 fn method(name: &str) -> Option<MethodDescriptor> {
     static POOL: LazyLock<Option<DescriptorPool>> =
         LazyLock::new(|| DescriptorPool::decode(machine_api::DESCRIPTORS).ok());
-    CALLS.contains(&name).then(|| POOL.as_ref()?.services().next()?.methods().find(|method| method.name() == name))?
+    if !CALLS.contains(&name) {
+        return None;
+    }
+    let service = POOL.as_ref()?.services().next()?;
+    service.methods().find(|method| method.name() == name)
 }
 
-/// Answers with a line for each message. A failure after the first is a last line with a Status.
+/// Makes a call, and responds with a line of JSON for each message. An error in the middle of a stream becomes a last
+/// line with a Kubernetes Status.
 pub async fn call(tls: ClientConfig, address: &str, name: &str, body: &[u8]) -> Result<Response, HttpError> {
     let method =
         method(name).ok_or_else(|| HttpError::not_found(format!("the dashboard does not pass on {name:?}")))?;
     let message = DynamicMessage::deserialize(method.input(), &mut serde_json::Deserializer::from_slice(body));
     let message = message.map_err(HttpError::invalid)?;
     let path = format!("/{}/{name}", method.parent_service().full_name()).try_into().map_err(HttpError::invalid)?;
-    // A connection for each call costs a millisecond, and an idle tab nothing.
+    // Connections are not pooled: a new one takes a millisecond, and an idle tab then holds no memory here.
     let channel = machine_client::channel(None, address, None, tls).await.map_err(|error| unreachable(&error))?;
     let mut client = tonic::client::Grpc::new(channel);
     client.ready().await.map_err(HttpError::unavailable)?;
-    let answer = client.server_streaming(tonic::Request::new(message), path, Dynamic(method.output())).await;
-    let lines = answer.map_err(|status| from_status(&status))?.into_inner().map(|message| {
+    let response = client.server_streaming(tonic::Request::new(message), path, DynamicCodec(method.output())).await;
+    let lines = response.map_err(|status| from_status(&status))?.into_inner().map(|message| {
         let options = SerializeOptions::new().skip_default_fields(false);
-        let value = message.map(|message| message.serialize_with_options(serde_json::value::Serializer, &options));
-        let value = value.map_or_else(|status| from_status(&status).status(), |value| value.unwrap_or(json!({})));
+        let value = match message {
+            Ok(message) => message.serialize_with_options(serde_json::value::Serializer, &options).unwrap_or(json!({})),
+            Err(status) => from_status(&status).status(),
+        };
         Ok(Frame::data(format!("{value}\n").into()))
     });
     Ok(reply::typed("application/x-ndjson", Body::new(StreamBody::new(lines))))
@@ -55,6 +65,7 @@ pub fn unreachable(error: &machine_client::Error) -> HttpError {
     HttpError::unavailable(daemon::chain(error))
 }
 
+/// Maps a gRPC status to an HTTP error.
 pub fn from_status(status: &Status) -> HttpError {
     let code = match status.code() {
         Code::Unauthenticated => StatusCode::UNAUTHORIZED,
@@ -64,14 +75,14 @@ pub fn from_status(status: &Status) -> HttpError {
         Code::Aborted | Code::AlreadyExists => StatusCode::CONFLICT,
         _ => StatusCode::SERVICE_UNAVAILABLE,
     };
-    HttpError(code, status.message().to_owned())
+    HttpError::new(code, status.message())
 }
 
-/// Writes any message, and reads those of one type.
+/// A gRPC codec that encodes any message, and decodes messages of the given type.
 #[derive(Clone)]
-struct Dynamic(MessageDescriptor);
+struct DynamicCodec(MessageDescriptor);
 
-impl Codec for Dynamic {
+impl Codec for DynamicCodec {
     type Encode = DynamicMessage;
     type Decode = DynamicMessage;
     type Encoder = Self;
@@ -86,7 +97,7 @@ impl Codec for Dynamic {
     }
 }
 
-impl Encoder for Dynamic {
+impl Encoder for DynamicCodec {
     type Item = DynamicMessage;
     type Error = Status;
 
@@ -95,7 +106,7 @@ impl Encoder for Dynamic {
     }
 }
 
-impl Decoder for Dynamic {
+impl Decoder for DynamicCodec {
     type Item = DynamicMessage;
     type Error = Status;
 

@@ -1,5 +1,7 @@
-//! OpenID Connect's code flow with PKCE (RFC 7636). The page makes the state and the verifier. This module redeems
-//! the code, which takes the client's secret, and the API server judges the token.
+//! The server's half of OpenID Connect's authorization code flow with PKCE (RFC 7636).
+//!
+//! The page generates the state and the verifier, and redirects the user to the provider. This module exchanges the
+//! resulting code for tokens, which needs the client's secret. It does not verify the ID token: the API server does.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -17,7 +19,7 @@ use url::form_urlencoded::{Serializer, byte_serialize};
 use crate::reply::HttpError;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Anybody can make this process call the provider.
+/// Limits concurrent requests to the provider, since unauthenticated clients can cause them.
 const CONCURRENCY: usize = 8;
 
 #[derive(Debug, clap::Args)]
@@ -49,6 +51,7 @@ pub struct Provider {
     concurrency: Semaphore,
 }
 
+/// An ID token and a refresh token.
 pub struct Tokens {
     pub id: String,
     /// Empty if the provider gave none.
@@ -56,13 +59,17 @@ pub struct Tokens {
 }
 
 impl Provider {
+    /// Returns `None` if no provider is configured.
     pub fn new(flags: Flags) -> Result<Option<Provider>, Failure> {
         let Some(client_id) = flags.oidc_client_id else { return Ok(None) };
         let discovery_url = flags.oidc_discovery_url.ok_or_else(|| {
             format!("oidc.clientID: cluster.apiServer has no OpenID provider with the audience {client_id:?}")
         })?;
         let secret = flags.oidc_client_secret.map(|file| std::fs::read_to_string(&file).map_err(with_path(&file)));
-        let roots = flags.oidc_ca.as_deref().map_or_else(|| Ok(tls::system_roots()), tls::roots)?;
+        let roots = match &flags.oidc_ca {
+            Some(file) => tls::roots(file)?,
+            None => tls::system_roots(),
+        };
         Ok(Some(Provider {
             client_id,
             secret: secret.transpose()?,
@@ -73,7 +80,7 @@ impl Provider {
         }))
     }
 
-    async fn ask(&self, request: http::request::Builder, body: String) -> Result<Value, HttpError> {
+    async fn fetch_json(&self, request: http::request::Builder, body: String) -> Result<Value, HttpError> {
         let failed = |reason: &dyn std::fmt::Display| HttpError::unavailable(format!("the OpenID provider: {reason}"));
         let request =
             request.header(ACCEPT, "application/json").body(Bytes::from(body)).map_err(|reason| failed(&reason))?;
@@ -83,23 +90,23 @@ impl Provider {
         };
         let response = tokio::time::timeout(TIMEOUT, exchange).await.map_err(|_| failed(&"no answer in time"))?;
         let response = response.map_err(|reason| failed(&reason))?;
-        let answer: Value = serde_json::from_slice(response.body()).unwrap_or_default();
-        match answer["error_description"].as_str().or(answer["error"].as_str()) {
+        let json: Value = serde_json::from_slice(response.body()).unwrap_or_default();
+        match json["error_description"].as_str().or(json["error"].as_str()) {
             Some(reason) => Err(HttpError::unauthorized(format!("the OpenID provider refuses: {reason}"))),
-            None if response.status().is_success() => Ok(answer),
+            None if response.status().is_success() => Ok(json),
             None => Err(failed(&response.status())),
         }
     }
 
-    /// Returns the provider's metadata, and in it a URL.
+    /// Fetches the provider's metadata. Returns the URL in its field `endpoint`, and the whole metadata.
     async fn discover(&self, endpoint: &str) -> Result<(url::Url, Value), HttpError> {
-        let metadata = self.ask(http::Request::get(&self.discovery_url), String::new()).await?;
+        let metadata = self.fetch_json(http::Request::get(&self.discovery_url), String::new()).await?;
         let url = metadata[endpoint].as_str().and_then(|url| url::Url::parse(url).ok());
         let missing = || HttpError::unavailable(format!("the OpenID provider has no {endpoint} with HTTPS"));
         Ok((url.filter(|url| url.scheme() == "https").ok_or_else(missing)?, metadata))
     }
 
-    /// The page adds its own address, the state and the challenge.
+    /// Returns the URL at which the user signs in. The page adds the redirect URI, the state and the PKCE challenge.
     pub async fn authorization_url(&self) -> Result<String, HttpError> {
         let (mut url, _) = self.discover("authorization_endpoint").await?;
         let pairs = [("response_type", "code"), ("client_id", &self.client_id), ("scope", &self.scopes)];
@@ -107,7 +114,7 @@ impl Provider {
         Ok(url.into())
     }
 
-    /// Redeems a code or a refresh token.
+    /// Exchanges an authorization code or a refresh token for tokens. `grant` has the fields of the form.
     pub async fn tokens(&self, grant: &[(&str, &str)]) -> Result<Tokens, HttpError> {
         let (url, metadata) = self.discover("token_endpoint").await?;
         let mut request = http::Request::post(url.as_str()).header(CONTENT_TYPE, "application/x-www-form-urlencoded");
@@ -123,8 +130,8 @@ impl Provider {
             None => fields.push(("client_id", &self.client_id)),
         }
         let body = Serializer::new(String::new()).extend_pairs(fields).finish();
-        let answer = self.ask(request, body).await?;
-        let text = |name: &str| answer[name].as_str().map(str::to_owned);
+        let json = self.fetch_json(request, body).await?;
+        let text = |name: &str| json[name].as_str().map(str::to_owned);
         let id = text("id_token").ok_or(HttpError::unauthorized("the OpenID provider gave no ID token"))?;
         Ok(Tokens { id, refresh: text("refresh_token").unwrap_or_default() })
     }

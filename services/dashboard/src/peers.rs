@@ -1,6 +1,9 @@
-//! What the dashboards of the control planes tell each other: who has signed out, and what a link stands for.
+//! Messages between the dashboards of the control planes.
 //!
-//! They cannot verify each other's certificates, which may be the owner's. The messages are sealed instead.
+//! There are two: the list of sessions that have signed out, and the lookup of a sign-in link (from `cortenctl ui`)
+//! that another control plane has issued. The dashboards cannot verify each other's TLS certificates, which the
+//! cluster's owner may have replaced. Instead, the messages are encrypted and authenticated with the shared session
+//! key.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -21,15 +24,16 @@ use crate::signed_out::{SessionList, SignedOutSessions};
 
 pub const ENDED: &str = "/api/peers/ended";
 pub const LINK: &str = "/api/peers/link";
-/// For news of a sign-out, which is sent again.
+/// Short, because the list is sent again after a failure.
 const ENDED_TIMEOUT: Duration = Duration::from_secs(3);
-/// Longer, because a link is lost if the peer has handed it over and the answer comes too late.
+/// Longer, because a peer deletes a link when it answers. If the answer comes too late, the link is lost.
 const LINK_TIMEOUT: Duration = Duration::from_secs(10);
-/// Between rounds, which bounds the writes that a flood of sign-outs causes.
+/// Bounds the disk writes and messages that a flood of sign-outs causes.
 const MIN_SYNC_INTERVAL: Duration = Duration::from_millis(250);
-/// For a peer that is down, or new.
+/// How often the list is sent to a peer that is down or new.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
+/// The other dashboards. `file` lists their addresses.
 pub struct Peers {
     file: PathBuf,
     sealer: Arc<Sealer>,
@@ -40,36 +44,37 @@ impl Peers {
         Peers { file, sealer }
     }
 
-    /// Includes this machine and former ones, neither of which does harm.
+    /// Reads the addresses. They include this machine and former control planes, which is harmless.
     fn addresses(&self) -> Vec<IpAddr> {
         std::fs::read_to_string(&self.file).unwrap_or_default().lines().filter_map(|line| line.parse().ok()).collect()
     }
 
-    /// Asks for a link that was issued elsewhere, as when the virtual IP has moved.
+    /// Asks all peers to redeem a link. It was issued elsewhere if, for example, the virtual IP has moved since.
     pub async fn take_link(&self, code: &str) -> Option<SignIn> {
         let question = &self.sealer.seal(Purpose::LinkWanted, &code.to_owned()).ok()?;
         let mut answers: FuturesUnordered<_> =
             self.addresses().into_iter().map(|ip| post(ip, LINK, question, LINK_TIMEOUT)).collect();
         while let Some(answer) = answers.next().await {
-            if let Some(found) =
-                answer.and_then(|answer| self.sealer.open(Purpose::LinkFound(question.as_bytes()), &answer))
-            {
-                return Some(found);
+            let Some(answer) = answer else { continue };
+            if let Some(link) = self.sealer.open(Purpose::LinkFound(question.as_bytes()), &answer) {
+                return Some(link);
             }
         }
         None
     }
 
-    /// Stores each new list, and sends it to every peer until that has it.
+    /// Saves the list whenever it changes, and sends it to each peer until that peer has acknowledged it.
     pub async fn replicate(&self, signed_out: &Arc<SignedOutSessions>) {
         let mut changes = signed_out.list.subscribe();
         let mut up_to_date = BTreeSet::new();
         loop {
             let list = changes.borrow().clone();
-            if let (false, Ok(message)) = (list.sessions.is_empty(), &self.sealer.seal(Purpose::Ended, &list)) {
-                let others = self.addresses().into_iter().filter(|ip| !up_to_date.contains(ip));
-                let tell = |ip| async move { post(ip, ENDED, message, ENDED_TIMEOUT).await.map(|_| ip) };
-                up_to_date.extend(join_all(others.map(tell)).await.into_iter().flatten());
+            if !list.sessions.is_empty()
+                && let Ok(message) = &self.sealer.seal(Purpose::Ended, &list)
+            {
+                let outdated = self.addresses().into_iter().filter(|ip| !up_to_date.contains(ip));
+                let send_to = |ip| async move { post(ip, ENDED, message, ENDED_TIMEOUT).await.map(|_| ip) };
+                up_to_date.extend(join_all(outdated.map(send_to)).await.into_iter().flatten());
             }
             tokio::select! {
                 _ = changes.changed() => {
@@ -78,20 +83,23 @@ impl Peers {
                     let _ = tokio::task::spawn_blocking(task::isolated_blocking(move || signed_out.save())).await;
                     sleep(MIN_SYNC_INTERVAL).await;
                 }
-                // Adding nothing drops what has expired.
+                // Merging an empty list removes the expired sessions.
                 () = sleep(RETRY_INTERVAL), if !list.sessions.is_empty() => signed_out.add(SessionList::default()),
             }
         }
     }
 }
 
-async fn post(peer: IpAddr, path: &str, message: &str, limit: Duration) -> Option<Bytes> {
+/// Returns the body of a successful response, or `None` after any failure.
+async fn post(peer: IpAddr, path: &str, message: &str, time_limit: Duration) -> Option<Bytes> {
     let url = format!("https://{}{path}", SocketAddr::new(peer, machine_api::web::PORT));
     let request = http::Request::post(url).body(web::body(message.to_owned())).ok()?;
     let exchange = async {
         let response = web::Client::new(pki::unverified_client()).send(request).await.ok()?;
-        let body = response.status().is_success().then_some(response.into_body())?;
-        crate::reply::read(body, 16 << 10).await.ok()
+        if !response.status().is_success() {
+            return None;
+        }
+        crate::reply::read(response.into_body(), 16 << 10).await.ok()
     };
-    timeout(limit, exchange).await.ok()?
+    timeout(time_limit, exchange).await.ok()?
 }

@@ -1,4 +1,5 @@
-//! Responses, and refusals in the form of Kubernetes's Status, so that the page reads all errors in one way.
+//! Helpers for HTTP responses and bodies. Errors are sent as a Kubernetes Status, so that the page can handle those of
+//! the dashboard and of the API server alike.
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -17,36 +18,45 @@ pub type Request = http::Request<Incoming>;
 pub type Response = http::Response<Body>;
 
 #[derive(Debug, PartialEq)]
-pub struct HttpError(pub StatusCode, pub String);
+pub struct HttpError {
+    pub code: StatusCode,
+    pub message: String,
+}
 
 impl HttpError {
-    pub fn invalid(reason: impl Display) -> Self {
-        Self(StatusCode::BAD_REQUEST, reason.to_string())
+    pub fn new(code: StatusCode, message: impl Display) -> Self {
+        Self { code, message: message.to_string() }
     }
 
-    pub fn unauthorized(reason: impl Display) -> Self {
-        Self(StatusCode::UNAUTHORIZED, reason.to_string())
+    pub fn invalid(message: impl Display) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, message)
     }
 
-    pub fn not_found(reason: impl Display) -> Self {
-        Self(StatusCode::NOT_FOUND, reason.to_string())
+    pub fn unauthorized(message: impl Display) -> Self {
+        Self::new(StatusCode::UNAUTHORIZED, message)
     }
 
-    pub fn unavailable(reason: impl Display) -> Self {
-        Self(StatusCode::SERVICE_UNAVAILABLE, reason.to_string())
+    pub fn not_found(message: impl Display) -> Self {
+        Self::new(StatusCode::NOT_FOUND, message)
     }
 
+    pub fn unavailable(message: impl Display) -> Self {
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, message)
+    }
+
+    /// Returns the error as a Kubernetes Status object.
     pub fn status(&self) -> Value {
-        json!({"kind": "Status", "status": "Failure", "code": self.0.as_u16(), "message": self.1})
+        json!({"kind": "Status", "status": "Failure", "code": self.code.as_u16(), "message": self.message})
     }
 
     pub fn into_response(self) -> Response {
         let mut response = json(&self.status());
-        *response.status_mut() = self.0;
+        *response.status_mut() = self.code;
         response
     }
 }
 
+/// Returns a successful response with this content type.
 pub fn typed(content_type: &'static str, body: Body) -> Response {
     let mut response = Response::new(body);
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
@@ -61,9 +71,11 @@ pub fn json(value: &Value) -> Response {
 pub async fn read(mut body: impl hyper::body::Body<Data = Bytes> + Unpin, limit: usize) -> Result<Bytes, HttpError> {
     let collect = async {
         let mut whole = Vec::new();
-        while let Some(frame) = body.frame().await.map(Result::ok) {
-            whole.extend(frame?.into_data().unwrap_or_default());
-            (whole.len() <= limit).then_some(())?;
+        while let Some(frame) = body.frame().await {
+            whole.extend(frame.ok()?.into_data().unwrap_or_default());
+            if whole.len() > limit {
+                return None;
+            }
         }
         Some(whole.into())
     };

@@ -1,9 +1,9 @@
-//! What each request is answered with.
+//! Routes each HTTP request to its handler.
 //!
 //! | path | |
 //! |---|---|
 //! | `/assets/NAME` | a file of the page |
-//! | `/api/session` | GET tells the ways to sign in, POST takes a [`Proof`], DELETE signs out |
+//! | `/api/session` | GET tells the ways to sign in, POST takes a [`Credentials`], DELETE signs out |
 //! | `/api/oidc` | the URL at which to sign in |
 //! | `/api/kubernetes/PATH` | the API server's PATH |
 //! | `/api/machines/CALL?ADDRESS` | a call of that machine's API; without an address, of this machine's |
@@ -30,9 +30,9 @@ use crate::sign_in::{self, Credentials, Links};
 use crate::signed_out::SessionList;
 use crate::{assets, kubernetes, machines};
 
-/// A stranger cannot send more than this anyway.
+/// The port's limits on unauthenticated connections allow no more than this anyway.
 const SIGN_IN_BYTES: usize = 100 << 10;
-/// A machine's configuration in base64.
+/// Enough for the largest call, which has a machine's configuration in base64.
 const CALL_BYTES: usize = 2 << 20;
 
 pub struct Routes {
@@ -43,12 +43,13 @@ pub struct Routes {
     pub provider: Option<Provider>,
 }
 
-/// One connection of a browser. All its tabs have the same session.
+/// The state of one connection from a browser. All tabs of a browser share the connection and the session.
 pub struct BrowserConnection {
     pub address: IpAddr,
     pub pre_auth_limits: PreAuthLimits,
     active_session: Mutex<Option<Arc<ActiveSession>>>,
-    /// A body without a session takes no seat, so a connection has one at a time.
+    /// Held while the body of an unauthenticated request is read. Such a request counts against no tenant's limit, so a
+    /// connection may send only one at a time.
     anonymous: Mutex<()>,
 }
 
@@ -58,14 +59,15 @@ impl BrowserConnection {
     }
 
     pub fn is_signed_in(&self) -> bool {
-        // While it is locked, a session is being checked.
-        self.active_session
-            .try_lock()
-            .map_or(true, |cached| cached.as_ref().is_some_and(|it| !it.cancellation.is_cancelled()))
+        match self.active_session.try_lock() {
+            Ok(session) => session.as_ref().is_some_and(|session| !session.cancellation.is_cancelled()),
+            // The lock is held while a session is being checked.
+            Err(_) => true,
+        }
     }
 
     async fn read_anonymous(&self, request: Request) -> Result<Bytes, HttpError> {
-        let busy = |_| HttpError(StatusCode::TOO_MANY_REQUESTS, "this connection is signing in already".into());
+        let busy = |_| HttpError::new(StatusCode::TOO_MANY_REQUESTS, "this connection is signing in already");
         let _permit = self.anonymous.try_lock().map_err(busy)?;
         reply::read(request.into_body(), SIGN_IN_BYTES).await
     }
@@ -76,8 +78,10 @@ impl Routes {
         let uri = request.uri().clone();
         let (method, path) = (request.method().clone(), uri.path());
         if !path.starts_with("/api/") {
+            if method != Method::GET && method != Method::HEAD {
+                return Err(HttpError::not_found("no such path"));
+            }
             return match path.strip_prefix("/assets/") {
-                _ if method != Method::GET && method != Method::HEAD => Err(HttpError::not_found("no such path")),
                 Some(name) => assets::file(name),
                 None => Ok(assets::page()),
             };
@@ -91,7 +95,7 @@ impl Routes {
                 self.sign_in(&browser.read_anonymous(request).await?, browser.address).await
             }
             (Method::DELETE, "/api/session") => {
-                let session = self.authenticator.session(sealed(&request))?;
+                let session = self.authenticator.session(sealed_session(&request))?;
                 self.authenticator.signed_out.add(SessionList { sessions: [(session.id, session.expires)].into() });
                 Ok(reply::json(&json!({})))
             }
@@ -107,11 +111,11 @@ impl Routes {
         self.provider.as_ref().ok_or(HttpError::unauthorized("this cluster has no cluster.dashboard.oidc"))
     }
 
-    async fn sign_in(&self, credentials: &[u8], from: IpAddr) -> Result<Response, HttpError> {
+    async fn sign_in(&self, credentials: &[u8], client_ip: IpAddr) -> Result<Response, HttpError> {
         let authenticator = &self.authenticator;
         let session = match serde_json::from_slice(credentials).map_err(HttpError::invalid)? {
-            Credentials::Link(code) => sign_in::by_link(&code, &self.links, &self.peers, from).await?,
-            Credentials::Token(token) => sign_in::by_token(token, authenticator, from).await?,
+            Credentials::Link(code) => sign_in::by_link(&code, &self.links, &self.peers, client_ip).await?,
+            Credentials::Token(token) => sign_in::by_token(token, authenticator, client_ip).await?,
             Credentials::Code { code, verifier, redirect } => {
                 let grant = [
                     ("grant_type", "authorization_code"),
@@ -119,36 +123,38 @@ impl Routes {
                     ("code_verifier", &verifier),
                     ("redirect_uri", &redirect),
                 ];
-                sign_in::by_grant(&grant, self.provider()?, authenticator, from).await?
+                sign_in::by_grant(&grant, self.provider()?, authenticator, client_ip).await?
             }
             Credentials::Renew(sealed) => {
-                sign_in::renew(authenticator.session(&sealed)?, self.provider()?, authenticator, from).await?
+                sign_in::renew(authenticator.session(&sealed)?, self.provider()?, authenticator, client_ip).await?
             }
         };
-        let (name, roles) = session.certificates.clone().map(|own| (own.user, own.roles)).unwrap_or_default();
+        let (name, roles) = session.certificates.clone().map(|link| (link.user, link.roles)).unwrap_or_default();
         let sealed = authenticator.sealer.seal(Purpose::Session, &session)?;
         let is_renewable = !session.refresh_token.is_empty();
         Ok(reply::json(&json!({"sealed": sealed, "name": name, "roles": roles, "renewable": is_renewable})))
     }
 
+    /// Handles a message from the dashboard of another control plane.
     fn answer_peer(&self, path: &str, message: &[u8]) -> Result<Response, HttpError> {
         let sealer = &self.authenticator.sealer;
-        let foreign = HttpError::unauthorized("the message is not of this cluster");
+        let not_from_peer = HttpError::unauthorized("the message is not of this cluster");
         let answer = if path == peers::LINK {
-            let code: String = sealer.open(Purpose::LinkWanted, message).ok_or(foreign)?;
+            let code: String = sealer.open(Purpose::LinkWanted, message).ok_or(not_from_peer)?;
             sealer.seal(
                 Purpose::LinkFound(message),
                 &self.links.take(&code).ok_or(HttpError::not_found("no such link"))?,
             )?
         } else {
-            self.authenticator.signed_out.add(sealer.open(Purpose::Ended, message).ok_or(foreign)?);
+            self.authenticator.signed_out.add(sealer.open(Purpose::Ended, message).ok_or(not_from_peer)?);
             String::new()
         };
         Ok(reply::typed("text/plain", web::body(answer)))
     }
 
+    /// Returns the connection's active session, and activates `sealed` first if it is another one.
     async fn active_session(&self, browser: &BrowserConnection, sealed: &str) -> Result<Arc<ActiveSession>, HttpError> {
-        // The task that ends a visit may not have run yet.
+        // Check on every request: the task that cancels an ended session may not have run yet.
         self.authenticator.session(sealed)?;
         let mut cached = browser.active_session.lock().await;
         let active_session = match cached
@@ -156,29 +162,35 @@ impl Routes {
             .filter(|active_session| active_session.sealed == sealed && !active_session.cancellation.is_cancelled())
         {
             Some(active_session) => active_session,
-            None => Arc::clone(cached.insert(Arc::new(self.authenticator.admit(sealed, browser.address).await?))),
+            None => Arc::clone(cached.insert(Arc::new(self.authenticator.activate(sealed, browser.address).await?))),
         };
         browser.pre_auth_limits.lift();
         Ok(active_session)
     }
 
+    /// Passes an authenticated request on to the API server or to a machine.
     async fn proxy(&self, browser: &BrowserConnection, request: Request) -> Result<Response, HttpError> {
-        let active_session = self.active_session(browser, sealed(&request)).await?;
-        let permit = self.authenticator.limiter.take(tenant(&active_session.session.id))?;
+        let active_session = self.active_session(browser, sealed_session(&request)).await?;
+        let permit = self.authenticator.limiter.acquire(tenant(&active_session.session.id))?;
         let uri = request.uri().clone();
         let target = uri.path_and_query().and_then(|target| target.as_str().strip_prefix("/api/kubernetes"));
         let target = target.filter(|target| target.starts_with('/'));
-        if let Some(target) = target.filter(|_| request.headers().contains_key(UPGRADE)) {
-            let cancellation = Arc::clone(&active_session).until_ended(permit);
-            return active_session.kubernetes.upgrade(request, target, browser.address, cancellation).await;
+        if let Some(target) = target
+            && request.headers().contains_key(UPGRADE)
+        {
+            let session_ended = Arc::clone(&active_session).until_ended(permit);
+            return active_session.kubernetes.upgrade(request, target, browser.address, session_ended).await;
         }
         let request = request.map(|body| active_session.guard_request(body));
         let response = match (target, uri.path().strip_prefix("/api/machines/")) {
             (Some(target), _) => active_session.kubernetes.forward(request, target, browser.address).await?,
             (_, Some(call)) if request.method() == Method::POST => {
                 let reason = "machines need a role of the machine API: sign in with cortenctl ui";
-                let tls = active_session.machines.clone().ok_or(HttpError(StatusCode::FORBIDDEN, reason.into()))?;
-                let address = uri.query().map_or(Ok(IpAddr::from(Ipv4Addr::LOCALHOST)), str::parse);
+                let tls = active_session.machines.clone().ok_or(HttpError::new(StatusCode::FORBIDDEN, reason))?;
+                let address = match uri.query() {
+                    Some(address) => address.parse(),
+                    None => Ok(IpAddr::from(Ipv4Addr::LOCALHOST)),
+                };
                 let message = reply::read(request.into_body(), CALL_BYTES).await?;
                 machines::call(tls, &address.map_err(HttpError::invalid)?.to_string(), call, &message).await?
             }
@@ -188,19 +200,25 @@ impl Routes {
     }
 }
 
-fn sealed<B>(request: &http::Request<B>) -> &str {
+/// Returns the encrypted session of a request, from its `Authorization` header or its WebSocket subprotocols.
+fn sealed_session<B>(request: &http::Request<B>) -> &str {
     let header = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok()?.strip_prefix("Session "));
     let mut protocols = kubernetes::protocols(request.headers());
     header.or_else(|| protocols.find_map(|name| name.strip_prefix(kubernetes::SESSION_PROTOCOL))).unwrap_or_default()
 }
 
-/// Another site cannot read a session, but it should not even get to try one.
+/// Rejects cross-origin requests. This is defence in depth: another site cannot read a session in the first place.
 fn check_origin<B>(request: &http::Request<B>) -> Result<(), HttpError> {
     let header = |name: &str| request.headers().get(name).map(|value| value.to_str().unwrap_or("?"));
     let host = request.uri().authority().map(http::uri::Authority::as_str).or(header(HOST.as_str()));
-    let is_own = header(ORIGIN.as_str()).is_none_or(|origin| host.is_some() && origin.strip_prefix("https://") == host)
+    let is_same_origin = header(ORIGIN.as_str())
+        .is_none_or(|origin| host.is_some() && origin.strip_prefix("https://") == host)
         && header("sec-fetch-site").is_none_or(|site| site == "same-origin");
-    if is_own { Ok(()) } else { Err(HttpError(StatusCode::FORBIDDEN, "the request comes from another origin".into())) }
+    if is_same_origin {
+        Ok(())
+    } else {
+        Err(HttpError::new(StatusCode::FORBIDDEN, "the request comes from another origin"))
+    }
 }
 
 #[cfg(test)]

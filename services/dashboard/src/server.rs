@@ -1,4 +1,5 @@
-//! The HTTPS port, and the headers of every response.
+//! The HTTPS server. It sets the limits of each connection, closes connections that have no session, and adds security
+//! headers to every response.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use tokio::time::sleep;
 use crate::reply::{HttpError, Request, Response};
 use crate::routes::{BrowserConnection, Routes};
 
-/// Unless a response has its own. Only the page may run scripts.
+/// Added to a response that does not set them itself. Only the HTML page has a policy that allows scripts.
 const HEADERS: &[(&str, &str)] = &[
     ("cache-control", "no-store"),
     ("content-security-policy", "default-src 'none'; frame-ancestors 'none'; sandbox"),
@@ -24,10 +25,11 @@ const HEADERS: &[(&str, &str)] = &[
     ("referrer-policy", "no-referrer"),
     ("x-content-type-options", "nosniff"),
 ];
-/// For all tabs of a browser together.
+/// All tabs of a browser share one connection, and so this limit.
 const MAX_STREAMS: u32 = 250;
 const SEND_BUFFER: usize = 64 << 10;
-/// A connection without a session is closed in good order after this, before the port's limit cuts a download off.
+/// A connection that has no session at such a check is shut down gracefully, and dropped after another interval.
+/// Otherwise the time limit on unauthenticated connections could cut it off in the middle of a download.
 const SESSION_CHECK_INTERVAL: Duration = Duration::from_secs(16);
 
 pub async fn serve(listener: TcpListener, tls: Arc<rustls::ServerConfig>, routes: Arc<Routes>, shutdown: Shutdown) {
@@ -50,7 +52,7 @@ async fn connection(stream: accept::Connection, peer: SocketAddr, routes: Arc<Ro
         .initial_stream_window_size(128 << 10)
         .initial_connection_window_size(256 << 10)
         .max_send_buf_size(SEND_BUFFER)
-        // An ID token with many groups.
+        // A session can contain an ID token with many groups.
         .max_header_list_size(64 << 10)
         .keep_alive_interval(Duration::from_secs(30));
     let signed_out = async {
@@ -61,7 +63,7 @@ async fn connection(stream: accept::Connection, peer: SocketAddr, routes: Arc<Ro
     };
     let signed_out = signed_out.shared();
     tokio::select! {
-        // A browser that leaves is no error.
+        // An error only means that the browser has gone away.
         _ = connection::serve_until(builder, Box::new(stream), handler, signed_out.clone().boxed()) => {}
         () = signed_out.then(|()| sleep(SESSION_CHECK_INTERVAL)) => {}
     }

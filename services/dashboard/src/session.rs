@@ -1,7 +1,8 @@
-//! A session, and the sealing in which browsers keep it.
+//! Sessions, and their encryption ("sealing"). The server stores no sessions: the browser keeps the sealed session and
+//! sends it with each request.
 //!
-//! It travels in a header and not in a cookie. A browser sends cookies to every port of a host, and so to any tenant's
-//! node port.
+//! It is sent in a header rather than in a cookie. A browser sends cookies to every port of a host, which includes the
+//! node ports of any tenant.
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
 use aws_lc_rs::digest::{SHA256, digest};
@@ -16,13 +17,13 @@ use crate::reply::HttpError;
 
 #[derive(Clone, PartialEq, Message)]
 pub struct Session {
-    /// Begins with its [`tenant`].
+    /// The [`tenant`], a dash and a random number.
     #[prost(string, tag = "1")]
     pub id: String,
-    /// Unix time.
+    /// When the session expires, in Unix seconds.
     #[prost(int64, tag = "2")]
     pub expires: i64,
-    /// From a link. Other sessions have a token.
+    /// The client certificates of a user who has signed in with a link. Other sessions have a token.
     #[prost(message, optional, tag = "3")]
     pub certificates: Option<SignIn>,
     #[prost(string, tag = "4")]
@@ -32,27 +33,34 @@ pub struct Session {
 }
 
 impl Session {
-    /// Begins one for a user of Kubernetes. The service accounts of a namespace are one tenant, as it can make many.
+    /// Starts a session without credentials. All service accounts of a namespace count as one tenant, since the
+    /// namespace's owner can create any number of them.
     pub fn new(user: &str) -> Session {
-        let owner = user.strip_prefix("system:serviceaccount:").and_then(|_| user.rsplit_once(':'));
-        let tenant = pki::fingerprint(owner.map_or(user, |(namespace, _)| namespace).as_bytes());
+        let owner = match user.rsplit_once(':') {
+            Some((namespace, _)) if user.starts_with("system:serviceaccount:") => namespace,
+            _ => user,
+        };
+        let tenant = pki::fingerprint(owner.as_bytes());
         let id = format!("{tenant:.16}-{:016x}", rand::random::<u64>());
         Session { id, expires: pki::now() + SESSION_SECONDS, ..Session::default() }
     }
 }
 
-/// Returns the part of a session's ID that it shares with all of the same tenant.
+/// Returns the first part of a session's ID, which is the same for all sessions of a tenant.
 pub fn tenant(id: &str) -> &str {
     id.split_once('-').map_or(id, |(tenant, _)| tenant)
 }
 
-/// What is sealed for one purpose cannot be opened for another.
+/// What a message is sealed for. It becomes the cipher's associated data, so a message cannot be opened for another
+/// purpose.
 #[derive(Clone, Copy)]
 pub enum Purpose<'a> {
     Session,
+    /// The list of sessions that have signed out.
     Ended,
+    /// A request to a peer to redeem a sign-in link.
     LinkWanted,
-    /// With the sealed question, so that a copy answers no other.
+    /// The peer's response. It is bound to the sealed request, so it cannot be replayed for another.
     LinkFound(&'a [u8]),
 }
 
@@ -67,6 +75,7 @@ impl Purpose<'_> {
     }
 }
 
+/// Encrypts and authenticates protobuf messages with the key that all control planes share.
 pub struct Sealer(RandomizedNonceKey);
 
 impl Sealer {
@@ -74,7 +83,8 @@ impl Sealer {
         RandomizedNonceKey::new(&AES_256_GCM, digest(&SHA256, secret).as_ref()).map(Self)
     }
 
-    /// The result is fit for a header, and for the name of a WebSocket's protocol.
+    /// Encrypts a message. The result is base64url, which is valid in a header and in the name of a WebSocket
+    /// subprotocol.
     pub fn seal(&self, purpose: Purpose, message: &impl Message) -> Result<String, HttpError> {
         let mut bytes = message.encode_to_vec();
         let nonce = self.0.seal_in_place_append_tag(purpose.label(), &mut bytes);
@@ -82,6 +92,7 @@ impl Sealer {
         Ok(URL_SAFE_NO_PAD.encode(bytes))
     }
 
+    /// Decrypts a message. Returns `None` if it was changed, or sealed with another key or for another purpose.
     pub fn open<M: Message + Default>(&self, purpose: Purpose, sealed: &[u8]) -> Option<M> {
         let mut bytes = URL_SAFE_NO_PAD.decode(sealed).ok()?;
         let (bytes, nonce) = bytes.split_last_chunk_mut::<NONCE_LEN>()?;

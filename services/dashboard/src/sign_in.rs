@@ -1,4 +1,5 @@
-//! The ways to a session: a link of `cortenctl ui`, a token, the OpenID provider, or an earlier session from there.
+//! Turns credentials into a session. A user can sign in with a one-time link from `cortenctl ui`, with a Kubernetes
+//! token, or through an OpenID provider, whose sessions can also be renewed.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -13,11 +14,14 @@ use crate::peers::Peers;
 use crate::reply::HttpError;
 use crate::session::Session;
 
+/// The body of a request to sign in.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub enum Credentials {
+    /// The code in a link from `cortenctl ui`.
     Link(String),
     Token(String),
+    /// The authorization code from the OpenID provider, with the PKCE verifier and the redirect URI.
     Code {
         code: String,
         verifier: String,
@@ -27,58 +31,63 @@ pub enum Credentials {
     Renew(String),
 }
 
-/// The directory in which machined leaves what the codes stand for.
+/// The directory, on tmpfs, in which machined stores a file for each link. The file's name is the link's code, and its
+/// content is the user's certificates.
 pub struct Links(pub PathBuf);
 
 impl Links {
-    /// Of several callers, only the one who removes the file succeeds.
+    /// Redeems a link, which works only once: among concurrent callers, only the one that removes the file succeeds.
     pub fn take(&self, code: &str) -> Option<SignIn> {
-        let file =
-            (code.len() == 32 && code.bytes().all(|byte| byte.is_ascii_hexdigit())).then(|| self.0.join(code))?;
+        // The code comes from an unauthenticated client, and must not name any other file.
+        if code.len() != 32 || !code.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            return None;
+        }
+        let file = self.0.join(code);
         let content = std::fs::read(&file).ok()?;
         std::fs::remove_file(&file).ok()?;
         SignIn::decode(&*content).ok().filter(|link| link.link_expires > pki::now())
     }
 }
 
-pub async fn by_link(code: &str, links: &Links, peers: &Peers, from: IpAddr) -> Result<Session, HttpError> {
+pub async fn by_link(code: &str, links: &Links, peers: &Peers, client_ip: IpAddr) -> Result<Session, HttpError> {
     let link = match links.take(code) {
         None => peers.take_link(code).await,
         found => found,
     };
     let link = link.ok_or(HttpError::unauthorized("this link has been used or is too old: run cortenctl ui again"))?;
-    tracing::info!("{:?} has signed in with a link, from {from}", link.user);
+    tracing::info!("{:?} has signed in with a link, from {client_ip}", link.user);
     let session = Session::new(&format!("os:{}", link.user));
     Ok(Session { expires: link.expires, certificates: Some(link), ..session })
 }
 
-pub async fn by_token(token: String, authenticator: &Authenticator, from: IpAddr) -> Result<Session, HttpError> {
-    let user = authenticator.with_token(&token)?.user(from).await?;
+pub async fn by_token(token: String, authenticator: &Authenticator, client_ip: IpAddr) -> Result<Session, HttpError> {
+    let user = authenticator.with_token(&token)?.user(client_ip).await?;
     Ok(Session { token, ..Session::new(&user) })
 }
 
+/// Signs in with an OAuth grant: the form fields with an authorization code or a refresh token.
 pub async fn by_grant(
     grant: &[(&str, &str)],
     provider: &Provider,
     authenticator: &Authenticator,
-    from: IpAddr,
+    client_ip: IpAddr,
 ) -> Result<Session, HttpError> {
     let tokens = provider.tokens(grant).await?;
-    Ok(Session { refresh_token: tokens.refresh, ..by_token(tokens.id, authenticator, from).await? })
+    Ok(Session { refresh_token: tokens.refresh, ..by_token(tokens.id, authenticator, client_ip).await? })
 }
 
-/// The new session has the ID and the end of the old one.
+/// Gets a new ID token for a session. The session keeps its ID and its expiry.
 pub async fn renew(
     old: Session,
     provider: &Provider,
     authenticator: &Authenticator,
-    from: IpAddr,
+    client_ip: IpAddr,
 ) -> Result<Session, HttpError> {
     if old.refresh_token.is_empty() {
         return Err(HttpError::unauthorized("your token is no longer valid"));
     }
     let grant = [("grant_type", "refresh_token"), ("refresh_token", &old.refresh_token)];
-    let Session { token, refresh_token, .. } = by_grant(&grant, provider, authenticator, from).await?;
+    let Session { token, refresh_token, .. } = by_grant(&grant, provider, authenticator, client_ip).await?;
     // Not every provider replaces the refresh token.
     Ok(if refresh_token.is_empty() { Session { token, ..old } } else { Session { token, refresh_token, ..old } })
 }
@@ -95,7 +104,8 @@ mod tests {
             [("a".repeat(32), i64::MAX, true), ("b".repeat(32), 1, false), ("x".repeat(32), i64::MAX, false)]
         {
             std::fs::write(links.0.join(&code), SignIn { link_expires, ..SignIn::default() }.encode_to_vec()).unwrap();
-            assert_eq!([(); 2].map(|()| links.take(&code).is_some()), [works, false], "{code}");
+            assert_eq!(links.take(&code).is_some(), works, "{code}");
+            assert!(links.take(&code).is_none(), "{code}");
         }
     }
 }

@@ -1,4 +1,8 @@
-//! The sessions whose users have signed out, until they would have expired anyway.
+//! The denylist of sessions whose users have signed out.
+//!
+//! A session is an encrypted token that only the browser stores, so signing out cannot delete it. Its ID is listed here
+//! instead, until it would have expired anyway. The list is saved to disk and copied to the other control planes by
+//! [`crate::peers`].
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -9,7 +13,7 @@ use tokio::sync::watch;
 
 use crate::session::tenant;
 
-/// Keeps the list within what a stranger may send to a port.
+/// Keeps the encoded list within the number of bytes that an unauthenticated client may send to a peer's port.
 const MAX_SESSIONS: usize = 1024;
 
 #[derive(Clone, PartialEq, Message)]
@@ -20,20 +24,25 @@ pub struct SessionList {
 }
 
 impl SessionList {
-    /// Beyond the bound, the tenant with the most loses its oldest.
+    /// Adds `other` and drops expired sessions. If the list is then too long, the tenant with the most entries loses
+    /// those that expire first, so one tenant cannot push out the entries of others.
     fn merge(&mut self, other: SessionList, now: i64) {
         self.sessions.extend(other.sessions);
         self.sessions.retain(|_, expires| *expires > now);
         while self.sessions.len() > MAX_SESSIONS {
-            let mut tenants = BTreeMap::<_, Vec<_>>::new();
-            self.sessions.iter().for_each(|(id, expires)| tenants.entry(tenant(id)).or_default().push((expires, id)));
-            let oldest = tenants.into_values().max_by_key(Vec::len).into_iter().flatten().min();
-            let oldest = oldest.map(|(_, id)| id.clone()).unwrap_or_default();
+            let mut by_tenant = BTreeMap::<_, Vec<_>>::new();
+            for (id, expires) in &self.sessions {
+                by_tenant.entry(tenant(id)).or_default().push((expires, id));
+            }
+            let largest_tenant = by_tenant.into_values().max_by_key(Vec::len).unwrap_or_default();
+            let Some((_, oldest)) = largest_tenant.into_iter().min() else { break };
+            let oldest = oldest.clone();
             self.sessions.remove(&oldest);
         }
     }
 }
 
+/// The list, in a channel that announces changes, and the file in which it is saved.
 pub struct SignedOutSessions {
     pub list: watch::Sender<SessionList>,
     file: PathBuf,
@@ -57,7 +66,8 @@ impl SignedOutSessions {
         });
     }
 
-    /// Blocks.
+    /// Writes the list to its file, and logs a failure. Blocks.
+    #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
     pub fn save(&self) {
         let content = self.list.borrow().encode_to_vec();
         if let Err(error) = write_atomic(&self.file, &content, WriteOptions::PRIVATE.durable()) {
