@@ -45,15 +45,17 @@ impl Peers {
     }
 
     /// Reads the addresses. They include this machine and former control planes, which is harmless.
-    fn addresses(&self) -> Vec<IpAddr> {
-        std::fs::read_to_string(&self.file).unwrap_or_default().lines().filter_map(|line| line.parse().ok()).collect()
+    async fn addresses(&self) -> Vec<IpAddr> {
+        let file = self.file.clone();
+        let text = task::blocking(move || std::fs::read_to_string(file)).await.unwrap_or_default();
+        text.lines().filter_map(|line| line.parse().ok()).collect()
     }
 
     /// Asks all peers to redeem a link. It was issued elsewhere if, for example, the virtual IP has moved since.
     pub async fn take_link(&self, code: &str) -> Option<SignIn> {
         let question = &self.sealer.seal(Purpose::LinkWanted, &code.to_owned()).ok()?;
         let mut answers: FuturesUnordered<_> =
-            self.addresses().into_iter().map(|ip| post(ip, LINK, question, LINK_TIMEOUT)).collect();
+            self.addresses().await.into_iter().map(|ip| post(ip, LINK, question, LINK_TIMEOUT)).collect();
         while let Some(answer) = answers.next().await {
             let Some(answer) = answer else { continue };
             if let Some(link) = self.sealer.open(Purpose::LinkFound(question.as_bytes()), &answer) {
@@ -72,7 +74,7 @@ impl Peers {
             if !list.sessions.is_empty()
                 && let Ok(message) = &self.sealer.seal(Purpose::Ended, &list)
             {
-                let outdated = self.addresses().into_iter().filter(|ip| !up_to_date.contains(ip));
+                let outdated = self.addresses().await.into_iter().filter(|ip| !up_to_date.contains(ip));
                 let send_to = |ip| async move { post(ip, ENDED, message, ENDED_TIMEOUT).await.map(|_| ip) };
                 up_to_date.extend(join_all(outdated.map(send_to)).await.into_iter().flatten());
             }
@@ -80,7 +82,7 @@ impl Peers {
                 _ = changes.changed() => {
                     up_to_date.clear();
                     let signed_out = Arc::clone(signed_out);
-                    let _ = tokio::task::spawn_blocking(task::isolated_blocking(move || signed_out.save())).await;
+                    task::blocking(move || signed_out.save()).await;
                     sleep(MIN_SYNC_INTERVAL).await;
                 }
                 // Merging an empty list removes the expired sessions.
