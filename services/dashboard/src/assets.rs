@@ -18,7 +18,7 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self' 'n
 
 /// Returns the HTML document with a new nonce. It is the same for every path, since the scripts do the routing.
 pub fn page() -> Response {
-    let nonce = format!("{:032x}", rand::random::<u128>());
+    let nonce = hex::encode(rand::random::<[u8; 16]>());
     let mut response = reply::typed("text/html; charset=utf-8", web::body(PAGE.replace("$nonce", &nonce)));
     if let Ok(policy) = HeaderValue::try_from(POLICY.replace("$nonce", &nonce)) {
         response.headers_mut().insert(CONTENT_SECURITY_POLICY, policy);

@@ -41,7 +41,7 @@ impl Session {
             _ => user,
         };
         let tenant = pki::fingerprint(owner.as_bytes());
-        let id = format!("{tenant:.16}-{:016x}", rand::random::<u64>());
+        let id = format!("{tenant:.16}-{}", hex::encode(rand::random::<[u8; 8]>()));
         Session { id, expires: pki::now() + SESSION_SECONDS, ..Session::default() }
     }
 }
