@@ -1,15 +1,32 @@
-// Requests to the service, with the session. src/routes.rs has the paths.
+// HTTP requests to the dashboard's service, which passes them on to the API server or to a machine. This file adds the
+// user's session to each request, renews it, and signs in and out. The service's `src/routes.rs` lists the paths.
 
+import { required } from "../model/required.js";
 import { pause, persistentStore, RETRY_DELAY_MS, store } from "../state.js";
 
-/** `{sealed, name, roles, renewable, since}`, or null. */
-export const session = persistentStore("session", null);
-/** Why the last session has ended. */
+/**
+ * @typedef {object} Session
+ * @property {string} sealed The user's credentials, encrypted by the service.
+ * @property {string} name The user's name in the machine API, or empty.
+ * @property {string[]} roles The user's roles in the machine API.
+ * @property {boolean} renewable Whether the session has an OpenID refresh token.
+ * @property {number} since The time of the sign-in, which identifies the session across renewals.
+ */
+
+/** @typedef {{method?: string, body?: object, type?: string, accept?: string, signal?: AbortSignal}} RequestOptions */
+
+export const session = persistentStore("session", /** @type {Session | null} */ (null));
+/** Why the last session has ended. The sign-in page shows it. */
 export const signOutReason = store("");
-/** False while the service does not answer. */
+/** False while the service does not response. */
 export const connected = store(true);
 
+/** A failed request. `code` is the HTTP status, or 0 if there was no response. */
 export class ApiError extends Error {
+  /**
+   * @param {number} code
+   * @param {string} message
+   */
   constructor(code, message) {
     super(message);
     this.code = code;
@@ -19,126 +36,194 @@ export class ApiError extends Error {
 
 const MAX_ATTEMPTS = 10;
 
-/** Runs an idempotent `action`, and repeats it after a conflict or a failure that may pass. */
+/**
+ * Runs an idempotent `action`, and retries it after a conflict or a transient error.
+ * @template T
+ * @param {() => Promise<T>} action
+ */
 export async function withRetries(action) {
   for (let attempt = 1; ; attempt++) {
     try {
       return await action();
     } catch (error) {
-      if (attempt === MAX_ATTEMPTS || !(error.isTransient || error.code === 409)) throw error;
-      // Unlike `pause`, this goes on in a hidden tab, because a trial can run out meanwhile.
+      const isRetryable = error instanceof ApiError && (error.isTransient || error.code === 409);
+      if (attempt === MAX_ATTEMPTS || !isRetryable) throw error;
+      // Unlike `pause`, this continues in a hidden tab. The action may be the confirmation of a machine's new
+      // configuration, without which the machine soon rolls it back.
       await new Promise((resolve) => setTimeout(resolve, RETRY_DELAY_MS));
     }
   }
 }
 
-const lost = () => new ApiError(0, "The connection to the control plane was lost.");
+const connectionLost = () => new ApiError(0, "The connection to the control plane was lost.");
 const HEARTBEAT_INTERVAL_MS = 5000;
+/** Aborts all requests in flight when a heartbeat fails. */
 let connection = new AbortController();
 
-/** A machine that loses its power closes no connection, so its streams would stay silent for minutes. */
+/**
+ * Sends heartbeats for as long as the page is open. A machine that loses power does not close its connections, so
+ * without heartbeats a watch would hang for minutes.
+ */
 export async function monitorConnection() {
   for (;;) {
-    const answer = await fetch("/api/session", { signal: AbortSignal.timeout(2 * HEARTBEAT_INTERVAL_MS) }).catch(
+    const response = await fetch("/api/session", { signal: AbortSignal.timeout(2 * HEARTBEAT_INTERVAL_MS) }).catch(
       () => null,
     );
-    await answer?.text().catch(() => null);
-    if (!answer?.ok) {
+    await response?.text().catch(() => null);
+    if (!response?.ok) {
       connection.abort();
       connection = new AbortController();
     }
-    connected.set(Boolean(answer?.ok));
-    await pause(answer?.ok ? HEARTBEAT_INTERVAL_MS : RETRY_DELAY_MS);
+    connected.set(Boolean(response?.ok));
+    await pause(response?.ok ? HEARTBEAT_INTERVAL_MS : RETRY_DELAY_MS);
   }
 }
 
-/** Refuses a number that has lost digits in being read, or that JSON would turn into null. */
-function exact(field, value) {
+/**
+ * A replacer for `JSON.stringify`. It rejects a number that lost digits when it was parsed, or that would become null.
+ * @param {string} field
+ * @param {unknown} value
+ */
+function rejectInexactNumber(field, value) {
   if (typeof value !== "number" || Math.abs(value) <= Number.MAX_SAFE_INTEGER) return value;
   throw new Error(`The number in the field ${field} is beyond what a browser keeps exactly. Use kubectl.`);
 }
 
+/**
+ * Sends one request, and throws an `ApiError` unless it succeeds.
+ * @param {string} path
+ * @param {RequestOptions} options
+ * @param {string} [sealed]
+ */
 async function send(path, { method = "GET", body, type = "application/json", accept, signal }, sealed) {
+  /** @type {Record<string, string>} */
   const headers = { accept: accept ?? "application/json, */*" };
   if (sealed) headers.authorization = `Session ${sealed}`;
   if (body) headers["content-type"] = type;
-  const text = body && JSON.stringify(body, exact);
-  signal = AbortSignal.any([connection.signal, signal].filter(Boolean));
-  const response = await fetch(path, { method, headers, signal, body: text }).catch(() => {
-    throw lost();
+  const text = body && JSON.stringify(body, rejectInexactNumber);
+  const signals = signal ? [connection.signal, signal] : [connection.signal];
+  const response = await fetch(path, { method, headers, signal: AbortSignal.any(signals), body: text }).catch(() => {
+    throw connectionLost();
   });
   if (response.ok) return response;
   const status = await response.json().catch(() => ({}));
   throw new ApiError(response.status, status.message ?? `The server answered with the status ${response.status}.`);
 }
 
-export const ask = async (path) => (await send(path, {})).json();
+/**
+ * Fetches JSON that needs no session.
+ * @template T
+ * @param {string} path
+ * @returns {Promise<T>}
+ */
+export const getPublic = async (path) => (await send(path, {})).json();
 
-/** `proof` is a `Proof` of src/sign_in.rs. */
+/**
+ * Starts or renews a session. `proof` is one variant of `Proof` in the service's `src/sign_in.rs`.
+ * @param {{link?: string, token?: string, code?: object, renew?: string}} proof
+ */
 export async function signIn(proof) {
-  const answer = await (await send("/api/session", { method: "POST", body: proof })).json();
-  session.set({ ...answer, since: proof.renew ? session.get().since : Date.now() });
+  const response = await (await send("/api/session", { method: "POST", body: proof })).json();
+  session.set({ ...response, since: proof.renew ? required(session.get()).since : Date.now() });
   signOutReason.set("");
 }
 
 export async function signOut() {
-  await send("/api/session", { method: "DELETE" }, session.get().sealed);
+  await send("/api/session", { method: "DELETE" }, session.get()?.sealed);
   signOutReason.set("You have signed out.");
   session.set(null);
 }
 
-/** Tabs take turns, because a refresh token may work only once. */
-const renew = (sealed) =>
-  navigator.locks.request("session", () => session.get()?.sealed === sealed && signIn({ renew: sealed }));
+/**
+ * Renews the session, unless another tab has done so. The lock is needed because a refresh token may work only once.
+ * @param {string} sealed
+ */
+function renew(sealed) {
+  return navigator.locks.request("session", async () => {
+    if (session.get()?.sealed === sealed) await signIn({ renew: sealed });
+  });
+}
 
-export async function request(path, options = {}, mayRenew = true) {
+/**
+ * Sends a request with the session. After a 401, it renews the session once if it can, and otherwise signs out.
+ * @param {string} path
+ * @param {RequestOptions} options
+ * @returns {Promise<Response>}
+ */
+export async function request(path, options = {}, { mayRenew = true } = {}) {
   const { sealed, renewable } = session.get() ?? {};
   try {
     return await send(path, options, sealed).catch(async (error) => {
-      if (error.code !== 401 || !renewable || !mayRenew) throw error;
+      if (error.code !== 401 || !sealed || !renewable || !mayRenew) throw error;
       await renew(sealed);
-      return request(path, options, false);
+      return request(path, options, { mayRenew: false });
     });
   } catch (error) {
-    if (error.code === 401 && sealed && session.get()?.sealed === sealed) {
-      signOutReason.set(
-        /^Unauthorized$|accept this token/.test(error.message) ? "Your token is no longer valid." : error.message,
-      );
+    if (error instanceof ApiError && error.code === 401 && sealed && session.get()?.sealed === sealed) {
+      const isTokenRejected = /^Unauthorized$|accept this token/.test(error.message);
+      signOutReason.set(isTokenRejected ? "Your token is no longer valid." : error.message);
       session.set(null);
     }
     throw error;
   }
 }
 
+/**
+ * Sends a request to the Kubernetes API server.
+ * @param {string} path
+ * @param {RequestOptions} [options]
+ */
 export const kubernetes = (path, options) => request(`/api/kubernetes${path}`, options);
 
+/**
+ * Sends a request to the Kubernetes API server, and parses the response.
+ * @template [T=unknown]
+ * @param {string} path
+ * @param {RequestOptions} [options]
+ * @returns {Promise<T>}
+ */
 export async function json(path, options) {
   return (await kubernetes(path, options)).json().catch(() => {
-    throw lost();
+    throw connectionLost();
   });
 }
 
+/**
+ * @param {string} path
+ * @param {object} body
+ * @param {"merge-patch" | "json-patch"} type
+ */
 export const patch = (path, body, type = "merge-patch") =>
   json(path, { method: "PATCH", type: `application/${type}+json`, body });
 
-/** Yields the lines of a response, as many at a time as have arrived. */
+/**
+ * Yields the complete lines of a streamed response, in batches as they arrive.
+ * @param {Response} response
+ */
 export async function* lines(response) {
-  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
+  const reader = required(response.body).pipeThrough(new TextDecoderStream()).getReader();
   let rest = "";
   try {
-    for (let chunk; !(chunk = await reader.read()).done;) {
-      const whole = (rest + chunk.value).split("\n");
-      rest = whole.pop();
-      yield whole;
+    for (;;) {
+      const chunk = await reader.read();
+      if (chunk.done) return;
+      const complete = (rest + chunk.value).split("\n");
+      rest = complete.pop() ?? "";
+      yield complete;
     }
   } catch {
-    throw lost();
+    throw connectionLost();
   } finally {
     reader.cancel().catch(() => {});
   }
 }
 
+/**
+ * Opens a WebSocket to the API server. The session travels as a subprotocol, since a WebSocket cannot set headers.
+ * @param {string} path
+ * @param {string} protocol
+ */
 export function socket(path, protocol) {
   const url = `wss://${location.host}/api/kubernetes${path}`;
-  return new WebSocket(url, [protocol, `session.corten.dev.${session.get().sealed}`]);
+  return new WebSocket(url, [protocol, `session.corten.dev.${session.get()?.sealed}`]);
 }
