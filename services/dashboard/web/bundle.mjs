@@ -1,5 +1,5 @@
-// Bundles the page in the folder given as argument. Writes index.html and, compressed, assets/ into the current folder,
-// which must have the libraries.
+// Bundles the page with esbuild. The argument is the directory with the sources. The script writes index.html and the
+// gzipped files of assets/ into the current directory, which must have node_modules. The service's build.rs runs it.
 
 import { mkdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { basename, join, resolve } from "node:path";
@@ -17,7 +17,7 @@ const { outputFiles, metafile } = await build({
   target: ["chrome123", "firefox121", "safari17.5"],
   jsx: "automatic",
   jsxImportSource: "preact",
-  // The licences go into a release's archive of them.
+  // A release has a separate archive with the licences.
   legalComments: "none",
   bundle: true,
   splitting: true,
@@ -32,11 +32,12 @@ for (const { path, contents } of outputFiles) {
   writeFileSync(join("assets", basename(path)), gzipSync(contents, { level: 9 }));
 }
 
-const made = (source) => Object.entries(metafile.outputs).find(([, output]) => output.entryPoint?.endsWith(source));
-const [script, { imports }] = made("main.jsx");
+const outputFor = (source) =>
+  Object.entries(metafile.outputs).find(([, output]) => output.entryPoint?.endsWith(source));
+const [script, { imports }] = outputFor("main.jsx");
 const links = [
   `<link rel="icon" href="/${Object.keys(metafile.outputs).find((path) => path.endsWith(".svg"))}">`,
-  `<link rel="stylesheet" href="/${made("main.css")[0]}">`,
+  `<link rel="stylesheet" href="/${outputFor("main.css")[0]}">`,
   ...imports
     .filter(({ kind }) => kind === "import-statement")
     .map(({ path }) => `<link rel="modulepreload" href="/${path}">`),

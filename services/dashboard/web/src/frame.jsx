@@ -1,4 +1,4 @@
-// The navigation around every page.
+// The frame around every page: the header with the namespace picker, and the navigation menu.
 
 import {
   Box,
@@ -30,13 +30,17 @@ import { session, signOut } from "./api/http.js";
 import { useRole } from "./api/machines.js";
 import { useAllowedList } from "./api/watch.js";
 import { title } from "./model/format.js";
+import { required } from "./model/required.js";
 import { Button, Icon, Select } from "./parts/basics.jsx";
 import { confirm, showToast } from "./parts/dialogs.jsx";
 import { address, ALL_NAMESPACES, go, listUrl, recentNamespaces, rememberNamespace } from "./router.js";
 import { useStore } from "./state.js";
 import { theme, toggleTheme } from "./theme.js";
 
-/** The kinds that most people need. All others are one click further. */
+/** @import { IconNode } from "lucide" */
+/** @import { ComponentChildren } from "preact" */
+
+/** The kinds in the menu, by heading, each with its icon. The page "All kinds" lists the others. */
 const GROUPS = {
   Workloads: {
     pods: Box,
@@ -51,8 +55,11 @@ const GROUPS = {
   Cluster: { nodes: ServerCog, events: Activity },
 };
 
-export const Logo = () => <img class="logo" src={document.querySelector("link[rel=icon]").href} alt="" />;
+export const Logo = () => (
+  <img class="logo" src={/** @type {HTMLLinkElement} */ (document.querySelector("link[rel=icon]")).href} alt="" />
+);
 
+/** @param {{href: string, icon: IconNode, isExact?: boolean, children: ComponentChildren}} props */
 function Link({ href, icon, isExact, children }) {
   const path = location.pathname;
   const isCurrent = path === href || (!isExact && path.startsWith(`${href}/`));
@@ -64,13 +71,14 @@ function Link({ href, icon, isExact, children }) {
   );
 }
 
+/** @param {{namespace: string}} props */
 function Navigation({ namespace }) {
   const can = useRights(namespace);
   const hasMachines = useRole("reader");
-  const groups = Object.entries(GROUPS).map(([name, kinds]) => [
+  const groups = Object.entries(GROUPS).map(([name, icons]) => ({
     name,
-    Object.entries(kinds).filter(([id]) => can("list", id)),
-  ]);
+    kinds: Object.entries(icons).filter(([id]) => can("list", id)),
+  }));
   return (
     <nav aria-label="Main">
       <Link href="/" icon={Gauge} isExact>
@@ -95,13 +103,13 @@ function Navigation({ namespace }) {
         All kinds
       </Link>
       {groups
-        .filter(([, kinds]) => kinds.length)
-        .map(([name, kinds]) => (
+        .filter(({ kinds }) => kinds.length)
+        .map(({ name, kinds }) => (
           <div role="group" aria-label={name}>
             <p aria-hidden="true">{name}</p>
             {kinds.map(([id, icon]) => (
               <Link href={listUrl({ id })} icon={icon}>
-                {title(kindOf(id))}
+                {title(required(kindOf(id)))}
               </Link>
             ))}
           </div>
@@ -110,7 +118,10 @@ function Navigation({ namespace }) {
   );
 }
 
-/** Somebody who may not list namespaces types theirs once. */
+/**
+ * Selects the namespace. A user who may not list namespaces can type a name, which is then persistentStore.
+ * @param {{scoped?: boolean}} props
+ */
 function NamespacePicker({ scoped }) {
   const OTHER = "…";
   const [namespace, choose] = useNamespace();
@@ -118,29 +129,39 @@ function NamespacePicker({ scoped }) {
   const listed = useAllowedList(can, "namespaces", { table: "Metadata" });
   const recent = useStore(recentNamespaces);
   const names = listed.data?.map(({ metadata }) => metadata.name) ?? recent;
-  const options = [
-    ...([can("list", "pods"), useRole("reader"), !namespace].includes(true)
-      ? [[ALL_NAMESPACES, "All namespaces"]]
-      : []),
-    ...[...new Set([...names, namespace])].filter((name) => name && name !== ALL_NAMESPACES).sort(),
-    ...(listed.off ? [[OTHER, "Another namespace…"]] : []),
-  ];
-  const take = (name) => void (scoped ? choose(name) : rememberNamespace(name));
-  const field = { label: "Namespace", pattern: "[a-z0-9]([\\-a-z0-9]*[a-z0-9])?", autocapitalize: "none" };
-  const onChange = (name) =>
-    name === OTHER ? confirm({ title: "Work in another namespace", verb: "Go", field, run: take }) : take(name);
+  const isMachineReader = useRole("reader");
+  /** @type {(string | [string, string])[]} */
+  const options = [...new Set([...names, namespace])].filter((name) => name && name !== ALL_NAMESPACES).sort();
+  if (can("list", "pods") || isMachineReader || !namespace) options.unshift([ALL_NAMESPACES, "All namespaces"]);
+  if (listed.off) options.push([OTHER, "Another namespace…"]);
+  const select = scoped ? choose : rememberNamespace;
+  /** @param {string} name */
+  const onChange = (name) => {
+    if (name !== OTHER) return select(name);
+    confirm({
+      title: "Work in another namespace",
+      verb: "Go",
+      field: { label: "Namespace", pattern: "[a-z0-9]([\\-a-z0-9]*[a-z0-9])?", autocapitalize: "none" },
+      run: select,
+    });
+  };
   return <Select label="Namespace" value={namespace || ALL_NAMESPACES} options={options} onChange={onChange} />;
 }
 
-/** `namespace` is that of the object in view, if any. */
+/**
+ * `scoped` says whether the page depends on the chosen namespace. `namespace` is that of the object in view, if any.
+ * @param {{cluster?: string, scoped?: boolean, namespace?: string, children: ComponentChildren}} props
+ */
 export function Frame({ cluster: name, scoped, namespace, children }) {
   const [chosen] = useNamespace();
   const [isOpen, setOpen] = useState(false);
-  useEffect(() => setOpen(false), [useStore(address)]);
-  const known = useStore(cluster).user;
-  const user = session.get()?.name || known?.replace("system:serviceaccount:", "");
+  const url = useStore(address);
+  // biome-ignore lint/correctness/useExhaustiveDependencies: the menu closes after each navigation.
+  useEffect(() => setOpen(false), [url]);
+  const kubernetesUser = useStore(cluster).user;
+  const user = session.get()?.name || kubernetesUser?.replace("system:serviceaccount:", "");
   const isDark = useStore(theme) === "dark";
-  const leave = () =>
+  const onSignOut = () =>
     signOut().then(
       () => go("/"),
       (error) => showToast(`You are still signed in. ${error.message}`, "bad"),
@@ -164,8 +185,8 @@ export function Frame({ cluster: name, scoped, namespace, children }) {
             <b>Corten</b> {name}
           </span>
         </a>
-        {known && (scoped || location.pathname === "/resources") && <NamespacePicker scoped={scoped} />}
-        <span class="user" title={known}>
+        {kubernetesUser && (scoped || location.pathname === "/resources") && <NamespacePicker scoped={scoped} />}
+        <span class="user" title={kubernetesUser}>
           {user}
         </span>
         <Button
@@ -174,7 +195,7 @@ export function Frame({ cluster: name, scoped, namespace, children }) {
           aria-label={isDark ? "Light theme" : "Dark theme"}
           onClick={toggleTheme}
         />
-        <Button class="plain" icon={LogOut} aria-label="Sign out" onClick={leave} />
+        <Button class="plain" icon={LogOut} aria-label="Sign out" onClick={onSignOut} />
       </header>
       <Navigation namespace={chosen && namespace && namespace !== "-" ? namespace : chosen} />
       {children}

@@ -1,11 +1,13 @@
-// The page. `api/` talks to the cluster, `model/` decides without I/O, `parts/` are shared views, and `pages/` has a
-// file or folder for each row of PAGES.
+// The entry point of the dashboard, a single-page Preact application. It selects the page for the current URL.
+//
+// `api/` talks to the cluster, `model/` has pure functions without I/O, `parts/` has shared components, and `pages/`
+// has a file or directory for each row of PAGES.
 
 import { Unplug } from "lucide";
 import { render } from "preact";
 import { useEffect, useErrorBoundary, useRef } from "preact/hooks";
 import { cluster, loadCluster, useNamespace } from "./api/cluster.js";
-import { ask, connected, monitorConnection, session } from "./api/http.js";
+import { getPublic, connected, monitorConnection, session } from "./api/http.js";
 import { Frame } from "./frame.jsx";
 import { Create } from "./pages/create.jsx";
 import { Kinds } from "./pages/kinds.jsx";
@@ -23,7 +25,18 @@ import { address, ALL_NAMESPACES, rememberNamespace, useParameter } from "./rout
 import { useLoad, useStore } from "./state.js";
 import { isNarrow } from "./theme.js";
 
-/** A page that is `scoped` shows the chosen namespace. One that is `independent` works without the API server. */
+/** @import { ComponentChildren } from "preact" */
+/** @import { LoadError, ServerInfo } from "./types.d.ts" */
+
+/**
+ * @typedef {object} Page
+ * @property {string} path The parameters in the path become properties of the component.
+ * @property {import("preact").FunctionComponent<never>} view
+ * @property {boolean} [scoped] The page shows the chosen namespace.
+ * @property {boolean} [independent] The page also works while the API server is down.
+ */
+
+/** @type {Page[]} */
 const PAGES = [
   { path: "/", view: Overview, scoped: true, independent: true },
   { path: "/machines", view: Machines, independent: true },
@@ -43,63 +56,80 @@ const NotFound = () => (
   </>
 );
 
-/** Unlike `decodeURIComponent`, the decoder of queries takes any text. */
-function find(pathname) {
+/**
+ * Decodes a segment of a path. It uses the decoder of queries, since `decodeURIComponent` throws on malformed input.
+ * @param {string} segment
+ */
+const decodeSegment = (segment) =>
+  new URLSearchParams(`=${segment.replace(/[+&]/g, encodeURIComponent)}`).get("") ?? "";
+
+/**
+ * Returns the row of PAGES that matches a path, with the values of its parameters.
+ * @param {string} pathname
+ */
+function findPage(pathname) {
+  /** @type {Record<string, string>} */
+  const parameters = {};
   for (const page of PAGES) {
     const pattern = page.path.replace(/\/:(\w+)(\??)/g, "(?:/(?<$1>[^/]+))$2");
-    const found = pathname.match(new RegExp(`^${pattern}/?$`));
-    const given = Object.entries(found?.groups ?? {}).filter(([, value]) => value);
-    if (found)
-      return {
-        ...page,
-        parameters: Object.fromEntries(
-          given.map(([name, value]) => [
-            name,
-            new URLSearchParams(`=${value.replace(/[+&]/g, encodeURIComponent)}`).get(""),
-          ]),
-        ),
-      };
+    const match = pathname.match(new RegExp(`^${pattern}/?$`));
+    if (!match) continue;
+    for (const [name, value] of Object.entries(match.groups ?? {})) {
+      if (value) parameters[name] = decodeSegment(value);
+    }
+    return { ...page, parameters };
   }
-  return { view: NotFound };
+  return { view: NotFound, parameters, scoped: false, independent: false };
 }
 
-/** Any object can have fields of an unforeseen shape. That must not take the navigation with it. */
+/**
+ * Contains an exception in a page, so that the navigation keeps working. An object can have fields of any shape.
+ * @param {{children: ComponentChildren}} props
+ */
 function ErrorBoundary({ children }) {
   const [error] = useErrorBoundary((error) => console.error(error));
   return error ? <Notice tone="bad">This view cannot be shown: {error.message}</Notice> : children;
 }
 
+/**
+ * Shows the current page to a user who is signed in.
+ * @param {{name?: string}} props
+ */
 function Cluster({ name }) {
   useStore(address);
   useStore(isNarrow);
   const { kinds } = useStore(cluster);
   const loaded = useLoad(loadCluster, "", 30_000);
-  const { view: View, parameters, scoped, independent } = find(location.pathname);
+  const { view, parameters, scoped, independent } = findPage(location.pathname);
+  // The type checker cannot know which parameters a path has.
+  const View = /** @type {import("preact").FunctionComponent<{apiError?: LoadError | false}>} */ (view);
   const [namespace, choose] = useNamespace();
-  const [given] = useParameter("namespace");
+  const [namespaceInUrl] = useParameter("namespace");
+  // biome-ignore lint/correctness/useExhaustiveDependencies: `choose` is new in each rendering, but does the same.
   useEffect(() => {
     if (!scoped || !loaded.data) return;
     rememberNamespace(namespace || ALL_NAMESPACES);
-    // So that the URL shows the same to a colleague.
-    if (!given) choose(namespace || ALL_NAMESPACES);
-  }, [namespace, given, scoped, loaded.data]);
-  // A screen reader begins at the new page. Its tabs keep the focus.
-  const main = useRef(null);
+    // Put the namespace into the URL, so that a shared link shows the same view.
+    if (!namespaceInUrl) choose(namespace || ALL_NAMESPACES);
+  }, [namespace, namespaceInUrl, scoped, loaded.data]);
+  // Move the focus to each new page, so that a screen reader starts there. Switching tabs is not a new page.
+  const main = useRef(/** @type {HTMLElement | null} */ (null));
   const subject = JSON.stringify([View.name, { ...parameters, tab: "" }]);
-  const first = useRef(subject);
+  const initialSubject = useRef(subject);
   useEffect(() => {
-    if (first.current === subject) return;
-    first.current = "";
-    main.current.focus();
+    if (initialSubject.current === subject) return;
+    initialSubject.current = "";
+    main.current?.focus();
     scrollTo(0, 0);
   }, [subject]);
+  // The key is the path without the tab, so an error is cleared by going to another page.
   const page = (
     <ErrorBoundary key={location.pathname.replace(/^(\/machines\/[^/]+|(\/[^/]+){4}).*/, "$1")}>
       <View {...parameters} apiError={!kinds.size && loaded.error} />
     </ErrorBoundary>
   );
   return (
-    <Frame cluster={name} scoped={scoped} namespace={parameters?.namespace}>
+    <Frame cluster={name} scoped={scoped} namespace={parameters.namespace}>
       <main id="main" ref={main} tabIndex={-1}>
         {loaded.data || (independent && loaded.error) ? page : <Loaded of={loaded} />}
       </main>
@@ -108,13 +138,15 @@ function Cluster({ name }) {
 }
 
 function App() {
-  const own = useStore(session);
-  const about = useLoad(() => ask("/api/session"), "").data;
+  const currentSession = useStore(session);
+  /** @type {ServerInfo | undefined} */
+  const about = useLoad(() => getPublic("/api/session"), "").data;
   useStore(address);
-  const isSigningIn = !own || location.pathname === "/sign-in";
+  const isConnected = useStore(connected);
+  const isSigningIn = !currentSession || location.pathname === "/sign-in";
   return (
     <>
-      {!useStore(connected) && (
+      {!isConnected && (
         <div class="banner">
           <Notice tone="warn" icon={Unplug}>
             The control plane does not answer. What you see may be out of date; the page goes on by itself when it is
@@ -122,15 +154,17 @@ function App() {
           </Notice>
         </div>
       )}
-      {isSigningIn ? <SignIn about={about} /> : <Cluster key={own.since} name={about?.cluster} />}
+      {isSigningIn ? <SignIn about={about} /> : <Cluster key={currentSession.since} name={about?.cluster} />}
       <Dialogs />
     </>
   );
 }
 
+// The key `/` moves the focus to the search field, unless the user is typing.
 addEventListener("keydown", (event) => {
   const search = document.querySelector("input[type=search]");
-  if (event.key !== "/" || !search || event.target.closest("input, textarea, select, [contenteditable]")) return;
+  if (event.key !== "/" || !(search instanceof HTMLElement)) return;
+  if (event.target instanceof Element && event.target.closest("input, textarea, select, [contenteditable]")) return;
   event.preventDefault();
   search.focus();
 });

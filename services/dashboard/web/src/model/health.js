@@ -1,66 +1,104 @@
-// Whether something is well, and if not, why. A tone is `good`, `warn`, `bad` or `idle`.
+// Judges the health of pods, workloads, nodes and machines, and explains a problem in one sentence. The verdict is a
+// "tone", which selects the colour of a badge: `good`, `warn`, `bad` or `idle`.
 
 import { quantity, sentence, sum } from "./format.js";
 
-const ORDER = ["idle", "good", "warn", "bad"];
-export const worst = (tones) => ORDER[Math.max(0, ...tones.map((tone) => ORDER.indexOf(tone)))];
-const condition = (object, type) => object.status?.conditions?.find((it) => it.type === type);
+/** @import { ContainerStateTerminated, ContainerStatus, ResourceRequirements } from "kubernetes-types/core/v1" */
+/** @import { HealthResponse, HealthStatus } from "../api/machine-api.d.ts" */
+/** @import { Condition, Health, KubeEvent, Node, Pod, Result, Tone, Workload } from "../types.d.ts" */
 
+/** @type {Tone[]} */
+const BY_SEVERITY = ["idle", "good", "warn", "bad"];
+/** @param {Tone[]} tones */
+export const worst = (tones) => BY_SEVERITY[Math.max(0, ...tones.map((tone) => BY_SEVERITY.indexOf(tone)))];
+/** @type {(object: {status?: {conditions?: Condition[]}}, type: string) => Condition | undefined} */
+const condition = (object, type) => object.status?.conditions?.find((candidate) => candidate.type === type);
+
+/** @type {[Tone, RegExp][]} */
 const WORDS = [
   ["bad", /Err|BackOff|Fail|OOM|Evicted|Fenced|NotReady|Lost|Invalid|Unknown|^critical$|Deadline/],
   ["warn", /Pending|Terminating|Creating|Init|Disabled|Waiting|Gated|Released|^warning$/i],
   ["good", /^(Running|Ready|Active|Bound|Available|Approved.*|up)$/],
 ];
 
-/** For a word such as those in kubectl's column STATUS. */
+/**
+ * Returns the tone of a word such as those in kubectl's column STATUS.
+ * @param {string} word
+ * @returns {Tone}
+ */
 export const toneOf = (word) => WORDS.find(([, pattern]) => pattern.test(word))?.[0] ?? "idle";
 
-export function conditionTone({ type, status, reason }) {
+/**
+ * @param {Condition} condition
+ * @returns {Tone}
+ */
+export function conditionTone({ type, status, reason = "" }) {
   // A Machine need not have a BMC.
   if (status !== "True" && ["NoBMC", "WakeOnLAN"].includes(reason)) return "idle";
   if (status === "Unknown") return "warn";
-  // Neither of their states is a fault.
+  // These conditions report no fault, whether they are true or false.
   if (["Unused", "ScaledToZero"].includes(type)) return "idle";
-  const isBad = /Pressure|Unavailable|Fail|Degraded|Stalled|Blocked|Error|Limited|Disruption(Target)?$/.test(type);
-  return isBad ? (status === "True" ? "bad" : "good") : status === "True" ? "good" : "warn";
+  const isBadIfTrue = /Pressure|Unavailable|Fail|Degraded|Stalled|Blocked|Error|Limited|Disruption(Target)?$/.test(
+    type,
+  );
+  if (isBadIfTrue) return status === "True" ? "bad" : "good";
+  return status === "True" ? "good" : "warn";
 }
 
-/** Go wraps an error in each caller's words. Of a long chain, the end says what has happened. */
-const root = (message = "") =>
-  message.length > 160
-    ? message
-        .replace(/: unknown$/, "")
-        .split(": ")
-        .slice(-3)
-        .join(": ")
-    : message;
+/** Shortens a long chain of wrapped errors ("a: b: c: d") to its last three parts, which name the root cause. */
+function rootCause(message = "") {
+  if (message.length <= 160) return message;
+  const parts = message.replace(/: unknown$/, "").split(": ");
+  return parts.slice(-3).join(": ");
+}
 
-function ending(name, limit, { reason, exitCode, message }, again) {
+/**
+ * Explains why a container has terminated. `limit` is its memory limit.
+ * @param {string} name
+ * @param {ContainerStateTerminated} state
+ * @param {{limit?: string, isRepeated: boolean}} context
+ */
+function terminationCause(name, { reason, exitCode, message }, { limit, isRepeated }) {
   if (reason === "OOMKilled") {
     const bound = limit ? `it needs more than its memory limit of ${limit}` : "the machine has run out of memory";
-    return `Container ${name} ${again ? "keeps being" : "was"} killed: ${bound}`;
+    return `Container ${name} ${isRepeated ? "keeps being" : "was"} killed: ${bound}`;
   }
-  if (reason === "StartError") return `Container ${name} cannot start: ${root(message)}`;
+  if (reason === "StartError") return `Container ${name} cannot start: ${rootCause(message)}`;
   if (exitCode === 0) return `Container ${name} ends without an error, but is meant to run on`;
-  if (!again) return `Container ${name} has failed with the exit code ${exitCode}`;
+  if (!isRepeated) return `Container ${name} has failed with the exit code ${exitCode}`;
   return `Container ${name} keeps crashing: it last ended with the exit code ${exitCode}`;
 }
 
-function containerCause(pod, { name, image, state = {}, lastState = {}, restartCount, ready }, isInit) {
-  const spec = [...pod.spec.containers, ...(pod.spec.initContainers ?? [])].find((it) => it.name === name);
+/**
+ * Explains what is wrong with a container, or returns undefined if nothing is.
+ * @param {Pod} pod
+ * @param {ContainerStatus} status
+ * @param {"init" | "main"} role
+ */
+function containerCause(pod, { name, image, state = {}, lastState = {}, restartCount, ready }, role) {
+  const spec = [...pod.spec.containers, ...(pod.spec.initContainers ?? [])].find(
+    (container) => container.name === name,
+  );
   const { reason = "", message = "" } = state.waiting ?? {};
   if (/Image/.test(reason))
-    return `The image ${spec?.image ?? image} of container ${name} cannot be pulled: ${root(message)}`;
+    return `The image ${spec?.image ?? image} of container ${name} cannot be pulled: ${rootCause(message)}`;
   if (/Error$/.test(reason)) return `Container ${name} cannot start: ${message}`;
   const last = state.terminated ?? (!ready && !state.running && lastState.terminated);
-  const mayEnd = isInit || pod.spec.restartPolicy !== "Always";
+  const mayEnd = role === "init" || pod.spec.restartPolicy !== "Always";
   if (!last || (last.exitCode === 0 && mayEnd)) return undefined;
-  return ending(name, spec?.resources?.limits?.memory, last, restartCount > 0 && pod.status.phase !== "Failed");
+  const isRepeated = restartCount > 0 && pod.status.phase !== "Failed";
+  return terminationCause(name, last, { limit: spec?.resources?.limits?.memory, isRepeated });
 }
 
-/** Returns `{tone, cause}`. The pod's events, newest first, tell what its status does not. */
+/**
+ * Judges a pod. Its `events`, newest first, explain problems that its status does not show, such as a failed mount.
+ * @param {Pod} pod
+ * @param {KubeEvent[]} events
+ * @returns {Health}
+ */
 export function podHealth(pod, events = []) {
   const { phase, message, initContainerStatuses = [], containerStatuses = [] } = pod.status ?? {};
+  /** @type {(tone: Tone, cause?: string) => Health} */
   const verdict = (tone, cause) => ({ tone, cause: cause && sentence(cause) });
   if (phase === "Succeeded") return verdict("idle");
   if (pod.metadata.deletionTimestamp) return verdict("idle", "It is being deleted");
@@ -71,14 +109,17 @@ export function podHealth(pod, events = []) {
   if (scheduled?.status === "False")
     return verdict("bad", `No node can take it: ${scheduled.message?.split(/\.? preemption:/)[0]}`);
   const causes = [
-    ...initContainerStatuses.map((status) => containerCause(pod, status, true)),
-    ...containerStatuses.map((status) => containerCause(pod, status, false)),
+    ...initContainerStatuses.map((status) => containerCause(pod, status, "init")),
+    ...containerStatuses.map((status) => containerCause(pod, status, "main")),
   ];
   if (causes.some(Boolean)) return verdict("bad", causes.find(Boolean));
   if (condition(pod, "Ready")?.status === "True") return verdict("good");
   const warning = events.find(({ type, reason }) => type === "Warning" && reason !== "FailedScheduling");
   if (warning)
-    return verdict("warn", `It ${phase === "Pending" ? "cannot start" : "is not ready"}: ${root(warning.message)}`);
+    return verdict(
+      "warn",
+      `It ${phase === "Pending" ? "cannot start" : "is not ready"}: ${rootCause(warning.message)}`,
+    );
   if (!pod.spec.nodeName) return verdict("warn", "It waits for a scheduler to choose its node");
   const init = initContainerStatuses.find(({ state, ready }) => state?.running && !ready);
   if (phase === "Pending")
@@ -90,65 +131,95 @@ export function podHealth(pod, events = []) {
   );
 }
 
-/** For a Deployment, StatefulSet, DaemonSet or Job, with its events. */
+/**
+ * Judges a Deployment, StatefulSet, DaemonSet or Job.
+ * @param {Workload} object
+ * @param {KubeEvent[]} events
+ * @returns {Health}
+ */
 export function workloadHealth(object, events = []) {
   const { spec = {}, status = {} } = object;
-  const is = (type, value) => condition(object, type)?.status === value && condition(object, type);
-  const failure = is("ReplicaFailure", "True") || is("Failed", "True") || is("Progressing", "False");
-  if (failure) return { tone: "bad", cause: sentence(failure.message ?? failure.reason) };
+  /** @type {(type: string, value: string) => Condition | undefined} */
+  const find = (type, value) => (condition(object, type)?.status === value ? condition(object, type) : undefined);
+  const failure = find("ReplicaFailure", "True") ?? find("Failed", "True") ?? find("Progressing", "False");
+  if (failure) return { tone: "bad", cause: sentence(failure.message ?? failure.reason ?? failure.type) };
   const wanted = status.desiredNumberScheduled ?? spec.replicas ?? 0;
   const ready = status.numberReady ?? status.readyReplicas ?? 0;
-  // Only a Deployment has a condition for it.
-  const refusal = events.find(({ reason }) => reason === "FailedCreate");
+  // Only a Deployment has a condition for pods that cannot be created. The other kinds report an event.
+  const failedCreate = events.find(({ reason }) => reason === "FailedCreate");
   const isJobWithoutPods = "backoffLimit" in spec && !spec.suspend && !status.active && !status.completionTime;
-  if (refusal && (isJobWithoutPods || (status.replicas ?? status.currentNumberScheduled) < wanted))
-    return { tone: "bad", cause: sentence(refusal.message) };
+  const created = status.replicas ?? status.currentNumberScheduled;
+  if (failedCreate && (isJobWithoutPods || (created !== undefined && created < wanted)))
+    return { tone: "bad", cause: sentence(failedCreate.message ?? "Its pods cannot be created") };
   if (ready >= wanted) return { tone: wanted ? "good" : "idle" };
   return { tone: "warn", cause: `Pods that are ready: ${ready} of ${wanted}.` };
 }
 
+/**
+ * @param {Node} node
+ * @returns {Health}
+ */
 export function nodeHealth(node) {
   const ready = condition(node, "Ready");
   if (ready?.status !== "True")
     return { tone: "bad", word: "Not ready", cause: sentence(ready?.message ?? "It has not reported yet") };
-  const pressure = node.status.conditions.find((it) => conditionTone(it) === "bad");
+  const pressure = node.status.conditions?.find((candidate) => conditionTone(candidate) === "bad");
   if (pressure) return { tone: "warn", word: pressure.type, cause: sentence(pressure.message ?? pressure.type) };
   return node.spec.unschedulable
     ? { tone: "warn", word: "Cordoned", cause: "It takes no new pods." }
     : { tone: "good", word: "Ready" };
 }
 
+/** @type {Partial<Record<HealthStatus, Tone>>} */
 export const CHECK_TONES = { HEALTH_STATUS_OK: "good", HEALTH_STATUS_WARNING: "warn", HEALTH_STATUS_FAILED: "bad" };
 
-/** Joins the result of the call Health, `{data, error}`, with the Node. Either may be missing. */
+/**
+ * Combines a machine's own health checks with the state of its Node, and reports the worst finding. Either may be
+ * missing.
+ * @param {Result<HealthResponse>} result
+ * @param {Node | undefined} node
+ * @returns {Health}
+ */
 export function machineHealth({ data, error }, node) {
+  // The code 0 means that the browser has lost the control plane, which says nothing about this machine.
   if (error && error.code !== 0) return { tone: "bad", word: "Unreachable", cause: sentence(error.message) };
-  const [failed, warned] = ["bad", "warn"].map((tone) =>
-    data?.checks.find(({ status }) => CHECK_TONES[status] === tone),
-  );
-  const of = (check, tone, word) => check && { tone, word, cause: sentence(`${check.name}: ${check.reason}`) };
+  const checks = data?.checks ?? [];
+  const failed = checks.find(({ status }) => CHECK_TONES[status] === "bad");
+  if (failed) return { tone: "bad", word: "Failing", cause: sentence(`${failed.name}: ${failed.reason}`) };
   const ofNode = node && nodeHealth(node);
-  const all = [
-    of(failed, "bad", "Failing"),
-    ofNode?.tone !== "good" && ofNode,
-    of(warned, "warn", "Needs attention"),
-    ofNode,
-  ];
-  return all.find(Boolean) ?? (data ? { tone: "good", word: "Ready" } : { tone: "idle", word: "Asking…" });
+  if (ofNode && ofNode.tone !== "good") return ofNode;
+  const warned = checks.find(({ status }) => CHECK_TONES[status] === "warn");
+  if (warned) return { tone: "warn", word: "Needs attention", cause: sentence(`${warned.name}: ${warned.reason}`) };
+  return ofNode || data ? { tone: "good", word: "Ready" } : { tone: "idle", word: "Asking…" };
 }
 
-/** What the scheduler reserves for a pod (KEP-753). */
+/**
+ * Returns how much of a resource the scheduler reserves for a pod, counting sidecars as in KEP-753.
+ * @param {{spec: Pod["spec"] & {resources?: ResourceRequirements}}} pod
+ * @param {string} resource
+ */
 export function podRequest({ spec }, resource) {
-  const of = (holder) => quantity(holder.resources?.requests?.[resource]);
-  let [sidecars, start] = [0, 0];
+  /** @param {{resources?: ResourceRequirements}} holder */
+  const request = (holder) => quantity(holder.resources?.requests?.[resource]);
+  let sidecars = 0;
+  let startupPeak = 0;
   for (const init of spec.initContainers ?? []) {
-    start = Math.max(start, sidecars + of(init));
-    if (init.restartPolicy === "Always") sidecars += of(init);
+    startupPeak = Math.max(startupPeak, sidecars + request(init));
+    if (init.restartPolicy === "Always") sidecars += request(init);
   }
-  return (of(spec) || Math.max(start, sidecars + sum(spec.containers, of))) + quantity(spec.overhead?.[resource]);
+  // A pod-level request replaces those of the containers.
+  return (
+    (request(spec) || Math.max(startupPeak, sidecars + sum(spec.containers, request))) +
+    quantity(spec.overhead?.[resource])
+  );
 }
 
-/** Returns the `{apiVersion, kind, name}` of what users manage, which for a bare pod is itself. */
+/**
+ * Returns a reference to the object through which users manage a pod: its Deployment, its other controller, or the pod
+ * itself.
+ * @param {Pod} pod
+ * @returns {{apiVersion: string, kind: string, name: string}}
+ */
 export function workloadOf({ metadata }) {
   const owner = metadata.ownerReferences?.find(({ controller }) => controller);
   const hash = `-${metadata.labels?.["pod-template-hash"]}`;
@@ -157,10 +228,15 @@ export function workloadOf({ metadata }) {
   return isOfDeployment ? { ...owner, kind: "Deployment", name: owner.name.slice(0, -hash.length) } : owner;
 }
 
-/** Its writer can claim any time, and would stay on top with one in the future. */
+/**
+ * Returns when an event last occurred. A time far in the future is ignored, or its writer could pin it to the top of
+ * every list.
+ * @param {KubeEvent} event
+ */
 export function eventTime({ series, lastTimestamp, eventTime, metadata }) {
   const claimed = series?.lastObservedTime ?? lastTimestamp ?? eventTime;
-  return Date.parse(claimed) < Date.now() + 3_600_000 ? claimed : metadata.creationTimestamp;
+  return claimed && Date.parse(claimed) < Date.now() + 3_600_000 ? claimed : metadata.creationTimestamp;
 }
 
+/** @param {KubeEvent[]} events */
 export const newestFirst = (events) => events.toSorted((a, b) => Date.parse(eventTime(b)) - Date.parse(eventTime(a)));

@@ -1,3 +1,5 @@
+// Unit tests of the pure functions in this directory. `cargo test -p dashboard` runs them.
+
 import assert from "node:assert/strict";
 import test from "node:test";
 import { bytes, duration, quantity, sortKey, title } from "./format.js";
@@ -19,7 +21,7 @@ const pod = (status, spec) => ({
   status: { phase: "Running", ...status },
 });
 
-test("the cause of a pod's trouble is one sentence", () => {
+test("a pod's problem is explained in one sentence", () => {
   const container = (state, lastState) => ({ containerStatuses: [{ name: "c", restartCount: 2, state, lastState }] });
   const backOff = { waiting: { reason: "CrashLoopBackOff" } };
   const unschedulable = {
@@ -82,7 +84,7 @@ test("rights are those of RBAC", () => {
   const get = { verb: "get", group: "", resource: "pods" };
   const asked = [get, { ...get, subresource: "log" }, { ...scale, name: "web" }, scale];
   assert.deepEqual(
-    asked.map((it) => allows(rules, it)),
+    asked.map((request) => allows(rules, request)),
     [true, false, true, false],
   );
 });
