@@ -1,37 +1,72 @@
-// Questions before an action, and word of its outcome.
+// The confirmation dialog that precedes an action, and the toast that reports its outcome. Any component can open them
+// with `confirm` and `showToast`. `Dialogs` renders both, once for the whole page.
 
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import { sentence } from "../model/format.js";
 import { store, useStore } from "../state.js";
 import { Button, Notice } from "./basics.jsx";
 
-const question = store(null);
-const news = store(null);
-
-export function showToast(text, tone = "good") {
-  const own = { text: tone === "good" ? `${text}.` : sentence(text), tone };
-  news.set(own);
-  setTimeout(() => news.get() === own && news.set(null), 6000);
-}
+/** @import { Note, Tone } from "../types.d.ts" */
 
 /**
- * Takes `{title, text, verb, isDangerous, field, run}`. `field` has the label and the attributes of an input, whose
- * value `run` gets. What that returns is told; its failure stays in the dialog.
+ * @typedef {object} Question
+ * @property {string} title
+ * @property {string} [text]
+ * @property {string} verb The label of the button that confirms.
+ * @property {boolean} [isDangerous]
+ * @property {InputField} [field] An input that the user must fill in.
+ * @property {(value: string) => Promise<string> | void} run Gets the input's value, and may return a text for a toast.
+ *   If it fails, the dialog stays open and shows the error.
  */
-export const confirm = (what) => question.set(what);
 
+/**
+ * A label, and attributes of the `input` element.
+ * @typedef {object} InputField
+ * @property {string} [label]
+ * @property {"number"} [type]
+ * @property {number} [min]
+ * @property {string} [pattern]
+ * @property {string} [defaultValue]
+ * @property {"off"} [autocomplete]
+ * @property {"none"} [autocapitalize]
+ */
+
+const TOAST_MS = 6000;
+const question = store(/** @type {Question | null} */ (null));
+const toast = store(/** @type {Note | null} */ (null));
+
+/**
+ * @param {string} text
+ * @param {Tone} tone
+ */
+export function showToast(text, tone = "good") {
+  const note = { text: tone === "good" ? `${text}.` : sentence(text), tone };
+  toast.set(note);
+  setTimeout(() => {
+    if (toast.get() === note) toast.set(null);
+  }, TOAST_MS);
+}
+
+/** @param {Question} next */
+export const confirm = (next) => question.set(next);
+
+/** @param {Question} props */
 function Dialog({ title, text, verb, isDangerous, field: { label, ...input } = {}, run }) {
-  const element = useRef(null);
-  const [{ isBusy, error }, setState] = useState({});
-  useLayoutEffect(() => element.current.showModal(), []);
+  const element = useRef(/** @type {HTMLDialogElement | null} */ (null));
+  const [{ isBusy, error }, setState] = useState(/** @type {{isBusy?: boolean, error?: Error}} */ ({}));
+  const attributes = /** @type {import("preact").ComponentProps<"input">} */ (input);
+  useLayoutEffect(() => element.current?.showModal(), []);
+  /** @param {import("preact").TargetedSubmitEvent<HTMLFormElement>} event */
   const submit = async (event) => {
     event.preventDefault();
     setState({ isBusy: true });
     try {
-      const outcome = await run(new FormData(event.target).get("value"));
+      const outcome = await run(String(new FormData(event.currentTarget).get("value") ?? ""));
       if (outcome) showToast(outcome);
       element.current?.close();
-    } catch (error) {
+    } catch (thrown) {
+      const error = /** @type {Error} */ (thrown);
+      // The user may have closed the dialog while the action was running.
       if (element.current) setState({ error });
       else showToast(error.message, "bad");
     }
@@ -44,12 +79,12 @@ function Dialog({ title, text, verb, isDangerous, field: { label, ...input } = {
         {label && (
           <label class="field">
             {label}
-            <input name="value" required {...input} />
+            <input name="value" required {...attributes} />
           </label>
         )}
         {error && <Notice tone="bad">{sentence(error.message)}</Notice>}
         <div class="row end">
-          <Button onClick={() => element.current.close()}>{isBusy ? "Close" : "Cancel"}</Button>
+          <Button onClick={() => element.current?.close()}>{isBusy ? "Close" : "Cancel"}</Button>
           <Button type="submit" class={isDangerous ? "danger" : "primary"} disabled={isBusy}>
             {isBusy ? "Working…" : verb}
           </Button>
@@ -60,12 +95,13 @@ function Dialog({ title, text, verb, isDangerous, field: { label, ...input } = {
 }
 
 export function Dialogs() {
-  const [asked, told] = [useStore(question), useStore(news)];
+  const openQuestion = useStore(question);
+  const note = useStore(toast);
   return (
     <>
-      {asked && <Dialog {...asked} />}
+      {openQuestion && <Dialog {...openQuestion} />}
       <div class="toast" aria-live="polite">
-        {told && <Notice tone={told.tone}>{told.text}</Notice>}
+        {note && <Notice tone={note.tone}>{note.text}</Notice>}
       </div>
     </>
   );

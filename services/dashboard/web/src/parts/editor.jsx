@@ -1,4 +1,5 @@
-// The YAML editor, with a review before saving. It is fetched on demand.
+// A YAML editor on CodeMirror, which shows a diff for review before it saves. `editors.jsx` says what is edited and how
+// it is saved. Both files are loaded on demand, since CodeMirror is large.
 
 import { autocompletion } from "@codemirror/autocomplete";
 import { defaultKeymap, history, historyKeymap } from "@codemirror/commands";
@@ -11,9 +12,13 @@ import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import { cluster } from "../api/cluster.js";
 import { session } from "../api/http.js";
 import { sentence } from "../model/format.js";
+import { required } from "../model/required.js";
 import { pathAt } from "../model/schema.js";
+import { useCounter } from "../state.js";
 import { styleNonce } from "../theme.js";
 import { Button, Card, Notice } from "./basics.jsx";
+
+/** @import { FieldDescription, LoadError, ReviewResult } from "../types.d.ts" */
 
 const COLOURS = HighlightStyle.define([
   { tag: tags.propertyName, class: "yaml-key" },
@@ -21,18 +26,24 @@ const COLOURS = HighlightStyle.define([
   { tag: [tags.comment, tags.punctuation, tags.separator], class: "yaml-aside" },
 ]);
 
-/** What was typed and not saved, as `{text, base}`, so that leaving the view or the session loses nothing. */
+/**
+ * Unsaved edits, so that they survive leaving the view or signing in again. `base` is the text the user began with.
+ * @type {Map<string, {text: string, base: string}>}
+ */
 const drafts = new Map();
-/** The next user of the tab does not get them. */
-const owner = () => `${session.get()?.name || cluster.get().user}\n`;
-addEventListener(
-  "beforeunload",
-  (event) => [...drafts.keys()].some((id) => id.startsWith(owner())) && event.preventDefault(),
-);
+/** Begins the key of each draft, so that the next user of the tab does not see it. */
+const userPrefix = () => `${session.get()?.name || cluster.get().user}\n`;
+addEventListener("beforeunload", (event) => {
+  if ([...drafts.keys()].some((id) => id.startsWith(userPrefix()))) event.preventDefault();
+});
 
-/** Takes its properties once. */
+/**
+ * Mounts CodeMirror. Later changes of the properties are ignored: give the component a new `key` instead.
+ * @param {{text: string, label: string, extensions: import("@codemirror/state").Extension}} props
+ */
 function Code({ text, label, extensions }) {
-  const parent = useRef(null);
+  const parent = useRef(/** @type {HTMLDivElement | null} */ (null));
+  // biome-ignore lint/correctness/useExhaustiveDependencies: a new editor would lose the cursor and the undo history.
   useLayoutEffect(() => {
     const common = [
       lineNumbers(),
@@ -42,12 +53,17 @@ function Code({ text, label, extensions }) {
       EditorView.cspNonce.of(styleNonce),
     ];
     const attributes = EditorView.contentAttributes.of({ "aria-label": label, tabindex: "0" });
-    const view = new EditorView({ doc: text, parent: parent.current, extensions: [common, attributes, extensions] });
+    const view = new EditorView({
+      doc: text,
+      parent: required(parent.current),
+      extensions: [common, attributes, extensions],
+    });
     return () => view.destroy();
   }, []);
   return <div class="code" ref={parent} />;
 }
 
+/** @param {{before: string, after: string}} props */
 export function Difference({ before, after }) {
   const merge = unifiedMergeView({
     original: before,
@@ -65,6 +81,7 @@ export function Difference({ before, after }) {
   );
 }
 
+/** @param {{path: string[], field?: FieldDescription}} props */
 function FieldHelp({ path, field }) {
   return (
     <div class="help" tabIndex={0} role="group" aria-label="Field help">
@@ -76,11 +93,12 @@ function FieldHelp({ path, field }) {
   );
 }
 
+/** @param {{review: ReviewResult, isBusy?: boolean, onBack: () => void, onSave: () => void}} props */
 function Review({ review: { before, after, notes = [], verb = "Save" }, isBusy, onBack, onSave }) {
   return (
     <>
-      {notes.map(([tone, note]) => (
-        <Notice tone={tone}>{note}</Notice>
+      {notes.map(({ tone, text }) => (
+        <Notice tone={tone}>{text}</Notice>
       ))}
       {before === after ? (
         <Notice tone="idle">Saving would change nothing.</Notice>
@@ -97,60 +115,91 @@ function Review({ review: { before, after, notes = [], verb = "Save" }, isBusy, 
   );
 }
 
+/** @typedef {(text: string, path: string[]) => FieldDescription | undefined} Describe */
+/** @typedef {{reviewed?: ReviewResult, error?: LoadError, isBusy?: boolean}} Progress */
+
 /**
- * Edits `text`. `review(typed, base)` tries it on the server, and returns `{before, after, notes, verb, effect, save}`;
- * `base` is the text from which the typing began. If `save()` meets a conflict, the review is made again, and shown if
- * its `effect` is another. `describe(text, path)` gives the help for a field. Without `review`, nothing can be typed.
+ * The state that CodeMirror's callbacks read, which are created only once.
+ * @typedef {object} Mounted
+ * @property {string} base The text from which editing began.
+ * @property {object} key Replacing this object remounts CodeMirror with a new text.
+ * @property {boolean} [isFocused]
+ * @property {Describe} [describe]
+ */
+
+const MAX_CONFLICT_RETRIES = 10;
+
+/** @type {(state: import("@codemirror/state").EditorState, position: number) => string[]} */
+const fieldPathAt = (state, position) => pathAt(state.doc.sliceString(0, position).split("\n"));
+
+/**
+ * Edits `text`, and saves it after a review. If saving meets a conflict, the review is repeated. The user sees it again
+ * only if its effect has changed.
+ * @param {object} props
+ * @param {string} props.id Identifies what is edited, to find its draft.
+ * @param {string} props.text
+ * @param {(typed: string, base: string) => Promise<ReviewResult>} [props.review] Makes a dry run of the typed text.
+ *   Without it, the editor is read-only.
+ * @param {Describe} [props.describe] Returns the help for a field.
  */
 export function Editor({ id: subject, text, review, describe }) {
-  const id = `${owner()}${subject}`;
-  const [{ reviewed, error, isBusy }, setState] = useState({});
-  const [cursor, setCursor] = useState([]);
-  const [, redraw] = useState();
-  const latest = useRef(null);
-  // While nothing is typed, the editor follows the text. The focus holds it still, or the cursor would jump.
+  const id = `${userPrefix()}${subject}`;
+  const [{ reviewed, error, isBusy }, setState] = useState(/** @type {Progress} */ ({}));
+  const [cursor, setCursor] = useState(/** @type {string[]} */ ([]));
+  const [, redraw] = useCounter();
+  const latest = useRef(/** @type {Mounted | null} */ (null));
+  // Without a draft, the editor follows changes of `text`, except while it has the focus: the cursor would jump.
   if (!latest.current?.isFocused && !drafts.has(id))
-    latest.current = { base: text, round: text === latest.current?.base ? latest.current.round : {} };
-  latest.current ??= { base: drafts.get(id).base, round: {} };
+    latest.current = { base: text, key: text === latest.current?.base ? latest.current.key : {} };
+  latest.current ??= { base: required(drafts.get(id)).base, key: {} };
   latest.current.describe = describe;
-  const typed = () => drafts.get(id)?.text ?? latest.current.base;
-  const pathOf = (state, at) => pathAt(state.doc.sliceString(0, at).split("\n"));
+  const mounted = () => required(latest.current);
+  const typed = () => drafts.get(id)?.text ?? mounted().base;
+  /** @param {import("@codemirror/view").ViewUpdate} update */
   const onUpdate = ({ state, view, docChanged }) => {
-    const own = latest.current;
-    own.isFocused = view.hasFocus;
-    if (docChanged) drafts.set(id, { text: state.doc.toString(), base: own.base });
-    if (drafts.get(id)?.text === own.base) drafts.delete(id);
-    setCursor(pathOf(state, state.doc.lineAt(state.selection.main.head).to));
+    const current = mounted();
+    current.isFocused = view.hasFocus;
+    if (docChanged) drafts.set(id, { text: state.doc.toString(), base: current.base });
+    if (drafts.get(id)?.text === current.base) drafts.delete(id);
+    setCursor(fieldPathAt(state, state.doc.lineAt(state.selection.main.head).to));
   };
+  /** @param {import("@codemirror/autocomplete").CompletionContext} context */
   const complete = ({ state, pos, explicit }) => {
-    const [line, word] = state.doc.sliceString(state.doc.lineAt(pos).from, pos).match(/^[\s-]*(\w*)$/) ?? [];
-    const fields =
-      line !== undefined && (word || explicit) && latest.current.describe?.(typed(), pathOf(state, pos))?.fields;
-    return fields
-      ? { from: pos - word.length, options: Object.keys(fields).map((label) => ({ label, apply: `${label}: ` })) }
-      : null;
+    // Field names are offered only at the start of a line or a list item.
+    const word = state.doc.sliceString(state.doc.lineAt(pos).from, pos).match(/^[\s-]*(\w*)$/)?.[1];
+    if (word === undefined || (!word && !explicit)) return null;
+    const fields = mounted().describe?.(typed(), fieldPathAt(state, pos))?.fields;
+    if (!fields) return null;
+    return { from: pos - word.length, options: Object.keys(fields).map((label) => ({ label, apply: `${label}: ` })) };
   };
+  /** @param {() => Promise<Progress>} work */
   const attempt = (work) => {
     setState({ reviewed, isBusy: true });
     work().then(setState, (error) => setState({ error }));
   };
-  const check = async () => ({ reviewed: await review(typed(), latest.current.base) });
+  const check = async () => ({ reviewed: await required(review)(typed(), mounted().base) });
   const discard = () => {
     drafts.delete(id);
     latest.current = null;
-    redraw({});
+    redraw();
     return {};
   };
-  // Controllers write the status at any time. That is no reason to ask the user again.
-  const saveAs = (agreed, tries) =>
+  /**
+   * Controllers write the status at any time. Such a conflict is retried without asking the user again.
+   * @type {(agreed: ReviewResult, retries: number) => Promise<Progress>}
+   */
+  const saveWithRetries = (agreed, retries) =>
     agreed.save().then(discard, async (error) => {
-      if (error.code !== 409 || !tries) throw error;
+      if (error.code !== 409 || !retries) throw error;
       const again = (await check()).reviewed;
-      if (again.effect === agreed.effect) return saveAs(again, tries - 1);
-      again.notes.unshift(["warn", "Somebody has changed it since your review. This is the difference now."]);
+      if (again.effect === agreed.effect) return saveWithRetries(again, retries - 1);
+      again.notes.unshift({
+        tone: "warn",
+        text: "Somebody has changed it since your review. This is the difference now.",
+      });
       return { reviewed: again };
     });
-  const save = () => attempt(() => saveAs(reviewed, 10));
+  const save = () => attempt(() => saveWithRetries(required(reviewed), MAX_CONFLICT_RETRIES));
   const extensions = [
     [
       history(),
@@ -160,11 +209,12 @@ export function Editor({ id: subject, text, review, describe }) {
     ],
     [EditorView.updateListener.of(onUpdate), EditorView.editable.of(Boolean(review))],
   ];
-  // The button that had the focus is gone after each step.
-  const top = useRef(null);
+  // Each step removes or disables the button that had the focus, so move the focus to the top of the card.
+  const top = useRef(/** @type {HTMLDivElement | null} */ (null));
+  // biome-ignore lint/correctness/useExhaustiveDependencies: a change of `reviewed` or `error` marks a step.
   useLayoutEffect(() => {
-    if (!isBusy && document.activeElement.matches("body, :disabled, [hidden] *"))
-      top.current.focus({ preventScroll: true });
+    if (!isBusy && document.activeElement?.matches("body, :disabled, [hidden] *"))
+      top.current?.focus({ preventScroll: true });
   }, [reviewed, error, isBusy]);
   return (
     <Card>
@@ -175,7 +225,7 @@ export function Editor({ id: subject, text, review, describe }) {
       {reviewed && <Review review={reviewed} isBusy={isBusy} onBack={() => setState({})} onSave={save} />}
       <div hidden={Boolean(reviewed)}>
         <div class="editor">
-          <Code key={latest.current.round} text={typed()} label="YAML" extensions={extensions} />
+          <Code key={latest.current.key} text={typed()} label="YAML" extensions={extensions} />
           {describe && <FieldHelp path={cursor} field={describe(typed(), cursor)} />}
         </div>
         <div class="toolbar end">

@@ -1,7 +1,21 @@
+// The table of Kubernetes events that the overview and the page of each object show.
+
 import { eventTime, newestFirst } from "../model/health.js";
 import { Age, ObjectLink, Prose, Status, TableCard } from "./basics.jsx";
 
-/** The latest `limit` of a result with Events. */
+/** @import { ComponentChildren } from "preact" */
+/** @import { KubeEvent, Result } from "../types.d.ts" */
+
+/**
+ * Shows the latest `limit` events of a list. `withObject` adds a column for the object that each event is about.
+ * @param {object} props
+ * @param {Result<KubeEvent[]>} props.of
+ * @param {string} [props.title]
+ * @param {number} [props.limit]
+ * @param {boolean} [props.withObject]
+ * @param {string} [props.empty]
+ * @param {ComponentChildren} [props.aside]
+ */
 export const Events = ({
   title = "Events",
   of,

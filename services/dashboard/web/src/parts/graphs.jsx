@@ -1,4 +1,5 @@
-// Graphs of the history that nodes keep.
+// Graphs of CPU, memory, disk and network usage, drawn with uPlot from the metrics history that each node keeps. The
+// functions at the end define the graphs for each kind of object.
 
 import { ChartLine } from "lucide";
 import { useLayoutEffect, useRef } from "preact/hooks";
@@ -6,17 +7,30 @@ import uPlot from "uplot";
 import { useRights } from "../api/cluster.js";
 import { SERIES, series } from "../api/telemetry.js";
 import { bytes, cores } from "../model/format.js";
+import { required } from "../model/required.js";
 import { useParameter } from "../router.js";
 import { useLoad, useStore } from "../state.js";
 import { theme } from "../theme.js";
 import { Card, Empty, Loaded, Select } from "./basics.jsx";
 
-/** Each stands out from both themes' backgrounds. */
+/** @import { Point, Query, Series } from "../types.d.ts" */
+
+/** @typedef {{format: (value: number) => string, minimum: number, steps?: number[]}} Unit */
+/** @typedef {{name: string, points: Point[]}} Line */
+/** @typedef {(query: Query) => Promise<Series[]>} FetchSeries Runs a query over the graph's time span. */
+/** @typedef {(fetchSeries: FetchSeries) => Promise<Line[]>} LoadLines */
+/** @typedef {{title: string, unit: Unit, lines: LoadLines}} GraphDefinition */
+
+/** These colours are legible in both themes. A graph has at most one line of each. */
 const COLOURS = ["#d4622b", "#2f8fbf", "#3f9e6b", "#9a6fd0", "#b8901c", "#d0568f", "#5f7fe0", "#7d8a94"];
 const HEIGHT = 150;
 const POINTS = 120;
 /** The shortest time that a graph shows, in milliseconds. */
 const MIN_SPAN_MS = 180_000;
+/**
+ * The time spans that the user can choose, in seconds.
+ * @type {[string, string][]}
+ */
 const SPANS = [
   ["900", "15 minutes"],
   ["3600", "1 hour"],
@@ -25,31 +39,44 @@ const SPANS = [
 ];
 const BINARY_STEPS = Array.from({ length: 52 }, (_, power) => 2 ** power);
 
+/**
+ * The y axis reaches at least to `minimum`, and has its ticks at multiples of one of `steps`.
+ * @type {Record<"cores" | "bytes" | "rate", Unit>}
+ */
 const UNITS = {
-  cores: { format: cores, least: 0.01 },
-  bytes: { format: bytes, least: 1024, steps: BINARY_STEPS },
-  rate: { format: (value) => `${bytes(value)}/s`, least: 1024, steps: BINARY_STEPS },
+  cores: { format: cores, minimum: 0.01 },
+  bytes: { format: bytes, minimum: 1024, steps: BINARY_STEPS },
+  rate: { format: (value) => `${bytes(value)}/s`, minimum: 1024, steps: BINARY_STEPS },
 };
 
-function options(element, names, { format, least, steps }) {
+/**
+ * @param {HTMLElement} element
+ * @param {string[]} names
+ * @param {Unit} unit
+ * @returns {uPlot.Options}
+ */
+function plotOptions(element, names, { format, minimum, steps }) {
   const grid = { stroke: "#8883", width: 1 };
   const { color, fontFamily } = getComputedStyle(element);
   const axis = { stroke: color, font: `11px ${fontFamily}`, ticks: { show: false } };
+  /** @param {number} seconds */
   const clock = (seconds) =>
     new Date(seconds * 1000).toLocaleTimeString([], { hour: "2-digit", minute: "2-digit", hourCycle: "h23" });
-  const line = (label, at) => ({
+  /** @type {(label: string, index: number) => uPlot.Series} */
+  const line = (label, index) => ({
     label,
-    stroke: COLOURS[at],
-    fill: names.length <= 2 && at === 0 ? `${COLOURS[at]}1f` : undefined,
+    stroke: COLOURS[index],
+    fill: names.length <= 2 && index === 0 ? `${COLOURS[index]}1f` : undefined,
     width: 1.75,
-    // A sample without neighbours makes no line.
+    // One or two samples may not form a line, so they are drawn as dots.
     points: {
       size: 4,
-      fill: COLOURS[at],
-      show: (plot, index) => plot.data[index].filter((it) => it != null).length < 3,
+      fill: COLOURS[index],
+      show: (plot, index) => [...plot.data[index]].filter((sample) => sample != null).length < 3,
     },
+    // The legend shows the value under the cursor, or else the latest one.
     value: (plot, value, index, cursor) => {
-      const shown = cursor === null ? plot.data[index].findLast((it) => it != null) : value;
+      const shown = cursor === null ? [...plot.data[index]].findLast((sample) => sample != null) : value;
       return shown == null ? "–" : format(shown);
     },
   });
@@ -57,7 +84,7 @@ function options(element, names, { format, least, steps }) {
     width: element.clientWidth,
     height: HEIGHT,
     cursor: { y: false, drag: { x: false } },
-    scales: { y: { range: (_, low, high) => [0, Math.max(least, high * 1.15)] } },
+    scales: { y: { range: (_plot, _low, high) => [0, Math.max(minimum, high * 1.15)] } },
     series: [{}, ...names.map(line)],
     axes: [
       {
@@ -73,55 +100,72 @@ function options(element, names, { format, least, steps }) {
   };
 }
 
+/** @param {{title: string, unit: Unit, times: number[], lines: {name: string, values: Map<number, number>}[]}} props */
 function Plot({ title, unit, times, lines }) {
-  const [element, plot] = [useRef(null), useRef(null)];
-  const names = lines.map(([name]) => name);
+  const element = useRef(/** @type {HTMLDivElement | null} */ (null));
+  const plot = useRef(/** @type {uPlot | null} */ (null));
+  const currentTheme = useStore(theme);
+  const names = lines.map(({ name }) => name);
+  /** @type {uPlot.AlignedData} */
   const data = [
     times.map((time) => time / 1000),
-    ...lines.map(([, points]) => times.map((time) => points.get(time) ?? null)),
+    ...lines.map(({ values }) => times.map((time) => values.get(time) ?? null)),
   ];
+  // biome-ignore lint/correctness/useExhaustiveDependencies: only other lines or colours need a new plot.
   useLayoutEffect(() => {
-    const own = (plot.current = new uPlot(options(element.current, names, unit), data, element.current));
+    const parent = required(element.current);
+    const created = new uPlot(plotOptions(parent, names, unit), data, parent);
+    plot.current = created;
     const observer = new ResizeObserver(([{ contentRect }]) =>
-      own.setSize({ width: contentRect.width, height: HEIGHT }),
+      created.setSize({ width: contentRect.width, height: HEIGHT }),
     );
-    observer.observe(element.current);
-    return () => (observer.disconnect(), own.destroy());
-  }, [names.join(), useStore(theme)]);
-  useLayoutEffect(() => plot.current.setData(data), [lines]);
+    observer.observe(parent);
+    return () => {
+      observer.disconnect();
+      created.destroy();
+    };
+  }, [names.join(), currentTheme]);
+  // biome-ignore lint/correctness/useExhaustiveDependencies: `data` is derived from `lines` in each rendering.
+  useLayoutEffect(() => plot.current?.setData(data), [lines]);
   return <div class="plot" ref={element} role="group" aria-label={`Graph of ${title}`} />;
 }
 
-/** `lines(ask)` returns pairs of a name and points. `ask` takes a query for series, and adds the span. */
+/**
+ * Loads and draws one graph over the last `span` seconds.
+ * @param {GraphDefinition & {namespace?: string, span: number, subject: string}} props
+ */
 function Graph({ title, unit, lines, namespace, span, subject }) {
+  /** @param {AbortSignal} signal */
   const load = async (signal) => {
     const step = Math.max(15, span / POINTS) * 1000;
     const end = Math.floor(Date.now() / step) * step;
-    const times = Array.from({ length: (span * 1000) / step + 1 }, (_, at) => end - span * 1000 + at * step);
+    const times = Array.from({ length: (span * 1000) / step + 1 }, (_, index) => end - span * 1000 + index * step);
     const range = {
       start: new Date(times[0]).toISOString(),
       end: new Date(end).toISOString(),
       step: `${step / 1000}s`,
     };
     const all = (await lines((query) => series(namespace, { ...query, ...range }, signal))).filter(
-      ([, points]) => points?.length,
+      ({ points }) => points.length,
     );
-    const highest = ([, points]) => Math.max(...points.map(([, value]) => value));
+    /** @param {Line} line */
+    const highest = ({ points }) => Math.max(...points.map(([, value]) => value));
     const chosen =
       all.length > COLOURS.length ? all.toSorted((a, b) => highest(b) - highest(a)).slice(0, COLOURS.length) : all;
-    // Something young fills the graph with the little that it has.
-    const first = Math.min(end - MIN_SPAN_MS, ...all.map(([, points]) => points[0][0]));
+    // The graph starts at the first sample, so that a new object's few samples fill its width.
+    const first = Math.min(end - MIN_SPAN_MS, ...all.map(({ points }) => points[0][0]));
     return {
       times: times.filter((time) => time >= first),
-      lines: chosen.map(([name, points]) => [name, new Map(points)]),
+      lines: chosen.map(({ name, points }) => ({ name, values: new Map(points) })),
       total: all.length,
     };
   };
   const result = useLoad(load, `${subject} ${span}`, 15_000);
+  const total = result.data?.total ?? 0;
   return (
     <div class="graph">
       <h3>
-        {title} {result.data?.total > COLOURS.length && `(the highest ${COLOURS.length} of ${result.data.total})`}
+        {title} {total > COLOURS.length && `(the highest ${COLOURS.length} of ${total})`}
       </h3>
       <Loaded of={result}>
         {(data) =>
@@ -136,7 +180,10 @@ function Graph({ title, unit, lines, namespace, span, subject }) {
   );
 }
 
-/** `subject` changes when the graphs are about something else. */
+/**
+ * A card of graphs with a choice of the time span. `subject` identifies what they show: a new one reloads them.
+ * @param {{graphs: GraphDefinition[], namespace?: string, subject: string}} props
+ */
 export function Graphs({ graphs, namespace, subject }) {
   const [chosen, choose] = useParameter("span");
   const [span] = SPANS.find(([seconds]) => seconds === chosen) ?? SPANS[0];
@@ -145,87 +192,137 @@ export function Graphs({ graphs, namespace, subject }) {
     <Card title="Usage" aside={<Select label="Time span" value={span} options={SPANS} onChange={choose} />}>
       <div class="graphs">
         {graphs.map((graph) => (
-          <Graph key={graph.title} {...graph} namespace={namespace} span={span} subject={subject} />
+          <Graph key={graph.title} {...graph} namespace={namespace} span={Number(span)} subject={subject} />
         ))}
       </div>
     </Card>
   );
 }
 
-/** Makes a line of each series, named by a label. */
-const by =
-  (label, query, keep = () => true) =>
-  async (ask) =>
-    (await ask({ ...query, sumBy: label }))
-      .map(({ labels, points }) => [labels[label], points])
-      .filter(([name]) => name && keep(name));
+/**
+ * Draws a line for each value of `label` that `keep` accepts.
+ * @param {string} label
+ * @param {Query} query
+ * @param {(name: string) => boolean} keep
+ * @returns {LoadLines}
+ */
+function linePerLabel(label, query, keep = () => true) {
+  return async (fetchSeries) => {
+    const found = await fetchSeries({ ...query, sumBy: label });
+    const lines = found.map(({ labels, points }) => ({ name: labels[label], points: points ?? [] }));
+    return lines.filter(({ name }) => name && keep(name));
+  };
+}
 
-/** Makes a line of each query. */
-const each = (queries) => (ask) =>
-  Promise.all(
-    Object.entries(queries).map(async ([name, query]) => [name, (await ask({ ...query, sumBy: "job" }))[0]?.points]),
-  );
+/**
+ * Draws a line for each query, with the query's key as its name.
+ * @param {Record<string, Query>} queries
+ * @returns {LoadLines}
+ */
+function linePerQuery(queries) {
+  return (fetchSeries) =>
+    Promise.all(
+      Object.entries(queries).map(async ([name, query]) => {
+        const [total] = await fetchSeries({ ...query, sumBy: "job" });
+        return { name, points: total?.points ?? [] };
+      }),
+    );
+}
 
 const CPU = { name: "container_cpu_usage_seconds_total", function: "rate" };
 const MEMORY = { name: "container_memory_working_set_bytes" };
 
+/** @type {(name: string) => GraphDefinition[]} */
 export const podGraphs = (name) => [
-  { title: "Processor", unit: UNITS.cores, lines: by("container", { ...CPU, label: `pod=${name}` }) },
-  { title: "Memory", unit: UNITS.bytes, lines: by("container", { ...MEMORY, label: `pod=${name}` }) },
+  { title: "Processor", unit: UNITS.cores, lines: linePerLabel("container", { ...CPU, label: `pod=${name}` }) },
+  { title: "Memory", unit: UNITS.bytes, lines: linePerLabel("container", { ...MEMORY, label: `pod=${name}` }) },
 ];
 
-/** Without `names`, of all pods of the namespace. */
+/**
+ * Returns graphs with a line for each of the named pods, or without `names` for each pod of the namespace.
+ * @param {string[]} [names]
+ * @returns {GraphDefinition[]}
+ */
 export function podsGraphs(names) {
-  const keep = names && ((name) => names.includes(name));
+  /** @param {string} name */
+  const keep = (name) => !names || names.includes(name);
   return [
-    { title: "Processor", unit: UNITS.cores, lines: by("pod", { ...CPU, label: "container=" }, keep) },
-    { title: "Memory", unit: UNITS.bytes, lines: by("pod", { ...MEMORY, label: "container=" }, keep) },
+    { title: "Processor", unit: UNITS.cores, lines: linePerLabel("pod", { ...CPU, label: "container=" }, keep) },
+    { title: "Memory", unit: UNITS.bytes, lines: linePerLabel("pod", { ...MEMORY, label: "container=" }, keep) },
   ];
 }
 
+/**
+ * @param {string} name
+ * @returns {GraphDefinition[]}
+ */
 export function claimGraphs(name) {
-  const of = (what) => ({
+  /** @param {"used" | "capacity"} what */
+  const volumeStats = (what) => ({
     name: `kubelet_volume_stats_${what}_bytes`,
     label: [`persistentvolumeclaim=${name}`, "job=kubelet"],
   });
-  return [{ title: "Space", unit: UNITS.bytes, lines: each({ Used: of("used"), Capacity: of("capacity") }) }];
+  return [
+    {
+      title: "Space",
+      unit: UNITS.bytes,
+      lines: linePerQuery({ Used: volumeStats("used"), Capacity: volumeStats("capacity") }),
+    },
+  ];
 }
 
+/**
+ * @param {string} node
+ * @returns {GraphDefinition[]}
+ */
 export function nodeGraphs(node) {
-  const of = (name, more) => ({ name: `node_${name}`, node, label: "job=node-exporter", ...more });
-  const rate = (name) => of(`${name}_total`, { function: "rate" });
-  const traffic = (name) => async (ask) => {
-    const links = (await ask({ ...rate(name), sumBy: "device" })).filter(({ labels }) =>
-      /^(en|eth|ib|wl)[^.]*$/.test(labels.device),
-    );
+  /** @param {string} name */
+  const gauge = (name) => ({ name: `node_${name}`, node, label: "job=node-exporter" });
+  /** @param {string} name */
+  const rate = (name) => ({ ...gauge(`${name}_total`), function: "rate" });
+  /**
+   * Sums a counter over the physical NICs. Bonds, VLANs and the interfaces of pods would count the same bytes again.
+   * @type {(fetchSeries: FetchSeries, name: string) => Promise<Point[]>}
+   */
+  const traffic = async (fetchSeries, name) => {
+    /** @type {Map<number, number>} */
     const sums = new Map();
-    links.flatMap(({ points }) => points).forEach(([time, value]) => sums.set(time, (sums.get(time) ?? 0) + value));
+    for (const { labels, points } of await fetchSeries({ ...rate(name), sumBy: "device" })) {
+      if (!/^(en|eth|ib|wl)[^.]*$/.test(labels.device)) continue;
+      for (const [time, value] of points) sums.set(time, (sums.get(time) ?? 0) + value);
+    }
     return [...sums];
   };
-  const network = async (ask) => [
-    ["Received", await traffic("network_receive_bytes")(ask)],
-    ["Sent", await traffic("network_transmit_bytes")(ask)],
+  /** @type {LoadLines} */
+  const network = async (fetchSeries) => [
+    { name: "Received", points: await traffic(fetchSeries, "network_receive_bytes") },
+    { name: "Sent", points: await traffic(fetchSeries, "network_transmit_bytes") },
   ];
-  const memory = async (ask) => {
-    const [[, available = []], total] = await each({
-      Available: of("memory_MemAvailable_bytes"),
-      Total: of("memory_MemTotal_bytes"),
-    })(ask);
-    const totals = new Map(total[1]);
-    return [["Used", available.map(([time, value]) => [time, totals.get(time) - value])], total];
+  /** @type {LoadLines} */
+  const memory = async (fetchSeries) => {
+    const queries = { Available: gauge("memory_MemAvailable_bytes"), Total: gauge("memory_MemTotal_bytes") };
+    const [available, total] = await linePerQuery(queries)(fetchSeries);
+    const totals = new Map(total.points);
+    /** @type {Point[]} */
+    const used = [];
+    for (const [time, value] of available.points) {
+      const totalThen = totals.get(time);
+      if (totalThen !== undefined) used.push([time, totalThen - value]);
+    }
+    return [{ name: "Used", points: used }, total];
   };
   return [
     {
       title: "Processor",
       unit: UNITS.cores,
-      lines: by("mode", rate("cpu_seconds"), (mode) => ["user", "system", "iowait"].includes(mode)),
+      lines: linePerLabel("mode", rate("cpu_seconds"), (mode) => ["user", "system", "iowait"].includes(mode)),
     },
     { title: "Memory", unit: UNITS.bytes, lines: memory },
     { title: "Network cards", unit: UNITS.rate, lines: network },
     {
       title: "Disks",
       unit: UNITS.rate,
-      lines: each({ Read: rate("disk_read_bytes"), Written: rate("disk_written_bytes") }),
+      lines: linePerQuery({ Read: rate("disk_read_bytes"), Written: rate("disk_written_bytes") }),
     },
   ];
 }

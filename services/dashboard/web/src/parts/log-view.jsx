@@ -1,4 +1,4 @@
-// Lines that keep arriving.
+// A live view of logs, for pods and for a machine's services. `useLines` streams the lines, and `LogView` shows them.
 
 import { ScrollText } from "lucide";
 import { useEffect, useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
@@ -8,61 +8,97 @@ import { readable } from "../model/log-line.js";
 import { pause, RETRY_DELAY_MS } from "../state.js";
 import { Empty, Loading, Notice } from "./basics.jsx";
 
+/** @import { LoadError, LogLine, LogSource } from "../types.d.ts" */
+
 export const MAX_LINES = 1000;
-/** Milliseconds in which lines add up to one redraw. */
+/** Lines that arrive within this time cause one redraw. */
 const REDRAW_DELAY_MS = 100;
 const MAX_LENGTH = 8000;
 
+/** Delays the first request, since the user may still be typing a search text. */
+const DEBOUNCE_MS = 200;
+
+/** @typedef {{lines?: (LogLine & {key: number})[], error?: LoadError}} Log */
+
 /**
- * Reads `sources` at once, whenever `key` changes. Each is `{read, isEndless}`, where `read(signal)` yields arrays of
- * `{time, source, text}`. One that breaks off is read again, in place of its earlier lines.
+ * Streams all `sources` concurrently, and returns their last lines in order of time. A source that breaks off is read
+ * again from the start, and replaces its earlier lines.
+ * @param {LogSource[]} sources
+ * @param {string} key Identifies the sources. Reading starts over when it changes.
+ * @returns {Log}
  */
 export function useLines(sources, key) {
-  const [state, setState] = useState({});
+  const [state, setState] = useState(/** @type {Log & {key?: string}} */ ({}));
+  // biome-ignore lint/correctness/useExhaustiveDependencies: `key` stands for `sources`, which are always new.
   useEffect(() => {
     const stop = new AbortController();
     const { signal } = stop;
-    const kept = sources.map(() => ({ lines: [] }));
-    let [timer, count] = [undefined, 0];
+    /** @type {Log[]} */
+    const logs = sources.map(() => ({}));
+    /** @type {number | undefined} */
+    let timer;
+    let nextKey = 0;
     const publish = () => {
       timer = undefined;
-      const lines = kept.flatMap((it) => it.lines);
-      if (kept.length > 1) lines.sort((a, b) => Date.parse(a.time) - Date.parse(b.time));
-      if (!signal.aborted) setState({ key, lines: lines.slice(-MAX_LINES), error: kept.find((it) => it.error)?.error });
+      const lines = logs.flatMap((log) => log.lines ?? []);
+      if (logs.length > 1) lines.sort((a, b) => Date.parse(a.time ?? "") - Date.parse(b.time ?? ""));
+      if (!signal.aborted)
+        setState({ key, lines: lines.slice(-MAX_LINES), error: logs.find((log) => log.error)?.error });
     };
-    sources.forEach(async ({ read, isEndless }, at) => {
-      // Somebody may still be typing the search.
-      await pause(200);
+    /** @type {(source: LogSource, index: number) => Promise<void>} */
+    const follow = async ({ read, isEndless }, index) => {
+      await pause(DEBOUNCE_MS);
       while (!signal.aborted) {
-        const own = { lines: [] };
+        /** @type {NonNullable<Log["lines"]>} */
+        let lines = [];
         try {
           for await (const batch of read(signal)) {
-            own.lines = [...own.lines, ...batch.map((line) => ({ ...line, key: count++ }))].slice(-MAX_LINES);
-            kept[at] = own;
-            timer ??= setTimeout(publish, REDRAW_DELAY_MS);
+            lines = [...lines, ...batch.map((line) => ({ ...line, key: nextKey++ }))].slice(-MAX_LINES);
+            logs[index] = { lines };
+            if (timer === undefined) timer = setTimeout(publish, REDRAW_DELAY_MS);
           }
           if (!isEndless) return;
-        } catch (error) {
-          kept[at] = { ...kept[at], error };
+        } catch (thrown) {
+          const error = /** @type {LoadError} */ (thrown);
+          logs[index] = { ...logs[index], error };
           publish();
           if (!error.isTransient) return;
         }
         await pause(RETRY_DELAY_MS);
       }
-    });
+    };
+    for (const [index, source] of sources.entries()) follow(source, index);
     if (!sources.length) publish();
     return () => stop.abort();
   }, [key]);
   return state.key === key ? state : {};
 }
 
-const marked = (text, query) =>
-  query ? text.split(query).flatMap((part, at) => (at ? [at > 10 ? query : <mark>{query}</mark>, part] : part)) : text;
+/**
+ * Highlights the first occurrences of `query` in a text.
+ * @param {string} text
+ * @param {string} query
+ */
+function marked(text, query) {
+  const MAX_MARKS = 10;
+  if (!query) return text;
+  const [first, ...rest] = text.split(query);
+  return [first, ...rest.flatMap((part, index) => [index < MAX_MARKS ? <mark>{query}</mark> : query, part])];
+}
 
+/** @type {Map<string, number>} */
 const hues = new Map();
-/** The golden angle keeps the colours of successive sources far apart. */
-const hue = (source) => hues.get(source) ?? hues.set(source, (240 + hues.size * 137.5) % 360).get(source);
 
+/**
+ * Assigns each source a hue. Stepping by the golden angle keeps successive hues far apart.
+ * @param {string} source
+ */
+function hue(source) {
+  if (!hues.has(source)) hues.set(source, (240 + hues.size * 137.5) % 360);
+  return hues.get(source);
+}
+
+/** @param {{line: LogLine, query: string, isRaw?: boolean}} props */
 function Line({ line, query, isRaw }) {
   return useMemo(() => {
     const text = clip(line.text, MAX_LENGTH);
@@ -89,16 +125,23 @@ function Line({ line, query, isRaw }) {
   }, [line, query, isRaw]);
 }
 
-/** Stays at the end while the reader does. */
+/**
+ * Shows the lines that contain `query`. The view follows new lines unless the user has scrolled up.
+ * @param {{of: Log, query: string, isRaw?: boolean}} props
+ */
 export function LogView({ of: { lines, error }, query, isRaw }) {
-  const [element, isAtEnd] = [useRef(null), useRef(true)];
+  const element = useRef(/** @type {HTMLDivElement | null} */ (null));
+  const isAtEnd = useRef(true);
+  // biome-ignore lint/correctness/useExhaustiveDependencies: new lines make the element taller.
   useLayoutEffect(() => {
     if (isAtEnd.current) element.current?.scrollTo(0, element.current.scrollHeight);
   }, [lines]);
   if (!lines) return <Loading />;
   const shown = lines.filter(({ text }) => text.includes(query));
-  const onScroll = ({ target }) =>
-    (isAtEnd.current = target.scrollHeight - target.scrollTop - target.clientHeight < 40);
+  /** @param {{currentTarget: HTMLElement}} event */
+  const onScroll = ({ currentTarget: { scrollHeight, scrollTop, clientHeight } }) => {
+    isAtEnd.current = scrollHeight - scrollTop - clientHeight < 40;
+  };
   return (
     <>
       {error && <Notice tone="warn">{sentence(error.message)}</Notice>}

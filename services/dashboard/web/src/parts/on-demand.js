@@ -1,4 +1,5 @@
-// The large parts, which the first load leaves out.
+// Components with large libraries (CodeMirror and xterm.js). They are fetched when they are first shown, which keeps
+// the first load of the page small.
 
 import { lazy } from "./basics.jsx";
 

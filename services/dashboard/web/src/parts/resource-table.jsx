@@ -1,4 +1,5 @@
-// The server's table of a kind. Only the rows in view are in the document.
+// A sortable table with the columns that the API server prints for a kind, as in `kubectl get`. The table is
+// virtualized: only the rows in view are in the DOM, so it stays fast with thousands of objects.
 
 import { ArrowDown, ArrowUp } from "lucide";
 import { useMemo, useState } from "preact/hooks";
@@ -7,107 +8,191 @@ import { objectUrl } from "../router.js";
 import { isNarrow } from "../theme.js";
 import { Age, Icon, Status } from "./basics.jsx";
 
-/** In pixels, as in the style sheet. */
-const ROW = 40;
+/** @import { Column, ColumnDefinition, Kind, Row } from "../types.d.ts" */
+
+/** In pixels. It must match the style sheet. */
+const ROW_HEIGHT = 40;
+/** The number of rows that are rendered above and below those in view. */
 const OVERSCAN = 5;
-/** The rows by which the columns' widths are judged. */
+/** The widths of the columns are computed from this many rows. */
 const SAMPLE = 200;
 
-const text = (cell) =>
-  cell == null || ["<none>", "<unset>"].includes(cell)
-    ? ""
-    : typeof cell === "object"
-      ? JSON.stringify(cell)
-      : String(cell);
-const created = ({ object }) => object.metadata.creationTimestamp;
-
-/** Returns `{name, value, show}` for each column. A server without tables gets name and age. */
-export function columnsOf(definitions = [{ name: "Name" }, { name: "Age" }], { kind, isWide, hasNamespace }) {
-  const column = ({ name, description, priority }, at) => {
-    const value = (row) => clip(text(row.cells?.[at]), 500);
-    if (priority > 0 && !isWide && name !== "Node") return [];
-    // The server's ages would stand still.
-    if (name === "Age")
-      return {
-        name,
-        value: (row) => String(9e12 - Date.parse(created(row))),
-        show: (row) => <Age of={created(row)} />,
-        width: 5,
-      };
-    if (/^(Status|Phase|State|Severity|Type)$/.test(name) && (name !== "Type" || kind.name === "Event")) {
-      const isUnready = (row) => kind.id === "pods" && value(row) === "Running" && !/^(\d+)\/\1$/.test(row.cells[1]);
-      return {
-        name,
-        description,
-        value,
-        show: (row) => value(row) && <Status tone={isUnready(row) ? "warn" : undefined}>{value(row)}</Status>,
-        extra: 2,
-      };
-    }
-    if (at > 0 || !kind.verbs.includes("get")) return { name, description, value, show: value };
-    const own = (row) => value(row) || row.object.metadata.name;
-    const url = ({ object: { metadata } }) => objectUrl(kind, metadata.namespace, metadata.name);
-    return { name, value: own, show: (row) => <a href={url(row)}>{own(row)}</a> };
-  };
-  const namespace = (row) => row.object.metadata.namespace ?? "";
-  const all = definitions.flatMap(column);
-  // A phone has room for little more than the name and the state.
-  return hasNamespace
-    ? all.toSpliced(isNarrow.get() ? all.length : 1, 0, { name: "Namespace", value: namespace, show: namespace })
-    : all;
+/** @param {unknown} cell */
+function cellText(cell) {
+  if (cell == null || cell === "<none>" || cell === "<unset>") return "";
+  return typeof cell === "object" ? JSON.stringify(cell) : String(cell);
 }
 
-/** Remembers a text on each row, since a change of one row sorts and searches them all again. */
-const cached = (row, name, make) => ((row.texts ??= {})[name] ??= make(row));
+/**
+ * The age is computed in the browser, since the server's cell would not advance. It sorts the youngest first.
+ * @type {Column}
+ */
+const AGE_COLUMN = {
+  name: "Age",
+  value: (row) => String(9e12 - Date.parse(row.object.metadata.creationTimestamp)),
+  show: (row) => <Age of={row.object.metadata.creationTimestamp} />,
+  width: 5,
+};
 
-/** Keeps the rows that have each word in a cell, their namespace or a label. */
+/** @param {Row} row */
+const namespaceOf = (row) => row.object.metadata.namespace ?? "";
+
+/**
+ * @param {Kind} kind
+ * @param {ColumnDefinition} definition
+ * @param {number} index The position of the column's cell in a row.
+ * @returns {Column}
+ */
+function toColumn(kind, { name, description }, index) {
+  /** @param {Row} row */
+  const value = (row) => clip(cellText(row.cells?.[index]), 500);
+  if (name === "Age") return AGE_COLUMN;
+  if (/^(Status|Phase|State|Severity)$/.test(name) || (name === "Type" && kind.name === "Event")) {
+    /**
+     * The second cell of a pod counts its ready containers, as in `1/2`.
+     * @param {Row} row
+     */
+    const isUnready = (row) =>
+      kind.id === "pods" && value(row) === "Running" && !/^(\d+)\/\1$/.test(String(row.cells?.[1]));
+    return {
+      name,
+      description,
+      value,
+      show: (row) => value(row) && <Status tone={isUnready(row) ? "warn" : undefined}>{value(row)}</Status>,
+      isStatus: true,
+    };
+  }
+  if (index > 0 || !kind.verbs.includes("get")) return { name, description, value, show: value };
+  // The first column links to the object's page.
+  /** @param {Row} row */
+  const label = (row) => value(row) || row.object.metadata.name;
+  /** @param {Row} row */
+  const url = ({ object: { metadata } }) => objectUrl(kind, metadata.namespace, metadata.name);
+  return { name, value: label, show: (row) => <a href={url(row)}>{label(row)}</a> };
+}
+
+/**
+ * Returns the columns to show. If the server prints no table for the kind, they are the name and the age.
+ * @param {ColumnDefinition[] | undefined} definitions
+ * @param {{kind: Kind, isWide?: boolean, hasNamespace?: boolean}} options
+ */
+export function columnsOf(definitions, { kind, isWide, hasNamespace }) {
+  const columns = [];
+  for (const [index, definition] of (definitions ?? [{ name: "Name" }, { name: "Age" }]).entries()) {
+    const isOptional = (definition.priority ?? 0) > 0 && definition.name !== "Node";
+    if (isWide || !isOptional) columns.push(toColumn(kind, definition, index));
+  }
+  if (hasNamespace) {
+    // A phone shows little more than the name and the state, so there the namespace comes last.
+    const position = isNarrow.get() ? columns.length : 1;
+    columns.splice(position, 0, { name: "Namespace", value: namespaceOf, show: namespaceOf });
+  }
+  return columns;
+}
+
+/**
+ * Caches a computed text on a row, since a change of one row sorts and searches all of them again.
+ * @param {Row} row
+ * @param {string} name
+ * @param {(row: Row) => string} compute
+ */
+function cached(row, name, compute) {
+  row.texts ??= {};
+  row.texts[name] ??= compute(row);
+  return row.texts[name];
+}
+
+/**
+ * Returns the rows that contain every word of `query` in their name, namespace, cells or labels.
+ * @param {Row[]} rows
+ * @param {string} query
+ */
 export function search(rows, query) {
   const words = query.toLowerCase().split(/\s+/).filter(Boolean);
-  const whole = ({ cells = [], object: { metadata } }) => {
+  /** @param {Row} row */
+  const searchText = ({ cells = [], object: { metadata } }) => {
     const labels = Object.entries(metadata.labels ?? {}).map((pair) => pair.join("="));
-    return [metadata.name, metadata.namespace, ...cells.map(text), ...labels].join(" ").toLowerCase();
+    return [metadata.name, metadata.namespace, ...cells.map(cellText), ...labels].join(" ").toLowerCase();
   };
-  return words.length ? rows.filter((row) => words.every((word) => cached(row, "", whole).includes(word))) : rows;
+  return words.length ? rows.filter((row) => words.every((word) => cached(row, "", searchText).includes(word))) : rows;
 }
 
+/**
+ * @param {Row[]} rows
+ * @param {Column} column
+ * @param {1 | -1} sign 1 sorts in ascending order.
+ */
 function sorted(rows, column, sign) {
-  const keyed = rows.map((row) => [cached(row, column.name, () => sortKey(column.value(row))), row]);
-  return keyed.sort(([a], [b]) => (a < b ? -sign : a > b ? sign : 0)).map(([, row]) => row);
+  const keyed = rows.map((row) => ({ row, key: cached(row, column.name, () => sortKey(column.value(row))) }));
+  return keyed.sort((a, b) => (a.key < b.key ? -sign : a.key > b.key ? sign : 0)).map(({ row }) => row);
 }
 
-/** In `ch`. */
-function widthOf({ name, value, width, extra = 0 }, rows) {
+/**
+ * Returns the width of a column in the CSS unit `ch`.
+ * @param {Column} column
+ * @param {Row[]} rows
+ */
+function widthOf({ name, value, width, isStatus }, rows) {
   const longest = () => Math.max(name.length + 2, ...rows.map((row) => value(row).length));
-  return (width ?? Math.min(name === "Message" ? 90 : isNarrow.get() ? 16 : 40, longest())) * 0.92 + extra + 4;
+  const limit = name === "Message" ? 90 : isNarrow.get() ? 16 : 40;
+  const badge = isStatus ? 2 : 0;
+  // The average character is a little narrower than `ch`.
+  return (width ?? Math.min(limit, longest())) * 0.92 + badge + 4;
 }
 
-/** Scrolling leaves the rows that stay in view alone. */
-function Row({ row, columns, index }) {
-  const cell = ({ value, show }) => <td title={value(row).length > 16 ? value(row) : undefined}>{show(row)}</td>;
-  return useMemo(() => <tr aria-rowindex={index}>{columns.map(cell)}</tr>, [row, columns, index]);
+/**
+ * The row is memoized, so that scrolling renders only the rows that come into view.
+ * @param {{row: Row, columns: Column[], index: number}} props
+ */
+function TableRow({ row, columns, index }) {
+  return useMemo(
+    () => (
+      <tr aria-rowindex={index}>
+        {columns.map(({ value, show }) => (
+          <td title={value(row).length > 16 ? value(row) : undefined}>{show(row)}</td>
+        ))}
+      </tr>
+    ),
+    [row, columns, index],
+  );
 }
 
-/** `sort` is a column's name, with a minus for the reverse. Without it, rows are in the order of their keys. */
+/**
+ * `sort` is the name of a column, with a leading minus for descending order. Without it, the rows are sorted by
+ * namespace and name.
+ * @param {{label: string, rows: Row[], columns: Column[], sort?: string, onSort: (sort: string) => void}} props
+ */
 export function ResourceTable({ label, rows, columns, sort = "", onSort }) {
   const [first, setFirst] = useState(0);
   const isReversed = sort.startsWith("-");
-  const by = columns.find(({ name }) => name === sort.slice(Number(isReversed)));
+  const sortColumn = columns.find(({ name }) => name === (isReversed ? sort.slice(1) : sort));
+  // biome-ignore lint/correctness/useExhaustiveDependencies: `sort` names the column, which is new in each rendering.
   const ordered = useMemo(
-    () => (by ? sorted(rows, by, isReversed ? -1 : 1) : rows.toSorted((a, b) => (a.key < b.key ? -1 : 1))),
+    () =>
+      sortColumn ? sorted(rows, sortColumn, isReversed ? -1 : 1) : rows.toSorted((a, b) => (a.key < b.key ? -1 : 1)),
     [rows, sort],
   );
-  const room = Math.ceil(innerHeight / ROW) + 2 * OVERSCAN;
-  const start = Math.max(0, Math.min(first - OVERSCAN, ordered.length - room));
-  const shown = ordered.slice(start, start + room);
+  const capacity = Math.ceil(innerHeight / ROW_HEIGHT) + 2 * OVERSCAN;
+  const start = Math.max(0, Math.min(first - OVERSCAN, ordered.length - capacity));
+  const shown = ordered.slice(start, start + capacity);
+  // biome-ignore lint/correctness/useExhaustiveDependencies: the parent makes new `columns` whenever the rows change.
   const widths = useMemo(() => columns.map((column) => widthOf(column, ordered.slice(0, SAMPLE))), [columns]);
-  const gap = (count) => count > 0 && <tr aria-hidden="true" style={{ height: `${count * ROW}px` }} />;
+  /**
+   * An empty row stands in for `count` rows that are out of view.
+   * @param {number} count
+   */
+  const gap = (count) =>
+    count > 0 && (
+      // biome-ignore lint/a11y/noAriaHiddenOnFocusable: a row without cells cannot get the focus.
+      <tr aria-hidden="true" style={{ height: `${count * ROW_HEIGHT}px` }} />
+    );
   return (
     <div
       class="scroll long"
       tabIndex={0}
       role="group"
       aria-label={label}
-      onScroll={(event) => setFirst(Math.floor(event.target.scrollTop / ROW))}
+      onScroll={(event) => setFirst(Math.floor(event.currentTarget.scrollTop / ROW_HEIGHT))}
     >
       <table aria-rowcount={ordered.length + 1} style={{ minWidth: `${widths.reduce((a, b) => a + b)}ch` }}>
         <colgroup>
@@ -120,15 +205,15 @@ export function ResourceTable({ label, rows, columns, sort = "", onSort }) {
             {columns.map((column) => (
               <th
                 scope="col"
-                aria-sort={column === by ? (isReversed ? "descending" : "ascending") : undefined}
+                aria-sort={column === sortColumn ? (isReversed ? "descending" : "ascending") : undefined}
                 title={column.description}
               >
                 <button
                   type="button"
-                  onClick={() => onSort(column === by && !isReversed ? `-${column.name}` : column.name)}
+                  onClick={() => onSort(column === sortColumn && !isReversed ? `-${column.name}` : column.name)}
                 >
                   {column.name}
-                  {column === by && <Icon of={isReversed ? ArrowDown : ArrowUp} />}
+                  {column === sortColumn && <Icon of={isReversed ? ArrowDown : ArrowUp} />}
                 </button>
               </th>
             ))}
@@ -137,7 +222,7 @@ export function ResourceTable({ label, rows, columns, sort = "", onSort }) {
         <tbody>
           {gap(start)}
           {shown.map((row, at) => (
-            <Row key={row.key} row={row} columns={columns} index={start + at + 2} />
+            <TableRow key={row.key} row={row} columns={columns} index={start + at + 2} />
           ))}
           {gap(ordered.length - start - shown.length)}
         </tbody>
