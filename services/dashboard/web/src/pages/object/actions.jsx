@@ -1,4 +1,5 @@
-// What can be done to an object. Each is offered only to those who may.
+// The buttons in the heading of an object's page: scale, restart, delete, and for a node cordon and drain. Each is
+// shown only if the user is allowed to use it.
 
 import { ArrowRightFromLine, Ban, CircleCheck, RotateCw, Scaling, Trash2 } from "lucide";
 import { pathOf } from "../../api/cluster.js";
@@ -8,8 +9,13 @@ import { Button } from "../../parts/basics.jsx";
 import { confirm, showToast } from "../../parts/dialogs.jsx";
 import { go, listUrl } from "../../router.js";
 
+/** @import { Can, Kind, KubeObject, Node } from "../../types.d.ts" */
+
 const RESTARTABLE = ["deployments.apps", "statefulsets.apps", "daemonsets.apps"];
-/** What goes with them. Their names must be typed. */
+/**
+ * Deleting an object of these kinds destroys much else. The user sees this warning, and must type the object's name.
+ * @type {Record<string, string>}
+ */
 const DELETE_WARNINGS = {
   namespaces: "Everything in it is deleted too, also the data of its volumes.",
   persistentvolumeclaims: "The data of its volume is erased, unless its class retains volumes.",
@@ -19,6 +25,7 @@ const DELETE_WARNINGS = {
 };
 const DRAIN_SECONDS = 120;
 
+/** @param {{node: Node, can: Can}} props */
 export function NodeActions({
   node: {
     metadata: { name },
@@ -27,8 +34,9 @@ export function NodeActions({
   can,
 }) {
   const isAdmin = useRole("admin");
+  /** @param {boolean} unschedulable */
   const cordon = async (unschedulable) => {
-    // That call also removes the mark by which a drain knows its own cordon.
+    // The machine API's Uncordon also removes the marker that a drain leaves on the Node.
     if (!unschedulable && isAdmin) await withRetries(() => call("", "Uncordon", { node: name }));
     await withRetries(() => patch(`/api/v1/nodes/${name}`, { spec: { unschedulable } }));
     return `${name} takes ${unschedulable ? "no new pods" : "pods again"}`;
@@ -63,16 +71,19 @@ export function NodeActions({
   );
 }
 
+/** @param {{kind: Kind, object: KubeObject, can: Can}} props */
 export function Actions({ kind, object, can }) {
   const { namespace, name, uid } = object.metadata;
   const path = pathOf(kind, namespace, name);
   const scale = async () => {
-    // A custom kind may keep the number anywhere.
-    const now = object.spec?.replicas ?? (await json(`${path}/scale`).catch(() => ({}))).spec?.replicas ?? 0;
+    // A custom resource may keep its replicas in any field, so ask its scale subresource.
+    /** @type {() => Promise<Pick<KubeObject, "spec">>} */
+    const getScale = () => json(`${path}/scale`);
+    const current = object.spec?.replicas ?? (await getScale().catch(() => undefined))?.spec?.replicas ?? 0;
     confirm({
       title: `Scale ${name}`,
       verb: "Scale",
-      field: { label: "Replicas", type: "number", min: 0, defaultValue: now },
+      field: { label: "Replicas", type: "number", min: 0, defaultValue: String(current) },
       run: (replicas) =>
         patch(`${path}/scale`, { spec: { replicas: Number(replicas) } }).then(() => `${name} is scaled to ${replicas}`),
     });
@@ -104,7 +115,7 @@ export function Actions({ kind, object, can }) {
         ? { label: `Type ${name} to confirm`, pattern: name.replaceAll(".", "\\."), autocomplete: "off" }
         : undefined,
       run: async () => {
-        // Not another that has taken its name meanwhile.
+        // The precondition protects a new object that has been created under the same name in the meantime.
         await json(path, { method: "DELETE", body: { preconditions: { uid }, propagationPolicy: "Background" } });
         go(listUrl(kind));
         return `${kind.name} ${name} is being deleted`;
@@ -112,7 +123,7 @@ export function Actions({ kind, object, can }) {
     });
   return (
     <>
-      {kind.id === "nodes" && <NodeActions node={object} can={can} />}
+      {kind.id === "nodes" && <NodeActions node={/** @type {Node} */ (object)} can={can} />}
       {kind.subresources.includes("scale") && can("patch", `${kind.id}/scale`, name) && (
         <Button icon={Scaling} onClick={scale}>
           Scale

@@ -1,3 +1,6 @@
+// The first tab of an object's page. It shows the cards that apply to the object's kind: metadata, data, pods,
+// containers, usage graphs, specification, related objects, conditions and events.
+
 import { useRole } from "../../api/machines.js";
 import { conditionTone } from "../../model/health.js";
 import { LAST_APPLIED } from "../../model/merge.js";
@@ -9,48 +12,55 @@ import { Related, Rows } from "./related.jsx";
 import { Specification } from "./specification.jsx";
 import { Data } from "./secrets.jsx";
 
-const FEW_LABELS = 8;
+/** @import { Container, ContainerStatus, PodSpec, PodStatus } from "kubernetes-types/core/v1" */
+/** @import { ComponentChildren } from "preact" */
+/** @import { Column, Condition, ObjectTabProps, Pod } from "../../types.d.ts" */
 
-function Metadata({ kind, object: { metadata, spec }, row, facts }) {
+/** More labels than this are collapsed. */
+const MAX_VISIBLE_LABELS = 8;
+
+/** @param {ObjectTabProps} props */
+function MetadataCard({ kind, object: { metadata, spec }, row, facts }) {
   const { namespace, name, labels = {}, annotations = {}, ownerReferences = [], finalizers = [] } = metadata;
-  const notes = Object.entries(annotations).filter(([key]) => key !== LAST_APPLIED);
-  const isShownElsewhere = ({ name, extra }) =>
-    extra || ["Labels", "Readiness Gates"].includes(name) || (kind.id === "pods" && name === "Node");
+  const shownAnnotations = Object.entries(annotations).filter(([key]) => key !== LAST_APPLIED);
+  const isMachineReader = useRole("reader");
+  /** @param {Column} column */
+  const isShownElsewhere = ({ name, isStatus }) =>
+    isStatus || ["Labels", "Readiness Gates"].includes(name) || (kind.id === "pods" && name === "Node");
+  /** @param {import("kubernetes-types/meta/v1").OwnerReference} reference */
   const owner = ({ apiVersion, kind, name }) => (
     <ObjectLink {...{ apiVersion, kind, namespace, name }}>
       {kind} {name}
     </ObjectLink>
   );
+  /** @param {[string, string]} label */
   const chip = ([key, value]) => (
     <a class="chip" href={listUrl(kind, { namespace, search: `${key}=${value}` })}>
       {key}={value}
     </a>
   );
-  const [chips, count] = [
+  const chips = (
     <div class="chips" role="group" aria-label="Labels">
       {Object.entries(labels).map(chip)}
-    </div>,
-    Object.keys(labels).length,
-  ];
+    </div>
+  );
+  const count = Object.keys(labels).length;
+  /** @type {[string, ComponentChildren][]} */
+  const entries = [];
+  for (const column of facts) {
+    if (!isShownElsewhere(column)) entries.push([column.name, column.value(row) && column.show(row)]);
+  }
+  if (kind.id === "pods" && spec?.nodeName) entries.push(["Node", <ObjectLink kind="Node" name={spec.nodeName} />]);
+  if (kind.id === "nodes" && isMachineReader) entries.push(["Machine", <a href={`/machines/${name}`}>{name}</a>]);
+  if (kind.name === "CustomResourceDefinition")
+    entries.push(["Objects", <a href={listUrl({ id: name })}>{spec?.names?.plural}</a>]);
+  if (kind.id === "namespaces") entries.push(["Contents", <a href={`/?namespace=${name}`}>Overview</a>]);
+  for (const reference of ownerReferences) entries.push(["Owner", owner(reference)]);
+  if (metadata.deletionTimestamp) entries.push(["Being deleted, waits for", finalizers.join(", ")]);
   return (
     <Card>
-      <Facts
-        of={[
-          ...facts
-            .filter((fact) => !isShownElsewhere(fact))
-            .map((fact) => [fact.name, fact.value(row) && fact.show(row)]),
-          ["Node", kind.id === "pods" && spec.nodeName && <ObjectLink kind="Node" name={spec.nodeName} />],
-          ["Machine", useRole("reader") && kind.id === "nodes" && <a href={`/machines/${name}`}>{name}</a>],
-          [
-            "Objects",
-            kind.name === "CustomResourceDefinition" && <a href={listUrl({ id: name })}>{spec.names.plural}</a>,
-          ],
-          ["Contents", kind.id === "namespaces" && <a href={`/?namespace=${name}`}>Overview</a>],
-          ...ownerReferences.map((reference) => ["Owner", owner(reference)]),
-          ["Being deleted, waits for", metadata.deletionTimestamp && finalizers.join(", ")],
-        ]}
-      />
-      {count > FEW_LABELS ? (
+      <Facts of={entries} />
+      {count > MAX_VISIBLE_LABELS ? (
         <details>
           <summary>Labels ({count})</summary>
           {chips}
@@ -58,31 +68,43 @@ function Metadata({ kind, object: { metadata, spec }, row, facts }) {
       ) : (
         count > 0 && chips
       )}
-      {notes.length > 0 && (
+      {shownAnnotations.length > 0 && (
         <details>
-          <summary>Annotations ({notes.length})</summary>
-          <Facts of={notes} />
+          <summary>Annotations ({shownAnnotations.length})</summary>
+          <Facts of={shownAnnotations} />
         </details>
       )}
     </Card>
   );
 }
 
+/** @param {ContainerStatus} status */
+function stateOf({ state = {}, ready }) {
+  if (state.running) return ready ? "Running" : "NotReady";
+  return (state.waiting ?? state.terminated)?.reason ?? "Waiting";
+}
+
+/** @type {(container: Container, resource: string) => string} */
+const requestAndLimit = ({ resources = {} }, resource) =>
+  `${resources.requests?.[resource] ?? "–"} / ${resources.limits?.[resource] ?? "–"}`;
+
+/** @param {{spec: PodSpec, status?: PodStatus}} props */
 function Containers({ spec, status = {} }) {
   const statuses = [status.initContainerStatuses, status.containerStatuses, status.ephemeralContainerStatuses].flat();
+  /** @type {(Container & {isInit?: boolean})[]} */
   const all = [
-    ...(spec.initContainers ?? []).map((it) => ({ ...it, isInit: true })),
+    ...(spec.initContainers ?? []).map((container) => ({ ...container, isInit: true })),
     ...spec.containers,
     ...(spec.ephemeralContainers ?? []),
   ];
-  const of = ({ name }) => statuses.find((it) => it?.name === name);
-  const word = ({ state = {}, ready }) =>
-    (state.running ? (ready ? "Running" : "NotReady") : (state.waiting ?? state.terminated)?.reason) ?? "Waiting";
-  const amounts =
-    (resource) =>
-    ({ resources = {} }) =>
-      [resources.requests, resources.limits].map((it) => it?.[resource] ?? "–").join(" / ");
-  const runs = statuses.some(Boolean);
+  /** @param {Container} container */
+  const statusOf = ({ name }) => statuses.find((candidate) => candidate?.name === name);
+  /** @param {Container} container */
+  const badge = (container) => {
+    const found = statusOf(container);
+    return found && <Status>{stateOf(found)}</Status>;
+  };
+  const hasStatuses = statuses.some(Boolean);
   return (
     <Card title="Containers">
       <Table
@@ -90,18 +112,19 @@ function Containers({ spec, status = {} }) {
         items={all}
         columns={{
           Name: ({ name, isInit }) => name + (isInit ? " (init)" : ""),
-          State: runs && ((it) => of(it) && <Status>{word(of(it))}</Status>),
-          Restarts: runs && ((it) => of(it)?.restartCount),
+          State: hasStatuses && badge,
+          Restarts: hasStatuses && ((container) => statusOf(container)?.restartCount),
           Image: ({ image }) => <Prose>{image}</Prose>,
           Ports: ({ ports = [] }) => ports.map(({ containerPort }) => containerPort).join(", "),
-          "Processor request / limit": amounts("cpu"),
-          "Memory request / limit": amounts("memory"),
+          "Processor request / limit": (container) => requestAndLimit(container, "cpu"),
+          "Memory request / limit": (container) => requestAndLimit(container, "memory"),
         }}
       />
     </Card>
   );
 }
 
+/** @param {{conditions: Condition[]}} props */
 const Conditions = ({ conditions }) => (
   <Card title="Conditions">
     <Table
@@ -109,7 +132,7 @@ const Conditions = ({ conditions }) => (
       items={conditions}
       columns={{
         Type: ({ type }) => type,
-        Status: (it) => <Status tone={conditionTone(it)}>{it.status}</Status>,
+        Status: (condition) => <Status tone={conditionTone(condition)}>{condition.status}</Status>,
         Reason: ({ reason }) => reason,
         Message: ({ message }) => <Prose>{message}</Prose>,
         Since: ({ lastTransitionTime }) => <Age of={lastTransitionTime} />,
@@ -118,7 +141,19 @@ const Conditions = ({ conditions }) => (
   </Card>
 );
 
-function Usage({
+/**
+ * The kinds that have their own graphs. Any other kind shows the graphs of the pods that it selects.
+ * @type {Partial<Record<string, (name: string) => import("../../parts/graphs.jsx").GraphDefinition[]>>}
+ */
+const GRAPHS = {
+  pods: podGraphs,
+  nodes: nodeGraphs,
+  persistentvolumeclaims: claimGraphs,
+  namespaces: () => podsGraphs(),
+};
+
+/** @param {ObjectTabProps} props */
+function UsageGraphs({
   kind,
   object: {
     metadata: { namespace, name },
@@ -126,33 +161,30 @@ function Usage({
   pods,
 }) {
   const names = pods.map(({ metadata }) => metadata.name);
-  const own = {
-    pods: podGraphs,
-    nodes: nodeGraphs,
-    persistentvolumeclaims: claimGraphs,
-    namespaces: () => podsGraphs(),
-  }[kind.id];
-  if (!own && !names.length) return null;
+  const graphsOfKind = GRAPHS[kind.id];
+  if (!graphsOfKind && !names.length) return null;
   return (
     <Graphs
-      graphs={own?.(name) ?? podsGraphs(names)}
+      graphs={graphsOfKind?.(name) ?? podsGraphs(names)}
       namespace={kind.id === "namespaces" ? name : namespace}
       subject={[name, names].join()}
     />
   );
 }
 
-export function Details(properties) {
-  const { kind, object, selected, events } = properties;
-  const template = kind.id === "pods" ? object : (object.spec?.jobTemplate?.spec ?? object.spec)?.template;
+/** @param {ObjectTabProps} props */
+export function Details(props) {
+  const { kind, object, selected, events } = props;
+  const template =
+    kind.id === "pods" ? /** @type {Pod} */ (object) : (object.spec?.jobTemplate?.spec ?? object.spec)?.template;
   const conditions = object.status?.conditions;
   return (
     <>
-      <Metadata {...properties} />
+      <MetadataCard {...props} />
       {["secrets", "configmaps"].includes(kind.id) && <Data object={object} isSecret={kind.id === "secrets"} />}
       {!selected.off && <Rows id="pods" list={selected} empty="No pod matches its selector." />}
       {Array.isArray(template?.spec?.containers) && <Containers spec={template.spec} status={template.status} />}
-      <Usage {...properties} />
+      <UsageGraphs {...props} />
       <Specification
         object={object}
         isOpen={!template && kind.id !== "nodes" && kind.name !== "CustomResourceDefinition"}

@@ -1,4 +1,5 @@
-// One object of any kind.
+// The page of one object of any kind. It watches the object, its events and the pods that it selects, and passes them
+// to the tabs, which are in the other files of this directory.
 
 import { kindOf, useRights } from "../../api/cluster.js";
 import { useAllowedList, useList } from "../../api/watch.js";
@@ -17,8 +18,12 @@ import { historyOf, Revisions } from "./revisions.jsx";
 import { Concealed } from "./secrets.jsx";
 import { Terminal } from "./terminal.jsx";
 
+/** @import { ColumnDefinition, Health, Kind, KubeEvent } from "../../types.d.ts" */
+/** @import { KubeObject, Node, ObjectTabProps, Pod, Row } from "../../types.d.ts" */
+
 const WORKLOADS = ["deployments.apps", "replicasets.apps", "statefulsets.apps", "daemonsets.apps", "jobs.batch"];
 
+/** @param {ObjectTabProps} props */
 function Yaml({ kind, object, can }) {
   const editor = (
     <ObjectEditor
@@ -30,11 +35,19 @@ function Yaml({ kind, object, can }) {
   return kind.id === "secrets" ? <Concealed why="The YAML has the Secret's values.">{editor}</Concealed> : editor;
 }
 
-/** A workload that is not well gives the cause of one of its pods. */
+/**
+ * Judges an object. An unhealthy workload reports the problem of one of its `pods`, which is more specific than its
+ * own.
+ * @param {Kind} kind
+ * @param {KubeObject} object
+ * @param {Pod[] | undefined} pods
+ * @param {KubeEvent[]} events
+ * @returns {Health}
+ */
 function healthOf({ id }, object, pods, events) {
-  if (id === "pods") return podHealth(object, newestFirst(events));
-  if (id === "nodes") return nodeHealth(object);
-  if (id === "persistentvolumeclaims" && object.status.phase === "Pending") {
+  if (id === "pods") return podHealth(/** @type {Pod} */ (object), newestFirst(events));
+  if (id === "nodes") return nodeHealth(/** @type {Node} */ (object));
+  if (id === "persistentvolumeclaims" && object.status?.phase === "Pending") {
     return {
       tone: "warn",
       cause: sentence(`It has no volume yet: ${newestFirst(events)[0]?.message ?? "no reason is given"}`),
@@ -42,38 +55,39 @@ function healthOf({ id }, object, pods, events) {
   }
   if (id === "services" && pods?.every((pod) => podHealth(pod).tone !== "good"))
     return { tone: "bad", cause: "It selects no pod that is ready." };
-  if (!WORKLOADS.includes(id)) return {};
-  const own = workloadHealth(object, newestFirst(events));
-  const failing = own.cause && pods?.map((pod) => podHealth(pod)).find(({ tone }) => tone === "bad");
-  return failing || own;
+  if (!WORKLOADS.includes(id)) return { tone: "idle" };
+  const health = workloadHealth(object, newestFirst(events));
+  if (!health.cause) return health;
+  return pods?.map((pod) => podHealth(pod)).find(({ tone }) => tone === "bad") ?? health;
 }
 
-function Found({ kind, row, columns, tab }) {
+/** @param {{kind: Kind, row: Row<KubeObject>, columns?: ColumnDefinition[], tab: string}} props */
+function ObjectView({ kind, row, columns, tab }) {
   const { object } = row;
   const { namespace, name, uid } = object.metadata;
   const can = useRights(namespace);
-  const selects = (WORKLOADS.includes(kind.id) || kind.id === "services") && object.spec.selector;
-  const labelSelector = selects ? toText(object.spec.selector) : "";
+  const selector = WORKLOADS.includes(kind.id) || kind.id === "services" ? object.spec?.selector : undefined;
+  const labelSelector = selector ? toText(selector) : "";
   const selected = useAllowedList(can, labelSelector && "pods", { namespace, labelSelector, table: "Object" });
-  const pods = kind.id === "pods" ? [object] : (selected.data ?? []);
-  // The events of a Node have its name as their UID, or its UID.
-  const about = kind.namespaced
+  const pods = kind.id === "pods" ? [/** @type {Pod} */ (object)] : (selected.data ?? []);
+  // Some events refer to a Node with its name in place of its UID, so cluster-scoped objects are matched by name.
+  const fieldSelector = kind.namespaced
     ? `involvedObject.uid=${uid}`
     : `involvedObject.kind=${kind.name},involvedObject.name=${name}`;
-  const events = useAllowedList(can, "events", { namespace, fieldSelector: about });
+  const events = useAllowedList(can, "events", { namespace, fieldSelector });
   const hasLogs = kind.id === "pods" || labelSelector || kind.id === "cronjobs.batch";
-  const views = {
-    Overview: Details,
-    ...(hasLogs && can("get", "pods/log", kind.id === "pods" ? name : undefined) && { Logs }),
-    ...(kind.id === "pods" && can("create", "pods/exec", name) && { Terminal }),
-    ...(historyOf(kind) && can("list", historyOf(kind)) && { Revisions }),
-    YAML: Yaml,
-  };
-  const current = Object.keys(views).find((it) => it.toLowerCase() === tab) ?? "Overview";
+  const historyKind = historyOf(kind);
+  /** @type {Record<string, import("preact").FunctionComponent<ObjectTabProps>>} */
+  const views = { Overview: Details };
+  if (hasLogs && can("get", "pods/log", kind.id === "pods" ? name : undefined)) views.Logs = Logs;
+  if (kind.id === "pods" && can("create", "pods/exec", name)) views.Terminal = Terminal;
+  if (historyKind && can("list", historyKind)) views.Revisions = Revisions;
+  views.YAML = Yaml;
+  const current = Object.keys(views).find((label) => label.toLowerCase() === tab) ?? "Overview";
   const View = views[current];
   const { tone, cause } = healthOf(kind, object, selected.data, events.data ?? []);
   const facts = columnsOf(columns, { kind, isWide: true }).slice(1);
-  const word = facts.find(({ extra }) => extra)?.value(row);
+  const word = facts.find(({ isStatus }) => isStatus)?.value(row);
   const above = (
     <>
       <a href={listUrl(kind, { namespace })}>{title(kind)}</a>
@@ -82,7 +96,7 @@ function Found({ kind, row, columns, tab }) {
   );
   return (
     <>
-      <Heading title={name} above={above} beside={word && <Status tone={cause && tone}>{word}</Status>}>
+      <Heading title={name} above={above} beside={word && <Status tone={cause ? tone : undefined}>{word}</Status>}>
         <Actions kind={kind} object={object} can={can} />
       </Heading>
       {cause && <Notice tone={tone}>{cause}</Notice>}
@@ -92,6 +106,7 @@ function Found({ kind, row, columns, tab }) {
   );
 }
 
+/** @param {{id: string, namespace: string, name: string, tab?: string}} props */
 export function ObjectPage({ id, namespace, name, tab = "" }) {
   const kind = kindOf(id);
   const list = useList(id, { namespace, name, table: "Object" });
@@ -103,7 +118,7 @@ export function ObjectPage({ id, namespace, name, tab = "" }) {
       <Loaded of={list}>
         {() =>
           row ? (
-            <Found kind={kind} row={row} columns={list.columns} tab={tab} />
+            <ObjectView kind={kind} row={row} columns={list.columns} tab={tab} />
           ) : (
             <Empty>This {kind.name} does not exist, or no longer.</Empty>
           )

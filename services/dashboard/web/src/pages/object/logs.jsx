@@ -1,88 +1,122 @@
-// The logs of a pod, or of all pods of a workload in one view.
+// The tab with the logs of a pod, or of all pods of a workload merged into one view. The logs come from Corten's
+// telemetry service if the cluster has it, and otherwise from the kubelets, as with `kubectl logs`.
 
 import { kindOf, pathOf } from "../../api/cluster.js";
 import { kubernetes, lines } from "../../api/http.js";
 import { LOGS } from "../../api/telemetry.js";
+import { required } from "../../model/required.js";
 import { Card, Notice, SearchField, Select } from "../../parts/basics.jsx";
 import { LogView, MAX_LINES, useLines } from "../../parts/log-view.jsx";
 import { useParameter, withQuery } from "../../router.js";
 
+/** @import { ContainerStatus } from "kubernetes-types/core/v1" */
+/** @import { ComponentChildren } from "preact" */
+/** @import { LogLine, LogSource, ObjectTabProps, Pod, Query } from "../../types.d.ts" */
+
 /** Without telemetry, each container takes a request. */
 const MAX_STREAMS = 20;
 
+/** @typedef {(pod: string, container: string) => string} SourceLabel Returns the label that precedes each line. */
+
+/** @param {Pod} pod */
 const statuses = ({ status }) => [...(status.initContainerStatuses ?? []), ...(status.containerStatuses ?? [])];
 
-function source(path, parse, isEndless) {
+/**
+ * Returns a source that streams `path`. The path is among its fields so that it becomes part of the key of `useLines`.
+ * @param {string} path
+ * @param {(line: string) => LogLine} parse
+ */
+function source(path, parse) {
+  /** @param {AbortSignal} signal */
   async function* read(signal) {
     const response = await kubernetes(path, { signal });
+    // An empty batch replaces the spinner, even if the log has no lines.
     yield [];
     for await (const batch of lines(response)) yield batch.filter(Boolean).map(parse);
   }
-  return { path, read, isEndless };
+  return { path, read };
 }
 
-/** Has deleted pods too, and searches on the nodes. */
-function fromTelemetry({ kind, object: { metadata }, labelSelector }, query, name) {
-  const pods =
-    kind.id === "pods"
-      ? { pod: metadata.name }
-      : labelSelector
-        ? { labelSelector }
-        : { workload: `${kind.name}/${metadata.name}` };
+/**
+ * Returns one source for all pods. The telemetry service also has the logs of deleted pods, and searches on the nodes.
+ * @param {ObjectTabProps} props
+ * @param {Query} query
+ * @param {SourceLabel} label
+ * @returns {LogSource}
+ */
+function fromTelemetry({ kind, object: { metadata }, labelSelector }, query, label) {
+  /** @type {Query} */
+  let pods = { workload: `${kind.name}/${metadata.name}` };
+  if (kind.id === "pods") pods = { pod: metadata.name };
+  else if (labelSelector) pods = { labelSelector };
+  /** @param {string} text */
   const parse = (text) => {
+    /** @type {LogLine & {service?: string, pod: string, container: string}} */
     const line = JSON.parse(text);
-    return { ...line, source: line.service ?? name(line.pod, line.container) };
+    return { ...line, source: line.service ?? label(line.pod, line.container) };
   };
-  return source(
-    withQuery(pathOf(kindOf(LOGS), metadata.namespace), { ...pods, ...query, tailLines: MAX_LINES, follow: true }),
-    parse,
-    true,
-  );
+  const path = pathOf(required(kindOf(LOGS)), metadata.namespace);
+  return {
+    ...source(withQuery(path, { ...pods, ...query, tailLines: MAX_LINES, follow: true }), parse),
+    isEndless: true,
+  };
 }
 
-function fromKubelets(pods, wanted, previous, name) {
-  const has = ({ state, lastState }) => lastState?.terminated || (!previous && !state?.waiting);
-  const of = ({ metadata }, { name: container, restartCount }) => {
+/**
+ * Returns a source for each container that has a log.
+ * @param {Pod[]} pods
+ * @param {{container: string, previous: boolean}} filter An empty `container` selects all.
+ * @param {SourceLabel} label
+ * @returns {LogSource[]}
+ */
+function fromKubelets(pods, { container: wanted, previous }, label) {
+  /** @param {ContainerStatus} status */
+  const hasLog = ({ state, lastState }) => lastState?.terminated || (!previous && !state?.waiting);
+  /** @type {(pod: Pod, status: ContainerStatus) => LogSource & {restartCount: number}} */
+  const sourceOf = ({ metadata }, { name: container, restartCount }) => {
     const query = { container, previous, follow: !previous, timestamps: true, tailLines: MAX_LINES };
+    /** @param {string} line */
     const parse = (line) => ({
       time: line.split(" ", 1)[0],
       text: line.slice(line.indexOf(" ") + 1),
-      source: name(metadata.name, container),
+      source: label(metadata.name, container),
     });
-    return {
-      ...source(withQuery(`${pathOf(kindOf("pods"), metadata.namespace, metadata.name)}/log`, query), parse),
-      restartCount,
-    };
+    const path = `${pathOf(required(kindOf("pods")), metadata.namespace, metadata.name)}/log`;
+    // `restartCount` changes the key of `useLines`, so that the log of a restarted container is opened.
+    return { ...source(withQuery(path, query), parse), restartCount };
   };
   return pods.flatMap((pod) =>
     statuses(pod)
-      .filter((it) => has(it) && (!wanted || it.name === wanted))
-      .map((it) => of(pod, it)),
+      .filter((status) => hasLog(status) && (!wanted || status.name === wanted))
+      .map((status) => sourceOf(pod, status)),
   );
 }
 
-export function Logs(properties) {
-  const { kind, pods } = properties;
-  const [[query, setQuery], [container, setContainer], [previous, setPrevious], [raw, setRaw]] = [
-    "search",
-    "container",
-    "previous",
-    "raw",
-  ].map((name) => useParameter(name));
+/** @param {ObjectTabProps} props */
+export function Logs(props) {
+  const { kind, pods } = props;
+  const [query, setQuery] = useParameter("search");
+  const [container, setContainer] = useParameter("container");
+  const [previous, setPrevious] = useParameter("previous");
+  const [raw, setRaw] = useParameter("raw");
   const containers = [
     ...new Set(
       pods.flatMap(({ spec }) => [...(spec.initContainers ?? []), ...spec.containers].map(({ name }) => name)),
     ),
   ];
-  // The end of a pod's name is what tells it from its siblings.
-  const short = (pod) => pod.replace(`${properties.object.metadata.name}-`, "");
-  const name = (pod, own) => [kind.id !== "pods" && short(pod), containers.length > 1 && own].filter(Boolean).join("/");
+  /** @type {SourceLabel} */
+  const label = (pod, containerName) => {
+    // The workload's name is left out, since all its pods begin with it.
+    const suffix = pod.replace(`${props.object.metadata.name}-`, "");
+    return [kind.id !== "pods" && suffix, containers.length > 1 && containerName].filter(Boolean).join("/");
+  };
   const all =
     kindOf(LOGS) && !previous
-      ? [fromTelemetry(properties, { container, contains: query }, name)]
-      : fromKubelets(pods, container, Boolean(previous), name);
+      ? [fromTelemetry(props, { container, contains: query }, label)]
+      : fromKubelets(pods, { container, previous: Boolean(previous) }, label);
   const sources = all.slice(0, MAX_STREAMS);
   const found = useLines(sources, JSON.stringify([sources, containers]));
+  /** @type {(label: string, value: string, set: (value: string) => void) => ComponentChildren} */
   const toggle = (label, value, set) => (
     <label class="check">
       <input type="checkbox" checked={Boolean(value)} onChange={() => set(value ? "" : "1")} />

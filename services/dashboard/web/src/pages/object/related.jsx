@@ -1,4 +1,5 @@
-// The children of an object. No API lists them, so the likely kinds are searched.
+// Tables of the objects that belong to another object, such as the ReplicaSets of a Deployment. Kubernetes has no API
+// that lists what an object owns, so this file lists the likely kinds and filters them by owner reference.
 
 import { useState } from "preact/hooks";
 import { kindOf, useRights } from "../../api/cluster.js";
@@ -7,7 +8,12 @@ import { title } from "../../model/format.js";
 import { Card, Empty, Loaded } from "../../parts/basics.jsx";
 import { columnsOf, ResourceTable } from "../../parts/resource-table.jsx";
 
-/** Pods are missing here, because selectors find them. */
+/** @import { Kind, KubeObject, ListResult, Row } from "../../types.d.ts" */
+
+/**
+ * The kinds to search, by the ID of the owner's kind. Pods are left out, since they are found by the owner's selector.
+ * @type {Record<string, string[]>}
+ */
 const CHILDREN = {
   "deployments.apps": ["replicasets.apps"],
   "statefulsets.apps": ["persistentvolumeclaims"],
@@ -15,7 +21,8 @@ const CHILDREN = {
   services: ["endpointslices.discovery.k8s.io"],
   pods: ["persistentvolumeclaims"],
 };
-const OF_CUSTOM_KINDS = [
+/** The kinds to search if the owner is a custom resource. */
+const CHILDREN_OF_CUSTOM_KINDS = [
   "deployments.apps",
   "statefulsets.apps",
   "daemonsets.apps",
@@ -27,11 +34,20 @@ const OF_CUSTOM_KINDS = [
   "persistentvolumeclaims",
 ];
 
-/** Without `empty`, there is no card unless there are rows. */
+/**
+ * A card with the objects of a list that `keep` accepts. If there are none, it shows `empty`, or without that nothing.
+ * @param {object} props
+ * @param {string} props.id
+ * @param {ListResult} props.list
+ * @param {(object: Row["object"]) => boolean} [props.keep]
+ * @param {boolean} [props.hasNamespace]
+ * @param {string} [props.empty]
+ */
 export function Rows({ id, list, keep = () => true, hasNamespace, empty }) {
   const [sort, setSort] = useState("");
-  const [kind, rows] = [kindOf(id), list.rows?.filter(({ object }) => keep(object))];
-  if (list.off || (!rows?.length && !empty)) return null;
+  const kind = kindOf(id);
+  const rows = list.rows?.filter(({ object }) => keep(object)) ?? [];
+  if (!kind || list.off || (!rows.length && !empty)) return null;
   return (
     <Card title={title(kind)}>
       <Loaded of={list}>
@@ -53,11 +69,16 @@ export function Rows({ id, list, keep = () => true, hasNamespace, empty }) {
   );
 }
 
+/**
+ * Watches the objects of a kind, and shows them as `Rows`.
+ * @param {{id: string, namespace?: string, fieldSelector?: string, keep?: (object: Row["object"]) => boolean}} props
+ */
 export function Children({ id, namespace, fieldSelector, ...rest }) {
   const list = useAllowedList(useRights(namespace), id, { namespace, fieldSelector, table: "Metadata" });
   return <Rows id={id} list={list} hasNamespace={!namespace} {...rest} />;
 }
 
+/** @param {{kind: Kind, object: KubeObject}} props */
 export function Related({
   kind,
   object: {
@@ -68,10 +89,11 @@ export function Related({
   if (kind.id === "nodes") return <Children id="pods" fieldSelector={`spec.nodeName=${name}`} />;
   const isCustom = kind.namespaced && kind.group.includes(".") && !kind.group.endsWith(".k8s.io");
   const claims =
-    kind.id === "pods" ? (spec.volumes ?? []).map((volume) => volume.persistentVolumeClaim?.claimName) : [];
+    kind.id === "pods" ? (spec?.volumes ?? []).map((volume) => volume.persistentVolumeClaim?.claimName) : [];
+  /** @param {Row["object"]} object */
   const keep = ({ metadata }) =>
     metadata.ownerReferences?.some((owner) => owner.uid === uid) || claims.includes(metadata.name);
-  return (isCustom ? OF_CUSTOM_KINDS : (CHILDREN[kind.id] ?? [])).map((id) => (
+  return (isCustom ? CHILDREN_OF_CUSTOM_KINDS : (CHILDREN[kind.id] ?? [])).map((id) => (
     <Children id={id} namespace={namespace} keep={keep} />
   ));
 }

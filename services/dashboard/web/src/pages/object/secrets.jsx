@@ -1,4 +1,5 @@
-// What is not shown until the user asks, since somebody may be looking over their shoulder.
+// The data of Secrets and ConfigMaps. Secret values are hidden until the user asks for them, since somebody else may
+// see the screen.
 
 import { Eye, EyeOff } from "lucide";
 import { useState } from "preact/hooks";
@@ -6,6 +7,13 @@ import { decode, toBytes } from "../../api/machines.js";
 import { bytes } from "../../model/format.js";
 import { Button, Card, Empty, Icon } from "../../parts/basics.jsx";
 
+/** @import { ComponentChildren } from "preact" */
+/** @import { KubeObject } from "../../types.d.ts" */
+
+/**
+ * Renders its children only after the user has clicked a button. `why` says what is secret about them.
+ * @param {{why: string, children: ComponentChildren}} props
+ */
 export function Concealed({ why, children }) {
   const [isShown, show] = useState(false);
   if (isShown) return children;
@@ -22,6 +30,7 @@ export function Concealed({ why, children }) {
   );
 }
 
+/** @param {{name: string, value: string, isSecret: boolean}} props */
 function Entry({ name, value, isSecret }) {
   const [isShown, show] = useState(!isSecret);
   return (
@@ -45,6 +54,7 @@ function Entry({ name, value, isSecret }) {
   );
 }
 
+/** @param {{object: KubeObject, isSecret: boolean}} props */
 export function Data({ object: { data = {}, binaryData = {} }, isSecret }) {
   const binary = Object.entries(binaryData).map(([name, value]) => [
     name,
