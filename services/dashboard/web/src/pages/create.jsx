@@ -1,3 +1,5 @@
+// The page on which a user creates objects from YAML. `id` selects the kind with which the text begins.
+
 import { kindOf, useNamespace } from "../api/cluster.js";
 import { title } from "../model/format.js";
 import { Heading } from "../parts/basics.jsx";
@@ -5,8 +7,10 @@ import { NewObjects } from "../parts/on-demand.js";
 import { listUrl } from "../router.js";
 import { UnknownKind } from "./list.jsx";
 
+/** @param {{id: string}} props */
 export function Create({ id }) {
-  const [kind, [namespace]] = [kindOf(id), useNamespace()];
+  const kind = kindOf(id);
+  const [namespace] = useNamespace();
   if (!kind) return <UnknownKind id={id} />;
   return (
     <>

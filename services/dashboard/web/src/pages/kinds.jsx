@@ -1,17 +1,20 @@
-// Every kind that the user may list, custom ones too.
+// The page "All kinds": every kind that the user may list, including custom resources, by API group.
 
 import { cluster, useNamespace, useRights } from "../api/cluster.js";
 import { title } from "../model/format.js";
 import { Card, Empty, Heading, SearchField } from "../parts/basics.jsx";
 import { listUrl, useParameter } from "../router.js";
 
+/** @import { Kind } from "../types.d.ts" */
+
 export function Kinds() {
   const [query, setQuery] = useParameter("search");
   const can = useRights(useNamespace()[0]);
-  const isWanted = (kind) =>
+  /** @param {Kind} kind */
+  const matchesQuery = (kind) =>
     [kind.id, title(kind), ...kind.shortNames].join(" ").toLowerCase().includes(query.toLowerCase());
   const kinds = [...cluster.get().kinds.values()].filter(
-    (kind) => kind.verbs.includes("list") && can("list", kind.id) && isWanted(kind),
+    (kind) => kind.verbs.includes("list") && can("list", kind.id) && matchesQuery(kind),
   );
   const groups = [...Map.groupBy(kinds, ({ group }) => group)].sort(([a], [b]) => a.localeCompare(b));
   return (

@@ -1,4 +1,4 @@
-// The objects of any kind.
+// The page that lists the objects of any kind, with a search and a filter by status.
 
 import { Plus } from "lucide";
 import { useMemo } from "preact/hooks";
@@ -9,6 +9,9 @@ import { Card, Empty, Heading, Icon, Loaded, SearchField, Select } from "../part
 import { columnsOf, ResourceTable, search } from "../parts/resource-table.jsx";
 import { useParameter } from "../router.js";
 
+/** @import { Kind } from "../types.d.ts" */
+
+/** @param {{id: string}} props */
 export const UnknownKind = ({ id }) => (
   <>
     <Heading title={id} />
@@ -16,28 +19,32 @@ export const UnknownKind = ({ id }) => (
   </>
 );
 
-function Objects({ kind }) {
+/** @param {{kind: Kind}} props */
+function ObjectList({ kind }) {
   const [chosen] = useNamespace();
   const namespace = kind.namespaced ? chosen : "";
-  const [[query, setQuery], [sort, setSort], [status, setStatus], [wide, setWide]] = [
-    "search",
-    "sort",
-    "status",
-    "wide",
-  ].map((name) => useParameter(name));
+  const can = useRights(namespace);
+  const [query, setQuery] = useParameter("search");
+  const [sort, setSort] = useParameter("sort");
+  const [status, setStatus] = useParameter("status");
+  const [wide, setWide] = useParameter("wide");
   const list = useList(kind.id, { namespace, table: "Metadata" });
-  const columns = columnsOf(list.columns, { kind, isWide: wide, hasNamespace: kind.namespaced && !namespace });
-  const state = columns.find(({ extra }) => extra);
-  const states = useMemo(
-    () => state && [...new Set([status, ...(list.rows ?? []).map(state.value)])].filter(Boolean).sort(),
-    [list.rows],
+  const columns = columnsOf(list.columns, { kind, isWide: Boolean(wide), hasNamespace: kind.namespaced && !namespace });
+  const statusColumn = columns.find(({ isStatus }) => isStatus);
+  // biome-ignore lint/correctness/useExhaustiveDependencies: the column changes only with the rows.
+  const statuses = useMemo(
+    () => statusColumn && [...new Set([status, ...(list.rows ?? []).map(statusColumn.value)])].filter(Boolean).sort(),
+    [list.rows, status],
   );
+  // biome-ignore lint/correctness/useExhaustiveDependencies: as above.
   const rows = useMemo(
-    () => search(list.rows ?? [], query).filter((row) => !status || !state || state.value(row) === status),
+    () =>
+      search(list.rows ?? [], query).filter((row) => !status || !statusColumn || statusColumn.value(row) === status),
     [list.rows, query, status],
   );
-  const total =
-    list.rows && [...new Set([rows.length, list.rows.length])].map((it) => it.toLocaleString("en")).join(" of ");
+  // "12 of 340" while a filter hides rows, and otherwise "340".
+  const counts = list.rows && [...new Set([rows.length, list.rows.length])];
+  const total = counts?.map((count) => count.toLocaleString("en")).join(" of ");
   const name = title(kind);
   return (
     <>
@@ -53,7 +60,7 @@ function Objects({ kind }) {
           )
         }
       >
-        {useRights(namespace)("create", kind.id) && kind.verbs.includes("create") && kind.name !== "Event" && (
+        {can("create", kind.id) && kind.verbs.includes("create") && kind.name !== "Event" && (
           <a class="button primary" href={`/create/${kind.id}`}>
             <Icon of={Plus} />
             Create
@@ -63,15 +70,15 @@ function Objects({ kind }) {
       <Card>
         <div class="toolbar">
           <SearchField label="Search names, columns and labels" value={query} onChange={setQuery} />
-          {states && (
+          {statusColumn && statuses && (
             <Select
-              label={state.name}
+              label={statusColumn.name}
               value={status}
-              options={[["", `Any ${state.name.toLowerCase()}`], ...states]}
+              options={[["", `Any ${statusColumn.name.toLowerCase()}`], ...statuses]}
               onChange={setStatus}
             />
           )}
-          {list.columns?.some(({ priority }) => priority > 0) && (
+          {list.columns?.some(({ priority = 0 }) => priority > 0) && (
             <label class="check">
               <input type="checkbox" checked={Boolean(wide)} onChange={() => setWide(wide ? "" : "1")} />
               All columns
@@ -102,4 +109,8 @@ function Objects({ kind }) {
   );
 }
 
-export const List = ({ id }) => (kindOf(id) ? <Objects key={id} kind={kindOf(id)} /> : <UnknownKind id={id} />);
+/** @param {{id: string}} props */
+export function List({ id }) {
+  const kind = kindOf(id);
+  return kind ? <ObjectList key={id} kind={kind} /> : <UnknownKind id={id} />;
+}

@@ -1,4 +1,5 @@
-// All machines, and what belongs to the control plane as a whole.
+// The page "Machines": the health of all machines, their power state, and the members and backups of the store
+// (Corten's etcd). The overview page reuses the table of machines.
 
 import { useState } from "preact/hooks";
 import { kindOf, useRights } from "../api/cluster.js";
@@ -6,6 +7,7 @@ import { call, useCall, useMachines, useRole } from "../api/machines.js";
 import { useAllowedList } from "../api/watch.js";
 import { bytes, quantity } from "../model/format.js";
 import { machineHealth } from "../model/health.js";
+import { required } from "../model/required.js";
 import {
   Age,
   Heading,
@@ -21,19 +23,33 @@ import {
 import { useParameter } from "../router.js";
 import { useLoad } from "../state.js";
 
-/** So many machines are asked for their health, those first whose Nodes are not well. The others go by their Nodes. */
+/** @import { ComponentChildren } from "preact" */
+/** @import { Calls, FleetMachine } from "../api/machine-api.d.ts" */
+/** @import { FleetResponse, UpgradeState, UpgradeStatusResponse } from "../api/machine-api.d.ts" */
+/** @import { Falsy, Health, ListResult, Metadata, Node, Result } from "../types.d.ts" */
+
+/**
+ * A machine, joined with its Node. Only a user with a role in the machine API sees the `address`.
+ * @typedef {Health & {name: string, address?: string, node?: Node, used?: Record<string, string>}} MachineInfo
+ */
+/** @typedef {MachineInfo & {upgrade?: UpgradeStatusResponse}} MachineRow */
+
+/** Only this many machines are polled, those with unhealthy Nodes first. The others show the health of their Nodes. */
 const MAX_POLLED_MACHINES = 30;
 const POLL_INTERVAL_MS = 5000;
 
+/** @type {Partial<Record<UpgradeState, Health>>} */
 const UPGRADES = {
-  UPGRADE_STATE_REBOOTING: ["warn", "Rebooting"],
-  UPGRADE_STATE_TRIAL: ["warn", "On trial"],
-  UPGRADE_STATE_PASSED: ["good", "Upgraded"],
-  UPGRADE_STATE_ROLLED_BACK: ["bad", "Rolled back"],
+  UPGRADE_STATE_REBOOTING: { tone: "warn", word: "Rebooting" },
+  UPGRADE_STATE_TRIAL: { tone: "warn", word: "On trial" },
+  UPGRADE_STATE_PASSED: { tone: "good", word: "Upgraded" },
+  UPGRADE_STATE_ROLLED_BACK: { tone: "bad", word: "Rolled back" },
 };
 
+/** @param {{status?: UpgradeStatusResponse}} props */
 export function Upgrade({ status }) {
-  const [tone, word] = UPGRADES[status?.state] ?? [];
+  if (!status) return null;
+  const { tone, word } = UPGRADES[status.state] ?? {};
   return word ? (
     <>
       <Status tone={tone}>{word}</Status> <Prose>{status.message}</Prose>
@@ -47,72 +63,101 @@ export const NeedsRole = () => (
   </Forbidden>
 );
 
-/** Makes a call on each of these machines. One that is slow holds up no other's answer. */
-function useEach(machines, name) {
-  const [answers, setAnswers] = useState({});
-  const [waiting] = useState(new Set());
-  const ask = async () => {
-    for (const { address } of machines.filter(({ address }) => !waiting.has(address))) {
-      waiting.add(address);
+/**
+ * Polls a call on each of these machines independently, so that a slow machine does not delay the others. Returns a
+ * function that looks up a machine's latest result.
+ * @template {keyof Calls} Name
+ * @param {string[]} addresses
+ * @param {Name} name
+ * @returns {(machine: MachineInfo) => Result<Calls[Name]["response"]>}
+ */
+function useCallOnEach(addresses, name) {
+  const [results, setResults] = useState(/** @type {Record<string, Result<Calls[Name]["response"]>>} */ ({}));
+  const [inFlight] = useState(new Set());
+  const poll = async () => {
+    for (const address of addresses.filter((address) => !inFlight.has(address))) {
+      inFlight.add(address);
       call(address, name)
         .then(
           (data) => ({ data }),
           (error) => ({ error }),
         )
-        .then((answer) => setAnswers((old) => ({ ...old, [address]: { data: old[address]?.data, ...answer } })))
-        .finally(() => waiting.delete(address));
+        .then((result) => setResults((old) => ({ ...old, [address]: { data: old[address]?.data, ...result } })))
+        .finally(() => inFlight.delete(address));
     }
   };
-  useLoad(machines.length > 0 && ask, machines.map(({ address }) => address).join(), POLL_INTERVAL_MS);
-  return ({ address }) => answers[address] ?? {};
+  useLoad(addresses.length > 0 && poll, addresses.join(), POLL_INTERVAL_MS);
+  return ({ address = "" }) => results[address] ?? {};
 }
 
-/** Made once: `localeCompare` with options is many times slower, and each redraw sorts all machines. */
+/** `localeCompare` with options is many times slower than a collator, and each redraw sorts all machines. */
 const NAMES = new Intl.Collator("en", { numeric: true });
+/** @param {Health} health */
 const rank = ({ tone }) => (tone === "bad" ? 0 : tone === "warn" ? 1 : 2);
+/** @type {<T extends Health & {name: string}>(machines: T[]) => T[]} */
 const worstFirst = (machines) => machines.toSorted((a, b) => rank(a) - rank(b) || NAMES.compare(a.name, b.name));
+/** @type {<T extends {metadata: Metadata}>(objects?: T[]) => Map<string, T>} */
+const byName = (objects = []) => new Map(objects.map((object) => [object.metadata.name, object]));
 
-/** Joins the machines with their Nodes; a user may see either or both. It is off without `isWanted`. */
-export function useFleet(isWanted, query = "") {
+/**
+ * Returns the machines whose name or address contains `query`, joined with their Nodes. A user may be allowed to see
+ * the machines, the Nodes or both.
+ * @param {{isEnabled: boolean, query?: string}} options
+ * @returns {Result<MachineRow[]> & {nodes: ListResult<Node>}}
+ */
+export function useFleet({ isEnabled, query = "" }) {
   const can = useRights("");
-  const roster = useMachines();
-  const nodes = useAllowedList(can, isWanted ? "nodes" : "");
-  const usage = useAllowedList(can, isWanted ? "nodes.metrics.k8s.io" : "");
-  const source = roster.off ? nodes : roster;
-  const byName = (objects = []) => new Map(objects.map((object) => [object.metadata.name, object]));
-  const [nodeOf, usageOf] = [byName(nodes.data), byName(usage.data)];
-  const known = (isWanted && (roster.off ? [...nodeOf.keys()].map((name) => ({ name })) : roster.data)) || [];
-  const all = known
+  const machines = useMachines();
+  const nodes = useAllowedList(can, isEnabled && "nodes");
+  const usage = useAllowedList(can, isEnabled && "nodes.metrics.k8s.io");
+  const source = machines.off ? nodes : machines;
+  const nodeOf = byName(nodes.data);
+  const usageOf = byName(usage.data);
+  /** @type {{name: string, address?: string}[]} */
+  const known = machines.off ? [...nodeOf.keys()].map((name) => ({ name })) : (machines.data ?? []);
+  /** @type {MachineInfo[]} */
+  const all = (isEnabled ? known : [])
     .filter(({ name, address = "" }) => `${name} ${address}`.includes(query))
     .map((machine) => ({ ...machine, node: nodeOf.get(machine.name), used: usageOf.get(machine.name)?.usage }))
     .map((machine) => ({ ...machine, ...machineHealth({}, machine.node) }));
-  const asked = worstFirst(all)
+  // Sorted by name, so that a change in a machine's health does not restart the polling.
+  const polled = worstFirst(all)
     .filter(({ address }) => address)
     .slice(0, MAX_POLLED_MACHINES)
-    .sort((a, b) => a.name.localeCompare(b.name));
-  const [health, upgrade] = [useEach(asked, "Health"), useEach(asked, "UpgradeStatus")];
+    .sort((a, b) => a.name.localeCompare(b.name))
+    .map(({ address }) => required(address));
+  const healthOf = useCallOnEach(polled, "Health");
+  const upgradeOf = useCallOnEach(polled, "UpgradeStatus");
   const rows = all.map((machine) => ({
     ...machine,
     cause: "",
-    ...machineHealth(health(machine), machine.node),
-    upgrade: upgrade(machine).data,
+    ...machineHealth(healthOf(machine), machine.node),
+    upgrade: upgradeOf(machine).data,
   }));
   return {
-    off: source.off || !isWanted,
+    off: source.off || !isEnabled,
     error: source.error,
-    data: isWanted && source.data ? worstFirst(rows) : undefined,
+    data: isEnabled && source.data ? worstFirst(rows) : undefined,
     nodes,
   };
 }
 
+/** @param {MachineRow} machine */
+function roleOf({ upgrade, node }) {
+  if (!upgrade && !node) return undefined;
+  const labels = node?.metadata.labels ?? {};
+  return (upgrade?.isControlPlane ?? "node-role.kubernetes.io/control-plane" in labels) ? "Control plane" : "Worker";
+}
+
+/** @param {{title: string, fleet: Result<MachineRow[]>, limit: number, aside?: ComponentChildren}} props */
 export function MachineTable({ title, fleet, limit, aside }) {
-  const has = (pick) => fleet.data?.some(pick);
-  const share = (resource) =>
+  /** @param {(machine: MachineRow) => unknown} predicate */
+  const has = (predicate) => fleet.data?.some(predicate);
+  /** @type {(resource: string) => ((machine: MachineRow) => ComponentChildren) | Falsy} */
+  const usageColumn = (resource) =>
     has(({ used }) => used) &&
     (({ used, node }) =>
       used && node && <Meter value={quantity(used[resource])} total={quantity(node.status.capacity?.[resource])} />);
-  const isControlPlane = ({ upgrade, node }) =>
-    upgrade?.isControlPlane ?? (node && "node-role.kubernetes.io/control-plane" in (node.metadata.labels ?? {}));
   return (
     <TableCard
       title={title}
@@ -128,20 +173,25 @@ export function MachineTable({ title, fleet, limit, aside }) {
             <Status tone={tone}>{word}</Status> {cause && <Prose>{cause}</Prose>}
           </>
         ),
-        Role: (machine) => ({ true: "Control plane", false: "Worker" })[isControlPlane(machine)],
+        Role: roleOf,
         Address: has(({ address }) => address) && (({ address }) => address),
-        Processors: share("cpu"),
-        Memory: share("memory"),
+        Processors: usageColumn("cpu"),
+        Memory: usageColumn("memory"),
         Version: ({ upgrade, node }) => upgrade?.version ?? node?.status.nodeInfo?.osImage,
-        Upgrade: has(({ upgrade }) => upgrade?.state in UPGRADES) && (({ upgrade }) => <Upgrade status={upgrade} />),
+        Upgrade:
+          has(({ upgrade }) => upgrade && upgrade.state in UPGRADES) && (({ upgrade }) => <Upgrade status={upgrade} />),
       }}
     />
   );
 }
 
-/** The Machine objects, which also know the servers that are off. Those with problems come first. */
+/**
+ * Lists the Machine objects, those with problems first. Unlike Nodes, they include the servers that are powered off.
+ * @param {{query: string, limit: number}} props
+ */
 function Power({ query, limit }) {
   const kind = kindOf("machines.metal.corten.dev");
+  /** @type {(response: FleetResponse) => (FleetMachine & Health)[]} */
   const pick = ({ machines }) =>
     machines
       .filter(({ name, bmc }) => `${name} ${bmc}`.includes(query))
@@ -150,10 +200,10 @@ function Power({ query, limit }) {
     <TableCard
       title="Power and repair"
       of={useCall(Boolean(kind) && "", "Fleet", 2 * POLL_INTERVAL_MS)}
-      pick={(answer) => worstFirst(pick(answer)).slice(0, limit)}
+      pick={(response) => worstFirst(pick(response)).slice(0, limit)}
       empty="No machine matches."
       columns={{
-        Machine: ({ name }) => <ObjectLink apiVersion={kind.apiVersion} kind={kind.name} name={name} />,
+        Machine: ({ name }) => <ObjectLink apiVersion={kind?.apiVersion} kind={kind?.name} name={name} />,
         Phase: ({ phase }) => phase && <Status>{phase}</Status>,
         Power: ({ power }) => power,
         Pool: ({ pool }) => pool,
@@ -165,11 +215,9 @@ function Power({ query, limit }) {
   );
 }
 
-function Store() {
-  const [members, { data: status }] = [
-    useCall("", "StoreMembers", POLL_INTERVAL_MS),
-    useCall("", "StoreStatus", POLL_INTERVAL_MS),
-  ];
+function StoreMembers() {
+  const members = useCall("", "StoreMembers", POLL_INTERVAL_MS);
+  const status = useCall("", "StoreStatus", POLL_INTERVAL_MS).data;
   return (
     <>
       {status?.errors.map((error) => (
@@ -178,7 +226,7 @@ function Store() {
       <TableCard
         title="Members of the store"
         of={members}
-        pick={(answer) => answer.members.toSorted((a, b) => a.name.localeCompare(b.name))}
+        pick={(response) => response.members.toSorted((a, b) => a.name.localeCompare(b.name))}
         aside={
           status && (
             <span class="muted">
@@ -221,7 +269,7 @@ export function Machines() {
   const LIMIT = 100;
   const [query, setQuery] = useParameter("search");
   const hasRole = useRole("reader");
-  const fleet = useFleet(hasRole, query);
+  const fleet = useFleet({ isEnabled: hasRole, query });
   return (
     <>
       <Heading title="Machines">
@@ -236,7 +284,8 @@ export function Machines() {
             fleet={fleet}
             limit={LIMIT}
             aside={
-              fleet.data?.length > LIMIT && (
+              fleet.data &&
+              fleet.data.length > LIMIT && (
                 <span class="muted">
                   the first {LIMIT} of {fleet.data.length}
                 </span>
@@ -244,7 +293,7 @@ export function Machines() {
             }
           />
           <Power query={query} limit={LIMIT} />
-          <Store />
+          <StoreMembers />
           <Backups />
         </>
       )}

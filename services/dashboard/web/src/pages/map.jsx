@@ -1,49 +1,71 @@
-// A namespace from its Ingresses to its nodes.
+// The page "Map", which draws how traffic flows through a namespace: from Ingresses and routes through Services to
+// pods, and on to their volumes and nodes. `model/map.js` computes the boxes.
 
 import { Shield } from "lucide";
 import { useState } from "preact/hooks";
 import { kindOf, useNamespace, useRights } from "../api/cluster.js";
 import { useAllowedList } from "../api/watch.js";
 import { arrange, graph } from "../model/map.js";
+import { required } from "../model/required.js";
 import { Card, Empty, Heading, Icon, Loaded, ObjectLink, Prose, Forbidden, Table } from "../parts/basics.jsx";
 
-const ROUTES = [
-  "ingresses.networking.k8s.io",
-  "httproutes.gateway.networking.k8s.io",
-  "grpcroutes.gateway.networking.k8s.io",
-];
+/** @import { MapBox } from "../model/map.js" */
+/** @import { ComponentChildren } from "preact" */
+/** @import { Can, NetworkPolicy, Route } from "../types.d.ts" */
+
 const HEADINGS = ["Ingresses and routes", "Services", "Pods", "Volumes and nodes"];
 const WORDS = { good: "well", warn: "needs attention", bad: "failing", idle: "state unknown" };
-/** In pixels, and across in percent of the map. */
-const [ROW, HEIGHT, TOP] = [78, 62, 36];
-const [COLUMN, WIDTH] = [26.5, 20.5];
-const DOTS = 8;
+// Vertical sizes are in pixels.
+const ROW_PITCH = 78;
+const BOX_HEIGHT = 62;
+const TOP = 36;
+// Horizontal sizes are in percent of the map's width.
+const COLUMN_PITCH = 26.5;
+const BOX_WIDTH = 20.5;
+/** A workload's box has a coloured dot for each pod, up to this number. */
+const MAX_DOTS = 8;
 const MAX_BOXES = 400;
 
-/** Returns the IDs of a box and of all before and behind it. */
+/**
+ * Returns the IDs of a box and of all boxes that lead to it or that it leads to, directly or not.
+ * @param {MapBox[]} boxes
+ * @param {string} id
+ */
 function pathThrough(boxes, id) {
-  const [down, up] = [new Set([id]), new Set([id])];
-  const ordered = boxes.toSorted((a, b) => a.column - b.column);
-  ordered.forEach((box) => down.has(box.id) && box.to.forEach((next) => down.add(next)));
-  ordered.reverse().forEach((box) => [...box.to].some((next) => up.has(next)) && up.add(box.id));
-  return new Set([...down, ...up]);
+  const downstream = new Set([id]);
+  const upstream = new Set([id]);
+  const leftToRight = boxes.toSorted((a, b) => a.column - b.column);
+  for (const box of leftToRight) {
+    if (!downstream.has(box.id)) continue;
+    for (const next of box.to) downstream.add(next);
+  }
+  for (const box of leftToRight.toReversed()) {
+    if ([...box.to].some((next) => upstream.has(next))) upstream.add(box.id);
+  }
+  return new Set([...downstream, ...upstream]);
 }
 
-function Box({ box, namespace, isDim, onPoint }) {
+/** @param {{box: MapBox, namespace: string, isDim?: boolean, onHover: (id?: string) => void}} props */
+function Box({ box, namespace, isDim, onHover }) {
   const { id, column, row, apiVersion, kind, name, note, tone, pods, to } = box;
-  const place = { left: `${column * COLUMN}%`, top: `${TOP + row * ROW}px`, width: `${WIDTH}%`, height: `${HEIGHT}px` };
-  const point = {
-    onMouseEnter: () => onPoint(id),
-    onMouseLeave: () => onPoint(),
-    onFocusIn: () => onPoint(id),
-    onFocusOut: () => onPoint(),
+  const place = {
+    left: `${column * COLUMN_PITCH}%`,
+    top: `${TOP + row * ROW_PITCH}px`,
+    width: `${BOX_WIDTH}%`,
+    height: `${BOX_HEIGHT}px`,
+  };
+  const hoverHandlers = {
+    onMouseEnter: () => onHover(id),
+    onMouseLeave: () => onHover(),
+    onFocusIn: () => onHover(id),
+    onFocusOut: () => onHover(),
   };
   return (
     <li
       class={`box ${tone} ${isDim ? "dim" : ""}`}
       style={place}
       title={pods?.find(({ cause }) => cause)?.cause}
-      {...point}
+      {...hoverHandlers}
     >
       <b>{box.isMissing ? name : <ObjectLink {...{ apiVersion, kind, namespace, name }} />}</b>
       <span class="muted">
@@ -53,9 +75,9 @@ function Box({ box, namespace, isDim, onPoint }) {
         {(box.ingress || box.egress) && <Icon of={Shield} />}
         {(pods ?? [box])
           .toSorted((a, b) => a.tone.localeCompare(b.tone))
-          .slice(0, DOTS)
-          .map((it) => (
-            <span class={`dot ${it.tone}`} />
+          .slice(0, MAX_DOTS)
+          .map((pod) => (
+            <span class={`dot ${pod.tone}`} />
           ))}
       </span>
       <span class="hidden">
@@ -66,31 +88,43 @@ function Box({ box, namespace, isDim, onPoint }) {
   );
 }
 
+/**
+ * Draws the boxes and the lines between them. Hovering over a box highlights the paths through it.
+ * @param {{boxes: MapBox[], namespace: string}} props
+ */
 function Drawing({ boxes, namespace }) {
-  const [pointed, point] = useState();
-  const lit = pointed && pathThrough(boxes, pointed);
+  const [hovered, setHovered] = useState(/** @type {string | undefined} */ (undefined));
+  const highlighted = hovered ? pathThrough(boxes, hovered) : undefined;
   const byId = new Map(boxes.map((box) => [box.id, box]));
-  const height = TOP + Math.max(...boxes.map(({ row }) => row)) * ROW + HEIGHT;
+  const height = TOP + Math.max(...boxes.map(({ row }) => row)) * ROW_PITCH + BOX_HEIGHT;
+  /** @type {(from: MapBox, to: MapBox) => ComponentChildren} */
   const line = (from, to) => {
-    const [x1, x2] = [from.column * COLUMN + WIDTH, to.column * COLUMN];
-    const [y1, y2] = [from, to].map(({ row }) => TOP + row * ROW + HEIGHT / 2);
-    const state = lit ? (lit.has(from.id) && lit.has(to.id) ? "lit" : "dim") : to.tone === "bad" ? "broken" : "";
+    const [x1, x2] = [from.column * COLUMN_PITCH + BOX_WIDTH, to.column * COLUMN_PITCH];
+    const [y1, y2] = [from, to].map(({ row }) => TOP + row * ROW_PITCH + BOX_HEIGHT / 2);
+    let state = to.tone === "bad" ? "broken" : "";
+    if (highlighted) state = highlighted.has(from.id) && highlighted.has(to.id) ? "lit" : "dim";
     return <path class={state} d={`M${x1} ${y1}C${(x1 + x2) / 2} ${y1} ${(x1 + x2) / 2} ${y2} ${x2} ${y2}`} />;
   };
   return (
     <div class="scroll" tabIndex={0} role="group" aria-label="Map">
       <div class="map" style={{ height: `${height}px` }}>
         <svg viewBox={`0 0 100 ${height}`} preserveAspectRatio="none" aria-hidden="true">
-          {boxes.flatMap((box) => [...box.to].map((id) => line(box, byId.get(id))))}
+          {boxes.flatMap((box) => [...box.to].map((id) => line(box, required(byId.get(id)))))}
         </svg>
         {HEADINGS.map((heading, column) => [
-          <h2 style={{ left: `${column * COLUMN}%` }}>{heading}</h2>,
+          <h2 style={{ left: `${column * COLUMN_PITCH}%` }}>{heading}</h2>,
           <ul>
             {boxes
               .filter((box) => box.column === column)
               .sort((a, b) => a.row - b.row)
               .map((box) => (
-                <Box key={box.id} box={box} namespace={namespace} isDim={lit && !lit.has(box.id)} onPoint={point} />
+                <Box
+                  key={box.id}
+                  box={box}
+                  namespace={namespace}
+                  isDim={highlighted && !highlighted.has(box.id)}
+                  onHover={setHovered}
+                />
               ))}
           </ul>,
         ])}
@@ -99,7 +133,9 @@ function Drawing({ boxes, namespace }) {
   );
 }
 
+/** @param {{boxes: MapBox[], policies: NetworkPolicy[]}} props */
 function Policies({ boxes, policies }) {
+  /** @param {string[] | undefined} rules */
   const cell = (rules) =>
     !rules ? (
       <span class="muted">anybody: no policy applies</span>
@@ -128,19 +164,32 @@ function Policies({ boxes, policies }) {
   );
 }
 
+/**
+ * Watches the routes of one kind. The items of a list lack their `apiVersion` and `kind`, so those are added.
+ * @param {Can} can
+ * @param {"ingresses.networking.k8s.io" | `${"http" | "grpc"}routes.gateway.networking.k8s.io`} id
+ * @param {string} namespace
+ * @returns {Route[]}
+ */
+function useRoutes(can, id, namespace) {
+  const routes = useAllowedList(can, id, { namespace }).data ?? [];
+  const kind = kindOf(id);
+  return kind ? routes.map((route) => ({ ...route, apiVersion: kind.apiVersion, kind: kind.name })) : [];
+}
+
+/** @param {{namespace: string}} props */
 function Namespace({ namespace }) {
   const can = useRights(namespace);
-  const of = (id) => useAllowedList(can, id, { namespace });
-  const [pods, services, claims, nodes, policies] = [
-    "pods",
-    "services",
-    "persistentvolumeclaims",
-    "nodes",
-    "networkpolicies.networking.k8s.io",
-  ].map(of);
-  const routes = ROUTES.flatMap((id) =>
-    (of(id).data ?? []).map((route) => ({ ...route, apiVersion: kindOf(id).apiVersion, kind: kindOf(id).name })),
-  );
+  const pods = useAllowedList(can, "pods", { namespace });
+  const services = useAllowedList(can, "services", { namespace });
+  const claims = useAllowedList(can, "persistentvolumeclaims", { namespace });
+  const nodes = useAllowedList(can, "nodes", { namespace });
+  const policies = useAllowedList(can, "networkpolicies.networking.k8s.io", { namespace });
+  const routes = [
+    ...useRoutes(can, "ingresses.networking.k8s.io", namespace),
+    ...useRoutes(can, "httproutes.gateway.networking.k8s.io", namespace),
+    ...useRoutes(can, "grpcroutes.gateway.networking.k8s.io", namespace),
+  ];
   if (pods.off) return can.isKnown && <Forbidden>You may not list the pods of {namespace}.</Forbidden>;
   return (
     <Loaded of={pods}>
@@ -169,7 +218,7 @@ function Namespace({ namespace }) {
   );
 }
 
-function Choice() {
+function NamespaceChoice() {
   const listed = useAllowedList(useRights(""), "namespaces", { table: "Metadata" }).data ?? [];
   return (
     <Card title="Choose a namespace">
@@ -189,7 +238,7 @@ export function NamespaceMap() {
   return (
     <>
       <Heading title="Map" above={namespace && `Namespace ${namespace}`} />
-      {namespace ? <Namespace namespace={namespace} /> : <Choice />}
+      {namespace ? <Namespace namespace={namespace} /> : <NamespaceChoice />}
     </>
   );
 }

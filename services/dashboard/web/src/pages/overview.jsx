@@ -1,4 +1,5 @@
-// Is everything well, and if not, what and why.
+// The start page. It says whether the cluster or the chosen namespace is healthy, and lists what is not, with the
+// causes: firing alerts, failing workloads, unhealthy machines and warning events.
 
 import { kindOf, useNamespace, useRights } from "../api/cluster.js";
 import { useCall, useRole } from "../api/machines.js";
@@ -26,31 +27,46 @@ import { Graphs, podsGraphs } from "../parts/graphs.jsx";
 import { ALL_NAMESPACES, listUrl } from "../router.js";
 import { MachineTable, useFleet } from "./machines.jsx";
 
-const WORKLOADS = ["deployments.apps", "statefulsets.apps", "daemonsets.apps", "jobs.batch"];
+/** @import { Alert } from "../api/machine-api.d.ts" */
+/** @import { Can, Health, Kind, KubeEvent, LoadError } from "../types.d.ts" */
+/** @import { Node, NodeMetrics, Note, Pod, Result, Workload } from "../types.d.ts" */
+
 const MAX_ROWS = 10;
-/** Objects of one kind. The pods of a large cluster would be a gigabyte. */
+/** The page gives up on a longer list. The pods of a large cluster would take a gigabyte of memory. */
 const MAX_OBJECTS = 10_000;
-/** In milliseconds. A younger pod that is not ready is most likely just starting. */
+/** A younger pod that is not ready is most likely just starting, and is not reported. */
 const STARTUP_GRACE_MS = 120_000;
 
-/** Returns one row for each failing workload, with the cause of one of its pods if there is any. */
-function failing(pods, workloads, warnings) {
+/** @typedef {{kind: Kind, object: Workload}} KindAndWorkload */
+/** @typedef {{apiVersion: string, kind: string, name: string}} Reference */
+
+/**
+ * Returns one row for each failing workload, with the problem of one of its pods if there is any.
+ * @param {Pod[]} pods
+ * @param {KindAndWorkload[]} workloads
+ * @param {KubeEvent[]} warnings
+ */
+function failingWorkloads(pods, workloads, warnings) {
+  /** @type {Map<string, Health & {namespace?: string, reference: Reference, pod?: string}>} */
   const rows = new Map();
   const events = Map.groupBy(newestFirst(warnings), ({ involvedObject }) => involvedObject?.uid);
+  /** @type {(namespace: string | undefined, reference: Reference, health: Health & {pod?: string}) => void} */
   const add = (namespace, reference, health) => {
     const key = [namespace, reference.kind, reference.name].join();
-    if (!rows.has(key) || (rows.get(key).tone !== "bad" && health.tone === "bad"))
+    const existing = rows.get(key);
+    if (!existing || (existing.tone !== "bad" && health.tone === "bad"))
       rows.set(key, { namespace, reference, ...health });
   };
   for (const pod of pods) {
     const { namespace, name, creationTimestamp } = pod.metadata;
     const health = podHealth(pod, events.get(pod.metadata.uid));
-    // A controller has replaced such a pod, or says itself that it has given up.
-    const isPast = pod.status.phase === "Failed" && workloadOf(pod).kind !== "Pod";
-    const isLate = health.tone === "warn" && Date.now() - Date.parse(creationTimestamp) > STARTUP_GRACE_MS;
-    if (!isPast && (health.tone === "bad" || isLate)) add(namespace, workloadOf(pod), { ...health, pod: name });
+    // A failed pod with a controller is history: the controller has replaced it, or reports the failure itself.
+    const isHistory = pod.status.phase === "Failed" && workloadOf(pod).kind !== "Pod";
+    const isSlowToStart = health.tone === "warn" && Date.now() - Date.parse(creationTimestamp) > STARTUP_GRACE_MS;
+    if (!isHistory && (health.tone === "bad" || isSlowToStart))
+      add(namespace, workloadOf(pod), { ...health, pod: name });
   }
-  for (const [kind, object] of workloads) {
+  for (const { kind, object } of workloads) {
     const health = workloadHealth(object, events.get(object.metadata.uid));
     if (health.tone === "bad")
       add(
@@ -62,15 +78,31 @@ function failing(pods, workloads, warnings) {
   return [...rows.values()].sort((a, b) => a.tone.localeCompare(b.tone));
 }
 
+/**
+ * Compares the used and the requested resources with what the nodes can allocate.
+ * @param {{nodes: Node[], pods: Pod[], usage?: NodeMetrics[]}} props
+ */
 function Capacity({ nodes, pods, usage }) {
   const bound = pods.filter(({ spec, status }) => spec.nodeName && status.phase !== "Failed");
+  /** @param {string} resource */
   const total = (resource) => sum(nodes, ({ status }) => quantity(status.allocatable?.[resource]));
-  const row = (name, value, resource, format, plain) => (
+  /**
+   * @param {string} name
+   * @param {number} value
+   * @param {string} resource
+   * @param {(value: number) => string} format
+   */
+  const row = (name, value, resource, format, { plain = false } = {}) => (
     <div>
       <span class="muted">{name}</span>
       <Meter value={value} total={total(resource)} text={format(value)} plain={plain} />
     </div>
   );
+  /**
+   * @param {string} title
+   * @param {string} name
+   * @param {(value: number) => string} format
+   */
   const resource = (title, name, format, unit = "") => (
     <Card
       title={title}
@@ -94,7 +126,7 @@ function Capacity({ nodes, pods, usage }) {
           sum(bound, (pod) => podRequest(pod, name)),
           name,
           format,
-          true,
+          { plain: true },
         )}
       </div>
     </Card>
@@ -106,16 +138,21 @@ function Capacity({ nodes, pods, usage }) {
       <Card title="Pods" aside={<span class="muted">room for {total("pods")}</span>}>
         <div class="capacity">
           {row("Ready", bound.filter((pod) => podHealth(pod).tone === "good").length, "pods", String)}
-          {row("Placed", bound.length, "pods", String, true)}
+          {row("Placed", bound.length, "pods", String, { plain: true })}
         </div>
       </Card>
     </div>
   );
 }
 
-/** `parts` has `[tone, text]` for each thing that was looked at. */
+/**
+ * The banner that sums up the page. `parts` has a note for each subject that was checked. Until all data has arrived,
+ * the banner gives no verdict, unless something is already known to be bad.
+ * @param {{parts: Note[], isComplete: boolean}} props
+ */
 function Verdict({ parts, isComplete }) {
-  const tone = isComplete || parts.some(([tone]) => tone === "bad") ? worst(parts.map(([tone]) => tone)) : "idle";
+  const worstTone = worst(parts.map(({ tone }) => tone));
+  const tone = isComplete || worstTone === "bad" ? worstTone : "idle";
   const headline = {
     good: "Everything is well",
     warn: "Something needs attention",
@@ -127,25 +164,36 @@ function Verdict({ parts, isComplete }) {
       <Icon of={TONE_ICONS[tone]} />
       <div>
         <h2>{headline}</h2>
-        <p>{parts.map(([, text]) => text).join(" · ")}</p>
+        <p>{parts.map(({ text }) => text).join(" · ")}</p>
       </div>
     </div>
   );
 }
 
-function summary(rows, noun, bad, well) {
-  const unwell = rows.filter(({ tone }) => ["warn", "bad"].includes(tone));
-  return unwell.length
-    ? [worst(unwell.map(({ tone }) => tone)), `${count(unwell.length, noun)} ${bad}`]
-    : ["good", well];
+/**
+ * Counts the unhealthy rows for the banner, as in "2 workloads failing".
+ * @param {Health[]} rows
+ * @param {{noun: string, ifUnhealthy: string, ifHealthy: string}} words
+ * @returns {Note}
+ */
+function summarize(rows, { noun, ifUnhealthy, ifHealthy }) {
+  const unhealthy = rows.filter(({ tone }) => tone === "warn" || tone === "bad");
+  if (!unhealthy.length) return { tone: "good", text: ifHealthy };
+  return { tone: worst(unhealthy.map(({ tone }) => tone)), text: `${count(unhealthy.length, noun)} ${ifUnhealthy}` };
 }
 
-/** Without rights in Kubernetes, the machine API has the alerts too. */
+/**
+ * Returns the firing alerts. A user who may not list them in Kubernetes gets them from the machine API.
+ * @param {Can} can
+ * @param {string} namespace
+ * @returns {Result<(Alert & Health)[]>}
+ */
 function useAlerts(can, namespace) {
   const listed = useAllowedList(can, ALERTS, { namespace });
-  const ofMachines = useCall(useRole("reader") && listed.off && !namespace && "", "ClusterAlerts");
+  const usesMachineApi = useRole("reader") && listed.off && !namespace;
+  const ofMachines = useCall(usesMachineApi ? "" : undefined, "ClusterAlerts");
   const result = listed.off ? { ...ofMachines, data: ofMachines.data?.alerts } : listed;
-  // A machine on which alerts are switched off refuses the question.
+  // The call fails permanently if alerts are switched off in the configuration.
   if (result.error && !result.error.isTransient) return { off: true };
   return {
     ...result,
@@ -153,40 +201,66 @@ function useAlerts(can, namespace) {
   };
 }
 
+/**
+ * @param {Can} can
+ * @param {"deployments.apps" | "statefulsets.apps" | "daemonsets.apps" | "jobs.batch"} id
+ * @param {{namespace: string, isEnabled: boolean}} options
+ * @returns {KindAndWorkload[]}
+ */
+function useWorkloads(can, id, { namespace, isEnabled }) {
+  const objects = useAllowedList(can, isEnabled && id, { namespace }).data ?? [];
+  const kind = kindOf(id);
+  return kind ? objects.map((object) => ({ kind, object })) : [];
+}
+
+/**
+ * `apiError` is set if the API server has not answered yet. The page then shows what the machine API knows.
+ * @param {{apiError?: LoadError | false}} props
+ */
 export function Overview({ apiError }) {
   const [namespace] = useNamespace();
   const can = useRights(namespace);
-  const fleet = useFleet(!namespace || undefined);
+  const fleet = useFleet({ isEnabled: !namespace });
   const alerts = useAlerts(can, namespace);
-  const pods = useAllowedList(can, "pods", { namespace, most: MAX_OBJECTS, fieldSelector: "status.phase!=Succeeded" });
-  const workloads = WORKLOADS.map((id) => [kindOf(id), useAllowedList(can, pods.off ? "" : id, { namespace })]);
-  const usage = useAllowedList(can, !namespace ? "nodes.metrics.k8s.io" : "");
-  const warnings = useAllowedList(can, "events", { namespace, most: MAX_OBJECTS, fieldSelector: "type=Warning" });
-  const problems =
-    pods.data &&
-    failing(
-      pods.data,
-      workloads.flatMap(([kind, { data = [] }]) => data.map((object) => [kind, object])),
-      warnings.data ?? [],
-    );
-  const sources = [fleet, alerts, pods].filter(({ off }) => !off);
-  const parts = [
-    apiError && ["bad", "The API server does not answer"],
-    fleet.data && summary(fleet.data, "machine", "to look at", `${count(fleet.data.length, "machine")} ready`),
-    problems && summary(problems, "workload", "failing", `${count(pods.data.length, "pod")}, none failing`),
-    pods.exceedsLimit && ["idle", "workloads not looked at"],
-    alerts.data && summary(alerts.data, "alert", "firing", "no alerts"),
-    ...sources
-      .filter(({ error }) => error)
-      .slice(0, 1)
-      .map(() => ["warn", "some of it cannot be read"]),
+  const pods = useAllowedList(can, "pods", {
+    namespace,
+    maxObjects: MAX_OBJECTS,
+    fieldSelector: "status.phase!=Succeeded",
+  });
+  const scope = { namespace, isEnabled: !pods.off };
+  const workloads = [
+    ...useWorkloads(can, "deployments.apps", scope),
+    ...useWorkloads(can, "statefulsets.apps", scope),
+    ...useWorkloads(can, "daemonsets.apps", scope),
+    ...useWorkloads(can, "jobs.batch", scope),
   ];
+  const usage = useAllowedList(can, !namespace && "nodes.metrics.k8s.io");
+  const warnings = useAllowedList(can, "events", { namespace, maxObjects: MAX_OBJECTS, fieldSelector: "type=Warning" });
+  const problems = pods.data ? failingWorkloads(pods.data, workloads, warnings.data ?? []) : [];
+  /** @type {(Result<unknown> & {isPartial?: boolean})[]} */
+  const sources = [fleet, alerts, pods].filter(({ off }) => !off);
+  /** @type {Note[]} */
+  const parts = [];
+  if (apiError) parts.push({ tone: "bad", text: "The API server does not answer" });
+  if (fleet.data) {
+    const ifHealthy = `${count(fleet.data.length, "machine")} ready`;
+    parts.push(summarize(fleet.data, { noun: "machine", ifUnhealthy: "to look at", ifHealthy }));
+  }
+  if (pods.data) {
+    const ifHealthy = `${count(pods.data.length, "pod")}, none failing`;
+    parts.push(summarize(problems, { noun: "workload", ifUnhealthy: "failing", ifHealthy }));
+  }
+  if (pods.exceedsLimit) parts.push({ tone: "idle", text: "workloads not looked at" });
+  if (alerts.data) parts.push(summarize(alerts.data, { noun: "alert", ifUnhealthy: "firing", ifHealthy: "no alerts" }));
+  if (sources.some(({ error }) => error)) parts.push({ tone: "warn", text: "some of it cannot be read" });
   const isComplete =
     sources.every(({ data, error, isPartial }) => (data && !isPartial) || error) &&
     !fleet.data?.some(({ tone }) => tone === "idle");
-  const isRefused = pods.off && !pods.exceedsLimit && can.isKnown && !apiError;
-  const more = (rows) =>
-    rows?.length > MAX_ROWS && (
+  const isForbidden = pods.off && !pods.exceedsLimit && can.isKnown && !apiError;
+  const nodes = fleet.nodes.data;
+  /** @param {unknown[]} rows */
+  const truncationNote = (rows = []) =>
+    rows.length > MAX_ROWS && (
       <span class="muted">
         the first {MAX_ROWS} of {rows.length}
       </span>
@@ -195,18 +269,18 @@ export function Overview({ apiError }) {
     <>
       <Heading title="Overview" above={namespace && `Namespace ${namespace}`} />
       {apiError && <Notice tone="bad">{sentence(apiError.message)}</Notice>}
-      {sources.length > 0 && <Verdict parts={parts.filter(Boolean)} isComplete={isComplete} />}
-      {!sources.length && isRefused && (
+      {sources.length > 0 && <Verdict parts={parts} isComplete={isComplete} />}
+      {!sources.length && isForbidden && (
         <Forbidden>
           You may not list the pods of {namespace || "all namespaces"}. Choose a namespace of yours above.
         </Forbidden>
       )}
-      {alerts.data?.length > 0 && (
+      {alerts.data && alerts.data.length > 0 && (
         <TableCard
           title="Alerts"
           of={alerts}
           pick={(all) => all.slice(0, MAX_ROWS)}
-          aside={more(alerts.data)}
+          aside={truncationNote(alerts.data)}
           columns={{
             Alert: ({ name, tone }) => <Status tone={tone}>{name}</Status>,
             "What is wrong": ({ description }) => <Prose>{description}</Prose>,
@@ -215,12 +289,12 @@ export function Overview({ apiError }) {
           }}
         />
       )}
-      {problems?.length > 0 && (
+      {problems.length > 0 && (
         <TableCard
           title="Failing workloads"
           of={pods}
           pick={() => problems.slice(0, MAX_ROWS)}
-          aside={more(problems)}
+          aside={truncationNote(problems)}
           columns={{
             Workload: ({ reference: { apiVersion, kind, name }, namespace, tone }) => (
               <Status tone={tone}>
@@ -233,10 +307,10 @@ export function Overview({ apiError }) {
           }}
         />
       )}
-      {!namespace && fleet.nodes.data && !pods.off && (
-        <Loaded of={pods}>{(all) => <Capacity nodes={fleet.nodes.data} pods={all} usage={usage.data} />}</Loaded>
+      {!namespace && nodes && !pods.off && (
+        <Loaded of={pods}>{(all) => <Capacity nodes={nodes} pods={all} usage={usage.data} />}</Loaded>
       )}
-      {sources.length > 0 && isRefused && (
+      {sources.length > 0 && isForbidden && (
         <Forbidden>You may not list the pods of {namespace || "all namespaces"}, so workloads are left out.</Forbidden>
       )}
       {pods.exceedsLimit && (
@@ -245,7 +319,9 @@ export function Overview({ apiError }) {
           {!namespace && " Choose a namespace above to see its own."}
         </Notice>
       )}
-      {!fleet.off && <MachineTable title="Machines" fleet={fleet} limit={MAX_ROWS} aside={more(fleet.data)} />}
+      {!fleet.off && (
+        <MachineTable title="Machines" fleet={fleet} limit={MAX_ROWS} aside={truncationNote(fleet.data)} />
+      )}
       {namespace && <Graphs graphs={podsGraphs()} namespace={namespace} subject={namespace} />}
       {warnings.exceedsLimit && (
         <Notice tone="warn">There are more than {count(MAX_OBJECTS, "recent warning")}.</Notice>

@@ -1,7 +1,8 @@
-// By a link of `cortenctl ui`, a token, or the OpenID provider.
+// The sign-in page. A user signs in with a link from `cortenctl ui`, with a Kubernetes token, or through an OpenID
+// Connect provider. For the provider, this file is the browser's half of the authorization code flow with PKCE.
 
 import { useEffect, useState } from "preact/hooks";
-import { ask, signOutReason, session, signIn } from "../api/http.js";
+import { getPublic, signOutReason, session, signIn } from "../api/http.js";
 import { toBase64 } from "../api/machines.js";
 import { Logo } from "../frame.jsx";
 import { sentence } from "../model/format.js";
@@ -9,31 +10,41 @@ import { Button, Loading, Notice } from "../parts/basics.jsx";
 import { go } from "../router.js";
 import { useStore } from "../state.js";
 
+/** @import { ServerInfo } from "../types.d.ts" */
+
 const PATH = "/sign-in";
 const redirect = location.origin + PATH;
+/** @param {ArrayBuffer | Uint8Array} bytes */
 const base64url = (bytes) => toBase64(new Uint8Array(bytes)).replace(/=/g, "").replace(/\+/g, "-").replace(/\//g, "_");
 const random = () => base64url(crypto.getRandomValues(new Uint8Array(32)));
-const wanted = () => (location.pathname === PATH ? "/" : location.pathname + location.search);
+const urlAfterSignIn = () => (location.pathname === PATH ? "/" : location.pathname + location.search);
 
-async function leaveForProvider() {
-  const flow = { state: random(), verifier: random(), next: wanted() };
-  const url = new URL((await ask("/api/oidc")).url);
+async function redirectToProvider() {
+  const flow = { state: random(), verifier: random(), next: urlAfterSignIn() };
+  /** @type {{url: string}} */
+  const provider = await getPublic("/api/oidc");
+  const url = new URL(provider.url);
   const challenge = base64url(await crypto.subtle.digest("SHA-256", new TextEncoder().encode(flow.verifier)));
   const added = { redirect_uri: redirect, state: flow.state, code_challenge: challenge, code_challenge_method: "S256" };
-  Object.entries(added).forEach((pair) => url.searchParams.set(...pair));
+  for (const [name, value] of Object.entries(added)) url.searchParams.set(name, value);
   sessionStorage.setItem("flow", JSON.stringify(flow));
   location.assign(url);
 }
 
-/** Signs in with what the URL has brought, and takes that out of the history. */
-async function arrive() {
-  const [link, query] = [location.hash.slice(1), new URLSearchParams(location.search)];
-  const flow = JSON.parse(sessionStorage.getItem("flow"));
+/**
+ * Signs in with the link's code or the provider's response in the URL, and removes that secret from the browser's
+ * history.
+ */
+async function signInFromUrl() {
+  const link = location.hash.slice(1);
+  const query = new URLSearchParams(location.search);
+  /** @type {{state: string, verifier: string, next: string} | null} */
+  const flow = JSON.parse(sessionStorage.getItem("flow") ?? "null");
   sessionStorage.removeItem("flow");
   history.replaceState(null, "", PATH);
   if (link) await signIn({ link });
   else if (query.has("state")) {
-    if (query.get("state") !== flow?.state) throw new Error("This sign-in was not begun in this tab.");
+    if (!flow || query.get("state") !== flow.state) throw new Error("This sign-in was not begun in this tab.");
     if (query.has("error"))
       throw new Error(`The provider refuses: ${query.get("error_description") ?? query.get("error")}`);
     await signIn({ code: { code: query.get("code"), verifier: flow.verifier, redirect } });
@@ -41,8 +52,12 @@ async function arrive() {
   if (session.get()) go(flow?.next ?? "/", { replace: true });
 }
 
+/** @param {{about?: ServerInfo}} props */
 export function SignIn({ about }) {
-  const [{ isBusy, error }, setState] = useState({ isBusy: location.pathname === PATH });
+  const [{ isBusy, error }, setState] = useState(
+    /** @type {{isBusy?: boolean, error?: Error}} */ ({ isBusy: location.pathname === PATH }),
+  );
+  /** @param {() => Promise<void>} work */
   const attempt = (work) => {
     setState({ isBusy: true });
     work().then(
@@ -50,19 +65,23 @@ export function SignIn({ about }) {
       (error) => setState({ error }),
     );
   };
+  // biome-ignore lint/correctness/useExhaustiveDependencies: a link works only once, and `attempt` only sets the state.
   useEffect(() => {
     document.title = "Sign in · Corten";
-    const onArrival = () => location.pathname === PATH && attempt(arrive);
-    onArrival();
-    addEventListener("hashchange", onArrival);
-    return () => removeEventListener("hashchange", onArrival);
+    const onUrlChange = () => {
+      if (location.pathname === PATH) attempt(signInFromUrl);
+    };
+    onUrlChange();
+    addEventListener("hashchange", onUrlChange);
+    return () => removeEventListener("hashchange", onUrlChange);
   }, []);
+  /** @param {import("preact").TargetedSubmitEvent<HTMLFormElement>} event */
   const submit = (event) => {
     event.preventDefault();
-    const token = new FormData(event.target).get("token").trim();
-    attempt(() => signIn({ token }).then(() => go(wanted(), { replace: true })));
+    const token = String(new FormData(event.currentTarget).get("token")).trim();
+    attempt(() => signIn({ token }).then(() => go(urlAfterSignIn(), { replace: true })));
   };
-  const last = useStore(signOutReason);
+  const reason = useStore(signOutReason);
   return (
     <main class="sign-in">
       <div class="card">
@@ -71,13 +90,13 @@ export function SignIn({ about }) {
         {error ? (
           <Notice tone="bad">{sentence(error.message)}</Notice>
         ) : (
-          last && <Notice tone="idle">{sentence(last)}</Notice>
+          reason && <Notice tone="idle">{sentence(reason)}</Notice>
         )}
         {error && session.get() && <a href="/">Go on with your earlier session</a>}
         {isBusy && <Loading />}
         <form onSubmit={submit} hidden={isBusy}>
           {about?.oidc && (
-            <Button class="primary" onClick={() => attempt(leaveForProvider)}>
+            <Button class="primary" onClick={() => attempt(redirectToProvider)}>
               Sign in with your organization
             </Button>
           )}

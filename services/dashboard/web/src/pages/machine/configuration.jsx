@@ -1,3 +1,5 @@
+// The tab on which an administrator edits a machine's configuration.
+
 import { useState } from "preact/hooks";
 import { withRetries } from "../../api/http.js";
 import { call, useCall } from "../../api/machines.js";
@@ -7,14 +9,26 @@ import { ConfigEditor } from "../../parts/on-demand.js";
 import { Concealed } from "../object/secrets.jsx";
 import { useLoad } from "../../state.js";
 
-/** A change that can cut the machine off is undone unless somebody who still reaches it confirms. */
+/** @import { ApplyConfigResponse, Transition } from "../../api/machine-api.d.ts" */
+/** @import { MachineTabProps } from "../../types.d.ts" */
+
+/**
+ * Offers to keep or undo a change that is on trial. A machine applies a change that could make it unreachable only on
+ * trial, and rolls it back unless a client confirms it in time.
+ * @param {{address: string, transition: Transition, onEnd: () => void}} props
+ */
 function Trial({ address, transition: { revision, timeoutSeconds }, onEnd }) {
   const status = useCall(address, "ConfigStatus", 2000);
-  const send = (confirm) => call(address, "EndTrial", { confirm, revision });
-  // The machine refuses a confirmation on a connection that is older than the change, and asks for another.
-  const end = (confirm) =>
-    (confirm ? withRetries(() => send(true)) : send(false)).then(
-      () => (showToast(confirm ? "The configuration is kept" : "The configuration is undone"), onEnd()),
+  // The machine rejects a confirmation over a connection that is older than the change, so it is retried.
+  const keep = () => withRetries(() => call(address, "EndTrial", { confirm: true, revision }));
+  const undo = () => call(address, "EndTrial", { confirm: false, revision });
+  /** @type {(request: Promise<unknown>, message: string) => Promise<void>} */
+  const report = (request, message) =>
+    request.then(
+      () => {
+        showToast(message);
+        onEnd();
+      },
       (error) => showToast(error.message, "bad"),
     );
   const isInEffect = status.data?.revision === revision && !status.error;
@@ -24,25 +38,30 @@ function Trial({ address, transition: { revision, timeoutSeconds }, onEnd }) {
     <Notice tone="warn">
       <p>The change is on trial. The machine undoes it after {timeoutSeconds} seconds unless you keep it.</p>
       <div class="row">
-        <Button class="primary" disabled={!isInEffect} onClick={() => end(true)}>
+        <Button class="primary" disabled={!isInEffect} onClick={() => report(keep(), "The configuration is kept")}>
           Keep it
         </Button>
-        <Button onClick={() => end(false)}>Undo it</Button>
+        <Button onClick={() => report(undo(), "The configuration is undone")}>Undo it</Button>
       </div>
     </Notice>
   );
 }
 
+/** @param {{address: string}} props */
 function Editing({ address }) {
-  // It is read once, since each reading is logged as that of a secret.
+  // The configuration is not polled, since the machine logs each read as an access to secrets.
   const config = useLoad(() => call(address, "GetConfig"), address);
-  const [applied, setApplied] = useState();
-  const onApplied = (answer) => (setApplied(answer), config.reload());
-  const isOnTrial = applied?.transition?.mode === "APPLY_MODE_TRY";
+  const [applied, setApplied] = useState(/** @type {ApplyConfigResponse | undefined} */ (undefined));
+  /** @param {ApplyConfigResponse} [response] */
+  const onApplied = (response) => {
+    setApplied(response);
+    config.reload();
+  };
+  const trial = applied?.transition?.mode === "APPLY_MODE_TRY" ? applied.transition : undefined;
   return (
     <>
-      {isOnTrial && <Trial address={address} transition={applied.transition} onEnd={() => onApplied()} />}
-      {applied && !isOnTrial && <Notice tone="good">{applied.message}</Notice>}
+      {trial && <Trial address={address} transition={trial} onEnd={() => onApplied()} />}
+      {applied && !trial && <Notice tone="good">{applied.message}</Notice>}
       <Loaded of={config}>
         {({ stored }) => <ConfigEditor address={address} text={stored} onApplied={onApplied} />}
       </Loaded>
@@ -50,6 +69,7 @@ function Editing({ address }) {
   );
 }
 
+/** @param {MachineTabProps} props */
 export const Configuration = ({ address }) => (
   <Concealed why="The configuration has the keys of the cluster.">
     <Editing address={address} />

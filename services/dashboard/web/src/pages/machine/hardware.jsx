@@ -1,19 +1,51 @@
+// The tab with a machine's disks, file systems, network interfaces and devices.
+
 import { decode, useCall } from "../../api/machines.js";
 import { bytes } from "../../model/format.js";
 import { Meter, Prose, Status, TableCard } from "../../parts/basics.jsx";
 
+/** @import { DevicesResponse, MountsResponse } from "../../api/machine-api.d.ts" */
+/** @import { MachineTabProps, Tone } from "../../types.d.ts" */
+
 const POLL_INTERVAL_MS = 30_000;
 
-/** As `cortenctl get devices` without `--all`. */
-const devicesOf = ({ devices }) =>
-  JSON.parse(decode(devices)).filter(({ kind, deviceClass }) => deviceClass || !["bridge", "other"].includes(kind));
+/** @type {Record<string, Tone>} */
+const LINK_TONES = { up: "good", down: "idle" };
 
-/** Each once, and without the images of the system, which are always full. */
+/**
+ * An entry of the device inventory, which the call Devices returns as JSON.
+ * @typedef {object} Device
+ * @property {string} name
+ * @property {string} kind
+ * @property {string} [vendorName]
+ * @property {string} [productName]
+ * @property {string} [driver]
+ * @property {string} [deviceClass]
+ * @property {string} [withheld] Why the device is not offered to pods.
+ * @property {string} [problem]
+ * @property {{pods: string[]}[]} [allocations]
+ */
+
+/**
+ * Returns the devices that `cortenctl get devices` shows without `--all`.
+ * @param {DevicesResponse} response
+ */
+function devicesOf(response) {
+  /** @type {Device[]} */
+  const devices = JSON.parse(decode(response.devices));
+  return devices.filter(({ kind, deviceClass }) => deviceClass || !["bridge", "other"].includes(kind));
+}
+
+/**
+ * Returns one mount for each block device. The read-only system images are left out, since they are always full.
+ * @param {MountsResponse} response
+ */
 function writable({ mounts }) {
   const real = mounts.filter(({ device, filesystem }) => device.includes("/") && filesystem !== "squashfs");
   return [...Map.groupBy(real, ({ device }) => device).values()].map(([first]) => first);
 }
 
+/** @param {MachineTabProps} props */
 export const Hardware = ({ address }) => (
   <>
     <TableCard
@@ -42,8 +74,8 @@ export const Hardware = ({ address }) => (
         Used: ({ usage, error }) =>
           usage ? (
             <Meter
-              value={usage.usedBytes}
-              total={usage.sizeBytes}
+              value={Number(usage.usedBytes)}
+              total={Number(usage.sizeBytes)}
               text={`${bytes(+usage.usedBytes)} of ${bytes(+usage.sizeBytes)}`}
             />
           ) : (
@@ -58,7 +90,7 @@ export const Hardware = ({ address }) => (
       empty="The machine has no link."
       columns={{
         Name: ({ name }) => name,
-        State: ({ state }) => <Status tone={{ up: "good", down: "idle" }[state] ?? "warn"}>{state}</Status>,
+        State: ({ state }) => <Status tone={LINK_TONES[state] ?? "warn"}>{state}</Status>,
         Kind: ({ kind, master }) => kind + (master && `, in ${master}`),
         Addresses: ({ addresses }) => <Prose>{addresses.join(", ")}</Prose>,
         "Hardware address": ({ hardwareAddress }) => hardwareAddress,

@@ -1,10 +1,11 @@
-// One machine.
+// The page of one machine: its heading with the actions, and the tabs, which are in the other files of this directory.
 
 import { Power } from "lucide";
 import { useRights } from "../../api/cluster.js";
 import { call, useCall, useMachines, useRole } from "../../api/machines.js";
 import { useList } from "../../api/watch.js";
 import { machineHealth } from "../../model/health.js";
+import { required } from "../../model/required.js";
 import { Button, Empty, Heading, Loaded, Notice, Status, Tabs } from "../../parts/basics.jsx";
 import { confirm } from "../../parts/dialogs.jsx";
 import { NeedsRole } from "../machines.jsx";
@@ -14,15 +15,21 @@ import { Hardware } from "./hardware.jsx";
 import { Certificates, Summary } from "./summary.jsx";
 import { Logs, Services } from "./services.jsx";
 
+/** @import { MachineTabProps } from "../../types.d.ts" */
+
+/** @param {{name: string, tab?: string}} props */
 export function Machine({ name, tab = "overview" }) {
   const machines = useMachines();
   const address = machines.data?.find((machine) => machine.name === name)?.address;
   const health = useCall(address, "Health", 5000);
   const can = useRights("");
   const node = useList(can("get", "nodes", name) && "nodes", { name }).data?.[0];
-  const [isOperator, isAdmin] = [useRole("operator"), useRole("admin")];
-  const views = { Overview: Summary, Hardware, Services, Logs, Certificates, ...(isAdmin && { Configuration }) };
-  const current = Object.keys(views).find((it) => it.toLowerCase() === tab) ?? "Overview";
+  const isOperator = useRole("operator");
+  const isAdmin = useRole("admin");
+  /** @type {Record<string, import("preact").FunctionComponent<MachineTabProps>>} */
+  const views = { Overview: Summary, Hardware, Services, Logs, Certificates };
+  if (isAdmin) views.Configuration = Configuration;
+  const current = Object.keys(views).find((label) => label.toLowerCase() === tab) ?? "Overview";
   const View = views[current];
   const { tone, word, cause } = machineHealth(health, node);
   const reboot = () =>
@@ -31,7 +38,7 @@ export function Machine({ name, tab = "overview" }) {
       text: "Its pods stop until it is back, unless you drain it first. Most control planes must stay up.",
       verb: "Reboot",
       isDangerous: true,
-      run: () => call(address, "Reboot").then(() => `${name} is rebooting`),
+      run: () => call(required(address), "Reboot").then(() => `${name} is rebooting`),
     });
   return (
     <>

@@ -1,3 +1,5 @@
+// Two tabs of a machine's page: the overview with its facts, graphs, health checks and pods, and its certificates.
+
 import { useRights } from "../../api/cluster.js";
 import { useCall } from "../../api/machines.js";
 import { useLatest } from "../../api/telemetry.js";
@@ -8,8 +10,13 @@ import { Graphs, nodeGraphs } from "../../parts/graphs.jsx";
 import { Upgrade } from "../machines.jsx";
 import { Children } from "../object/related.jsx";
 
-const WORDS = { good: "Passes", warn: "Warns", bad: "Fails" };
+/** @import { HealthCheck, HealthResponse, HealthStatus, Usage } from "../../api/machine-api.d.ts" */
+/** @import { MachineTabProps, Result } from "../../types.d.ts" */
 
+/** @type {Partial<Record<HealthStatus, string>>} */
+const RESULTS = { HEALTH_STATUS_OK: "Passes", HEALTH_STATUS_WARNING: "Warns", HEALTH_STATUS_FAILED: "Fails" };
+
+/** @param {{health: Result<HealthResponse>, pick: (check: HealthCheck) => boolean}} props */
 const Checks = ({ health, pick }) => (
   <TableCard
     title="Health"
@@ -18,40 +25,46 @@ const Checks = ({ health, pick }) => (
     empty="No such check has run."
     columns={{
       Check: ({ name }) => name,
-      Result: ({ status }) => <Status tone={CHECK_TONES[status]}>{WORDS[CHECK_TONES[status]]}</Status>,
+      Result: ({ status }) => <Status tone={CHECK_TONES[status]}>{RESULTS[status]}</Status>,
       Reason: ({ reason }) => <Prose>{reason}</Prose>,
     }}
   />
 );
 
-const use = (usage) =>
+/** @param {Usage | undefined} usage */
+const usageMeter = (usage) =>
   usage && (
     <Meter
-      value={usage.usedBytes}
-      total={usage.totalBytes}
+      value={Number(usage.usedBytes)}
+      total={Number(usage.totalBytes)}
       text={`${bytes(+usage.usedBytes)} of ${bytes(+usage.totalBytes)}`}
     />
   );
 
+/** @param {MachineTabProps} props */
 export function Summary({ name, address, health }) {
-  const [summary, upgrade] = [useCall(address, "Summary", 5000), useCall(address, "UpgradeStatus", 2000).data];
+  const summary = useCall(address, "Summary", 5000);
+  const upgrade = useCall(address, "UpgradeStatus", 2000).data;
   const version = useCall(address, "Version", 60_000).data;
   return (
     <>
       <Card>
         <Loaded of={summary}>
-          {(it) => (
+          {(machine) => (
             <Facts
               of={[
-                ["Role", it.role],
-                ["Addresses", it.network?.addresses.join(", ")],
-                ["Version", it.version + (upgrade?.slot ? `, slot ${upgrade.slot}` : "")],
+                ["Role", machine.role],
+                ["Addresses", machine.network?.addresses.join(", ")],
+                ["Version", machine.version + (upgrade?.slot ? `, slot ${upgrade.slot}` : "")],
                 ["Kubernetes", version?.kubernetes],
                 ["Kernel", version && `${version.kernel} (${version.arch})`],
-                ["Up for", duration(+it.uptimeSeconds)],
-                ["Processors", <Meter value={it.cpuPercent} total={100} text={`${it.cpuPercent}% of ${it.cpus}`} />],
-                ["Memory", use(it.memory)],
-                ["Data disk", use(it.data)],
+                ["Up for", duration(+machine.uptimeSeconds)],
+                [
+                  "Processors",
+                  <Meter value={machine.cpuPercent} total={100} text={`${machine.cpuPercent}% of ${machine.cpus}`} />,
+                ],
+                ["Memory", usageMeter(machine.memory)],
+                ["Data disk", usageMeter(machine.data)],
                 [
                   "Last upgrade",
                   upgrade && upgrade.state !== "UPGRADE_STATE_UNSPECIFIED" && <Upgrade status={upgrade} />,
@@ -68,28 +81,37 @@ export function Summary({ name, address, health }) {
   );
 }
 
-function Ends({ title, node, series, label }) {
+/**
+ * Lists when certificates expire, from the machine's metrics. `label` is the metric's label that names each
+ * certificate.
+ * @param {{title: string, node: string, series: string, label: string}} props
+ */
+function ExpiryTable({ title, node, series, label }) {
   const query = { name: `corten_${series}_expiration_timestamp_seconds`, node, label: "job=machined" };
-  const left = (end) => end - Date.now() / 1000;
+  /** @param {number} expiry */
+  const secondsLeft = (expiry) => expiry - Date.now() / 1000;
   return (
     <TableCard
       title={title}
-      of={useLatest(useRights(""), "", query, label)}
-      pick={(ends) => [...ends].sort((a, b) => a[1] - b[1])}
+      of={useLatest(useRights(""), "", query, [label])}
+      pick={(expiries) => [...expiries].sort((a, b) => a[1] - b[1])}
       empty="No samples yet."
       columns={{
         Name: ([name]) => name,
-        Expires: ([, end]) => new Date(end * 1000).toLocaleDateString(),
-        Left: ([, end]) => <Status tone={left(end) < 90 * 86_400 ? "bad" : "good"}>{duration(left(end))}</Status>,
+        Expires: ([, expiry]) => new Date(expiry * 1000).toLocaleDateString(),
+        Left: ([, expiry]) => (
+          <Status tone={secondsLeft(expiry) < 90 * 86_400 ? "bad" : "good"}>{duration(secondsLeft(expiry))}</Status>
+        ),
       }}
     />
   );
 }
 
+/** @param {MachineTabProps} props */
 export const Certificates = ({ name, health }) => (
   <>
     <Checks health={health} pick={(check) => /certificate|authorit/.test(check.name)} />
-    <Ends title="Authorities" node={name} series="authority" label="field" />
-    <Ends title="Certificates" node={name} series="certificate" label="file" />
+    <ExpiryTable title="Authorities" node={name} series="authority" label="field" />
+    <ExpiryTable title="Certificates" node={name} series="certificate" label="file" />
   </>
 );
