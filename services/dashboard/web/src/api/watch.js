@@ -200,6 +200,8 @@ class LiveList {
         }
       } catch (thrown) {
         const error = /** @type {LoadError} */ (thrown);
+        // A pending redraw would otherwise come after the error, and clear it.
+        if (this.redrawTimer) this.publish();
         // The user may still be allowed to list the kind, or to get the named object.
         const canPollInstead = canWatch && error.code === 403 && Boolean(this.name || this.resourceVersion);
         const isVersionExpired = error.code === 410;
