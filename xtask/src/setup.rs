@@ -1,4 +1,5 @@
-//! What the host needs before `cargo verify`, `cargo long-runs` or `cargo release` can run tests.
+//! Prepares the host for `cargo verify`, `cargo long-runs` and `cargo release`: installs the Debian packages that the
+//! tests need, and builds the programs that they start.
 
 use std::fs;
 use std::path::Path;
@@ -17,7 +18,7 @@ const TOOLS: &[Tool] = &[
     Tool::new("faketime", "faketime"),
     Tool::new("nbdkit", "nbdkit"),
     Tool::new("pip3", "python3-pip"),
-    // The other side of the seams that unit tests cover.
+    // Third-party programs against which unit tests check our protocols and file formats.
     Tool::new("dnsmasq", "dnsmasq-base"),
     Tool::new("curl", "curl"),
     Tool::new("ip", "iproute2"),
@@ -35,7 +36,7 @@ const TOOLS: &[Tool] = &[
     Tool::new("mkfs.vfat", "dosfstools"),
     Tool::new("mkfs.xfs", "xfsprogs"),
     Tool::new("mlabel", "mtools"),
-    // Here, so that its download does not hold up a scenario.
+    // Installed in advance, so that its download does not delay a scenario.
     Tool::new("chromium", "chromium"),
 ];
 
@@ -49,7 +50,7 @@ pub fn check_host() -> Result<()> {
     image::ensure_tools(image::COMPILERS)
 }
 
-/// Does everything in this module, one step after the other.
+/// Checks the host, installs the tools and builds the programs.
 pub fn prepare() -> Result<()> {
     check_host()?;
     install()?;
@@ -64,16 +65,20 @@ pub fn install() -> Result<()> {
         image::package_folder_of_next("golang-k8s-api-dev", "usr/share/gocode/src/k8s.io/api/testdata/HEAD")?;
     link(&fixtures, "wire-fixtures")?;
     image::bmc_emulators()?;
-    // For the crate `bgp`. Installed, they would run on the host.
+    // The routers for the tests of the crate `bgp` are only unpacked. Installing them would start them on the host.
     let routers = image::workspace_root().join(".corten/routers");
     let _ = fs::remove_dir_all(&routers);
     fs::create_dir_all(&routers)?;
     image::unpack_packages(&["dash", "frr", "bird2", "openbgpd"], &routers)?;
-    // Not among the tools: installed, it would serve the host's metrics to the network.
+    // The exporter is only unpacked too. Installing it would serve the host's metrics to the network.
     let exporter = image::files_of(&["prometheus-node-exporter"], &["usr/bin/prometheus-node-exporter"])?;
-    exporter.iter().try_for_each(|(_, program)| link(program, "prometheus-node-exporter"))
+    for (_, program) in &exporter {
+        link(program, "prometheus-node-exporter")?;
+    }
+    Ok(())
 }
 
+/// Creates or replaces the symbolic link `.corten/NAME`.
 fn link(target: &Path, name: &str) -> Result<()> {
     let link = image::workspace_root().join(".corten").join(name);
     if link.is_symlink() {

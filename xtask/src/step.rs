@@ -1,4 +1,5 @@
-//! Runs a command of cargo, and counts the tests in its output, which has libtest's format.
+//! Runs one step of `cargo verify` or `cargo long-runs` as a child process, and summarizes the results. The step's
+//! output is passed through and parsed for test counts and failures, in the format of `cargo test`.
 
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::process::{Child, Command, Stdio};
@@ -11,12 +12,14 @@ use nix::unistd::Pid;
 
 /// How long output may still arrive after the command has ended. A process that a failed test has left behind can keep
 /// the pipe open for ever.
-const LINGER: Duration = Duration::from_secs(2);
+const OUTPUT_DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a silent command is checked for whether it should stop. A user's second Ctrl-C comes soon after the first.
 const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// Characters from each end of a failure in the summary, which may be all that one sees of a hosted run.
+/// How many bytes from each end of a failure's report the summary shows. The summary may be all that a CI service
+/// displays.
 const FAILURE_LENGTH: usize = 400;
 
+/// The result of one step.
 #[derive(Debug, Default)]
 pub struct Outcome {
     pub name: String,
@@ -36,7 +39,7 @@ pub struct Outcome {
     pub is_in_report: bool,
     /// The skipped tests, as `NAME: REASON`.
     pub skips: Vec<String>,
-    /// What tests left to a long run because the host's kernel lacks it.
+    /// What the tests could not cover because the host's kernel lacks it, such as SCTP.
     pub gaps: Vec<String>,
     /// The checks and scenarios, each with its seconds.
     pub timed_tests: Vec<(String, f64)>,
@@ -48,6 +51,7 @@ impl Outcome {
         Outcome { succeeded: self.succeeded && (self.passed > 0 || !self.has_counts) && self.skipped == 0, ..self }
     }
 
+    /// Updates the counts from one line of output.
     fn read(&mut self, line: &str) {
         if let Some(counts) = line.strip_prefix("test result: ") {
             let count = |label: &str| counts.split_once(label)?.0.rsplit(' ').next()?.parse::<usize>().ok();
@@ -66,23 +70,33 @@ impl Outcome {
             self.is_in_report = true;
         } else if line == "failures:" {
             self.is_in_report = false;
-        } else if let Some(failure) = self.failures.last_mut().filter(|_| self.is_in_report && !line.is_empty()) {
+        } else if self.is_in_report
+            && !line.is_empty()
+            && let Some(failure) = self.failures.last_mut()
+        {
             failure.extend([" ", line.trim()]);
         }
     }
 
+    /// Runs the command to its end, and prints and parses each line of its output.
     fn follow(&mut self, command: &mut Command, prefix: &str, should_stop: &dyn Fn() -> bool) -> io::Result<()> {
         let mut child = command.stdout(Stdio::piped()).spawn()?;
         let output = BufReader::new(child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?);
         let (sender, lines) = mpsc::channel();
-        std::thread::spawn(move || output.split(b'\n').map_while(Result::ok).try_for_each(|line| sender.send(line)));
+        std::thread::spawn(move || {
+            for line in output.split(b'\n').map_while(Result::ok) {
+                if sender.send(line).is_err() {
+                    break;
+                }
+            }
+        });
         loop {
             let has_ended = child.try_wait()?.is_some();
             if !has_ended && should_stop() {
                 kill_with_group(&mut child)?;
                 self.was_killed = true;
             }
-            match lines.recv_timeout(if has_ended { LINGER } else { STOP_CHECK_INTERVAL }) {
+            match lines.recv_timeout(if has_ended { OUTPUT_DRAIN_TIMEOUT } else { STOP_CHECK_INTERVAL }) {
                 Ok(line) => {
                     let line = String::from_utf8_lossy(&line);
                     print_line(prefix, &line);
@@ -118,17 +132,17 @@ fn timed_test(line: &str) -> Option<(String, f64)> {
 }
 
 /// Returns cargo with these arguments, which are separated by single spaces.
-pub fn cargo(words: &str) -> Command {
+pub fn cargo(args: &str) -> Command {
     let mut command = image::cargo();
-    command.args(words.split(' ')).current_dir(image::workspace_root());
+    command.args(args.split(' ')).current_dir(image::workspace_root());
     // Escape sequences would hide the counts.
     command.env_remove("CLICOLOR_FORCE");
     command
 }
 
 /// Runs [`cargo`] and prints each line of its output after `prefix`.
-pub fn run(name: &str, prefix: &str, words: &str) -> Outcome {
-    run_command(name, prefix, cargo(words), &|| false)
+pub fn run(name: &str, prefix: &str, args: &str) -> Outcome {
+    run_command(name, prefix, cargo(args), &|| false)
 }
 
 /// Like [`run`], for any command. It is killed within a few seconds once `should_stop` returns true.
@@ -152,7 +166,12 @@ pub fn summary(outcomes: &[Outcome]) -> String {
         lines.extend(gaps.iter().map(|gap| format!("{:40}not covered: {gap}", "")));
     }
     let sum = |count: fn(&Outcome) -> usize| outcomes.iter().map(count).sum::<usize>();
-    lines.push(format!("{} passed, {} failed, {} skipped", sum(|o| o.passed), sum(|o| o.failed), sum(|o| o.skipped)));
+    lines.push(format!(
+        "{} passed, {} failed, {} skipped",
+        sum(|step| step.passed),
+        sum(|step| step.failed),
+        sum(|step| step.skipped)
+    ));
     lines.join("\n")
 }
 
@@ -169,7 +188,7 @@ pub fn slowest(outcomes: &[Outcome], count: usize) -> String {
     parts.iter().take(count).map(|(seconds, name)| format!("{seconds:6.0} s  {name}\n")).collect()
 }
 
-/// Keeps the end too: the cause of an error comes after its context, which can be a whole log.
+/// Shortens a report to its start and its end. The cause of an error comes last, after context that can be a whole log.
 fn abridged(report: &str) -> String {
     let head = report.floor_char_boundary(FAILURE_LENGTH);
     let tail = report.floor_char_boundary(report.len().saturating_sub(FAILURE_LENGTH));
@@ -185,7 +204,9 @@ mod tests {
     #[test]
     fn the_summary_has_the_cause_behind_a_long_log() {
         let mut outcome = Outcome::default();
-        ["---- a ----", &"log ".repeat(1000), "the cause"].iter().for_each(|line| outcome.read(line));
+        for line in ["---- a ----", &"log ".repeat(1000), "the cause"] {
+            outcome.read(line);
+        }
         let summary = summary(&[outcome]);
         assert!(summary.contains("failed a: log") && summary.contains("the cause") && summary.len() < 1100);
     }
@@ -250,7 +271,9 @@ mod tests {
             ---- dns ----\n\
             test result: FAILED. 2 passed; 1 failed; 1 ignored; 0 measured; 0 filtered out; finished in 9.00s";
         let mut outcome = Outcome::default();
-        output.lines().for_each(|line| outcome.read(line));
+        for line in output.lines() {
+            outcome.read(line);
+        }
         assert_eq!(outcome.failures, ["a::b: panicked: 1 != 2", "dns:"]);
         assert_eq!(outcome.skips, ["helm: needs micromamba"]);
         assert!(summary(&[outcome]).ends_with("12 passed, 2 failed, 1 skipped"));

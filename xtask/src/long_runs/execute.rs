@@ -1,4 +1,5 @@
-//! Starts long runs, several at a time where they allow it, and records their results.
+//! Executes long runs (the tests that are too slow for `cargo verify`) and records their results. Runs that allow it
+//! are spread over several lanes, which are threads that each execute one run at a time.
 
 use std::os::unix::process::CommandExt as _;
 use std::panic::resume_unwind;
@@ -69,7 +70,7 @@ impl<'a> Executor<'a> {
                 let threads: Vec<_> = (1..=jobs).map(|lane| scope.spawn(move || self.run_lane(lane, next))).collect();
                 threads.into_iter().map(|thread| thread.join().unwrap_or_else(|panic| resume_unwind(panic))).collect()
             });
-            // Only now is it certain that no run needs the clusters.
+            // Clean up only between batches, when no other run can be using a new cluster.
             if self.has_killed_run.swap(false, Ordering::SeqCst) {
                 interrupt::remove_test_clusters_except(self.checkout, &earlier_clusters);
             }

@@ -1,4 +1,5 @@
-//! Ends a long run early without leaving its machines running. They are daemons, which outlive the test.
+//! Handles the interruption of `cargo long-runs`. The machines of a test cluster are daemons that outlive a killed
+//! test, so this module also finds and removes the clusters that the killed runs have left behind.
 
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal as _};

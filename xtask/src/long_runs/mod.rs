@@ -1,4 +1,8 @@
-//! `cargo long-runs`: the tests that are too slow for `cargo verify`, and must have passed recently for a release.
+//! `cargo long-runs` runs the tests that are too slow for `cargo verify`.
+//!
+//! [`table`] lists these long runs, [`record`] stores each one's last result in a committed file, [`plan`] decides
+//! which to start, and [`execute`] starts them. A run is "due" unless it has passed within two weeks, and a due run
+//! blocks a release.
 
 mod execute;
 mod interrupt;

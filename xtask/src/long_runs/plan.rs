@@ -1,4 +1,5 @@
-//! Decides which long run comes next, and which ones hold up a release.
+//! Decides from the recorded results which long runs (the tests that are too slow for `cargo verify`) start next, and
+//! which ones block a release.
 
 use jiff::{SignedDuration, Timestamp};
 
@@ -66,8 +67,8 @@ pub fn should_start(last: Option<&Entry>, now: Timestamp, used: SignedDuration, 
         None => used < budget,
         Some(last) if last.duration < budget => used + last.duration < budget,
         Some(last) => {
-            let rest = if last.passed { MAX_AGE / 2 } else { RETRY_DELAY };
-            used < budget && now.duration_since(last.finished) > rest
+            let min_interval = if last.passed { MAX_AGE / 2 } else { RETRY_DELAY };
+            used < budget && now.duration_since(last.finished) > min_interval
         }
     }
 }

@@ -1,4 +1,5 @@
-//! The committed record of each long run's last result.
+//! Reads and writes `tests/long-runs.tsv`, the committed record of each long run's last result. Long runs are the tests
+//! that are too slow for `cargo verify`, and a release requires a recent pass of each.
 
 use std::collections::BTreeMap;
 use std::fs;

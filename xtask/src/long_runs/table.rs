@@ -1,4 +1,4 @@
-//! The list of long runs.
+//! Lists the long runs: the scenarios that `cargo verify` leaves out, and longer variations of other tests.
 
 use std::process::Stdio;
 

@@ -1,4 +1,4 @@
-//! The scenarios that must pass on a release's own images and `cortenctl`.
+//! The acceptance tests of a release: the QEMU scenarios that must pass with the release's own images and `cortenctl`.
 
 use std::path::Path;
 
@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 
 use crate::step;
 
-/// The runner of the scenarios always loads this board.
+/// The scenario runner always loads this board's image, so every tested release must include it.
 const VIRTUAL: &str = "qemu-x86_64";
 
 /// Scenarios for QEMU, each with the board that it boots.
@@ -20,7 +20,7 @@ const SCENARIOS: &[(&str, &str)] = &[
     ("arm64", "metal-arm64"),
     ("upgrade", VIRTUAL),
     ("upgrade_from", VIRTUAL),
-    // The release is the system that the machine returns to. Most of the faulty images are development builds.
+    // The machine rolls back to the release. Most of the faulty images that it tries are development builds.
     ("rollback", VIRTUAL),
     ("encryption", VIRTUAL),
     ("key_server", VIRTUAL),

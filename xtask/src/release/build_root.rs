@@ -1,8 +1,8 @@
-//! A new, minimal Debian of the image's suite, in which a release is built.
+//! The chroot in which a release is built: a fresh, minimal Debian of the same suite as the image.
 //!
-//! Of the host it gets the commit, the locked crates and npm packages and the pinned Rust compiler, each at a fixed
-//! path. So neither the host's compilers, libraries, settings and variables nor the place of the checkout can change a
-//! byte.
+//! From the host it gets only the commit, the locked crates and npm packages, and the pinned Rust compiler, each at a
+//! fixed path. This makes the build reproducible: the host's compilers, libraries, settings and environment, and the
+//! location of the checkout, cannot affect the result.
 
 use std::fs;
 use std::path::PathBuf;
@@ -72,7 +72,7 @@ impl BuildRoot {
         ];
         for words in steps {
             let mut command = Command::new("git");
-            // Only the fetch needs them: `safe.directory` lets root read another user's checkout.
+            // Only the fetch needs the host's settings: `safe.directory` lets root read another user's checkout.
             if words[0] != "fetch" {
                 command.env("GIT_CONFIG_GLOBAL", "/dev/null").env("GIT_CONFIG_NOSYSTEM", "1");
             }
@@ -93,7 +93,9 @@ impl BuildRoot {
 
     /// Leaves out optional components: `rust-src` changes the paths in panics, and `rustfmt` the lines of bindings.
     fn copy_rust(&self, architectures: &[&Arch]) -> Result<()> {
-        architectures.iter().try_for_each(|arch| image::ensure_standard_library(arch))?;
+        for arch in architectures {
+            image::ensure_standard_library(arch)?;
+        }
         let sysroot = run(Command::new("rustc").args(["--print", "sysroot"]).current_dir(image::workspace_root()))?;
         let sysroot = PathBuf::from(String::from_utf8(sysroot)?.trim());
         let rust = self.folder.join(RUST);
@@ -128,7 +130,8 @@ impl BuildRoot {
     }
 }
 
-/// rustup prefers `cargo +TOOLCHAIN`, `RUSTUP_TOOLCHAIN` and its overrides to the pinned compiler.
+/// Fails unless `rustc` is the pinned compiler. `cargo +TOOLCHAIN`, `RUSTUP_TOOLCHAIN` and rustup's overrides take
+/// precedence over the pin.
 fn check_compiler() -> Result<()> {
     let found = String::from_utf8(run(Command::new("rustc").arg("--version").current_dir(image::workspace_root()))?)?;
     let pin = format!("channel = \"{}\"", found.split(' ').nth(1).unwrap_or_default());

@@ -1,6 +1,7 @@
-//! `cargo release`: the files that users download, made from one commit in a [build root](build_root).
+//! `cargo release` builds the files that users download from one commit, signs them and tests them.
 //!
-//! The key stays outside that root. The root is no sandbox: this program and the new `cortenctl` run with the key.
+//! The build runs in a [chroot](build_root), and the signing key stays outside it. That is not a security boundary:
+//! this program and the newly built `cortenctl` both run with access to the key.
 
 mod acceptance;
 pub mod assets;

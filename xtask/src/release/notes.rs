@@ -1,4 +1,4 @@
-//! The notes of a release: the newest section of the changelog.
+//! Generates the release notes from the newest section of `CHANGELOG.md`.
 
 use anyhow::{Context as _, Result, ensure};
 
