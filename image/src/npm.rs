@@ -20,7 +20,11 @@ pub struct Library {
 /// Lists what the lock file has besides the tools of the build.
 pub fn libraries() -> Result<Vec<Library>> {
     let lock: Value = serde_json::from_slice(&std::fs::read(root().join(LOCK)).context(LOCK)?).context(LOCK)?;
-    let shipped = lock["packages"].as_object().into_iter().flatten().filter(|(_, package)| package["dev"] != true);
+    let shipped = lock["packages"]
+        .as_object()
+        .into_iter()
+        .flatten()
+        .filter(|(path, package)| package["dev"] != true && !is_bundler(path));
     let library = |(path, package): (&String, &Value)| {
         let name = path.rsplit_once("node_modules/")?.1.to_owned();
         let field = |key| package[key].as_str().map(str::to_owned).with_context(|| format!("{name} has no {key}"));
@@ -31,7 +35,12 @@ pub fn libraries() -> Result<Vec<Library>> {
     shipped.filter_map(library).collect()
 }
 
-/// Installs all of the lock file in a folder, which it returns. `cache` replaces the one of the user.
+/// The build needs esbuild, so it is not a development dependency, but none of its code reaches the page.
+fn is_bundler(path: &str) -> bool {
+    path == "node_modules/esbuild" || path.starts_with("node_modules/@esbuild/")
+}
+
+/// Installs what the build needs of the lock file in a directory, which it returns. `cache` replaces the user's cache.
 ///
 /// # Errors
 /// npm is missing, or cannot fetch a package.
@@ -43,7 +52,7 @@ pub fn install(cache: Option<&Path>) -> Result<PathBuf> {
     }
     let mut command = Command::new("npm");
     command
-        .args(["ci", "--ignore-scripts", "--prefer-offline", "--no-audit"])
+        .args(["ci", "--omit=dev", "--ignore-scripts", "--prefer-offline", "--no-audit"])
         .envs(cache.map(|cache| ("npm_config_cache", cache)));
     run(command.current_dir(&folder)).map(|_| folder)
 }
@@ -59,7 +68,11 @@ mod tests {
         let all = libraries().unwrap();
         assert!(all.iter().any(|library| library.name == "preact"));
         for Library { name, license, .. } in all {
-            assert!(allowed.contains(&format!("{license:?}")) && name != "esbuild", "{name} is under {license}");
+            assert!(
+                allowed.contains(&format!("{license:?}")) && !name.contains("esbuild"),
+                "{name} is under {license}"
+            );
+            assert!(!["typescript", "biome", "prettier"].iter().any(|tool| name.contains(tool)), "{name} is a tool");
         }
     }
 }

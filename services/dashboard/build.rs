@@ -1,5 +1,7 @@
-//! Fetches the libraries that `web/package-lock.json` pins, bundles the page and lists its files for `src/assets.rs`.
-//! All of that happens in cargo's directory, so the checkout stays as it is.
+//! Installs the libraries that `web/package-lock.json` pins, bundles the page, and lists its files for `src/assets.rs`.
+//! The development dependencies are not installed. Everything is written to cargo's `OUT_DIR`, so the checkout does not
+//! change.
+
 #![allow(clippy::disallowed_methods, reason = "a build script may block")]
 
 use std::error::Error;
@@ -16,7 +18,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         for name in ["package.json", "package-lock.json"] {
             fs::copy(web.join(name), out.join(name))?;
         }
-        run("npm", &["ci", "--ignore-scripts", "--prefer-offline", "--no-audit", "--no-fund"], &out)?;
+        run("npm", &["ci", "--omit=dev", "--ignore-scripts", "--prefer-offline", "--no-audit", "--no-fund"], &out)?;
         fs::write(out.join("installed"), lock)?;
     }
     fs::copy(web.join("bundle.mjs"), out.join("bundle.mjs"))?;

@@ -2,6 +2,7 @@
 //! Its unit tests hold the rules of the code base.
 #![allow(clippy::disallowed_methods, reason = "a tool may block, since it has no health check and no Lease")]
 
+mod dashboard;
 #[cfg(test)]
 mod field_paths;
 mod long_runs;
@@ -22,6 +23,8 @@ use clap::Parser;
 enum Task {
     /// Run everything that continuous integration runs.
     Verify,
+    /// Check the format, the types and the lints of the dashboard's JavaScript.
+    Dashboard,
     /// Run the tests that are too slow for `verify`, and record their results.
     LongRuns(long_runs::Options),
     /// Make the files of a release from the commit that is checked out; see RELEASING.md.
@@ -34,6 +37,7 @@ enum Task {
 fn main() -> ExitCode {
     let outcome = match Task::parse() {
         Task::Verify => verify::run(),
+        Task::Dashboard => dashboard::check(),
         Task::LongRuns(options) => long_runs::run(&options),
         Task::Release(options) => release::run(&options),
         Task::ReleaseAssets { boards } => release::assets::write(&boards),

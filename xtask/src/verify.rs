@@ -1,4 +1,5 @@
-//! `cargo verify`: everything that continuous integration runs. Only a failed build ends it early.
+//! `cargo verify` runs everything that continuous integration runs: the lints, the build, and then the tests in stages.
+//! It continues after a failed step, unless that is the build, and prints a summary at the end.
 
 use std::panic::resume_unwind;
 use std::process::Command;
@@ -11,16 +12,19 @@ use crate::long_runs;
 use crate::setup::{self, BUILD};
 use crate::step::{self, Outcome};
 
-/// A name, and the arguments of cargo.
+/// A step's name, and the arguments of cargo that run it.
 type Step = (&'static str, &'static str);
 
 /// Steps that run one after the other.
 type Lane = &'static [Step];
 
-const LINTS: &[Lane] =
-    &[&[("format", "fmt --all --check")], &[("lints", "clippy --workspace --all-targets --quiet -- --deny warnings")]];
+const LINTS: &[Lane] = &[
+    &[("format", "fmt --all --check"), ("dashboard", "dashboard")],
+    &[("lints", "clippy --workspace --all-targets --quiet -- --deny warnings")],
+];
 
-/// The lanes of a stage run at the same time, since they spend much of it waiting: for timeouts, leases and clients.
+/// Stages run one after the other. The lanes of a stage run concurrently, since they spend much of their time waiting
+/// for timeouts, leases and clients.
 const STAGES: &[&[Lane]] = &[
     &[
         &[
@@ -48,11 +52,12 @@ const STAGES: &[&[Lane]] = &[
         ],
     ],
     &[&[("namespace alone", "e2e --driver namespace --partition alone")]],
-    // Alone: an emulated machine that shares its processors slows down so much that its components lose their leases.
+    // QEMU runs alone: an emulated machine that shares its CPUs slows down so much that its components lose their
+    // leases.
     &[&[("qemu", "e2e --driver qemu --partition alone")]],
 ];
 
-/// The reason with which `tests` skips what comes from conda-forge.
+/// The reason that the program `tests` gives for skipping a check that needs programs from conda-forge.
 const NO_MICROMAMBA: &str = ": needs micromamba";
 
 /// Runs all steps and prints their counts.
@@ -64,16 +69,16 @@ pub fn run() -> Result<()> {
     setup::check_host()?;
     let mut outcomes = Vec::new();
     let (installed, built) = thread::scope(|scope| {
-        // One waits for the network, the other for the compiler.
+        // Install the tools while compiling, since installing mostly waits for the network.
         let installing = scope.spawn(setup::install);
-        outcomes.extend(side_by_side(start, LINTS));
-        let built = side_by_side(start, &[&[("build", BUILD)]]);
+        outcomes.extend(run_concurrently(start, LINTS));
+        let built = run_concurrently(start, &[&[("build", BUILD)]]);
         (installing.join().unwrap_or_else(|panic| resume_unwind(panic)), built)
     });
     let is_built = built.iter().all(|outcome| outcome.succeeded);
     outcomes.extend(built);
     if is_built {
-        outcomes.extend(STAGES.iter().flat_map(|stage| side_by_side(start, stage)));
+        outcomes.extend(STAGES.iter().flat_map(|stage| run_concurrently(start, stage)));
     }
     println!("\n== {} s: summary", start.elapsed().as_secs());
     println!("The ten slowest steps:\n{}\n{}", step::slowest(&outcomes, 10), step::summary(&outcomes));
@@ -86,20 +91,20 @@ pub fn run() -> Result<()> {
     Ok(())
 }
 
-fn side_by_side(start: Instant, lanes: &[Lane]) -> Vec<Outcome> {
+fn run_concurrently(start: Instant, lanes: &[Lane]) -> Vec<Outcome> {
     let names: Vec<&str> = lanes.iter().copied().flatten().map(|(name, _)| *name).collect();
     println!("\n== {} s: {}", start.elapsed().as_secs(), names.join(", "));
     thread::scope(|scope| {
-        let threads: Vec<_> = lanes.iter().map(|&lane| scope.spawn(move || in_turn(lane))).collect();
+        let threads: Vec<_> = lanes.iter().map(|&lane| scope.spawn(move || run_lane(lane))).collect();
         threads.into_iter().flat_map(|thread| thread.join().unwrap_or_else(|panic| resume_unwind(panic))).collect()
     })
 }
 
-fn in_turn(lane: Lane) -> Vec<Outcome> {
-    lane.iter().map(|&(name, words)| step::run(name, &format!("{name} | "), words)).collect()
+fn run_lane(lane: Lane) -> Vec<Outcome> {
+    lane.iter().map(|&(name, args)| step::run(name, &format!("{name} | "), args)).collect()
 }
 
-/// Returns the last words of a run that passes.
+/// Returns the closing message of a run that passes, or fails if a step has failed or skipped a test.
 fn verdict(outcomes: &[Outcome], has_micromamba: bool) -> Result<String> {
     let failed: Vec<&str> = outcomes.iter().filter(|step| !step.succeeded).map(|step| step.name.as_str()).collect();
     ensure!(failed.is_empty(), "these steps failed: {}", failed.join(", "));
@@ -108,12 +113,15 @@ fn verdict(outcomes: &[Outcome], has_micromamba: bool) -> Result<String> {
         return Ok("all checks passed".to_owned());
     }
     let skips = outcomes.iter().flat_map(|step| &step.skips);
-    let excused: Vec<&str> = skips.filter_map(|skip| skip.strip_suffix(NO_MICROMAMBA)).collect();
-    ensure!(!has_micromamba && excused.len() == skipped, "{skipped} skipped, and a skip counts as a failure");
+    let without_micromamba: Vec<&str> = skips.filter_map(|skip| skip.strip_suffix(NO_MICROMAMBA)).collect();
+    ensure!(
+        !has_micromamba && without_micromamba.len() == skipped,
+        "{skipped} skipped, and a skip counts as a failure"
+    );
     Ok(format!(
         "Nothing failed, but these checks were skipped in whole or in part: {}.\n\
          They need micromamba on the PATH: https://mamba.readthedocs.io has it under Installation.",
-        excused.join(", ")
+        without_micromamba.join(", ")
     ))
 }
 

@@ -1,34 +1,36 @@
-//! Runs the checks of the page's own code, with the tools that `build.rs` has fetched.
+//! Runs the unit tests of the page's scripts in Node.js, with the libraries that `build.rs` has installed.
+//! `cargo dashboard` checks their types, lints and format.
+#![expect(clippy::disallowed_methods, reason = "a test may block")]
 
+use std::path::Path;
 use std::process::Command;
 
-fn node(args: &[&str]) {
-    let output = Command::new("node")
-        .args(args)
-        .current_dir(concat!(env!("CARGO_WORKSPACE_DIR"), "services/dashboard"))
-        .output()
-        .unwrap();
-    let [out, errors] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
-    assert!(output.status.success(), "node {}\n{out}{errors}", args.join(" "));
+const WEB: &str = concat!(env!("CARGO_WORKSPACE_DIR"), "services/dashboard/web");
+const NODE_MODULES: &str = concat!(env!("OUT_DIR"), "/node_modules");
+
+fn assert_succeeds(command: &mut Command) {
+    let output = command.output().unwrap();
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success(), "{command:?}\n{stdout}{}", String::from_utf8_lossy(&output.stderr));
 }
 
-fn prettier(mode: &str) {
-    let program = concat!(env!("OUT_DIR"), "/node_modules/.bin/prettier");
-    node(&[program, mode, "web", "../../tests/src/scenarios/operations/ui/browser/*.mjs"]);
-}
-
-#[test]
-fn the_model_decides_rightly() {
-    node(&["--test", "web/src/model/model.test.js"]);
-}
-
-#[test]
-fn scripts_are_formatted() {
-    prettier("--check");
+/// Bundles a file of tests first, since Node.js would look for the libraries beside the sources.
+fn run_tests(file: &str) {
+    let directory = tempfile::tempdir().unwrap();
+    let bundle = directory.path().join("bundle.test.mjs");
+    let mut esbuild = Command::new("node");
+    esbuild.arg(Path::new(NODE_MODULES).join(".bin/esbuild")).env("NODE_PATH", NODE_MODULES).current_dir(WEB);
+    esbuild.args([file, "--bundle", "--platform=node", "--format=esm"]).arg(format!("--outfile={}", bundle.display()));
+    assert_succeeds(&mut esbuild);
+    assert_succeeds(Command::new("node").arg("--test").arg(bundle));
 }
 
 #[test]
-#[ignore = "rewrites the files"]
-fn bless_format() {
-    prettier("--write");
+fn the_tests_of_the_model_pass() {
+    run_tests("src/model/model.test.js");
+}
+
+#[test]
+fn the_tests_of_live_lists_pass() {
+    run_tests("src/api/watch.test.js");
 }
