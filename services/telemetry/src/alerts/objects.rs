@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use api_types::{ObjectMeta, impl_object};
+use api_types::{Object as _, ObjectMeta, impl_object};
 use client::resource::{CONFIGMAPS, PERSISTENTVOLUMECLAIMS};
-use client::{Client, ListParams, Patch, Resource};
+use client::{Client, ListParams, Patch};
 use controller::Api;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use storage_api::{Kind, Reason, Spec, Status};
+use storage_api::LocalVolume;
 use telemetry_api::alerts::Alert;
 
 use super::facts::Volume;
@@ -19,8 +19,6 @@ use super::notify::ledger::Ledger;
 const NAMESPACE: &str = "kube-system";
 const CONFIG_MAP: &str = "telemetry";
 const LEDGER_KEY: &str = "alerts.json";
-const LOCAL_VOLUMES: Resource =
-    Resource::new(storage_api::GROUP, storage_api::VERSION, Kind::Volume.plural(), Kind::Volume.name(), false);
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// Characters of a backup's failure that an alert quotes.
 const QUOTED: usize = 300;
@@ -107,8 +105,10 @@ pub async fn list_alerts(client: &Client) -> Result<AlertList, Error> {
 pub async fn list_volumes(client: &Client) -> Result<Vec<Volume>, Error> {
     let mut params = ListParams { limit: 100, ..ListParams::default() };
     let mut volumes = Vec::new();
-    while let Some(page) = found(client.list(LOCAL_VOLUMES, None, &params)).await? {
-        volumes.extend(page.items.iter().filter_map(volume));
+    while let Some(page) = found(client.list(LocalVolume::RESOURCE, None, &params)).await? {
+        // An object that this release cannot read must not hide the alerts of the others.
+        let readable = page.items.iter().filter_map(|object| client::nulls::from_value(object).ok());
+        volumes.extend(readable.filter_map(volume));
         if page.continue_token.is_empty() {
             break;
         }
@@ -117,18 +117,22 @@ pub async fn list_volumes(client: &Client) -> Result<Vec<Volume>, Error> {
     Ok(volumes)
 }
 
-/// Leaves out those that are still being made, or are on their way out.
-fn volume(object: &Value) -> Option<Volume> {
-    let (spec, status) = (Spec::deserialize(&object["spec"]).ok()?, Status::deserialize(&object["status"]).ok()?);
-    let created = status.created.filter(|_| !spec.erase && object["metadata"]["deletionTimestamp"].is_null())?;
-    let safe_until = status.backup.last.map(|last| last.time).or_else(|| created.parse().ok());
+/// Extracts what the rules read. Returns `None` for a volume that is still being created, or is being deleted.
+fn volume(object: LocalVolume) -> Option<Volume> {
+    let is_lost = object.is_lost();
+    let LocalVolume { metadata, spec, status } = object;
+    if spec.erase || metadata.is_terminating() {
+        return None;
+    }
+    let created = status.created?;
+    let last_backup = status.backup.last.map(|last| last.time);
     Some(Volume {
         namespace: spec.claim_ref.namespace,
         claim: spec.claim_ref.name,
         node: spec.node_name,
-        is_lost: status.problem.is_some_and(|problem| problem.reason == Reason::Lost),
+        is_lost,
         backup_failure: status.backup.failure.map(|failure| failure.chars().take(QUOTED).collect()),
-        safe_until: safe_until.filter(|_| spec.scheduled_backups),
+        safe_until: if spec.scheduled_backups { last_backup.or_else(|| created.parse().ok()) } else { None },
     })
 }
 
@@ -157,6 +161,7 @@ pub async fn subject(client: &Client, alert: &Alert, leader: &str) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use storage_api::Spec;
 
     #[test]
     fn all_fields_exist() {
@@ -167,17 +172,22 @@ mod tests {
     #[test]
     fn a_volume_is_safe_until_its_last_backup_or_else_its_creation() {
         const CREATED: &str = "2026-01-01T00:00:00Z";
-        let scheduled = json!({"scheduledBackups": true});
+        let scheduled = Spec { scheduled_backups: true, ..Spec::default() };
         let backup = json!({"last": "n/shop/data/v/20260202T000000Z"});
         let lost = json!({"reason": "Lost", "message": ""});
         for (spec, status, expected) in [
             (&scheduled, json!({}), None),
-            (&json!({"erase": true}), json!({"created": CREATED}), None),
-            (&json!({}), json!({"created": CREATED, "problem": lost}), Some((true, None))),
+            (&Spec { erase: true, ..Spec::default() }, json!({"created": CREATED}), None),
+            (&Spec::default(), json!({"created": CREATED, "problem": lost}), Some((true, None))),
             (&scheduled, json!({"created": CREATED}), Some((false, Some(CREATED)))),
             (&scheduled, json!({"created": CREATED, "backup": backup}), Some((false, Some("2026-02-02T00:00:00Z")))),
         ] {
-            let got = volume(&json!({"spec": spec, "status": status})).map(|it| (it.is_lost, it.safe_until));
+            let object = LocalVolume {
+                spec: spec.clone(),
+                status: serde_json::from_value(status.clone()).unwrap(),
+                ..LocalVolume::default()
+            };
+            let got = volume(object).map(|volume| (volume.is_lost, volume.safe_until));
             assert_eq!(got, expected.map(|(lost, time)| (lost, time.map(|time| time.parse().unwrap()))), "{status}");
         }
     }
