@@ -30,8 +30,14 @@ pub struct Block {
     summary: Summary,
     /// The length of the whole frames in its file.
     written: u64,
-    /// The frames after those, each with its number of samples.
-    unwritten: VecDeque<(u64, Arc<[u8]>)>,
+    /// The later frames, which are only in memory.
+    unwritten: VecDeque<UnwrittenFrame>,
+}
+
+#[derive(Clone)]
+struct UnwrittenFrame {
+    samples: u64,
+    bytes: Arc<[u8]>,
 }
 
 impl Block {
@@ -44,7 +50,7 @@ impl Block {
     }
 
     fn unwritten_bytes(&self) -> u64 {
-        self.unwritten.iter().map(|(_, frame)| frame.len() as u64).sum()
+        self.unwritten.iter().map(|frame| frame.bytes.len() as u64).sum()
     }
 
     fn bytes(&self) -> u64 {
@@ -70,9 +76,9 @@ impl Block {
         let path = self.path(directory);
         let file = File::options().write(true).create(true).truncate(false).open(&path)?;
         let is_new = self.written == 0;
-        while let Some((_, frame)) = self.unwritten.front() {
-            file.write_all_at(frame, self.written)?;
-            self.written += frame.len() as u64;
+        while let Some(frame) = self.unwritten.front() {
+            file.write_all_at(&frame.bytes, self.written)?;
+            self.written += frame.bytes.len() as u64;
             self.unwritten.pop_front();
         }
         Ok(Unsynced { file, path, is_new })
@@ -84,18 +90,26 @@ impl Block {
         directory: Option<&Path>,
         mut visit: impl FnMut(&[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
-        if let Some(path) = directory.filter(|_| self.written > 0).map(|directory| self.path(directory)) {
+        if let Some(directory) = directory
+            && self.written > 0
+        {
+            let path = self.path(directory);
             let file = match File::open(&path) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
                 opened => opened.map_err(with_path(&path))?,
             };
             let mut offset = 0;
             while offset < self.written {
-                let payload = frame::read(&file, &mut offset, self.written).transpose();
-                visit(&payload.unwrap_or(Err(io::ErrorKind::InvalidData.into())).map_err(with_path(&path))?)?;
+                let Some(payload) = frame::read(&file, &mut offset, self.written).map_err(with_path(&path))? else {
+                    return Err(with_path(&path)(io::ErrorKind::InvalidData.into()).into());
+                };
+                visit(&payload)?;
             }
         }
-        self.unwritten.iter().try_for_each(|(_, frame)| visit(frame::payload(frame)))
+        for unwritten in &self.unwritten {
+            visit(frame::payload(&unwritten.bytes))?;
+        }
+        Ok(())
     }
 }
 
@@ -144,7 +158,11 @@ impl Blocks {
         };
         if let Some((directory, _)) = disk {
             match numbers(directory) {
-                Ok(numbers) => numbers.into_iter().for_each(|number| blocks.recover(directory, number)),
+                Ok(numbers) => {
+                    for number in numbers {
+                        blocks.recover(directory, number);
+                    }
+                }
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => blocks.report(&with_path(directory)(error)),
             }
@@ -201,29 +219,36 @@ impl Blocks {
 
     pub fn push(&mut self, summary: Summary, frame: Vec<u8>) -> Vec<Unsynced> {
         self.open.summary.add(summary);
-        self.open.unwritten.push_back((summary.samples, frame.into()));
+        self.open.unwritten.push_back(UnwrittenFrame { samples: summary.samples, bytes: frame.into() });
         self.trim();
         let Some(directory) = self.directory.clone() else {
             return Vec::new();
         };
-        let waiting = self.closed.iter_mut().chain([&mut self.open]).filter(|block| !block.unwritten.is_empty());
         let mut files = Vec::new();
-        let outcome: io::Result<()> =
-            { waiting }.try_for_each(|block| block.write(&directory).map(|file| files.push(file)));
-        match outcome {
-            Err(error) => self.report(&with_path(&directory)(error)),
-            Ok(()) if std::mem::take(&mut self.is_failing) => {
-                tracing::info!("history: the disk is written again")
-            }
-            Ok(()) => {}
+        if let Err(error) = self.write_pending(&directory, &mut files) {
+            self.report(&with_path(&directory)(error));
+        } else if self.is_failing {
+            self.is_failing = false;
+            tracing::info!("history: the disk is written again");
         }
         self.bound_memory();
         files
     }
 
+    /// Writes all unwritten frames in order, up to the first error. Adds each file that it has written to `files`.
+    fn write_pending(&mut self, directory: &Path, files: &mut Vec<Unsynced>) -> io::Result<()> {
+        for block in self.closed.iter_mut().chain([&mut self.open]) {
+            if !block.unwritten.is_empty() {
+                files.push(block.write(directory)?);
+            }
+        }
+        Ok(())
+    }
+
     pub fn report(&mut self, error: &io::Error) {
         self.disk_errors += 1;
-        if !std::mem::replace(&mut self.is_failing, true) {
+        if !self.is_failing {
+            self.is_failing = true;
             tracing::warn!("history: {error}; while that lasts, only recent samples are kept, in memory");
         }
     }
@@ -232,7 +257,8 @@ impl Blocks {
     pub fn rotate(&mut self) -> bool {
         let Block { number, summary: Summary { duration, .. }, .. } = self.open;
         let is_large = self.open.bytes() > self.retention.bytes / 8 || self.open.unwritten_bytes() > MEMORY.bytes / 4;
-        let is_due = duration >= if is_large { SHORTEST } else { self.block_duration() };
+        let min_duration = if is_large { SHORTEST } else { self.block_duration() };
+        let is_due = duration >= min_duration;
         if is_due {
             self.closed.push_back(std::mem::replace(&mut self.open, Block::new(number + 1)));
         }
@@ -248,9 +274,10 @@ impl Blocks {
         {
             bytes -= oldest.bytes();
             duration -= oldest.summary.duration;
-            let path = self.directory.as_deref().map(|directory| oldest.path(directory));
-            if let Some(Err(error)) = path.map(|path| remove_if_exists(&path).map_err(with_path(&path))) {
-                self.report(&error);
+            let Some(directory) = &self.directory else { continue };
+            let path = oldest.path(directory);
+            if let Err(error) = remove_if_exists(&path) {
+                self.report(&with_path(&path)(error));
             }
         }
     }
@@ -260,7 +287,7 @@ impl Blocks {
         for block in &mut self.closed {
             if bytes > MEMORY.bytes {
                 bytes -= block.unwritten_bytes();
-                self.lost += block.unwritten.drain(..).map(|(samples, _)| samples).sum::<u64>();
+                self.lost += block.unwritten.drain(..).map(|frame| frame.samples).sum::<u64>();
             }
         }
     }
@@ -272,7 +299,9 @@ fn numbers(directory: &Path) -> io::Result<Vec<u64>> {
     for entry in fs::read_dir(directory)? {
         let name = entry?.file_name();
         let stem = name.to_str().and_then(|name| name.strip_suffix(EXTENSION)?.strip_suffix('.'));
-        numbers.extend(stem.and_then(|stem| stem.parse::<u32>().ok()).map(u64::from));
+        if let Some(number) = stem.and_then(|stem| stem.parse::<u32>().ok()) {
+            numbers.push(u64::from(number));
+        }
     }
     numbers.sort_unstable();
     Ok(numbers)

@@ -39,12 +39,12 @@ pub fn put_cells(out: &mut Vec<u8>, values: impl Iterator<Item = (f64, f64)>) {
             continue;
         }
         if run > 0 {
-            put(out, std::mem::take(&mut run) << 3 | RUN);
+            put(out, run << 3 | RUN);
+            run = 0;
         }
         if now.is_nan() {
             put(out, ABSENT);
-        } else if let Some((tag, scale)) = (1..).zip(SCALES).find(|(_, scale)| whole(now, *scale) as f64 / scale == now)
-        {
+        } else if let Some((tag, scale)) = exact_scale(now) {
             put(out, zigzag(whole(now, scale) - whole(before, scale)) << 3 | tag);
         } else {
             put(out, VERBATIM);
@@ -56,7 +56,12 @@ pub fn put_cells(out: &mut Vec<u8>, values: impl Iterator<Item = (f64, f64)>) {
     }
 }
 
-/// NaN gives 0.
+/// Returns the first of the [`SCALES`] at which `value` is an integer without loss, with its tag.
+fn exact_scale(value: f64) -> Option<(u64, f64)> {
+    (1..).zip(SCALES).find(|(_, scale)| whole(value, *scale) as f64 / scale == value)
+}
+
+/// Scales a value and rounds it to an integer. NaN becomes 0.
 fn whole(value: f64, scale: f64) -> i64 {
     (value * scale).round().clamp(-EXACT, EXACT) as i64
 }

@@ -12,7 +12,9 @@ pub fn encode(parts: &[&[u8]]) -> Vec<u8> {
     let length: usize = parts.iter().map(|part| part.len()).sum();
     let mut frame = Vec::with_capacity(HEADER + length);
     frame.extend((length as u64).to_le_bytes());
-    parts.iter().for_each(|part| frame.extend_from_slice(part));
+    for part in parts {
+        frame.extend_from_slice(part);
+    }
     let sum = checksum(payload(&frame));
     frame[4..HEADER].copy_from_slice(&sum.to_le_bytes());
     frame
@@ -37,10 +39,11 @@ pub fn read(file: &File, offset: &mut u64, end: u64) -> io::Result<Option<Vec<u8
     }
     let mut payload = vec![0; length as usize];
     file.read_exact_at(&mut payload, start)?;
-    Ok((checksum(&payload) == sum).then(|| {
-        *offset = start + u64::from(length);
-        payload
-    }))
+    if checksum(&payload) != sum {
+        return Ok(None);
+    }
+    *offset = start + u64::from(length);
+    Ok(Some(payload))
 }
 
 pub(crate) fn payload(frame: &[u8]) -> &[u8] {

@@ -82,17 +82,20 @@ impl Head {
         self.pending_bytes = 0;
         self.targets.retain(|labels, target| {
             if !target.rows.is_empty() {
-                let new = target.number.is_none().then_some(labels);
+                let is_new = target.number.is_none();
                 let number = *target.number.get_or_insert(self.introduced);
-                self.introduced += u64::from(new.is_some());
-                Section::put(&mut payload, number, new, target.rows.len(), &deflater.deflate(&target.rows));
-                // The next rows will be about as long, unless these defined the series.
-                let room = if new.is_some() { 0 } else { 2 * target.rows.len() };
+                if is_new {
+                    self.introduced += 1;
+                }
+                let stored = deflater.deflate(&target.rows);
+                Section::put(&mut payload, number, is_new.then_some(labels), target.rows.len(), &stored);
+                // The rows of the next frame will have about the same size, unless these also defined the series.
+                let capacity = if is_new { 0 } else { 2 * target.rows.len() };
                 target.rows.clear();
-                target.rows.shrink_to(room);
+                target.rows.shrink_to(capacity);
             }
             // Both ends of the frame count, since the clock may have jumped within it.
-            let is_far = |time: i64| (time - target.times[1]).abs() > LOOKBACK;
+            let is_far = |time: i64| (time - target.times.last).abs() > LOOKBACK;
             let is_gone =
                 target.has_ended() || (summary.duration > 0 && is_far(summary.earliest) && is_far(summary.latest));
             if is_gone {
@@ -117,7 +120,8 @@ impl Head {
 
     /// Must follow [`Head::take_frame`].
     pub fn begin_block(&mut self) {
-        (self.quota, self.introduced) = (Quota::new(self.row_quota), 0);
+        self.quota = Quota::new(self.row_quota);
+        self.introduced = 0;
         for (labels, target) in &mut self.targets {
             *target = target.carried_over(labels, &mut self.quota);
         }

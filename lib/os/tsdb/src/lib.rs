@@ -74,8 +74,10 @@ impl Db {
             state.head.begin_block();
         }
         drop(state);
-        for error in files.into_iter().filter_map(|file| file.sync().err()) {
-            self.state.lock().blocks.report(&error);
+        for file in files {
+            if let Err(error) = file.sync() {
+                self.state.lock().blocks.report(&error);
+            }
         }
     }
 
@@ -98,7 +100,7 @@ impl Db {
 
     fn scan(&self, query: &Query, range: Range) -> Result<Vec<Series>, QueryError> {
         let mut scan = Scan::new(query, range)?;
-        let _turn = self.scanning.lock();
+        let _one_at_a_time = self.scanning.lock();
         let state = self.state.lock();
         let (closed, open) = state.blocks.list(scan.times());
         let directory = state.blocks.directory.clone();

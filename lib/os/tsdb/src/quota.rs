@@ -35,7 +35,8 @@ impl Limit {
         let fits = account.used + bytes <= self.bytes;
         if fits {
             account.used += bytes;
-        } else if !std::mem::replace(&mut account.has_warned, true) {
+        } else if !account.has_warned {
+            account.has_warned = true;
             tracing::warn!(namespace, "history: {} until the next block begins, within an hour", self.consequence);
         }
         fits
@@ -80,6 +81,10 @@ impl Quota {
     }
 
     pub fn take_row(&mut self, target: &Labels, bytes: usize) -> bool {
-        target.get("namespace").is_none_or(|namespace| self.rows.take(namespace, bytes))
+        match target.get("namespace") {
+            Some(namespace) => self.rows.take(namespace, bytes),
+            // The machine's own pages have no limit.
+            None => true,
+        }
     }
 }

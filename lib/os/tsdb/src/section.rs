@@ -32,13 +32,19 @@ impl Summary {
     }
 
     pub fn put(&self, out: &mut Vec<u8>) {
-        [self.earliest, self.latest, self.duration].into_iter().for_each(|number| put_signed(out, number));
+        put_signed(out, self.earliest);
+        put_signed(out, self.latest);
+        put_signed(out, self.duration);
         put(out, self.samples);
     }
 
     pub fn read(reader: &mut Reader) -> Option<Summary> {
-        let (earliest, latest, duration) = (reader.signed()?, reader.signed()?, reader.signed()?);
-        Some(Summary { earliest, latest, duration, samples: reader.number()? })
+        Some(Summary {
+            earliest: reader.signed()?,
+            latest: reader.signed()?,
+            duration: reader.signed()?,
+            samples: reader.number()?,
+        })
     }
 }
 
@@ -73,9 +79,12 @@ impl Deflater {
 impl<'a> Section<'a> {
     pub fn put(out: &mut Vec<u8>, target: u64, labels: Option<&Labels>, length: usize, stored: &[u8]) {
         put(out, target);
+        // 0 stands for no labels. Otherwise, the number is one more than the count of labels.
         put(out, labels.map_or(0, |labels| labels.len() as u64 + 1));
-        let texts = labels.into_iter().flatten().flat_map(|(name, value)| [name, value]);
-        texts.for_each(|text| put_bytes(out, text.as_bytes()));
+        for (name, value) in labels.into_iter().flatten() {
+            put_bytes(out, name.as_bytes());
+            put_bytes(out, value.as_bytes());
+        }
         put(out, length as u64);
         put_bytes(out, stored);
     }
@@ -85,7 +94,11 @@ impl<'a> Section<'a> {
         let labels = match reader.number()? {
             0 => None,
             count => {
-                Some((1..count).map(|_| Some((reader.text()?.into(), reader.text()?.into()))).collect::<Option<_>>()?)
+                let mut labels = Labels::new();
+                for _ in 1..count {
+                    labels.insert(reader.text()?.to_owned(), reader.text()?.to_owned());
+                }
+                Some(labels)
             }
         };
         Some(Section {

@@ -29,8 +29,12 @@ impl Symbols {
     }
 }
 
-/// The symbols of a name and of labels.
-pub type Key = [u32; 2];
+/// Identifies a series by the symbols of its two parts.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Hash)]
+pub struct Key {
+    pub name: u32,
+    pub labels: u32,
+}
 
 #[derive(Default)]
 pub struct Table {
@@ -47,14 +51,15 @@ const SERIES_BYTES: usize = 64;
 impl Table {
     /// Pages keep their order, so a `guess` mostly saves the hashing.
     pub fn find(&self, series: &str, guess: usize) -> Option<usize> {
-        let is_at =
-            |[name, labels]: &Key| series.strip_prefix(self.symbols.get(*name)) == Some(self.symbols.get(*labels));
-        if self.keys.get(guess).is_some_and(is_at) {
+        if let Some(key) = self.keys.get(guess)
+            && series.strip_prefix(self.symbols.get(key.name)) == Some(self.symbols.get(key.labels))
+        {
             return Some(guess);
         }
-        let [name, labels] = split(series);
-        let key = [self.symbol(name)?, self.symbol(labels)?];
-        self.key_index.find(self.hasher.hash_one(key), |at| self.keys[*at as usize] == key).map(|at| *at as usize)
+        let (name, labels) = split(series);
+        let key = Key { name: self.symbol(name)?, labels: self.symbol(labels)? };
+        let index = self.key_index.find(self.hasher.hash_one(key), |index| self.keys[*index as usize] == key)?;
+        Some(*index as usize)
     }
 
     pub fn symbol(&self, text: &str) -> Option<u32> {
@@ -63,31 +68,35 @@ impl Table {
 
     /// Returns the bytes of memory that a new series would take.
     pub fn cost(&self, series: &str) -> usize {
-        let new = split(series).into_iter().filter(|text| self.symbol(text).is_none());
+        let (name, labels) = split(series);
+        let new = [name, labels].into_iter().filter(|text| self.symbol(text).is_none());
         SERIES_BYTES + new.map(str::len).sum::<usize>()
     }
 
     /// Adds a series that is not in the table.
     pub fn insert(&mut self, series: &str) -> usize {
-        let key = split(series).map(|text| self.intern(text));
-        let at = self.keys.len();
+        let (name, labels) = split(series);
+        let key = Key { name: self.intern(name), labels: self.intern(labels) };
+        let index = self.keys.len() as u32;
         self.keys.push(key);
-        let hash = |at: &u32| self.hasher.hash_one(self.keys[*at as usize]);
-        self.key_index.insert_unique(hash(&(at as u32)), at as u32, hash);
-        at
+        let hash = |index: &u32| self.hasher.hash_one(self.keys[*index as usize]);
+        self.key_index.insert_unique(hash(&index), index, hash);
+        index as usize
     }
 
     fn intern(&mut self, text: &str) -> u32 {
-        self.symbol(text).unwrap_or_else(|| {
-            let symbol = self.symbols.len();
-            self.symbols.push(text);
-            let hash = |symbol: &u32| self.hasher.hash_one(self.symbols.get(*symbol));
-            self.symbol_index.insert_unique(hash(&symbol), symbol, hash);
-            symbol
-        })
+        if let Some(symbol) = self.symbol(text) {
+            return symbol;
+        }
+        let symbol = self.symbols.len();
+        self.symbols.push(text);
+        let hash = |symbol: &u32| self.hasher.hash_one(self.symbols.get(*symbol));
+        self.symbol_index.insert_unique(hash(&symbol), symbol, hash);
+        symbol
     }
 }
 
-fn split(series: &str) -> [&str; 2] {
-    series.split_at(exposition::name(series).len()).into()
+/// Splits the text of a series into its name and its labels.
+fn split(series: &str) -> (&str, &str) {
+    series.split_at(exposition::name(series).len())
 }

@@ -8,15 +8,28 @@ use telemetry_api::series::Labels;
 
 use crate::encoding::{put, put_bytes, put_cells, put_signed};
 use crate::quota::Quota;
-use crate::table::Table;
+use crate::table::{Key, Table};
+
+/// Something that was recorded in the last two scrapes of a target.
+#[derive(Clone, Copy, Default)]
+pub struct LastTwo<T> {
+    pub previous: T,
+    pub last: T,
+}
+
+impl<T: Copy> LastTwo<T> {
+    fn push(&mut self, value: T) {
+        self.previous = self.last;
+        self.last = value;
+    }
+}
 
 #[derive(Default)]
 pub struct Target {
     pub table: Table,
-    /// For each series, the values of the scrape before the last and of the last. NaN if it had no finite one.
-    pub values: Vec<[f64; 2]>,
-    /// The times of those scrapes.
-    pub times: [i64; 2],
+    /// The values of each series, in the order of the table. NaN if a scrape had no finite value.
+    pub values: Vec<LastTwo<f64>>,
+    pub times: LastTwo<i64>,
     pub rows: Vec<u8>,
     /// Its number in the block, once a frame has introduced it.
     pub number: Option<u64>,
@@ -31,15 +44,17 @@ pub struct Target {
 impl Target {
     /// Takes the values of a scrape, and returns the number of samples whose series found no room.
     pub fn update(&mut self, labels: &Labels, time: i64, samples: &[Sample], quota: &mut Quota) -> u64 {
-        self.times = [self.times[1], time];
-        self.values.iter_mut().for_each(|values| *values = [values[1], f64::NAN]);
+        self.times.push(time);
+        for values in &mut self.values {
+            values.push(f64::NAN);
+        }
         let (mut guess, mut dropped) = (0, 0);
         for sample in samples.iter().filter(|sample| sample.value.is_finite()) {
             let found = self.table.find(sample.series, guess);
             match found.or_else(|| self.insert(labels, sample.series, quota)) {
-                Some(at) => {
-                    self.values[at][1] = sample.value;
-                    guess = at + 1;
+                Some(index) => {
+                    self.values[index].last = sample.value;
+                    guess = index + 1;
                 }
                 None => dropped += 1,
             }
@@ -49,11 +64,12 @@ impl Target {
 
     fn insert(&mut self, labels: &Labels, series: &str, quota: &mut Quota) -> Option<usize> {
         let bytes = self.table.cost(series);
-        quota.take_series(labels, series, bytes).then(|| {
-            self.bytes += bytes;
-            self.values.push([f64::NAN; 2]);
-            self.table.insert(series)
-        })
+        if !quota.take_series(labels, series, bytes) {
+            return None;
+        }
+        self.bytes += bytes;
+        self.values.push(LastTwo { previous: f64::NAN, last: f64::NAN });
+        Some(self.table.insert(series))
     }
 
     /// Adds the row of the last scrape, and returns its size, unless the quota forbids it.
@@ -64,42 +80,49 @@ impl Target {
         let start = self.rows.len();
         self.put_row();
         let size = self.rows.len() - start;
-        self.is_over_quota = !quota.take_row(labels, size);
-        if self.is_over_quota {
+        if !quota.take_row(labels, size) {
+            self.is_over_quota = true;
             self.rows.truncate(start);
             self.rows.shrink_to_fit();
+            return None;
         }
-        (!self.is_over_quota).then_some(size)
+        Some(size)
     }
 
     fn put_row(&mut self) {
         let (out, table) = (&mut self.rows, &self.table);
-        let defined = self.defined.replace((table.symbols.len(), table.keys.len()));
-        let (symbols, series) = defined.unwrap_or_default();
-        put_signed(out, self.times[1] - defined.map_or(0, |_| self.times[0]));
-        put(out, (table.symbols.len() - symbols).into());
-        (symbols..table.symbols.len()).for_each(|symbol| put_bytes(out, table.symbols.get(symbol).as_bytes()));
-        put(out, (table.keys.len() - series) as u64);
-        // As differences, the keys of a page repeat, and so compress well.
-        let mut before = [0; 2];
-        for key in &table.keys[series..] {
-            (0..2).for_each(|part| put_signed(out, i64::from(key[part]) - i64::from(before[part])));
-            before = *key;
+        let is_first_row = self.defined.is_none();
+        let (known_symbols, known_series) = self.defined.unwrap_or_default();
+        self.defined = Some((table.symbols.len(), table.keys.len()));
+
+        put_signed(out, if is_first_row { self.times.last } else { self.times.last - self.times.previous });
+        put(out, (table.symbols.len() - known_symbols).into());
+        for symbol in known_symbols..table.symbols.len() {
+            put_bytes(out, table.symbols.get(symbol).as_bytes());
         }
-        put_cells(out, self.values.iter().map(|[before, now]| (defined.map_or(f64::NAN, |_| *before), *now)));
+        put(out, (table.keys.len() - known_series) as u64);
+        // Keys are written as differences. Those repeat within a page, and so compress well.
+        let mut previous = Key::default();
+        for key in &table.keys[known_series..] {
+            put_signed(out, i64::from(key.name) - i64::from(previous.name));
+            put_signed(out, i64::from(key.labels) - i64::from(previous.labels));
+            previous = *key;
+        }
+        let change = |values: &LastTwo<f64>| (if is_first_row { f64::NAN } else { values.previous }, values.last);
+        put_cells(out, self.values.iter().map(change));
     }
 
     pub fn has_ended(&self) -> bool {
-        self.values.iter().all(|[_, last]| last.is_nan())
+        self.values.iter().all(|values| values.last.is_nan())
     }
 
     /// Returns the target as a new block finds it: with only the series of its last scrape.
     pub fn carried_over(&self, labels: &Labels, quota: &mut Quota) -> Target {
         let mut next = Target { times: self.times, ..Target::default() };
-        for (key, values) in self.table.keys.iter().zip(&self.values).filter(|(_, [_, last])| !last.is_nan()) {
-            let series = key.map(|symbol| self.table.symbols.get(symbol)).concat();
-            if let Some(at) = next.insert(labels, &series, quota) {
-                next.values[at] = *values;
+        for (key, values) in self.table.keys.iter().zip(&self.values).filter(|(_, values)| !values.last.is_nan()) {
+            let series = [self.table.symbols.get(key.name), self.table.symbols.get(key.labels)].concat();
+            if let Some(index) = next.insert(labels, &series, quota) {
+                next.values[index] = *values;
             }
         }
         next

@@ -230,7 +230,9 @@ fn a_clock_that_jumps_neither_wipes_nor_blocks() {
 fn a_full_disk_loses_history_but_no_recent_samples() {
     let (directory, db) = on_disk();
     let links: Vec<_> = (0..20).map(|number| directory.path().join(format!("{number:010}.block"))).collect();
-    links.iter().for_each(|link| std::os::unix::fs::symlink("/dev/full", link).unwrap());
+    for link in &links {
+        std::os::unix::fs::symlink("/dev/full", link).unwrap();
+    }
     record(&db, START, 2 * HOUR, 3000);
     let kept = minutes_kept(&db, START, 2 * HOUR);
     assert!((20..60).contains(&kept), "{kept}");
@@ -238,7 +240,9 @@ fn a_full_disk_loses_history_but_no_recent_samples() {
     assert!(metric(&db, "disk_errors_total") > 0.0);
     let lost = metric(&db, "samples_dropped_total{reason=\"disk\"}") / 3001.0;
     assert_eq!((240 - lost as i64) / 2, kept);
-    links.iter().for_each(|link| fs::remove_file(link).unwrap());
+    for link in &links {
+        fs::remove_file(link).unwrap();
+    }
     db.close();
     let db = Db::open(Some((directory.path(), Retention::HISTORY)));
     assert_eq!(minutes_kept(&db, START, 2 * HOUR), kept, "what waited in memory is written when there is room");

@@ -10,6 +10,7 @@ use telemetry_api::series::{Function, Labels, Query, Series};
 
 pub use self::scan::Scan;
 use crate::head::{Head, LOOKBACK};
+use crate::target::LastTwo;
 
 /// Times are milliseconds below this, so that sums of a few cannot overflow.
 pub const END_OF_TIME: i64 = 1 << 53;
@@ -67,36 +68,41 @@ pub struct Latest {
     values: Vec<(String, f64)>,
 }
 
+/// Copies the latest points of all series with the query's name from the targets that can match.
 pub fn latest(head: &Head, query: &Query, now: i64) -> Vec<Latest> {
     let oldest = query.not_before.unwrap_or(0);
-    let targets = head.targets.iter().filter(|(labels, _)| wants_target(query, labels));
-    let targets = targets.filter_map(|(labels, target)| {
-        let name = target.table.symbol(&query.name)?;
-        let [earlier, time] = target.times;
-        let has_rate = earlier >= oldest && (1..=LOOKBACK).contains(&(time - earlier));
-        if time < oldest || now.saturating_sub(time) >= LOOKBACK || (query.function == Function::Rate && !has_rate) {
-            return None;
+    let mut found = Vec::new();
+    for (labels, target) in head.targets.iter().filter(|(labels, _)| wants_target(query, labels)) {
+        let Some(name) = target.table.symbol(&query.name) else { continue };
+        let LastTwo { previous: previous_time, last: time } = target.times;
+        let is_stale = time < oldest || now.saturating_sub(time) >= LOOKBACK;
+        let has_rate = previous_time >= oldest && (1..=LOOKBACK).contains(&(time - previous_time));
+        if is_stale || (query.function == Function::Rate && !has_rate) {
+            continue;
         }
-        let series = target.table.keys.iter().zip(&target.values).filter(|(key, _)| key[0] == name);
-        let values = series.filter_map(|(key, [before, last])| {
+        let mut values = Vec::new();
+        for (key, sampled) in target.table.keys.iter().zip(&target.values).filter(|(key, _)| key.name == name) {
             let value = match query.function {
-                Function::Value => *last,
-                Function::Rate => increase(*before, *last) * 1000.0 / (time - earlier) as f64,
+                Function::Value => sampled.last,
+                Function::Rate => increase(sampled.previous, sampled.last) * 1000.0 / (time - previous_time) as f64,
             };
-            value.is_finite().then(|| (target.table.symbols.get(key[1]).to_owned(), value))
-        });
-        Some(Latest { target: labels.clone(), time, values: values.collect() })
-    });
-    targets.collect()
+            if value.is_finite() {
+                values.push((target.table.symbols.get(key.labels).to_owned(), value));
+            }
+        }
+        found.push(Latest { target: labels.clone(), time, values });
+    }
+    found
 }
 
 pub fn answer_latest(query: &Query, latest: &[Latest]) -> Result<Vec<Series>, QueryError> {
     let mut sums = BTreeMap::new();
     for Latest { target, time, values } in latest {
-        for (labels, value) in values.iter().filter_map(|(own, value)| Some((select(query, target, own)?, *value))) {
+        for (own_labels, value) in values {
+            let Some(labels) = select(query, target, own_labels) else { continue };
             let (newest, sum) = sums.entry(group(query, labels)).or_insert((*time, 0.0));
             *newest = (*newest).max(*time);
-            *sum = if query.sum_by.is_some() { *sum + value } else { value };
+            *sum = if query.sum_by.is_some() { *sum + value } else { *value };
             if sums.len() > MAX_SERIES {
                 return Err(QueryError::TooManySeries);
             }

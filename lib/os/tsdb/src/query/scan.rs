@@ -11,7 +11,7 @@ use super::steps::{Grid, Steps};
 use super::{MAX_POINTS, MAX_SERIES, QueryError, group, select, wants_target};
 use crate::encoding::Reader;
 use crate::section::{Section, Summary};
-use crate::table::Symbols;
+use crate::table::{Key, Symbols};
 
 pub struct Scan<'a> {
     found: Found<'a>,
@@ -43,8 +43,17 @@ struct Column {
     labels: u32,
     /// `None` before its first row.
     value: Option<f64>,
-    /// Looked up at its first sample in the range. The inner `None` is for labels that do not match.
-    slot: Option<Option<usize>>,
+    slot: Slot,
+}
+
+/// Where the samples of a column go. It is looked up at the column's first sample within the range.
+#[derive(Clone, Copy)]
+enum Slot {
+    Unresolved,
+    /// The labels of the series do not match the query.
+    Excluded,
+    /// An index into [`Found::steps`].
+    Index(usize),
 }
 
 fn malformed() -> QueryError {
@@ -96,7 +105,9 @@ impl<'a> Scan<'a> {
         for (labels, slot) in slots {
             let values = std::mem::take(&mut values[slot]);
             match sums.entry(group(query, labels)) {
-                Entry::Vacant(entry) => drop(entry.insert(values)),
+                Entry::Vacant(entry) => {
+                    entry.insert(values);
+                }
                 Entry::Occupied(entry) => {
                     for (sum, value) in entry.into_mut().iter_mut().zip(values).filter(|(_, value)| !value.is_nan()) {
                         *sum = if sum.is_nan() { value } else { *sum + value };
@@ -113,9 +124,10 @@ impl<'a> Scan<'a> {
 }
 
 impl Found<'_> {
-    fn slot(&mut self, target: &Labels, own: &str) -> Result<Option<usize>, QueryError> {
+    /// Finds or creates the accumulator of a series. `own` is the text of the labels that the series has on its page.
+    fn slot(&mut self, target: &Labels, own: &str) -> Result<Slot, QueryError> {
         let Some(labels) = select(self.query, target, own) else {
-            return Ok(None);
+            return Ok(Slot::Excluded);
         };
         let slot = *self.slots.entry(labels).or_insert(self.steps.len());
         if self.slots.len() > MAX_SERIES {
@@ -125,7 +137,7 @@ impl Found<'_> {
             return Err(QueryError::TooManyPoints);
         }
         self.steps.resize_with(self.slots.len(), || Steps::new(&self.grid));
-        Ok(Some(slot))
+        Ok(Slot::Index(slot))
     }
 }
 
@@ -136,20 +148,29 @@ impl Decoder {
         for _ in 0..row.number()? {
             self.symbols.push(row.text()?);
         }
-        let mut key = [0_u32; 2];
+        let mut key = Key::default();
         for _ in 0..row.number()? {
-            for symbol in &mut key {
-                *symbol =
-                    symbol.checked_add_signed(row.signed()?.try_into().ok()?).filter(|at| *at < self.symbols.len())?;
-            }
-            if self.symbols.get(key[0]) == name {
-                self.columns.push(Column { index: self.series, labels: key[1], value: None, slot: None });
+            key = Key { name: self.next_symbol(row, key.name)?, labels: self.next_symbol(row, key.labels)? };
+            if self.symbols.get(key.name) == name {
+                self.columns.push(Column {
+                    index: self.series,
+                    labels: key.labels,
+                    value: None,
+                    slot: Slot::Unresolved,
+                });
             }
             self.series += 1;
         }
         Some(())
     }
 
+    /// Reads a symbol that is written as its difference from `previous`.
+    fn next_symbol(&self, row: &mut Reader, previous: u32) -> Option<u32> {
+        let symbol = previous.checked_add_signed(row.signed()?.try_into().ok()?)?;
+        (symbol < self.symbols.len()).then_some(symbol)
+    }
+
+    /// Reads the cells of a row, and passes the values of the matching series to `found`.
     fn cells(&mut self, row: &mut Reader, found: &mut Found) -> Result<(), QueryError> {
         let is_in_range = found.times.contains(&self.time);
         let mut columns = self.columns.iter_mut().peekable();
@@ -160,14 +181,15 @@ impl Decoder {
             while let Some(column) = columns.next_if(|column| column.index < end) {
                 let value = cell.apply(column.value.unwrap_or(f64::NAN));
                 // A series can end in its first row, if the block before had it.
-                let had_ended = column.value.replace(value).is_some_and(f64::is_nan);
+                let had_ended = column.value.is_some_and(f64::is_nan);
+                column.value = Some(value);
                 if !is_in_range || (had_ended && value.is_nan()) {
                     continue;
                 }
-                if column.slot.is_none() {
-                    column.slot = Some(found.slot(&self.labels, self.symbols.get(column.labels))?);
+                if let Slot::Unresolved = column.slot {
+                    column.slot = found.slot(&self.labels, self.symbols.get(column.labels))?;
                 }
-                if let Some(Some(slot)) = column.slot {
+                if let Slot::Index(slot) = column.slot {
                     found.steps[slot].push(&found.grid, self.time, value);
                 }
             }

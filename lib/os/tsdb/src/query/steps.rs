@@ -30,7 +30,8 @@ impl Grid {
 
     /// Returns the time of the earliest sample that can matter.
     pub fn earliest(&self) -> i64 {
-        self.start - LOOKBACK - if self.function == Function::Rate { self.step.max(LOOKBACK) } else { 0 }
+        let rate_window = if self.function == Function::Rate { self.step.max(LOOKBACK) } else { 0 };
+        self.start - LOOKBACK - rate_window
     }
 
     /// Returns the index of the first instant that is not before `time`. It can lie outside the range.
@@ -71,7 +72,8 @@ impl Steps {
             // A page has spelled the same labels in two ways.
             Some(last) if last.time == time => return,
             Some(last) if value.is_nan() => {
-                return last.stale_at = last.stale_at.min(time.max(last.time + 1));
+                last.stale_at = last.stale_at.min(time.max(last.time + 1));
+                return;
             }
             None if value.is_nan() => return,
             Some(last) if (1..=LOOKBACK).contains(&(time - last.time)) => {
@@ -80,7 +82,8 @@ impl Steps {
                 next.rate = next.increase * 1000.0 / (time - last.time) as f64;
                 next.anchor = last.time;
                 if grid.index(last.time) == grid.index(time) {
-                    (next.anchor, next.increase) = (last.anchor, last.increase + next.increase);
+                    next.anchor = last.anchor;
+                    next.increase += last.increase;
                 }
             }
             _ => {}
@@ -157,7 +160,9 @@ mod tests {
             let range = Range { start: 1_000_000, end: (1000 + 3 * step) * 1000, step: step * 1000 };
             let grid = Grid::new(range, *function).unwrap();
             let mut steps = Steps::new(&grid);
-            samples.iter().for_each(|(time, value)| steps.push(&grid, time * 1000, *value));
+            for (time, value) in *samples {
+                steps.push(&grid, time * 1000, *value);
+            }
             assert_eq!(format!("{:?}", steps.finish(&grid)), format!("{want:?}"), "{name}");
         }
     }
