@@ -94,13 +94,15 @@ pub fn run(args: Vec<String>, shutdown: Shutdown) -> Running {
 
 async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     let flags = Flags::try_parse_from(args)?;
-    let controller = flags.controller_kubeconfig.as_deref().map(Client::from_kubeconfig).transpose()?;
+    let leader_client = flags.controller_kubeconfig.as_deref().map(Client::from_kubeconfig).transpose()?;
     if flags.cleanup {
-        return clean_up(&flags.data_dir, controller.as_ref()).await;
+        return clean_up(&flags.data_dir, leader_client.as_ref()).await;
     }
     let settings = flags.config.as_deref().map(read_settings).transpose()?.unwrap_or_default();
-    let (node, pods) = (&flags.node_name, Arc::new(Pods::default()));
-    let (directory, inputs) = (flags.data_dir.join("logs"), logs::Inputs::of_machine());
+    let node = &flags.node_name;
+    let pods = Arc::new(Pods::default());
+    let directory = flags.data_dir.join("logs");
+    let inputs = logs::Inputs::of_machine();
     let (logs, logging) = Logs::start(&directory, &inputs, node, &settings, pods.clone(), shutdown.clone()).await?;
     if flags.only_logs {
         return logging.await;
@@ -108,7 +110,8 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     let client = Client::from_kubeconfig(&flags.kubeconfig)?;
     let mut tasks = JoinSet::new();
     tasks.spawn(task::lasting("pods", Arc::clone(&pods).follow(client.clone(), node.clone())));
-    let (logs, logging) = (Arc::new(logs), tokio::spawn(task::lasting("logs", logging)));
+    let logs = Arc::new(logs);
+    let logging = tokio::spawn(task::lasting("logs", logging));
     let pages = Arc::new(Pages::new(&flags.kubeconfig, flags.controller_kubeconfig.as_deref())?);
     let meter = Arc::new(Meter::new(Arc::clone(&pages)));
     tasks.spawn(task::lasting("usage", Arc::clone(&meter).run()));
@@ -120,7 +123,7 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     let sinks = Arc::new(sinks);
     let alerts = open_alerts(&flags, &settings, &history)?;
     if let Some(alerts) = &alerts {
-        tasks.spawn(task::lasting("alerts", Arc::clone(alerts).run(Arc::clone(&pods), controller.clone())));
+        tasks.spawn(task::lasting("alerts", Arc::clone(alerts).run(Arc::clone(&pods), leader_client.clone())));
     }
     let collectors = collectors(alerts.clone(), Arc::clone(&logs), Arc::clone(&sinks));
     let leads = Arc::new(AtomicBool::new(false));
@@ -142,7 +145,7 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
         turns: Default::default(),
     };
     serve(&flags, client, Arc::new(routes), &mut tasks, &shutdown).await?;
-    match &controller {
+    match &leader_client {
         Some(client) => task::lasting("leader", lead(client, &leads, &shutdown, alerts.as_ref())).await,
         None => shutdown.wait().await,
     }
@@ -168,8 +171,12 @@ fn open_history(directory: &Path, settings: &Settings) -> std::io::Result<Db> {
 
 fn open_alerts(flags: &Flags, settings: &Settings, history: &Arc<Db>) -> Result<Option<Arc<Alerts>>, daemon::Failure> {
     let directory = flags.data_dir.join("alerts");
-    let Some(own) = &settings.alerts else { return Ok(remove_directory(&directory).map(|()| None)?) };
-    Ok(Some(Arc::new(Alerts::new(&flags.node_name, directory, Arc::clone(history), own, &settings.external_labels)?)))
+    let Some(receivers) = &settings.alerts else {
+        remove_directory(&directory)?;
+        return Ok(None);
+    };
+    let alerts = Alerts::new(&flags.node_name, directory, Arc::clone(history), receivers, &settings.external_labels)?;
+    Ok(Some(Arc::new(alerts)))
 }
 
 fn feed_victoria_metrics(
@@ -195,7 +202,9 @@ fn collectors(alerts: Option<Arc<Alerts>>, logs: Arc<Logs>, sinks: Arc<Sinks>) -
         let mut page = Page::default();
         sinks.history.metrics(&mut page);
         sinks.remote_write.metrics(&mut page);
-        alerts.iter().for_each(|alerts| alerts.metrics(&mut page));
+        if let Some(alerts) = &alerts {
+            alerts.metrics(&mut page);
+        }
         logs.metrics(&mut page);
         controller::metrics::write(&mut page);
         client::metrics::finish(page)
@@ -241,15 +250,12 @@ impl Drop for Leading<'_> {
     }
 }
 
-async fn clean_up(directory: &Path, controller: Option<&Client>) -> Outcome {
+async fn clean_up(directory: &Path, leader_client: Option<&Client>) -> Outcome {
     remove_directory(directory)?;
     daemon::fs::remove_if_exists(telemetry_api::SOCKET.as_ref())?;
-    let Some(client) = controller else { return Ok(()) };
+    let Some(client) = leader_client else { return Ok(()) };
     for resource in [client::resource::LEASES, client::resource::CONFIGMAPS] {
-        match client.delete(resource, Some(NAMESPACE), NAME, &DeleteParams::default()).await {
-            Err(error) if !error.is_not_found() => return Err(error.into()),
-            _ => {}
-        }
+        controller::ignore_not_found(client.delete(resource, Some(NAMESPACE), NAME, &DeleteParams::default()).await)?;
     }
     Ok(())
 }

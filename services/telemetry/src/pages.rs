@@ -115,7 +115,11 @@ impl Pages {
     }
 
     pub async fn read(&self, component: &Component, path: &str) -> Result<String, FetchError> {
-        let client = self.control_plane.as_ref().filter(|_| component.job != job::KUBELET).unwrap_or(&self.node);
+        // Only the node's own identity may read the kubelet's pages.
+        let client = match &self.control_plane {
+            Some(client) if component.job != job::KUBELET => client,
+            _ => &self.node,
+        };
         fetch(&client.current(), &format!("{}{path}", component.origin), MAX_PAGE, TIMEOUT).await
     }
 }
@@ -155,7 +159,9 @@ pub async fn fetch(client: &web::Client, url: &str, limit: usize, timeout: Durat
             let cause = |error: Failure| {
                 if error.is::<LengthLimitError>() { web::Error::TooLarge(limit) } else { web::Error::Truncated }
             };
-            page.extend_from_slice(frame.map_err(cause)?.data_ref().map_or(&[][..], |data| data));
+            if let Some(data) = frame.map_err(cause)?.data_ref() {
+                page.extend_from_slice(data);
+            }
         }
         String::from_utf8(page).map_err(|_| FetchError::Encoding)
     };

@@ -82,7 +82,10 @@ impl Receiver {
     pub async fn post(&self, path: &str, headers: &[(&str, &str)], body: impl Into<Bytes>) -> Result<Bytes, Failure> {
         let retry = |reason: &dyn std::fmt::Display| Failure::Retry { reason: reason.to_string(), after: None };
         let url = if path.is_empty() { self.url.clone() } else { format!("{}{path}", self.url.trim_end_matches('/')) };
-        let request = headers.iter().fold(Request::post(url), |request, (name, value)| request.header(*name, *value));
+        let mut request = Request::post(url);
+        for (name, value) in headers {
+            request = request.header(*name, *value);
+        }
         let mut request = request.body(web::body(body)).map_err(|error| retry(&error))?;
         request.headers_mut().extend(self.headers.clone());
         let exchange = async {
@@ -130,7 +133,8 @@ mod tests {
                 Ok(_) => "ok",
                 Err(Failure::Refused { .. }) => "refused",
                 Err(Failure::Retry { after, .. }) => {
-                    after.filter(|after| *after == LONGEST_PAUSE).map_or("", |_| "retry")
+                    assert_eq!(after, Some(LONGEST_PAUSE), "{status}");
+                    "retry"
                 }
             };
             assert_eq!(got, want, "{status}");

@@ -38,8 +38,14 @@ struct Reading {
     /// The same moment in Unix milliseconds.
     time: i64,
     node: Point,
-    /// By namespace, pod and container.
-    containers: HashMap<[String; 3], Point>,
+    containers: HashMap<ContainerKey, Point>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+struct ContainerKey {
+    namespace: String,
+    pod: String,
+    container: String,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -88,8 +94,12 @@ impl Reading {
             let (point, field) = match sample.name().split_once('_') {
                 Some(("node", field)) => (&mut reading.node, field),
                 Some(("container", field)) => {
-                    let key =
-                        ["namespace", "pod", "container"].map(|name| sample.label(name).unwrap_or_default().into());
+                    let label = |name| sample.label(name).unwrap_or_default().into_owned();
+                    let key = ContainerKey {
+                        namespace: label("namespace"),
+                        pod: label("pod"),
+                        container: label("container"),
+                    };
                     (reading.containers.entry(key).or_default(), field)
                 }
                 _ => continue,
@@ -118,10 +128,10 @@ fn remember(readings: &mut VecDeque<Reading>, new: Reading) {
 
 fn report(readings: &[Reading], query: &Query) -> Report {
     let Some((last, earlier)) = readings.split_last() else { return Report::default() };
-    let wanted = |key: &[String; 3]| query.namespace.as_ref().is_none_or(|namespace| *namespace == key[0]);
-    let container = |(key, point): (&[String; 3], &Point)| {
+    let wanted = |key: &ContainerKey| query.namespace.as_ref().is_none_or(|namespace| *namespace == key.namespace);
+    let container = |(key, point): (&ContainerKey, &Point)| {
         let usage = usage(point, earlier.iter().filter_map(|reading| reading.containers.get(key)))?;
-        let [namespace, pod, container] = key.clone();
+        let ContainerKey { namespace, pod, container } = key.clone();
         Some(ContainerUsage { namespace, pod, container, usage })
     };
     Report {
@@ -166,7 +176,8 @@ mod tests {
             remember(&mut readings, Reading::parse(&page, origin + Duration::from_secs(*elapsed), wall * 1000));
         }
         let report = report(readings.make_contiguous(), &Query { namespace: Some(namespace.into()) });
-        report.containers.first().map(|one| (one.usage.window_millis / 1000, one.usage.nano_cores / 1_000_000))
+        let usage = report.containers.first()?.usage;
+        Some((usage.window_millis / 1000, usage.nano_cores / 1_000_000))
     }
 
     #[test]

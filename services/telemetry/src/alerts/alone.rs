@@ -95,9 +95,11 @@ mod tests {
         ] {
             let own = firing.split(' ').map(|name| Alert { name: name.into(), ..alert("X1") }).collect();
             plan(&mut ledger, &mut known, own, is_down, 1);
-            let names: Vec<_> = ledger.owed("hook", 1).iter().map(|group| group[0].1.alert.name.clone()).collect();
+            let names: Vec<_> = ledger.owed("hook", 1).iter().map(|group| group.name.to_owned()).collect();
             assert_eq!(names.join(" "), expected, "{firing}");
-            names.iter().for_each(|name| ledger.delivered("hook", name, 1));
+            for name in &names {
+                ledger.delivered("hook", name, 1);
+            }
         }
     }
 }

@@ -88,18 +88,25 @@ impl Facts<'_> {
 
     /// Returns the present values; `None` unless the job's pages were read, since a missing series then says nothing.
     pub fn latest(&self, job: &str, name: &str) -> Option<Vec<Sample>> {
-        let of = |name| {
-            let sample = |series: Series| Some(Sample { value: series.points.last()?.1, labels: series.labels });
-            Some(self.query(job, name, None)?.into_iter().filter_map(sample).collect::<Vec<_>>())
-        };
-        let up = of("up")?;
-        if up.is_empty() || up.iter().any(|page| page.value == 0.0) { None } else { of(name) }
+        let up = self.instant_query(job, "up")?;
+        if up.is_empty() || up.iter().any(|page| page.value == 0.0) {
+            return None;
+        }
+        self.instant_query(job, name)
+    }
+
+    fn instant_query(&self, job: &str, name: &str) -> Option<Vec<Sample>> {
+        let sample = |series: Series| Some(Sample { value: series.points.last()?.1, labels: series.labels });
+        Some(self.query(job, name, None)?.into_iter().filter_map(sample).collect())
     }
 
     /// Returns the scrapes of a job that have failed.
     pub fn failed_scrapes(&self, job: &str) -> Option<usize> {
-        let up = self.query(job, "up", None).filter(|up| !up.is_empty())?;
-        Some(up.iter().filter(|series| series.points.last().is_some_and(|(_, value)| *value == 0.0)).count())
+        let up = self.instant_query(job, "up")?;
+        if up.is_empty() {
+            return None;
+        }
+        Some(up.iter().filter(|page| page.value == 0.0).count())
     }
 
     /// Divides the present values of two families that have the same labels. A whole of zero gives no ratio.
@@ -114,7 +121,8 @@ impl Facts<'_> {
 
     /// Returns the values of the last `steps` times `step`.
     pub fn recent(&self, job: &str, name: &str, step: SignedDuration, steps: i64) -> Option<Vec<Series>> {
-        let (end, step) = (self.now.as_millisecond(), step.as_secs() * 1000);
+        let end = self.now.as_millisecond();
+        let step = step.as_secs() * 1000;
         self.query(job, name, Some(Range { start: end - steps * step, end, step }))
     }
 
@@ -124,13 +132,22 @@ impl Facts<'_> {
         if self.latest(job, name)?.iter().all(|counter| counter.value == 0.0) {
             return Some(Vec::new());
         }
-        let growth = |pair: &[(i64, f64)]| if pair[1].1 < pair[0].1 { pair[1].1 } else { pair[1].1 - pair[0].1 };
-        let sum = |series: Series| Sample { value: series.points.windows(2).map(growth).sum(), labels: series.labels };
+        let sum = |series: Series| Sample { value: counter_increase(&series.points), labels: series.labels };
         Some(self.recent(job, name, SignedDuration::from_secs(30), 2 * minutes)?.into_iter().map(sum).collect())
     }
 }
 
-/// Makes a finding of each sample that `describe` has something to say about.
+/// Adds up the growth of a counter. A counter that has fallen was reset to zero in between.
+fn counter_increase(points: &[(i64, f64)]) -> f64 {
+    let mut total = 0.0;
+    for ((_, before), (_, after)) in points.iter().zip(points.iter().skip(1)) {
+        total += if after < before { *after } else { after - before };
+    }
+    total
+}
+
+/// Returns a finding for each sample for which `describe` returns a description. The finding gets those of the sample's
+/// labels that `labels` names.
 pub fn each(samples: Option<Vec<Sample>>, labels: &[&str], describe: impl Fn(&Sample) -> Option<String>) -> Findings {
     Some(samples?.iter().filter_map(|sample| Some(sample.finding(labels, describe(sample)?))).collect())
 }

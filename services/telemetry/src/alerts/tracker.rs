@@ -59,7 +59,9 @@ impl Tracker {
             }
         }
         let all = self.rules.iter().flat_map(|watched| watched.by_labels.values());
-        all.filter(|one| matches!(one.state, State::Firing { .. })).map(|one| one.alert.clone()).collect()
+        all.filter(|tracked| matches!(tracked.state, State::Firing { .. }))
+            .map(|tracked| tracked.alert.clone())
+            .collect()
     }
 }
 
@@ -70,21 +72,29 @@ impl Watched {
         let mut earlier = std::mem::take(&mut self.by_labels);
         for Finding { mut labels, description } in bounded(findings) {
             labels.extend(common.clone());
-            let (mut state, mut since) = (State::Pending { since: now }, facts.now);
-            if let Some(old) = earlier.remove(&labels) {
-                (state, since) = (old.state, old.alert.since);
-            }
-            if !matches!(state, State::Pending { since } if now - since < rule.hold) {
-                state = State::Firing { missing_since: None };
-            }
-            let (name, severity, remedy) = (rule.name.to_owned(), rule.severity, fill(rule.remedy, &labels));
-            let alert = Alert { name, severity, labels: labels.clone(), description, remedy, since };
+            let (state, since) = match earlier.remove(&labels) {
+                Some(old) => (old.state, old.alert.since),
+                None => (State::Pending { since: now }, facts.now),
+            };
+            let state = match state {
+                State::Pending { since } if now - since < rule.hold => state,
+                _ => State::Firing { missing_since: None },
+            };
+            let alert = Alert {
+                name: rule.name.to_owned(),
+                severity: rule.severity,
+                remedy: fill(rule.remedy, &labels),
+                labels: labels.clone(),
+                description,
+                since,
+            };
             self.by_labels.insert(labels, Tracked { alert, state });
         }
+        // The rest have no finding now. Pending alerts are dropped, and firing ones are kept for a while.
         for (labels, mut tracked) in earlier {
-            if let State::Firing { missing_since } = &mut tracked.state
-                && now - *missing_since.get_or_insert(now) < rule.hold.min(LONGEST_LINGER)
-            {
+            let State::Firing { missing_since } = &mut tracked.state else { continue };
+            let missing_since = *missing_since.get_or_insert(now);
+            if now - missing_since < rule.hold.min(LONGEST_LINGER) {
                 self.by_labels.insert(labels, tracked);
             }
         }
@@ -94,7 +104,7 @@ impl Watched {
 /// Sorts first, so that the same ones are kept each time, and leaves one finding for each set of labels.
 fn bounded(mut findings: Vec<Finding>) -> Vec<Finding> {
     findings.sort();
-    findings.dedup_by(|one, other| one.labels == other.labels);
+    findings.dedup_by(|a, b| a.labels == b.labels);
     let mut counts = BTreeMap::<String, usize>::new();
     findings.retain(|finding| {
         let Some(namespace) = finding.labels.get("namespace") else { return true };
@@ -102,20 +112,29 @@ fn bounded(mut findings: Vec<Finding>) -> Vec<Finding> {
         *count += 1;
         *count <= PER_NAMESPACE
     });
-    findings.extend(counts.iter().filter(|(_, count)| **count > PER_NAMESPACE).map(|(namespace, count)| {
-        let description = format!("Namespace {namespace} has {} more of this kind.", count - PER_NAMESPACE);
-        Finding::new(&[("namespace", namespace)], description)
-    }));
+    for (namespace, count) in counts {
+        if count > PER_NAMESPACE {
+            let description = format!("Namespace {namespace} has {} more of this kind.", count - PER_NAMESPACE);
+            findings.push(Finding::new(&[("namespace", &namespace)], description));
+        }
+    }
     findings
 }
 
 /// Replaces each `{label}` by its value, or else by its name in capitals.
 fn fill(template: &str, labels: &Labels) -> String {
-    let part = |(index, text): (usize, &str)| match index % 2 {
-        0 => text.to_owned(),
-        _ => labels.get(text).cloned().unwrap_or_else(|| text.to_uppercase()),
-    };
-    template.split(['{', '}']).enumerate().map(part).collect()
+    let mut text = String::new();
+    for (index, part) in template.split(['{', '}']).enumerate() {
+        let is_placeholder = index % 2 == 1;
+        if !is_placeholder {
+            text.push_str(part);
+        } else if let Some(value) = labels.get(part) {
+            text.push_str(value);
+        } else {
+            text.push_str(&part.to_uppercase());
+        }
+    }
+    text
 }
 
 #[cfg(test)]

@@ -26,17 +26,16 @@ const POD_PATHS: &[&str] = &["/run/containerd", "/run/netns", "/var/lib/containe
 const EXCLUDED_TYPES: &str = "autofs binfmt_misc bpf cgroup cgroup2 configfs debugfs devpts devtmpfs erofs fusectl \
     hugetlbfs iso9660 mqueue nsfs overlay proc pstore rpc_pipefs securityfs selinuxfs squashfs sysfs tracefs";
 
-const FAMILIES: [(&str, &str); 6] = [
-    ("node_filesystem_size_bytes", "Size."),
-    ("node_filesystem_free_bytes", "Free space, with what is reserved."),
-    ("node_filesystem_avail_bytes", "Free space, without what is reserved."),
-    ("node_filesystem_files", "Inodes."),
-    ("node_filesystem_files_free", "Free inodes."),
-    ("node_filesystem_readonly", "1 if it is mounted read-only."),
-];
-
-/// In the order of [`FAMILIES`].
-type Usage = [u64; FAMILIES.len()];
+/// The result of `statvfs`. Sizes are in bytes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+struct Usage {
+    size: u64,
+    free: u64,
+    available: u64,
+    inodes: u64,
+    free_inodes: u64,
+    is_read_only: bool,
+}
 
 /// Measurements that have timed out. No other is begun before they end, so a dead mount costs only one thread.
 struct Stuck(BTreeMap<PathBuf, Receiver<nix::Result<Usage>>>);
@@ -71,31 +70,46 @@ impl Stuck {
 }
 
 pub fn write(page: &mut Page) {
-    const ERROR: &str = "node_filesystem_device_error";
     let mounts = select(linux::mount::mounted().unwrap_or_default());
-    let measure = |mount: &Mounted| STUCK.lock().measure(&mount.target, usage, TIMEOUT);
-    let usages: Vec<_> = mounts.iter().map(measure).collect();
-    let mut write = |name: &str, help: &str, value: &dyn Fn(&nix::Result<Usage>) -> Option<u64>| {
+    let results: Vec<_> = mounts.iter().map(|mount| STUCK.lock().measure(&mount.target, usage, TIMEOUT)).collect();
+
+    let name = "node_filesystem_device_error";
+    family(page, name, "1 if it cannot be measured.");
+    for (mount, result) in mounts.iter().zip(&results) {
+        write_sample(page, name, mount, result.err(), result.is_err().into());
+    }
+    let mut write_family = |name: &str, help: &str, value: fn(&Usage) -> u64| {
         family(page, name, help);
-        for (mount, usage) in mounts.iter().zip(&usages) {
-            let Some(value) = value(usage) else { continue };
-            let point = mount.target.to_string_lossy();
-            let mut labels = vec![("device", &*mount.source), ("fstype", &*mount.fstype), ("mountpoint", &*point)];
-            labels.extend(usage.err().map(|error| ("device_error", error.desc())));
-            page.sample(name, &labels, value);
+        for (mount, result) in mounts.iter().zip(&results) {
+            if let Ok(usage) = result {
+                write_sample(page, name, mount, None, value(usage));
+            }
         }
     };
-    write(ERROR, "1 if it cannot be measured.", &|usage| Some(u64::from(usage.is_err())));
-    for (index, (name, help)) in FAMILIES.into_iter().enumerate() {
-        write(name, help, &|usage| usage.ok().map(|usage| usage[index]));
+    write_family("node_filesystem_size_bytes", "Size.", |usage| usage.size);
+    write_family("node_filesystem_free_bytes", "Free space, with what is reserved.", |usage| usage.free);
+    write_family("node_filesystem_avail_bytes", "Free space, without what is reserved.", |usage| usage.available);
+    write_family("node_filesystem_files", "Inodes.", |usage| usage.inodes);
+    write_family("node_filesystem_files_free", "Free inodes.", |usage| usage.free_inodes);
+    write_family("node_filesystem_readonly", "1 if it is mounted read-only.", |usage| usage.is_read_only.into());
+}
+
+fn write_sample(page: &mut Page, name: &str, mount: &Mounted, error: Option<Errno>, value: u64) {
+    let mount_point = mount.target.to_string_lossy();
+    let mut labels = vec![("device", &*mount.source), ("fstype", &*mount.fstype), ("mountpoint", &*mount_point)];
+    if let Some(error) = error {
+        labels.push(("device_error", error.desc()));
     }
+    page.sample(name, &labels, value);
 }
 
 /// Keeps only the topmost mount on each point, since the others cannot be measured.
 fn select(mounted: Vec<Mounted>) -> Vec<Mounted> {
     let is_within = |path: &Path, tops: &[&str]| tops.iter().any(|top| path.starts_with(top));
     let mut topmost = BTreeMap::new();
-    topmost.extend(mounted.into_iter().map(|mount| (mount.target.clone(), mount)));
+    for mount in mounted {
+        topmost.insert(mount.target.clone(), mount);
+    }
     let is_excluded = |mount: &Mounted| {
         is_within(&mount.target, KERNEL_PATHS)
             || mount.target.parent().is_some_and(|parent| is_within(parent, POD_PATHS))
@@ -107,14 +121,24 @@ fn select(mounted: Vec<Mounted>) -> Vec<Mounted> {
 fn usage(path: &Path) -> nix::Result<Usage> {
     #[expect(clippy::disallowed_methods, reason = "runs on a thread of its own")]
     let stat = statvfs(path)?;
-    let [size, free, available] = [stat.blocks(), stat.blocks_free(), stat.blocks_available()]
-        .map(|blocks| blocks.saturating_mul(stat.fragment_size()));
-    Ok([size, free, available, stat.files(), stat.files_free(), stat.flags().contains(FsFlags::ST_RDONLY).into()])
+    let bytes = |blocks: u64| blocks.saturating_mul(stat.fragment_size());
+    Ok(Usage {
+        size: bytes(stat.blocks()),
+        free: bytes(stat.blocks_free()),
+        available: bytes(stat.blocks_available()),
+        inodes: stat.files(),
+        free_inodes: stat.files_free(),
+        is_read_only: stat.flags().contains(FsFlags::ST_RDONLY),
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn of_size(size: u64) -> Usage {
+        Usage { size, ..Usage::default() }
+    }
 
     #[test]
     fn mounts_of_pods_and_of_the_kernel_are_left_out() {
@@ -143,18 +167,18 @@ mod tests {
         static SERVER: Mutex<()> = Mutex::new(());
         let remote = |_: &Path| {
             drop(SERVER.lock());
-            Ok([1; 6])
+            Ok(of_size(1))
         };
         let mut stuck = Stuck(BTreeMap::new());
         let (hung, other) = (Path::new("/hung"), Path::new("/other"));
         let outage = SERVER.lock();
         assert_eq!(stuck.measure(hung, remote, Duration::from_millis(1)), Err(Errno::ETIMEDOUT));
-        assert_eq!(stuck.measure(hung, |_| Ok([2; 6]), LONG), Err(Errno::ETIMEDOUT));
-        assert_eq!(stuck.measure(other, |_| Ok([3; 6]), LONG), Ok([3; 6]));
+        assert_eq!(stuck.measure(hung, |_| Ok(of_size(2)), LONG), Err(Errno::ETIMEDOUT));
+        assert_eq!(stuck.measure(other, |_| Ok(of_size(3)), LONG), Ok(of_size(3)));
         drop(outage);
         // The result, and then the end of the thread.
-        assert_eq!(stuck.0[hung].recv_timeout(LONG), Ok(Ok([1; 6])));
+        assert_eq!(stuck.0[hung].recv_timeout(LONG), Ok(Ok(of_size(1))));
         assert_eq!(stuck.0[hung].recv_timeout(LONG), Err(RecvTimeoutError::Disconnected));
-        assert_eq!(stuck.measure(hung, |_| Ok([4; 6]), LONG), Ok([4; 6]));
+        assert_eq!(stuck.measure(hung, |_| Ok(of_size(4)), LONG), Ok(of_size(4)));
     }
 }

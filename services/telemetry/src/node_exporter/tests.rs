@@ -69,7 +69,9 @@ fn machine() -> tempfile::TempDir {
         let path = format!("sys/class/net/{link}/operstate");
         append(&path, &read(Path::new("/"), &path));
     }
-    MADE_UP.iter().chain(ADDED).for_each(|(path, text)| append(path, text));
+    for (path, text) in MADE_UP.iter().chain(ADDED) {
+        append(path, text);
+    }
     std::os::unix::fs::symlink("/proc/self", root.path().join("proc/1")).unwrap();
     root
 }

@@ -43,15 +43,26 @@ pub struct Batch {
 
 impl Batch {
     fn frame(&self) -> Vec<u8> {
-        let (number, time) = (self.number.to_be_bytes(), self.time.to_be_bytes());
-        let (target, tenant) = (self.target.to_be_bytes(), self.tenant.to_be_bytes());
-        frame::encode(&[&number, &target, &tenant, &time, &self.samples.to_be_bytes(), &self.body])
+        frame::encode(&[
+            &self.number.to_be_bytes(),
+            &self.target.to_be_bytes(),
+            &self.tenant.to_be_bytes(),
+            &self.time.to_be_bytes(),
+            &self.samples.to_be_bytes(),
+            &self.body,
+        ])
     }
 
     fn read(file: &File, offset: &mut u64, end: u64) -> Option<Batch> {
         let mut body = Bytes::from(frame::read(file, offset, end).ok()??);
-        let (number, target, tenant) = (body.try_get_u64().ok()?, body.try_get_u32().ok()?, body.try_get_u32().ok()?);
-        Some(Batch { number, target, tenant, time: body.try_get_i64().ok()?, samples: body.try_get_u32().ok()?, body })
+        Some(Batch {
+            number: body.try_get_u64().ok()?,
+            target: body.try_get_u32().ok()?,
+            tenant: body.try_get_u32().ok()?,
+            time: body.try_get_i64().ok()?,
+            samples: body.try_get_u32().ok()?,
+            body,
+        })
     }
 }
 
@@ -158,21 +169,25 @@ impl Backlog {
     }
 
     fn has_room_for(&self, tenant: u32) -> bool {
-        let shares = || self.segments.iter().flat_map(|segment| &segment.tenants);
-        let own: u64 = shares().filter(|(of, _)| **of == tenant).map(|(_, bytes)| bytes).sum();
-        tenant == 0 || own < self.limit.saturating_sub(shares().map(|(_, bytes)| bytes).sum())
+        if tenant == 0 {
+            return true;
+        }
+        let used_by_tenant: u64 = self.segments.iter().filter_map(|segment| segment.tenants.get(&tenant)).sum();
+        let used_by_all: u64 = self.segments.iter().flat_map(|segment| segment.tenants.values()).sum();
+        used_by_tenant < self.limit.saturating_sub(used_by_all)
     }
 
     pub fn push(&mut self, batch: Batch, is_receiver_down: bool) {
         if !self.has_room_for(batch.tenant) {
-            return self.drop_samples(batch.samples.into());
+            self.drop_samples(batch.samples.into());
+            return;
         }
         let is_behind = self.memory.front().is_some_and(|oldest| batch.time - oldest.time > SPILL_MILLIS);
         self.memory_bytes += batch.body.len();
         self.memory.push_back(Batch { number: self.next_number, ..batch });
         self.next_number += 1;
         if is_receiver_down || is_behind || self.memory_bytes > SPILL_BYTES {
-            self.spill(false);
+            self.spill();
         }
         while self.memory_bytes > MEMORY_BYTES {
             let samples = self.pop_memory().map_or(0, |batch| batch.samples);
@@ -181,23 +196,37 @@ impl Backlog {
     }
 
     fn pop_memory(&mut self) -> Option<Batch> {
-        self.memory.pop_front().inspect(|batch| self.memory_bytes -= batch.body.len())
+        let batch = self.memory.pop_front()?;
+        self.memory_bytes -= batch.body.len();
+        Some(batch)
     }
 
-    /// Moves the batches in memory to disk, as far as that takes them.
-    pub fn spill(&mut self, must_sync: bool) {
-        let mut outcome = Ok(());
-        while let Some(batch) = self.memory.front().filter(|_| outcome.is_ok()).cloned() {
-            outcome = self.write(&batch).map(|()| drop(self.pop_memory()));
+    /// Moves the batches from memory to disk, up to the first error. The file is synced only every [`SYNC_INTERVAL`].
+    pub fn spill(&mut self) {
+        while let Some(batch) = self.memory.front().cloned() {
+            if let Err(error) = self.write(&batch) {
+                self.tell_of_disk(&error);
+                break;
+            }
+            self.pop_memory();
         }
-        if must_sync || self.synced.elapsed() >= SYNC_INTERVAL {
-            outcome = outcome.and(self.sync());
-        }
-        if let Err(error) = outcome {
-            self.tell_of_disk(&error);
+        if self.synced.elapsed() >= SYNC_INTERVAL {
+            self.sync_or_warn();
         }
         while self.disk_bytes() > self.limit {
             self.drop_segment();
+        }
+    }
+
+    /// Makes all batches durable, at shutdown.
+    pub fn close(&mut self) {
+        self.spill();
+        self.sync_or_warn();
+    }
+
+    fn sync_or_warn(&mut self) {
+        if let Err(error) = self.sync() {
+            self.tell_of_disk(&error);
         }
     }
 
@@ -237,7 +266,8 @@ impl Backlog {
             self.drop_segment();
         }
         if self.memory.is_empty() {
-            (self.has_told_of_drops, self.has_told_of_disk) = (false, false);
+            self.has_told_of_drops = false;
+            self.has_told_of_disk = false;
         }
         self.memory.iter().take(count).cloned().collect()
     }
@@ -289,14 +319,16 @@ impl Backlog {
 
     fn drop_samples(&mut self, samples: u64) {
         self.dropped += samples;
-        if samples > 0 && !std::mem::replace(&mut self.has_told_of_drops, true) {
+        if samples > 0 && !self.has_told_of_drops {
+            self.has_told_of_drops = true;
             let directory = self.directory.display();
             tracing::warn!("remote write drops samples: {directory} is damaged, or it or a namespace's share is full");
         }
     }
 
     fn tell_of_disk(&mut self, error: &io::Error) {
-        if !std::mem::replace(&mut self.has_told_of_disk, true) {
+        if !self.has_told_of_disk {
+            self.has_told_of_disk = true;
             tracing::warn!("remote write: {}: {error}", self.directory.display());
         }
     }

@@ -102,10 +102,11 @@ impl RemoteWrite {
             wanted.insert(name, receiver);
         }
         let mut remotes = self.remotes.lock();
-        remotes.retain(|(of, name), _| *of != group || wanted.contains_key(name));
+        remotes.retain(|(other_group, name), _| *other_group != group || wanted.contains_key(name));
         for entry in std::fs::read_dir(&directory).into_iter().flatten().flatten() {
             if !wanted.contains_key(&*entry.file_name().to_string_lossy()) {
-                let (path, outcome) = (entry.path(), std::fs::remove_dir_all(entry.path()));
+                let path = entry.path();
+                let outcome = std::fs::remove_dir_all(&path);
                 tracing::info!(?path, ?outcome, "remote write: deleting the backlog of a receiver that was removed");
             }
         }
@@ -142,7 +143,9 @@ impl RemoteWrite {
         let all = self.external_labels.iter().chain(target).filter(|(_, value)| !value.is_empty());
         let all: Labels = all.map(|(name, value)| (name.clone(), value.clone())).collect();
         let mut checksum = crc32fast::Hasher::new();
-        target.values().for_each(|value| checksum.update(value.as_bytes()));
+        for value in target.values() {
+            checksum.update(value.as_bytes());
+        }
         let checksum = checksum.finalize();
         let tenant = target.get("namespace").map_or(0, |namespace| crc32fast::hash(namespace.as_bytes()).max(1));
         let batch = |(samples, body)| Batch { number: 0, target: checksum, tenant, time, samples, body };
@@ -151,7 +154,9 @@ impl RemoteWrite {
             self.known.lock().insert(target.clone(), known);
         }
         self.highest_time.fetch_max(time, Ordering::Relaxed);
-        queues.iter().for_each(|(_, queue)| queue.push(&batches));
+        for (_, queue) in &queues {
+            queue.push(&batches);
+        }
     }
 
     pub fn metrics(&self, page: &mut Page) {
@@ -159,12 +164,13 @@ impl RemoteWrite {
         if queues.is_empty() {
             return;
         }
-        let (name, highest) = ("prometheus_remote_storage_highest_timestamp_in_seconds", &self.highest_time);
-        page.single(name, Kind::Gauge, "Time of the latest scrape.", highest.load(Ordering::Relaxed) / 1000);
+        let name = "prometheus_remote_storage_highest_timestamp_in_seconds";
+        page.single(name, Kind::Gauge, "Time of the latest scrape.", self.highest_time.load(Ordering::Relaxed) / 1000);
         for (name, kind, help, read) in FAMILIES {
             page.family(name, *kind, help);
             for (remote, queue) in &queues {
-                let (url, progress) = (queue.receiver.lock().url().to_owned(), queue.progress.lock().clone());
+                let url = queue.receiver.lock().url().to_owned();
+                let progress = queue.progress.lock().clone();
                 page.sample(name, &[("remote_name", remote), ("url", &url)], read(&progress, &queue.backlog.lock()));
             }
         }
@@ -176,7 +182,7 @@ impl RemoteWrite {
         let remotes = std::mem::take(&mut *self.remotes.lock());
         for remote in remotes.into_values() {
             remote.sender.abort();
-            remote.queue.backlog.lock().spill(true);
+            remote.queue.backlog.lock().close();
         }
     }
 }

@@ -55,7 +55,9 @@ impl Queue {
     pub fn push(&self, batches: &[Batch]) {
         let is_down = self.progress.lock().is_down;
         let mut backlog = self.backlog.lock();
-        batches.iter().for_each(|batch| backlog.push(batch.clone(), is_down));
+        for batch in batches {
+            backlog.push(batch.clone(), is_down);
+        }
         self.pushed.notify_one();
     }
 
@@ -100,7 +102,7 @@ impl Queue {
             backlog.acknowledge(number);
         }
         if is_down {
-            backlog.spill(false);
+            backlog.spill();
         }
         backlog.oldest(WINDOW)
     }
@@ -109,8 +111,11 @@ impl Queue {
     async fn send(&self, batch: &Batch) -> Result<u64, Duration> {
         let receiver = self.receiver.lock().clone();
         let outcome = receiver.post("", HEADERS, batch.body.clone()).await;
-        let (url, samples, mut progress) = (receiver.url(), u64::from(batch.samples), self.progress.lock());
-        let was_down = std::mem::replace(&mut progress.is_down, matches!(outcome, Err(Failure::Retry { .. })));
+        let url = receiver.url();
+        let samples = u64::from(batch.samples);
+        let mut progress = self.progress.lock();
+        let was_down = progress.is_down;
+        progress.is_down = matches!(outcome, Err(Failure::Retry { .. }));
         if was_down && !progress.is_down {
             tracing::info!(url, "remote write: the receiver answers again");
         }
@@ -127,11 +132,11 @@ impl Queue {
                 }
                 return Err(after.unwrap_or_default());
             }
-            Err(refusal @ Failure::Refused { .. }) => {
+            Err(error @ Failure::Refused { .. }) => {
                 progress.refused += samples;
                 if progress.warned.is_none_or(|warned| warned.elapsed() >= WARNING_INTERVAL) {
                     progress.warned = Some(Instant::now());
-                    tracing::warn!(url, total = progress.refused, "remote write: samples were refused: {refusal}");
+                    tracing::warn!(url, total = progress.refused, "remote write: samples were refused: {error}");
                 }
             }
         }
@@ -141,8 +146,10 @@ impl Queue {
 
 /// Returns how many batches from the front may arrive in any order: no two are different scrapes of one target.
 fn independent(batches: &[Batch]) -> usize {
-    let follows = |at: &usize| {
-        batches[..*at].iter().any(|earlier| earlier.target == batches[*at].target && earlier.time != batches[*at].time)
-    };
-    (0..batches.len()).find(follows).unwrap_or(batches.len())
+    for (index, batch) in batches.iter().enumerate() {
+        if batches[..index].iter().any(|earlier| earlier.target == batch.target && earlier.time != batch.time) {
+            return index;
+        }
+    }
+    batches.len()
 }

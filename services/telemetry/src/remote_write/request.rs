@@ -25,10 +25,14 @@ impl Known {
     /// Takes the series of a new scrape, and returns the old ones if they differ.
     fn replace(&mut self, samples: &[Sample]) -> Vec<Box<[u8]>> {
         let mut hasher = DefaultHasher::new();
-        samples.iter().for_each(|sample| sample.series.hash(&mut hasher));
-        if std::mem::replace(&mut self.hash, hasher.finish()) == self.hash {
+        for sample in samples {
+            sample.series.hash(&mut hasher);
+        }
+        let hash = hasher.finish();
+        if hash == self.hash {
             return Vec::new();
         }
+        self.hash = hash;
         let lines = |part: &[Sample]| part.iter().flat_map(|sample| [sample.series, "\n"]).collect::<String>();
         let parts = samples.chunks(500).map(|part| compress(lines(part).as_bytes()).into());
         std::mem::replace(&mut self.parts, parts.collect())
@@ -39,12 +43,15 @@ impl Known {
 /// the whole request. Series that were `known` and are gone get a staleness marker.
 pub fn encode(target: &Labels, time: i64, samples: &[Sample], known: &mut Known) -> Vec<(u32, Bytes)> {
     let mut encoder = Encoder::default();
-    samples.iter().for_each(|sample| encoder.push(target, sample.series, time, sample.value));
+    for sample in samples {
+        encoder.push(target, sample.series, time, sample.value);
+    }
+    // The encoder skips the series that it has seen above, so only those that have disappeared get the marker.
     for part in known.replace(samples) {
         let lines = snap::raw::Decoder::new().decompress_vec(&part).unwrap_or_default();
-        String::from_utf8_lossy(&lines)
-            .lines()
-            .for_each(|series| encoder.push(target, series, time, f64::from_bits(STALE)));
+        for series in String::from_utf8_lossy(&lines).lines() {
+            encoder.push(target, series, time, f64::from_bits(STALE));
+        }
     }
     encoder.end_request();
     encoder.bodies
@@ -87,7 +94,8 @@ impl Encoder {
 
     fn end_request(&mut self) {
         if self.count > 0 {
-            self.bodies.push((std::mem::take(&mut self.count), compress(&self.request).into_boxed_slice().into()));
+            self.bodies.push((self.count, compress(&self.request).into_boxed_slice().into()));
+            self.count = 0;
             self.request.clear();
         }
     }

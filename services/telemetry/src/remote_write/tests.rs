@@ -69,7 +69,9 @@ impl Store {
                 return 400;
             }
         }
-        new.into_iter().for_each(|(name, point)| self.series.entry(name).or_default().push(point));
+        for (name, point) in new {
+            self.series.entry(name).or_default().push(point);
+        }
         204
     }
 
@@ -160,8 +162,11 @@ fn scrape(writer: &RemoteWrite, job: &str, time: i64, page: &str) {
 /// Scrapes three targets with ten series each, whose labels do not compress.
 fn scrape_rounds(writer: &RemoteWrite, rounds: std::ops::Range<i64>) {
     let page: String = (0..10_u8).map(|n| format!("n{{n=\"{:08x}\"}} 1\n", crc32fast::hash(&[n]))).collect();
-    rounds
-        .for_each(|round| ["a", "b", "c"].iter().for_each(|job| scrape(writer, job, START + round * INTERVAL, &page)));
+    for round in rounds {
+        for job in ["a", "b", "c"] {
+            scrape(writer, job, START + round * INTERVAL, &page);
+        }
+    }
 }
 
 fn metric(writer: &RemoteWrite, name: &str) -> usize {
@@ -278,7 +283,9 @@ fn a_restart_repeats_nothing_and_survives_a_torn_file() {
     let open = || Backlog::open(directory.path(), BACKLOG_BYTES);
     let numbers = |backlog: &mut Backlog| backlog.oldest(9).iter().map(|batch| batch.number).collect::<Vec<_>>();
     let mut backlog = open();
-    (0..5).for_each(|_| backlog.push(batch(100), true));
+    for _ in 0..5 {
+        backlog.push(batch(100), true);
+    }
     backlog.acknowledge(1);
     assert_eq!(numbers(&mut open()), [2, 3, 4]);
     let path = directory.path().join(format!("{:020}", 0));
@@ -316,7 +323,9 @@ fn with_a_full_disk_the_newest_requests_wait_in_memory() {
     let directory = tempfile::tempdir().unwrap();
     let mut backlog = Backlog::open(directory.path(), BACKLOG_BYTES);
     std::os::unix::fs::symlink("/dev/full", directory.path().join(format!("{:020}", 0))).unwrap();
-    (0..10).for_each(|_| backlog.push(batch(512 << 10), true));
+    for _ in 0..10 {
+        backlog.push(batch(512 << 10), true);
+    }
     assert_eq!((backlog.dropped, backlog.pending_samples()), (6, 4));
     assert_eq!(backlog.oldest(1)[0].number, 6);
 }

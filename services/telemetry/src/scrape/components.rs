@@ -79,21 +79,38 @@ async fn follow(sinks: &Arc<Sinks>, pages: &Pages, leads: &AtomicBool, component
     }
     let target = Target { labels, keep, sample_limit: None };
     let mut ticks = ticks(if component.job == job::GATEWAY { FAST } else { SLOW });
-    // Whether the last scrape succeeded, if there was one.
-    let mut was_up = None;
+    let mut last_scrape = LastScrape::None;
     loop {
         ticks.tick().await;
-        let is_ours = component.job != job::KUBE_STATE || leads.load(Ordering::Relaxed);
-        if is_ours && (keep != Keep::Nothing || sinks.takes_all()) && pages.is_expected(component) {
-            let outcome = sinks.record(target.clone(), pages.read(component, path).await).await;
-            if let (Err(error), Some(true)) = (&outcome, was_up) {
-                tracing::warn!(job = component.job, path, %error, "a scrape failed");
+        let is_responsible = component.job != job::KUBE_STATE || leads.load(Ordering::Relaxed);
+        let has_consumer = keep != Keep::Nothing || sinks.takes_all();
+        if !(is_responsible && has_consumer && pages.is_expected(component)) {
+            if last_scrape != LastScrape::None {
+                sinks.end(target.clone()).await;
+                last_scrape = LastScrape::None;
             }
-            was_up = Some(outcome.is_ok());
-        } else if was_up.take().is_some() {
-            sinks.end(target.clone()).await;
+            continue;
+        }
+        let page = pages.read(component, path).await;
+        match sinks.record(target.clone(), page).await {
+            Ok(_) => last_scrape = LastScrape::Succeeded,
+            Err(error) => {
+                // Only the first failure is logged, and none while the service is still starting.
+                if last_scrape == LastScrape::Succeeded {
+                    tracing::warn!(job = component.job, path, %error, "a scrape failed");
+                }
+                last_scrape = LastScrape::Failed;
+            }
         }
     }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LastScrape {
+    /// The page is not being scraped, so it has no series.
+    None,
+    Succeeded,
+    Failed,
 }
 
 async fn collect(sinks: &Arc<Sinks>, collector: Collector) {

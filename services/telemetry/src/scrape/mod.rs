@@ -94,16 +94,17 @@ impl Sinks {
     async fn record(self: &Arc<Self>, target: Target, page: Result<String, FetchError>) -> Result<usize, ScrapeError> {
         let sinks = Arc::clone(self);
         blocking(move || {
-            let (text, outcome) = page.map_or_else(|error| (String::new(), Err(error)), |text| (text, Ok(())));
-            let parsed = outcome.map_err(ScrapeError::from).and_then(|()| parse(&text, target.sample_limit));
-            let (mut samples, outcome) = match parsed {
-                Ok(samples) => (samples, Ok(())),
-                Err(error) => (Vec::new(), Err(error)),
+            let up = |is_up: bool| Sample { series: "up", value: is_up.into(), time: None };
+            let fail = |error: ScrapeError| {
+                sinks.append(&target, vec![up(false)]);
+                error
             };
+            let text = page.map_err(|error| fail(error.into()))?;
+            let mut samples = parse(&text, target.sample_limit).map_err(fail)?;
             let count = samples.len();
-            samples.push(Sample { series: "up", value: outcome.is_ok().into(), time: None });
+            samples.push(up(true));
             sinks.append(&target, samples);
-            outcome.map(|()| count)
+            Ok(count)
         })
         .await
     }
@@ -129,12 +130,20 @@ fn parse(page: &str, limit: Option<usize>) -> Result<Vec<Sample<'_>>, ScrapeErro
     let mut samples = Vec::new();
     for sample in exposition::samples(page) {
         let sample = sample?;
-        match limit {
-            Some(limit) if samples.len() >= limit => return Err(ScrapeError::TooMany(limit)),
-            Some(_) if sample.series.len() > MAX_SERIES_LENGTH => return Err(ScrapeError::TooLong),
-            Some(_) if !has_plain_labels(sample.series) => return Err(ScrapeError::Labels),
-            _ if sample.name() == "up" && exposition::labels(sample.series).all(|(_, value)| value.is_empty()) => {}
-            _ => samples.push(sample),
+        if let Some(limit) = limit {
+            if samples.len() >= limit {
+                return Err(ScrapeError::TooMany(limit));
+            }
+            if sample.series.len() > MAX_SERIES_LENGTH {
+                return Err(ScrapeError::TooLong);
+            }
+            if !has_plain_labels(sample.series) {
+                return Err(ScrapeError::Labels);
+            }
+        }
+        let is_bare_up = sample.name() == "up" && exposition::labels(sample.series).all(|(_, value)| value.is_empty());
+        if !is_bare_up {
+            samples.push(sample);
         }
     }
     Ok(samples)
@@ -143,9 +152,13 @@ fn parse(page: &str, limit: Option<usize>) -> Result<Vec<Sample<'_>>, ScrapeErro
 /// Each clash of names makes a longer name, so a short series could otherwise take much memory.
 fn has_plain_labels(series: &str) -> bool {
     let mut seen = [""; MAX_LABELS];
-    exposition::labels(series).enumerate().all(|(index, (name, _))| {
-        index < MAX_LABELS && !seen[..index].contains(&name) && std::mem::replace(&mut seen[index], name).is_empty()
-    })
+    for (index, (name, _)) in exposition::labels(series).enumerate() {
+        if index == MAX_LABELS || seen[..index].contains(&name) {
+            return false;
+        }
+        seen[index] = name;
+    }
+    true
 }
 
 fn ticks(period: Duration) -> Interval {

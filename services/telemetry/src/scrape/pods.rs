@@ -25,6 +25,10 @@ const POD_SERIES: usize = 5000;
 const NAMESPACE_SERIES: usize = 20_000;
 /// Pages that a namespace reads at once.
 const CONCURRENCY: usize = 4;
+/// The failure in a row at which an Event is recorded. The first is ignored, as a pod that starts is not listening yet.
+const FIRST_REPORTED_FAILURE: u32 = 2;
+/// The Event is repeated after this many scrapes, which take half an hour. Events expire after an hour.
+const REPORT_INTERVAL: u32 = 180;
 
 #[derive(Debug, thiserror::Error)]
 enum Problem {
@@ -64,7 +68,9 @@ pub async fn run(sinks: Arc<Sinks>, pods: Arc<Pods>, events: EventRecorder) {
         }
         tokio::select! {
             Ok(()) = changes.changed() => {}
-            Some(Ok(namespace)) = tasks.join_next() => drop(running.remove(&namespace)),
+            Some(Ok(namespace)) = tasks.join_next() => {
+                running.remove(&namespace);
+            }
         }
     }
 }
@@ -84,8 +90,10 @@ fn url(pod: &Pod) -> Result<String, Problem> {
         None => Some(pod.ports.first().map_or(80, |(_, port)| *port)),
     };
     let address = pod.ip.zip(port).ok_or(Problem::Annotation("port", "a number or the name of a container's port"))?;
-    let scheme = Some(annotation(pod, "scheme").unwrap_or("http")).filter(|scheme| ["http", "https"].contains(scheme));
-    let scheme = scheme.ok_or(Problem::Annotation("scheme", "http or https"))?;
+    let scheme = annotation(pod, "scheme").unwrap_or("http");
+    if !matches!(scheme, "http" | "https") {
+        return Err(Problem::Annotation("scheme", "http or https"));
+    }
     let path = annotation(pod, "path").unwrap_or("/metrics").trim_start_matches('/');
     Ok(format!("{scheme}://{}/{path}", SocketAddr::from(address)))
 }
@@ -132,11 +140,17 @@ impl Scraper {
                 }),
                 Err(problem) => Err(problem),
             };
-            budget -= outcome.as_ref().map_or(0, |count| *count);
-            scraped.failures = if outcome.is_ok() { 0 } else { scraped.failures + 1 };
-            // A pod that starts is not listening yet. Events last an hour, so one is repeated every half.
-            if let (Err(problem), 2) = (outcome, scraped.failures % 180) {
-                self.report(&pod, &problem).await;
+            match outcome {
+                Ok(series) => {
+                    budget -= series;
+                    scraped.failures = 0;
+                }
+                Err(problem) => {
+                    scraped.failures += 1;
+                    if scraped.failures % REPORT_INTERVAL == FIRST_REPORTED_FAILURE {
+                        self.report(&pod, &problem).await;
+                    }
+                }
             }
         }
     }

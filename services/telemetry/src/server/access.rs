@@ -33,7 +33,7 @@ impl Access {
         let user = user.ok_or_else(|| refuse(StatusCode::UNAUTHORIZED, "Unauthorized"))?;
         let (attributes, object) = match proxy::purpose(request.uri.path()) {
             // By the certificate alone, so that samples arrive while the API server is down.
-            Some(Purpose::Write) if certificate.identity().is_some_and(|it| is_node(&it)) => return Ok(()),
+            Some(Purpose::Write) if certificate.identity().is_some_and(|identity| is_node(&identity)) => return Ok(()),
             Some(Purpose::Write) => return Err(refuse(StatusCode::FORBIDDEN, "forbidden: only nodes can write")),
             Some(Purpose::Read) => (Attributes::NonResource { verb: "get", path: PREFIX }, format!("path {PREFIX:?}")),
             None => {
@@ -53,5 +53,6 @@ impl Access {
 }
 
 fn is_node(identity: &pki::PeerIdentity) -> bool {
-    identity.common_name.starts_with("system:node:") && identity.organizations.iter().any(|it| it == "system:nodes")
+    identity.common_name.starts_with("system:node:")
+        && identity.organizations.iter().any(|group| group == "system:nodes")
 }

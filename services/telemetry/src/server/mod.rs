@@ -31,11 +31,14 @@ pub async fn serve_port(
 ) {
     let access = Arc::new(Access::new(client, routes.node.clone()));
     tls.accept(listener, shutdown, move |stream, _, [certificate]| {
-        let (access, routes, pre_auth_limits) =
-            (Arc::clone(&access), Arc::clone(&routes), stream.get_ref().0.pre_auth_limits());
+        let access = Arc::clone(&access);
+        let routes = Arc::clone(&routes);
+        let pre_auth_limits = stream.get_ref().0.pre_auth_limits();
         serve(stream, move |request| {
-            let (access, routes, pre_auth_limits, certificate) =
-                (Arc::clone(&access), Arc::clone(&routes), pre_auth_limits.clone(), certificate.clone());
+            let access = Arc::clone(&access);
+            let routes = Arc::clone(&routes);
+            let pre_auth_limits = pre_auth_limits.clone();
+            let certificate = certificate.clone();
             async move {
                 pre_auth_limits.count_request();
                 let (head, body) = request.into_parts();
@@ -53,7 +56,8 @@ pub async fn serve_port(
 /// Serves a connection to the socket, which only root can use.
 pub async fn serve_socket(stream: UnixStream, routes: Arc<Routes>) {
     serve(stream, move |request| {
-        let (routes, (head, body)) = (Arc::clone(&routes), request.into_parts());
+        let routes = Arc::clone(&routes);
+        let (head, body) = request.into_parts();
         async move { routes.answer(head, body).await }
     })
     .await;

@@ -43,7 +43,9 @@ impl Routes {
             (&Method::POST, path::USAGE) => self.usage(body).await,
             (&Method::POST, path::SERIES) => self.series(body).await,
             (&Method::POST, path::LOGS) => self.logs(body).await,
-            (&Method::GET, path::ALERTS) => json(&self.alerts.as_ref().map(|it| it.firing()).unwrap_or_default()),
+            (&Method::GET, path::ALERTS) => {
+                json(&self.alerts.as_ref().map(|alerts| alerts.firing()).unwrap_or_default())
+            }
             (&Method::GET, "/metrics") => self.page(&head, job::TELEMETRY).await,
             (&Method::GET, path) if path.starts_with("/metrics/") => self.page(&head, &path["/metrics/".len()..]).await,
             (_, path) if proxy::purpose(path).is_some() => {
@@ -60,10 +62,12 @@ impl Routes {
     }
 
     async fn series(&self, body: Incoming) -> Answer {
-        let (query, history) = (question(body).await?, Arc::clone(&self.history));
-        let turn = self.turns.wait(&query).await;
+        let query = question(body).await?;
+        let history = Arc::clone(&self.history);
+        let permit = self.turns.wait(&query).await;
         let series = blocking(move || {
-            let _turn = turn;
+            // The thread keeps the permit even if the client disconnects.
+            let _permit = permit;
             history.query(&query, Timestamp::now().as_millisecond())
         });
         json(&series.await.map_err(|error| refuse(StatusCode::BAD_REQUEST, error))?)
@@ -85,7 +89,8 @@ impl Routes {
         } else {
             let (job, below) = name.split_at(name.find('/').unwrap_or(name.len()));
             let path = format!("/metrics{below}");
-            let component = PRIVATE.iter().find(|one| one.job == job && one.paths.contains(&path.as_str()));
+            let component =
+                PRIVATE.iter().find(|component| component.job == job && component.paths.contains(&path.as_str()));
             let component = component.filter(|component| self.pages.is_expected(component)).ok_or_else(not_found)?;
             let page = self.pages.read(component, &path).await;
             page.map_err(|error| refuse(StatusCode::BAD_GATEWAY, format!("{}: {error}", component.service)))?

@@ -7,24 +7,39 @@ use parking_lot::Mutex;
 use telemetry_api::series::Query;
 use tokio::sync::{self, OwnedMutexGuard};
 
+/// tokio's mutex is fair: it is granted in the order in which tasks have asked for it.
 type Queue = sync::Mutex<()>;
-/// Whether queries have a range, and their namespaces.
-type Key = (bool, Vec<String>);
 
-/// Namespaces take turns, and the quick queries of autoscalers never wait for those of a range.
+#[derive(PartialEq, Eq, Hash)]
+struct Key {
+    has_range: bool,
+    namespaces: Vec<String>,
+}
+
+/// Lets one range query and one instant query run at a time. The quick instant queries of autoscalers therefore never
+/// wait for a range query.
 #[derive(Default)]
 pub struct Turns {
+    /// An entry is alive while a query of its namespaces runs or waits.
     queues: Mutex<HashMap<Key, Weak<Queue>>>,
-    /// For queries without a range, and with one.
-    workers: [Arc<Queue>; 2],
+    instant_queries: Arc<Queue>,
+    range_queries: Arc<Queue>,
+}
+
+/// The permission to run a query. Dropping it lets the next query run.
+pub struct Permit {
+    _namespace: OwnedMutexGuard<()>,
+    _shared: OwnedMutexGuard<()>,
 }
 
 impl Turns {
-    /// Waits until `query` may run, which it may while the result is held.
-    pub async fn wait(&self, query: &Query) -> [OwnedMutexGuard<()>; 2] {
+    /// Waits until `query` may run.
+    pub async fn wait(&self, query: &Query) -> Permit {
         let has_range = query.range.is_some();
-        let own = self.queue((has_range, query.labels.get("namespace").cloned().unwrap_or_default()));
-        [own.lock_owned().await, Arc::clone(&self.workers[usize::from(has_range)]).lock_owned().await]
+        let namespaces = query.labels.get("namespace").cloned().unwrap_or_default();
+        let namespace = self.queue(Key { has_range, namespaces }).lock_owned().await;
+        let shared = if has_range { &self.range_queries } else { &self.instant_queries };
+        Permit { _namespace: namespace, _shared: Arc::clone(shared).lock_owned().await }
     }
 
     fn queue(&self, key: Key) -> Arc<Queue> {

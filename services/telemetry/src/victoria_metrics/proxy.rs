@@ -63,7 +63,7 @@ pub fn purpose(path: &str) -> Option<Purpose> {
 fn is_open(method: &Method, below: &str) -> bool {
     let is_name = |name: &str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
     let is_values =
-        |path: &str| path.strip_prefix("label/").and_then(|it| it.strip_suffix("/values")).is_some_and(is_name);
+        |path: &str| path.strip_prefix("label/").and_then(|rest| rest.strip_suffix("/values")).is_some_and(is_name);
     let is_read = below.strip_prefix("/api/v1/").is_some_and(|path| READS.contains(&path) || is_values(path));
     matches!(*method, Method::GET | Method::POST) && (is_read || below == WRITE)
 }

@@ -58,9 +58,9 @@ struct EndpointAddress {
 
 /// Returns the settings with which this node proves who it is, and knows the others by their kubelets' certificates.
 pub fn credentials(kubeconfig: &Path, ca: &Path) -> Result<Reloading<ClientConfig>, Failure> {
-    let paths = [kubeconfig, ca].map(Path::to_owned);
+    let paths = (kubeconfig.to_owned(), ca.to_owned());
     Reloading::new(&[kubeconfig, ca], move || {
-        let [kubeconfig, ca] = &paths;
+        let (kubeconfig, ca) = &paths;
         let mut tls = pki::Roots::from_pem(&std::fs::read(ca).map_err(with_path(ca))?)?.client();
         pki::present(&mut tls, crate::pages::identity(kubeconfig)?);
         Ok::<_, Failure>(tls)

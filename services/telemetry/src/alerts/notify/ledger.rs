@@ -27,6 +27,14 @@ pub struct Entry {
     told: BTreeMap<String, i64>,
 }
 
+/// The content of one message to a webhook: the alerts that have the same name.
+pub struct Group<'a> {
+    pub name: &'a str,
+    /// The entries by fingerprint.
+    pub entries: BTreeMap<&'a str, &'a Entry>,
+}
+
+/// The result of [`Ledger::update`].
 #[derive(Debug, Default)]
 pub struct Update {
     /// Those that have begun or ended.
@@ -68,10 +76,10 @@ impl Ledger {
 
     /// Returns true if the two differ in more than the figures of their descriptions.
     pub fn differs_from(&self, other: &Ledger) -> bool {
-        let same = |((key, own), (other_key, other)): ((_, &Entry), (_, &Entry))| {
-            key == other_key && own.resolved == other.resolved && own.told == other.told
-        };
-        self.0.len() != other.0.len() || !self.0.iter().zip(&other.0).all(same)
+        self.0.len() != other.0.len()
+            || self.0.iter().any(|(key, entry)| {
+                other.0.get(key).is_none_or(|other| other.resolved != entry.resolved || other.told != entry.told)
+            })
     }
 
     /// Takes the alerts that are known to fire. Any other is resolved, unless its state `is_unknown`.
@@ -92,14 +100,17 @@ impl Ledger {
         for alert in firing {
             let key = key(&alert);
             let is_small = serde_json::to_vec(&alert).is_ok_and(|json| json.len() <= MAX_ALERT_BYTES);
-            if !is_small || !(self.0.contains_key(&key) || self.make_room(&alert)) {
+            let is_admitted = is_small && (self.0.contains_key(&key) || self.make_room(&alert));
+            if !is_admitted {
                 update.left_out += 1;
                 continue;
             }
             let old = self.0.remove(&key);
             let was_firing = old.as_ref().is_some_and(|old| old.resolved.is_none());
             let entry = Entry { alert, resolved: None, told: old.map(|old| old.told).unwrap_or_default() };
-            update.changes.extend((!was_firing).then(|| entry.clone()));
+            if !was_firing {
+                update.changes.push(entry.clone());
+            }
             self.0.insert(key, entry);
         }
         update
@@ -108,46 +119,64 @@ impl Ledger {
     /// The alerts of namespaces get only half of the room, so that those of machines always have some. When that
     /// is full, one that has ended gives way, or else the youngest of a namespace that has more than its share.
     fn make_room(&mut self, alert: &Alert) -> bool {
-        let is_tenants = |alert: &Alert| alert.labels.contains_key("namespace");
-        let rivals = || self.0.iter().filter(|(_, entry)| is_tenants(&entry.alert) == is_tenants(alert));
-        if rivals().count() < MAX_ENTRIES / 2 {
+        let namespace = alert.labels.get("namespace");
+        let same_half: Vec<(&String, &Entry)> = self
+            .0
+            .iter()
+            .filter(|(_, entry)| entry.alert.labels.contains_key("namespace") == namespace.is_some())
+            .collect();
+        if same_half.len() < MAX_ENTRIES / 2 {
             return true;
         }
-        let ended = rivals().filter_map(|(key, entry)| Some((entry.resolved?, key))).min().map(|(_, key)| key);
-        let mut namespaces = BTreeMap::<_, Vec<_>>::new();
-        for (key, entry) in rivals() {
-            namespaces.entry(entry.alert.labels.get("namespace")).or_default().push((entry.alert.since, key));
-        }
-        let own = namespaces.get(&alert.labels.get("namespace")).map_or(0, Vec::len);
-        let largest = namespaces.values().max_by_key(|alerts| alerts.len()).filter(|alerts| alerts.len() > own + 1);
-        let victim = ended.or_else(|| Some(largest?.iter().max()?.1)).cloned();
-        victim.is_some_and(|key| self.0.remove(&key).is_some())
+        let Some(key) = choose_eviction(&same_half, namespace).cloned() else { return false };
+        self.0.remove(&key);
+        true
     }
 
     /// Returns the messages that a webhook is owed: one for each name under which something is new, has ended or is
     /// due again, with the entries' keys. As Alertmanager's, each lists all that fire under that name.
-    pub fn owed(&self, webhook: &str, now: i64) -> Vec<Vec<(&str, &Entry)>> {
-        let mut groups = BTreeMap::<&str, Vec<(&str, &Entry)>>::new();
+    pub fn owed(&self, webhook: &str, now: i64) -> Vec<Group<'_>> {
+        let mut groups = BTreeMap::<&str, BTreeMap<&str, &Entry>>::new();
         for (key, entry) in &self.0 {
             if entry.resolved.is_none() || entry.told.contains_key(webhook) {
-                groups.entry(&entry.alert.name).or_default().push((key, entry));
+                groups.entry(&entry.alert.name).or_default().insert(key, entry);
             }
         }
-        let is_due = |(_, entry): &(&str, &Entry)| {
+        let is_due = |entry: &Entry| {
             entry.resolved.is_some() || entry.told.get(webhook).is_none_or(|time| (now - time).abs() >= REPEAT)
         };
-        groups.into_values().filter(|group| group.iter().any(is_due)).collect()
+        groups.retain(|_, entries| entries.values().any(|entry| is_due(entry)));
+        groups.into_iter().map(|(name, entries)| Group { name, entries }).collect()
     }
 
     /// Records that a webhook has taken the message about one name.
     pub fn delivered(&mut self, webhook: &str, name: &str, now: i64) {
         for entry in self.0.values_mut().filter(|entry| entry.alert.name == name) {
-            match entry.resolved {
-                None => entry.told.insert(webhook.to_owned(), now),
-                Some(_) => entry.told.remove(webhook),
-            };
+            if entry.resolved.is_some() {
+                entry.told.remove(webhook);
+            } else {
+                entry.told.insert(webhook.to_owned(), now);
+            }
         }
     }
+}
+
+/// Returns the key of the entry to evict for a new alert of `namespace`. That is the entry that was resolved first, or
+/// else the newest alert of the namespace with the most alerts, provided that this makes the shares more even.
+fn choose_eviction<'a>(entries: &[(&'a String, &'a Entry)], namespace: Option<&String>) -> Option<&'a String> {
+    if let Some((_, key)) = entries.iter().filter_map(|(key, entry)| Some((entry.resolved?, *key))).min() {
+        return Some(key);
+    }
+    let mut by_namespace = BTreeMap::<_, Vec<_>>::new();
+    for (key, entry) in entries {
+        by_namespace.entry(entry.alert.labels.get("namespace")).or_default().push((entry.alert.since, *key));
+    }
+    let own_count = by_namespace.get(&namespace).map_or(0, Vec::len);
+    let largest = by_namespace.values().max_by_key(|alerts| alerts.len())?;
+    if largest.len() <= own_count + 1 {
+        return None;
+    }
+    largest.iter().max().map(|(_, key)| *key)
 }
 
 #[cfg(test)]
@@ -204,9 +233,13 @@ pub mod tests {
             let update = ledger.update(firing, |alert| alert.labels["node"] == silent, minute * 60);
             assert_eq!(show(update.changes.iter()), events, "minute {minute}");
             let owed = ledger.owed("hook", minute * 60);
-            let owed: Vec<_> = owed.iter().map(|group| show(group.iter().map(|(_, entry)| *entry))).collect();
+            let owed: Vec<_> = owed.iter().map(|group| show(group.entries.values().copied())).collect();
             assert_eq!(owed.join(" | "), messages, "minute {minute}");
-            owed.iter().filter(|_| is_up).for_each(|message| ledger.delivered("hook", &message[..1], minute * 60));
+            if is_up {
+                for message in &owed {
+                    ledger.delivered("hook", &message[..1], minute * 60);
+                }
+            }
         }
         assert_eq!(ledger, Ledger::default());
     }

@@ -5,7 +5,7 @@ use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 use telemetry_api::series::Labels;
 
-use super::ledger::Entry;
+use super::ledger::{Entry, Group};
 
 /// Seconds after which an Alertmanager takes an alert that is not repeated for resolved. A change of leader and a
 /// short outage of the API fit into it.
@@ -35,10 +35,11 @@ pub fn for_alertmanager<'a>(entries: impl Iterator<Item = &'a Entry>, external: 
     entries.map(|entry| postable(entry, external, now)).collect()
 }
 
-/// `group` holds the entries of one name, with their fingerprints.
-pub fn for_webhook(name: &str, group: &[(&str, &Entry)], external: &Labels, now: i64) -> Value {
+/// Builds the message that Alertmanager would send to a webhook if it grouped alerts by name.
+pub fn for_webhook(group: &Group<'_>, external: &Labels, now: i64) -> Value {
+    let name = group.name;
     let status = |is_firing| if is_firing { "firing" } else { "resolved" };
-    let alert = |(fingerprint, entry): &(&str, &Entry)| {
+    let alert = |(fingerprint, entry): (&&str, &&Entry)| {
         let mut alert = postable(entry, external, now);
         alert["status"] = json!(status(entry.resolved.is_none()));
         alert["endsAt"] = json!(entry.resolved.map_or(OPEN.to_owned(), time));
@@ -46,7 +47,7 @@ pub fn for_webhook(name: &str, group: &[(&str, &Entry)], external: &Labels, now:
         alert["fingerprint"] = json!(fingerprint);
         alert
     };
-    let alerts: Vec<Value> = group.iter().map(alert).collect();
+    let alerts: Vec<Value> = group.entries.iter().map(alert).collect();
     let common = |field: &str| -> Map<String, Value> {
         let first = alerts.first().and_then(|alert| alert[field].as_object()).cloned().unwrap_or_default();
         first.into_iter().filter(|(key, value)| alerts.iter().all(|alert| alert[field][key] == *value)).collect()
@@ -54,7 +55,7 @@ pub fn for_webhook(name: &str, group: &[(&str, &Entry)], external: &Labels, now:
     json!({
         "version": "4",
         "receiver": "corten",
-        "status": status(group.iter().any(|(_, entry)| entry.resolved.is_none())),
+        "status": status(group.entries.values().any(|entry| entry.resolved.is_none())),
         "groupKey": format!("{{}}:{{alertname={name:?}}}"),
         "groupLabels": {"alertname": name},
         "commonLabels": common("labels"),
@@ -86,7 +87,7 @@ mod tests {
 
         ledger.delivered("hook", "A", 10);
         ledger.update(vec![alert("A2")], |_| false, 100);
-        let message = for_webhook("A", &ledger.owed("hook", 100)[0], &external, 100);
+        let message = for_webhook(&ledger.owed("hook", 100)[0], &external, 100);
         assert_eq!(message["commonLabels"], json!({"alertname": "A", "severity": "warning", "cluster": "c"}));
         assert_eq!([&message["status"], &message["groupKey"]], ["firing", r#"{}:{alertname="A"}"#]);
         for alert in message["alerts"].as_array().unwrap() {

@@ -40,7 +40,8 @@ struct Destination {
 impl Notifier {
     pub fn new(settings: &settings::Alerts, external_labels: Labels) -> Result<Self, InvalidEndpoint> {
         let all = |field: &str, endpoints: &[Endpoint]| -> Result<Vec<_>, _> {
-            endpoints.iter().enumerate().map(|(index, it)| Destination::new(format!("{field}[{index}]"), it)).collect()
+            let destination = |(index, endpoint)| Destination::new(format!("{field}[{index}]"), endpoint);
+            endpoints.iter().enumerate().map(destination).collect()
         };
         let alertmanagers = all("alertmanagers", &settings.alertmanagers)?;
         Ok(Notifier { external_labels, alertmanagers, webhooks: all("webhooks", &settings.webhooks)? })
@@ -48,11 +49,14 @@ impl Notifier {
 
     /// Makes one attempt at all that is owed. What fails is still owed in the next round.
     pub async fn send(&self, ledger: &mut Ledger, has_changed: bool, now: i64) {
-        let to_alertmanagers = self.alertmanagers.iter().map(|it| self.to_alertmanager(it, ledger, has_changed, now));
+        let to_alertmanagers =
+            self.alertmanagers.iter().map(|alertmanager| self.to_alertmanager(alertmanager, ledger, has_changed, now));
         let to_webhooks = self.webhooks.iter().map(|webhook| self.to_webhook(webhook, ledger, now));
         let (_, delivered) = tokio::join!(join_all(to_alertmanagers), join_all(to_webhooks));
         for (webhook, names) in self.webhooks.iter().zip(delivered) {
-            names.iter().for_each(|name| ledger.delivered(&webhook.id, name, now));
+            for name in names {
+                ledger.delivered(&webhook.id, &name, now);
+            }
         }
     }
 
@@ -67,26 +71,28 @@ impl Notifier {
 
     /// Returns the names whose messages the webhook has taken.
     async fn to_webhook(&self, destination: &Destination, ledger: &Ledger, now: i64) -> Vec<String> {
-        let (mut delivered, mut failure) = (Vec::new(), None);
+        let mut delivered = Vec::new();
+        let mut last_error = None;
         for group in ledger.owed(&destination.id, now) {
-            let name = &group[0].1.alert.name;
-            match destination.post("", &messages::for_webhook(name, &group, &self.external_labels, now)).await {
-                Ok(()) => delivered.push(name.clone()),
-                // One message that it dislikes must not hold up the others.
-                Err(refused @ Failure::Refused { .. }) => failure = Some(refused),
-                Err(down) => {
-                    failure = Some(down);
+            match destination.post("", &messages::for_webhook(&group, &self.external_labels, now)).await {
+                Ok(()) => delivered.push(group.name.to_owned()),
+                // A message that the webhook rejects must not hold up the others.
+                Err(error @ Failure::Refused { .. }) => last_error = Some(error),
+                Err(error) => {
+                    last_error = Some(error);
                     break;
                 }
             }
         }
-        destination.judge(failure);
+        destination.judge(last_error);
         delivered
     }
 
     /// Forgets the failures, once it is another's turn to send.
     pub fn rest(&self) {
-        self.destinations().for_each(|destination| destination.is_failing.store(false, Ordering::Relaxed));
+        for destination in self.destinations() {
+            destination.is_failing.store(false, Ordering::Relaxed);
+        }
     }
 
     fn destinations(&self) -> impl Iterator<Item = &Destination> {
@@ -94,42 +100,60 @@ impl Notifier {
     }
 
     pub fn metrics(&self, page: &mut Page) {
-        type Read = fn(&Destination) -> u64;
-        let families: [(&str, Kind, &str, Read); 3] = [
-            ("telemetry_alert_messages_total", Kind::Counter, "Messages that the receiver has taken.", |it| {
-                it.sent.load(Ordering::Relaxed)
-            }),
-            ("telemetry_alert_message_errors_total", Kind::Counter, "Attempts that have failed.", |it| {
-                it.errors.load(Ordering::Relaxed)
-            }),
-            ("telemetry_alert_receiver_failing", Kind::Gauge, "Whether the last attempt has failed.", |it| {
-                it.is_failing.load(Ordering::Relaxed).into()
-            }),
-        ];
-        for (name, kind, help, read) in families.into_iter().filter(|_| self.destinations().next().is_some()) {
-            page.family(name, kind, help);
-            self.destinations().for_each(|it| page.sample(name, &[("receiver", &it.name)], read(it)));
+        if self.destinations().next().is_none() {
+            return;
         }
+        let mut family = |name: &str, kind: Kind, help: &str, value: fn(&Destination) -> u64| {
+            page.family(name, kind, help);
+            for destination in self.destinations() {
+                page.sample(name, &[("receiver", &destination.name)], value(destination));
+            }
+        };
+        family(
+            "telemetry_alert_messages_total",
+            Kind::Counter,
+            "Messages that the receiver has taken.",
+            |destination| destination.sent.load(Ordering::Relaxed),
+        );
+        family("telemetry_alert_message_errors_total", Kind::Counter, "Attempts that have failed.", |destination| {
+            destination.errors.load(Ordering::Relaxed)
+        });
+        family(
+            "telemetry_alert_receiver_failing",
+            Kind::Gauge,
+            "Whether the last attempt has failed.",
+            |destination| destination.is_failing.load(Ordering::Relaxed).into(),
+        );
     }
 }
 
 impl Destination {
     fn new(name: String, endpoint: &Endpoint) -> Result<Self, InvalidEndpoint> {
-        let (last_sent, sent, errors, is_failing) = Default::default();
-        let (id, receiver) = (ledger::fingerprint([&endpoint.url]), Receiver::new(endpoint)?);
-        Ok(Destination { name, id, receiver, last_sent, sent, errors, is_failing })
+        Ok(Destination {
+            name,
+            id: ledger::fingerprint([&endpoint.url]),
+            receiver: Receiver::new(endpoint)?,
+            last_sent: Mutex::default(),
+            sent: AtomicU64::new(0),
+            errors: AtomicU64::new(0),
+            is_failing: AtomicBool::new(false),
+        })
     }
 
     async fn post(&self, path: &str, body: &Value) -> Result<(), Failure> {
         *self.last_sent.lock() = Some(Instant::now());
         let outcome = self.receiver.post(path, &[("content-type", "application/json")], body.to_string()).await;
-        if outcome.is_ok() { &self.sent } else { &self.errors }.fetch_add(1, Ordering::Relaxed);
+        let counter = if outcome.is_ok() { &self.sent } else { &self.errors };
+        counter.fetch_add(1, Ordering::Relaxed);
         outcome.map(drop)
     }
 
     /// Records the outcome of a round, and logs the first failure.
-    fn judge(&self, failure: Option<Failure>) {
-        if let (false, Some(error)) = (self.is_failing.swap(failure.is_some(), Ordering::Relaxed), failure) {
+    fn judge(&self, error: Option<Failure>) {
+        let was_failing = self.is_failing.swap(error.is_some(), Ordering::Relaxed);
+        if let Some(error) = error
+            && !was_failing
+        {
             tracing::warn!(receiver = self.name, %error, "failed to send alerts; retrying");
         }
     }

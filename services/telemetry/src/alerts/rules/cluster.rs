@@ -62,7 +62,8 @@ pub fn lost_volumes(facts: &Facts) -> Findings {
         if volume.is_lost {
             return Some("is lost: the machine was reset, or its disk replaced".to_owned());
         }
-        nodes.iter().all(|node| node.metadata.name != volume.node).then(|| "has left the cluster with it".to_owned())
+        let node_exists = nodes.iter().any(|node| node.metadata.name == volume.node);
+        (!node_exists).then(|| "has left the cluster with it".to_owned())
     })
 }
 
@@ -73,7 +74,12 @@ pub fn failing_backups(facts: &Facts) -> Findings {
 pub fn overdue_backups(facts: &Facts) -> Findings {
     let due = facts.latest(MACHINED, "corten_volume_backups_due_timestamp_seconds")?;
     each_volume(facts, |volume| {
-        let since = volume.safe_until.filter(|_| volume.backup_failure.is_none() && !volume.is_lost)?;
-        ((since.as_second() as f64) < due.first()?.value).then(|| format!("has had no backup since {}", rfc3339(since)))
+        if volume.backup_failure.is_some() || volume.is_lost {
+            // Another rule reports that.
+            return None;
+        }
+        let since = volume.safe_until?;
+        let is_overdue = (since.as_second() as f64) < due.first()?.value;
+        is_overdue.then(|| format!("has had no backup since {}", rfc3339(since)))
     })
 }

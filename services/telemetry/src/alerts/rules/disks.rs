@@ -16,7 +16,8 @@ const SHORTEST_TREND_MS: i64 = 45 * 60_000;
 
 /// Keeps the data disk and the user volumes. The others are read-only by design, in memory, or belong to pods.
 fn writable(samples: Option<Vec<Sample>>) -> Option<Vec<Sample>> {
-    let is_kept = |mount: &str| mount == "/var" || mount.strip_prefix("/var/mnt/").is_some_and(|it| !it.contains('/'));
+    let is_kept =
+        |mount: &str| mount == "/var" || mount.strip_prefix("/var/mnt/").is_some_and(|name| !name.contains('/'));
     Some(samples?.into_iter().filter(|sample| is_kept(sample.label("mountpoint"))).collect())
 }
 
@@ -25,7 +26,8 @@ pub fn filling_up(facts: &Facts) -> Findings {
     let past = facts.recent(NODE, AVAILABLE, SignedDuration::from_mins(5), 36)?;
     each(present, MOUNT, |now| {
         let loss = steady_loss(past.iter().find(|series| series.labels == now.labels)?)?;
-        let (hours, mebibytes) = (now.value / loss, loss / f64::from(1 << 20));
+        let hours = now.value / loss;
+        let mebibytes = loss / f64::from(1 << 20);
         let mount = now.label("mountpoint");
         (hours < 24.0).then(|| format!("{mount} loses {mebibytes:.0} MiB an hour, and is full in {hours:.1} hours."))
     })
@@ -34,12 +36,17 @@ pub fn filling_up(facts: &Facts) -> Findings {
 /// Returns the bytes lost in an hour, at the slowest pace of the series' three thirds. One straight line through all
 /// would take the pull of a large image for a trend.
 fn steady_loss(Series { points, .. }: &Series) -> Option<f64> {
-    let last = points.len().checked_sub(1).filter(|last| points[*last].0 - points[0].0 >= SHORTEST_TREND_MS)?;
-    let pace = |third: usize| {
-        let (from, to) = (points[last * third / 3], points[last * (third + 1) / 3]);
-        (from.1 - to.1) / (to.0 - from.0).max(1) as f64 * HOUR_MS
+    let ((start, _), (end, _)) = (points.first()?, points.last()?);
+    if end - start < SHORTEST_TREND_MS {
+        return None;
+    }
+    let last = points.len() - 1;
+    let loss_per_hour = |third: usize| {
+        let (from_time, from_bytes) = points[last * third / 3];
+        let (to_time, to_bytes) = points[last * (third + 1) / 3];
+        (from_bytes - to_bytes) / (to_time - from_time).max(1) as f64 * HOUR_MS
     };
-    (0..3).map(pace).reduce(f64::min).filter(|loss| *loss > 0.0)
+    (0..3).map(loss_per_hour).reduce(f64::min).filter(|loss| *loss > 0.0)
 }
 
 pub fn out_of_space(facts: &Facts) -> Findings {

@@ -40,7 +40,7 @@ fn when_zero(facts: &Facts, name: &str, description: &str) -> Findings {
 /// As `cortenctl health` does. By then, renewal has been failing for a month.
 pub fn certificates(facts: &Facts) -> Findings {
     let all = facts.latest(MACHINED, "corten_certificate_expiration_timestamp_seconds")?;
-    let first = all.into_iter().min_by(|one, other| one.value.total_cmp(&other.value));
+    let first = all.into_iter().min_by(|a, b| a.value.total_cmp(&b.value));
     each(Some(first.into_iter().collect()), &[], |first| ends_within(facts, first, "file", 90))
 }
 
@@ -82,12 +82,12 @@ pub fn members_down(facts: &Facts) -> Findings {
     }
     let members = facts.latest(MACHINED, "corten_store_member_healthy")?;
     let healthy: Vec<_> =
-        members.iter().filter(|one| one.value > 0.0).map(|one| one.label("member").to_owned()).collect();
-    let speaks = healthy.iter().min().is_some_and(|first| first == facts.node);
+        members.iter().filter(|member| member.value > 0.0).map(|member| member.label("member").to_owned()).collect();
+    let is_reporter = healthy.iter().min().is_some_and(|first| first == facts.node);
     let count = format!("{} of {} members are healthy", healthy.len(), members.len());
     each(Some(members), &["member"], |member| {
         let name = member.label("member");
-        (speaks && member.value == 0.0).then(|| format!("The store's member {name} is down or cut off; {count}."))
+        (is_reporter && member.value == 0.0).then(|| format!("The store's member {name} is down or cut off; {count}."))
     })
 }
 
@@ -116,8 +116,10 @@ pub fn snapshots(facts: &Facts) -> Findings {
 }
 
 pub fn api_down(facts: &Facts) -> Findings {
-    let finding = || Finding::new(&[], "This control plane gets no answer from any API server.");
-    Some(facts.observed.is_api_down?.then(finding).into_iter().collect())
+    if !facts.observed.is_api_down? {
+        return Some(Vec::new());
+    }
+    Some(vec![Finding::new(&[], "This control plane gets no answer from any API server.")])
 }
 
 pub fn samples_dropped(facts: &Facts) -> Findings {
@@ -133,14 +135,18 @@ pub fn lines_dropped(facts: &Facts) -> Findings {
 }
 
 /// `counters` holds names with what they count.
-fn losses(facts: &Facts, who: &str, counters: [(&str, &str); 2]) -> Findings {
+fn losses(facts: &Facts, sender: &str, counters: [(&str, &str); 2]) -> Findings {
     let mut lost = Vec::new();
     for (name, what) in counters {
         let count: f64 = facts.increase(TELEMETRY, name, WINDOW)?.iter().map(|series| series.value).sum();
-        lost.extend((count > 0.0).then(|| format!("{count} {what}")));
+        if count > 0.0 {
+            lost.push(format!("{count} {what}"));
+        }
     }
-    let finding = || Finding::new(&[], format!("{who} has lost {} in {WINDOW} minutes.", lost.join(" and ")));
-    Some((!lost.is_empty()).then(finding).into_iter().collect())
+    if lost.is_empty() {
+        return Some(Vec::new());
+    }
+    Some(vec![Finding::new(&[], format!("{sender} has lost {} in {WINDOW} minutes.", lost.join(" and ")))])
 }
 
 pub fn undeliverable(facts: &Facts) -> Findings {

@@ -227,7 +227,7 @@ fn names_are_unique_and_remedies_name_what_exists() {
             assert!(commands.contains(&format!("{command:?}")), "{name}: {command}");
         }
         let document =
-            remedy.split(' ').find(|word| word.starts_with("docs/")).map(|it| read(it.trim_end_matches('.')));
+            remedy.split(' ').find(|word| word.starts_with("docs/")).map(|path| read(path.trim_end_matches('.')));
         if let Some(heading) = remedy.split('"').nth(1) {
             assert!(document.unwrap().contains(&format!("# {heading}\n")), "{name}: {heading}");
         }

@@ -11,18 +11,25 @@ const RESTARTS: i64 = 5;
 /// After a run of this length the kubelet forgets the back-off too.
 const STABLE: SignedDuration = SignedDuration::from_mins(10);
 
+/// Finds containers that have restarted often, and whose last run was short and has ended recently.
 pub fn crash_loops(facts: &Facts) -> Findings {
-    let finding = |pod: &Pod, Crash { container, restarts, exit, started, finished }: &Crash| {
-        let is_recent = facts.now.duration_since(*finished) < STABLE;
-        (*restarts >= RESTARTS && finished.duration_since(*started) < STABLE && is_recent).then(|| {
-            let Pod { namespace, name, uid, .. } = pod;
-            let labels = [("namespace", &**namespace), ("pod", name), ("uid", uid), ("container", container)];
-            let whose = format!("Container {container} of pod {namespace}/{name}");
-            Finding::new(&labels, format!("{whose} has restarted {restarts} times, last after {exit}."))
-        })
-    };
-    let pods = facts.observed.pods.as_ref()?.iter();
-    Some(pods.flat_map(|pod| pod.crashes.iter().filter_map(move |crash| finding(pod, crash))).collect())
+    let mut findings = Vec::new();
+    for pod in facts.observed.pods.as_ref()? {
+        let Pod { namespace, name, uid, crashes, .. } = pod.as_ref();
+        for Crash { container, restarts, exit, started, finished } in crashes {
+            let was_short = finished.duration_since(*started) < STABLE;
+            let is_recent = facts.now.duration_since(*finished) < STABLE;
+            if *restarts >= RESTARTS && was_short && is_recent {
+                let labels = [("namespace", namespace.as_str()), ("pod", name), ("uid", uid), ("container", container)];
+                let subject = format!("Container {container} of pod {namespace}/{name}");
+                findings.push(Finding::new(
+                    &labels,
+                    format!("{subject} has restarted {restarts} times, last after {exit}."),
+                ));
+            }
+        }
+    }
+    Some(findings)
 }
 
 pub fn volume_space(facts: &Facts) -> Findings {
