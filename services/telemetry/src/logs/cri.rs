@@ -95,9 +95,11 @@ pub fn scan(
     calendar: &mut Calendar,
     take: &mut dyn FnMut(&Entry<'_>) -> bool,
 ) -> Stop {
-    let (mut rest, mut time) = (window.bytes, window.default_time);
+    let mut rest = window.bytes;
+    let mut time = window.default_time;
     let mut whole = Vec::new();
     while !rest.is_empty() {
+        // True if no later call can see more of the next line, so that it must be returned as it is.
         let is_last_chance = match window.beyond {
             Beyond::Nothing => true,
             Beyond::TooMuch => rest.len() == window.bytes.len(),
@@ -113,6 +115,7 @@ pub fn scan(
             line = others;
         }
         match Entry::parse(line, calendar) {
+            // This piece was already returned as part of an earlier line.
             Some(entry) if position.joined[usize::from(entry.is_stderr)] > 0 => {
                 position.joined[usize::from(entry.is_stderr)] -= 1;
             }
@@ -130,6 +133,7 @@ pub fn scan(
             }
             None if line.is_empty() => {}
             entry => {
+                // A line that is not in the CRI format is passed on as plain text.
                 let entry = entry.unwrap_or(Entry { time, is_stderr: false, tags: b"F", text: line });
                 time = entry.time;
                 if !take(&entry) {
@@ -173,7 +177,11 @@ mod tests {
             let window = Window { bytes: &file.as_bytes()[position.offset as usize..], beyond, default_time: 0 };
             let wanted = lines.len() + 1;
             let stop = scan(&window, &mut position, &mut Calendar::default(), &mut |entry| {
-                (lines.len() < wanted).then(|| lines.push(String::from_utf8_lossy(entry.text).into_owned())).is_some()
+                if lines.len() == wanted {
+                    return false;
+                }
+                lines.push(String::from_utf8_lossy(entry.text).into_owned());
+                true
             });
             if stop != Stop::Declined {
                 return (lines.join("|"), stop);

@@ -26,19 +26,27 @@ pub enum Progress {
     Done,
 }
 
+/// Says how a reader treats a line that is still being written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Mode {
+    /// The caller reads only once, so the pieces that exist are returned as a line.
+    Snapshot,
+    /// The caller will read again, so the reader stops before such a line.
+    Follow,
+}
+
 #[derive(Debug)]
 pub struct Reader {
     buffer: Vec<u8>,
     calendar: Calendar,
-    /// Whether the caller comes back for more, so that what is still being written can wait.
-    is_patient: bool,
-    /// The bytes that may still be read.
+    mode: Mode,
+    /// The number of bytes that may still be read. It keeps one caller from occupying a thread for long.
     budget: usize,
 }
 
 impl Reader {
-    pub fn new(is_patient: bool, budget: usize) -> Self {
-        Reader { buffer: Vec::new(), calendar: Calendar::default(), is_patient, budget }
+    pub fn new(mode: Mode, budget: usize) -> Self {
+        Reader { buffer: Vec::new(), calendar: Calendar::default(), mode, budget }
     }
 
     pub fn is_spent(&self) -> bool {
@@ -61,8 +69,8 @@ impl Reader {
             };
             let Some(segment) = segment else { return Ok(Progress::Done) };
             *position = Position::at(segment.id, segment.start).max(*position);
-            let is_followed = next.is_some_and(|next| !self.is_patient || next.settles <= Instant::now());
-            let is_complete = is_followed
+            let is_superseded = next.is_some_and(|next| self.mode == Mode::Snapshot || next.settles <= Instant::now());
+            let is_complete = is_superseded
                 || segment.released.is_some_and(|released| segment.id < end.segment || released.size <= end.offset);
             let limit = if segment.id == end.segment { end.offset } else { u64::MAX };
             let progress = match File::open(stream.path(segment.id)) {
@@ -87,7 +95,8 @@ impl Reader {
         is_complete: bool,
         take: &mut dyn FnMut(&Entry<'_>) -> bool,
     ) -> io::Result<Progress> {
-        let (now, patience) = (time::now(), if self.is_patient { PATIENCE } else { 0 });
+        let now = time::now();
+        let patience = if self.mode == Mode::Follow { PATIENCE } else { 0 };
         let mut size = FIRST_WINDOW;
         loop {
             let offset = position.offset;
@@ -97,20 +106,29 @@ impl Reader {
             let wanted = limit.saturating_sub(offset).min(size as u64) as usize;
             let length = file.read_at(&mut self.buffer[..wanted], offset)?;
             self.budget = self.budget.saturating_sub(length.max(FIRST_WINDOW));
-            let beyond = match length {
-                MAX_WINDOW => Beyond::TooMuch,
-                _ if length == size => Beyond::More,
-                _ if is_complete => Beyond::Nothing,
-                _ => Beyond::NotYet { now, patience },
+            let beyond = if length == MAX_WINDOW {
+                Beyond::TooMuch
+            } else if length == size {
+                Beyond::More
+            } else if is_complete {
+                Beyond::Nothing
+            } else {
+                Beyond::NotYet { now, patience }
             };
             let window = Window { bytes: &self.buffer[..length], beyond, default_time: now };
             match cri::scan(&window, position, &mut self.calendar, take) {
                 Stop::Declined => return Ok(Progress::More),
                 Stop::Exhausted if length < size => return Ok(Progress::Done),
                 Stop::Unfinished if length < size => return Ok(Progress::Soon),
-                _ if position.offset == offset => size = (size * 4).min(MAX_WINDOW),
-                _ if self.is_spent() => return Ok(Progress::More),
-                _ => size = (size * 4).min(USUAL_WINDOW),
+                Stop::Exhausted | Stop::Unfinished => {}
+            }
+            if position.offset == offset {
+                // Not even one line fits into the window.
+                size = (size * 4).min(MAX_WINDOW);
+            } else if self.is_spent() {
+                return Ok(Progress::More);
+            } else {
+                size = (size * 4).min(USUAL_WINDOW);
             }
         }
     }

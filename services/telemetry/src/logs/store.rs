@@ -138,8 +138,10 @@ impl Stream {
     }
 
     pub fn size(&self, segment: &Segment) -> u64 {
-        let measure = || self.path(segment.id).metadata().map_or(0, |metadata| metadata.len());
-        segment.released.map_or_else(measure, |released| released.size)
+        match segment.released {
+            Some(released) => released.size,
+            None => self.path(segment.id).metadata().map_or(0, |metadata| metadata.len()),
+        }
     }
 
     pub fn end(&self) -> Position {
@@ -148,7 +150,9 @@ impl Stream {
     }
 
     pub fn update(&self, segment: u64, change: impl FnOnce(&mut Segment)) {
-        self.segments.lock().iter_mut().find(|known| known.id == segment).map(change);
+        if let Some(segment) = self.segments.lock().iter_mut().find(|known| known.id == segment) {
+            change(segment);
+        }
         self.version.raise();
     }
 
@@ -178,16 +182,21 @@ pub struct Store {
 
 impl Store {
     pub fn open(root: &Path) -> io::Result<Self> {
-        let (index, changes) = Default::default();
-        let store = Store { root: root.into(), index, writes: Writes::new()?, changes };
+        let store = Store {
+            root: root.into(),
+            index: Mutex::default(),
+            writes: Writes::new()?,
+            changes: watch::Sender::new(()),
+        };
         for (service, _) in entries(&root.join("services")) {
             store.load(Origin::Service(service));
         }
         for (pod, entry) in entries(&root.join("pods")) {
             // An interrupted removal leaves it empty.
             let _ = fs::remove_dir(entry.path());
-            let containers = entries(&entry.path()).filter_map(|(container, _)| Origin::container(&pod, &container));
-            containers.for_each(|origin| store.load(origin));
+            for origin in entries(&entry.path()).filter_map(|(container, _)| Origin::container(&pod, &container)) {
+                store.load(origin);
+            }
         }
         Ok(store)
     }
@@ -195,7 +204,8 @@ impl Store {
     fn load(&self, origin: Origin) {
         let stream = self.stream(&origin);
         let segment = |(name, entry): (String, fs::DirEntry)| {
-            let (id, file) = (name.parse().ok()?, File::open(entry.path()).ok()?);
+            let id = name.parse().ok()?;
+            let file = File::open(entry.path()).ok()?;
             let start = trimmed(&file).unwrap_or_default();
             Some(Segment { id, inode: file.metadata().ok()?.ino(), start, settles: Instant::now(), released: None })
         };
@@ -213,9 +223,14 @@ impl Store {
             return Arc::clone(stream);
         }
         index.generation += 1;
-        let (id, origin, root) = (index.generation, Arc::new(origin.clone()), Arc::clone(&self.root));
-        let (segments, version) = Default::default();
-        let stream = Arc::new(Stream { id, origin, root, segments, version, described: id.into() });
+        let stream = Arc::new(Stream {
+            id: index.generation,
+            origin: Arc::new(origin.clone()),
+            root: Arc::clone(&self.root),
+            segments: Mutex::default(),
+            version: Version::default(),
+            described: AtomicU64::new(index.generation),
+        });
         index.streams.insert(Arc::clone(&stream.origin), Arc::clone(&stream));
         stream
     }
@@ -227,8 +242,11 @@ impl Store {
     /// Returns all streams if one has been added, described or removed since `generation`, which is brought up to date.
     pub fn streams_since(&self, generation: &mut u64) -> Option<Vec<Arc<Stream>>> {
         let index = self.index.lock();
-        let has_changed = std::mem::replace(generation, index.generation) != index.generation;
-        has_changed.then(|| index.streams.values().cloned().collect())
+        if *generation == index.generation {
+            return None;
+        }
+        *generation = index.generation;
+        Some(index.streams.values().cloned().collect())
     }
 
     pub fn mark_described(&self, stream: &Stream) {
@@ -251,7 +269,9 @@ impl Store {
         let directory = stream.directory();
         // What cannot be removed is found again at the next start. Its parent goes with the last stream in it.
         let _ = fs::remove_dir_all(&directory);
-        let _ = directory.parent().map(fs::remove_dir);
+        if let Some(parent) = directory.parent() {
+            let _ = fs::remove_dir(parent);
+        }
         let mut index = self.index.lock();
         index.streams.remove(&stream.origin);
         index.generation += 1;
@@ -260,9 +280,13 @@ impl Store {
     /// Has the stream's next line raise its version. Returns false if that has failed, and the caller must poll.
     pub fn watch(&self, stream: &Stream) -> bool {
         let last = stream.segments.lock().last().copied();
-        // The collector raises the version of a journal itself.
-        let live = last.filter(|last| last.released.is_none() && stream.origin.source() == LogSource::Pods);
-        live.is_none_or(|live| self.writes.watch(&stream.path(live.id), &stream.version).is_ok())
+        match last {
+            Some(live) if live.released.is_none() && stream.origin.source() == LogSource::Pods => {
+                self.writes.watch(&stream.path(live.id), &stream.version).is_ok()
+            }
+            // Nothing writes to a released file, and the collector increments the version of a journal itself.
+            _ => true,
+        }
     }
 }
 

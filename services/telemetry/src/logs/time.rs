@@ -27,7 +27,9 @@ impl Calendar {
     pub fn parse(&mut self, text: &[u8]) -> Option<i64> {
         let (whole, rest) = text.split_at_checked(WHOLE_SECONDS)?;
         let fraction = fraction(rest);
-        if let Some(fraction) = fraction.filter(|_| whole == self.text) {
+        if let Some(fraction) = fraction
+            && whole == self.text
+        {
             return (self.second * SECOND).checked_add(fraction);
         }
         let time: Timestamp = str::from_utf8(text).ok()?.parse().ok()?;
@@ -62,8 +64,14 @@ impl Calendar {
 /// Reads `.123Z` as nanoseconds.
 fn fraction(text: &[u8]) -> Option<i64> {
     let digits = text.strip_prefix(b".")?.strip_suffix(b"Z").filter(|digits| (1..=9).contains(&digits.len()))?;
-    let add = |sum: i64, digit: &u8| digit.is_ascii_digit().then(|| sum * 10 + i64::from(digit - b'0'));
-    Some(digits.iter().try_fold(0, add)? * 10_i64.pow(9 - digits.len() as u32))
+    let mut value = 0;
+    for digit in digits {
+        if !digit.is_ascii_digit() {
+            return None;
+        }
+        value = value * 10 + i64::from(digit - b'0');
+    }
+    Some(value * 10_i64.pow(9 - digits.len() as u32))
 }
 
 #[cfg(test)]

@@ -56,7 +56,10 @@ impl Writes {
             let mut watches = self.watches.lock();
             for event in events {
                 if event.mask.contains(Mask::IN_Q_OVERFLOW) {
-                    watches.drain().for_each(|(_, version)| version.raise());
+                    // Events were lost, so any file may have been written.
+                    for (_, version) in watches.drain() {
+                        version.raise();
+                    }
                 } else if let Some(version) = watches.remove(&event.wd) {
                     version.raise();
                 }

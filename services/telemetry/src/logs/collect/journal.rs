@@ -13,7 +13,7 @@ use std::time::Instant;
 use daemon::fs::with_path;
 
 use crate::logs::cri::{Entry, Position};
-use crate::logs::reader::{Reader, line_start};
+use crate::logs::reader::{Mode, Reader, line_start};
 use crate::logs::store::{Origin, Released, Segment, Store, Stream};
 use crate::logs::time::Calendar;
 
@@ -21,9 +21,14 @@ const SEGMENT_BYTES: u64 = 1 << 20;
 /// With its tags, a line fits into a reader's window.
 pub const MAX_LINE: usize = 200 << 10;
 
-/// A place in a source: an inode and an offset, or a boot and a sequence number.
+/// A position in the source of a journal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Mark(pub u64, pub u64);
+pub struct Mark {
+    /// The inode of a log file, or the boot ID for the kernel's log.
+    pub source: u64,
+    /// The offset of the next line in that file, or the sequence number of the kernel's next record.
+    pub offset: u64,
+}
 
 #[derive(Default)]
 pub struct Lines {
@@ -32,9 +37,9 @@ pub struct Lines {
 }
 
 impl Lines {
-    pub fn push(&mut self, time: i64, severity: u8, Mark(source, place): Mark, text: &[u8]) {
+    pub fn push(&mut self, time: i64, severity: u8, Mark { source, offset }: Mark, text: &[u8]) {
         self.calendar.write(time, 9, &mut self.bytes);
-        let _ = write!(self.bytes, " stdout F:{severity}:{source:x}:{place:x} ");
+        let _ = write!(self.bytes, " stdout F:{severity}:{source:x}:{offset:x} ");
         self.bytes.extend_from_slice(text);
         self.bytes.push(b'\n');
     }
@@ -64,13 +69,13 @@ impl Journal {
         let mut take = |entry: &Entry<'_>| {
             let mut numbers = str::from_utf8(entry.tags).unwrap_or_default().split(':').skip(2);
             let mut number = || u64::from_str_radix(numbers.next()?, 16).ok();
-            if let (Some(source), Some(place)) = (number(), number()) {
-                last = Some((Mark(source, place), entry.text.to_vec()));
+            if let (Some(source), Some(offset)) = (number(), number()) {
+                last = Some((Mark { source, offset }, entry.text.to_vec()));
             }
             true
         };
         let end = Position::at(segment.id, size);
-        Reader::new(false, usize::MAX).read(&self.stream, &mut position, end, &mut take).ok()?;
+        Reader::new(Mode::Snapshot, usize::MAX).read(&self.stream, &mut position, end, &mut take).ok()?;
         last
     }
 

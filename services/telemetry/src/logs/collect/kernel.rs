@@ -36,7 +36,10 @@ impl Kernel {
 
     fn new(store: &Store, device: OwnedFd, boot: u64) -> io::Result<Self> {
         let (journal, last) = Journal::open(store, KERNEL);
-        let next = last.filter(|(mark, _)| mark.0 == boot).map_or(0, |(mark, _)| mark.1);
+        let next = match last {
+            Some((mark, _)) if mark.source == boot => mark.offset,
+            _ => 0,
+        };
         Ok(Kernel { device: daemon::fs::register(device, Interest::READABLE)?, journal, boot, next, is_behind: true })
     }
 
@@ -44,15 +47,18 @@ impl Kernel {
         self.is_behind
     }
 
-    pub async fn readable(&mut self) -> Option<()> {
-        self.device.readable().await.ok()?.clear_ready();
-        Some(())
+    /// Waits until the kernel has logged a new record.
+    pub async fn readable(&mut self) -> io::Result<()> {
+        self.device.readable().await?.clear_ready();
+        Ok(())
     }
 
     pub fn copy(&mut self, store: &Store) -> io::Result<()> {
         // Anew each time, since the clock may have been set.
         let booted = time::now() - linux::clock::since_boot().as_nanos() as i64;
-        let (mut lines, mut next, mut missed) = (Lines::default(), self.next, 0);
+        let mut lines = Lines::default();
+        let mut next = self.next;
+        let mut missed = 0;
         let mut buffer = [0; 8192];
         self.is_behind = true;
         while lines.bytes.len() < ROUND_BYTES && self.is_behind {
@@ -67,14 +73,16 @@ impl Kernel {
                     missed += record.sequence - next;
                     next = record.sequence + 1;
                     let time = booted + record.micros * 1000;
-                    lines.push(time, record.severity, Mark(self.boot, next), record.text.as_bytes());
+                    lines.push(time, record.severity, Mark { source: self.boot, offset: next }, record.text.as_bytes());
                 }
             }
         }
-        self.journal.append(store, &lines).inspect_err(|_| {
+        if let Err(error) = self.journal.append(store, &lines) {
+            // Rewind, so that the next round reads these records again.
             self.is_behind = true;
             let _ = lseek(self.device.get_ref(), 0, Whence::SeekSet);
-        })?;
+            return Err(error);
+        }
         self.next = next;
         if missed > 0 {
             tracing::warn!("logs: {missed} lines of the kernel were overwritten before they could be copied");
@@ -96,7 +104,8 @@ impl Record {
         let (head, text) = record.split_once(';')?;
         let mut fields = head.split(',');
         let severity = (fields.next()?.parse::<u32>().ok()? % 8) as u8;
-        let (sequence, micros) = (fields.next()?.parse().ok()?, fields.next()?.parse::<i64>().ok()?);
+        let sequence = fields.next()?.parse().ok()?;
+        let micros: i64 = fields.next()?.parse().ok()?;
         // A URL on the kernel's command line may serve the configuration's keys.
         let redact =
             |word: &str| word.split_once("://").map_or(word.into(), |(scheme, _)| format!("{scheme}://REDACTED"));
@@ -112,7 +121,7 @@ mod tests {
 
     use super::*;
     use crate::logs::cri::Position;
-    use crate::logs::reader::Reader;
+    use crate::logs::reader::{Mode, Reader};
 
     #[tokio::test]
     async fn each_record_of_each_boot_is_copied_once() {
@@ -123,10 +132,12 @@ mod tests {
             let store = Store::open(directory.path()).unwrap();
             let (ring, device) = UnixDatagram::pair().unwrap();
             device.set_nonblocking(true).unwrap();
-            records[..count].iter().for_each(|record| assert!(ring.send(record.as_bytes()).is_ok()));
+            for record in &records[..count] {
+                ring.send(record.as_bytes()).unwrap();
+            }
             Kernel::new(&store, device.into(), boot).unwrap().copy(&store).unwrap();
             lines.clear();
-            let read = Reader::new(false, usize::MAX).read(
+            let read = Reader::new(Mode::Snapshot, usize::MAX).read(
                 &store.streams()[0],
                 &mut Position::default(),
                 Position::MAX,

@@ -1,7 +1,8 @@
 //! Hard-links the runtime's log files into the store. That reads and copies nothing, and the links outlive rotation,
 //! compression and the pod.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::fs::DirEntry;
 use std::io;
 use std::os::unix::fs::{DirEntryExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
@@ -29,42 +30,34 @@ impl Links {
 
     /// Links new files, and releases those that the kubelet has removed. Returns the first error, after doing the rest.
     pub fn scan(&self, store: &Store, watcher: &Watcher) -> io::Result<()> {
-        let mut outcome = Ok(());
-        let mut note = |result: io::Result<()>, path: &Path| {
-            // Whatever vanishes meanwhile causes another scan.
-            if outcome.is_ok() && result.as_ref().is_err_and(|error| error.kind() != io::ErrorKind::NotFound) {
-                outcome = result.map_err(with_path(path));
+        let mut first_error = None;
+        let mut record_error = |result: io::Result<()>, path: &Path| {
+            // NotFound is ignored, because the removal of a file triggers another scan.
+            if let Err(error) = result
+                && error.kind() != io::ErrorKind::NotFound
+                && first_error.is_none()
+            {
+                first_error = Some(with_path(path)(error));
             }
         };
-        let mut present = HashSet::new();
+        let mut present_inodes = HashSet::new();
         for (pod, directory) in entries(&self.root).map(|(name, entry)| (name, entry.path())) {
-            note(watcher.add(&directory), &directory);
+            record_error(watcher.add(&directory), &directory);
             for (container, directory) in entries(&directory).map(|(name, entry)| (name, entry.path())) {
                 let Some(origin) = Origin::container(&pod, &container) else { continue };
-                note(watcher.add(&directory), &directory);
-                let is_file = |entry: &std::fs::DirEntry| entry.file_type().is_ok_and(|kind| kind.is_file());
-                let files = entries(&directory).filter(|(_, entry)| is_file(entry));
-                let mut files: Vec<_> =
-                    files.filter_map(|(name, entry)| Some((order(&name)?, entry.ino(), entry.path()))).collect();
-                files.sort();
-                present.extend(files.iter().map(|(_, inode, _)| *inode));
+                record_error(watcher.add(&directory), &directory);
+                let files = log_files(&directory);
+                present_inodes.extend(files.iter().map(|file| file.ino()));
                 let linked =
-                    files.iter().try_for_each(|(_, inode, path)| link(store, &store.stream(&origin), path, *inode));
-                note(linked, &directory);
+                    files.iter().try_for_each(|file| link(store, &store.stream(&origin), &file.path(), file.ino()));
+                record_error(linked, &directory);
             }
         }
-        for stream in store.streams().iter().filter(|stream| matches!(*stream.origin, Origin::Container { .. })) {
-            let is_missing = |segment: &Segment| segment.released.is_none() && !present.contains(&segment.inode);
-            for segment in stream.segments().into_iter().filter(is_missing) {
-                match stream.path(segment.id).metadata() {
-                    // A listing can miss a file that is being renamed.
-                    Ok(metadata) if metadata.nlink() > 1 => {}
-                    Ok(metadata) => stream.update(segment.id, |known| known.released = Some(Released::of(&metadata))),
-                    Err(_) => stream.segments.lock().retain(|known| known.id != segment.id),
-                }
-            }
+        release_removed_files(store, &present_inodes);
+        match first_error {
+            Some(error) => Err(error),
+            None => Ok(()),
         }
-        outcome
     }
 
     /// Writes down the labels and owners of the pods that the informer knows.
@@ -72,12 +65,16 @@ impl Links {
         self.described.retain(|_, pod| pod.strong_count() > 0);
         for stream in store.streams() {
             let Origin::Container { uid, .. } = &*stream.origin else { continue };
-            let Some(pod) = pods.get(uid).filter(|_| !stream.segments.lock().is_empty()) else { continue };
+            let Some(pod) = pods.get(uid) else { continue };
+            if stream.segments.lock().is_empty() {
+                continue;
+            }
             if self.described.get(&stream.id).is_some_and(|known| known.ptr_eq(&Arc::downgrade(&pod))) {
                 continue;
             }
-            let (labels, owner, workload) = (pod.labels.clone(), pod.owner.clone(), pod.workload.clone());
-            let text = serde_json::to_vec(&Description { labels, owner, workload })?;
+            let description =
+                Description { labels: pod.labels.clone(), owner: pod.owner.clone(), workload: pod.workload.clone() };
+            let text = serde_json::to_vec(&description)?;
             let path = stream.directory().join(DESCRIPTION);
             if !std::fs::read(&path).is_ok_and(|written| written == text) {
                 write_atomic(&path, &text, WriteOptions::PRIVATE).map_err(with_path(&path))?;
@@ -89,6 +86,29 @@ impl Links {
     }
 }
 
+/// Lists the uncompressed log files of a container, oldest first.
+fn log_files(directory: &Path) -> Vec<DirEntry> {
+    let files = entries(directory).filter(|(_, entry)| entry.file_type().is_ok_and(|kind| kind.is_file()));
+    let sorted: BTreeMap<_, _> = files.filter_map(|(name, entry)| Some(((order(&name)?, name), entry))).collect();
+    sorted.into_values().collect()
+}
+
+/// Marks the segments of containers as released if the kubelet has removed their files.
+fn release_removed_files(store: &Store, present_inodes: &HashSet<u64>) {
+    let is_missing = |segment: &Segment| segment.released.is_none() && !present_inodes.contains(&segment.inode);
+    for stream in store.streams().iter().filter(|stream| matches!(*stream.origin, Origin::Container { .. })) {
+        for segment in stream.segments().into_iter().filter(is_missing) {
+            match stream.path(segment.id).metadata() {
+                // The kubelet still has a link. A listing can miss a file that is being renamed.
+                Ok(metadata) if metadata.nlink() > 1 => {}
+                Ok(metadata) => stream.update(segment.id, |known| known.released = Some(Released::of(&metadata))),
+                Err(_) => stream.segments.lock().retain(|known| known.id != segment.id),
+            }
+        }
+    }
+}
+
+/// Adds a file to a stream as its next segment, unless the stream has it already.
 fn link(store: &Store, stream: &Stream, path: &Path, inode: u64) -> io::Result<()> {
     if stream.segments.lock().iter().any(|segment| segment.inode == inode) {
         return Ok(());
@@ -109,8 +129,11 @@ fn link(store: &Store, stream: &Stream, path: &Path, inode: u64) -> io::Result<(
 /// Sorts `ATTEMPT.log` after its rotated `ATTEMPT.log.TIME`. Compressed files have been linked before they were.
 fn order(name: &str) -> Option<(u64, bool, String)> {
     let (attempt, time) = name.split_once(".log")?;
-    let is_plain = time.bytes().all(|byte| byte.is_ascii_digit() || b".-".contains(&byte));
-    Some((attempt.parse().ok().filter(|_| is_plain)?, time.is_empty(), time.to_owned()))
+    if !time.bytes().all(|byte| byte.is_ascii_digit() || b".-".contains(&byte)) {
+        return None;
+    }
+    let is_current = time.is_empty();
+    Some((attempt.parse().ok()?, is_current, time.to_owned()))
 }
 
 #[cfg(test)]

@@ -11,8 +11,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use daemon::fs::{Events, Watcher};
+use daemon::fs::{Events, Watcher, with_path};
 use daemon::task;
+use futures_util::FutureExt as _;
 use telemetry_api::settings::{LogSource, Retention};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -75,9 +76,8 @@ impl Collector {
         retention: Option<Retention>,
         destinations: &[Arc<Destination>],
     ) -> io::Result<Self> {
-        let watch = |path| daemon::fs::with_path(path);
-        let directories = Watcher::new(&inputs.pods, Events::Entries).map_err(watch(&inputs.pods))?;
-        directories.add(&inputs.services).map_err(watch(&inputs.services))?;
+        let directories = Watcher::new(&inputs.pods, Events::Entries).map_err(with_path(&inputs.pods))?;
+        directories.add(&inputs.services).map_err(with_path(&inputs.services))?;
         let mut names: Vec<_> = node_services::SERVICES.iter().map(|service| service.name).collect();
         // The API server keeps its audit log itself, so the copy is only a backlog.
         if destinations.iter().any(|destination| destination.takes(LogSource::Audit)) {
@@ -86,8 +86,13 @@ impl Collector {
             store.remove(&store.stream(&Origin::Service(AUDIT.into())));
         }
         let services = names.into_iter().map(|name| ServiceLog::new(store, &inputs.services, name)).collect();
-        let kernel = inputs.has_kernel.then(|| Kernel::open(store)).transpose();
-        let kernel = kernel.inspect_err(|error| tracing::warn!("logs: the kernel's log is left out: {error}"));
+        let mut kernel = None;
+        if inputs.has_kernel {
+            match Kernel::open(store) {
+                Ok(opened) => kernel = Some(opened),
+                Err(error) => tracing::warn!("logs: the kernel's log is left out: {error}"),
+            }
+        }
         Ok(Collector {
             store: Arc::clone(store),
             pods,
@@ -96,7 +101,7 @@ impl Collector {
             directories,
             links: Links::new(inputs.pods.clone()),
             services,
-            kernel: kernel.unwrap_or_default(),
+            kernel,
             notice: Notice::default(),
             has_failed: false,
         })
@@ -122,12 +127,14 @@ impl Collector {
                 changed = self.directories.changed() => { changed?; round.scans = true }
                 Ok(()) = pods.changed() => round.describes = true,
                 written = self.store.writes.next() => written?,
-                Some(()) = async { self.kernel.as_mut()?.readable().await } => {}
+                Ok(()) = kernel_readable(self.kernel.as_mut()) => {}
                 () = std::future::ready(()), if is_behind => {}
                 () = sleep_until(next_sweep) => round.scans = self.has_failed,
             }
             // Busy directories must not keep the writes waiting.
-            futures_util::FutureExt::now_or_never(self.store.writes.next()).transpose()?;
+            if let Some(written) = self.store.writes.next().now_or_never() {
+                written?;
+            }
             round.sweeps = round.scans || next_sweep <= Instant::now();
             if round.sweeps {
                 next_sweep = Instant::now() + SWEEP;
@@ -155,8 +162,15 @@ impl Collector {
         if round.scans || round.describes {
             outcomes.push(self.links.describe(store, &self.pods));
         }
-        outcomes.extend(self.services.iter_mut().map(|service| service.copy(store, round.scans)));
-        outcomes.extend(self.kernel.as_mut().map(|kernel| kernel.copy(store)));
+        for service in &mut self.services {
+            // A change of the directory may be a rotation, which is no write to the watched file.
+            if round.scans || service.is_behind() {
+                outcomes.push(service.copy(store));
+            }
+        }
+        if let Some(kernel) = &mut self.kernel {
+            outcomes.push(kernel.copy(store));
+        }
         if round.sweeps {
             outcomes.push(retention::sweep(store, self.retention, &self.destinations));
         }
@@ -166,5 +180,13 @@ impl Collector {
             self.notice.warn(format_args!("some lines cannot be kept or shipped for now: {error}"));
         }
         store.changes.send_replace(());
+    }
+}
+
+/// Waits for a new record of the kernel. Never resolves on a machine whose kernel log is not collected.
+async fn kernel_readable(kernel: Option<&mut Kernel>) -> io::Result<()> {
+    match kernel {
+        Some(kernel) => kernel.readable().await,
+        None => std::future::pending().await,
     }
 }

@@ -30,35 +30,44 @@ const MARGIN: u64 = 256 << 20;
 const LEAST_BOUND: u64 = 16 << 20;
 
 pub fn sweep(store: &Store, retention: Option<Retention>, destinations: &[Arc<Destination>]) -> io::Result<()> {
-    let mut streams = store.streams();
+    let streams = store.streams();
     let now = time::now();
     for stream in &streams {
-        let kept = retention.filter(|_| stream.origin.source() != LogSource::Audit);
+        // The copy of the audit log exists only to be shipped.
+        let retention = if stream.origin.source() == LogSource::Audit { None } else { retention };
         for segment in stream.segments() {
             let Some(released) = segment.released else { continue };
             let end = Position::at(segment.id, released.size);
-            let is_wanted = kept.is_some_and(|kept| !is_expired(released.time, now, kept.seconds));
-            let is_backlog = || destinations.iter().any(|destination| destination.lacks(stream, end));
-            if released.size == 0 || !(is_wanted || is_backlog()) {
+            let is_needed = retention.is_some_and(|retention| !is_expired(released.time, now, retention.seconds))
+                || destinations.iter().any(|destination| destination.lacks(stream, end));
+            if released.size == 0 || !is_needed {
                 remove(stream, &segment)?;
             }
         }
     }
-    let holdings: Vec<_> = streams.iter().filter_map(|stream| Some((stream, Holding::of(stream)?))).collect();
-    let (holders, holdings): (Vec<_>, Vec<_>) = holdings.into_iter().unzip();
-    if let Some(first) = holders.first() {
-        #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
-        let disk = statvfs(&first.directory())?;
-        let bytes = |blocks| blocks * disk.fragment_size();
-        let held = holdings.iter().map(|holding| holding.bytes).sum();
-        let most = retention.unwrap_or(Retention::LOGS).bytes;
-        let bound = bound(most, held, bytes(disk.blocks_available()), bytes(disk.blocks()));
-        for ((stream, holding), keep) in holders.iter().zip(&holdings).zip(share(&holdings, bound)) {
-            evict(stream, holding.bytes - keep, destinations)?;
+    enforce_size_limit(&streams, retention.unwrap_or(Retention::LOGS).bytes, destinations)?;
+    for stream in &streams {
+        let is_empty = stream.segments.lock().is_empty();
+        if is_empty && stream.origin.source() == LogSource::Pods {
+            store.remove(stream);
         }
     }
-    streams.retain(|stream| stream.origin.source() == LogSource::Pods && stream.segments.lock().is_empty());
-    streams.iter().for_each(|stream| store.remove(stream));
+    Ok(())
+}
+
+/// Evicts lines until the released segments fit into `max_bytes`, or into less if the disk is nearly full.
+fn enforce_size_limit(streams: &[Arc<Stream>], max_bytes: u64, destinations: &[Arc<Destination>]) -> io::Result<()> {
+    let (streams, holdings): (Vec<_>, Vec<_>) =
+        streams.iter().filter_map(|stream| Some((stream, Holding::of(stream)?))).unzip();
+    let Some(first) = streams.first() else { return Ok(()) };
+    #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
+    let disk = statvfs(&first.directory())?;
+    let bytes = |blocks| blocks * disk.fragment_size();
+    let used = holdings.iter().map(|holding| holding.bytes).sum();
+    let limit = bound(max_bytes, used, bytes(disk.blocks_available()), bytes(disk.blocks()));
+    for ((stream, holding), allowed) in streams.iter().zip(&holdings).zip(share(&holdings, limit)) {
+        evict(stream, holding.bytes - allowed, destinations)?;
+    }
     Ok(())
 }
 
@@ -67,8 +76,9 @@ fn is_expired(released: i64, now: i64, seconds: u64) -> bool {
 }
 
 /// Returns the bytes that may be kept, given those that are `held` now and the `free` ones of a disk of `total`.
-fn bound(most: u64, held: u64, free: u64, total: u64) -> u64 {
-    (held + free).saturating_sub(total / 100 * PRESSURE_PERCENT + MARGIN).max(LEAST_BOUND).min(most)
+fn bound(max_bytes: u64, used: u64, free: u64, total: u64) -> u64 {
+    let reserved = total / 100 * PRESSURE_PERCENT + MARGIN;
+    (used + free).saturating_sub(reserved).max(LEAST_BOUND).min(max_bytes)
 }
 
 /// The released segments of a stream.
@@ -88,19 +98,26 @@ impl<'a> Holding<'a> {
 
 /// Returns the bytes that each holding keeps. The largest tenant gives way, in it the largest stream, and of small
 /// streams the oldest.
-fn share(holdings: &[Holding<'_>], bound: u64) -> Vec<u64> {
-    let least = (bound / MAX_STREAMS).max(LEAST_CHARGE);
-    let charge = |bytes: u64| if bytes == 0 { 0 } else { bytes.max(least) };
+fn share(holdings: &[Holding<'_>], limit: u64) -> Vec<u64> {
+    let min_charge = (limit / MAX_STREAMS).max(LEAST_CHARGE);
+    let charge = |bytes: u64| if bytes == 0 { 0 } else { bytes.max(min_charge) };
     let mut kept: Vec<_> = holdings.iter().map(|holding| holding.bytes).collect();
     let mut tenants = BTreeMap::<_, u64>::new();
-    holdings.iter().for_each(|holding| *tenants.entry(holding.tenant).or_default() += charge(holding.bytes));
-    while let Some(excess) = tenants.values().sum::<u64>().checked_sub(bound).filter(|excess| *excess > 0) {
+    for holding in holdings {
+        *tenants.entry(holding.tenant).or_default() += charge(holding.bytes);
+    }
+    loop {
+        let excess = tenants.values().sum::<u64>().saturating_sub(limit);
+        if excess == 0 {
+            break;
+        }
         let Some((tenant, total)) = tenants.iter_mut().max_by_key(|(_, total)| **total) else { break };
-        let own = (0..holdings.len()).filter(|index| holdings[*index].tenant == *tenant);
-        let Some(index) = own.max_by_key(|index| (charge(kept[*index]), Reverse(holdings[*index].time))) else { break };
+        let candidates = (0..holdings.len()).filter(|index| holdings[*index].tenant == *tenant);
+        let largest = candidates.max_by_key(|index| (charge(kept[*index]), Reverse(holdings[*index].time)));
+        let Some(index) = largest else { break };
         let bytes = kept[index];
-        // In steps, as another may be the largest after each.
-        kept[index] = if bytes <= least { 0 } else { (bytes - excess.min(bytes / 8)).max(least) };
+        // Take at most an eighth at a time, since another stream may then be the largest.
+        kept[index] = if bytes <= min_charge { 0 } else { (bytes - excess.min(bytes / 8)).max(min_charge) };
         *total -= charge(bytes) - charge(kept[index]);
     }
     kept
@@ -112,12 +129,17 @@ fn evict(stream: &Stream, mut bytes: u64, destinations: &[Arc<Destination>]) -> 
         if bytes == 0 {
             break;
         }
-        let trimmed = (bytes < segment.held()).then(|| trim(stream, segment, segment.start + bytes).ok()).flatten();
-        let end = match trimmed {
-            Some(start) => start,
-            None => remove(stream, segment).map(|()| segment.start + segment.held())?,
+        let end = if bytes < segment.held()
+            && let Ok(new_start) = trim(stream, segment, segment.start + bytes)
+        {
+            new_start
+        } else {
+            remove(stream, segment)?;
+            segment.start + segment.held()
         };
-        destinations.iter().for_each(|destination| destination.lose(stream, segment.id, segment.start..end));
+        for destination in destinations {
+            destination.lose(stream, segment.id, segment.start..end);
+        }
         bytes = bytes.saturating_sub(end - segment.start);
     }
     Ok(())
@@ -126,7 +148,8 @@ fn evict(stream: &Stream, mut bytes: u64, destinations: &[Arc<Destination>]) -> 
 /// Frees the lines before `offset` and returns the new start. A hole leaves all positions in the file valid.
 fn trim(stream: &Stream, segment: &Segment, offset: u64) -> io::Result<u64> {
     let file = File::options().read(true).write(true).open(stream.path(segment.id))?;
-    let (start, metadata) = (line_start(&file, offset)?, file.metadata()?);
+    let start = line_start(&file, offset)?;
+    let metadata = file.metadata()?;
     if start >= metadata.len() {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }

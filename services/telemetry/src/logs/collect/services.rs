@@ -30,100 +30,133 @@ pub struct ServiceLog {
     copied: Option<u64>,
 }
 
+struct LogFile {
+    file: File,
+    inode: u64,
+}
+
 impl ServiceLog {
     pub fn new(store: &Store, directory: &Path, name: &'static str) -> Self {
         let (journal, last) = Journal::open(store, name);
         let path = directory.join(format!("{name}.log"));
         let mut log = ServiceLog { name, path, journal, mark: None, version: Version::default(), copied: None };
-        // The inode may have been reused, or a power cut may have taken the file's end.
-        let still_ends_in = |Mark(inode, offset): Mark, text: &[u8]| {
-            let (file, _) = log.files().into_iter().find(|(_, known)| *known == inode)?;
-            let mut found = vec![0; text.len() + 1];
-            let start = offset.saturating_sub(found.len() as u64);
-            let length = file.read_at(&mut found, start).ok()?;
-            memmem::find(&found[..length], text)
-        };
-        log.mark = last.filter(|(mark, text)| still_ends_in(*mark, text).is_some()).map(|(mark, _)| mark);
+        if let Some((mark, text)) = last
+            && log.has_line_before(mark, &text)
+        {
+            log.mark = Some(mark);
+        }
         log
     }
 
+    /// Checks that a saved position is still valid. The inode may have been reused, or a power cut may have truncated
+    /// the file.
+    fn has_line_before(&self, mark: Mark, text: &[u8]) -> bool {
+        let Some(log) = self.files().into_iter().find(|log| log.inode == mark.source) else { return false };
+        let mut found = vec![0; text.len() + 1];
+        let start = mark.offset.saturating_sub(found.len() as u64);
+        let Ok(length) = log.file.read_at(&mut found, start) else { return false };
+        memmem::find(&found[..length], text).is_some()
+    }
+
+    /// Returns true if the service may have written lines that are not copied yet.
     pub fn is_behind(&self) -> bool {
         self.copied != Some(self.version.get())
     }
 
     /// Opens the files, oldest first, and gives their inodes.
-    fn files(&self) -> Vec<(File, u64)> {
+    fn files(&self) -> Vec<LogFile> {
         // The present file comes first: if it is rotated meanwhile it is found twice, not missed.
         let present = open(&self.path);
         let rotated = entries(self.path.parent().unwrap_or(&self.path)).filter(|(name, _)| is_rotated(name, self.name));
         let mut paths: Vec<_> = rotated.map(|(_, entry)| entry.path()).collect();
         paths.sort();
-        let is_older = |(_, inode): &(File, u64)| present.as_ref().is_none_or(|(_, present)| present != inode);
+        let is_older = |log: &LogFile| present.as_ref().is_none_or(|present| present.inode != log.inode);
         let mut files: Vec<_> = paths.iter().filter_map(|path| open(path)).take_while(is_older).collect();
-        files.extend(present);
+        if let Some(present) = present {
+            files.push(present);
+        }
         files
     }
 
-    pub fn copy(&mut self, store: &Store, may_be_rotated: bool) -> io::Result<()> {
-        if !self.is_behind() && !may_be_rotated {
-            return Ok(());
-        }
+    /// Copies a limited amount of new lines, and asks to be notified of the next write.
+    pub fn copy(&mut self, store: &Store) -> io::Result<()> {
         let version = self.version.get();
         self.copied = None;
         let watched = store.writes.watch(&self.path, &self.version);
         if self.copy_files(store)? {
             self.copied = Some(version);
         }
-        watched.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+        match watched {
+            // The service has not logged anything yet.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            result => result,
+        }
     }
 
     /// Returns whether the end was reached.
     fn copy_files(&mut self, store: &Store) -> io::Result<bool> {
-        let place =
-            |files: &[(File, u64)]| files.iter().position(|(_, inode)| self.mark.is_some_and(|mark| mark.0 == *inode));
         let mut files = Vec::from_iter(open(&self.path));
-        if place(&files).is_none() {
+        if self.index_of_marked_file(&files).is_none() {
             files = self.files();
         }
-        let Some((newest, _)) = files.last() else { return Ok(true) };
-        let (first, mut offset) = match (place(&files), self.mark) {
-            (Some(index), Some(Mark(_, offset))) if offset <= files[index].0.metadata()?.len() => (index, offset),
-            (_, Some(_)) => {
-                tracing::warn!("logs: lines of {} were removed before they could be copied", self.name);
-                (0, 0)
-            }
-            (_, None) => (files.len() - 1, line_start(newest, newest.metadata()?.len().saturating_sub(FIRST_BYTES))?),
-        };
-        let mut reads = 0..READS;
-        for (index, (file, inode)) in files.iter().enumerate().skip(first) {
+        let Some((first, mut offset)) = self.starting_point(&files)? else { return Ok(true) };
+        let mut reads = 0;
+        for (index, LogFile { file, inode }) in files.iter().enumerate().skip(first) {
+            let is_rotated = index + 1 < files.len();
             loop {
-                self.mark = Some(Mark(*inode, offset));
-                if reads.next().is_none() {
+                let mark = Mark { source: *inode, offset };
+                self.mark = Some(mark);
+                if reads == READS {
                     return Ok(false);
                 }
+                reads += 1;
                 let metadata = file.metadata()?;
                 let mut bytes = vec![0; metadata.len().saturating_sub(offset).min(MAX_LINE as u64) as usize];
                 file.read_exact_at(&mut bytes, offset).map_err(with_path(&self.path))?;
-                let takes_rest = bytes.len() == MAX_LINE || index + 1 < files.len();
-                let end =
-                    memchr::memrchr(b'\n', &bytes).map_or(if takes_rest { bytes.len() } else { 0 }, |end| end + 1);
+                let end = match memchr::memrchr(b'\n', &bytes) {
+                    Some(newline) => newline + 1,
+                    // The line is too long, or will never be completed.
+                    None if bytes.len() == MAX_LINE || is_rotated => bytes.len(),
+                    None => 0,
+                };
                 if end == 0 {
                     break;
                 }
                 let written = metadata.modified().map_or_else(|_| time::now(), time::nanos);
-                self.journal.append(store, &transcribe(&bytes[..end], Mark(*inode, offset), written))?;
+                self.journal.append(store, &transcribe(&bytes[..end], mark, written))?;
                 offset += end as u64;
             }
             offset = 0;
         }
         Ok(true)
     }
+
+    fn index_of_marked_file(&self, files: &[LogFile]) -> Option<usize> {
+        let mark = self.mark?;
+        files.iter().position(|log| log.inode == mark.source)
+    }
+
+    /// Returns the index of the file and the offset at which copying continues, or `None` if there is no file.
+    fn starting_point(&self, files: &[LogFile]) -> io::Result<Option<(usize, u64)>> {
+        let Some(newest) = files.last() else { return Ok(None) };
+        let Some(mark) = self.mark else {
+            let offset = line_start(&newest.file, newest.file.metadata()?.len().saturating_sub(FIRST_BYTES))?;
+            return Ok(Some((files.len() - 1, offset)));
+        };
+        if let Some(index) = self.index_of_marked_file(files)
+            && mark.offset <= files[index].file.metadata()?.len()
+        {
+            return Ok(Some((index, mark.offset)));
+        }
+        tracing::warn!("logs: lines of {} were removed before they could be copied", self.name);
+        Ok(Some((0, 0)))
+    }
 }
 
-fn open(path: &Path) -> Option<(File, u64)> {
+fn open(path: &Path) -> Option<LogFile> {
     let file = File::open(path).ok()?;
     let inode = file.metadata().ok()?.ino();
-    Some((file, inode))
+    Some(LogFile { file, inode })
 }
 
 /// Init rotates to `x.log.1`, the API server to `x-2026-01-02T03-04-05.006.log`.
@@ -134,9 +167,11 @@ fn is_rotated(file: &str, service: &str) -> bool {
 
 /// A line without a time has that of the line before it, or else the time at which the file was `written`.
 fn transcribe(bytes: &[u8], mut mark: Mark, written: i64) -> Lines {
-    let (mut lines, mut calendar, mut time) = (Lines::default(), Calendar::default(), written);
+    let mut lines = Lines::default();
+    let mut calendar = Calendar::default();
+    let mut time = written;
     for line in bytes.split_inclusive(|byte| *byte == b'\n') {
-        mark.1 += line.len() as u64;
+        mark.offset += line.len() as u64;
         let line = line.strip_suffix(b"\n").unwrap_or(line);
         let (stamp, severity) = heading(line);
         time = calendar.parse(stamp).unwrap_or(time);
@@ -174,7 +209,7 @@ mod tests {
         let file = "no time\n1970-01-01T00:00:01.000002Z  WARN kubelet: x\n  continued\n\
             time=\"1970-01-01T00:00:02.5Z\" level=error msg=y\n\
             {\"a\":1,\"stageTimestamp\":\"1970-01-01T00:00:03.000000Z\"}\n";
-        let lines = String::from_utf8(transcribe(file.as_bytes(), Mark(10, 8), 7).bytes).unwrap();
+        let lines = String::from_utf8(transcribe(file.as_bytes(), Mark { source: 10, offset: 8 }, 7).bytes).unwrap();
         let heads: Vec<_> = lines.lines().map(|line| &line[17..41]).collect();
         let want = ["00.000000007Z stdout F:6", "01.000002000Z stdout F:4", "01.000002000Z stdout F:6"];
         assert_eq!(heads, [&want[..], &["02.500000000Z stdout F:3", "03.000000000Z stdout F:6"]].concat());

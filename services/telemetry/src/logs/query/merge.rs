@@ -13,7 +13,7 @@ use telemetry_api::logs::{Line, Pods, Query, Source};
 
 use super::tail::Tail;
 use crate::logs::cri::{Entry, Position};
-use crate::logs::reader::{Progress, Reader};
+use crate::logs::reader::{Mode, Progress, Reader};
 use crate::logs::store::{AUDIT, Origin, Store, Stream};
 use crate::logs::time;
 
@@ -51,8 +51,19 @@ impl Merge {
     pub fn new(store: Arc<Store>, node: String, query: Query, selector: Option<LabelSelector>) -> Self {
         let contains = query.contains.as_ref().map(|text| Finder::new(text).into_owned());
         let surplus = -query.tail.map_or(0, |lines| i64::try_from(lines).unwrap_or(i64::MAX));
-        let (generation, inputs, heap, has_begun, tails) = Default::default();
-        Merge { store, node, query, selector, contains, generation, inputs, heap, has_begun, tails, surplus }
+        Merge {
+            store,
+            node,
+            query,
+            selector,
+            contains,
+            generation: 0,
+            inputs: BTreeMap::new(),
+            heap: BinaryHeap::new(),
+            has_begun: false,
+            tails: Vec::new(),
+            surplus,
+        }
     }
 
     /// Appends some more lines in JSON.
@@ -60,8 +71,9 @@ impl Merge {
         if self.heap.is_empty() {
             self.begin_round();
         }
-        let mut reader = Reader::new(self.query.follow, STEP_READS);
-        let (since, until) = (self.query.since.unwrap_or(i64::MIN), self.query.until.unwrap_or(i64::MAX));
+        let mut reader = Reader::new(if self.query.follow { Mode::Follow } else { Mode::Snapshot }, STEP_READS);
+        let since = self.query.since.unwrap_or(i64::MIN);
+        let until = self.query.until.unwrap_or(i64::MAX);
         let matches = |entry: &Entry<'_>| {
             (since..=until).contains(&entry.time)
                 && self.contains.as_ref().is_none_or(|text| text.find(entry.text).is_some())
@@ -69,26 +81,29 @@ impl Merge {
         while let Some((id, tail)) = self.tails.last_mut() {
             let Some(input) = self.inputs.get_mut(id) else { break };
             let Some((start, lines)) = tail.search(&mut reader, &input.stream, &matches) else { return Progress::More };
-            (input.position, self.surplus) = (start, self.surplus + lines as i64);
+            input.position = start;
+            self.surplus += lines as i64;
             self.tails.pop();
         }
         while !reader.is_spent() && out.len() < STEP_WRITES {
             let Some(Reverse((mut time, id))) = self.heap.pop() else { break };
             let Some(input) = self.inputs.get_mut(&id) else { continue };
-            let others = self.heap.peek().map_or(i64::MAX, |Reverse((time, _))| *time);
+            let next_of_other_inputs = self.heap.peek().map_or(i64::MAX, |Reverse((time, _))| *time);
             let origin = &input.stream.origin;
             let read = reader.read(&input.stream, &mut input.position, input.end, &mut |entry| {
                 if !matches(entry) {
                     return true;
                 }
                 time = entry.time;
-                let is_due = time <= others && out.len() < STEP_WRITES;
-                match is_due {
-                    true if self.surplus > 0 => self.surplus -= 1,
-                    true => write(&self.node, origin, entry, out),
-                    false => {}
+                if time > next_of_other_inputs || out.len() >= STEP_WRITES {
+                    return false;
                 }
-                is_due
+                if self.surplus > 0 {
+                    self.surplus -= 1;
+                } else {
+                    write(&self.node, origin, entry, out);
+                }
+                true
             });
             match read {
                 Ok(Progress::More) => self.heap.push(Reverse((time, id))),
@@ -123,12 +138,16 @@ impl Merge {
         for (id, input) in &mut self.inputs {
             let version = Some(input.stream.version.get());
             if input.version != version {
-                input.version = version.filter(|_| !self.query.follow || self.store.watch(&input.stream));
+                // Without a watch on the file, the version would not change, so the stream has to be polled.
+                let must_poll = self.query.follow && !self.store.watch(&input.stream);
+                input.version = if must_poll { None } else { version };
                 input.end = input.stream.end();
                 self.heap.push(Reverse((i64::MIN, *id)));
             }
         }
-        if let Some(lines) = self.query.tail.filter(|_| !self.has_begun) {
+        if let Some(lines) = self.query.tail
+            && !self.has_begun
+        {
             let tail = |(id, input): (&u64, &Input)| (*id, Tail::new(lines, input.position, input.end));
             self.tails = self.inputs.iter().map(tail).collect();
         }
@@ -152,11 +171,9 @@ impl Merge {
             return true;
         }
         let pod = stream.description();
-        (workload.is_none() || *workload == pod.workload || *workload == pod.owner)
-            && self
-                .selector
-                .as_ref()
-                .is_none_or(|selector| selector.matches_by(|key| Some(pod.labels.get(key)?.as_str())))
+        let is_in_workload = workload.is_none() || *workload == pod.workload || *workload == pod.owner;
+        let label = |key: &str| pod.labels.get(key).map(String::as_str);
+        is_in_workload && self.selector.as_ref().is_none_or(|selector| selector.matches_by(label))
     }
 }
 

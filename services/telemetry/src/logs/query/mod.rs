@@ -56,8 +56,13 @@ impl Queries {
         let queue = self.admit(query.pods.as_ref().and_then(|pods| pods.namespace.clone()))?;
         let follows_until = query.follow.then_some(query.until.unwrap_or(i64::MAX));
         let merge = Merge::new(Arc::clone(&self.store), self.node.clone(), query, selector);
-        let (worker, changes) = (Arc::clone(&self.worker), self.store.changes.subscribe());
-        let answer = Answer { queue, worker, changes, follows_until, progress: Progress::More };
+        let answer = Answer {
+            queue,
+            worker: Arc::clone(&self.worker),
+            changes: self.store.changes.subscribe(),
+            follows_until,
+            progress: Progress::More,
+        };
         Ok(stream::unfold((answer, merge), |(answer, merge)| answer.next(merge)))
     }
 
@@ -67,7 +72,8 @@ impl Queries {
         // Tenants cannot use up the queries of those who may read everything.
         let is_busy = namespace.is_some() && queues.values().map(Weak::strong_count).sum::<usize>() >= BUSY;
         let own = queues.entry(namespace).or_default();
-        if own.strong_count() >= if is_busy { 1 } else { PER_NAMESPACE } {
+        let limit = if is_busy { 1 } else { PER_NAMESPACE };
+        if own.strong_count() >= limit {
             return Err(QueryError::TooMany);
         }
         let queue = own.upgrade().unwrap_or_default();
@@ -88,15 +94,18 @@ impl Answer {
     async fn next(mut self, mut merge: Merge) -> Option<(Bytes, (Self, Merge))> {
         loop {
             if self.progress != Progress::More {
+                // The response ends here unless the query follows, and its `until` is still in the future.
                 let left = u64::try_from(self.follows_until?.saturating_sub(time::now())).ok()?;
                 let longest = if self.progress == Progress::Soon { SOON } else { Duration::from_nanos(left) };
                 let _ = tokio::time::timeout(longest, self.changes.changed()).await;
             }
-            let turn = (Arc::clone(&self.queue).lock_owned().await, Arc::clone(&self.worker).acquire_owned().await);
+            let namespace_guard = Arc::clone(&self.queue).lock_owned().await;
+            let worker_permit = Arc::clone(&self.worker).acquire_owned().await;
             let step = move || {
                 let mut lines = Vec::new();
                 let progress = merge.step(&mut lines);
-                drop(turn);
+                // The thread holds both until here, even if the client has disconnected.
+                drop((namespace_guard, worker_permit));
                 (merge, lines, progress)
             };
             let lines;

@@ -15,14 +15,21 @@ pub struct Tail {
     first: Position,
     end: Position,
     bytes: u64,
-    /// The start of the stretch, the place up to which it is counted, and the count.
-    stretch: Option<(Position, Position, usize)>,
+    /// The count that is in progress. It can take several calls of [`Tail::search`].
+    attempt: Option<Attempt>,
+}
+
+/// A count of the matching lines from `start` to the end of the stream.
+struct Attempt {
+    start: Position,
+    counted_up_to: Position,
+    lines: usize,
 }
 
 impl Tail {
     pub fn new(wanted: usize, first: Position, end: Position) -> Self {
         let bytes = (wanted as u64).saturating_add(8).saturating_mul(USUAL_LINE);
-        Tail { wanted, first, end, bytes, stretch: None }
+        Tail { wanted, first, end, bytes, attempt: None }
     }
 
     /// Returns the place with the number of lines after it, or `None` if the reader's budget is spent first.
@@ -36,18 +43,19 @@ impl Tail {
             return Some((self.end, 0));
         }
         while !reader.is_spent() {
-            let (start, position, lines) = self.stretch.get_or_insert_with(|| {
+            let Attempt { start, counted_up_to, lines } = self.attempt.get_or_insert_with(|| {
                 let start = before(stream, self.end, self.bytes).max(self.first);
-                (start, start, 0)
+                Attempt { start, counted_up_to: start, lines: 0 }
             });
-            let read = reader.read(stream, position, self.end, &mut |entry| {
+            let read = reader.read(stream, counted_up_to, self.end, &mut |entry| {
                 *lines += usize::from(matches(entry));
                 true
             });
             match read {
                 Ok(Progress::More) => {}
                 Ok(_) if *start > self.first && *lines < self.wanted.saturating_add(TORN_LINES) => {
-                    (self.stretch, self.bytes) = (None, self.bytes.saturating_mul(4));
+                    self.attempt = None;
+                    self.bytes = self.bytes.saturating_mul(4);
                 }
                 // The merge meets an error again, and reports it.
                 _ => return Some((*start, *lines)),

@@ -33,11 +33,12 @@ pub struct Encoding {
 
 impl Encoding {
     pub fn new(destination: &LogDestination, node: &str, external: &Labels) -> Self {
-        let (format, url) = (destination.format, &destination.endpoint.url);
-        let room = if format == LogFormat::Loki { LOKI_EXTERNAL_LABELS } else { usize::MAX };
+        let format = destination.format;
+        let url = &destination.endpoint.url;
+        let max_labels = if format == LogFormat::Loki { LOKI_EXTERNAL_LABELS } else { usize::MAX };
         let mut labels = Vec::new();
         for (name, value) in external {
-            if labels.len() < room && !RESERVED.contains(&name.as_str()) {
+            if labels.len() < max_labels && !RESERVED.contains(&name.as_str()) {
                 labels.push((name.clone(), value.clone()));
             } else {
                 tracing::warn!("logs: the lines for {url} have no place for the external label {name}");
@@ -93,15 +94,28 @@ pub struct Batch {
     head: Head,
     /// Where the present stream's lines begin.
     start: usize,
-    /// The time of its last line, and how many before that had the same.
-    repeats: (i64, i64),
+    /// The time of the current stream's last line.
+    last_time: Option<i64>,
+    /// The number of earlier lines with that same time. Loki would merge equal lines that have equal times, so this
+    /// many nanoseconds are added.
+    repeats: i64,
 }
 
 impl Batch {
     pub fn new(encoding: Arc<Encoding>) -> Self {
         let bytes = if encoding.format == LogFormat::Loki { br#"{"streams":["#.to_vec() } else { Vec::new() };
-        let (head, calendar) = (Head::Loki(String::new()), Calendar::default());
-        Batch { encoding, bytes, lines: 0, truncated: 0, calendar, head, start: 0, repeats: (-1, 0) }
+        Batch {
+            encoding,
+            bytes,
+            lines: 0,
+            truncated: 0,
+            calendar: Calendar::default(),
+            // A placeholder until `begin` is called.
+            head: Head::Loki(String::new()),
+            start: 0,
+            last_time: None,
+            repeats: 0,
+        }
     }
 
     pub fn len(&self) -> usize {
@@ -109,15 +123,19 @@ impl Batch {
     }
 
     pub fn begin(&mut self, origin: &Origin) {
-        (self.head, self.start, self.repeats) = (self.encoding.head(origin), self.bytes.len(), (-1, 0));
+        self.head = self.encoding.head(origin);
+        self.start = self.bytes.len();
+        self.last_time = None;
     }
 
     /// Adds a line, with as much of its text as fits.
     pub fn push(&mut self, entry: &Entry<'_>) {
         let whole = str::from_utf8(entry.text).map_or_else(|_| String::from_utf8_lossy(entry.text), Cow::Borrowed);
         let limit = if matches!(self.head, Head::Json(_) | Head::Syslog(_)) { MAX_MESSAGE } else { MAX_ENTRY };
-        self.repeats = (entry.time, if self.repeats.0 == entry.time { self.repeats.1 + 1 } else { 0 });
-        let (start, mut text) = (self.bytes.len(), &*whole);
+        self.repeats = if self.last_time == Some(entry.time) { self.repeats + 1 } else { 0 };
+        self.last_time = Some(entry.time);
+        let start = self.bytes.len();
+        let mut text = &*whole;
         loop {
             self.write(entry, text);
             let length = self.bytes.len() - start;
@@ -145,20 +163,21 @@ impl Batch {
             }
             Head::Syslog(head) => head.write(entry, text, self.encoding.is_counted, &mut self.calendar, out),
             Head::Loki(_) => {
-                // Loki would merge equal lines with equal times.
-                let _ = write!(out, r#"["{}","#, entry.time.saturating_add(self.repeats.1));
+                let _ = write!(out, r#"["{}","#, entry.time.saturating_add(self.repeats));
                 let _ = serde_json::to_writer(&mut *out, text);
                 out.extend_from_slice(b"],");
             }
             Head::Otlp(head) => {
-                head.write(&Entry { time: entry.time.saturating_add(self.repeats.1), ..*entry }, text, out);
+                head.write(&Entry { time: entry.time.saturating_add(self.repeats), ..*entry }, text, out);
             }
         }
     }
 
     pub fn end(&mut self) {
+        if self.bytes.len() == self.start {
+            return;
+        }
         let envelope = match &self.head {
-            _ if self.bytes.len() == self.start => return,
             Head::Json(_) | Head::Syslog(_) => return,
             Head::Loki(labels) => {
                 self.bytes.pop();
@@ -200,7 +219,9 @@ mod tests {
             let is_stderr = matches!(origin, Origin::Container { .. });
             let tags: &[u8] = if is_stderr { b"F" } else { b"F:4:1:1" };
             batch.begin(origin);
-            texts.iter().for_each(|text| batch.push(&Entry { time: TIME, is_stderr, tags, text }));
+            for text in *texts {
+                batch.push(&Entry { time: TIME, is_stderr, tags, text });
+            }
             batch.end();
         }
         batch.finish()

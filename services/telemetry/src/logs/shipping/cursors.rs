@@ -23,7 +23,20 @@ pub struct Cursor {
     pub turn: u64,
 }
 
-/// The file's form. Segments are unique, so a position names its stream.
+impl Cursor {
+    fn at_start_of(stream: Arc<Stream>) -> Self {
+        let start = Position::default();
+        Cursor { stream, sent: start, aging: start, confirmed: start, version: None, turn: 0 }
+    }
+
+    fn reset_to(&mut self, position: Position) {
+        self.sent = position;
+        self.aging = position;
+        self.confirmed = position;
+    }
+}
+
+/// The cursors as they are stored on disk. Segment IDs are unique in the store, so a position identifies its stream.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Saved {
     sources: Vec<LogSource>,
@@ -45,11 +58,15 @@ impl Cursors {
         let positions: HashMap<_, _> = saved.positions.iter().map(|position| (position.segment, *position)).collect();
         for cursor in cursors.by_stream.values_mut() {
             let source = cursor.stream.origin.source();
-            let position = match saved.sources.contains(&source) {
-                true => cursor.stream.segments().iter().find_map(|segment| positions.get(&segment.id).copied()),
-                false => (source != LogSource::Kernel).then(|| cursor.stream.end()),
+            let position = if saved.sources.contains(&source) {
+                let segments = cursor.stream.segments();
+                segments.iter().find_map(|segment| positions.get(&segment.id).copied()).unwrap_or_default()
+            } else if source == LogSource::Kernel {
+                Position::default()
+            } else {
+                cursor.stream.end()
             };
-            [cursor.sent, cursor.aging, cursor.confirmed] = [position.unwrap_or_default(); 3];
+            cursor.reset_to(position);
         }
         cursors
     }
@@ -64,8 +81,8 @@ impl Cursors {
         let Some(streams) = store.streams_since(&mut self.generation) else { return };
         let mut known = std::mem::take(&mut self.by_stream);
         for stream in streams.into_iter().filter(|stream| self.sources.contains(&stream.origin.source())) {
-            let (id, [sent, aging, confirmed]) = (stream.id, [Position::default(); 3]);
-            let cursor = known.remove(&id).unwrap_or(Cursor { stream, sent, aging, confirmed, version: None, turn: 0 });
+            let id = stream.id;
+            let cursor = known.remove(&id).unwrap_or_else(|| Cursor::at_start_of(stream));
             self.by_stream.insert(id, cursor);
         }
     }
@@ -75,17 +92,22 @@ impl Cursors {
         let due = self.by_stream.values().filter(|cursor| cursor.version != Some(cursor.stream.version.get()));
         let mut due: Vec<_> = due.collect();
         due.sort_by_key(|cursor| cursor.turn);
-        let mut latest = HashMap::<_, u64>::new();
+        let mut last_served = HashMap::<_, u64>::new();
         for cursor in self.by_stream.values() {
-            let turn = latest.entry(cursor.stream.origin.tenant()).or_default();
-            *turn = cursor.turn.max(*turn);
+            let batch = last_served.entry(cursor.stream.origin.tenant()).or_default();
+            *batch = cursor.turn.max(*batch);
         }
-        let mut ranks = HashMap::<_, usize>::new();
-        due.sort_by_cached_key(|cursor| {
+        // The first stream of every tenant comes before the second stream of any.
+        let mut streams_seen = HashMap::<_, usize>::new();
+        let mut ranked = Vec::new();
+        for cursor in due {
             let tenant = cursor.stream.origin.tenant();
-            (*ranks.entry(tenant).and_modify(|rank| *rank += 1).or_default(), latest.get(tenant).copied())
-        });
-        due.into_iter().cloned().collect()
+            let rank = streams_seen.entry(tenant).or_default();
+            ranked.push(((*rank, last_served[tenant]), cursor));
+            *rank += 1;
+        }
+        ranked.sort_by_key(|(order, _)| *order);
+        ranked.into_iter().map(|(_, cursor)| cursor.clone()).collect()
     }
 
     pub fn is_confirmed(&self) -> bool {
@@ -93,17 +115,23 @@ impl Cursors {
     }
 
     pub fn confirm_all(&mut self) {
-        self.by_stream.values_mut().for_each(|cursor| [cursor.confirmed, cursor.aging] = [cursor.sent; 2]);
+        for cursor in self.by_stream.values_mut() {
+            cursor.reset_to(cursor.sent);
+        }
     }
 
     /// Confirms what had been sent at the previous call.
     pub fn age(&mut self) {
-        self.by_stream.values_mut().for_each(|cursor| (cursor.confirmed, cursor.aging) = (cursor.aging, cursor.sent));
+        for cursor in self.by_stream.values_mut() {
+            cursor.confirmed = cursor.aging;
+            cursor.aging = cursor.sent;
+        }
     }
 
     pub fn rewind(&mut self) {
         for cursor in self.by_stream.values_mut().filter(|cursor| cursor.sent != cursor.confirmed) {
-            (cursor.sent, cursor.aging, cursor.version) = (cursor.confirmed, cursor.confirmed, None);
+            cursor.reset_to(cursor.confirmed);
+            cursor.version = None;
         }
     }
 }

@@ -57,8 +57,8 @@ impl Destination {
             let file = directory.join(hex::encode(&Sha256::digest(&name)[..8]));
             let saved = serde_json::from_slice(&std::fs::read(&file).unwrap_or_default()).unwrap_or_default();
             let cursors = Mutex::new(Cursors::restore(store, &settings.sources, &saved));
-            let (counts, losses) = Default::default();
-            Destination { name, settings: settings.clone(), file, cursors, counts, losses }
+            let settings = settings.clone();
+            Destination { name, settings, file, cursors, counts: Counts::default(), losses: Notice::default() }
         };
         let destinations: Vec<_> = all.iter().enumerate().map(open).collect();
         for path in entries(directory).map(|(_, entry)| entry.path()) {
@@ -66,6 +66,7 @@ impl Destination {
                 let _ = remove_if_exists(&path);
             }
         }
+        // This succeeds only if no cursor file is left.
         let _ = std::fs::remove_dir(directory);
         destinations
     }

@@ -49,7 +49,9 @@ impl Head {
         let severity = entry.severity().map(|severity| SEVERITIES[usize::from(severity)]);
         let attributes = &self.attributes[usize::from(entry.is_stderr)];
         let body = field_length(text.len());
-        open(2, 9 + severity.map_or(0, |_| 2) + field_length(body) + attributes.len(), out);
+        // Each key takes one byte. The time has eight more, and the severity one.
+        let fixed_fields = if severity.is_some() { 9 + 2 } else { 9 };
+        open(2, fixed_fields + field_length(body) + attributes.len(), out);
         encode_key(1, WireType::SixtyFourBit, out);
         out.extend_from_slice(&entry.time.to_le_bytes());
         if let Some(severity) = severity {
@@ -110,5 +112,5 @@ struct PartialSuccess {
 /// Returns how many records a successful answer rejects, and why.
 pub fn rejected(answer: &[u8]) -> Option<(u64, String)> {
     let partial = Response::decode(answer).ok()?.partial_success?;
-    Some((partial.rejected_log_records, partial.error_message)).filter(|(records, _)| *records > 0)
+    (partial.rejected_log_records > 0).then_some((partial.rejected_log_records, partial.error_message))
 }

@@ -16,7 +16,7 @@ use super::cursors::Cursor;
 use super::transport::{Transport, UNACKNOWLEDGED};
 use crate::logs::cri::Position;
 use crate::logs::notice::Notice;
-use crate::logs::reader::{Progress, Reader};
+use crate::logs::reader::{Mode, Progress, Reader};
 use crate::logs::store::Store;
 use crate::receiver::{Failure, InvalidEndpoint};
 
@@ -136,10 +136,13 @@ impl Shipper {
                 return Progress::More;
             }
         };
-        let refused = refused.map_or(0, |(refused, reason)| {
-            self.refusals.warn(format_args!("{name} has refused {refused} lines, which are dropped: {reason}"));
-            refused.min(lines)
-        });
+        let refused = match refused {
+            Some((refused, reason)) => {
+                self.refusals.warn(format_args!("{name} has refused {refused} lines, which are dropped: {reason}"));
+                refused.min(lines)
+            }
+            None => 0,
+        };
         counts.refused.fetch_add(refused, Ordering::Relaxed);
         counts.sent.fetch_add(lines - refused, Ordering::Relaxed);
         counts.truncated.fetch_add(truncated, Ordering::Relaxed);
@@ -184,8 +187,10 @@ impl Shipper {
 /// Gives each stream its turn, until the batch is full.
 fn fill(store: &Store, mut batch: Batch, mut cursors: Vec<Cursor>) -> Filled {
     let share = (BATCH_BYTES / cursors.len()).max(TURN_BYTES);
-    let mut reader = Reader::new(true, 16 * BATCH_BYTES);
-    let (mut progress, mut error, mut served) = (Progress::Done, None, 0);
+    let mut reader = Reader::new(Mode::Follow, 16 * BATCH_BYTES);
+    let mut progress = Progress::Done;
+    let mut error = None;
+    let mut served = 0;
     for cursor in &mut cursors {
         if batch.len() >= BATCH_BYTES {
             progress = Progress::More;
@@ -197,16 +202,26 @@ fn fill(store: &Store, mut batch: Batch, mut cursors: Vec<Cursor>) -> Filled {
         let limit = batch.len() + share;
         batch.begin(&cursor.stream.origin);
         let read = reader.read(&cursor.stream, &mut cursor.sent, Position::MAX, &mut |entry| {
-            (batch.len() < limit).then(|| batch.push(entry)).is_some()
+            if batch.len() >= limit {
+                return false;
+            }
+            batch.push(entry);
+            true
         });
         batch.end();
-        let own = read.unwrap_or_else(|failure| {
-            error = Some(failure);
-            Progress::Soon
-        });
-        cursor.version = (own == Progress::Done && is_watched).then_some(version);
-        if progress != Progress::More && cursor.version.is_none() {
-            progress = if own == Progress::More { own } else { Progress::Soon };
+        match read {
+            Ok(Progress::Done) if is_watched => {
+                cursor.version = Some(version);
+                continue;
+            }
+            Ok(Progress::More) => progress = Progress::More,
+            Ok(Progress::Done | Progress::Soon) => {}
+            Err(read_error) => error = Some(read_error),
+        }
+        // The stream has to be read again even if nothing is written to it.
+        cursor.version = None;
+        if progress == Progress::Done {
+            progress = Progress::Soon;
         }
     }
     cursors.truncate(served);

@@ -46,6 +46,7 @@ impl Head {
     /// Appends a message with its length before it, or a newline after it.
     pub fn write(&self, entry: &Entry<'_>, text: &str, is_counted: bool, calendar: &mut Calendar, out: &mut Vec<u8>) {
         let priority = self.facility * 8 + entry.severity().unwrap_or(INFO);
+        // This is the decimal form of the priority without leading zeros. It is faster than `write!`.
         let digits = [100, 10, 1].map(|unit| b'0' + priority / unit % 10);
         let digits = &digits[usize::from(priority < 100) + usize::from(priority < 10)..];
         let fields = &self.fields[usize::from(entry.is_stderr)];
@@ -60,7 +61,9 @@ impl Head {
         let start = out.len();
         out.extend_from_slice(text.as_bytes());
         // Some servers end a message at a zero, after which a pod could forge another's.
-        memchr::memchr_iter(0, text.as_bytes()).for_each(|at| out[start + at] = b' ');
+        for nul in memchr::memchr_iter(0, text.as_bytes()) {
+            out[start + nul] = b' ';
+        }
         if !is_counted {
             out.push(b'\n');
         }

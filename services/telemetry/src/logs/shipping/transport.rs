@@ -65,8 +65,8 @@ impl Transport {
                 Ok(Transport::Http { receiver: Box::new(Receiver::new(endpoint)?), path, format: *format })
             }
             (None, Some(scheme @ ("tcp" | "tls" | "udp")), Some((host, port))) => {
-                let tls = (scheme == "tls").then(|| receiver::tls(endpoint)).transpose()?;
-                let (host, tls) = (host.trim_matches(['[', ']']).to_owned(), tls.map(|tls| Arc::new(tls).into()));
+                let tls = if scheme == "tls" { Some(Arc::new(receiver::tls(endpoint)?).into()) } else { None };
+                let host = host.trim_matches(['[', ']']).to_owned();
                 let keeps_newline = *format == LogFormat::JsonLines;
                 let peer = Peer { host, port, is_udp: scheme == "udp", tls, keeps_newline };
                 Ok(Transport::Socket { peer, connection: None })
@@ -109,13 +109,15 @@ impl Transport {
         loop {
             let read = match connection {
                 Connection::Stream { stream, .. } => stream.read(&mut ignored).await,
+                // Only an error matters here, such as an ICMP port unreachable. An empty datagram is no end of file.
                 Connection::Udp(socket) => socket.recv(&mut ignored).await.map(|_| 1),
             };
             match read {
                 Ok(0) => return None,
                 Ok(_) => {}
-                // Few servers end TLS before they close.
-                Err(error) => return Some(error).filter(|error| error.kind() != io::ErrorKind::UnexpectedEof),
+                // Many servers close the connection without TLS's close_notify.
+                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return None,
+                Err(error) => return Some(error),
             }
         }
     }
@@ -185,7 +187,8 @@ impl Peer {
             let peer = tokio::net::lookup_host(address).await?.next().ok_or(io::ErrorKind::NotFound)?;
             let any = if peer.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
             let socket = UdpSocket::bind(SocketAddr::new(any, 0)).await?;
-            return socket.connect(peer).await.map(|()| Connection::Udp(socket));
+            socket.connect(peer).await?;
+            return Ok(Connection::Udp(socket));
         }
         let tcp = TcpStream::connect(address).await?;
         setsockopt(&tcp, sockopt::TcpUserTimeout, &(UNACKNOWLEDGED.as_millis() as u32))?;

@@ -32,7 +32,9 @@ struct Service {
 impl Node {
     fn new() -> Self {
         let root = tempfile::tempdir().unwrap();
-        ["pods", "services"].iter().for_each(|name| fs::create_dir(root.path().join(name)).unwrap());
+        for name in ["pods", "services"] {
+            fs::create_dir(root.path().join(name)).unwrap();
+        }
         Node { root, pods: Arc::default() }
     }
 

@@ -153,7 +153,9 @@ async fn a_new_destination_starts_with_the_next_line_and_a_restart_repeats_none(
 #[tokio::test]
 async fn loud_pods_do_not_delay_others_at_a_slow_receiver() {
     let (node, (mut loki, settings)) = (Node::new(), Loki::start().await);
-    (0..40).for_each(|pod| node.log(&format!("loud_p{pod}"), numbered(0..1000)));
+    for pod in 0..40 {
+        node.log(&format!("loud_p{pod}"), numbered(0..1000));
+    }
     let service = node.start(&settings).await;
     let first = loki.hold().await;
     node.log("quiet_p", [(1, "whisper")]);
@@ -171,7 +173,8 @@ async fn a_loud_pod_loses_its_own_oldest_lines_and_they_are_counted() {
     let written = node.path("pods/a_loud_a_loud/app/0.log").metadata().unwrap().len();
     let service = node.start(&settings).await;
     let unanswered = loki.hold().await;
-    ["a_quiet", "a_loud"].iter().for_each(|pod| node.delete(pod));
+    node.delete("a_quiet");
+    node.delete("a_loud");
     service.until(async || service.metric("dropped_bytes_total") > 0).await;
     let dropped = (service.metric("dropped_bytes_total") / (written / 30_000)) as i64;
     assert!((1_000_000..=1 << 20).contains(&service.metric("kept_bytes")));
