@@ -759,6 +759,7 @@ async fn a_request_that_outlasts_maintenance_mode_is_refused() {
 }
 
 /// Runs outside tools in a folder. `cargo verify` installs them.
+#[expect(clippy::disallowed_methods, reason = "a test may block")]
 pub(crate) fn shell(directory: &std::path::Path, script: &str) {
     let mut shell = std::process::Command::new("sh");
     let output = shell.args(["-c", script]).env("PATH", "/usr/sbin:/usr/bin").current_dir(directory).output().unwrap();

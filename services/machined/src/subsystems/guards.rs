@@ -68,6 +68,7 @@ mod tests {
 
     #[tokio::test]
     #[ignore = "needs root"]
+    #[expect(clippy::disallowed_methods, reason = "a test may block")]
     async fn a_host_port_takes_only_ports_that_are_not_guarded() {
         let sh = |line: &str| assert!(Command::new("sh").args(["-ec", line]).status().unwrap().success(), "{line}");
         unshare(CloneFlags::CLONE_NEWNET).unwrap();

@@ -101,6 +101,7 @@ fn links_have_the_names_of_udev() {
 
 #[test]
 #[ignore = "needs disk tools such as mkfs, sfdisk and blkid"]
+#[expect(clippy::disallowed_methods, reason = "a test may block")]
 fn contents_are_described_as_by_blkid() {
     let root = Root::new();
     let disk = root.add("virtual/block/loop0", &[]);

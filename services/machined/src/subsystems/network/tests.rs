@@ -300,6 +300,7 @@ fn addresses_in_use_are_declined() {
 /// dnsmasq never refuses its own offer, nor grants less than two minutes, so this server takes its port.
 #[test]
 #[ignore = "needs root, ip and dnsmasq"]
+#[expect(clippy::disallowed_methods, reason = "a test may block")]
 fn a_server_that_refuses_or_grants_no_time_is_not_flooded() {
     use dhcproto::v4::{Decodable as _, DhcpOption, Encodable as _, Message, MessageType, Opcode};
     in_lab_with("--dhcp-alternate-port".to_owned(), async |lab| {

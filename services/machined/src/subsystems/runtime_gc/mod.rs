@@ -290,6 +290,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
+    #[expect(clippy::disallowed_methods, reason = "a test may block")]
     fn removes_only_unused_namespaces_of_previous_runtimes() {
         let dir = std::env::temp_dir().join(format!("namespaces-{}", std::process::id()));
         fs::create_dir_all(&dir).unwrap();
