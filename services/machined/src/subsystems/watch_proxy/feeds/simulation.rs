@@ -4,7 +4,7 @@
 //! read, stall, disconnect and resume at random, as informers do. Each line that a client reads is compared with the
 //! server's history. A failure names its seed.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use futures_util::{FutureExt as _, StreamExt as _};
@@ -19,12 +19,26 @@ const STEPS: usize = 400;
 const CLIENTS: usize = 4;
 const EXPIRED: &[u8] = br#"{"type":"ERROR","object":{"metadata":{},"code":410}}"#;
 
-/// Builds an event whose line is padded to `size` bytes. The padding follows the line break and is never parsed.
-fn event(kind: &str, revision: u64, size: usize) -> Event {
-    let text = format!("{{\"type\":\"{kind}\",\"object\":{{\"metadata\":{{\"resourceVersion\":\"{revision}\"}}}}}}\n");
-    let mut line = vec![0; size.max(text.len())];
-    line[..text.len()].copy_from_slice(text.as_bytes());
-    Event { line: line.into(), ..Event::new(text.into()) }
+/// Renders an event. Its length does not depend on the revision.
+fn line(kind: &str, revision: u64) -> String {
+    format!("{{\"type\":\"{kind}\",\"object\":{{\"metadata\":{{\"resourceVersion\":\"{revision:04}\"}}}}}}\n")
+}
+
+fn event(kind: &str, revision: u64) -> Event {
+    Event::new(line(kind, revision).into())
+}
+
+/// Returns the line of a MODIFIED event, padded to `size` bytes. Clients ignore all that follows the first line break.
+///
+/// All of these lines are slices of one buffer, since allocating megabytes for each would make the test slow.
+fn padded_line(revision: u64, size: usize) -> Bytes {
+    static BUFFER: LazyLock<Bytes> = LazyLock::new(|| {
+        let lines: String = (0..2 * STEPS as u64).map(|revision| line("MODIFIED", revision)).collect();
+        [lines.into_bytes(), vec![0; BACKLOG]].concat().into()
+    });
+    let length = line("MODIFIED", 0).len();
+    let start = revision as usize * length;
+    BUFFER.slice(start..start + size.max(length))
 }
 
 /// The API server's end of a watch.
@@ -48,7 +62,7 @@ struct Server {
 impl Server {
     fn write(&mut self, size: usize) {
         self.revision += 1;
-        self.history.push((self.revision, event("MODIFIED", self.revision, size).line));
+        self.history.push((self.revision, padded_line(self.revision, size)));
     }
 
     fn next_after(&self, revision: u64) -> Option<&(u64, Bytes)> {
@@ -61,9 +75,9 @@ impl Server {
         if revision.is_none() {
             // Existing objects come in no order of revisions. Here the newest ones come first.
             for (written, _) in self.history.iter().rev().take(2) {
-                assert!(sender.send(event("ADDED", *written, 0)).is_ok());
+                assert!(sender.send(event("ADDED", *written)).is_ok());
             }
-            assert!(sender.send(event("BOOKMARK", self.revision, 0)).is_ok());
+            assert!(sender.send(event("BOOKMARK", self.revision)).is_ok());
         }
         self.watches.push(Upstream { sender, sent: revision.unwrap_or(self.revision) });
         UnboundedReceiverStream::new(receiver).boxed()
@@ -78,7 +92,7 @@ impl Server {
         }
         let next = match self.next_after(sent) {
             Some((revision, line)) => Event { line: line.clone(), revision: Some(*revision), is_bookmark: false },
-            None => event("BOOKMARK", self.revision, 0),
+            None => event("BOOKMARK", self.revision),
         };
         self.watches[index].sent = next.revision.unwrap();
         // The proxy may have closed the watch.
