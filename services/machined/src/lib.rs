@@ -5,6 +5,8 @@
 //! Kubernetes API except for machines and administrators, or lose a working configuration: an invalid new one
 //! is refused and leaves the stored one intact.
 //!
+//! Nothing may block an async worker. Calls that can wait for a disk or the kernel go through `host/blocking.rs`.
+//!
 //! Start reading at `boot/mod.rs` and `subsystems/table.rs`. Each directory uses only those below it:
 //!
 //! | directory | contents |

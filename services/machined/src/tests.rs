@@ -758,7 +758,7 @@ async fn a_request_that_outlasts_maintenance_mode_is_refused() {
     }
 }
 
-/// Runs outside tools in a folder. `cargo verify` installs them.
+/// Runs outside tools in a directory. `cargo verify` installs them.
 #[expect(clippy::disallowed_methods, reason = "a test may block")]
 pub(crate) fn shell(directory: &std::path::Path, script: &str) {
     let mut shell = std::process::Command::new("sh");

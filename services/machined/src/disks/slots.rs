@@ -141,7 +141,7 @@ pub(crate) async fn mark_good(machine: &Arc<Machine>) -> Result<Option<String>, 
     .await
 }
 
-/// Fills the spare slot with what `source` writes, which must have this size and SHA-256. If there is room, the slot
+/// Fills the spare slot with what `source` writes, which must have this size and SHA-256. If space allows, the slot
 /// keeps its old image until the new one has arrived intact; `replacing` is called before the old one goes.
 ///
 /// # Errors

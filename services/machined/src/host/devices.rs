@@ -181,7 +181,7 @@ mod tests {
         let listed = config(&(class("sriov") + ", network: {interfaces: [{interface: eth0, dhcp: true}]}"));
         let mut off = all.clone();
         off.machine.devices.enabled = false;
-        // The number of NICs that are named in the notes or in the refusal.
+        // The number of NICs that are named in the notes or in the error.
         for (case, old, new, expected) in [
             ("a first configuration", None, &one, Err(1)),
             ("every card", None, &all, Err(2)),

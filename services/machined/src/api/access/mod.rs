@@ -128,7 +128,7 @@ impl Call {
         self.peer.as_ref()?.identity.as_ref()
     }
 
-    /// Returns the caller's name if revocations apply to the call. A machine may have the same name as a person.
+    /// Returns the caller's name if revocations apply to the call. A machine may have the same name as a user.
     fn user(&self) -> Option<&str> {
         let identity = self.identity().filter(|_| self.rule.who != Callers::Anyone)?;
         is_in(identity, machine_api::ROLES).then_some(identity.common_name.as_str())
@@ -157,7 +157,7 @@ impl Call {
         }
     }
 
-    /// Refuses people who may be revoked, except the administrators, who have to repair the control plane.
+    /// Rejects users who may be revoked, except the administrators, who have to repair the control plane.
     fn require_caught_up(&self) -> Result<(), Status> {
         let is_admin = self.identity().is_some_and(|identity| is_in(identity, &[machine_api::ADMIN]));
         if self.user().is_some() && !is_admin && self.api.machine.revocation_sync.borrow().is_stale() {
