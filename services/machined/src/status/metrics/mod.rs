@@ -46,7 +46,7 @@ pub(crate) async fn run(machine: Arc<Machine>, running: watch::Receiver<Arc<Runn
             page.process();
             page.into_text() + &gathered.borrow() + &of_disks.borrow()
         };
-        daemon::http::serve_metrics(SocketAddr::from((Ipv4Addr::LOCALHOST, METRICS_PORT)), page).await;
+        daemon::http::serve_blocking_metrics(SocketAddr::from((Ipv4Addr::LOCALHOST, METRICS_PORT)), page).await;
     };
     tokio::join!(gathering, disks::follow(&machine, &of_disks), serving);
 }
