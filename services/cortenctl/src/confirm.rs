@@ -1,4 +1,4 @@
-//! The question before a step that cannot be undone.
+//! Asks the user for confirmation before a step that cannot be undone.
 
 use std::io::{self, IsTerminal as _};
 
@@ -15,7 +15,7 @@ pub(crate) fn ask(global: &Global, action: &str) -> anyhow::Result<()> {
     if global.yes {
         return Ok(());
     }
-    // The input of a script is meant for something else.
+    // In a script, standard input is meant for other commands, and must not be taken as an answer.
     ensure!(io::stdin().is_terminal(), "nothing was changed: without a terminal, confirm with --yes");
     eprint!("Go on? [y/N] ");
     let mut answer = String::new();
@@ -29,7 +29,7 @@ pub(crate) fn ask_in_cluster(global: &Global, action: &str) -> anyhow::Result<()
     if global.insecure { ask(global, action) } else { ask(global, &format!("{action}, in {}", context::name(global)?)) }
 }
 
-/// Describes a machine by its own account, as in `cp-1 (control plane at 192.0.2.10)`.
+/// Asks a machine for its name and role, and describes it as in `cp-1 (control plane at 192.0.2.10)`.
 pub(crate) async fn identify(address: &str, client: &mut Client) -> anyhow::Result<String> {
     let version = client.version(VersionRequest {}).await?.into_inner();
     let role = match version.mode() {

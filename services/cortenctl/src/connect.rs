@@ -1,4 +1,7 @@
-//! Connections to machines.
+//! Opens gRPC connections to the machine API, with the client certificate of the selected context in cortenctl.yaml.
+//!
+//! An "endpoint" is the address of a control plane that the context or `-e` names. Cluster-wide commands connect to the
+//! first endpoint that answers.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -15,22 +18,23 @@ use crate::context::{self, Context};
 pub(crate) use machine_client::Client;
 
 const DAY: i64 = 24 * 3600;
-/// The most machines that are dialled or asked at once. Thousands of handshakes on one thread would time out together.
+/// The most machines that are contacted at once. Thousands of TLS handshakes on one thread would all time out.
 pub(crate) const CONCURRENCY: usize = 128;
-/// The turns to dial, for commands that keep a connection to every machine and so cannot use [`bounded`].
+/// Limits concurrent handshakes for commands that keep a connection to every machine, and so cannot use [`bounded`].
 pub(crate) static DIALS: Semaphore = Semaphore::const_new(CONCURRENCY);
 
-/// Like `join_all`, with [`CONCURRENCY`] calls at once. Unlike in `buffered`, a silent machine holds only its own turn.
+/// Like `join_all`, but runs at most [`CONCURRENCY`] calls at once. Unlike with `buffered`, a call that hangs does not
+/// keep later ones from starting.
 pub(crate) async fn bounded<T>(calls: impl Iterator<Item = impl Future<Output = T>>) -> Vec<T> {
-    let turns = &Semaphore::new(CONCURRENCY);
+    let permits = &Semaphore::new(CONCURRENCY);
     let calls = calls.map(|call| async move {
-        let _turn = turns.acquire().await;
+        let _permit = permits.acquire().await;
         call.await
     });
     join_all(calls).await
 }
 
-/// Makes room for a connection to every machine, as far as the system allows: a shell gives 256 or 1,024 descriptors.
+/// Raises the limit on open files as far as allowed. A connection to every machine can exceed a shell's 256 or 1,024.
 #[cfg(unix)]
 pub(crate) fn raise_descriptor_limit() {
     use nix::sys::resource::{Resource, getrlimit, setrlimit};
@@ -98,8 +102,9 @@ pub(crate) async fn control_plane_at(global: &Global) -> anyhow::Result<(String,
     }
 }
 
-/// Verifies a machine by its fingerprint at most. It still presents the context's certificate, which a worker that
-/// cannot join requires. A false server gains nothing by that, since the signature holds for one handshake only.
+/// Returns the credentials for `--insecure` and `--fingerprint`, which do not verify the machine against a CA. The
+/// context's client certificate is still presented, since a worker that cannot join requires it. An impostor gains
+/// nothing from that: the signature is valid for one handshake only.
 pub(crate) fn insecure(global: &Global) -> anyhow::Result<Credentials> {
     let mut tls = global.fingerprint.as_deref().map_or_else(pki::unverified_client, pki::pinned_client);
     if context::exists(global) {
@@ -108,14 +113,15 @@ pub(crate) fn insecure(global: &Global) -> anyhow::Result<Credentials> {
     Ok(Credentials { tls, server_names: Arc::default() })
 }
 
-/// Connects to the first reachable endpoint. Each has a head start on the next, so a dead one costs only that.
+/// Connects to the first endpoint that answers. The attempts are staggered, so a dead endpoint delays the command only
+/// briefly.
 pub(crate) async fn first(endpoints: &[String], credentials: &Credentials) -> anyhow::Result<(String, Client)> {
     const HEAD_START: std::time::Duration = std::time::Duration::from_millis(500);
     anyhow::ensure!(!endpoints.is_empty(), "no machine specified: use -n, or set endpoints in the context");
-    let attempts = (0..).zip(endpoints).map(|(place, endpoint): (u32, _)| {
+    let attempts = (0..).zip(endpoints).map(|(index, endpoint): (u32, _)| {
         Box::pin(async move {
-            if place > 0 {
-                tokio::time::sleep(HEAD_START * place).await;
+            if index > 0 {
+                tokio::time::sleep(HEAD_START * index).await;
             }
             credentials.open(endpoint).await.map(|client| (endpoint.clone(), client))
         })
@@ -123,10 +129,11 @@ pub(crate) async fn first(endpoints: &[String], credentials: &Credentials) -> an
     Ok(futures_util::future::select_ok(attempts).await?.0)
 }
 
+/// Builds the TLS settings of a context, and warns once if its certificate is about to expire.
 pub(crate) fn credentials(context: &Context) -> anyhow::Result<Credentials> {
     static WARNED: Once = Once::new();
-    let own = pki::CertInfo::from_pem(&context.crt).context("the context's crt")?;
-    if let Some(warning) = expiry_warning(own.not_before..own.not_after, pki::now()) {
+    let certificate = pki::CertInfo::from_pem(&context.crt).context("the context's crt")?;
+    if let Some(warning) = expiry_warning(certificate.not_before..certificate.not_after, pki::now()) {
         WARNED.call_once(|| eprintln!("cortenctl: {warning}"));
     }
     let mut tls = pki::Roots::from_pem(context.ca.as_bytes()).context("the context's ca")?.client();
@@ -136,13 +143,13 @@ pub(crate) fn credentials(context: &Context) -> anyhow::Result<Credentials> {
 }
 
 /// Warns in the last third of a certificate's life, but for no more than 30 days.
-fn expiry_warning(life: Range<i64>, now: i64) -> Option<String> {
-    let left = life.end - now;
-    let time = match left {
+fn expiry_warning(validity: Range<i64>, now: i64) -> Option<String> {
+    let remaining = validity.end - now;
+    let time = match remaining {
         ..0 => return Some("your certificate has expired: ask an administrator for new credentials".to_owned()),
-        _ if left >= ((life.end - life.start) / 3).min(30 * DAY) => return None,
-        0..DAY => format!("{}h{}m", left / 3600, left % 3600 / 60),
-        _ => format!("{}d", left / DAY),
+        _ if remaining >= ((validity.end - validity.start) / 3).min(30 * DAY) => return None,
+        0..DAY => format!("{}h{}m", remaining / 3600, remaining % 3600 / 60),
+        _ => format!("{}d", remaining / DAY),
     };
     Some(format!("your certificate expires in {time}: run `cortenctl credentials renew`"))
 }

@@ -1,4 +1,5 @@
-//! cortenctl.yaml: contexts with machine addresses and credentials.
+//! Reads and updates cortenctl.yaml, the client's configuration file. Like a kubeconfig, it has named contexts. Each
+//! holds the addresses of one cluster's machines, the CA that verifies them, and the user's certificate and key.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -83,7 +84,7 @@ fn with_credentials(mut text: String, name: Option<&str>, ca: &str, new: &pki::I
     let (name, old) = select(&text, name)?;
     for (field, old, new) in [("ca", old.ca, ca), ("crt", old.crt, &new.cert_pem), ("key", old.key, &new.key_pem)] {
         anyhow::ensure!(text.contains(old.trim()), "contexts.{name}.{field} must be written on one line");
-        // Whole values only: another context's bundle of CAs may begin with this one's.
+        // Replace only whole values: another context's CA bundle may begin with the same text.
         let is_delimiter = |c: char| !c.is_ascii_alphanumeric() && !"+/=".contains(c);
         let replace = |piece: &str| match piece.strip_prefix(old.trim()) {
             Some(rest) if rest.chars().all(is_delimiter) => format!("{}{rest}", STANDARD.encode(new)),
@@ -109,7 +110,7 @@ fn path(global: &Global) -> anyhow::Result<PathBuf> {
     if let Some(path) = &global.config {
         return Ok(path.clone());
     }
-    if let Some(path) = std::env::var_os("CORTENCONFIG").filter(|p| !p.is_empty()) {
+    if let Some(path) = std::env::var_os("CORTENCONFIG").filter(|path| !path.is_empty()) {
         return Ok(path.into());
     }
     let home = std::env::home_dir().ok_or_else(|| anyhow!("no credentials: use --config or set CORTENCONFIG"))?;

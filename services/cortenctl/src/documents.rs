@@ -1,4 +1,4 @@
-//! Machine configurations and patches that are named on the command line.
+//! Loads the machine configuration files and the patches that are named on the command line.
 
 use std::path::Path;
 
@@ -12,7 +12,7 @@ pub(crate) fn read(file: &Path) -> anyhow::Result<String> {
     std::fs::read_to_string(file).with_context(|| file.display().to_string())
 }
 
-/// Reads, patches and validates a configuration file, and says whose it is.
+/// Reads, patches and validates a configuration file, and prints which cluster it belongs to.
 pub(crate) fn load(file: &Path, patches: &[ConfigPatch]) -> anyhow::Result<Document> {
     let text = read(file)?;
     labels::announce(file, &text);

@@ -1,4 +1,5 @@
-//! Tells people what a file is, by its label.
+//! Describes a file to the user by its [`Label`]. Files with secrets, and snapshots, begin with a label that states
+//! their purpose, cluster and creation time. Printing it helps the user notice a wrong or outdated file.
 
 use std::path::Path;
 
@@ -30,7 +31,7 @@ pub(crate) fn announce(file: &Path, text: &str) -> Option<Label> {
     Label::find(text).inspect(|label| eprintln!("{}", describe(file, Some(label))))
 }
 
-/// Adds its age to a time in RFC 3339 format.
+/// Appends the age to an RFC 3339 time, as in `2026-01-31T12:00:00Z (3 days ago)`.
 pub(crate) fn dated(time: &str) -> String {
     match time.parse::<Timestamp>() {
         Ok(then) => format!("{time} ({})", age(Timestamp::now().duration_since(then).as_mins())),

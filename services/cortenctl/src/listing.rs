@@ -1,4 +1,4 @@
-//! Tables with rows from several machines, whose first column names the machine.
+//! Prints one table with the rows of several machines. The first column, NODE, names the machine of each row.
 
 use crate::Global;
 use crate::connect::Client;

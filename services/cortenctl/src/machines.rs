@@ -1,4 +1,8 @@
-//! Selects a command's target machines: those given with `-n`, else the context's nodes, else the whole cluster.
+//! Selects the machines on which a command acts, and runs the command's work on each.
+//!
+//! The targets are those given with `-n`, else the nodes in the context, else all machines of the cluster. The last are
+//! discovered by asking an endpoint, which is the address of a control plane. A failure on one machine does not stop
+//! the others: [`Results`] collects the outcomes.
 
 use std::collections::BTreeMap;
 
@@ -8,9 +12,11 @@ use machine_api::v1::VersionRequest;
 
 use crate::connect::{self, Client, Credentials};
 use crate::context::{self, Context};
+use crate::names::Discovery;
 use crate::output::{abridged, one_line};
 use crate::{Global, confirm, names};
 
+/// The target machines of a command.
 #[derive(Debug)]
 pub(crate) struct Machines {
     list: Vec<Machine>,
@@ -25,7 +31,8 @@ pub(crate) struct Machines {
 pub(crate) struct Results<T>(pub(crate) Vec<(String, anyhow::Result<T>)>);
 
 impl<T> Results<T> {
-    /// Omits the machines that lack the thing in question, such as a service or an image, if another machine has it.
+    /// Drops the NotFound errors if any machine has succeeded. It is no error that only some machines have a service or
+    /// an image.
     pub(crate) fn where_found(mut self) -> Self {
         if self.0.iter().any(|(_, result)| result.is_ok()) {
             self.0.retain(|(_, result)| !result.as_ref().is_err_and(is_not_found));
@@ -43,8 +50,14 @@ impl<T> Results<T> {
                 Err(error) => failed.push((name, one_line(&error))),
             }
         }
-        let outcome = failure(&failed, failed.len() + done.len());
+        let outcome = summarize_failures(&failed, failed.len() + done.len());
         (done, outcome)
+    }
+
+    /// Discards the values, and returns an error that lists the machines that failed.
+    pub(crate) fn outcome(self) -> anyhow::Result<()> {
+        let (_, outcome) = self.split();
+        outcome
     }
 }
 
@@ -58,10 +71,10 @@ struct Machine {
     address: String,
     /// The Node name; empty if unknown.
     name: String,
-    /// The endpoint through which discovery has reached it.
+    /// The endpoint that led to this machine, if this is the machine that answered the discovery.
     endpoint: Option<String>,
     credentials: Credentials,
-    /// The connection left open by discovery or by a question, or the failure to open it.
+    /// The connection that discovery or a confirmation prompt has left open, or the error from opening it.
     client: Option<anyhow::Result<Client>>,
 }
 
@@ -122,15 +135,21 @@ impl Machines {
     }
 
     async fn of_cluster(endpoints: &[String], credentials: &Credentials) -> anyhow::Result<Self> {
-        let (endpoint, mut client, response) = names::discover(endpoints, credentials).await?;
+        let Discovery { endpoint, mut client, machines: response } = names::discover(endpoints, credentials).await?;
         let endpoint = names::own_address(&endpoint, &mut client).await;
-        let tunnel = |name: &str| credentials.server_names.iter().find(|(_, it)| *it == name).map(|(at, _)| at.clone());
+        // If the endpoint is reached through a tunnel, the context may list tunnels to the other machines too.
+        let tunnel_to = |name: &str| {
+            if !connect::is_forwarded(&endpoint) {
+                return None;
+            }
+            let (address, _) = credentials.server_names.iter().find(|(_, server_name)| *server_name == name)?;
+            Some(address.clone())
+        };
         let mut found = Self { list: Vec::new(), is_explicit: false, incomplete: None };
         match response {
             Ok(response) => {
                 for machine in response {
-                    let address = tunnel(&machine.name).filter(|_| connect::is_forwarded(&endpoint));
-                    let address = address.unwrap_or(machine.address);
+                    let address = tunnel_to(&machine.name).unwrap_or(machine.address);
                     found.list.push(Machine {
                         address,
                         endpoint: machine.answering.then(|| endpoint.clone()),
@@ -162,7 +181,11 @@ impl Machines {
             return Ok(self);
         }
         self.require_complete()?;
-        if self.list.len() == 1 { Ok(self) } else { Err(self.refuse("acts only on the machines that -n names")) }
+        if self.list.len() == 1 {
+            Ok(self)
+        } else {
+            Err(self.selection_error("acts only on the machines that -n names"))
+        }
     }
 
     /// Fails if discovery may have missed machines.
@@ -173,21 +196,21 @@ impl Machines {
         }
     }
 
-    /// Runs `look` on each machine that can be reached, and keeps the connections for the step that follows.
-    pub(crate) async fn preview(mut self, look: impl AsyncFn(&str, Client)) -> Self {
-        let one = async |machine: &mut Machine| {
+    /// Runs `inspect` on each machine that can be reached, and keeps the connections for the step that follows.
+    pub(crate) async fn preview(mut self, inspect: impl AsyncFn(&str, Client)) -> Self {
+        let preview_one = async |machine: &mut Machine| {
             let client = machine.connect().await;
             if let Ok(client) = &client {
-                look(machine.display_name(), client.clone()).await;
+                inspect(machine.display_name(), client.clone()).await;
             }
             machine.client = Some(client);
         };
-        join_all(self.list.iter_mut().map(&one)).await;
+        join_all(self.list.iter_mut().map(&preview_one)).await;
         self
     }
 
-    /// Asks before a step that cannot be undone; the machines' names follow `action`. One that does not tell its name
-    /// now is left out of the step, and counts as failed.
+    /// Asks for confirmation of `action`, followed by the machines' names. A machine that cannot be identified now is
+    /// left out of the following step, and counts as failed.
     pub(crate) async fn confirm(mut self, global: &Global, action: &str) -> anyhow::Result<Self> {
         let named: Vec<String> =
             join_all(self.list.iter_mut().map(Machine::identify)).await.into_iter().flatten().collect();
@@ -197,7 +220,7 @@ impl Machines {
         Ok(self)
     }
 
-    /// Like [`Machines::one`], and also describes the machine for a question.
+    /// Like [`Machines::one`], and also returns a description of the machine for a confirmation prompt.
     pub(crate) async fn identify_one(mut self) -> anyhow::Result<(String, Client)> {
         let description = if let [machine] = &mut self.list[..] { machine.identify().await } else { None };
         Ok((description.unwrap_or_default(), self.one().await?))
@@ -205,46 +228,35 @@ impl Machines {
 
     /// Connects to the target, failing unless there is exactly one.
     pub(crate) async fn one(mut self) -> anyhow::Result<Client> {
-        match (self.list.pop(), self.list.len()) {
-            (Some(mut machine), 0) => machine.connect().await,
-            (Some(last), _) => {
-                self.list.push(last);
-                Err(self.refuse("takes one machine, which -n names"))
-            }
-            (None, _) => bail!("no machine specified: use -n"),
+        match self.list.as_mut_slice() {
+            [] => bail!("no machine specified: use -n"),
+            [machine] => machine.connect().await,
+            _ => Err(self.selection_error("takes one machine, which -n names")),
         }
     }
 
     /// Returns the address and credentials of each machine, for a command that connects again after failures.
     ///
-    /// Among several machines, an endpoint may lead to another one next time, so it is not used.
+    /// The endpoint is used only for a single machine. With several, it may be a virtual IP that moves to another one.
     pub(crate) fn targets(self) -> Vec<(String, Credentials)> {
         let are_several = self.list.len() > 1;
-        let target = |machine: Machine| {
-            (machine.endpoint.filter(|_| !are_several).unwrap_or(machine.address), machine.credentials)
+        let target = |machine: Machine| match machine.endpoint {
+            Some(endpoint) if !are_several => (endpoint, machine.credentials),
+            _ => (machine.address, machine.credentials),
         };
         self.list.into_iter().map(target).collect()
     }
 
-    fn refuse(&self, rule: &str) -> anyhow::Error {
-        let one = |machine: &Machine| match machine.name.as_str() {
+    fn selection_error(&self, rule: &str) -> anyhow::Error {
+        let describe = |machine: &Machine| match machine.name.as_str() {
             "" => machine.display_name().to_owned(),
             name => format!("{} ({name})", machine.address),
         };
-        let list: Vec<String> = self.list.iter().map(one).collect();
+        let list: Vec<String> = self.list.iter().map(describe).collect();
         anyhow!("this command {rule}; found {}: {}", list.len(), abridged(&list, ", "))
     }
 
-    /// Runs `work` on each machine in turn, continuing after failures.
-    ///
-    /// Returns the results by machine, and an error that lists the machines that failed.
-    pub(crate) async fn each<T>(
-        self,
-        work: impl AsyncFn(&str, Client) -> anyhow::Result<T>,
-    ) -> (Vec<(String, T)>, anyhow::Result<()>) {
-        self.in_turn(work).await.split()
-    }
-
+    /// Runs `work` on one machine after the other, and continues after failures.
     pub(crate) async fn in_turn<T>(self, work: impl AsyncFn(&str, Client) -> anyhow::Result<T>) -> Results<T> {
         let mut results = Vec::new();
         for machine in self.list {
@@ -265,17 +277,19 @@ impl Machines {
         work: impl AsyncFn(&str, Client) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         if !is_endless || !self.are_several() {
-            return self.in_turn(work).await.where_found().split().1;
+            return self.in_turn(work).await.where_found().outcome();
         }
         let follow = async |machine: Machine| {
             let (name, result) = machine.run(&work).await;
-            // The other streams may go on forever, and the command's own error with them.
-            if let Some(error) = result.as_ref().err().filter(|error| !is_not_found(error)) {
+            // Report the error now, since the other streams may keep the command from ever ending.
+            if let Err(error) = &result
+                && !is_not_found(error)
+            {
                 eprintln!("cortenctl: {name}: {}", one_line(error));
             }
             (name, result)
         };
-        Results(join_all(self.list.into_iter().map(&follow)).await).where_found().split().1
+        Results(join_all(self.list.into_iter().map(&follow)).await).where_found().outcome()
     }
 
     /// Returns the machines' addresses by their display names.
@@ -305,7 +319,8 @@ impl Machine {
         (name, result)
     }
 
-    /// Keeps the connection, so that the step reaches the machine that was described.
+    /// Describes the machine, and keeps the connection, so that the following step reaches the very machine that the
+    /// user has confirmed.
     async fn identify(&mut self) -> Option<String> {
         let mut description = None;
         let connected = async {
@@ -318,11 +333,12 @@ impl Machine {
         description
     }
 
+    /// Returns the open connection, or opens one. A discovered machine must have the host name of its Node.
     async fn connect(&mut self) -> anyhow::Result<Client> {
         if let Some(client) = self.client.take() {
             return client;
         }
-        let _turn = connect::DIALS.acquire().await;
+        let _permit = connect::DIALS.acquire().await;
         let mut client = self.credentials.open(&self.address).await?;
         if !self.name.is_empty() {
             let found = client.version(VersionRequest {}).await?.into_inner().hostname;
@@ -332,16 +348,17 @@ impl Machine {
     }
 }
 
-fn failure(failed: &[(String, String)], all: usize) -> anyhow::Result<()> {
+/// Returns an error that lists the `failed` machines with their reasons, out of `all` machines.
+fn summarize_failures(failed: &[(String, String)], all: usize) -> anyhow::Result<()> {
     if failed.is_empty() {
         return Ok(());
     }
-    let one = |(name, reason): &(String, String)| {
-        // A connection error names the machine already, but `dev-10` is no mention of `dev-1`.
+    let describe = |(name, reason): &(String, String)| {
+        // Do not repeat a name that the reason has already. `dev-10` does not count as a mention of `dev-1`.
         let is_named = reason.split(name.as_str()).skip(1).any(|rest| !rest.starts_with(char::is_alphanumeric));
         if is_named { reason.clone() } else { format!("{name}: {reason}") }
     };
-    let text = abridged(&failed.iter().map(one).collect::<Vec<_>>(), "; ");
+    let text = abridged(&failed.iter().map(describe).collect::<Vec<_>>(), "; ");
     if all == 1 {
         bail!(text)
     }
@@ -402,7 +419,7 @@ mod tests {
     fn failures_name_their_machines() {
         let failed = |pairs: &[(&str, &str)], all| {
             let pairs: Vec<_> = pairs.iter().map(|(a, b)| ((*a).to_owned(), (*b).to_owned())).collect();
-            failure(&pairs, all).map_err(|error| error.to_string())
+            summarize_failures(&pairs, all).map_err(|error| error.to_string())
         };
         assert_eq!(failed(&[], 2), Ok(()));
         assert_eq!(failed(&[("a", "disk is full")], 1).unwrap_err(), "a: disk is full");
@@ -419,7 +436,7 @@ mod tests {
         for (codes, is_ok) in [([Found, NotFound], true), ([NotFound, NotFound], false), ([Found, Internal], false)] {
             let result = |code| if code == Found { Ok(()) } else { Err(tonic::Status::new(code, "no").into()) };
             let results = Results(codes.map(|code| (String::new(), result(code))).into());
-            assert_eq!(results.where_found().split().1.is_ok(), is_ok, "{codes:?}");
+            assert_eq!(results.where_found().outcome().is_ok(), is_ok, "{codes:?}");
         }
     }
 
@@ -431,9 +448,10 @@ mod tests {
             let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
             let machines = Machines::known(&vec![silent.local_addr().unwrap().to_string(); 300], &credentials, true);
             let command = async {
-                match keeps_connections {
-                    true => machines.stream(true, async |_, _| Ok(())).await,
-                    false => machines.together(async |_, _| Ok(())).await.split().1,
+                if keeps_connections {
+                    machines.stream(true, async |_, _| Ok(())).await
+                } else {
+                    machines.together(async |_, _| Ok(())).await.outcome()
                 }
             };
             let count = async {

@@ -1,7 +1,8 @@
-//! The administrator's command line for machines that run Corten.
+//! `cortenctl`, the command-line tool with which administrators manage machines that run Corten.
 //!
-//! Owns the user interface. Must never make decisions that belong to a machine, and must build and run on any host, not
-//! only Linux. Start reading at [`Command`]; each subcommand has a file in `commands/`.
+//! It talks to each machine's gRPC API, as talosctl does for Talos. It must leave to the machine all decisions that the
+//! machine can make, and must build and run on macOS and Windows too. Start reading at [`Command`]; each subcommand has
+//! a module in `commands/`.
 #![allow(clippy::disallowed_methods, reason = "a tool may block, since it has no health check and no Lease")]
 
 mod commands;
@@ -64,6 +65,13 @@ struct Global {
     /// Do not ask before a step that cannot be undone
     #[arg(short, long, global = true)]
     yes: bool,
+}
+
+impl Global {
+    /// Returns these flags without `-n`, for a call that concerns the whole cluster.
+    fn without_nodes(&self) -> Global {
+        Global { nodes: Vec::new(), ..self.clone() }
+    }
 }
 
 #[derive(Debug, Subcommand)]
@@ -177,6 +185,7 @@ enum Command {
 }
 
 impl Command {
+    /// Returns true for the commands that must not be sent to a virtual IP, which could lead to any control plane.
     fn is_disruptive(&self) -> bool {
         use Command::{ApplyConfig, Patch, Reboot, Reset, Rollback, Shutdown, Upgrade};
         use commands::store::Store::{Restore, UndoRestore};
@@ -196,8 +205,12 @@ fn main() -> ExitCode {
             // Print only the error itself; the usage text would bury it.
             let text = error.to_string();
             let line = text.lines().next().unwrap_or_default().trim_start_matches("error: ");
-            let missing: Vec<&str> = text.lines().skip(1).take_while(|l| l.starts_with("  ")).map(str::trim).collect();
-            eprintln!("cortenctl: {line} {}(see --help)", missing.iter().map(|m| format!("{m} ")).collect::<String>());
+            let missing: Vec<&str> =
+                text.lines().skip(1).take_while(|line| line.starts_with("  ")).map(str::trim).collect();
+            eprintln!(
+                "cortenctl: {line} {}(see --help)",
+                missing.iter().map(|argument| format!("{argument} ")).collect::<String>()
+            );
             return ExitCode::from(2);
         }
         Err(help) => {

@@ -1,4 +1,7 @@
-//! Host names and the virtual IP in `-n`, and the machines' own addresses behind them.
+//! Translates what the user passes in `-n` into the addresses of single machines.
+//!
+//! A host name is looked up in the cluster's list of machines. The virtual IP, which the control planes share, is
+//! replaced by the own address of the machine that currently holds it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,12 +16,12 @@ use crate::connect::{self, Client, Credentials, is_forwarded};
 use crate::output::{abridged, one_line};
 use crate::{Global, context};
 
-/// Keeps a machine that is down from delaying a command twice as long.
+/// Bounds the check for the virtual IP, so that a machine that is down does not cost a full timeout twice.
 const HOLDER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for the other endpoints to list the machines, if the first cannot.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Replaces the host names in `-n` by addresses, at which the machines must then prove those names. A name that the
+/// Replaces the host names in `-n` by addresses. The machine's certificate must then have that name. A name that the
 /// cluster does not know is left to DNS.
 pub(crate) async fn resolve(global: &mut Global) -> anyhow::Result<()> {
     let is_name = |node: &String| !node.contains(['.', ':']);
@@ -28,7 +31,7 @@ pub(crate) async fn resolve(global: &mut Global) -> anyhow::Result<()> {
     let listed = context::load(global)?.server_names.into_iter();
     let mut known: BTreeMap<String, String> = listed.map(|(address, name)| (name, address)).collect();
     let mut hint = String::new();
-    // An unverified machine may be any that has taken over the address.
+    // With --insecure the name could not be verified, and another machine may have taken over the address.
     if !global.insecure && global.nodes.iter().any(|node| is_name(node) && !known.contains_key(node)) {
         hint = match directory(global).await {
             Ok(found) => {
@@ -41,7 +44,9 @@ pub(crate) async fn resolve(global: &mut Global) -> anyhow::Result<()> {
     for node in global.nodes.iter_mut().filter(|node| is_name(node)) {
         if let Some(address) = known.get(node.as_str()) {
             let name = std::mem::replace(node, address.clone());
-            if let Some((other, _)) = known.iter().find(|(other, at)| *at == address && **other != name) {
+            if let Some((other, _)) =
+                known.iter().find(|(other, other_address)| *other_address == address && **other != name)
+            {
                 bail!("both {other} and {name} claim the address {address}: use an address, or delete the stale Node");
             }
             global.server_names.insert(address.clone(), name);
@@ -52,40 +57,51 @@ pub(crate) async fn resolve(global: &mut Global) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// A connection to a control plane, and its list of the cluster's machines.
+pub(crate) struct Discovery {
+    pub(crate) endpoint: String,
+    pub(crate) client: Client,
+    /// An error if the control plane cannot reach its API server.
+    pub(crate) machines: tonic::Result<Vec<ClusterMachine>>,
+}
+
 /// Connects to an endpoint that can list the machines, or else to the first that is reachable.
-pub(crate) async fn discover(
-    endpoints: &[String],
-    credentials: &Credentials,
-) -> anyhow::Result<(String, Client, tonic::Result<Vec<ClusterMachine>>)> {
-    let list = async |mut client: Client| client.machines(MachinesRequest {}).await.map(|it| it.into_inner().machines);
+pub(crate) async fn discover(endpoints: &[String], credentials: &Credentials) -> anyhow::Result<Discovery> {
+    let list = async |mut client: Client| {
+        client.machines(MachinesRequest {}).await.map(|response| response.into_inner().machines)
+    };
     let (first, client) = connect::first(endpoints, credentials).await?;
-    let listed = list(client.clone()).await;
+    let machines = list(client.clone()).await;
     let ask = async |endpoint: &String| {
         let client = credentials.open(endpoint).await?;
-        anyhow::Ok((endpoint.clone(), client.clone(), Ok(list(client).await?)))
+        let machines = list(client.clone()).await?;
+        anyhow::Ok(Discovery { endpoint: endpoint.clone(), client, machines: Ok(machines) })
     };
-    let others: Vec<_> = endpoints.iter().filter(|it| **it != first).map(|it| Box::pin(ask(it))).collect();
-    if listed.is_err()
+    let others: Vec<_> = endpoints.iter().filter(|other| **other != first).map(|other| Box::pin(ask(other))).collect();
+    if machines.is_err()
         && !others.is_empty()
         && let Ok(Ok((found, _))) = timeout(FAILOVER_TIMEOUT, select_ok(others)).await
     {
         return Ok(found);
     }
-    Ok((first, client, listed))
+    Ok(Discovery { endpoint: first, client, machines })
 }
 
-/// Asks the control plane for the machines' addresses by host name. Without an API server it knows only its own.
+/// Asks a control plane for the machines' addresses by host name. While the API server is down, only the control planes
+/// are known, from the members of the store.
 pub(crate) async fn directory(global: &Global) -> anyhow::Result<BTreeMap<String, String>> {
     let context = context::load(global)?;
     let endpoints = if global.endpoints.is_empty() { &context.endpoints } else { &global.endpoints };
-    let (endpoint, mut client, listed) = discover(endpoints, &connect::credentials(&context)?).await?;
+    let Discovery { endpoint, mut client, machines } = discover(endpoints, &connect::credentials(&context)?).await?;
     let mut found = BTreeMap::new();
-    if let Ok(listed) = listed {
+    if let Ok(listed) = machines {
         found.extend(listed.into_iter().map(|machine| (machine.name, machine.address)));
     } else if let Ok(listed) = client.store_members(StoreRequest {}).await {
         for member in listed.into_inner().members {
             let url = member.peer_urls.first().and_then(|url| url.strip_prefix("https://")?.rsplit_once(':'));
-            found.extend(url.map(|(host, _)| (member.name.clone(), host.trim_matches(['[', ']']).to_owned())));
+            if let Some((host, _)) = url {
+                found.insert(member.name.clone(), host.trim_matches(['[', ']']).to_owned());
+            }
         }
     }
     // A lone machine may be behind NAT, where only the endpoint reaches it.
@@ -98,18 +114,23 @@ pub(crate) async fn directory(global: &Global) -> anyhow::Result<BTreeMap<String
 
 /// Returns the machine that `client` is connected to, if `address` is the virtual IP or a name for it.
 async fn holder(address: &str, client: &mut Client) -> Option<VersionResponse> {
-    let target = machine_client::split(address).ok().filter(|_| !is_forwarded(address))?;
+    if is_forwarded(address) {
+        return None;
+    }
+    let target = machine_client::split(address).ok()?;
     let version = client.version(VersionRequest {}).await.ok()?.into_inner();
-    let shared: std::net::IpAddr = version.virtual_ip.parse().ok()?;
-    lookup_host(target).await.ok()?.any(|found| found.ip() == shared).then_some(version)
+    let virtual_ip: std::net::IpAddr = version.virtual_ip.parse().ok()?;
+    let mut resolved = lookup_host(target).await.ok()?;
+    if resolved.any(|found| found.ip() == virtual_ip) { Some(version) } else { None }
 }
 
-/// Returns `address`, or the holder's own if it is the virtual IP.
+/// Returns `address`, unless it is the virtual IP. Then it returns the own address of the machine that holds it.
 pub(crate) async fn own_address(address: &str, client: &mut Client) -> String {
     holder(address, client).await.map_or_else(|| address.to_owned(), |holder| holder.own_address)
 }
 
-/// Refuses the virtual IP as the target of a disruptive command. Run twice, that would hit two machines.
+/// Rejects the virtual IP as the target of a disruptive command. The IP moves when its holder reboots, so repeating the
+/// command would hit a second machine.
 pub(crate) async fn refuse_virtual_ip(global: &Global) -> anyhow::Result<()> {
     if global.insecure {
         return Ok(());

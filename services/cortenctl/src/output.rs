@@ -1,10 +1,11 @@
-//! Output formatting: one-line errors, tables, JSON and YAML.
+//! Formats and prints what commands output: errors on one line, and rows as a table, JSON or YAML. Text from machines
+//! is stripped of control characters, so that it cannot control the terminal.
 
 use std::io::Write as _;
 
 use serde_json::Value;
 
-/// Formats an error chain on one line, omitting repeated causes.
+/// Formats an error chain on one line, without repeated causes. Common TLS failures get an explanation in front.
 pub(crate) fn one_line(error: &anyhow::Error) -> String {
     let mut text = String::new();
     for cause in error.chain() {
@@ -36,7 +37,7 @@ pub(crate) fn one_line(error: &anyhow::Error) -> String {
     text
 }
 
-/// Joins the parts of a message, of which a large cluster may have thousands.
+/// Joins the first parts of a list and counts the rest, since a large cluster may have thousands.
 pub(crate) fn abridged(parts: &[String], separator: &str) -> String {
     const SHOWN: usize = 20;
     match parts.split_at_checked(SHOWN) {
@@ -131,7 +132,8 @@ impl<'a> Feed<'a> {
         Ok(match self.output.format {
             Format::Table => {
                 let lines = cells(self.heading, &rows);
-                let first = usize::from(!self.widths.is_empty());
+                let is_heading_printed = !self.widths.is_empty();
+                let first = if is_heading_printed { 1 } else { 0 };
                 align(&lines[first..], &mut self.widths)
             }
             Format::Json => format!("{}\n", objects(self.heading, &rows)[0]),
@@ -148,7 +150,7 @@ fn objects(heading: &[&str], rows: &[Vec<String>]) -> Value {
         let first = words.next().unwrap_or_default().to_owned();
         words.fold(first, |all, word| all + &word[..1].to_uppercase() + &word[1..])
     };
-    // A serial number may have leading zeroes.
+    // A cell with leading zeroes, such as a serial number, stays a string.
     let number = |cell: &str| cell.parse::<u64>().ok().filter(|number| number.to_string() == cell);
     let value = |cell: &str| number(cell).map_or_else(|| cell.into(), Value::from);
     let object = |row: &Vec<String>| {
@@ -223,7 +225,8 @@ pub(crate) async fn copy(mut log: tonic::Streaming<machine_api::v1::Data>, node:
     }
 }
 
-/// Labels the lines that end in `chunk`. The rest waits in `partial`, so that the lines of two machines never mix.
+/// Prefixes the complete lines in `chunk` with the node's name. An incomplete line waits in `partial`, so that the
+/// lines of two machines never mix.
 fn labelled(node: &str, partial: &mut Vec<u8>, chunk: &[u8]) -> Vec<u8> {
     let mut lines = Vec::new();
     for part in chunk.split_inclusive(|byte| *byte == b'\n') {

@@ -1,4 +1,5 @@
-//! The progress of long work, on standard error: bars on a terminal, and plain lines elsewhere.
+//! Shows the progress of long operations on standard error: as spinners and bars on a terminal, and otherwise as plain
+//! lines, which suit a CI log.
 
 use std::cell::{Cell, RefCell};
 use std::sync::{Arc, LazyLock};
@@ -75,7 +76,7 @@ impl Progress {
 }
 
 impl Drop for Progress {
-    /// Gives a transfer of unknown length its last line, which `advance` cannot recognize.
+    /// Prints the total of a transfer of unknown length, whose end `advance` cannot recognize.
     fn drop(&mut self) {
         if self.bar.length().is_none() && self.bar.position() > 0 {
             self.status(&format!("{} transferred", format_size(self.bar.position())));
@@ -83,7 +84,7 @@ impl Drop for Progress {
     }
 }
 
-/// Splits an image into the chunks of a stream, and shows how many have been taken.
+/// Splits an image into chunks for a streaming call, and shows a progress bar as they are consumed.
 pub(crate) fn upload(machine: &str, image: Arc<[u8]>) -> impl Iterator<Item = Vec<u8>> + use<> {
     let label = format!("{machine}: sending the image");
     let mut progress = None;

@@ -1,4 +1,5 @@
-//! The machines that the autoscaler has put to sleep. They have no Nodes, so commands do not find them.
+//! Finds the machines that the autoscaler has powered off ("sleeping"). They have no Nodes, so a cluster-wide command
+//! such as an upgrade would silently miss them. Such commands fail or warn instead.
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use crate::connect::{self, Client};
 use crate::output::abridged;
 use crate::{Global, progress};
 
-/// Short, since the command may be the repair of the control plane.
+/// Short, since the control plane may be down, and the command may be meant to repair it.
 const WARNING_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Fails if a machine sleeps, or if that cannot be found out.
@@ -22,8 +23,7 @@ pub(crate) async fn require_none(control_plane: &mut Client) -> anyhow::Result<(
 
 /// Warns of sleeping machines, if the control plane can be asked.
 pub(crate) async fn warn(global: &Global) {
-    let cluster = Global { nodes: Vec::new(), ..global.clone() };
-    let listed = async { list(&mut connect::control_plane(&cluster).await?).await };
+    let listed = async { list(&mut connect::control_plane(&global.without_nodes()).await?).await };
     if !global.insecure
         && let Ok(Ok(names)) = tokio::time::timeout(WARNING_TIMEOUT, listed).await
         && !names.is_empty()
@@ -34,9 +34,15 @@ pub(crate) async fn warn(global: &Global) {
 
 async fn list(control_plane: &mut Client) -> anyhow::Result<Vec<String>> {
     match control_plane.fleet(FleetRequest {}).await {
-        // The cluster keeps no Machines, or is of a version without them.
+        // Machine objects are switched off in this cluster, or its version is too old to have them.
         Err(status) if matches!(status.code(), Code::FailedPrecondition | Code::Unimplemented) => Ok(Vec::new()),
-        answer => Ok(answer?.into_inner().machines.into_iter().filter(|it| it.is_sleeping).map(|it| it.name).collect()),
+        answer => Ok(answer?
+            .into_inner()
+            .machines
+            .into_iter()
+            .filter(|machine| machine.is_sleeping)
+            .map(|machine| machine.name)
+            .collect()),
     }
 }
 
