@@ -1,4 +1,5 @@
-//! Asks before a configuration that may erase a disk, or that overrules a machine's refusal.
+//! Asks the user for confirmation before applying a configuration that may erase a disk (`wipe: true`), or that
+//! overrides a machine's safety checks (`--force`).
 
 use anyhow::Context as _;
 use machine_api::v1::ApplyConfigRequest;
@@ -8,7 +9,7 @@ use serde_json::Value;
 use crate::connect::Credentials;
 use crate::{Global, confirm};
 
-/// Shows each machine's dry run, which names the disk or the objection.
+/// Asks if necessary. It first prints each machine's dry run, which names the disk or the check that is overridden.
 pub(super) async fn ask(
     global: &Global,
     request: &ApplyConfigRequest,
@@ -24,7 +25,10 @@ pub(super) async fn ask(
         let mut client = credentials.open(address).await?;
         let preview = client.apply_config(ApplyConfigRequest { dry_run: true, ..request.clone() }).await;
         let preview = preview.with_context(|| format!("no machine was changed: {address}"))?.into_inner();
-        if request.force || global.insecure || preview.changes.iter().any(|one| one.starts_with("machine.volumes")) {
+        if request.force
+            || global.insecure
+            || preview.changes.iter().any(|change| change.starts_with("machine.volumes"))
+        {
             eprintln!("{}: {}", credentials.display_name(address), crate::output::printable(&preview.message));
             machines.push(confirm::identify(address, &mut client).await?);
         }
@@ -32,17 +36,22 @@ pub(super) async fn ask(
     if machines.is_empty() {
         return Ok(());
     }
-    let effects =
-        [may_wipe.then_some("erase the disks that have `wipe`"), request.force.then_some("overrule the checks")];
-    let effects: Vec<&str> = effects.into_iter().flatten().collect();
+    let mut effects = Vec::new();
+    if may_wipe {
+        effects.push("erase the disks that have `wipe`");
+    }
+    if request.force {
+        effects.push("overrule the checks");
+    }
     confirm::ask_in_cluster(global, &format!("{} on {}", effects.join(" and "), machines.join(", ")))
 }
 
-/// Looks for `wipe: true` in a configuration or a patch. In doubt, it is there.
+/// Looks for `wipe: true` in a configuration or a patch. A text that mentions `wipe` but cannot be parsed counts too.
 pub(crate) fn mentions_wipe(text: &str) -> bool {
     text.contains("wipe") && Document::read("", text).ok().is_none_or(|document| sets_wipe(document.tree()))
 }
 
+/// Searches a tree for the field `wipe: true`, or for a JSON patch operation that sets it.
 fn sets_wipe(value: &Value) -> bool {
     let is_operation = value["path"].as_str().is_some_and(|path| path.ends_with("/wipe"));
     match value {

@@ -1,4 +1,7 @@
-//! Follows a machine through a change: finds it at its new address, confirms its trial, and waits for its health.
+//! Waits for a machine to come through a configuration change.
+//!
+//! The change may give the machine another address or reboot it, so all its possible addresses are polled. A risky
+//! change is applied "on trial": the machine reverts it unless a client reaches the machine and confirms it in time.
 
 use std::cell::RefCell;
 use std::time::Duration;
@@ -12,23 +15,25 @@ use crate::connect::{Client, Credentials, is_forwarded};
 use crate::output::one_line;
 use crate::{Global, names};
 
-const POLL: Duration = Duration::from_millis(500);
-/// Time before each look for a new address. That lists all Nodes, and most machines answer at their old one.
-const DIRECTORY_DELAY: Duration = Duration::from_secs(3);
-/// Ends an attempt whose connection has gone silent with the old network.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The delay before each lookup of the machine's Node address. A lookup lists all Nodes, and is seldom needed.
+const LOOKUP_DELAY: Duration = Duration::from_secs(3);
+/// Bounds one attempt, whose connection may hang when the machine's network changes.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(20);
-/// Time for a shutdown and a server's firmware.
-const REBOOT: Duration = Duration::from_secs(15 * 60);
-/// Healthy answers in a row. A service that keeps crashing can look well in one.
-const ROUNDS: u32 = 3;
+/// Extra time for a change that reboots, which includes a server's firmware.
+const REBOOT_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+/// How many health checks in a row must pass. A crash-looping service can look healthy in a single one.
+const HEALTHY_ROUNDS: u32 = 3;
 
+/// What to wait for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Goal {
-    /// The change is in effect, and the machine knows that it can be reached.
+    /// The change is in effect, and the machine has seen that a client can reach it.
     Reached,
-    /// Also, no further health check fails, and the trial is confirmed.
+    /// In addition, no health check fails that passed before the change, and the trial has been confirmed.
     Confirmed,
-    /// No health check fails. Excusing earlier failures would let a repeated command pass the machine that it broke.
+    /// No health check fails. Earlier failures count too, or repeating a command would accept the machine that it
+    /// broke.
     Healthy,
 }
 
@@ -37,57 +42,58 @@ pub(super) struct Follower<'a> {
     /// The address at which the machine took the change.
     pub(super) address: &'a str,
     pub(super) credentials: &'a Credentials,
-    /// Empty if the machine is too old to send one.
+    /// The machine's description of the change. It is empty if the machine's version is too old to send one.
     pub(super) transition: Transition,
 }
 
-/// The end of the wait for a machine that no longer has the change.
+/// The machine has reverted the change, so waiting is pointless.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-struct Undone(String);
+struct Reverted(String);
 
 impl Follower<'_> {
     /// Tries all addresses that the machine may have, and returns the one at which it has met the goal.
     pub(super) async fn wait(&self, goal: Goal, limit: Duration) -> anyhow::Result<String> {
-        // `None` stands for the address of its Node, which is the only way to learn one from DHCP.
+        // `None` means to look up the address of the machine's Node, which is the only way to learn one from DHCP.
         let mut addresses = vec![Some(self.address)];
         if !is_forwarded(self.address) {
             let others = self.transition.addresses.iter().map(String::as_str).filter(|other| *other != self.address);
             addresses.extend(others.map(Some).chain([None]));
         }
-        let obstacle = RefCell::new("it does not answer".to_owned());
-        let attempts = addresses.into_iter().map(|address| Box::pin(self.keep_trying(address, goal, &obstacle)));
-        let limit = if self.transition.mode() == ApplyMode::Reboot { limit + REBOOT } else { limit };
+        let last_error = RefCell::new("it does not answer".to_owned());
+        let attempts = addresses.into_iter().map(|address| Box::pin(self.keep_trying(address, goal, &last_error)));
+        let limit = if self.transition.mode() == ApplyMode::Reboot { limit + REBOOT_TIMEOUT } else { limit };
         let outcome = timeout(limit, select_all(attempts)).await.map(|(first, ..)| first);
-        outcome.map_err(|_| anyhow!("{}", obstacle.borrow()))?
+        outcome.map_err(|_| anyhow!("{}", last_error.borrow()))?
     }
 
+    /// Polls one address until the goal is met there. `last_error` explains the wait if it times out.
     async fn keep_trying(
         &self,
         address: Option<&str>,
         goal: Goal,
-        obstacle: &RefCell<String>,
+        last_error: &RefCell<String>,
     ) -> anyhow::Result<String> {
         loop {
             if let Some((address, client)) = self.connect(address).await {
                 match timeout(ATTEMPT_TIMEOUT, self.attempt(client, goal)).await {
                     Ok(Ok(())) => return Ok(address),
-                    Ok(Err(error)) if error.is::<Undone>() => return Err(error),
-                    Ok(Err(error)) => *obstacle.borrow_mut() = one_line(&error),
+                    Ok(Err(error)) if error.is::<Reverted>() => return Err(error),
+                    Ok(Err(error)) => *last_error.borrow_mut() = one_line(&error),
                     Err(_) => {}
                 }
             }
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Verifies the host name, since another machine may have the address by now.
+    /// Connects and verifies the host name, since another machine may have the address by now.
     async fn connect(&self, address: Option<&str>) -> Option<(String, Client)> {
         let name = self.transition.hostname.as_str();
         let address = match address {
             Some(address) => address.to_owned(),
             None => {
-                sleep(DIRECTORY_DELAY).await;
+                sleep(LOOKUP_DELAY).await;
                 names::directory(self.global).await.ok()?.remove(name)?
             }
         };
@@ -117,24 +123,27 @@ impl Follower<'_> {
         }
         let status = client.config_status(ConfigStatusRequest {}).await?.into_inner();
         ensure!(status.revision != 0, "it has not answered with the new configuration in effect");
-        match (self.transition.mode(), status.revision == self.transition.revision) {
-            (ApplyMode::Reboot, true) => bail!("it has not come back from its reboot"),
-            (_, true) => Ok(()),
-            (ApplyMode::Try, false) => bail!(Undone("its trial has ended".to_owned())),
-            (_, false) if status.fallback.is_empty() => Ok(()),
-            (_, false) => bail!(Undone(status.fallback)),
+        let mode = self.transition.mode();
+        if status.revision == self.transition.revision {
+            // After a reboot, the machine reports another revision.
+            ensure!(mode != ApplyMode::Reboot, "it has not come back from its reboot");
+        } else if mode == ApplyMode::Try {
+            bail!(Reverted("its trial has ended".to_owned()));
+        } else if !status.fallback.is_empty() {
+            bail!(Reverted(status.fallback));
         }
+        Ok(())
     }
 }
 
-async fn require_health(client: &mut Client, excused: &[String]) -> anyhow::Result<()> {
-    for round in 0..ROUNDS {
+async fn require_health(client: &mut Client, ignored_checks: &[String]) -> anyhow::Result<()> {
+    for round in 0..HEALTHY_ROUNDS {
         if round > 0 {
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         }
         let checks = client.health(HealthRequest {}).await?.into_inner().checks;
         let mut failed = checks.iter().filter(|check| check.status() == HealthStatus::Failed);
-        if let Some(check) = failed.find(|check| !excused.contains(&check.name)) {
+        if let Some(check) = failed.find(|check| !ignored_checks.contains(&check.name)) {
             bail!("{}: {}", check.name, check.reason);
         }
     }

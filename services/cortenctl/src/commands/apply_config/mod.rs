@@ -1,5 +1,7 @@
-//! apply-config and patch. A file is validated locally first, so that errors are reported even if no machine is
-//! reachable.
+//! `cortenctl apply-config` replaces the configuration of one machine, and `cortenctl patch` changes fields of the
+//! configurations of several. [`rollout`] does the work for both.
+//!
+//! A file is validated locally first, so that errors are reported even if no machine is reachable.
 
 pub(super) mod consent;
 mod follow;
@@ -18,7 +20,7 @@ use crate::machines::Machines;
 use crate::{Global, documents, sleepers};
 use rollout::Rollout;
 
-/// Covers a connection that goes silent because the machine's address has changed.
+/// Bounds `--confirm` and `--revert`, whose connection may hang because the machine's address has changed.
 const END_TRIAL_TIMEOUT: Duration = Duration::from_secs(40);
 const DEFAULT_TRIAL_SECONDS: u32 = 120;
 
@@ -43,6 +45,7 @@ pub(crate) struct ApplyConfig {
     revert: bool,
 }
 
+/// The flags that apply a configuration, and so conflict with those that end a trial.
 const APPLYING: [&str; 7] = ["file", "config_patch", "token", "mode", "timeout", "dry_run", "force"];
 
 #[derive(Debug, clap::Args)]
@@ -118,8 +121,10 @@ impl Options {
 pub(crate) async fn run(args: ApplyConfig, global: &Global) -> anyhow::Result<()> {
     let Some(file) = &args.file else { return end_trial(args.confirm, global).await };
     let mut patches = documents::patches(&args.config_patch)?;
-    let token = args.token.map(|token| json!({"machine": {"token": token}}).to_string());
-    patches.extend(token.map(|text| ConfigPatch { name: "--token".to_owned(), text }));
+    if let Some(token) = args.token {
+        let text = json!({"machine": {"token": token}}).to_string();
+        patches.push(ConfigPatch { name: "--token".to_owned(), text });
+    }
     let request = args.options.request(documents::load(file, &patches)?.text(), Vec::new());
     let targets = Machines::find(global).await?.require_explicit()?.targets();
     anyhow::ensure!(targets.len() == 1, "this command takes one machine, which -n names; `patch` changes several");
@@ -130,24 +135,26 @@ pub(crate) async fn run(args: ApplyConfig, global: &Global) -> anyhow::Result<()
 pub(crate) async fn patch(args: Patch, global: &Global) -> anyhow::Result<()> {
     let request = args.options.request("", documents::patches(&args.patch)?);
     let targets = Machines::find(global).await?.require_explicit()?.targets();
-    // Before the change, which may restart the API servers.
+    // Warn now, since the change may restart the API servers that know of sleeping machines.
     if targets.len() > 1 || request.patches.iter().any(|patch| patch.text.contains("cluster")) {
         sleepers::warn(global).await;
     }
     Rollout { global, request, targets, health_timeout: args.health_timeout }.run().await
 }
 
+/// Ends the trial of a configuration that was applied with `--mode try`: keeps it if `confirm`, and otherwise reverts
+/// it.
 async fn end_trial(confirm: bool, global: &Global) -> anyhow::Result<()> {
-    let call =
-        async || anyhow::Ok(connect_to_one(global).await?.end_trial(EndTrialRequest { confirm, revision: None }).await);
-    let calls = async {
-        match call().await? {
+    let request = EndTrialRequest { confirm, revision: None };
+    let call = async {
+        match connect_to_one(global).await?.end_trial(request).await {
             // The change took effect during the call. Only a new connection shows that the machine is still reachable.
-            Err(status) if status.code() == Code::Aborted => call().await,
-            result => Ok(result),
-        }
+            Err(status) if status.code() == Code::Aborted => connect_to_one(global).await?.end_trial(request).await?,
+            result => result?,
+        };
+        anyhow::Ok(())
     };
-    tokio::time::timeout(END_TRIAL_TIMEOUT, calls).await.context("the machine does not answer")???;
+    tokio::time::timeout(END_TRIAL_TIMEOUT, call).await.context("the machine does not answer")??;
     println!(
         "{}",
         if confirm { "configuration confirmed and stored" } else { "reverting to the previous configuration" }

@@ -1,4 +1,5 @@
-//! Sends a change to machines one by one, so that a mistake stops at the first.
+//! Applies a configuration change to machines one at a time, and waits for each to become healthy. A bad change thus
+//! stops at the first machine.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,30 +24,16 @@ impl Rollout<'_> {
     pub(super) async fn run(&self) -> anyhow::Result<()> {
         super::consent::ask(self.global, &self.request, &self.targets).await?;
         if self.targets.len() > 1 {
-            let checks = self.targets.iter().map(|(address, credentials)| async move {
-                let request = ApplyConfigRequest { dry_run: true, ..self.request.clone() };
-                (credentials.display_name(address).to_owned(), send(address, credentials, request).await)
-            });
-            let (checked, outcome) = Results(connect::bounded(checks).await).split();
-            outcome.context("no machine was changed")?;
-            let mut owners = BTreeMap::new();
-            for (address, response) in &checked {
-                for claim in &response.claims {
-                    let owner = *owners.entry(claim).or_insert(address);
-                    ensure!(
-                        owner == address || self.request.force,
-                        "no machine was changed: {owner} and {address} would both get {claim} (--force overrides this)"
-                    );
-                }
-            }
+            self.dry_run_on_all().await?;
         }
         let mut concerns_cluster = false;
         let names: Vec<String> =
             self.targets.iter().map(|(address, credentials)| credentials.display_name(address).to_owned()).collect();
         for (index, (address, credentials)) in self.targets.iter().enumerate() {
-            let rest = abridged(&names[index + 1..], ", ");
-            let left = if rest.is_empty() { rest } else { format!("stopped before {rest}: ") };
-            let changes = self.change(address, credentials).await.with_context(|| format!("{left}{}", names[index]))?;
+            let remaining = abridged(&names[index + 1..], ", ");
+            let prefix = if remaining.is_empty() { String::new() } else { format!("stopped before {remaining}: ") };
+            let changes =
+                self.change(address, credentials).await.with_context(|| format!("{prefix}{}", names[index]))?;
             concerns_cluster |= changes.iter().any(|change| change.starts_with("cluster."));
         }
         if concerns_cluster {
@@ -55,7 +42,28 @@ impl Rollout<'_> {
         Ok(())
     }
 
-    /// Sees one machine through the change, and returns the fields that differ.
+    /// Fails if any machine rejects the change, or if two machines would claim the same address or host name.
+    async fn dry_run_on_all(&self) -> anyhow::Result<()> {
+        let checks = self.targets.iter().map(|(address, credentials)| async move {
+            let request = ApplyConfigRequest { dry_run: true, ..self.request.clone() };
+            (credentials.display_name(address).to_owned(), send(address, credentials, request).await)
+        });
+        let (checked, outcome) = Results(connect::bounded(checks).await).split();
+        outcome.context("no machine was changed")?;
+        let mut owners = BTreeMap::new();
+        for (address, response) in &checked {
+            for claim in &response.claims {
+                let owner = *owners.entry(claim).or_insert(address);
+                ensure!(
+                    owner == address || self.request.force,
+                    "no machine was changed: {owner} and {address} would both get {claim} (--force overrides this)"
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// Applies the change to one machine and waits for it. Returns the fields that have changed.
     async fn change(&self, address: &str, credentials: &Credentials) -> anyhow::Result<Vec<String>> {
         let response = send(address, credentials, self.request.clone()).await?;
         let name = credentials.display_name(address);
@@ -82,7 +90,7 @@ impl Rollout<'_> {
     }
 }
 
-/// Hangs up afterwards, which a machine waits for before it changes its network.
+/// Sends the request on a connection of its own. A machine waits for that to close before it changes its network.
 async fn send(
     address: &str,
     credentials: &Credentials,

@@ -1,4 +1,6 @@
-//! The directory with a cluster's configurations and its administrator's credentials, as `gen config` lays it out.
+//! The directory in which `cortenctl cluster` keeps a cluster's files: controlplane.yaml and worker.yaml, which are the
+//! machine configurations with the cluster's keys, and cortenctl.yaml with the administrator's credentials. The layout
+//! is that of `cortenctl gen config`.
 
 use std::fs;
 use std::io::{self, Write as _};
@@ -32,11 +34,13 @@ pub(crate) struct Settings {
 
 impl Settings {
     fn generate(&self, name: &str, default_endpoint: &str, secrets: &Secrets) -> anyhow::Result<Configs> {
-        let shared = self.virtual_ip.map(|ip| format!("https://{ip}:{API_PORT}"));
-        let endpoint = self.endpoint.clone().or(shared).unwrap_or_else(|| default_endpoint.to_owned());
+        let virtual_ip_url = self.virtual_ip.map(|ip| format!("https://{ip}:{API_PORT}"));
+        let endpoint = self.endpoint.clone().or(virtual_ip_url).unwrap_or_else(|| default_endpoint.to_owned());
         let cluster = NewCluster { name: name.to_owned(), endpoint, cert_sans: Vec::new(), install_disk: None };
         let mut patches = self.patches.clone();
-        patches.config_patch.extend(self.virtual_ip.map(|ip| format!("cluster: {{virtualIP: {{address: {ip}}}}}")));
+        if let Some(ip) = self.virtual_ip {
+            patches.config_patch.push(format!("cluster: {{virtualIP: {{address: {ip}}}}}"));
+        }
         Configs::generate(&cluster, secrets, &patches)
     }
 }
@@ -61,7 +65,8 @@ impl Folder {
         Self::checked(args, Configs { controlplane, worker }, documents::read(&args.dir().join(CREDENTIALS))?)
     }
 
-    /// Never changes files that exist, since machines may have them already.
+    /// Opens the directory, or generates the files in memory if it is missing or empty. Existing files are never
+    /// changed, since machines may have them already.
     pub(super) fn open_or_generate(args: &Common, settings: &Settings) -> anyhow::Result<Self> {
         if !args.dir().exists() || fs::read_dir(args.dir()).is_ok_and(|mut entries| entries.next().is_none()) {
             return Self::generate(args, settings);
@@ -83,7 +88,7 @@ impl Folder {
 
     fn generate(args: &Common, settings: &Settings) -> anyhow::Result<Self> {
         let secrets = gen_config::new_secrets()?;
-        // The endpoint depends on the addresses that the patches give the machines, so a draft comes first.
+        // The endpoint is the first control plane's address, which a patch may change. Generate a draft to find it out.
         let draft = settings.generate(&args.name, &format!("https://localhost:{API_PORT}"), &secrets)?;
         let endpoints = target::endpoints(&args.machines.targets(&draft, &settings.patches)?);
         let first = machine_client::split(endpoints.first().context("a cluster needs --control-plane")?)?.0;
@@ -96,14 +101,19 @@ impl Folder {
     /// Fails unless all three files belong to the named cluster.
     fn checked(args: &Common, configs: Configs, credentials: String) -> anyhow::Result<Self> {
         let path = args.dir().to_owned();
-        let at = |file| path.join(file).display().to_string();
-        let context = context::parse(&credentials, None).with_context(|| at(CREDENTIALS))?;
+        let path_of = |file| path.join(file).display().to_string();
+        let context = context::parse(&credentials, None).with_context(|| path_of(CREDENTIALS))?;
         for (file, document) in [(CONTROLPLANE, &configs.controlplane), (WORKER, &configs.worker)] {
             let config = document.check()?;
             let name = config.cluster.name;
-            ensure!(name == args.name, "{} belongs to cluster {name}, not to {}", at(file), args.name);
+            ensure!(name == args.name, "{} belongs to cluster {name}, not to {}", path_of(file), args.name);
             let is_trusted = context.ca.contains(config.machine.ca_cert.trim());
-            ensure!(is_trusted, "{} and {} have different certificate authorities", at(file), at(CREDENTIALS));
+            ensure!(
+                is_trusted,
+                "{} and {} have different certificate authorities",
+                path_of(file),
+                path_of(CREDENTIALS)
+            );
         }
         let endpoint = configs.controlplane.check()?.cluster.endpoint.to_string();
         Ok(Self { path, is_new: false, configs, endpoint, context, credentials })
@@ -119,7 +129,7 @@ impl Folder {
     }
 
     fn write(&self) -> io::Result<()> {
-        // Both ways fail if another run has filled the directory meanwhile.
+        // Both branches fail if a concurrent run has filled the directory.
         if self.path.exists() {
             // It may be the current directory, a link or a mount point, which cannot be replaced.
             self.write_files(&self.path)?;
@@ -153,7 +163,8 @@ impl Folder {
     /// Adds the control planes among `targets` to the endpoints in cortenctl.yaml.
     pub(super) fn add_endpoints(&self, targets: &[Target]) -> anyhow::Result<()> {
         let old = self.context.endpoints.as_slice();
-        let added: Vec<String> = target::endpoints(targets).into_iter().filter(|it| !old.contains(it)).collect();
+        let added: Vec<String> =
+            target::endpoints(targets).into_iter().filter(|endpoint| !old.contains(endpoint)).collect();
         if added.is_empty() {
             return Ok(());
         }

@@ -1,4 +1,4 @@
-//! Merges a new cluster into the user's kubeconfig.
+//! Merges the credentials of a new cluster into the user's kubeconfig, without disturbing its other entries.
 
 use std::path::{Path, PathBuf};
 
@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 
 use crate::commands::replace_secret;
 
-/// client-go's `clientcmd/api/v1.Config`, with all that is not merged left as it is.
+/// client-go's `clientcmd/api/v1.Config`. The fields that the merge does not touch are preserved in `rest`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct Kubeconfig {
@@ -20,9 +20,9 @@ struct Kubeconfig {
     users: Vec<Value>,
 }
 
-/// Chooses the file, and checks that it can be merged into.
+/// Chooses the file as kubectl does, and checks that it is a valid kubeconfig or does not exist.
 pub(super) fn destination(flag: Option<&Path>) -> anyhow::Result<PathBuf> {
-    let listed = || std::env::split_paths(&std::env::var_os("KUBECONFIG")?).find(|it| !it.as_os_str().is_empty());
+    let listed = || std::env::split_paths(&std::env::var_os("KUBECONFIG")?).find(|path| !path.as_os_str().is_empty());
     let default = || Some(std::env::home_dir()?.join(".kube").join("config"));
     let file = flag.map(Path::to_owned).or_else(listed).or_else(default).context("name a file with --kubeconfig")?;
     read(&file).with_context(|| file.display().to_string())?;
@@ -48,38 +48,52 @@ fn read(file: &Path) -> anyhow::Result<Kubeconfig> {
 fn parse(text: &str) -> anyhow::Result<Kubeconfig> {
     let config: Option<Kubeconfig> = config_file::parse_lenient(text).map_err(Error::msg)?;
     let config = config.unwrap_or_default();
-    let lacks_kind = config.rest.is_empty() || !config.clusters.is_empty();
-    ensure!(config.rest.get("kind").map_or(lacks_kind, |kind| kind == "Config"), "not a kubeconfig");
+    let is_kubeconfig = match config.rest.get("kind") {
+        Some(kind) => kind == "Config",
+        None => config.rest.is_empty() || !config.clusters.is_empty(),
+    };
+    ensure!(is_kubeconfig, "not a kubeconfig");
     Ok(config)
 }
 
 impl Kubeconfig {
-    /// Adds the one context of `new`, and makes it the current one. If its names belong to a cluster with another CA,
-    /// they get a number, as with talosctl: those entries may be the only way into that cluster.
+    /// Adds the only context of `new`, makes it the current one, and returns its name. If the names are taken by a
+    /// cluster with another CA, the new entries get a numeric suffix, as with talosctl. The old entries may be the only
+    /// credentials for that cluster.
     fn merge(&mut self, new: &Self) -> Option<String> {
         let cluster = new.clusters.first()?;
         let user = new.users.first()?;
-        let names = [cluster["name"].as_str()?, user["name"].as_str()?];
-        let authority = |entry: &Value| entry["cluster"]["certificate-authority-data"].clone();
-        let are_usable = |[name, context]: &[String; 2]| match self.clusters.iter().find(|it| it["name"] == *name) {
-            Some(namesake) => authority(namesake) == authority(cluster),
-            None => self.users.iter().chain(&self.contexts).all(|it| it["name"] != *context),
-        };
-        let suffixes = std::iter::once(String::new()).chain((1..).map(|number| format!("-{number}")));
-        let [name, context] = suffixes.map(|suffix| names.map(|it| format!("{it}{suffix}"))).find(are_usable)?;
-        // In the entries of an earlier run, the user may have set a namespace or another address since.
-        add(&mut self.clusters, json!({"name": name, "cluster": cluster["cluster"]}));
-        add(&mut self.contexts, json!({"name": context, "context": {"cluster": name, "user": context}}));
-        self.users.retain(|it| it["name"] != context);
+        let (cluster_name, user_name) = (cluster["name"].as_str()?, user["name"].as_str()?);
+        let (mut name, mut context) = (cluster_name.to_owned(), user_name.to_owned());
+        let mut suffix = 0;
+        while !self.can_use_names(&name, &context, cluster) {
+            suffix += 1;
+            name = format!("{cluster_name}-{suffix}");
+            context = format!("{user_name}-{suffix}");
+        }
+        // The cluster and context of an earlier run are kept: the user may have set a namespace or another address.
+        add_if_absent(&mut self.clusters, json!({"name": name, "cluster": cluster["cluster"]}));
+        add_if_absent(&mut self.contexts, json!({"name": context, "context": {"cluster": name, "user": context}}));
+        self.users.retain(|existing| existing["name"] != context);
         self.users.push(json!({"name": context, "user": user["user"]}));
-        let header = [("apiVersion", "v1"), ("kind", "Config"), ("current-context", context.as_str())];
-        self.rest.extend(header.map(|(field, value)| (field.to_owned(), Value::from(value))));
+        self.rest.insert("apiVersion".to_owned(), "v1".into());
+        self.rest.insert("kind".to_owned(), "Config".into());
+        self.rest.insert("current-context".to_owned(), context.as_str().into());
         Some(context)
+    }
+
+    /// Returns true if these names are free, or already belong to a cluster with the same CA as `cluster`.
+    fn can_use_names(&self, name: &str, context: &str, cluster: &Value) -> bool {
+        const CA: &str = "certificate-authority-data";
+        match self.clusters.iter().find(|existing| existing["name"] == name) {
+            Some(existing) => existing["cluster"][CA] == cluster["cluster"][CA],
+            None => self.users.iter().chain(&self.contexts).all(|existing| existing["name"] != context),
+        }
     }
 }
 
-fn add(list: &mut Vec<Value>, entry: Value) {
-    if list.iter().all(|it| it["name"] != entry["name"]) {
+fn add_if_absent(list: &mut Vec<Value>, entry: Value) {
+    if list.iter().all(|existing| existing["name"] != entry["name"]) {
         list.push(entry);
     }
 }

@@ -1,8 +1,9 @@
-//! cluster create and cluster add: lead blank machines to Ready nodes.
+//! `cortenctl cluster create` and `cortenctl cluster add` turn blank machines into Ready nodes: they install, configure
+//! and bootstrap them.
 //!
-//! No record of progress is kept. Each run [`observe`]s the machines, makes a [`plan`] from what it finds, asks, and
-//! [`perform`]s it, so an interrupted run is resumed by running it again. The keys are in the [`folder`] before any
-//! machine gets them.
+//! No record of progress is kept. Each run [`observe`]s the machines, makes a [`plan`] of the missing steps, asks for
+//! confirmation, and [`perform`]s the plan. An interrupted run is therefore resumed by running it again. The cluster's
+//! keys are saved in a local [`folder`] before any machine gets them.
 
 mod folder;
 mod kubeconfig;
@@ -86,9 +87,9 @@ async fn create(args: &Common, settings: &Settings, kubeconfig: &Path, global: &
     let folder = Folder::open_or_generate(args, settings)?;
     let targets = args.machines.targets(&folder.configs, &settings.patches)?;
     let session = Session::new(args, &folder, &targets, global)?;
-    let plan = survey(&session, &targets, Goal::Create { endpoints: &folder.context.endpoints }).await?;
-    let last = format!("merge the kubeconfig into {}, as its current context", kubeconfig.display());
-    show(&folder, plan.lines().chain([last]));
+    let plan = check_and_plan(&session, &targets, Goal::Create { endpoints: &folder.context.endpoints }).await?;
+    let merge_step = format!("merge the kubeconfig into {}, as its current context", kubeconfig.display());
+    print_plan(&folder, plan.lines().chain([merge_step]));
     confirm::ask(global, &format!("create cluster {} as planned", args.name))?;
     folder.save()?;
     perform::all(&session, &plan).await?;
@@ -105,15 +106,15 @@ async fn add(args: &Common, global: &Global) -> anyhow::Result<()> {
     let folder = Folder::open(args).context("--dir must name the cluster's directory")?;
     let targets = args.machines.targets(&folder.configs, &Patches::default())?;
     let session = Session::new(args, &folder, &targets, global)?;
-    let plan = survey(&session, &targets, Goal::Add).await?;
-    show(&folder, plan.lines());
+    let plan = check_and_plan(&session, &targets, Goal::Add).await?;
+    print_plan(&folder, plan.lines());
     confirm::ask(global, &format!("add these machines to cluster {}", args.name))?;
     perform::all(&session, &plan).await?;
     folder.add_endpoints(&targets)
 }
 
-/// Checks all machines and the cluster, before anything is changed.
-async fn survey<'a>(session: &Session<'_>, targets: &'a [Target], goal: Goal<'_>) -> anyhow::Result<Plan<'a>> {
+/// Observes all machines, makes the plan, and checks it against the running cluster. Nothing is changed.
+async fn check_and_plan<'a>(session: &Session<'_>, targets: &'a [Target], goal: Goal<'_>) -> anyhow::Result<Plan<'a>> {
     let observe = async |target: &'a Target| {
         let state = session.retry(target, "checking", async || observe::state(session, target).await).await;
         anyhow::Ok((target, state.with_context(|| target.address.clone())?))
@@ -132,7 +133,9 @@ async fn survey<'a>(session: &Session<'_>, targets: &'a [Target], goal: Goal<'_>
         if !new.is_empty() {
             // A run that resumes just after the bootstrap finds no API server yet.
             if let Ok(known) = client.machines(MachinesRequest {}).await {
-                new.iter().try_for_each(|target| plan::check_unique(target, &known.get_ref().machines))?;
+                for target in new {
+                    plan::check_unique(target, &known.get_ref().machines)?;
+                }
             } else {
                 progress::warn("the cluster cannot list its Nodes, so new host names are not checked");
             }
@@ -141,10 +144,12 @@ async fn survey<'a>(session: &Session<'_>, targets: &'a [Target], goal: Goal<'_>
     Ok(plan)
 }
 
-fn show(folder: &Folder, steps: impl Iterator<Item = String>) {
+fn print_plan(folder: &Folder, steps: impl Iterator<Item = String>) {
     progress::println(&format!("Plan for the cluster at {}:", folder.endpoint));
-    let first = folder.is_new.then(|| format!("write new keys and configurations to {}", folder.path.display()));
-    for step in first.into_iter().chain(steps) {
+    if folder.is_new {
+        progress::println(&format!("  write new keys and configurations to {}", folder.path.display()));
+    }
+    for step in steps {
         progress::println(&format!("  {}", step.replace('\n', "\n  ")));
     }
 }

@@ -1,4 +1,5 @@
-//! Finds out how far a machine has come, without changing it.
+//! Finds out which [`State`] a machine is in on its way from a blank disk to a member of the cluster, without changing
+//! it. A machine without a configuration runs in "maintenance mode", in which it serves only part of its API.
 
 use anyhow::{Context as _, ensure};
 use machine_api::disk_contents::WITHOUT_DATA;
@@ -36,9 +37,9 @@ pub(super) async fn state(session: &Session<'_>, target: &Target) -> anyhow::Res
 async fn in_maintenance(session: &Session<'_>, target: &Target) -> anyhow::Result<State> {
     let mut client = session.trusted(&target.address).await?;
     let disks = disks(&mut client).await?;
-    // The selector is not asked about a machine that runs from a disk: after a reboot it may name another one.
+    // An installed machine is not installed again, even if the disk selector matches another disk after the reboot.
     let is_installed = disks.iter().any(Disk::is_system_disk);
-    if let Some(installation) = session.installation.as_ref().filter(|_| !is_installed) {
+    if !is_installed && let Some(installation) = &session.installation {
         return Ok(State::Uninstalled(install_disk(&mut client, &disks, &installation.options).await?));
     }
     let request = ApplyConfigRequest { config: target.config.text().into(), dry_run: true, ..Default::default() };
@@ -46,7 +47,7 @@ async fn in_maintenance(session: &Session<'_>, target: &Target) -> anyhow::Resul
     Ok(State::Unconfigured { dry_run: client.apply_config(request).await.context(hint)?.into_inner().message })
 }
 
-/// Lists the disks. A machine that is writing to one answers when it has finished.
+/// Lists the disks. A machine that is being installed answers only when it has finished writing.
 pub(super) async fn disks(client: &mut Client) -> anyhow::Result<Vec<Disk>> {
     Ok(client.disks(DisksRequest {}).await?.into_inner().disks)
 }
@@ -60,6 +61,7 @@ pub(super) async fn install_disk(
     let description = client.install_target(InstallOptions { wipe: true, ..options.clone() }).await?.into_inner().disk;
     let device = description.split(' ').next().unwrap_or_default();
     let is_leftover = disks.iter().any(|disk| disk.device == device && disk.contents == WITHOUT_DATA);
+    // Ask again without forcing `wipe`, so that a disk with data is rejected unless the user has passed --wipe.
     if !is_leftover {
         client.install_target(options.clone()).await?;
     }

@@ -1,6 +1,8 @@
-//! Finds what the patches of the command line would change on a machine that has its configuration already. Pure.
+//! Finds the fields in which the patches on the command line differ from a machine that has already joined. `cortenctl
+//! cluster` does not reconfigure such a machine, so it tells the user which fields are ignored.
 //!
-//! Applying them to that configuration would not tell: a JSON patch appends again, or fails to remove again.
+//! Applying the patches to the running configuration would not show this, because a JSON patch is not idempotent: it
+//! would append an item again, or fail to remove one again.
 
 use apimachinery::yaml;
 use serde_json::Value;
@@ -8,23 +10,24 @@ use serde_json::Value;
 /// Lists the fields that a patch names, as JSON pointers.
 pub(super) fn fields(patch: &str) -> Vec<String> {
     let documents = machine_config::split_yaml(patch).into_iter().filter_map(|(_, text)| yaml::document(text).ok());
-    let of = |document: yaml::Document| match &document.tree {
+    let fields_of = |document: yaml::Document| match &document.tree {
         Value::Array(operations) => {
             let paths = operations.iter().filter_map(|operation| operation["path"].as_str());
             paths.map(|path| path.trim_end_matches("/-").to_owned()).collect()
         }
         tree => leaves("", tree),
     };
-    documents.flat_map(of).collect()
+    documents.flat_map(fields_of).collect()
 }
 
+/// Lists the JSON pointers of all values in a tree that are not non-empty maps.
 fn leaves(pointer: &str, tree: &Value) -> Vec<String> {
     let Some(map) = tree.as_object().filter(|map| !map.is_empty()) else { return vec![pointer.to_owned()] };
     let below = |key: &str| format!("{pointer}/{}", key.replace('~', "~0").replace('/', "~1"));
     map.iter().flat_map(|(key, child)| leaves(&below(key), child)).collect()
 }
 
-/// Names those of the `fields` in which a machine differs from the patched configuration.
+/// Returns the dotted names of those `fields` in which the `running` configuration differs from the `patched` one.
 pub(super) fn ignored(fields: &[String], patched: &Value, running: &Value) -> Vec<String> {
     // Each worker gets a token of its own, so that field and its parents always differ.
     let comparable = fields.iter().filter(|field| !"/machine/token".starts_with(field.as_str()));

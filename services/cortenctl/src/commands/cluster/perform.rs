@@ -1,4 +1,5 @@
-//! Carries out a plan. Each attempt at a step first looks whether it is done, since an answer can get lost.
+//! Executes the plan of `cortenctl cluster`. Each step is retried until it succeeds. Every attempt first checks whether
+//! the step is already done, since the response to an earlier attempt may have been lost.
 
 use std::cell::Cell;
 
@@ -14,22 +15,23 @@ use super::target::{Role, Target};
 use crate::machines::Results;
 use crate::progress;
 
-/// A worker uses its token at once, and gets another if the command is run again.
+/// The lifetime of a worker's bootstrap token. The worker uses it at once, and a repeated run creates a new one.
 const TOKEN_SECONDS: u64 = 3600;
-/// The health checks that are waited for. Others, such as that of the clock, are only reported.
+/// The health checks that must pass. Others, such as that of the clock, only cause a warning.
 const READINESS: [&str; 3] = ["membership", "kube-apiserver", "node"];
 
+/// Runs the stages one after the other, and the steps of each stage concurrently.
 pub(super) async fn all(session: &Session<'_>, plan: &Plan<'_>) -> anyhow::Result<()> {
     for stage in &plan.0 {
         let steps = stage
             .iter()
-            .map(|(target, step)| async move { (target.address.clone(), one(session, target, step).await) });
-        Results(join_all(steps).await).split().1.context("stopped (the same command goes on from here)")?;
+            .map(|(target, step)| async move { (target.address.clone(), perform_step(session, target, step).await) });
+        Results(join_all(steps).await).outcome().context("stopped (the same command goes on from here)")?;
     }
     Ok(())
 }
 
-async fn one(session: &Session<'_>, target: &Target, step: &Step) -> anyhow::Result<()> {
+async fn perform_step(session: &Session<'_>, target: &Target, step: &Step) -> anyhow::Result<()> {
     match step {
         Step::Install(disk) => {
             let is_written = Cell::new(false);
@@ -47,11 +49,12 @@ fn say(target: &Target, text: &str) {
     progress::println(&format!("{}: {text}", target.address));
 }
 
-/// Succeeds once the machine runs from its disk.
+/// Makes one attempt to install a machine, and succeeds once the machine runs from its disk. `is_written` remembers
+/// between attempts that the disk has been written, and that only the reboot is outstanding.
 async fn install(
     session: &Session<'_>,
     target: &Target,
-    agreed: &InstallDisk,
+    confirmed_disk: &InstallDisk,
     is_written: &Cell<bool>,
 ) -> anyhow::Result<()> {
     let mut client = session.trusted(&target.address).await?;
@@ -64,9 +67,13 @@ async fn install(
         let mut installation = session.installation.clone().context("no disk is selected")?;
         let disk = observe::install_disk(&mut client, &disks, &installation.options).await?;
         // Device names can change with a reboot.
-        ensure!(disk == *agreed || disk.is_leftover, Fatal(format!("the selected disk is now {}", disk.description)));
+        ensure!(
+            disk == *confirmed_disk || disk.is_leftover,
+            Fatal(format!("the selected disk is now {}", disk.description))
+        );
         installation.options.wipe |= disk.is_leftover;
-        // The end of the stream tells nothing: the reboot can break it, and a shutdown can end it early.
+        // Only the message "installed" proves success: the reboot can break the stream, and a shutdown can end it
+        // early.
         let report = |step: &str| {
             is_written.set(step.starts_with("installed"));
             say(target, step);
@@ -113,9 +120,13 @@ async fn require_ready(session: &Session<'_>, target: &Target) -> anyhow::Result
     }
     let node = checks.iter().find(|check| check.name == "node").context("it does not report on its Node")?;
     say(target, &format!("Node {}: {}", answer.version.hostname, node.reason));
-    if let Some(name) = target.hostname.as_ref().filter(|name| **name != answer.version.hostname) {
+    if let Some(name) = &target.hostname
+        && *name != answer.version.hostname
+    {
         progress::warn(&format!("{}: it has joined already, so it does not get the name {name}", target.address));
     }
-    failed().for_each(|check| progress::warn(&format!("{}: {}: {}", target.address, check.name, check.reason)));
+    for check in failed() {
+        progress::warn(&format!("{}: {}: {}", target.address, check.name, check.reason));
+    }
     Ok(())
 }

@@ -1,4 +1,7 @@
-//! Decides from the machines' states which steps are left. Pure.
+//! Plans `cortenctl cluster create` and `add`: from the state of each machine, decides which steps remain to make it a
+//! Ready node. This module does no I/O.
+//!
+//! Bootstrapping starts the store (Corten's etcd) on one control plane. The others join it by themselves.
 
 use anyhow::{Context as _, bail, ensure};
 use machine_api::v1::ClusterMachine;
@@ -7,42 +10,41 @@ use serde_json::Value;
 use super::target::{Role, Target};
 use crate::commands::apply_config::consent::mentions_wipe;
 
+/// The command that is being planned.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Goal<'a> {
-    /// With the control planes that the cluster's directory lists.
+    /// `endpoints` are the control planes that the cluster's cortenctl.yaml lists.
     Create {
         endpoints: &'a [String],
     },
     Add,
 }
 
+/// How far a machine has come. A machine without a configuration is in "maintenance mode".
 #[derive(Debug, Clone)]
 pub(super) enum State {
     /// In maintenance mode, booted from an ISO or the network.
     Uninstalled(InstallDisk),
     /// In maintenance mode, and ready for its configuration.
-    Unconfigured {
-        dry_run: String,
-    },
+    Unconfigured { dry_run: String },
     /// A worker with this cluster's configuration, but without certificates.
-    Joining {
-        reason: String,
-    },
-    /// It has a certificate of this cluster.
+    Joining { reason: String },
+    /// The machine has a certificate of this cluster.
     Member {
         role: Role,
         has_store: bool,
         /// The fields that the patches would change, if members were configured again.
         ignored: Vec<String>,
     },
+    /// The machine's encrypted disk waits for a passphrase.
     Locked,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct InstallDisk {
-    /// The machine's words, with device, size, serial number and contents.
+    /// The machine's description of the disk, with device, size, serial number and contents.
     pub(super) description: String,
-    /// True for Corten without data, as an interrupted installation leaves it. Erasing that loses nothing.
+    /// True if the disk holds Corten but no data, as after an interrupted installation. It can be erased without loss.
     pub(super) is_leftover: bool,
 }
 
@@ -54,7 +56,7 @@ pub(super) enum Step {
     AwaitReady { ignored: Vec<String> },
 }
 
-/// Stages that follow one another. The steps of a stage run at once.
+/// A sequence of stages. The steps within a stage run concurrently.
 #[derive(Debug)]
 pub(super) struct Plan<'a>(pub(super) Vec<Vec<(&'a Target, Step)>>);
 
@@ -71,8 +73,10 @@ pub(super) fn make<'a>(goal: Goal<'_>, machines: &[(&'a Target, State)]) -> anyh
     for role in [Role::ControlPlane, Role::Worker] {
         let group = || machines.iter().filter(|(target, _)| target.role == role);
         stages.push(group().filter_map(|(target, state)| Some((*target, configure(target, state)?))).collect());
-        if role == Role::ControlPlane {
-            stages.extend(founder(goal, machines)?.map(|target| vec![(target, Step::Bootstrap)]));
+        if role == Role::ControlPlane
+            && let Some(target) = machine_to_bootstrap(goal, machines)?
+        {
+            stages.push(vec![(target, Step::Bootstrap)]);
         }
         stages.push(group().map(|(target, state)| (*target, await_ready(state))).collect());
     }
@@ -80,6 +84,7 @@ pub(super) fn make<'a>(goal: Goal<'_>, machines: &[(&'a Target, State)]) -> anyh
     Ok(Plan(stages))
 }
 
+/// Fails if a machine is locked, or already has another role than the command line gives it.
 fn check(target: &Target, state: &State) -> anyhow::Result<()> {
     let role = match state {
         State::Locked => bail!("{} has an encrypted disk that is locked: see cortenctl unlock", target.address),
@@ -98,8 +103,12 @@ fn configure(target: &Target, state: &State) -> Option<Step> {
         State::Unconfigured { dry_run } => vec![dry_run.clone()],
         State::Joining { reason } => vec![format!("again and with a new token, since it has not joined: {reason}")],
     };
-    notes.extend((target.final_address != target.address).then(|| format!("it moves to {}", target.final_address)));
-    notes.extend(mentions_wipe(target.config.text()).then(|| "this erases the disks that have `wipe`".to_owned()));
+    if target.final_address != target.address {
+        notes.push(format!("it moves to {}", target.final_address));
+    }
+    if mentions_wipe(target.config.text()) {
+        notes.push("this erases the disks that have `wipe`".to_owned());
+    }
     Some(Step::Configure { notes })
 }
 
@@ -108,14 +117,15 @@ fn await_ready(state: &State) -> Step {
     Step::AwaitReady { ignored }
 }
 
-/// Returns the machine to bootstrap, if there is no store yet. That is certain only if all control planes were asked:
-/// a second bootstrap would make two clusters with the same keys.
-fn founder<'a>(goal: Goal<'_>, machines: &[(&'a Target, State)]) -> anyhow::Result<Option<&'a Target>> {
+/// Returns the machine to bootstrap, if none has a store yet. Fails unless all known control planes were observed,
+/// because a second bootstrap would create two clusters with the same keys.
+fn machine_to_bootstrap<'a>(goal: Goal<'_>, machines: &[(&'a Target, State)]) -> anyhow::Result<Option<&'a Target>> {
     let Goal::Create { endpoints } = goal else { return Ok(None) };
     if machines.iter().any(|(_, state)| matches!(state, State::Member { has_store: true, .. })) {
         return Ok(None);
     }
-    let control_planes = || machines.iter().map(|(target, _)| *target).filter(|it| it.role == Role::ControlPlane);
+    let control_planes =
+        || machines.iter().map(|(target, _)| *target).filter(|target| target.role == Role::ControlPlane);
     for endpoint in endpoints {
         ensure!(
             control_planes().flat_map(Target::addresses).any(|address| address == endpoint),
@@ -126,8 +136,8 @@ fn founder<'a>(goal: Goal<'_>, machines: &[(&'a Target, State)]) -> anyhow::Resu
     control_planes().next().context("a cluster needs --control-plane").map(Some)
 }
 
-/// Fails if a machine would get other keys than the `running` configuration of a control plane has, as from files that
-/// are older than a rotation.
+/// Fails if a machine would get other keys than those in the `running` configuration of a control plane. That happens
+/// if the local files are older than a CA rotation.
 pub(super) fn check_keys(target: &Target, running: &Value) -> anyhow::Result<()> {
     let mut fields = vec!["machine.ca.crt", "cluster.ca.crt"];
     if target.role == Role::ControlPlane {
@@ -144,11 +154,13 @@ pub(super) fn check_keys(target: &Target, running: &Value) -> anyhow::Result<()>
     Ok(())
 }
 
-/// Fails if a new machine would take the name of one that the cluster has. For addresses, the machine probes.
+/// Fails if a new machine would take the host name of another. Duplicate addresses are detected by the machine itself.
 pub(super) fn check_unique(target: &Target, known: &[ClusterMachine]) -> anyhow::Result<()> {
     let present = machine_client::split(&target.address)?.0;
-    for ClusterMachine { name, address, .. } in known.iter().filter(|it| target.hostname.as_ref() == Some(&it.name)) {
-        // An entry with one of its addresses is its own, from before a reset.
+    for ClusterMachine { name, address, .. } in
+        known.iter().filter(|machine| target.hostname.as_ref() == Some(&machine.name))
+    {
+        // A Node with one of the machine's addresses is the machine's own, left over from before a reset.
         ensure!(
             *address == present || target.static_addresses.contains(address),
             "{} would take the name of {name} at {address}: change its patch or, if that machine is gone, \

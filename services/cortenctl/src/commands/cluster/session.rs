@@ -1,4 +1,7 @@
-//! Connections to machines that come and go, and that change their certificates and addresses on the way.
+//! Connects to machines during `cortenctl cluster`, and retries while they reboot.
+//!
+//! On the way, a machine changes its certificate, from a self-signed one in maintenance mode to one of the cluster's
+//! CA. It may also move from its DHCP address to a static one.
 
 use std::path::Path;
 use std::pin::pin;
@@ -19,12 +22,12 @@ use crate::connect::{self, Client, Credentials};
 use crate::output::{is_refused_certificate, one_line};
 use crate::progress::Progress;
 
-/// A machine that boots or changes its mode causes no event here.
-const POLL: Duration = Duration::from_millis(250);
-/// Refusals in a row that end a step. A single one may come from a machine that is just changing its mode.
-const MAX_REFUSALS: u32 = 3;
+/// Polling is necessary, since nothing notifies a client when a machine boots or changes its mode.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// A step fails after this many rejections in a row. A single one may come from a machine that is changing its mode.
+const MAX_REJECTIONS: u32 = 3;
 
-/// An error that waiting will not mend.
+/// An error that is not worth retrying.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(super) struct Fatal(pub(super) String);
@@ -39,7 +42,7 @@ pub(super) struct Session<'a> {
     timeout: Duration,
 }
 
-/// A machine's account of itself.
+/// What a machine has reported about itself, and at which address.
 pub(super) struct Answer {
     pub(super) address: String,
     pub(super) version: VersionResponse,
@@ -64,7 +67,7 @@ impl<'a> Session<'a> {
         })
     }
 
-    /// Repeats `attempt` until it succeeds, is refused or runs out of time, and shows what it waits for.
+    /// Repeats `attempt` until it succeeds, fails permanently or times out. A spinner shows the last error.
     pub(super) async fn retry<T>(
         &self,
         target: &Target,
@@ -72,32 +75,33 @@ impl<'a> Session<'a> {
         attempt: impl AsyncFn() -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
         let progress = Progress::spinner(&format!("{}: {activity}", target.address));
-        let mut obstacle = "no answer".to_owned();
+        let mut last_error = "no answer".to_owned();
         let attempts = async {
-            let mut refusals = 0;
+            let mut rejections = 0;
             loop {
                 let error = match attempt().await {
                     Ok(value) => return Ok(value),
                     Err(error) => error,
                 };
-                refusals = if is_refusal(&error) { refusals + 1 } else { 0 };
-                if error.is::<Fatal>() || refusals == MAX_REFUSALS {
+                rejections = if is_rejection(&error) { rejections + 1 } else { 0 };
+                if error.is::<Fatal>() || rejections == MAX_REJECTIONS {
                     return Err(error);
                 }
-                obstacle = one_line(&error);
-                progress.status(&obstacle);
-                tokio::time::sleep(POLL).await;
+                last_error = one_line(&error);
+                progress.status(&last_error);
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
         let outcome = tokio::time::timeout(self.timeout, attempts).await;
-        outcome.ok().with_context(|| format!("timed out {activity}: {obstacle}"))?
+        outcome.ok().with_context(|| format!("timed out {activity}: {last_error}"))?
     }
 
     /// Finds a machine at the address given or, failing that, at those of its configuration.
     pub(super) async fn find(&self, target: &Target) -> anyhow::Result<Answer> {
-        let at = async |address: &String| {
-            // An address that was given up times out slowly, so it gets only a head start.
-            tokio::time::sleep(POLL).await;
+        let ask_static_address = async |address: &String| {
+            // The given address gets a head start. It cannot be awaited first: if the machine has left it, it times out
+            // slowly.
+            tokio::time::sleep(POLL_INTERVAL).await;
             let answer = self.ask(address).await?;
             let has_name = target.hostname.as_ref().is_none_or(|name| *name == answer.version.hostname);
             ensure!(has_name && answer.version.mode() != Mode::Maintenance, "another machine is at {address}");
@@ -107,13 +111,19 @@ impl<'a> Session<'a> {
         if target.static_addresses.is_empty() {
             return given.await;
         }
-        match select(given, select_ok(target.static_addresses.iter().map(|address| Box::pin(at(address))))).await {
+        match select(
+            given,
+            select_ok(target.static_addresses.iter().map(|address| Box::pin(ask_static_address(address)))),
+        )
+        .await
+        {
             Either::Left((Ok(answer), _)) | Either::Right((Ok((answer, _)), _)) => Ok(answer),
             Either::Left((Err(error), moved)) => moved.await.map(|(answer, _)| answer).map_err(|_| error),
             Either::Right((Err(_), given)) => given.await,
         }
     }
 
+    /// Asks for the machine's version. An unverified certificate is accepted only from a machine that has not joined.
     async fn ask(&self, address: &str) -> anyhow::Result<Answer> {
         let unverified = async |error: machine_client::Error| {
             let is_certificate =
@@ -130,7 +140,7 @@ impl<'a> Session<'a> {
         Ok(Answer { address: address.to_owned(), version: version.into_inner(), member })
     }
 
-    /// Connects to a machine that has no certificate of the cluster, if the user vouches for it.
+    /// Connects to a machine that has no certificate of the cluster, which needs `--fingerprint` or `--insecure`.
     pub(super) async fn trusted(&self, address: &str) -> anyhow::Result<Client> {
         const UNVERIFIED: &str = "it has no certificate of this cluster yet: give the --fingerprint that its console \
                                   shows or, on a network that you trust, --insecure";
@@ -149,7 +159,7 @@ impl<'a> Session<'a> {
         bail!(Fatal(MISMATCH.to_owned()))
     }
 
-    /// Presents the administrator's certificate, which a machine with another cluster's configuration refuses.
+    /// Connects with the administrator's client certificate. A machine that belongs to another cluster rejects that.
     async fn open_with(&self, address: &str, mut tls: ClientConfig) -> anyhow::Result<Client> {
         tls.client_auth_cert_resolver = self.credentials.tls.client_auth_cert_resolver.clone();
         match machine_client::open(address, tls).await.map_err(anyhow::Error::from) {
@@ -162,7 +172,7 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Connects to any machine that has a member of the store.
+    /// Connects to any control plane on which the store (Corten's etcd) is running.
     pub(super) async fn control_plane(&self) -> anyhow::Result<Client> {
         let open = async |address: &String| {
             let mut client = self.credentials.open(address).await?;
@@ -176,7 +186,8 @@ impl<'a> Session<'a> {
     }
 }
 
-fn is_refusal(error: &anyhow::Error) -> bool {
+/// Returns true if the machine has answered with an error, as opposed to being unreachable or busy.
+fn is_rejection(error: &anyhow::Error) -> bool {
     use Code::{Aborted, Cancelled, DeadlineExceeded, Unavailable, Unknown};
     let code = error.downcast_ref::<Status>().map(Status::code);
     code.is_some_and(|code| !matches!(code, Aborted | Cancelled | DeadlineExceeded | Unavailable | Unknown))

@@ -1,4 +1,5 @@
-//! The machines that the command line names, each with its own configuration.
+//! Turns the flags of `cortenctl cluster` into a list of machines, each with its patched configuration and with the
+//! addresses at which it may be found before and after it gets that configuration.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -47,9 +48,9 @@ impl Role {
 pub(super) struct Target {
     /// The address in maintenance mode, as it was given.
     pub(super) address: String,
-    /// The other addresses that its configuration gives it.
+    /// The other addresses that its configuration gives the machine.
     pub(super) static_addresses: Vec<String>,
-    /// The one of all these at which it is expected once it is configured.
+    /// The address at which the machine is expected once it is configured.
     pub(super) final_address: String,
     pub(super) hostname: Option<String>,
     pub(super) role: Role,
@@ -66,15 +67,21 @@ impl Target {
 
 /// Lists the addresses that the control planes have once they are configured.
 pub(super) fn endpoints(targets: &[Target]) -> Vec<String> {
-    targets.iter().filter(|it| it.role == Role::ControlPlane).map(|it| it.final_address.clone()).collect()
+    targets
+        .iter()
+        .filter(|target| target.role == Role::ControlPlane)
+        .map(|target| target.final_address.clone())
+        .collect()
 }
 
 impl MachineFlags {
     /// Returns the machines in the order given, control planes first. `configs` have the `shared` patches already.
     pub(super) fn targets(&self, configs: &Configs, shared: &Patches) -> anyhow::Result<Vec<Target>> {
-        let control_planes =
-            self.control_plane.iter().map(|at| self.target(at, Role::ControlPlane, &configs.controlplane, shared));
-        let workers = self.worker.iter().map(|at| self.target(at, Role::Worker, &configs.worker, shared));
+        let control_planes = self
+            .control_plane
+            .iter()
+            .map(|address| self.target(address, Role::ControlPlane, &configs.controlplane, shared));
+        let workers = self.worker.iter().map(|address| self.target(address, Role::Worker, &configs.worker, shared));
         let targets = control_planes.chain(workers).collect::<anyhow::Result<Vec<_>>>()?;
         ensure!(!targets.is_empty(), "name the machines with --control-plane or --worker");
         for (address, _) in &self.config_patch_for {
@@ -101,8 +108,8 @@ impl MachineFlags {
         let ip: IpAddr = host.parse().ok().with_context(|| format!("{address:?} is not an IP address"))?;
         let is_forwarded = ip.is_loopback() || connect::is_forwarded(address);
         ensure!(role == Role::ControlPlane || !is_forwarded, "{address}: a worker must be reached at its own address");
-        let own = self.config_patch_for.iter().filter(|(at, _)| at == address).map(|(_, patch)| patch.clone());
-        let patches = documents::patches(&own.collect::<Vec<_>>())?;
+        let for_machine = self.config_patch_for.iter().filter(|(patched_address, _)| patched_address == address);
+        let patches = documents::patches(&for_machine.map(|(_, patch)| patch.clone()).collect::<Vec<_>>())?;
         let config = documents::checked(base.clone(), &patches).with_context(|| address.to_owned())?;
         let of_role = match role {
             Role::ControlPlane => &shared.config_patch_control_plane,
@@ -116,10 +123,14 @@ impl MachineFlags {
         let is_virtual = checked.cluster.virtual_ip.is_some_and(|shared| ip == IpAddr::V4(shared.address));
         ensure!(!is_virtual, "{address} cannot be both a machine's own address and the virtual IP");
         let network = checked.machine.network;
-        let stays = network.static_addresses().any(|it| it == ip) || network.links().any(|link| link.dhcp.ipv4);
+        let keeps_address =
+            network.static_addresses().any(|other| other == ip) || network.links().any(|link| link.dhcp.ipv4);
         let others = network.static_addresses().filter(|other| *other != ip && !is_forwarded);
         let static_addresses: Vec<String> = others.map(|other| other.to_string()).collect();
-        let final_address = static_addresses.first().filter(|_| !stays).map_or(address, String::as_str).to_owned();
+        let final_address = match static_addresses.first() {
+            Some(first) if !keeps_address => first.clone(),
+            _ => address.to_owned(),
+        };
         let hostname = network.hostname;
         Ok(Target { address: address.to_owned(), static_addresses, final_address, hostname, role, config, patched })
     }

@@ -1,4 +1,7 @@
-//! Decides whether a file that exists holds the secrets of this cluster's present rotation. Pure.
+//! Checks that an existing file of new secrets belongs to this cluster's current CA rotation, before `cortenctl
+//! rotate-ca` continues with it. The wrong file could lock the administrator out. This module does no I/O.
+//!
+//! The file's label names its cluster and, for a rotation, the digests of the CAs and keys that it replaces.
 
 use machine_config::{Document, Label, Purpose, RotationPhase, Secrets};
 
@@ -16,31 +19,40 @@ pub(super) enum Refusal {
     Spent,
 }
 
-/// `force` admits secrets of the user's own making, but never those of another cluster or rotation.
+/// Checks the `new` secrets against the configurations of all machines. `force` accepts secrets that `rotate-ca` has
+/// not generated, but never those of another cluster or another rotation.
 pub(super) fn check(new: &Secrets, label: Option<&Label>, machines: &[&Document], force: bool) -> Result<(), Refusal> {
-    let is_own = |name: &str| machines.iter().any(|machine| machine.tree()["cluster"]["name"] == name);
-    let is_foreign = label.is_some_and(|label| !label.cluster.name.is_empty() && !is_own(&label.cluster.name));
+    let is_this_cluster = |name: &str| machines.iter().any(|machine| machine.tree()["cluster"]["name"] == name);
+    let is_foreign = label.is_some_and(|label| !label.cluster.name.is_empty() && !is_this_cluster(&label.cluster.name));
     let trusts_new = |machine: &Document| machine.rotation_patch(new, RotationPhase::Trust).is_none();
-    let start = label.filter(|label| label.purpose == Purpose::Rotation).map(|label| &label.replaces);
-    // A worker lacks two of the signers, so all machines that have begun must agree.
+    let replaced = label.filter(|label| label.purpose == Purpose::Rotation).map(|label| &label.replaces);
+    let trusts_replaced = |machine: &Document| replaced.is_none_or(|replaced| machine.trusts(replaced));
+
     let rotating: Vec<&Document> = machines.iter().copied().filter(|machine| machine.is_rotating()).collect();
     if !rotating.is_empty() {
-        let fits = |machine: &&Document| trusts_new(machine) && start.is_none_or(|start| machine.trusts(start));
-        // An earlier version has begun the rotation of a file without a label.
-        return match (rotating.iter().all(fits), start.is_some() || label.is_none() || force) {
-            (false, _) if is_foreign => Err(Refusal::OtherCluster),
-            (false, _) => Err(Refusal::OtherRotation),
-            (true, false) => Err(Refusal::Unknown),
-            (true, true) => Ok(()),
-        };
+        // One machine is not enough to go by, since a worker has only two of the four CAs and keys.
+        if !rotating.iter().all(|machine| trusts_new(machine) && trusts_replaced(machine)) {
+            return Err(if is_foreign { Refusal::OtherCluster } else { Refusal::OtherRotation });
+        }
+        // A file without a label is accepted, because earlier versions of cortenctl wrote none.
+        if label.is_some() && replaced.is_none() && !force {
+            return Err(Refusal::Unknown);
+        }
+        return Ok(());
     }
-    match start {
-        _ if is_foreign => Err(Refusal::OtherCluster),
-        _ if machines.iter().all(|machine| trusts_new(machine)) => Err(Refusal::Spent),
-        Some(start) if !machines.iter().all(|machine| machine.trusts(start)) => Err(Refusal::OtherStart),
-        None if !force => Err(Refusal::Unknown),
-        _ => Ok(()),
+    if is_foreign {
+        return Err(Refusal::OtherCluster);
     }
+    if machines.iter().all(|machine| trusts_new(machine)) {
+        return Err(Refusal::Spent);
+    }
+    if !machines.iter().all(|machine| trusts_replaced(machine)) {
+        return Err(Refusal::OtherStart);
+    }
+    if replaced.is_none() && !force {
+        return Err(Refusal::Unknown);
+    }
+    Ok(())
 }
 
 #[cfg(test)]

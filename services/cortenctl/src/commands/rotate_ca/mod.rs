@@ -1,7 +1,8 @@
-//! rotate-ca: takes all machines through the phases of a rotation, one machine at a time.
+//! `cortenctl rotate-ca` replaces the cluster's CAs and its service account key, which are together called "signers".
 //!
-//! The only state is the file with the new secrets and the machines' configurations, so running the command again
-//! continues an interrupted rotation.
+//! A rotation has three phases: all machines trust the new signers, then issue from them, then drop the old ones. Each
+//! phase patches one machine at a time and waits for it to be healthy. The only state is the file with the new secrets
+//! and the machines' configurations, so running the command again continues an interrupted rotation.
 
 mod file;
 
@@ -23,7 +24,7 @@ use crate::connect::{self, Credentials};
 use crate::machines::Machines;
 use crate::{Global, confirm, context, documents, labels, output, sleepers};
 
-const RETRY_AFTER: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The health checks that a rotation can break.
 const CHECKS: [&str; 5] = ["services", "certificates", "membership", "kube-apiserver", "node"];
 
@@ -68,29 +69,41 @@ enum Signer {
     ServiceAccount,
 }
 
-/// Each phase with its name and what the user has to do after it.
-const PHASES: [(Phase, RotationPhase, &str, &str); 3] = [
-    (
-        Phase::Trust,
-        RotationPhase::Trust,
-        "trust",
-        "Next: have everyone renew their credentials and kubeconfigs, restart pods that read ca.crt only once, and \
-         run --until issue.",
-    ),
-    (
-        Phase::Issue,
-        RotationPhase::Issue,
-        "issue",
-        "Next: have everyone renew their credentials and kubeconfigs, replace long-lived tokens, give pods an hour \
-         to refresh theirs, and run --until drop.",
-    ),
-    (
-        Phase::Drop,
-        RotationPhase::Drop,
-        "drop",
-        "The rotation is complete. Generate the machines' configuration files again from the new secrets.",
-    ),
-];
+impl Phase {
+    /// Returns the phase's name, as `--until` takes it.
+    fn name(self) -> &'static str {
+        match self {
+            Phase::Trust => "trust",
+            Phase::Issue => "issue",
+            Phase::Drop => "drop",
+        }
+    }
+
+    fn in_config(self) -> RotationPhase {
+        match self {
+            Phase::Trust => RotationPhase::Trust,
+            Phase::Issue => RotationPhase::Issue,
+            Phase::Drop => RotationPhase::Drop,
+        }
+    }
+
+    /// Returns what the user has to do after this phase.
+    fn advice(self) -> &'static str {
+        match self {
+            Phase::Trust => {
+                "Next: have everyone renew their credentials and kubeconfigs, restart pods that read ca.crt only once, \
+                 and run --until issue."
+            }
+            Phase::Issue => {
+                "Next: have everyone renew their credentials and kubeconfigs, replace long-lived tokens, give pods an \
+                 hour to refresh theirs, and run --until drop."
+            }
+            Phase::Drop => {
+                "The rotation is complete. Generate the machines' configuration files again from the new secrets."
+            }
+        }
+    }
+}
 
 struct Member {
     address: String,
@@ -111,14 +124,14 @@ pub(crate) async fn run(args: RotateCa, global: &Global) -> anyhow::Result<()> {
     }
     if !args.dry_run {
         confirm::ask_in_cluster(global, &action(args.until, replaced(&new, label.as_ref()), &members))?;
-        if let Some(label) = label.filter(|_| !exists) {
+        if !exists && let Some(label) = label {
             save(&args.secrets, &label.prepend_to(&new.to_yaml()))?;
         }
     }
-    for (phase, step, name, advice) in PHASES.into_iter().filter(|(phase, ..)| *phase <= args.until) {
-        println!("phase {name}{}", if args.dry_run { " (dry run)" } else { "" });
+    for phase in [Phase::Trust, Phase::Issue, Phase::Drop].into_iter().filter(|phase| *phase <= args.until) {
+        println!("phase {}{}", phase.name(), if args.dry_run { " (dry run)" } else { "" });
         for member in &mut members {
-            let patch = member.document.rotation_patch(&new, step).map(|patch| patch.to_string());
+            let patch = member.document.rotation_patch(&new, phase.in_config()).map(|patch| patch.to_string());
             let next = member.document.clone().patch("rotate-ca", patch.as_deref().unwrap_or("{}"))?;
             let changes = machine_config::changes(&member.document, &next);
             let changes: Vec<String> = changes.iter().map(ToString::to_string).collect();
@@ -138,7 +151,7 @@ pub(crate) async fn run(args: RotateCa, global: &Global) -> anyhow::Result<()> {
             update_context(global, &new.machine_ca, phase)?;
             credentials = connect::credentials(&context::load(global)?)?;
             if phase == args.until {
-                println!("{advice}");
+                println!("{}", phase.advice());
             }
         }
     }
@@ -172,7 +185,7 @@ async fn members(global: &Global) -> anyhow::Result<Vec<Member>> {
     Ok(members)
 }
 
-/// Reads the file of a rotation that is to go on, and refuses any other.
+/// Reads the file of a rotation that is being continued, and rejects any other file.
 fn read_secrets(args: &RotateCa, members: &[Member], global: &Global) -> anyhow::Result<(Secrets, Option<Label>)> {
     let name = args.secrets.display().to_string();
     let text = documents::read(&args.secrets)?;
@@ -186,8 +199,9 @@ fn read_secrets(args: &RotateCa, members: &[Member], global: &Global) -> anyhow:
         update_context(global, &new.machine_ca, Phase::Drop)?;
     }
     verdict.with_context(|| name.clone())?;
-    let is_chosen =
-        |all: Vec<Signer>| Signer::value_variants().iter().all(|one| all.contains(one) == args.only.contains(one));
+    let is_chosen = |all: Vec<Signer>| {
+        Signer::value_variants().iter().all(|signer| all.contains(signer) == args.only.contains(signer))
+    };
     let agrees = args.only.is_empty() || replaced(&new, label.as_ref()).map_or(!args.force, is_chosen);
     ensure!(agrees, "{name} was not made for these signers: leave out --only, or name a new file with --secrets");
     Ok((new, label))
@@ -200,6 +214,7 @@ fn replaced(new: &Secrets, label: Option<&Label>) -> Option<Vec<Signer>> {
     Some(all.filter(|(_, digest)| !old.contains(digest)).map(|(signer, _)| *signer).collect())
 }
 
+/// Describes the rotation for the confirmation prompt.
 fn action(until: Phase, signers: Option<Vec<Signer>>, members: &[Member]) -> String {
     let name = |signer: &Signer| Some(signer.to_possible_value()?.get_name().to_owned());
     let list = |all: Vec<Signer>| format!(" ({})", all.iter().filter_map(name).collect::<Vec<_>>().join(", "));
@@ -246,7 +261,7 @@ fn new_secrets(args: &RotateCa, members: &[Member]) -> anyhow::Result<(Secrets, 
     Ok((new, Some(label)))
 }
 
-/// Sends even an empty patch, because the answer shows that what an interrupted run has sent is in effect.
+/// Applies a patch. Even an empty one is sent: the response shows that the patch of an interrupted run is in effect.
 async fn apply(member: &Member, credentials: &Credentials, patch: Option<String>) -> anyhow::Result<()> {
     let patches = vec![ConfigPatch { name: "rotate-ca".to_owned(), text: patch.unwrap_or_else(|| "{}".to_owned()) }];
     let request = ApplyConfigRequest { patches, mode: ApplyMode::NoReboot.into(), ..ApplyConfigRequest::default() };
@@ -260,26 +275,26 @@ async fn wait_until_healthy(
     phase: Phase,
     timeout: Duration,
 ) -> anyhow::Result<()> {
-    let look = async || {
+    let check_health = async || {
         let mut client = credentials.open(&member.address).await?;
         if member.secrets.is_some() {
             require_all_up(&client.store_members(StoreRequest {}).await?.into_inner().members)?;
         }
         let checks = client.health(HealthRequest {}).await?.into_inner().checks;
-        match checks.iter().find(|check| is_in_the_way(check, phase)) {
+        match checks.iter().find(|check| blocks_rotation(check, phase)) {
             Some(check) => bail!("{}: {}", check.name, check.reason),
             None => anyhow::Ok(()),
         }
     };
-    let end = Instant::now() + timeout;
-    while let Err(error) = look().await {
-        if Instant::now() >= end {
+    let deadline = Instant::now() + timeout;
+    while let Err(error) = check_health().await {
+        if Instant::now() >= deadline {
             return Err(error.context(format!(
                 "{} is not ready (repair the cause and run this again)",
                 credentials.display_name(&member.address)
             )));
         }
-        tokio::time::sleep(RETRY_AFTER).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
     Ok(())
 }
@@ -293,16 +308,18 @@ fn require_all_up(store: &[StoreMember]) -> anyhow::Result<()> {
     }
 }
 
-fn is_in_the_way(check: &HealthCheck, phase: Phase) -> bool {
+/// Returns true if the rotation must wait for this health check in this phase.
+fn blocks_rotation(check: &HealthCheck, phase: Phase) -> bool {
     match check.status() {
         HealthStatus::Ok => false,
-        // Certificates from the previous CA are a warning.
+        // This check warns while a machine still has certificates from the previous CA.
         HealthStatus::Warning => check.name == "certificates" && phase >= Phase::Issue,
         HealthStatus::Failed | HealthStatus::Unspecified => CHECKS.contains(&check.name.as_str()),
     }
 }
 
-/// Gives the context what the phase after `completed` needs. All machines trust the new CA by now.
+/// Updates the CAs and the certificate in the user's cortenctl.yaml for the phase after `completed`. All machines trust
+/// the new CA by now.
 fn update_context(global: &Global, new: &Authority, completed: Phase) -> anyhow::Result<()> {
     let old = context::load(global)?;
     let trusted = match completed {
@@ -323,7 +340,7 @@ fn update_context(global: &Global, new: &Authority, completed: Phase) -> anyhow:
     Ok(())
 }
 
-/// Repeats the name, the roles and the end of a certificate, for a new key and from another CA.
+/// Issues a certificate with the same name, roles and expiry, for a new key and from another CA.
 fn reissue(certificate: &str, ca: &Authority) -> Result<Issued, pki::Error> {
     let CertInfo { common_name, organizations, not_after, .. } = CertInfo::from_pem(certificate)?;
     let key = KeyPair::generate()?;

@@ -1,11 +1,12 @@
-//! Takes workers in batches, and sets those aside that fail.
+//! Runs the per-machine steps of an upgrade in batches: control planes one at a time, and workers several at a time
+//! within a zone. A worker that fails is "set aside": the run continues without it, up to `--max-failures`.
 
-use std::cmp::Ordering;
 use std::num::ParseIntError;
 
 use anyhow::{anyhow, bail};
 use futures_util::future::join_all;
 
+use super::plan::{Rank, Stage};
 use crate::{output, progress};
 
 /// A number of workers, or a share of them, like upstream's `IntOrString`.
@@ -34,21 +35,21 @@ impl Amount {
     }
 }
 
-/// A machine's place in the run. Machines are taken in this order.
+/// A machine's position in the run. Machines are upgraded in ascending order, and only equal ones share a batch.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Turn {
-    /// See [`super::plan::rank`].
-    pub(super) rank: (Ordering, bool),
-    /// False if it has the image already. Those come first, since an interrupted run may have left them cordoned.
+    pub(super) rank: Rank,
+    /// False if the machine has the image already. Such machines come first, since an interrupted run may have left
+    /// them cordoned.
     pub(super) reboots: bool,
-    /// True if it gets a lower version.
+    /// True if the machine is downgraded.
     pub(super) goes_back: bool,
     pub(super) zone: String,
 }
 
 impl Turn {
     pub(super) fn is_worker(&self) -> bool {
-        self.rank.0 != Ordering::Equal
+        self.rank.stage != Stage::ControlPlanes
     }
 }
 
@@ -63,20 +64,22 @@ impl Failures {
         Self { allowed, errors: Vec::new() }
     }
 
-    /// Sets a worker aside.
+    /// Records the errors of one batch, whose machines are all workers or all control planes.
     ///
     /// # Errors
-    /// The run must stop, because it is a control plane or one too many.
+    /// The run must stop, because a control plane has failed or too many workers have.
     pub(super) fn add(&mut self, is_worker: bool, errors: Vec<anyhow::Error>) -> anyhow::Result<()> {
-        let goes_on = errors.is_empty() || (is_worker && self.errors.len() + errors.len() <= self.allowed);
+        let can_continue = errors.is_empty() || (is_worker && self.errors.len() + errors.len() <= self.allowed);
         for error in errors {
-            if goes_on {
+            if can_continue {
                 progress::warn(&format!("set aside: {}", output::one_line(&error)));
             }
             self.errors.push(error);
         }
+        if can_continue {
+            return Ok(());
+        }
         match self.errors.len() {
-            _ if goes_on => Ok(()),
             1 => Err(self.errors.remove(0)),
             count => bail!("stopped after {count} machines failed: {}", self.list()),
         }
@@ -95,22 +98,22 @@ impl Failures {
     }
 }
 
-/// Performs the steps, which are in the order of their turns: control planes one by one, and workers in batches of up
-/// to `size` from one zone. A batch ends before the next begins.
+/// Performs the sorted steps: control planes one by one, and workers in batches of up to `size` from one zone. A batch
+/// ends before the next begins.
 pub(super) async fn run<T>(
     steps: &[(Turn, T)],
     size: usize,
     failures: &mut Failures,
     perform: impl AsyncFn(&T) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    for alike in steps.chunk_by(|(one, _), (next, _)| one == next) {
-        let turn = &alike[0].0;
-        if turn.goes_back && !turn.is_worker() {
+    for group in steps.chunk_by(|(first, _), (next, _)| first == next) {
+        let position = &group[0].0;
+        if position.goes_back && !position.is_worker() {
             failures.finish().map_err(|error| error.context("a worker would be newer than the control plane"))?;
         }
-        for batch in alike.chunks(if turn.is_worker() { size } else { 1 }) {
+        for batch in group.chunks(if position.is_worker() { size } else { 1 }) {
             let outcomes = join_all(batch.iter().map(|(_, step)| perform(step))).await;
-            failures.add(turn.is_worker(), outcomes.into_iter().filter_map(Result::err).collect())?;
+            failures.add(position.is_worker(), outcomes.into_iter().filter_map(Result::err).collect())?;
         }
     }
     failures.finish()
@@ -134,8 +137,8 @@ mod tests {
     async fn play(machines: &str, size: usize, allowed: usize, goes_back: bool) -> (String, String) {
         let step = |name: char| {
             let zone = name.to_ascii_lowercase();
-            let rank = if zone == 'c' { Ordering::Equal } else { Ordering::Greater };
-            (Turn { rank: (rank, false), reboots: true, goes_back, zone: zone.to_string() }, name)
+            let stage = if zone == 'c' { Stage::ControlPlanes } else { Stage::UpgradedWorkers };
+            (Turn { rank: Rank { stage, is_leader: false }, reboots: true, goes_back, zone: zone.to_string() }, name)
         };
         let log = RefCell::new(String::new());
         let perform = async |name: &char| {

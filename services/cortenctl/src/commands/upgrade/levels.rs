@@ -1,4 +1,5 @@
-//! The rules for a change of the Kubernetes level. Pure.
+//! Kubernetes's version skew rules, for an upgrade that changes the "level", which is the minor version of Kubernetes.
+//! A cluster goes up one level at a time, and no worker may be ahead of a control plane. This module does no I/O.
 
 use release::Level;
 
@@ -7,6 +8,7 @@ use release::Level;
 pub(super) struct Member {
     pub(super) name: String,
     pub(super) is_control_plane: bool,
+    /// The machine's current level.
     pub(super) now: Level,
     /// Its level at the end of this run.
     pub(super) next: Level,
@@ -33,7 +35,7 @@ pub(super) enum Refusal {
     WorkerAhead { worker: String, control_plane: String },
 }
 
-/// Checks an upgrade that a `cortenctl` of the level `own` leads.
+/// Checks an upgrade. `own` is the level of this `cortenctl`, which can check the cluster only for that level.
 pub(super) fn check(members: &[Member], own: Level) -> Result<(), Refusal> {
     for &Member { ref name, now, next, .. } in members.iter().filter(|member| member.next != member.now) {
         if next < now {
@@ -53,9 +55,14 @@ pub(super) fn check(members: &[Member], own: Level) -> Result<(), Refusal> {
 pub(super) fn check_order(members: &[Member]) -> Result<(), Refusal> {
     let (control_planes, workers): (Vec<_>, Vec<_>) = members.iter().partition(|member| member.is_control_plane);
     for worker in workers {
-        let is_overtaken = |it: &&&Member| worker.next > it.next && (worker.next > worker.now || it.next < it.now);
-        if let Some(behind) = control_planes.iter().find(is_overtaken) {
-            return Err(Refusal::WorkerAhead { worker: worker.name.clone(), control_plane: behind.name.clone() });
+        for control_plane in &control_planes {
+            let is_caused_by_this_run = worker.next > worker.now || control_plane.next < control_plane.now;
+            if worker.next > control_plane.next && is_caused_by_this_run {
+                return Err(Refusal::WorkerAhead {
+                    worker: worker.name.clone(),
+                    control_plane: control_plane.name.clone(),
+                });
+            }
         }
     }
     Ok(())

@@ -1,6 +1,10 @@
-//! upgrade and rollback: leads machines through writing a slot, the drain and the trial boot.
+//! `cortenctl upgrade` and `cortenctl rollback` change the operating system of machines.
 //!
-//! All state is on the machines and their Nodes, so an interrupted run is resumed by running it again.
+//! A machine has two system slots. An upgrade writes the image to the spare slot, drains the Node, and boots the new
+//! system on trial: the machine returns to the old slot unless it becomes healthy. A rollback boots the other slot.
+//!
+//! This file checks all machines and orders them, [`step`] handles one machine, and [`batches`] runs the steps. All
+//! state is on the machines and their Nodes, so an interrupted run is resumed by running it again.
 
 mod batches;
 mod levels;
@@ -75,7 +79,7 @@ pub(crate) struct Options {
     allow_outage: bool,
 }
 
-/// An image as the machines get it.
+/// The image to upgrade to: a local file to upload, or a URL or OCI reference that the machines fetch.
 struct Image {
     options: UpgradeOptions,
     /// Empty if the machines fetch it themselves.
@@ -104,9 +108,10 @@ impl Image {
         Ok(Self { options, bytes: bytes.into() })
     }
 
-    /// Finds the level of the image, whose `version` a machine has read. An older machine does not report the level.
+    /// Returns the image's Kubernetes minor version. `version` and `reported` are Corten's and Kubernetes's versions as
+    /// a machine has read them from the manifest. An older machine does not report the latter.
     fn level(&self, version: &str, reported: &str) -> anyhow::Result<Level> {
-        // The image's own word comes first, since an earlier cortenctl leaves the level out of the manifest.
+        // Prefer the image's own os-release, since an earlier cortenctl leaves the level out of the manifest.
         let os_release = pe::Program::parse(&self.bytes).ok().and_then(|program| program.section(".osrel"));
         match os_release {
             Some(text) => Ok(Release::from_os_release(&String::from_utf8_lossy(text))?.kubernetes),
@@ -127,8 +132,8 @@ impl Image {
     }
 }
 
-/// A machine finds that out only when it has overwritten its spare slot, and never in a dry run. All else about the
-/// manifest is left to the machine, which has the keys.
+/// Returns true if the manifest is for another image. A machine would notice that only after overwriting its spare
+/// slot, and never in a dry run. The signature is left to the machine, which has the keys.
 fn contradicts(manifest: &str, image: &[u8]) -> bool {
     let unverified = serde_json::from_str::<release::Manifest>(manifest.lines().next().unwrap_or_default());
     unverified.is_ok_and(|manifest| manifest.sha256 != super::gen_manifest::sha256(image))
@@ -147,7 +152,7 @@ pub(crate) async fn rollback(options: &Options, global: &Global) -> anyhow::Resu
     run(None, options, global).await
 }
 
-/// Without an upgrade, each machine returns to its previous system.
+/// Runs an upgrade or, if `upgrade` is `None`, a rollback.
 async fn run(upgrade: Option<&Upgrade>, options: &Options, global: &Global) -> anyhow::Result<()> {
     ensure!(!options.cluster || global.nodes.is_empty(), "--cluster takes all machines; leave out -n");
     let seconds = options.health_timeout.as_secs();
@@ -156,9 +161,13 @@ async fn run(upgrade: Option<&Upgrade>, options: &Options, global: &Global) -> a
     let image = upgrade.map(Image::open).transpose()?;
     let image = image.as_ref();
     let machines = Machines::find(global).await?;
-    let machines =
-        if options.cluster { machines.require_complete().map(|()| machines) } else { machines.require_explicit() }?;
-    // A context may list its machines and no endpoint.
+    let machines = if options.cluster {
+        machines.require_complete()?;
+        machines
+    } else {
+        machines.require_explicit()?
+    };
+    // A context may list its machines but no endpoint. Then no control plane can be asked about sleeping machines.
     if options.cluster
         && let Ok(mut control_plane) = connect::control_plane(global).await
     {
@@ -166,16 +175,20 @@ async fn run(upgrade: Option<&Upgrade>, options: &Options, global: &Global) -> a
     } else if machines.are_several() {
         sleepers::warn(global).await;
     }
-    let outage = match (options.allow_outage, options.cluster) {
-        (true, _) => Outage::Accepted,
-        (false, true) => Outage::Refused,
-        (false, false) => Outage::OfOnlyMember,
+    let outage = if options.allow_outage {
+        Outage::Accepted
+    } else if options.cluster {
+        Outage::Refused
+    } else {
+        Outage::OfOnlyMember
     };
     let step = |(address, credentials)| Step { address, credentials, image, options, outage, global };
     let Checked { steps, size, mut failures } =
         check_all(machines.targets().into_iter().map(step), options, global).await?;
     let plans = || steps.iter().map(|(_, (_, plan))| plan);
-    plans().for_each(Plan::print);
+    for plan in plans() {
+        plan.print();
+    }
     let changes: Vec<&Plan> = plans().filter(|plan| plan.next_level != plan.level).collect();
     if !changes.is_empty() {
         check_levels(&changes, upgrade, global).await?;
@@ -210,9 +223,10 @@ async fn check_all<'a>(
     global: &Global,
 ) -> anyhow::Result<Checked<'a>> {
     let checked = connect::bounded(steps.map(|step| async { (step.check().await, step) })).await;
-    // A plain run must not wait for the control plane, since it may be its repair.
-    let is_plain = options.max_unavailable.of(checked.len()) <= 1 && options.max_failures.of(checked.len()) == 0;
-    let roster = if is_plain { Roster::default() } else { Roster::fetch(global).await };
+    // Roles and zones are needed only for batches and tolerated failures. Otherwise the control plane is not asked,
+    // since this run may be meant to repair it.
+    let is_one_by_one = options.max_unavailable.of(checked.len()) <= 1 && options.max_failures.of(checked.len()) == 0;
+    let roster = if is_one_by_one { Roster::default() } else { Roster::fetch(global).await };
     let is_worker = |plan: &anyhow::Result<Plan>, step: &Step<'_>| match plan {
         Ok(plan) => !plan.status.is_control_plane,
         Err(_) => roster.is_worker(&step.address, step.credentials.server_names.get(&step.address).map(String::as_str)),
@@ -235,13 +249,12 @@ async fn check_all<'a>(
             }
         }
     }
-    steps.sort_by(|(one, _), (other, _)| one.cmp(other));
+    steps.sort_by(|(first, _), (other, _)| first.cmp(other));
     Ok(Checked { steps, size, failures })
 }
 
 /// Checks the whole cluster for a run in which these machines change their level of Kubernetes.
 async fn check_levels(changes: &[&Plan], upgrade: Option<&Upgrade>, global: &Global) -> anyhow::Result<()> {
-    let warn = |error: anyhow::Error| progress::warn(&output::one_line(&error));
     let survey = Survey::take(global).await;
     let mut members = survey.as_ref().map(|survey| survey.members.clone()).unwrap_or_default();
     members.retain(|member| changes.iter().all(|plan| plan.status.hostname != member.name));
@@ -253,11 +266,17 @@ async fn check_levels(changes: &[&Plan], upgrade: Option<&Upgrade>, global: &Glo
     }));
     let Some(upgrade) = upgrade else {
         // A rollback may be the only way to repair a machine, so nothing stops it.
-        survey.and_then(|_| Ok(levels::check_order(&members)?)).unwrap_or_else(warn);
+        if let Err(error) = survey.and_then(|_| Ok(levels::check_order(&members)?)) {
+            progress::warn(&output::one_line(&error));
+        }
         return Ok(());
     };
     levels::check(&members, Level::OWN)?;
-    match async { survey?.check(&upgrade.preflight, global).await }.await {
+    let checked = match survey {
+        Ok(survey) => survey.check(&upgrade.preflight, global).await,
+        Err(error) => Err(error),
+    };
+    match checked {
         Err(_) if upgrade.ignore_findings => progress::warn("going on, although the cluster has not passed the checks"),
         outcome => outcome?,
     }

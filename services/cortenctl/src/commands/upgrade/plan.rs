@@ -1,33 +1,49 @@
-//! The order in which machines are upgraded, and the steps that would stop the store. Pure.
-
-use std::cmp::Ordering;
+//! Decides in which order machines are upgraded, and whether rebooting one would cost the store (Corten's etcd) its
+//! quorum. This module does no I/O.
 
 use anyhow::bail;
 use machine_api::v1::UpgradeStatusResponse;
 
-/// The user's consent to a time without the Kubernetes API.
+/// Whether the user accepts that the Kubernetes API is down while a control plane reboots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Outage {
     Refused,
-    /// Only where it is evident, because the named machine is the whole control plane.
+    /// Accepted only if the machine is the only control plane, where the outage is obvious.
     OfOnlyMember,
     Accepted,
 }
 
-/// Returns a key by which no worker is ever newer than a control plane: workers come last, unless they go back to a
-/// lower version. The leader is the last control plane, so that leadership moves once.
-pub(super) fn rank(machine: &UpgradeStatusResponse, next: Option<&str>) -> (Ordering, bool) {
-    let turn = match (machine.is_control_plane, goes_back(machine, next)) {
-        (true, _) => Ordering::Equal,
-        (false, true) => Ordering::Less,
-        (false, false) => Ordering::Greater,
-    };
-    (turn, machine.quorum.as_ref().is_some_and(|quorum| quorum.is_leader))
+/// The stages of a run, in order. With this order, no worker is ever newer than a control plane.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Stage {
+    DowngradedWorkers,
+    ControlPlanes,
+    UpgradedWorkers,
 }
 
+/// Sorts machines by stage. The store's leader is the last control plane, so that leadership moves only once.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Rank {
+    pub(super) stage: Stage,
+    pub(super) is_leader: bool,
+}
+
+/// Ranks a machine that goes to the version `next`.
+pub(super) fn rank(machine: &UpgradeStatusResponse, next: Option<&str>) -> Rank {
+    let stage = if machine.is_control_plane {
+        Stage::ControlPlanes
+    } else if goes_back(machine, next) {
+        Stage::DowngradedWorkers
+    } else {
+        Stage::UpgradedWorkers
+    };
+    Rank { stage, is_leader: machine.quorum.as_ref().is_some_and(|quorum| quorum.is_leader) }
+}
+
+/// Returns true if `next` is a lower version than the machine runs.
 pub(super) fn goes_back(machine: &UpgradeStatusResponse, next: Option<&str>) -> bool {
     let parse = |version| semver::Version::parse(version).ok();
-    // Unlike `<`, this ignores the commits, which have no order.
+    // Unlike `<`, `cmp_precedence` ignores the build metadata, which is a commit hash and has no order.
     next.and_then(parse).zip(parse(&machine.version)).is_some_and(|(next, now)| next.cmp_precedence(&now).is_lt())
 }
 

@@ -1,40 +1,49 @@
-//! The roles and zones of machines as the control plane knows them, however the machines were selected.
+//! The roles and zones of machines, as the control plane knows them from their Nodes. An upgrade needs the zones to
+//! keep each batch of workers within one, and the roles to tell whether an unreachable machine is a worker that may be
+//! skipped.
 
 use anyhow::bail;
 use machine_api::v1::ClusterMachine;
 
 use crate::{Global, connect, context, names, output, progress};
 
-/// `None` if the control plane has not listed the machines.
+/// The cluster's machines, or `None` if the control plane has not listed them.
 #[derive(Default)]
 pub(super) struct Roster(Option<Vec<ClusterMachine>>);
 
 impl Roster {
-    /// Only warns of a failure, because the run may turn out not to need the answer.
+    /// Lists the machines. A failure is only a warning, because the run may turn out not to need the list.
     pub(super) async fn fetch(global: &Global) -> Self {
         let listed = async {
             let context = context::load(global)?;
             let endpoints = if global.endpoints.is_empty() { &context.endpoints } else { &global.endpoints };
             anyhow::ensure!(!endpoints.is_empty(), "name a control plane with -e");
-            anyhow::Ok(names::discover(endpoints, &connect::credentials(&context)?).await?.2?)
+            anyhow::Ok(names::discover(endpoints, &connect::credentials(&context)?).await?.machines?)
         };
-        let warn = |error| progress::warn(&format!("cannot list the cluster's machines: {}", output::one_line(&error)));
-        Self(listed.await.map_err(warn).ok())
+        match listed.await {
+            Ok(machines) => Self(Some(machines)),
+            Err(error) => {
+                progress::warn(&format!("cannot list the cluster's machines: {}", output::one_line(&error)));
+                Self(None)
+            }
+        }
     }
 
-    /// Judges a machine that cannot speak for itself. A stale Node may share its address with a control plane.
+    /// Returns true if the unreachable machine at `address` is known to be a worker. All Nodes that match must be
+    /// workers, since a stale Node may have the address of a control plane.
     pub(super) fn is_worker(&self, address: &str, server_name: Option<&str>) -> bool {
-        let host = machine_client::split(address).ok().filter(|_| !connect::is_forwarded(address));
+        let host = if connect::is_forwarded(address) { None } else { machine_client::split(address).ok() };
         let host = server_name.or(host.as_ref().map(|(host, _)| host.as_str())).unwrap_or(address);
-        let mut found = self.0.iter().flatten().filter(|it| it.name == host || it.address == host).peekable();
-        found.peek().is_some() && found.all(|it| it.is_worker)
+        let mut found =
+            self.0.iter().flatten().filter(|machine| machine.name == host || machine.address == host).peekable();
+        found.peek().is_some() && found.all(|machine| machine.is_worker)
     }
 
     /// Returns the zone of a worker's Node, which is empty without the label.
     pub(super) fn zone(&self, name: &str) -> anyhow::Result<&str> {
-        let reason = match self.0.as_ref().map(|all| all.iter().find(|it| it.name == name)) {
+        let reason = match self.0.as_ref().map(|all| all.iter().find(|machine| machine.name == name)) {
             Some(Some(machine)) if machine.is_worker => return Ok(&machine.zone),
-            // A control plane from before batches reports neither roles nor zones.
+            // A control plane of an older version reports neither roles nor zones.
             Some(Some(_)) => "the control plane does not list it as a worker, and may need its upgrade first",
             Some(None) => "it has no Node with an address",
             None => "the cluster's machines cannot be listed",

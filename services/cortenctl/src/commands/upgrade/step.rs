@@ -1,4 +1,8 @@
-//! The upgrade or rollback of one machine.
+//! Upgrades or rolls back one machine.
+//!
+//! [`Step::check`] makes a dry run and returns a [`Plan`]. [`Step::perform`] then writes the image to the machine's
+//! spare slot, drains its Node, reboots it, waits for the end of the trial boot, and uncordons the Node. A machine that
+//! does not become healthy during the trial returns to its old system by itself.
 
 use std::time::Duration;
 
@@ -16,23 +20,25 @@ use crate::connect::{self, Client, Credentials};
 use crate::progress::{self, Progress};
 use crate::{Global, output};
 
-const POLL: Duration = Duration::from_secs(1);
-/// Ends a call that a reboot has left without an answer.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Bounds a call, which hangs if the machine reboots during it.
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
-/// Time for the store and the API server to settle after a machine has come back.
-const SETTLE: Duration = Duration::from_secs(60);
-/// Time for two shutdowns and two runs of a server's firmware.
-const REBOOTS: Duration = Duration::from_secs(20 * 60);
+/// How long the store and the API server may take to recover after a machine has come back.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time for two reboots of a server: into the new system, and back if that fails.
+const REBOOTS_TIMEOUT: Duration = Duration::from_secs(20 * 60);
 
 pub(super) struct Step<'a> {
     pub(super) address: String,
     pub(super) credentials: Credentials,
+    /// `None` for a rollback.
     pub(super) image: Option<&'a Image>,
     pub(super) options: &'a Options,
     pub(super) outage: Outage,
     pub(super) global: &'a Global,
 }
 
+/// What a step will do. The levels are the Kubernetes minor versions before and after.
 pub(super) struct Plan {
     pub(super) status: UpgradeStatusResponse,
     /// The version to go to; `None` if the machine runs the image already.
@@ -66,17 +72,18 @@ fn say(hostname: &str, text: &str) {
 impl Step<'_> {
     /// Lets the machine check the request without changing anything.
     pub(super) async fn check(&self) -> anyhow::Result<Plan> {
-        // A trial that an earlier run has left behind. A rollback must not wait, or it might undo an automatic one.
+        // Wait for a trial that an interrupted run has started. A rollback does not wait: if the machine rolled back by
+        // itself meanwhile, the rollback would undo that.
         let state = self.status(false).await?.state();
         if matches!(state, UpgradeState::Rebooting | UpgradeState::Trial) && self.image.is_some() {
-            self.outcome().await?;
+            self.wait_for_trial().await?;
         }
         let status = self.status(true).await?;
         let mut client = self.connect().await?;
-        // The Node of this name will be drained, so the machine's word is not enough.
+        // The Node of this name will be drained, so verify the name against the machine's certificate.
         if !self.options.no_drain {
-            let proved = self.credentials.open_as(&self.address, &status.hostname).await;
-            proved.with_context(|| format!("checking that it is {:?} (--no-drain skips this)", status.hostname))?;
+            let verified = self.credentials.open_as(&self.address, &status.hostname).await;
+            verified.with_context(|| format!("checking that it is {:?} (--no-drain skips this)", status.hostname))?;
         }
         let level = client.version(VersionRequest {}).await?.into_inner().kubernetes.parse()?;
         let (version, next_level) = match self.image {
@@ -87,7 +94,7 @@ impl Step<'_> {
                 ((!staged.is_running).then_some(staged.version), next)
             }
             None => {
-                let previous = client.upgrade_start(self.start(None, true)).await?.into_inner();
+                let previous = client.upgrade_start(self.start_request(None, true)).await?.into_inner();
                 (Some(previous.version), previous.kubernetes.parse().unwrap_or(level))
             }
         };
@@ -112,8 +119,8 @@ impl Step<'_> {
         if let Err(error) = self.reboot(plan, sha256).await {
             return self.finish(plan, Err(error)).await;
         }
-        // A machine that stays away keeps its cordon.
-        let status = self.outcome().await?;
+        // If the machine does not come back, its Node stays cordoned.
+        let status = self.wait_for_trial().await?;
         let has_passed = status.state() == UpgradeState::Passed;
         self.finish(plan, if has_passed { Ok(()) } else { Err(anyhow::anyhow!("{}", status.message)) }).await
     }
@@ -122,18 +129,18 @@ impl Step<'_> {
         if !self.options.no_drain {
             let timeout_seconds = self.options.drain_timeout.as_secs().try_into().unwrap_or(u32::MAX);
             let request = DrainRequest { node: plan.status.hostname.clone(), timeout_seconds };
-            // The store may have changed since the check, and a refusal after the drain has moved pods for nothing.
-            self.quorum().await?;
+            // Check the quorum before the drain too, so that no pods are evicted for a reboot that is then refused.
+            self.require_quorum().await?;
             plan.say("draining");
             let drained = async { anyhow::Ok(self.control_plane().await?.drain(request).await?) }.await;
             plan.say(&drained.context("not drained (--no-drain skips this)")?.into_inner().message);
         }
-        self.quorum().await?;
-        self.connect().await?.upgrade_start(self.start(sha256, false)).await?;
+        self.require_quorum().await?;
+        self.connect().await?.upgrade_start(self.start_request(sha256, false)).await?;
         Ok(())
     }
 
-    async fn quorum(&self) -> anyhow::Result<()> {
+    async fn require_quorum(&self) -> anyhow::Result<()> {
         retry(async || plan::check_quorum(&self.status(true).await?, self.outage)).await
     }
 
@@ -162,8 +169,8 @@ impl Step<'_> {
     }
 
     /// Follows the machine through its reboots until its trial has ended, and prints each change.
-    async fn outcome(&self) -> anyhow::Result<UpgradeStatusResponse> {
-        let deadline = Instant::now() + self.options.health_timeout * 2 + REBOOTS;
+    async fn wait_for_trial(&self) -> anyhow::Result<UpgradeStatusResponse> {
+        let deadline = Instant::now() + self.options.health_timeout * 2 + REBOOTS_TIMEOUT;
         let mut last = String::new();
         loop {
             match self.status(false).await {
@@ -183,18 +190,18 @@ impl Step<'_> {
                 Err(error) if Instant::now() > deadline => return Err(error.context("it has not come back")),
                 Err(_) => {}
             }
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     async fn status(&self, with_quorum: bool) -> anyhow::Result<UpgradeStatusResponse> {
-        // With an outage accepted, a machine whose store is broken can still be repaired by an upgrade.
+        // With an outage accepted, the quorum is not asked for, so an upgrade can repair a machine whose store is down.
         let request = UpgradeStatusRequest { with_quorum: with_quorum && self.outage != Outage::Accepted };
         let call = async { anyhow::Ok(self.connect().await?.upgrade_status(request).await?.into_inner()) };
         timeout(CALL_TIMEOUT, call).await.context("no answer")?
     }
 
-    fn start(&self, sha256: Option<String>, dry_run: bool) -> UpgradeStartRequest {
+    fn start_request(&self, sha256: Option<String>, dry_run: bool) -> UpgradeStartRequest {
         UpgradeStartRequest { sha256, trial_seconds: self.options.health_timeout.as_secs(), dry_run }
     }
 
@@ -203,15 +210,15 @@ impl Step<'_> {
     }
 
     async fn control_plane(&self) -> anyhow::Result<Client> {
-        connect::control_plane(&Global { nodes: Vec::new(), ..self.global.clone() }).await
+        connect::control_plane(&self.global.without_nodes()).await
     }
 }
 
 async fn retry<T>(work: impl AsyncFn() -> anyhow::Result<T>) -> anyhow::Result<T> {
-    let deadline = Instant::now() + SETTLE;
+    let deadline = Instant::now() + RETRY_TIMEOUT;
     loop {
         match work().await {
-            Err(_) if Instant::now() < deadline => sleep(POLL).await,
+            Err(_) if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
             outcome => return outcome,
         }
     }

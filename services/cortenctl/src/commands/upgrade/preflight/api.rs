@@ -1,4 +1,5 @@
-//! Reads from one API server. The crate `client` would tie `cortenctl` to Linux.
+//! A minimal, read-only client of one Kubernetes API server, for `cortenctl check-upgrade`. The crate `client` is not
+//! used, because it builds only on Linux.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -66,12 +67,15 @@ impl Api {
         serde_json::from_slice(&self.get(path).await?).with_context(|| path.to_owned())
     }
 
-    /// Visits the objects of a collection, a page at a time.
-    pub(super) async fn each(&self, path: &str, mut visit: impl FnMut(&Value)) -> anyhow::Result<()> {
+    /// Lists a collection page by page, and calls `visit` for each object.
+    pub(super) async fn for_each_object(&self, path: &str, mut visit: impl FnMut(&Value)) -> anyhow::Result<()> {
         let mut token = String::new();
         loop {
             let page = self.json(&format!("{path}?limit={PAGE_SIZE}&continue={token}")).await?;
-            tree::items(&page, &["items"]).iter().for_each(&mut visit);
+            for object in tree::items(&page, &["items"]) {
+                visit(object);
+            }
+            // Percent-encode the token for the next URL.
             token = tree::str_at(&page, &["metadata", "continue"]).bytes().map(|byte| format!("%{byte:02X}")).collect();
             if token.is_empty() {
                 return Ok(());

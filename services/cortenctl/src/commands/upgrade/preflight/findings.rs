@@ -1,4 +1,5 @@
-//! Judges objects, configurations and past requests by the rules of this source's level. Pure.
+//! Finds what would break after an upgrade to the Kubernetes version of this `cortenctl`: objects that its API server
+//! would reject, machine configurations that are no longer valid, and clients of removed APIs. This module does no I/O.
 
 use std::collections::BTreeSet;
 
@@ -30,47 +31,54 @@ impl Effect {
 }
 
 /// Runs the API server's own validation on a stored object: as an update that changes nothing, and as a new object.
-pub(super) fn of_object(res: &Resource, listed: &Value) -> Vec<Finding> {
-    let subject = format!("{} {}", res.kind(), meta::key(listed));
+pub(super) fn of_object(resource: &Resource, listed: &Value) -> Vec<Finding> {
+    let subject = format!("{} {}", resource.kind(), meta::key(listed));
     let mut stored = listed.clone();
-    stored["apiVersion"] = res.api_version().into();
-    stored["kind"] = res.kind().into();
-    res.canonicalize(&mut stored);
-    let (mut object, lost) = match res.schema().map(|ty| strict::decode_value(stored.clone(), ty)) {
+    stored["apiVersion"] = resource.api_version().into();
+    stored["kind"] = resource.kind().into();
+    resource.canonicalize(&mut stored);
+    let (mut object, unknown_fields) = match resource.schema().map(|ty| strict::decode_value(stored.clone(), ty)) {
         Some(Ok(decoded)) => (decoded.object, decoded.strict_errors),
         Some(Err(error)) => return vec![Effect::Blocks.of(&subject, format!("cannot be read: {error}"))],
         None => (stored.clone(), Vec::new()),
     };
-    res.set_defaults(&mut object);
-    res.canonicalize(&mut object);
-    let on_update = res.strategy.validate_update(None, &object, &stored);
+    resource.set_defaults(&mut object);
+    resource.canonicalize(&mut object);
+    let on_update = resource.strategy.validate_update(None, &object, &stored);
     let stuck = |error| Effect::Blocks.of(&subject, format!("could not be updated: {error}"));
     let mut found: Vec<Finding> = on_update.iter().map(stuck).collect();
 
-    let copy = as_new(res, object);
-    let makes_pods = match res.kind() {
-        // Without replicas it is the history of a Deployment, which correcting that one does not change.
+    let copy = as_new(resource, object);
+    let makes_pods = match resource.kind() {
+        // A ReplicaSet without replicas is a Deployment's history. Correcting the Deployment would not change it.
         "ReplicaSet" => copy["spec"]["replicas"] != 0,
         "Job" => !["Complete", "Failed"].iter().any(|end| meta::is_condition_true(listed, end)),
         _ => true,
     };
     let is_new = |error: &FieldError| on_update.iter().all(|known| known.field != error.field);
-    for error in res.strategy.validate_create(&copy).into_iter().filter(is_new) {
-        found.push(match makes_pods && error.field.contains("template.spec.") {
-            true => Effect::Blocks.of(&subject, format!("its pods would be refused: {error}")),
-            false => Effect::Warns.of(&subject, format!("stays, but could not be created again: {error}")),
-        });
+    for error in resource.strategy.validate_create(&copy).into_iter().filter(is_new) {
+        if makes_pods && error.field.contains("template.spec.") {
+            found.push(Effect::Blocks.of(&subject, format!("its pods would be refused: {error}")));
+        } else {
+            found.push(Effect::Warns.of(&subject, format!("stays, but could not be created again: {error}")));
+        }
     }
-    found.extend(lost.iter().map(|field| Effect::Warns.of(&subject, format!("its next update drops an {field}"))));
-    found.extend(warnings::on_write(res, None, &copy, None).into_iter().map(|text| Effect::Warns.of(&subject, text)));
-    // What a controller has made is corrected in its owner.
+    found.extend(
+        unknown_fields.iter().map(|field| Effect::Warns.of(&subject, format!("its next update drops an {field}"))),
+    );
+    found.extend(
+        warnings::on_write(resource, None, &copy, None).into_iter().map(|text| Effect::Warns.of(&subject, text)),
+    );
+    // Leave out warnings about an object with a controller, since the user has to correct its owner instead.
     found.retain(|finding| finding.effect == Effect::Blocks || meta::controller_of(listed).is_none());
     found
 }
 
 /// Removes what an object gains only after its creation.
-fn as_new(res: &Resource, mut object: Value) -> Value {
-    if let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut).filter(|_| res.kind() == "Pod") {
+fn as_new(resource: &Resource, mut object: Value) -> Value {
+    if resource.kind() == "Pod"
+        && let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut)
+    {
         spec.remove("ephemeralContainers");
     }
     object
@@ -81,9 +89,11 @@ pub(super) fn of_config(machine: &str, text: &str) -> Vec<Finding> {
     let subject = format!("machine {machine}");
     let mut found: Vec<Finding> = match Document::read("configuration", text).and_then(|document| document.check()) {
         Ok(config) => config.warnings.iter().map(|text| Effect::Warns.of(&subject, text.clone())).collect(),
-        Err(problems) => {
-            problems.list.iter().map(|it| Effect::Blocks.of(&subject, format!("{}: {}", it.path, it.message))).collect()
-        }
+        Err(problems) => problems
+            .list
+            .iter()
+            .map(|problem| Effect::Blocks.of(&subject, format!("{}: {}", problem.path, problem.message)))
+            .collect(),
     };
     if ["staticPodPath", "pod-manifest-path"].iter().any(|setting| text.contains(setting)) {
         let text = "its static pods were not checked: one that refers to a Secret, a ConfigMap or another object of \
@@ -93,7 +103,7 @@ pub(super) fn of_config(machine: &str, text: &str) -> Vec<Finding> {
     found
 }
 
-/// Finds the APIs among `removed`, each an API version and a plural, for which a server's metrics count requests.
+/// Warns of each `removed` API (an API version and a plural) for which the API server's metrics count requests.
 pub(super) fn of_requests(server: &str, metrics: &str, removed: &[(String, String)]) -> BTreeSet<Finding> {
     let requests = exposition::samples(metrics).flatten().filter(|sample| sample.name() == "apiserver_request_total");
     let finding = |sample: exposition::Sample<'_>| {
@@ -118,11 +128,11 @@ mod tests {
 
     fn judge(group: &str, plural: &str, spec: Value, owners: Value) -> Vec<(Effect, String)> {
         let registry = Registry::builtin();
-        let res = registry.lookup(group, "v1", plural).unwrap();
+        let resource = registry.lookup(group, "v1", plural).unwrap();
         let metadata = json!({"name": "a", "namespace": "n", "resourceVersion": "1", "ownerReferences": owners});
         let mut object = json!({"metadata": metadata, "spec": spec});
-        res.set_defaults(&mut object);
-        of_object(res, &object).into_iter().map(|finding| (finding.effect, finding.text)).collect()
+        resource.set_defaults(&mut object);
+        of_object(resource, &object).into_iter().map(|finding| (finding.effect, finding.text)).collect()
     }
 
     fn pod(more: &Value) -> Value {
@@ -155,7 +165,8 @@ mod tests {
             ("networking.k8s.io", "networkpolicies", policy, Some((Warns, "beyond the prefix length"))),
         ] {
             let found = judge(group, plural, spec, json!([]));
-            let is_wanted = |(effect, part)| found.iter().any(|it| it.0 == effect && it.1.contains(part));
+            let is_wanted =
+                |(effect, part)| found.iter().any(|finding| finding.0 == effect && finding.1.contains(part));
             assert!(want.map_or(found.is_empty(), is_wanted), "{plural} {want:?}: {found:?}");
         }
     }
@@ -172,16 +183,16 @@ mod tests {
     #[test]
     fn a_finished_job_does_not_block() {
         let registry = Registry::builtin();
-        let res = registry.lookup("batch", "v1", "jobs").unwrap();
+        let resource = registry.lookup("batch", "v1", "jobs").unwrap();
         let odd = json!({"restartPolicy": "Never", "hostAliases": [{"ip": "010.0.0.1", "hostnames": ["h"]}]});
         let mut spec = workload(1, &odd);
         spec["manualSelector"] = true.into();
         for (condition, blocks) in [("Suspended", true), ("Complete", false), ("Failed", false)] {
             let mut job = json!({"metadata": {"name": "a", "namespace": "n", "resourceVersion": "1"}, "spec": spec,
                 "status": {"conditions": [{"type": condition, "status": "True"}]}});
-            res.set_defaults(&mut job);
-            let found = of_object(res, &job);
-            assert_eq!(found.iter().any(|it| it.effect == Effect::Blocks), blocks, "{condition}: {found:?}");
+            resource.set_defaults(&mut job);
+            let found = of_object(resource, &job);
+            assert_eq!(found.iter().any(|finding| finding.effect == Effect::Blocks), blocks, "{condition}: {found:?}");
         }
     }
 
@@ -190,7 +201,7 @@ mod tests {
         let text = "machine: {kubelet: {extraArgs: {feature-gates: SidecarContainers=true}}}\nversion: v1alpha1";
         let found = of_config("m", text);
         assert!(
-            found.iter().any(|it| it.effect == Effect::Blocks && it.text.contains("SidecarContainers")),
+            found.iter().any(|finding| finding.effect == Effect::Blocks && finding.text.contains("SidecarContainers")),
             "{found:?}"
         );
     }
@@ -202,7 +213,8 @@ mod tests {
         };
         let metrics = [line("v1", "GET"), line("v1beta1", "GET"), line("v1beta1", "PUT")].concat();
         let removed = ["g/v1beta1", "g/v1alpha1"].map(|version| (version.to_owned(), "rs".to_owned()));
-        let subjects: Vec<String> = of_requests("s", &metrics, &removed).into_iter().map(|it| it.subject).collect();
+        let subjects: Vec<String> =
+            of_requests("s", &metrics, &removed).into_iter().map(|finding| finding.subject).collect();
         assert_eq!(subjects, ["g/v1beta1 rs"]);
     }
 }

@@ -1,6 +1,8 @@
-//! check-upgrade, which also precedes an upgrade to this level: lists what the level refuses in a cluster.
+//! `cortenctl check-upgrade` lists what in a cluster would break at the next "level", which is the minor version of
+//! Kubernetes. `cortenctl upgrade` runs the same checks before it changes the level.
 //!
-//! The machines run the older level and know nothing of the new rules, so those are the ones linked into `cortenctl`.
+//! The machines still run the older level and do not know the new rules. So the checks use the validation code that is
+//! linked into this `cortenctl`, which must be of the new level.
 
 mod api;
 mod findings;
@@ -21,7 +23,7 @@ use api::Api;
 use findings::{Effect, Finding};
 
 const API_PORT: u16 = 6443;
-/// Events expire, and the contents of Secrets should not travel for the sake of a check.
+/// Events expire by themselves, and the contents of Secrets should not be downloaded just for a check.
 const UNCHECKED: [&str; 2] = ["events", "secrets"];
 
 #[derive(Debug, clap::Args)]
@@ -31,7 +33,7 @@ pub(crate) struct Preflight {
     api_server: Vec<String>,
 }
 
-/// The machines of the whole cluster, whichever `-n` names.
+/// The levels, API servers and configuration findings of all machines in the cluster, regardless of `-n`.
 pub(super) struct Survey {
     pub(super) members: Vec<Member>,
     api_servers: Vec<String>,
@@ -45,7 +47,7 @@ pub(crate) async fn run(args: &Preflight, global: &Global) -> anyhow::Result<()>
 
 impl Survey {
     pub(super) async fn take(global: &Global) -> anyhow::Result<Self> {
-        let cluster = Global { nodes: Vec::new(), ..global.clone() };
+        let cluster = global.without_nodes();
         let machines = Machines::find(&cluster).await?;
         let mut complete = machines.require_complete();
         if complete.is_ok()
@@ -104,15 +106,16 @@ fn not_checked(error: &anyhow::Error) -> String {
     format!("not checked: {}", one_line(error))
 }
 
-/// Takes the objects from the first server that answers, and the requests from each, since it counts only its own.
+/// Checks the objects through the first API server that answers. The request metrics are read from every server, since
+/// each counts only its own.
 async fn check_api(addresses: &[String], global: &Global, found: &mut BTreeSet<Finding>) -> anyhow::Result<()> {
-    let machine = connect::control_plane(&Global { nodes: Vec::new(), ..global.clone() }).await?;
+    let machine = connect::control_plane(&global.without_nodes()).await?;
     let tls = api::credentials(machine).await?;
     let mut answers = Vec::new();
     let mut failure = anyhow::anyhow!("no control plane answers");
     for address in addresses {
         let api = Api { address: address.clone(), tls: tls.clone() };
-        // Before the objects, whose listing would count too.
+        // Read the metrics first, or they would count this command's own requests for removed APIs.
         match api.get("/metrics").await {
             Ok(metrics) => answers.push((api, metrics)),
             Err(error) => {
@@ -131,13 +134,13 @@ async fn check_api(addresses: &[String], global: &Global, found: &mut BTreeSet<F
 /// Checks the objects of the built-in groups. Returns the APIs that the server has and this level lacks.
 async fn check_objects(api: &Api, found: &mut BTreeSet<Finding>) -> anyhow::Result<Vec<(String, String)>> {
     let registry = Registry::with_beta(|_| true);
-    let is_builtin = |group: &str| registry.resources().iter().any(|res| res.group() == group);
+    let is_builtin = |group: &str| registry.resources().iter().any(|resource| resource.group() == group);
     let groups = api.json("/apis").await?;
     let groups = tree::items(&groups, &["groups"]).iter().filter(|group| is_builtin(tree::str_at(group, &["name"])));
     let versions = groups.flat_map(|group| tree::items(group, &["versions"]));
     let mut removed = Vec::new();
     let mut listed = BTreeSet::new();
-    for api_version in std::iter::once("v1").chain(versions.map(|it| tree::str_at(it, &["groupVersion"]))) {
+    for api_version in std::iter::once("v1").chain(versions.map(|version| tree::str_at(version, &["groupVersion"]))) {
         let (group, version) = meta::group_version(api_version);
         let root = format!("/{}/{api_version}", if group.is_empty() { "api" } else { "apis" });
         let discovery = api.json(&root).await?;
@@ -145,20 +148,20 @@ async fn check_objects(api: &Api, found: &mut BTreeSet<Finding>) -> anyhow::Resu
         for entry in tree::items(&discovery, &["resources"]).iter().filter(can_list) {
             let plural = tree::str_at(entry, &["name"]);
             let path = format!("{root}/{plural}");
-            let Some(res) = registry.lookup(group, version, plural) else {
+            let Some(resource) = registry.lookup(group, version, plural) else {
                 removed.push((api_version.to_owned(), plural.to_owned()));
                 if !registry.is_builtin(group, plural) {
-                    let lost = |object: &_| {
+                    let report_removed = |object: &_| {
                         let subject = format!("{} {}", tree::str_at(entry, &["kind"]), meta::key(object));
                         found.insert(Effect::Blocks.of(&subject, "its kind is no longer served".to_owned()));
                     };
-                    api.each(&path, lost).await?;
+                    api.for_each_object(&path, report_removed).await?;
                 }
                 continue;
             };
             // The preferred version comes first, and the others show the same objects.
-            if !res.is_virtual() && !UNCHECKED.contains(&plural) && listed.insert(res.group_resource()) {
-                api.each(&path, |object| found.extend(findings::of_object(res, object))).await?;
+            if !resource.is_virtual() && !UNCHECKED.contains(&plural) && listed.insert(resource.group_resource()) {
+                api.for_each_object(&path, |object| found.extend(findings::of_object(resource, object))).await?;
             }
         }
     }
