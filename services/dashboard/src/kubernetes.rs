@@ -1,5 +1,5 @@
 //! Proxies a user's requests and WebSockets to the Kubernetes API server. It authenticates with that user's credentials
-//! only: the dashboard has none of its outgoing.
+//! only: the dashboard has none of its own.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! alerts: what threatens the cluster, and what to do about it.
+//! `cortenctl alerts` lists the firing alerts with their remedies. It asks a control plane for those of the whole
+//! cluster, and falls back to asking each machine if that fails.
 
 use std::collections::BTreeMap;
 
@@ -18,19 +19,22 @@ pub(crate) struct Alerts {
 
 pub(super) const HEADING: &[&str] = &["NODE", "SEVERITY", "ALERT", "LABELS", "SINCE", "DESCRIPTION", "REMEDY"];
 
-/// Alerts that fire are no failure of the command.
+/// Prints the alerts. The command succeeds even if some are firing.
 pub(crate) async fn run(args: Alerts, global: &Global) -> anyhow::Result<()> {
     if global.nodes.is_empty() {
-        match of_cluster(global).await {
+        match cluster_alerts(global).await {
             Ok(AlertsResponse { alerts, warnings }) => {
-                warnings.iter().for_each(|warning| eprintln!("cortenctl: {}", printable(warning)));
+                for warning in &warnings {
+                    eprintln!("cortenctl: {}", printable(warning));
+                }
                 return output::print(args.output, HEADING, &table(alerts));
             }
             Err(error) if is_switched_off(&error) => return Err(error),
             Err(error) => eprintln!("cortenctl: asking each machine instead of the cluster: {}", one_line(&error)),
         }
     }
-    let (answers, outcome) = Machines::find(global).await?.together(async |_, client| own(client).await).await.split();
+    let (answers, outcome) =
+        Machines::find(global).await?.together(async |_, client| machine_alerts(client).await).await.split();
     if !answers.is_empty() {
         output::print(args.output, HEADING, &table(answers.into_iter().flat_map(|(_, alerts)| alerts).collect()))?;
     }
@@ -39,27 +43,27 @@ pub(crate) async fn run(args: Alerts, global: &Global) -> anyhow::Result<()> {
 
 /// Lists the alerts that one machine has found.
 pub(super) async fn rows(client: Client) -> anyhow::Result<Rows> {
-    match own(client).await {
+    match machine_alerts(client).await {
         Err(error) if is_switched_off(&error) => Ok(Rows::new()),
         alerts => alerts.map(table),
     }
 }
 
+/// Returns true if the error says that alerts are disabled in the machine's configuration.
 fn is_switched_off(error: &anyhow::Error) -> bool {
-    let is_it =
-        |status: &Status| status.code() == Code::FailedPrecondition && status.message().contains("switched off");
-    error.downcast_ref().is_some_and(is_it)
+    let Some(status) = error.downcast_ref::<Status>() else { return false };
+    status.code() == Code::FailedPrecondition && status.message().contains("switched off")
 }
 
-async fn of_cluster(global: &Global) -> anyhow::Result<AlertsResponse> {
+async fn cluster_alerts(global: &Global) -> anyhow::Result<AlertsResponse> {
     Ok(connect::control_plane(global).await?.cluster_alerts(AlertsRequest {}).await?.into_inner())
 }
 
-async fn own(mut client: Client) -> anyhow::Result<Vec<Alert>> {
+async fn machine_alerts(mut client: Client) -> anyhow::Result<Vec<Alert>> {
     Ok(client.alerts(AlertsRequest {}).await?.into_inner().alerts)
 }
 
-/// Puts the critical alerts first.
+/// Makes a row for each alert, sorted by severity and name. "critical" sorts before "warning".
 fn table(alerts: Vec<Alert>) -> Rows {
     let row = |Alert { name, severity, labels, description, remedy, since }| {
         let mut labels = BTreeMap::from_iter(labels);

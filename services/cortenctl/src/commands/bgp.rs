@@ -1,4 +1,5 @@
-//! bgp: each machine's sessions with its routers, or its routes.
+//! `cortenctl bgp` lists each machine's BGP sessions with its routers, or with `--routes` the routes that it
+//! advertises.
 
 use bgp_api::{Route, Session, Status};
 use machine_api::v1::BgpRequest;
@@ -27,13 +28,13 @@ pub(crate) async fn run(args: Bgp, global: &Global) -> anyhow::Result<()> {
 pub(super) async fn rows(mut client: Client, routes: bool) -> anyhow::Result<Rows> {
     let status: Status = serde_json::from_slice(&client.bgp(BgpRequest { routes }).await?.into_inner().status)?;
     if routes {
-        return Ok(status.routes.into_iter().map(route).collect());
+        return Ok(status.routes.into_iter().map(route_row).collect());
     }
     let waiting = status.waiting_for.map(|what| format!("waiting for {what}"));
-    Ok(status.sessions.into_iter().map(|each| session(each, waiting.clone())).collect())
+    Ok(status.sessions.into_iter().map(|session| session_row(session, waiting.clone())).collect())
 }
 
-fn session(session: Session, waiting: Option<String>) -> Vec<String> {
+fn session_row(session: Session, waiting: Option<String>) -> Vec<String> {
     let errors: Vec<String> = [waiting, session.withheld, session.last_error].into_iter().flatten().collect();
     vec![
         session.peer,
@@ -47,6 +48,6 @@ fn session(session: Session, waiting: Option<String>) -> Vec<String> {
     ]
 }
 
-fn route(route: Route) -> Vec<String> {
+fn route_row(route: Route) -> Vec<String> {
     vec![route.prefix, route.source, route.communities.join(","), route.withheld.unwrap_or_default()]
 }

@@ -1,6 +1,6 @@
-//! boot-report: the timing of the boot stages.
+//! `cortenctl boot-report` shows when each stage of a machine's boot finished, and how long it took.
 
-use machine_api::v1::{BootReportRequest, Stage};
+use machine_api::v1::BootReportRequest;
 
 use crate::connect::Client;
 use crate::output::{self, Rows};
@@ -19,11 +19,13 @@ pub(crate) async fn run(args: BootReport, global: &Global) -> anyhow::Result<()>
 }
 
 pub(super) async fn rows(mut client: Client) -> anyhow::Result<Rows> {
-    let mut before = 0;
-    let row = |s: Stage| {
-        let step = format!("+{}", s.done_ms.saturating_sub(std::mem::replace(&mut before, s.done_ms)));
-        let result = if s.ok { "ok" } else { "FAILED" };
-        vec![s.done_ms.to_string(), step, s.component, s.name, result.to_owned(), s.detail]
-    };
-    Ok(client.boot_report(BootReportRequest {}).await?.into_inner().stages.into_iter().map(row).collect())
+    let mut rows = Rows::new();
+    let mut previous_ms = 0;
+    for stage in client.boot_report(BootReportRequest {}).await?.into_inner().stages {
+        let step = format!("+{}", stage.done_ms.saturating_sub(previous_ms));
+        previous_ms = stage.done_ms;
+        let result = if stage.ok { "ok" } else { "FAILED" };
+        rows.push(vec![stage.done_ms.to_string(), step, stage.component, stage.name, result.to_owned(), stage.detail]);
+    }
+    Ok(rows)
 }

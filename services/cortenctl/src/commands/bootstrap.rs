@@ -1,4 +1,5 @@
-//! bootstrap: founds the cluster on its first control-plane machine.
+//! `cortenctl bootstrap` starts a new cluster on its first control-plane machine, which becomes the first member of the
+//! store (Corten's etcd). It is needed once in the life of a cluster.
 
 use machine_api::v1::BootstrapRequest;
 

@@ -1,4 +1,6 @@
-//! check-ingress: the points in which the gateway would serve the Ingresses of some manifests otherwise than written.
+//! `cortenctl check-ingress` helps with a migration from ingress-nginx. It reads manifests, and reports where Corten's
+//! gateway would treat their Ingresses differently: an annotation that is ignored, or a path that is closed because it
+//! cannot be served safely. It uses the gateway's own code, and needs no cluster.
 
 use std::path::{Path, PathBuf};
 
@@ -11,7 +13,7 @@ use serde_json::Value;
 
 use crate::output::{self, Output, Rows};
 
-/// The names that ingress-nginx's manifests and chart give to its ConfigMaps, after the name of a release.
+/// The names of ingress-nginx's ConfigMaps. Its Helm chart puts the name of the release before them.
 const CONFIG_MAPS: [&str; 6] = [
     "ingress-nginx-controller",
     "ingress-nginx-tcp",
@@ -21,7 +23,7 @@ const CONFIG_MAPS: [&str; 6] = [
     "udp-services",
 ];
 
-/// The keys of those ConfigMaps that keep clients out.
+/// The keys of those ConfigMaps that restrict access. Ignoring one would expose a service, so the command fails.
 const RESTRICTIONS: [&str; 7] = [
     "allowlist-source-range",
     "whitelist-source-range",
@@ -32,7 +34,7 @@ const RESTRICTIONS: [&str; 7] = [
     "global-auth-url",
 ];
 const LOST_RESTRICTION: &str = "LostRestriction";
-/// The kinds in which Traefik, Contour and NGINX's own controller keep routes.
+/// The route kinds of Traefik, Contour and NGINX's own controller, which the gateway does not read.
 const FOREIGN_ROUTES: [&str; 6] =
     ["IngressRoute", "IngressRouteTCP", "IngressRouteUDP", "HTTPProxy", "VirtualServer", "TransportServer"];
 
@@ -50,7 +52,7 @@ pub(crate) struct CheckIngress {
 
 #[derive(Default)]
 struct Manifests {
-    /// Each with the name of its file.
+    /// Each object with the name of its file.
     objects: Vec<(String, Value)>,
     /// The errors of the documents that are not YAML, such as Helm's templates.
     unreadable: Vec<String>,
@@ -89,15 +91,18 @@ pub(crate) fn run(args: &CheckIngress) -> anyhow::Result<()> {
 }
 
 impl Manifests {
+    /// Reads a file, standard input for `-`, or all manifests below a directory.
     fn read(&mut self, path: &Path) -> anyhow::Result<()> {
         if path.is_dir() {
             for entry in std::fs::read_dir(path)? {
                 let entry = entry?;
-                let inner = entry.path();
-                let is_manifest = inner.extension().is_some_and(|end| end == "yaml" || end == "yml" || end == "json");
+                let child = entry.path();
+                let is_manifest = child
+                    .extension()
+                    .is_some_and(|extension| extension == "yaml" || extension == "yml" || extension == "json");
                 let is_hidden = entry.file_name().as_encoded_bytes().starts_with(b".");
                 if !is_hidden && (entry.file_type()?.is_dir() || is_manifest) {
-                    self.read(&inner).with_context(|| inner.display().to_string())?;
+                    self.read(&child).with_context(|| child.display().to_string())?;
                 }
             }
             return Ok(());
@@ -116,7 +121,9 @@ impl Manifests {
 
     fn add(&mut self, file: &str, object: &Value) {
         if meta::kind(object).ends_with("List") {
-            tree::items(object, &["items"]).iter().for_each(|item| self.add(file, item));
+            for item in tree::items(object, &["items"]) {
+                self.add(file, item);
+            }
         } else {
             self.objects.push((file.to_owned(), object.clone()));
         }
@@ -126,7 +133,8 @@ impl Manifests {
         self.objects.iter().filter(move |(_, object)| meta::kind(object) == kind)
     }
 
-    /// Judges all Ingresses as if their classes were ours, and `nginx` the default one.
+    /// Returns each difference with the object that causes it. All Ingresses are treated as if the gateway served their
+    /// classes, with `nginx` as the default class.
     fn findings(&self, host_ownership: bool) -> Vec<(&(String, Value), Finding)> {
         let objects = |kind| self.of_kind(kind).map(|(_, object)| object);
         let owners =
@@ -148,11 +156,14 @@ impl Manifests {
             }
         }
         for manifest @ (_, object) in self.of_kind("ConfigMap") {
-            let is_nginx = CONFIG_MAPS.iter().any(|name| meta::name(object).ends_with(name));
-            for (key, _) in object["data"].as_object().filter(|_| is_nginx).into_iter().flatten() {
-                let fault = format!("{key} is a setting for all of ingress-nginx");
+            if !CONFIG_MAPS.iter().any(|name| meta::name(object).ends_with(name)) {
+                continue;
+            }
+            let Some(data) = object["data"].as_object() else { continue };
+            for key in data.keys() {
+                let message = format!("{key} is a setting for all of ingress-nginx");
                 let reason = if RESTRICTIONS.contains(&key.as_str()) { LOST_RESTRICTION } else { "IgnoredSetting" };
-                all.push((manifest, Finding::ignored(reason, &fault)));
+                all.push((manifest, Finding::ignored(reason, &message)));
             }
         }
         for manifest in FOREIGN_ROUTES.into_iter().flat_map(|kind| self.of_kind(kind)) {
@@ -163,18 +174,20 @@ impl Manifests {
 
     /// Finds the differences that do not come from annotations or paths.
     fn other_differences(&self, ingress: &Value) -> Vec<Finding> {
-        let paths = tree::items(ingress, &["spec", "rules"]).iter().flat_map(|r| tree::items(r, &["http", "paths"]));
+        let paths =
+            tree::items(ingress, &["spec", "rules"]).iter().flat_map(|rule| tree::items(rule, &["http", "paths"]));
         let backends = paths.map(|path| &path["backend"]).chain(ingress["spec"].get("defaultBackend"));
         let mut findings = Vec::new();
         for (_, service) in self.of_kind("Service").filter(|(_, service)| service["spec"]["type"] == "ExternalName") {
             let is_used = backends.clone().any(|backend| backend["service"]["name"] == meta::name(service));
             if is_used && meta::namespace(service) == meta::namespace(ingress) {
-                let fault = format!("Service {} is of type ExternalName, which is not supported", meta::key(service));
-                findings.push(Finding::closed("InvalidKind", &fault));
+                let message = format!("Service {} is of type ExternalName, which is not supported", meta::key(service));
+                findings.push(Finding::closed("InvalidKind", &message));
             }
         }
-        if let Some(class) =
-            gateway_class::named_class(ingress).filter(|c| *c != NGINX_CLASS && c.contains(NGINX_CLASS))
+        if let Some(class) = gateway_class::named_class(ingress)
+            && class != NGINX_CLASS
+            && class.contains(NGINX_CLASS)
         {
             let message =
                 format!("the class {class} lacks ingress-nginx's defaults, and shares the address of all classes");

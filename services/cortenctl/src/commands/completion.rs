@@ -1,4 +1,4 @@
-//! completion: a script that completes commands and flags in a shell.
+//! `cortenctl completion` prints a script with which a shell completes commands and flags.
 
 use clap::CommandFactory as _;
 use clap_complete::Shell;

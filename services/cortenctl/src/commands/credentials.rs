@@ -1,4 +1,5 @@
-//! credentials: people's certificates for the machine API. Their keys are made here and never leave this computer.
+//! `cortenctl credentials` creates, renews and revokes users' client certificates for the machine API. The private keys
+//! are generated locally, and only a certificate signing request is sent.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -112,18 +113,20 @@ fn identity(response: &CredentialsResponse, key: &KeyPair) -> anyhow::Result<Iss
     Ok(identity)
 }
 
-/// Tells each machine, so that nothing depends on the connections between them.
+/// Sends the revocation to every machine directly, so that it does not depend on the connections between them. Machines
+/// that cannot be reached learn of it later, provided that a control plane has stored it.
 async fn revoke(user: &str, global: &Global) -> anyhow::Result<()> {
     let work = async |_: &str, mut client: Client| {
         let request = CredentialsRevokeRequest { user: user.to_owned() };
         Ok(client.credentials_revoke(request).await?.into_inner().is_shared)
     };
     let action = format!("revoke the name {user} for good on all machines, beginning with");
-    let (told, outcome) = Machines::find(global).await?.confirm(global, &action).await?.together(work).await.split();
-    for (node, _) in &told {
+    let (informed, outcome) =
+        Machines::find(global).await?.confirm(global, &action).await?.together(work).await.split();
+    for (node, _) in &informed {
         output::text(&format!("{node}: {user} revoked\n"))?;
     }
-    if !told.iter().any(|(_, is_shared)| *is_shared) {
+    if !informed.iter().any(|(_, is_shared)| *is_shared) {
         outcome?;
         anyhow::bail!("no control-plane machine was told, so the other machines will not learn of the revocation");
     }

@@ -1,4 +1,5 @@
-//! describe device: all that machines know of one device.
+//! `cortenctl describe device` shows the details of one PCI or USB device, such as a GPU or a NIC: its health, the
+//! class under which pods can request it, its users, and the attributes for selectors.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -20,7 +21,7 @@ pub(crate) enum Describe {
     },
 }
 
-/// A heading with its lines. One without lines is not shown.
+/// A heading with its lines. An entry without lines is not shown.
 type Entry = (&'static str, Vec<String>);
 
 pub(crate) async fn run(Describe::Device { name, output }: Describe, global: &Global) -> anyhow::Result<()> {
@@ -58,7 +59,8 @@ fn with_parts(mut all: Vec<DeviceStatus>, name: &str) -> Vec<DeviceStatus> {
     all
 }
 
-/// Renders the result of [`with_parts`]. Without device-manager, a missing class says nothing about the selectors.
+/// Renders the result of [`with_parts`]. `knows_classes` is false if the machine's device-manager is not running, in
+/// which case no device has a class.
 fn describe(node: &str, devices: &[DeviceStatus], knows_classes: bool) -> String {
     let Some((status, parts)) = devices.split_first() else { return String::new() };
     let device = &status.device;
@@ -82,10 +84,12 @@ fn describe(node: &str, devices: &[DeviceStatus], knows_classes: bool) -> String
     text
 }
 
+/// Returns true if the device could be offered to pods, but no class selects it.
 fn lacks_only_a_class(status: &DeviceStatus) -> bool {
     let device = &status.device;
     let reasons = [&status.withheld, &device.used_by_machine, &device.unavailable];
-    let is_spare = device.kind != Kind::Bridge && device.problem.is_none() && reasons.iter().all(|r| r.is_none());
+    let is_spare =
+        device.kind != Kind::Bridge && device.problem.is_none() && reasons.iter().all(|reason| reason.is_none());
     is_spare && status.device_class.is_none()
 }
 
@@ -121,7 +125,10 @@ fn hardware(device: &Device) -> [Entry; 6] {
         ("PCIe link", link.into_iter().collect()),
         ("SR-IOV", sriov.into_iter().collect()),
         ("Interfaces", device.interfaces.iter().map(interface).collect()),
-        ("Device nodes", device.nodes.iter().map(|n| format!("{} ({}:{})", n.path, n.major, n.minor)).collect()),
+        (
+            "Device nodes",
+            device.nodes.iter().map(|node| format!("{} ({}:{})", node.path, node.major, node.minor)).collect(),
+        ),
     ]
 }
 

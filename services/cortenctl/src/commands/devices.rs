@@ -1,4 +1,5 @@
-//! get devices: the PCI and USB devices of machines, with their classes, health and users.
+//! `cortenctl get devices` lists the PCI and USB devices of machines, with their health, the class under which pods can
+//! request them, and their users. `describe device` shares the functions that fetch them.
 
 use anyhow::Context as _;
 use clap::builder::PossibleValuesParser;
@@ -39,7 +40,7 @@ pub(crate) async fn run(args: Devices, global: &Global) -> anyhow::Result<()> {
         return outcome;
     }
     let table = || {
-        let rows = each(&found).map(|(node, status)| listing::of_node(node, row(status)));
+        let rows = with_node_names(&found).map(|(node, status)| listing::of_node(node, row(status)));
         output::render(&listing::with_node(HEADING), &rows.collect::<Vec<_>>())
     };
     output::print_objects(args.output, &objects(&found), table)?;
@@ -52,13 +53,14 @@ impl Devices {
         if !self.kind.is_empty() {
             return self.kind.iter().any(|wanted| wanted == kind.as_str());
         }
-        let is_of_pods = status.device_class.is_some() || status.withheld.is_some() || !status.allocations.is_empty();
-        self.all || is_of_pods || !matches!(kind, Kind::Bridge | Kind::Other)
+        let concerns_pods =
+            status.device_class.is_some() || status.withheld.is_some() || !status.allocations.is_empty();
+        self.all || concerns_pods || !matches!(kind, Kind::Bridge | Kind::Other)
     }
 }
 
-/// Asks all target machines, and keeps what `choose` leaves of each one's devices. It also learns whether they are
-/// from device-manager.
+/// Fetches the devices of all target machines, and passes each list through `choose`. Its second argument is true if
+/// the list comes from the service device-manager. Otherwise the list has no classes or allocations.
 pub(super) async fn of_machines(
     global: &Global,
     choose: impl Fn(Vec<DeviceStatus>, bool) -> anyhow::Result<Vec<DeviceStatus>>,
@@ -80,7 +82,7 @@ pub(super) async fn fetch(mut client: Client) -> anyhow::Result<(Vec<DeviceStatu
 }
 
 /// Pairs each device with the name of its machine.
-pub(super) fn each(found: &[(String, Vec<DeviceStatus>)]) -> impl Iterator<Item = (&str, &DeviceStatus)> {
+pub(super) fn with_node_names(found: &[(String, Vec<DeviceStatus>)]) -> impl Iterator<Item = (&str, &DeviceStatus)> {
     found.iter().flat_map(|(node, devices)| devices.iter().map(move |status| (node.as_str(), status)))
 }
 
@@ -91,7 +93,7 @@ pub(super) fn objects(found: &[(String, Vec<DeviceStatus>)]) -> Value {
         object["node"] = node.into();
         object
     };
-    each(found).map(object).collect()
+    with_node_names(found).map(object).collect()
 }
 
 fn row(status: &DeviceStatus) -> Vec<String> {

@@ -1,4 +1,4 @@
-//! disks: the disks of machines and their contents.
+//! `cortenctl disks` lists the disks of machines, and what each contains.
 
 use machine_api::v1::{Disk, DisksRequest};
 
@@ -20,7 +20,17 @@ pub(crate) async fn run(args: Disks, global: &Global) -> anyhow::Result<()> {
 }
 
 pub(super) async fn rows(mut client: Client) -> anyhow::Result<Rows> {
-    let row =
-        |d: Disk| vec![d.device, d.size_bytes.to_string(), d.kind, d.transport, d.model, d.serial, d.wwid, d.contents];
+    let row = |disk: Disk| {
+        vec![
+            disk.device,
+            disk.size_bytes.to_string(),
+            disk.kind,
+            disk.transport,
+            disk.model,
+            disk.serial,
+            disk.wwid,
+            disk.contents,
+        ]
+    };
     Ok(client.disks(DisksRequest {}).await?.into_inner().disks.into_iter().map(row).collect())
 }

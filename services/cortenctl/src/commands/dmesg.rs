@@ -1,4 +1,5 @@
-//! dmesg: the kernel's log.
+//! `cortenctl dmesg` prints or follows the kernel log of machines. With several machines, each line begins with the
+//! machine's name.
 
 use machine_api::v1::DmesgRequest;
 

@@ -1,22 +1,31 @@
-//! Compares the settings under `cluster`, of which each machine has its own copy. Pure.
+//! Detects configuration drift for `cortenctl health`. Each machine has its own copy of the settings under `cluster`,
+//! and the copies should be equal. This module does no I/O.
 
 use std::collections::BTreeSet;
 
 use machine_api::v1::ConfigStatusResponse;
 
-/// Lists the settings in which `own` is not with the majority of those that use them, each with a machine that differs.
+/// Lists the settings in which the machine `own` is not in the majority, each with the name of a machine that
+/// disagrees. Workers are left out of the comparison of settings that only control planes use.
 pub(super) fn differences(own: &ConfigStatusResponse, all: &[(String, ConfigStatusResponse)]) -> Vec<String> {
     let paths: BTreeSet<&String> = all.iter().flat_map(|(_, status)| status.cluster_settings.keys()).collect();
-    let difference = |path: &String| {
-        let uses =
+    let mut found = Vec::new();
+    for path in paths {
+        let uses_setting =
             |status: &ConfigStatusResponse| status.is_control_plane || !machine_config::is_for_control_planes(path);
-        let users = all.iter().filter(|(_, status)| uses(status));
-        let (same, others): (Vec<_>, Vec<_>) =
+        if !uses_setting(own) {
+            continue;
+        }
+        let users = all.iter().filter(|(_, status)| uses_setting(status));
+        let (agreeing, disagreeing): (Vec<_>, Vec<_>) =
             users.partition(|(_, status)| status.cluster_settings.get(path) == own.cluster_settings.get(path));
-        let (other, _) = others.first().filter(|_| uses(own) && same.len() <= others.len())?;
-        Some(format!("{path} differs from {other}"))
-    };
-    paths.into_iter().filter_map(difference).collect()
+        if agreeing.len() <= disagreeing.len()
+            && let Some((other, _)) = disagreeing.first()
+        {
+            found.push(format!("{path} differs from {other}"));
+        }
+    }
+    found
 }
 
 #[cfg(test)]

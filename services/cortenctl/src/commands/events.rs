@@ -1,4 +1,5 @@
-//! events: the recent history of machines.
+//! `cortenctl events` lists or follows what has recently happened on machines, such as restarts of services and changes
+//! of the configuration. These are not Kubernetes Events.
 
 use std::cell::RefCell;
 
@@ -32,7 +33,9 @@ pub(crate) async fn run(args: Events, global: &Global) -> anyhow::Result<()> {
     let work = async |node: &str, mut client: Client| {
         let mut events = client.events(EventsRequest { follow: true, tail: args.tail }).await?.into_inner();
         while let Some(event) = events.message().await? {
-            if !output::send(feed.borrow_mut().format(listing::of_node(node, row(event)))?.as_bytes())? {
+            let text = feed.borrow_mut().format(listing::of_node(node, row(event)))?;
+            let is_output_open = output::send(text.as_bytes())?;
+            if !is_output_open {
                 break;
             }
         }

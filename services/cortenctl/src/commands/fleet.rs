@@ -1,4 +1,5 @@
-//! machines: the cluster's servers with their power and repairs, also those that are off.
+//! `cortenctl machines` lists the cluster's Machine objects, with the power state and the last repair of each server.
+//! Unlike a list of Nodes, it includes the servers that are powered off.
 
 use machine_api::v1::{FleetMachine, FleetRequest};
 

@@ -1,4 +1,5 @@
-//! gen addon: the kernel arguments of a configuration as an addon for systemd-stub, for the owner to sign.
+//! `cortenctl gen addon` packs the kernel arguments of a configuration into an addon for systemd-stub. Under Secure
+//! Boot the kernel's command line must be signed, so the owner signs this addon and puts it into the configuration.
 
 use std::path::PathBuf;
 
@@ -31,7 +32,8 @@ pub(crate) fn run(args: &Addon) -> anyhow::Result<()> {
     let arguments = &config.machine.settings.kernel.args;
     ensure!(!arguments.list.is_empty(), "{} has no machine.kernel.args", args.file.display());
     let stub = std::fs::read(&args.stub).with_context(|| args.stub.display().to_string())?;
-    let addon = pe::addon(&stub, &arguments.command_line()).map_err(|e| anyhow!("{} {e}", args.stub.display()))?;
+    let addon =
+        pe::addon(&stub, &arguments.command_line()).map_err(|error| anyhow!("{} {error}", args.stub.display()))?;
     write_secret(&args.output, &addon, args.force)?;
     println!("{}", args.output.display());
     Ok(())

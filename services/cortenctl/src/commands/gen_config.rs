@@ -1,4 +1,8 @@
-//! gen: a cluster's secrets, machine configurations and administrator's credentials, and the schema for editors.
+//! `cortenctl gen` generates files without contacting a machine: a cluster's secrets, its machine configurations, the
+//! administrator's credentials, and the configuration's JSON Schema.
+//!
+//! A file with secrets begins with a [`Label`], a comment that names its cluster and its age. Commands check it, so
+//! that the files of different clusters are not mixed up.
 
 use std::path::{Path, PathBuf};
 
@@ -166,7 +170,7 @@ fn config(args: &Config, global: &Global) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Renders the file of a configuration whose secrets were `created` at this time.
+/// Returns the text of a configuration file, with a label that says when its secrets were `created`.
 pub(super) fn labelled(document: &Document, created: Timestamp) -> String {
     let cluster = document.cluster_identity().unwrap_or_default();
     Label::new(Purpose::Configuration, cluster, created).prepend_to(document.text())
@@ -188,21 +192,20 @@ pub(super) fn credentials(
     Ok(context::render(cluster, endpoints, &machine_ca.cert, &admin))
 }
 
-/// Returns the secrets for the cluster of this name, with their time.
+/// Reads a file of secrets, and returns them with their creation time. Asks first if they belong to another cluster.
 fn read_secrets(file: &Path, cluster: &str, global: &Global) -> anyhow::Result<(Secrets, Timestamp)> {
     let text = documents::read(file)?;
     let label = labels::announce(file, &text);
     let secrets = Secrets::parse(&file.display().to_string(), &text)?;
-    if let Some(owner) =
-        label.as_ref().map(|label| label.cluster.name.as_str()).filter(|name| !["", cluster].contains(name))
-    {
+    let owner = label.as_ref().map_or("", |label| label.cluster.name.as_str());
+    if !owner.is_empty() && owner != cluster {
         confirm::ask(global, &format!("give cluster {cluster} the authorities and keys of cluster {owner}"))?;
     }
     let created = time_of(&secrets, label)?;
     Ok((secrets, created))
 }
 
-/// Dates secrets by the label of their file or, without one, by their CA.
+/// Returns the creation time of secrets: from their file's label or, without one, from their CA certificate.
 fn time_of(secrets: &Secrets, label: Option<Label>) -> anyhow::Result<Timestamp> {
     match label.and_then(|label| label.created.parse().ok()) {
         Some(time) => Ok(time),
@@ -210,13 +213,13 @@ fn time_of(secrets: &Secrets, label: Option<Label>) -> anyhow::Result<Timestamp>
     }
 }
 
-/// Labels secrets that are new.
+/// Returns the label for secrets that were generated just now.
 pub(super) fn label(purpose: Purpose, cluster: &str, secrets: &Secrets) -> Label {
     let identity = ClusterIdentity::new(cluster, &secrets.cluster_ca.cert, secrets.encryption.as_ref());
     Label::new(purpose, identity, Timestamp::now())
 }
 
-/// Asks before files with another machine CA are overwritten, since they may be the only way into their cluster.
+/// Asks before overwriting files with another machine CA, since they may be the only credentials for their cluster.
 fn confirm_overwriting<'a>(
     files: impl IntoIterator<Item = &'a Path>,
     secrets: &Secrets,
@@ -249,7 +252,9 @@ fn secrets_file(args: &SecretsFile, global: &Global) -> anyhow::Result<()> {
         let secrets = new_secrets()?;
         (label(Purpose::Secrets, args.cluster.as_deref().unwrap_or_default(), &secrets), secrets)
     };
-    confirm_overwriting(args.force.then_some(args.output.as_path()), &secrets, global)?;
+    if args.force {
+        confirm_overwriting([args.output.as_path()], &secrets, global)?;
+    }
     write_secret(&args.output, label.prepend_to(&secrets.to_yaml()).as_bytes(), args.force)?;
     println!("{}", args.output.display());
     Ok(())

@@ -1,4 +1,7 @@
-//! gen upgrade-key and gen manifest: the owner's key, and the signed manifest that allows an image or a layer.
+//! `cortenctl gen upgrade-key` and `cortenctl gen manifest` sign upgrades.
+//!
+//! A machine installs an OS image or a driver layer only with a manifest, which states the file's size and SHA-256 and
+//! is signed with a key that the machine's configuration trusts.
 
 use std::path::{Path, PathBuf};
 
@@ -31,7 +34,7 @@ pub(crate) struct Manifest {
     oci: Option<PathBuf>,
 }
 
-/// Prints the patch with which machines trust the key.
+/// Creates the key unless it exists, and prints the configuration patch that makes machines trust it.
 pub(crate) fn key(args: &UpgradeKey) -> anyhow::Result<()> {
     if !args.key.exists() {
         let label = Label::new(Purpose::UpgradeKey, ClusterIdentity::default(), jiff::Timestamp::now());
@@ -43,6 +46,7 @@ pub(crate) fn key(args: &UpgradeKey) -> anyhow::Result<()> {
     output::text(&format!("{warning}\nmachine:\n  upgrade:\n    trustedKeys: [\"{key}\"]\n"))
 }
 
+/// Writes the signed manifest beside the image or layer, and optionally both as an OCI archive.
 pub(crate) fn manifest(args: &Manifest) -> anyhow::Result<()> {
     let key = read_key(&args.key)?;
     let name = args.image.display().to_string();
@@ -80,6 +84,7 @@ pub(super) fn sha256(bytes: &[u8]) -> String {
     format!("{:x}", Sha256::digest(bytes))
 }
 
+/// Builds an OCI image layout whose only layer contains the file, and whose configuration has the manifest as a label.
 fn oci_archive(file: &str, image: &[u8], signed: &str, architecture: &str) -> anyhow::Result<Vec<u8>> {
     let media_type = |kind: &str| format!("application/vnd.oci.image.{kind}");
     let descriptor = |kind: &str, blob: &[u8]| -> Value {

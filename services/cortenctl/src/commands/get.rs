@@ -1,4 +1,5 @@
-//! get: a machine's configuration, including its secrets, and the way to `get devices` and `get layers`.
+//! `cortenctl get config` prints a machine's configuration, including its secrets. This file also dispatches `get
+//! devices` and `get layers`.
 
 use machine_api::v1::GetConfigRequest;
 use machine_config::Document;

@@ -1,4 +1,5 @@
-//! health: each machine's checks with their reasons.
+//! `cortenctl health` prints the health checks of each machine, and fails if any check fails. It adds one check of its
+//! own, which compares the machines' copies of the cluster-wide settings.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -12,7 +13,7 @@ use crate::machines::{Machines, Results};
 use crate::output::{self, Rows};
 use crate::{Global, listing};
 
-const RETRY_AFTER: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const FAILED: &str = "Failed";
 /// Beyond this many machines, the table has a row for each check and status instead of each machine.
 const MAX_DETAILED: usize = 20;
@@ -31,25 +32,25 @@ pub(super) const HEADING: &[&str] = &["CHECK", "STATUS", "REASON"];
 /// Fails if a check fails or a machine does not answer. Warnings do not count.
 pub(crate) async fn run(args: Health, global: &Global) -> anyhow::Result<()> {
     if !global.insecure {
-        // Waiting does not bring credentials.
+        // Fail at once without credentials, since --wait would not help.
         crate::context::load(global)?;
     }
-    let end = Instant::now() + args.wait.unwrap_or_default();
+    let deadline = Instant::now() + args.wait.unwrap_or_default();
     let (results, verdict) = loop {
         let seen = check_all(global).await;
         let is_healthy = |(results, verdict): &(Results<Rows>, anyhow::Result<()>)| {
             verdict.is_ok() && results.0.iter().all(|(_, rows)| rows.is_ok())
         };
-        if seen.as_ref().is_ok_and(is_healthy) || Instant::now() >= end {
+        if seen.as_ref().is_ok_and(is_healthy) || Instant::now() >= deadline {
             break seen?;
         }
-        tokio::time::sleep(RETRY_AFTER).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     };
     if results.0.len() <= MAX_DETAILED {
         return listing::show(args.output, HEADING, results).and(verdict);
     }
-    let (all, silent) = (results.0.len(), results.0.iter().filter(|(_, rows)| rows.is_err()).count());
-    // An error cannot name so many machines, so those without an answer get a row.
+    let (all, unreachable) = (results.0.len(), results.0.iter().filter(|(_, rows)| rows.is_err()).count());
+    // The error message cannot name so many machines, so each unreachable machine gets a row instead.
     let row = |error| vec![vec!["machine-api".to_owned(), FAILED.to_owned(), output::one_line(&error)]];
     let answers = results.0.into_iter().map(|(node, rows)| (node, rows.unwrap_or_else(row)));
     if args.output.is_table() {
@@ -59,21 +60,30 @@ pub(crate) async fn run(args: Health, global: &Global) -> anyhow::Result<()> {
         listing::show(args.output, HEADING, Results(answers.map(|(node, rows)| (node, Ok(rows))).collect()))?;
     }
     let others = verdict.as_ref().err().map(|error| format!("; {error}")).unwrap_or_default();
-    ensure!(silent == 0, "no answer from {silent} of {all} machines (-o json has a row for each){others}");
+    ensure!(unreachable == 0, "no answer from {unreachable} of {all} machines (-o json has a row for each){others}");
     verdict
 }
 
-/// Counts the machines by check and status. The worst come last, where a terminal shows them.
+/// Counts the machines by check and status, with one example of each. Failures come last, where they stay on the
+/// screen.
 fn summary(answers: &[(String, Rows)]) -> Rows {
-    let mut groups = BTreeMap::new();
-    for (node, row) in answers.iter().flat_map(|(node, rows)| rows.iter().map(move |row| (node, row))) {
-        let key = (row[1] == FAILED, &row[1], &row[0]);
-        groups.entry(key).or_insert_with(|| (0, format!("{node}: {}", row[2]))).0 += 1;
+    struct Group {
+        machines: usize,
+        example: String,
     }
-    let row = |((_, status, check), (count, example)): ((_, &String, &String), (usize, _))| {
-        vec![check.clone(), status.clone(), count.to_string(), example]
-    };
-    groups.into_iter().map(row).collect()
+    let mut groups = BTreeMap::new();
+    for (node, rows) in answers {
+        for row in rows {
+            let [check, status, reason] = row.as_slice() else { continue };
+            let new_group = || Group { machines: 0, example: format!("{node}: {reason}") };
+            groups.entry((status == FAILED, status, check)).or_insert_with(new_group).machines += 1;
+        }
+    }
+    let mut rows = Rows::new();
+    for ((_, status, check), group) in groups {
+        rows.push(vec![check.clone(), status.clone(), group.machines.to_string(), group.example]);
+    }
+    rows
 }
 
 /// Returns the machines' answers, and an error if a check has failed or not all machines are known.
@@ -92,20 +102,24 @@ async fn check_all(global: &Global) -> anyhow::Result<(Results<Rows>, anyhow::Re
 
 /// Adds a warning to each machine whose settings under `cluster` differ from those of the others.
 fn with_drift(Results(answers): Results<(Rows, Option<ConfigStatusResponse>)>) -> Results<Rows> {
-    let all: Vec<_> =
-        answers.iter().filter_map(|(node, it)| Some((node.clone(), it.as_ref().ok()?.1.clone()?))).collect();
-    // Most machines have the same settings, and each comparison reads those of all.
-    let mut compared = BTreeMap::new();
-    let mut extend = |(mut rows, status): (Rows, Option<ConfigStatusResponse>)| {
-        let found = status.map(|own| {
-            let settings = (own.is_control_plane, BTreeMap::from_iter(own.cluster_settings.clone()));
-            compared.entry(settings).or_insert_with(|| drift::differences(&own, &all)).clone()
-        });
-        let found = found.filter(|found| !found.is_empty());
-        rows.extend(found.map(|found| vec!["cluster-settings".to_owned(), "Warning".to_owned(), found.join("; ")]));
+    let mut all = Vec::new();
+    for (node, answer) in &answers {
+        if let Ok((_, Some(status))) = answer {
+            all.push((node.clone(), status.clone()));
+        }
+    }
+    // Each comparison reads the settings of all machines. Most machines have the same, so the results are cached.
+    let mut cache = BTreeMap::new();
+    let mut add_warning = |(mut rows, status): (Rows, Option<ConfigStatusResponse>)| {
+        let Some(status) = status else { return rows };
+        let settings = (status.is_control_plane, BTreeMap::from_iter(status.cluster_settings.clone()));
+        let differences = cache.entry(settings).or_insert_with(|| drift::differences(&status, &all));
+        if !differences.is_empty() {
+            rows.push(vec!["cluster-settings".to_owned(), "Warning".to_owned(), differences.join("; ")]);
+        }
         rows
     };
-    Results(answers.into_iter().map(|(node, answer)| (node, answer.map(&mut extend))).collect())
+    Results(answers.into_iter().map(|(node, answer)| (node, answer.map(&mut add_warning))).collect())
 }
 
 fn require_no_failure(results: &Results<Rows>) -> anyhow::Result<()> {

@@ -1,4 +1,6 @@
-//! install: puts the operating system on a disk of a machine in maintenance mode.
+//! `cortenctl install` writes the operating system to a disk of a machine in maintenance mode, which is a machine that
+//! has booted from an ISO or the network and has no configuration yet. `cortenctl cluster` shares the flags and the
+//! request.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -55,7 +57,7 @@ struct Selector {
     size: Option<String>,
 }
 
-/// An installation as a machine is asked for it.
+/// The request to install a machine: the options and the image to upload.
 #[derive(Clone)]
 pub(super) struct Installation {
     pub(super) options: InstallOptions,

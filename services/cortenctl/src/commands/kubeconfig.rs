@@ -1,4 +1,4 @@
-//! kubeconfig: fetches a newly issued kubeconfig.
+//! `cortenctl kubeconfig` has a control plane issue a client certificate for Kubernetes, and saves it as a kubeconfig.
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -44,7 +44,9 @@ pub(crate) async fn run(args: Kubeconfig, global: &Global) -> anyhow::Result<()>
         Some(user) => KubeconfigRequest { user, groups: args.group, ttl_seconds: USER_TTL.as_secs() },
         None => for_admin(),
     };
-    request.ttl_seconds = args.ttl.map_or(request.ttl_seconds, |ttl| ttl.as_secs());
+    if let Some(ttl) = args.ttl {
+        request.ttl_seconds = ttl.as_secs();
+    }
     let mut client = connect::control_plane(global).await?;
     let text = client.kubeconfig(request).await?.into_inner().kubeconfig;
     if args.file == Path::new("-") {

@@ -1,4 +1,5 @@
-//! get layers: the driver layers of machines and their states.
+//! `cortenctl get layers` lists the driver layers of machines. A layer is a signed add-on image with kernel modules or
+//! tools, such as NVIDIA's driver, which a machine mounts over its system.
 
 use machine_api::v1::{Layer, LayersRequest};
 

@@ -1,4 +1,4 @@
-//! links: the network cards, bonds, bridges and VLANs of machines.
+//! `cortenctl links` lists the network interfaces of machines: NICs, bonds, bridges and VLANs.
 
 use machine_api::v1::{Link, LinksRequest};
 

@@ -1,4 +1,7 @@
-//! logs: the output of a service, or of services and pods all over the cluster in the order of time.
+//! `cortenctl logs` prints or follows the logs of system services and pods.
+//!
+//! The plain log of one service is read from each machine directly, which works without Kubernetes. Any other request
+//! is a query to the cluster's telemetry service, which searches all machines and merges the lines by time.
 
 use anyhow::{Context as _, ensure};
 use jiff::Timestamp;
@@ -67,7 +70,7 @@ fn time(text: &str) -> anyhow::Result<Timestamp> {
     }
 }
 
-/// Takes kubectl's spellings of a kind.
+/// Parses `KIND/NAME`, and accepts kubectl's short and plural names for the kind.
 fn workload(text: &str) -> anyhow::Result<String> {
     let parts = text.split_once('/').filter(|(kind, name)| !kind.is_empty() && !name.is_empty());
     let (kind, name) = parts.context("name the workload with its kind, as in deployment/web")?;
@@ -89,7 +92,7 @@ impl Logs {
     fn plain_service(&self) -> Option<&str> {
         let is_query = self.merge || self.since.is_some() || self.until.is_some() || self.grep.is_some();
         match &self.services[..] {
-            // A file's tail of 0 lines is all of it.
+            // A direct request cannot express `--tail 0`: there, 0 means the whole file.
             [service] if !is_query && self.tail != Some(0) && !["kernel", "*"].contains(&service.as_str()) => {
                 Some(service)
             }
@@ -133,7 +136,7 @@ pub(crate) async fn run(args: Logs, global: &Global) -> anyhow::Result<()> {
 async fn merged(args: Logs, global: &Global) -> anyhow::Result<()> {
     ensure!(args.since.zip(args.until).is_none_or(|(since, until)| since <= until), "--since is later than --until");
     let request = args.request(node_names(global).await?);
-    let mut client = connect::control_plane(&Global { nodes: Vec::new(), ..global.clone() }).await?;
+    let mut client = connect::control_plane(&global.without_nodes()).await?;
     let mut stream = client.cluster_logs(request).await?.into_inner();
     let mut partial = Vec::new();
     while let Some(message) = stream.message().await? {
@@ -166,9 +169,10 @@ fn render(partial: &mut Vec<u8>, chunk: &[u8]) -> anyhow::Result<String> {
             Source::Container { namespace, pod, container } => format!("{namespace}/{pod}/{container}"),
             Source::Service { service } => service,
         };
-        // A pod must neither control the terminal nor write a line in the name of another.
+        // Remove control characters, so that a pod can neither control the terminal nor forge another pod's line.
         let line = format!("{time:.3} {node} {source}: {text}").replace(|c: char| c.is_control() && c != '\t', " ");
-        out.extend([line.as_str(), "\n"]);
+        out.push_str(&line);
+        out.push('\n');
     }
     partial.drain(..end);
     Ok(out)

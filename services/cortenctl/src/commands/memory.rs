@@ -1,4 +1,4 @@
-//! memory: each machine's usage of memory and swap.
+//! `cortenctl memory` shows each machine's usage of memory and swap.
 
 use machine_api::v1::MemoryRequest;
 
@@ -28,9 +28,10 @@ pub(crate) async fn run(args: Memory, global: &Global) -> anyhow::Result<()> {
 }
 
 pub(super) async fn rows(mut client: Client) -> anyhow::Result<Rows> {
-    let m = client.memory(MemoryRequest {}).await?.into_inner();
-    let used = m.total_bytes.saturating_sub(m.available_bytes);
-    let memory = [m.total_bytes, used, m.available_bytes, m.free_bytes, m.cache_bytes, m.shared_bytes];
-    let swap = [m.swap_total_bytes, m.swap_total_bytes.saturating_sub(m.swap_free_bytes)];
+    let usage = client.memory(MemoryRequest {}).await?.into_inner();
+    let used = usage.total_bytes.saturating_sub(usage.available_bytes);
+    let memory =
+        [usage.total_bytes, used, usage.available_bytes, usage.free_bytes, usage.cache_bytes, usage.shared_bytes];
+    let swap = [usage.swap_total_bytes, usage.swap_total_bytes.saturating_sub(usage.swap_free_bytes)];
     Ok(vec![memory.iter().chain(&swap).map(u64::to_string).collect()])
 }

@@ -1,4 +1,4 @@
-//! One module per subcommand.
+//! The subcommands, one module each, and the helpers with which they write files that contain secrets.
 
 pub(crate) mod alerts;
 pub(crate) mod apply_config;
@@ -82,9 +82,9 @@ fn create_parent(path: &Path) -> io::Result<PathBuf> {
     Ok(parent)
 }
 
-/// Creates a file that only its owner can read.
+/// Creates or replaces a file that only its owner can read.
 fn create_secret(path: &Path) -> io::Result<File> {
-    // An existing file would keep its mode.
+    // Remove an existing file first, since opening it would keep its permissions.
     match std::fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}

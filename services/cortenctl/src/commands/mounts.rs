@@ -1,4 +1,4 @@
-//! mounts: mounted file systems and their usage.
+//! `cortenctl mounts` lists the mounted file systems of machines, with their usage.
 
 use machine_api::v1::{Mount, MountsRequest};
 
@@ -24,7 +24,9 @@ pub(crate) async fn run(args: Mounts, global: &Global) -> anyhow::Result<()> {
 
 pub(super) async fn rows(mut client: Client, all: bool) -> anyhow::Result<Rows> {
     let row = |mount: Mount| {
-        let sizes = mount.usage.map(|u| [u.size_bytes, u.used_bytes, u.available_bytes].map(|bytes| bytes.to_string()));
+        let sizes = mount
+            .usage
+            .map(|usage| [usage.size_bytes, usage.used_bytes, usage.available_bytes].map(|bytes| bytes.to_string()));
         let [size, used, available] = sizes.unwrap_or_default();
         vec![mount.device, mount.filesystem, size, used, available, mount.mount_point, mount.error]
     };

@@ -1,4 +1,4 @@
-//! netstat: TCP and UDP sockets and their processes.
+//! `cortenctl netstat` lists the TCP and UDP sockets of machines, with the processes that own them.
 
 use machine_api::v1::{NetstatRequest, Socket};
 
@@ -22,10 +22,10 @@ pub(crate) async fn run(args: Netstat, global: &Global) -> anyhow::Result<()> {
 }
 
 pub(super) async fn rows(mut client: Client, listening: bool) -> anyhow::Result<Rows> {
-    let row = |s: Socket| {
-        let pid = if s.pid == 0 { String::new() } else { s.pid.to_string() };
-        let [receive, send] = [s.receive_queue, s.send_queue].map(|bytes| bytes.to_string());
-        vec![s.protocol, s.local, s.remote, s.state, receive, send, pid, s.process]
+    let row = |socket: Socket| {
+        let pid = if socket.pid == 0 { String::new() } else { socket.pid.to_string() };
+        let [receive, send] = [socket.receive_queue, socket.send_queue].map(|bytes| bytes.to_string());
+        vec![socket.protocol, socket.local, socket.remote, socket.state, receive, send, pid, socket.process]
     };
     Ok(client.netstat(NetstatRequest { listening }).await?.into_inner().sockets.into_iter().map(row).collect())
 }

@@ -1,4 +1,4 @@
-//! pcap: captures the packets of a machine's link, for tcpdump or Wireshark.
+//! `cortenctl pcap` captures the packets on a network interface of a machine, in the format of tcpdump and Wireshark.
 
 use std::io::{IsTerminal as _, Write as _};
 use std::net::IpAddr;
@@ -46,7 +46,7 @@ enum Protocol {
 }
 
 pub(crate) async fn run(args: Pcap, global: &Global) -> anyhow::Result<()> {
-    let path = Some(&args.output).filter(|path| *path != Path::new("-"));
+    let path = if args.output == Path::new("-") { None } else { Some(&args.output) };
     ensure!(path.is_some() || !std::io::stdout().is_terminal(), "a capture is binary: use --output FILE or a pipe");
     let mut client = Machines::find(global).await?.one().await?;
     let mut stream = client.packet_capture(request(&args)).await?.into_inner();
@@ -54,15 +54,19 @@ pub(crate) async fn run(args: Pcap, global: &Global) -> anyhow::Result<()> {
     let mut file = path.map(|path| create_new_secret(path)).transpose().with_context(name)?;
     let mut dropped = 0;
     while let Some(message) = stream.message().await? {
-        // At once, because an interrupt is the usual end of a capture.
+        // Warn at the first drop too, since Ctrl-C usually ends a capture before the final message.
         if dropped == 0 && message.dropped > 0 {
             eprintln!("cortenctl: the capture cannot keep up, so it lacks some packets");
         }
         dropped = message.dropped;
         match &mut file {
             Some(file) => file.write_all(&message.bytes).with_context(name)?,
-            None if output::send(&message.bytes)? => {}
-            None => break,
+            None => {
+                let is_output_open = output::send(&message.bytes)?;
+                if !is_output_open {
+                    break;
+                }
+            }
         }
     }
     if dropped > 0 {

@@ -1,4 +1,5 @@
-//! reboot, shutdown, reset and remove-worker.
+//! The commands that take machines out of service: `reboot`, `shutdown`, `reset`, which erases a machine, and
+//! `remove-worker`, which removes a worker that can no longer be reached from the cluster.
 
 use std::time::Duration;
 
@@ -36,7 +37,7 @@ pub(crate) async fn reboot(global: &Global) -> anyhow::Result<()> {
         println!("{node}: rebooting");
         Ok(())
     };
-    Machines::find(global).await?.require_explicit()?.each(work).await.1
+    Machines::find(global).await?.require_explicit()?.in_turn(work).await.outcome()
 }
 
 pub(crate) async fn shutdown(global: &Global) -> anyhow::Result<()> {
@@ -45,7 +46,7 @@ pub(crate) async fn shutdown(global: &Global) -> anyhow::Result<()> {
         println!("{node}: shutting down");
         Ok(())
     };
-    Machines::find(global).await?.require_explicit()?.confirm(global, "power off").await?.each(work).await.1
+    Machines::find(global).await?.require_explicit()?.confirm(global, "power off").await?.in_turn(work).await.outcome()
 }
 
 pub(crate) async fn reset(args: &Reset, global: &Global) -> anyhow::Result<()> {
@@ -57,7 +58,7 @@ pub(crate) async fn reset(args: &Reset, global: &Global) -> anyhow::Result<()> {
         println!("{node}: rebooting with an empty disk");
         let Some(request) = response.into_inner().leave else { return Ok(()) };
         // A kubelet that is still running would register its Node again.
-        if tokio::time::timeout(STOP_TIMEOUT, stopped(client)).await.is_err() {
+        if tokio::time::timeout(STOP_TIMEOUT, wait_until_stopped(client)).await.is_err() {
             eprintln!("cortenctl: {node} is still shutting down, so its Node may come back");
         }
         delete_node(request, global).await.context("reset, but its Node and certificates remain: see remove-worker")
@@ -68,7 +69,7 @@ pub(crate) async fn reset(args: &Reset, global: &Global) -> anyhow::Result<()> {
         "erase the data and the configuration of"
     };
     let machines = super::volumes::warn_of_erasure(Machines::find(global).await?).await;
-    machines.confirm(global, action).await?.each(work).await.1
+    machines.confirm(global, action).await?.in_turn(work).await.outcome()
 }
 
 pub(crate) async fn remove_worker(name: String, global: &Global) -> anyhow::Result<()> {
@@ -77,16 +78,17 @@ pub(crate) async fn remove_worker(name: String, global: &Global) -> anyhow::Resu
         bail!("{name} is no worker: see cortenctl store remove-member");
     }
     // A worker whose Node was deleted still has its certificates.
-    let is_known = client.machines(MachinesRequest {}).await?.get_ref().machines.iter().any(|it| it.name == name);
-    let rest = if is_known { " and delete its Node" } else { ", although no machine is known by that name" };
-    crate::confirm::ask_in_cluster(global, &format!("revoke the certificates of {name}{rest}"))?;
+    let is_known =
+        client.machines(MachinesRequest {}).await?.get_ref().machines.iter().any(|machine| machine.name == name);
+    let detail = if is_known { " and delete its Node" } else { ", although no machine is known by that name" };
+    crate::confirm::ask_in_cluster(global, &format!("revoke the certificates of {name}{detail}"))?;
     client.leave(LeaveRequest { hostname: name.clone(), machine_csr: String::new() }).await?;
     println!("{name}: removed");
     Ok(())
 }
 
-/// Waits for the end of machined, the last service to stop, which breaks off the stream of its log.
-async fn stopped(mut client: Client) {
+/// Waits until machined, the last service to stop, has exited. That ends the stream of its log.
+async fn wait_until_stopped(mut client: Client) {
     let request = LogsRequest { service: "machined".to_owned(), follow: true, tail_lines: 1 };
     if let Ok(mut log) = client.logs(request).await {
         while let Ok(Some(_)) = log.get_mut().message().await {}
@@ -95,7 +97,7 @@ async fn stopped(mut client: Client) {
 
 /// Asks the control plane to delete the Node of a reset worker, which has no permission to do so itself.
 async fn delete_node(request: LeaveRequest, global: &Global) -> anyhow::Result<()> {
-    let cluster = Global { nodes: Vec::new(), ..global.clone() };
+    let cluster = global.without_nodes();
     connect::control_plane(&cluster).await?.leave(request).await?;
     Ok(())
 }

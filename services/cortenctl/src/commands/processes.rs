@@ -1,4 +1,4 @@
-//! processes: running processes and their memory usage.
+//! `cortenctl processes` lists the processes of machines, with their memory usage.
 
 use machine_api::v1::{Process, ProcessesRequest};
 
@@ -20,9 +20,10 @@ pub(crate) async fn run(args: Processes, global: &Global) -> anyhow::Result<()> 
 }
 
 pub(super) async fn rows(mut client: Client) -> anyhow::Result<Rows> {
-    let row = |p: Process| {
-        let memory = [p.rss_bytes, p.pss_bytes, p.anonymous_bytes, p.private_bytes].map(|bytes| bytes.to_string());
-        [p.pid.to_string(), p.name, p.service].into_iter().chain(memory).collect()
+    let row = |process: Process| {
+        let memory = [process.rss_bytes, process.pss_bytes, process.anonymous_bytes, process.private_bytes]
+            .map(|bytes| bytes.to_string());
+        [process.pid.to_string(), process.name, process.service].into_iter().chain(memory).collect()
     };
     Ok(client.processes(ProcessesRequest {}).await?.into_inner().processes.into_iter().map(row).collect())
 }

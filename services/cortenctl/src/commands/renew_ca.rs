@@ -1,7 +1,8 @@
-//! renew-ca: revives a cluster whose CAs have expired, which is too ill for a rotation.
+//! `cortenctl renew-ca` recovers a cluster whose CA certificates have expired. Such a cluster is not healthy enough for
+//! `rotate-ca`.
 //!
-//! Names and keys stay, so all certificates hold again and the machines can be changed in any order. A later run hands
-//! out the certificates of the first.
+//! The renewed CAs keep their names and keys, so all certificates that they have issued become valid again, and the
+//! machines can be updated in any order. A repeated run distributes the certificates that the first run has made.
 
 use std::sync::Arc;
 
@@ -16,7 +17,7 @@ use serde_json::{Value, json};
 use crate::connect::{self, Credentials};
 use crate::{Global, confirm, context};
 
-/// As long as a new CA lasts.
+/// The same lifetime as that of a new CA.
 const LIFETIME_SECONDS: i64 = 3650 * 24 * 3600;
 
 struct Member<'a> {
@@ -41,8 +42,8 @@ pub(crate) async fn run(global: &Global) -> anyhow::Result<()> {
     let valid = valid_certificates(&members)?;
     let patches = members.iter().filter_map(|member| Some((member, patch(&member.config, &valid)?)));
     let patches: Vec<_> = patches.collect();
-    let trusted = valid.iter().find(|new| pki::is_renewal(&context.ca, new));
-    ensure!(!patches.is_empty() || trusted.is_some(), "no CA of these machines has expired: see rotate-ca");
+    let renewed_context_ca = valid.iter().find(|new| pki::is_renewal(&context.ca, new));
+    ensure!(!patches.is_empty() || renewed_context_ca.is_some(), "no CA of these machines has expired: see rotate-ca");
     if !patches.is_empty() {
         let names: Vec<&str> = patches.iter().map(|(member, _)| member.description.as_str()).collect();
         confirm::ask_in_cluster(global, &format!("renew the expired CAs of {}", names.join(", ")))?;
@@ -51,7 +52,7 @@ pub(crate) async fn run(global: &Global) -> anyhow::Result<()> {
         apply(member, &credentials, &patch).await.with_context(|| member.address.to_owned())?;
         println!("{}: renewed", credentials.display_name(member.address));
     }
-    if trusted.is_some() {
+    if renewed_context_ca.is_some() {
         let bundle = read(members[0].address, &credentials).await?.config.machine.trusted_cas();
         let (path, text) = context::renewed(global, &bundle, &Issued { cert_pem: context.crt, key_pem: context.key })?;
         super::replace_secret(&path, &text).with_context(|| path.display().to_string())?;
@@ -71,23 +72,45 @@ async fn read<'a>(address: &'a str, credentials: &Credentials) -> anyhow::Result
     Ok(Member { address, description: confirm::identify(address, &mut client).await?, config })
 }
 
-/// Lists a machine's CAs as the JSON pointer of the certificate, the certificate and, on a control plane, the key.
-fn authorities(config: &Config) -> Vec<(&'static str, &String, Option<&String>)> {
+/// A CA in a machine's configuration.
+struct ConfiguredCa<'a> {
+    /// The JSON pointer of the certificate.
+    path: &'static str,
+    certificate: &'a String,
+    /// Only control planes have the keys.
+    key: Option<&'a String>,
+}
+
+fn authorities(config: &Config) -> Vec<ConfiguredCa<'_>> {
     let keys = if let Role::ControlPlane(keys) = &config.role { Some(keys) } else { None };
     let mut all = vec![
-        ("/machine/ca/crt", &config.machine.ca_cert, keys.map(|keys| &keys.machine_ca_key)),
-        ("/cluster/ca/crt", &config.cluster.ca_cert, keys.map(|keys| &keys.cluster_ca_key)),
+        ConfiguredCa {
+            path: "/machine/ca/crt",
+            certificate: &config.machine.ca_cert,
+            key: keys.map(|keys| &keys.machine_ca_key),
+        },
+        ConfiguredCa {
+            path: "/cluster/ca/crt",
+            certificate: &config.cluster.ca_cert,
+            key: keys.map(|keys| &keys.cluster_ca_key),
+        },
     ];
-    all.extend(keys.map(|keys| ("/cluster/etcd/ca/crt", &keys.etcd_ca.cert, Some(&keys.etcd_ca.key))));
+    if let Some(keys) = keys {
+        all.push(ConfiguredCa {
+            path: "/cluster/etcd/ca/crt",
+            certificate: &keys.etcd_ca.cert,
+            key: Some(&keys.etcd_ca.key),
+        });
+    }
     all
 }
 
 /// Returns a valid certificate for each CA: the one that a control plane has, or else a new one.
 fn valid_certificates(members: &[Member<'_>]) -> Result<Vec<String>, pki::Error> {
     let all = members.iter().flat_map(|member| authorities(&member.config));
-    let signers: Vec<_> = all.filter_map(|(_, certificate, key)| Some((certificate, key?))).collect();
+    let signers: Vec<_> = all.filter_map(|ca| Some((ca.certificate, ca.key?))).collect();
     let is_valid = |pem: &String| CertInfo::from_pem(pem).is_ok_and(|info| info.not_after > pki::now());
-    let mut valid: Vec<String> = signers.iter().map(|signer| signer.0.clone()).filter(is_valid).collect();
+    let mut valid: Vec<String> = signers.iter().map(|&(certificate, _)| certificate.clone()).filter(is_valid).collect();
     for (certificate, key) in signers {
         if !valid.iter().any(|new| new == certificate || pki::is_renewal(certificate, new)) {
             valid.push(Ca::from_pem(certificate, key)?.renewed(pki::now() + LIFETIME_SECONDS)?);
@@ -96,19 +119,22 @@ fn valid_certificates(members: &[Member<'_>]) -> Result<Vec<String>, pki::Error>
     Ok(valid)
 }
 
+/// Returns the JSON patch that replaces a machine's expired CAs by their renewals in `valid`, if it has any.
 fn patch(config: &Config, valid: &[String]) -> Option<Value> {
-    let steps = authorities(config).into_iter().filter_map(|(path, old, _)| {
-        let new = valid.iter().find(|new| pki::is_renewal(old, new))?;
-        Some(json!({"op": "replace", "path": path, "value": STANDARD.encode(new)}))
-    });
-    Some(steps.collect::<Vec<_>>()).filter(|steps| !steps.is_empty()).map(Value::Array)
+    let mut operations = Vec::new();
+    for ca in authorities(config) {
+        if let Some(renewed) = valid.iter().find(|new| pki::is_renewal(ca.certificate, new)) {
+            operations.push(json!({"op": "replace", "path": ca.path, "value": STANDARD.encode(renewed)}));
+        }
+    }
+    if operations.is_empty() { None } else { Some(Value::Array(operations)) }
 }
 
 async fn apply(member: &Member<'_>, credentials: &Credentials, patch: &Value) -> anyhow::Result<()> {
     let patches = vec![ConfigPatch { name: "renew-ca".to_owned(), text: patch.to_string() }];
     let request = ApplyConfigRequest { patches, mode: ApplyMode::NoReboot.into(), ..ApplyConfigRequest::default() };
     credentials.open(member.address).await?.apply_config(request).await?;
-    // A new connection shows that the machine still admits its owner.
+    // Check with a new connection that the machine still accepts the administrator's certificate.
     credentials.open(member.address).await?.version(VersionRequest {}).await?;
     Ok(())
 }

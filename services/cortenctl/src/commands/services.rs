@@ -1,4 +1,4 @@
-//! services: list, start, stop, restart.
+//! `cortenctl services` lists, starts, stops and restarts the system services of machines, such as the kubelet.
 
 use machine_api::v1::{Service, ServiceListRequest, ServiceRequest};
 
@@ -27,38 +27,39 @@ enum Action {
     Restart { name: String },
 }
 
+#[derive(Clone, Copy)]
+enum Operation {
+    Start,
+    Stop,
+    Restart,
+}
+
 pub(super) const HEADING: &[&str] = &["SERVICE", "STATE", "PID", "RESTARTS", "LAST EXIT"];
 
 pub(crate) async fn run(args: Services, global: &Global) -> anyhow::Result<()> {
-    let Some((action, name)) = chosen(args.action) else {
-        return listing::print(global, args.output, HEADING, rows).await;
+    let (operation, name) = match args.action {
+        None | Some(Action::List) => return listing::print(global, args.output, HEADING, rows).await,
+        Some(Action::Start { name }) => (Operation::Start, name),
+        Some(Action::Stop { name }) => (Operation::Stop, name),
+        Some(Action::Restart { name }) => (Operation::Restart, name),
     };
     let work = async |_: &str, mut client: Client| {
         let request = ServiceRequest { name: name.clone() };
-        match action {
-            "started" => client.service_start(request).await?,
-            "stopped" => client.service_stop(request).await?,
-            _ => client.service_restart(request).await?,
+        let result = match operation {
+            Operation::Start => client.service_start(request).await.map(|_| "started")?,
+            Operation::Stop => client.service_stop(request).await.map(|_| "stopped")?,
+            Operation::Restart => client.service_restart(request).await.map(|_| "restarted")?,
         };
-        Ok(vec![vec![name.clone(), action.to_owned()]])
+        Ok(vec![vec![name.clone(), result.to_owned()]])
     };
     let results = Machines::find(global).await?.require_explicit()?.in_turn(work).await;
     listing::show(args.output, &["SERVICE", "RESULT"], results)
 }
 
-fn chosen(action: Option<Action>) -> Option<(&'static str, String)> {
-    match action {
-        None | Some(Action::List) => None,
-        Some(Action::Start { name }) => Some(("started", name)),
-        Some(Action::Stop { name }) => Some(("stopped", name)),
-        Some(Action::Restart { name }) => Some(("restarted", name)),
-    }
-}
-
 pub(super) async fn rows(mut client: Client) -> anyhow::Result<Rows> {
-    let row = |s: Service| {
-        let pid = if s.pid == 0 { String::new() } else { s.pid.to_string() };
-        vec![s.name, s.state, pid, s.restarts.to_string(), s.detail]
+    let row = |service: Service| {
+        let pid = if service.pid == 0 { String::new() } else { service.pid.to_string() };
+        vec![service.name, service.state, pid, service.restarts.to_string(), service.detail]
     };
     Ok(client.service_list(ServiceListRequest {}).await?.into_inner().services.into_iter().map(row).collect())
 }

@@ -1,4 +1,5 @@
-//! support: an archive with the state and the logs of all machines, and without their secrets.
+//! `cortenctl support` writes a support bundle: an archive with the state and the logs of all machines. The secrets in
+//! each machine's configuration are removed from every file.
 
 use std::cell::RefCell;
 use std::fs::File;
@@ -37,15 +38,17 @@ pub(crate) async fn run(args: Support, global: &Global) -> anyhow::Result<()> {
     let machines = Machines::find(global).await?;
     let bundle = Bundle::new(create_new_secret(&args.output).with_context(name)?);
     if let Err(error) = machines.require_complete() {
-        bundle.failed("cluster", &error);
+        bundle.record_error("cluster", &error);
     }
     let work = async |node: &str, client: Client| {
         // Windows allows no colon in a file name.
-        let folder = node.replace(|c: char| !c.is_ascii_alphanumeric() && !".-".contains(c), "_");
-        collect(&bundle, &folder, &client).await
+        let directory = node.replace(|c: char| !c.is_ascii_alphanumeric() && !".-".contains(c), "_");
+        collect(&bundle, &directory, &client).await
     };
     for (node, result) in machines.in_turn(work).await.0 {
-        result.unwrap_or_else(|error| bundle.failed(&node, &error));
+        if let Err(error) = result {
+            bundle.record_error(&node, &error);
+        }
     }
     let failures = bundle.finish().with_context(name)?;
     if failures > 0 {
@@ -55,65 +58,65 @@ pub(crate) async fn run(args: Support, global: &Global) -> anyhow::Result<()> {
 }
 
 /// Adds the files of one machine. Fails if its configuration cannot be read or the archive cannot be written.
-async fn collect(bundle: &Bundle, folder: &str, client: &Client) -> anyhow::Result<()> {
-    let at = |name: &str| format!("{folder}/{name}");
-    let c = || client.clone();
-    if let Some(reason) = why_unconfigured(c()).await? {
-        bundle.conceal(quoted(&reason));
-        collect_public(bundle, folder, client).await?;
+async fn collect(bundle: &Bundle, directory: &str, client: &Client) -> anyhow::Result<()> {
+    let path = |name: &str| format!("{directory}/{name}");
+    let new_client = || client.clone();
+    if let Some(reason) = why_unconfigured(new_client()).await? {
+        bundle.add_secrets(quoted(&reason));
+        collect_public(bundle, directory, client).await?;
         anyhow::bail!(
             "left out logs and all else but version, disks, links and devices: a machine in maintenance mode or with \
              a locked disk does not serve them"
         );
     }
-    // These two come first, because they tell what to remove from the others.
+    // The configuration and the kernel log come first, because they reveal the secrets to remove from the other files.
     let mut knows_secrets = false;
     let config = async {
-        let text = c().get_config(GetConfigRequest {}).await?.into_inner().running;
+        let text = new_client().get_config(GetConfigRequest {}).await?.into_inner().running;
         let redacted = Document::read("config", &text)?.redacted();
-        bundle.conceal(redacted.secrets);
+        bundle.add_secrets(redacted.secrets);
         knows_secrets = true;
         Ok(redacted.text)
     };
-    bundle.add(&at("config.yaml"), config).await?;
+    bundle.add(&path("config.yaml"), config).await?;
     anyhow::ensure!(knows_secrets, "left out, since its secrets cannot be removed without its configuration");
     let dmesg = async {
-        let text = read(c().dmesg(DmesgRequest { follow: false }).await).await?;
-        bundle.conceal(config_urls(&text));
+        let text = read(new_client().dmesg(DmesgRequest { follow: false }).await).await?;
+        bundle.add_secrets(config_urls(&text));
         Ok(text)
     };
-    bundle.add(&at("dmesg.log"), dmesg).await?;
-    collect_public(bundle, folder, client).await?;
-    bundle.add(&at("boot-report.txt"), table(boot_report::HEADING, boot_report::rows(c()))).await?;
-    bundle.add(&at("events.txt"), table(events::HEADING, events::rows(c(), None))).await?;
-    bundle.add(&at("mounts.txt"), table(mounts::HEADING, mounts::rows(c(), true))).await?;
-    bundle.add(&at("layers.txt"), table(layers::HEADING, layers::rows(c()))).await?;
-    bundle.add(&at("memory.txt"), table(memory::HEADING, memory::rows(c()))).await?;
-    bundle.add(&at("netstat.txt"), table(netstat::HEADING, netstat::rows(c(), false))).await?;
-    bundle.add(&at("bgp.txt"), table(bgp::HEADING, bgp::rows(c(), false))).await?;
-    bundle.add(&at("processes.txt"), table(processes::HEADING, processes::rows(c()))).await?;
-    bundle.add(&at("health.txt"), table(health::HEADING, health::rows(c()))).await?;
-    bundle.add(&at("alerts.txt"), table(alerts::HEADING, alerts::rows(c()))).await?;
-    bundle.add(&at("time.txt"), table(time::HEADING, time::rows(c()))).await?;
-    bundle.add(&at("images.txt"), table(images::HEADING, images::rows(c()))).await?;
-    bundle.add(&at("volumes.txt"), table(volumes::HEADING, volumes::rows(c()))).await?;
+    bundle.add(&path("dmesg.log"), dmesg).await?;
+    collect_public(bundle, directory, client).await?;
+    bundle.add(&path("boot-report.txt"), table(boot_report::HEADING, boot_report::rows(new_client()))).await?;
+    bundle.add(&path("events.txt"), table(events::HEADING, events::rows(new_client(), None))).await?;
+    bundle.add(&path("mounts.txt"), table(mounts::HEADING, mounts::rows(new_client(), true))).await?;
+    bundle.add(&path("layers.txt"), table(layers::HEADING, layers::rows(new_client()))).await?;
+    bundle.add(&path("memory.txt"), table(memory::HEADING, memory::rows(new_client()))).await?;
+    bundle.add(&path("netstat.txt"), table(netstat::HEADING, netstat::rows(new_client(), false))).await?;
+    bundle.add(&path("bgp.txt"), table(bgp::HEADING, bgp::rows(new_client(), false))).await?;
+    bundle.add(&path("processes.txt"), table(processes::HEADING, processes::rows(new_client()))).await?;
+    bundle.add(&path("health.txt"), table(health::HEADING, health::rows(new_client()))).await?;
+    bundle.add(&path("alerts.txt"), table(alerts::HEADING, alerts::rows(new_client()))).await?;
+    bundle.add(&path("time.txt"), table(time::HEADING, time::rows(new_client()))).await?;
+    bundle.add(&path("images.txt"), table(images::HEADING, images::rows(new_client()))).await?;
+    bundle.add(&path("volumes.txt"), table(volumes::HEADING, volumes::rows(new_client()))).await?;
     let mut names = Vec::new();
     let listed = async {
-        let rows = services::rows(c()).await?;
+        let rows = services::rows(new_client()).await?;
         names.extend(rows.iter().map(|row| row[0].clone()));
         Ok(rows)
     };
-    bundle.add(&at("services.txt"), table(services::HEADING, listed)).await?;
+    bundle.add(&path("services.txt"), table(services::HEADING, listed)).await?;
     for service in names {
-        let path = at(&format!("logs/{service}.log"));
+        let log_path = path(&format!("logs/{service}.log"));
         let log = async {
-            match read(c().logs(LogsRequest { service, follow: false, tail_lines: 0 }).await).await {
+            match read(new_client().logs(LogsRequest { service, follow: false, tail_lines: 0 }).await).await {
                 // The service has never printed anything.
                 Err(error) if is_not_found(&error) => Ok(String::new()),
                 result => result,
             }
         };
-        bundle.add(&path, log).await?;
+        bundle.add(&log_path, log).await?;
     }
     Ok(())
 }
@@ -126,14 +129,14 @@ async fn why_unconfigured(mut client: Client) -> anyhow::Result<Option<String>> 
 }
 
 /// Adds the files that a machine in maintenance mode serves to anyone.
-async fn collect_public(bundle: &Bundle, folder: &str, client: &Client) -> anyhow::Result<()> {
-    let at = |name: &str| format!("{folder}/{name}");
-    let c = || client.clone();
-    bundle.add(&at("version.txt"), table(version::HEADING, version::rows(c()))).await?;
-    bundle.add(&at("disks.txt"), table(disks::HEADING, disks::rows(c()))).await?;
-    bundle.add(&at("links.txt"), table(links::HEADING, links::rows(c()))).await?;
-    let listed = async { Ok(serde_json::to_string_pretty(&devices::fetch(c()).await?.0)? + "\n") };
-    bundle.add(&at("devices.json"), listed).await
+async fn collect_public(bundle: &Bundle, directory: &str, client: &Client) -> anyhow::Result<()> {
+    let path = |name: &str| format!("{directory}/{name}");
+    let new_client = || client.clone();
+    bundle.add(&path("version.txt"), table(version::HEADING, version::rows(new_client()))).await?;
+    bundle.add(&path("disks.txt"), table(disks::HEADING, disks::rows(new_client()))).await?;
+    bundle.add(&path("links.txt"), table(links::HEADING, links::rows(new_client()))).await?;
+    let listed = async { Ok(serde_json::to_string_pretty(&devices::fetch(new_client()).await?.0)? + "\n") };
+    bundle.add(&path("devices.json"), listed).await
 }
 
 async fn table(heading: &[&str], rows: impl Future<Output = anyhow::Result<Rows>>) -> anyhow::Result<String> {
@@ -160,9 +163,14 @@ fn quoted(reason: &str) -> Vec<String> {
     reason.split('"').skip(1).step_by(2).map(str::to_owned).collect()
 }
 
-fn scrub(text: String, secrets: &[String]) -> String {
-    let long = secrets.iter().filter(|secret| secret.len() >= MIN_SECRET_BYTES);
-    long.fold(text, |text, secret| if text.contains(secret) { text.replace(secret, REDACTED) } else { text })
+/// Replaces each secret in a text.
+fn scrub(mut text: String, secrets: &[String]) -> String {
+    for secret in secrets {
+        if secret.len() >= MIN_SECRET_BYTES && text.contains(secret) {
+            text = text.replace(secret, REDACTED);
+        }
+    }
+    text
 }
 
 /// The archive being written. Everything in it passes through [`scrub`].
@@ -180,7 +188,7 @@ impl Bundle {
         Self { archive: archive.into(), secrets: RefCell::default(), errors: RefCell::default(), progress }
     }
 
-    fn conceal(&self, secrets: Vec<String>) {
+    fn add_secrets(&self, secrets: Vec<String>) {
         let mut known = self.secrets.borrow_mut();
         known.extend(secrets);
         // Longest first, since one secret may contain another.
@@ -188,7 +196,7 @@ impl Bundle {
         known.dedup();
     }
 
-    fn failed(&self, part: &str, error: &anyhow::Error) {
+    fn record_error(&self, part: &str, error: &anyhow::Error) {
         self.errors.borrow_mut().push(format!("{part}: {}\n", output::one_line(error)));
     }
 
@@ -197,7 +205,7 @@ impl Bundle {
         self.progress.status(path);
         match tokio::time::timeout(TIMEOUT, content).await.context("the machine does not answer").flatten() {
             Ok(text) => self.write(path, text)?,
-            Err(error) => self.failed(path, &error),
+            Err(error) => self.record_error(path, &error),
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! time: each machine's clock and its synchronization.
+//! `cortenctl time` shows each machine's clock, and the state of its synchronization with NTP.
 
 use machine_api::v1::{TimeRequest, TimeState};
 

@@ -1,4 +1,4 @@
-//! token: manages bootstrap tokens, with the same subcommands as kubeadm.
+//! `cortenctl token` manages the bootstrap tokens with which workers join, with the same subcommands as kubeadm.
 
 use std::time::Duration;
 
@@ -49,7 +49,7 @@ pub(crate) async fn run(args: Token, global: &Global) -> anyhow::Result<()> {
         Token::List { output } => {
             let tokens = client.token_list(TokenListRequest {}).await?.into_inner().tokens;
             let expires = |time: String| if time.is_empty() { "never".to_owned() } else { time };
-            let row = |one: machine_api::v1::Token| vec![one.token, expires(one.expiration), one.description];
+            let row = |token: machine_api::v1::Token| vec![token.token, expires(token.expiration), token.description];
             let rows: Vec<_> = tokens.into_iter().map(row).collect();
             output::print(output, &["TOKEN", "EXPIRES", "DESCRIPTION"], &rows)?;
         }

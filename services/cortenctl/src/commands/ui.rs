@@ -1,4 +1,4 @@
-//! ui: opens the web dashboard, signed in.
+//! `cortenctl ui` gets a one-time sign-in link for the web dashboard from a control plane, and opens it in a browser.
 
 use std::io::IsTerminal as _;
 use std::process::{Command, Stdio};
@@ -37,7 +37,7 @@ pub(crate) async fn run(args: Ui, global: &Global) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Browsers do not send a fragment, so no proxy logs the code.
+/// Builds the link. The code is in the fragment, which browsers do not send, so no proxy can log it.
 fn link(url: Option<String>, host: &str, code: &str) -> String {
     let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
     let url = url.unwrap_or_else(|| format!("https://{host}:{}", web::PORT));
@@ -50,7 +50,7 @@ fn open(link: &str) -> std::io::Result<()> {
         "windows" => "explorer",
         _ => "xdg-open",
     };
-    // Not waited for: it may last as long as the browser.
+    // The process is not waited for, since it may run as long as the browser.
     Command::new(program).arg(link).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().map(drop)
 }
 

@@ -1,4 +1,5 @@
-//! unlock: gives a locked machine the recovery passphrase of its disk.
+//! `cortenctl unlock` sends the recovery passphrase to a machine that cannot open its encrypted disk by itself, as
+//! after a change of its TPM.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,5 @@
-//! validate: the checks of a configuration that need no machine. Only a machine has the services to check their files.
+//! `cortenctl validate` checks a machine configuration file offline. The settings that are passed on to services are
+//! checked only by a machine, which has those services.
 
 use std::path::PathBuf;
 

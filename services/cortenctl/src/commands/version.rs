@@ -1,4 +1,4 @@
-//! version: client and machine versions.
+//! `cortenctl version` shows the versions of the client and of machines, and each machine's mode.
 
 use machine_api::v1::{Mode, UpgradeState, UpgradeStatusRequest, VersionRequest};
 
@@ -32,14 +32,24 @@ pub(crate) async fn run(args: Version, global: &Global) -> anyhow::Result<()> {
 }
 
 pub(super) async fn rows(mut client: Client) -> anyhow::Result<Rows> {
-    let v = client.version(VersionRequest {}).await?.into_inner();
-    // Unlike the version, this is told only by members of a cluster, and not to every role.
+    let version = client.version(VersionRequest {}).await?.into_inner();
+    // Errors are ignored: only machines that have joined serve this call, and not to every role.
     let upgrade = client.upgrade_status(UpgradeStatusRequest::default()).await.map(tonic::Response::into_inner).ok();
-    let unfinished = upgrade.filter(|it| !matches!(it.state(), UpgradeState::Unspecified | UpgradeState::Passed));
-    let mode = mode(v.mode()).to_owned();
-    let reason = unfinished.map_or(v.reason, |upgrade| upgrade.message).replace('\n', "; ");
-    let secure_boot = v.secure_boot.map_or("unknown", |is_on| if is_on { "on" } else { "off" }).to_owned();
-    Ok(vec![vec![v.hostname, v.version, v.kubernetes, v.kernel, v.arch, secure_boot, mode, reason]])
+    let unfinished =
+        upgrade.filter(|upgrade| !matches!(upgrade.state(), UpgradeState::Unspecified | UpgradeState::Passed));
+    let mode = mode(version.mode()).to_owned();
+    let reason = unfinished.map_or(version.reason, |upgrade| upgrade.message).replace('\n', "; ");
+    let secure_boot = version.secure_boot.map_or("unknown", |is_on| if is_on { "on" } else { "off" }).to_owned();
+    Ok(vec![vec![
+        version.hostname,
+        version.version,
+        version.kubernetes,
+        version.kernel,
+        version.arch,
+        secure_boot,
+        mode,
+        reason,
+    ]])
 }
 
 fn mode(mode: Mode) -> &'static str {

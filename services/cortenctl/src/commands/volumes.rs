@@ -116,7 +116,7 @@ pub(crate) async fn run(args: Volumes, global: &Global) -> anyhow::Result<()> {
 
 /// Asks a control plane for all volumes of the cluster, whichever machines `--nodes` names.
 async fn cluster_volumes(global: &Global) -> anyhow::Result<Vec<Volume>> {
-    let mut client = connect::control_plane(&Global { nodes: Vec::new(), ..global.clone() }).await?;
+    let mut client = connect::control_plane(&global.without_nodes()).await?;
     let mut volumes = client.volumes(VolumesRequest {}).await?.into_inner().volumes;
     volumes.sort_by_cached_key(|volume| path(volume.claim.as_ref()));
     Ok(volumes)

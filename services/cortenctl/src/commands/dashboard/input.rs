@@ -1,4 +1,5 @@
-//! Decodes what a terminal sends: keys, and its answer to the question for its size. Pure.
+//! Decodes the bytes that a terminal sends: key presses, and the cursor position report from which the terminal's size
+//! is derived. This module does no I/O.
 
 use machine_api::dashboard::Size;
 
@@ -13,7 +14,7 @@ pub(super) enum Input {
     Size(Size),
 }
 
-/// Holds the escape sequence that has begun.
+/// Buffers an incomplete escape sequence.
 #[derive(Debug, Default)]
 pub(super) struct Decoder(Vec<u8>);
 
@@ -40,7 +41,7 @@ fn decode(parameters: Option<&[u8]>, byte: u8) -> Option<Input> {
             let (rows, columns) = str::from_utf8(position).ok()?.split_once(';')?;
             let size = Size { columns: columns.parse::<u16>().ok()?.into(), rows: rows.parse::<u16>().ok()?.into() };
             // F3 with a modifier looks like a position in the first row.
-            (size.rows > 1).then_some(Input::Size(size))
+            if size.rows > 1 { Some(Input::Size(size)) } else { None }
         }
         _ => None,
     }

@@ -1,4 +1,5 @@
-//! dashboard: the state of all machines, kept current in a terminal and otherwise printed once.
+//! `cortenctl dashboard` shows a text summary of all machines. In a terminal it keeps refreshing, and otherwise it
+//! prints once. The web dashboard is opened by `cortenctl ui`.
 
 #[cfg(unix)]
 mod input;
@@ -40,7 +41,7 @@ pub(crate) async fn run(global: &Global) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A machine, with the connection to it for as long as that works.
+/// A machine to poll. Its connection is reused until a call fails.
 struct Source {
     address: String,
     credentials: Credentials,
@@ -49,7 +50,7 @@ struct Source {
 
 impl Source {
     async fn fetch(&mut self) -> Entry {
-        let _turn = if self.client.is_none() { DIALS.acquire().await.ok() } else { None };
+        let _permit = if self.client.is_none() { DIALS.acquire().await.ok() } else { None };
         let call = async {
             let mut client = match self.client.take() {
                 Some(client) => client,
@@ -59,7 +60,7 @@ impl Source {
             self.client = Some(client);
             anyhow::Ok(summary)
         };
-        let outcome = tokio::time::timeout(TIMEOUT, call).await.context("timed out").and_then(|outcome| outcome);
+        let outcome = tokio::time::timeout(TIMEOUT, call).await.context("timed out").flatten();
         let error = outcome.as_ref().err().map(output::one_line).unwrap_or_default();
         Entry { address: self.credentials.display_name(&self.address).to_owned(), summary: outcome.ok(), error }
     }

@@ -1,4 +1,5 @@
-//! The interactive dashboard, on the terminal's alternate screen.
+//! The interactive form of `cortenctl dashboard`. It polls all machines, and redraws their summary on the terminal's
+//! alternate screen until the user quits.
 
 use std::io::{self, IsTerminal as _, Read as _, Write as _};
 use std::time::Duration;
@@ -50,7 +51,7 @@ pub(super) async fn run(sources: Vec<Source>) -> anyhow::Result<()> {
         tokio::select! {
             Some((index, entry)) = answers.recv() => {
                 entries[index] = entry;
-                // A frame reads all machines, so the answers that have queued up share one.
+                // Rendering goes over all machines, so apply the queued answers before the next frame.
                 while let Ok((index, entry)) = answers.try_recv() {
                     entries[index] = entry;
                 }
@@ -64,7 +65,8 @@ pub(super) async fn run(sources: Vec<Source>) -> anyhow::Result<()> {
                 Some(Input::Down) => selected = (selected + 1).min(entries.len().saturating_sub(1)),
                 Some(Input::Size(new)) => {
                     write(CLEAR)?;
-                    (size, shown) = (new, Vec::new());
+                    size = new;
+                    shown.clear();
                 }
             },
         }
@@ -94,13 +96,18 @@ fn poll(sources: Vec<Source>) -> (JoinSet<()>, mpsc::Receiver<(usize, Entry)>) {
     (tasks, receiver)
 }
 
-/// Reads on a plain thread, because the runtime would wait for a read of its own before the program could exit.
+/// Reads standard input on a plain thread. With tokio's `stdin`, a pending read would keep the program from exiting.
 fn read_input() -> mpsc::Receiver<Input> {
     let (sender, receiver) = mpsc::channel(1);
     std::thread::spawn(move || {
         let mut decoder = Decoder::default();
-        let mut inputs = io::stdin().lock().bytes().map_while(Result::ok).filter_map(|byte| decoder.push(byte));
-        inputs.try_for_each(|input| sender.blocking_send(input))
+        for byte in io::stdin().lock().bytes().map_while(Result::ok) {
+            if let Some(input) = decoder.push(byte)
+                && sender.blocking_send(input).is_err()
+            {
+                break;
+            }
+        }
     });
     receiver
 }

@@ -1,4 +1,5 @@
-//! Turns a file or a pipe, compressed or not, into a tar file that can be sent to many machines at once.
+//! Prepares an image archive for `cortenctl images import`. A compressed file or a pipe is unpacked into a temporary
+//! tar file, which can then be read for many machines at once.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Seek as _, SeekFrom};
@@ -11,7 +12,8 @@ use crate::progress::Progress;
 
 type Decoder = fn(&mut dyn BufRead, &mut File) -> io::Result<u64>;
 
-/// The formats of k3s and `docker load`, by their first bytes. Parallel compressors write several streams in a row.
+/// The compression formats that k3s and `docker load` accept, by their magic bytes. Each decoder handles concatenated
+/// streams, which parallel compressors write.
 const FORMATS: &[(&[u8], Decoder)] = &[
     (b"\x1f\x8b", |from, to| io::copy(&mut flate2::bufread::MultiGzDecoder::new(from), to)),
     (b"BZh", |from, to| io::copy(&mut bzip2::bufread::MultiBzDecoder::new(from), to)),
@@ -39,20 +41,21 @@ fn decode_lz4(from: &mut dyn BufRead, to: &mut File) -> io::Result<u64> {
     Ok(length)
 }
 
+/// An uncompressed tar file. The lock keeps each seek and its read together.
 pub(super) struct Archive(Mutex<File>);
 
 impl Archive {
-    /// Opens a path, or the standard input for `-`. All but a plain tar file is copied to a temporary one.
+    /// Opens a path, or standard input for `-`. Anything but a plain tar file is copied to a temporary file.
     pub(super) fn open(path: &Path) -> anyhow::Result<Self> {
         ensure!(!path.is_dir(), "it is a directory: name the archives in it, or pipe an OCI layout through tar");
-        let is_input = path == Path::new("-");
-        let mut source: Box<dyn Read> = if is_input { Box::new(io::stdin()) } else { Box::new(File::open(path)?) };
+        let is_stdin = path == Path::new("-");
+        let mut source: Box<dyn Read> = if is_stdin { Box::new(io::stdin()) } else { Box::new(File::open(path)?) };
         let mut start = Vec::new();
         source.by_ref().take(8).read_to_end(&mut start)?;
         ensure!(!start.is_empty(), "it is empty");
         let decode: Decoder = match FORMATS.iter().find(|(magic, _)| start.starts_with(magic)) {
             Some((_, decode)) => *decode,
-            None if !is_input && path.is_file() => return Ok(Self(File::open(path)?.into())),
+            None if !is_stdin && path.is_file() => return Ok(Self(File::open(path)?.into())),
             None => |from, to| io::copy(from, to),
         };
         let _progress = Progress::spinner(&format!("unpacking {}", path.display()));

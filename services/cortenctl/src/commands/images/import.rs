@@ -1,4 +1,5 @@
-//! images import: sends archives to the machines.
+//! `cortenctl images import` streams archives of container images to the machines, for clusters without access to a
+//! registry.
 
 use std::path::PathBuf;
 
@@ -39,7 +40,9 @@ impl Import {
                 let progress = Progress::transfer(&label, Some(archive.size().await?));
                 let response =
                     self.send(&mut client, archive, &progress).await.with_context(|| path.display().to_string())?;
-                response.refused.iter().for_each(|reason| progress::warn(&format!("{node}: {reason}")));
+                for reason in &response.refused {
+                    progress::warn(&format!("{node}: {reason}"));
+                }
                 rows.extend(response.names.into_iter().map(|name| vec![name]));
             }
             Ok(rows)
@@ -54,7 +57,7 @@ impl Import {
         progress: &Progress,
     ) -> anyhow::Result<ImageImportResponse> {
         let (sender, receiver) = mpsc::channel(4);
-        let feeding = async move {
+        let read_chunks = async move {
             let mut offset = 0;
             loop {
                 let bytes = archive.chunk(offset).await?;
@@ -68,8 +71,8 @@ impl Import {
                 }
             }
         };
-        let (fed, response) = tokio::join!(feeding, client.image_import(ReceiverStream::new(receiver)));
-        fed?;
+        let (read_result, response) = tokio::join!(read_chunks, client.image_import(ReceiverStream::new(receiver)));
+        read_result?;
         Ok(response?.into_inner())
     }
 }

@@ -1,4 +1,4 @@
-//! images: list, pull, import, remove.
+//! `cortenctl images` lists, pulls, imports and removes the container images of machines.
 
 mod archive;
 mod import;
@@ -43,11 +43,14 @@ pub(crate) async fn run(args: Images, global: &Global) -> anyhow::Result<()> {
     match args.action {
         None | Some(Action::List) => listing::print(global, args.output, HEADING, rows).await,
         Some(Action::Pull { image }) => {
-            let work = async |_: &str, mut c: Client| Ok(rows_of(c.image_pull(request(&image)).await?.into_inner()));
+            let work =
+                async |_: &str, mut client: Client| Ok(rows_of(client.image_pull(request(&image)).await?.into_inner()));
             listing::show(args.output, HEADING, targets(global).await?.together(work).await)
         }
         Some(Action::Remove { image }) => {
-            let work = async |_: &str, mut c: Client| Ok(rows_of(c.image_remove(request(&image)).await?.into_inner()));
+            let work = async |_: &str, mut client: Client| {
+                Ok(rows_of(client.image_remove(request(&image)).await?.into_inner()))
+            };
             let machines = targets(global).await?.confirm(global, &format!("remove the image {image} from")).await?;
             listing::show(args.output, HEADING, machines.together(work).await.where_found())
         }
@@ -55,7 +58,7 @@ pub(crate) async fn run(args: Images, global: &Global) -> anyhow::Result<()> {
     }
 }
 
-/// Selects the machines for a change, which must not skip one unnoticed.
+/// Selects the machines for a change. Fails if discovery may have missed one, which would then be skipped silently.
 async fn targets(global: &Global) -> anyhow::Result<Machines> {
     let machines = Machines::find(global).await?;
     machines.require_complete()?;

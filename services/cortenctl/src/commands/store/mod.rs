@@ -1,4 +1,5 @@
-//! store: the cluster store's members, their state, and its snapshots.
+//! `cortenctl store` manages the store, which is Corten's implementation of etcd: its members, status, alarms and
+//! snapshots. The subcommands correspond to those of etcdctl.
 
 mod restore;
 mod snapshots;
@@ -106,7 +107,7 @@ pub(crate) async fn run(args: Store, global: &Global) -> anyhow::Result<()> {
                 println!("{node}: defragmented");
                 Ok(())
             };
-            Machines::of_control_plane(global)?.each(work).await.1
+            Machines::of_control_plane(global)?.in_turn(work).await.outcome()
         }
         Store::Alarm { action, output } => {
             let mut client = connect::control_plane(global).await?;
@@ -141,27 +142,37 @@ async fn members(output: Output, global: &Global) -> anyhow::Result<()> {
 async fn status(output: Output, global: &Global) -> anyhow::Result<()> {
     let mut rows = Vec::new();
     let work = async |_: &str, mut client: Client| Ok(client.store_status(StoreRequest {}).await?.into_inner());
-    let (members, outcome) = Machines::of_control_plane(global)?.each(work).await;
-    for (node, s) in members {
-        let role = if s.learner {
+    let (members, outcome) = Machines::of_control_plane(global)?.in_turn(work).await.split();
+    for (node, status) in members {
+        let role = if status.learner {
             "learner"
-        } else if s.leader == s.id {
+        } else if status.leader == status.id {
             "leader"
         } else {
             "follower"
         };
-        let numbers = [s.term, s.applied_index].map(|number| number.to_string());
-        let [term, index] = numbers;
-        let revision = s.revision.to_string();
-        let size = s.size_bytes.to_string();
-        rows.push(vec![node, format!("{:x}", s.id), role.into(), term, index, revision, size, s.errors.join("; ")]);
+        let term = status.term.to_string();
+        let index = status.applied_index.to_string();
+        let revision = status.revision.to_string();
+        let size = status.size_bytes.to_string();
+        rows.push(vec![
+            node,
+            format!("{:x}", status.id),
+            role.into(),
+            term,
+            index,
+            revision,
+            size,
+            status.errors.join("; "),
+        ]);
     }
     let heading = ["NODE", "ID", "ROLE", "TERM", "APPLIED INDEX", "REVISION", "SIZE BYTES", "ERRORS"];
     output::print(output, &heading, &rows)?;
     outcome
 }
 
-/// Removes by its ID the member that the user has agreed to.
+/// Looks up a member by ID or name, and asks for confirmation. The request names the ID, so it removes exactly the
+/// member that the user has confirmed.
 async fn remove_member(text: &str, global: &Global) -> anyhow::Result<()> {
     let mut client = connect::control_plane(global).await?;
     let members = client.store_members(StoreRequest {}).await?.into_inner().members;

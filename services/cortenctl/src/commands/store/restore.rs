@@ -1,4 +1,7 @@
-//! store restore and store undo-restore.
+//! `cortenctl store restore` replaces the data of the store (Corten's etcd) by a snapshot. The machine sets the old
+//! data aside, and `cortenctl store undo-restore` brings it back.
+//!
+//! A snapshot is a tar archive followed by its SHA-256. Its first entry is a label that names its cluster.
 
 use std::path::Path;
 
@@ -14,18 +17,18 @@ use crate::machines::Machines;
 use crate::progress::Progress;
 use crate::{Global, confirm, labels};
 
-/// The beginning of a snapshot, in which its label is looked for.
+/// How much of a snapshot is searched for its label.
 const HEAD_BYTES: u64 = 64 << 10;
 
 pub(super) async fn from_snapshot(file: &Path, force: bool, global: &Global) -> anyhow::Result<()> {
     let name = || file.display().to_string();
-    // It is read only once, since it may be a pipe.
+    // The file is read only once, since it may be a pipe.
     let mut source = tokio::fs::File::open(file).await.with_context(name)?;
     let mut head = Vec::new();
     (&mut source).take(HEAD_BYTES).read_to_end(&mut head).await.with_context(name)?;
     let is_archive = tar::Archive::new(head.as_slice()).entries()?.next().is_some_and(|first| first.is_ok());
     ensure!(is_archive, "{} is not a snapshot, or is a snapshot of etcd, whose format differs", name());
-    let size = source.metadata().await.ok().filter(|it| it.is_file()).map(|it| it.len());
+    let size = source.metadata().await.ok().filter(|metadata| metadata.is_file()).map(|metadata| metadata.len());
     // A snapshot is an archive of whole blocks, followed by its SHA-256.
     let lacks_checksum = size.is_some_and(|size| size % 512 != 32);
     ensure!(!lacks_checksum, "{} ends without a checksum: it is truncated, or not a snapshot", name());
@@ -35,10 +38,10 @@ pub(super) async fn from_snapshot(file: &Path, force: bool, global: &Global) -> 
     let (machine, mut client) = Machines::of_control_plane(global)?.identify_one().await?;
     let config = Document::read("config", &client.get_config(GetConfigRequest {}).await?.into_inner().running)?;
     ensure!(config.tree()["machine"]["type"] != "worker", "{machine} has no store: name a control-plane machine");
-    let own = config.cluster_identity().context("the machine's configuration names no cluster")?;
-    if let Some(objection) = label.and_then(|label| objection(&label.cluster, &own)) {
-        ensure!(force, "{}: {objection} (--force restores it anyway)", name());
-        eprintln!("cortenctl: {}: {objection}", name());
+    let cluster = config.cluster_identity().context("the machine's configuration names no cluster")?;
+    if let Some(mismatch) = label.and_then(|label| mismatch(&label.cluster, &cluster)) {
+        ensure!(force, "{}: {mismatch} (--force restores it anyway)", name());
+        eprintln!("cortenctl: {}: {mismatch}", name());
     }
     confirm::ask_in_cluster(global, &action(&machine, &format!("those in {}", name())))?;
     println!("{}", send(client, head.as_slice().chain(source), size).await?);
@@ -47,8 +50,8 @@ pub(super) async fn from_snapshot(file: &Path, force: bool, global: &Global) -> 
 
 pub(super) async fn undo(name: Option<&str>, global: &Global) -> anyhow::Result<()> {
     let (machine, mut client) = Machines::of_control_plane(global)?.identify_one().await?;
-    let kept = client.store_backups(StoreBackupsRequest { set_aside_only: true }).await?.into_inner().set_aside;
-    let backup = choose(&kept, name).with_context(|| machine.clone())?;
+    let set_aside = client.store_backups(StoreBackupsRequest { set_aside_only: true }).await?.into_inner().set_aside;
+    let backup = choose(&set_aside, name).with_context(|| machine.clone())?;
     confirm::ask_in_cluster(global, &action(&machine, &format!("those of {}", labels::dated(&backup.time))))?;
     println!("{}", client.store_undo_restore(backup.clone()).await?.into_inner().message);
     Ok(())
@@ -66,21 +69,26 @@ fn label_of(head: &[u8]) -> Option<Label> {
     Label::find(&std::io::read_to_string(first).ok()?)
 }
 
-fn objection(snapshot: &ClusterIdentity, own: &ClusterIdentity) -> Option<String> {
-    if !snapshot.is_same(own) {
-        return Some(format!("it belongs to another cluster than {} (CA {})", own.name, own.authority));
+/// Returns the reason why a snapshot does not fit this cluster, if there is one.
+fn mismatch(snapshot: &ClusterIdentity, cluster: &ClusterIdentity) -> Option<String> {
+    if !snapshot.is_same(cluster) {
+        return Some(format!("it belongs to another cluster than {} (CA {})", cluster.name, cluster.authority));
     }
-    let is_unreadable = !snapshot.keys.is_empty() && !snapshot.shares_a_key_with(own);
-    is_unreadable.then(|| "the machine has none of its encryption keys, so its Secrets would be unreadable".to_owned())
+    if !snapshot.keys.is_empty() && !snapshot.shares_a_key_with(cluster) {
+        return Some("the machine has none of its encryption keys, so its Secrets would be unreadable".to_owned());
+    }
+    None
 }
 
-/// Without a name, a second run must neither bring the mistake back nor go further into the past.
-fn choose<'a>(kept: &'a [StoreBackup], name: Option<&str>) -> anyhow::Result<&'a StoreBackup> {
+/// Chooses the data to bring back: by name, or else that from before the last restore. A repeated undo without a name
+/// fails, instead of redoing the restore or going further back.
+fn choose<'a>(set_aside: &'a [StoreBackup], name: Option<&str>) -> anyhow::Result<&'a StoreBackup> {
     const HINT: &str = "`cortenctl store backups` lists the data that can be named";
-    match (name, kept.last()) {
-        (Some(name), _) => {
-            kept.iter().find(|one| one.name == name).with_context(|| format!("no data was set aside as {name}; {HINT}"))
-        }
+    match (name, set_aside.last()) {
+        (Some(name), _) => set_aside
+            .iter()
+            .find(|backup| backup.name == name)
+            .with_context(|| format!("no data was set aside as {name}; {HINT}")),
         (None, None) => bail!("no restore has set any data aside"),
         (None, Some(last)) if last.name.starts_with("undone-") => bail!("the last restore is undone already; {HINT}"),
         (None, Some(last)) => Ok(last),
@@ -90,21 +98,21 @@ fn choose<'a>(kept: &'a [StoreBackup], name: Option<&str>) -> anyhow::Result<&'a
 async fn send(mut client: Client, mut source: impl AsyncRead + Unpin, size: Option<u64>) -> anyhow::Result<String> {
     let progress = &Progress::transfer("sending the snapshot", size);
     let (sender, receiver) = mpsc::channel(4);
-    let feeding = async move {
+    let read_chunks = async move {
         loop {
             let mut bytes = vec![0; machine_api::CHUNK];
-            let n = source.read(&mut bytes).await?;
-            bytes.truncate(n);
-            progress.advance(n);
+            let length = source.read(&mut bytes).await?;
+            bytes.truncate(length);
+            progress.advance(length);
             // A closed channel means that the RPC has failed; its error has the reason.
-            if n == 0 || sender.send(Data { bytes }).await.is_err() {
+            if length == 0 || sender.send(Data { bytes }).await.is_err() {
                 return Ok::<(), std::io::Error>(());
             }
         }
     };
-    let (fed, response) = tokio::join!(feeding, client.store_restore(ReceiverStream::new(receiver)));
+    let (read_result, response) = tokio::join!(read_chunks, client.store_restore(ReceiverStream::new(receiver)));
     let message = response?.into_inner().message;
-    fed?;
+    read_result?;
     Ok(message)
 }
 
@@ -125,7 +133,7 @@ mod tests {
             ("own", "a", Some("unreadable")),
             ("other", "a", Some("another")),
         ] {
-            let found = objection(&identity(authority, keys), &identity("own", "bc"));
+            let found = mismatch(&identity(authority, keys), &identity("own", "bc"));
             assert_eq!(found.is_some(), part.is_some(), "{authority} {keys}");
             assert!(found.unwrap_or_default().contains(part.unwrap_or_default()), "{authority} {keys}");
         }

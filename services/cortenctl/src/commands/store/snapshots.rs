@@ -1,4 +1,5 @@
-//! store snapshot, store backups and store fetch.
+//! Snapshots of the store (Corten's etcd). `cortenctl store snapshot` takes one now, `store backups` lists those that
+//! the control planes take on a schedule, and `store fetch` downloads one of those.
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -22,9 +23,9 @@ pub(super) async fn take(file: &Path, global: &Global) -> anyhow::Result<()> {
 pub(super) async fn list(output: Output, global: &Global) -> anyhow::Result<()> {
     let work = async |_: &str, mut client: Client| {
         let found = backups(&mut client).await?;
-        let row = |kind: &str, one: StoreBackup| vec![one.name, kind.to_owned(), one.time, one.place];
-        let snapshots = found.snapshots.into_iter().map(|one| row("snapshot", one));
-        Ok(snapshots.chain(found.set_aside.into_iter().map(|one| row("set-aside", one))).collect())
+        let row = |kind: &str, backup: StoreBackup| vec![backup.name, kind.to_owned(), backup.time, backup.place];
+        let snapshots = found.snapshots.into_iter().map(|backup| row("snapshot", backup));
+        Ok(snapshots.chain(found.set_aside.into_iter().map(|backup| row("set-aside", backup))).collect())
     };
     listing::show(output, &["NAME", "KIND", "TIME", "PLACE"], Machines::of_control_plane(global)?.together(work).await)
 }
@@ -37,9 +38,9 @@ pub(super) async fn fetch(name: Option<&str>, file: Option<PathBuf>, global: &Gl
     let name = name.with_context(|| format!("{host} has no scheduled snapshot: see cortenctl health"))?;
     let backup = snapshots.iter().find(|backup| backup.name == name);
     let backup = backup.with_context(|| format!("{host} has no snapshot {name}: see cortenctl store backups"))?;
-    // A machine must not choose just any path on this computer.
-    let own_name = Path::new(name).file_name().filter(|_| name.ends_with(".snapshot")).map(PathBuf::from);
-    let file = file.or(own_name).context("name a file with --output")?;
+    // The name comes from the machine, which must not be able to choose an arbitrary local path.
+    let default_file = if name.ends_with(".snapshot") { Path::new(name).file_name().map(PathBuf::from) } else { None };
+    let file = file.or(default_file).context("name a file with --output")?;
     eprintln!(
         "{}",
         printable(&format!("fetching the snapshot of {} from {host}: {}", labels::dated(&backup.time), backup.place))
@@ -55,13 +56,16 @@ async fn backups(client: &mut Client) -> anyhow::Result<StoreBackupsResponse> {
     Ok(found)
 }
 
-/// Gives the file its name only once it is complete and intact.
+/// Downloads to a temporary name, and renames the file only once it is complete and its checksum matches.
 async fn save(chunks: Streaming<Data>, file: &Path) -> anyhow::Result<()> {
     ensure!(!file.exists(), "{} already exists", file.display());
     let mut part = file.as_os_str().to_owned();
     part.push(".part");
     let saved = download(chunks, part.as_ref()).await.and_then(|()| Ok(std::fs::rename(&part, file)?));
-    saved.inspect_err(|_| drop(std::fs::remove_file(&part))).with_context(|| file.display().to_string())?;
+    if saved.is_err() {
+        let _ = std::fs::remove_file(&part);
+    }
+    saved.with_context(|| file.display().to_string())?;
     println!("{}", file.display());
     Ok(())
 }
@@ -70,7 +74,7 @@ async fn download(mut chunks: Streaming<Data>, file: &Path) -> anyhow::Result<()
     let mut out = create_secret(file)?;
     let progress = Progress::transfer("receiving the snapshot", None);
     let mut digest = Sha256::new();
-    // A snapshot ends with the digest of the rest.
+    // A snapshot ends with the digest of all that precedes it, so the last bytes received are held back from the hash.
     let mut trailer = Vec::new();
     while let Some(chunk) = chunks.message().await? {
         out.write_all(&chunk.bytes)?;
