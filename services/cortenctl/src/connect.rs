@@ -21,7 +21,7 @@ const DAY: i64 = 24 * 3600;
 /// The most machines that are contacted at once. Thousands of TLS handshakes on one thread would all time out.
 pub(crate) const CONCURRENCY: usize = 128;
 /// Limits concurrent handshakes for commands that keep a connection to every machine, and so cannot use [`bounded`].
-pub(crate) static DIALS: Semaphore = Semaphore::const_new(CONCURRENCY);
+pub(crate) static CONNECT_PERMITS: Semaphore = Semaphore::const_new(CONCURRENCY);
 
 /// Like `join_all`, but runs at most [`CONCURRENCY`] calls at once. Unlike with `buffered`, a call that hangs does not
 /// keep later ones from starting.
@@ -96,8 +96,8 @@ pub(crate) async fn control_plane_at(global: &Global) -> anyhow::Result<(String,
     let credentials = credentials(&context)?;
     match (global.nodes.as_slice(), global.endpoints.as_slice()) {
         ([node], _) => Ok((node.clone(), credentials.open(node).await?)),
-        ([], []) => first(&context.endpoints, &credentials).await,
-        ([], endpoints) => first(endpoints, &credentials).await,
+        ([], []) => first_reachable(&context.endpoints, &credentials).await,
+        ([], endpoints) => first_reachable(endpoints, &credentials).await,
         _ => bail!("this command is cluster-wide: specify at most one control-plane machine with -n"),
     }
 }
@@ -115,7 +115,10 @@ pub(crate) fn insecure(global: &Global) -> anyhow::Result<Credentials> {
 
 /// Connects to the first endpoint that answers. The attempts are staggered, so a dead endpoint delays the command only
 /// briefly.
-pub(crate) async fn first(endpoints: &[String], credentials: &Credentials) -> anyhow::Result<(String, Client)> {
+pub(crate) async fn first_reachable(
+    endpoints: &[String],
+    credentials: &Credentials,
+) -> anyhow::Result<(String, Client)> {
     const HEAD_START: std::time::Duration = std::time::Duration::from_millis(500);
     anyhow::ensure!(!endpoints.is_empty(), "no machine specified: use -n, or set endpoints in the context");
     let attempts = (0..).zip(endpoints).map(|(index, endpoint): (u32, _)| {

@@ -15,7 +15,7 @@ pub(crate) fn read(file: &Path) -> anyhow::Result<String> {
 /// Reads, patches and validates a configuration file, and prints which cluster it belongs to.
 pub(crate) fn load(file: &Path, patches: &[ConfigPatch]) -> anyhow::Result<Document> {
     let text = read(file)?;
-    labels::announce(file, &text);
+    labels::print_label(file, &text);
     checked(Document::read(&file.display().to_string(), &text)?, patches)
 }
 

@@ -23,16 +23,16 @@ pub(crate) fn describe(file: &Path, label: Option<&Label>) -> String {
         ("", authority) => format!(" of the cluster with CA {authority}"),
         (name, authority) => format!(" of cluster {name} (CA {authority})"),
     };
-    printable(&format!("{} holds {content}{cluster}, {verb} {}", file.display(), dated(&label.created)))
+    printable(&format!("{} holds {content}{cluster}, {verb} {}", file.display(), with_age(&label.created)))
 }
 
 /// Prints the label of a file's text, if it has one, and returns it.
-pub(crate) fn announce(file: &Path, text: &str) -> Option<Label> {
+pub(crate) fn print_label(file: &Path, text: &str) -> Option<Label> {
     Label::find(text).inspect(|label| eprintln!("{}", describe(file, Some(label))))
 }
 
 /// Appends the age to an RFC 3339 time, as in `2026-01-31T12:00:00Z (3 days ago)`.
-pub(crate) fn dated(time: &str) -> String {
+pub(crate) fn with_age(time: &str) -> String {
     match time.parse::<Timestamp>() {
         Ok(then) => format!("{time} ({})", age(Timestamp::now().duration_since(then).as_mins())),
         Err(_) => time.to_owned(),

@@ -12,7 +12,7 @@ pub(crate) async fn print(
     heading: &[&str],
     rows: impl AsyncFn(Client) -> anyhow::Result<Rows>,
 ) -> anyhow::Result<()> {
-    show(output, heading, Machines::find(global).await?.together(async |_, client| rows(client).await).await)
+    show(output, heading, Machines::find(global).await?.run_concurrently(async |_, client| rows(client).await).await)
 }
 
 /// Prints the rows of the machines that answered, if any did, and returns an error that lists the others.

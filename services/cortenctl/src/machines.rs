@@ -33,7 +33,7 @@ pub(crate) struct Results<T>(pub(crate) Vec<(String, anyhow::Result<T>)>);
 impl<T> Results<T> {
     /// Drops the NotFound errors if any machine has succeeded. It is no error that only some machines have a service or
     /// an image.
-    pub(crate) fn where_found(mut self) -> Self {
+    pub(crate) fn ignore_not_found(mut self) -> Self {
         if self.0.iter().any(|(_, result)| result.is_ok()) {
             self.0.retain(|(_, result)| !result.as_ref().is_err_and(is_not_found));
         }
@@ -220,14 +220,14 @@ impl Machines {
         Ok(self)
     }
 
-    /// Like [`Machines::one`], and also returns a description of the machine for a confirmation prompt.
-    pub(crate) async fn identify_one(mut self) -> anyhow::Result<(String, Client)> {
+    /// Like [`Machines::connect_single`], and also returns a description of the machine for a confirmation prompt.
+    pub(crate) async fn identify_single(mut self) -> anyhow::Result<(String, Client)> {
         let description = if let [machine] = &mut self.list[..] { machine.identify().await } else { None };
-        Ok((description.unwrap_or_default(), self.one().await?))
+        Ok((description.unwrap_or_default(), self.connect_single().await?))
     }
 
     /// Connects to the target, failing unless there is exactly one.
-    pub(crate) async fn one(mut self) -> anyhow::Result<Client> {
+    pub(crate) async fn connect_single(mut self) -> anyhow::Result<Client> {
         match self.list.as_mut_slice() {
             [] => bail!("no machine specified: use -n"),
             [machine] => machine.connect().await,
@@ -257,7 +257,7 @@ impl Machines {
     }
 
     /// Runs `work` on one machine after the other, and continues after failures.
-    pub(crate) async fn in_turn<T>(self, work: impl AsyncFn(&str, Client) -> anyhow::Result<T>) -> Results<T> {
+    pub(crate) async fn run_sequentially<T>(self, work: impl AsyncFn(&str, Client) -> anyhow::Result<T>) -> Results<T> {
         let mut results = Vec::new();
         for machine in self.list {
             results.push(machine.run(&work).await);
@@ -266,7 +266,7 @@ impl Machines {
     }
 
     /// Runs `work` on many machines at once, so that those that are down do not delay the command one after another.
-    pub(crate) async fn together<T>(self, work: impl AsyncFn(&str, Client) -> anyhow::Result<T>) -> Results<T> {
+    pub(crate) async fn run_concurrently<T>(self, work: impl AsyncFn(&str, Client) -> anyhow::Result<T>) -> Results<T> {
         Results(connect::bounded(self.list.into_iter().map(|machine| machine.run(&work))).await)
     }
 
@@ -277,7 +277,7 @@ impl Machines {
         work: impl AsyncFn(&str, Client) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         if !is_endless || !self.are_several() {
-            return self.in_turn(work).await.where_found().outcome();
+            return self.run_sequentially(work).await.ignore_not_found().outcome();
         }
         let follow = async |machine: Machine| {
             let (name, result) = machine.run(&work).await;
@@ -289,7 +289,7 @@ impl Machines {
             }
             (name, result)
         };
-        Results(join_all(self.list.into_iter().map(&follow)).await).where_found().outcome()
+        Results(join_all(self.list.into_iter().map(&follow)).await).ignore_not_found().outcome()
     }
 
     /// Returns the machines' addresses by their display names.
@@ -338,7 +338,7 @@ impl Machine {
         if let Some(client) = self.client.take() {
             return client;
         }
-        let _permit = connect::DIALS.acquire().await;
+        let _permit = connect::CONNECT_PERMITS.acquire().await;
         let mut client = self.credentials.open(&self.address).await?;
         if !self.name.is_empty() {
             let found = client.version(VersionRequest {}).await?.into_inner().hostname;
@@ -436,7 +436,7 @@ mod tests {
         for (codes, is_ok) in [([Found, NotFound], true), ([NotFound, NotFound], false), ([Found, Internal], false)] {
             let result = |code| if code == Found { Ok(()) } else { Err(tonic::Status::new(code, "no").into()) };
             let results = Results(codes.map(|code| (String::new(), result(code))).into());
-            assert_eq!(results.where_found().outcome().is_ok(), is_ok, "{codes:?}");
+            assert_eq!(results.ignore_not_found().outcome().is_ok(), is_ok, "{codes:?}");
         }
     }
 
@@ -451,7 +451,7 @@ mod tests {
                 if keeps_connections {
                     machines.stream(true, async |_, _| Ok(())).await
                 } else {
-                    machines.together(async |_, _| Ok(())).await.outcome()
+                    machines.run_concurrently(async |_, _| Ok(())).await.outcome()
                 }
             };
             let count = async {
@@ -490,7 +490,7 @@ mod tests {
         let expected = "this command acts only on the machines that -n names; found 2: a.example (a), b.example (b)";
         assert_eq!(machines(&["a", "b"], false).require_explicit().unwrap_err().to_string(), expected);
         let expected = "this command takes one machine, which -n names; found 2: a.example (a), b.example (b)";
-        assert_eq!(machines(&["a", "b"], true).one().await.unwrap_err().to_string(), expected);
+        assert_eq!(machines(&["a", "b"], true).connect_single().await.unwrap_err().to_string(), expected);
         assert!(
             machines(&["a", "b"], true).require_explicit().is_ok()
                 && machines(&["a"], false).require_explicit().is_ok()

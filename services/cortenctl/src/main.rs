@@ -17,7 +17,7 @@ mod machines;
 mod names;
 mod output;
 mod progress;
-mod sleepers;
+mod sleeping_machines;
 
 use std::path::PathBuf;
 use std::process::ExitCode;

@@ -33,7 +33,7 @@ pub(crate) async fn resolve(global: &mut Global) -> anyhow::Result<()> {
     let mut hint = String::new();
     // With --insecure the name could not be verified, and another machine may have taken over the address.
     if !global.insecure && global.nodes.iter().any(|node| is_name(node) && !known.contains_key(node)) {
-        hint = match directory(global).await {
+        hint = match addresses_by_name(global).await {
             Ok(found) => {
                 known = found.into_iter().chain(known).collect();
                 format!("; found {}", abridged(&known.keys().cloned().collect::<Vec<_>>(), ", "))
@@ -70,7 +70,7 @@ pub(crate) async fn discover(endpoints: &[String], credentials: &Credentials) ->
     let list = async |mut client: Client| {
         client.machines(MachinesRequest {}).await.map(|response| response.into_inner().machines)
     };
-    let (first, client) = connect::first(endpoints, credentials).await?;
+    let (first, client) = connect::first_reachable(endpoints, credentials).await?;
     let machines = list(client.clone()).await;
     let ask = async |endpoint: &String| {
         let client = credentials.open(endpoint).await?;
@@ -89,7 +89,7 @@ pub(crate) async fn discover(endpoints: &[String], credentials: &Credentials) ->
 
 /// Asks a control plane for the machines' addresses by host name. While the API server is down, only the control planes
 /// are known, from the members of the store.
-pub(crate) async fn directory(global: &Global) -> anyhow::Result<BTreeMap<String, String>> {
+pub(crate) async fn addresses_by_name(global: &Global) -> anyhow::Result<BTreeMap<String, String>> {
     let context = context::load(global)?;
     let endpoints = if global.endpoints.is_empty() { &context.endpoints } else { &global.endpoints };
     let Discovery { endpoint, mut client, machines } = discover(endpoints, &connect::credentials(&context)?).await?;
@@ -113,7 +113,7 @@ pub(crate) async fn directory(global: &Global) -> anyhow::Result<BTreeMap<String
 }
 
 /// Returns the machine that `client` is connected to, if `address` is the virtual IP or a name for it.
-async fn holder(address: &str, client: &mut Client) -> Option<VersionResponse> {
+async fn virtual_ip_holder(address: &str, client: &mut Client) -> Option<VersionResponse> {
     if is_forwarded(address) {
         return None;
     }
@@ -126,7 +126,7 @@ async fn holder(address: &str, client: &mut Client) -> Option<VersionResponse> {
 
 /// Returns `address`, unless it is the virtual IP. Then it returns the own address of the machine that holds it.
 pub(crate) async fn own_address(address: &str, client: &mut Client) -> String {
-    holder(address, client).await.map_or_else(|| address.to_owned(), |holder| holder.own_address)
+    virtual_ip_holder(address, client).await.map_or_else(|| address.to_owned(), |holder| holder.own_address)
 }
 
 /// Rejects the virtual IP as the target of a disruptive command. The IP moves when its holder reboots, so repeating the
@@ -140,7 +140,8 @@ pub(crate) async fn refuse_virtual_ip(global: &Global) -> anyhow::Result<()> {
     let credentials = connect::credentials(&context)?;
     let nodes = if global.nodes.is_empty() && global.endpoints.is_empty() { &context.nodes } else { &global.nodes };
     let check = async |node: &String| {
-        let asked = timeout(HOLDER_TIMEOUT, async { holder(node, &mut credentials.open(node).await.ok()?).await });
+        let asked =
+            timeout(HOLDER_TIMEOUT, async { virtual_ip_holder(node, &mut credentials.open(node).await.ok()?).await });
         if let Ok(Some(VersionResponse { hostname, own_address, .. })) = asked.await {
             bail!("{node} is the virtual IP, which {hostname} ({own_address}) holds for now: name a machine with -n");
         }

@@ -34,7 +34,7 @@ pub(crate) async fn run(args: Alerts, global: &Global) -> anyhow::Result<()> {
         }
     }
     let (answers, outcome) =
-        Machines::find(global).await?.together(async |_, client| machine_alerts(client).await).await.split();
+        Machines::find(global).await?.run_concurrently(async |_, client| machine_alerts(client).await).await.split();
     if !answers.is_empty() {
         output::print(args.output, HEADING, &table(answers.into_iter().flat_map(|(_, alerts)| alerts).collect()))?;
     }

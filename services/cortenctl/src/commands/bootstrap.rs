@@ -7,7 +7,7 @@ use crate::Global;
 use crate::machines::Machines;
 
 pub(crate) async fn run(global: &Global) -> anyhow::Result<()> {
-    Machines::of_control_plane(global)?.one().await?.bootstrap(BootstrapRequest {}).await?;
+    Machines::of_control_plane(global)?.connect_single().await?.bootstrap(BootstrapRequest {}).await?;
     println!("the cluster is starting; other control-plane machines join it by themselves");
     Ok(())
 }

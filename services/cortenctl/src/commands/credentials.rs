@@ -122,7 +122,7 @@ async fn revoke(user: &str, global: &Global) -> anyhow::Result<()> {
     };
     let action = format!("revoke the name {user} for good on all machines, beginning with");
     let (informed, outcome) =
-        Machines::find(global).await?.confirm(global, &action).await?.together(work).await.split();
+        Machines::find(global).await?.confirm(global, &action).await?.run_concurrently(work).await.split();
     for (node, _) in &informed {
         output::text(&format!("{node}: {user} revoked\n"))?;
     }

@@ -34,7 +34,7 @@ pub(crate) async fn run(Describe::Device { name, output }: Describe, global: &Gl
         knows_classes.fetch_and(is_managed, Ordering::Relaxed);
         Ok(found)
     });
-    let (found, outcome) = results.await?.where_found().split();
+    let (found, outcome) = results.await?.ignore_not_found().split();
     if found.is_empty() {
         return outcome;
     }

@@ -72,7 +72,7 @@ pub(super) async fn of_machines(
         }
         choose(devices, unmanaged.is_empty())
     };
-    Ok(Machines::find(global).await?.together(ask).await)
+    Ok(Machines::find(global).await?.run_concurrently(ask).await)
 }
 
 /// Returns a machine's devices and, if they are not from device-manager, the reason.

@@ -195,7 +195,7 @@ pub(super) fn credentials(
 /// Reads a file of secrets, and returns them with their creation time. Asks first if they belong to another cluster.
 fn read_secrets(file: &Path, cluster: &str, global: &Global) -> anyhow::Result<(Secrets, Timestamp)> {
     let text = documents::read(file)?;
-    let label = labels::announce(file, &text);
+    let label = labels::print_label(file, &text);
     let secrets = Secrets::parse(&file.display().to_string(), &text)?;
     let owner = label.as_ref().map_or("", |label| label.cluster.name.as_str());
     if !owner.is_empty() && owner != cluster {
@@ -230,7 +230,7 @@ fn confirm_overwriting<'a>(
     for file in files.into_iter().filter(|file| file.is_file()) {
         let text = documents::read(file)?;
         if !text.is_empty() && !text.contains(&ca) {
-            labels::announce(file, &text);
+            labels::print_label(file, &text);
             foreign.push(file.display().to_string());
         }
     }

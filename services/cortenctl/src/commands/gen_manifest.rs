@@ -71,7 +71,7 @@ pub(crate) fn manifest(args: &Manifest) -> anyhow::Result<()> {
 
 fn read_key(path: &Path) -> anyhow::Result<SigningKey> {
     let text = documents::read(path)?;
-    labels::announce(path, &text);
+    labels::print_label(path, &text);
     SigningKey::from_pem(&text).map_err(|error| anyhow!("{} {error}", path.display()))
 }
 

@@ -44,7 +44,7 @@ pub(crate) async fn run(get: Get, global: &Global) -> anyhow::Result<()> {
 }
 
 async fn config(stored: bool, output: Format, global: &Global) -> anyhow::Result<()> {
-    let mut client = Machines::find(global).await?.require_explicit()?.one().await?;
+    let mut client = Machines::find(global).await?.require_explicit()?.connect_single().await?;
     let response = client.get_config(GetConfigRequest {}).await?.into_inner();
     if !stored && response.stored != response.running {
         eprintln!("cortenctl: the next boot uses another configuration (see --stored)");

@@ -95,7 +95,7 @@ async fn check_all(global: &Global) -> anyhow::Result<(Results<Rows>, anyhow::Re
         let status = client.config_status(ConfigStatusRequest {}).await.ok().map(tonic::Response::into_inner);
         Ok((rows(client).await?, status))
     };
-    let results = with_drift(machines.together(ask).await);
+    let results = with_drift(machines.run_concurrently(ask).await);
     let verdict = require_no_failure(&results).and(complete);
     Ok((results, verdict))
 }

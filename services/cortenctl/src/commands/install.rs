@@ -97,7 +97,7 @@ pub(crate) async fn run(args: Install, global: &Global) -> anyhow::Result<()> {
     anyhow::ensure!(global.insecure, "only a machine in maintenance mode can be installed, which requires --insecure");
     let mut installation = args.disk.read()?.context("no disk is selected")?;
     installation.options.reboot = !args.no_reboot;
-    let (machine, mut client) = Machines::find(global).await?.identify_one().await?;
+    let (machine, mut client) = Machines::find(global).await?.identify_single().await?;
     // Without --wipe the disk must be blank, and nothing is lost.
     if installation.options.wipe {
         let disk = match client.install_target(installation.options.clone()).await {

@@ -154,7 +154,7 @@ async fn node_names(global: &Global) -> anyhow::Result<Vec<String>> {
         return Ok(Vec::new());
     }
     let name = async |_: &str, mut client: Client| Ok(client.version(VersionRequest {}).await?.into_inner().hostname);
-    let (names, outcome) = Machines::find(global).await?.together(name).await.split();
+    let (names, outcome) = Machines::find(global).await?.run_concurrently(name).await.split();
     outcome.map(|()| names.into_iter().map(|(_, name)| name).collect())
 }
 

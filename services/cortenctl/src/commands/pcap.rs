@@ -48,7 +48,7 @@ enum Protocol {
 pub(crate) async fn run(args: Pcap, global: &Global) -> anyhow::Result<()> {
     let path = if args.output == Path::new("-") { None } else { Some(&args.output) };
     ensure!(path.is_some() || !std::io::stdout().is_terminal(), "a capture is binary: use --output FILE or a pipe");
-    let mut client = Machines::find(global).await?.one().await?;
+    let mut client = Machines::find(global).await?.connect_single().await?;
     let mut stream = client.packet_capture(request(&args)).await?.into_inner();
     let name = || args.output.display().to_string();
     let mut file = path.map(|path| create_new_secret(path)).transpose().with_context(name)?;

@@ -37,7 +37,7 @@ pub(crate) async fn reboot(global: &Global) -> anyhow::Result<()> {
         println!("{node}: rebooting");
         Ok(())
     };
-    Machines::find(global).await?.require_explicit()?.in_turn(work).await.outcome()
+    Machines::find(global).await?.require_explicit()?.run_sequentially(work).await.outcome()
 }
 
 pub(crate) async fn shutdown(global: &Global) -> anyhow::Result<()> {
@@ -46,7 +46,14 @@ pub(crate) async fn shutdown(global: &Global) -> anyhow::Result<()> {
         println!("{node}: shutting down");
         Ok(())
     };
-    Machines::find(global).await?.require_explicit()?.confirm(global, "power off").await?.in_turn(work).await.outcome()
+    Machines::find(global)
+        .await?
+        .require_explicit()?
+        .confirm(global, "power off")
+        .await?
+        .run_sequentially(work)
+        .await
+        .outcome()
 }
 
 pub(crate) async fn reset(args: &Reset, global: &Global) -> anyhow::Result<()> {
@@ -69,7 +76,7 @@ pub(crate) async fn reset(args: &Reset, global: &Global) -> anyhow::Result<()> {
         "erase the data and the configuration of"
     };
     let machines = super::volumes::warn_of_erasure(Machines::find(global).await?).await;
-    machines.confirm(global, action).await?.in_turn(work).await.outcome()
+    machines.confirm(global, action).await?.run_sequentially(work).await.outcome()
 }
 
 pub(crate) async fn remove_worker(name: String, global: &Global) -> anyhow::Result<()> {

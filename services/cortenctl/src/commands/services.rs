@@ -52,7 +52,7 @@ pub(crate) async fn run(args: Services, global: &Global) -> anyhow::Result<()> {
         };
         Ok(vec![vec![name.clone(), result.to_owned()]])
     };
-    let results = Machines::find(global).await?.require_explicit()?.in_turn(work).await;
+    let results = Machines::find(global).await?.require_explicit()?.run_sequentially(work).await;
     listing::show(args.output, &["SERVICE", "RESULT"], results)
 }
 

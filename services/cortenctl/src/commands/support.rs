@@ -45,7 +45,7 @@ pub(crate) async fn run(args: Support, global: &Global) -> anyhow::Result<()> {
         let directory = node.replace(|c: char| !c.is_ascii_alphanumeric() && !".-".contains(c), "_");
         collect(&bundle, &directory, &client).await
     };
-    for (node, result) in machines.in_turn(work).await.0 {
+    for (node, result) in machines.run_sequentially(work).await.0 {
         if let Err(error) = result {
             bundle.record_error(&node, &error);
         }

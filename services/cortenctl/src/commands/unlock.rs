@@ -24,7 +24,12 @@ pub(crate) async fn run(args: Unlock, global: &Global) -> anyhow::Result<()> {
     let file = &args.passphrase_file;
     let text = std::fs::read_to_string(file).with_context(|| file.display().to_string())?;
     let passphrase = text.lines().next().unwrap_or_default().to_owned();
-    Machines::find(global).await?.one().await?.unlock(UnlockRequest { passphrase, reseal: args.reseal }).await?;
+    Machines::find(global)
+        .await?
+        .connect_single()
+        .await?
+        .unlock(UnlockRequest { passphrase, reseal: args.reseal })
+        .await?;
     output::text(if args.reseal { "unlocked, and the key is sealed again\n" } else { "unlocked\n" })?;
     Ok(())
 }

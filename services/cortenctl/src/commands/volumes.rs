@@ -197,7 +197,7 @@ async fn restore(args: Restore, mut client: Client, global: &Global) -> anyhow::
         }
     };
     let claim = VolumeClaim { namespace, name: args.as_claim.unwrap_or(name) };
-    let time = labels::dated(&backup.time.to_string());
+    let time = labels::with_age(&backup.time.to_string());
     let claim_path = path(Some(&claim));
     confirm::ask_in_cluster(global, &format!("replace any content of {claim_path} by the backup {backup} of {time}"))?;
     let request = VolumeRestoreRequest {
@@ -238,7 +238,7 @@ fn erasure_warning(node: &str, volumes: &[Volume]) -> String {
     let line = |volume: &Volume| {
         let backup = match volume.last_backup_time.as_str() {
             "" => "no backup".to_owned(),
-            time => format!("last backup {}", labels::dated(time)),
+            time => format!("last backup {}", labels::with_age(time)),
         };
         format!("  {}: {}, {backup}\n", path(volume.claim.as_ref()), format_size(volume.size_bytes))
     };

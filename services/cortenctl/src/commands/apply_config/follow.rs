@@ -94,7 +94,7 @@ impl Follower<'_> {
             Some(address) => address.to_owned(),
             None => {
                 sleep(LOOKUP_DELAY).await;
-                names::directory(self.global).await.ok()?.remove(name)?
+                names::addresses_by_name(self.global).await.ok()?.remove(name)?
             }
         };
         let client = match name {

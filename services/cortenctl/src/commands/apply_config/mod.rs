@@ -17,7 +17,7 @@ use tonic::Code;
 
 use crate::connect::Client;
 use crate::machines::Machines;
-use crate::{Global, documents, sleepers};
+use crate::{Global, documents, sleeping_machines};
 use rollout::Rollout;
 
 /// Bounds `--confirm` and `--revert`, whose connection may hang because the machine's address has changed.
@@ -137,7 +137,7 @@ pub(crate) async fn patch(args: Patch, global: &Global) -> anyhow::Result<()> {
     let targets = Machines::find(global).await?.require_explicit()?.targets();
     // Warn now, since the change may restart the API servers that know of sleeping machines.
     if targets.len() > 1 || request.patches.iter().any(|patch| patch.text.contains("cluster")) {
-        sleepers::warn(global).await;
+        sleeping_machines::warn(global).await;
     }
     Rollout { global, request, targets, health_timeout: args.health_timeout }.run().await
 }
@@ -163,5 +163,5 @@ async fn end_trial(confirm: bool, global: &Global) -> anyhow::Result<()> {
 }
 
 async fn connect_to_one(global: &Global) -> anyhow::Result<Client> {
-    Machines::find(global).await?.require_explicit()?.one().await
+    Machines::find(global).await?.require_explicit()?.connect_single().await
 }

@@ -3,9 +3,9 @@
 //!
 //! No record of progress is kept. Each run [`observe`]s the machines, makes a [`plan`] of the missing steps, asks for
 //! confirmation, and [`perform`]s the plan. An interrupted run is therefore resumed by running it again. The cluster's
-//! keys are saved in a local [`folder`] before any machine gets them.
+//! keys are saved in a local [`directory`] before any machine gets them.
 
-mod folder;
+mod directory;
 mod kubeconfig;
 mod observe;
 mod patched;
@@ -25,7 +25,7 @@ use machine_config::Document;
 use super::gen_config::{CREDENTIALS, Patches};
 use super::install::DiskFlags;
 use crate::{Global, confirm, progress};
-use folder::{Folder, Settings};
+use directory::{ClusterDirectory, Settings};
 use plan::{Goal, Plan, State};
 use session::Session;
 use target::{MachineFlags, Target};
@@ -84,33 +84,33 @@ pub(crate) async fn run(command: &Cluster, global: &Global) -> anyhow::Result<()
 }
 
 async fn create(args: &Common, settings: &Settings, kubeconfig: &Path, global: &Global) -> anyhow::Result<()> {
-    let folder = Folder::open_or_generate(args, settings)?;
-    let targets = args.machines.targets(&folder.configs, &settings.patches)?;
-    let session = Session::new(args, &folder, &targets, global)?;
-    let plan = check_and_plan(&session, &targets, Goal::Create { endpoints: &folder.context.endpoints }).await?;
+    let directory = ClusterDirectory::open_or_generate(args, settings)?;
+    let targets = args.machines.targets(&directory.configs, &settings.patches)?;
+    let session = Session::new(args, &directory, &targets, global)?;
+    let plan = check_and_plan(&session, &targets, Goal::Create { endpoints: &directory.context.endpoints }).await?;
     let merge_step = format!("merge the kubeconfig into {}, as its current context", kubeconfig.display());
-    print_plan(&folder, plan.lines().chain([merge_step]));
+    print_plan(&directory, plan.lines().chain([merge_step]));
     confirm::ask(global, &format!("create cluster {} as planned", args.name))?;
-    folder.save()?;
+    directory.save()?;
     perform::all(&session, &plan).await?;
-    folder.add_endpoints(&targets)?;
+    directory.add_endpoints(&targets)?;
     let issued = session.control_plane().await?.kubeconfig(super::kubeconfig::for_admin()).await?.into_inner();
     let context = kubeconfig::merge_into(kubeconfig, &issued.kubeconfig)?;
     progress::println(&format!("cluster {} is ready: context {context} in {}", args.name, kubeconfig.display()));
-    let credentials = std::path::absolute(folder.path.join(CREDENTIALS))?;
+    let credentials = std::path::absolute(directory.path.join(CREDENTIALS))?;
     println!("for cortenctl, set CORTENCONFIG={}", credentials.display());
     Ok(())
 }
 
 async fn add(args: &Common, global: &Global) -> anyhow::Result<()> {
-    let folder = Folder::open(args).context("--dir must name the cluster's directory")?;
-    let targets = args.machines.targets(&folder.configs, &Patches::default())?;
-    let session = Session::new(args, &folder, &targets, global)?;
+    let directory = ClusterDirectory::open(args).context("--dir must name the cluster's directory")?;
+    let targets = args.machines.targets(&directory.configs, &Patches::default())?;
+    let session = Session::new(args, &directory, &targets, global)?;
     let plan = check_and_plan(&session, &targets, Goal::Add).await?;
-    print_plan(&folder, plan.lines());
+    print_plan(&directory, plan.lines());
     confirm::ask(global, &format!("add these machines to cluster {}", args.name))?;
     perform::all(&session, &plan).await?;
-    folder.add_endpoints(&targets)
+    directory.add_endpoints(&targets)
 }
 
 /// Observes all machines, makes the plan, and checks it against the running cluster. Nothing is changed.
@@ -126,7 +126,7 @@ async fn check_and_plan<'a>(session: &Session<'_>, targets: &'a [Target], goal: 
         let running = client.get_config(GetConfigRequest {}).await?.into_inner().running;
         let running = Document::read("config", &running)?;
         for (target, _) in machines.iter().filter(|(_, state)| !matches!(state, State::Member { .. })) {
-            plan::check_keys(target, running.tree()).with_context(|| session.folder.display().to_string())?;
+            plan::check_keys(target, running.tree()).with_context(|| session.directory.display().to_string())?;
         }
         let is_new = |state: &State| matches!(state, State::Uninstalled(_) | State::Unconfigured { .. });
         let new: Vec<&Target> = machines.iter().filter(|(_, state)| is_new(state)).map(|(target, _)| *target).collect();
@@ -144,10 +144,10 @@ async fn check_and_plan<'a>(session: &Session<'_>, targets: &'a [Target], goal: 
     Ok(plan)
 }
 
-fn print_plan(folder: &Folder, steps: impl Iterator<Item = String>) {
-    progress::println(&format!("Plan for the cluster at {}:", folder.endpoint));
-    if folder.is_new {
-        progress::println(&format!("  write new keys and configurations to {}", folder.path.display()));
+fn print_plan(directory: &ClusterDirectory, steps: impl Iterator<Item = String>) {
+    progress::println(&format!("Plan for the cluster at {}:", directory.endpoint));
+    if directory.is_new {
+        progress::println(&format!("  write new keys and configurations to {}", directory.path.display()));
     }
     for step in steps {
         progress::println(&format!("  {}", step.replace('\n', "\n  ")));

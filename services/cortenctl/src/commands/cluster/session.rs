@@ -14,7 +14,7 @@ use rustls::ClientConfig;
 use tonic::{Code, Status};
 
 use super::Common;
-use super::folder::Folder;
+use super::directory::ClusterDirectory;
 use super::target::{self, Target};
 use crate::Global;
 use crate::commands::install::Installation;
@@ -33,7 +33,7 @@ const MAX_REJECTIONS: u32 = 3;
 pub(super) struct Fatal(pub(super) String);
 
 pub(super) struct Session<'a> {
-    pub(super) folder: &'a Path,
+    pub(super) directory: &'a Path,
     pub(super) installation: Option<Installation>,
     credentials: Credentials,
     /// The addresses at which the control plane may be.
@@ -53,15 +53,15 @@ pub(super) struct Answer {
 impl<'a> Session<'a> {
     pub(super) fn new(
         args: &Common,
-        folder: &'a Folder,
+        directory: &'a ClusterDirectory,
         targets: &[Target],
         global: &'a Global,
     ) -> anyhow::Result<Self> {
         Ok(Self {
-            folder: &folder.path,
+            directory: &directory.path,
             installation: args.disk.read()?,
-            credentials: connect::credentials(&folder.context)?,
-            endpoints: [folder.context.endpoints.clone(), target::endpoints(targets)].concat(),
+            credentials: connect::credentials(&directory.context)?,
+            endpoints: [directory.context.endpoints.clone(), target::endpoints(targets)].concat(),
             global,
             timeout: args.timeout,
         })
@@ -166,7 +166,7 @@ impl<'a> Session<'a> {
             Err(error) if is_refused_certificate(&one_line(&error)) => bail!(Fatal(format!(
                 "it belongs to another cluster than the one in {}: name that cluster's directory with --dir, or reset \
                  the machine",
-                self.folder.display()
+                self.directory.display()
             ))),
             outcome => outcome,
         }
@@ -180,7 +180,7 @@ impl<'a> Session<'a> {
             ensure!(!version.store_address.is_empty(), "{address} has no store; `cluster create` bootstraps one");
             Ok(client)
         };
-        let missing = || format!("no control plane of the cluster in {} answers", self.folder.display());
+        let missing = || format!("no control plane of the cluster in {} answers", self.directory.display());
         ensure!(!self.endpoints.is_empty(), missing());
         Ok(select_ok(self.endpoints.iter().map(|address| Box::pin(open(address)))).await.with_context(missing)?.0)
     }

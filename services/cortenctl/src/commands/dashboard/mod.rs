@@ -12,7 +12,7 @@ use anyhow::{Context as _, ensure};
 use machine_api::dashboard::{self, Entry, Size};
 use machine_api::v1::SummaryRequest;
 
-use crate::connect::{Client, Credentials, DIALS};
+use crate::connect::{CONNECT_PERMITS, Client, Credentials};
 use crate::machines::Machines;
 use crate::{Global, output};
 
@@ -50,7 +50,7 @@ struct Source {
 
 impl Source {
     async fn fetch(&mut self) -> Entry {
-        let _permit = if self.client.is_none() { DIALS.acquire().await.ok() } else { None };
+        let _permit = if self.client.is_none() { CONNECT_PERMITS.acquire().await.ok() } else { None };
         let call = async {
             let mut client = match self.client.take() {
                 Some(client) => client,

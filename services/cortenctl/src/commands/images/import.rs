@@ -47,7 +47,7 @@ impl Import {
             }
             Ok(rows)
         };
-        Ok(super::targets(global).await?.together(work).await)
+        Ok(super::targets(global).await?.run_concurrently(work).await)
     }
 
     async fn send(

@@ -45,14 +45,14 @@ pub(crate) async fn run(args: Images, global: &Global) -> anyhow::Result<()> {
         Some(Action::Pull { image }) => {
             let work =
                 async |_: &str, mut client: Client| Ok(rows_of(client.image_pull(request(&image)).await?.into_inner()));
-            listing::show(args.output, HEADING, targets(global).await?.together(work).await)
+            listing::show(args.output, HEADING, targets(global).await?.run_concurrently(work).await)
         }
         Some(Action::Remove { image }) => {
             let work = async |_: &str, mut client: Client| {
                 Ok(rows_of(client.image_remove(request(&image)).await?.into_inner()))
             };
             let machines = targets(global).await?.confirm(global, &format!("remove the image {image} from")).await?;
-            listing::show(args.output, HEADING, machines.together(work).await.where_found())
+            listing::show(args.output, HEADING, machines.run_concurrently(work).await.ignore_not_found())
         }
         Some(Action::Import(import)) => listing::show(args.output, &["IMAGE"], import.run(global).await?),
     }

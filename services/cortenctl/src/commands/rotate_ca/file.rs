@@ -6,22 +6,27 @@
 use machine_config::{Document, Label, Purpose, RotationPhase, Secrets};
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Refusal {
+pub(super) enum SecretsFileError {
     #[error("it belongs to another cluster; name a new file with --secrets")]
     OtherCluster,
     #[error("it does not start from this cluster's present authorities; name a new file with --secrets")]
-    OtherStart,
+    OtherAuthorities,
     #[error("the cluster is in another rotation; name that one's file with --secrets")]
     OtherRotation,
     #[error("it was not made for a rotation of this cluster; name a new file with --secrets, or use it with --force")]
     Unknown,
     #[error("its rotation is over and nothing was replaced now; for another one, name a new file with --secrets")]
-    Spent,
+    AlreadyCompleted,
 }
 
 /// Checks the `new` secrets against the configurations of all machines. `force` accepts secrets that `rotate-ca` has
 /// not generated, but never those of another cluster or another rotation.
-pub(super) fn check(new: &Secrets, label: Option<&Label>, machines: &[&Document], force: bool) -> Result<(), Refusal> {
+pub(super) fn check(
+    new: &Secrets,
+    label: Option<&Label>,
+    machines: &[&Document],
+    force: bool,
+) -> Result<(), SecretsFileError> {
     let is_this_cluster = |name: &str| machines.iter().any(|machine| machine.tree()["cluster"]["name"] == name);
     let is_foreign = label.is_some_and(|label| !label.cluster.name.is_empty() && !is_this_cluster(&label.cluster.name));
     let trusts_new = |machine: &Document| machine.rotation_patch(new, RotationPhase::Trust).is_none();
@@ -32,25 +37,25 @@ pub(super) fn check(new: &Secrets, label: Option<&Label>, machines: &[&Document]
     if !rotating.is_empty() {
         // One machine is not enough to go by, since a worker has only two of the four CAs and keys.
         if !rotating.iter().all(|machine| trusts_new(machine) && trusts_replaced(machine)) {
-            return Err(if is_foreign { Refusal::OtherCluster } else { Refusal::OtherRotation });
+            return Err(if is_foreign { SecretsFileError::OtherCluster } else { SecretsFileError::OtherRotation });
         }
         // A file without a label is accepted, because earlier versions of cortenctl wrote none.
         if label.is_some() && replaced.is_none() && !force {
-            return Err(Refusal::Unknown);
+            return Err(SecretsFileError::Unknown);
         }
         return Ok(());
     }
     if is_foreign {
-        return Err(Refusal::OtherCluster);
+        return Err(SecretsFileError::OtherCluster);
     }
     if machines.iter().all(|machine| trusts_new(machine)) {
-        return Err(Refusal::Spent);
+        return Err(SecretsFileError::AlreadyCompleted);
     }
     if !machines.iter().all(|machine| trusts_replaced(machine)) {
-        return Err(Refusal::OtherStart);
+        return Err(SecretsFileError::OtherAuthorities);
     }
     if replaced.is_none() && !force {
-        return Err(Refusal::Unknown);
+        return Err(SecretsFileError::Unknown);
     }
     Ok(())
 }
@@ -76,20 +81,20 @@ mod tests {
         let judge = |machines: &[Document; 2], secrets, label: Option<Label>, force| {
             check(secrets, label.as_ref(), &machines.each_ref(), force).err()
         };
-        assert_eq!(judge(&machines, &new, from(&other, "demo"), true), Some(Refusal::OtherStart));
-        assert_eq!(judge(&machines, &new, from(&old, "other"), true), Some(Refusal::OtherCluster));
-        assert_eq!(judge(&machines, &new, None, false), Some(Refusal::Unknown));
+        assert_eq!(judge(&machines, &new, from(&other, "demo"), true), Some(SecretsFileError::OtherAuthorities));
+        assert_eq!(judge(&machines, &new, from(&old, "other"), true), Some(SecretsFileError::OtherCluster));
+        assert_eq!(judge(&machines, &new, None, false), Some(SecretsFileError::Unknown));
         assert_eq!(judge(&machines, &new, None, true), None);
         for (phase, index) in [Trust, Issue, Drop].into_iter().flat_map(|phase| [(phase, 0), (phase, 1)]) {
             assert_eq!(judge(&machines, &new, from(&old, "demo"), false), None, "{phase:?} {index}");
             if (phase, index) != (Trust, 0) {
                 assert_eq!(judge(&machines, &new, None, false), None);
-                assert_eq!(judge(&machines, &other, None, true), Some(Refusal::OtherRotation));
-                assert_eq!(judge(&machines, &old, from(&other, "demo"), false), Some(Refusal::OtherRotation));
+                assert_eq!(judge(&machines, &other, None, true), Some(SecretsFileError::OtherRotation));
+                assert_eq!(judge(&machines, &old, from(&other, "demo"), false), Some(SecretsFileError::OtherRotation));
             }
             let patch = machines[index].rotation_patch(&new, phase).unwrap().to_string();
             machines[index] = machines[index].clone().patch("p", &patch).unwrap();
         }
-        assert_eq!(judge(&machines, &new, from(&old, "demo"), true), Some(Refusal::Spent));
+        assert_eq!(judge(&machines, &new, from(&old, "demo"), true), Some(SecretsFileError::AlreadyCompleted));
     }
 }

@@ -22,7 +22,7 @@ use pki::{Ca, CertInfo, Issued, KeyPair, Requested, Uses};
 use super::{create_new_secret, gen_config};
 use crate::connect::{self, Credentials};
 use crate::machines::Machines;
-use crate::{Global, confirm, context, documents, labels, output, sleepers};
+use crate::{Global, confirm, context, documents, labels, output, sleeping_machines};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The health checks that a rotation can break.
@@ -171,7 +171,7 @@ async fn members(global: &Global) -> anyhow::Result<Vec<Member>> {
             let secrets = Secrets::of(document.check()?);
             if secrets.is_some() && nodes.is_none() {
                 nodes = Some(client.machines(MachinesRequest {}).await?.into_inner().machines);
-                sleepers::require_none(&mut client).await?;
+                sleeping_machines::require_none(&mut client).await?;
             }
             anyhow::Ok(Member { address: address.clone(), name, document, secrets })
         };
@@ -194,7 +194,7 @@ fn read_secrets(args: &RotateCa, members: &[Member], global: &Global) -> anyhow:
     let new = Secrets::parse(&name, &text)?;
     let machines: Vec<&Document> = members.iter().map(|member| &member.document).collect();
     let verdict = file::check(&new, label.as_ref(), &machines, args.force);
-    if verdict == Err(file::Refusal::Spent) && !args.dry_run {
+    if verdict == Err(file::SecretsFileError::AlreadyCompleted) && !args.dry_run {
         // The last run may have been interrupted just before this step.
         update_context(global, &new.machine_ca, Phase::Drop)?;
     }

@@ -107,7 +107,7 @@ pub(crate) async fn run(args: Store, global: &Global) -> anyhow::Result<()> {
                 println!("{node}: defragmented");
                 Ok(())
             };
-            Machines::of_control_plane(global)?.in_turn(work).await.outcome()
+            Machines::of_control_plane(global)?.run_sequentially(work).await.outcome()
         }
         Store::Alarm { action, output } => {
             let mut client = connect::control_plane(global).await?;
@@ -142,7 +142,7 @@ async fn members(output: Output, global: &Global) -> anyhow::Result<()> {
 async fn status(output: Output, global: &Global) -> anyhow::Result<()> {
     let mut rows = Vec::new();
     let work = async |_: &str, mut client: Client| Ok(client.store_status(StoreRequest {}).await?.into_inner());
-    let (members, outcome) = Machines::of_control_plane(global)?.in_turn(work).await.split();
+    let (members, outcome) = Machines::of_control_plane(global)?.run_sequentially(work).await.split();
     for (node, status) in members {
         let role = if status.learner {
             "learner"

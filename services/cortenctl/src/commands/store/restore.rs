@@ -35,7 +35,7 @@ pub(super) async fn from_snapshot(file: &Path, force: bool, global: &Global) -> 
     let label = label_of(&head);
     eprintln!("{}", labels::describe(file, label.as_ref()));
 
-    let (machine, mut client) = Machines::of_control_plane(global)?.identify_one().await?;
+    let (machine, mut client) = Machines::of_control_plane(global)?.identify_single().await?;
     let config = Document::read("config", &client.get_config(GetConfigRequest {}).await?.into_inner().running)?;
     ensure!(config.tree()["machine"]["type"] != "worker", "{machine} has no store: name a control-plane machine");
     let cluster = config.cluster_identity().context("the machine's configuration names no cluster")?;
@@ -49,10 +49,10 @@ pub(super) async fn from_snapshot(file: &Path, force: bool, global: &Global) -> 
 }
 
 pub(super) async fn undo(name: Option<&str>, global: &Global) -> anyhow::Result<()> {
-    let (machine, mut client) = Machines::of_control_plane(global)?.identify_one().await?;
+    let (machine, mut client) = Machines::of_control_plane(global)?.identify_single().await?;
     let set_aside = client.store_backups(StoreBackupsRequest { set_aside_only: true }).await?.into_inner().set_aside;
     let backup = choose(&set_aside, name).with_context(|| machine.clone())?;
-    confirm::ask_in_cluster(global, &action(&machine, &format!("those of {}", labels::dated(&backup.time))))?;
+    confirm::ask_in_cluster(global, &action(&machine, &format!("those of {}", labels::with_age(&backup.time))))?;
     println!("{}", client.store_undo_restore(backup.clone()).await?.into_inner().message);
     Ok(())
 }

@@ -27,7 +27,11 @@ pub(super) async fn list(output: Output, global: &Global) -> anyhow::Result<()> 
         let snapshots = found.snapshots.into_iter().map(|backup| row("snapshot", backup));
         Ok(snapshots.chain(found.set_aside.into_iter().map(|backup| row("set-aside", backup))).collect())
     };
-    listing::show(output, &["NAME", "KIND", "TIME", "PLACE"], Machines::of_control_plane(global)?.together(work).await)
+    listing::show(
+        output,
+        &["NAME", "KIND", "TIME", "PLACE"],
+        Machines::of_control_plane(global)?.run_concurrently(work).await,
+    )
 }
 
 pub(super) async fn fetch(name: Option<&str>, file: Option<PathBuf>, global: &Global) -> anyhow::Result<()> {
@@ -43,7 +47,11 @@ pub(super) async fn fetch(name: Option<&str>, file: Option<PathBuf>, global: &Gl
     let file = file.or(default_file).context("name a file with --output")?;
     eprintln!(
         "{}",
-        printable(&format!("fetching the snapshot of {} from {host}: {}", labels::dated(&backup.time), backup.place))
+        printable(&format!(
+            "fetching the snapshot of {} from {host}: {}",
+            labels::with_age(&backup.time),
+            backup.place
+        ))
     );
     save(client.store_fetch(backup.clone()).await?.into_inner(), &file).await
 }

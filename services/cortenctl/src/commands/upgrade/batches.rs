@@ -37,17 +37,17 @@ impl Amount {
 
 /// A machine's position in the run. Machines are upgraded in ascending order, and only equal ones share a batch.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Turn {
+pub(super) struct Position {
     pub(super) rank: Rank,
     /// False if the machine has the image already. Such machines come first, since an interrupted run may have left
     /// them cordoned.
     pub(super) reboots: bool,
     /// True if the machine is downgraded.
-    pub(super) goes_back: bool,
+    pub(super) is_downgrade: bool,
     pub(super) zone: String,
 }
 
-impl Turn {
+impl Position {
     pub(super) fn is_worker(&self) -> bool {
         self.rank.stage != Stage::ControlPlanes
     }
@@ -101,14 +101,14 @@ impl Failures {
 /// Performs the sorted steps: control planes one by one, and workers in batches of up to `size` from one zone. A batch
 /// ends before the next begins.
 pub(super) async fn run<T>(
-    steps: &[(Turn, T)],
+    steps: &[(Position, T)],
     size: usize,
     failures: &mut Failures,
     perform: impl AsyncFn(&T) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     for group in steps.chunk_by(|(first, _), (next, _)| first == next) {
         let position = &group[0].0;
-        if position.goes_back && !position.is_worker() {
+        if position.is_downgrade && !position.is_worker() {
             failures.finish().map_err(|error| error.context("a worker would be newer than the control plane"))?;
         }
         for batch in group.chunks(if position.is_worker() { size } else { 1 }) {
@@ -134,11 +134,19 @@ mod tests {
 
     /// `c` stands for a control plane, another letter for a worker's zone, and a capital for a machine that fails.
     /// Returns the batches, and the error.
-    async fn play(machines: &str, size: usize, allowed: usize, goes_back: bool) -> (String, String) {
+    async fn play(machines: &str, size: usize, allowed: usize, is_downgrade: bool) -> (String, String) {
         let step = |name: char| {
             let zone = name.to_ascii_lowercase();
             let stage = if zone == 'c' { Stage::ControlPlanes } else { Stage::UpgradedWorkers };
-            (Turn { rank: Rank { stage, is_leader: false }, reboots: true, goes_back, zone: zone.to_string() }, name)
+            (
+                Position {
+                    rank: Rank { stage, is_leader: false },
+                    reboots: true,
+                    is_downgrade,
+                    zone: zone.to_string(),
+                },
+                name,
+            )
         };
         let log = RefCell::new(String::new());
         let perform = async |name: &char| {
@@ -155,7 +163,7 @@ mod tests {
 
     #[tokio::test]
     async fn batches_stay_in_a_zone_and_stop_after_too_many_failures() {
-        for (machines, size, allowed, goes_back, batches, error) in [
+        for (machines, size, allowed, is_downgrade, batches, error) in [
             ("ccaaab", 2, 0, false, "c c aa a b", ""),
             ("cAaab", 1, 0, false, "c A", "A"),
             ("cAaab", 2, 1, false, "c Aa a b", "machines that were set aside: 1: A"),
@@ -164,7 +172,7 @@ mod tests {
             ("Aac", 2, 1, true, "Aa", "a worker would be newer than the control plane"),
         ] {
             let expected = (batches.to_owned(), error.to_owned());
-            assert_eq!(play(machines, size, allowed, goes_back).await, expected, "{machines}");
+            assert_eq!(play(machines, size, allowed, is_downgrade).await, expected, "{machines}");
         }
     }
 }

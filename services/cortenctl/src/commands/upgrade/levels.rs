@@ -15,7 +15,7 @@ pub(super) struct Member {
 }
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Refusal {
+pub(super) enum VersionSkewError {
     #[error(
         "{name} runs Kubernetes {now}, and an upgrade does not go down to {next}; `cortenctl rollback` returns a \
          machine to its previous system"
@@ -27,7 +27,7 @@ pub(super) enum Refusal {
     )]
     TooFar { name: String, now: Level, next: Level },
     #[error("the image has Kubernetes {next}, and this cortenctl knows the rules of {own}; use that of the image")]
-    Foreign { next: Level, own: Level },
+    WrongClient { next: Level, own: Level },
     #[error(
         "the worker {worker} would run a newer Kubernetes than the control plane {control_plane}; control planes go \
          up first, and back last"
@@ -36,29 +36,29 @@ pub(super) enum Refusal {
 }
 
 /// Checks an upgrade. `own` is the level of this `cortenctl`, which can check the cluster only for that level.
-pub(super) fn check(members: &[Member], own: Level) -> Result<(), Refusal> {
+pub(super) fn check(members: &[Member], own: Level) -> Result<(), VersionSkewError> {
     for &Member { ref name, now, next, .. } in members.iter().filter(|member| member.next != member.now) {
         if next < now {
-            return Err(Refusal::Down { name: name.clone(), now, next });
+            return Err(VersionSkewError::Down { name: name.clone(), now, next });
         }
         if let Some(behind) = members.iter().find(|member| !member.now.reaches(next)) {
-            return Err(Refusal::TooFar { name: behind.name.clone(), now: behind.now, next });
+            return Err(VersionSkewError::TooFar { name: behind.name.clone(), now: behind.now, next });
         }
         if next != own {
-            return Err(Refusal::Foreign { next, own });
+            return Err(VersionSkewError::WrongClient { next, own });
         }
     }
     check_order(members)
 }
 
 /// Fails if this run puts a worker ahead of a control plane. One that is ahead already does not stop the repair.
-pub(super) fn check_order(members: &[Member]) -> Result<(), Refusal> {
+pub(super) fn check_order(members: &[Member]) -> Result<(), VersionSkewError> {
     let (control_planes, workers): (Vec<_>, Vec<_>) = members.iter().partition(|member| member.is_control_plane);
     for worker in workers {
         for control_plane in &control_planes {
             let is_caused_by_this_run = worker.next > worker.now || control_plane.next < control_plane.now;
             if worker.next > control_plane.next && is_caused_by_this_run {
-                return Err(Refusal::WorkerAhead {
+                return Err(VersionSkewError::WorkerAhead {
                     worker: worker.name.clone(),
                     control_plane: control_plane.name.clone(),
                 });
@@ -98,7 +98,7 @@ mod tests {
             ("c35>38", "38", "TooFar"),
             ("c37>38 w35", "38", "TooFar { name: \"w35\""),
             ("c37>35 w37>35", "37", "Down"),
-            ("c37>38", "37", "Foreign"),
+            ("c37>38", "37", "WrongClient"),
             ("c35 w35>37", "37", "WorkerAhead"),
             ("c35>37 c35 w35>37", "37", "control_plane: \"c35\""),
         ] {

@@ -10,8 +10,8 @@ mod batches;
 mod levels;
 mod plan;
 pub(crate) mod preflight;
-mod roster;
 mod step;
+mod topology;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -24,12 +24,12 @@ use machine_api::v1::{UpgradeOptions, UpgradeStageRequest};
 use release::{Level, MANIFEST_SUFFIX, Release};
 
 use crate::machines::Machines;
-use crate::{Global, confirm, connect, output, progress, sleepers};
-use batches::{Amount, Failures, Turn};
+use crate::{Global, confirm, connect, output, progress, sleeping_machines};
+use batches::{Amount, Failures, Position};
 use plan::Outage;
 use preflight::{Preflight, Survey};
-use roster::Roster;
 use step::{Plan, Step};
+use topology::Topology;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Upgrade {
@@ -171,9 +171,9 @@ async fn run(upgrade: Option<&Upgrade>, options: &Options, global: &Global) -> a
     if options.cluster
         && let Ok(mut control_plane) = connect::control_plane(global).await
     {
-        sleepers::require_none(&mut control_plane).await?;
+        sleeping_machines::require_none(&mut control_plane).await?;
     } else if machines.are_several() {
-        sleepers::warn(global).await;
+        sleeping_machines::warn(global).await;
     }
     let outage = if options.allow_outage {
         Outage::Accepted
@@ -209,7 +209,7 @@ async fn run(upgrade: Option<&Upgrade>, options: &Options, global: &Global) -> a
 
 /// The machines that have passed their checks, in their order.
 struct Checked<'a> {
-    steps: Vec<(Turn, (Step<'a>, Plan))>,
+    steps: Vec<(Position, (Step<'a>, Plan))>,
     /// The most workers in a batch.
     size: usize,
     failures: Failures,
@@ -226,10 +226,12 @@ async fn check_all<'a>(
     // Roles and zones are needed only for batches and tolerated failures. Otherwise the control plane is not asked,
     // since this run may be meant to repair it.
     let is_one_by_one = options.max_unavailable.of(checked.len()) <= 1 && options.max_failures.of(checked.len()) == 0;
-    let roster = if is_one_by_one { Roster::default() } else { Roster::fetch(global).await };
+    let topology = if is_one_by_one { Topology::default() } else { Topology::fetch(global).await };
     let is_worker = |plan: &anyhow::Result<Plan>, step: &Step<'_>| match plan {
         Ok(plan) => !plan.status.is_control_plane,
-        Err(_) => roster.is_worker(&step.address, step.credentials.server_names.get(&step.address).map(String::as_str)),
+        Err(_) => {
+            topology.is_worker(&step.address, step.credentials.server_names.get(&step.address).map(String::as_str))
+        }
     };
     let workers = checked.iter().filter(|(plan, step)| is_worker(plan, step)).count();
     let size = options.max_unavailable.of(workers).min(workers);
@@ -240,9 +242,12 @@ async fn check_all<'a>(
         match plan {
             Ok(plan) => {
                 let (status, next) = (&plan.status, plan.version.as_deref());
-                let (rank, goes_back) = (plan::rank(status, next), plan::goes_back(status, next));
-                let zone = if is_worker && size > 1 { roster.zone(&status.hostname)? } else { "" };
-                steps.push((Turn { rank, reboots: next.is_some(), goes_back, zone: zone.to_owned() }, (step, plan)));
+                let (rank, is_downgrade) = (plan::rank(status, next), plan::is_downgrade(status, next));
+                let zone = if is_worker && size > 1 { topology.zone(&status.hostname)? } else { "" };
+                steps.push((
+                    Position { rank, reboots: next.is_some(), is_downgrade, zone: zone.to_owned() },
+                    (step, plan),
+                ));
             }
             Err(error) => {
                 failures.add(is_worker, vec![error.context(step.credentials.display_name(&step.address).to_owned())])?

@@ -32,7 +32,7 @@ pub(super) struct Rank {
 pub(super) fn rank(machine: &UpgradeStatusResponse, next: Option<&str>) -> Rank {
     let stage = if machine.is_control_plane {
         Stage::ControlPlanes
-    } else if goes_back(machine, next) {
+    } else if is_downgrade(machine, next) {
         Stage::DowngradedWorkers
     } else {
         Stage::UpgradedWorkers
@@ -41,7 +41,7 @@ pub(super) fn rank(machine: &UpgradeStatusResponse, next: Option<&str>) -> Rank 
 }
 
 /// Returns true if `next` is a lower version than the machine runs.
-pub(super) fn goes_back(machine: &UpgradeStatusResponse, next: Option<&str>) -> bool {
+pub(super) fn is_downgrade(machine: &UpgradeStatusResponse, next: Option<&str>) -> bool {
     let parse = |version| semver::Version::parse(version).ok();
     // Unlike `<`, `cmp_precedence` ignores the build metadata, which is a commit hash and has no order.
     next.and_then(parse).zip(parse(&machine.version)).is_some_and(|(next, now)| next.cmp_precedence(&now).is_lt())

@@ -53,7 +53,7 @@ impl Survey {
         if complete.is_ok()
             && let Ok(mut control_plane) = connect::control_plane(&cluster).await
         {
-            complete = crate::sleepers::require_none(&mut control_plane).await;
+            complete = crate::sleeping_machines::require_none(&mut control_plane).await;
         }
         let ask = async |_: &str, mut client: connect::Client| {
             let version = client.version(VersionRequest {}).await?.into_inner();
@@ -63,7 +63,7 @@ impl Survey {
             anyhow::Ok((Member { name: version.hostname, is_control_plane, now, next: now }, config))
         };
         let addresses = machines.addresses();
-        let (answers, answered) = machines.together(ask).await.split();
+        let (answers, answered) = machines.run_concurrently(ask).await.split();
         let failures = [complete, answered].into_iter().filter_map(Result::err);
         let findings = failures.map(|error| Effect::Blocks.of("machines", not_checked(&error))).collect();
         let mut survey = Self { members: Vec::new(), api_servers: Vec::new(), findings };

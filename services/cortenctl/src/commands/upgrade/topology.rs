@@ -9,9 +9,9 @@ use crate::{Global, connect, context, names, output, progress};
 
 /// The cluster's machines, or `None` if the control plane has not listed them.
 #[derive(Default)]
-pub(super) struct Roster(Option<Vec<ClusterMachine>>);
+pub(super) struct Topology(Option<Vec<ClusterMachine>>);
 
-impl Roster {
+impl Topology {
     /// Lists the machines. A failure is only a warning, because the run may turn out not to need the list.
     pub(super) async fn fetch(global: &Global) -> Self {
         let listed = async {
@@ -59,7 +59,7 @@ impl Roster {
 mod tests {
     use super::*;
 
-    fn roster() -> Roster {
+    fn topology() -> Topology {
         let machine = |(name, last, zone): (&str, u8, &str)| ClusterMachine {
             name: name.to_owned(),
             address: format!("10.0.0.{last}"),
@@ -67,7 +67,7 @@ mod tests {
             is_worker: name != "control",
             zone: zone.to_owned(),
         };
-        Roster(Some([("stale", 1, ""), ("control", 1, ""), ("worker", 2, "a")].map(machine).into()))
+        Topology(Some([("stale", 1, ""), ("control", 1, ""), ("worker", 2, "a")].map(machine).into()))
     }
 
     #[test]
@@ -81,19 +81,19 @@ mod tests {
             ("10.0.0.1", None, false),
             ("10.0.0.3", None, false),
         ] {
-            assert_eq!(roster().is_worker(address, server_name), expected, "{address}");
+            assert_eq!(topology().is_worker(address, server_name), expected, "{address}");
         }
     }
 
     #[test]
     fn an_unknown_zone_is_refused_unlike_a_missing_label() {
-        assert_eq!([roster().zone("worker").unwrap(), roster().zone("stale").unwrap()], ["a", ""]);
-        for (roster, name, reason) in [
-            (roster(), "absent", "has no Node"),
-            (roster(), "control", "does not list it as a worker"),
-            (Roster::default(), "worker", "cannot be listed"),
+        assert_eq!([topology().zone("worker").unwrap(), topology().zone("stale").unwrap()], ["a", ""]);
+        for (topology, name, reason) in [
+            (topology(), "absent", "has no Node"),
+            (topology(), "control", "does not list it as a worker"),
+            (Topology::default(), "worker", "cannot be listed"),
         ] {
-            assert!(roster.zone(name).unwrap_err().to_string().contains(reason), "{name}");
+            assert!(topology.zone(name).unwrap_err().to_string().contains(reason), "{name}");
         }
     }
 }
