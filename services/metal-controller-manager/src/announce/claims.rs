@@ -1,4 +1,5 @@
-//! The wire format in which announcers claim addresses. Pure.
+//! The wire format of claims, by which a machine tells the others on its network which load balancer addresses it
+//! announces. This file does no I/O.
 //!
 //! A claim is an Ethernet broadcast with EtherType 0x88b5. Its payload is `Crtn`, a version, the claim type, the number
 //! of addresses, and 16 bytes per address (IPv4-mapped for IPv4, RFC 4291). Like ARP it is unauthenticated: an attacker
@@ -13,9 +14,10 @@ use super::election::Claim;
 /// Local Experimental EtherType 1 (IEEE 802).
 pub const ETHER_TYPE: u16 = 0x88b5;
 const MAGIC: [u8; 5] = *b"Crtn\x01";
+/// The Ethernet header, the magic number with the version, the claim type and the number of addresses.
 const HEADER_LENGTH: usize = 14 + MAGIC.len() + 2;
 /// Addresses per frame, chosen to fit the standard Ethernet MTU.
-const ADDRESSES_MAX: usize = 90;
+const MAX_ADDRESSES: usize = 90;
 
 /// One machine's claim on a list of addresses.
 #[derive(Debug, PartialEq, Eq)]
@@ -32,13 +34,13 @@ pub fn frames(message: &Message) -> impl Iterator<Item = Vec<u8>> {
         Claim::Held { healthy: false } => 1,
         Claim::Released => 2,
     };
-    message.addresses.chunks(ADDRESSES_MAX).map(move |part| {
+    message.addresses.chunks(MAX_ADDRESSES).map(move |part| {
         let mut frame = Vec::with_capacity(HEADER_LENGTH + 16 * part.len());
         frame.extend(BROADCAST);
         frame.extend(message.from);
         frame.extend(ETHER_TYPE.to_be_bytes());
         frame.extend(MAGIC);
-        // At most ADDRESSES_MAX.
+        // The length fits in a byte, since it is at most MAX_ADDRESSES.
         frame.extend([claim_type, part.len() as u8]);
         for ip in part {
             frame.extend(match ip {
@@ -52,20 +54,24 @@ pub fn frames(message: &Message) -> impl Iterator<Item = Vec<u8>> {
 
 /// Decodes a frame, or returns `None` if it is not a claim. Ignores trailing Ethernet padding.
 pub fn decode(frame: &[u8]) -> Option<Message> {
-    let (head, rest) = frame.split_at_checked(HEADER_LENGTH)?;
-    if head[12..14] != ETHER_TYPE.to_be_bytes() || head[14..19] != MAGIC {
+    let (header, payload) = frame.split_at_checked(HEADER_LENGTH)?;
+    let source = &header[6..12];
+    let ether_type = &header[12..14];
+    let magic = &header[14..19];
+    let claim_type = header[19];
+    let address_count = usize::from(header[20]);
+    if ether_type != ETHER_TYPE.to_be_bytes() || magic != MAGIC {
         return None;
     }
-    let claim = match head[19] {
+    let claim = match claim_type {
         0 => Claim::Held { healthy: true },
         1 => Claim::Held { healthy: false },
         2 => Claim::Released,
         _ => return None,
     };
-    let bytes = rest.get(..16 * usize::from(head[20]))?;
-    let address = |bytes: &[u8]| <[u8; 16]>::try_from(bytes).ok().map(|b| Ipv6Addr::from(b).to_canonical());
-    let addresses = bytes.chunks_exact(16).filter_map(address).collect();
-    Some(Message { from: head[6..12].try_into().ok()?, claim, addresses })
+    let (addresses, _) = payload.get(..16 * address_count)?.as_chunks::<16>();
+    let addresses = addresses.iter().map(|octets| Ipv6Addr::from(*octets).to_canonical()).collect();
+    Some(Message { from: source.try_into().ok()?, claim, addresses })
 }
 
 #[cfg(test)]

@@ -1,5 +1,7 @@
-//! Membership in the multicast groups to which neighbor solicitations go. A switch that snoops on MLD (RFC 4541)
-//! delivers them only to members.
+//! Membership in the solicited-node multicast groups of the IPv6 addresses that this machine announces.
+//!
+//! Neighbor solicitations are sent to these groups, and a switch with MLD snooping (RFC 4541) forwards them only to
+//! members.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -16,7 +18,7 @@ pub struct MulticastGroups {
 }
 
 impl MulticastGroups {
-    /// Joins the groups of these addresses and leaves all others.
+    /// Joins the groups of these addresses and leaves all others. Blocks.
     pub fn set(&mut self, interface: u32, addresses: &BTreeSet<IpAddr>) -> io::Result<()> {
         let socket = match &mut self.socket {
             Some(socket) => socket,
@@ -36,7 +38,7 @@ impl MulticastGroups {
     }
 }
 
-/// Returns the group that is named after the last 24 bits of an IPv6 address (RFC 4291, section 2.7.1).
+/// Returns the solicited-node group, which is derived from the last 24 bits of an IPv6 address (RFC 4291, section 2.7.1).
 fn solicited_node(ip: IpAddr) -> Option<Ipv6Addr> {
     let IpAddr::V6(ip) = ip else { return None };
     let [.., high, low] = ip.segments();
