@@ -1,8 +1,9 @@
-//! Elects the machine that announces each address. Pure.
+//! Elects the machine that answers ARP and NDP for each load balancer address. This file does no I/O.
 //!
 //! Only the current announcer transmits: it claims its addresses every [`HEARTBEAT_INTERVAL`]. Other candidates listen,
 //! and take over an address that no better candidate has claimed for [`FAILOVER_TIMEOUT`]. This needs no membership
-//! list, yields an announcer on each side of a partition, and makes standby machines free.
+//! list, yields an announcer on each side of a partition, and causes no traffic from standby machines. A candidate
+//! is better if it is healthy, and among equally healthy ones if it has the higher [`weight`] for the address.
 //!
 //! ```text
 //! Standby ──no better claim for FAILOVER_TIMEOUT──▶ Announcing ──better claim──▶ Standby
@@ -44,7 +45,7 @@ pub enum Outcome {
 struct Candidacy {
     mac: Mac,
     /// Takeover time, unless a better candidate claims the address first. `None` while we hold it.
-    due: Option<Instant>,
+    takeover_at: Option<Instant>,
 }
 
 /// This machine's election state for all addresses that it can serve.
@@ -65,52 +66,69 @@ impl Election {
         self.candidacies.retain(|ip, candidacy| desired.get(ip) == Some(&candidacy.mac));
         for (ip, mac) in desired {
             // An existing announcer will claim the address before this deadline.
-            self.candidacies
-                .entry(*ip)
-                .or_insert_with(|| Candidacy { mac: *mac, due: Some(now + FAILOVER_TIMEOUT + delay(*ip, *mac)) });
+            self.candidacies.entry(*ip).or_insert_with(|| Candidacy {
+                mac: *mac,
+                takeover_at: Some(now + FAILOVER_TIMEOUT + delay(*ip, *mac)),
+            });
         }
     }
 
     /// Processes a claim from another machine.
     pub fn receive(&mut self, ip: IpAddr, from: Mac, claim: Claim, now: Instant) -> Outcome {
-        let Some(candidacy) = self.candidacies.get_mut(&ip).filter(|candidacy| candidacy.mac != from) else {
+        let Some(candidacy) = self.candidacies.get_mut(&ip) else { return Outcome::None };
+        if candidacy.mac == from {
+            // This is our own claim, which the network has reflected.
             return Outcome::None;
-        };
+        }
         match claim {
             Claim::Released => {
-                candidacy.due = candidacy.due.map(|due| due.min(now + delay(ip, candidacy.mac)));
+                candidacy.takeover_at = candidacy.takeover_at.map(|due| due.min(now + delay(ip, candidacy.mac)));
                 Outcome::None
             }
-            Claim::Held { healthy }
-                if (healthy, weight(ip, from), from) > (self.healthy, weight(ip, candidacy.mac), candidacy.mac) =>
-            {
-                let lost = candidacy.due.is_none();
-                candidacy.due = Some(now + FAILOVER_TIMEOUT + delay(ip, candidacy.mac));
+            Claim::Held { healthy } if Rank::new(ip, from, healthy) > Rank::new(ip, candidacy.mac, self.healthy) => {
+                let lost = candidacy.takeover_at.is_none();
+                candidacy.takeover_at = Some(now + FAILOVER_TIMEOUT + delay(ip, candidacy.mac));
                 if lost { Outcome::Lost } else { Outcome::None }
             }
-            Claim::Held { .. } if candidacy.due.is_none() => Outcome::Conflict,
+            Claim::Held { .. } if candidacy.takeover_at.is_none() => Outcome::Conflict,
             Claim::Held { .. } => Outcome::None,
         }
     }
 
     /// Acquires and returns the addresses whose takeover time has passed.
-    pub fn take(&mut self, now: Instant) -> BTreeSet<IpAddr> {
-        let free = self.candidacies.iter_mut().filter(|(_, candidacy)| candidacy.due.is_some_and(|due| due <= now));
-        free.map(|(ip, candidacy)| {
-            candidacy.due = None;
-            *ip
-        })
-        .collect()
+    pub fn take_over(&mut self, now: Instant) -> BTreeSet<IpAddr> {
+        let mut acquired = BTreeSet::new();
+        for (ip, candidacy) in &mut self.candidacies {
+            if candidacy.takeover_at.is_some_and(|time| time <= now) {
+                candidacy.takeover_at = None;
+                acquired.insert(*ip);
+            }
+        }
+        acquired
     }
 
     /// Returns the earliest takeover time.
-    pub fn next(&self) -> Option<Instant> {
-        self.candidacies.values().filter_map(|candidacy| candidacy.due).min()
+    pub fn next_takeover(&self) -> Option<Instant> {
+        self.candidacies.values().filter_map(|candidacy| candidacy.takeover_at).min()
     }
 
     /// Returns the addresses that this machine announces.
-    pub fn ours(&self) -> BTreeSet<IpAddr> {
-        self.candidacies.iter().filter(|(_, candidacy)| candidacy.due.is_none()).map(|(ip, _)| *ip).collect()
+    pub fn won(&self) -> BTreeSet<IpAddr> {
+        self.candidacies.iter().filter(|(_, candidacy)| candidacy.takeover_at.is_none()).map(|(ip, _)| *ip).collect()
+    }
+}
+
+/// The standing of a candidate for one address. The fields are compared from top to bottom, and the greater rank wins.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    healthy: bool,
+    weight: u64,
+    mac: Mac,
+}
+
+impl Rank {
+    fn new(ip: IpAddr, mac: Mac, healthy: bool) -> Self {
+        Rank { healthy, weight: weight(ip, mac), mac }
     }
 }
 
@@ -144,6 +162,7 @@ mod tests {
 
     /// A lossless network that delivers every claim to all running machines.
     struct Net {
+        /// The election of each machine, and whether the machine is running.
         machines: Vec<(Election, bool)>,
         start: Instant,
         ms: u64,
@@ -161,12 +180,14 @@ mod tests {
             Net { machines: (0..count).map(machine).collect(), start, ms: 0 }
         }
 
-        fn say(&mut self, speaker: usize, ips: BTreeSet<IpAddr>, claim: Claim) {
+        fn broadcast(&mut self, speaker: usize, ips: BTreeSet<IpAddr>, claim: Claim) {
             let from = mac(u8::try_from(speaker).unwrap());
             let now = self.start + Duration::from_millis(self.ms);
             let mut answers = Vec::new();
             for ip in ips {
-                for (listener, (election, _)) in self.machines.iter_mut().enumerate().filter(|(_, (_, lives))| *lives) {
+                for (listener, (election, _)) in
+                    self.machines.iter_mut().enumerate().filter(|(_, (_, is_running))| *is_running)
+                {
                     if listener != speaker && election.receive(ip, from, claim, now) == Outcome::Conflict {
                         answers.push((listener, ip));
                     }
@@ -174,23 +195,23 @@ mod tests {
             }
             for (listener, ip) in answers {
                 let healthy = self.machines[listener].0.healthy;
-                self.say(listener, BTreeSet::from([ip]), Claim::Held { healthy });
+                self.broadcast(listener, BTreeSet::from([ip]), Claim::Held { healthy });
             }
         }
 
         /// Advances time in steps of five milliseconds.
-        fn pass(&mut self, ms: u64) {
+        fn advance(&mut self, ms: u64) {
             for _ in 0..ms / 5 {
                 self.ms += 5;
                 let now = self.start + Duration::from_millis(self.ms);
                 for number in 0..self.machines.len() {
-                    let (election, lives) = &mut self.machines[number];
+                    let (election, is_running) = &mut self.machines[number];
                     let healthy = election.healthy;
-                    let pending_announcements = election.take(now);
-                    let ours = election.ours();
-                    if *lives {
+                    let pending_announcements = election.take_over(now);
+                    let ours = election.won();
+                    if *is_running {
                         let message = if self.ms.is_multiple_of(250) { ours } else { pending_announcements };
-                        self.say(number, message, Claim::Held { healthy });
+                        self.broadcast(number, message, Claim::Held { healthy });
                     }
                 }
             }
@@ -198,8 +219,8 @@ mod tests {
 
         /// Counts the addresses of each running machine, and asserts that every address has one announcer.
         fn shares(&self, addresses: u8) -> Vec<usize> {
-            let living = self.machines.iter().filter(|(_, lives)| *lives);
-            let shares: Vec<BTreeSet<IpAddr>> = living.map(|(election, _)| election.ours()).collect();
+            let running = self.machines.iter().filter(|(_, is_running)| *is_running);
+            let shares: Vec<BTreeSet<IpAddr>> = running.map(|(election, _)| election.won()).collect();
             let all: BTreeSet<IpAddr> = shares.iter().flatten().copied().collect();
             assert_eq!(all.len(), usize::from(addresses), "some have no announcer");
             assert_eq!(shares.iter().map(BTreeSet::len).sum::<usize>(), all.len(), "some have two");
@@ -210,37 +231,37 @@ mod tests {
     #[test]
     fn addresses_are_spread_with_one_announcer_each() {
         let mut net = Net::new(3, 100);
-        net.pass(900);
-        assert!(net.machines.iter().all(|(election, _)| election.ours().is_empty()), "they listen first");
-        net.pass(600);
+        net.advance(900);
+        assert!(net.machines.iter().all(|(election, _)| election.won().is_empty()), "they listen first");
+        net.advance(600);
         assert!(net.shares(100).iter().all(|share| *share > 15), "{:?}", net.shares(100));
     }
 
     #[test]
     fn only_a_failed_machines_addresses_fail_over() {
         let mut net = Net::new(3, 100);
-        net.pass(1500);
-        let before: Vec<BTreeSet<IpAddr>> = net.machines.iter().map(|(election, _)| election.ours()).collect();
+        net.advance(1500);
+        let before: Vec<BTreeSet<IpAddr>> = net.machines.iter().map(|(election, _)| election.won()).collect();
         net.machines[1].1 = false;
-        net.pass(950);
-        assert_eq!(net.machines[0].0.ours(), before[0], "it may only be late");
-        net.pass(310);
+        net.advance(950);
+        assert_eq!(net.machines[0].0.won(), before[0], "it may only be late");
+        net.advance(310);
         net.shares(100);
-        assert!(net.machines[0].0.ours().is_superset(&before[0]) && net.machines[2].0.ours().is_superset(&before[2]));
+        assert!(net.machines[0].0.won().is_superset(&before[0]) && net.machines[2].0.won().is_superset(&before[2]));
         net.machines[1].1 = true;
-        net.pass(500);
-        assert_eq!(net.machines[1].0.ours(), before[1], "back again");
+        net.advance(500);
+        assert_eq!(net.machines[1].0.won(), before[1], "back again");
         net.shares(100);
     }
 
     #[test]
     fn released_addresses_are_taken_over_immediately() {
         let mut net = Net::new(3, 20);
-        net.pass(1500);
-        let given = net.machines[1].0.ours();
+        net.advance(1500);
+        let given = net.machines[1].0.won();
         net.machines[1].1 = false;
-        net.say(1, given, Claim::Released);
-        net.pass(260);
+        net.broadcast(1, given, Claim::Released);
+        net.advance(260);
         net.shares(20);
     }
 
@@ -248,10 +269,12 @@ mod tests {
     fn unhealthy_machines_yield_to_healthy_ones() {
         let mut net = Net::new(3, 20);
         net.machines[0].0.healthy = false;
-        net.pass(3000);
+        net.advance(3000);
         assert_eq!(net.shares(20)[0], 0);
-        net.machines.iter_mut().for_each(|(election, _)| election.healthy = false);
-        net.pass(3000);
+        for (election, _) in &mut net.machines {
+            election.healthy = false;
+        }
+        net.advance(3000);
         assert!(net.shares(20).iter().all(|share| *share > 0));
     }
 
@@ -259,14 +282,17 @@ mod tests {
     fn standby_machines_rarely_transmit() {
         let mut net = Net::new(200, 1);
         let now = net.start;
-        let mut dues: Vec<Duration> =
-            net.machines.iter().map(|(c, _)| c.next().unwrap() - now - FAILOVER_TIMEOUT).collect();
+        let mut dues: Vec<Duration> = net
+            .machines
+            .iter()
+            .map(|(election, _)| election.next_takeover().unwrap() - now - FAILOVER_TIMEOUT)
+            .collect();
         dues.sort();
         assert!(
             dues[199] <= MAX_TAKEOVER_DELAY && dues[0] < MAX_TAKEOVER_DELAY / 20 && dues[100] > MAX_TAKEOVER_DELAY / 4,
             "{dues:?}"
         );
-        net.pass(1500);
+        net.advance(1500);
         net.shares(1);
     }
 
@@ -275,9 +301,9 @@ mod tests {
         let start = Instant::now();
         let mut election = Election::new();
         election.set_candidacies(&BTreeMap::from([(ip(1), mac(1)), (ip(2), mac(1))]), start);
-        assert_eq!(election.take(start + FAILOVER_TIMEOUT + MAX_TAKEOVER_DELAY).len(), 2);
+        assert_eq!(election.take_over(start + FAILOVER_TIMEOUT + MAX_TAKEOVER_DELAY).len(), 2);
         election.set_candidacies(&BTreeMap::from([(ip(1), mac(1)), (ip(2), mac(9))]), start);
-        assert_eq!(election.ours(), BTreeSet::from([ip(1)]), "a changed MAC address restarts the election");
+        assert_eq!(election.won(), BTreeSet::from([ip(1)]), "a changed MAC address restarts the election");
         assert_eq!(
             election.receive(ip(1), mac(1), Claim::Held { healthy: true }, start),
             Outcome::None,
