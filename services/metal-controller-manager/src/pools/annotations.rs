@@ -1,7 +1,9 @@
-//! The annotations with which a Service asks for addresses: ours, and those of MetalLB, kube-vip and Cilium. Pure.
+//! The annotations with which a Service requests load balancer addresses.
+//!
+//! Besides Corten's own, those of MetalLB, kube-vip and Cilium are understood, so that existing manifests keep working.
+//! An annotation of theirs that has no effect here is reported to the user.
 
-use apimachinery::meta;
-use serde_json::Value;
+use load_balancer_class::Service;
 
 use self::AnnotationKind::{Addresses, NamespacedSharingKey, Pool, SharingKey, SharingNamespaces, Status, Unsupported};
 
@@ -18,13 +20,13 @@ pub enum AnnotationKind {
     Addresses,
     /// A key that Services of any namespace must have in common to share an address.
     SharingKey,
-    /// The same within one namespace and those of [`AnnotationKind::SharingNamespaces`].
+    /// A sharing key that is valid only in the Service's namespace and in [`AnnotationKind::SharingNamespaces`].
     NamespacedSharingKey,
-    /// Namespaces separated by commas, or `*`.
+    /// The other namespaces with which the Service shares addresses, separated by commas, or `*` for all.
     SharingNamespaces,
-    /// A status annotation that the other controller has written.
+    /// A status annotation that the other load balancer has written. It is ignored without a warning.
     Status,
-    /// Unsupported, for this reason.
+    /// An annotation that is not supported, with the reason.
     Unsupported(&'static str),
 }
 
@@ -69,28 +71,48 @@ const TABLE: &[(&str, AnnotationKind)] = &[
     ("io.cilium/lb-ipam-*", UNKNOWN),
 ];
 
-/// Returns the name and the value of the effective annotation of a kind. Empty values are ignored.
-pub fn find(service: &Value, kind: AnnotationKind) -> Option<(&'static str, &str)> {
-    let mut rows = TABLE.iter().filter(|row| row.1 == kind);
-    rows.find_map(|(name, _)| Some((*name, meta::annotation(service, name).filter(|value| !value.is_empty())?)))
+/// An annotation that a Service has.
+#[derive(Clone, Copy)]
+pub struct Annotation<'s> {
+    pub name: &'static str,
+    pub value: &'s str,
 }
 
-/// Iterates over the elements of an annotation that is a list.
+/// Returns the annotation of a kind that takes precedence. Annotations with an empty value are skipped.
+pub fn find(service: &Service, kind: AnnotationKind) -> Option<Annotation<'_>> {
+    for &(name, row_kind) in TABLE {
+        if row_kind == kind
+            && let Some(value) = service.metadata.annotation(name)
+            && !value.is_empty()
+        {
+            return Some(Annotation { name, value });
+        }
+    }
+    None
+}
+
+/// Iterates over the elements of a comma-separated list.
 pub fn elements(value: &str) -> impl Iterator<Item = &str> {
     value.split(',').map(str::trim).filter(|element| !element.is_empty())
 }
 
-/// Describes each annotation of a load balancer that has no effect.
-pub fn ignored(service: &Value) -> impl Iterator<Item = String> {
-    service["metadata"]["annotations"].as_object().into_iter().flatten().filter_map(|(name, value)| {
-        let fits = |pattern: &str| pattern.strip_suffix('*').map_or(pattern == name, |start| name.starts_with(start));
-        match TABLE.iter().find(|row| fits(row.0))?.1 {
-            Status => None,
-            Unsupported(reason) => Some(format!("{name}: {reason}")),
-            kind => {
-                let (winner, _) = find(service, kind).filter(|(_, winning)| value != winning && value != "")?;
-                Some(format!("{name}: {winner} overrides it"))
-            }
+/// Describes each load balancer annotation of a Service that has no effect.
+pub fn ignored(service: &Service) -> impl Iterator<Item = String> {
+    service.metadata.annotations.iter().filter_map(|(name, value)| match kind_of(name)? {
+        Status => None,
+        Unsupported(reason) => Some(format!("{name}: {reason}")),
+        kind => {
+            let effective = find(service, kind)?;
+            let is_overridden = !value.is_empty() && value != effective.value;
+            is_overridden.then(|| format!("{name}: {} overrides it", effective.name))
         }
     })
+}
+
+fn kind_of(name: &str) -> Option<AnnotationKind> {
+    let matches = |pattern: &str| match pattern.strip_suffix('*') {
+        Some(prefix) => name.starts_with(prefix),
+        None => name == pattern,
+    };
+    TABLE.iter().find(|(pattern, _)| matches(pattern)).map(|(_, kind)| *kind)
 }

@@ -1,20 +1,27 @@
-//! Parses pools of the form `name=192.0.2.0/28,192.0.2.64-192.0.2.70,2001:db8::7`. One for BGP ends in `;bgp=` and
-//! its communities.
+//! Address pools, and their syntax in the flag `--load-balancer-pool`.
+//!
+//! A pool is written as `name=192.0.2.0/28,192.0.2.64-192.0.2.70,2001:db8::7`. A pool that is announced by BGP ends in
+//! `;bgp=`, followed by its communities if it has any.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
+use std::ops::RangeInclusive;
 use std::str::FromStr;
 
 use ipnet::IpNet;
+use load_balancer_class::{Family, describe_bgp};
+
+use super::address_set::{AddressSet, successor};
 
 /// A named list of address ranges, in allocation order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pool {
     /// The name by which a Service's annotation selects the pool.
     pub name: String,
-    ranges: Vec<(IpAddr, IpAddr)>,
-    /// An address that is never given out, even if a range has it.
+    /// Both ends of a range have the same family.
+    ranges: Vec<RangeInclusive<IpAddr>>,
+    /// An address that is never allocated, even if a range contains it.
     pub excluded: Option<IpAddr>,
-    /// The communities with which it is announced by BGP; `None` if it is announced at layer 2.
+    /// The communities with which the pool is announced by BGP, or `None` if it is announced at layer 2.
     pub bgp: Option<Vec<String>>,
 }
 
@@ -29,60 +36,69 @@ pub enum PoolError {
 
 impl Pool {
     pub fn contains(&self, ip: IpAddr) -> bool {
-        self.excluded != Some(ip)
-            && self.ranges.iter().any(|(first, last)| first.is_ipv4() == ip.is_ipv4() && *first <= ip && ip <= *last)
+        self.excluded != Some(ip) && self.ranges.iter().any(|range| range.contains(&ip))
     }
 
-    /// Iterates over the addresses of one family in allocation order.
-    pub fn addresses(&self, v4: bool) -> impl Iterator<Item = IpAddr> + '_ {
-        self.ranges
-            .iter()
-            .filter(move |(first, _)| first.is_ipv4() == v4)
-            .flat_map(|(first, last)| between(*first, *last))
-            .filter(|ip| self.excluded != Some(*ip))
+    /// Returns the first address of a family that is not in `used`.
+    pub fn first_free(&self, family: Family, used: &AddressSet) -> Option<IpAddr> {
+        for range in self.ranges.iter().filter(|range| Family::of(*range.start()) == family) {
+            let mut candidate = used.first_absent_from(*range.start());
+            while let Some(ip) = candidate
+                && range.contains(&ip)
+            {
+                if self.excluded != Some(ip) && !is_subnet_router_anycast(ip) {
+                    return Some(ip);
+                }
+                candidate = successor(ip).and_then(|next| used.first_absent_from(next));
+            }
+        }
+        None
     }
 }
 
-fn between(first: IpAddr, last: IpAddr) -> Box<dyn Iterator<Item = IpAddr>> {
-    match (first, last) {
-        (IpAddr::V4(first), IpAddr::V4(last)) => {
-            Box::new((first.to_bits()..=last.to_bits()).map(|bits| Ipv4Addr::from_bits(bits).into()))
+/// Returns true for the first address of an IPv6 /64, at which every router answers (RFC 4291, section 2.6.1).
+fn is_subnet_router_anycast(ip: IpAddr) -> bool {
+    matches!(ip, IpAddr::V6(ip) if ip.to_bits().trailing_zeros() >= 64)
+}
+
+/// Builds the message of the BGP condition for a Service with these addresses.
+///
+/// If pools overlap, the first one decides how an address is announced, so that all Services that share it agree.
+pub fn bgp_message(ips: &[IpAddr], pools: &[Pool]) -> String {
+    let mut by_bgp = Vec::new();
+    for &ip in ips {
+        if let Some(pool) = pools.iter().find(|pool| pool.contains(ip))
+            && let Some(communities) = &pool.bgp
+        {
+            by_bgp.push((ip, communities.as_slice()));
         }
-        (IpAddr::V6(first), IpAddr::V6(last)) => {
-            // Skips the Subnet-Router anycast address of each /64, at which every node answers (RFC 4291, section
-            // 2.6.1).
-            let unicast = (first.to_bits()..=last.to_bits()).filter(|bits| bits.trailing_zeros() < 64);
-            Box::new(unicast.map(|bits| Ipv6Addr::from_bits(bits).into()))
-        }
-        _ => Box::new(std::iter::empty()),
     }
+    describe_bgp(by_bgp)
 }
 
 impl FromStr for Pool {
     type Err = PoolError;
 
     fn from_str(text: &str) -> Result<Self, PoolError> {
-        let (text, bgp) = text.split_once(";bgp=").map_or((text, None), |(text, bgp)| (text, Some(bgp)));
+        let (text, bgp) = match text.split_once(";bgp=") {
+            Some((text, communities)) => (text, Some(communities.split_terminator(',').map(str::to_owned).collect())),
+            None => (text, None),
+        };
         let (name, ranges) = text.split_once('=').ok_or(PoolError::Syntax)?;
         if name.is_empty() || ranges.is_empty() {
             return Err(PoolError::Syntax);
         }
-        let parse = |text: &str| range(text).ok_or_else(|| PoolError::Range(text.to_owned()));
-        Ok(Pool {
-            name: name.to_owned(),
-            excluded: None,
-            bgp: bgp.map(|communities| communities.split_terminator(',').map(str::to_owned).collect()),
-            ranges: ranges.split(',').map(parse).collect::<Result<_, _>>()?,
-        })
+        let ranges = ranges.split(',').map(|text| parse_range(text).ok_or_else(|| PoolError::Range(text.to_owned())));
+        Ok(Pool { name: name.to_owned(), ranges: ranges.collect::<Result<_, _>>()?, excluded: None, bgp })
     }
 }
 
-fn range(text: &str) -> Option<(IpAddr, IpAddr)> {
+fn parse_range(text: &str) -> Option<RangeInclusive<IpAddr>> {
     if let Ok(net) = text.parse::<IpNet>() {
-        return Some((net.network(), net.broadcast()));
+        return Some(net.network()..=net.broadcast());
     }
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     let first: IpAddr = first.parse().ok()?;
     let last: IpAddr = last.parse().ok()?;
-    (first.is_ipv4() == last.is_ipv4() && first <= last).then_some((first, last))
+    (first.is_ipv4() == last.is_ipv4() && first <= last).then_some(first..=last)
 }

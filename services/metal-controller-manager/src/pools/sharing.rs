@@ -1,16 +1,15 @@
-//! The addresses in use, and the rules by which Services share one, which are MetalLB's (`checkSharing`). Pure.
+//! The rules by which several Services share one load balancer address. They are those of MetalLB's `checkSharing`.
+//!
+//! The Services need the same sharing key, must allow each other's namespace, must be servable by the same nodes, and
+//! must use different ports. If they no longer meet these conditions, [`Seniority`] decides who keeps the address.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
-
-use apimachinery::{meta, tree};
-use load_balancer_class::is_local;
-use serde_json::Value;
+use jiff::Timestamp;
+use load_balancer_class::{Service, ServicePort};
 
 use super::annotations::{self, AnnotationKind, KUBE_VIP_ADDRESSES};
 
 /// The reason why a Service cannot share another's address. It reveals neither that Service's name nor its key.
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub enum Conflict {
     #[error("belongs to another Service; to share it, both need the same metallb.io/allow-shared-ip")]
     Key,
@@ -18,94 +17,101 @@ pub enum Conflict {
     Namespace,
     #[error("cannot be shared: both Services need externalTrafficPolicy Cluster, or Local and the same pods")]
     Policy,
-    #[error("cannot be shared: another Service has its {0} port {1}")]
-    Port(String, u64),
+    #[error("cannot be shared: another Service has its {} port {}", .0.protocol, .0.port)]
+    Port(ServicePort),
 }
 
-/// The conditions under which a Service shares its addresses.
-#[derive(Clone, Copy)]
-pub struct SharingPolicy<'s> {
-    service: &'s Value,
+/// Returns `namespace/name`, by which the allocator and its work queue identify a Service.
+pub fn key_of(service: &Service) -> String {
+    format!("{}/{}", service.metadata.namespace, service.metadata.name)
+}
+
+/// Orders Services by their right to an address; the least value has the best right. The Service that has had its
+/// addresses longest comes first, even if another Service is older. The fields are compared from top to bottom.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Seniority {
+    is_unassigned: bool,
+    assigned_since: Option<String>,
+    created: Option<Timestamp>,
+    /// See [`key_of`].
+    pub key: String,
+}
+
+impl Seniority {
+    pub fn of(service: &Service) -> Self {
+        Seniority {
+            is_unassigned: !service.is_assigned(),
+            assigned_since: service.assigned_since().map(str::to_owned),
+            created: service.metadata.creation_timestamp,
+            key: key_of(service),
+        }
+    }
+}
+
+/// Returns the sharing key with which a Service can join an address that it has not requested by name.
+pub fn sharing_key(service: &Service) -> Option<&str> {
+    SharingPolicy::of(service).key.filter(|key| !key.is_empty())
+}
+
+/// Checks all conditions under which `service` may share an address of `owner`, except for the ports.
+pub fn check_policies(service: &Service, owner: &Service) -> Result<(), Conflict> {
+    let policy = SharingPolicy::of(service);
+    let owner_policy = SharingPolicy::of(owner);
+    if policy.key.is_none() || policy.key != owner_policy.key {
+        Err(Conflict::Key)
+    } else if !policy.allows(owner_policy.namespace) || !owner_policy.allows(policy.namespace) {
+        Err(Conflict::Namespace)
+    } else if !has_compatible_backends(service, owner) {
+        Err(Conflict::Policy)
+    } else {
+        Ok(())
+    }
+}
+
+/// Checks that none of the ports of `service` is taken.
+pub fn check_ports(service: &Service, is_taken: impl Fn(&ServicePort) -> bool) -> Result<(), Conflict> {
+    match service.spec.ports.iter().find(|port| is_taken(port)) {
+        Some(port) => Err(Conflict::Port(port.clone())),
+        None => Ok(()),
+    }
+}
+
+/// Returns true if every node that serves `owner` can serve `service` too.
+fn has_compatible_backends(service: &Service, owner: &Service) -> bool {
+    if owner.is_local() && !owner.spec.selector.is_empty() {
+        service.is_local()
+            && service.metadata.namespace == owner.metadata.namespace
+            && service.spec.selector == owner.spec.selector
+    } else {
+        !service.is_local()
+    }
+}
+
+/// What the annotations of a Service say about sharing.
+struct SharingPolicy<'s> {
+    /// `None` if the Service does not share. It is empty for kube-vip's annotation, which shares without a key.
     key: Option<&'s str>,
-    /// The other namespaces that it shares with, as in [`AnnotationKind::SharingNamespaces`].
-    namespaces: &'s str,
+    namespace: &'s str,
+    /// The other namespaces with which the Service shares, as in [`AnnotationKind::SharingNamespaces`].
+    other_namespaces: &'s str,
 }
 
 impl<'s> SharingPolicy<'s> {
-    pub fn of(service: &'s Value) -> Self {
-        let find = |kind| annotations::find(service, kind).map(|(_, value)| value);
+    fn of(service: &'s Service) -> Self {
+        let find = |kind| annotations::find(service, kind).map(|annotation| annotation.value);
+        let namespace = service.metadata.namespace.as_str();
         if let Some(key) = find(AnnotationKind::SharingKey) {
-            return SharingPolicy { service, key: Some(key), namespaces: "*" };
+            return SharingPolicy { key: Some(key), namespace, other_namespaces: "*" };
         }
-        let key =
-            find(AnnotationKind::NamespacedSharingKey).or(meta::annotation(service, KUBE_VIP_ADDRESSES).map(|_| ""));
-        SharingPolicy { service, key, namespaces: find(AnnotationKind::SharingNamespaces).unwrap_or_default() }
-    }
-
-    fn ports(self) -> impl Iterator<Item = (&'s str, u64)> {
-        let ports = tree::items(self.service, &["spec", "ports"]).iter();
-        ports.map(|port| (port["protocol"].as_str().unwrap_or("TCP"), port["port"].as_u64().unwrap_or_default()))
-    }
-
-    fn allows(self, other: SharingPolicy<'_>) -> bool {
-        let mut allowed = annotations::elements(self.namespaces).chain([meta::namespace(self.service)]);
-        allowed.any(|name| name == "*" || name == meta::namespace(other.service))
-    }
-
-    /// Returns whether every node that serves the owner can serve this Service too.
-    fn has_compatible_backends(self, owner: SharingPolicy<'_>) -> bool {
-        let selector = owner.service["spec"]["selector"].as_object().filter(|selector| !selector.is_empty());
-        match selector.filter(|_| is_local(owner.service)) {
-            None => !is_local(self.service),
-            Some(selector) => {
-                is_local(self.service)
-                    && meta::namespace(self.service) == meta::namespace(owner.service)
-                    && self.service["spec"]["selector"].as_object() == Some(selector)
-            }
+        let mut key = find(AnnotationKind::NamespacedSharingKey);
+        if key.is_none() && service.metadata.annotation(KUBE_VIP_ADDRESSES).is_some() {
+            key = Some("");
         }
-    }
-}
-
-struct Allocation<'s> {
-    /// The policy of the first Service, which the others must be compatible with.
-    owner: SharingPolicy<'s>,
-    ports: BTreeSet<(&'s str, u64)>,
-}
-
-#[derive(Default)]
-pub struct Allocations<'s>(BTreeMap<IpAddr, Allocation<'s>>);
-
-impl<'s> Allocations<'s> {
-    pub fn add(&mut self, ips: &[IpAddr], sharing: SharingPolicy<'s>) {
-        for ip in ips {
-            let allocation = self.0.entry(*ip).or_insert(Allocation { owner: sharing, ports: BTreeSet::new() });
-            allocation.ports.extend(sharing.ports());
-        }
+        SharingPolicy { key, namespace, other_namespaces: find(AnnotationKind::SharingNamespaces).unwrap_or_default() }
     }
 
-    pub fn is_free(&self, ip: IpAddr) -> bool {
-        !self.0.contains_key(&ip)
-    }
-
-    /// Iterates over the addresses in use that a Service with a sharing key could join.
-    pub fn shareable(&self, sharing: SharingPolicy<'s>) -> impl Iterator<Item = IpAddr> {
-        let has_key = sharing.key.is_some_and(|key| !key.is_empty());
-        self.0.keys().copied().take_while(move |_| has_key).filter(move |ip| self.check(*ip, sharing).is_ok())
-    }
-
-    /// Succeeds if an address is free, or if a Service can join those that have it.
-    pub fn check(&self, ip: IpAddr, sharing: SharingPolicy<'s>) -> Result<(), Conflict> {
-        let Some(Allocation { owner, ports }) = self.0.get(&ip) else { return Ok(()) };
-        if sharing.key.is_none() || sharing.key != owner.key {
-            Err(Conflict::Key)
-        } else if !sharing.allows(*owner) || !owner.allows(sharing) {
-            Err(Conflict::Namespace)
-        } else if !sharing.has_compatible_backends(*owner) {
-            Err(Conflict::Policy)
-        } else if let Some((protocol, number)) = sharing.ports().find(|port| ports.contains(port)) {
-            Err(Conflict::Port(protocol.to_owned(), number))
-        } else {
-            Ok(())
-        }
+    fn allows(&self, namespace: &str) -> bool {
+        namespace == self.namespace
+            || annotations::elements(self.other_namespaces).any(|allowed| allowed == "*" || allowed == namespace)
     }
 }
