@@ -27,7 +27,6 @@ const UNTYPED_ERRORS: &[(&str, usize)] = &[
     ("cortenctl", 2),
     ("kube-apiserver", 57),
     ("kube-controller-manager", 18),
-    ("metal-controller-manager", 2),
     ("qemu", 1),
     ("store", 11),
     ("test-web", 32),

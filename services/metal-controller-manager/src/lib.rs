@@ -4,7 +4,7 @@
 //! network), the initialization of Nodes and their RuntimeClasses ([`nodes`]), and the DeviceClasses of their devices
 //! ([`device_classes`]). The elected leader on the control plane allocates. Every machine can announce; workers run
 //! with `--announce-only`. It must never translate packets, which is kube-proxy's job, or assign an address to an
-//! interface. Start reading at the plan in [`pools`], then [`announce`].
+//! interface. Start reading at the allocator in [`pools`], then [`announce`].
 //!
 //! With `--enable-machines`, the leader also owns Machines, their power and their repair ([`fleet`]), and decides which
 //! of them sleep ([`autoscaler`]).
@@ -19,8 +19,7 @@ mod pools;
 use std::path::PathBuf;
 
 use clap::Parser;
-use client::{Client, resource};
-use controller::{Informer, InformerParams};
+use client::Client;
 use daemon::{Outcome, Running, Shutdown, task};
 
 use crate::pools::Pool;
@@ -77,41 +76,34 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     if let Some(address) = config.metrics_bind_address {
         metrics_server.spawn(task::lasting("metrics", controller::metrics::serve(address)));
     }
-    // The allocator also needs Services that are no longer of type LoadBalancer, to release their addresses.
-    let field_selector = if config.announce_only { "spec.type=LoadBalancer".to_owned() } else { String::new() };
-    let params = InformerParams { field_selector, ..InformerParams::default() };
-    let watcher = if config.announce_only { client.with_watch_proxy() } else { client.clone() };
-    let services = Informer::start(watcher, resource::SERVICES, params);
-    tokio::select! {
-        () = shutdown.wait() => return Ok(()),
-        () = services.synced() => {}
-    }
     let pools = (!config.no_load_balancer).then_some(config.load_balancer_pools.as_slice());
     let announcing = async {
         if pools.is_some() {
-            // An error ends the process.
-            let _ = task::lasting("announcer", announce::run(&client, &config.node_name, &services, &shutdown)).await;
+            let services_client = if config.announce_only { client.with_watch_proxy() } else { client.clone() };
+            let announcer = announce::run(&client, &services_client, &config.node_name, &shutdown);
+            // The result is not needed, since `lasting` logs an error and ends the process.
+            let _ = task::lasting("announcer", announcer).await;
         }
     };
     if config.announce_only {
         announcing.await;
         return Ok(());
     }
-    let leading = task::lasting("leader", lead(&client, &config, pools, &services, &shutdown));
+    let leading = task::lasting("leader", lead(&client, &config, pools, &shutdown));
     tokio::select! {
         // Completes on shutdown, after releasing this machine's addresses and the Lease.
         _ = async { tokio::join!(announcing, leading) } => {}
         // Only control plane machines run without --announce-only.
-        () = async { nodes::role::run(&client, &config.node_name).await; std::future::pending().await } => {}
+        () = nodes::role::run(&client, &config.node_name) => {}
     }
     Ok(())
 }
 
 /// Runs the controllers whenever this process is the leader, until shutdown.
-async fn lead(client: &Client, config: &Config, pools: Option<&[Pool]>, services: &Informer, shutdown: &Shutdown) {
+async fn lead(client: &Client, config: &Config, pools: Option<&[Pool]>, shutdown: &Shutdown) {
     let work = || async {
         tokio::select! {
-            () = pools::run(client, pools, services) => {}
+            () = pools::run(client, pools) => {}
             () = nodes::run(client) => {}
             () = device_classes::run(client) => {}
             () = fleet::run(client, &config.kubeconfig, &config.node_name), if config.enable_machines => {}

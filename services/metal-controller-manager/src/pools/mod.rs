@@ -1,133 +1,218 @@
-//! Allocates addresses to LoadBalancer Services: runs [`plan`] on every change and writes `status.loadBalancer`.
+//! The controller that gives LoadBalancer Services addresses from the configured pools. It runs on the leader.
 //!
-//! Announcers recognize these addresses by the Service conditions of [`load_balancer_class`], so only the control
-//! plane needs the pool configuration.
+//! This file feeds the changes of Services to the [`allocator`], and carries out its decisions by writing
+//! `status.loadBalancer` and Events. The announcers recognize the addresses by the status conditions of
+//! [`load_balancer_class`], so only the control plane needs to know the pools.
 
+mod address_set;
+mod allocator;
 mod annotations;
-mod plan;
 mod range;
+mod request;
 mod sharing;
+mod steps;
 #[cfg(test)]
 mod tests;
+mod usage;
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashMap};
+use std::fmt::Display;
 use std::net::IpAddr;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use apimachinery::meta;
-use client::{Client, EventRecorder, Patch, resource};
-use controller::Informer;
-use daemon::backoff::{Backoff, cooldown_after};
-use load_balancer_class::{ASSIGNED_CONDITION, BGP_CONDITION, addresses, bgp_message, is_assigned};
+use api_types::Object as _;
+use client::{Client, EventRecorder, Patch};
+use controller::{Action, Change, Changes, Controller, Error, Informer, WorkQueue, ignore_not_found};
+use daemon::backoff::Backoff;
+use jiff::Timestamp;
+use load_balancer_class::{ASSIGNED_CONDITION, BGP_CONDITION, Service};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
-use tracing::{info, warn};
+use tracing::info;
 
-pub use range::Pool;
+pub use self::range::Pool;
 
-use self::plan::Action;
+use self::allocator::{Allocator, Decision, Outcome};
+use self::range::bgp_message;
+use self::sharing::key_of;
 
-/// Backoff after a failed write. A change of any Service retries earlier.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
+const WORKERS: usize = 4;
+/// The time that the last writes of the previous leader get to take effect before the new leader lists the Services.
+/// If a write takes even longer, two Services may have one address until the allocator sees it and moves one of them.
+const TAKEOVER_DELAY: Duration = Duration::from_secs(3);
 
-/// Reconciles the addresses of all Services until the informer stops. Without `pools` it only releases them.
-pub async fn run(client: &Client, pools: Option<&[Pool]>, services: &Informer) {
-    let events = EventRecorder::new(client.clone(), crate::NAME, None);
-    let mut changes = services.subscribe();
-    // The warnings of the last pass with the UIDs of their Services, to avoid duplicate events.
-    let mut reported: HashSet<(String, String)> = HashSet::new();
-    let mut retry = RETRY;
-    loop {
-        let mut failed = false;
-        let known = std::mem::take(&mut reported);
-        let (start, all) = (Instant::now(), services.list());
-        let actions = pools.map_or_else(|| plan::release_all(&all), |pools| plan::plan(&all, pools));
-        // A pass reads all Services, of which a tenant can make thousands.
-        let rest = tokio::time::sleep(cooldown_after(start.elapsed()));
-        for (service, action) in actions {
-            let written = match &action {
-                Action::Assign(ips) => assign(client, &events, &service, ips, pools.unwrap_or_default()).await,
-                // Leave addresses that another controller assigned.
-                Action::Release | Action::Reject(_) if is_assigned(&service) => write(client, &service, &[], "").await,
-                _ => Ok(()),
-            };
-            failed |= written.is_err();
-            // The owner must learn of it if admission refuses the address.
-            let refusal = written.err().filter(|error| error.status().is_some());
-            let action = refusal.map_or(action, |error| Action::Reject(error.to_string()));
-            let Some((reason, message)) = warning(&action) else { continue };
-            let entry = (meta::uid(&service).to_owned(), message);
-            if !known.contains(&entry) {
-                events.event(&service, "Warning", reason, &entry.1).await;
-            }
-            reported.insert(entry);
-        }
-        rest.await;
-        tokio::select! {
-            change = changes.recv() => if change.is_none() { return },
-            () = retry.wait_after(!failed) => {}
-        }
-        // Coalesce a burst of changes into one pass.
-        while changes.try_recv().is_ok() {}
-    }
-}
-
-/// Returns the reason and the message of an action's Event, if that is a warning.
-fn warning(action: &Action) -> Option<(&'static str, String)> {
-    match action {
-        Action::Assign(_) | Action::Release => None,
-        Action::Reject(reason) => {
-            let message = format!("Error syncing load balancer: failed to ensure load balancer: {reason}");
-            Some(("SyncLoadBalancerFailed", message))
-        }
-        Action::Warn(text) => Some(("AnnotationIgnored", format!("Not followed: {text}"))),
-    }
-}
-
-async fn assign(
-    client: &Client,
-    events: &EventRecorder,
-    service: &Value,
-    ips: &[IpAddr],
-    pools: &[Pool],
-) -> Result<(), client::Error> {
-    write(client, service, ips, &plan::routed(ips, pools)).await?;
-    info!(service = %meta::key(service), ?ips, "assigned load balancer addresses");
-    events.event(service, "Normal", "EnsuredLoadBalancer", "Ensured load balancer").await;
-    Ok(())
-}
-
-/// Sets or clears the ingress addresses and the conditions. Fails if the write must be retried.
-async fn write(client: &Client, service: &Value, ips: &[IpAddr], routed: &str) -> Result<(), client::Error> {
-    let now = jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
-    let condition = |kind: &str, message: &str| match message {
-        "" => json!({"type": kind, "$patch": "delete"}),
-        _ => json!({"type": kind, "status": "True", "reason": "FromPool", "lastTransitionTime": now,
-            "message": message}),
+/// Reconciles the addresses of all Services until the future is dropped. Without `pools` it only releases them.
+pub async fn run(client: &Client, pools: Option<&[Pool]>) {
+    tokio::time::sleep(TAKEOVER_DELAY).await;
+    // Each leader starts with a list of its own, since an older cache could lack what the previous leader has assigned.
+    // It includes Services of all types, because one that is no longer a LoadBalancer must lose its conditions.
+    let services = Informer::<Service>::builder(client).trim(trim).start();
+    let queue = WorkQueue::new();
+    let reconciler = Reconciler {
+        client,
+        pools: pools.unwrap_or_default(),
+        events: EventRecorder::new(client.clone(), crate::NAME, None),
+        queue: queue.clone(),
+        changes: Mutex::new(services.subscribe()),
+        allocator: Mutex::new(Allocator::new(pools)),
+        progress: Mutex::default(),
     };
-    let ingress: Vec<Value> = ips.iter().map(|ip| json!({"ip": ip.to_string(), "ipMode": "VIP"})).collect();
-    let balancer = (!ips.is_empty()).then(|| json!({"ingress": ingress}));
+    Controller::with_queue("load-balancer-addresses", queue)
+        .watches_changes(&services, |change| [key_of(change.object())])
+        .workers(WORKERS)
+        .backoff(RETRY)
+        .run(|key| reconciler.reconcile(key))
+        .await;
+}
+
+fn trim(service: &mut Service) {
+    service.metadata.labels = BTreeMap::new();
+    if !service.is_managed() {
+        service.metadata.annotations = BTreeMap::new();
+        service.spec.ports = Vec::new();
+        service.spec.selector = BTreeMap::new();
+    }
+}
+
+struct Reconciler<'a> {
+    client: &'a Client,
+    pools: &'a [Pool],
+    events: EventRecorder,
+    queue: WorkQueue<String>,
+    /// The changes that the allocator has not seen yet. It has a subscription of its own, so that it can take in the
+    /// whole initial list before it makes its first decision.
+    changes: Mutex<Changes<Service>>,
+    allocator: Mutex<Allocator<'a>>,
+    /// Has an entry for each Service that has a [`Decision`].
+    progress: Mutex<HashMap<String, Progress>>,
+}
+
+/// What has already been done for a Service, so that another reconciliation does not repeat it.
+#[derive(Default)]
+struct Progress {
+    uid: String,
+    /// The resource version whose decision has been written.
+    written_version: Option<String>,
+    reported: Vec<Warning>,
+}
+
+/// An Event of the type Warning.
+#[derive(PartialEq)]
+struct Warning {
+    reason: &'static str,
+    message: String,
+}
+
+impl Warning {
+    fn sync_failed(cause: &dyn Display) -> Self {
+        let message = format!("Error syncing load balancer: failed to ensure load balancer: {cause}");
+        Warning { reason: "SyncLoadBalancerFailed", message }
+    }
+}
+
+impl Reconciler<'_> {
+    async fn reconcile(&self, key: String) -> Result<Action, Error> {
+        let previous = self.progress.lock().remove(&key);
+        let Some(decision) = self.current_decision(&key) else { return Ok(Action::AwaitChange) };
+        let service = &*decision.service;
+        let mut progress = previous.filter(|progress| progress.uid == service.metadata.uid).unwrap_or_default();
+        progress.uid.clone_from(&service.metadata.uid);
+
+        let mut result = Ok(());
+        if let Some(ips) = decision.addresses_to_write()
+            && progress.written_version.as_ref() != Some(&service.metadata.resource_version)
+        {
+            result = self.write_status(service, ips).await;
+            if result.is_ok() {
+                progress.written_version = Some(service.metadata.resource_version.clone());
+            }
+        }
+        let warnings = warnings(&decision, result.as_ref().err());
+        for warning in &warnings {
+            if !progress.reported.contains(warning) {
+                self.events.event(&service.identity(), "Warning", warning.reason, &warning.message).await;
+            }
+        }
+        progress.reported = warnings;
+        self.progress.lock().insert(key, progress);
+        result?;
+        Ok(Action::AwaitChange)
+    }
+
+    /// Brings the allocator up to date, queues the other Services that this affects, and returns the decision for one.
+    fn current_decision(&self, key: &str) -> Option<Decision> {
+        let mut allocator = self.allocator.lock();
+        let mut changes = self.changes.lock();
+        while let Ok(change) = changes.try_recv() {
+            match change {
+                Change::Applied { new, .. } => allocator.update(new),
+                Change::Deleted(last) => allocator.remove(&key_of(&last)),
+            }
+        }
+        for affected in allocator.plan() {
+            if affected != key {
+                self.queue.add(affected);
+            }
+        }
+        allocator.decision(key).cloned()
+    }
+
+    /// Sets the addresses of a Service, or clears them if `ips` is empty.
+    async fn write_status(&self, service: &Service, ips: &[IpAddr]) -> Result<(), client::Error> {
+        let patch = Patch::Strategic(status_patch(service, ips, &bgp_message(ips, self.pools)));
+        let namespace = Some(service.metadata.namespace.as_str());
+        let response =
+            self.client.patch(Service::RESOURCE, namespace, &service.metadata.name, Some("status"), &patch).await;
+        let exists = ignore_not_found(response)?.is_some();
+        if exists && !ips.is_empty() {
+            info!(service = %key_of(service), ?ips, "assigned load balancer addresses");
+            self.events.event(&service.identity(), "Normal", "EnsuredLoadBalancer", "Ensured load balancer").await;
+        }
+        Ok(())
+    }
+}
+
+fn warnings(decision: &Decision, write_error: Option<&client::Error>) -> Vec<Warning> {
+    let mut warnings = Vec::new();
+    if !decision.ignored.is_empty() {
+        let message = format!("Not followed: {}", decision.ignored.join("; "));
+        warnings.push(Warning { reason: "AnnotationIgnored", message });
+    }
+    // The user needs to know if the API server rejects the write, for example because admission denies the address.
+    if let Some(error) = write_error
+        && error.status().is_some()
+        && !error.is_conflict()
+    {
+        warnings.push(Warning::sync_failed(error));
+    } else if let Outcome::Reject(rejection) = &decision.outcome {
+        warnings.push(Warning::sync_failed(rejection));
+    }
+    warnings
+}
+
+/// Builds the strategic merge patch that sets the addresses and conditions of this version of a Service.
+fn status_patch(service: &Service, ips: &[IpAddr], bgp_message: &str) -> Value {
+    let now = format!("{:.0}", Timestamp::try_from(daemon::clock::now()).unwrap_or_default());
+    let set = |kind: &str, message: &str| json!({"type": kind, "status": "True", "reason": "FromPool", "lastTransitionTime": now, "message": message});
+    let delete = |kind: &str| json!({"type": kind, "$patch": "delete"});
+
     let mut conditions = Vec::new();
     if ips.is_empty() {
-        conditions.push(condition(ASSIGNED_CONDITION, ""));
-    } else if !is_assigned(service) || addresses(service) != ips {
-        // Its time decides who keeps a shared address, so it stays if only the announcement changes.
-        conditions.push(condition(ASSIGNED_CONDITION, "machines of this cluster announce the addresses"));
+        conditions.push(delete(ASSIGNED_CONDITION));
+    } else if !service.is_assigned() || service.addresses() != ips {
+        // The time of this condition decides who keeps a shared address, so it is only reset if the addresses change.
+        conditions.push(set(ASSIGNED_CONDITION, "machines of this cluster announce the addresses"));
     }
-    if !routed.is_empty() || !bgp_message(service).is_empty() {
-        conditions.push(condition(BGP_CONDITION, routed));
+    if !bgp_message.is_empty() {
+        conditions.push(set(BGP_CONDITION, bgp_message));
+    } else if !service.bgp_message().is_empty() {
+        conditions.push(delete(BGP_CONDITION));
     }
-    // The UID precondition guards against a recreated Service.
-    let patch = json!({"metadata": {"uid": meta::uid(service)},
-        "status": {"loadBalancer": balancer, "conditions": conditions}});
-    let patch = Patch::Strategic(patch);
-    let namespace = Some(meta::namespace(service));
-    let name = meta::name(service);
-    match client.patch(resource::SERVICES, namespace, name, Some("status"), &patch).await {
-        Ok(_) => Ok(()),
-        Err(error) if error.is_not_found() || error.is_conflict() => Ok(()),
-        Err(error) => {
-            warn!(service = %meta::key(service), %error, "failed to update load balancer status");
-            Err(error)
-        }
-    }
+    let ingress: Vec<Value> = ips.iter().map(|ip| json!({"ip": ip.to_string(), "ipMode": "VIP"})).collect();
+    let load_balancer = if ingress.is_empty() { Value::Null } else { json!({"ingress": ingress}) };
+    json!({
+        "metadata": {"uid": service.metadata.uid, "resourceVersion": service.metadata.resource_version},
+        "status": {"loadBalancer": load_balancer, "conditions": conditions},
+    })
 }
