@@ -1,24 +1,28 @@
-//! Tests of address allocation.
+//! Tests of the allocator's decisions. Those in [`cluster`] run the whole controller on a simulated cluster.
+
+mod cluster;
 
 use std::sync::Arc;
 
 use load_balancer_class::Announcement::{Bgp, Layer2};
-use load_balancer_class::{ASSIGNED_CONDITION, BGP_CONDITION, addresses, announcements};
+use load_balancer_class::{ASSIGNED_CONDITION, BGP_CONDITION, Service};
 use serde_json::{Value, json};
 
 use super::Pool;
+use super::allocator::{Allocator, Outcome};
 use super::annotations::{ADDRESSES, POOL};
-use super::plan::{Action, plan, routed};
-use super::range::PoolError;
+use super::range::{PoolError, bgp_message};
 
 fn pools(text: &[&str]) -> Vec<Pool> {
     text.iter().map(|pool| pool.parse().unwrap()).collect()
 }
 
-/// Builds a LoadBalancer Service with overrides. `has` lists the addresses that we assigned to it.
+/// Builds a LoadBalancer Service with overrides. `name` is a digit, and a lower one is an older Service. `has`
+/// lists the addresses that the allocator has assigned to it.
 fn service(name: &str, spec: &Value, annotations: &Value, has: &[&str]) -> Arc<Value> {
+    let created = format!("2026-01-01T00:00:0{name}Z");
     let mut service = json!({
-        "metadata": {"namespace": "n", "name": name, "creationTimestamp": name, "annotations": annotations},
+        "metadata": {"namespace": "n", "name": name, "creationTimestamp": created, "annotations": annotations},
         "spec": {"type": "LoadBalancer", "ipFamilies": ["IPv4"]},
     });
     for (field, value) in spec.as_object().unwrap() {
@@ -31,21 +35,39 @@ fn service(name: &str, spec: &Value, annotations: &Value, has: &[&str]) -> Arc<V
     Arc::new(service)
 }
 
-fn both() -> Value {
+fn dual_stack() -> Value {
     json!({"ipFamilies": ["IPv6", "IPv4"], "ipFamilyPolicy": "PreferDualStack"})
 }
 
+fn typed(service: &Value) -> Service {
+    client::nulls::from_value(service).unwrap()
+}
+
+/// Shows the Services to a new allocator, and describes its decisions.
 fn decide(services: &[Arc<Value>], from: &[&str]) -> Vec<String> {
-    let render = |(service, action): (Arc<Value>, Action)| {
-        let name = service["metadata"]["name"].as_str().unwrap().to_owned();
-        match action {
-            Action::Assign(ips) => ips.iter().fold(name, |text, ip| format!("{text} {ip}")),
-            Action::Release => format!("{name} -"),
-            Action::Reject(reason) => format!("{name}: {reason}"),
-            Action::Warn(text) => format!("{name}? {text}"),
+    let pools = pools(from);
+    decide_more(&mut Allocator::new(Some(&pools)), services)
+}
+
+fn decide_more(allocator: &mut Allocator<'_>, services: &[Arc<Value>]) -> Vec<String> {
+    for service in services {
+        allocator.update(Arc::new(typed(service)));
+    }
+    let mut lines = Vec::new();
+    for key in allocator.plan() {
+        let decision = allocator.decision(&key).unwrap();
+        let name = decision.service.metadata.name.clone();
+        if !decision.ignored.is_empty() {
+            lines.push(format!("{name}? {}", decision.ignored.join("; ")));
         }
-    };
-    plan(services, &pools(from)).into_iter().map(render).collect()
+        match &decision.outcome {
+            Outcome::Unchanged => {}
+            Outcome::Assign(ips) => lines.push(ips.iter().fold(name, |text, ip| format!("{text} {ip}"))),
+            Outcome::Release => lines.push(format!("{name} -")),
+            Outcome::Reject(reason) => lines.push(format!("{name}: {reason}")),
+        }
+    }
+    lines
 }
 
 #[test]
@@ -64,13 +86,14 @@ fn each_address_is_announced_as_its_pool_says() {
     let from = ["a=192.0.2.1", "b=192.0.2.0/24;bgp=1:2,no-export", "c=2001:db8::1;bgp="];
     let ips = ["2001:db8::1", "192.0.2.1", "192.0.2.2", "192.0.2.3"];
     let rewritten = [format!("1 {}", ips.join(" "))];
-    let mut all = [service("1", &both(), &json!({ADDRESSES: ips.join(",")}), &ips)];
+    let mut all = [service("1", &dual_stack(), &json!({ADDRESSES: ips.join(",")}), &ips)];
     assert_eq!(decide(&all, &from), rewritten);
-    let message = routed(&addresses(&all[0]), &pools(&from));
+    let message = bgp_message(&typed(&all[0]).addresses(), &pools(&from));
     let conditions = Arc::make_mut(&mut all[0])["status"]["conditions"].as_array_mut().unwrap();
     conditions.push(json!({"type": BGP_CONDITION, "status": "True", "message": message}));
     assert!(decide(&all, &from).is_empty());
-    let ways: Vec<_> = announcements(&all[0]).map(|(_, way)| way).collect();
+    let announced = typed(&all[0]);
+    let ways: Vec<_> = announced.announcements().into_iter().map(|(_, way)| way).collect();
     assert_eq!(ways, [Bgp(""), Layer2, Bgp("1:2 no-export"), Bgp("1:2 no-export")]);
     assert_eq!(decide(&all, &["a=192.0.2.0/24,2001:db8::1"]), rewritten);
 }
@@ -79,8 +102,8 @@ fn each_address_is_announced_as_its_pool_says() {
 fn a_service_cannot_name_any_number_of_addresses() {
     let ips: Vec<String> = (1..=65).map(|host| format!("192.0.2.{host}")).collect();
     let greedy = service("1", &json!({}), &json!({ADDRESSES: ips.join(",")}), &[]);
-    let refusal = format!("1: {ADDRESSES}: a Service can have up to 64 addresses");
-    assert_eq!(decide(&[greedy], &["a=192.0.2.0/24"]), [refusal]);
+    let rejection = format!("1: {ADDRESSES}: a Service can have up to 64 addresses");
+    assert_eq!(decide(&[greedy], &["a=192.0.2.0/24"]), [rejection]);
 }
 
 #[test]
@@ -110,8 +133,8 @@ fn requested_ips_are_granted_or_rejected_by_field() {
         (json!({"loadBalancerClass": "corten.dev/l2"}), json!({}), "1 192.0.2.1"),
         (json!({}), json!({POOL: "b"}), "1 198.51.100.0"),
         (json!({}), json!({POOL: "c"}), "1: there is no address pool \"c\" (annotation corten.dev/load-balancer-pool)"),
-        (both(), json!({ADDRESSES: "198.51.100.4, 2001:db8::2"}), "1 2001:db8::2 198.51.100.4"),
-        (both(), json!({ADDRESSES: "198.51.100.4"}), "1 2001:db8::1 198.51.100.4"),
+        (dual_stack(), json!({ADDRESSES: "198.51.100.4, 2001:db8::2"}), "1 2001:db8::2 198.51.100.4"),
+        (dual_stack(), json!({ADDRESSES: "198.51.100.4"}), "1 2001:db8::1 198.51.100.4"),
         (
             json!({"loadBalancerIP": "2001:db8::1"}),
             json!({}),
@@ -154,9 +177,9 @@ fn requested_ips_are_granted_or_rejected_by_field() {
 fn a_change_of_families_leaves_the_other_address_alone() {
     let from = ["a=192.0.2.0/29,2001:db8::/64"];
     let cases: [(Value, &[&str], &[&str]); 4] = [
-        (both(), &["2001:db8::5"], &["1 2001:db8::5 192.0.2.0"]),
-        (both(), &["2001:db8::5", "192.0.2.3"], &[]),
-        (both(), &["2001:db9::5", "192.0.2.3"], &["1 2001:db8::1 192.0.2.3"]),
+        (dual_stack(), &["2001:db8::5"], &["1 2001:db8::5 192.0.2.0"]),
+        (dual_stack(), &["2001:db8::5", "192.0.2.3"], &[]),
+        (dual_stack(), &["2001:db9::5", "192.0.2.3"], &["1 2001:db8::1 192.0.2.3"]),
         (json!({}), &["192.0.2.3", "2001:db8::5"], &["1 192.0.2.3"]),
     ];
     for (spec, has, expected) in cases {
@@ -259,6 +282,39 @@ fn annotations_of_other_load_balancers_are_followed_or_reported() {
     ] {
         assert_eq!(outcome(&[words]), expected, "{words}");
     }
+}
+
+#[test]
+fn an_address_is_not_reused_before_its_release_is_seen() {
+    let pools = pools(&["a=192.0.2.1-192.0.2.2"]);
+    let mut allocator = Allocator::new(Some(&pools));
+    let mut step = |name, words| decide_more(&mut allocator, &[described(name, words)]).join(" | ");
+    assert_eq!(step("1", "has=192.0.2.1 wants=192.0.2.2"), "1 192.0.2.2");
+    assert_eq!(step("3", ""), "3: the address pools have no free IPv4 address", "one is in use and one is reserved");
+    assert_eq!(step("2", ""), "2: the address pools have no free IPv4 address");
+    assert_eq!(step("1", "has=192.0.2.2 wants=192.0.2.2"), "2 192.0.2.1", "only the oldest waiting Service is planned");
+}
+
+#[test]
+fn a_change_of_the_owner_reaches_those_that_share_or_want_its_address() {
+    let pools = pools(&["a=192.0.2.1"]);
+    let mut allocator = Allocator::new(Some(&pools));
+    let mut step = |name, words| decide_more(&mut allocator, &[described(name, words)]).join(" | ");
+    let exhausted = "2: the address pools have no free IPv4 address";
+    assert_eq!(step("1", "has=192.0.2.1 since=1"), "");
+    assert_eq!(step("2", "key=k TCP/80"), exhausted);
+    assert_eq!(step("1", "has=192.0.2.1 since=1 key=k"), "2 192.0.2.1");
+    assert_eq!(step("2", "key=k TCP/80 has=192.0.2.1 since=2"), "");
+    assert_eq!(step("1", "has=192.0.2.1 since=1 key=k TCP/80"), exhausted);
+    assert_eq!(step("2", "key=k TCP/80"), exhausted);
+    assert!(step("3", "key=k TCP/80 wants=192.0.2.1").ends_with("its TCP port 80"));
+    assert_eq!(step("1", "has=192.0.2.1 since=1 key=k"), format!("3 192.0.2.1 | {exhausted}"));
+}
+
+#[test]
+fn without_pools_only_assigned_addresses_are_released() {
+    let services = [described("1", "has=192.0.2.1"), described("2", "")];
+    assert_eq!(decide_more(&mut Allocator::new(None), &services), ["1 -"]);
 }
 
 #[test]
