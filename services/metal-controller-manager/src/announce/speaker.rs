@@ -1,7 +1,9 @@
-//! Holds the elections and answers for the addresses, on a thread of its own.
+//! The speaker: a thread that runs the election for each load balancer address, sends this machine's claims as
+//! heartbeats, and announces the addresses that it wins.
 //!
-//! A second without a heartbeat moves an address and resets its connections. So nothing here may take time that a
-//! tenant decides, as decoding API objects does, or listing links while the kernel removes those of pods.
+//! After a second without a heartbeat, another machine takes over an address, which resets its connections. So this
+//! thread must do nothing whose duration a tenant can influence, such as decoding API objects, or listing links while
+//! the kernel removes those of pods.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -13,7 +15,8 @@ use tracing::info;
 
 use super::claims::Message;
 use super::election::{Claim, Election, HEARTBEAT_INTERVAL, Outcome};
-use super::links::{Binding, SocketEvent, Sockets};
+use super::links::Bindings;
+use super::sockets::{SocketEvent, Sockets};
 
 /// Number of announcements after a takeover, one per heartbeat, in case frames are lost.
 const ANNOUNCEMENT_COUNT: u32 = 4;
@@ -25,12 +28,13 @@ const EVENT_QUEUE_CAPACITY: usize = 256;
 /// The addresses that this machine can serve, and its health.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Candidate {
-    pub bindings: BTreeMap<IpAddr, Binding>,
+    pub bindings: Bindings,
     pub healthy: bool,
 }
 
-/// Starts the thread. The result tells if it holds any address. Once `candidate` is closed, it releases them all and
-/// closes the result.
+/// Starts the thread. The returned channel reports whether this machine announces any address.
+///
+/// When the sender of `candidate` is dropped, the thread releases all addresses and then closes the returned channel.
 pub fn start(candidate: watch::Receiver<Candidate>) -> std::io::Result<watch::Receiver<bool>> {
     let (sender, announcing) = watch::channel(false);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -41,7 +45,7 @@ pub fn start(candidate: watch::Receiver<Candidate>) -> std::io::Result<watch::Re
 
 struct Speaker {
     announcing: watch::Sender<bool>,
-    bindings: BTreeMap<IpAddr, Binding>,
+    bindings: Bindings,
     election: Election,
     sockets: Sockets,
     /// Newly acquired addresses and their remaining number of announcements.
@@ -49,8 +53,8 @@ struct Speaker {
     /// `None` while this machine holds no address.
     next_heartbeat: Option<Instant>,
     last_heartbeat: Instant,
-    /// Time at which to retry after a socket error.
-    retry: Option<Instant>,
+    /// The time at which to replace the sockets that have failed.
+    reopen_at: Option<Instant>,
 }
 
 async fn run(mut candidate: watch::Receiver<Candidate>, announcing: watch::Sender<bool>) {
@@ -63,10 +67,10 @@ async fn run(mut candidate: watch::Receiver<Candidate>, announcing: watch::Sende
         pending_announcements: BTreeMap::new(),
         next_heartbeat: None,
         last_heartbeat: Instant::now(),
-        retry: None,
+        reopen_at: None,
     };
     loop {
-        let due = speaker.due();
+        let due = speaker.next_deadline();
         tokio::select! {
             changed = candidate.changed() => match changed {
                 Ok(()) => speaker.update(&candidate.borrow_and_update()),
@@ -74,7 +78,8 @@ async fn run(mut candidate: watch::Receiver<Candidate>, announcing: watch::Sende
             },
             Some(event) = events.recv() => speaker.receive(event),
             () = tokio::time::sleep_until(due.unwrap_or_else(Instant::now).into()), if due.is_some() => {
-                // If this machine was held up, claims may lie unread in the sockets. Their sender is not silent.
+                // If this thread was stalled, the sockets may hold unread claims. Read them first, or their sender
+                // would be taken for dead.
                 let now = Instant::now();
                 tokio::task::yield_now().await;
                 while let Ok(event) = events.try_recv() {
@@ -92,17 +97,15 @@ impl Speaker {
         self.election.healthy = candidate.healthy;
         self.bindings.clone_from(&candidate.bindings);
         let macs = self.bindings.iter().map(|(ip, binding)| (*ip, binding.mac)).collect();
-        let before = self.election.ours();
+        let before = self.election.won();
         self.election.set_candidacies(&macs, Instant::now());
         self.apply_election(&before);
     }
 
-    /// Applies the election result to the sockets and timers.
+    /// Applies the election result to the sockets and timers. `before` has the addresses that were won until now.
     fn apply_election(&mut self, before: &BTreeSet<IpAddr>) {
-        let ours = self.election.ours();
-        if !self.sockets.set(&self.bindings, &ours) {
-            self.retry_later();
-        }
+        let ours = self.election.won();
+        self.sockets.set(&self.bindings, &ours);
         if ours != *before {
             info!(addresses = ?ours, "announced addresses changed");
         }
@@ -112,21 +115,21 @@ impl Speaker {
             if ours.is_empty() { None } else { Some(self.next_heartbeat.unwrap_or_else(Instant::now)) };
     }
 
-    fn retry_later(&mut self) {
-        self.retry = Some(Instant::now() + REOPEN_DELAY);
+    fn reopen_later(&mut self) {
+        self.reopen_at = Some(Instant::now() + REOPEN_DELAY);
     }
 
     /// Returns the earliest of all timers.
-    fn due(&self) -> Option<Instant> {
-        [self.next_heartbeat, self.retry, self.election.next()].into_iter().flatten().min()
+    fn next_deadline(&self) -> Option<Instant> {
+        [self.next_heartbeat, self.reopen_at, self.election.next_takeover()].into_iter().flatten().min()
     }
 
     async fn tick(&mut self, now: Instant) {
-        let before = self.election.ours();
-        if self.retry.take_if(|at| *at <= now).is_some() {
+        let before = self.election.won();
+        if self.reopen_at.take_if(|at| *at <= now).is_some() {
             self.apply_election(&before);
         }
-        let gained = self.election.take(now);
+        let gained = self.election.take_over(now);
         if !gained.is_empty() {
             self.pending_announcements.extend(gained.into_iter().map(|ip| (ip, ANNOUNCEMENT_COUNT)));
             self.apply_election(&before);
@@ -147,18 +150,19 @@ impl Speaker {
             *left -= 1;
             *left > 0
         });
-        (self.last_heartbeat, self.next_heartbeat) = (now, Some(now + HEARTBEAT_INTERVAL));
+        self.last_heartbeat = now;
+        self.next_heartbeat = Some(now + HEARTBEAT_INTERVAL);
     }
 
     fn receive(&mut self, event: SocketEvent) {
         let Message { from, claim, addresses } = match event {
             SocketEvent::Message(message) => message,
             SocketEvent::Closed => {
-                self.retry_later();
+                self.reopen_later();
                 return;
             }
         };
-        let before = self.election.ours();
+        let before = self.election.won();
         let now = Instant::now();
         let mut lost = false;
         for ip in addresses {
@@ -166,6 +170,7 @@ impl Speaker {
                 Outcome::None => {}
                 Outcome::Lost => lost = true,
                 Outcome::Conflict => {
+                    // Assert our claim soon, and correct the neighbors that have heard the other machine.
                     self.pending_announcements.entry(ip).or_insert(1);
                     self.next_heartbeat =
                         self.next_heartbeat.map(|at| at.min(self.last_heartbeat + MIN_HEARTBEAT_GAP).max(now));
