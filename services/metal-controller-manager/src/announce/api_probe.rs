@@ -1,4 +1,7 @@
-//! Probes the API server. A machine that cannot reach it announces only addresses that no healthy machine claims.
+//! Checks whether this machine can reach the API server.
+//!
+//! A machine that cannot may have outdated Service rules, so it counts as unhealthy in the election of announcers. It
+//! then announces only those load balancer addresses that no healthy machine claims.
 
 use std::time::Duration;
 
@@ -10,7 +13,7 @@ use tokio::task::AbortHandle;
 
 /// Watches cannot replace the probe, because a dead connection looks like an idle one.
 const INTERVAL: Duration = Duration::from_secs(5);
-/// A server that is merely busy is as slow for every other machine, and must move no address.
+/// The timeout is long because a busy API server is slow for all machines, which is no reason to move an address.
 const TIMEOUT: Duration = Duration::from_secs(15);
 /// Consecutive failures after which the API server counts as unreachable.
 const FAILURE_THRESHOLD: u32 = 2;
@@ -29,7 +32,8 @@ impl Drop for ApiProbe {
 }
 
 impl ApiProbe {
-    /// Probes while this machine is `announcing`, or the server unreachable. It counts as reachable at first.
+    /// Starts the probe. It sends requests only while this machine is `announcing` an address, or while the API server
+    /// is unreachable. The API server counts as reachable at first.
     pub fn start(client: Client, announcing: watch::Receiver<bool>) -> Self {
         let (sender, reachable) = watch::channel(true);
         let task = tokio::spawn(task::lasting("API probe", probe(client, announcing, sender)));
@@ -40,12 +44,9 @@ impl ApiProbe {
         *self.reachable.borrow()
     }
 
-    /// Waits until reachability changes.
-    pub async fn changed(&mut self) {
-        if self.reachable.changed().await.is_err() {
-            // Unreachable in practice: the task runs until `self` is dropped.
-            std::future::pending().await
-        }
+    /// Returns a channel that reports each change of [`ApiProbe::is_reachable`].
+    pub fn subscribe(&self) -> watch::Receiver<bool> {
+        self.reachable.clone()
     }
 }
 
@@ -60,7 +61,8 @@ async fn probe(client: Client, mut announcing: watch::Receiver<bool>, reachable:
         let response = tokio::time::timeout(TIMEOUT, client.get_text("/readyz")).await;
         failures = if matches!(response, Ok(Ok(_))) { 0 } else { failures + 1 };
         let healthy = failures < FAILURE_THRESHOLD;
-        if reachable.send_if_modified(|before| std::mem::replace(before, healthy) != healthy) {
+        if *reachable.borrow() != healthy {
+            reachable.send_replace(healthy);
             tracing::warn!(reachable = healthy, "API server reachability changed");
         }
     }

@@ -1,134 +1,198 @@
-//! Selects the load balancer addresses that this machine can serve. Pure.
+//! Selects the load balancer addresses that this machine can serve at layer 2. This file does no I/O.
 //!
-//! With externalTrafficPolicy Local, a machine announces an address only if it has a ready endpoint of its family.
-//! For a shared address, that must hold for each of its Services.
+//! An address is servable if a Service has it and nothing blocks it. It is blocked by each of its Services that has
+//! `externalTrafficPolicy: Local` but no ready endpoint of that family on this node, and by a Node whose own address it
+//! is. Both are counted for each address, so that a changed object only touches its own addresses.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::sync::Arc;
 
-use apimachinery::{meta, tree};
-use load_balancer_class::{Announcement, EXCLUDED, SERVICE_LABEL, announcements, is_local, served_on};
-use serde_json::Value;
+use controller::ObjectRef;
+use load_balancer_class::{Announcement, Family, LocalEndpoints, Node, Service, ServiceFamily};
 
-/// Returns whether a Service has addresses from our pools at layer 2.
-pub fn is_announced(service: &Value) -> bool {
-    at_layer_2(service).next().is_some()
+/// Says whether an address can be served now. It may repeat what an earlier change has said.
+#[derive(Debug, PartialEq, Eq)]
+pub struct AddressChange {
+    pub ip: IpAddr,
+    pub is_servable: bool,
 }
 
-fn at_layer_2(service: &Value) -> impl Iterator<Item = IpAddr> {
-    announcements(service).filter_map(|(address, way)| (way == Announcement::Layer2).then_some(address))
+/// A Service that has addresses at layer 2.
+#[derive(PartialEq)]
+struct AnnouncedService {
+    ips: Vec<IpAddr>,
+    is_local: bool,
 }
 
-/// Returns the addresses that `node` can serve. `slices` lists the EndpointSlices of a namespace.
-pub fn addresses<S: Iterator<Item = Arc<Value>>>(
-    services: &[Arc<Value>],
-    node: &str,
-    slices: impl Fn(&str) -> S,
-) -> BTreeSet<IpAddr> {
-    let is_here = |service: &Value, address: IpAddr| {
-        !is_local(service) || has_endpoint(service, address, node, slices(meta::namespace(service)))
-    };
-    let mut found = BTreeSet::new();
-    let mut unservable = BTreeSet::new();
-    for service in services {
-        for address in at_layer_2(service) {
-            let set = if is_here(service, address) { &mut found } else { &mut unservable };
-            set.insert(address);
+#[derive(Default, PartialEq)]
+struct Counts {
+    services: i32,
+    blockers: i32,
+}
+
+/// The counts of all addresses, and which of them have changed.
+#[derive(Default)]
+struct Addresses {
+    counts: BTreeMap<IpAddr, Counts>,
+    changed: BTreeSet<IpAddr>,
+}
+
+impl Addresses {
+    fn add(&mut self, ip: IpAddr, difference: Counts) {
+        let counts = self.counts.entry(ip).or_default();
+        counts.services += difference.services;
+        counts.blockers += difference.blockers;
+        if *counts == Counts::default() {
+            self.counts.remove(&ip);
         }
+        self.changed.insert(ip);
     }
-    &found - &unservable
-}
 
-fn has_endpoint(service: &Value, address: IpAddr, node: &str, mut slices: impl Iterator<Item = Arc<Value>>) -> bool {
-    slices.any(|slice| {
-        slice["metadata"]["labels"][SERVICE_LABEL] == service["metadata"]["name"]
-            && served_on(&slice, node).is_some_and(|(_, is_ipv4)| is_ipv4 == address.is_ipv4())
-    })
-}
-
-/// Returns whether the Ready condition is present and True.
-pub fn is_ready(node: &Value) -> bool {
-    let mut conditions = tree::items(node, &["status", "conditions"]).iter();
-    conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
-}
-
-/// Reduces each endpoint to its node name and conditions.
-pub fn trim_slice(slice: &mut Value) {
-    for endpoint in slice["endpoints"].as_array_mut().into_iter().flatten().filter_map(Value::as_object_mut) {
-        endpoint.retain(|field, _| field == "nodeName" || field == "conditions");
+    fn add_blockers(&mut self, ip: IpAddr, blockers: i32) {
+        self.add(ip, Counts { services: 0, blockers });
     }
 }
 
-/// Reduces a Node to what the announcer reads, since every machine keeps all Nodes.
-pub fn trim_node(node: &mut Value) {
-    let ready = serde_json::json!({"type": "Ready", "status": if is_ready(node) { "True" } else { "False" }});
-    node["status"] = serde_json::json!({"conditions": [ready], "addresses": node["status"]["addresses"]});
-    node["spec"] = Value::Null;
-    node["metadata"]["annotations"] = Value::Null;
-    if let Some(labels) = node["metadata"]["labels"].as_object_mut() {
-        labels.retain(|name, _| name == EXCLUDED);
-    }
+#[derive(Default)]
+pub struct Servable {
+    node_name: String,
+    is_node_ready: bool,
+    /// True if this machine's Node exists and is not excluded from load balancers.
+    is_node_eligible: bool,
+    /// The InternalIPs of all Nodes, by name.
+    node_ips: BTreeMap<String, Vec<IpAddr>>,
+    services: BTreeMap<ObjectRef, AnnouncedService>,
+    /// The number of `services` with `externalTrafficPolicy: Local`.
+    local_services: i32,
+    endpoints: LocalEndpoints,
+    addresses: Addresses,
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use load_balancer_class::{ASSIGNED_CONDITION, BGP_CONDITION, is_excluded};
-    use serde_json::json;
+impl Servable {
+    pub fn new(node_name: &str) -> Self {
+        Servable { node_name: node_name.to_owned(), ..Servable::default() }
+    }
 
-    #[test]
-    fn local_traffic_policy_requires_a_ready_endpoint() {
-        let slice = |service: &str, endpoints: Value| {
-            let family = if endpoints[0]["addresses"][0] == "fd00::1" { "IPv6" } else { "IPv4" };
-            let metadata = json!({"labels": {SERVICE_LABEL: service}});
-            let mut slice = json!({"metadata": metadata, "addressType": family, "endpoints": endpoints});
-            trim_slice(&mut slice);
-            assert!(slice["endpoints"][0]["addresses"].is_null());
-            Arc::new(slice)
-        };
-        let slices = [
-            slice(
-                "near",
-                json!([{"addresses": ["10.0.0.1"], "nodeName": "a", "conditions": {"ready": true}},
-                       {"addresses": ["10.0.1.1"], "nodeName": "b", "conditions": {"ready": false}}]),
-            ),
-            slice("near", json!([{"addresses": ["10.0.2.1"], "nodeName": "c"}])),
-            slice("other", json!([{"addresses": ["10.0.3.1"], "nodeName": "d"}])),
-            slice("near", json!([{"addresses": ["fd00::1"], "nodeName": "e"}])),
-        ];
-        let service = |name: &str, policy: &str, ip: &str, marked: bool| {
-            let conditions = json!([{"type": ASSIGNED_CONDITION, "status": if marked { "True" } else { "False" }},
-                {"type": BGP_CONDITION, "status": "True", "message": "192.0.2.4"}]);
-            Arc::new(json!({"metadata": {"name": name, "namespace": "n"},
-                "spec": {"type": "LoadBalancer", "externalTrafficPolicy": policy},
-                "status": {"conditions": conditions, "loadBalancer": {"ingress": [{"ip": ip}]}}}))
-        };
-        let services = [
-            service("near", "Local", "192.0.2.1", true),
-            service("sharing", "Cluster", "192.0.2.1", true),
-            service("far", "Cluster", "192.0.2.2", true),
-            service("foreign", "Cluster", "192.0.2.3", false),
-            service("routed", "Cluster", "192.0.2.4", true),
-        ];
-        let on = |node: &str| {
-            let found = addresses(&services, node, |_| slices.clone().into_iter());
-            found.iter().map(|ip| ip.to_string().split_off(8)).collect::<Vec<_>>().join(" ")
-        };
-        for (node, expected) in [("a", "1 2"), ("b", "2"), ("c", "1 2"), ("d", "2"), ("e", "2")] {
-            assert_eq!(on(node), expected, "{node}");
+    pub fn is_node_ready(&self) -> bool {
+        self.is_node_ready
+    }
+
+    pub fn needs_nodes(&self) -> bool {
+        !self.services.is_empty()
+    }
+
+    pub fn needs_slices(&self) -> bool {
+        self.local_services > 0
+    }
+
+    /// Returns the addresses that may have become servable or unservable since the last call.
+    pub fn take_changes(&mut self) -> Vec<AddressChange> {
+        let mut changes = Vec::new();
+        for ip in std::mem::take(&mut self.addresses.changed) {
+            let counts = self.addresses.counts.get(&ip);
+            let is_unblocked = counts.is_some_and(|counts| counts.services > 0 && counts.blockers == 0);
+            changes.push(AddressChange { ip, is_servable: self.is_node_eligible && is_unblocked });
+        }
+        changes
+    }
+
+    pub fn update_service(&mut self, service: &Service) {
+        let at_layer_2 = service.announcements().into_iter().filter(|(_, how)| *how == Announcement::Layer2);
+        let mut ips: Vec<IpAddr> = at_layer_2.map(|(ip, _)| ip).collect();
+        ips.shrink_to_fit();
+        let announced = AnnouncedService { ips, is_local: service.is_local() };
+        let name = ObjectRef::of(service);
+        if self.services.get(&name) == Some(&announced) {
+            return;
+        }
+        self.remove_service(service);
+        if !announced.ips.is_empty() {
+            self.count_service(&name, &announced, 1);
+            self.services.insert(name, announced);
         }
     }
 
-    #[test]
-    fn node_readiness_and_exclusion() {
-        let node = |ready: &str| {
-            let mut node = json!({"metadata": {"labels": {EXCLUDED: ""}}, "spec": {"podCIDR": "x"},
-                "status": {"images": [], "conditions": [{"type": "Ready", "status": ready}]}});
-            trim_node(&mut node);
-            node
-        };
-        assert!(is_ready(&node("True")) && !is_ready(&node("Unknown")) && !is_ready(&json!({})));
-        assert!(is_excluded(&node("True")) && !is_excluded(&json!({})));
+    pub fn remove_service(&mut self, service: &Service) {
+        let name = ObjectRef::of(service);
+        if let Some(announced) = self.services.remove(&name) {
+            self.count_service(&name, &announced, -1);
+        }
+    }
+
+    /// Adds a Service to the counts if `sign` is 1, or subtracts it if `sign` is -1.
+    fn count_service(&mut self, name: &ObjectRef, service: &AnnouncedService, sign: i32) {
+        if service.is_local {
+            self.local_services += sign;
+        }
+        for &ip in &service.ips {
+            let is_blocking = service.is_local
+                && !self.endpoints.contains(&ServiceFamily::new(&name.namespace, &name.name, Family::of(ip)));
+            self.addresses.add(ip, Counts { services: sign, blockers: if is_blocking { sign } else { 0 } });
+        }
+    }
+
+    /// Records for which Service an EndpointSlice has a ready endpoint on this node, if any. Returns true if that
+    /// affects an address.
+    pub fn set_slice(&mut self, namespace: &str, name: &str, served: Option<ServiceFamily>) -> bool {
+        let mut affects_address = false;
+        for changed in self.endpoints.set(namespace, name, served) {
+            let Some(service) = self.services.get(&ObjectRef::new(&changed.namespace, &changed.name)) else { continue };
+            let blockers = if self.endpoints.contains(&changed) { -1 } else { 1 };
+            for &ip in &service.ips {
+                if service.is_local && Family::of(ip) == changed.family {
+                    self.addresses.add_blockers(ip, blockers);
+                    affects_address = true;
+                }
+            }
+        }
+        affects_address
+    }
+
+    /// Forgets all EndpointSlices, because they are no longer watched.
+    pub fn clear_slices(&mut self) {
+        let slices: Vec<ObjectRef> =
+            self.endpoints.slice_names().map(|(namespace, name)| ObjectRef::new(namespace, name)).collect();
+        for slice in slices {
+            self.set_slice(&slice.namespace, &slice.name, None);
+        }
+    }
+
+    pub fn update_node(&mut self, node: &Node) {
+        let ips = node.internal_ips();
+        for &ip in &ips {
+            self.addresses.add_blockers(ip, 1);
+        }
+        for ip in self.node_ips.insert(node.metadata.name.clone(), ips).unwrap_or_default() {
+            self.addresses.add_blockers(ip, -1);
+        }
+        if node.metadata.name == self.node_name {
+            self.set_own_node(Some(node));
+        }
+    }
+
+    pub fn remove_node(&mut self, name: &str) {
+        for ip in self.node_ips.remove(name).unwrap_or_default() {
+            self.addresses.add_blockers(ip, -1);
+        }
+        if name == self.node_name {
+            self.set_own_node(None);
+        }
+    }
+
+    /// Forgets all Nodes, because they are no longer watched.
+    pub fn clear_nodes(&mut self) {
+        let names: Vec<String> = self.node_ips.keys().cloned().collect();
+        for name in names {
+            self.remove_node(&name);
+        }
+    }
+
+    fn set_own_node(&mut self, node: Option<&Node>) {
+        self.is_node_ready = node.is_some_and(Node::is_ready);
+        let is_eligible = node.is_some_and(|node| !node.is_excluded());
+        if is_eligible != self.is_node_eligible {
+            self.is_node_eligible = is_eligible;
+            self.addresses.changed.extend(self.addresses.counts.keys());
+        }
     }
 }
