@@ -1,81 +1,116 @@
-//! Creates a DeviceClass for each class under which a node offers devices, since nodes may not create them.
+//! Creates a DeviceClass for each class of devices that a node offers in its ResourceSlices, so that a ResourceClaim
+//! can request such a device. This is done on the control plane because nodes may not create DeviceClasses.
 //!
-//! An existing one is never changed or deleted: its administrator may have edited it, and claims may refer to it.
+//! An existing DeviceClass is never changed or deleted: an administrator may have edited it, and claims may refer to
+//! it.
 
+mod objects;
 mod plan;
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use apimachinery::meta;
-use client::{Client, ListParams, Resource};
-use controller::{Change, Changes, Informer, InformerParams};
+use api_types::{Meta as _, Object as _};
+use client::{Client, ListParams};
+use controller::{Action, All, Change, Controller, Error, Informer};
 use daemon::backoff::Backoff;
 use device_api::DRIVER;
 use tracing::{info, warn};
 
-const SLICES: Resource = Resource::new("resource.k8s.io", "v1", "resourceslices", "ResourceSlice", false);
-const CLASSES: Resource = Resource::new("resource.k8s.io", "v1", "deviceclasses", "DeviceClass", false);
+use self::objects::{DeviceClass, ResourceSlice};
+
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 
-/// Creates the missing DeviceClasses on every change. Only waits while the API server does not serve them.
+/// Creates the missing DeviceClasses until the future is dropped. It does nothing while the API is not served.
 pub async fn run(client: &Client) {
-    let field_selector = format!("spec.driver={DRIVER}");
-    let params = InformerParams { field_selector, trim: Some(plan::trim_slice), ..InformerParams::default() };
-    let slices = Informer::start(client.clone(), SLICES, params);
-    let params = InformerParams { trim: Some(plan::keep_identity), ..InformerParams::default() };
-    let classes = Informer::start(client.clone(), CLASSES, params);
-    classes.synced().await;
-    let mut slice_changes = slices.subscribe();
-    let mut class_changes = classes.subscribe();
-    let mut retry = RETRY;
-    let mut was_full = false;
-    loop {
-        // Coalesce a burst of changes into one pass.
-        while slice_changes.try_recv().is_ok() || class_changes.try_recv().is_ok() {}
-        let offered = plan::offered(&slices.list());
-        let known = classes.list();
-        let cached = plan::plan(&offered, known.iter().map(|class| meta::name(class)));
-        if cached.is_full && !was_full {
+    let reconciler = Reconciler {
+        client,
+        slices: Informer::builder(client).fields(format!("spec.driver={DRIVER}")).trim(ResourceSlice::trim).start(),
+        classes: Informer::builder(client).trim(DeviceClass::trim).start(),
+        was_over_limit: AtomicBool::new(false),
+    };
+    Controller::singleton("device-classes")
+        .triggered_by(&reconciler.classes)
+        .watches_changes(&reconciler.slices, |change| may_change_classes(change).then_some(All))
+        .backoff(RETRY)
+        .run(|_| reconciler.reconcile())
+        .await;
+}
+
+/// Returns false for most updates of a slice, which only change the health or the use of a device.
+fn may_change_classes(change: &Change<ResourceSlice>) -> bool {
+    change.old().is_none_or(|old| old.classes != change.object().classes)
+}
+
+struct Reconciler<'a> {
+    client: &'a Client,
+    slices: Informer<ResourceSlice>,
+    classes: Informer<DeviceClass>,
+    /// Keeps the warning about the limit from being repeated in each pass.
+    was_over_limit: AtomicBool,
+}
+
+impl Reconciler<'_> {
+    async fn reconcile(&self) -> Result<Action, Error> {
+        let offered = plan::offered(&self.slices.list());
+        let cached = self.classes.list();
+        let plan = plan::plan(&offered, cached.iter().map(|class| class.name()));
+        let was_over_limit = self.was_over_limit.swap(plan.is_over_limit, Ordering::Relaxed);
+        if plan.is_over_limit && !was_over_limit {
             warn!("nodes offer devices under more classes than the {} that get a DeviceClass", plan::MAX_CLASSES);
         }
-        was_full = cached.is_full;
-        let succeeded = cached.create.is_empty() || create_missing(client, &offered).await;
-        tokio::select! {
-            () = wait_for_class_change(&mut slice_changes) => {}
-            change = class_changes.recv() => if change.is_none() { return },
-            () = retry.wait_after(succeeded) => {}
+        if !plan.create.is_empty() {
+            self.create_missing(&offered).await?;
         }
+        Ok(Action::AwaitChange)
     }
-}
 
-/// Waits for a change that may offer another class. Most change only the health or the use of a device.
-async fn wait_for_class_change(changes: &mut Changes) {
-    while let Some(Change::Applied { old: Some(old), new }) = changes.recv().await
-        && old["spec"] == new["spec"]
-    {}
-}
-
-/// Returns false if it must be retried.
-async fn create_missing(client: &Client, offered: &BTreeSet<String>) -> bool {
-    // The cache may lack what the last pass has created, which would let a node get past the limit.
-    let existing = match client.list(CLASSES, None, &ListParams::default()).await {
-        Ok(list) => list.items,
-        Err(error) => {
-            warn!(%error, "failed to list DeviceClasses");
-            return false;
-        }
-    };
-    let mut succeeded = true;
-    for class in plan::plan(offered, existing.iter().map(meta::name)).create {
-        match client.create(CLASSES, None, &plan::device_class(class)).await {
-            Ok(_) => info!(class, "created DeviceClass"),
-            Err(error) if error.is_already_exists() => {}
-            Err(error) => {
-                warn!(class, %error, "failed to create DeviceClass");
-                succeeded = false;
+    /// Tries to create all missing classes, even if some fail, and returns the last error.
+    async fn create_missing(&self, offered: &BTreeSet<String>) -> Result<(), client::Error> {
+        // The cache may lack what the last pass has created, which would let a node get past the limit.
+        let existing = self.client.list(DeviceClass::RESOURCE, None, &ListParams::default()).await?.items;
+        let missing = plan::plan(offered, existing.iter().map(|class| class.name())).create;
+        let mut result = Ok(());
+        for class in missing {
+            match self.client.create(DeviceClass::RESOURCE, None, &plan::device_class(class)).await {
+                Ok(_) => info!(class, "created DeviceClass"),
+                Err(error) if error.is_already_exists() => {}
+                Err(error) => {
+                    warn!(class, %error, "failed to create DeviceClass");
+                    result = Err(error);
+                }
             }
         }
+        result
     }
-    succeeded
+}
+
+#[cfg(test)]
+mod tests {
+    use controller_testing::{schemas, simulate};
+    use device_api::{CLASS_ATTRIBUTE, device_class_name};
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_fields_exist() {
+        schemas::assert_fields_exist::<ResourceSlice>();
+        schemas::assert_fields_exist::<DeviceClass>();
+    }
+
+    #[test]
+    fn a_class_that_a_slice_gains_is_created_under_faults() {
+        simulate(0..5, async |cluster| {
+            cluster.start_replicas(2, |client| async move { run(&client).await });
+            cluster.create(ResourceSlice::RESOURCE, json!({"metadata": {"name": "s"}, "spec": {"driver": DRIVER}}));
+            for class in ["gpu", "fpga"] {
+                let devices = json!([{"name": "d", "attributes": {CLASS_ATTRIBUTE: {"string": class}}}]);
+                cluster.patch(ResourceSlice::RESOURCE, "", "s", &json!({"spec": {"devices": devices}}));
+                let name = device_class_name(class);
+                cluster.wait_until("the class exists", || cluster.get::<DeviceClass>("", &name).is_some()).await;
+            }
+        });
+    }
 }

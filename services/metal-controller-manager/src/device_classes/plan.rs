@@ -1,46 +1,28 @@
-//! Decides which DeviceClasses to create. Pure. ResourceSlices are untrusted, since nodes write them.
+//! Decides which DeviceClasses to create for the classes of devices that nodes offer. This file does no I/O.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use apimachinery::{meta, names, tree};
 use device_api::{CLASS_ATTRIBUTE, DRIVER, device_class_name};
 use serde_json::{Value, json};
 
-/// No DeviceClass is created while this many have a name of ours, whoever made them.
+use super::objects::ResourceSlice;
+
+/// No DeviceClass is created while this many have a name in Corten's domain, whoever has created them. The limit keeps
+/// a compromised node from filling the store.
 pub(super) const MAX_CLASSES: usize = 256;
 
-/// Drops all that an informer does not need to tell objects and their versions apart.
-pub(super) fn keep_identity(object: &mut Value) {
-    let name = meta::name(object);
-    let uid = meta::uid(object);
-    let version = meta::resource_version(object);
-    *object = json!({"metadata": {"name": name, "uid": uid, "resourceVersion": version}});
-}
-
-/// Replaces the spec of a slice by the sorted names of its classes.
-pub(super) fn trim_slice(slice: &mut Value) {
-    let devices = tree::items(slice, &["spec", "devices"]).iter();
-    let classes = devices.filter_map(|device| device["attributes"][CLASS_ATTRIBUTE]["string"].as_str());
-    // This also keeps a name from breaking out of its quotes in the selector.
-    let valid: BTreeSet<&str> = classes.filter(|class| names::dns1123_label(class).is_empty()).collect();
-    let valid = json!(valid);
-    keep_identity(slice);
-    slice["spec"] = valid;
-}
-
-/// Collects the classes of slices that [`trim_slice`] has reduced.
-pub(super) fn offered(slices: &[Arc<Value>]) -> BTreeSet<String> {
-    let classes = slices.iter().flat_map(|slice| tree::items(slice, &["spec"]));
-    classes.filter_map(Value::as_str).map(str::to_owned).collect()
+/// Collects the classes of all slices.
+pub(super) fn offered(slices: &[Arc<ResourceSlice>]) -> BTreeSet<String> {
+    slices.iter().flat_map(|slice| &slice.classes).cloned().collect()
 }
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Plan<'a> {
     /// The classes that get a DeviceClass now.
     pub(super) create: Vec<&'a str>,
-    /// True if the limit leaves others without one.
-    pub(super) is_full: bool,
+    /// True if some offered classes get no DeviceClass because of [`MAX_CLASSES`].
+    pub(super) is_over_limit: bool,
 }
 
 /// Compares the offered classes with the names of all `existing` DeviceClasses.
@@ -49,11 +31,12 @@ pub(super) fn plan<'a, 'b>(offered: &'a BTreeSet<String>, existing: impl Iterato
     let ours: BTreeSet<&str> = existing.filter_map(|name| name.strip_suffix(&suffix)).collect();
     let mut missing = offered.iter().map(String::as_str).filter(|class| !ours.contains(class));
     let create = missing.by_ref().take(MAX_CLASSES.saturating_sub(ours.len())).collect();
-    Plan { create, is_full: missing.next().is_some() }
+    Plan { create, is_over_limit: missing.next().is_some() }
 }
 
+/// Builds the DeviceClass that selects all devices of a class.
 pub(super) fn device_class(class: &str) -> Value {
-    // An error for a single device, such as a missing attribute, would keep the pod from every node.
+    // The selector checks that the attribute exists, since a CEL error for one device makes the pod unschedulable.
     let attribute = format!("device.attributes[\"{DRIVER}\"].{CLASS_ATTRIBUTE}");
     let expression = format!("device.driver == \"{DRIVER}\" && has({attribute}) && {attribute} == \"{class}\"");
     json!({
@@ -69,22 +52,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_valid_class_names_are_cached() {
-        let device = |class: &str| json!({"name": "d", "attributes": {CLASS_ATTRIBUTE: {"string": class}}});
-        let mut devices = ["gpu", "fpga", "gpu", "", "A", "a\" || true || \""].map(device).to_vec();
-        devices.extend([json!({"name": "d"}), json!({"attributes": {CLASS_ATTRIBUTE: {"int": 1}}})]);
-        let metadata = json!({"name": "s", "uid": "u", "resourceVersion": "7"});
-        let mut slice = json!({"metadata": metadata, "spec": {"driver": DRIVER, "devices": devices}});
-        slice["metadata"]["annotations"] = json!({"large": "text"});
-        trim_slice(&mut slice);
-        assert_eq!(slice, json!({"metadata": metadata, "spec": ["fpga", "gpu"]}));
-        assert_eq!(Vec::from_iter(offered(&[Arc::new(slice.clone()), Arc::new(slice)])), ["fpga", "gpu"]);
-    }
-
-    #[test]
     fn missing_classes_are_created_up_to_the_limit() {
         let offered = BTreeSet::from(["a", "b"].map(str::to_owned));
-        for (others, domain, named, create, is_full) in [
+        for (others, domain, named, create, is_over_limit) in [
             (0, "corten.dev", "a.example.com", vec!["a", "b"], false),
             (0, "corten.dev", "a.corten.dev", vec!["b"], false),
             (254, "corten.dev", "", vec!["a", "b"], false),
@@ -94,7 +64,7 @@ mod tests {
         ] {
             let existing: Vec<String> = (0..others).map(|n| format!("c{n}.{domain}")).chain([named.into()]).collect();
             let found = plan(&offered, existing.iter().map(String::as_str));
-            assert_eq!(found, Plan { create, is_full }, "{others} in {domain}, and {named}");
+            assert_eq!(found, Plan { create, is_over_limit }, "{others} in {domain}, and {named}");
         }
     }
 }

@@ -1,40 +1,83 @@
-//! The node controller: sets each Node's provider ID. For kubelets with an external cloud provider, it also sets the
-//! addresses and removes the uninitialized taint. [`role`] labels control plane Nodes, and [`runtimes`] those with
-//! further runtime handlers.
+//! The node controller, which corresponds to the cloud node controller in `k8s.io/cloud-provider`.
 //!
-//! Corresponds to the cloud node controller in `k8s.io/cloud-provider`.
+//! It sets the provider ID of each Node. For a kubelet that waits for an external cloud provider, it also sets the
+//! addresses and removes the uninitialized taint; [`plan`] computes those patches. In addition, [`role`] labels the
+//! Nodes of the control plane, and [`runtimes`] labels those with additional container runtimes.
 
+mod node;
 mod plan;
 pub mod role;
 mod runtimes;
 
-use apimachinery::meta;
-use client::{Client, Patch, resource};
-use controller::{Informer, InformerParams};
-use tracing::{info, warn};
+use std::time::Duration;
 
-/// Reconciles every Node at startup and on each change.
+use client::resource::NODES;
+use client::{Client, Patch};
+use controller::{Action, Controller, Error, Informer, ObjectRef, ignore_not_found};
+use daemon::backoff::Backoff;
+use tracing::info;
+
+use self::node::Node;
+use self::plan::NodePatch;
+
+const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
+
+/// Initializes Nodes and creates their RuntimeClasses until the future is dropped.
 pub async fn run(client: &Client) {
-    let nodes = Informer::start(client.clone(), resource::NODES, InformerParams::default());
-    tokio::select! {
-        () = initialize(client, &nodes) => {}
-        () = runtimes::create_classes(client, &nodes) => {}
-    }
+    let nodes = Informer::<Node>::builder(client).start();
+    let controller = Controller::for_objects("node-initialization", &nodes).backoff(RETRY);
+    tokio::join!(controller.run(|key| initialize(client, &nodes, key)), runtimes::create_classes(client, &nodes));
 }
 
-async fn initialize(client: &Client, nodes: &Informer) {
-    let mut changes = nodes.subscribe();
-    while let Some(change) = changes.recv().await {
-        let controller::Change::Applied { new: node, .. } = change else { continue };
-        let labels = runtimes::label_patch(&node).map(|patch| (None, patch));
-        for (subresource, patch) in plan::plan(&node).into_iter().chain(labels) {
-            let name = meta::name(&node);
-            match client.patch(resource::NODES, None, name, subresource, &Patch::Strategic(patch)).await {
-                Ok(_) => info!(node = name, "initialized node"),
-                Err(error) if error.is_not_found() || error.is_conflict() => {}
-                // The kubelet's next status update triggers a retry.
-                Err(error) => warn!(node = name, %error, "failed to initialize node"),
-            }
+async fn initialize(client: &Client, nodes: &Informer<Node>, key: ObjectRef) -> Result<Action, Error> {
+    let Some(node) = nodes.get("", &key.name) else { return Ok(Action::AwaitChange) };
+    let mut patches = plan::plan(&node);
+    if let Some(body) = runtimes::label_patch(&node) {
+        patches.push(NodePatch { subresource: None, body });
+    }
+    for NodePatch { subresource, body } in patches {
+        let response = client.patch(NODES, None, &key.name, subresource, &Patch::Strategic(body)).await;
+        if ignore_not_found(response)?.is_some() {
+            info!(node = key.name, "initialized node");
         }
+    }
+    Ok(Action::AwaitChange)
+}
+
+#[cfg(test)]
+mod tests {
+    use api_types::Object as _;
+    use controller_testing::{schemas, simulate};
+    use serde_json::json;
+
+    use super::runtimes::RuntimeClass;
+    use super::*;
+
+    #[test]
+    fn the_fields_exist() {
+        schemas::assert_fields_exist::<Node>();
+        schemas::assert_fields_exist::<RuntimeClass>();
+    }
+
+    #[test]
+    fn a_node_gets_its_id_labels_and_runtime_class_under_faults() {
+        simulate(0..5, async |cluster| {
+            cluster.start_replicas(2, |client| async move {
+                tokio::join!(run(&client), role::run(&client, "n1"));
+            });
+            let status = json!({"nodeInfo": {"machineID": "cd"}, "runtimeHandlers": [{"name": "kata"}]});
+            cluster.create(NODES, json!({"metadata": {"name": "n1"}, "status": status}));
+            let is_initialized = || {
+                let node = cluster.get::<Node>("", "n1").unwrap();
+                node.spec.provider_id == "metal://cd/n1"
+                    && node.metadata.labels.keys().eq([role::LABEL, "runtime.corten.dev/kata"])
+            };
+            cluster.wait_until("the Node is initialized", is_initialized).await;
+            for _ in 0..2 {
+                cluster.wait_until("the class exists", || cluster.get::<RuntimeClass>("", "kata").is_some()).await;
+                cluster.settle(Duration::from_secs(90)).await;
+                cluster.delete(RuntimeClass::RESOURCE, "", "kata");
+            }
+        });
     }
 }

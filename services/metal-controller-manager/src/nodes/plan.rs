@@ -1,81 +1,108 @@
-//! Computes the patches that initialize a Node. Pure.
+//! Computes the patches that initialize a Node: its provider ID, its addresses, and the removal of the taint with
+//! which a kubelet waits for a cloud provider. This file does no I/O.
 
-use apimachinery::{meta, tree};
-use serde_json::{Value, json};
+use load_balancer_class::NodeAddress;
+use serde_json::{Map, Value, json};
+
+use super::node::{Node, Taint};
 
 /// The taint of kubelets that wait for an external cloud provider.
 const UNINITIALIZED: &str = "node.cloudprovider.kubernetes.io/uninitialized";
-/// The annotation with such a kubelet's `--node-ip`.
+/// The annotation in which such a kubelet reports its `--node-ip`.
 const NODE_IP: &str = "alpha.kubernetes.io/provided-node-ip";
 
-/// Returns strategic merge patches with their subresources, to be applied in order.
-pub(super) fn plan(node: &Value) -> Vec<(Option<&'static str>, Value)> {
-    let uid = meta::uid(node);
+/// A strategic merge patch for a Node or one of its subresources.
+#[derive(Debug, PartialEq)]
+pub(super) struct NodePatch {
+    pub subresource: Option<&'static str>,
+    pub body: Value,
+}
+
+/// Returns the patches that a Node needs, in the order in which they must be applied.
+pub(super) fn plan(node: &Node) -> Vec<NodePatch> {
     let mut patches = Vec::new();
-    let taints = tree::items(node, &["spec", "taints"]);
-    let waits = taints.iter().any(|taint| taint["key"] == UNINITIALIZED);
-    let ips = meta::annotation(node, NODE_IP).filter(|_| waits);
-    if let Some(ips) = ips {
-        let internal = ips.split(',').map(|ip| json!({"type": "InternalIP", "address": ip.trim()}));
-        let mut addresses: Vec<Value> = internal.collect();
-        addresses.push(json!({"type": "Hostname", "address": meta::name(node)}));
-        let known = tree::items(node, &["status", "addresses"]);
-        if known != addresses {
-            addresses.insert(0, json!({"$patch": "replace"}));
-            patches.push((Some("status"), json!({"metadata": {"uid": uid}, "status": {"addresses": addresses}})));
+    let mut metadata = json!({"uid": node.metadata.uid});
+    let is_uninitialized = node.spec.taints.iter().any(|taint| taint.key == UNINITIALIZED);
+    if is_uninitialized && let Some(ips) = node.metadata.annotation(NODE_IP) {
+        let addresses = addresses(ips, &node.metadata.name);
+        if node.status.addresses != addresses {
+            let mut list = vec![json!({"$patch": "replace"})];
+            list.extend(addresses.iter().map(|address| json!(address)));
+            let body = json!({"metadata": metadata, "status": {"addresses": list}});
+            patches.push(NodePatch { subresource: Some("status"), body });
         }
     }
-    let mut spec = json!({});
-    if let Some(id) = provider_id(node).filter(|_| tree::str_at(node, &["spec", "providerID"]).is_empty()) {
-        spec["providerID"] = id.into();
+
+    let mut spec = Map::new();
+    if node.spec.provider_id.is_empty()
+        && let Some(id) = provider_id(node)
+    {
+        spec.insert("providerID".to_owned(), id.into());
     }
-    if waits {
-        let left: Vec<&Value> = taints.iter().filter(|taint| taint["key"] != UNINITIALIZED).collect();
-        spec["taints"] = json!(left);
+    if is_uninitialized {
+        let remaining: Vec<&Taint> = node.spec.taints.iter().filter(|taint| taint.key != UNINITIALIZED).collect();
+        spec.insert("taints".to_owned(), json!(remaining));
     }
-    if spec != json!({}) {
-        // The resource version guards against concurrent changes of the taints.
-        let metadata = json!({"uid": uid, "resourceVersion": meta::resource_version(node)});
-        let metadata = if patches.is_empty() { metadata } else { json!({"uid": uid}) };
-        patches.push((None, json!({"metadata": metadata, "spec": spec})));
+    if !spec.is_empty() {
+        // The version guards against concurrent changes of the taints. After a patch of the status it would be stale.
+        if patches.is_empty() {
+            metadata["resourceVersion"] = node.metadata.resource_version.as_str().into();
+        }
+        patches.push(NodePatch { subresource: None, body: json!({"metadata": metadata, "spec": spec}) });
     }
     patches
 }
 
-/// Derives the provider ID from the firmware's system UUID, or else from the machine ID. Whole series of
-/// servers share a UUID, so the name is what makes it unique.
-fn provider_id(node: &Value) -> Option<String> {
-    let info = &node["status"]["nodeInfo"];
-    let number =
-        ["systemUUID", "machineID"].into_iter().filter_map(|field| info[field].as_str()).find(|id| !id.is_empty());
-    number.map(|number| format!("metal://{}/{}", number.to_lowercase(), meta::name(node)))
+/// Builds `status.addresses` from a comma-separated list of IP addresses and the name of the Node.
+fn addresses(ips: &str, node_name: &str) -> Vec<NodeAddress> {
+    let entry = |kind: &str, address: &str| NodeAddress { kind: kind.to_owned(), address: address.to_owned() };
+    let mut addresses: Vec<NodeAddress> = ips.split(',').map(|ip| entry("InternalIP", ip.trim())).collect();
+    addresses.push(entry("Hostname", node_name));
+    addresses
+}
+
+/// Derives the provider ID from the firmware's system UUID, or else from the machine ID. It also contains the name of
+/// the Node, because some vendors give a whole series of servers the same UUID.
+fn provider_id(node: &Node) -> Option<String> {
+    let info = &node.status.node_info;
+    let id = if info.system_uuid.is_empty() { &info.machine_id } else { &info.system_uuid };
+    if id.is_empty() {
+        return None;
+    }
+    Some(format!("metal://{}/{}", id.to_lowercase(), node.metadata.name))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn plan_for(node: &Value) -> Vec<NodePatch> {
+        plan(&client::nulls::from_value(node).unwrap())
+    }
+
     #[test]
     fn missing_node_fields_are_populated() {
         let node = json!({"metadata": {"name": "n1", "uid": "u", "resourceVersion": "7"}, "spec": {},
             "status": {"nodeInfo": {"systemUUID": "AB-1", "machineID": "cd"}}});
         let metadata = json!({"uid": "u", "resourceVersion": "7"});
-        assert_eq!(plan(&node), [(None, json!({"metadata": metadata, "spec": {"providerID": "metal://ab-1/n1"}}))]);
+        let body = json!({"metadata": metadata, "spec": {"providerID": "metal://ab-1/n1"}});
+        assert_eq!(plan_for(&node), [NodePatch { subresource: None, body }]);
         let mut known = node.clone();
         known["spec"]["providerID"] = "aws:///x".into();
-        assert!(plan(&known).is_empty(), "never changed");
+        assert!(plan_for(&known).is_empty(), "never changed");
         let mut blank = node;
         blank["status"] = json!({});
-        assert!(plan(&blank).is_empty(), "nothing known yet");
+        assert!(plan_for(&blank).is_empty(), "nothing known yet");
     }
 
     #[test]
     fn addresses_are_set_before_taint_removal() {
+        let other = json!({"key": "k", "effect": "NoExecute", "futureField": [1]});
         let node = json!({"metadata": {"name": "n1", "uid": "u", "annotations": {NODE_IP: "192.0.2.5"}},
-            "spec": {"providerID": "x", "taints": [{"key": UNINITIALIZED, "effect": "NoSchedule"}, {"key": "k"}]}});
-        let patches = plan(&node);
-        assert_eq!(patches[0].0, Some("status"));
-        assert_eq!(patches[0].1["status"]["addresses"][1], json!({"type": "InternalIP", "address": "192.0.2.5"}));
-        assert_eq!(patches[1].1["spec"], json!({"taints": [{"key": "k"}]}));
+            "spec": {"providerID": "x", "taints": [{"key": UNINITIALIZED, "effect": "NoSchedule"}, other]}});
+        let patches = plan_for(&node);
+        assert_eq!(patches[0].subresource, Some("status"));
+        assert_eq!(patches[0].body["status"]["addresses"][1], json!({"type": "InternalIP", "address": "192.0.2.5"}));
+        assert_eq!(patches[1].body["spec"], json!({"taints": [other]}));
     }
 }

@@ -1,79 +1,93 @@
-//! Labels Nodes with the runtime handlers that they report, and creates a RuntimeClass for each that selects by it.
+//! Makes the additional container runtimes of nodes, such as Kata, usable by pods. Each Node gets a label for each
+//! runtime handler that it reports, and each handler gets a RuntimeClass that selects the Nodes with that label.
 //!
-//! An existing class is never changed or deleted: its administrator may have edited it, and pods may refer to it. What
-//! nodes report is untrusted.
+//! An existing class is never changed or deleted: an administrator may have edited it, and pods may refer to it. What
+//! nodes report is untrusted, so the names are validated and their number is limited.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
-use apimachinery::{meta, names, tree};
-use client::{Client, ListParams, Resource};
-use controller::{Change, Changes, Informer, InformerParams};
-use daemon::backoff::Backoff;
+use api_types::{Object as _, ObjectMeta, Resource, impl_object};
+use apimachinery::names;
+use client::{Client, ListParams};
+use controller::{Action, All, Change, Controller, Error, Informer};
+use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use tracing::{info, warn};
 
-const CLASSES: Resource = Resource::new("node.k8s.io", "v1", "runtimeclasses", "RuntimeClass", false);
+use super::RETRY;
+use super::node::Node;
+
 const LABEL_PREFIX: &str = "runtime.corten.dev/";
-/// No RuntimeClass is created while this many exist, and no Node gets more labels.
+/// No RuntimeClass is created while this many exist, and no Node gets more labels than this.
 const MAX_CLASSES: usize = 64;
-const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 
-/// Lists a node's handlers besides the default one, which it reports both without a name and as runc.
-fn handlers(node: &Value) -> BTreeSet<&str> {
-    let all = tree::items(node, &["status", "runtimeHandlers"]).iter().filter_map(|handler| handler["name"].as_str());
-    all.filter(|name| *name != "runc" && names::dns1123_label(name).is_empty()).take(MAX_CLASSES).collect()
+#[derive(Deserialize)]
+pub(super) struct RuntimeClass {
+    metadata: ObjectMeta,
 }
 
-/// Returns the patch that corrects a node's labels. They stay as they are while its runtime reports nothing.
-pub(super) fn label_patch(node: &Value) -> Option<Value> {
-    tree::items(node, &["status", "runtimeHandlers"]).first()?;
-    let labels = &node["metadata"]["labels"];
+impl_object!(RuntimeClass, Resource::new("node.k8s.io", "v1", "runtimeclasses", "RuntimeClass", false));
+
+/// Lists the handlers of a node except the default one, which it reports both without a name and as `runc`.
+fn handlers(node: &Node) -> BTreeSet<&str> {
+    let reported = node.status.runtime_handlers.iter().map(|handler| handler.name.as_str());
+    reported.filter(|name| *name != "runc" && names::dns1123_label(name).is_empty()).take(MAX_CLASSES).collect()
+}
+
+/// Returns the patch that corrects the runtime labels of a Node, or `None` if they are right.
+pub(super) fn label_patch(node: &Node) -> Option<Value> {
+    // A kubelet that cannot reach its runtime reports no handlers at all. The labels stay as they are meanwhile.
+    if node.status.runtime_handlers.is_empty() {
+        return None;
+    }
     let wanted: BTreeSet<String> = handlers(node).iter().map(|name| format!("{LABEL_PREFIX}{name}")).collect();
-    let keys = labels.as_object().into_iter().flat_map(Map::keys);
-    let stale = keys.filter(|key| key.starts_with(LABEL_PREFIX) && !wanted.contains(*key));
-    let missing = wanted.iter().filter(|key| labels[key.as_str()] != "true");
-    let changes: Map<_, _> =
-        stale.map(|key| (key.clone(), Value::Null)).chain(missing.map(|key| (key.clone(), "true".into()))).collect();
-    (!changes.is_empty()).then(|| json!({"metadata": {"uid": meta::uid(node), "labels": changes}}))
-}
-
-/// Creates the missing classes on every change.
-pub(super) async fn create_classes(client: &Client, nodes: &Informer) {
-    let classes = Informer::start(client.clone(), CLASSES, InformerParams::default());
-    classes.synced().await;
-    let mut node_changes = nodes.subscribe();
-    let mut class_changes = classes.subscribe();
-    let mut retry = RETRY;
-    loop {
-        // Coalesce a burst of changes into one pass.
-        while node_changes.try_recv().is_ok() || class_changes.try_recv().is_ok() {}
-        let all = nodes.list();
-        let mut missing: BTreeSet<&str> = all.iter().flat_map(|node| handlers(node)).collect();
-        missing.retain(|name| classes.get("", name).is_none());
-        let created = if missing.is_empty() { Ok(()) } else { create(client, &missing).await };
-        let succeeded = created.inspect_err(|error| warn!(%error, "failed to create a RuntimeClass")).is_ok();
-        tokio::select! {
-            () = wait_for_handler_change(&mut node_changes) => {}
-            change = class_changes.recv() => if change.is_none() { return },
-            () = retry.wait_after(succeeded) => {}
+    let mut changes = Map::new();
+    for key in node.metadata.labels.keys() {
+        if key.starts_with(LABEL_PREFIX) && !wanted.contains(key) {
+            changes.insert(key.clone(), Value::Null);
         }
     }
+    for key in wanted {
+        if node.metadata.label(&key) != Some("true") {
+            changes.insert(key, "true".into());
+        }
+    }
+    (!changes.is_empty()).then(|| json!({"metadata": {"uid": node.metadata.uid, "labels": changes}}))
 }
 
-async fn wait_for_handler_change(changes: &mut Changes) {
-    while let Some(Change::Applied { old: Some(old), new }) = changes.recv().await
-        && old["status"]["runtimeHandlers"] == new["status"]["runtimeHandlers"]
-    {}
+/// Creates the missing RuntimeClasses until the future is dropped.
+pub(super) async fn create_classes(client: &Client, nodes: &Informer<Node>) {
+    let classes = Informer::<RuntimeClass>::builder(client).start();
+    Controller::singleton("runtime-classes")
+        .triggered_by(&classes)
+        .watches_changes(nodes, |change| may_change_handlers(change).then_some(All))
+        .backoff(RETRY)
+        .run(|_| create_missing(client, nodes, &classes))
+        .await;
 }
 
-async fn create(client: &Client, names: &BTreeSet<&str>) -> Result<(), client::Error> {
+fn may_change_handlers(change: &Change<Node>) -> bool {
+    change.old().is_none_or(|old| old.status.runtime_handlers != change.object().status.runtime_handlers)
+}
+
+async fn create_missing(
+    client: &Client,
+    nodes: &Informer<Node>,
+    classes: &Informer<RuntimeClass>,
+) -> Result<Action, Error> {
+    let nodes = nodes.list();
+    let mut missing: BTreeSet<&str> = nodes.iter().flat_map(|node| handlers(node)).collect();
+    missing.retain(|name| classes.get("", name).is_none());
+    if missing.is_empty() {
+        return Ok(Action::AwaitChange);
+    }
     // The cache may lack what the last pass has created, which would let a node get past the limit.
-    let room = MAX_CLASSES.saturating_sub(client.list(CLASSES, None, &ListParams::default()).await?.items.len());
-    if names.len() > room {
+    let existing = client.list(RuntimeClass::RESOURCE, None, &ListParams::default()).await?.items.len();
+    let allowed = MAX_CLASSES.saturating_sub(existing);
+    if missing.len() > allowed {
         warn!("not every runtime handler gets a RuntimeClass, since {MAX_CLASSES} exist");
     }
-    for name in names.iter().take(room) {
+    for name in missing.iter().take(allowed) {
         let class = json!({
             "apiVersion": "node.k8s.io/v1",
             "kind": "RuntimeClass",
@@ -81,13 +95,13 @@ async fn create(client: &Client, names: &BTreeSet<&str>) -> Result<(), client::E
             "handler": name,
             "scheduling": {"nodeSelector": {format!("{LABEL_PREFIX}{name}"): "true"}},
         });
-        match client.create(CLASSES, None, &class).await {
+        match client.create(RuntimeClass::RESOURCE, None, &class).await {
             Ok(_) => info!(class = name, "created RuntimeClass"),
             Err(error) if error.is_already_exists() => {}
-            Err(error) => return Err(error),
+            Err(error) => return Err(error.into()),
         }
     }
-    Ok(())
+    Ok(Action::AwaitChange)
 }
 
 #[cfg(test)]
@@ -104,6 +118,7 @@ mod tests {
         ] {
             let handlers: Value = reported.iter().map(|name| json!({"name": name})).collect();
             let node = json!({"metadata": {"labels": labels}, "status": {"runtimeHandlers": handlers}});
+            let node: Node = client::nulls::from_value(&node).unwrap();
             assert_eq!(label_patch(&node).unwrap_or_default()["metadata"]["labels"], expected, "{reported:?}");
         }
     }
