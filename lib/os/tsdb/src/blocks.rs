@@ -1,4 +1,7 @@
-//! The history: blocks of frames, a file each. Frames that the disk does not take wait in memory, up to a bound.
+//! The blocks of the database, and their retention. A block is a sequence of frames, stored in one file.
+//!
+//! New frames are appended to the open block. Frames that cannot be written, because the disk fails or there is none,
+//! stay in memory up to a limit.
 
 use std::collections::VecDeque;
 use std::fs::{self, DirBuilder, File};
@@ -16,19 +19,19 @@ use crate::frame;
 use crate::head::MINUTE;
 use crate::section::Summary;
 
-/// What is kept without a disk.
+/// The retention of frames that are only in memory.
 const MEMORY: Retention = Retention { seconds: 3600, bytes: 2 << 20 };
-/// Each block defines its series again, so it has to last a while.
+/// The bounds on the time that a block covers. Every block repeats the labels of its series, so short ones waste space.
 const SHORTEST: i64 = 5 * MINUTE;
 const LONGEST: i64 = 60 * MINUTE;
-/// A new format needs a new extension.
+/// The file extension. It must change whenever the format does.
 const EXTENSION: &str = "block";
 
 #[derive(Clone)]
 pub struct Block {
     number: u64,
     summary: Summary,
-    /// The length of the whole frames in its file.
+    /// The length of the complete frames in the block's file.
     written: u64,
     /// The later frames, which are only in memory.
     unwritten: VecDeque<UnwrittenFrame>,
@@ -57,7 +60,8 @@ impl Block {
         self.written.next_multiple_of(4096) + self.unwritten_bytes()
     }
 
-    /// Reads the summaries of its file, and cuts that after the last good frame. Returns whether it had to.
+    /// Reads the summaries of the frames in the block's file, and truncates the file after the last valid frame.
+    /// Returns true if anything was cut off.
     fn recover(&mut self, path: &Path) -> io::Result<bool> {
         let file = File::options().read(true).write(true).open(path)?;
         let length = file.metadata()?.len();
@@ -70,7 +74,7 @@ impl Block {
         Ok(self.written < length)
     }
 
-    /// A frame that was written in part is overwritten by the next attempt.
+    /// Appends the unwritten frames to the file. A partially written frame is overwritten by the next attempt.
     fn write(&mut self, directory: &Path) -> io::Result<Unsynced> {
         DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
         let path = self.path(directory);
@@ -84,7 +88,7 @@ impl Block {
         Ok(Unsynced { file, path, is_new })
     }
 
-    /// Hands each frame's payload to `visit`. A block that has been deleted since it was listed has none.
+    /// Calls `visit` with the payload of each frame. A block that has been deleted since it was listed counts as empty.
     pub fn read<E: From<io::Error>>(
         &self,
         directory: Option<&Path>,
@@ -113,7 +117,7 @@ impl Block {
     }
 }
 
-/// A file with new frames. It is synced outside the store's lock.
+/// A file to which frames have been written. The caller syncs it after releasing the database's lock.
 pub struct Unsynced {
     file: File,
     path: PathBuf,
@@ -131,16 +135,19 @@ impl Unsynced {
     }
 }
 
+/// All blocks: the closed ones, and the open one that receives new frames.
 pub struct Blocks {
     pub directory: Option<PathBuf>,
     pub disk_errors: u64,
+    /// The number of files that ended in an incomplete frame at startup.
     pub torn_files: u64,
-    /// Samples that left the memory before the disk took them.
+    /// The number of samples that were dropped from memory before they could be written.
     pub lost: u64,
     retention: Retention,
     /// Oldest first.
     closed: VecDeque<Block>,
     open: Block,
+    /// True from a disk error until the next successful write. Only the first error is logged.
     is_failing: bool,
 }
 
@@ -197,7 +204,7 @@ impl Blocks {
         (self.retention_millis() / 4).clamp(SHORTEST, LONGEST)
     }
 
-    /// Returns the bytes that a block may have if the history is to reach its full age, or at least a day.
+    /// Returns the size that blocks may have if the size limit is to hold the whole retention time, or 24 blocks.
     pub fn block_bytes(&self) -> u64 {
         self.retention.bytes / (self.retention_millis() / self.block_duration()).clamp(1, 24) as u64
     }
@@ -210,13 +217,14 @@ impl Blocks {
         self.all().map(|block| block.written).sum()
     }
 
-    /// Lists the closed blocks that have samples in `times`, and the open one, in the order of their writing.
+    /// Returns the closed blocks that have samples within `times`, in the order of writing, and the open block.
     pub fn list(&self, times: &RangeInclusive<i64>) -> (Vec<Block>, Block) {
         let overlaps =
             |block: &&Block| block.summary.earliest <= *times.end() && block.summary.latest >= *times.start();
         (self.closed.iter().filter(overlaps).cloned().collect(), self.open.clone())
     }
 
+    /// Adds a frame to the open block, applies the retention, and writes to disk. Returns the files to sync.
     pub fn push(&mut self, summary: Summary, frame: Vec<u8>) -> Vec<Unsynced> {
         self.open.summary.add(summary);
         self.open.unwritten.push_back(UnwrittenFrame { samples: summary.samples, bytes: frame.into() });
@@ -245,6 +253,7 @@ impl Blocks {
         Ok(())
     }
 
+    /// Counts a disk error, and logs it unless the disk was failing already.
     pub fn report(&mut self, error: &io::Error) {
         self.disk_errors += 1;
         if !self.is_failing {
@@ -253,7 +262,7 @@ impl Blocks {
         }
     }
 
-    /// Begins a new block if the open one is old or large enough, and returns whether it did.
+    /// Begins a new block if the open one is old or large enough. Returns true if it did.
     pub fn rotate(&mut self) -> bool {
         let Block { number, summary: Summary { duration, .. }, .. } = self.open;
         let is_large = self.open.bytes() > self.retention.bytes / 8 || self.open.unwritten_bytes() > MEMORY.bytes / 4;
@@ -265,6 +274,7 @@ impl Blocks {
         is_due
     }
 
+    /// Deletes the oldest closed blocks while the size or the age exceeds the retention.
     fn trim(&mut self) {
         let mut bytes: u64 = self.all().map(Block::bytes).sum();
         let mut duration: i64 = self.all().map(|block| block.summary.duration).sum();
@@ -282,6 +292,7 @@ impl Blocks {
         }
     }
 
+    /// Drops the unwritten frames of the oldest closed blocks while they use too much memory.
     fn bound_memory(&mut self) {
         let mut bytes: u64 = self.all().map(Block::unwritten_bytes).sum();
         for block in &mut self.closed {

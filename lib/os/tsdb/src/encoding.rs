@@ -1,18 +1,26 @@
-//! Varints, and the cells of a row: one value for each series of a target, as the difference from the row before.
+//! The low-level encoding: varints, and the cells that hold the values of one scrape.
 //!
-//! A cell is a varint whose low three bits say what the rest is: the length of a run of unchanged series, a difference
-//! in one of the [`SCALES`], or a [`SPECIAL`] case. NaN stands for a series that the scrape lacks.
+//! A row has a value for each series of a target, encoded relative to the row before. A cell is a varint whose low
+//! three bits are a tag. The tag says what the other bits are:
+//!
+//! - [`RUN`]: the number of consecutive series that are unchanged.
+//! - 1 to 6: the difference from the previous value, after multiplying both with one of the [`SCALES`].
+//! - [`SPECIAL`]: the series is [`ABSENT`] from the scrape, or its value follows [`VERBATIM`].
+//!
+//! In memory, NaN represents an absent series.
 
 const RUN: u64 = 0;
-/// The factors that make most values whole: memory comes in pages, times in ticks, milli-, micro- or nanoseconds.
+/// Factors that turn most values into integers: memory comes in pages, and times in ticks or in milli-, micro- or
+/// nanoseconds.
 const SCALES: [f64; 6] = [1.0 / 4096.0, 1.0, 1e2, 1e3, 1e6, 1e9];
 const SPECIAL: u64 = 7;
 const ABSENT: u64 = SPECIAL;
 /// The eight bytes of the value follow.
 const VERBATIM: u64 = 1 << 3 | SPECIAL;
-/// A float holds every integer up to this.
+/// An `f64` represents every integer up to this one exactly.
 const EXACT: f64 = (1_u64 << 53) as f64;
 
+/// Appends an unsigned varint, as in protobuf.
 pub fn put(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         out.push(number as u8 | 0x80);
@@ -30,7 +38,7 @@ pub fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-/// Writes a row from each series' value before and now.
+/// Appends the cells of a row. `values` has the previous and the current value of each series.
 pub fn put_cells(out: &mut Vec<u8>, values: impl Iterator<Item = (f64, f64)>) {
     let mut run = 0;
     for (before, now) in values {
@@ -76,7 +84,7 @@ fn unzigzag(number: u64) -> i64 {
 
 #[derive(Debug, Clone, Copy)]
 pub enum Cell {
-    /// So many series are unchanged.
+    /// This many consecutive series are unchanged.
     Run(usize),
     Difference {
         by: i64,
@@ -86,11 +94,12 @@ pub enum Cell {
 }
 
 impl Cell {
-    /// Returns the number of series that it covers.
+    /// Returns the number of series that the cell covers.
     pub fn width(self) -> usize {
         if let Cell::Run(length) = self { length } else { 1 }
     }
 
+    /// Returns the value of a series whose previous value was `before`.
     pub fn apply(self, before: f64) -> f64 {
         match self {
             Cell::Run(_) => before,
@@ -100,7 +109,7 @@ impl Cell {
     }
 }
 
-/// Takes from the front of a slice. Each method returns `None` if the bytes are malformed.
+/// Decodes from the front of a slice, and advances it. Each method returns `None` if the bytes are malformed.
 pub struct Reader<'a>(pub &'a [u8]);
 
 impl<'a> Reader<'a> {

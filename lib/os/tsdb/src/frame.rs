@@ -1,10 +1,13 @@
-//! Checksummed records in a file that only grows. A power cut can leave a part of the last ones, or zeros.
+//! Frames: checksummed records in an append-only file.
+//!
+//! After a power cut, the file can end in an incomplete frame or in zeros. The checksum detects both.
 
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
 
-/// The payload's length, then the CRC-32 of that length and the payload; both in four bytes, little-endian.
+/// The size of the header: the length of the payload, then the CRC-32 of that length and the payload. Each is a
+/// little-endian `u32`.
 const HEADER: usize = 8;
 
 /// Returns a frame whose payload is `parts`, one after the other.
@@ -20,8 +23,8 @@ pub fn encode(parts: &[&[u8]]) -> Vec<u8> {
     frame
 }
 
-/// Reads the payload of the frame at `offset`, and moves that behind it. Returns `None` unless a whole and undamaged
-/// frame lies between there and `end`.
+/// Reads the payload of the frame at `offset`, and advances `offset` past it. Returns `None` if there is no complete
+/// and valid frame between `offset` and `end`.
 ///
 /// # Errors
 /// The file cannot be read, or is shorter than `end`.

@@ -1,4 +1,4 @@
-//! The targets in memory, and what they have recorded since the last frame.
+//! The head: the targets in memory, with the rows that they have recorded since the last frame was written.
 
 use std::collections::BTreeMap;
 
@@ -11,24 +11,29 @@ use crate::section::{Deflater, Section, Summary};
 use crate::target::Target;
 
 pub const MINUTE: i64 = 60_000;
-/// For so long a sample stands for its series, as in Prometheus.
+/// How long a sample counts as the current value of its series, as in Prometheus.
 pub const LOOKBACK: i64 = 5 * MINUTE;
-/// A frame is due after this time or these bytes. The time is what a power cut can cost.
+/// A frame is written after this time or this many bytes. The time is how much history a power cut can lose.
 const FRAME_DURATION: i64 = MINUTE;
 const FRAME_BYTES: usize = 256 << 10;
 
 pub struct Head {
     pub targets: BTreeMap<Labels, Target>,
-    /// Samples that are in rows.
+    /// The number of samples that have been recorded in rows.
     pub appended: u64,
+    /// The number of samples dropped because a namespace has too many series.
     pub dropped_for_series: u64,
+    /// The number of samples dropped because a namespace has used up its share of the block.
     pub dropped_for_share: u64,
     quota: Quota,
+    /// The bytes of rows that one namespace may write into each block.
     row_quota: usize,
-    /// The number of targets that the block knows.
+    /// The number of targets whose labels have been written to the open block. It is also the next target's number.
     introduced: u64,
+    /// Summarizes the rows that are not in a frame yet.
     pending: Summary,
     pending_bytes: usize,
+    /// The time of the latest scrape. See [`advance`].
     clock: Option<i64>,
 }
 
@@ -74,7 +79,8 @@ impl Head {
         self.pending.duration >= FRAME_DURATION || self.pending_bytes >= FRAME_BYTES
     }
 
-    /// Moves the new rows into a frame, if there are any, and forgets the targets that have ended or fallen silent.
+    /// Moves the pending rows into a frame, and forgets the targets that have ended or are no longer scraped. Returns
+    /// `None` if nothing has been appended since the last frame.
     pub fn take_frame(&mut self) -> Option<(Summary, Vec<u8>)> {
         let (mut payload, mut deflater) = (Vec::new(), Deflater::default());
         let summary = std::mem::replace(&mut self.pending, Summary::EMPTY);
@@ -106,7 +112,7 @@ impl Head {
         (summary.earliest <= summary.latest).then(|| (summary, frame::encode(&[&payload])))
     }
 
-    /// Returns what the next frame would hold about the `wanted` targets, as its payload.
+    /// Returns the pending rows of the `wanted` targets as the payload of a frame, without removing them.
     pub fn peek(&self, wanted: impl Fn(&Labels) -> bool) -> Vec<u8> {
         let mut payload = Vec::new();
         self.pending.put(&mut payload);
@@ -118,7 +124,7 @@ impl Head {
         payload
     }
 
-    /// Must follow [`Head::take_frame`].
+    /// Resets the quota and the targets for a new block. Call it only right after [`Head::take_frame`].
     pub fn begin_block(&mut self) {
         self.quota = Quota::new(self.row_quota);
         self.introduced = 0;
@@ -128,8 +134,10 @@ impl Head {
     }
 }
 
-/// Follows the times of scrapes, and returns the new reading with the time that has passed. Ages are sums of that, so
-/// a jump of the clock does not make the history old. Slow scrapes arrive a little out of order.
+/// Advances `clock` to the `time` of a scrape. Returns the new clock and the time that has elapsed.
+///
+/// The age of data is the sum of these elapsed times, each of which is capped, so a jump of the wall clock does not
+/// expire the history. A small step back is ignored, because slow scrapes arrive slightly out of order.
 fn advance(clock: i64, time: i64) -> (i64, i64) {
     match time - clock {
         passed @ 0.. => (time, passed.min(LOOKBACK)),

@@ -1,10 +1,16 @@
-//! A small store of time series for one machine: whole scrapes go in, and typed queries are answered.
+//! A small time series database for one machine. It takes whole scrapes, and answers typed queries.
 //!
-//! Memory holds only each series' labels and last two values. A scrape becomes a row of differences, a minute of rows
-//! becomes a checksummed frame, and an hour of frames is a block, which is a file. Nothing is ever rewritten, and
-//! nothing is replayed at a start: a new block begins. A power cut costs the last minute.
+//! A target is one scraped metrics page, identified by its labels. Memory holds only the labels and the last two values
+//! of each series. Everything else is stored in three layers:
 //!
-//! Must never fail an append, read a clock or run a thread. Start reading at [`Db`], then `target.rs`.
+//! - A row is one scrape of one target, encoded as the differences from the row before.
+//! - A frame is a checksummed record with a minute of rows of all targets.
+//! - A block is a file with up to an hour of frames. Retention deletes whole blocks.
+//!
+//! Nothing is ever rewritten, and nothing is replayed at startup: a new block begins instead. A power cut loses at most
+//! the last minute.
+//!
+//! This crate must never fail an append, read a clock or start a thread. Start reading at [`Db`], then `target.rs`.
 
 pub mod frame;
 
@@ -32,10 +38,10 @@ use crate::head::Head;
 pub use crate::query::QueryError;
 use crate::query::Scan;
 
-/// All methods block. Times are in Unix milliseconds.
+/// The database. All methods may block on the disk. Times are in Unix milliseconds.
 pub struct Db {
     state: Mutex<State>,
-    /// Range queries take turns, which bounds their memory. They read the blocks without the other lock.
+    /// Lets one range query run at a time, which bounds their memory. They read blocks without holding `state`.
     scanning: Mutex<()>,
 }
 
@@ -45,18 +51,19 @@ struct State {
 }
 
 impl Db {
-    /// Without a directory it keeps up to an hour, in memory. It also works on if the disk fails, and says so.
+    /// Opens the database in a directory, with a retention. Without a directory, it keeps up to an hour in memory. It
+    /// does the same while the disk fails, and logs a warning.
     ///
-    /// Age is the time for which the store has recorded since, so neither a jump of the clock nor a time without power
-    /// removes anything.
+    /// The age of data is the time for which the database has been recording since. So neither a jump of the clock nor
+    /// a time without power causes data to expire.
     pub fn open(disk: Option<(&Path, Retention)>) -> Db {
         let blocks = Blocks::open(disk);
         let head = Head::new((blocks.block_bytes() / 2) as usize);
         Db { state: Mutex::new(State { head, blocks }), scanning: Mutex::new(()) }
     }
 
-    /// Takes one whole scrape of a target. A series that it lacks, or whose value is not finite, is stale from then on,
-    /// so no samples end the target. The lines' own times are ignored.
+    /// Records one whole scrape of a target. A series that is missing from `samples`, or whose value is not finite,
+    /// becomes stale. An empty scrape therefore ends the target. The timestamps of the samples are ignored.
     pub fn append(&self, target: &Labels, time_ms: i64, samples: &[Sample]) {
         let mut state = self.state.lock();
         state.head.append(target, time_ms.clamp(0, query::END_OF_TIME), samples);
@@ -65,6 +72,7 @@ impl Db {
         }
     }
 
+    /// Writes the pending rows as a frame. The lock is released before the file is synced.
     fn flush(&self, mut state: MutexGuard<State>) {
         let Some((summary, frame)) = state.head.take_frame() else {
             return;
@@ -81,7 +89,8 @@ impl Db {
         }
     }
 
-    /// Returns the series in the order of their labels. A sample stands for its series for less than five minutes.
+    /// Returns the matching series, sorted by their labels. As in Prometheus, a sample counts as the value of its
+    /// series for up to five minutes.
     ///
     /// # Errors
     /// The query is malformed, its answer would be too large, or a block cannot be read.
@@ -134,7 +143,7 @@ impl Db {
         page.sample(name, &[("reason", "disk")], blocks.lost);
     }
 
-    /// Writes what is only in memory.
+    /// Writes the rows that are only in memory. Call it at shutdown.
     pub fn close(&self) {
         self.flush(self.state.lock());
     }

@@ -1,12 +1,13 @@
-//! What one namespace may take of a block, so that it neither fills the memory nor pushes out the others' history.
+//! Limits what one namespace may add to a block, so that it can neither exhaust the memory nor displace the history of
+//! other namespaces. All usage is reset when a new block begins.
 
 use std::collections::BTreeMap;
 
 use telemetry_api::exposition;
 use telemetry_api::series::Labels;
 
-/// The memory of a namespace's series: some 30,000 with usual labels. A series that has ended counts until its
-/// target or the block does.
+/// The memory for the series of one namespace: about 30,000 with typical labels. A series that has ended still counts
+/// until its target or the block ends.
 pub const SERIES_BYTES: usize = 4 << 20;
 
 #[derive(Default)]
@@ -19,6 +20,7 @@ struct Account {
 struct Limit {
     bytes: usize,
     accounts: BTreeMap<String, Account>,
+    /// The warning that is logged when a namespace first exceeds the limit.
     consequence: &'static str,
 }
 
@@ -27,6 +29,7 @@ impl Limit {
         Limit { bytes, accounts: BTreeMap::new(), consequence }
     }
 
+    /// Charges `bytes` to a namespace. Returns false, and charges nothing, if that would exceed the limit.
     fn take(&mut self, namespace: &str, bytes: usize) -> bool {
         let account = match self.accounts.get_mut(namespace) {
             Some(account) => account,
@@ -46,7 +49,8 @@ impl Limit {
 pub struct Quota {
     /// Series from the pages of pods.
     own_series: Limit,
-    /// Series about a namespace on the machine's pages. A pod that floods its own page still has those.
+    /// Series about a namespace on the machine's own pages, such as the kubelet's. The limit is separate, so that a pod
+    /// that floods its own page does not lose its CPU and memory metrics.
     other_series: Limit,
     rows: Limit,
 }
@@ -64,6 +68,7 @@ impl Quota {
         }
     }
 
+    /// Charges the memory of a new series. Returns false if the series must be dropped.
     pub fn take_series(&mut self, target: &Labels, series: &str, bytes: usize) -> bool {
         if let Some(namespace) = target.get("namespace") {
             return self.own_series.take(namespace, bytes);
@@ -72,7 +77,7 @@ impl Quota {
         self.other_series.take(&namespace, bytes)
     }
 
-    /// Gives back what a pod's series took, so that a rollout does not use up the quota.
+    /// Refunds the series of a pod that is gone, so that a rollout does not use up the quota.
     pub fn release(&mut self, target: &Labels, bytes: usize) {
         if let Some(account) = target.get("namespace").and_then(|namespace| self.own_series.accounts.get_mut(namespace))
         {
@@ -80,6 +85,7 @@ impl Quota {
         }
     }
 
+    /// Charges the size of a row. Returns false if the row must be dropped.
     pub fn take_row(&mut self, target: &Labels, bytes: usize) -> bool {
         match target.get("namespace") {
             Some(namespace) => self.rows.take(namespace, bytes),

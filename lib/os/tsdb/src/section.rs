@@ -1,5 +1,6 @@
-//! The payload of a frame: a [`Summary`], then a [`Section`] for each target that has new rows. Sections are compressed
-//! one by one, so that a query can pass over the targets that it does not want.
+//! The payload of a frame: a [`Summary`], followed by a [`Section`] for each target that has new rows.
+//!
+//! Each section is compressed separately, so that a query can skip the targets that it does not need.
 
 use std::borrow::Cow;
 
@@ -11,12 +12,12 @@ use crate::encoding::{Reader, put, put_bytes, put_signed};
 /// Deflate gains nothing on fewer bytes.
 const WORTH_DEFLATING: usize = 200;
 
-/// Of a frame or a block.
+/// The time range and the number of samples of a frame or a block. Times are in Unix milliseconds.
 #[derive(Debug, Clone, Copy)]
 pub struct Summary {
     pub earliest: i64,
     pub latest: i64,
-    /// The milliseconds for which it recorded, without jumps of the clock.
+    /// The milliseconds of recording that it covers. Jumps of the clock are not counted.
     pub duration: i64,
     pub samples: u64,
 }
@@ -48,22 +49,23 @@ impl Summary {
     }
 }
 
+/// The rows of one target in one frame.
 pub struct Section<'a> {
     /// The number of the target in the block.
     pub target: u64,
-    /// Only in its first section.
+    /// The labels of the target. Only its first section in a block has them.
     pub labels: Option<Labels>,
-    /// The length of the rows. They are deflated if `stored` is shorter.
+    /// The uncompressed length of the rows. They are compressed if `stored` is shorter.
     length: usize,
     stored: &'a [u8],
 }
 
-/// Holds the compressor's tables, which are large, for the sections of one frame.
+/// A compressor that is allocated on first use and shared by the sections of one frame, since its tables are large.
 #[derive(Default)]
 pub struct Deflater(Option<Compress>);
 
 impl Deflater {
-    /// Returns the rows as they are if that is no longer.
+    /// Compresses the rows. Returns them unchanged if that would not make them shorter.
     pub fn deflate<'a>(&mut self, rows: &'a [u8]) -> Cow<'a, [u8]> {
         if rows.len() < WORTH_DEFLATING {
             return rows.into();
@@ -109,6 +111,7 @@ impl<'a> Section<'a> {
         })
     }
 
+    /// Returns the uncompressed rows, or `None` if they are corrupt.
     pub fn rows(&self) -> Option<Cow<'a, [u8]>> {
         if self.stored.len() == self.length {
             return Some(self.stored.into());

@@ -1,12 +1,14 @@
-//! Numbers the series of one target. A series is two interned texts, its name and its labels as the page has them:
-//! the dozens of series of a container share their labels.
+//! The table that assigns an index to each series of one target.
+//!
+//! A series consists of two interned strings, called symbols: its name, and its labels as the page wrote them.
+//! Interning saves memory because the dozens of series of a container all have the same labels.
 
 use std::hash::{BuildHasher as _, RandomState};
 
 use hashbrown::HashTable;
 use telemetry_api::exposition;
 
-/// Texts, numbered in the order of their arrival.
+/// Strings that are stored back to back, and numbered in the order of insertion.
 #[derive(Default)]
 pub struct Symbols {
     text: String,
@@ -45,11 +47,11 @@ pub struct Table {
     hasher: RandomState,
 }
 
-/// The memory of a series beside its text, with the slack of growing tables.
+/// The estimated memory of a series apart from its text, including the spare capacity of the tables.
 const SERIES_BYTES: usize = 64;
 
 impl Table {
-    /// Pages keep their order, so a `guess` mostly saves the hashing.
+    /// Returns the index of a series. Pages tend to keep their order, so checking `guess` first usually avoids hashing.
     pub fn find(&self, series: &str, guess: usize) -> Option<usize> {
         if let Some(key) = self.keys.get(guess)
             && series.strip_prefix(self.symbols.get(key.name)) == Some(self.symbols.get(key.labels))

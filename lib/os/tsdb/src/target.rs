@@ -1,7 +1,7 @@
-//! One target in memory: its series with their last two values, and the rows that are not in a frame yet.
+//! One scrape target in memory: its series with their last two values, and its rows that are not in a frame yet.
 //!
-//! A row is one scrape: the time since the row before, the new symbols, the new series, and the cells. The first row of
-//! a target in a block builds on nothing, so each block can be read alone.
+//! A row encodes one scrape. It holds the time since the previous row, the symbols and series that are new, and the
+//! values as cells. The first row of a target in a block defines everything anew, so each block can be read by itself.
 
 use telemetry_api::exposition::Sample;
 use telemetry_api::series::Labels;
@@ -31,18 +31,18 @@ pub struct Target {
     pub values: Vec<LastTwo<f64>>,
     pub times: LastTwo<i64>,
     pub rows: Vec<u8>,
-    /// Its number in the block, once a frame has introduced it.
+    /// The target's number in the open block. `None` until a frame has recorded its labels.
     pub number: Option<u64>,
-    /// What its series have taken of the quota.
+    /// The memory that its series have been charged in the quota.
     pub bytes: usize,
-    /// The numbers of symbols and series that its rows in the block have defined, if it has any rows there.
+    /// How many symbols and series its rows in the open block have defined. `None` before its first row there.
     defined: Option<(u32, usize)>,
-    /// Rows build on each other, so after one is left out the block gets no more.
+    /// True once a row has been dropped. Each row depends on the one before, so no more can be added to this block.
     is_over_quota: bool,
 }
 
 impl Target {
-    /// Takes the values of a scrape, and returns the number of samples whose series found no room.
+    /// Stores the values of a scrape. Returns the number of samples dropped because their series exceed the quota.
     pub fn update(&mut self, labels: &Labels, time: i64, samples: &[Sample], quota: &mut Quota) -> u64 {
         self.times.push(time);
         for values in &mut self.values {
@@ -72,7 +72,7 @@ impl Target {
         Some(self.table.insert(series))
     }
 
-    /// Adds the row of the last scrape, and returns its size, unless the quota forbids it.
+    /// Appends the row of the last scrape. Returns its size, or `None` if it exceeds the quota.
     pub fn record(&mut self, labels: &Labels, quota: &mut Quota) -> Option<usize> {
         if self.is_over_quota {
             return None;
@@ -112,11 +112,12 @@ impl Target {
         put_cells(out, self.values.iter().map(change));
     }
 
+    /// Returns true if the last scrape had no series.
     pub fn has_ended(&self) -> bool {
         self.values.iter().all(|values| values.last.is_nan())
     }
 
-    /// Returns the target as a new block finds it: with only the series of its last scrape.
+    /// Returns the state of the target for a new block. It has only the series of the last scrape.
     pub fn carried_over(&self, labels: &Labels, quota: &mut Quota) -> Target {
         let mut next = Target { times: self.times, ..Target::default() };
         for (key, values) in self.table.keys.iter().zip(&self.values).filter(|(_, values)| !values.last.is_nan()) {

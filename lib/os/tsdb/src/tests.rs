@@ -1,4 +1,4 @@
-//! The store through its public interface, with faults of disk, clock and tenants.
+//! Tests the database through its public interface, including disk failures, clock jumps and noisy tenants.
 
 use std::fs;
 use std::path::PathBuf;
@@ -53,7 +53,7 @@ fn values(db: &Db, query: &Query, now: i64) -> Vec<Vec<f64>> {
     series.iter().map(|series| series.points.iter().map(|(_, value)| *value).collect()).collect()
 }
 
-/// Returns the minutes of scrapes that the store has of what `record` gave it.
+/// Returns how many minutes of the scrapes of `record` the database still has.
 fn minutes_kept(db: &Db, start: i64, duration: i64) -> i64 {
     let series = db.query(&over("clock", start, start + duration - 1, INTERVAL), start).unwrap();
     let points = series.iter().flat_map(|series| &series.points);

@@ -1,4 +1,5 @@
-//! Answers queries: for latest points from the targets in memory, for ranges from the rows of the blocks.
+//! Evaluates queries. An instant query reads the latest values in memory, and is implemented here. A range query reads
+//! the rows in the blocks, and is implemented in [`scan`] and [`steps`].
 
 mod scan;
 mod steps;
@@ -12,7 +13,7 @@ pub use self::scan::Scan;
 use crate::head::{Head, LOOKBACK};
 use crate::target::LastTwo;
 
-/// Times are milliseconds below this, so that sums of a few cannot overflow.
+/// The exclusive upper bound on times, in milliseconds. It keeps sums of a few times from overflowing.
 pub const END_OF_TIME: i64 = 1 << 53;
 /// As in Prometheus.
 const MAX_STEPS: i64 = 11_000;
@@ -35,19 +36,20 @@ pub enum QueryError {
     Read(#[from] std::io::Error),
 }
 
-/// Whether series of this target can match. A target's labels always prevail over those of its page.
+/// Returns false if no series of this target can match. A page cannot override the labels of its target.
 pub fn wants_target(query: &Query, target: &Labels) -> bool {
     query.labels.iter().all(|(name, values)| target.get(name).is_none_or(|value| values.contains(value)))
 }
 
-/// Returns all labels of a series if they match. As in Prometheus, the empty value matches a missing label.
+/// Returns all labels of a series if they match the query. `own` is the text of the labels on its page. As in
+/// Prometheus, the empty value matches a missing label.
 fn select(query: &Query, target: &Labels, own: &str) -> Option<Labels> {
     let all = labels_with_target(own, target);
     let has = |name, value: &String| all.get(name).map_or("", String::as_str) == value;
     query.labels.iter().all(|(name, values)| values.iter().any(|value| has(name, value))).then_some(all)
 }
 
-/// Returns the labels of the series to which this one is added.
+/// Returns the labels of the result series that this series contributes to, according to `sum_by`.
 fn group(query: &Query, mut labels: Labels) -> Labels {
     if let Some(kept) = &query.sum_by {
         labels.retain(|name, _| kept.contains(name));
@@ -55,16 +57,17 @@ fn group(query: &Query, mut labels: Labels) -> Labels {
     labels
 }
 
-/// Returns how much a counter has grown. One that has fallen began again at zero.
+/// Returns how much a counter has grown. A counter that has fallen was reset to zero in between.
 fn increase(before: f64, now: f64) -> f64 {
     if now < before { now } else { now - before }
 }
 
-/// The latest points of the series of one name and target. They are copied under the store's lock, and their labels
-/// are taken apart after it.
+/// The latest values of one target's series that have the query's name. They are copied while the database is locked,
+/// and their labels are parsed only after the lock is released.
 pub struct Latest {
     target: Labels,
     time: i64,
+    /// The label text and the value of each series.
     values: Vec<(String, f64)>,
 }
 
@@ -95,6 +98,7 @@ pub fn latest(head: &Head, query: &Query, now: i64) -> Vec<Latest> {
     found
 }
 
+/// Filters the result of [`latest`] by the query's labels, and applies `sum_by`.
 pub fn answer_latest(query: &Query, latest: &[Latest]) -> Result<Vec<Series>, QueryError> {
     let mut sums = BTreeMap::new();
     for Latest { target, time, values } in latest {

@@ -1,4 +1,6 @@
-//! Reads the rows of blocks for a range query. It holds one frame at a time, and a value for each series and step.
+//! Evaluates a range query by decoding the frames of blocks in order.
+//!
+//! It holds only one frame in memory at a time, plus one value for each matching series and step.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -15,33 +17,39 @@ use crate::table::{Key, Symbols};
 
 pub struct Scan<'a> {
     found: Found<'a>,
-    /// The wanted targets of the present block, by their numbers.
+    /// A decoder for each target of the current block that can match, by the target's number in that block.
     targets: BTreeMap<u64, Decoder>,
 }
 
+/// The matching series so far, across all blocks.
 struct Found<'a> {
     query: &'a Query,
     grid: Grid,
     times: RangeInclusive<i64>,
+    /// The index in `steps` of each series.
     slots: BTreeMap<Labels, usize>,
     steps: Vec<Steps>,
 }
 
-/// What the rows of one target in one block have said so far.
+/// The state that is needed to decode the next row of one target in one block.
 #[derive(Default)]
 struct Decoder {
     labels: Labels,
     symbols: Symbols,
+    /// The number of series that the rows have defined so far.
     series: usize,
     time: i64,
     /// The series that have the query's name, in order.
     columns: Vec<Column>,
 }
 
+/// One series of a target that has the query's name.
 struct Column {
+    /// The position of the series in each row.
     index: usize,
+    /// The symbol of its label text.
     labels: u32,
-    /// `None` before its first row.
+    /// Its value in the previous row, or `None` before its first row.
     value: Option<f64>,
     slot: Slot,
 }
@@ -68,7 +76,7 @@ impl<'a> Scan<'a> {
         Ok(Scan { found, targets: BTreeMap::new() })
     }
 
-    /// Returns the times of the samples that can matter.
+    /// Returns the times of the samples that can affect the result.
     pub fn times(&self) -> &RangeInclusive<i64> {
         &self.found.times
     }
@@ -77,6 +85,7 @@ impl<'a> Scan<'a> {
         self.targets.clear();
     }
 
+    /// Processes the payload of the next frame.
     pub fn frame(&mut self, payload: &[u8]) -> Result<(), QueryError> {
         let mut reader = Reader(payload);
         Summary::read(&mut reader).ok_or_else(malformed)?;
@@ -98,6 +107,7 @@ impl<'a> Scan<'a> {
         Ok(())
     }
 
+    /// Applies `sum_by`, and returns the series that have at least one point.
     pub fn finish(self) -> Vec<Series> {
         let Found { query, grid, slots, steps, .. } = self.found;
         let mut values: Vec<_> = steps.into_iter().map(|steps| steps.finish(&grid)).collect();
@@ -142,7 +152,8 @@ impl Found<'_> {
 }
 
 impl Decoder {
-    /// Reads a row up to its cells.
+    /// Reads the start of a row: its time, and the symbols and series that it defines. Returns `None` if it is
+    /// malformed.
     fn definitions(&mut self, row: &mut Reader, name: &str) -> Option<()> {
         self.time = self.time.checked_add(row.signed()?)?;
         for _ in 0..row.number()? {
@@ -180,7 +191,7 @@ impl Decoder {
             end += cell.width();
             while let Some(column) = columns.next_if(|column| column.index < end) {
                 let value = cell.apply(column.value.unwrap_or(f64::NAN));
-                // A series can end in its first row, if the block before had it.
+                // A NaN in the first row counts as an end too, because the previous block may have had the series.
                 let had_ended = column.value.is_some_and(f64::is_nan);
                 column.value = Some(value);
                 if !is_in_range || (had_ended && value.is_nan()) {

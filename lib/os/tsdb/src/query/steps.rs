@@ -1,10 +1,11 @@
-//! Turns the samples of one series, in the order of their writing, into a value for each step of a range.
+//! Resamples one series for a range query: it turns the samples, in the order of writing, into one value per step.
 
 use telemetry_api::series::{Function, Range};
 
 use super::{END_OF_TIME, MAX_STEPS, QueryError, increase};
 use crate::head::LOOKBACK;
 
+/// The evenly spaced instants at which a range query is evaluated.
 #[derive(Clone, Copy)]
 pub struct Grid {
     start: i64,
@@ -28,7 +29,7 @@ impl Grid {
         self.start + index as i64 * self.step
     }
 
-    /// Returns the time of the earliest sample that can matter.
+    /// Returns the time of the earliest sample that can affect the result.
     pub fn earliest(&self) -> i64 {
         let rate_window = if self.function == Function::Rate { self.step.max(LOOKBACK) } else { 0 };
         self.start - LOOKBACK - rate_window
@@ -40,22 +41,23 @@ impl Grid {
     }
 }
 
-/// The last sample, and what the ones before it have left.
+/// The most recent sample, with what rates need to know about earlier ones.
 #[derive(Clone, Copy)]
 struct Last {
     time: i64,
     value: f64,
-    /// When it stops standing for the series.
+    /// The time from which the sample no longer counts as the value of the series.
     stale_at: i64,
-    /// The rate since the sample before.
+    /// The rate per second since the previous sample.
     rate: f64,
-    /// The time of the last sample up to the instant before, and the increase since.
+    /// The time of the last sample of an earlier step. The rate of this sample's step is measured from there.
     anchor: i64,
+    /// The increase of the counter since `anchor`.
     increase: f64,
 }
 
 pub struct Steps {
-    /// NaN where there is none.
+    /// The value at each instant of the grid, or NaN if there is none.
     values: Vec<f64>,
     last: Option<Last>,
 }
@@ -65,11 +67,12 @@ impl Steps {
         Steps { values: vec![f64::NAN; grid.count], last: None }
     }
 
-    /// Takes a sample, or NaN when the series ends. After the clock has gone back, new values replace the old ones.
+    /// Adds the next sample. NaN marks the end of the series. If the clock has been set back, the new values overwrite
+    /// the earlier ones.
     pub fn push(&mut self, grid: &Grid, time: i64, value: f64) {
         let mut next = Last { time, value, stale_at: time + LOOKBACK, rate: f64::NAN, anchor: time, increase: 0.0 };
         match &mut self.last {
-            // A page has spelled the same labels in two ways.
+            // A page has listed the same series twice, with its labels in different orders.
             Some(last) if last.time == time => return,
             Some(last) if value.is_nan() => {
                 last.stale_at = last.stale_at.min(time.max(last.time + 1));
@@ -92,7 +95,7 @@ impl Steps {
         self.last = Some(next);
     }
 
-    /// Sets the values of the instants for which the last sample stands.
+    /// Sets the values of all instants at which the most recent sample is current.
     fn fill(&mut self, grid: &Grid) {
         let Some(last) = self.last else { return };
         let first = grid.index(last.time);
