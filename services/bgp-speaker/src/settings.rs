@@ -1,4 +1,6 @@
-//! Follows the file of settings. A restart would do for most changes, but a removed peer would keep its routes.
+//! Watches the settings file that `machined` writes, and applies each change to the running BGP sessions.
+//!
+//! Restarting the process instead would not be enough: after a graceful restart, a removed peer would keep our routes.
 
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -13,21 +15,23 @@ use tokio::sync::watch;
 use crate::apply;
 use crate::routes::{Event, Table};
 
-/// Routers keep the routes this long for a speaker that has ended. A machine that dies meanwhile is not noticed sooner.
+/// The time for which routers keep our routes during a graceful restart. If the machine dies in that time, the routers
+/// do not notice before it is over.
 const RESTART_TIME: Duration = Duration::from_secs(30);
-/// The slowest of the usual settings that notices a failure within a second.
+/// The slowest of the usual BFD settings that detects a failure within a second.
 const BFD: Bfd = Bfd { interval: Duration::from_millis(300), multiplier: 3 };
 
 pub async fn follow(router_id: Ipv4Addr, speaker: &Speaker, table: &watch::Sender<Table>) -> Outcome {
-    let (folder, name) = SETTINGS_FILE.rsplit_once('/').unwrap_or_default();
-    let watcher = Watcher::new(Path::new(folder), Events::Complete)?;
+    let (directory, name) = SETTINGS_FILE.rsplit_once('/').unwrap_or_default();
+    let watcher = Watcher::new(Path::new(directory), Events::Complete)?;
     loop {
         match std::fs::read(SETTINGS_FILE) {
             // machined is about to switch the service off.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
             json => {
                 let settings: Settings = serde_json::from_slice(&json.map_err(with_path(Path::new(SETTINGS_FILE)))?)?;
-                let config = Config { asn: settings.asn, router_id, peers: settings.peers.iter().map(peer).collect() };
+                let config =
+                    Config { asn: settings.asn, router_id, peers: settings.peers.iter().map(session_config).collect() };
                 apply(table, Event::Settings(settings));
                 speaker.configure(&config).await;
             }
@@ -36,7 +40,7 @@ pub async fn follow(router_id: Ipv4Addr, speaker: &Speaker, table: &watch::Sende
     }
 }
 
-fn peer(peer: &bgp_api::Peer) -> Peer {
+fn session_config(peer: &bgp_api::Peer) -> Peer {
     Peer {
         remote: match &peer.remote {
             bgp_api::Remote::Address(address) => Remote::Address(*address),
