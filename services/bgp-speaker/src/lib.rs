@@ -1,10 +1,10 @@
 //! bgp-speaker: announces load balancer addresses and this node's pod ranges to the site's routers.
 //!
-//! Owns the choice of routes, and of whether they outlast the process; the crate `bgp` has the protocols. Must never
-//! install a route or write to the API. Start reading at [`routes`].
+//! Owns the choice of routes, and decides whether the routers keep them when this process ends. The crate `bgp`
+//! implements the protocols. It must never install a route or write to the API. Start reading at [`routes`].
 //!
-//! The sessions are spawned tasks. All whose cost a tenant decides stays in the main future, which has a thread of its
-//! own, so that it cannot delay keepalives.
+//! The BGP sessions are spawned tasks. All work whose cost a tenant can influence, such as decoding Services, stays in
+//! the main future. That future has a thread of its own, so it cannot delay the keepalives of the sessions.
 
 mod addresses;
 mod objects;
@@ -22,14 +22,16 @@ use std::time::Duration;
 use bgp::{Speaker, Stop};
 use clap::Parser;
 use client::Client;
+use controller::{Action, All, Controller, Error};
 use daemon::fs::wait_until_exists;
 use daemon::{Outcome, Running, Shutdown, task};
+use futures_util::stream;
 use ipnet::IpNet;
 use tokio::sync::watch;
 
 use crate::routes::{Event, Table};
 
-/// The least time between two computations of all routes.
+/// The minimum time between two computations of all routes.
 const MIN_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Parser)]
@@ -71,18 +73,20 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
         () = objects::follow_all(&client, &table) => Ok(()),
         outcome = settings::follow(flags.router_id, &speaker, &table) => outcome,
         outcome = follow_machine(flags.wait_for_proxy, &table) => outcome,
-        outcome = announce(&speaker, table.subscribe()) => outcome,
+        () = run_controller(&speaker, &table) => Ok(()),
     };
+    // If this is only a restart of the service, the routers keep the routes until the next process has announced them.
     let is_final = Path::new(init_api::ENDING).exists() || !Path::new(bgp_api::SETTINGS_FILE).exists();
     speaker.stop(if is_final { Stop::Shutdown } else { Stop::Restart }).await;
     outcome
 }
 
+/// Records an event, and wakes the readers of the table if it can affect the routes.
 fn apply(table: &watch::Sender<Table>, event: Event) {
     table.send_if_modified(|table| table.apply(event));
 }
 
-/// Tells from when and until when this machine can serve load balancer addresses.
+/// Records when this machine becomes able to serve load balancer addresses, and when it begins to shut down.
 async fn follow_machine(waits_for_proxy: bool, table: &watch::Sender<Table>) -> Outcome {
     if waits_for_proxy {
         wait_until_exists(Path::new(node_services::PROXY_SYNCED)).await?;
@@ -93,15 +97,30 @@ async fn follow_machine(waits_for_proxy: bool, table: &watch::Sender<Table>) -> 
     std::future::pending().await
 }
 
-async fn announce(speaker: &Speaker, mut table: watch::Receiver<Table>) -> Outcome {
-    loop {
-        table.changed().await?;
-        {
-            let table = table.borrow_and_update();
-            let announced = table.routes().filter(|entry| entry.withheld.is_none());
-            // A router drops the previous process's routes once it hears that ours are complete.
-            speaker.announce(announced.map(|entry| entry.route).collect(), table.waiting_for().is_none());
-        }
-        tokio::time::sleep(MIN_INTERVAL).await;
-    }
+/// Hands the routes to the BGP sessions whenever they may have changed.
+async fn run_controller(speaker: &Speaker, table: &watch::Sender<Table>) {
+    let changes = stream::unfold(table.subscribe(), |mut receiver| async move {
+        receiver.changed().await.ok()?;
+        Some((All, receiver))
+    });
+    // Routes must be withdrawn promptly, so MIN_INTERVAL is the only pause between passes.
+    Controller::singleton("bgp-routes")
+        .reconcile_on(changes)
+        .without_cooldown()
+        .run(|_| reconcile(speaker, table))
+        .await;
+}
+
+async fn reconcile(speaker: &Speaker, table: &watch::Sender<Table>) -> Result<Action, Error> {
+    announce(speaker, &table.borrow());
+    // The changes that arrive meanwhile are covered by a single further pass.
+    tokio::time::sleep(MIN_INTERVAL).await;
+    Ok(Action::AwaitChange)
+}
+
+fn announce(speaker: &Speaker, table: &Table) {
+    let routes = table.routes().filter(|entry| entry.withheld.is_none()).map(|entry| entry.route).collect();
+    // A router drops the previous process's routes once it is told that ours are complete.
+    let is_complete = table.waiting_for().is_none();
+    speaker.announce(routes, is_complete);
 }

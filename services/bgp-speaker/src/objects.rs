@@ -1,70 +1,67 @@
-//! Watches Services, Nodes and EndpointSlices, in the forms in which other services of the node do, so that the watch
-//! proxy can share them. Only the fields that decide routes are decoded.
+//! Watches Services, Nodes and EndpointSlices, and records them in the [`Table`] from which routes are computed.
+//!
+//! The watches have the same selectors as those of the node's other services, so that the node's watch proxy can share
+//! them. No informer is used, because it would keep a second copy of each object on every node.
 
 use std::sync::Arc;
 
-use apimachinery::field_mask::FieldMask::{self, Keep, Only};
-use apimachinery::tree;
+use api_types::{Meta as _, Object};
 use client::list_watch::{self, Decode, Selection, Sink};
-use client::{Client, resource};
-use load_balancer_class::{EXCLUDED, SERVICE_LABEL};
-use serde_json::Value;
+use client::{Client, nulls};
 use tokio::sync::watch;
 
 use crate::apply;
 use crate::routes::{Event, Key, Kind, Table};
 
-const LABELS: FieldMask = Only(&[(EXCLUDED, Keep), (SERVICE_LABEL, Keep)]);
-const METADATA: FieldMask = Only(&[("namespace", Keep), ("name", Keep), ("resourceVersion", Keep), ("labels", LABELS)]);
-const FIELDS: &FieldMask = &Only(&[
-    ("metadata", METADATA),
-    ("spec", Only(&[("type", Keep), ("loadBalancerClass", Keep), ("externalTrafficPolicy", Keep), ("podCIDRs", Keep)])),
-    ("status", Only(&[("loadBalancer", Keep), ("conditions", Keep), ("addresses", Keep)])),
-    ("addressType", Keep),
-    ("endpoints", Only(&[("nodeName", Keep), ("conditions", Only(&[("ready", Keep)]))])),
-]);
-
-/// Records one kind of objects in the table. `client::follow` would hold the names of all a second time.
-struct Recorder<'a>(Kind, &'a watch::Sender<Table>);
-
-fn key(object: &Value) -> Key {
-    (tree::str_at(object, &["metadata", "namespace"]).into(), tree::str_at(object, &["metadata", "name"]).into())
+/// Turns the results of listing and watching one kind into events for the table.
+struct Recorder<'a, T> {
+    kind: Kind,
+    /// Builds the event for an object that has been added or changed.
+    applied: fn(Box<T>) -> Event,
+    table: &'a watch::Sender<Table>,
 }
 
-impl Sink for Recorder<'_> {
-    type Object = Value;
+impl<T: Object> Recorder<'_, T> {
+    async fn run(mut self, client: Client, field_selector: &str) {
+        let selection = Selection { field_selector: field_selector.to_owned(), ..Selection::default() };
+        list_watch::run(&client, T::RESOURCE, &selection, &mut self).await;
+    }
+}
 
-    fn decoder(&self) -> Decode<Value> {
-        Arc::new(|json| FIELDS.decode(json))
+impl<T: Object> Sink for Recorder<'_, T> {
+    type Object = Box<T>;
+
+    fn decoder(&self) -> Decode<Box<T>> {
+        Arc::new(|json| nulls::from_slice(json))
     }
 
-    fn version(object: &Value) -> &str {
-        tree::str_at(object, &["metadata", "resourceVersion"])
+    fn version(object: &Box<T>) -> &str {
+        &object.metadata().resource_version
     }
 
     fn begin(&mut self) {
-        apply(self.1, Event::Listing(self.0));
+        apply(self.table, Event::Listing(self.kind));
     }
 
-    async fn page(&mut self, objects: Vec<Value>) {
+    async fn page(&mut self, objects: Vec<Box<T>>) {
         for object in objects {
-            self.applied(object).await;
+            apply(self.table, (self.applied)(object));
         }
     }
 
     async fn end(&mut self) {
-        apply(self.1, Event::Synced(self.0));
+        apply(self.table, Event::Synced(self.kind));
     }
 
-    /// Every API server has these resources, so this is a fault, and must not withdraw a route.
+    /// Every API server serves these resources, so their absence is a fault, which must not withdraw any route.
     async fn absent(&mut self) {}
 
-    async fn applied(&mut self, object: Value) {
-        apply(self.1, Event::Object(self.0, key(&object), object));
+    async fn applied(&mut self, object: Box<T>) {
+        apply(self.table, (self.applied)(object));
     }
 
-    async fn deleted(&mut self, object: Value) {
-        apply(self.1, Event::Object(self.0, key(&object), Value::Null));
+    async fn deleted(&mut self, object: Box<T>) {
+        apply(self.table, Event::Deleted(self.kind, Key::new(object.namespace(), object.name())));
     }
 
     fn is_closed(&self) -> bool {
@@ -72,18 +69,19 @@ impl Sink for Recorder<'_> {
     }
 }
 
-/// While no API server answers there are no events, so the routes stay as they are.
+/// Keeps the table up to date. While no API server answers there are no events, so the routes stay as they are.
 pub async fn follow_all(client: &Client, table: &watch::Sender<Table>) {
-    let follow = |kind, client: Client, resource, fields: &str| {
-        let selection = Selection { field_selector: fields.to_owned(), ..Selection::default() };
-        async move { list_watch::run(&client, resource, &selection, &mut Recorder(kind, table)).await }
-    };
-    let services = follow(Kind::Service, client.clone(), resource::SERVICES, "spec.type=LoadBalancer");
-    let nodes = follow(Kind::Node, client.with_node_view(), resource::NODES, "");
-    let slices = async {
+    let services = Recorder { kind: Kind::Service, applied: Event::Service, table };
+    let nodes = Recorder { kind: Kind::Node, applied: Event::Node, table };
+    let slices = Recorder { kind: Kind::Slice, applied: Event::Slice, table };
+    let follow_slices_once_needed = async {
         if table.subscribe().wait_for(|table| table.needs_slices).await.is_ok() {
-            follow(Kind::Slice, client.with_node_view(), resource::ENDPOINTSLICES, "").await;
+            slices.run(client.with_node_view(), "").await;
         }
     };
-    tokio::join!(services, nodes, slices);
+    tokio::join!(
+        services.run(client.clone(), "spec.type=LoadBalancer"),
+        nodes.run(client.with_node_view(), ""),
+        follow_slices_once_needed,
+    );
 }

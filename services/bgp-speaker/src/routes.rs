@@ -1,21 +1,24 @@
-//! Decides which routes this machine announces, and why not the others. Pure.
+//! Decides which routes this machine announces by BGP, and gives a reason for each route that it withholds. This file
+//! does no I/O.
 //!
-//! A Node's readiness does not count: its pods and rules work on without a kubelet or a control plane, and the routers
-//! see for themselves when it dies.
+//! [`Table::apply`] records one change without looking at unrelated objects, and says whether the routes can be
+//! affected. Only then does the caller need [`Table::routes`], which lists all of them.
+//!
+//! The readiness of the Node is ignored: its pods and Service rules keep working without a kubelet or a control plane,
+//! and the routers notice by themselves when the machine dies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use apimachinery::tree;
 use bgp::Route;
 use bgp_api::{Remote, Settings};
 use ipnet::IpNet;
-use load_balancer_class::{is_excluded, is_local, node_addresses, served_on};
-use serde_json::Value;
+use load_balancer_class::{EndpointSlice, Family, LocalEndpoints, Node, Service, ServiceFamily};
 
-use crate::addresses::Addresses;
+use crate::addresses::{Addresses, ServiceName};
 
+/// The kinds of objects that are watched.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     Service,
@@ -23,50 +26,70 @@ pub enum Kind {
     Slice,
 }
 
+/// Identifies an object of a known kind. The namespace of a Node is empty.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub struct Key {
+    namespace: Box<str>,
+    name: Box<str>,
+}
+
+impl Key {
+    pub fn new(namespace: &str, name: &str) -> Self {
+        Key { namespace: namespace.into(), name: name.into() }
+    }
+}
+
+/// A change of something that the routes depend on.
 pub enum Event {
-    /// The object is null if it was deleted.
-    Object(Kind, Key, Value),
-    /// A list begins. What it has not named by [`Event::Synced`] was deleted.
+    /// A Service has been added or changed. The next two variants say the same about their kinds.
+    Service(Box<Service>),
+    Node(Box<Node>),
+    Slice(Box<EndpointSlice>),
+    Deleted(Kind, Key),
+    /// A list of all objects of a kind begins.
     Listing(Kind),
+    /// The list is complete. Known objects that it did not contain have been deleted.
     Synced(Kind),
     Settings(Settings),
+    /// kube-proxy has written its rules, so this machine can handle traffic for load balancer addresses.
     ProxySynced,
     ShuttingDown,
 }
 
-/// A namespace and a name.
-pub type Key = (Box<str>, Box<str>);
-type Objects<T> = BTreeMap<Key, T>;
-
+/// The state of this machine's own Node.
+#[derive(PartialEq)]
 struct OwnNode {
     is_excluded: bool,
-    pod_ranges: Vec<Route>,
+    pod_ranges: Vec<IpNet>,
 }
 
-/// All that the routes depend on.
+/// Everything that the routes depend on.
 #[derive(Default)]
 pub struct Table {
     node_name: String,
+    /// The pod subnets of the cluster. A pod range outside them is withheld.
     pod_subnets: Vec<IpNet>,
     settings: Option<Settings>,
     node: Option<OwnNode>,
-    node_addresses: Objects<Vec<IpAddr>>,
+    /// The InternalIPs of all Nodes, by name.
+    node_addresses: BTreeMap<Box<str>, Vec<IpAddr>>,
     addresses: Addresses,
-    /// Those with a ready endpoint on this node, each with the name of its Service and true for IPv4.
-    slices: Objects<(String, bool)>,
-    /// The objects that were known when the present list began, and have not appeared in it yet.
+    endpoints: LocalEndpoints,
+    /// The objects that were known when the current list began, and have not appeared in it yet.
     unlisted: BTreeMap<Kind, BTreeSet<Key>>,
     synced: BTreeSet<Kind>,
-    /// True from the first Service with externalTrafficPolicy Local on.
+    /// Becomes true with the first Service that has `externalTrafficPolicy: Local`, and stays true.
     pub needs_slices: bool,
     is_proxy_synced: bool,
     is_shutting_down: bool,
 }
 
+/// A route that this machine announces or withholds.
 pub struct Entry<'a> {
     pub route: Route,
-    /// The namespace and the name, unless the route is to pods.
-    pub service: Option<[&'a str; 2]>,
+    /// `None` for a route to this node's pods.
+    pub service: Option<ServiceName<'a>>,
+    /// The reason why the route is not announced.
     pub withheld: Option<&'static str>,
 }
 
@@ -75,17 +98,33 @@ impl Table {
         Table { node_name, pod_subnets, ..Table::default() }
     }
 
-    /// Returns false if the event changes nothing.
+    /// Records an event. Returns false if it cannot affect the routes.
     pub fn apply(&mut self, event: Event) -> bool {
         match event {
-            Event::Object(kind, key, object) => return self.record(kind, &key, &object),
+            Event::Service(service) => {
+                let key = Key::new(&service.metadata.namespace, &service.metadata.name);
+                self.mark_listed(Kind::Service, &key);
+                let is_changed = self.addresses.set(&key.namespace, &key.name, Some(&service));
+                self.needs_slices |= is_changed && service.is_local();
+                return is_changed;
+            }
+            Event::Node(node) => {
+                self.mark_listed(Kind::Node, &Key::new("", &node.metadata.name));
+                return self.set_node(&node.metadata.name, Some(&node));
+            }
+            Event::Slice(slice) => {
+                let key = Key::new(&slice.metadata.namespace, &slice.metadata.name);
+                self.mark_listed(Kind::Slice, &key);
+                return self.set_slice(&key, slice.served_on(&self.node_name));
+            }
+            Event::Deleted(kind, key) => return self.remove(kind, &key),
             Event::Listing(kind) => {
                 self.unlisted.insert(kind, self.keys(kind));
                 return false;
             }
             Event::Synced(kind) => {
                 for key in self.unlisted.remove(&kind).unwrap_or_default() {
-                    self.record(kind, &key, &Value::Null);
+                    self.remove(kind, &key);
                 }
                 self.synced.insert(kind);
             }
@@ -99,107 +138,137 @@ impl Table {
     fn keys(&self, kind: Kind) -> BTreeSet<Key> {
         match kind {
             Kind::Service => {
-                self.addresses.iter().map(|([namespace, name], _)| (namespace.into(), name.into())).collect()
+                self.addresses.iter().map(|(service, _)| Key::new(service.namespace, service.name)).collect()
             }
-            Kind::Slice => self.slices.keys().cloned().collect(),
-            Kind::Node => self.node_addresses.keys().cloned().collect(),
+            Kind::Slice => self.endpoints.slice_names().map(|(namespace, name)| Key::new(namespace, name)).collect(),
+            Kind::Node => self.node_addresses.keys().map(|name| Key::new("", name)).collect(),
         }
     }
 
-    fn record(&mut self, kind: Kind, key: &Key, object: &Value) -> bool {
+    fn mark_listed(&mut self, kind: Kind, key: &Key) {
         if let Some(unlisted) = self.unlisted.get_mut(&kind) {
             unlisted.remove(key);
         }
-        let (namespace, name) = key;
+    }
+
+    fn remove(&mut self, kind: Kind, key: &Key) -> bool {
         match kind {
-            Kind::Service => {
-                let is_changed = self.addresses.set(namespace, name, object);
-                self.needs_slices |= is_changed && is_local(object);
-                is_changed
-            }
-            Kind::Slice => {
-                let served = served_on(object, &self.node_name).map(|(service, is_ipv4)| (service.to_owned(), is_ipv4));
-                set(&mut self.slices, key, served)
-            }
-            Kind::Node => {
-                let is_own = **name == *self.node_name;
-                if is_own {
-                    self.node = object.is_object().then(|| own_node(object));
-                }
-                let addresses = object.is_object().then(|| node_addresses(object).collect());
-                set(&mut self.node_addresses, key, addresses) || is_own
-            }
+            Kind::Service => self.addresses.set(&key.namespace, &key.name, None),
+            Kind::Node => self.set_node(&key.name, None),
+            Kind::Slice => self.set_slice(key, None),
         }
     }
 
-    /// Names what may still add to the routes of a process that has just started.
-    pub fn waiting_for(&self) -> Option<&'static str> {
-        let lacks = |kind| !self.synced.contains(&kind);
-        first([
-            (self.settings.is_none(), "its settings"),
-            (lacks(Kind::Service) || lacks(Kind::Node) || (self.needs_slices && lacks(Kind::Slice)), "the API server"),
-            (!self.is_proxy_synced, "the rules of kube-proxy"),
-        ])
+    /// Returns true if the addresses of the Node have changed, or if it is our own and its routes have.
+    fn set_node(&mut self, name: &str, node: Option<&Node>) -> bool {
+        let old_addresses = match node {
+            Some(node) => self.node_addresses.insert(name.into(), node.internal_ips()),
+            None => self.node_addresses.remove(name),
+        };
+        let mut is_changed = old_addresses.as_ref() != self.node_addresses.get(name);
+        if name == self.node_name {
+            let own = node.map(|node| OwnNode {
+                is_excluded: node.is_excluded(),
+                pod_ranges: node.spec.pod_cidrs.iter().filter_map(|range| range.parse().ok()).collect(),
+            });
+            is_changed |= own != self.node;
+            self.node = own;
+        }
+        is_changed
     }
 
+    /// Returns true if a Service whose route depends on local endpoints has gained its first one or lost its last.
+    fn set_slice(&mut self, key: &Key, served: Option<ServiceFamily>) -> bool {
+        let changed = self.endpoints.set(&key.namespace, &key.name, served);
+        changed.iter().any(|service| {
+            let addresses = self.addresses.of_service(&service.namespace, &service.name);
+            addresses.iter().any(|address| address.is_local && Family::of(address.ip) == service.family)
+        })
+    }
+
+    /// Names what a process that has just started still waits for. Its routes are complete once this returns `None`.
+    pub fn waiting_for(&self) -> Option<&'static str> {
+        if self.settings.is_none() {
+            Some("its settings")
+        } else if !self.has_services_and_nodes() || (self.needs_slices && !self.synced.contains(&Kind::Slice)) {
+            Some("the API server")
+        } else if !self.is_proxy_synced {
+            Some("the rules of kube-proxy")
+        } else {
+            None
+        }
+    }
+
+    fn has_services_and_nodes(&self) -> bool {
+        self.synced.contains(&Kind::Service) && self.synced.contains(&Kind::Node)
+    }
+
+    /// Lists the routes to this node's pods, and then one route for each address of each Service.
     pub fn routes(&self) -> impl Iterator<Item = Entry<'_>> {
-        let node = self.node.as_ref().filter(|_| self.settings.as_ref().is_some_and(|settings| settings.pod_ranges));
-        let pods = node.into_iter().flat_map(|node| &node.pod_ranges).map(|route| {
-            let is_foreign = !self.pod_subnets.iter().any(|subnet| subnet.contains(&route.prefix));
-            let withheld = is_foreign.then_some("outside cluster.network.podSubnets");
-            Entry { route: route.clone(), service: None, withheld }
-        });
-        let all = first([
-            (self.is_shutting_down, "the machine is shutting down"),
-            (![Kind::Service, Kind::Node].iter().all(|kind| self.synced.contains(kind)), "the speaker is starting"),
-            (!self.is_proxy_synced, "kube-proxy has no rules yet"),
-            (self.node.is_none(), "the machine has no Node"),
-            (self.node.as_ref().is_some_and(|node| node.is_excluded), "the Node is excluded from load balancers"),
-        ]);
-        let some = self.withheld_addresses();
-        pods.chain(self.addresses.iter().map(move |(service, address)| Entry {
+        let reason_for_all = self.reason_to_withhold_all_addresses();
+        let reasons = self.reasons_to_withhold_single_addresses();
+        let to_services = self.addresses.iter().map(move |(service, address)| Entry {
             route: self.addresses.route(address),
             service: Some(service),
-            withheld: all.or_else(|| some.get(&address.ip).copied()),
-        }))
+            withheld: reason_for_all.or_else(|| reasons.get(&address.ip).copied()),
+        });
+        self.pod_routes().into_iter().chain(to_services)
     }
 
-    /// Goes by address, since one that is shared must be served for each of its Services.
-    fn withheld_addresses(&self) -> BTreeMap<IpAddr, &'static str> {
-        let served: BTreeSet<(&str, &str, bool)> =
-            self.slices.iter().map(|((namespace, _), (service, v4))| (&**namespace, &**service, *v4)).collect();
-        let mut withheld = BTreeMap::new();
-        for ([namespace, name], address) in self.addresses.iter() {
-            if address.is_local && !served.contains(&(namespace, name, address.ip.is_ipv4())) {
-                withheld.insert(address.ip, "no ready endpoint on this node");
+    fn pod_routes(&self) -> Vec<Entry<'_>> {
+        let mut entries = Vec::new();
+        if let Some(node) = &self.node
+            && self.settings.as_ref().is_some_and(|settings| settings.pod_ranges)
+        {
+            for &prefix in &node.pod_ranges {
+                let is_in_cluster = self.pod_subnets.iter().any(|subnet| subnet.contains(&prefix));
+                let withheld = if is_in_cluster { None } else { Some("outside cluster.network.podSubnets") };
+                entries.push(Entry { route: Route { prefix, communities: Arc::default() }, service: None, withheld });
             }
         }
-        // A route to one of these would divert all its traffic.
-        withheld.extend(self.node_addresses.values().flatten().map(|ip| (*ip, "the address of a Node")));
+        entries
+    }
+
+    fn reason_to_withhold_all_addresses(&self) -> Option<&'static str> {
+        if self.is_shutting_down {
+            return Some("the machine is shutting down");
+        }
+        if !self.has_services_and_nodes() {
+            return Some("the speaker is starting");
+        }
+        if !self.is_proxy_synced {
+            return Some("kube-proxy has no rules yet");
+        }
+        match &self.node {
+            None => Some("the machine has no Node"),
+            Some(node) if node.is_excluded => Some("the Node is excluded from load balancers"),
+            Some(_) => None,
+        }
+    }
+
+    /// The result is keyed by address, since a shared address is only announced if each of its Services can be served.
+    fn reasons_to_withhold_single_addresses(&self) -> BTreeMap<IpAddr, &'static str> {
+        let mut reasons = BTreeMap::new();
+        for (service, address) in self.addresses.iter() {
+            if address.is_local
+                && !self.endpoints.contains(&ServiceFamily::new(
+                    service.namespace,
+                    service.name,
+                    Family::of(address.ip),
+                ))
+            {
+                reasons.insert(address.ip, "no ready endpoint on this node");
+            }
+        }
+        // A route to the address of a Node or of a peer would divert all its traffic.
+        for &ip in self.node_addresses.values().flatten() {
+            reasons.insert(ip, "the address of a Node");
+        }
         for peer in self.settings.iter().flat_map(|settings| &settings.peers) {
             if let Remote::Address(ip) = peer.remote {
-                withheld.insert(ip, "the address of a peer");
+                reasons.insert(ip, "the address of a peer");
             }
         }
-        withheld
+        reasons
     }
-}
-
-fn own_node(node: &Value) -> OwnNode {
-    let ranges = tree::items(node, &["spec", "podCIDRs"]).iter().filter_map(|range| range.as_str()?.parse().ok());
-    let pod_ranges = ranges.map(|prefix| Route { prefix, communities: Arc::default() }).collect();
-    OwnNode { is_excluded: is_excluded(node), pod_ranges }
-}
-
-fn first<const N: usize>(reasons: [(bool, &'static str); N]) -> Option<&'static str> {
-    reasons.into_iter().find_map(|(holds, reason)| holds.then_some(reason))
-}
-
-/// Returns true if that is a change.
-fn set<T: PartialEq>(objects: &mut Objects<T>, key: &Key, new: Option<T>) -> bool {
-    let old = match new {
-        Some(new) => objects.insert(key.clone(), new),
-        None => objects.remove(key),
-    };
-    old.as_ref() != objects.get(key)
 }

@@ -1,4 +1,6 @@
-//! Tells `machined` about sessions and routes.
+//! Serves the state of the BGP sessions and routes on a Unix socket, from which `machined` reads it for its API.
+//!
+//! The client sends one byte, which is nonzero if it wants the routes too. The reply is a [`Status`] in JSON.
 
 use std::io;
 use std::path::Path;
@@ -7,6 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use bgp::{Community, Speaker};
 use bgp_api::{Route, STATUS_SOCKET, Session, Status};
+use daemon::task;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use tokio::sync::watch;
@@ -18,15 +21,15 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 pub fn serve(speaker: Arc<Speaker>, table: watch::Receiver<Table>) -> io::Result<impl Future<Output = ()>> {
     daemon::accept::unix(Path::new(STATUS_SOCKET), move |stream| {
         let answering = tokio::time::timeout(TIMEOUT, answer(stream, speaker.status(), table.clone()));
-        // The client reports a failure.
+        // An error is not logged here, because the client reports it.
         async move { drop(answering.await) }
     })
 }
 
 async fn answer(mut stream: UnixStream, sessions: Vec<bgp::Status>, table: watch::Receiver<Table>) -> io::Result<()> {
     let wants_routes = stream.read_u8().await? != 0;
-    // The sessions share this task's thread.
-    let json = tokio::task::spawn_blocking(move || {
+    // Encoding thousands of routes on this task's thread would delay the keepalives of the sessions.
+    let json = task::blocking(move || {
         let table = table.borrow();
         serde_json::to_vec(&Status {
             sessions: sessions.into_iter().map(session).collect(),
@@ -34,7 +37,7 @@ async fn answer(mut stream: UnixStream, sessions: Vec<bgp::Status>, table: watch
             waiting_for: table.waiting_for().map(str::to_owned),
         })
     });
-    stream.write_all(&json.await??).await
+    stream.write_all(&json.await?).await
 }
 
 fn session(status: bgp::Status) -> Session {
@@ -59,7 +62,10 @@ pub fn route(entry: Entry<'_>) -> Route {
     };
     Route {
         prefix: entry.route.prefix.to_string(),
-        source: entry.service.map_or_else(|| "pods".to_owned(), |service| service.join("/")),
+        source: match entry.service {
+            Some(service) => format!("{}/{}", service.namespace, service.name),
+            None => "pods".to_owned(),
+        },
         communities: entry.route.communities.iter().map(text).collect(),
         withheld: entry.withheld.map(str::to_owned),
     }

@@ -1,18 +1,32 @@
+//! Tests of the choice of routes. They feed events to a table, and compare the routes that it lists.
+
 use std::collections::BTreeMap;
 
 use bgp_api::{Peer, Remote, Settings};
-use load_balancer_class::{ASSIGNED_CONDITION, BGP_CONDITION, EXCLUDED, SERVICE_LABEL};
+use client::nulls;
+use load_balancer_class::{ASSIGNED_CONDITION, BGP_CONDITION, EXCLUDE_LABEL, SERVICE_LABEL};
 use serde_json::{Value, json};
 
-use crate::routes::{Event, Kind, Table};
+use crate::routes::{Event, Key, Kind, Table};
 
 const IP: &str = "192.0.2.1";
 
-fn object(kind: Kind, key: &str, fields: Value) -> Event {
+/// Builds the event for an object with these fields, or for its deletion if they are null.
+fn object(kind: Kind, key: &str, mut fields: Value) -> Event {
     let (namespace, name) = key.split_once('/').unwrap_or(("", key));
-    Event::Object(kind, (namespace.into(), name.into()), fields)
+    if fields.is_null() {
+        return Event::Deleted(kind, Key::new(namespace, name));
+    }
+    fields["metadata"]["namespace"] = namespace.into();
+    fields["metadata"]["name"] = name.into();
+    match kind {
+        Kind::Service => Event::Service(nulls::from_value(&fields).unwrap()),
+        Kind::Node => Event::Node(nulls::from_value(&fields).unwrap()),
+        Kind::Slice => Event::Slice(nulls::from_value(&fields).unwrap()),
+    }
 }
 
+/// Builds a Service with the addresses `ips`, separated by spaces, and with `message` in its BGP condition.
 fn service(key: &str, policy: &str, ips: &str, message: &str) -> Event {
     let conditions = json!([{"type": ASSIGNED_CONDITION, "status": "True"},
         {"type": BGP_CONDITION, "status": "True", "message": message}]);
@@ -38,6 +52,7 @@ fn settings(peer: &str, pod_ranges: bool) -> Event {
     Event::Settings(Settings { asn: 2, peers, pod_ranges })
 }
 
+/// The events that a process needs before its routes are complete.
 fn start() -> Vec<Event> {
     vec![settings("10.0.0.1", false), Event::Synced(Kind::Service), Event::Synced(Kind::Node), Event::ProxySynced]
 }
@@ -84,7 +99,7 @@ fn routes_follow_the_cluster() {
         (vec![object(Kind::Node, "other", other)], "the address of a Node"),
         (vec![settings(IP, false)], "the address of a peer"),
         (vec![pods(), node("a", "0.0.0.0/0")], "outside cluster.network.podSubnets, 192.0.2.1/32"),
-        (vec![pods(), node(EXCLUDED, "10.244.1.0/24")], "10.244.1.0/24, the Node is excluded from load balancers"),
+        (vec![pods(), node(EXCLUDE_LABEL, "10.244.1.0/24")], "10.244.1.0/24, the Node is excluded from load balancers"),
         (vec![pods(), Event::ShuttingDown], "10.244.1.0/24, the machine is shutting down"),
         (vec![pods(), object(Kind::Node, "own", Value::Null)], "the machine has no Node"),
     ];
@@ -167,4 +182,11 @@ fn other_changes_cause_no_computation() {
     for event in [service("n/web", "Cluster", IP, IP), layer_2, slice("n/1", "IPv4", "other", true)] {
         assert!(!table.apply(event) && !table.needs_slices);
     }
+    assert!(!table.apply(node("b", "10.244.1.0/24")), "another label of the own Node");
+    assert!(!table.apply(slice("n/1", "IPv4", "own", true)), "the policy Cluster needs no endpoint");
+    assert!(table.apply(service("n/web", "Local", IP, IP)));
+    assert!(!table.apply(slice("n/2", "IPv4", "own", true)), "a second endpoint");
+    assert!(!table.apply(slice("n/3", "IPv6", "own", true)), "another family");
+    assert!(!table.apply(slice("n/1", "IPv4", "own", false)), "one endpoint is left");
+    assert!(table.apply(slice("n/2", "IPv4", "own", false)));
 }
