@@ -1,40 +1,43 @@
-//! Removes the Services of a gateway that is switched off, and their addresses from the statuses that show them.
+//! Cleans up when the gateway is disabled: deletes the LoadBalancer Services that it has created, and removes their
+//! addresses from the statuses of Ingresses and Gateways.
 //!
-//! Control planes are switched off one by one. Only the last may clean up: a leader elsewhere would create the Services
-//! again, with other addresses and without the source ranges that an administrator has added.
+//! The gateway is disabled on one control plane machine after another, and only the last may clean up. Otherwise a
+//! leader elsewhere would create the Services again, with other addresses and without the source ranges that an
+//! administrator has added.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use apimachinery::{meta, tree};
 use client::{Client, DeleteParams, Error, ListParams, Patch, Resource, resource};
+use controller::ignore_not_found;
 use controller::leader::ElectionConfig;
 use daemon::Outcome;
 use serde_json::{Value, json};
 use tracing::{info, warn};
 
 use super::NAME;
-use super::plan::MANAGED_BY;
+use super::plan::managed_by_selector;
 use crate::caches::{GATEWAYS, INGRESSES};
 use crate::frontend::{self, NAMESPACE};
 
-/// The machine's other changes wait for this long at most.
-const LIMIT: Duration = Duration::from_secs(40);
-const POLL: Duration = Duration::from_millis(500);
+/// Limits the cleanup, because it holds up other changes of the machine's configuration.
+const TIMEOUT: Duration = Duration::from_secs(40);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Cleans up, unless another gateway of the control plane still runs.
 pub async fn run(client: &Client) -> Outcome {
     let attempts = async {
         while let Err(error) = attempt(client).await {
             warn!(%error, "failed to clean up");
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
-    Ok(tokio::time::timeout(LIMIT, attempts).await?)
+    Ok(tokio::time::timeout(TIMEOUT, attempts).await?)
 }
 
 async fn attempt(client: &Client) -> Result<(), Error> {
-    let ours = ListParams { label_selector: format!("{}={}", MANAGED_BY.0, MANAGED_BY.1), ..ListParams::default() };
+    let ours = ListParams { label_selector: managed_by_selector(), ..ListParams::default() };
     if client.list(resource::SERVICES, Some(NAMESPACE), &ours).await?.items.is_empty() || has_leader(client).await? {
         return Ok(());
     }
@@ -43,22 +46,27 @@ async fn attempt(client: &Client) -> Result<(), Error> {
     for resource in [INGRESSES, GATEWAYS] {
         withdraw(client, resource, &addresses).await?;
     }
-    // The Services go last, since another attempt starts from them.
+    // The Services are deleted last, because a retry needs their addresses.
     for resource in [resource::ENDPOINTSLICES, resource::SERVICES] {
         for object in client.list(resource, Some(NAMESPACE), &ours).await?.items {
-            found(client.delete(resource, Some(NAMESPACE), meta::name(&object), &DeleteParams::default()).await)?;
+            ignore_not_found(
+                client.delete(resource, Some(NAMESPACE), meta::name(&object), &DeleteParams::default()).await,
+            )?;
         }
     }
     info!(services = services.len(), "cleaned up");
     Ok(())
 }
 
-/// True if somebody renews or takes the Lease. One who gives it up meanwhile does its own cleaning.
+/// Watches the Lease for a while, and returns true if another gateway writes it. That includes a gateway that releases
+/// the Lease because it is being disabled too, since that one then runs its own cleanup.
 async fn has_leader(client: &Client) -> Result<bool, Error> {
-    let Some(first) = found(client.get(resource::LEASES, Some(NAMESPACE), NAME).await)? else { return Ok(false) };
+    let Some(first) = ignore_not_found(client.get(resource::LEASES, Some(NAMESPACE), NAME).await)? else {
+        return Ok(false);
+    };
     let end = Instant::now() + observation_time(&first);
     while Instant::now() < end {
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let lease = client.get(resource::LEASES, Some(NAMESPACE), NAME).await?;
         if lease["spec"] != first["spec"] {
             return Ok(true);
@@ -75,14 +83,17 @@ fn observation_time(lease: &Value) -> Duration {
     retry_period * 3 + if is_free { Duration::ZERO } else { lease_duration }
 }
 
-/// The pools give the addresses to others, so no DNS record must follow a status there.
+/// Removes the addresses from the statuses of all objects of a resource. Other Services may get these addresses, so
+/// tools that derive DNS records from a status must no longer find them there.
 async fn withdraw(client: &Client, resource: Resource<'static>, addresses: &BTreeSet<&str>) -> Result<(), Error> {
-    let Some(list) = found(client.list(resource, None, &ListParams::default()).await)? else { return Ok(()) };
+    let Some(list) = ignore_not_found(client.list(resource, None, &ListParams::default()).await)? else {
+        return Ok(());
+    };
     for object in &list.items {
         let Some(status) = withdrawal(object, addresses) else { continue };
         let namespace = Some(meta::namespace(object));
         let patch = Patch::Merge(json!({"status": status}));
-        found(client.patch(resource, namespace, meta::name(object), Some("status"), &patch).await)?;
+        ignore_not_found(client.patch(resource, namespace, meta::name(object), Some("status"), &patch).await)?;
     }
     Ok(())
 }
@@ -95,13 +106,6 @@ fn withdrawal(object: &Value, addresses: &BTreeSet<&str>) -> Option<Value> {
     let mut shown = tree::items(object, &["status", "addresses"]).iter().filter_map(|entry| entry["value"].as_str());
     let is_ours = shown.any(|address| addresses.contains(address));
     is_ours.then(|| json!({"addresses": null, "conditions": null, "listeners": null}))
-}
-
-fn found<T>(outcome: Result<T, Error>) -> Result<Option<T>, Error> {
-    match outcome {
-        Err(error) if error.is_not_found() => Ok(None),
-        other => other.map(Some),
-    }
 }
 
 #[cfg(test)]

@@ -1,4 +1,8 @@
-//! Decides the Services and EndpointSlices that lead from the load balancer to the nodes. Pure.
+//! Computes the Services and EndpointSlices that lead from the load balancer to the gateways on the nodes. This file
+//! does no I/O.
+//!
+//! Each [`Frontend`] gets one LoadBalancer Service without a selector. Each port of that Service is mapped to a port
+//! from [`NODE_PORTS`], on which the gateways listen, and its EndpointSlices list the nodes whose gateway is serving.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -12,8 +16,9 @@ use crate::cluster::{SERVICE_NAME, oldest_first};
 use crate::compile::Compiled;
 use crate::frontend::{self, Frontend, NODE_PORTS};
 
-/// The label on all objects that the gateway creates.
-pub const MANAGED_BY: (&str, &str) = ("app.kubernetes.io/managed-by", "corten-gateway");
+/// The label that marks all objects that the gateway creates, and its value.
+const MANAGED_BY_LABEL: &str = "app.kubernetes.io/managed-by";
+const MANAGER: &str = "corten-gateway";
 /// The most endpoints that an EndpointSlice can hold.
 const SLICE_SIZE: usize = 1000;
 
@@ -33,7 +38,15 @@ pub struct Node {
     pub serves: Option<bool>,
 }
 
-/// Reduces a Node to the fields that [`ready_nodes`] reads.
+/// Maps the ports of a Service to the ports on the nodes.
+type PortMap = BTreeMap<u16, u16>;
+
+/// Returns the label selector for the objects that the gateway has created.
+pub fn managed_by_selector() -> String {
+    format!("{MANAGED_BY_LABEL}={MANAGER}")
+}
+
+/// Reduces a Node to the fields that [`ready_nodes`] reads. A Node that is not Ready loses its addresses.
 pub fn trim_node(node: &mut Value) {
     let addresses = node["status"]["addresses"].take();
     let ready = meta::is_condition_true(node, "Ready");
@@ -41,7 +54,7 @@ pub fn trim_node(node: &mut Value) {
     node["spec"].take();
 }
 
-/// Lists the Ready ones among trimmed Nodes, by name.
+/// Lists the Ready Nodes, sorted by name. The Nodes must have passed through [`trim_node`].
 pub fn ready_nodes(nodes: &[Arc<Value>]) -> Vec<Node> {
     let mut ready = BTreeMap::new();
     for node in nodes {
@@ -49,7 +62,7 @@ pub fn ready_nodes(nodes: &[Arc<Value>]) -> Vec<Node> {
         let addresses: Vec<IpAddr> = internal
             .filter_map(|entry| Some(entry["address"].as_str()?.parse::<IpAddr>().ok()?.to_canonical()))
             .collect();
-        // A kubelet writes these itself, and one invalid address would have the whole EndpointSlice refused.
+        // A kubelet writes these itself, and one invalid address would get the whole EndpointSlice rejected.
         if !addresses.is_empty() && addresses.iter().copied().all(crate::cluster::is_remote) {
             ready.insert(meta::name(node), Node { name: meta::name(node).to_owned(), addresses, serves: None });
         }
@@ -57,51 +70,63 @@ pub fn ready_nodes(nodes: &[Arc<Value>]) -> Vec<Node> {
     ready.into_values().collect()
 }
 
-/// Compares the wanted Services with our existing ones and their slices.
+/// Returns the writes that turn the gateway's existing Services and EndpointSlices into the wanted ones.
 pub fn plan(compiled: &Compiled, services: Vec<Arc<Value>>, slices: &[Arc<Value>], nodes: &[Node]) -> Vec<Write> {
     let wanted = &compiled.frontends;
     let services = oldest_first(services);
-    let mut ports = allocate(wanted, &services);
+    let mut ports = allocate_ports(wanted, &services);
     let mut writes = Vec::new();
     let mut kept = BTreeSet::new();
     for frontend in wanted {
         let ports = ports.remove(frontend.name.as_str()).unwrap_or_default();
         let existing = services.iter().find(|service| meta::name(service) == frontend.name);
-        writes.extend(service(frontend, &ports, existing.map(AsRef::as_ref)));
+        if let Some(write) = service_write(frontend, &ports, existing.map(AsRef::as_ref)) {
+            writes.push(write);
+        }
         let families = existing.map_or(&[][..], |service| tree::items(service, &["spec", "ipFamilies"]));
         for family in families.iter().filter_map(Value::as_str) {
             let name = format!("{}-{}", frontend.name, family.to_lowercase());
             let existing = slices.iter().find(|slice| meta::name(slice) == name).map(AsRef::as_ref);
-            let mut slice = slice(family, &ports, existing, nodes);
+            let mut slice = slice_fields(family, &ports, existing, nodes);
             slice["metadata"]["labels"] =
-                json!({SERVICE_NAME: frontend.name, "endpointslice.kubernetes.io/managed-by": MANAGED_BY.1});
-            writes.extend(converge(resource::ENDPOINTSLICES, &name, slice, existing));
+                json!({SERVICE_NAME: frontend.name, "endpointslice.kubernetes.io/managed-by": MANAGER});
+            if let Some(write) = create_or_patch(resource::ENDPOINTSLICES, &name, slice, existing) {
+                writes.push(write);
+            }
             kept.insert(name);
         }
     }
-    let unwanted = services.iter().filter(|s| wanted.iter().all(|frontend| frontend.name != meta::name(s)));
-    let unwanted = unwanted.filter(|service| !compiled.dormant.contains(meta::name(service)));
-    writes.extend(unwanted.map(|service| Write::Delete(resource::SERVICES, meta::name(service).to_owned())));
-    let unwanted = slices.iter().filter(|slice| !kept.contains(meta::name(slice)));
-    writes.extend(unwanted.map(|slice| Write::Delete(resource::ENDPOINTSLICES, meta::name(slice).to_owned())));
+    for name in services.iter().map(|service| meta::name(service)) {
+        let is_wanted = wanted.iter().any(|frontend| frontend.name == name);
+        if !is_wanted && !compiled.dormant.contains(name) {
+            writes.push(Write::Delete(resource::SERVICES, name.to_owned()));
+        }
+    }
+    for name in slices.iter().map(|slice| meta::name(slice)) {
+        if !kept.contains(name) {
+            writes.push(Write::Delete(resource::ENDPOINTSLICES, name.to_owned()));
+        }
+    }
     writes
 }
 
-/// Gives each wanted port a port of the nodes, as long as there are any. An older Service keeps what it has.
-fn allocate<'a>(wanted: &'a [Frontend], services: &[Arc<Value>]) -> BTreeMap<&'a str, BTreeMap<u16, u16>> {
+/// Maps each port of each frontend to a port on the nodes, as long as one is free. Existing mappings stay. If two
+/// Services have the same node port, the earlier one in `services` keeps it.
+fn allocate_ports<'a>(wanted: &'a [Frontend], services: &[Arc<Value>]) -> BTreeMap<&'a str, PortMap> {
+    // Maps each node port that is in use to the name and the port of its Service.
     let mut holders = BTreeMap::new();
     for service in services {
         for entry in tree::items(service, &["spec", "ports"]) {
             holders.entry(entry["targetPort"].as_u64()).or_insert((meta::name(service), entry["port"].as_u64()));
         }
     }
-    let mut allocated: BTreeMap<&str, BTreeMap<u16, u16>> = BTreeMap::new();
+    let mut allocated: BTreeMap<&str, PortMap> = BTreeMap::new();
     for (name, port) in wanted.iter().flat_map(|f| f.ports.iter().map(|port| (f.name.as_str(), *port))) {
         let holder = (name, Some(u64::from(port)));
         let service = services.iter().find(|service| meta::name(service) == name);
         let held = service.and_then(|service| frontend::node_port(service, port));
         let held = held.filter(|target| holders.get(&Some(u64::from(*target))) == Some(&holder));
-        // Starting at a hash, a port that was just given up hardly ever passes to another Gateway at once.
+        // The search starts at a hash, so that a port that was just released rarely goes to another Gateway at once.
         let start = usize::try_from(frontend::hash(&format!("{name}:{port}")) % NODE_PORTS.len() as u64).unwrap_or(0);
         let mut candidates = NODE_PORTS.skip(start).chain(NODE_PORTS);
         if let Some(target) = held.or_else(|| candidates.find(|free| !holders.contains_key(&Some(u64::from(*free))))) {
@@ -112,7 +137,10 @@ fn allocate<'a>(wanted: &'a [Frontend], services: &[Arc<Value>]) -> BTreeMap<&'a
     allocated
 }
 
-fn service(frontend: &Frontend, ports: &BTreeMap<u16, u16>, existing: Option<&Value>) -> Option<Write> {
+fn service_write(frontend: &Frontend, ports: &PortMap, existing: Option<&Value>) -> Option<Write> {
+    if ports.is_empty() {
+        return None;
+    }
     let entry = |(port, to)| json!({"name": format!("tcp-{port}"), "protocol": "TCP", "port": port, "targetPort": to});
     let mut service = json!({"spec": {"ports": ports.iter().map(entry).collect::<Value>()}});
     if existing.is_none() {
@@ -124,25 +152,33 @@ fn service(frontend: &Frontend, ports: &BTreeMap<u16, u16>, existing: Option<&Va
         let addresses = Some(frontend.addresses.join(",")).filter(|addresses| !addresses.is_empty());
         let mut annotations = json!({"corten.dev/gateway": gateway, "corten.dev/load-balancer-ips": addresses, frontend::POOL: frontend.pool});
         copy_annotations(frontend, existing, &mut annotations);
-        if let Some(annotations) = annotations.as_object_mut().filter(|_| existing.is_none()) {
+        // Null removes an annotation in a patch, but has no place in a new object.
+        if existing.is_none()
+            && let Some(annotations) = annotations.as_object_mut()
+        {
             annotations.retain(|_, value| !value.is_null());
         }
         service["metadata"]["annotations"] = annotations;
     }
-    converge(resource::SERVICES, &frontend.name, service, existing).filter(|_| !ports.is_empty())
+    create_or_patch(resource::SERVICES, &frontend.name, service, existing)
 }
 
-/// Adds a Gateway's annotations to a patch. Their names are recorded, so that no others are ever removed.
+/// Adds the annotations that a Gateway asks for to the patch for its Service. Their names are recorded in a further
+/// annotation, so that a later patch can remove them without touching those of an administrator.
 fn copy_annotations(frontend: &Frontend, existing: Option<&Value>, patch: &mut Value) {
     const COPIED: &str = "corten.dev/copied-annotations";
     let before = existing.and_then(|service| meta::annotation(service, COPIED)).unwrap_or_default();
-    before.split_whitespace().for_each(|name| patch[name] = Value::Null);
-    frontend.annotations.iter().for_each(|(name, value)| patch[name] = value.clone());
+    for name in before.split_whitespace() {
+        patch[name] = Value::Null;
+    }
+    for (name, value) in &frontend.annotations {
+        patch[name] = value.clone();
+    }
     let names: Vec<&str> = frontend.annotations.iter().map(|(name, _)| name.as_str()).collect();
     patch[COPIED] = json!((!names.is_empty()).then(|| names.join(" ")));
 }
 
-fn slice(family: &str, ports: &BTreeMap<u16, u16>, existing: Option<&Value>, nodes: &[Node]) -> Value {
+fn slice_fields(family: &str, ports: &PortMap, existing: Option<&Value>, nodes: &[Node]) -> Value {
     let listed = existing.map_or(&[][..], |slice| tree::items(slice, &["endpoints"]));
     let endpoint = |node: &Node| {
         let address = node.addresses.iter().find(|ip| ip.is_ipv4() == (family == "IPv4"))?;
@@ -157,17 +193,18 @@ fn slice(family: &str, ports: &BTreeMap<u16, u16>, existing: Option<&Value>, nod
 }
 
 /// Completes the fields of a new object with its type, its name and our label.
-pub fn object(resource: Resource<'_>, name: &str, mut fields: Value) -> Value {
+pub fn new_object(resource: Resource<'_>, name: &str, mut fields: Value) -> Value {
     fields["apiVersion"] = resource.api_version().into();
     fields["kind"] = resource.kind.into();
     fields["metadata"]["name"] = name.into();
-    meta::set_label(&mut fields, MANAGED_BY.0, MANAGED_BY.1);
+    meta::set_label(&mut fields, MANAGED_BY_LABEL, MANAGER);
     fields
 }
 
-fn converge(resource: Resource<'static>, name: &str, fields: Value, existing: Option<&Value>) -> Option<Write> {
+/// Returns the write that gives an object these fields, or `None` if it has them already.
+fn create_or_patch(resource: Resource<'static>, name: &str, fields: Value, existing: Option<&Value>) -> Option<Write> {
     match existing {
-        None => Some(Write::Create(resource, object(resource, name, fields))),
+        None => Some(Write::Create(resource, new_object(resource, name, fields))),
         Some(existing) => (!has_fields(existing, &fields)).then(|| Write::Patch(resource, name.to_owned(), fields)),
     }
 }

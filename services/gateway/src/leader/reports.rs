@@ -1,4 +1,5 @@
-//! Decides which statuses and Events to write, and in which order. Pure.
+//! Decides which statuses and warning Events the gateway's leader writes for Ingresses, Gateways and routes, and in
+//! which order. This file does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
@@ -20,37 +21,42 @@ pub enum Report<'a> {
 #[derive(Default)]
 pub struct Reports {
     hasher: RandomState,
-    /// The hashes of the current warnings that have had their Event.
+    /// The hashes of the current warnings for which an Event has been recorded.
     warned: BTreeSet<u64>,
+    /// The time since which some object has lacked a load balancer address.
     without_address_since: Option<Instant>,
-    /// The time at which the warnings that are held back become due.
+    /// The time at which the warnings about missing addresses become due, if they are being held back.
     pub next_due: Option<Instant>,
 }
 
 impl Reports {
-    /// Lists the reports to write. Namespaces take turns, so that one with thousands delays no other.
+    /// Lists the reports to write, each with its object. The order is round-robin by namespace, so that a namespace
+    /// with thousands of reports does not delay the others.
     pub fn due<'a>(&mut self, compiled: &'a Compiled, now: Instant) -> Vec<(&'a Value, Report<'a>)> {
         let lacks_address = compiled.warnings.iter().any(|(_, problem)| problem.reason == NO_ADDRESS);
-        self.without_address_since = lacks_address.then_some(self.without_address_since.unwrap_or(now));
+        self.without_address_since = if lacks_address { self.without_address_since.or(Some(now)) } else { None };
         self.next_due = self.without_address_since.map(|since| since + ADDRESS_GRACE).filter(|due| now < *due);
         let mut due: Vec<_> = compiled.statuses.iter().map(|(object, new)| (&**object, Report::Status(new))).collect();
         let before = std::mem::take(&mut self.warned);
         for (object, problem) in &compiled.warnings {
             if before.contains(&self.hash(object, problem)) {
-                self.sent(object, problem);
+                self.mark_sent(object, problem);
             } else if problem.reason != NO_ADDRESS || self.next_due.is_none() {
                 due.push((&**object, Report::Warning(problem)));
             }
         }
         let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
-        let mut turn = |object| *counts.entry(meta::namespace(object)).and_modify(|count| *count += 1).or_default();
-        let mut turns: Vec<_> = due.into_iter().map(|report| (turn(report.0), report)).collect();
-        turns.sort_by_key(|(turn, _)| *turn);
-        turns.into_iter().map(|(_, report)| report).collect()
+        let mut rounds: BTreeMap<usize, Vec<_>> = BTreeMap::new();
+        for (object, report) in due {
+            let count = counts.entry(meta::namespace(object)).or_default();
+            rounds.entry(*count).or_default().push((object, report));
+            *count += 1;
+        }
+        rounds.into_values().flatten().collect()
     }
 
-    /// Notes that a warning needs no other Event for as long as it lasts.
-    pub fn sent(&mut self, object: &Value, problem: &Problem) {
+    /// Notes that the Event for a warning has been recorded. It is not repeated for as long as the problem lasts.
+    pub fn mark_sent(&mut self, object: &Value, problem: &Problem) {
         self.warned.insert(self.hash(object, problem));
     }
 
@@ -72,20 +78,20 @@ mod tests {
     }
 
     #[test]
-    fn namespaces_take_turns() {
+    fn namespaces_are_served_round_robin() {
         let compiled = warnings(&["a", "a", "a", "b"], "Other");
         let due = Reports::default().due(&compiled, Instant::now());
         assert_eq!(due.iter().map(|(object, _)| meta::namespace(object)).collect::<String>(), "abaa");
     }
 
     #[test]
-    fn the_lack_of_an_address_is_told_once_and_only_if_it_lasts() {
+    fn the_lack_of_an_address_is_reported_once_and_only_if_it_lasts() {
         let compiled = warnings(&["a"], NO_ADDRESS);
         let mut reports = Reports::default();
         assert!(reports.due(&compiled, Instant::now()).is_empty());
         let later = reports.next_due.unwrap();
         assert_eq!(reports.due(&compiled, later).len(), 1);
-        reports.sent(&compiled.warnings[0].0, &compiled.warnings[0].1);
+        reports.mark_sent(&compiled.warnings[0].0, &compiled.warnings[0].1);
         assert!(reports.due(&compiled, later).is_empty() && reports.next_due.is_none());
     }
 }
