@@ -1,5 +1,8 @@
-//! The work that one gateway on the control plane does for all: it keeps our classes and the Services that lead to the
-//! nodes, and writes statuses and Events.
+//! The work that one elected gateway on the control plane does for the whole cluster.
+//!
+//! The leader creates our IngressClass and GatewayClass, maintains the LoadBalancer Services and EndpointSlices that
+//! lead to the nodes ([`plan`], [`presence`]), and writes statuses and Events ([`reports`]). All of that depends on one
+//! compilation of all routes, so the controller has a single key.
 
 pub mod cleanup;
 pub mod plan;
@@ -11,11 +14,12 @@ use std::time::{Duration, Instant};
 
 use apimachinery::meta;
 use client::{Client, DeleteParams, EventRecorder, Patch, Resource, resource};
-use controller::{Informer, InformerParams, LeaderElector};
+use controller::{Action, All, Controller, Error, Informer, InformerParams, LeaderElector};
 use daemon::Shutdown;
 use daemon::backoff::Backoff;
+use futures_util::{Stream, stream};
 use serde_json::{Value, json};
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 use tracing::warn;
 
 use self::plan::Write;
@@ -28,8 +32,8 @@ use crate::frontend::NAMESPACE;
 
 const NAME: &str = "gateway";
 const RETRY: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(30));
-/// The time after which statuses and Events yield to newer work.
-const ROUND: Duration = Duration::from_secs(1);
+/// After writing statuses and Events for this long, the leader starts over if there is a newer compilation.
+const REPORT_TIME_SLICE: Duration = Duration::from_secs(1);
 
 /// The state of the cluster that the leader acts on.
 #[derive(Clone)]
@@ -45,117 +49,157 @@ pub async fn run(client: Client, work: watch::Receiver<Option<Work>>, shutdown: 
     elector.run(&shutdown, || lead(&client, work.clone())).await;
 }
 
-async fn lead(client: &Client, mut work: watch::Receiver<Option<Work>>) {
-    let label_selector = format!("{}={}", plan::MANAGED_BY.0, plan::MANAGED_BY.1);
-    let ours = InformerParams { namespace: Some(NAMESPACE.to_owned()), label_selector, ..InformerParams::default() };
-    let informers = [
-        (resource::SERVICES, ours.clone()),
-        (resource::ENDPOINTSLICES, ours),
-        (INGRESS_CLASSES, InformerParams::default()),
-        (resource::NODES, InformerParams { trim: Some(plan::trim_node), ..InformerParams::default() }),
-    ]
-    .map(|(resource, params)| Informer::start(client.clone(), resource, params));
-    let mut changes = informers.each_ref().map(Informer::subscribe);
-    for informer in &informers {
-        informer.synced().await;
-    }
-    let [services, slices, classes, nodes] = &informers;
-    let mut presence = Presence::default();
-    let mut retry = RETRY;
-    let mut writer =
-        Writer { client, events: EventRecorder::new(client.clone(), NAME, None), reports: Reports::default() };
-    loop {
-        changes.iter_mut().for_each(|changes| while changes.try_recv().is_ok() {});
-        let nodes = presence.follow(plan::ready_nodes(&nodes.list()));
-        let mut succeeded = true;
-        let mut due = None;
-        let current = work.borrow_and_update().clone();
-        if let Some(Work { compiled, missing_class }) = current {
-            let mut writes = plan::plan(&compiled, services.list(), &slices.list(), &nodes);
-            if classes.get("", CLASS).is_none() {
-                writes.push(class(INGRESS_CLASSES, "controller"));
-            }
-            writes
-                .extend(missing_class.map(|version| class(Resource { version, ..GATEWAY_CLASSES }, "controllerName")));
-            for write in writes {
-                succeeded &= writer.write(write).await;
-            }
-            succeeded &= writer.report(&compiled, &work).await;
-            due = writer.reports.next_due;
-        }
-        let [services, slices, classes, nodes] = &mut changes;
-        tokio::select! {
-            Ok(()) = work.changed() => {}
-            Some(_) = services.recv() => {}
-            Some(_) = slices.recv() => {}
-            Some(_) = classes.recv() => {}
-            Some(_) = nodes.recv() => {}
-            () = presence.changed() => {}
-            () = tokio::time::sleep_until(due.unwrap_or_else(Instant::now).into()), if due.is_some() => {}
-            () = retry.wait_after(succeeded) => {}
-        }
-    }
+async fn lead(client: &Client, work: watch::Receiver<Option<Work>>) {
+    let start = |resource, params| Informer::start(client.clone(), resource, params);
+    let label_selector = plan::managed_by_selector();
+    let managed = InformerParams { namespace: Some(NAMESPACE.to_owned()), label_selector, ..InformerParams::default() };
+    let presence = Presence::default();
+    let presence_changes = on_change(presence.subscribe());
+    let leader = Leader {
+        client,
+        events: EventRecorder::new(client.clone(), NAME, None),
+        services: start(resource::SERVICES, managed.clone()),
+        slices: start(resource::ENDPOINTSLICES, managed),
+        classes: start(INGRESS_CLASSES, InformerParams::default()),
+        nodes: start(resource::NODES, InformerParams { trim: Some(plan::trim_node), ..InformerParams::default() }),
+        state: Mutex::new(State { work: work.clone(), presence, reports: Reports::default() }),
+    };
+    Controller::singleton("gateway")
+        .triggered_by(&leader.services)
+        .triggered_by(&leader.slices)
+        .triggered_by(&leader.classes)
+        .triggered_by(&leader.nodes)
+        .reconcile_on(on_change(work))
+        .reconcile_on(presence_changes)
+        // A node whose gateway stops must leave the EndpointSlices at once. Compilations are rate-limited already.
+        .without_cooldown()
+        .backoff(RETRY)
+        .run(|_| leader.reconcile())
+        .await;
 }
 
-fn class(resource: Resource<'static>, field: &str) -> Write {
-    Write::Create(resource, plan::object(resource, CLASS, json!({"spec": {field: CONTROLLER}})))
+/// Yields the controller's key whenever the value of a channel changes.
+fn on_change<T: Send + Sync>(receiver: watch::Receiver<T>) -> impl Stream<Item = All> + Send {
+    stream::unfold(receiver, |mut receiver| async move {
+        receiver.changed().await.ok()?;
+        Some((All, receiver))
+    })
 }
 
-struct Writer<'a> {
+struct Leader<'a> {
     client: &'a Client,
     events: EventRecorder,
+    /// The Services and EndpointSlices that the gateway has created.
+    services: Informer,
+    slices: Informer,
+    classes: Informer,
+    nodes: Informer,
+    /// The lock is never contended, since only one reconciliation runs at a time.
+    state: Mutex<State>,
+}
+
+/// What the leader keeps from one reconciliation to the next.
+struct State {
+    work: watch::Receiver<Option<Work>>,
+    presence: Presence,
     reports: Reports,
 }
 
-impl Writer<'_> {
-    /// Returns false if the write must be tried again.
-    async fn write(&self, write: Write) -> bool {
+impl Leader<'_> {
+    /// Attempts all writes, even if some fail, so that one rejected object does not hold up the others.
+    async fn reconcile(&self) -> Result<Action, Error> {
+        let mut state = self.state.lock().await;
+        let nodes = state.presence.track(plan::ready_nodes(&self.nodes.list()));
+        let current = state.work.borrow_and_update().clone();
+        let Some(Work { compiled, missing_class }) = current else { return Ok(Action::AwaitChange) };
+
+        let mut writes = plan::plan(&compiled, self.services.list(), &self.slices.list(), &nodes);
+        if self.classes.get("", CLASS).is_none() {
+            writes.push(create_class(INGRESS_CLASSES, "controller"));
+        }
+        if let Some(version) = missing_class {
+            writes.push(create_class(Resource { version, ..GATEWAY_CLASSES }, "controllerName"));
+        }
+        let mut failures = 0;
+        for write in writes {
+            if self.write(write).await.is_err() {
+                failures += 1;
+            }
+        }
+        failures += self.report(&compiled, &mut state).await;
+        if failures > 0 {
+            return Err(Error::Object(format!("{failures} writes have failed")));
+        }
+        Ok(match state.reports.next_due {
+            Some(due) => Action::Requeue(due.saturating_duration_since(Instant::now())),
+            None => Action::AwaitChange,
+        })
+    }
+
+    async fn write(&self, write: Write) -> Result<(), client::Error> {
         let client = self.client;
         let namespace = Some(NAMESPACE);
         match write {
             Write::Create(resource, object) => {
-                is_settled(meta::name(&object), client.create(resource, namespace, &object).await)
+                check_write(meta::name(&object), client.create(resource, namespace, &object).await)
             }
             Write::Patch(resource, name, patch) => {
-                is_settled(&name, client.patch(resource, namespace, &name, None, &Patch::Merge(patch)).await)
+                check_write(&name, client.patch(resource, namespace, &name, None, &Patch::Merge(patch)).await)
             }
             Write::Delete(resource, name) => {
-                is_settled(&name, client.delete(resource, namespace, &name, &DeleteParams::default()).await)
+                check_write(&name, client.delete(resource, namespace, &name, &DeleteParams::default()).await)
             }
         }
     }
 
-    async fn report(&mut self, compiled: &Compiled, work: &watch::Receiver<Option<Work>>) -> bool {
+    /// Writes the statuses and Events that are due. Returns the number of writes that must be retried.
+    async fn report(&self, compiled: &Compiled, state: &mut State) -> usize {
         let started = Instant::now();
-        let mut succeeded = true;
-        for (object, report) in self.reports.due(compiled, started) {
+        let mut failures = 0;
+        for (object, report) in state.reports.due(compiled, started) {
             match report {
-                Report::Status(status) => succeeded &= self.write_status(object, status).await,
+                Report::Status(status) => {
+                    if self.write_status(object, status).await.is_err() {
+                        failures += 1;
+                    }
+                }
                 Report::Warning(problem) => {
                     self.events.event(object, "Warning", problem.reason, &problem.message).await;
-                    self.reports.sent(object, problem);
+                    state.reports.mark_sent(object, problem);
                 }
             }
-            if started.elapsed() > ROUND && work.has_changed().unwrap_or(false) {
+            if started.elapsed() > REPORT_TIME_SLICE && state.work.has_changed().unwrap_or(false) {
                 break;
             }
         }
-        succeeded
+        failures
     }
 
-    async fn write_status(&self, object: &Value, status: &Value) -> bool {
-        let Some(resource) = resource_of(object) else { return true };
-        // The version protects the entries of other controllers.
+    async fn write_status(&self, object: &Value, status: &Value) -> Result<(), client::Error> {
+        let Some(resource) = resource_of(object) else { return Ok(()) };
+        // The precondition keeps the patch from overwriting entries that other controllers have added to the status.
         let patch =
             Patch::Merge(json!({"metadata": {"resourceVersion": meta::resource_version(object)}, "status": status}));
         let namespace = Some(meta::namespace(object));
-        let written = self.client.patch(resource, namespace, meta::name(object), Some("status"), &patch).await;
-        is_settled(&meta::key(object), written)
+        let response = self.client.patch(resource, namespace, meta::name(object), Some("status"), &patch).await;
+        check_write(&meta::key(object), response)
     }
 }
 
-/// True if a write needs no retry. After one that was based on an old state, the newer state is on its way.
-fn is_settled(name: &str, outcome: Result<Value, client::Error>) -> bool {
-    let failure = outcome.err().filter(|e| !e.is_conflict() && !e.is_not_found() && !e.is_already_exists());
-    failure.inspect(|error| warn!(object = name, %error, "write failed")).is_none()
+/// Builds the write that creates our IngressClass or GatewayClass. The kinds name their controller in different fields.
+fn create_class(resource: Resource<'static>, controller_field: &str) -> Write {
+    Write::Create(resource, plan::new_object(resource, CLASS, json!({"spec": {controller_field: CONTROLLER}})))
+}
+
+/// Logs and returns the error of a write that must be retried. A write that failed because a cache was behind needs no
+/// retry, since the arrival of the newer state triggers another reconciliation.
+fn check_write(name: &str, response: Result<Value, client::Error>) -> Result<(), client::Error> {
+    match response {
+        Ok(_) => Ok(()),
+        Err(error) if error.is_conflict() || error.is_not_found() || error.is_already_exists() => Ok(()),
+        Err(error) => {
+            warn!(object = name, %error, "write failed");
+            Err(error)
+        }
+    }
 }

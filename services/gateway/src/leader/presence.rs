@@ -1,10 +1,10 @@
-//! Finds the nodes on which a gateway serves, without any write by a worker.
+//! Finds the nodes whose gateway is serving, without workers having to write to the API.
 //!
-//! The leader keeps a connection to each node. A gateway sends one byte on it once it has its routes, and closes it
-//! when it is about to stop. If it crashes, the kernel closes it. It also closes it every few minutes, so only a
-//! failure to connect again counts.
+//! The leader keeps a TCP connection to the gateway on each node. A gateway sends one byte on it once it has its
+//! routes, and closes it when it is about to stop. If the gateway crashes, the kernel closes the connection. A healthy
+//! gateway also closes it every few minutes, so after a normal close the leader first tries to connect again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
@@ -24,45 +24,50 @@ const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_s
 
 #[derive(Default)]
 pub struct Presence {
+    /// One task for each node, keyed by the node's first address.
     tasks: BTreeMap<IpAddr, AbortOnDropHandle<()>>,
+    /// Whether the gateway at an address is serving. There is no entry before the first attempt to connect has ended.
     serving: watch::Sender<BTreeMap<IpAddr, bool>>,
-    seen: Option<watch::Receiver<BTreeMap<IpAddr, bool>>>,
 }
 
 impl Presence {
-    /// Follows exactly these nodes, and fills in what is known of them.
-    pub fn follow(&mut self, mut nodes: Vec<Node>) -> Vec<Node> {
-        let mut before = std::mem::take(&mut self.tasks);
-        for address in nodes.iter().filter_map(|node| node.addresses.first()) {
-            let start = || {
-                AbortOnDropHandle::new(tokio::spawn(task::lasting("presence", follow(*address, self.serving.clone()))))
-            };
-            self.tasks.entry(*address).or_insert_with(|| before.remove(address).unwrap_or_else(start));
+    /// Monitors exactly these nodes from now on, and fills in [`Node::serves`] as far as it is known.
+    pub fn track(&mut self, mut nodes: Vec<Node>) -> Vec<Node> {
+        let addresses: BTreeSet<IpAddr> = nodes.iter().filter_map(|node| node.addresses.first()).copied().collect();
+        self.tasks.retain(|address, _| addresses.contains(address));
+        for &address in &addresses {
+            self.tasks.entry(address).or_insert_with(|| {
+                let monitoring = task::lasting("presence", monitor(address, self.serving.clone()));
+                AbortOnDropHandle::new(tokio::spawn(monitoring))
+            });
         }
-        self.serving.send_modify(|serving| serving.retain(|address, _| self.tasks.contains_key(address)));
-        let serving = self.seen.insert(self.serving.subscribe()).borrow_and_update();
+        self.serving.send_if_modified(|serving| {
+            serving.retain(|address, _| addresses.contains(address));
+            // The caller knows that these nodes are gone, so no subscriber needs to be woken.
+            false
+        });
+        let serving = self.serving.borrow();
         for node in &mut nodes {
             node.serves = node.addresses.first().and_then(|address| serving.get(address)).copied();
         }
         nodes
     }
 
-    /// Waits for news since the last call of [`Presence::follow`].
-    pub async fn changed(&mut self) {
-        if let Some(seen) = &mut self.seen {
-            let _ = seen.changed().await;
-        }
+    /// Returns a channel that changes whenever the gateway of a monitored node starts or stops serving.
+    pub fn subscribe(&self) -> watch::Receiver<BTreeMap<IpAddr, bool>> {
+        self.serving.subscribe()
     }
 }
 
-async fn follow(address: IpAddr, serving: watch::Sender<BTreeMap<IpAddr, bool>>) {
+async fn monitor(address: IpAddr, serving: watch::Sender<BTreeMap<IpAddr, bool>>) {
     let report = |serves| serving.send_if_modified(|all| all.insert(address, serves) != Some(serves));
     let mut retry = RETRY;
     loop {
-        if let Ok(Ok(mut stream)) = tokio::time::timeout(TIMEOUT, probe(address)).await {
+        if let Ok(Ok(mut stream)) = tokio::time::timeout(TIMEOUT, connect(address)).await {
             report(true);
             let since = tokio::time::Instant::now();
             let is_closed = matches!(stream.read(&mut [0]).await, Ok(0));
+            // A connection that ends right away must not cause a busy loop, so only a lasting one resets the backoff.
             if since.elapsed() > TIMEOUT {
                 retry.reset();
                 if is_closed {
@@ -75,7 +80,8 @@ async fn follow(address: IpAddr, serving: watch::Sender<BTreeMap<IpAddr, bool>>)
     }
 }
 
-async fn probe(address: IpAddr) -> std::io::Result<TcpStream> {
+/// Connects to a gateway, and waits for the byte by which it says that it is serving.
+async fn connect(address: IpAddr) -> std::io::Result<TcpStream> {
     let mut stream = TcpStream::connect(SocketAddr::new(address, PRESENCE_PORT)).await?;
     let keepalive = TcpKeepalive::new().with_time(TIMEOUT).with_interval(TIMEOUT).with_retries(3);
     SockRef::from(&stream).set_tcp_keepalive(&keepalive)?;
