@@ -1,21 +1,23 @@
-//! The CRI log format, which every kept file has: `TIME stdout|stderr P|F[:TAG…] TEXT`. Pure.
+//! Parses the CRI log format, which all files in the log store have: `TIME stdout|stderr P|F[:TAG…] TEXT`.
 //!
-//! The runtime cuts long lines into pieces (`P`), between which the other channel's lines may come. A line is joined
-//! when its first piece is met, by looking ahead. So a reader holds no text, and a [`Position`] is all of its state.
+//! The container runtime splits a long line into pieces. All but the last are tagged `P` (partial), and the last is
+//! tagged `F` (full). Lines of the other channel, stdout or stderr, can come between the pieces. The parser joins a
+//! line when it meets the first piece, by looking ahead. A reader therefore buffers no text, and a [`Position`] is all
+//! the state that it needs.
 
 use serde::{Deserialize, Serialize};
 
 use super::time::Calendar;
 
-/// Syslog's severity of a line that names none.
+/// The syslog severity of a line that has none.
 pub const INFO: u8 = 6;
 
-/// A place between two lines of a stream.
+/// A position between two lines of a stream: a file of the store, and an offset in it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Position {
     pub segment: u64,
     pub offset: u64,
-    /// For stdout and stderr, the pieces ahead that belong to a line which has been read.
+    /// For stdout and for stderr, how many of the following pieces belong to a line that has been returned already.
     joined: [u16; 2],
 }
 
@@ -27,11 +29,13 @@ impl Position {
     }
 }
 
+/// One line, or one piece of a line.
 #[derive(Debug, Clone, Copy)]
 pub struct Entry<'a> {
+    /// Nanoseconds since the Unix epoch.
     pub time: i64,
     pub is_stderr: bool,
-    /// `P` or `F`. Journals add the severity and a mark.
+    /// `P` or `F`. In the copied logs of services and the kernel, `:SEVERITY:SOURCE:OFFSET` follows.
     pub tags: &'a [u8],
     pub text: &'a [u8],
 }
@@ -48,6 +52,7 @@ impl<'a> Entry<'a> {
         Some(Entry { time: calendar.parse(time)?, is_stderr, tags, text: text.get(1..).unwrap_or_default() })
     }
 
+    /// Returns the syslog severity in the tags. Lines of containers have none.
     pub fn severity(&self) -> Option<u8> {
         self.tags.get(2).filter(|digit| (b'0'..=b'7').contains(digit)).map(|digit| digit - b'0')
     }
@@ -57,38 +62,39 @@ impl<'a> Entry<'a> {
     }
 }
 
-/// Bytes of a file, from a position on.
+/// The part of a file that has been read into memory, starting at a [`Position`].
 pub struct Window<'a> {
     pub bytes: &'a [u8],
     pub beyond: Beyond,
-    /// For a line without a time that follows none with one.
+    /// The time for a malformed line, unless an earlier line in the window has one.
     pub default_time: i64,
 }
 
-/// What comes after a window, which decides about a line that does not end in it.
+/// What follows a window in its file. It decides how a line that is incomplete within the window is treated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Beyond {
-    /// More of the file, which a larger window would show.
+    /// The file continues, and the caller can retry with a larger window.
     More,
-    /// More of the file, but no window is larger.
+    /// The file continues, but the window has the maximum size. A line that fills it is split.
     TooMuch,
-    /// Nothing yet. The rest of a line is awaited if it began within `patience` of `now`.
-    NotYet {
-        now: i64,
-        patience: u64,
-    },
+    /// The file ends here, but may grow. An incomplete line is held back until it is `patience` nanoseconds old.
+    NotYet { now: i64, patience: u64 },
+    /// The file ends here for good.
     Nothing,
 }
 
+/// The reason that [`scan`] has returned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stop {
+    /// The callback has returned false.
     Declined,
+    /// The window has no further complete line.
     Exhausted,
-    /// At a line whose last piece is missing.
+    /// The last piece of the next line is not in the window.
     Unfinished,
 }
 
-/// Offers the window's lines to `take` until it declines one, and moves `position` past those that it took.
+/// Passes the window's lines to `take` until it returns false. Advances `position` past the lines that it has accepted.
 pub fn scan(
     window: &Window<'_>,
     position: &mut Position,
@@ -110,7 +116,7 @@ pub fn scan(
             None if is_last_chance => (rest, &[][..]),
             None => break,
         };
-        // Trimming and power cuts leave zeros.
+        // Skip the zeros that hole punching and power cuts leave.
         while let [0, others @ ..] = line {
             line = others;
         }
@@ -147,7 +153,8 @@ pub fn scan(
     Stop::Exhausted
 }
 
-/// Puts a line's text into `whole`. Returns the number of its further pieces, and whether the last is among them.
+/// Concatenates the pieces of a line into `whole`. Returns how many pieces it found in `after`, and whether the last
+/// piece of the line was among them.
 fn join(first: &Entry<'_>, after: &[u8], calendar: &mut Calendar, whole: &mut Vec<u8>) -> (u16, bool) {
     first.text.clone_into(whole);
     let (mut pieces, mut start) = (0, 0);
@@ -169,7 +176,7 @@ fn join(first: &Entry<'_>, after: &[u8], calendar: &mut Calendar, whole: &mut Ve
 mod tests {
     use super::*;
 
-    /// Takes one line at a time, as a reader does that restarts after each.
+    /// Reads one line per call of `scan`, like a reader that is restarted after each. `@` stands for a time and `std`.
     fn lines(file: &str, beyond: Beyond) -> (String, Stop) {
         let file = file.replace('@', "1970-01-01T00:00:00.000000100Z std");
         let (mut position, mut lines) = (Position::default(), Vec::new());

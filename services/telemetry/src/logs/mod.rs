@@ -1,7 +1,8 @@
-//! The logs of this node's pods, services and kernel: kept beyond their files, queried and shipped.
+//! Keeps the logs of this node's pods, services and kernel, serves queries of them, and ships them to external servers.
 //!
-//! [`collect`] fills and bounds the [`store`], in which all lines have the [`cri`] format. Queries and destinations
-//! are nothing but positions in it, so the same files are the retention and every backlog.
+//! [`collect`] adds files to the [`store`] and evicts old ones. All files there are in the [`cri`] log format. A
+//! [`query`] or a [`shipping`] destination holds only positions in those files. The same files therefore serve as the
+//! retained logs and as the backlog of every destination.
 
 mod collect;
 mod cri;
@@ -43,7 +44,8 @@ pub struct Logs {
 }
 
 impl Logs {
-    /// Opens the store in `directory`. The future does all the work, and ends once the cursors are saved at shutdown.
+    /// Opens the store in `directory`. The returned future collects and ships lines. It ends at shutdown, once the
+    /// positions of all destinations are saved.
     pub async fn start(
         directory: &Path,
         inputs: &Inputs,

@@ -1,4 +1,5 @@
-//! Warnings that could repeat without end. Each is itself a line to keep and to ship.
+//! Rate limiting for the warnings of the log pipeline. Each warning is itself a line that is collected and shipped, so
+//! an unlimited one could cause the next.
 
 use std::fmt::Arguments;
 use std::time::{Duration, Instant};
@@ -7,7 +8,7 @@ use parking_lot::Mutex;
 
 const INTERVAL: Duration = Duration::from_secs(600);
 
-/// One kind of warning.
+/// One kind of warning, which is logged at most once per [`INTERVAL`].
 #[derive(Debug, Default)]
 pub struct Notice(Mutex<Option<Instant>>);
 

@@ -1,4 +1,6 @@
-//! Reads the lines of a stream. No file stays open between calls.
+//! Reads the lines of a stream in the log store, across the files (segments) that it consists of.
+//!
+//! No file stays open between calls, so an idle reader never keeps an evicted file on the disk. All functions block.
 
 use std::fs::File;
 use std::io;
@@ -9,20 +11,22 @@ use super::cri::{self, Beyond, Entry, Position, Stop, Window};
 use super::store::Stream;
 use super::time::{self, Calendar};
 
-/// A merge often takes just one line, so reading starts small.
+/// The sizes of reads. The first is small, because a query that merges streams often needs only one line.
 const FIRST_WINDOW: usize = 4 << 10;
 const USUAL_WINDOW: usize = 64 << 10;
-/// A longer line is read as several.
+/// A line that is longer than this is returned as several lines.
 const MAX_WINDOW: usize = 240 << 10;
-/// How long the rest of a line may hold up the lines behind it, in nanoseconds.
+/// How long an incomplete line may hold up the lines after it, in nanoseconds.
 const PATIENCE: u64 = 5_000_000_000;
 
+/// Tells the caller when to read again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Progress {
-    /// A line was declined, or the budget is spent.
+    /// At once. The callback has declined a line, or the budget is used up.
     More,
-    /// There is more in a moment, even if nothing is written.
+    /// After a short delay, even if nothing is written. A line or a rotation is incomplete.
     Soon,
+    /// After the next write. Everything has been read.
     Done,
 }
 
@@ -53,7 +57,8 @@ impl Reader {
         self.budget == 0
     }
 
-    /// Offers the lines from `position` up to `end` to `take`, and moves `position` past those that it took.
+    /// Passes the lines from `position` up to `end` to `take`, until it returns false. Advances `position` past the
+    /// lines that it has accepted.
     pub fn read(
         &mut self,
         stream: &Stream,
@@ -69,13 +74,14 @@ impl Reader {
             };
             let Some(segment) = segment else { return Ok(Progress::Done) };
             *position = Position::at(segment.id, segment.start).max(*position);
+            // A segment is complete if writing has moved on to the next one, or if the kubelet has removed its file.
             let is_superseded = next.is_some_and(|next| self.mode == Mode::Snapshot || next.settles <= Instant::now());
             let is_complete = is_superseded
                 || segment.released.is_some_and(|released| segment.id < end.segment || released.size <= end.offset);
             let limit = if segment.id == end.segment { end.offset } else { u64::MAX };
             let progress = match File::open(stream.path(segment.id)) {
                 Ok(file) => self.read_file(&file, position, limit, is_complete, take)?,
-                // It has just been evicted.
+                // The segment has just been evicted.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Progress::Done,
                 Err(error) => return Err(error),
             };
@@ -87,6 +93,7 @@ impl Reader {
         }
     }
 
+    /// Reads one segment up to the offset `limit`. `is_complete` says that nothing more will be appended to it.
     fn read_file(
         &mut self,
         file: &File,

@@ -1,9 +1,13 @@
-//! The kept files, and an index of them that is rebuilt from their names at each start.
+//! The log store: the retained log files, and an in-memory index that is rebuilt from their names at startup.
+//!
+//! A stream is the log of one container or service. It consists of segments, each of which is a file that is named
+//! after its ID. A segment is "released" once it is complete and the store holds its only link. Only released segments
+//! take extra disk space, so only they count against the retention limits.
 //!
 //! ```text
-//! pods/NAMESPACE_POD_UID/CONTAINER/SEGMENT    a hard link to one of the runtime's files
-//! pods/NAMESPACE_POD_UID/CONTAINER/pod.json   a `Description`
-//! services/SERVICE/SEGMENT                    a part of a journal
+//! pods/NAMESPACE_POD_UID/CONTAINER/SEGMENT    a hard link to a log file of the container runtime
+//! pods/NAMESPACE_POD_UID/CONTAINER/pod.json   the pod's labels and owner
+//! services/SERVICE/SEGMENT                    copied lines of a service, the kernel or the audit log
 //! ```
 
 use std::collections::BTreeMap;
@@ -30,6 +34,7 @@ pub const KERNEL: &str = "kernel";
 pub const AUDIT: &str = "audit";
 pub const DESCRIPTION: &str = "pod.json";
 
+/// The writer of a stream. The kernel and the audit log count as services.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Origin {
     Container { namespace: String, pod: String, uid: String, container: String },
@@ -37,7 +42,7 @@ pub enum Origin {
 }
 
 impl Origin {
-    /// Reads the names of the kubelet's directories.
+    /// Parses the names of the kubelet's log directories. `pod` has the form `NAMESPACE_POD_UID`.
     pub fn container(pod: &str, container: &str) -> Option<Self> {
         let mut names = pod.splitn(3, '_').map(str::to_owned);
         let (namespace, pod, uid) = (names.next()?, names.next()?, names.next()?);
@@ -53,7 +58,8 @@ impl Origin {
         }
     }
 
-    /// Those who share the disk and the network equally: each namespace, the services together, and the audit log.
+    /// Returns the unit of fair sharing of disk space and bandwidth. Each namespace is a tenant, all services together
+    /// are one, and the audit log is another.
     pub fn tenant(&self) -> &str {
         match self {
             Origin::Container { namespace, .. } => namespace,
@@ -70,7 +76,7 @@ impl Origin {
     }
 }
 
-/// What queries ask about a pod, kept for the time after it.
+/// The metadata by which queries select a pod. It is stored on disk, so that it outlives the pod.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Description {
     pub labels: Labels,
@@ -83,22 +89,24 @@ pub struct Description {
 pub struct Segment {
     /// Unique in the store, and higher in later segments.
     pub id: u64,
+    /// The inode, by which a container's file is recognized after it has been renamed.
     pub inode: u64,
-    /// The bytes before this offset have been trimmed.
+    /// The bytes before this offset have been evicted.
     pub start: u64,
-    /// From this instant on, nothing is added to the segment before it.
+    /// The time after which the previous segment gets no more writes. The runtime needs a moment to switch files.
     pub settles: Instant,
-    /// Set once the file is complete and only the store has it, so that it counts against the store's bounds.
+    /// Set once the file is complete and the store holds its only link.
     pub released: Option<Released>,
 }
 
 impl Segment {
-    /// The bytes that count against the store's bounds.
+    /// Returns the bytes that count against the retention limit.
     pub fn held(&self) -> u64 {
         self.released.map_or(0, |released| released.size.saturating_sub(self.start))
     }
 }
 
+/// When a segment was released, in nanoseconds since the Unix epoch, and its final size.
 #[derive(Debug, Clone, Copy)]
 pub struct Released {
     pub time: i64,
@@ -106,7 +114,7 @@ pub struct Released {
 }
 
 impl Released {
-    /// The removal of the kubelet's link is the file's last change.
+    /// Uses the file's ctime, which the removal of the kubelet's link has updated.
     pub fn of(metadata: &Metadata) -> Self {
         Released { time: metadata.ctime().saturating_mul(time::SECOND), size: metadata.len() }
     }
@@ -119,8 +127,9 @@ pub struct Stream {
     pub origin: Arc<Origin>,
     root: Arc<Path>,
     pub segments: Mutex<Vec<Segment>>,
+    /// Changes whenever the stream may have new lines.
     pub version: Version,
-    /// The store's generation in which the stream or its description last changed.
+    /// The store's generation at which the stream was added, or its pod's metadata last changed.
     pub described: AtomicU64,
 }
 
@@ -156,7 +165,7 @@ impl Stream {
         self.version.raise();
     }
 
-    /// A pod that was gone before the informer showed it has an empty one.
+    /// Reads the stored metadata of the pod. It is empty if the pod was deleted before the informer saw it.
     pub fn description(&self) -> Description {
         let text = fs::read(self.directory().join(DESCRIPTION)).unwrap_or_default();
         serde_json::from_slice(&text).unwrap_or_default()
@@ -166,17 +175,18 @@ impl Stream {
 #[derive(Debug, Default)]
 struct Index {
     streams: BTreeMap<Arc<Origin>, Arc<Stream>>,
+    /// Incremented whenever a stream is added or removed, or the metadata of its pod changes.
     generation: u64,
     last_segment: u64,
 }
 
-/// Only the collector changes it.
+/// The index of all streams. Only the collector changes it.
 #[derive(Debug)]
 pub struct Store {
     root: Arc<Path>,
     index: Mutex<Index>,
     pub writes: Writes,
-    /// Sent after versions or the generation have grown.
+    /// Notified after each round of the collector, in which versions or the generation may have changed.
     pub changes: watch::Sender<()>,
 }
 
@@ -192,7 +202,7 @@ impl Store {
             store.load(Origin::Service(service));
         }
         for (pod, entry) in entries(&root.join("pods")) {
-            // An interrupted removal leaves it empty.
+            // An interrupted removal can leave an empty directory. This call fails for any other.
             let _ = fs::remove_dir(entry.path());
             for origin in entries(&entry.path()).filter_map(|(container, _)| Origin::container(&pod, &container)) {
                 store.load(origin);
@@ -216,7 +226,7 @@ impl Store {
         *stream.segments.lock() = segments;
     }
 
-    /// Returns a stream, which is empty if it is new.
+    /// Returns the stream of an origin, and adds an empty one if there is none.
     pub fn stream(&self, origin: &Origin) -> Arc<Stream> {
         let mut index = self.index.lock();
         if let Some(stream) = index.streams.get(origin) {
@@ -239,7 +249,7 @@ impl Store {
         self.index.lock().streams.values().cloned().collect()
     }
 
-    /// Returns all streams if one has been added, described or removed since `generation`, which is brought up to date.
+    /// Returns all streams if the index has changed since `generation`, and updates `generation`.
     pub fn streams_since(&self, generation: &mut u64) -> Option<Vec<Arc<Stream>>> {
         let index = self.index.lock();
         if *generation == index.generation {
@@ -255,8 +265,8 @@ impl Store {
         stream.described.store(index.generation, Ordering::SeqCst);
     }
 
-    /// Makes the stream's directory and returns the ID for a further segment. IDs follow the clock, so that one which
-    /// a power cut took is not given out again while a cursor still names it.
+    /// Creates the stream's directory, and returns the ID for a new segment. IDs are derived from the clock, so that
+    /// the ID of a file lost in a power cut is not reused while a saved cursor still refers to it.
     pub fn prepare_segment(&self, stream: &Stream) -> io::Result<u64> {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(stream.directory())?;
         let mut index = self.index.lock();
@@ -267,7 +277,7 @@ impl Store {
     pub fn remove(&self, stream: &Stream) {
         stream.segments.lock().clear();
         let directory = stream.directory();
-        // What cannot be removed is found again at the next start. Its parent goes with the last stream in it.
+        // Anything that cannot be removed is found again at the next start. The parent is removed once it is empty.
         let _ = fs::remove_dir_all(&directory);
         if let Some(parent) = directory.parent() {
             let _ = fs::remove_dir(parent);
@@ -277,7 +287,8 @@ impl Store {
         index.generation += 1;
     }
 
-    /// Has the stream's next line raise its version. Returns false if that has failed, and the caller must poll.
+    /// Arranges that the next write to the stream changes its version. Returns false if that has failed, in which case
+    /// the caller must poll.
     pub fn watch(&self, stream: &Stream) -> bool {
         let last = stream.segments.lock().last().copied();
         match last {
@@ -290,7 +301,8 @@ impl Store {
     }
 }
 
-/// Returns the length of the hole that trimming has left in a file, with the zeros in its last block.
+/// Returns the number of bytes that eviction has punched out of the start of a file, including the zeroed part of the
+/// first remaining block.
 fn trimmed(file: &File) -> io::Result<u64> {
     let hole = lseek(file, 0, Whence::SeekData)?.unsigned_abs();
     let mut block = [0; 4096];
@@ -298,7 +310,7 @@ fn trimmed(file: &File) -> io::Result<u64> {
     Ok(hole + block[..length].iter().take_while(|byte| **byte == 0).count() as u64)
 }
 
-/// Lists a directory with the names of its entries. One that has vanished is empty.
+/// Lists the entries of a directory with their names. A directory that cannot be read counts as empty.
 pub fn entries(directory: &Path) -> impl Iterator<Item = (String, fs::DirEntry)> + use<> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     entries.filter_map(|entry| Some((entry.file_name().into_string().ok()?, entry)))

@@ -1,5 +1,4 @@
-//! Times in RFC 3339 and in nanoseconds since the Unix epoch. Neighbouring lines mostly share their second, so the
-//! last one is remembered.
+//! Converts the timestamps of log lines between RFC 3339 and nanoseconds since the Unix epoch.
 
 use std::io::Write as _;
 use std::time::SystemTime;
@@ -17,6 +16,8 @@ pub fn now() -> i64 {
     nanos(SystemTime::now())
 }
 
+/// Parses and formats timestamps. Consecutive lines mostly fall into the same second, so it caches the last second and
+/// its text, and converts only the fraction.
 #[derive(Debug, Default)]
 pub struct Calendar {
     second: i64,
@@ -41,7 +42,7 @@ impl Calendar {
         Some(time)
     }
 
-    /// Appends a time in UTC with so many digits of its second, at most nine.
+    /// Appends a time in UTC, with `digits` decimal places. At most nine are possible.
     pub fn write(&mut self, time: i64, digits: usize, out: &mut Vec<u8>) {
         let second = time.div_euclid(SECOND);
         if second != self.second || self.text.is_empty() {

@@ -1,5 +1,7 @@
-//! Tells of the next write to a file. A watch fires once and is set by whoever reads, so a file that nobody reads
-//! costs nothing, and one that is written all the time costs an event per reading.
+//! Detects writes to log files with inotify.
+//!
+//! Each watch is one-shot, and is set by a reader before it reads. A file that nobody reads therefore causes no events,
+//! and a file that is written constantly causes only one event per read.
 
 use std::collections::HashMap;
 use std::io;
@@ -13,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-/// Grows whenever there may be more to read. Clones share the number.
+/// A counter that is incremented whenever a file may have more to read. Clones share the counter.
 #[derive(Debug, Clone, Default)]
 pub struct Version(Arc<AtomicU64>);
 
@@ -41,15 +43,15 @@ impl Writes {
         Ok(Writes { inotify, readiness, watches: Mutex::default() })
     }
 
-    /// Has the file's next write raise `version`.
+    /// Arranges that the next write to the file increments `version`.
     pub fn watch(&self, path: &Path, version: &Version) -> io::Result<()> {
-        // The event must not be looked up before its entry is there.
+        // Take the lock first, so that `next` cannot handle the event before the watch is in the map.
         let mut watches = self.watches.lock();
         watches.insert(self.inotify.add_watch(path, Mask::IN_MODIFY | Mask::IN_ONESHOT)?, version.clone());
         Ok(())
     }
 
-    /// Waits for writes and raises their versions. Cancelling it loses none.
+    /// Waits for writes, and increments the versions of their files. This method is cancel safe.
     pub async fn next(&self) -> io::Result<()> {
         let mut ready = self.readiness.readable().await?;
         while let Ok(events) = self.inotify.read_events() {

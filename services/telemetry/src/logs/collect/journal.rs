@@ -1,8 +1,10 @@
-//! A stream that this service writes itself. The kernel's log is no file, and the services' files cannot be linked on
-//! XFS, where they belong to another quota project.
+//! A journal is a stream of the log store that `telemetry` writes itself, by copying lines from another source.
 //!
-//! Each line's tags say how far its source had been read. So copying resumes exactly where the journal ends, whatever
-//! a crash has left of it.
+//! The logs of pods are hard-linked instead. That is impossible for the kernel's log, which is not a file, and for the
+//! logs of services, which belong to another XFS quota project.
+//!
+//! The tags of each copied line hold the position in the source after that line. Copying therefore resumes exactly
+//! where the journal ends, however much of it a crash has lost.
 
 use std::fs::File;
 use std::io::{self, Write as _};
@@ -18,7 +20,7 @@ use crate::logs::store::{Origin, Released, Segment, Store, Stream};
 use crate::logs::time::Calendar;
 
 const SEGMENT_BYTES: u64 = 1 << 20;
-/// With its tags, a line fits into a reader's window.
+/// The limit on a copied line. With its time and tags, it must fit into the largest window of a reader.
 pub const MAX_LINE: usize = 200 << 10;
 
 /// A position in the source of a journal.
@@ -30,6 +32,7 @@ pub struct Mark {
     pub offset: u64,
 }
 
+/// A buffer of lines in the CRI format, to be appended to a journal.
 #[derive(Default)]
 pub struct Lines {
     pub bytes: Vec<u8>,
@@ -47,12 +50,13 @@ impl Lines {
 
 pub struct Journal {
     stream: Arc<Stream>,
-    /// The segment that is written, with its size. Each start begins a new one, as the last may end in a torn line.
+    /// The segment that is being written, and its size. Each process begins a new segment, because the last one may end
+    /// in an incomplete line.
     open: Option<(File, u64)>,
 }
 
 impl Journal {
-    /// Returns the journal, and the mark and text of its last line.
+    /// Opens the journal of a source. Also returns the source position and the text of its last line, if it has one.
     pub fn open(store: &Store, name: &str) -> (Self, Option<(Mark, Vec<u8>)>) {
         let journal = Journal { stream: store.stream(&Origin::Service(name.into())), open: None };
         let segments = journal.stream.segments();
@@ -79,7 +83,8 @@ impl Journal {
         last
     }
 
-    /// The segment with the last mark is never released, so it is never evicted.
+    /// Makes the segments before `id` eligible for eviction. The last one stays, since it holds the position to resume
+    /// at.
     fn release_before(&self, id: u64) {
         for segment in self.stream.segments().iter().filter(|segment| segment.id < id && segment.released.is_none()) {
             let released = self.stream.path(segment.id).metadata().ok().map(|metadata| Released::of(&metadata));

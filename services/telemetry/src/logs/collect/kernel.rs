@@ -1,4 +1,4 @@
-//! Copies the kernel's ring buffer into its journal.
+//! Copies the kernel's log from /dev/kmsg into the log store, so that it survives reboots and can be shipped.
 
 use std::fs::File;
 use std::io;
@@ -14,14 +14,17 @@ use super::journal::{Journal, Lines, Mark};
 use crate::logs::store::{KERNEL, Store};
 use crate::logs::time;
 
+/// The limit on what one call of [`Kernel::copy`] copies.
 const ROUND_BYTES: usize = 256 << 10;
 
 pub struct Kernel {
     device: AsyncFd<OwnedFd>,
     journal: Journal,
+    /// Identifies this boot. Sequence numbers start at 0 in each.
     boot: u64,
-    /// The sequence number of the first record that the journal lacks.
+    /// The sequence number of the first record that has not been copied.
     next: u64,
+    /// True if the device may have more records.
     is_behind: bool,
 }
 
@@ -54,7 +57,7 @@ impl Kernel {
     }
 
     pub fn copy(&mut self, store: &Store) -> io::Result<()> {
-        // Anew each time, since the clock may have been set.
+        // Records have times since boot. The boot time is computed on each call, since the clock may have been stepped.
         let booted = time::now() - linux::clock::since_boot().as_nanos() as i64;
         let mut lines = Lines::default();
         let mut next = self.next;
@@ -64,7 +67,7 @@ impl Kernel {
         while lines.bytes.len() < ROUND_BYTES && self.is_behind {
             match read(self.device.get_ref(), &mut buffer) {
                 Ok(0) | Err(Errno::EAGAIN) => self.is_behind = false,
-                // The next read gives the oldest record that is left.
+                // The ring buffer has overwritten some records. The next read returns the oldest one that is left.
                 Err(Errno::EPIPE) => {}
                 Err(errno) => return Err(errno.into()),
                 Ok(length) => {
@@ -106,7 +109,7 @@ impl Record {
         let severity = (fields.next()?.parse::<u32>().ok()? % 8) as u8;
         let sequence = fields.next()?.parse().ok()?;
         let micros: i64 = fields.next()?.parse().ok()?;
-        // A URL on the kernel's command line may serve the configuration's keys.
+        // Redact URLs. One on the kernel's command line may serve the machine configuration, which contains keys.
         let redact =
             |word: &str| word.split_once("://").map_or(word.into(), |(scheme, _)| format!("{scheme}://REDACTED"));
         let words: Vec<String> = text.lines().next().unwrap_or_default().split(' ').map(redact).collect();

@@ -1,5 +1,7 @@
-//! Hard-links the runtime's log files into the store. That reads and copies nothing, and the links outlive rotation,
-//! compression and the pod.
+//! Adds the log files of containers to the log store, as hard links.
+//!
+//! Nothing is read or copied. The links keep the files alive when the kubelet rotates or compresses them, or deletes
+//! the pod.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fs::DirEntry;
@@ -14,12 +16,13 @@ use daemon::fs::{Watcher, WriteOptions, with_path, write_atomic};
 use crate::logs::store::{DESCRIPTION, Description, Origin, Released, Segment, Store, Stream, entries};
 use crate::pods::{Pod, Pods};
 
-/// How long the runtime may still write to a rotated file after it has made the next one.
+/// How long the container runtime may still write to a rotated file after it has created the next one.
 const HANDOVER: Duration = Duration::from_millis(500);
 
 pub struct Links {
+    /// The kubelet's directory of pod logs.
     root: PathBuf,
-    /// By stream, the state of its pod that has been written down.
+    /// For each stream ID, the version of the pod whose metadata has been stored.
     described: HashMap<u64, Weak<Pod>>,
 }
 
@@ -28,7 +31,8 @@ impl Links {
         Links { root, described: HashMap::new() }
     }
 
-    /// Links new files, and releases those that the kubelet has removed. Returns the first error, after doing the rest.
+    /// Links new files, and marks those that the kubelet has removed as released. It continues after an error, and
+    /// returns the first.
     pub fn scan(&self, store: &Store, watcher: &Watcher) -> io::Result<()> {
         let mut first_error = None;
         let mut record_error = |result: io::Result<()>, path: &Path| {
@@ -60,7 +64,7 @@ impl Links {
         }
     }
 
-    /// Writes down the labels and owners of the pods that the informer knows.
+    /// Stores the labels and owners of the current pods next to their logs, for queries after the pods are gone.
     pub fn describe(&mut self, store: &Store, pods: &Pods) -> io::Result<()> {
         self.described.retain(|_, pod| pod.strong_count() > 0);
         for stream in store.streams() {
@@ -117,7 +121,7 @@ fn link(store: &Store, stream: &Stream, path: &Path, inode: u64) -> io::Result<(
     let kept = stream.path(id);
     std::fs::hard_link(path, &kept)?;
     if kept.metadata()?.ino() != inode {
-        // It was rotated since the listing. The next scan links both files in order.
+        // The file was rotated after the listing. The next scan links both files in the right order.
         std::fs::remove_file(kept)?;
         return Err(io::ErrorKind::NotFound.into());
     }
@@ -126,7 +130,8 @@ fn link(store: &Store, stream: &Stream, path: &Path, inode: u64) -> io::Result<(
     Ok(())
 }
 
-/// Sorts `ATTEMPT.log` after its rotated `ATTEMPT.log.TIME`. Compressed files have been linked before they were.
+/// Returns the sort key of a log file, by which `ATTEMPT.log` follows its rotated `ATTEMPT.log.TIME`. Returns `None`
+/// for any other file. A compressed file is not needed, since it was linked before it was compressed.
 fn order(name: &str) -> Option<(u64, bool, String)> {
     let (attempt, time) = name.split_once(".log")?;
     if !time.bytes().all(|byte| byte.is_ascii_digit() || b".-".contains(&byte)) {

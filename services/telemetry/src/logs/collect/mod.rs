@@ -1,4 +1,7 @@
-//! The one task that changes the store: it links the files of pods, copies the other logs, and evicts.
+//! The collector, which is the only task that changes the log store.
+//!
+//! It works in rounds, each on a blocking thread. A round hard-links new log files of pods ([`links`]), copies new
+//! lines of [`services`] and of the [`kernel`], and evicts old data ([`retention`]).
 
 mod journal;
 mod kernel;
@@ -25,12 +28,12 @@ use super::shipping::Destination;
 use super::store::{AUDIT, Origin, Store};
 use crate::pods::Pods;
 
-/// The pause after each round, in which events add up to a batch.
+/// The pause after each round. It lets one round handle a burst of events.
 const PAUSE: Duration = Duration::from_millis(100);
-/// How often ages and the disk's free space are looked at, and failures are tried again.
+/// How often retention is applied and failed work is retried, if no event causes that sooner.
 const SWEEP: Duration = Duration::from_secs(10);
 
-/// Where others write their logs.
+/// The logs to collect.
 #[derive(Debug, Clone)]
 pub struct Inputs {
     pub pods: PathBuf,
@@ -40,7 +43,7 @@ pub struct Inputs {
 
 impl Inputs {
     pub fn of_machine() -> Self {
-        // A shared kernel's log is that of the host.
+        // A node that runs in namespaces shares the kernel of its host, whose log it must not collect.
         let has_kernel = !std::env::var("CORTEN_DRIVER").is_ok_and(|driver| driver == "namespace");
         Inputs { pods: "/var/log/pods".into(), services: "/var/log/services".into(), has_kernel }
     }
@@ -56,15 +59,18 @@ pub struct Collector {
     services: Vec<ServiceLog>,
     kernel: Option<Kernel>,
     notice: Notice,
-    /// Whether the last round has failed in part.
+    /// True if some work has failed, and no full round has succeeded since.
     has_failed: bool,
 }
 
-/// What a round does besides copying.
+/// The optional steps of a round. Every round copies new lines.
 #[derive(Clone, Copy, Default)]
 struct Round {
+    /// Look for log files that have been created, rotated or removed.
     scans: bool,
+    /// Store the metadata of pods that have changed.
     describes: bool,
+    /// Apply the retention limits.
     sweeps: bool,
 }
 
@@ -79,7 +85,7 @@ impl Collector {
         let directories = Watcher::new(&inputs.pods, Events::Entries).map_err(with_path(&inputs.pods))?;
         directories.add(&inputs.services).map_err(with_path(&inputs.services))?;
         let mut names: Vec<_> = node_services::SERVICES.iter().map(|service| service.name).collect();
-        // The API server keeps its audit log itself, so the copy is only a backlog.
+        // The API server retains its audit log itself, so a copy is needed only for shipping.
         if destinations.iter().any(|destination| destination.takes(LogSource::Audit)) {
             names.push(AUDIT);
         } else {
@@ -107,7 +113,7 @@ impl Collector {
         })
     }
 
-    /// Takes in what is there now, so that the first query sees it.
+    /// Collects the files that exist now, so that the first query sees them.
     pub async fn start(self) -> Self {
         self.work(Round { scans: true, ..Round::default() }).await
     }
@@ -131,7 +137,7 @@ impl Collector {
                 () = std::future::ready(()), if is_behind => {}
                 () = sleep_until(next_sweep) => round.scans = self.has_failed,
             }
-            // Busy directories must not keep the writes waiting.
+            // Also handle pending writes, which the biased `select!` could otherwise starve.
             if let Some(written) = self.store.writes.next().now_or_never() {
                 written?;
             }

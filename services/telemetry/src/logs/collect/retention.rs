@@ -1,5 +1,8 @@
-//! Bounds the files that only the store has. Age takes what has been shipped; the bound on bytes takes from whoever
-//! has most, shipped or not.
+//! Applies the age and size limits to the log store.
+//!
+//! The limits cover only released segments: files to which the store holds the only link. The age limit removes a
+//! segment once all destinations have received it. The size limit evicts from the tenant that uses the most space, even
+//! lines that have not been shipped. A tenant is a namespace, the services, or the audit log.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -18,17 +21,18 @@ use crate::logs::shipping::Destination;
 use crate::logs::store::{Segment, Store, Stream};
 use crate::logs::time;
 
-/// Each stream is charged at least this share of the bound, which limits their number and so the index's memory.
+/// Each stream is charged at least the size limit divided by this number. That bounds the memory of the index.
 const MAX_STREAMS: u64 = 2000;
-/// The blocks of a stream's directories, description and file.
+/// The minimum charge for a stream: the disk blocks of its directories, its pod's metadata and one file.
 const LEAST_CHARGE: u64 = 16 << 10;
-/// By default the kubelet begins to remove images, and then to evict pods, with this much of the disk left.
+/// By default the kubelet begins to remove images, and then to evict pods, when this much of the disk is free.
 const PRESSURE_PERCENT: u64 = 15;
-/// The room that is left above that, for what is written between two sweeps.
+/// Additional free space to leave, for what is written between two sweeps.
 const MARGIN: u64 = 256 << 20;
-/// What is kept even on a full disk, where the last lines of evicted pods are wanted most.
+/// This much is kept even on a full disk, because the last lines of evicted pods are most valuable then.
 const LEAST_BOUND: u64 = 16 << 20;
 
+/// Applies both limits once. Without a `retention`, lines are kept only until they have been shipped. Blocks.
 pub fn sweep(store: &Store, retention: Option<Retention>, destinations: &[Arc<Destination>]) -> io::Result<()> {
     let streams = store.streams();
     let now = time::now();
@@ -75,16 +79,18 @@ fn is_expired(released: i64, now: i64, seconds: u64) -> bool {
     u64::try_from((now - released) / time::SECOND).is_ok_and(|age| age >= seconds)
 }
 
-/// Returns the bytes that may be kept, given those that are `held` now and the `free` ones of a disk of `total`.
+/// Returns the effective size limit, which is lowered so that logs do not cause disk pressure. `used` is the current
+/// size of the released segments. `free` and `total` describe the file system.
 fn bound(max_bytes: u64, used: u64, free: u64, total: u64) -> u64 {
     let reserved = total / 100 * PRESSURE_PERCENT + MARGIN;
     (used + free).saturating_sub(reserved).max(LEAST_BOUND).min(max_bytes)
 }
 
-/// The released segments of a stream.
+/// The space that the released segments of one stream use.
 struct Holding<'a> {
     tenant: &'a str,
     bytes: u64,
+    /// When the newest of them was released.
     time: i64,
 }
 
@@ -96,8 +102,8 @@ impl<'a> Holding<'a> {
     }
 }
 
-/// Returns the bytes that each holding keeps. The largest tenant gives way, in it the largest stream, and of small
-/// streams the oldest.
+/// Returns how many bytes each stream may keep. It repeatedly takes from the largest stream of the largest tenant.
+/// Among streams of the minimum charge, the oldest goes first.
 fn share(holdings: &[Holding<'_>], limit: u64) -> Vec<u64> {
     let min_charge = (limit / MAX_STREAMS).max(LEAST_CHARGE);
     let charge = |bytes: u64| if bytes == 0 { 0 } else { bytes.max(min_charge) };
@@ -123,7 +129,7 @@ fn share(holdings: &[Holding<'_>], limit: u64) -> Vec<u64> {
     kept
 }
 
-/// Gives up so many of the stream's oldest released bytes.
+/// Frees at least `bytes` of the stream's oldest released lines, and counts those that were not shipped as dropped.
 fn evict(stream: &Stream, mut bytes: u64, destinations: &[Arc<Destination>]) -> io::Result<()> {
     for segment in stream.segments().iter().filter(|segment| segment.released.is_some()) {
         if bytes == 0 {
@@ -145,7 +151,8 @@ fn evict(stream: &Stream, mut bytes: u64, destinations: &[Arc<Destination>]) -> 
     Ok(())
 }
 
-/// Frees the lines before `offset` and returns the new start. A hole leaves all positions in the file valid.
+/// Frees the lines before `offset`, and returns the new start. It punches a hole, so all offsets in the file stay
+/// valid.
 fn trim(stream: &Stream, segment: &Segment, offset: u64) -> io::Result<u64> {
     let file = File::options().read(true).write(true).open(stream.path(segment.id))?;
     let start = line_start(&file, offset)?;
@@ -155,7 +162,7 @@ fn trim(stream: &Stream, segment: &Segment, offset: u64) -> io::Result<u64> {
     }
     stream.update(segment.id, |segment| segment.start = start);
     fallocate(&file, FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE, 0, start as i64)?;
-    // Queries pass over files by this time.
+    // Restore the modification time, by which queries skip old files.
     file.set_modified(metadata.modified()?)?;
     Ok(start)
 }

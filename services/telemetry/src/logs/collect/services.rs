@@ -1,4 +1,7 @@
-//! Copies the log of a service, or the audit log, into its journal, and gives each line its time.
+//! Copies the log file of a service, or the audit log, into the log store.
+//!
+//! Each line is converted to the CRI format, with the time and severity that its text contains. Copying follows the
+//! rotation of the file, and resumes at the same line after a restart.
 
 use std::fs::File;
 use std::io;
@@ -15,18 +18,20 @@ use crate::logs::store::{Store, entries};
 use crate::logs::time::{self, Calendar};
 use crate::logs::writes::Version;
 
-/// How much is copied of a file in which the place is not known.
+/// How much of the end of a file is copied if there is no saved position.
 const FIRST_BYTES: u64 = 1 << 20;
-/// A round copies at most so many times `MAX_LINE`, so that no service holds up the others.
+/// The limit on reads in one round, so that a noisy service does not hold up the others.
 const READS: usize = 16;
 
 pub struct ServiceLog {
     name: &'static str,
     path: PathBuf,
     journal: Journal,
+    /// The position up to which the file has been copied.
     mark: Option<Mark>,
+    /// Incremented when the file is written to.
     version: Version,
-    /// The version of which all is copied.
+    /// The version that has been copied completely.
     copied: Option<u64>,
 }
 
@@ -63,9 +68,9 @@ impl ServiceLog {
         self.copied != Some(self.version.get())
     }
 
-    /// Opens the files, oldest first, and gives their inodes.
+    /// Opens the rotated files and the current one, oldest first.
     fn files(&self) -> Vec<LogFile> {
-        // The present file comes first: if it is rotated meanwhile it is found twice, not missed.
+        // Open the current file first. If it is rotated meanwhile, it is then found twice instead of missed.
         let present = open(&self.path);
         let rotated = entries(self.path.parent().unwrap_or(&self.path)).filter(|(name, _)| is_rotated(name, self.name));
         let mut paths: Vec<_> = rotated.map(|(_, entry)| entry.path()).collect();
@@ -93,7 +98,7 @@ impl ServiceLog {
         }
     }
 
-    /// Returns whether the end was reached.
+    /// Returns true if everything has been copied, and false if the limit on reads was reached.
     fn copy_files(&mut self, store: &Store) -> io::Result<bool> {
         let mut files = Vec::from_iter(open(&self.path));
         if self.index_of_marked_file(&files).is_none() {
@@ -165,7 +170,8 @@ fn is_rotated(file: &str, service: &str) -> bool {
     rest == b".log.1" || matches!(rest, [b'-', b'0'..=b'9', .., b'.', b'l', b'o', b'g'])
 }
 
-/// A line without a time has that of the line before it, or else the time at which the file was `written`.
+/// Converts lines that begin at `mark`. A line without a time gets that of the line before it, or else `written`, the
+/// modification time of the file.
 fn transcribe(bytes: &[u8], mut mark: Mark, written: i64) -> Lines {
     let mut lines = Lines::default();
     let mut calendar = Calendar::default();
@@ -184,7 +190,7 @@ fn transcribe(bytes: &[u8], mut mark: Mark, written: i64) -> Lines {
 fn heading(line: &[u8]) -> (&[u8], u8) {
     const STAGE: &[u8] = br#""stageTimestamp":""#;
     let line = match line.first() {
-        // Objects in the event may have such a field too, and they come before its own.
+        // An audit event. Search from the end, since the objects embedded before its own field may have one too.
         Some(b'{') => memmem::rfind(line, STAGE).map_or(line, |at| &line[at + STAGE.len()..]),
         _ => line.strip_prefix(b"time=\"").unwrap_or(line),
     };

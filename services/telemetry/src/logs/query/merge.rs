@@ -1,5 +1,8 @@
-//! Merges the streams that a query selects in the order of time. Of each stream it holds only a position and the time
-//! of its next line. A round goes up to the ends that the streams had when it began; following is a series of rounds.
+//! Merges the streams that a log query selects into one, in chronological order.
+//!
+//! This is a k-way merge that keeps no lines in memory, only a position in each stream and the time of its next line.
+//! It works in rounds. A round reads each stream up to where it ended when the round began. A query without `follow`
+//! has a single round.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, HashSet};
@@ -17,7 +20,7 @@ use crate::logs::reader::{Mode, Progress, Reader};
 use crate::logs::store::{AUDIT, Origin, Store, Stream};
 use crate::logs::time;
 
-/// What a step reads and writes at most, give or take a line.
+/// The approximate limits on the bytes that one step reads and outputs.
 const STEP_READS: usize = 2 << 20;
 const STEP_WRITES: usize = 64 << 10;
 
@@ -27,15 +30,18 @@ pub struct Merge {
     query: Query,
     selector: Option<LabelSelector>,
     contains: Option<Finder<'static>>,
+    /// The store's generation at which the inputs were last selected.
     generation: u64,
+    /// The selected streams, by ID.
     inputs: BTreeMap<u64, Input>,
-    /// The inputs of this round, each with a time that its next line does not precede.
+    /// The inputs that have more lines in this round: a lower bound on the time of the next line, and the ID.
     heap: BinaryHeap<Reverse<(i64, u64)>>,
     /// Whether the inputs of the first round have been chosen.
     has_begun: bool,
-    /// The inputs whose last lines are still to be found.
+    /// For a query with `tail`, the inputs whose starting positions have not been found yet.
     tails: Vec<(u64, Tail)>,
-    /// The lines that the tails have together beyond those that are wanted.
+    /// The number of merged lines to skip, so that only the last `tail` lines are sent. It starts at minus `tail`, and
+    /// the lines after each starting position are added.
     surplus: i64,
 }
 
@@ -43,7 +49,7 @@ struct Input {
     stream: Arc<Stream>,
     position: Position,
     end: Position,
-    /// The version that this round reads to its end, unless it has to be looked at again soon.
+    /// The version of the stream that this round covers. `None` makes the next round read it again in any case.
     version: Option<u64>,
 }
 
@@ -66,7 +72,7 @@ impl Merge {
         }
     }
 
-    /// Appends some more lines in JSON.
+    /// Does a bounded amount of work, and appends the resulting lines to `out` as JSON. Blocks.
     pub fn step(&mut self, out: &mut Vec<u8>) -> Progress {
         if self.heap.is_empty() {
             self.begin_round();
@@ -118,11 +124,12 @@ impl Merge {
         if !self.heap.is_empty() {
             return Progress::More;
         }
-        // Lines that were evicted after they were counted must not be made up for with new ones.
+        // If lines were evicted after they were counted, the rest of the surplus must not swallow new lines.
         self.surplus = 0;
         if self.inputs.values().all(|input| input.version.is_some()) { Progress::Done } else { Progress::Soon }
     }
 
+    /// Updates the selection of streams, and puts those that may have new lines on the heap.
     fn begin_round(&mut self) {
         let known = self.generation;
         if let Some(streams) = self.store.streams_since(&mut self.generation) {
@@ -177,10 +184,10 @@ impl Merge {
     }
 }
 
-/// Passes over the segments that were last written before `since`.
+/// Returns the start of the first segment that can have lines from `since` on, judging by modification times.
 fn first_after(stream: &Stream, since: i64) -> Position {
     let end = stream.end();
-    // A file's time comes from a coarse clock.
+    // Allow a second, because modification times come from a coarse clock.
     let is_older = |id| {
         let written = stream.path(id).metadata().and_then(|metadata| metadata.modified());
         written.is_ok_and(|written| time::nanos(written) < since.saturating_sub(time::SECOND))
@@ -198,7 +205,7 @@ fn write(node: &str, origin: &Origin, entry: &Entry<'_>, out: &mut Vec<u8>) {
     };
     let time = Timestamp::from_nanosecond(entry.time.into()).unwrap_or_default();
     let line = Line { time, node: node.to_owned(), source, text: String::from_utf8_lossy(entry.text).into_owned() };
-    // Neither a `Line` nor a `Vec` can fail.
+    // Serializing a `Line` into a `Vec` cannot fail.
     let _ = serde_json::to_writer(&mut *out, &line);
     out.push(b'\n');
 }

@@ -1,4 +1,7 @@
-//! Answers queries in short steps, which the namespaces take in turns. A step is made only when the client reads.
+//! Serves queries of the log store.
+//!
+//! A query runs in short steps on a blocking thread. Only one step runs at a time, and namespaces alternate, so no
+//! tenant can monopolize the node. A step runs only when the client reads, so a slow client causes no buffering.
 
 mod merge;
 mod tail;
@@ -20,9 +23,11 @@ use super::reader::Progress;
 use super::store::Store;
 use super::time;
 
+/// The limit on open queries for one namespace.
 const PER_NAMESPACE: usize = 16;
-/// Beyond this many queries, a namespace gets only one.
+/// While this many queries are open in total, the limit for a namespace is one.
 const BUSY: usize = 128;
+/// The delay before a query polls a stream that has an incomplete line or cannot be watched.
 const SOON: Duration = Duration::from_millis(250);
 
 #[derive(Debug, thiserror::Error)]
@@ -39,7 +44,8 @@ type Queue = tokio::sync::Mutex<()>;
 pub struct Queries {
     store: Arc<Store>,
     node: String,
-    /// By namespace. Each open query holds a reference.
+    /// The queue of each namespace, and under `None` that of cluster-wide queries. Each open query holds a strong
+    /// reference, so the reference count is the number of open queries.
     queues: Mutex<HashMap<Option<String>, Weak<Queue>>>,
     /// One step runs at a time, which bounds memory and processor time.
     worker: Arc<Semaphore>,
@@ -66,10 +72,11 @@ impl Queries {
         Ok(stream::unfold((answer, merge), |(answer, merge)| answer.next(merge)))
     }
 
+    /// Checks the limits on open queries, and returns the queue of the namespace.
     fn admit(&self, namespace: Option<String>) -> Result<Arc<Queue>, QueryError> {
         let mut queues = self.queues.lock();
         queues.retain(|_, queue| queue.strong_count() > 0);
-        // Tenants cannot use up the queries of those who may read everything.
+        // The lower limit does not apply to cluster-wide queries, so tenants cannot lock administrators out.
         let is_busy = namespace.is_some() && queues.values().map(Weak::strong_count).sum::<usize>() >= BUSY;
         let own = queues.entry(namespace).or_default();
         let limit = if is_busy { 1 } else { PER_NAMESPACE };
@@ -82,15 +89,18 @@ impl Queries {
     }
 }
 
+/// The state of the response to one query.
 struct Answer {
     queue: Arc<Queue>,
     worker: Arc<Semaphore>,
     changes: watch::Receiver<()>,
+    /// If the query follows new lines, the time at which it ends.
     follows_until: Option<i64>,
     progress: Progress,
 }
 
 impl Answer {
+    /// Runs steps until there is a chunk of lines to send. Returns `None` at the end of the response.
     async fn next(mut self, mut merge: Merge) -> Option<(Bytes, (Self, Merge))> {
         loop {
             if self.progress != Progress::More {

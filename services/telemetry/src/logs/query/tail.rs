@@ -1,4 +1,7 @@
-//! Finds a place from which a stream has enough matching lines, by counting in ever longer stretches of its end.
+//! Finds where to start reading a stream so that at least its last N matching lines follow, for queries with `tail`.
+//!
+//! Log files can only be parsed forwards. The search therefore counts the matching lines in the last part of the
+//! stream, and repeats that with a part four times as long until there are enough.
 
 use std::fs::File;
 
@@ -6,14 +9,18 @@ use crate::logs::cri::{Entry, Position};
 use crate::logs::reader::{Progress, Reader, line_start};
 use crate::logs::store::Stream;
 
+/// The assumed length of a line in bytes, for the first attempt.
 const USUAL_LINE: u64 = 128;
-/// A stretch may begin amid a long line on each channel. Those two are counted, but must not be among the wanted.
+/// A part can begin in the middle of one long line of stdout and one of stderr. Two extra lines are required, so that
+/// such fragments are never among the last N.
 const TORN_LINES: usize = 2;
 
 pub struct Tail {
     wanted: usize,
+    /// The search stays between this position and `end`.
     first: Position,
     end: Position,
+    /// The length of the part to count.
     bytes: u64,
     /// The count that is in progress. It can take several calls of [`Tail::search`].
     attempt: Option<Attempt>,
@@ -32,7 +39,8 @@ impl Tail {
         Tail { wanted, first, end, bytes, attempt: None }
     }
 
-    /// Returns the place with the number of lines after it, or `None` if the reader's budget is spent first.
+    /// Returns the starting position and the number of matching lines after it. Returns `None` if the reader's budget
+    /// is used up first, in which case the next call continues the search.
     pub fn search(
         &mut self,
         reader: &mut Reader,
@@ -57,7 +65,7 @@ impl Tail {
                     self.attempt = None;
                     self.bytes = self.bytes.saturating_mul(4);
                 }
-                // The merge meets an error again, and reports it.
+                // After an error, the merge fails at the same position and reports it.
                 _ => return Some((*start, *lines)),
             }
         }
@@ -65,7 +73,7 @@ impl Tail {
     }
 }
 
-/// Returns the start of a line about so many bytes before `end`, or that of the stream.
+/// Returns the start of a line about `bytes` before `end`, or the start of the stream if that is shorter.
 fn before(stream: &Stream, end: Position, mut bytes: u64) -> Position {
     for segment in stream.segments().iter().rev().filter(|segment| segment.id <= end.segment) {
         let size = if segment.id == end.segment { end.offset } else { stream.size(segment) };

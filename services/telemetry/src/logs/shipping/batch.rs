@@ -1,4 +1,7 @@
-//! Lines in a destination's format, stream by stream. What a stream's lines share is rendered once. Pure.
+//! Encodes a batch of log lines in the format of a destination: JSON lines, syslog, Loki's push API or OTLP.
+//!
+//! Lines are added stream by stream, with [`Batch::begin`], [`Batch::push`] and [`Batch::end`]. The fields that all
+//! lines of a stream share, such as the pod's name, are encoded only once.
 
 use std::borrow::Cow;
 use std::io::Write as _;
@@ -13,19 +16,21 @@ use crate::logs::cri::Entry;
 use crate::logs::store::Origin;
 use crate::logs::time::Calendar;
 
-/// Bytes of a message over a socket. By default, rsyslog breaks one of more than 8096 into pieces without a header.
+/// The size limit of a message over TCP or UDP. By default, rsyslog splits one above 8096 bytes into headerless pieces.
 const MAX_MESSAGE: usize = 8000;
-/// Bytes of an entry over HTTP. Loki refuses lines of more than 256 kB.
+/// The size limit of an entry over HTTP. Loki rejects lines of more than 256 kB.
 const MAX_ENTRY: usize = 250_000;
-/// Loki takes 15 labels. A pod's stream has five, and Loki adds `service_name`.
+/// Loki accepts 15 labels. A pod's stream has five, and Loki adds `service_name`.
 const LOKI_EXTERNAL_LABELS: usize = 9;
-/// Names that an external label cannot have, as a line has its own.
+/// The names of a line's own fields. External labels with these names are left out.
 const RESERVED: [&str; 10] =
     ["container", "host", "msg", "namespace", "node", "pod", "pod_uid", "service", "stream", "time"];
 
+/// The settings for encoding the batches of one destination.
 #[derive(Debug)]
 pub struct Encoding {
     format: LogFormat,
+    /// True if syslog messages are framed by octet counting instead of newlines.
     is_counted: bool,
     node: String,
     labels: Vec<(String, String)>,
@@ -48,6 +53,7 @@ impl Encoding {
         Encoding { format, is_counted, node: node.to_owned(), labels }
     }
 
+    /// Encodes the fields that the lines of a stream share.
     fn head(&self, origin: &Origin) -> Head {
         let external = self.labels.iter().map(|(name, value)| (name.as_str(), value.as_str()));
         let (own, uid) = match origin {
@@ -65,17 +71,19 @@ impl Encoding {
         match self.format {
             LogFormat::JsonLines => Head::Json(["stdout", "stderr"].map(|channel| {
                 let mut fields = object([Some(("host", &self.node)), uid.map(|_| ("stream", channel))]);
+                // Remove the closing brace, since each line appends its time and text.
                 fields.pop();
                 fields + r#","time":""#
             })),
             LogFormat::Syslog => Head::Syslog(syslog::Head::new(&self.node, origin, labels)),
-            // The UID keeps the backlog of a pod apart from the newer lines of its namesake.
+            // With the UID, Loki does not reject a pod's backlog as older than the lines of a new pod of the same name.
             LogFormat::Loki => Head::Loki(object([Some(("node", &self.node)), uid.map(|uid| ("pod_uid", uid))])),
             LogFormat::Otlp => Head::Otlp(otlp::Head::new(&self.node, origin, external)),
         }
     }
 }
 
+/// The encoded fields that all lines of a stream share.
 enum Head {
     /// The start of a record, for stdout and stderr.
     Json([String; 2]),
@@ -92,7 +100,7 @@ pub struct Batch {
     pub truncated: u64,
     calendar: Calendar,
     head: Head,
-    /// Where the present stream's lines begin.
+    /// The offset in `bytes` at which the lines of the current stream begin.
     start: usize,
     /// The time of the current stream's last line.
     last_time: Option<i64>,
@@ -128,7 +136,7 @@ impl Batch {
         self.last_time = None;
     }
 
-    /// Adds a line, with as much of its text as fits.
+    /// Adds a line of the current stream. Its text is truncated if the encoded line exceeds the format's limit.
     pub fn push(&mut self, entry: &Entry<'_>) {
         let whole = str::from_utf8(entry.text).map_or_else(|_| String::from_utf8_lossy(entry.text), Cow::Borrowed);
         let limit = if matches!(self.head, Head::Json(_) | Head::Syslog(_)) { MAX_MESSAGE } else { MAX_ENTRY };
@@ -143,7 +151,7 @@ impl Batch {
                 break;
             }
             self.bytes.truncate(start);
-            // Escapes make a text longer, so it is cut in proportion.
+            // Escaping makes the encoded size unpredictable, so shorten the text proportionally and try again.
             text = &text[..text.floor_char_boundary(text.len() * limit / length)];
         }
         self.lines += 1;
@@ -173,6 +181,8 @@ impl Batch {
         }
     }
 
+    /// Ends the current stream. For Loki and OTLP, this wraps its lines in the structure that holds their shared
+    /// fields.
     pub fn end(&mut self) {
         if self.bytes.len() == self.start {
             return;
@@ -189,7 +199,7 @@ impl Batch {
         self.bytes.splice(self.start..self.start, envelope);
     }
 
-    /// Returns what is sent, given at least one line.
+    /// Returns the bytes to send. The batch must have at least one line.
     pub fn finish(mut self) -> Vec<u8> {
         if self.encoding.format == LogFormat::Loki {
             self.bytes.pop();

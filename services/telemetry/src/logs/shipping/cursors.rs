@@ -1,4 +1,8 @@
-//! How far a destination has got in each stream. The store is its backlog, so this is all of its state.
+//! The positions up to which one log destination has received each stream. The unsent lines stay in the log store, so
+//! this is all the state that shipping needs.
+//!
+//! Over HTTP, a successful response confirms a batch. Plain TCP and UDP have no acknowledgements. There, lines count as
+//! confirmed once the connection has survived a whole checkpoint interval after they were sent.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -9,17 +13,18 @@ use telemetry_api::settings::LogSource;
 use crate::logs::cri::Position;
 use crate::logs::store::{Store, Stream};
 
+/// The progress in one stream. `confirmed` never exceeds `aging`, which never exceeds `sent`.
 #[derive(Debug, Clone)]
 pub struct Cursor {
     pub stream: Arc<Stream>,
     pub sent: Position,
-    /// What had been sent at the last checkpoint.
+    /// The value of `sent` at the last checkpoint. It is confirmed at the next one.
     aging: Position,
-    /// What has surely arrived. Sending goes on from here after a restart or a broken connection.
+    /// Everything before this has arrived. Sending resumes here after a restart or a broken connection.
     pub confirmed: Position,
-    /// The stream's version of which all is sent.
+    /// The version of the stream that has been sent completely.
     pub version: Option<u64>,
-    /// The number of the last batch in which the stream had its turn.
+    /// The number of the last batch that included this stream, for round-robin scheduling.
     pub turn: u64,
 }
 
@@ -47,11 +52,13 @@ pub struct Saved {
 pub struct Cursors {
     sources: Vec<LogSource>,
     pub by_stream: HashMap<u64, Cursor>,
+    /// The store's generation at which the set of streams was last refreshed.
     generation: u64,
 }
 
 impl Cursors {
-    /// A source that is new to the destination starts with its next line, but the kernel with all that is kept.
+    /// Restores the saved cursors. For a source that the destination did not have before, only new lines are sent. The
+    /// exception is the kernel, whose whole log is sent so that it includes the boot.
     pub fn restore(store: &Store, sources: &[LogSource], saved: &Saved) -> Self {
         let mut cursors = Cursors { sources: sources.to_vec(), by_stream: HashMap::new(), generation: 0 };
         cursors.refresh(store);
@@ -87,7 +94,8 @@ impl Cursors {
         }
     }
 
-    /// Returns the streams that may have lines to send. The tenants take turns, and so do the streams of each.
+    /// Returns the streams that may have lines to send, in round-robin order: across tenants first, and then across the
+    /// streams of each tenant.
     pub fn due(&self) -> Vec<Cursor> {
         let due = self.by_stream.values().filter(|cursor| cursor.version != Some(cursor.stream.version.get()));
         let mut due: Vec<_> = due.collect();
@@ -120,7 +128,7 @@ impl Cursors {
         }
     }
 
-    /// Confirms what had been sent at the previous call.
+    /// Performs a checkpoint: confirms what had been sent at the previous one.
     pub fn age(&mut self) {
         for cursor in self.by_stream.values_mut() {
             cursor.confirmed = cursor.aging;
@@ -128,6 +136,7 @@ impl Cursors {
         }
     }
 
+    /// Goes back to the confirmed positions, so that everything after them is sent again.
     pub fn rewind(&mut self) {
         for cursor in self.by_stream.values_mut().filter(|cursor| cursor.sent != cursor.confirmed) {
             cursor.reset_to(cursor.confirmed);

@@ -1,4 +1,8 @@
-//! Sends the store's lines to the destinations, at least once and each stream in order.
+//! Ships log lines to external servers, called destinations. Delivery is at least once, and in order within each
+//! stream.
+//!
+//! Each destination has a [`shipper`] task. That reads lines from the log store at its [`cursors`], encodes them as a
+//! [`batch`], and sends that over its [`transport`]. This file has the state that others need too.
 
 mod batch;
 mod cursors;
@@ -24,12 +28,13 @@ use super::cri::Position;
 use super::notice::Notice;
 use super::store::{Store, Stream, entries};
 
-/// What a shipper shares with eviction and the metrics.
+/// The state of one destination, which its shipper shares with eviction and with the metrics page.
 #[derive(Debug)]
 pub struct Destination {
     /// The URL, with a number if an earlier destination has the same.
     name: String,
     settings: LogDestination,
+    /// The file in which the cursors are saved.
     file: PathBuf,
     cursors: Mutex<Cursors>,
     counts: Counts,
@@ -46,7 +51,7 @@ struct Counts {
 }
 
 impl Destination {
-    /// Restores the destinations from `directory`, and removes the files of former ones.
+    /// Restores the cursors of all destinations from `directory`, and deletes those of destinations that were removed.
     pub fn open_all(store: &Store, directory: &Path, all: &[LogDestination]) -> Vec<Destination> {
         let open = |(index, settings): (usize, &LogDestination)| {
             let url = &settings.endpoint.url;
@@ -75,13 +80,13 @@ impl Destination {
         self.settings.sources.contains(&source)
     }
 
-    /// Returns whether lines before `end` may still have to be sent.
+    /// Returns true if the destination may not have received all lines of the stream before `end`.
     pub fn lacks(&self, stream: &Stream, end: Position) -> bool {
         self.takes(stream.origin.source())
             && self.cursors.lock().by_stream.get(&stream.id).is_none_or(|cursor| cursor.confirmed < end)
     }
 
-    /// Counts what had not been sent of these evicted bytes.
+    /// Records that a range of a segment has been evicted. The part that had not been sent counts as dropped.
     pub fn lose(&self, stream: &Stream, segment: u64, bytes: Range<u64>) {
         let lost = self.unsent(stream, segment, bytes);
         if lost > 0 {
@@ -91,6 +96,7 @@ impl Destination {
         }
     }
 
+    /// Returns how many bytes in a range of a segment are still to be sent.
     fn unsent(&self, stream: &Stream, segment: u64, bytes: Range<u64>) -> u64 {
         let sent = self.cursors.lock().by_stream.get(&stream.id).map(|cursor| cursor.sent).unwrap_or_default();
         let first = Position::at(segment, bytes.start).max(sent);
@@ -114,6 +120,7 @@ impl Destination {
     }
 }
 
+/// The name, the help text and the field of a counter.
 type Counter = (&'static str, &'static str, fn(&Counts) -> &AtomicU64);
 
 const COUNTERS: [Counter; 5] = [

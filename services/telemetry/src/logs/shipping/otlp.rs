@@ -1,5 +1,16 @@
-//! OpenTelemetry's `ExportLogsServiceRequest` in protobuf. Its fields are written directly, which allocates nothing
-//! for a line.
+//! Encodes log lines as OpenTelemetry's protobuf message `ExportLogsServiceRequest`, and decodes the response.
+//!
+//! The fields are written by hand, which needs no allocation per line. These are the field numbers:
+//!
+//! ```text
+//! ExportLogsServiceRequest  1 resource_logs
+//! ResourceLogs              1 resource, 2 scope_logs
+//! Resource                  1 attributes
+//! ScopeLogs                 2 log_records
+//! LogRecord                 1 time_unix_nano, 2 severity_number, 5 body, 6 attributes
+//! KeyValue                  1 key, 2 value
+//! AnyValue                  1 string_value
+//! ```
 
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
@@ -7,10 +18,10 @@ use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
 use crate::logs::cri::Entry;
 use crate::logs::store::Origin;
 
-/// OpenTelemetry's numbers for syslog's severities.
+/// OpenTelemetry's severity numbers, indexed by syslog's severity.
 const SEVERITIES: [u8; 8] = [21, 19, 18, 17, 13, 10, 9, 5];
 
-/// What the records of a stream share.
+/// The encoded fields that all records of a stream share.
 #[derive(Debug, Default)]
 pub struct Head {
     /// The field `resource` of `ResourceLogs`.
@@ -21,8 +32,8 @@ pub struct Head {
 
 impl Head {
     pub fn new<'a>(node: &'a str, origin: &'a Origin, labels: impl Iterator<Item = (&'a str, &'a str)>) -> Self {
-        // Loki indexes `service.instance.id`, but neither the node nor the UID. Without it, the backlog of one machine
-        // or pod would be refused for being behind the lines of its namesake.
+        // Loki indexes `service.instance.id`, but neither the node nor the UID. Without it, Loki would reject the
+        // backlog of one machine or pod as older than the lines of another with the same service name.
         let mut own = match origin {
             Origin::Container { namespace, pod, uid, container } => vec![
                 ("service.name", container.as_str()),
@@ -64,7 +75,8 @@ impl Head {
         out.extend_from_slice(attributes);
     }
 
-    /// Returns what makes so many bytes of records an element of `resource_logs`, with one of `scope_logs`.
+    /// Returns the bytes that precede a stream's records, whose total size is `records`. They open one element of
+    /// `resource_logs`, with one element of `scope_logs`.
     pub fn envelope(&self, records: usize) -> Vec<u8> {
         let mut out = Vec::new();
         open(1, self.resource.len() + field_length(records), &mut out);
@@ -74,6 +86,7 @@ impl Head {
     }
 }
 
+/// Appends the key and the length of a length-delimited field. Its content must follow.
 fn open(number: u32, length: usize, out: &mut Vec<u8>) {
     encode_key(number, WireType::LengthDelimited, out);
     encode_varint(length as u64, out);
@@ -90,7 +103,7 @@ fn field(number: u32, content: &[u8]) -> Vec<u8> {
     out
 }
 
-/// A `KeyValue` with a string.
+/// Encodes a `KeyValue` with a string value, as the field `number`.
 fn attribute(number: u32, key: &str, value: &str) -> Vec<u8> {
     field(number, &[field(1, key.as_bytes()), field(2, &field(1, value.as_bytes()))].concat())
 }
@@ -109,7 +122,7 @@ struct PartialSuccess {
     error_message: String,
 }
 
-/// Returns how many records a successful answer rejects, and why.
+/// Returns the number of records that a successful response reports as rejected, and the reason.
 pub fn rejected(answer: &[u8]) -> Option<(u64, String)> {
     let partial = Response::decode(answer).ok()?.partial_success?;
     (partial.rejected_log_records > 0).then_some((partial.rejected_log_records, partial.error_message))

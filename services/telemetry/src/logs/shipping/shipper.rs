@@ -1,4 +1,7 @@
-//! The task of one destination. While that is unreachable it holds no lines: each attempt reads them anew.
+//! The task that ships log lines to one destination.
+//!
+//! It reads a batch from the log store, sends it, and advances the destination's cursors. While the destination is
+//! unreachable, no lines are held in memory: each attempt reads them again.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -21,10 +24,12 @@ use crate::logs::store::Store;
 use crate::receiver::{Failure, InvalidEndpoint};
 
 const BATCH_BYTES: usize = 256 << 10;
-/// The least that a stream may add to a batch in its turn.
+/// The minimum share of a batch that one stream may fill.
 const TURN_BYTES: usize = 16 << 10;
-/// How often the cursors are saved. A connection that has outlived this time has delivered what was sent before.
+/// The interval at which cursors are confirmed and saved. It is longer than the TCP timeout, so a connection that is
+/// still alive has delivered everything that was sent before the previous checkpoint.
 const CHECKPOINT: Duration = UNACKNOWLEDGED.saturating_add(Duration::from_secs(5));
+/// The delay before a stream that has an incomplete line or cannot be watched is polled.
 const SOON: Duration = Duration::from_millis(250);
 const RETRY: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(30));
 
@@ -34,13 +39,13 @@ pub struct Shipper {
     encoding: Arc<Encoding>,
     transport: Transport,
     backoff: Backoff,
-    /// When the cursors are next saved, if they have moved.
+    /// The time of the next checkpoint. `None` while all cursors are confirmed and saved.
     checkpoint: Option<Instant>,
     failures: Notice,
     refusals: Notice,
 }
 
-/// A batch, with the cursors as they are once it is sent.
+/// A batch, and the cursors to store once it has been sent.
 struct Filled {
     batch: Batch,
     cursors: Vec<Cursor>,
@@ -61,7 +66,7 @@ impl Shipper {
             encoding: Arc::new(Encoding::new(&destination.settings, node, labels)),
             transport: Transport::new(&destination.settings)?,
             backoff: RETRY,
-            // A new destination's starting places must be known after a crash.
+            // Save at once, so that the starting positions of a new destination survive a crash.
             checkpoint: Some(Instant::now()),
             failures: Notice::default(),
             refusals: Notice::default(),
@@ -86,7 +91,8 @@ impl Shipper {
                 self.disconnect(error).await;
             }
             if self.checkpoint.is_some_and(|due| due <= Instant::now()) {
-                // A write to a socket succeeds even if the peer then refuses it, so only this shows that all is well.
+                // A write to a socket succeeds even if the peer then rejects it. Only a connection that has lasted
+                // until a checkpoint shows that the destination works.
                 if self.transport.is_connected() {
                     self.backoff.reset();
                 }
@@ -110,6 +116,7 @@ impl Shipper {
         }
     }
 
+    /// Reads and sends one batch, which gets the number `turn`.
     async fn send_next(&mut self, turn: u64) -> Progress {
         let due = {
             let mut cursors = self.destination.cursors.lock();
@@ -161,6 +168,7 @@ impl Shipper {
         progress
     }
 
+    /// Handles the end of the connection. An orderly close confirms everything, and an error causes a retry.
     async fn disconnect(&mut self, error: Option<std::io::Error>) {
         match self.transport.disconnect(error).await {
             Ok(()) => self.destination.cursors.lock().confirm_all(),
@@ -168,6 +176,7 @@ impl Shipper {
         }
     }
 
+    /// Rewinds to the confirmed positions, and waits for the backoff or for `after`, whichever is longer.
     async fn retry(&mut self, reason: &str, after: Option<Duration>) {
         self.destination.cursors.lock().rewind();
         self.destination.counts.failures.fetch_add(1, Ordering::Relaxed);
@@ -184,7 +193,7 @@ impl Shipper {
     }
 }
 
-/// Gives each stream its turn, until the batch is full.
+/// Reads a share of lines from each stream in order, until the batch is full. Blocks.
 fn fill(store: &Store, mut batch: Batch, mut cursors: Vec<Cursor>) -> Filled {
     let share = (BATCH_BYTES / cursors.len()).max(TURN_BYTES);
     let mut reader = Reader::new(Mode::Follow, 16 * BATCH_BYTES);

@@ -1,4 +1,4 @@
-//! Messages of RFC 5424.
+//! Encodes log lines as syslog messages (RFC 5424). The pod's name and other labels become structured data.
 
 use std::io::Write as _;
 
@@ -8,22 +8,23 @@ use crate::logs::cri::{Entry, INFO};
 use crate::logs::store::Origin;
 use crate::logs::time::Calendar;
 
-/// 32473 is the enterprise number for examples (RFC 5612). Corten has none of its own.
+/// The ID of the structured data element. 32473 is the enterprise number for examples (RFC 5612), since Corten has none
+/// of its own.
 const ELEMENT: &str = "corten@32473";
 const MAX_APP_NAME: usize = 48;
 const MAX_PARAMETER_NAME: usize = 32;
 const TIME_LENGTH: usize = "2026-01-02T03:04:05.000006Z".len();
 
-/// What the messages of a stream share.
+/// The encoded fields that all messages of a stream share.
 #[derive(Debug, Default)]
 pub struct Head {
     facility: u8,
-    /// What follows the time, for stdout and stderr.
+    /// Everything between the timestamp and the text, for stdout and for stderr.
     fields: [String; 2],
 }
 
 impl Head {
-    /// The names of `parameters` have no dots, at which syslog-ng would split them.
+    /// The names of `parameters` must contain no dots, because syslog-ng would split them there.
     pub fn new<'a>(host: &str, origin: &Origin, parameters: impl Iterator<Item = (&'a str, &'a str)>) -> Self {
         let facility = match origin.source() {
             LogSource::Kernel => 0,
@@ -43,7 +44,7 @@ impl Head {
         Head { facility, fields: ids.map(|id| format!(" {host} {name:.MAX_APP_NAME$} - {id} [{ELEMENT}{data}] ")) }
     }
 
-    /// Appends a message with its length before it, or a newline after it.
+    /// Appends a message. It is preceded by its length if `is_counted`, and otherwise followed by a newline (RFC 6587).
     pub fn write(&self, entry: &Entry<'_>, text: &str, is_counted: bool, calendar: &mut Calendar, out: &mut Vec<u8>) {
         let priority = self.facility * 8 + entry.severity().unwrap_or(INFO);
         // This is the decimal form of the priority without leading zeros. It is faster than `write!`.
@@ -60,7 +61,7 @@ impl Head {
         out.extend_from_slice(fields.as_bytes());
         let start = out.len();
         out.extend_from_slice(text.as_bytes());
-        // Some servers end a message at a zero, after which a pod could forge another's.
+        // Some servers end a message at a NUL byte, which would let a pod forge the messages of another.
         for nul in memchr::memchr_iter(0, text.as_bytes()) {
             out[start + nul] = b' ';
         }

@@ -1,5 +1,7 @@
-//! The ways to a destination. Only HTTP acknowledges; over the others, lines have arrived if the connection lives on
-//! or is closed in order.
+//! The connection to a log destination: HTTP for Loki and OTLP, and TCP, TLS or UDP for syslog and JSON lines.
+//!
+//! Only HTTP acknowledges each batch. With the other transports, lines are assumed to have arrived if the connection
+//! stays alive for a while or is closed without an error.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -19,14 +21,14 @@ use tokio_rustls::TlsConnector;
 use super::otlp;
 use crate::receiver::{self, Failure, InvalidEndpoint, Receiver};
 
-/// The kernel breaks a connection whose peer takes nothing for this long.
+/// `TCP_USER_TIMEOUT`: the kernel fails a connection on which sent data stays unacknowledged for this long.
 pub const UNACKNOWLEDGED: Duration = Duration::from_secs(10);
-/// Limits what a slow peer can leave waiting in the socket.
+/// `SO_SNDBUF`, which limits how much data can wait in the socket for a slow peer.
 const SEND_BUFFER: usize = 256 << 10;
 const SEND_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long an answer to our last bytes may take.
+/// How long to wait for the peer's reaction to the last bytes, such as a reset.
 const ROUND_TRIP: Duration = Duration::from_secs(1);
-/// Datagrams that are sent in a millisecond. A backlog at full speed would overflow the receiver's socket.
+/// The limit on datagrams per millisecond. A backlog sent at full speed would overflow the receiver's socket buffer.
 const BURST: usize = 64;
 
 pub enum Transport {
@@ -47,7 +49,11 @@ pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
 
 pub enum Connection {
-    Stream { stream: Box<dyn Duplex>, socket: OwnedFd },
+    /// TCP, with or without TLS. `socket` is a duplicate of its descriptor, for reading `SO_ERROR`.
+    Stream {
+        stream: Box<dyn Duplex>,
+        socket: OwnedFd,
+    },
     Udp(UdpSocket),
 }
 
@@ -83,7 +89,7 @@ impl Transport {
         matches!(self, Transport::Socket { connection: Some(_), .. })
     }
 
-    /// Returns the number of lines that the receiver has refused while taking the others, and its reason.
+    /// Sends a batch. If the receiver has accepted only a part, returns the number of rejected lines and the reason.
     pub async fn send(&mut self, batch: Vec<u8>) -> Result<Option<(u64, String)>, Failure> {
         match self {
             Transport::Http { receiver, path, format: LogFormat::Otlp } => {
@@ -102,7 +108,8 @@ impl Transport {
         }
     }
 
-    /// Waits until the peer has closed or broken the connection. The next write would still succeed, and be lost.
+    /// Waits until the peer closes the connection (`None`) or it fails. Without this check, the next write would still
+    /// succeed, and its lines would be lost. Never resolves while there is no connection.
     pub async fn hangup(&mut self) -> Option<io::Error> {
         let Transport::Socket { connection: Some(connection), .. } = self else { return std::future::pending().await };
         let mut ignored = [0; 512];
@@ -122,7 +129,8 @@ impl Transport {
         }
     }
 
-    /// Drops the connection after a hangup. Succeeds if the peer has read everything: otherwise it sends a reset.
+    /// Drops the connection after [`Transport::hangup`] has returned `error`. Succeeds if the peer has read everything.
+    /// A peer that closes with unread data sends a reset, which is detected here.
     pub async fn disconnect(&mut self, error: Option<io::Error>) -> io::Result<()> {
         let Transport::Socket { connection, .. } = self else { return Ok(()) };
         match (connection.take(), error) {
@@ -138,7 +146,7 @@ impl Transport {
         }
     }
 
-    /// Ends the connection, and returns whether all that was sent is known to have arrived, as far as can be known.
+    /// Closes the connection at shutdown. Returns true if there is no sign that sent lines were lost.
     pub async fn close(&mut self) -> bool {
         let closed = async {
             match self {

@@ -1,4 +1,5 @@
-//! The whole module on a node's directories, in which the tests play the runtime, the kubelet and init.
+//! Tests the whole log pipeline on temporary directories. The helpers here write, rotate and delete log files as the
+//! container runtime, the kubelet and init do.
 
 mod queries;
 mod shipping;
@@ -48,7 +49,7 @@ impl Node {
         File::options().create(true).append(true).open(path).unwrap().write_all(text.as_bytes()).unwrap();
     }
 
-    /// Writes the lines of `NAMESPACE_POD`, each with its second.
+    /// Appends lines to the log of the pod `NAMESPACE_POD`. Each line has a time in Unix seconds and a text.
     fn log<T: std::fmt::Display>(&self, pod: &str, lines: impl IntoIterator<Item = (i64, T)>) {
         let line = |(second, text)| format!("{} stdout F {text}\n", Timestamp::from_second(second).unwrap());
         self.append(&format!("pods/{pod}_{pod}/app/0.log"), &lines.into_iter().map(line).collect::<String>());

@@ -1,3 +1,5 @@
+//! Tests the collection of logs and the queries of them: selection, ordering, tails, following and limits.
+
 use serde_json::{from_value, json};
 use telemetry_api::settings::Retention;
 

@@ -1,3 +1,5 @@
+//! Tests the shipping of logs to a fake Loki and to syslog servers, with failures, restarts and noisy pods.
+
 use std::convert::Infallible;
 use std::os::unix::fs::MetadataExt as _;
 
@@ -25,7 +27,7 @@ async fn listen(scheme: &str, format: LogFormat) -> (TcpListener, Settings) {
     (listener, settings)
 }
 
-/// A request to Loki, which waits for its status.
+/// A request to the fake Loki. It stays unanswered until the test sends a status.
 struct Push {
     /// The time in seconds and the text of each line.
     lines: Vec<(i64, String)>,
@@ -72,7 +74,7 @@ impl Loki {
         push.lines
     }
 
-    /// Takes requests up to the one with this line.
+    /// Accepts requests up to the one that has the line `last`, and returns all their lines.
     async fn take_until(&mut self, last: &str) -> Vec<(i64, String)> {
         let mut lines: Vec<(i64, String)> = Vec::new();
         while !lines.iter().any(|(_, text)| text == last) {
@@ -200,7 +202,7 @@ async fn lines_are_repeated_after_a_reset_but_not_after_an_orderly_close() {
     node.log("a_p", [(1, "one")]);
     assert!(first_line(accept().await).await.ends_with("] one"));
     node.log("a_p", [(2, "two")]);
-    // Closing with unread bytes resets.
+    // Closing a connection that has unread bytes sends a reset.
     within(accept().await.peek(&mut [0])).await.unwrap();
     assert!(first_line(accept().await).await.ends_with("] two"));
 }
