@@ -1,8 +1,9 @@
-//! The metrics, logs and alerts of one node.
+//! The `telemetry` service, which runs on every node and keeps its metrics, logs and alerts.
 //!
-//! Owns this node's history (`tsdb`, fed by [`scrape`]), its present [`usage`], its logs and its alerts, and offers
-//! them to the API server through [`server`]. Must never be needed for a pod to start, stop working while the API
-//! server is down, or evaluate a query language. Start reading at [`run`], which connects the parts.
+//! It owns the node's history, which is a local database of recent metrics (`tsdb`, fed by [`scrape`]), its current
+//! resource [`usage`], its [`logs`] and its [`alerts`]. The API server reads all of these through [`server`]. It must
+//! never be needed for a pod to start, stop working while the API server is down, or evaluate a query language. Start
+//! reading at [`run`], which connects the parts.
 
 mod alerts;
 mod logs;
@@ -45,7 +46,7 @@ use server::Routes;
 use usage::Meter;
 
 const NAME: &str = "telemetry";
-/// Of the Lease.
+/// The namespace of the leader's Lease and of its ConfigMap.
 const NAMESPACE: &str = "kube-system";
 
 /// Keeps the metrics and logs of this node, and raises its alerts.
@@ -196,7 +197,7 @@ fn feed_victoria_metrics(
     Ok(())
 }
 
-/// Lists the pages that this process makes.
+/// Returns the metrics pages that this process renders itself: the node exporter's, and its own.
 fn collectors(alerts: Option<Arc<Alerts>>, logs: Arc<Logs>, sinks: Arc<Sinks>) -> Vec<Collector> {
     let own = move || {
         let mut page = Page::default();
@@ -230,7 +231,8 @@ async fn serve(
     Ok(())
 }
 
-/// Does the work of the whole cluster whenever this process is elected, until `shutdown`.
+/// Takes part in leader election until `shutdown`. The leader sends the alerts of the whole cluster. `leads` is true
+/// meanwhile, which makes this node also scrape the cluster's object metrics.
 async fn lead(client: &Client, leads: &AtomicBool, shutdown: &Shutdown, alerts: Option<&Arc<Alerts>>) {
     let elector = controller::LeaderElector::new(client, NAMESPACE, NAME);
     let work = || async {
@@ -250,6 +252,7 @@ impl Drop for Leading<'_> {
     }
 }
 
+/// Removes everything that the service has stored, when it is disabled.
 async fn clean_up(directory: &Path, leader_client: Option<&Client>) -> Outcome {
     remove_directory(directory)?;
     daemon::fs::remove_if_exists(telemetry_api::SOCKET.as_ref())?;

@@ -1,4 +1,6 @@
-//! The pages of metrics on this machine, and how each is read.
+//! The metrics endpoints of the services on this machine, and the HTTP clients that fetch them.
+//!
+//! A "page" is the response of one such endpoint, in Prometheus's text format.
 
 use std::path::Path;
 use std::time::Duration;
@@ -16,12 +18,13 @@ use telemetry_api::job;
 const TIMEOUT: Duration = Duration::from_secs(20);
 const MAX_PAGE: usize = 256 << 20;
 
-/// A service with pages on loopback.
+/// A service whose metrics can be fetched over loopback.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Component {
     pub job: &'static str,
-    /// Its name among the node's services.
+    /// The name of the service in `node_services::SERVICES`.
     pub service: &'static str,
+    /// The scheme, address and port of its URLs.
     origin: &'static str,
     pub paths: &'static [&'static str],
     /// True if the service also runs on workers, but serves no metrics there.
@@ -39,7 +42,7 @@ pub const KUBELET: Component = Component {
     ..component(job::KUBELET, "kubelet", "https://127.0.0.1:10250")
 };
 
-/// Those that the network reaches by themselves, with rights of their own.
+/// The components that listen on the network and authorize scrapers themselves.
 pub const PUBLIC: &[Component] = &[
     KUBELET,
     Component { paths: WITH_SLIS, ..component(job::API_SERVER, "kube-apiserver", "https://127.0.0.1:6443") },
@@ -49,7 +52,8 @@ pub const PUBLIC: &[Component] = &[
     },
 ];
 
-/// Those that scrapers reach only through our port.
+/// The components that listen only on loopback. Outside scrapers reach them through the port of `telemetry`, at
+/// `/metrics/JOB`.
 pub const PRIVATE: &[Component] = &[
     component(job::MACHINED, "machined", "http://127.0.0.1:10262"),
     component(job::STORE, "store", "http://127.0.0.1:2381"),
@@ -94,7 +98,7 @@ pub enum FetchError {
     Encoding,
 }
 
-/// The clients for the components.
+/// Fetches the pages of components, with the node's identity or, on a control plane, with that of the leader.
 pub struct Pages {
     node: Reloading<web::Client>,
     control_plane: Option<Reloading<web::Client>>,
@@ -124,8 +128,8 @@ impl Pages {
     }
 }
 
-/// Presents the kubeconfig's certificate. Servers on loopback are not verified: some sign their own certificates, and
-/// a client's certificate tells them no secret.
+/// Creates a client that presents the kubeconfig's certificate. It does not verify servers: they are on loopback, some
+/// have self-signed certificates, and a client certificate reveals no secret.
 fn loopback_client(kubeconfig: &Path) -> Result<Reloading<web::Client>, Failure> {
     let path = kubeconfig.to_owned();
     Reloading::new(&[kubeconfig], move || {
@@ -144,7 +148,7 @@ pub fn identity(kubeconfig: &Path) -> Result<rustls::sign::CertifiedKey, Failure
     Ok(identity.map_err(|error| format!("{}: {error}", kubeconfig.display()))?)
 }
 
-/// Reads a page of at most `limit` bytes. A redirect is an error, or a pod could have the node read any address.
+/// Fetches a page of at most `limit` bytes. Redirects are not followed, or a pod could make the node fetch any address.
 pub async fn fetch(client: &web::Client, url: &str, limit: usize, timeout: Duration) -> Result<String, FetchError> {
     let exchange = async {
         let request = Request::get(url).header(ACCEPT, "text/plain;version=0.0.4,*/*;q=0.1").body(web::body(""))?;
@@ -153,7 +157,8 @@ pub async fn fetch(client: &web::Client, url: &str, limit: usize, timeout: Durat
             return Err(FetchError::Status(response.status()));
         }
         let mut body = Limited::new(response.into_body(), limit);
-        // Growing a large page copies it several times. Pages of memory that a lie leaves untouched cost nothing.
+        // Allocate once, since a large page would otherwise be copied several times. A false Content-Length does no
+        // harm, because memory that is never written to is not resident.
         let mut page = Vec::with_capacity(body.size_hint().exact().unwrap_or(0) as usize);
         while let Some(frame) = body.frame().await {
             let cause = |error: Failure| {

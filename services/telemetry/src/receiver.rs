@@ -1,4 +1,6 @@
-//! Somebody else's HTTP server, which takes samples, lines or alerts.
+//! The HTTP client for a receiver: an external server to which samples, log lines or alerts are sent.
+//!
+//! It also decides which failures are worth a retry.
 
 use std::time::Duration;
 
@@ -11,9 +13,10 @@ use pki::Roots;
 use telemetry_api::settings::Endpoint;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
+/// The upper limit on a receiver's `Retry-After`.
 const LONGEST_PAUSE: Duration = Duration::from_secs(300);
 const MAX_ANSWER: usize = 64 << 10;
-/// Characters of an answer that are quoted in an error.
+/// How many characters of a response body an error message includes.
 const QUOTED: usize = 300;
 
 /// Clones share their connections.
@@ -26,11 +29,11 @@ pub struct Receiver {
 
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
-    /// The same request may succeed later. That includes wrong credentials and paths, which the owner can correct
-    /// while the backlog waits.
+    /// The same request may succeed later. That includes wrong credentials and paths, since an administrator can
+    /// correct them while the data waits. `after` is the delay that the receiver has asked for.
     #[error("{reason}")]
     Retry { reason: String, after: Option<Duration> },
-    /// The receiver will never take this body.
+    /// The receiver will never accept this body.
     #[error("{status}: {answer}")]
     Refused { status: StatusCode, answer: String },
 }
@@ -77,8 +80,8 @@ impl Receiver {
         &self.url
     }
 
-    /// Posts to the endpoint's URL with `path` appended, and returns the body of the answer. Redirects are not
-    /// followed, since the headers hold credentials.
+    /// Posts to the endpoint's URL with `path` appended, and returns the response body. Redirects are not followed,
+    /// because the headers hold credentials.
     pub async fn post(&self, path: &str, headers: &[(&str, &str)], body: impl Into<Bytes>) -> Result<Bytes, Failure> {
         let retry = |reason: &dyn std::fmt::Display| Failure::Retry { reason: reason.to_string(), after: None };
         let url = if path.is_empty() { self.url.clone() } else { format!("{}{path}", self.url.trim_end_matches('/')) };
@@ -90,7 +93,7 @@ impl Receiver {
         request.headers_mut().extend(self.headers.clone());
         let exchange = async {
             let (head, body) = self.client.send(request).await?.into_parts();
-            // The status decides, whatever becomes of its explanation.
+            // Only the status decides the outcome, so a body that cannot be read is no error.
             let answer = Limited::new(body, MAX_ANSWER).collect().await.map(|body| body.to_bytes()).unwrap_or_default();
             Ok::<_, web::Error>((head, answer))
         };

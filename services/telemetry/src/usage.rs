@@ -1,7 +1,7 @@
-//! The present use of processors and memory, from the kubelet's `/metrics/resource`.
+//! The current CPU and memory usage of the node and its containers, computed from the kubelet's `/metrics/resource`.
 //!
-//! The page is read when somebody asks, so a report is fresh and an idle node does little. The window reaches back to
-//! an earlier reading or, as in metrics-server, to the start of a young container.
+//! The page is fetched on demand, so reports are fresh and an idle node does little work. CPU usage is the average over
+//! a window. The window begins at an earlier reading or, as in metrics-server, at the start of a young container.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -15,23 +15,24 @@ use tokio::time::Instant;
 
 use crate::pages::{FetchError, KUBELET, Pages};
 
-/// Between the readings that nobody asked for.
+/// The interval of background readings, which provide the start of a window.
 const INTERVAL: Duration = Duration::from_secs(30);
-/// A reading answers all questions for so long, which bounds what they cost.
+/// How long a reading is reused for further requests. This bounds the load that clients can cause.
 const FRESH: Duration = Duration::from_secs(1);
-/// Milliseconds. A shorter window than the preferred one is used only if there is no other.
+/// Window lengths in milliseconds. One shorter than the preferred length is used only if there is no other.
 const SHORTEST_WINDOW: i64 = 1000;
 const PREFERRED_WINDOW: i64 = 5000;
 const LONGEST_WINDOW: i64 = 75_000;
-/// Milliseconds by which the wall clock may differ from the monotonic one between two readings.
+/// If the wall clock and the monotonic clock drift apart by more milliseconds, the wall clock has been stepped.
 const CLOCK_TOLERANCE: i64 = 500;
 
 pub struct Meter {
     pages: Arc<Pages>,
-    /// Oldest first. Locked while the page is read, so that simultaneous questions share one reading.
+    /// Oldest first. The lock is held while the page is fetched, so that concurrent requests share one reading.
     readings: Mutex<VecDeque<Reading>>,
 }
 
+/// The result of fetching the kubelet's page once.
 #[derive(Debug)]
 struct Reading {
     taken: Instant,
@@ -48,13 +49,14 @@ struct ContainerKey {
     container: String,
 }
 
+/// The values of the node or of one container in a reading.
 #[derive(Debug, Clone, Copy, Default)]
 struct Point {
-    /// When the processor time was measured, in Unix milliseconds, and its seconds.
+    /// The time of the measurement in Unix milliseconds, and the cumulative CPU time in seconds.
     cpu: Option<(i64, f64)>,
     working_set: Option<f64>,
     swap: Option<f64>,
-    /// Unix milliseconds.
+    /// The start time of a container, in Unix milliseconds.
     started: Option<i64>,
 }
 
@@ -63,7 +65,7 @@ impl Meter {
         Meter { pages, readings: Mutex::default() }
     }
 
-    /// Keeps an earlier reading at hand, for the life of the process.
+    /// Takes a reading periodically, so that a request always finds an earlier one. Never returns.
     pub async fn run(self: Arc<Self>) {
         let mut retry = daemon::backoff::Backoff::new(Duration::from_secs(1), INTERVAL);
         loop {
@@ -116,7 +118,7 @@ impl Reading {
     }
 }
 
-/// Adds a reading, and forgets those that no window will reach back to, or that a step of the clock has spoilt.
+/// Adds a reading. Drops those that no window needs any more, and those from before a step of the wall clock.
 fn remember(readings: &mut VecDeque<Reading>, new: Reading) {
     let age = |old: &Reading| (new.taken - old.taken).as_millis() as i64;
     readings.retain(|old| age(old) <= LONGEST_WINDOW && (new.time - old.time - age(old)).abs() <= CLOCK_TOLERANCE);
@@ -140,7 +142,8 @@ fn report(readings: &[Reading], query: &Query) -> Report {
     }
 }
 
-/// Measures against the oldest of the `earlier` points that is of the same run of the container.
+/// Computes the usage since the oldest suitable point among `earlier`. Points from before a container's restart do not
+/// qualify. Returns `None` if there is no window of a valid length.
 fn usage<'a>(point: &Point, earlier: impl Iterator<Item = &'a Point>) -> Option<Usage> {
     let (time, seconds) = point.cpu?;
     let same_run = earlier.filter(|old| old.started == point.started).filter_map(|old| old.cpu);
@@ -161,7 +164,7 @@ fn usage<'a>(point: &Point, earlier: impl Iterator<Item = &'a Point>) -> Option<
 mod tests {
     use super::*;
 
-    /// Seconds by the monotonic and the wall clock, and the container's start and processor time.
+    /// One reading, all in seconds: the monotonic clock, the wall clock, the container's start time and its CPU time.
     type Step = (u64, i64, i64, f64);
 
     fn after(steps: &[Step], namespace: &str) -> Option<(u64, u64)> {

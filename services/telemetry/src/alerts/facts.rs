@@ -1,4 +1,7 @@
-//! What the rules may look at, and what they find.
+//! The input and the output of alert rules.
+//!
+//! A rule is a function from [`Facts`] to [`Findings`]. The facts are the node's metrics history, with helpers that
+//! take the place of PromQL, and some objects of the API. A finding becomes an alert once it has lasted long enough.
 
 use std::sync::Arc;
 
@@ -8,10 +11,10 @@ use telemetry_api::series::{Labels, Query, Range, Series};
 use super::node::Node;
 use crate::pods::Pod;
 
-/// The source of the history, which gives `None` if a query fails.
+/// Runs a query on the node's metrics history. Returns `None` if the query fails.
 pub type History<'a> = &'a dyn Fn(&Query) -> Option<Vec<Series>>;
 
-/// A field is `None` while it is not known.
+/// Everything that a rule can read. Its methods return `None` for data that is not available.
 pub struct Facts<'a> {
     pub node: &'a str,
     pub now: Timestamp,
@@ -19,20 +22,20 @@ pub struct Facts<'a> {
     pub observed: &'a Observed,
 }
 
-/// The facts that are no series.
+/// The inputs of rules that are not metrics. A field is `None` while it is not known.
 #[derive(Debug, Clone, Default)]
 pub struct Observed {
-    /// Those of this node.
+    /// The pods of this node.
     pub pods: Option<Vec<Arc<Pod>>>,
-    /// Whether this control plane fails to read from the API servers.
+    /// True if this control plane cannot read from any API server.
     pub is_api_down: Option<bool>,
     pub nodes: Option<Vec<Arc<Node>>>,
-    /// The nodes that did not answer when asked for their alerts.
+    /// The nodes that did not respond when they were asked for their alerts.
     pub silent_nodes: Option<Vec<String>>,
     pub volumes: Option<Arc<Vec<Volume>>>,
 }
 
-/// A LocalVolume.
+/// The parts of a LocalVolume that the rules read.
 #[derive(Debug, Clone, Default)]
 pub struct Volume {
     pub namespace: String,
@@ -40,18 +43,18 @@ pub struct Volume {
     pub node: String,
     pub is_lost: bool,
     pub backup_failure: Option<String>,
-    /// If it has scheduled backups: the time of the last one, or else of its creation.
+    /// The time of the last backup, or of the volume's creation if it has none. `None` without scheduled backups.
     pub safe_until: Option<Timestamp>,
 }
 
-/// One thing for which a rule's condition holds now.
+/// One subject, such as a disk or a pod, for which a rule's condition holds now.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Finding {
     pub labels: Labels,
     pub description: String,
 }
 
-/// `None` if the rule cannot tell, which neither raises nor resolves an alert.
+/// The result of a rule. `None` means that its data is not available, which neither raises nor resolves an alert.
 pub type Findings = Option<Vec<Finding>>;
 
 impl Finding {
@@ -61,7 +64,7 @@ impl Finding {
     }
 }
 
-/// A figure of one series.
+/// One value of one series.
 #[derive(Debug, Clone)]
 pub struct Sample {
     pub labels: Labels,
@@ -73,20 +76,21 @@ impl Sample {
         self.labels.get(name).map_or("", String::as_str)
     }
 
-    /// Makes a finding with some of the series' labels.
+    /// Creates a finding with those labels of the series that `labels` names.
     pub fn finding(&self, labels: &[&str], description: impl Into<String>) -> Finding {
         Finding::new(&labels.iter().map(|name| (*name, self.label(name))).collect::<Vec<_>>(), description)
     }
 }
 
 impl Facts<'_> {
-    /// Selects by job, since a pod can give its series any name.
+    /// Queries a metric of one job. The job matters because a pod can give its own series any name.
     fn query(&self, job: &str, name: &str, range: Option<Range>) -> Option<Vec<Series>> {
         let labels = [("job".to_owned(), vec![job.to_owned()])].into();
         (self.history)(&Query { name: name.to_owned(), labels, range, ..Query::default() })
     }
 
-    /// Returns the present values; `None` unless the job's pages were read, since a missing series then says nothing.
+    /// Returns the current values of a metric. Returns `None` unless all last scrapes of the job have succeeded, since
+    /// a series could otherwise be missing only because of the failure.
     pub fn latest(&self, job: &str, name: &str) -> Option<Vec<Sample>> {
         let up = self.instant_query(job, "up")?;
         if up.is_empty() || up.iter().any(|page| page.value == 0.0) {
@@ -100,7 +104,7 @@ impl Facts<'_> {
         Some(self.query(job, name, None)?.into_iter().filter_map(sample).collect())
     }
 
-    /// Returns the scrapes of a job that have failed.
+    /// Counts the pages of a job whose last scrape has failed.
     pub fn failed_scrapes(&self, job: &str) -> Option<usize> {
         let up = self.instant_query(job, "up")?;
         if up.is_empty() {
@@ -109,7 +113,7 @@ impl Facts<'_> {
         Some(up.iter().filter(|page| page.value == 0.0).count())
     }
 
-    /// Divides the present values of two families that have the same labels. A whole of zero gives no ratio.
+    /// Divides the current values of `part` by those of `whole` that have the same labels. A zero divisor is skipped.
     pub fn ratio(&self, job: &str, part: &str, whole: &str) -> Option<Vec<Sample>> {
         let wholes = self.latest(job, whole)?;
         let divide = |part: Sample| {
@@ -119,7 +123,7 @@ impl Facts<'_> {
         Some(self.latest(job, part)?.into_iter().filter_map(divide).collect())
     }
 
-    /// Returns the values of the last `steps` times `step`.
+    /// Returns a metric's values over the last `steps` intervals of length `step`.
     pub fn recent(&self, job: &str, name: &str, step: SignedDuration, steps: i64) -> Option<Vec<Series>> {
         let end = self.now.as_millisecond();
         let step = step.as_secs() * 1000;
@@ -128,7 +132,7 @@ impl Facts<'_> {
 
     /// Returns by how much counters have grown in the last `minutes`.
     pub fn increase(&self, job: &str, name: &str, minutes: i64) -> Option<Vec<Sample>> {
-        // The usual case, in which the history need not be read.
+        // Usually the counters are all zero, and then nothing has to be read from disk.
         if self.latest(job, name)?.iter().all(|counter| counter.value == 0.0) {
             return Some(Vec::new());
         }

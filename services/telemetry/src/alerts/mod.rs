@@ -1,8 +1,8 @@
-//! Alerts for what ends clusters.
+//! Built-in alerts for the conditions that endanger a cluster.
 //!
-//! Every node evaluates the [`rules`] about itself, and the [`tracker`] says which fire. The [`leader`] gathers those
-//! of all nodes through the API server, adds the cluster's own, and has [`notify`] send them. A control plane that
-//! reaches no API server sends its own ([`alone`]).
+//! Every node evaluates the [`rules`] about itself, and a [`tracker`] decides which of them fire. The elected
+//! [`leader`] collects the alerts of all nodes through the API server, evaluates the rules about the whole cluster, and
+//! sends everything with [`notify`]. While the API server is down, each control plane sends its own alerts ([`alone`]).
 
 mod alone;
 mod facts;
@@ -41,27 +41,30 @@ use facts::{Facts, Observed};
 use notify::Notifier;
 use tracker::Tracker;
 
-/// That of the scrapes.
+/// The interval of evaluation, which is the same as that of scraping.
 const INTERVAL: Duration = Duration::from_secs(30);
-/// Coalesces changes, of which a node with busy pods has many.
+/// The minimum time between two evaluations that changes of pods trigger. A busy node has many such changes.
 const PAUSE: Duration = Duration::from_secs(1);
-/// Without it, a restart would resolve every alert and raise it again after its hold.
+/// Stores the firing alerts. Otherwise a restart would resolve them all, and raise them again a few minutes later.
 const FIRING_FILE: &str = "firing.json";
 
+/// The state of alerting on this node.
 pub struct Alerts {
     node: String,
     directory: PathBuf,
     history: Arc<Db>,
     notifier: Notifier,
-    /// Receivers hear of alerts that begin or end, and not of new figures.
+    /// The alerts of this node's rules. Subscribers are woken when one begins or ends, but not for a new description.
     own: watch::Sender<Vec<Alert>>,
-    /// Empty unless this node leads.
+    /// The alerts of the cluster's rules. Empty unless this node is the leader.
     of_cluster: Mutex<Vec<Alert>>,
+    /// The number of alerts that the leader does not send because too many fire.
     left_out: AtomicUsize,
+    /// The result of the last probe of the API server. `None` before the first, and on workers.
     is_api_down: Mutex<Option<bool>>,
 }
 
-/// Sends the alerts of the whole cluster until the future is dropped, or removes their record if they are switched off.
+/// Does the leader's work until the future is dropped. If alerts are disabled, it only deletes their ConfigMap.
 pub async fn lead(alerts: Option<&Arc<Alerts>>, client: &Client) {
     if let Some(alerts) = alerts {
         return leader::run(alerts, client).await;

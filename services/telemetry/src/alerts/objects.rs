@@ -1,4 +1,5 @@
-//! The objects of the API that alerts read and write.
+//! The requests that alerting makes to the API server: for the ConfigMap with the notification log, for the alerts of
+//! all nodes, for LocalVolumes, and for the subjects of Events.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,7 +21,7 @@ const NAMESPACE: &str = "kube-system";
 const CONFIG_MAP: &str = "telemetry";
 const LEDGER_KEY: &str = "alerts.json";
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// Characters of a backup's failure that an alert quotes.
+/// How many characters of a backup's error message an alert includes.
 const QUOTED: usize = 300;
 
 impl From<Error> for controller::Error {
@@ -65,7 +66,8 @@ async fn found<T>(request: impl Future<Output = Result<T, client::Error>>) -> Re
     with_timeout(async { controller::ignore_not_found(request.await) }).await
 }
 
-/// A ledger that cannot be read is begun anew, since silence would be worse than a message too many.
+/// Reads the log of sent notifications. One that is missing or malformed counts as empty, since repeating a message is
+/// better than sending none.
 pub async fn read_ledger(client: &Client) -> Result<Ledger, Error> {
     let config_map = with_timeout(Api::<ConfigMap>::new(client).get(NAMESPACE, CONFIG_MAP)).await?.unwrap_or_default();
     Ok(config_map.data.get(LEDGER_KEY).and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default())
@@ -81,17 +83,18 @@ pub async fn write_ledger(client: &Client, ledger: &Ledger) -> Result<(), Error>
     Ok(())
 }
 
-/// Removes what an earlier leader has kept, when alerts are switched off.
+/// Deletes the ConfigMap, when alerts have been disabled.
 pub async fn delete_ledger(client: &Client) -> Result<(), Error> {
     found(client.delete(CONFIGMAPS, Some(NAMESPACE), CONFIG_MAP, &client::DeleteParams::default())).await?;
     Ok(())
 }
 
+/// The alerts of all nodes, as the API server has collected them.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct AlertList {
     pub items: Vec<Alert>,
-    /// The nodes that have not answered, with the reasons.
+    /// The error for each node that has not responded.
     pub left_out: BTreeMap<String, String>,
 }
 
@@ -136,8 +139,8 @@ fn volume(object: LocalVolume) -> Option<Volume> {
     })
 }
 
-/// Returns the object that an alert's Events are about, with the UID by which `kubectl describe` finds them. What
-/// concerns the whole cluster is put on the Node `leader`.
+/// Returns the object on which an alert's Events are recorded, with the UID by which `kubectl describe` finds them. An
+/// alert about the whole cluster is recorded on the Node `leader`.
 pub async fn subject(client: &Client, alert: &Alert, leader: &str) -> Value {
     let label = |name: &str| alert.labels.get(name).map(String::as_str);
     let object = |kind: &str, namespace: &str, name: &str, uid: &str| {

@@ -1,4 +1,7 @@
-//! Turns findings into alerts: they fire once they have lasted, and end once they have stayed away. Pure.
+//! Decides which alerts fire, from the successive results of rules. It does no I/O.
+//!
+//! A finding is a subject for which a rule's condition holds. As with `for` in Prometheus, it is pending at first, and
+//! fires once it has lasted for the rule's `hold`. It is resolved once it has been absent for a while.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -9,17 +12,19 @@ use telemetry_api::series::Labels;
 use super::facts::{Facts, Finding};
 use super::rules::Rule;
 
-/// Findings of one rule that one namespace may have. The rest become a single one.
+/// The limit on the findings of one rule in one namespace. Any further ones are summarized in a single finding.
 const PER_NAMESPACE: usize = 10;
-/// An alert outlasts its finding by its rule's hold, up to this, so that a value at the threshold does not flap.
+/// After its finding has gone, an alert keeps firing for its rule's `hold`, but at most for this long. That keeps a
+/// value near the threshold from flapping.
 const LONGEST_LINGER: Duration = Duration::from_mins(5);
 
 pub struct Tracker {
     rules: Vec<Watched>,
-    /// Given to every alert.
+    /// Labels that are added to every alert.
     labels: Labels,
 }
 
+/// A rule with its pending and firing alerts.
 struct Watched {
     rule: &'static Rule,
     evaluated: Option<Instant>,
@@ -39,7 +44,7 @@ enum State {
 }
 
 impl Tracker {
-    /// The alerts that `fired` under an earlier process go on until their rules say otherwise.
+    /// `fired` has the alerts that were firing in an earlier process. They keep firing until their rules resolve them.
     pub fn new(rules: &'static [Rule], labels: Labels, fired: &[Alert]) -> Self {
         let watch = |rule: &'static Rule| {
             let state = State::Firing { missing_since: None };
@@ -101,7 +106,8 @@ impl Watched {
     }
 }
 
-/// Sorts first, so that the same ones are kept each time, and leaves one finding for each set of labels.
+/// Removes findings with duplicate labels, and applies [`PER_NAMESPACE`]. Sorting ensures that the same findings are
+/// kept each time.
 fn bounded(mut findings: Vec<Finding>) -> Vec<Finding> {
     findings.sort();
     findings.dedup_by(|a, b| a.labels == b.labels);
@@ -145,7 +151,8 @@ mod tests {
     use crate::alerts::facts::Observed;
     use crate::alerts::rules::OF_NODE;
 
-    /// Plays a minute for each letter, in which the API is `d`own, `u`p or not known, and marks those with an alert.
+    /// Evaluates once per letter, a minute apart. The API is down for `d`, up for `u` and unknown for `?`. Returns an
+    /// `x` for each minute in which an alert fired, and the alerts of the last minute.
     fn play(tracker: &mut Tracker, minutes: &str) -> (String, Vec<Alert>) {
         let start = Instant::now();
         let (mut marks, mut last) = (String::new(), Vec::new());

@@ -1,6 +1,7 @@
-//! The space on the machine's own file systems.
+//! The metrics of space and inodes on the machine's own file systems.
 //!
-//! Measuring one whose server is gone blocks indefinitely, so each is measured on a thread of its own.
+//! `statvfs` blocks indefinitely on a network file system whose server is gone. Each call therefore runs on a thread of
+//! its own, with a timeout.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -16,13 +17,13 @@ use parking_lot::Mutex;
 
 use super::family;
 
-/// What a mount that begins to hang adds to one page.
+/// The delay that a mount causes when it begins to hang. Later pages do not wait for it again.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 const KERNEL_PATHS: &[&str] = &["/dev", "/proc", "/sys"];
-/// The mounts below these come and go with pods. The kubelet has the series of volumes.
+/// The mounts below these directories come and go with pods. The kubelet reports the metrics of volumes.
 const POD_PATHS: &[&str] = &["/run/containerd", "/run/netns", "/var/lib/containerd", "/var/lib/kubelet"];
-/// They have no space, or are always full.
+/// File system types that have no capacity, or that are always full.
 const EXCLUDED_TYPES: &str = "autofs binfmt_misc bpf cgroup cgroup2 configfs debugfs devpts devtmpfs erofs fusectl \
     hugetlbfs iso9660 mqueue nsfs overlay proc pstore rpc_pipefs securityfs selinuxfs squashfs sysfs tracefs";
 
@@ -37,26 +38,28 @@ struct Usage {
     is_read_only: bool,
 }
 
-/// Measurements that have timed out. No other is begun before they end, so a dead mount costs only one thread.
+/// The calls that have timed out and are still running, by mount point. No second call is started for such a mount, so
+/// it occupies only one thread.
 struct Stuck(BTreeMap<PathBuf, Receiver<nix::Result<Usage>>>);
 
 static STUCK: Mutex<Stuck> = Mutex::new(Stuck(BTreeMap::new()));
 
 impl Stuck {
+    /// Calls `usage` on a new thread, and waits for it up to `timeout`.
     fn measure(
         &mut self,
         path: &Path,
         usage: fn(&Path) -> nix::Result<Usage>,
         timeout: Duration,
     ) -> nix::Result<Usage> {
-        // A result that has arrived since is out of date.
+        // Forget the calls that have returned since. Their results are out of date.
         self.0.retain(|_, measurement| measurement.try_recv() == Err(TryRecvError::Empty));
         if self.0.contains_key(path) {
             return Err(Errno::ETIMEDOUT);
         }
         let (sender, measurement) = mpsc::channel();
         let target = path.to_owned();
-        // A failure drops the sender.
+        // If no thread can be started, the sender is dropped, which is handled below.
         let _ = std::thread::Builder::new().spawn(task::isolated_blocking(move || sender.send(usage(&target))));
         match measurement.recv_timeout(timeout) {
             Ok(usage) => usage,
@@ -103,7 +106,7 @@ fn write_sample(page: &mut Page, name: &str, mount: &Mounted, error: Option<Errn
     page.sample(name, &labels, value);
 }
 
-/// Keeps only the topmost mount on each point, since the others cannot be measured.
+/// Selects the mounts to report. Of several on one mount point, only the topmost can be measured.
 fn select(mounted: Vec<Mounted>) -> Vec<Mounted> {
     let is_within = |path: &Path, tops: &[&str]| tops.iter().any(|top| path.starts_with(top));
     let mut topmost = BTreeMap::new();

@@ -1,4 +1,4 @@
-//! Debian's node exporter reads the same files, and must say the same.
+//! Compares our page with that of Debian's node exporter. Both read the same copy of /proc and /sys.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -12,12 +12,12 @@ use telemetry_api::series::Labels;
 
 use super::*;
 
-/// `cargo verify` links it.
+/// A link that `cargo verify` creates.
 const PROGRAM: &str = concat!(env!("CARGO_WORKSPACE_DIR"), ".corten/prometheus-node-exporter");
 const COLLECTORS: &str = "bonding conntrack cpu diskstats filefd filesystem loadavg mdadm meminfo netclass netdev netstat stat time timex uname vmstat";
-/// Copied, so that they stand still.
+/// Files that are copied from this machine's /proc, so that they do not change between the two readings.
 const OF_THIS_MACHINE: &str = "diskstats loadavg meminfo net/dev net/netstat net/snmp stat sys/fs/file-nr vmstat";
-/// What this machine may lack.
+/// Files with fixed content, for features that this machine may lack.
 const MADE_UP: &[(&str, &str)] = &[
     (
         "proc/mdstat",
@@ -35,12 +35,12 @@ const MADE_UP: &[(&str, &str)] = &[
     ("sys/class/net/bond9/operstate", "up\n"),
     ("sys/devices/system/cpu/cpu0/online", "1\n"),
 ];
-/// Lines that are added to this machine's.
+/// Lines that are appended to the copied files.
 const ADDED: &[(&str, &str)] = &[
     ("proc/net/dev", " bond9: 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16\nveth9: 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16\n"),
     ("proc/diskstats", " 8 240 sdz 1 2 3 4 5 6 7 8 9 10 11\n 8 241 sdz1 1 2 3 4 5 6 7 8 9 10 11\n"),
 ];
-/// They change between two readings, so only their names and labels are compared.
+/// Parts of the names of series that change between two readings. Only their names and labels are compared.
 const CHANGING: &[&str] = &["_free", "_avail", "node_filesystem_files", "node_timex_"];
 /// The names that kube-prometheus's rules and dashboards use on Linux, without `node_`. It also asks about systemd and
 /// about text files, which a machine does not have.

@@ -1,8 +1,11 @@
-//! The requests that one receiver has not taken yet, oldest first: those on disk, then those in memory. While the
-//! receiver keeps up, the disk is not touched.
+//! The remote write requests that one receiver has not accepted yet.
 //!
-//! A namespace may add to it only while it holds less than all namespaces leave free: the dynamic threshold by which
-//! switches share their buffers. So one alone gets half, and cannot push the samples of others out.
+//! The backlog is a queue whose older part is in files and whose newer part is in memory. While the receiver keeps up,
+//! nothing is written to disk.
+//!
+//! A namespace may add requests only while it uses less than the space that all namespaces together leave free. Network
+//! switches share their buffers by the same rule. A single namespace thus gets at most half of the space, and cannot
+//! displace the samples of others.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::{self, DirBuilder, File};
@@ -15,14 +18,14 @@ use bytes::{Buf as _, Bytes};
 use daemon::fs::{remove_if_exists, sync_parent};
 use tsdb::frame;
 
-/// Beyond these bytes or this age, batches go to disk although the receiver has not failed.
+/// When the batches in memory exceed this size or age, they are moved to disk even if the receiver has not failed.
 const SPILL_BYTES: usize = 1 << 20;
 const SPILL_MILLIS: i64 = 15_000;
-/// While the disk fails too.
+/// The limit on the batches in memory while the disk fails. Beyond it, the oldest are dropped.
 const MEMORY_BYTES: usize = 2 << 20;
-/// With the time in memory, a power cut costs a backlog about a minute.
+/// Together with the time that batches spend in memory, this makes a power cut lose about a minute of a backlog.
 const SYNC_INTERVAL: Duration = Duration::from_secs(30);
-/// The oldest file is deleted whole, so this is the step in which samples are dropped.
+/// The number of files in a full backlog. When it overflows, the oldest file is deleted as a whole.
 const FILES: u64 = 128;
 /// The file with the number of the first batch that is still to be sent.
 const CURSOR: &str = "cursor";
@@ -30,7 +33,7 @@ const CURSOR: &str = "cursor";
 /// One request, with samples of one scrape.
 #[derive(Debug, Clone)]
 pub struct Batch {
-    /// Given by the backlog, ascending.
+    /// A sequence number, which the backlog assigns.
     pub number: u64,
     /// A checksum of the target's labels.
     pub target: u32,
@@ -66,7 +69,7 @@ impl Batch {
     }
 }
 
-/// A file of batches. Those from `start` to `end` wait.
+/// A file of batches. Those between the offsets `start` and `end` have not been accepted yet.
 struct Segment {
     path: PathBuf,
     start: u64,
@@ -90,24 +93,24 @@ impl Segment {
 }
 
 pub struct Backlog {
-    /// Samples that were given up to keep the bounds, or that a damaged file held.
+    /// The number of samples that were dropped because of a limit or a damaged file.
     pub dropped: u64,
     directory: PathBuf,
     limit: u64,
     segments: VecDeque<Segment>,
-    /// The file of the last segment, while that grows.
+    /// The file of the last segment, while batches are appended to it.
     writer: Option<File>,
     synced: Instant,
     memory: VecDeque<Batch>,
     memory_bytes: usize,
     next_number: u64,
-    /// Each is logged once until the backlog is empty again.
+    /// Each of the two warnings is logged only once until the backlog is empty again.
     has_told_of_drops: bool,
     has_told_of_disk: bool,
 }
 
 impl Backlog {
-    /// Finds what an earlier process has left. The files take at most `limit` bytes.
+    /// Opens a backlog, with the batches that an earlier process has left. Its files take at most `limit` bytes.
     pub fn open(directory: &Path, limit: u64) -> Backlog {
         let cursor = File::open(directory.join(CURSOR)).ok().and_then(|file| frame::read(&file, &mut 0, 16).ok()?);
         let cursor = cursor.and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_be_bytes);
@@ -140,6 +143,7 @@ impl Backlog {
         backlog
     }
 
+    /// Scans a file at startup. Batches with numbers below `cursor` have been accepted already.
     fn recover(&mut self, path: PathBuf, cursor: u64) -> io::Result<Segment> {
         let file = File::open(&path)?;
         let length = file.metadata()?.len();
@@ -290,7 +294,7 @@ impl Backlog {
         while self.memory.front().is_some_and(|batch| batch.number <= number) {
             self.pop_memory();
         }
-        // If this is lost, some requests are only sent again.
+        // The cursor is not synced. If it is lost, some requests are merely sent again.
         if had_files && let Err(error) = self.write_cursor(number + 1) {
             self.tell_of_disk(&error);
         }
@@ -301,7 +305,7 @@ impl Backlog {
         file.write_all_at(&frame::encode(&[&number.to_be_bytes()]), 0)
     }
 
-    /// Deletes the oldest file, with whatever still waits in it.
+    /// Deletes the oldest file. Samples in it that were not sent yet count as dropped.
     fn drop_segment(&mut self) {
         let Some(segment) = self.segments.pop_front() else { return };
         if self.segments.is_empty() {

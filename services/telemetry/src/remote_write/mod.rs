@@ -1,5 +1,7 @@
-//! Prometheus's remote write 1.0. A scrape is encoded once, as a [`request`], and then waits in the [`backlog`] of
-//! each receiver's [`queue`].
+//! Sends scraped samples to external servers with Prometheus's remote write protocol, version 1.0.
+//!
+//! Each scrape is encoded once, by [`request`]. Every receiver has a [`queue`] that sends the requests in order, and a
+//! [`backlog`] in which they wait until they are accepted.
 
 mod backlog;
 mod queue;
@@ -26,13 +28,15 @@ use self::queue::{Progress, Queue};
 use self::request::Known;
 use crate::receiver::{InvalidEndpoint, Receiver};
 
-/// For each receiver.
+/// The limit on the disk space of each receiver's backlog.
 const BACKLOG_BYTES: u64 = 256 << 20;
 
-/// The receivers that one source names. Each group has a directory, with one for each receiver's backlog.
+/// Where a receiver comes from. Each group has a directory, with a subdirectory for the backlog of each receiver.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Group {
+    /// Listed in the machine configuration.
     Configured,
+    /// The VictoriaMetrics of a control plane.
     VictoriaMetrics,
 }
 
@@ -42,9 +46,11 @@ pub struct RemoteWrite {
     external_labels: Labels,
     backlog_bytes: u64,
     runtime: Handle,
+    /// The receivers, by group and by the name of their backlog's directory.
     remotes: Mutex<BTreeMap<(Group, String), Remote>>,
     /// True if `remotes` is not empty. Async code must not take that lock, which is held while backlogs are opened.
     has_receivers: AtomicBool,
+    /// The series in the previous scrape of each target, for staleness markers.
     known: Mutex<BTreeMap<Labels, Known>>,
     highest_time: AtomicI64,
 }
@@ -85,8 +91,8 @@ impl RemoteWrite {
         Ok(writer)
     }
 
-    /// Makes these the receivers of a group. A backlog belongs to a URL: it outlasts restarts and new credentials, and
-    /// is deleted when its URL is no longer among them.
+    /// Replaces the receivers of a group. A backlog is identified by its URL. It survives restarts and changes of
+    /// credentials, and is deleted when its URL is no longer listed.
     pub fn set_receivers(&self, group: Group, receivers: Vec<Receiver>) {
         let directory = self.directory.join(match group {
             Group::Configured => "configured",
@@ -95,7 +101,7 @@ impl RemoteWrite {
         let mut wanted = BTreeMap::new();
         for receiver in receivers {
             let mut name = format!("{:08x}", crc32fast::hash(receiver.url().as_bytes()));
-            // One URL can stand for several tenants, which differ in a header.
+            // The same URL can be listed several times, for tenants that differ only in a header.
             while wanted.contains_key(&name) {
                 name.push('+');
             }
@@ -110,7 +116,7 @@ impl RemoteWrite {
                 tracing::info!(?path, ?outcome, "remote write: deleting the backlog of a receiver that was removed");
             }
         }
-        // These fail unless they are empty.
+        // Remove the directories if they are empty.
         let _ = std::fs::remove_dir(&directory).and_then(|()| std::fs::remove_dir(&self.directory));
         for (name, receiver) in wanted {
             if let Some(remote) = remotes.get(&(group, name.clone())) {
@@ -132,14 +138,15 @@ impl RemoteWrite {
         self.remotes.lock().iter().map(|((_, name), remote)| (name.clone(), Arc::clone(&remote.queue))).collect()
     }
 
-    /// Takes one whole scrape of a target. The series that it lacks are marked as stale, so no samples end the target.
+    /// Queues one whole scrape of a target. Series that were in its previous scrape and are now missing get a staleness
+    /// marker, so an empty scrape ends the target.
     pub fn append(&self, target: &Labels, time: i64, samples: &[Sample]) {
         let mut known = self.known.lock().remove(target).unwrap_or_default();
         let queues = self.queues();
         if queues.is_empty() {
             return;
         }
-        // Like the target's, external labels prevail over the page's: no pod may pass for one of another cluster.
+        // External labels override those of the page, like the target's, so that no pod can pose as another cluster.
         let all = self.external_labels.iter().chain(target).filter(|(_, value)| !value.is_empty());
         let all: Labels = all.map(|(name, value)| (name.clone(), value.clone())).collect();
         let mut checksum = crc32fast::Hasher::new();

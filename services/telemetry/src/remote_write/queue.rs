@@ -1,7 +1,8 @@
-//! Sends the backlog of one receiver, oldest first.
+//! Sends the backlog of one remote write receiver, oldest first, with retries.
 //!
-//! A request holds samples of one scrape and nothing else. So old and fresh samples never meet, a series has one sample
-//! in it, which makes it safe to repeat, and a page that the receiver refuses costs no other page's samples.
+//! Each request holds samples of a single scrape, which has three benefits. Old samples never share a request with
+//! fresh ones. A series has only one sample in a request, so repeating it is safe. And if the receiver rejects one
+//! page, no other page loses samples.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,24 +17,25 @@ use tokio::sync::Notify;
 use super::backlog::{Backlog, Batch};
 use crate::receiver::{Failure, Receiver};
 
-/// Version 1.0, since older receivers answer 2.0 with success and store nothing.
+/// The headers of protocol version 1.0. Older receivers respond to version 2.0 with success, but store nothing.
 const HEADERS: &[(&str, &str)] = &[
     ("content-type", "application/x-protobuf"),
     ("content-encoding", "snappy"),
     ("x-prometheus-remote-write-version", "0.1.0"),
 ];
-/// Requests under way at once.
+/// The maximum number of concurrent requests.
 const WINDOW: usize = 4;
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(10));
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
+/// The counters and the state of a queue. `sent`, `refused` and `retried` count samples.
 #[derive(Debug, Clone, Default)]
 pub struct Progress {
     pub sent: u64,
     pub sent_bytes: u64,
     pub refused: u64,
     pub retried: u64,
-    /// The latest time among the samples that were taken.
+    /// The latest timestamp that the receiver has accepted.
     pub highest_time: i64,
     is_down: bool,
     warned: Option<Instant>,
@@ -63,7 +65,7 @@ impl Queue {
 
     pub async fn run(self: Arc<Self>) {
         let mut backoff = BACKOFF;
-        // Batches that need no further attempt, behind one that does.
+        // The numbers of batches that are done, but cannot be removed yet because an earlier one must be retried.
         let mut finished: Vec<u64> = Vec::new();
         let mut acknowledged = None;
         loop {
@@ -95,6 +97,7 @@ impl Queue {
         }
     }
 
+    /// Removes the batches up to the number `acknowledged`, and returns the next ones to send. Blocks.
     fn advance(&self, acknowledged: Option<u64>) -> Vec<Batch> {
         let is_down = self.progress.lock().is_down;
         let mut backlog = self.backlog.lock();
@@ -107,7 +110,8 @@ impl Queue {
         backlog.oldest(WINDOW)
     }
 
-    /// Returns the batch's number if it is done with, or else the pause that the receiver asks for.
+    /// Sends a batch once. Returns its number if it was accepted or rejected for good. If it must be retried, the error
+    /// is the delay that the receiver has asked for, or zero.
     async fn send(&self, batch: &Batch) -> Result<u64, Duration> {
         let receiver = self.receiver.lock().clone();
         let outcome = receiver.post("", HEADERS, batch.body.clone()).await;
@@ -144,7 +148,8 @@ impl Queue {
     }
 }
 
-/// Returns how many batches from the front may arrive in any order: no two are different scrapes of one target.
+/// Returns how many batches from the front can be sent concurrently. Two scrapes of the same target cannot, because
+/// receivers reject samples that arrive out of order.
 fn independent(batches: &[Batch]) -> usize {
     for (index, batch) in batches.iter().enumerate() {
         if batches[..index].iter().any(|earlier| earlier.target == batch.target && earlier.time != batch.time) {

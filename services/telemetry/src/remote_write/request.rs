@@ -1,4 +1,5 @@
-//! Turns a scrape into the bodies of requests: `prometheus.WriteRequest`, compressed with Snappy.
+//! Encodes a scrape as the bodies of remote write requests: the protobuf message `prometheus.WriteRequest`, compressed
+//! with Snappy.
 
 use std::borrow::Cow;
 use std::collections::HashSet;
@@ -11,10 +12,11 @@ use telemetry_api::series::Labels;
 
 /// The NaN by which Prometheus marks the end of a series.
 pub const STALE: u64 = 0x7ff0_0000_0000_0002;
-/// Before compression. That is about 1,000 samples; Prometheus sends up to 2,000 at once.
+/// The size of a request before compression. That is about 1,000 samples; Prometheus sends up to 2,000 at once.
 const MAX_BYTES: usize = 192 << 10;
 
-/// The series of a target's last scrape: compressed lines, since they are read only when the page has changed.
+/// The series of a target's previous scrape. They are stored compressed, one per line, because they are needed only
+/// when the set of series changes.
 #[derive(Default)]
 pub struct Known {
     hash: u64,
@@ -22,7 +24,7 @@ pub struct Known {
 }
 
 impl Known {
-    /// Takes the series of a new scrape, and returns the old ones if they differ.
+    /// Stores the series of a new scrape. Returns the previous ones if they differ, and otherwise nothing.
     fn replace(&mut self, samples: &[Sample]) -> Vec<Box<[u8]>> {
         let mut hasher = DefaultHasher::new();
         for sample in samples {
@@ -39,8 +41,9 @@ impl Known {
     }
 }
 
-/// Returns bodies with their numbers of samples. No series is in two of them, or twice in one: Prometheus would refuse
-/// the whole request. Series that were `known` and are gone get a staleness marker.
+/// Returns the request bodies, each with its number of samples. A series that occurs twice is sent only once, since
+/// Prometheus would reject the whole request. Series that have disappeared since the previous scrape get a staleness
+/// marker.
 pub fn encode(target: &Labels, time: i64, samples: &[Sample], known: &mut Known) -> Vec<(u32, Bytes)> {
     let mut encoder = Encoder::default();
     for sample in samples {
@@ -60,8 +63,9 @@ pub fn encode(target: &Labels, time: i64, samples: &[Sample], known: &mut Known)
 #[derive(Default)]
 struct Encoder {
     hasher: RandomState,
-    /// Hashes of the labels of the series so far.
+    /// The hashes of the label sets that have been encoded.
     seen: HashSet<u64>,
+    /// A reused buffer for one `TimeSeries` message.
     series: Vec<u8>,
     request: Vec<u8>,
     count: u32,
@@ -69,7 +73,7 @@ struct Encoder {
 }
 
 impl Encoder {
-    /// Writes the fields directly: derived messages would copy each label of each sample to the heap.
+    /// Appends one sample. The fields are written by hand, because derived messages would allocate for every label.
     fn push(&mut self, target: &Labels, series: &str, timestamp: i64, value: f64) {
         let out = &mut self.series;
         out.clear();
@@ -113,7 +117,7 @@ pub struct Point {
 /// Begins a length-delimited field.
 fn begin(out: &mut Vec<u8>, number: u8, length: usize) {
     out.push(number << 3 | 2);
-    // A vector always has room.
+    // Writing to a `Vec` cannot fail.
     let _ = prost::encode_length_delimiter(length, out);
 }
 
@@ -127,7 +131,7 @@ fn compress(bytes: &[u8]) -> Vec<u8> {
     snap::raw::Encoder::new().compress_vec(bytes).unwrap_or_default()
 }
 
-/// As [`exposition::labels_with_target`], but borrowed, with the name, and sorted.
+/// Like [`exposition::labels_with_target`], but borrows the strings, adds `__name__`, and sorts the result.
 fn labels<'a>(target: &'a Labels, series: &'a str) -> Vec<(Cow<'a, str>, Cow<'a, str>)> {
     let metric = exposition::name(series);
     let mut all = Vec::with_capacity(16);
@@ -147,7 +151,8 @@ fn labels<'a>(target: &'a Labels, series: &'a str) -> Vec<(Cow<'a, str>, Cow<'a,
     all
 }
 
-/// Writes a bound or quantile as Prometheus 3 stores it when it scrapes. It takes remote write as it comes.
+/// Formats the value of `le` or `quantile` as Prometheus 3 does when it scrapes. Prometheus does not normalize what it
+/// receives by remote write, so its rules would otherwise not match.
 fn bound(number: f64) -> String {
     match daemon::metrics::number(number) {
         text if text == "inf" => "+Inf".into(),

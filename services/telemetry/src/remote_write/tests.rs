@@ -1,4 +1,4 @@
-//! Remote write against a receiver that is as strict as Prometheus, and fails on demand.
+//! Tests remote write against a fake receiver that is as strict as Prometheus, and that fails on demand.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -47,7 +47,7 @@ struct Label {
 
 #[derive(Default)]
 struct Store {
-    /// Given to every request, if set.
+    /// If set, every request gets this status.
     failure: Option<u16>,
     statuses: Vec<u16>,
     series: HashMap<String, Vec<Point>>,
@@ -137,7 +137,7 @@ impl Rig {
         tokio::time::timeout(DEADLINE, self.store.subscribe().wait_for(condition)).await.unwrap().unwrap();
     }
 
-    /// Waits until all that was appended has been dealt with: the second of two scrapes is sent only after that.
+    /// Waits until everything appended so far has been sent. The second of two scrapes of a target is sent only then.
     async fn drain(&self, writer: &RemoteWrite, name: &str) {
         scrape(writer, name, START, "last 1");
         scrape(writer, name, START + 1, "last 1");
@@ -205,7 +205,7 @@ async fn an_hour_without_a_receiver_and_a_restart_lose_nothing() {
         rig.until(|store| store.statuses.len() > 3).await;
         scrape_rounds(&writer, 1..60);
         assert!(metric(&writer, "retried_total") > 0);
-        // Without a word, as in a crash.
+        // Simulate a crash, by not calling `close`.
         drop(writer);
         let writer = rig.start();
         assert_eq!(metric(&writer, "pending"), 1800);

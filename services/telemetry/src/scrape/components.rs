@@ -1,4 +1,5 @@
-//! Scrapes the machine and its services.
+//! Scrapes the services of this machine, and the pages that `telemetry` renders itself. Each page has a loop of its
+//! own.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,7 +26,7 @@ fn kept_series(job: &str, path: &str) -> Keep {
     }
 }
 
-/// All but `container_pressure_`, which would add six series for every container and pod.
+/// All cAdvisor families except `container_pressure_`, which would add six series for every container and pod.
 const CONTAINERS: &[&str] = &[
     "container_cpu_",
     "container_fs_",
@@ -58,7 +59,8 @@ impl Collector {
     }
 }
 
-/// Runs for the life of the process. The objects of the cluster are scraped only while this node `leads`.
+/// Scrapes all pages, and never returns. The kube-state page describes the whole cluster, so it is scraped only while
+/// `leads` says that this node is the leader.
 pub async fn run(sinks: Arc<Sinks>, pages: Arc<Pages>, collectors: Vec<Collector>, leads: Arc<AtomicBool>) {
     let all =
         PUBLIC.iter().chain(PRIVATE).flat_map(|component| component.paths.iter().map(move |path| (component, *path)));
@@ -73,7 +75,7 @@ async fn follow(sinks: &Arc<Sinks>, pages: &Pages, leads: &AtomicBool, component
         labels.insert("metrics_path".into(), path.into());
     }
     if component.job == job::KUBE_STATE {
-        // Its series name their own nodes, and must stay the same under another leader.
+        // These series have `node` labels of their own, and must not change when another node becomes the leader.
         labels.remove("node");
         labels.insert("instance".into(), job::KUBE_STATE.into());
     }

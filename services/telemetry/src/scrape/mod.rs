@@ -1,5 +1,5 @@
-//! Reads the pages of this machine's [`components`] and of its annotated [`pods`], and hands their samples to the
-//! history and to remote write.
+//! Scrapes the metrics pages of this machine's [`components`] and of its annotated [`pods`], and passes the samples to
+//! the local history and to remote write.
 
 pub mod components;
 pub mod pods;
@@ -17,27 +17,29 @@ use tsdb::Db;
 use crate::pages::FetchError;
 use crate::remote_write::RemoteWrite;
 
-/// For series that autoscalers follow: a jump in load shows in a rate well within their sync period of 15 seconds.
+/// The scrape interval for series that autoscalers use. A jump in load must show well within their sync period of 15
+/// seconds.
 const FAST: Duration = Duration::from_secs(10);
-/// The longest interval that suits Grafana's shortest rate.
+/// The scrape interval for all other series. It is the longest that works with the shortest rate window in Grafana.
 const SLOW: Duration = Duration::from_secs(30);
-/// Bytes of a series' name and labels.
+/// Limits for the series of pods: the bytes of name and labels together, and the number of labels.
 const MAX_SERIES_LENGTH: usize = 2048;
 const MAX_LABELS: usize = 32;
 
-/// Where samples go.
+/// The consumers of scraped samples.
 pub struct Sinks {
     pub node: String,
     pub history: Arc<Db>,
     pub remote_write: Arc<RemoteWrite>,
 }
 
-/// A page, and what is wanted of it.
+/// A page that is scraped.
 #[derive(Debug, Clone)]
 struct Target {
+    /// The labels that are added to all its series.
     labels: Labels,
     keep: Keep,
-    /// Set for a page that is not trusted.
+    /// Set for the untrusted page of a pod. It also enables the limits on labels.
     sample_limit: Option<usize>,
 }
 
@@ -64,7 +66,7 @@ impl Keep {
     }
 }
 
-/// As in Prometheus, a page is taken whole or not at all.
+/// The reason that a scrape was discarded. As in Prometheus, a page is recorded completely or not at all.
 #[derive(Debug, thiserror::Error)]
 enum ScrapeError {
     #[error(transparent)]
@@ -85,12 +87,13 @@ impl Sinks {
         pairs.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
     }
 
-    /// Tells whether anything takes the series that the history does not keep.
+    /// Returns true if remote write has a receiver, and so wants even the series that the history does not keep.
     fn takes_all(&self) -> bool {
         self.remote_write.has_receivers()
     }
 
-    /// Records a scrape with its `up`, and returns the number of the page's samples.
+    /// Records the samples of a page, and the series `up` that says whether the scrape has succeeded. Returns the
+    /// number of samples on the page.
     async fn record(self: &Arc<Self>, target: Target, page: Result<String, FetchError>) -> Result<usize, ScrapeError> {
         let sinks = Arc::clone(self);
         blocking(move || {
@@ -125,7 +128,7 @@ impl Sinks {
     }
 }
 
-/// A page's own `up` is left out, since it would pass for ours.
+/// Parses a page. A series `up` without labels is dropped, because it would collide with the one that is added here.
 fn parse(page: &str, limit: Option<usize>) -> Result<Vec<Sample<'_>>, ScrapeError> {
     let mut samples = Vec::new();
     for sample in exposition::samples(page) {
@@ -149,7 +152,8 @@ fn parse(page: &str, limit: Option<usize>) -> Result<Vec<Sample<'_>>, ScrapeErro
     Ok(samples)
 }
 
-/// Each clash of names makes a longer name, so a short series could otherwise take much memory.
+/// Returns false if a series has too many labels, or the same one twice. Each duplicate would get one more `exported_`
+/// prefix, so a short line could otherwise take much memory.
 fn has_plain_labels(series: &str) -> bool {
     let mut seen = [""; MAX_LABELS];
     for (index, (name, _)) in exposition::labels(series).enumerate() {

@@ -1,6 +1,7 @@
-//! Scrapes the pods that ask for it with the annotations of Prometheus's Helm chart.
+//! Scrapes the pods on this node that have the annotation `prometheus.io/scrape`, as Prometheus's Helm chart does.
 //!
-//! Each namespace has a task and a budget of its own, so a slow or large page delays or displaces only its neighbours.
+//! Each namespace has its own task and its own limit on series, so a slow or large page affects only pods of the same
+//! namespace.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::SocketAddr;
@@ -21,9 +22,9 @@ use crate::pods::{Pod, Pods};
 const TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_PAGE: usize = 2 << 20;
 const POD_SERIES: usize = 5000;
-/// For all pods of a namespace on this node.
+/// The limit for all pods of a namespace on this node together.
 const NAMESPACE_SERIES: usize = 20_000;
-/// Pages that a namespace reads at once.
+/// How many pages of one namespace are fetched at the same time.
 const CONCURRENCY: usize = 4;
 /// The failure in a row at which an Event is recorded. The first is ignored, as a pod that starts is not listening yet.
 const FIRST_REPORTED_FAILURE: u32 = 2;
@@ -47,15 +48,16 @@ struct Scraper {
     events: EventRecorder,
 }
 
-/// What is known of a pod from the last round.
+/// The state of a pod that is being scraped.
 struct Scraped {
     target: Target,
+    /// The number of consecutive failed scrapes.
     failures: u32,
 }
 
-/// Runs for the life of the process.
+/// Starts a task for each namespace that has a pod to scrape. Never returns.
 pub async fn run(sinks: Arc<Sinks>, pods: Arc<Pods>, events: EventRecorder) {
-    // Certificates do not name pods' addresses, and the request carries no secret.
+    // Servers are not verified: their certificates do not name pod IPs, and the request carries no secret.
     let scraper = Arc::new(Scraper { sinks, pods, client: web::Client::new(pki::unverified_client()), events });
     let mut changes = scraper.pods.changes();
     let mut running = BTreeSet::new();
@@ -99,13 +101,13 @@ fn url(pod: &Pod) -> Result<String, Problem> {
 }
 
 impl Scraper {
-    /// Scrapes a namespace until none of its pods asks for it, and returns its name.
+    /// Scrapes a namespace periodically. Returns its name once it has no pod to scrape.
     async fn follow(self: Arc<Self>, namespace: String) -> String {
         let mut known = HashMap::new();
         let mut ticks = ticks(FAST);
         loop {
             ticks.tick().await;
-            // In a stable order, so that the same pods are over the budget in each round.
+            // Sort by name, so that the same pods exceed the namespace's limit in every round.
             let pods = self.pods.all().into_iter().filter(|pod| pod.namespace == namespace && asks(pod));
             let pods: BTreeMap<_, _> = pods.map(|pod| (pod.name.clone(), pod)).collect();
             let gone: Vec<(_, Scraped)> = known.extract_if(|name, _| !pods.contains_key(name)).collect();
@@ -161,12 +163,13 @@ impl Scraper {
         Target { labels, keep: Keep::All, sample_limit: Some(POD_SERIES) }
     }
 
+    /// Records an Event on the pod.
     async fn report(&self, pod: &Pod, problem: &Problem) {
         let metadata = json!({"namespace": pod.namespace, "name": pod.name, "uid": pod.uid});
         let object = json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata});
         let place = url(pod).map(|url| format!(" at {url:.200}")).unwrap_or_default();
         let message = format!("The pod's metrics{place} are not recorded: {problem}");
-        // Without an API server, scraping must go on.
+        // The timeout lets scraping continue while the API server is down.
         let _ = tokio::time::timeout(TIMEOUT, self.events.event(&object, "Warning", "FailedScrape", &message)).await;
     }
 }

@@ -1,5 +1,7 @@
-//! Who may use the port. The rights are those of the kubelet's port: `nodes/metrics` for pages, `nodes/proxy` for the
-//! questions that the API server asks on behalf of its users. VictoriaMetrics has rights of its own.
+//! Authenticates and authorizes requests to the HTTPS port, by asking the API server.
+//!
+//! The permissions are the same as for the kubelet's port: `nodes/metrics` for metrics pages, and `nodes/proxy` for the
+//! queries that the API server makes on behalf of its users. The proxy to VictoriaMetrics has permissions of its own.
 
 use std::time::Duration;
 
@@ -13,7 +15,7 @@ use super::{Response, refuse};
 use crate::victoria_metrics::PREFIX;
 use crate::victoria_metrics::proxy::{self, Purpose};
 
-/// As in the kubelet's configuration on a machine.
+/// How long decisions are cached. It is the same as in the kubelet's configuration on a machine.
 const TTL: Duration = Duration::from_secs(4);
 
 pub struct Access {
@@ -27,12 +29,12 @@ impl Access {
         Access { auth: DelegatedAuth::new(client, ttls), node }
     }
 
-    /// Returns the answer to a request that is refused.
+    /// Succeeds if the request is allowed. Otherwise, the error is the response to send.
     pub async fn check(&self, request: &Parts, certificate: &ClientCertificate) -> Result<(), Box<Response>> {
         let user = self.auth.authenticate(certificate, bearer_token(&request.headers)).await;
         let user = user.ok_or_else(|| refuse(StatusCode::UNAUTHORIZED, "Unauthorized"))?;
         let (attributes, object) = match proxy::purpose(request.uri.path()) {
-            // By the certificate alone, so that samples arrive while the API server is down.
+            // Only the certificate is checked, so that samples keep arriving while the API server is down.
             Some(Purpose::Write) if certificate.identity().is_some_and(|identity| is_node(&identity)) => return Ok(()),
             Some(Purpose::Write) => return Err(refuse(StatusCode::FORBIDDEN, "forbidden: only nodes can write")),
             Some(Purpose::Read) => (Attributes::NonResource { verb: "get", path: PREFIX }, format!("path {PREFIX:?}")),

@@ -1,4 +1,5 @@
-//! The port and the socket of `telemetry_api`. The [`routes`] are the same; only the port has [`access`] control.
+//! Serves the API that `telemetry_api` describes, on an HTTPS port and on a Unix socket. Both have the same [`routes`].
+//! Only the port has [`access`] control.
 
 mod access;
 mod routes;
@@ -21,7 +22,7 @@ pub use routes::Routes;
 
 type Response = http::Response<Body>;
 
-/// Serves those whom the API server authorizes, until `shutdown`.
+/// Serves the HTTPS port until `shutdown`. Each request is authenticated and authorized.
 pub async fn serve_port(
     listener: TcpListener,
     tls: SecureServing<1>,
@@ -45,6 +46,7 @@ pub async fn serve_port(
                 if let Err(refusal) = access.check(&head, &certificate).await {
                     return *refusal;
                 }
+                // The client is authorized, so the limits on unauthenticated connections no longer apply.
                 pre_auth_limits.lift();
                 routes.answer(head, body).await
             }

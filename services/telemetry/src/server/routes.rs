@@ -1,4 +1,4 @@
-//! Answers a request that is allowed.
+//! Dispatches a request by its method and path, after access control has allowed it.
 
 use std::sync::Arc;
 
@@ -82,7 +82,8 @@ impl Routes {
         Ok(response(StatusCode::OK, "application/x-ndjson", body))
     }
 
-    /// Serves a page by its job, which `/slis` may follow.
+    /// Serves `/metrics/NAME`, where the name is a job, optionally followed by `/slis`. The page is either rendered by
+    /// this process or fetched from a service that listens only on loopback.
     async fn page(&self, head: &Parts, name: &str) -> Answer {
         let page = if let Some(collector) = self.collectors.iter().find(|collector| collector.job == name) {
             collector.render().await
@@ -99,13 +100,14 @@ impl Routes {
     }
 }
 
-/// A response, or one that refuses.
+/// Both variants are sent to the client. The error exists so that handlers can use `?`.
 type Answer = Result<Response, Box<Response>>;
 
 fn not_found() -> Box<Response> {
     refuse(StatusCode::NOT_FOUND, "404 page not found")
 }
 
+/// Reads the JSON query in a request body.
 async fn question<T: DeserializeOwned>(body: Incoming) -> Result<T, Box<Response>> {
     let body =
         Limited::new(body, MAX_QUESTION).collect().await.map_err(|error| refuse(StatusCode::BAD_REQUEST, error))?;

@@ -1,4 +1,7 @@
-//! The order in which queries of the history run. Each holds its result in memory, so few run at once.
+//! Limits how many queries of the history run at once, because each holds its whole result in memory.
+//!
+//! A query first waits for the earlier queries of its own namespace, and only then joins the shared queue. A namespace
+//! that sends many queries therefore delays others by at most one.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};

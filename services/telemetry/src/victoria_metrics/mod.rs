@@ -1,9 +1,11 @@
-//! The VictoriaMetrics that each control plane can run. Every node writes to all of them ([`writers`]), through the
-//! [`proxy`] that stands before each.
+//! Support for the optional VictoriaMetrics server on each control plane.
+//!
+//! Every node sends its samples to all of them by remote write ([`writers`]). VictoriaMetrics listens only on loopback,
+//! so writes and queries pass through the [`proxy`] in that control plane's `telemetry`.
 
 pub mod proxy;
 pub mod writers;
 
-/// On the port of `telemetry`. Also the non-resource URL that readers need the right to get.
+/// The path prefix of the proxy on the port of `telemetry`. Readers need `get` on this non-resource URL.
 pub const PREFIX: &str = "/victoria-metrics";
 const WRITE: &str = "/api/v1/write";

@@ -1,5 +1,6 @@
-//! Passes remote write and Grafana's requests on to this machine's VictoriaMetrics. Its other paths can delete series
-//! and fill the disk.
+//! A reverse proxy to this machine's VictoriaMetrics, for remote write and for Grafana's queries.
+//!
+//! Only listed paths are forwarded, because others would let a client delete series or fill the disk.
 
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -17,9 +18,9 @@ use telemetry_api::victoria_metrics::{ADDRESS, PASSWORD_FILE, USER};
 
 use super::{PREFIX, WRITE};
 
-/// Longer than its own limits on the wait for a turn and on a query.
+/// Longer than VictoriaMetrics's own limits on queueing and running a query together.
 const TIMEOUT: Duration = Duration::from_secs(90);
-/// Below `/api/v1/`, besides `label/NAME/values`.
+/// The paths below `/api/v1/` that readers may use, in addition to `label/NAME/values`.
 const READS: &[&str] = &["labels", "metadata", "query", "query_range", "series", "status/buildinfo"];
 
 static CLIENT: LazyLock<web::Client> = LazyLock::new(|| web::Client::new(pki::Roots::default().client()));
@@ -54,7 +55,7 @@ impl Error {
     }
 }
 
-/// Tells which right a path needs, if it is below [`PREFIX`].
+/// Returns the permission that a path needs, or `None` if the path is not below [`PREFIX`].
 pub fn purpose(path: &str) -> Option<Purpose> {
     let below = path.strip_prefix(PREFIX).filter(|below| below.starts_with('/'))?;
     Some(if below == WRITE { Purpose::Write } else { Purpose::Read })
@@ -68,11 +69,11 @@ fn is_open(method: &Method, below: &str) -> bool {
     matches!(*method, Method::GET | Method::POST) && (is_read || below == WRITE)
 }
 
-/// Takes a request whose sender has the right for its [`purpose`]. Both bodies are streamed.
+/// Forwards a request that has been authorized for its [`purpose`]. Both bodies are streamed.
 pub async fn forward(head: &Parts, body: Incoming) -> Result<Response<Body>, Error> {
     let below = head.uri.path().strip_prefix(PREFIX).filter(|below| is_open(&head.method, below));
     let url = format!("http://{ADDRESS}{}?{}", below.ok_or(Error::Closed)?, head.uri.query().unwrap_or_default());
-    // It is in memory, and new each time that the service is switched on.
+    // The file is on tmpfs. It is read for each request because it changes whenever VictoriaMetrics is enabled.
     let password = std::fs::read_to_string(PASSWORD_FILE).map_err(|_| Error::Off)?;
     let credentials = format!("Basic {}", BASE64_STANDARD.encode(format!("{USER}:{password}")));
     let request = Request::builder().method(&head.method).uri(url).header(AUTHORIZATION, credentials);
@@ -84,7 +85,7 @@ pub async fn forward(head: &Parts, body: Incoming) -> Result<Response<Body>, Err
     Ok(response)
 }
 
-/// Leaves out the sender's token, and what concerns only one connection.
+/// Returns only the headers that describe a body. This drops the client's token and the hop-by-hop headers.
 fn about_bodies(headers: &HeaderMap) -> HeaderMap {
     let names = [ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE];
     names.into_iter().filter_map(|name| headers.get(&name).cloned().map(|value| (name, value))).collect()

@@ -1,7 +1,8 @@
-//! Makes the control planes receivers of remote write.
+//! Discovers the control planes, and registers their VictoriaMetrics servers as receivers of remote write.
 //!
-//! They are the endpoints of the Service `kubernetes`, which a node may get but not watch. They are remembered in a
-//! file, so that samples flow and backlogs survive if the process starts while the API server is down.
+//! The control planes are the Endpoints of the Service `kubernetes`. A node may get that object but not watch it, so it
+//! is polled. The addresses are also stored in a file, so that samples flow and backlogs survive if the process starts
+//! while the API server is down.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -29,7 +30,7 @@ use crate::receiver::Receiver;
 use crate::remote_write::{Group, RemoteWrite};
 
 const INTERVAL: Duration = Duration::from_secs(60);
-/// A control plane that is down is no endpoint either, so its backlog is kept for this long.
+/// A control plane that is down disappears from the Endpoints. It stays a receiver, with its backlog, for this long.
 const PATIENCE: Duration = Duration::from_secs(3 * 3600);
 
 /// When each control plane was last an endpoint.
@@ -56,7 +57,8 @@ struct EndpointAddress {
     ip: String,
 }
 
-/// Returns the settings with which this node proves who it is, and knows the others by their kubelets' certificates.
+/// Returns the TLS configuration for writing to a control plane. The client presents the node's certificate, and
+/// verifies the server's kubelet certificate against the cluster's CA.
 pub fn credentials(kubeconfig: &Path, ca: &Path) -> Result<Reloading<ClientConfig>, Failure> {
     let paths = (kubeconfig.to_owned(), ca.to_owned());
     Reloading::new(&[kubeconfig, ca], move || {
@@ -124,7 +126,8 @@ impl Reconciler {
     }
 }
 
-/// Returns false, and changes nothing, if there are no endpoints yet.
+/// Records the current endpoints, and forgets those that have been gone for long. Returns false, and changes nothing,
+/// if there are no endpoints.
 fn update(seen: &mut Seen, endpoints: &Endpoints, now: Instant) -> bool {
     let addresses = endpoints.subsets.iter().flat_map(|subset| &subset.addresses);
     let addresses: Vec<IpAddr> = addresses.filter_map(|address| address.ip.parse().ok()).collect();
@@ -138,6 +141,7 @@ fn update(seen: &mut Seen, endpoints: &Endpoints, now: Instant) -> bool {
     true
 }
 
+/// Sets the receivers, and stores their addresses. Blocks.
 fn apply(addresses: &[IpAddr], tls: &ClientConfig, file: &Path, remote_write: &RemoteWrite) -> Result<(), Failure> {
     let receiver = |address: &IpAddr| {
         let url = format!("https://{}{PREFIX}{WRITE}", SocketAddr::new(*address, PORT));

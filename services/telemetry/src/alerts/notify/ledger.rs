@@ -1,29 +1,34 @@
-//! Who has been told of which alert, and so who is to be told now. Pure. Times are in Unix seconds.
+//! The notification log: the current alerts, and when each webhook was last notified of each.
+//!
+//! Like Alertmanager's log of the same name, it decides which messages are due, so that a webhook hears of each change
+//! once. It is stored as JSON, and thus survives restarts and changes of the leader. This module does no I/O. Times are
+//! in Unix seconds.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use telemetry_api::alerts::Alert;
 
-/// Together they keep the ledger within the megabyte of a ConfigMap.
+/// These two limits keep the log within the 1 MiB that a ConfigMap can hold.
 const MAX_ENTRIES: usize = 400;
 const MAX_ALERT_BYTES: usize = 1800;
-/// Alertmanager's default.
+/// A webhook is reminded of a firing alert after this time, which is Alertmanager's default `repeat_interval`.
 const REPEAT: i64 = 4 * 3600;
-/// How long the end of an alert is repeated to Alertmanagers. Any that misses it lets the alert expire.
+/// How long a resolved alert is still sent to Alertmanagers. One that misses all of that lets the alert expire.
 const RESOLVED_KEPT: i64 = 5 * 60;
-/// How long the end of an alert waits for a webhook that is down.
+/// How long a resolved alert is kept for a webhook that has not accepted the message yet.
 const UNDELIVERED_KEPT: i64 = 24 * 3600;
 
-/// Keyed by the alerts' fingerprints.
+/// The firing and recently resolved alerts, by fingerprint.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ledger(BTreeMap<String, Entry>);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
     pub alert: Alert,
+    /// When the alert was resolved, or `None` while it fires.
     pub resolved: Option<i64>,
-    /// The webhooks that believe that it fires, with the time of their last message.
+    /// The webhooks whose last message said that the alert fires, with the time of that message.
     told: BTreeMap<String, i64>,
 }
 
@@ -37,13 +42,13 @@ pub struct Group<'a> {
 /// The result of [`Ledger::update`].
 #[derive(Debug, Default)]
 pub struct Update {
-    /// Those that have begun or ended.
+    /// The alerts that have begun to fire or have been resolved.
     pub changes: Vec<Entry>,
-    /// The number of alerts that found no room.
+    /// The number of firing alerts that were not recorded, because they are too large or the log is full.
     pub left_out: usize,
 }
 
-/// FNV-1a, which unlike the standard library's hash stays the same between versions.
+/// Hashes strings with FNV-1a. Unlike the standard library's hash, it is the same in every release.
 pub fn fingerprint<'a>(parts: impl IntoIterator<Item = &'a String>) -> String {
     let bytes = parts.into_iter().flat_map(|part| part.bytes().chain([0xFF]));
     let hash = bytes.fold(0xCBF2_9CE4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01B3));
@@ -67,14 +72,15 @@ impl Ledger {
         self.0.retain(|_, entry| keep(&entry.alert));
     }
 
-    /// Adds the entries of another that this one lacks.
+    /// Adds the entries of `other` that this log does not have.
     pub fn adopt(&mut self, other: Ledger) {
         for (key, entry) in other.0 {
             self.0.entry(key).or_insert(entry);
         }
     }
 
-    /// Returns true if the two differ in more than the figures of their descriptions.
+    /// Returns true if the logs differ in their alerts or notifications. Descriptions are ignored, since the measured
+    /// values in them change all the time.
     pub fn differs_from(&self, other: &Ledger) -> bool {
         self.0.len() != other.0.len()
             || self.0.iter().any(|(key, entry)| {
@@ -82,7 +88,8 @@ impl Ledger {
             })
     }
 
-    /// Takes the alerts that are known to fire. Any other is resolved, unless its state `is_unknown`.
+    /// Records the alerts that are `firing`. Any other alert in the log is resolved, unless `is_unknown` returns true
+    /// for it.
     pub fn update(&mut self, mut firing: Vec<Alert>, is_unknown: impl Fn(&Alert) -> bool, now: i64) -> Update {
         let mut update = Update::default();
         let keys: BTreeSet<String> = firing.iter().map(key).collect();
@@ -116,8 +123,9 @@ impl Ledger {
         update
     }
 
-    /// The alerts of namespaces get only half of the room, so that those of machines always have some. When that
-    /// is full, one that has ended gives way, or else the youngest of a namespace that has more than its share.
+    /// Ensures that there is space for a new alert, by evicting another if necessary. Returns false if there is none.
+    /// Alerts with a namespace and those without each get half of the log, so tenants cannot displace those of
+    /// machines.
     fn make_room(&mut self, alert: &Alert) -> bool {
         let namespace = alert.labels.get("namespace");
         let same_half: Vec<(&String, &Entry)> = self
@@ -133,8 +141,8 @@ impl Ledger {
         true
     }
 
-    /// Returns the messages that a webhook is owed: one for each name under which something is new, has ended or is
-    /// due again, with the entries' keys. As Alertmanager's, each lists all that fire under that name.
+    /// Returns the messages that are due for a webhook. There is one for each alert name that has a new or resolved
+    /// alert, or whose reminder is due. As in Alertmanager, a message also lists the other firing alerts of that name.
     pub fn owed(&self, webhook: &str, now: i64) -> Vec<Group<'_>> {
         let mut groups = BTreeMap::<&str, BTreeMap<&str, &Entry>>::new();
         for (key, entry) in &self.0 {
@@ -149,7 +157,7 @@ impl Ledger {
         groups.into_iter().map(|(name, entries)| Group { name, entries }).collect()
     }
 
-    /// Records that a webhook has taken the message about one name.
+    /// Records that a webhook has accepted the message for one alert name.
     pub fn delivered(&mut self, webhook: &str, name: &str, now: i64) {
         for entry in self.0.values_mut().filter(|entry| entry.alert.name == name) {
             if entry.resolved.is_some() {
@@ -220,7 +228,7 @@ pub mod tests {
             (5, "A2 B1", "", true, "A1-", "A1- A2+"),
             (6, "A2 B1", "", true, "", ""),
             (240, "A2 B1", "", true, "", "B1+"),
-            // It ends and begins again while the webhook is down, which then knows all that it needs.
+            // B1 is resolved and fires again while the webhook is down, so the webhook needs no message.
             (241, "A2", "", false, "B1-", "B1-"),
             (242, "A2 B1", "", true, "B1+", ""),
             (243, "", "", false, "A2- B1-", "A2- | B1-"),
@@ -269,7 +277,7 @@ pub mod tests {
         assert_eq!(ledger.update(firing, |_| false, 0).left_out, 401);
         assert_eq!(ledger.entries().filter(|entry| entry.alert.name == "B").count(), 200);
         assert!(serde_json::to_vec(&ledger).unwrap().len() < 1 << 20);
-        // Those that have ended give way.
+        // Resolved alerts are evicted for new ones.
         assert_eq!(ledger.update(vec![of_tenant(alert("D1"))], |_| false, 1).left_out, 0);
     }
 

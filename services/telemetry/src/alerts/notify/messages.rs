@@ -1,4 +1,5 @@
-//! The bodies for Alertmanager's API v2, and for receivers of its webhook message version 4. Pure.
+//! Builds the JSON bodies of notifications: for Alertmanager's API v2, and for webhooks in version 4 of Alertmanager's
+//! webhook format. Times are in Unix seconds.
 
 use apimachinery::time::rfc3339;
 use jiff::Timestamp;
@@ -7,17 +8,18 @@ use telemetry_api::series::Labels;
 
 use super::ledger::{Entry, Group};
 
-/// Seconds after which an Alertmanager takes an alert that is not repeated for resolved. A change of leader and a
-/// short outage of the API fit into it.
+/// An Alertmanager resolves an alert that is not sent again within this many seconds. That is long enough for a change
+/// of the leader or a short outage of the API server.
 const VALIDITY: i64 = 15 * 60;
-/// Go's zero time, which stands for no end.
+/// Go's zero time, which marks an alert that has not ended.
 const OPEN: &str = "0001-01-01T00:00:00Z";
 
 fn time(seconds: i64) -> String {
     rfc3339(Timestamp::from_second(seconds).unwrap_or_default())
 }
 
-/// The description has the remedy, since templates show no annotation that kube-prometheus lacks.
+/// Builds a `PostableAlert`. The remedy is part of the description, because the usual notification templates show only
+/// the annotations that kube-prometheus uses.
 fn postable(Entry { alert, resolved, .. }: &Entry, external: &Labels, now: i64) -> Value {
     let mut labels = json!(external.iter().chain(&alert.labels).collect::<std::collections::BTreeMap<_, _>>());
     labels["alertname"] = json!(alert.name);

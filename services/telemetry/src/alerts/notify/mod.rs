@@ -1,4 +1,7 @@
-//! Sends alerts to Alertmanagers and webhooks, as the [`ledger`] decides.
+//! Sends alerts to Alertmanagers and to webhooks.
+//!
+//! An Alertmanager deduplicates by itself, so it regularly gets all alerts. A webhook gets only the messages that are
+//! due according to the [`ledger`].
 
 pub mod ledger;
 mod messages;
@@ -16,7 +19,7 @@ use telemetry_api::settings::{self, Endpoint};
 use crate::receiver::{Failure, InvalidEndpoint, Receiver};
 use ledger::Ledger;
 
-/// As Prometheus does.
+/// How often unchanged alerts are sent to Alertmanagers again, as in Prometheus.
 const RESEND: Duration = Duration::from_mins(1);
 
 pub struct Notifier {
@@ -26,9 +29,10 @@ pub struct Notifier {
 }
 
 struct Destination {
-    /// Its place in the configuration. The URL of a webhook is often its password.
+    /// The position in the configuration, such as `webhooks[0]`. Logs and metrics must not show the URL, because that
+    /// of a webhook often contains a secret.
     name: String,
-    /// Identifies it in the ledger, wherever the configuration moves it.
+    /// A hash of the URL. It identifies the webhook in the notification log even if the configuration is reordered.
     id: String,
     receiver: Receiver,
     last_sent: Mutex<Option<Instant>>,
@@ -47,7 +51,7 @@ impl Notifier {
         Ok(Notifier { external_labels, alertmanagers, webhooks: all("webhooks", &settings.webhooks)? })
     }
 
-    /// Makes one attempt at all that is owed. What fails is still owed in the next round.
+    /// Makes one attempt to send everything that is due. Whatever fails is still due at the next call.
     pub async fn send(&self, ledger: &mut Ledger, has_changed: bool, now: i64) {
         let to_alertmanagers =
             self.alertmanagers.iter().map(|alertmanager| self.to_alertmanager(alertmanager, ledger, has_changed, now));
@@ -60,7 +64,7 @@ impl Notifier {
         }
     }
 
-    /// An empty list is sent too, so that a wrong address shows before it matters.
+    /// Even an empty list is sent, so that a wrong address is noticed before the first real alert.
     async fn to_alertmanager(&self, destination: &Destination, ledger: &Ledger, has_changed: bool, now: i64) {
         let is_due = destination.last_sent.lock().is_none_or(|last| last.elapsed() >= RESEND);
         if has_changed || is_due || destination.is_failing.load(Ordering::Relaxed) {
@@ -69,7 +73,7 @@ impl Notifier {
         }
     }
 
-    /// Returns the names whose messages the webhook has taken.
+    /// Sends one message for each alert name that is due. Returns the names whose messages were accepted.
     async fn to_webhook(&self, destination: &Destination, ledger: &Ledger, now: i64) -> Vec<String> {
         let mut delivered = Vec::new();
         let mut last_error = None;
@@ -88,7 +92,7 @@ impl Notifier {
         delivered
     }
 
-    /// Forgets the failures, once it is another's turn to send.
+    /// Stops reporting receivers as failing. Call it when this node is no longer the one that sends.
     pub fn rest(&self) {
         for destination in self.destinations() {
             destination.is_failing.store(false, Ordering::Relaxed);

@@ -1,4 +1,7 @@
-//! What no node can say of itself, or all would say alike.
+//! The conditions of the alert rules that only the leader evaluates: about Nodes, certificate authorities and volumes.
+//!
+//! A node either could not report these about itself, or all nodes would report the same. Names, severities and
+//! durations are in the table of the parent module.
 
 use apimachinery::time::rfc3339;
 use telemetry_api::job::MACHINED;
@@ -47,6 +50,7 @@ pub fn authorities(facts: &Facts) -> Findings {
     each(all, &["field"], |authority| ends_within(facts, authority, "field", 365))
 }
 
+/// Returns a finding for each volume for which `describe` returns the rest of the sentence "The volume of …".
 fn each_volume(facts: &Facts, describe: impl Fn(&Volume) -> Option<String>) -> Findings {
     let finding = |volume: &Volume| {
         let Volume { namespace, claim, node, .. } = volume;
@@ -71,6 +75,7 @@ pub fn failing_backups(facts: &Facts) -> Findings {
     each_volume(facts, |volume| Some(format!("cannot be backed up: {}", volume.backup_failure.as_ref()?)))
 }
 
+/// Finds volumes whose last backup is older than the most recent scheduled time, which machined reports.
 pub fn overdue_backups(facts: &Facts) -> Findings {
     let due = facts.latest(MACHINED, "corten_volume_backups_due_timestamp_seconds")?;
     each_volume(facts, |volume| {

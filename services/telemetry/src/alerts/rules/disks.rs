@@ -1,4 +1,5 @@
-//! The machine's file systems and disks.
+//! The conditions of the alert rules about this machine's file systems and disks. Names, severities and durations are
+//! in the table of the parent module.
 
 use jiff::SignedDuration;
 use telemetry_api::job::{MACHINED, NODE};
@@ -8,19 +9,21 @@ use crate::alerts::facts::{Facts, Findings, Sample, each, percent};
 
 const MOUNT: &[&str] = &["mountpoint"];
 const AVAILABLE: &str = "node_filesystem_avail_bytes";
-/// The kubelet's threshold for evictions.
+/// The fraction of free space or inodes below which an alert fires. The kubelet evicts pods at this much free space.
 const LOW: f64 = 0.1;
 const HOUR_MS: f64 = 3_600_000.0;
-/// The least history from which a trend is read.
+/// The minimum length of history from which a trend is computed.
 const SHORTEST_TREND_MS: i64 = 45 * 60_000;
 
-/// Keeps the data disk and the user volumes. The others are read-only by design, in memory, or belong to pods.
+/// Keeps the samples of the data partition and of user volumes. Other file systems are read-only by design, are in
+/// memory, or belong to pods.
 fn writable(samples: Option<Vec<Sample>>) -> Option<Vec<Sample>> {
     let is_kept =
         |mount: &str| mount == "/var" || mount.strip_prefix("/var/mnt/").is_some_and(|name| !name.contains('/'));
     Some(samples?.into_iter().filter(|sample| is_kept(sample.label("mountpoint"))).collect())
 }
 
+/// Finds file systems that will be full within a day, according to the last three hours.
 pub fn filling_up(facts: &Facts) -> Findings {
     let present = writable(facts.latest(NODE, AVAILABLE));
     let past = facts.recent(NODE, AVAILABLE, SignedDuration::from_mins(5), 36)?;
@@ -33,8 +36,8 @@ pub fn filling_up(facts: &Facts) -> Findings {
     })
 }
 
-/// Returns the bytes lost in an hour, at the slowest pace of the series' three thirds. One straight line through all
-/// would take the pull of a large image for a trend.
+/// Returns by how many bytes per hour the free space shrinks, in the slowest of the three thirds of the series. A
+/// linear regression would mistake the pull of one large image for a trend.
 fn steady_loss(Series { points, .. }: &Series) -> Option<f64> {
     let ((start, _), (end, _)) = (points.first()?, points.last()?);
     if end - start < SHORTEST_TREND_MS {
@@ -64,7 +67,7 @@ fn low(ratios: Option<Vec<Sample>>, what: &str) -> Findings {
     })
 }
 
-/// After an error of the disk, ext4 turns read-only, and XFS fails every call.
+/// Finds file systems that have failed. After an I/O error, ext4 becomes read-only, and XFS fails every call.
 pub fn read_only(facts: &Facts) -> Findings {
     let both = [facts.latest(NODE, "node_filesystem_readonly")?, facts.latest(NODE, "node_filesystem_device_error")?];
     each(writable(Some(both.concat())), MOUNT, |state| {

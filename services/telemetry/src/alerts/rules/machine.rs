@@ -1,4 +1,6 @@
-//! The machine's memory, clock, certificates and services, its member of the store, and the losses of telemetry.
+//! The conditions of the alert rules about this machine: its memory, clock, certificates and services, its member of
+//! the store (etcd), and the data that `telemetry` has failed to deliver. Names, severities and durations are in the
+//! table of the parent module.
 
 use apimachinery::time::rfc3339;
 use jiff::Timestamp;
@@ -33,17 +35,20 @@ pub fn skew(facts: &Facts) -> Findings {
     })
 }
 
+/// Returns a finding if a gauge of machined is 0.
 fn when_zero(facts: &Facts, name: &str, description: &str) -> Findings {
     each(facts.latest(MACHINED, name), &[], |state| (state.value == 0.0).then(|| description.to_owned()))
 }
 
-/// As `cortenctl health` does. By then, renewal has been failing for a month.
+/// Finds the certificate that expires first, if that is within 90 days. `cortenctl health` uses the same threshold. By
+/// then, renewal has been failing for a month.
 pub fn certificates(facts: &Facts) -> Findings {
     let all = facts.latest(MACHINED, "corten_certificate_expiration_timestamp_seconds")?;
     let first = all.into_iter().min_by(|a, b| a.value.total_cmp(&b.value));
     each(Some(first.into_iter().collect()), &[], |first| ends_within(facts, first, "file", 90))
 }
 
+/// Describes a certificate if it expires within `days`. The sample's value is its expiry, and `label` holds its name.
 pub(super) fn ends_within(facts: &Facts, certificate: &Sample, label: &str, days: i64) -> Option<String> {
     let end = Timestamp::from_second(certificate.value as i64).ok()?;
     let is_near = end.as_second() - facts.now.as_second() < days * 24 * 3600;
@@ -63,7 +68,7 @@ pub fn services_down(facts: &Facts) -> Findings {
     })
 }
 
-/// The services on whose pages other rules depend.
+/// Finds failed scrapes of the services whose metrics other rules need.
 pub fn targets_down(facts: &Facts) -> Findings {
     let mut findings = Vec::new();
     for job in [MACHINED, KUBELET] {
@@ -75,7 +80,8 @@ pub fn targets_down(facts: &Facts) -> Findings {
     Some(findings)
 }
 
-/// All members see the same, so only the first healthy one speaks. Without a quorum nobody can tell.
+/// Finds unhealthy members of the store. All members see the same state, so only the healthy one with the lowest name
+/// reports it. Without a quorum, the state is unknown.
 pub fn members_down(facts: &Facts) -> Findings {
     if !no_leader(facts)?.is_empty() {
         return None;
@@ -134,7 +140,8 @@ pub fn lines_dropped(facts: &Facts) -> Findings {
     losses(facts, "Log shipping", [refused, dropped])
 }
 
-/// `counters` holds names with what they count.
+/// Returns one finding if any of the `counters` has grown recently. Each has a metric name and a text for what it
+/// counts.
 fn losses(facts: &Facts, sender: &str, counters: [(&str, &str); 2]) -> Findings {
     let mut lost = Vec::new();
     for (name, what) in counters {

@@ -1,4 +1,7 @@
-//! The table of rules. Each is a pure function of [`Facts`], and has kube-prometheus's name where that has one.
+//! The tables of alert rules.
+//!
+//! The condition of each rule is a pure function of [`Facts`]. A rule has the same name as in kube-prometheus if that
+//! has an equivalent.
 
 mod cluster;
 mod disks;
@@ -16,16 +19,16 @@ use super::facts::{Facts, Findings};
 pub struct Rule {
     pub name: &'static str,
     pub severity: Severity,
-    /// How long a finding must last before it fires.
+    /// How long the condition must hold before the alert fires, like `for` in Prometheus.
     pub hold: Duration,
     /// The least time between two evaluations.
     pub interval: Duration,
     pub check: fn(&Facts) -> Findings,
-    /// `{label}` stands for the value of one of the alert's labels.
+    /// The advice for administrators. `{label}` is replaced with the value of that label of the alert.
     pub remedy: &'static str,
 }
 
-/// A little less than the time between two scrapes.
+/// The default interval. It is a little shorter than that of scraping, so that no periodic evaluation is skipped.
 const INTERVAL: Duration = Duration::from_secs(25);
 
 const fn rule(
@@ -55,10 +58,10 @@ const CHECK_SERVICE: &str = "`cortenctl services` and `cortenctl logs {service}`
 const BACK_UP_VOLUME: &str = "Look at `cortenctl volumes list` and the bucket, and then run `cortenctl volumes backup \
                               {namespace}/{persistentvolumeclaim}`. See docs/volume-backups.md.";
 
-/// What every node judges for itself. Their alerts get the label `node`.
+/// The rules that every node evaluates about itself. Their alerts get the label `node`.
 pub static OF_NODE: &[Rule] = &[
     Rule {
-        // It reads hours of history.
+        // This rule reads hours of history, so it runs less often.
         interval: Duration::from_mins(5),
         ..rule("NodeFilesystemSpaceFillingUp", Warning, 15, disks::filling_up, FREE_SPACE)
     },
@@ -163,7 +166,7 @@ pub static OF_NODE: &[Rule] = &[
     rule("TelemetryAlertsUndeliverable", Warning, 10, machine::undeliverable, CHECK_RECEIVER),
 ];
 
-/// What the leader judges, once for the cluster.
+/// The rules that only the leader evaluates, about the whole cluster.
 pub static OF_CLUSTER: &[Rule] = &[
     rule(
         "KubeNodeNotReady",
@@ -206,7 +209,8 @@ pub static OF_CLUSTER: &[Rule] = &[
     rule("VolumeBackupOverdue", Warning, 60, cluster::overdue_backups, BACK_UP_VOLUME),
 ];
 
-/// Returns true for the alerts that no leader could send in time, which their nodes therefore always send.
+/// Returns true for the alerts about an outage of the API server or the store. There is no leader during such an
+/// outage, so the node that raises them always sends them itself.
 pub fn is_sent_alone(name: &str) -> bool {
     [API_DOWN, NO_LEADER].contains(&name)
 }

@@ -1,3 +1,5 @@
+//! Tests the alert rules against made-up metrics in a real history, and checks the texts of their remedies.
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -12,14 +14,14 @@ use super::*;
 use crate::alerts::facts::{Observed, Volume};
 use crate::pods::{Crash, Pod};
 
-/// In seconds. 1,800,000,000 is early in 2027.
+/// The time of the evaluation in Unix seconds, which is early in 2027.
 const NOW: i64 = 1_800_000_000;
 
 fn ago(seconds: i64) -> Timestamp {
     Timestamp::from_second(NOW - seconds).unwrap()
 }
 
-/// Scrapes a job every 30 seconds for some minutes. `page` takes the minutes that are left.
+/// Records a scrape of a job every 30 seconds, for `minutes`. `page` is given the minutes that remain until `NOW`.
 fn history(job: &str, minutes: i64, directory: &std::path::Path, page: impl Fn(i64) -> String) -> Db {
     let db = Db::open(Some((directory, telemetry_api::settings::Retention::HISTORY)));
     for left in (0..=2 * minutes).rev() {
@@ -53,7 +55,8 @@ fn check(found: &str, expected: &str) {
     assert!(matches, "found {found:?}, expected {expected:?}");
 }
 
-/// Blocks of a job, a page and what is found in it. Each `@` stands for a name's labels, which the first line gives.
+/// Blocks of test cases. The first line of a block has a job, and the labels that replace each `@`. Every other line
+/// has the form `SAMPLES => START OF THE EXPECTED FINDING`.
 const PRESENT: &str = r#"
 node-exporter {mountpoint="/var"}
 node_filesystem_avail_bytes@ 11; node_filesystem_size_bytes@ 100; node_filesystem_readonly@ 0 =>

@@ -1,4 +1,5 @@
-//! The pods of this node, and their volumes.
+//! The conditions of the alert rules about this node's pods and their volumes. Names, severities and durations are in
+//! the table of the parent module.
 
 use jiff::SignedDuration;
 use telemetry_api::job::KUBELET;
@@ -6,9 +7,9 @@ use telemetry_api::job::KUBELET;
 use crate::alerts::facts::{Facts, Finding, Findings, each, percent};
 use crate::pods::{Crash, Pod};
 
-/// The kubelet's back-off spreads so many over more than two minutes, in which a pod may wait for its database.
+/// With the kubelet's backoff, this many restarts take over two minutes. That lets a pod wait for its database.
 const RESTARTS: i64 = 5;
-/// After a run of this length the kubelet forgets the back-off too.
+/// A container that has run this long counts as recovered. The kubelet resets its backoff after the same time.
 const STABLE: SignedDuration = SignedDuration::from_mins(10);
 
 /// Finds containers that have restarted often, and whose last run was short and has ended recently.
@@ -40,6 +41,7 @@ pub fn volume_inodes(facts: &Facts) -> Findings {
     low(facts, "kubelet_volume_stats_inodes_free", "kubelet_volume_stats_inodes", "inodes")
 }
 
+/// Finds volumes for which the metric `free` is below 5 % of the metric `all`.
 fn low(facts: &Facts, free: &str, all: &str, what: &str) -> Findings {
     each(facts.ratio(KUBELET, free, all), &["namespace", "persistentvolumeclaim"], |free| {
         let (namespace, claim) = (free.label("namespace"), free.label("persistentvolumeclaim"));
