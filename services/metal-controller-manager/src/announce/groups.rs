@@ -38,7 +38,7 @@ impl MulticastGroups {
     }
 }
 
-/// Returns the solicited-node group, which is derived from the last 24 bits of an IPv6 address (RFC 4291, section 2.7.1).
+/// Returns the solicited-node group of an IPv6 address, which its last 24 bits determine (RFC 4291, section 2.7.1).
 fn solicited_node(ip: IpAddr) -> Option<Ipv6Addr> {
     let IpAddr::V6(ip) = ip else { return None };
     let [.., high, low] = ip.segments();

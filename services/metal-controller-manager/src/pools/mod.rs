@@ -194,7 +194,10 @@ fn warnings(decision: &Decision, write_error: Option<&client::Error>) -> Vec<War
 /// Builds the strategic merge patch that sets the addresses and conditions of this version of a Service.
 fn status_patch(service: &Service, ips: &[IpAddr], bgp_message: &str) -> Value {
     let now = format!("{:.0}", Timestamp::try_from(daemon::clock::now()).unwrap_or_default());
-    let set = |kind: &str, message: &str| json!({"type": kind, "status": "True", "reason": "FromPool", "lastTransitionTime": now, "message": message});
+    let set = |kind: &str, message: &str| {
+        json!({"type": kind, "status": "True", "reason": "FromPool", "lastTransitionTime": now,
+            "message": message})
+    };
     let delete = |kind: &str| json!({"type": kind, "$patch": "delete"});
 
     let mut conditions = Vec::new();
