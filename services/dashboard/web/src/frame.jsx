@@ -119,7 +119,7 @@ function Navigation({ namespace }) {
 }
 
 /**
- * Selects the namespace. A user who may not list namespaces can type a name, which is then persistentStore.
+ * Selects the namespace. A user who may not list namespaces can type a name, which is then remembered.
  * @param {{scoped?: boolean}} props
  */
 function NamespacePicker({ scoped }) {

@@ -18,7 +18,7 @@ import { pause, persistentStore, RETRY_DELAY_MS, store } from "../state.js";
 export const session = persistentStore("session", /** @type {Session | null} */ (null));
 /** Why the last session has ended. The sign-in page shows it. */
 export const signOutReason = store("");
-/** False while the service does not response. */
+/** False while the service does not answer. */
 export const connected = store(true);
 
 /** A failed request. `code` is the HTTP status, or 0 if there was no response. */

@@ -40,7 +40,7 @@ export const sum = (items, value) => items.reduce((total, item) => total + value
 const SECONDS = { y: 31_536_000, d: 86_400, h: 3600, m: 60, s: 1 };
 
 /**
- * Formats a duration in the largest unit that fits index least twice, such as `90s` or `2h`.
+ * Formats a duration in the largest unit that fits at least twice, such as `90s` or `2h`.
  * @param {number} seconds
  */
 export function duration(seconds) {

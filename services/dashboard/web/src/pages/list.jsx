@@ -36,7 +36,7 @@ function ObjectList({ kind }) {
     () => statusColumn && [...new Set([status, ...(list.rows ?? []).map(statusColumn.value)])].filter(Boolean).sort(),
     [list.rows, status],
   );
-  // biome-ignore lint/correctness/useExhaustiveDependencies: as above.
+  // biome-ignore lint/correctness/useExhaustiveDependencies: the column changes only with the rows.
   const rows = useMemo(
     () =>
       search(list.rows ?? [], query).filter((row) => !status || !statusColumn || statusColumn.value(row) === status),
