@@ -24,22 +24,14 @@ const PRETTIER: &str = "node_modules/prettier/bin/prettier.cjs";
 const TSC: &[&str] = &["node_modules/typescript/lib/tsc.js", "--project", "tsconfig.json"];
 const BIOME: &[&str] = &["node_modules/@biomejs/biome/bin/biome", "lint", "--error-on-warnings"];
 
-/// Runs all three checks, also after one has failed.
+/// Installs the tools and runs the checks.
 ///
 /// # Errors
 /// The tools cannot be installed, or a check has failed.
 pub fn check() -> Result<()> {
     let tools = Tools::install()?;
     tools.copy_sources()?;
-    let checks = [("format", tools.prettier("--check")), ("types", tools.node(TSC)), ("lints", tools.node(BIOME))];
-    let mut failed = Vec::new();
-    for (name, mut command) in checks {
-        if !command.status().context("node")?.success() {
-            failed.push(name);
-        }
-    }
-    ensure!(failed.is_empty(), "these checks of {WEB} have failed: {}", failed.join(", "));
-    Ok(())
+    tools.run_checks()
 }
 
 /// The work directory with the tools, locked against other runs.
@@ -81,6 +73,19 @@ impl Tools {
         Ok(())
     }
 
+    /// Runs all three checks, also after one has failed.
+    fn run_checks(&self) -> Result<()> {
+        let checks = [("format", self.prettier("--check")), ("types", self.node(TSC)), ("lints", self.node(BIOME))];
+        let mut failed = Vec::new();
+        for (name, mut command) in checks {
+            if !command.status().context("node")?.success() {
+                failed.push(name);
+            }
+        }
+        ensure!(failed.is_empty(), "these checks of {WEB} have failed: {}", failed.join(", "));
+        Ok(())
+    }
+
     fn node(&self, args: &[&str]) -> Command {
         let mut command = Command::new("node");
         command.args(args).current_dir(&self.directory);
@@ -110,6 +115,7 @@ mod tests {
         "#;
         let tools = Tools::install().unwrap();
         tools.copy_sources().unwrap();
+        tools.run_checks().unwrap();
         fs::write(tools.directory.join("src/mistakes.js"), MISTAKES).unwrap();
         for (tool, expected) in [(TSC, &["'nodName'", "'kernal'"][..]), (BIOME, &["useHookAtTopLevel"])] {
             let output = tools.node(tool).output().unwrap();
