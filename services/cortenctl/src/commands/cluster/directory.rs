@@ -185,8 +185,8 @@ mod tests {
 
     #[test]
     fn an_empty_directory_is_filled_in_place_and_only_once() {
-        let directory = tempfile::tempdir().unwrap();
-        let path = directory.path().join(".");
+        let temporary = tempfile::tempdir().unwrap();
+        let path = temporary.path().join(".");
         let line = ["create", "demo", "--control-plane", "192.0.2.1", "--dir", path.to_str().unwrap()];
         let matches = Common::augment_args(clap::Command::new("create")).try_get_matches_from(line).unwrap();
         let args = Common::from_arg_matches(&matches).unwrap();
