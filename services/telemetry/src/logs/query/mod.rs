@@ -47,7 +47,7 @@ pub struct Queries {
     /// The queue of each namespace, and under `None` that of cluster-wide queries. Each open query holds a strong
     /// reference, so the reference count is the number of open queries.
     queues: Mutex<HashMap<Option<String>, Weak<Queue>>>,
-    /// One step runs at a time, which bounds memory and processor time.
+    /// Has one permit, which a step holds while it runs. That bounds memory and CPU time.
     worker: Arc<Semaphore>,
 }
 
