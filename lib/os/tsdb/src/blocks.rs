@@ -22,8 +22,8 @@ use crate::section::Summary;
 /// The retention of frames that are only in memory.
 const MEMORY: Retention = Retention { seconds: 3600, bytes: 2 << 20 };
 /// The bounds on the time that a block covers. Every block repeats the labels of its series, so short ones waste space.
-const SHORTEST: i64 = 5 * MINUTE;
-const LONGEST: i64 = 60 * MINUTE;
+const MIN_BLOCK_DURATION: i64 = 5 * MINUTE;
+const MAX_BLOCK_DURATION: i64 = 60 * MINUTE;
 /// The file extension. It must change whenever the format does.
 const EXTENSION: &str = "block";
 
@@ -201,7 +201,7 @@ impl Blocks {
     }
 
     fn block_duration(&self) -> i64 {
-        (self.retention_millis() / 4).clamp(SHORTEST, LONGEST)
+        (self.retention_millis() / 4).clamp(MIN_BLOCK_DURATION, MAX_BLOCK_DURATION)
     }
 
     /// Returns the size that blocks may have if the size limit is to hold the whole retention time, or 24 blocks.
@@ -266,7 +266,7 @@ impl Blocks {
     pub fn rotate(&mut self) -> bool {
         let Block { number, summary: Summary { duration, .. }, .. } = self.open;
         let is_large = self.open.bytes() > self.retention.bytes / 8 || self.open.unwritten_bytes() > MEMORY.bytes / 4;
-        let min_duration = if is_large { SHORTEST } else { self.block_duration() };
+        let min_duration = if is_large { MIN_BLOCK_DURATION } else { self.block_duration() };
         let is_due = duration >= min_duration;
         if is_due {
             self.closed.push_back(std::mem::replace(&mut self.open, Block::new(number + 1)));
@@ -278,9 +278,9 @@ impl Blocks {
     fn trim(&mut self) {
         let mut bytes: u64 = self.all().map(Block::bytes).sum();
         let mut duration: i64 = self.all().map(|block| block.summary.duration).sum();
-        let (most_bytes, longest) = (self.retention.bytes, self.retention_millis());
+        let (max_bytes, max_duration) = (self.retention.bytes, self.retention_millis());
         while let Some(oldest) =
-            self.closed.pop_front_if(|oldest| bytes > most_bytes || duration - oldest.summary.duration >= longest)
+            self.closed.pop_front_if(|oldest| bytes > max_bytes || duration - oldest.summary.duration >= max_duration)
         {
             bytes -= oldest.bytes();
             duration -= oldest.summary.duration;

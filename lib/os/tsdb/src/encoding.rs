@@ -53,7 +53,7 @@ pub fn put_cells(out: &mut Vec<u8>, values: impl Iterator<Item = (f64, f64)>) {
         if now.is_nan() {
             put(out, ABSENT);
         } else if let Some((tag, scale)) = exact_scale(now) {
-            put(out, zigzag(whole(now, scale) - whole(before, scale)) << 3 | tag);
+            put(out, zigzag(scaled(now, scale) - scaled(before, scale)) << 3 | tag);
         } else {
             put(out, VERBATIM);
             out.extend(now.to_le_bytes());
@@ -66,11 +66,11 @@ pub fn put_cells(out: &mut Vec<u8>, values: impl Iterator<Item = (f64, f64)>) {
 
 /// Returns the first of the [`SCALES`] at which `value` is an integer without loss, with its tag.
 fn exact_scale(value: f64) -> Option<(u64, f64)> {
-    (1..).zip(SCALES).find(|(_, scale)| whole(value, *scale) as f64 / scale == value)
+    (1..).zip(SCALES).find(|(_, scale)| scaled(value, *scale) as f64 / scale == value)
 }
 
 /// Scales a value and rounds it to an integer. NaN becomes 0.
-fn whole(value: f64, scale: f64) -> i64 {
+fn scaled(value: f64, scale: f64) -> i64 {
     (value * scale).round().clamp(-EXACT, EXACT) as i64
 }
 
@@ -103,7 +103,7 @@ impl Cell {
     pub fn apply(self, before: f64) -> f64 {
         match self {
             Cell::Run(_) => before,
-            Cell::Difference { by, scale } => whole(before, scale).wrapping_add(by) as f64 / scale,
+            Cell::Difference { by, scale } => scaled(before, scale).wrapping_add(by) as f64 / scale,
             Cell::Value(value) => value,
         }
     }

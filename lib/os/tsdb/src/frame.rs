@@ -30,14 +30,14 @@ pub fn encode(parts: &[&[u8]]) -> Vec<u8> {
 /// The file cannot be read, or is shorter than `end`.
 pub fn read(file: &File, offset: &mut u64, end: u64) -> io::Result<Option<Vec<u8>>> {
     let start = *offset + HEADER as u64;
-    let Some(room) = end.checked_sub(start) else {
+    let Some(remaining) = end.checked_sub(start) else {
         return Ok(None);
     };
     let mut header = [0; HEADER];
     file.read_exact_at(&mut header, *offset)?;
     let header = u64::from_le_bytes(header);
     let (length, sum) = (header as u32, (header >> 32) as u32);
-    if u64::from(length) > room {
+    if u64::from(length) > remaining {
         return Ok(None);
     }
     let mut payload = vec![0; length as usize];

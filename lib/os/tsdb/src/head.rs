@@ -29,7 +29,7 @@ pub struct Head {
     /// The bytes of rows that one namespace may write into each block.
     row_quota: usize,
     /// The number of targets whose labels have been written to the open block. It is also the next target's number.
-    introduced: u64,
+    numbered_targets: u64,
     /// Summarizes the rows that are not in a frame yet.
     pending: Summary,
     pending_bytes: usize,
@@ -46,7 +46,7 @@ impl Head {
             dropped_for_share: 0,
             quota: Quota::new(row_quota),
             row_quota,
-            introduced: 0,
+            numbered_targets: 0,
             pending: Summary::EMPTY,
             pending_bytes: 0,
             clock: None,
@@ -89,9 +89,9 @@ impl Head {
         self.targets.retain(|labels, target| {
             if !target.rows.is_empty() {
                 let is_new = target.number.is_none();
-                let number = *target.number.get_or_insert(self.introduced);
+                let number = *target.number.get_or_insert(self.numbered_targets);
                 if is_new {
-                    self.introduced += 1;
+                    self.numbered_targets += 1;
                 }
                 let stored = deflater.deflate(&target.rows);
                 Section::put(&mut payload, number, is_new.then_some(labels), target.rows.len(), &stored);
@@ -117,7 +117,7 @@ impl Head {
         let mut payload = Vec::new();
         self.pending.put(&mut payload);
         let targets = self.targets.iter().filter(|(labels, _)| wanted(labels));
-        for ((labels, target), unused) in targets.zip(self.introduced..) {
+        for ((labels, target), unused) in targets.zip(self.numbered_targets..) {
             let new = target.number.is_none().then_some(labels);
             Section::put(&mut payload, target.number.unwrap_or(unused), new, target.rows.len(), &target.rows);
         }
@@ -127,7 +127,7 @@ impl Head {
     /// Resets the quota and the targets for a new block. Call it only right after [`Head::take_frame`].
     pub fn begin_block(&mut self) {
         self.quota = Quota::new(self.row_quota);
-        self.introduced = 0;
+        self.numbered_targets = 0;
         for (labels, target) in &mut self.targets {
             *target = target.carried_over(labels, &mut self.quota);
         }

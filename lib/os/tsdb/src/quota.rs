@@ -21,12 +21,12 @@ struct Limit {
     bytes: usize,
     accounts: BTreeMap<String, Account>,
     /// The warning that is logged when a namespace first exceeds the limit.
-    consequence: &'static str,
+    warning: &'static str,
 }
 
 impl Limit {
-    fn new(bytes: usize, consequence: &'static str) -> Self {
-        Limit { bytes, accounts: BTreeMap::new(), consequence }
+    fn new(bytes: usize, warning: &'static str) -> Self {
+        Limit { bytes, accounts: BTreeMap::new(), warning }
     }
 
     /// Charges `bytes` to a namespace. Returns false, and charges nothing, if that would exceed the limit.
@@ -40,7 +40,7 @@ impl Limit {
             account.used += bytes;
         } else if !account.has_warned {
             account.has_warned = true;
-            tracing::warn!(namespace, "history: {} until the next block begins, within an hour", self.consequence);
+            tracing::warn!(namespace, "history: {} until the next block begins, within an hour", self.warning);
         }
         fits
     }

@@ -272,7 +272,7 @@ fn churn_in_one_namespace_is_bounded_and_harms_no_other() {
 }
 
 #[test]
-fn pods_that_replace_others_get_their_room() {
+fn pods_that_replace_others_get_their_quota() {
     let db = Db::open(None);
     let page: String = (0..1000).map(|n| format!("n{{n=\"{n:01000}\"}} 1\n")).collect();
     for round in 0..10 {

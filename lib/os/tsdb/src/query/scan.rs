@@ -16,13 +16,13 @@ use crate::section::{Section, Summary};
 use crate::table::{Key, Symbols};
 
 pub struct Scan<'a> {
-    found: Found<'a>,
+    matches: Matches<'a>,
     /// A decoder for each target of the current block that can match, by the target's number in that block.
     targets: BTreeMap<u64, Decoder>,
 }
 
 /// The matching series so far, across all blocks.
-struct Found<'a> {
+struct Matches<'a> {
     query: &'a Query,
     grid: Grid,
     times: RangeInclusive<i64>,
@@ -60,7 +60,7 @@ enum Slot {
     Unresolved,
     /// The labels of the series do not match the query.
     Excluded,
-    /// An index into [`Found::steps`].
+    /// An index into [`Matches::steps`].
     Index(usize),
 }
 
@@ -72,13 +72,13 @@ impl<'a> Scan<'a> {
     pub fn new(query: &'a Query, range: Range) -> Result<Self, QueryError> {
         let grid = Grid::new(range, query.function)?;
         let times = grid.earliest().max(query.not_before.unwrap_or(0))..=range.end;
-        let found = Found { query, grid, times, slots: BTreeMap::new(), steps: Vec::new() };
-        Ok(Scan { found, targets: BTreeMap::new() })
+        let matches = Matches { query, grid, times, slots: BTreeMap::new(), steps: Vec::new() };
+        Ok(Scan { matches, targets: BTreeMap::new() })
     }
 
     /// Returns the times of the samples that can affect the result.
     pub fn times(&self) -> &RangeInclusive<i64> {
-        &self.found.times
+        &self.matches.times
     }
 
     pub fn end_block(&mut self) {
@@ -91,7 +91,7 @@ impl<'a> Scan<'a> {
         Summary::read(&mut reader).ok_or_else(malformed)?;
         while !reader.0.is_empty() {
             let mut section = Section::read(&mut reader).ok_or_else(malformed)?;
-            if let Some(labels) = section.labels.take().filter(|labels| wants_target(self.found.query, labels)) {
+            if let Some(labels) = section.labels.take().filter(|labels| wants_target(self.matches.query, labels)) {
                 self.targets.insert(section.target, Decoder { labels, ..Decoder::default() });
             }
             let Some(decoder) = self.targets.get_mut(&section.target) else {
@@ -100,8 +100,8 @@ impl<'a> Scan<'a> {
             let rows = section.rows().ok_or_else(malformed)?;
             let mut rows = Reader(&rows);
             while !rows.0.is_empty() {
-                decoder.definitions(&mut rows, &self.found.query.name).ok_or_else(malformed)?;
-                decoder.cells(&mut rows, &mut self.found)?;
+                decoder.definitions(&mut rows, &self.matches.query.name).ok_or_else(malformed)?;
+                decoder.cells(&mut rows, &mut self.matches)?;
             }
         }
         Ok(())
@@ -109,7 +109,7 @@ impl<'a> Scan<'a> {
 
     /// Applies `sum_by`, and returns the series that have at least one point.
     pub fn finish(self) -> Vec<Series> {
-        let Found { query, grid, slots, steps, .. } = self.found;
+        let Matches { query, grid, slots, steps, .. } = self.matches;
         let mut values: Vec<_> = steps.into_iter().map(|steps| steps.finish(&grid)).collect();
         let mut sums = BTreeMap::<Labels, Vec<f64>>::new();
         for (labels, slot) in slots {
@@ -133,7 +133,7 @@ impl<'a> Scan<'a> {
     }
 }
 
-impl Found<'_> {
+impl Matches<'_> {
     /// Finds or creates the accumulator of a series. `own` is the text of the labels that the series has on its page.
     fn slot(&mut self, target: &Labels, own: &str) -> Result<Slot, QueryError> {
         let Some(labels) = select(self.query, target, own) else {
@@ -181,9 +181,9 @@ impl Decoder {
         (symbol < self.symbols.len()).then_some(symbol)
     }
 
-    /// Reads the cells of a row, and passes the values of the matching series to `found`.
-    fn cells(&mut self, row: &mut Reader, found: &mut Found) -> Result<(), QueryError> {
-        let is_in_range = found.times.contains(&self.time);
+    /// Reads the cells of a row, and passes the values of the matching series to `matches`.
+    fn cells(&mut self, row: &mut Reader, matches: &mut Matches) -> Result<(), QueryError> {
+        let is_in_range = matches.times.contains(&self.time);
         let mut columns = self.columns.iter_mut().peekable();
         let mut end = 0;
         while end < self.series {
@@ -198,10 +198,10 @@ impl Decoder {
                     continue;
                 }
                 if let Slot::Unresolved = column.slot {
-                    column.slot = found.slot(&self.labels, self.symbols.get(column.labels))?;
+                    column.slot = matches.slot(&self.labels, self.symbols.get(column.labels))?;
                 }
                 if let Slot::Index(slot) = column.slot {
-                    found.steps[slot].push(&found.grid, self.time, value);
+                    matches.steps[slot].push(&matches.grid, self.time, value);
                 }
             }
         }

@@ -43,7 +43,7 @@ impl Grid {
 
 /// The most recent sample, with what rates need to know about earlier ones.
 #[derive(Clone, Copy)]
-struct Last {
+struct LastSample {
     time: i64,
     value: f64,
     /// The time from which the sample no longer counts as the value of the series.
@@ -59,7 +59,7 @@ struct Last {
 pub struct Steps {
     /// The value at each instant of the grid, or NaN if there is none.
     values: Vec<f64>,
-    last: Option<Last>,
+    last: Option<LastSample>,
 }
 
 impl Steps {
@@ -70,7 +70,8 @@ impl Steps {
     /// Adds the next sample. NaN marks the end of the series. If the clock has been set back, the new values overwrite
     /// the earlier ones.
     pub fn push(&mut self, grid: &Grid, time: i64, value: f64) {
-        let mut next = Last { time, value, stale_at: time + LOOKBACK, rate: f64::NAN, anchor: time, increase: 0.0 };
+        let mut next =
+            LastSample { time, value, stale_at: time + LOOKBACK, rate: f64::NAN, anchor: time, increase: 0.0 };
         match &mut self.last {
             // A page has listed the same series twice, with its labels in different orders.
             Some(last) if last.time == time => return,
