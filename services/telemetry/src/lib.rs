@@ -43,7 +43,7 @@ use remote_write::RemoteWrite;
 use scrape::Sinks;
 use scrape::components::Collector;
 use server::Routes;
-use usage::Meter;
+use usage::UsageMeter;
 
 const NAME: &str = "telemetry";
 /// The namespace of the leader's Lease and of its ConfigMap.
@@ -114,7 +114,7 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     let logs = Arc::new(logs);
     let logging = tokio::spawn(task::lasting("logs", logging));
     let pages = Arc::new(Pages::new(&flags.kubeconfig, flags.controller_kubeconfig.as_deref())?);
-    let meter = Arc::new(Meter::new(Arc::clone(&pages)));
+    let meter = Arc::new(UsageMeter::new(Arc::clone(&pages)));
     tasks.spawn(task::lasting("usage", Arc::clone(&meter).run()));
 
     let history = Arc::new(open_history(&flags.data_dir.join("history"), &settings)?);
@@ -127,8 +127,9 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
         tasks.spawn(task::lasting("alerts", Arc::clone(alerts).run(Arc::clone(&pods), leader_client.clone())));
     }
     let collectors = collectors(alerts.clone(), Arc::clone(&logs), Arc::clone(&sinks));
-    let leads = Arc::new(AtomicBool::new(false));
-    let scraping = scrape::components::run(Arc::clone(&sinks), Arc::clone(&pages), collectors.clone(), leads.clone());
+    let is_leader = Arc::new(AtomicBool::new(false));
+    let scraping =
+        scrape::components::run(Arc::clone(&sinks), Arc::clone(&pages), collectors.clone(), is_leader.clone());
     tasks.spawn(task::lasting("scraping", scraping));
     if settings.scrape_pods {
         let events = EventRecorder::new(client.clone(), NAME, Some(node));
@@ -143,11 +144,11 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
         collectors,
         meter,
         history: Arc::clone(&history),
-        turns: Default::default(),
+        query_limiter: Default::default(),
     };
     serve(&flags, client, Arc::new(routes), &mut tasks, &shutdown).await?;
     match &leader_client {
-        Some(client) => task::lasting("leader", lead(client, &leads, &shutdown, alerts.as_ref())).await,
+        Some(client) => task::lasting("leader", lead(client, &is_leader, &shutdown, alerts.as_ref())).await,
         None => shutdown.wait().await,
     }
     tasks.shutdown().await;
@@ -231,22 +232,22 @@ async fn serve(
     Ok(())
 }
 
-/// Takes part in leader election until `shutdown`. The leader sends the alerts of the whole cluster. `leads` is true
+/// Takes part in leader election until `shutdown`. The leader sends the alerts of the whole cluster. `is_leader` is true
 /// meanwhile, which makes this node also scrape the cluster's object metrics.
-async fn lead(client: &Client, leads: &AtomicBool, shutdown: &Shutdown, alerts: Option<&Arc<Alerts>>) {
+async fn lead(client: &Client, is_leader: &AtomicBool, shutdown: &Shutdown, alerts: Option<&Arc<Alerts>>) {
     let elector = controller::LeaderElector::new(client, NAMESPACE, NAME);
     let work = || async {
-        leads.store(true, Ordering::Relaxed);
-        let _leading = Leading(leads);
+        is_leader.store(true, Ordering::Relaxed);
+        let _leading = LeaderGuard(is_leader);
         alerts::lead(alerts, client).await;
     };
     elector.run(shutdown, work).await;
 }
 
 /// Clears the flag when the leader's work is dropped.
-struct Leading<'a>(&'a AtomicBool);
+struct LeaderGuard<'a>(&'a AtomicBool);
 
-impl Drop for Leading<'_> {
+impl Drop for LeaderGuard<'_> {
     fn drop(&mut self) {
         self.0.store(false, Ordering::Relaxed);
     }

@@ -14,10 +14,10 @@ use telemetry_api::settings::Endpoint;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The upper limit on a receiver's `Retry-After`.
-const LONGEST_PAUSE: Duration = Duration::from_secs(300);
-const MAX_ANSWER: usize = 64 << 10;
+const MAX_RETRY_AFTER: Duration = Duration::from_secs(300);
+const MAX_RESPONSE_BYTES: usize = 64 << 10;
 /// How many characters of a response body an error message includes.
-const QUOTED: usize = 300;
+const MAX_QUOTED_CHARS: usize = 300;
 
 /// Clones share their connections.
 #[derive(Debug, Clone)]
@@ -28,14 +28,14 @@ pub struct Receiver {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum Failure {
+pub enum SendError {
     /// The same request may succeed later. That includes wrong credentials and paths, since an administrator can
     /// correct them while the data waits. `after` is the delay that the receiver has asked for.
     #[error("{reason}")]
-    Retry { reason: String, after: Option<Duration> },
+    Retryable { reason: String, after: Option<Duration> },
     /// The receiver will never accept this body.
-    #[error("{status}: {answer}")]
-    Refused { status: StatusCode, answer: String },
+    #[error("{status}: {response_body}")]
+    Rejected { status: StatusCode, response_body: String },
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -82,8 +82,8 @@ impl Receiver {
 
     /// Posts to the endpoint's URL with `path` appended, and returns the response body. Redirects are not followed,
     /// because the headers hold credentials.
-    pub async fn post(&self, path: &str, headers: &[(&str, &str)], body: impl Into<Bytes>) -> Result<Bytes, Failure> {
-        let retry = |reason: &dyn std::fmt::Display| Failure::Retry { reason: reason.to_string(), after: None };
+    pub async fn post(&self, path: &str, headers: &[(&str, &str)], body: impl Into<Bytes>) -> Result<Bytes, SendError> {
+        let retry = |reason: &dyn std::fmt::Display| SendError::Retryable { reason: reason.to_string(), after: None };
         let url = if path.is_empty() { self.url.clone() } else { format!("{}{path}", self.url.trim_end_matches('/')) };
         let mut request = Request::post(url);
         for (name, value) in headers {
@@ -94,26 +94,27 @@ impl Receiver {
         let exchange = async {
             let (head, body) = self.client.send(request).await?.into_parts();
             // Only the status decides the outcome, so a body that cannot be read is no error.
-            let answer = Limited::new(body, MAX_ANSWER).collect().await.map(|body| body.to_bytes()).unwrap_or_default();
-            Ok::<_, web::Error>((head, answer))
+            let response_body =
+                Limited::new(body, MAX_RESPONSE_BYTES).collect().await.map(|body| body.to_bytes()).unwrap_or_default();
+            Ok::<_, web::Error>((head, response_body))
         };
         let outcome = tokio::time::timeout(TIMEOUT, exchange).await.map_err(|_| retry(&"no answer in time"))?;
-        let (head, answer) = outcome.map_err(|error| retry(&error))?;
-        judge(head.status, &head.headers, answer)
+        let (head, response_body) = outcome.map_err(|error| retry(&error))?;
+        classify_response(head.status, &head.headers, response_body)
     }
 }
 
-fn judge(status: StatusCode, headers: &HeaderMap, answer: Bytes) -> Result<Bytes, Failure> {
+fn classify_response(status: StatusCode, headers: &HeaderMap, response_body: Bytes) -> Result<Bytes, SendError> {
     if status.is_success() {
-        return Ok(answer);
+        return Ok(response_body);
     }
-    let answer: String = String::from_utf8_lossy(&answer).trim().chars().take(QUOTED).collect();
+    let response_body: String = String::from_utf8_lossy(&response_body).trim().chars().take(MAX_QUOTED_CHARS).collect();
     if matches!(status.as_u16(), 400 | 409 | 413 | 422) {
-        return Err(Failure::Refused { status, answer });
+        return Err(SendError::Rejected { status, response_body });
     }
     let seconds = headers.get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
-    let after = seconds.map(|seconds| Duration::from_secs(seconds).min(LONGEST_PAUSE));
-    Err(Failure::Retry { reason: format!("{status}: {answer}"), after })
+    let after = seconds.map(|seconds| Duration::from_secs(seconds).min(MAX_RETRY_AFTER));
+    Err(SendError::Retryable { reason: format!("{status}: {response_body}"), after })
 }
 
 #[cfg(test)]
@@ -132,11 +133,11 @@ mod tests {
             (429, "retry"),
             (503, "retry"),
         ] {
-            let got = match judge(StatusCode::from_u16(status).unwrap(), &headers, Bytes::new()) {
+            let got = match classify_response(StatusCode::from_u16(status).unwrap(), &headers, Bytes::new()) {
                 Ok(_) => "ok",
-                Err(Failure::Refused { .. }) => "refused",
-                Err(Failure::Retry { after, .. }) => {
-                    assert_eq!(after, Some(LONGEST_PAUSE), "{status}");
+                Err(SendError::Rejected { .. }) => "refused",
+                Err(SendError::Retryable { after, .. }) => {
+                    assert_eq!(after, Some(MAX_RETRY_AFTER), "{status}");
                     "retry"
                 }
             };

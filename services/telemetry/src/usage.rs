@@ -26,7 +26,7 @@ const LONGEST_WINDOW: i64 = 75_000;
 /// If the wall clock and the monotonic clock drift apart by more milliseconds, the wall clock has been stepped.
 const CLOCK_TOLERANCE: i64 = 500;
 
-pub struct Meter {
+pub struct UsageMeter {
     pages: Arc<Pages>,
     /// Oldest first. The lock is held while the page is fetched, so that concurrent requests share one reading.
     readings: Mutex<VecDeque<Reading>>,
@@ -60,9 +60,9 @@ struct Point {
     started: Option<i64>,
 }
 
-impl Meter {
+impl UsageMeter {
     pub fn new(pages: Arc<Pages>) -> Self {
-        Meter { pages, readings: Mutex::default() }
+        UsageMeter { pages, readings: Mutex::default() }
     }
 
     /// Takes a reading periodically, so that a request always finds an earlier one. Never returns.

@@ -31,7 +31,7 @@ pub struct Observed {
     pub is_api_down: Option<bool>,
     pub nodes: Option<Vec<Arc<Node>>>,
     /// The nodes that did not respond when they were asked for their alerts.
-    pub silent_nodes: Option<Vec<String>>,
+    pub unresponsive_nodes: Option<Vec<String>>,
     pub volumes: Option<Arc<Vec<Volume>>>,
 }
 
@@ -44,7 +44,7 @@ pub struct Volume {
     pub is_lost: bool,
     pub backup_failure: Option<String>,
     /// The time of the last backup, or of the volume's creation if it has none. `None` without scheduled backups.
-    pub safe_until: Option<Timestamp>,
+    pub last_backup_or_creation: Option<Timestamp>,
 }
 
 /// One subject, such as a disk or a pod, for which a rule's condition holds now.
@@ -152,7 +152,11 @@ fn counter_increase(points: &[(i64, f64)]) -> f64 {
 
 /// Returns a finding for each sample for which `describe` returns a description. The finding gets those of the sample's
 /// labels that `labels` names.
-pub fn each(samples: Option<Vec<Sample>>, labels: &[&str], describe: impl Fn(&Sample) -> Option<String>) -> Findings {
+pub fn findings_for(
+    samples: Option<Vec<Sample>>,
+    labels: &[&str],
+    describe: impl Fn(&Sample) -> Option<String>,
+) -> Findings {
     Some(samples?.iter().filter_map(|sample| Some(sample.finding(labels, describe(sample)?))).collect())
 }
 

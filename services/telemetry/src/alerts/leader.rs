@@ -19,7 +19,7 @@ use telemetry_api::series::Labels;
 
 use super::facts::{Observed, Volume};
 use super::node::Node;
-use super::notify::ledger::{Entry, Ledger};
+use super::notify::notification_log::{Entry, NotificationLog};
 use super::objects::{self, AlertList, Error};
 use super::tracker::Tracker;
 use super::{Alerts, INTERVAL, rules};
@@ -39,9 +39,9 @@ struct Leader<'a> {
 
 /// What one pass leaves for the next.
 struct State {
-    ledger: Ledger,
+    notification_log: NotificationLog,
     /// The notification log as the ConfigMap has it.
-    saved: Ledger,
+    saved: NotificationLog,
     tracker: Arc<Mutex<Tracker>>,
     /// `None` if the last attempt to list the volumes has failed.
     volumes: Option<Arc<Vec<Volume>>>,
@@ -57,7 +57,7 @@ pub(super) async fn run(alerts: &Arc<Alerts>, client: &Client) {
         nodes: Node::watch_all(client),
         state: tokio::sync::Mutex::new(None),
     };
-    let local_changes = stream::unfold(alerts.own.subscribe(), |mut receiver| async move {
+    let local_changes = stream::unfold(alerts.node_alerts.subscribe(), |mut receiver| async move {
         receiver.changed().await.ok()?;
         Some((All, receiver))
     });
@@ -70,19 +70,19 @@ impl Leader<'_> {
         let mut guard = self.state.lock().await;
         let state = match &mut *guard {
             Some(state) => state,
-            empty @ None => empty.insert(State::new(objects::read_ledger(self.client).await?)),
+            empty @ None => empty.insert(State::new(objects::read_notification_log(self.client).await?)),
         };
-        let listed = logged("list the alerts of the nodes", objects::list_alerts(self.client).await);
-        let of_cluster = self.evaluate_cluster_rules(state, listed.as_ref()).await;
-        self.alerts.of_cluster.lock().clone_from(&of_cluster);
+        let listed = ok_or_warn("list the alerts of the nodes", objects::list_alerts(self.client).await);
+        let cluster_alerts = self.evaluate_cluster_rules(state, listed.as_ref()).await;
+        self.alerts.cluster_alerts.lock().clone_from(&cluster_alerts);
 
         let now = Timestamp::now().as_second();
         let (firing, is_unknown) = merge(&self.alerts.node, self.alerts.firing(), listed);
-        let update = state.ledger.update(firing, is_unknown, now);
+        let update = state.notification_log.update(firing, is_unknown, now);
         if self.alerts.left_out.swap(update.left_out, Ordering::Relaxed) < update.left_out {
             tracing::warn!(count = update.left_out, "too many alerts fire: some are not sent");
         }
-        self.alerts.notifier.send(&mut state.ledger, !update.changes.is_empty(), now).await;
+        self.alerts.notifier.send(&mut state.notification_log, !update.changes.is_empty(), now).await;
         // The log is saved after sending. If the leader dies in between, a message is repeated instead of lost.
         state.save(self.client).await;
         for entry in &update.changes {
@@ -93,12 +93,12 @@ impl Leader<'_> {
 
     async fn evaluate_cluster_rules(&self, state: &mut State, listed: Option<&AlertList>) -> Vec<Alert> {
         if state.volumes_listed_at.is_none_or(|time| time.elapsed() >= VOLUMES_INTERVAL) {
-            state.volumes = logged("list the volumes", objects::list_volumes(self.client).await).map(Arc::new);
+            state.volumes = ok_or_warn("list the volumes", objects::list_volumes(self.client).await).map(Arc::new);
             state.volumes_listed_at = Some(Instant::now());
         }
         let observed = Observed {
             nodes: self.nodes.is_synced().then(|| self.nodes.list()),
-            silent_nodes: listed.map(|list| list.left_out.keys().cloned().collect()),
+            unresponsive_nodes: listed.map(|list| list.left_out.keys().cloned().collect()),
             volumes: state.volumes.clone(),
             ..Observed::default()
         };
@@ -118,35 +118,35 @@ impl Leader<'_> {
 /// When the Lease is lost, this node stops reporting the cluster's alerts and the failures of their receivers.
 impl Drop for Leader<'_> {
     fn drop(&mut self) {
-        self.alerts.of_cluster.lock().clear();
+        self.alerts.cluster_alerts.lock().clear();
         self.alerts.left_out.store(0, Ordering::Relaxed);
-        self.alerts.notifier.rest();
+        self.alerts.notifier.clear_failures();
     }
 }
 
 impl State {
     /// Continues from the notification log of the previous leader.
-    fn new(ledger: Ledger) -> Self {
-        let unresolved = ledger.entries().filter(|entry| entry.resolved.is_none());
+    fn new(notification_log: NotificationLog) -> Self {
+        let unresolved = notification_log.entries().filter(|entry| entry.resolved.is_none());
         let firing: Vec<_> = unresolved.map(|entry| entry.alert.clone()).collect();
-        let tracker = Arc::new(Mutex::new(Tracker::new(rules::OF_CLUSTER, Labels::new(), &firing)));
-        State { saved: ledger.clone(), ledger, tracker, volumes: None, volumes_listed_at: None }
+        let tracker = Arc::new(Mutex::new(Tracker::new(rules::CLUSTER_RULES, Labels::new(), &firing)));
+        State { saved: notification_log.clone(), notification_log, tracker, volumes: None, volumes_listed_at: None }
     }
 
     /// Writes the notification log if it has changed. After a failure, the next pass tries again.
     async fn save(&mut self, client: &Client) {
-        if !self.ledger.differs_from(&self.saved) {
+        if !self.notification_log.differs_from(&self.saved) {
             return;
         }
-        match objects::write_ledger(client, &self.ledger).await {
-            Ok(()) => self.saved.clone_from(&self.ledger),
+        match objects::write_notification_log(client, &self.notification_log).await {
+            Ok(()) => self.saved.clone_from(&self.notification_log),
             Err(error) => tracing::warn!(%error, "failed to record the sent alerts"),
         }
     }
 }
 
 /// Logs an error and discards it, for requests without which a pass can continue.
-fn logged<T>(what: &str, outcome: Result<T, Error>) -> Option<T> {
+fn ok_or_warn<T>(what: &str, outcome: Result<T, Error>) -> Option<T> {
     outcome.inspect_err(|error| tracing::warn!(%error, "failed to {what}")).ok()
 }
 
@@ -157,7 +157,7 @@ fn logged<T>(what: &str, outcome: Result<T, Error>) -> Option<T> {
 /// responded. Such alerts must not be resolved.
 fn merge(leader: &str, local: Vec<Alert>, listed: Option<AlertList>) -> (Vec<Alert>, impl Fn(&Alert) -> bool) {
     let is_local = move |alert: &Alert| {
-        rules::is_of_cluster(&alert.name) || alert.labels.get("node").is_none_or(|node| node == leader)
+        rules::is_cluster_rule(&alert.name) || alert.labels.get("node").is_none_or(|node| node == leader)
     };
     let (mut firing, silent) = match listed {
         Some(list) => (list.items, Some(list.left_out)),
@@ -165,7 +165,7 @@ fn merge(leader: &str, local: Vec<Alert>, listed: Option<AlertList>) -> (Vec<Ale
     };
     firing.retain(|alert| !is_local(alert));
     firing.extend(local);
-    firing.retain(|alert| !rules::is_sent_alone(&alert.name));
+    firing.retain(|alert| !rules::is_outage_alert(&alert.name));
     let is_unknown = move |alert: &Alert| {
         !is_local(alert) && silent.as_ref().is_none_or(|silent| silent.contains_key(&alert.labels["node"]))
     };
@@ -175,7 +175,7 @@ fn merge(leader: &str, local: Vec<Alert>, listed: Option<AlertList>) -> (Vec<Ale
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::alerts::notify::ledger::tests::alert;
+    use crate::alerts::notify::notification_log::tests::alert;
 
     #[test]
     fn only_a_node_that_answers_can_resolve_its_alerts() {

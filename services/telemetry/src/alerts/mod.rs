@@ -2,10 +2,10 @@
 //!
 //! Every node evaluates the [`rules`] about itself, and a [`tracker`] decides which of them fire. The elected
 //! [`leader`] collects the alerts of all nodes through the API server, evaluates the rules about the whole cluster, and
-//! sends everything with [`notify`]. While the API server is down, each control plane sends its own alerts ([`alone`]).
+//! sends everything with [`notify`]. While the API server is down, each control plane sends its own alerts ([`fallback`]).
 
-mod alone;
 mod facts;
+mod fallback;
 mod leader;
 mod node;
 mod notify;
@@ -44,7 +44,7 @@ use tracker::Tracker;
 /// The interval of evaluation, which is the same as that of scraping.
 const INTERVAL: Duration = Duration::from_secs(30);
 /// The minimum time between two evaluations that changes of pods trigger. A busy node has many such changes.
-const PAUSE: Duration = Duration::from_secs(1);
+const MIN_INTERVAL: Duration = Duration::from_secs(1);
 /// Stores the firing alerts. Otherwise a restart would resolve them all, and raise them again a few minutes later.
 const FIRING_FILE: &str = "firing.json";
 
@@ -55,9 +55,9 @@ pub struct Alerts {
     history: Arc<Db>,
     notifier: Notifier,
     /// The alerts of this node's rules. Subscribers are woken when one begins or ends, but not for a new description.
-    own: watch::Sender<Vec<Alert>>,
+    node_alerts: watch::Sender<Vec<Alert>>,
     /// The alerts of the cluster's rules. Empty unless this node is the leader.
-    of_cluster: Mutex<Vec<Alert>>,
+    cluster_alerts: Mutex<Vec<Alert>>,
     /// The number of alerts that the leader does not send because too many fire.
     left_out: AtomicUsize,
     /// The result of the last probe of the API server. `None` before the first, and on workers.
@@ -70,7 +70,7 @@ pub async fn lead(alerts: Option<&Arc<Alerts>>, client: &Client) {
         return leader::run(alerts, client).await;
     }
     let delete = |All| async {
-        objects::delete_ledger(client).await?;
+        objects::delete_notification_log(client).await?;
         Ok(Action::AwaitChange)
     };
     Controller::singleton("alerts-cleanup").backoff(Backoff::new(Duration::from_secs(1), INTERVAL)).run(delete).await;
@@ -88,8 +88,8 @@ impl Alerts {
             node: node.to_owned(),
             history,
             notifier: Notifier::new(settings, external_labels.clone())?,
-            own: watch::Sender::new(load(&directory.join(FIRING_FILE))),
-            of_cluster: Mutex::default(),
+            node_alerts: watch::Sender::new(load(&directory.join(FIRING_FILE))),
+            cluster_alerts: Mutex::default(),
             left_out: AtomicUsize::new(0),
             is_api_down: Mutex::default(),
             directory,
@@ -97,15 +97,15 @@ impl Alerts {
     }
 
     pub fn firing(&self) -> Vec<Alert> {
-        let own = self.own.borrow().clone();
-        [own, self.of_cluster.lock().clone()].concat()
+        let own = self.node_alerts.borrow().clone();
+        [own, self.cluster_alerts.lock().clone()].concat()
     }
 
     /// Evaluates this node's rules for the life of the process. `control_plane_client` is `None` on a worker.
     pub async fn run(self: Arc<Self>, pods: Arc<Pods>, control_plane_client: Option<Client>) {
         let fallback = async {
             if let Some(client) = &control_plane_client {
-                alone::run(&self, client).await;
+                fallback::run(&self, client).await;
             }
         };
         tokio::join!(self.run_node_rules(&pods), fallback);
@@ -113,9 +113,9 @@ impl Alerts {
 
     async fn run_node_rules(self: &Arc<Self>, pods: &Pods) {
         let labels = Labels::from([("node".to_owned(), self.node.clone())]);
-        let tracker = Arc::new(Mutex::new(Tracker::new(rules::OF_NODE, labels, &self.own.borrow())));
+        let tracker = Arc::new(Mutex::new(Tracker::new(rules::NODE_RULES, labels, &self.node_alerts.borrow())));
         let pod_changes = stream::unfold(pods.changes(), |mut receiver| async move {
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(MIN_INTERVAL).await;
             receiver.changed().await.ok()?;
             Some((All, receiver))
         });
@@ -130,7 +130,7 @@ impl Alerts {
         let is_api_down = *self.is_api_down.lock();
         let observed = Observed { pods: pods.is_synced().then(|| pods.all()), is_api_down, ..Observed::default() };
         let firing = self.evaluate(tracker, observed).await;
-        let has_changed = self.own.send_if_modified(|current| {
+        let has_changed = self.node_alerts.send_if_modified(|current| {
             let has_changed = !current.iter().map(identity).eq(firing.iter().map(identity));
             current.clone_from(&firing);
             has_changed

@@ -14,15 +14,15 @@ use storage_api::LocalVolume;
 use telemetry_api::alerts::Alert;
 
 use super::facts::Volume;
-use super::notify::ledger::Ledger;
+use super::notify::notification_log::NotificationLog;
 
 /// The ConfigMap in which the notification log passes from one leader to the next.
 const NAMESPACE: &str = "kube-system";
 const CONFIG_MAP: &str = "telemetry";
-const LEDGER_KEY: &str = "alerts.json";
+const LOG_KEY: &str = "alerts.json";
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// How many characters of a backup's error message an alert includes.
-const QUOTED: usize = 300;
+const MAX_QUOTED_CHARS: usize = 300;
 
 impl From<Error> for controller::Error {
     fn from(error: Error) -> Self {
@@ -62,30 +62,30 @@ async fn with_timeout<T>(request: impl Future<Output = Result<T, client::Error>>
 }
 
 /// Like [`with_timeout`], but maps a NotFound error to `None`.
-async fn found<T>(request: impl Future<Output = Result<T, client::Error>>) -> Result<Option<T>, Error> {
+async fn ignore_not_found<T>(request: impl Future<Output = Result<T, client::Error>>) -> Result<Option<T>, Error> {
     with_timeout(async { controller::ignore_not_found(request.await) }).await
 }
 
 /// Reads the log of sent notifications. One that is missing or malformed counts as empty, since repeating a message is
 /// better than sending none.
-pub async fn read_ledger(client: &Client) -> Result<Ledger, Error> {
+pub async fn read_notification_log(client: &Client) -> Result<NotificationLog, Error> {
     let config_map = with_timeout(Api::<ConfigMap>::new(client).get(NAMESPACE, CONFIG_MAP)).await?.unwrap_or_default();
-    Ok(config_map.data.get(LEDGER_KEY).and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default())
+    Ok(config_map.data.get(LOG_KEY).and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default())
 }
 
-pub async fn write_ledger(client: &Client, ledger: &Ledger) -> Result<(), Error> {
-    let data = json!({LEDGER_KEY: serde_json::to_string(ledger)?});
+pub async fn write_notification_log(client: &Client, notification_log: &NotificationLog) -> Result<(), Error> {
+    let data = json!({LOG_KEY: serde_json::to_string(notification_log)?});
     let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": CONFIG_MAP}, "data": data});
     let patch = Patch::Merge(object.clone());
-    if found(client.patch(CONFIGMAPS, Some(NAMESPACE), CONFIG_MAP, None, &patch)).await?.is_none() {
-        found(client.create(CONFIGMAPS, Some(NAMESPACE), &object)).await?;
+    if ignore_not_found(client.patch(CONFIGMAPS, Some(NAMESPACE), CONFIG_MAP, None, &patch)).await?.is_none() {
+        ignore_not_found(client.create(CONFIGMAPS, Some(NAMESPACE), &object)).await?;
     }
     Ok(())
 }
 
 /// Deletes the ConfigMap, when alerts have been disabled.
-pub async fn delete_ledger(client: &Client) -> Result<(), Error> {
-    found(client.delete(CONFIGMAPS, Some(NAMESPACE), CONFIG_MAP, &client::DeleteParams::default())).await?;
+pub async fn delete_notification_log(client: &Client) -> Result<(), Error> {
+    ignore_not_found(client.delete(CONFIGMAPS, Some(NAMESPACE), CONFIG_MAP, &client::DeleteParams::default())).await?;
     Ok(())
 }
 
@@ -108,7 +108,7 @@ pub async fn list_alerts(client: &Client) -> Result<AlertList, Error> {
 pub async fn list_volumes(client: &Client) -> Result<Vec<Volume>, Error> {
     let mut params = ListParams { limit: 100, ..ListParams::default() };
     let mut volumes = Vec::new();
-    while let Some(page) = found(client.list(LocalVolume::RESOURCE, None, &params)).await? {
+    while let Some(page) = ignore_not_found(client.list(LocalVolume::RESOURCE, None, &params)).await? {
         // An object that this release cannot read must not hide the alerts of the others.
         let readable = page.items.iter().filter_map(|object| client::nulls::from_value(object).ok());
         volumes.extend(readable.filter_map(volume));
@@ -134,8 +134,12 @@ fn volume(object: LocalVolume) -> Option<Volume> {
         claim: spec.claim_ref.name,
         node: spec.node_name,
         is_lost,
-        backup_failure: status.backup.failure.map(|failure| failure.chars().take(QUOTED).collect()),
-        safe_until: if spec.scheduled_backups { last_backup.or_else(|| created.parse().ok()) } else { None },
+        backup_failure: status.backup.failure.map(|failure| failure.chars().take(MAX_QUOTED_CHARS).collect()),
+        last_backup_or_creation: if spec.scheduled_backups {
+            last_backup.or_else(|| created.parse().ok())
+        } else {
+            None
+        },
     })
 }
 
@@ -190,7 +194,7 @@ mod tests {
                 status: serde_json::from_value(status.clone()).unwrap(),
                 ..LocalVolume::default()
             };
-            let got = volume(object).map(|volume| (volume.is_lost, volume.safe_until));
+            let got = volume(object).map(|volume| (volume.is_lost, volume.last_backup_or_creation));
             assert_eq!(got, expected.map(|(lost, time)| (lost, time.map(|time| time.parse().unwrap()))), "{status}");
         }
     }

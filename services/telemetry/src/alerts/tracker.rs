@@ -16,16 +16,16 @@ use super::rules::Rule;
 const PER_NAMESPACE: usize = 10;
 /// After its finding has gone, an alert keeps firing for its rule's `hold`, but at most for this long. That keeps a
 /// value near the threshold from flapping.
-const LONGEST_LINGER: Duration = Duration::from_mins(5);
+const MAX_KEEP_FIRING: Duration = Duration::from_mins(5);
 
 pub struct Tracker {
-    rules: Vec<Watched>,
+    rules: Vec<RuleState>,
     /// Labels that are added to every alert.
     labels: Labels,
 }
 
 /// A rule with its pending and firing alerts.
-struct Watched {
+struct RuleState {
     rule: &'static Rule,
     evaluated: Option<Instant>,
     by_labels: BTreeMap<Labels, Tracked>,
@@ -50,32 +50,32 @@ impl Tracker {
             let state = State::Firing { missing_since: None };
             let own = fired.iter().filter(|alert| alert.name == rule.name);
             let by_labels = own.map(|alert| (alert.labels.clone(), Tracked { alert: alert.clone(), state })).collect();
-            Watched { rule, evaluated: None, by_labels }
+            RuleState { rule, evaluated: None, by_labels }
         };
         Tracker { rules: rules.iter().map(watch).collect(), labels }
     }
 
     /// Evaluates the rules that are due, and returns the alerts that fire.
     pub fn evaluate(&mut self, facts: &Facts, now: Instant) -> Vec<Alert> {
-        for watched in &mut self.rules {
-            if watched.evaluated.is_none_or(|last| now - last >= watched.rule.interval) {
-                watched.evaluated = Some(now);
-                watched.evaluate(facts, &self.labels, now);
+        for state in &mut self.rules {
+            if state.evaluated.is_none_or(|last| now - last >= state.rule.interval) {
+                state.evaluated = Some(now);
+                state.evaluate(facts, &self.labels, now);
             }
         }
-        let all = self.rules.iter().flat_map(|watched| watched.by_labels.values());
+        let all = self.rules.iter().flat_map(|state| state.by_labels.values());
         all.filter(|tracked| matches!(tracked.state, State::Firing { .. }))
             .map(|tracked| tracked.alert.clone())
             .collect()
     }
 }
 
-impl Watched {
+impl RuleState {
     fn evaluate(&mut self, facts: &Facts, common: &Labels, now: Instant) {
         let rule = self.rule;
         let Some(findings) = (rule.check)(facts) else { return };
         let mut earlier = std::mem::take(&mut self.by_labels);
-        for Finding { mut labels, description } in bounded(findings) {
+        for Finding { mut labels, description } in limit_per_namespace(findings) {
             labels.extend(common.clone());
             let (state, since) = match earlier.remove(&labels) {
                 Some(old) => (old.state, old.alert.since),
@@ -88,7 +88,7 @@ impl Watched {
             let alert = Alert {
                 name: rule.name.to_owned(),
                 severity: rule.severity,
-                remedy: fill(rule.remedy, &labels),
+                remedy: expand_template(rule.remedy, &labels),
                 labels: labels.clone(),
                 description,
                 since,
@@ -99,7 +99,7 @@ impl Watched {
         for (labels, mut tracked) in earlier {
             let State::Firing { missing_since } = &mut tracked.state else { continue };
             let missing_since = *missing_since.get_or_insert(now);
-            if now - missing_since < rule.hold.min(LONGEST_LINGER) {
+            if now - missing_since < rule.hold.min(MAX_KEEP_FIRING) {
                 self.by_labels.insert(labels, tracked);
             }
         }
@@ -108,7 +108,7 @@ impl Watched {
 
 /// Removes findings with duplicate labels, and applies [`PER_NAMESPACE`]. Sorting ensures that the same findings are
 /// kept each time.
-fn bounded(mut findings: Vec<Finding>) -> Vec<Finding> {
+fn limit_per_namespace(mut findings: Vec<Finding>) -> Vec<Finding> {
     findings.sort();
     findings.dedup_by(|a, b| a.labels == b.labels);
     let mut counts = BTreeMap::<String, usize>::new();
@@ -128,7 +128,7 @@ fn bounded(mut findings: Vec<Finding>) -> Vec<Finding> {
 }
 
 /// Replaces each `{label}` by its value, or else by its name in capitals.
-fn fill(template: &str, labels: &Labels) -> String {
+fn expand_template(template: &str, labels: &Labels) -> String {
     let mut text = String::new();
     for (index, part) in template.split(['{', '}']).enumerate() {
         let is_placeholder = index % 2 == 1;
@@ -149,7 +149,7 @@ mod tests {
 
     use super::*;
     use crate::alerts::facts::Observed;
-    use crate::alerts::rules::OF_NODE;
+    use crate::alerts::rules::NODE_RULES;
 
     /// Evaluates once per letter, a minute apart. The API is down for `d`, up for `u` and unknown for `?`. Returns an
     /// `x` for each minute in which an alert fired, and the alerts of the last minute.
@@ -176,26 +176,27 @@ mod tests {
             ("dddddd????????", ".....xxxxxxxxx"),
             ("d???????", "........"),
         ] {
-            assert_eq!(play(&mut Tracker::new(OF_NODE, Labels::new(), &[]), minutes).0, expected, "{minutes}");
+            assert_eq!(play(&mut Tracker::new(NODE_RULES, Labels::new(), &[]), minutes).0, expected, "{minutes}");
         }
     }
 
     #[test]
     fn an_alert_survives_a_restart() {
         let labels = Labels::from([("node".into(), "a".into())]);
-        let (_, fired) = play(&mut Tracker::new(OF_NODE, labels.clone(), &[]), "udddddd");
+        let (_, fired) = play(&mut Tracker::new(NODE_RULES, labels.clone(), &[]), "udddddd");
         assert_eq!(fired[0].labels, labels);
-        assert_eq!(play(&mut Tracker::new(OF_NODE, labels, &fired), "??d"), ("xxx".to_owned(), fired));
+        assert_eq!(play(&mut Tracker::new(NODE_RULES, labels, &fired), "??d"), ("xxx".to_owned(), fired));
     }
 
     #[test]
     fn a_namespace_has_a_bounded_number_of_findings() {
         let of = |namespace: &str, pod: usize| Finding::new(&[("namespace", namespace), ("pod", &pod.to_string())], "");
-        let found = bounded((0..100).map(|pod| of("loud", pod)).chain([of("quiet", 0), of("quiet", 0)]).collect());
+        let found =
+            limit_per_namespace((0..100).map(|pod| of("loud", pod)).chain([of("quiet", 0), of("quiet", 0)]).collect());
         assert_eq!(found.len(), PER_NAMESPACE + 2);
         assert!(found.contains(&of("quiet", 0)));
         let rest = &found[PER_NAMESPACE + 1];
         assert_eq!(rest.description, "Namespace loud has 90 more of this kind.");
-        assert_eq!(fill("-n {namespace} logs {pod}.", &rest.labels), "-n loud logs POD.");
+        assert_eq!(expand_template("-n {namespace} logs {pod}.", &rest.labels), "-n loud logs POD.");
     }
 }

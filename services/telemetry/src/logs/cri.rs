@@ -7,7 +7,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::time::Calendar;
+use super::time::TimestampCodec;
 
 /// The syslog severity of a line that has none.
 pub const INFO: u8 = 6;
@@ -41,7 +41,7 @@ pub struct Entry<'a> {
 }
 
 impl<'a> Entry<'a> {
-    pub fn parse(line: &'a [u8], calendar: &mut Calendar) -> Option<Self> {
+    pub fn parse(line: &'a [u8], timestamps: &mut TimestampCodec) -> Option<Self> {
         let (time, rest) = line.split_at(memchr::memchr(b' ', line)?);
         let (is_stderr, rest) = match rest.split_at_checked(" stdout ".len())? {
             (b" stdout ", rest) => (false, rest),
@@ -49,7 +49,7 @@ impl<'a> Entry<'a> {
             _ => return None,
         };
         let (tags, text) = rest.split_at(rest.iter().position(|byte| *byte == b' ').unwrap_or(rest.len()));
-        Some(Entry { time: calendar.parse(time)?, is_stderr, tags, text: text.get(1..).unwrap_or_default() })
+        Some(Entry { time: timestamps.parse(time)?, is_stderr, tags, text: text.get(1..).unwrap_or_default() })
     }
 
     /// Returns the syslog severity in the tags. Lines of containers have none.
@@ -65,20 +65,20 @@ impl<'a> Entry<'a> {
 /// The part of a file that has been read into memory, starting at a [`Position`].
 pub struct Window<'a> {
     pub bytes: &'a [u8],
-    pub beyond: Beyond,
+    pub after: AfterWindow,
     /// The time for a malformed line, unless an earlier line in the window has one.
     pub default_time: i64,
 }
 
 /// What follows a window in its file. It decides how a line that is incomplete within the window is treated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Beyond {
+pub enum AfterWindow {
     /// The file continues, and the caller can retry with a larger window.
     More,
     /// The file continues, but the window has the maximum size. A line that fills it is split.
-    TooMuch,
-    /// The file ends here, but may grow. An incomplete line is held back until it is `patience` nanoseconds old.
-    NotYet { now: i64, patience: u64 },
+    MoreThanFits,
+    /// The file ends here, but may grow. An incomplete line is held back until it is `timeout` nanoseconds old.
+    NotYet { now: i64, timeout: u64 },
     /// The file ends here for good.
     Nothing,
 }
@@ -98,7 +98,7 @@ pub enum Stop {
 pub fn scan(
     window: &Window<'_>,
     position: &mut Position,
-    calendar: &mut Calendar,
+    timestamps: &mut TimestampCodec,
     take: &mut dyn FnMut(&Entry<'_>) -> bool,
 ) -> Stop {
     let mut rest = window.bytes;
@@ -106,10 +106,10 @@ pub fn scan(
     let mut whole = Vec::new();
     while !rest.is_empty() {
         // True if no later call can see more of the next line, so that it must be returned as it is.
-        let is_last_chance = match window.beyond {
-            Beyond::Nothing => true,
-            Beyond::TooMuch => rest.len() == window.bytes.len(),
-            Beyond::More | Beyond::NotYet { .. } => false,
+        let is_last_chance = match window.after {
+            AfterWindow::Nothing => true,
+            AfterWindow::MoreThanFits => rest.len() == window.bytes.len(),
+            AfterWindow::More | AfterWindow::NotYet { .. } => false,
         };
         let (mut line, after) = match memchr::memchr(b'\n', rest) {
             Some(end) => (&rest[..end], &rest[end + 1..]),
@@ -120,15 +120,15 @@ pub fn scan(
         while let [0, others @ ..] = line {
             line = others;
         }
-        match Entry::parse(line, calendar) {
+        match Entry::parse(line, timestamps) {
             // This piece was already returned as part of an earlier line.
             Some(entry) if position.joined[usize::from(entry.is_stderr)] > 0 => {
                 position.joined[usize::from(entry.is_stderr)] -= 1;
             }
             Some(entry) if entry.is_partial() => {
-                let (pieces, is_complete) = join(&entry, after, calendar, &mut whole);
+                let (pieces, is_complete) = join(&entry, after, timestamps, &mut whole);
                 let is_overdue =
-                    matches!(window.beyond, Beyond::NotYet { now, patience } if now.abs_diff(entry.time) >= patience);
+                    matches!(window.after, AfterWindow::NotYet { now, timeout } if now.abs_diff(entry.time) >= timeout);
                 if !(is_complete || is_last_chance || is_overdue) {
                     return Stop::Unfinished;
                 }
@@ -155,11 +155,11 @@ pub fn scan(
 
 /// Concatenates the pieces of a line into `whole`. Returns how many pieces it found in `after`, and whether the last
 /// piece of the line was among them.
-fn join(first: &Entry<'_>, after: &[u8], calendar: &mut Calendar, whole: &mut Vec<u8>) -> (u16, bool) {
+fn join(first: &Entry<'_>, after: &[u8], timestamps: &mut TimestampCodec, whole: &mut Vec<u8>) -> (u16, bool) {
     first.text.clone_into(whole);
     let (mut pieces, mut start) = (0, 0);
     for end in memchr::memchr_iter(b'\n', after) {
-        let piece = Entry::parse(&after[start..end], calendar).filter(|piece| piece.is_stderr == first.is_stderr);
+        let piece = Entry::parse(&after[start..end], timestamps).filter(|piece| piece.is_stderr == first.is_stderr);
         start = end + 1;
         if let Some(piece) = piece {
             whole.extend_from_slice(piece.text);
@@ -177,13 +177,13 @@ mod tests {
     use super::*;
 
     /// Reads one line per call of `scan`, like a reader that is restarted after each. `@` stands for a time and `std`.
-    fn lines(file: &str, beyond: Beyond) -> (String, Stop) {
+    fn lines(file: &str, after: Beyond) -> (String, Stop) {
         let file = file.replace('@', "1970-01-01T00:00:00.000000100Z std");
         let (mut position, mut lines) = (Position::default(), Vec::new());
         loop {
-            let window = Window { bytes: &file.as_bytes()[position.offset as usize..], beyond, default_time: 0 };
+            let window = Window { bytes: &file.as_bytes()[position.offset as usize..], after, default_time: 0 };
             let wanted = lines.len() + 1;
-            let stop = scan(&window, &mut position, &mut Calendar::default(), &mut |entry| {
+            let stop = scan(&window, &mut position, &mut TimestampCodec::default(), &mut |entry| {
                 if lines.len() == wanted {
                     return false;
                 }
@@ -198,19 +198,20 @@ mod tests {
 
     #[test]
     fn pieces_are_joined_per_channel() {
-        let (patient, overdue) = (Beyond::NotYet { now: 100, patience: 9 }, Beyond::NotYet { now: 9, patience: 9 });
-        for (file, beyond, want, stop) in [
-            ("@out F a b\n@err F \n@out F\n", patient, "a b||", Stop::Exhausted),
-            ("@out P a\n@err P x\n@out P b\n@err F y\n@out F c\n@out F d\n", patient, "abc|xy|d", Stop::Exhausted),
-            ("@out F a\n@out P b\n@err F x\n", patient, "a", Stop::Unfinished),
-            ("@out F a\n@out P b\n@err F x\n", Beyond::More, "a", Stop::Unfinished),
+        let (waiting, overdue) =
+            (AfterWindow::NotYet { now: 100, timeout: 9 }, AfterWindow::NotYet { now: 9, timeout: 9 });
+        for (file, after, want, stop) in [
+            ("@out F a b\n@err F \n@out F\n", waiting, "a b||", Stop::Exhausted),
+            ("@out P a\n@err P x\n@out P b\n@err F y\n@out F c\n@out F d\n", waiting, "abc|xy|d", Stop::Exhausted),
+            ("@out F a\n@out P b\n@err F x\n", waiting, "a", Stop::Unfinished),
+            ("@out F a\n@out P b\n@err F x\n", AfterWindow::More, "a", Stop::Unfinished),
             ("@out P a\n@err F x\n@out P b\n", overdue, "ab|x", Stop::Exhausted),
-            ("@out P a\n@out P b\n", Beyond::TooMuch, "ab", Stop::Exhausted),
-            ("@out F a\n@out F b", patient, "a", Stop::Exhausted),
-            ("@out F a\n@out F b", Beyond::Nothing, "a|b", Stop::Exhausted),
-            ("\0\0@out F a\ntorn\n\0\0", Beyond::Nothing, "a|torn", Stop::Exhausted),
+            ("@out P a\n@out P b\n", AfterWindow::MoreThanFits, "ab", Stop::Exhausted),
+            ("@out F a\n@out F b", waiting, "a", Stop::Exhausted),
+            ("@out F a\n@out F b", AfterWindow::Nothing, "a|b", Stop::Exhausted),
+            ("\0\0@out F a\ntorn\n\0\0", AfterWindow::Nothing, "a|torn", Stop::Exhausted),
         ] {
-            assert_eq!(lines(file, beyond), (want.to_owned(), stop), "{file:?}");
+            assert_eq!(lines(file, after), (want.to_owned(), stop), "{file:?}");
         }
     }
 }

@@ -6,13 +6,13 @@
 
 mod collect;
 mod cri;
-mod notice;
 mod query;
 mod reader;
 mod shipping;
 mod store;
 #[cfg(test)]
 mod tests;
+mod throttled_warning;
 mod time;
 mod writes;
 
@@ -77,7 +77,8 @@ impl Logs {
     }
 
     pub fn metrics(&self, page: &mut Page) {
-        let held = |stream: &Arc<store::Stream>| stream.segments.lock().iter().map(Segment::held).sum::<u64>();
+        let held =
+            |stream: &Arc<store::Stream>| stream.segments.lock().iter().map(Segment::released_bytes).sum::<u64>();
         let kept: u64 = self.store.streams().iter().map(held).sum();
         page.single("telemetry_log_kept_bytes", Kind::Gauge, "Bytes of log that count against its bound.", kept);
         shipping::metrics(&self.destinations, &self.store, page);

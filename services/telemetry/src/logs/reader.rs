@@ -7,9 +7,9 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::time::Instant;
 
-use super::cri::{self, Beyond, Entry, Position, Stop, Window};
+use super::cri::{self, AfterWindow, Entry, Position, Stop, Window};
 use super::store::Stream;
-use super::time::{self, Calendar};
+use super::time::{self, TimestampCodec};
 
 /// The sizes of reads. The first is small, because a query that merges streams often needs only one line.
 const FIRST_WINDOW: usize = 4 << 10;
@@ -17,7 +17,7 @@ const USUAL_WINDOW: usize = 64 << 10;
 /// A line that is longer than this is returned as several lines.
 const MAX_WINDOW: usize = 240 << 10;
 /// How long an incomplete line may hold up the lines after it, in nanoseconds.
-const PATIENCE: u64 = 5_000_000_000;
+const PARTIAL_LINE_TIMEOUT: u64 = 5_000_000_000;
 
 /// Tells the caller when to read again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,7 +42,7 @@ pub enum Mode {
 #[derive(Debug)]
 pub struct Reader {
     buffer: Vec<u8>,
-    calendar: Calendar,
+    timestamps: TimestampCodec,
     mode: Mode,
     /// The number of bytes that may still be read. It keeps one caller from occupying a thread for long.
     budget: usize,
@@ -50,10 +50,10 @@ pub struct Reader {
 
 impl Reader {
     pub fn new(mode: Mode, budget: usize) -> Self {
-        Reader { buffer: Vec::new(), calendar: Calendar::default(), mode, budget }
+        Reader { buffer: Vec::new(), timestamps: TimestampCodec::default(), mode, budget }
     }
 
-    pub fn is_spent(&self) -> bool {
+    pub fn is_budget_used_up(&self) -> bool {
         self.budget == 0
     }
 
@@ -75,7 +75,8 @@ impl Reader {
             let Some(segment) = segment else { return Ok(Progress::Done) };
             *position = Position::at(segment.id, segment.start).max(*position);
             // A segment is complete if writing has moved on to the next one, or if the kubelet has removed its file.
-            let is_superseded = next.is_some_and(|next| self.mode == Mode::Snapshot || next.settles <= Instant::now());
+            let is_superseded =
+                next.is_some_and(|next| self.mode == Mode::Snapshot || next.previous_complete_at <= Instant::now());
             let is_complete = is_superseded
                 || segment.released.is_some_and(|released| segment.id < end.segment || released.size <= end.offset);
             let limit = if segment.id == end.segment { end.offset } else { u64::MAX };
@@ -103,7 +104,7 @@ impl Reader {
         take: &mut dyn FnMut(&Entry<'_>) -> bool,
     ) -> io::Result<Progress> {
         let now = time::now();
-        let patience = if self.mode == Mode::Follow { PATIENCE } else { 0 };
+        let timeout = if self.mode == Mode::Follow { PARTIAL_LINE_TIMEOUT } else { 0 };
         let mut size = FIRST_WINDOW;
         loop {
             let offset = position.offset;
@@ -113,17 +114,17 @@ impl Reader {
             let wanted = limit.saturating_sub(offset).min(size as u64) as usize;
             let length = file.read_at(&mut self.buffer[..wanted], offset)?;
             self.budget = self.budget.saturating_sub(length.max(FIRST_WINDOW));
-            let beyond = if length == MAX_WINDOW {
-                Beyond::TooMuch
+            let after = if length == MAX_WINDOW {
+                AfterWindow::MoreThanFits
             } else if length == size {
-                Beyond::More
+                AfterWindow::More
             } else if is_complete {
-                Beyond::Nothing
+                AfterWindow::Nothing
             } else {
-                Beyond::NotYet { now, patience }
+                AfterWindow::NotYet { now, timeout }
             };
-            let window = Window { bytes: &self.buffer[..length], beyond, default_time: now };
-            match cri::scan(&window, position, &mut self.calendar, take) {
+            let window = Window { bytes: &self.buffer[..length], after, default_time: now };
+            match cri::scan(&window, position, &mut self.timestamps, take) {
                 Stop::Declined => return Ok(Progress::More),
                 Stop::Exhausted if length < size => return Ok(Progress::Done),
                 Stop::Unfinished if length < size => return Ok(Progress::Soon),
@@ -132,7 +133,7 @@ impl Reader {
             if position.offset == offset {
                 // Not even one line fits into the window.
                 size = (size * 4).min(MAX_WINDOW);
-            } else if self.is_spent() {
+            } else if self.is_budget_used_up() {
                 return Ok(Progress::More);
             } else {
                 size = (size * 4).min(USUAL_WINDOW);

@@ -28,11 +28,11 @@ use tokio::sync::watch;
 
 use super::cri::Position;
 use super::time;
-use super::writes::{Version, Writes};
+use super::writes::{Version, WriteWatcher};
 
 pub const KERNEL: &str = "kernel";
 pub const AUDIT: &str = "audit";
-pub const DESCRIPTION: &str = "pod.json";
+pub const POD_METADATA_FILE: &str = "pod.json";
 
 /// The writer of a stream. The kernel and the audit log count as services.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -78,7 +78,7 @@ impl Origin {
 
 /// The metadata by which queries select a pod. It is stored on disk, so that it outlives the pod.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Description {
+pub struct PodMetadata {
     pub labels: Labels,
     pub owner: Option<String>,
     pub workload: Option<String>,
@@ -94,14 +94,14 @@ pub struct Segment {
     /// The bytes before this offset have been evicted.
     pub start: u64,
     /// The time after which the previous segment gets no more writes. The runtime needs a moment to switch files.
-    pub settles: Instant,
+    pub previous_complete_at: Instant,
     /// Set once the file is complete and the store holds its only link.
     pub released: Option<Released>,
 }
 
 impl Segment {
     /// Returns the bytes that count against the retention limit.
-    pub fn held(&self) -> u64 {
+    pub fn released_bytes(&self) -> u64 {
         self.released.map_or(0, |released| released.size.saturating_sub(self.start))
     }
 }
@@ -162,12 +162,12 @@ impl Stream {
         if let Some(segment) = self.segments.lock().iter_mut().find(|known| known.id == segment) {
             change(segment);
         }
-        self.version.raise();
+        self.version.increment();
     }
 
     /// Reads the stored metadata of the pod. It is empty if the pod was deleted before the informer saw it.
-    pub fn description(&self) -> Description {
-        let text = fs::read(self.directory().join(DESCRIPTION)).unwrap_or_default();
+    pub fn pod_metadata(&self) -> PodMetadata {
+        let text = fs::read(self.directory().join(POD_METADATA_FILE)).unwrap_or_default();
         serde_json::from_slice(&text).unwrap_or_default()
     }
 }
@@ -185,7 +185,7 @@ struct Index {
 pub struct Store {
     root: Arc<Path>,
     index: Mutex<Index>,
-    pub writes: Writes,
+    pub writes: WriteWatcher,
     /// Notified after each round of the collector, in which versions or the generation may have changed.
     pub changes: watch::Sender<()>,
 }
@@ -195,7 +195,7 @@ impl Store {
         let store = Store {
             root: root.into(),
             index: Mutex::default(),
-            writes: Writes::new()?,
+            writes: WriteWatcher::new()?,
             changes: watch::Sender::new(()),
         };
         for (service, _) in entries(&root.join("services")) {
@@ -217,7 +217,13 @@ impl Store {
             let id = name.parse().ok()?;
             let file = File::open(entry.path()).ok()?;
             let start = trimmed(&file).unwrap_or_default();
-            Some(Segment { id, inode: file.metadata().ok()?.ino(), start, settles: Instant::now(), released: None })
+            Some(Segment {
+                id,
+                inode: file.metadata().ok()?.ino(),
+                start,
+                previous_complete_at: Instant::now(),
+                released: None,
+            })
         };
         let mut segments: Vec<_> = entries(&stream.directory()).filter_map(segment).collect();
         segments.sort_by_key(|segment| segment.id);

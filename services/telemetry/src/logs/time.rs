@@ -19,12 +19,12 @@ pub fn now() -> i64 {
 /// Parses and formats timestamps. Consecutive lines mostly fall into the same second, so it caches the last second and
 /// its text, and converts only the fraction.
 #[derive(Debug, Default)]
-pub struct Calendar {
+pub struct TimestampCodec {
     second: i64,
     text: Vec<u8>,
 }
 
-impl Calendar {
+impl TimestampCodec {
     pub fn parse(&mut self, text: &[u8]) -> Option<i64> {
         let (whole, rest) = text.split_at_checked(WHOLE_SECONDS)?;
         let fraction = fraction(rest);
@@ -81,7 +81,7 @@ mod tests {
 
     #[test]
     fn times_are_read_and_written() {
-        let mut calendar = Calendar::default();
+        let mut timestamps = TimestampCodec::default();
         for (text, want) in [
             ("1970-01-01T00:01:00.5Z", Some(60_500_000_000)),
             ("1970-01-01T00:01:00.000000007Z", Some(60_000_000_007)),
@@ -92,11 +92,11 @@ mod tests {
             ("9999-01-01T00:01:00.5Z", None),
             ("soon", None),
         ] {
-            assert_eq!(calendar.parse(text.as_bytes()), want, "{text}");
+            assert_eq!(timestamps.parse(text.as_bytes()), want, "{text}");
         }
         let mut out = Vec::new();
-        Calendar::default().write(123_456_789, 6, &mut out);
-        calendar.write(61_000_000_007, 9, &mut out);
+        TimestampCodec::default().write(123_456_789, 6, &mut out);
+        timestamps.write(61_000_000_007, 9, &mut out);
         assert_eq!(out, b"1970-01-01T00:00:00.123456Z1970-01-01T00:01:01.000000007Z");
     }
 }

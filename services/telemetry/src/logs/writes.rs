@@ -24,23 +24,23 @@ impl Version {
         self.0.load(Ordering::SeqCst)
     }
 
-    pub fn raise(&self) {
+    pub fn increment(&self) {
         self.0.fetch_add(1, Ordering::SeqCst);
     }
 }
 
 #[derive(Debug)]
-pub struct Writes {
+pub struct WriteWatcher {
     inotify: Inotify,
     readiness: AsyncFd<OwnedFd>,
     watches: Mutex<HashMap<WatchDescriptor, Version>>,
 }
 
-impl Writes {
+impl WriteWatcher {
     pub fn new() -> io::Result<Self> {
         let inotify = Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC)?;
         let readiness = daemon::fs::register(inotify.as_fd().try_clone_to_owned()?, Interest::READABLE)?;
-        Ok(Writes { inotify, readiness, watches: Mutex::default() })
+        Ok(WriteWatcher { inotify, readiness, watches: Mutex::default() })
     }
 
     /// Arranges that the next write to the file increments `version`.
@@ -60,10 +60,10 @@ impl Writes {
                 if event.mask.contains(Mask::IN_Q_OVERFLOW) {
                     // Events were lost, so any file may have been written.
                     for (_, version) in watches.drain() {
-                        version.raise();
+                        version.increment();
                     }
                 } else if let Some(version) = watches.remove(&event.wd) {
-                    version.raise();
+                    version.increment();
                 }
             }
         }

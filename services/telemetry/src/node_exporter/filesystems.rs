@@ -40,11 +40,11 @@ struct Usage {
 
 /// The calls that have timed out and are still running, by mount point. No second call is started for such a mount, so
 /// it occupies only one thread.
-struct Stuck(BTreeMap<PathBuf, Receiver<nix::Result<Usage>>>);
+struct HungMounts(BTreeMap<PathBuf, Receiver<nix::Result<Usage>>>);
 
-static STUCK: Mutex<Stuck> = Mutex::new(Stuck(BTreeMap::new()));
+static HUNG_MOUNTS: Mutex<HungMounts> = Mutex::new(HungMounts(BTreeMap::new()));
 
-impl Stuck {
+impl HungMounts {
     /// Calls `usage` on a new thread, and waits for it up to `timeout`.
     fn measure(
         &mut self,
@@ -74,7 +74,8 @@ impl Stuck {
 
 pub fn write(page: &mut Page) {
     let mounts = select(linux::mount::mounted().unwrap_or_default());
-    let results: Vec<_> = mounts.iter().map(|mount| STUCK.lock().measure(&mount.target, usage, TIMEOUT)).collect();
+    let results: Vec<_> =
+        mounts.iter().map(|mount| HUNG_MOUNTS.lock().measure(&mount.target, usage, TIMEOUT)).collect();
 
     let name = "node_filesystem_device_error";
     family(page, name, "1 if it cannot be measured.");
@@ -172,16 +173,16 @@ mod tests {
             drop(SERVER.lock());
             Ok(of_size(1))
         };
-        let mut stuck = Stuck(BTreeMap::new());
+        let mut hung_mounts = HungMounts(BTreeMap::new());
         let (hung, other) = (Path::new("/hung"), Path::new("/other"));
         let outage = SERVER.lock();
-        assert_eq!(stuck.measure(hung, remote, Duration::from_millis(1)), Err(Errno::ETIMEDOUT));
-        assert_eq!(stuck.measure(hung, |_| Ok(of_size(2)), LONG), Err(Errno::ETIMEDOUT));
-        assert_eq!(stuck.measure(other, |_| Ok(of_size(3)), LONG), Ok(of_size(3)));
+        assert_eq!(hung_mounts.measure(hung, remote, Duration::from_millis(1)), Err(Errno::ETIMEDOUT));
+        assert_eq!(hung_mounts.measure(hung, |_| Ok(of_size(2)), LONG), Err(Errno::ETIMEDOUT));
+        assert_eq!(hung_mounts.measure(other, |_| Ok(of_size(3)), LONG), Ok(of_size(3)));
         drop(outage);
         // The result, and then the end of the thread.
-        assert_eq!(stuck.0[hung].recv_timeout(LONG), Ok(Ok(of_size(1))));
-        assert_eq!(stuck.0[hung].recv_timeout(LONG), Err(RecvTimeoutError::Disconnected));
-        assert_eq!(stuck.measure(hung, |_| Ok(of_size(4)), LONG), Ok(of_size(4)));
+        assert_eq!(hung_mounts.0[hung].recv_timeout(LONG), Ok(Ok(of_size(1))));
+        assert_eq!(hung_mounts.0[hung].recv_timeout(LONG), Err(RecvTimeoutError::Disconnected));
+        assert_eq!(hung_mounts.measure(hung, |_| Ok(of_size(4)), LONG), Ok(of_size(4)));
     }
 }

@@ -105,8 +105,8 @@ pub struct Backlog {
     memory_bytes: usize,
     next_number: u64,
     /// Each of the two warnings is logged only once until the backlog is empty again.
-    has_told_of_drops: bool,
-    has_told_of_disk: bool,
+    has_warned_about_drops: bool,
+    has_warned_about_disk: bool,
 }
 
 impl Backlog {
@@ -124,8 +124,8 @@ impl Backlog {
             memory: VecDeque::new(),
             memory_bytes: 0,
             next_number: cursor,
-            has_told_of_drops: false,
-            has_told_of_disk: false,
+            has_warned_about_drops: false,
+            has_warned_about_disk: false,
         };
         let paths = fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
         let mut paths: Vec<_> = paths.filter(|path| !path.ends_with(CURSOR)).collect();
@@ -135,7 +135,7 @@ impl Backlog {
                 Ok(segment) if segment.samples > 0 => backlog.segments.push_back(segment),
                 Ok(_) => backlog.remove(&path),
                 Err(error) => {
-                    backlog.tell_of_disk(&error);
+                    backlog.warn_about_disk(&error);
                     backlog.remove(&path);
                 }
             }
@@ -172,7 +172,7 @@ impl Backlog {
         self.segments.iter().map(|segment| segment.end).sum()
     }
 
-    fn has_room_for(&self, tenant: u32) -> bool {
+    fn has_space_for(&self, tenant: u32) -> bool {
         if tenant == 0 {
             return true;
         }
@@ -182,7 +182,7 @@ impl Backlog {
     }
 
     pub fn push(&mut self, batch: Batch, is_receiver_down: bool) {
-        if !self.has_room_for(batch.tenant) {
+        if !self.has_space_for(batch.tenant) {
             self.drop_samples(batch.samples.into());
             return;
         }
@@ -209,7 +209,7 @@ impl Backlog {
     pub fn spill(&mut self) {
         while let Some(batch) = self.memory.front().cloned() {
             if let Err(error) = self.write(&batch) {
-                self.tell_of_disk(&error);
+                self.warn_about_disk(&error);
                 break;
             }
             self.pop_memory();
@@ -230,7 +230,7 @@ impl Backlog {
 
     fn sync_or_warn(&mut self) {
         if let Err(error) = self.sync() {
-            self.tell_of_disk(&error);
+            self.warn_about_disk(&error);
         }
     }
 
@@ -270,8 +270,8 @@ impl Backlog {
             self.drop_segment();
         }
         if self.memory.is_empty() {
-            self.has_told_of_drops = false;
-            self.has_told_of_disk = false;
+            self.has_warned_about_drops = false;
+            self.has_warned_about_disk = false;
         }
         self.memory.iter().take(count).cloned().collect()
     }
@@ -296,7 +296,7 @@ impl Backlog {
         }
         // The cursor is not synced. If it is lost, some requests are merely sent again.
         if had_files && let Err(error) = self.write_cursor(number + 1) {
-            self.tell_of_disk(&error);
+            self.warn_about_disk(&error);
         }
     }
 
@@ -317,22 +317,22 @@ impl Backlog {
 
     fn remove(&mut self, path: &Path) {
         if let Err(error) = remove_if_exists(path) {
-            self.tell_of_disk(&error);
+            self.warn_about_disk(&error);
         }
     }
 
     fn drop_samples(&mut self, samples: u64) {
         self.dropped += samples;
-        if samples > 0 && !self.has_told_of_drops {
-            self.has_told_of_drops = true;
+        if samples > 0 && !self.has_warned_about_drops {
+            self.has_warned_about_drops = true;
             let directory = self.directory.display();
             tracing::warn!("remote write drops samples: {directory} is damaged, or it or a namespace's share is full");
         }
     }
 
-    fn tell_of_disk(&mut self, error: &io::Error) {
-        if !self.has_told_of_disk {
-            self.has_told_of_disk = true;
+    fn warn_about_disk(&mut self, error: &io::Error) {
+        if !self.has_warned_about_disk {
+            self.has_warned_about_disk = true;
             tracing::warn!("remote write: {}: {error}", self.directory.display());
         }
     }

@@ -24,8 +24,8 @@ use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
 
 use self::backlog::{Backlog, Batch};
-use self::queue::{Progress, Queue};
-use self::request::Known;
+use self::queue::{Queue, QueueStats};
+use self::request::PreviousSeries;
 use crate::receiver::{InvalidEndpoint, Receiver};
 
 /// The limit on the disk space of each receiver's backlog.
@@ -51,7 +51,7 @@ pub struct RemoteWrite {
     /// True if `remotes` is not empty. Async code must not take that lock, which is held while backlogs are opened.
     has_receivers: AtomicBool,
     /// The series in the previous scrape of each target, for staleness markers.
-    known: Mutex<BTreeMap<Labels, Known>>,
+    previous_series: Mutex<BTreeMap<Labels, PreviousSeries>>,
     highest_time: AtomicI64,
 }
 
@@ -80,7 +80,7 @@ impl RemoteWrite {
             runtime: Handle::current(),
             remotes: Mutex::default(),
             has_receivers: AtomicBool::new(false),
-            known: Mutex::default(),
+            previous_series: Mutex::default(),
             highest_time: AtomicI64::new(0),
         };
         let receivers = settings.remote_write.iter().map(Receiver::new).collect::<Result<_, _>>()?;
@@ -141,7 +141,7 @@ impl RemoteWrite {
     /// Queues one whole scrape of a target. Series that were in its previous scrape and are now missing get a staleness
     /// marker, so an empty scrape ends the target.
     pub fn append(&self, target: &Labels, time: i64, samples: &[Sample]) {
-        let mut known = self.known.lock().remove(target).unwrap_or_default();
+        let mut previous_series = self.previous_series.lock().remove(target).unwrap_or_default();
         let queues = self.queues();
         if queues.is_empty() {
             return;
@@ -156,9 +156,10 @@ impl RemoteWrite {
         let checksum = checksum.finalize();
         let tenant = target.get("namespace").map_or(0, |namespace| crc32fast::hash(namespace.as_bytes()).max(1));
         let batch = |(samples, body)| Batch { number: 0, target: checksum, tenant, time, samples, body };
-        let batches: Vec<_> = request::encode(&all, time, samples, &mut known).into_iter().map(batch).collect();
+        let batches: Vec<_> =
+            request::encode(&all, time, samples, &mut previous_series).into_iter().map(batch).collect();
         if !samples.is_empty() {
-            self.known.lock().insert(target.clone(), known);
+            self.previous_series.lock().insert(target.clone(), previous_series);
         }
         self.highest_time.fetch_max(time, Ordering::Relaxed);
         for (_, queue) in &queues {
@@ -177,8 +178,8 @@ impl RemoteWrite {
             page.family(name, *kind, help);
             for (remote, queue) in &queues {
                 let url = queue.receiver.lock().url().to_owned();
-                let progress = queue.progress.lock().clone();
-                page.sample(name, &[("remote_name", remote), ("url", &url)], read(&progress, &queue.backlog.lock()));
+                let stats = queue.stats.lock().clone();
+                page.sample(name, &[("remote_name", remote), ("url", &url)], read(&stats, &queue.backlog.lock()));
             }
         }
     }
@@ -194,24 +195,24 @@ impl RemoteWrite {
     }
 }
 
-type Family = (&'static str, Kind, &'static str, fn(&Progress, &Backlog) -> u64);
+type Family = (&'static str, Kind, &'static str, fn(&QueueStats, &Backlog) -> u64);
 
 #[rustfmt::skip]
 const FAMILIES: &[Family] = &[
     ("prometheus_remote_storage_samples_total", Kind::Counter,
-        "Samples that the receiver took.", |progress, _| progress.sent),
+        "Samples that the receiver took.", |stats, _| stats.sent),
     ("prometheus_remote_storage_bytes_total", Kind::Counter,
-        "Compressed size of the requests that the receiver took.", |progress, _| progress.sent_bytes),
+        "Compressed size of the requests that the receiver took.", |stats, _| stats.sent_bytes),
     ("prometheus_remote_storage_samples_failed_total", Kind::Counter,
-        "Samples in requests that the receiver refused for good.", |progress, _| progress.refused),
+        "Samples in requests that the receiver refused for good.", |stats, _| stats.refused),
     ("prometheus_remote_storage_samples_retried_total", Kind::Counter,
-        "Samples in requests that have to be repeated.", |progress, _| progress.retried),
+        "Samples in requests that have to be repeated.", |stats, _| stats.retried),
     ("prometheus_remote_storage_samples_dropped_total", Kind::Counter,
         "Samples for which the backlog had no room.", |_, backlog| backlog.dropped),
     ("prometheus_remote_storage_samples_pending", Kind::Gauge,
         "Samples in the backlog.", |_, backlog| backlog.pending_samples()),
     ("prometheus_remote_storage_queue_highest_sent_timestamp_seconds", Kind::Gauge,
-        "Time of the latest sample that the receiver took.", |progress, _| progress.highest_time as u64 / 1000),
+        "Time of the latest sample that the receiver took.", |stats, _| stats.highest_time as u64 / 1000),
     ("telemetry_remote_write_disk_bytes", Kind::Gauge,
         "Size of the backlog's files.", |_, backlog| backlog.disk_bytes()),
 ];

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::backlog::{Backlog, Batch};
-use crate::receiver::{Failure, Receiver};
+use crate::receiver::{Receiver, SendError};
 
 /// The headers of protocol version 1.0. Older receivers respond to version 2.0 with success, but store nothing.
 const HEADERS: &[(&str, &str)] = &[
@@ -30,7 +30,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The counters and the state of a queue. `sent`, `refused` and `retried` count samples.
 #[derive(Debug, Clone, Default)]
-pub struct Progress {
+pub struct QueueStats {
     pub sent: u64,
     pub sent_bytes: u64,
     pub refused: u64,
@@ -44,18 +44,18 @@ pub struct Progress {
 pub struct Queue {
     pub receiver: Mutex<Receiver>,
     pub backlog: Mutex<Backlog>,
-    pub progress: Mutex<Progress>,
+    pub stats: Mutex<QueueStats>,
     pushed: Notify,
 }
 
 impl Queue {
     pub fn open(receiver: Receiver, directory: &Path, limit: u64) -> Queue {
         let backlog = Mutex::new(Backlog::open(directory, limit));
-        Queue { receiver: Mutex::new(receiver), backlog, progress: Mutex::default(), pushed: Notify::new() }
+        Queue { receiver: Mutex::new(receiver), backlog, stats: Mutex::default(), pushed: Notify::new() }
     }
 
     pub fn push(&self, batches: &[Batch]) {
-        let is_down = self.progress.lock().is_down;
+        let is_down = self.stats.lock().is_down;
         let mut backlog = self.backlog.lock();
         for batch in batches {
             backlog.push(batch.clone(), is_down);
@@ -71,14 +71,14 @@ impl Queue {
         loop {
             let queue = Arc::clone(&self);
             let mut window = blocking(move || queue.advance(acknowledged)).await;
-            window.truncate(independent(&window));
+            window.truncate(concurrent_prefix_len(&window));
             finished.retain(|number| window.first().is_some_and(|first| *number >= first.number));
             if window.is_empty() {
                 acknowledged = None;
                 self.pushed.notified().await;
                 continue;
             }
-            let width = if self.progress.lock().is_down { 1 } else { WINDOW };
+            let width = if self.stats.lock().is_down { 1 } else { WINDOW };
             let open = window.iter().filter(|batch| !finished.contains(&batch.number)).take(width);
             let attempts: Vec<_> = open.map(|batch| self.send(batch)).collect();
             let mut pause = None;
@@ -99,7 +99,7 @@ impl Queue {
 
     /// Removes the batches up to the number `acknowledged`, and returns the next ones to send. Blocks.
     fn advance(&self, acknowledged: Option<u64>) -> Vec<Batch> {
-        let is_down = self.progress.lock().is_down;
+        let is_down = self.stats.lock().is_down;
         let mut backlog = self.backlog.lock();
         if let Some(number) = acknowledged {
             backlog.acknowledge(number);
@@ -117,30 +117,30 @@ impl Queue {
         let outcome = receiver.post("", HEADERS, batch.body.clone()).await;
         let url = receiver.url();
         let samples = u64::from(batch.samples);
-        let mut progress = self.progress.lock();
-        let was_down = progress.is_down;
-        progress.is_down = matches!(outcome, Err(Failure::Retry { .. }));
-        if was_down && !progress.is_down {
+        let mut stats = self.stats.lock();
+        let was_down = stats.is_down;
+        stats.is_down = matches!(outcome, Err(SendError::Retryable { .. }));
+        if was_down && !stats.is_down {
             tracing::info!(url, "remote write: the receiver answers again");
         }
         match outcome {
             Ok(_) => {
-                progress.sent += samples;
-                progress.sent_bytes += batch.body.len() as u64;
-                progress.highest_time = progress.highest_time.max(batch.time);
+                stats.sent += samples;
+                stats.sent_bytes += batch.body.len() as u64;
+                stats.highest_time = stats.highest_time.max(batch.time);
             }
-            Err(Failure::Retry { reason, after }) => {
-                progress.retried += samples;
+            Err(SendError::Retryable { reason, after }) => {
+                stats.retried += samples;
                 if !was_down {
                     tracing::warn!(url, "remote write: {reason}; samples wait on disk");
                 }
                 return Err(after.unwrap_or_default());
             }
-            Err(error @ Failure::Refused { .. }) => {
-                progress.refused += samples;
-                if progress.warned.is_none_or(|warned| warned.elapsed() >= WARNING_INTERVAL) {
-                    progress.warned = Some(Instant::now());
-                    tracing::warn!(url, total = progress.refused, "remote write: samples were refused: {error}");
+            Err(error @ SendError::Rejected { .. }) => {
+                stats.refused += samples;
+                if stats.warned.is_none_or(|warned| warned.elapsed() >= WARNING_INTERVAL) {
+                    stats.warned = Some(Instant::now());
+                    tracing::warn!(url, total = stats.refused, "remote write: samples were refused: {error}");
                 }
             }
         }
@@ -150,7 +150,7 @@ impl Queue {
 
 /// Returns how many batches from the front can be sent concurrently. Two scrapes of the same target cannot, because
 /// receivers reject samples that arrive out of order.
-fn independent(batches: &[Batch]) -> usize {
+fn concurrent_prefix_len(batches: &[Batch]) -> usize {
     for (index, batch) in batches.iter().enumerate() {
         if batches[..index].iter().any(|earlier| earlier.target == batch.target && earlier.time != batch.time) {
             return index;

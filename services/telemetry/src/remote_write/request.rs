@@ -18,12 +18,12 @@ const MAX_BYTES: usize = 192 << 10;
 /// The series of a target's previous scrape. They are stored compressed, one per line, because they are needed only
 /// when the set of series changes.
 #[derive(Default)]
-pub struct Known {
+pub struct PreviousSeries {
     hash: u64,
     parts: Vec<Box<[u8]>>,
 }
 
-impl Known {
+impl PreviousSeries {
     /// Stores the series of a new scrape. Returns the previous ones if they differ, and otherwise nothing.
     fn replace(&mut self, samples: &[Sample]) -> Vec<Box<[u8]>> {
         let mut hasher = DefaultHasher::new();
@@ -44,13 +44,18 @@ impl Known {
 /// Returns the request bodies, each with its number of samples. A series that occurs twice is sent only once, since
 /// Prometheus would reject the whole request. Series that have disappeared since the previous scrape get a staleness
 /// marker.
-pub fn encode(target: &Labels, time: i64, samples: &[Sample], known: &mut Known) -> Vec<(u32, Bytes)> {
+pub fn encode(
+    target: &Labels,
+    time: i64,
+    samples: &[Sample],
+    previous_series: &mut PreviousSeries,
+) -> Vec<(u32, Bytes)> {
     let mut encoder = Encoder::default();
     for sample in samples {
         encoder.push(target, sample.series, time, sample.value);
     }
     // The encoder skips the series that it has seen above, so only those that have disappeared get the marker.
-    for part in known.replace(samples) {
+    for part in previous_series.replace(samples) {
         let lines = snap::raw::Decoder::new().decompress_vec(&part).unwrap_or_default();
         for series in String::from_utf8_lossy(&lines).lines() {
             encoder.push(target, series, time, f64::from_bits(STALE));
@@ -139,7 +144,7 @@ fn labels<'a>(target: &'a Labels, series: &'a str) -> Vec<(Cow<'a, str>, Cow<'a,
     all.extend(target.iter().map(|(name, value)| (name.into(), value.into())));
     for (name, mut value) in exposition::labels(series).filter(|(_, value)| !value.is_empty()) {
         if name == "quantile" || (name == "le" && metric.ends_with("_bucket")) {
-            value = value.parse().map_or(value, |number| bound(number).into());
+            value = value.parse().map_or(value, |number| format_float_label(number).into());
         }
         let mut name = Cow::from(name);
         while all.iter().any(|(taken, _)| *taken == name) {
@@ -153,7 +158,7 @@ fn labels<'a>(target: &'a Labels, series: &'a str) -> Vec<(Cow<'a, str>, Cow<'a,
 
 /// Formats the value of `le` or `quantile` as Prometheus 3 does when it scrapes. Prometheus does not normalize what it
 /// receives by remote write, so its rules would otherwise not match.
-fn bound(number: f64) -> String {
+fn format_float_label(number: f64) -> String {
     match daemon::metrics::number(number) {
         text if text == "inf" => "+Inf".into(),
         text if text == "-inf" => "-Inf".into(),

@@ -80,7 +80,7 @@ impl Store {
     }
 }
 
-struct Rig {
+struct Fixture {
     store: watch::Sender<Store>,
     /// Requests wait while a test holds this for writing.
     gate: Arc<RwLock<()>>,
@@ -104,8 +104,8 @@ async fn answer(
     Response::builder().status(status).body(Full::default()).unwrap()
 }
 
-impl Rig {
-    async fn new(failure: Option<u16>) -> Rig {
+impl Fixture {
+    async fn new(failure: Option<u16>) -> Fixture {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let endpoint =
             Endpoint { url: format!("http://{}/write", listener.local_addr().unwrap()), ..Endpoint::default() };
@@ -122,7 +122,7 @@ impl Rig {
             }
         }));
         let settings = Settings { remote_write: vec![endpoint], ..Settings::default() };
-        Rig { store, gate, settings, directory: tempfile::tempdir().unwrap() }
+        Fixture { store, gate, settings, directory: tempfile::tempdir().unwrap() }
     }
 
     fn start(&self) -> RemoteWrite {
@@ -178,59 +178,63 @@ fn metric(writer: &RemoteWrite, name: &str) -> usize {
 
 #[tokio::test]
 async fn series_arrive_once_with_external_labels_and_end_with_a_marker() {
-    let mut rig = Rig::new(None).await;
-    rig.settings.external_labels = [("cluster".into(), "c".into()), ("job".into(), "other".into())].into();
-    let writer = rig.start();
+    let mut fixture = Fixture::new(None).await;
+    fixture.settings.external_labels = [("cluster".into(), "c".into()), ("job".into(), "other".into())].into();
+    let writer = fixture.start();
     scrape(&writer, "j", START, "a{x=\"1\",y=\"2\"} 1 5\na{y=\"2\",x=\"1\"} 9\nb{cluster=\"d\"} 0");
     scrape(&writer, "j", START + 1, "a{y=\"2\",x=\"1\"} NaN");
     scrape(&writer, "j", START + 2, "");
-    rig.until(|store| store.statuses == [204; 3]).await;
+    fixture.until(|store| store.statuses == [204; 3]).await;
     let points = |name: &str| -> Vec<_> {
-        rig.store.borrow().series[name].iter().map(|point| (point.timestamp - START, point.value.to_bits())).collect()
+        fixture.store.borrow().series[name]
+            .iter()
+            .map(|point| (point.timestamp - START, point.value.to_bits()))
+            .collect()
     };
     assert_eq!(
         points("__name__=a cluster=c job=j x=1 y=2"),
         [(0, 1_f64.to_bits()), (1, f64::NAN.to_bits()), (2, STALE)]
     );
     assert_eq!(points("__name__=b cluster=c exported_cluster=d job=j"), [(0, 0), (1, STALE)]);
-    assert!(rig.files().is_empty() && writer.known.lock().is_empty());
+    assert!(fixture.files().is_empty() && writer.previous_series.lock().is_empty());
 }
 
 #[tokio::test]
 async fn an_hour_without_a_receiver_and_a_restart_lose_nothing() {
     for status in [503, 429] {
-        let rig = Rig::new(Some(status)).await;
-        let writer = rig.start();
+        let fixture = Fixture::new(Some(status)).await;
+        let writer = fixture.start();
         scrape_rounds(&writer, 0..1);
-        rig.until(|store| store.statuses.len() > 3).await;
+        fixture.until(|store| store.statuses.len() > 3).await;
         scrape_rounds(&writer, 1..60);
         assert!(metric(&writer, "retried_total") > 0);
         // Simulate a crash, by not calling `close`.
         drop(writer);
-        let writer = rig.start();
+        let writer = fixture.start();
         assert_eq!(metric(&writer, "pending"), 1800);
         scrape_rounds(&writer, 60..120);
-        rig.recover();
-        rig.drain(&writer, "end").await;
-        assert_eq!(rig.store.borrow().samples(), 3602);
-        assert_eq!(rig.files().len(), 1, "only the cursor stays");
+        fixture.recover();
+        fixture.drain(&writer, "end").await;
+        assert_eq!(fixture.store.borrow().samples(), 3602);
+        assert_eq!(fixture.files().len(), 1, "only the cursor stays");
     }
 }
 
 #[tokio::test]
 async fn a_slow_receiver_blocks_no_scrape_and_the_oldest_samples_go_first() {
-    let rig = Rig::new(None).await;
-    let writer = RemoteWrite::with_limit(&rig.directory.path().join("remote-write"), &rig.settings, 32 << 10).unwrap();
-    let shut = rig.gate.write().await;
+    let fixture = Fixture::new(None).await;
+    let writer =
+        RemoteWrite::with_limit(&fixture.directory.path().join("remote-write"), &fixture.settings, 32 << 10).unwrap();
+    let shut = fixture.gate.write().await;
     scrape_rounds(&writer, 0..120);
-    let bytes: u64 = rig.files().iter().map(|file| file.metadata().unwrap().len()).sum();
+    let bytes: u64 = fixture.files().iter().map(|file| file.metadata().unwrap().len()).sum();
     assert!((30 << 10..=32 << 10).contains(&bytes), "{bytes}");
     drop(shut);
-    rig.drain(&writer, "end").await;
+    fixture.drain(&writer, "end").await;
     let dropped = metric(&writer, "dropped_total");
     assert!(dropped > 0);
-    assert_eq!(rig.store.borrow().samples() + dropped, 3602);
-    let store = rig.store.borrow();
+    assert_eq!(fixture.store.borrow().samples() + dropped, 3602);
+    let store = fixture.store.borrow();
     let without_gaps =
         |points: &Vec<Point>| points.windows(2).all(|pair| pair[1].timestamp - pair[0].timestamp <= INTERVAL);
     assert!(store.series.values().all(without_gaps));
@@ -238,39 +242,39 @@ async fn a_slow_receiver_blocks_no_scrape_and_the_oldest_samples_go_first() {
 
 #[tokio::test]
 async fn a_refused_request_is_counted_and_neither_repeated_nor_harmful() {
-    let rig = Rig::new(None).await;
-    let writer = rig.start();
+    let fixture = Fixture::new(None).await;
+    let writer = fixture.start();
     scrape(&writer, "tenant", START, "poison 1\ngood 1");
     scrape_rounds(&writer, 10..12);
     // The clock goes back, and the receiver refuses until it has caught up.
     scrape_rounds(&writer, 11..14);
-    rig.drain(&writer, "end").await;
-    assert_eq!(rig.store.borrow().statuses.iter().filter(|status| **status == 400).count(), 4);
-    assert_eq!((metric(&writer, "failed_total"), rig.store.borrow().samples()), (32, 122));
+    fixture.drain(&writer, "end").await;
+    assert_eq!(fixture.store.borrow().statuses.iter().filter(|status| **status == 400).count(), 4);
+    assert_eq!((metric(&writer, "failed_total"), fixture.store.borrow().samples()), (32, 122));
 }
 
 #[tokio::test]
 async fn a_large_page_takes_several_requests() {
-    let rig = Rig::new(None).await;
-    let writer = rig.start();
+    let fixture = Fixture::new(None).await;
+    let writer = fixture.start();
     let page: String = (0..10_000).map(|n| format!("n{{n=\"{n}\"}} 1\n")).collect();
     scrape(&writer, "j", START, &page);
     scrape(&writer, "j", START + 1, "");
-    rig.until(|store| store.samples() == 20_000).await;
-    assert!(rig.store.borrow().statuses.len() > 4);
+    fixture.until(|store| store.samples() == 20_000).await;
+    assert!(fixture.store.borrow().statuses.len() > 4);
 }
 
 #[tokio::test]
 async fn receivers_come_and_go_with_their_files() {
-    let (rig, other) = (Rig::new(Some(503)).await, Rig::new(None).await);
-    let writer = rig.start();
+    let (fixture, other) = (Fixture::new(Some(503)).await, Fixture::new(None).await);
+    let writer = fixture.start();
     writer.set_receivers(Group::VictoriaMetrics, vec![Receiver::new(&other.settings.remote_write[0]).unwrap()]);
     other.drain(&writer, "while the first is down").await;
     writer.close();
-    assert_eq!(metric(&rig.start(), "pending"), 2);
-    let writer = RemoteWrite::start(&rig.directory.path().join("remote-write"), &Settings::default()).unwrap();
+    assert_eq!(metric(&fixture.start(), "pending"), 2);
+    let writer = RemoteWrite::start(&fixture.directory.path().join("remote-write"), &Settings::default()).unwrap();
     assert!(!writer.has_receivers());
-    assert_eq!(fs::read_dir(rig.directory.path()).unwrap().count(), 0);
+    assert_eq!(fs::read_dir(fixture.directory.path()).unwrap().count(), 0);
 }
 
 fn batch(bytes: usize) -> Batch {

@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use telemetry_api::job;
 use tokio::sync::Mutex;
 
-use super::{FAST, Keep, SLOW, Sinks, Target, ticks};
+use super::{FAST_INTERVAL, Keep, SLOW_INTERVAL, Sinks, Target, ticks};
 use crate::pages::{Component, PRIVATE, PUBLIC, Pages};
 
 /// Decides what the history keeps of a component's page. A page of which it keeps nothing is scraped only while remote
@@ -60,15 +60,21 @@ impl Collector {
 }
 
 /// Scrapes all pages, and never returns. The kube-state page describes the whole cluster, so it is scraped only while
-/// `leads` says that this node is the leader.
-pub async fn run(sinks: Arc<Sinks>, pages: Arc<Pages>, collectors: Vec<Collector>, leads: Arc<AtomicBool>) {
+/// `is_leader` says that this node is the leader.
+pub async fn run(sinks: Arc<Sinks>, pages: Arc<Pages>, collectors: Vec<Collector>, is_leader: Arc<AtomicBool>) {
     let all =
         PUBLIC.iter().chain(PRIVATE).flat_map(|component| component.paths.iter().map(move |path| (component, *path)));
-    let served = all.map(|(component, path)| follow(&sinks, &pages, &leads, component, path));
+    let served = all.map(|(component, path)| scrape_periodically(&sinks, &pages, &is_leader, component, path));
     tokio::join!(join_all(served), join_all(collectors.into_iter().map(|collector| collect(&sinks, collector))));
 }
 
-async fn follow(sinks: &Arc<Sinks>, pages: &Pages, leads: &AtomicBool, component: &Component, path: &'static str) {
+async fn scrape_periodically(
+    sinks: &Arc<Sinks>,
+    pages: &Pages,
+    is_leader: &AtomicBool,
+    component: &Component,
+    path: &'static str,
+) {
     let keep = kept_series(component.job, path);
     let mut labels = sinks.labels(component.job, &sinks.node);
     if component.paths.len() > 1 {
@@ -80,12 +86,12 @@ async fn follow(sinks: &Arc<Sinks>, pages: &Pages, leads: &AtomicBool, component
         labels.insert("instance".into(), job::KUBE_STATE.into());
     }
     let target = Target { labels, keep, sample_limit: None };
-    let mut ticks = ticks(if component.job == job::GATEWAY { FAST } else { SLOW });
+    let mut ticks = ticks(if component.job == job::GATEWAY { FAST_INTERVAL } else { SLOW_INTERVAL });
     let mut last_scrape = LastScrape::None;
     loop {
         ticks.tick().await;
-        let is_responsible = component.job != job::KUBE_STATE || leads.load(Ordering::Relaxed);
-        let has_consumer = keep != Keep::Nothing || sinks.takes_all();
+        let is_responsible = component.job != job::KUBE_STATE || is_leader.load(Ordering::Relaxed);
+        let has_consumer = keep != Keep::Nothing || sinks.has_remote_write();
         if !(is_responsible && has_consumer && pages.is_expected(component)) {
             if last_scrape != LastScrape::None {
                 sinks.end(target.clone()).await;
@@ -119,7 +125,7 @@ async fn collect(sinks: &Arc<Sinks>, collector: Collector) {
     let job = collector.job;
     let target =
         Target { labels: sinks.labels(job, &sinks.node), keep: Keep::AllButControllerMetrics, sample_limit: None };
-    let mut ticks = ticks(SLOW);
+    let mut ticks = ticks(SLOW_INTERVAL);
     loop {
         ticks.tick().await;
         let page = collector.render().await;

@@ -19,9 +19,9 @@ use crate::remote_write::RemoteWrite;
 
 /// The scrape interval for series that autoscalers use. A jump in load must show well within their sync period of 15
 /// seconds.
-const FAST: Duration = Duration::from_secs(10);
+const FAST_INTERVAL: Duration = Duration::from_secs(10);
 /// The scrape interval for all other series. It is the longest that works with the shortest rate window in Grafana.
-const SLOW: Duration = Duration::from_secs(30);
+const SLOW_INTERVAL: Duration = Duration::from_secs(30);
 /// Limits for the series of pods: the bytes of name and labels together, and the number of labels.
 const MAX_SERIES_LENGTH: usize = 2048;
 const MAX_LABELS: usize = 32;
@@ -88,7 +88,7 @@ impl Sinks {
     }
 
     /// Returns true if remote write has a receiver, and so wants even the series that the history does not keep.
-    fn takes_all(&self) -> bool {
+    fn has_remote_write(&self) -> bool {
         self.remote_write.has_receivers()
     }
 
@@ -140,7 +140,7 @@ fn parse(page: &str, limit: Option<usize>) -> Result<Vec<Sample<'_>>, ScrapeErro
             if sample.series.len() > MAX_SERIES_LENGTH {
                 return Err(ScrapeError::TooLong);
             }
-            if !has_plain_labels(sample.series) {
+            if !has_valid_labels(sample.series) {
                 return Err(ScrapeError::Labels);
             }
         }
@@ -154,7 +154,7 @@ fn parse(page: &str, limit: Option<usize>) -> Result<Vec<Sample<'_>>, ScrapeErro
 
 /// Returns false if a series has too many labels, or the same one twice. Each duplicate would get one more `exported_`
 /// prefix, so a short line could otherwise take much memory.
-fn has_plain_labels(series: &str) -> bool {
+fn has_valid_labels(series: &str) -> bool {
     let mut seen = [""; MAX_LABELS];
     for (index, (name, _)) in exposition::labels(series).enumerate() {
         if index == MAX_LABELS || seen[..index].contains(&name) {

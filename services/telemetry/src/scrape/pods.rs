@@ -15,7 +15,7 @@ use serde_json::json;
 use telemetry_api::job;
 use tokio::task::JoinSet;
 
-use super::{FAST, Keep, ScrapeError, Sinks, Target, ticks};
+use super::{FAST_INTERVAL, Keep, ScrapeError, Sinks, Target, ticks};
 use crate::pages::fetch;
 use crate::pods::{Pod, Pods};
 
@@ -32,7 +32,7 @@ const FIRST_REPORTED_FAILURE: u32 = 2;
 const REPORT_INTERVAL: u32 = 180;
 
 #[derive(Debug, thiserror::Error)]
-enum Problem {
+enum PodScrapeError {
     #[error("the annotation prometheus.io/{0} must be {1}")]
     Annotation(&'static str, &'static str),
     #[error("the pods of this namespace have more than {NAMESPACE_SERIES} series on this node")]
@@ -49,7 +49,7 @@ struct Scraper {
 }
 
 /// The state of a pod that is being scraped.
-struct Scraped {
+struct PodState {
     target: Target,
     /// The number of consecutive failed scrapes.
     failures: u32,
@@ -63,9 +63,12 @@ pub async fn run(sinks: Arc<Sinks>, pods: Arc<Pods>, events: EventRecorder) {
     let mut running = BTreeSet::new();
     let mut tasks = JoinSet::new();
     loop {
-        for pod in scraper.pods.all().iter().filter(|pod| asks(pod)) {
+        for pod in scraper.pods.all().iter().filter(|pod| wants_scraping(pod)) {
             if running.insert(pod.namespace.clone()) {
-                tasks.spawn(task::finite("scraping pods", Arc::clone(&scraper).follow(pod.namespace.clone())));
+                tasks.spawn(task::finite(
+                    "scraping pods",
+                    Arc::clone(&scraper).scrape_periodically(pod.namespace.clone()),
+                ));
             }
         }
         tokio::select! {
@@ -81,20 +84,21 @@ fn annotation<'a>(pod: &'a Pod, name: &str) -> Option<&'a str> {
     pod.annotations.get(&format!("prometheus.io/{name}")).map(String::as_str)
 }
 
-fn asks(pod: &Pod) -> bool {
+fn wants_scraping(pod: &Pod) -> bool {
     pod.ip.is_some() && annotation(pod, "scrape") == Some("true")
 }
 
 /// Returns the URL of a pod's page. Without a port in the annotations, it has the first that the pod declares.
-fn url(pod: &Pod) -> Result<String, Problem> {
+fn url(pod: &Pod) -> Result<String, PodScrapeError> {
     let port = match annotation(pod, "port") {
         Some(text) => text.parse().ok().or_else(|| Some(pod.ports.iter().find(|(name, _)| name == text)?.1)),
         None => Some(pod.ports.first().map_or(80, |(_, port)| *port)),
     };
-    let address = pod.ip.zip(port).ok_or(Problem::Annotation("port", "a number or the name of a container's port"))?;
+    let address =
+        pod.ip.zip(port).ok_or(PodScrapeError::Annotation("port", "a number or the name of a container's port"))?;
     let scheme = annotation(pod, "scheme").unwrap_or("http");
     if !matches!(scheme, "http" | "https") {
-        return Err(Problem::Annotation("scheme", "http or https"));
+        return Err(PodScrapeError::Annotation("scheme", "http or https"));
     }
     let path = annotation(pod, "path").unwrap_or("/metrics").trim_start_matches('/');
     Ok(format!("{scheme}://{}/{path}", SocketAddr::from(address)))
@@ -102,15 +106,15 @@ fn url(pod: &Pod) -> Result<String, Problem> {
 
 impl Scraper {
     /// Scrapes a namespace periodically. Returns its name once it has no pod to scrape.
-    async fn follow(self: Arc<Self>, namespace: String) -> String {
+    async fn scrape_periodically(self: Arc<Self>, namespace: String) -> String {
         let mut known = HashMap::new();
-        let mut ticks = ticks(FAST);
+        let mut ticks = ticks(FAST_INTERVAL);
         loop {
             ticks.tick().await;
             // Sort by name, so that the same pods exceed the namespace's limit in every round.
-            let pods = self.pods.all().into_iter().filter(|pod| pod.namespace == namespace && asks(pod));
+            let pods = self.pods.all().into_iter().filter(|pod| pod.namespace == namespace && wants_scraping(pod));
             let pods: BTreeMap<_, _> = pods.map(|pod| (pod.name.clone(), pod)).collect();
-            let gone: Vec<(_, Scraped)> = known.extract_if(|name, _| !pods.contains_key(name)).collect();
+            let gone: Vec<(_, PodState)> = known.extract_if(|name, _| !pods.contains_key(name)).collect();
             for (_, scraped) in gone {
                 self.sinks.end(scraped.target).await;
             }
@@ -121,11 +125,11 @@ impl Scraper {
         }
     }
 
-    async fn round(&self, pods: Vec<Arc<Pod>>, known: &mut HashMap<String, Scraped>) {
+    async fn round(&self, pods: Vec<Arc<Pod>>, known: &mut HashMap<String, PodState>) {
         let read = |pod: Arc<Pod>| async move {
             let page = match url(&pod) {
                 Ok(url) => Ok(fetch(&self.client, &url, MAX_PAGE, TIMEOUT).await),
-                Err(problem) => Err(problem),
+                Err(error) => Err(error),
             };
             (pod, page)
         };
@@ -133,24 +137,24 @@ impl Scraper {
         let mut budget = NAMESPACE_SERIES;
         while let Some((pod, page)) = pages.next().await {
             let scraped =
-                known.entry(pod.name.clone()).or_insert_with(|| Scraped { target: self.target(&pod), failures: 0 });
+                known.entry(pod.name.clone()).or_insert_with(|| PodState { target: self.target(&pod), failures: 0 });
             let target = Target { sample_limit: Some(budget.min(POD_SERIES)), ..scraped.target.clone() };
             let outcome = match page {
                 Ok(page) => self.sinks.record(target, page).await.map_err(|error| match error {
-                    ScrapeError::TooMany(limit) if limit < POD_SERIES => Problem::Budget,
-                    error => Problem::Scrape(error),
+                    ScrapeError::TooMany(limit) if limit < POD_SERIES => PodScrapeError::Budget,
+                    error => PodScrapeError::Scrape(error),
                 }),
-                Err(problem) => Err(problem),
+                Err(error) => Err(error),
             };
             match outcome {
                 Ok(series) => {
                     budget -= series;
                     scraped.failures = 0;
                 }
-                Err(problem) => {
+                Err(error) => {
                     scraped.failures += 1;
                     if scraped.failures % REPORT_INTERVAL == FIRST_REPORTED_FAILURE {
-                        self.report(&pod, &problem).await;
+                        self.report(&pod, &error).await;
                     }
                 }
             }
@@ -164,11 +168,11 @@ impl Scraper {
     }
 
     /// Records an Event on the pod.
-    async fn report(&self, pod: &Pod, problem: &Problem) {
+    async fn report(&self, pod: &Pod, error: &PodScrapeError) {
         let metadata = json!({"namespace": pod.namespace, "name": pod.name, "uid": pod.uid});
         let object = json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata});
         let place = url(pod).map(|url| format!(" at {url:.200}")).unwrap_or_default();
-        let message = format!("The pod's metrics{place} are not recorded: {problem}");
+        let message = format!("The pod's metrics{place} are not recorded: {error}");
         // The timeout lets scraping continue while the API server is down.
         let _ = tokio::time::timeout(TIMEOUT, self.events.event(&object, "Warning", "FailedScrape", &message)).await;
     }
@@ -192,7 +196,7 @@ mod tests {
             let annotations = pairs.map(|(name, value)| (format!("prometheus.io/{name}"), value.into())).collect();
             let ports = vec![("web".into(), 8080), ("admin".into(), 9090)];
             let pod = Pod { annotations, ip: "fd00::1".parse().ok(), ports, ..Pod::default() };
-            assert_eq!(url(&pod).unwrap_or_else(|problem| problem.to_string()), want);
+            assert_eq!(url(&pod).unwrap_or_else(|error| error.to_string()), want);
         }
     }
 }

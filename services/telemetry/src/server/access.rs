@@ -11,7 +11,7 @@ use daemon::secure_serving::ClientCertificate;
 use http::StatusCode;
 use http::request::Parts;
 
-use super::{Response, refuse};
+use super::{Response, error_response};
 use crate::victoria_metrics::PREFIX;
 use crate::victoria_metrics::proxy::{self, Purpose};
 
@@ -32,11 +32,13 @@ impl Access {
     /// Succeeds if the request is allowed. Otherwise, the error is the response to send.
     pub async fn check(&self, request: &Parts, certificate: &ClientCertificate) -> Result<(), Box<Response>> {
         let user = self.auth.authenticate(certificate, bearer_token(&request.headers)).await;
-        let user = user.ok_or_else(|| refuse(StatusCode::UNAUTHORIZED, "Unauthorized"))?;
+        let user = user.ok_or_else(|| error_response(StatusCode::UNAUTHORIZED, "Unauthorized"))?;
         let (attributes, object) = match proxy::purpose(request.uri.path()) {
             // Only the certificate is checked, so that samples keep arriving while the API server is down.
             Some(Purpose::Write) if certificate.identity().is_some_and(|identity| is_node(&identity)) => return Ok(()),
-            Some(Purpose::Write) => return Err(refuse(StatusCode::FORBIDDEN, "forbidden: only nodes can write")),
+            Some(Purpose::Write) => {
+                return Err(error_response(StatusCode::FORBIDDEN, "forbidden: only nodes can write"));
+            }
             Some(Purpose::Read) => (Attributes::NonResource { verb: "get", path: PREFIX }, format!("path {PREFIX:?}")),
             None => {
                 let is_page = request.uri.path().split('/').nth(1) == Some("metrics");
@@ -46,10 +48,11 @@ impl Access {
         };
         match self.auth.authorize(&user, attributes).await {
             Ok(true) => Ok(()),
-            Ok(false) => {
-                Err(refuse(StatusCode::FORBIDDEN, format!("forbidden: User {:?} cannot get {object}", user.name)))
-            }
-            Err(error) => Err(refuse(StatusCode::INTERNAL_SERVER_ERROR, error)),
+            Ok(false) => Err(error_response(
+                StatusCode::FORBIDDEN,
+                format!("forbidden: User {:?} cannot get {object}", user.name),
+            )),
+            Err(error) => Err(error_response(StatusCode::INTERNAL_SERVER_ERROR, error)),
         }
     }
 }

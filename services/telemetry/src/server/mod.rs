@@ -2,8 +2,8 @@
 //! Only the port has [`access`] control.
 
 mod access;
+mod query_limiter;
 mod routes;
-mod turns;
 
 use std::sync::Arc;
 
@@ -43,12 +43,12 @@ pub async fn serve_port(
             async move {
                 pre_auth_limits.count_request();
                 let (head, body) = request.into_parts();
-                if let Err(refusal) = access.check(&head, &certificate).await {
-                    return *refusal;
+                if let Err(response) = access.check(&head, &certificate).await {
+                    return *response;
                 }
                 // The client is authorized, so the limits on unauthenticated connections no longer apply.
                 pre_auth_limits.lift();
-                routes.answer(head, body).await
+                routes.handle(head, body).await
             }
         })
     })
@@ -60,7 +60,7 @@ pub async fn serve_socket(stream: UnixStream, routes: Arc<Routes>) {
     serve(stream, move |request| {
         let routes = Arc::clone(&routes);
         let (head, body) = request.into_parts();
-        async move { routes.answer(head, body).await }
+        async move { routes.handle(head, body).await }
     })
     .await;
 }
@@ -80,6 +80,6 @@ fn response(status: StatusCode, content_type: &'static str, body: Body) -> Respo
     response
 }
 
-fn refuse(status: StatusCode, sentence: impl std::fmt::Display) -> Box<Response> {
-    Box::new(response(status, "text/plain; charset=utf-8", web::body(format!("{sentence}\n"))))
+fn error_response(status: StatusCode, message: impl std::fmt::Display) -> Box<Response> {
+    Box::new(response(status, "text/plain; charset=utf-8", web::body(format!("{message}\n"))))
 }

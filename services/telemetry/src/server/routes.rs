@@ -15,16 +15,16 @@ use serde::de::DeserializeOwned;
 use telemetry_api::{job, path};
 use tsdb::Db;
 
-use super::turns::Turns;
-use super::{Response, refuse, response};
+use super::query_limiter::QueryLimiter;
+use super::{Response, error_response, response};
 use crate::alerts::Alerts;
 use crate::logs::{Logs, QueryError};
 use crate::pages::{PRIVATE, Pages};
 use crate::scrape::components::Collector;
-use crate::usage::Meter;
+use crate::usage::UsageMeter;
 use crate::victoria_metrics::proxy;
 
-const MAX_QUESTION: usize = 1 << 20;
+const MAX_QUERY_BYTES: usize = 1 << 20;
 
 pub struct Routes {
     pub node: String,
@@ -32,13 +32,13 @@ pub struct Routes {
     pub logs: Arc<Logs>,
     pub pages: Arc<Pages>,
     pub collectors: Vec<Collector>,
-    pub meter: Arc<Meter>,
+    pub meter: Arc<UsageMeter>,
     pub history: Arc<Db>,
-    pub turns: Turns,
+    pub query_limiter: QueryLimiter,
 }
 
 impl Routes {
-    pub(super) async fn answer(&self, head: Parts, body: Incoming) -> Response {
+    pub(super) async fn handle(&self, head: Parts, body: Incoming) -> Response {
         let outcome = match (&head.method, head.uri.path()) {
             (&Method::POST, path::USAGE) => self.usage(body).await,
             (&Method::POST, path::SERIES) => self.series(body).await,
@@ -49,34 +49,34 @@ impl Routes {
             (&Method::GET, "/metrics") => self.page(&head, job::TELEMETRY).await,
             (&Method::GET, path) if path.starts_with("/metrics/") => self.page(&head, &path["/metrics/".len()..]).await,
             (_, path) if proxy::purpose(path).is_some() => {
-                proxy::forward(&head, body).await.map_err(|error| refuse(error.status(), error))
+                proxy::forward(&head, body).await.map_err(|error| error_response(error.status(), error))
             }
             _ => Err(not_found()),
         };
-        outcome.unwrap_or_else(|refusal| *refusal)
+        outcome.unwrap_or_else(|response| *response)
     }
 
-    async fn usage(&self, body: Incoming) -> Answer {
-        let report = self.meter.report(&question(body).await?).await;
-        json(&report.map_err(|error| refuse(StatusCode::BAD_GATEWAY, format!("the kubelet: {error}")))?)
+    async fn usage(&self, body: Incoming) -> HandlerResult {
+        let report = self.meter.report(&read_query(body).await?).await;
+        json(&report.map_err(|error| error_response(StatusCode::BAD_GATEWAY, format!("the kubelet: {error}")))?)
     }
 
-    async fn series(&self, body: Incoming) -> Answer {
-        let query = question(body).await?;
+    async fn series(&self, body: Incoming) -> HandlerResult {
+        let query = read_query(body).await?;
         let history = Arc::clone(&self.history);
-        let permit = self.turns.wait(&query).await;
+        let permit = self.query_limiter.wait(&query).await;
         let series = blocking(move || {
             // The thread keeps the permit even if the client disconnects.
             let _permit = permit;
             history.query(&query, Timestamp::now().as_millisecond())
         });
-        json(&series.await.map_err(|error| refuse(StatusCode::BAD_REQUEST, error))?)
+        json(&series.await.map_err(|error| error_response(StatusCode::BAD_REQUEST, error))?)
     }
 
-    async fn logs(&self, body: Incoming) -> Answer {
-        let lines = self.logs.query(question(body).await?).map_err(|error| match error {
-            QueryError::Selector(_) => refuse(StatusCode::BAD_REQUEST, error),
-            QueryError::TooMany => refuse(StatusCode::TOO_MANY_REQUESTS, error),
+    async fn logs(&self, body: Incoming) -> HandlerResult {
+        let lines = self.logs.query(read_query(body).await?).map_err(|error| match error {
+            QueryError::Selector(_) => error_response(StatusCode::BAD_REQUEST, error),
+            QueryError::TooMany => error_response(StatusCode::TOO_MANY_REQUESTS, error),
         })?;
         let body = web::Body::new(StreamBody::new(lines.map(|lines| Ok(Frame::data(lines)))));
         Ok(response(StatusCode::OK, "application/x-ndjson", body))
@@ -84,7 +84,7 @@ impl Routes {
 
     /// Serves `/metrics/NAME`, where the name is a job, optionally followed by `/slis`. The page is either rendered by
     /// this process or fetched from a service that listens only on loopback.
-    async fn page(&self, head: &Parts, name: &str) -> Answer {
+    async fn page(&self, head: &Parts, name: &str) -> HandlerResult {
         let page = if let Some(collector) = self.collectors.iter().find(|collector| collector.job == name) {
             collector.render().await
         } else {
@@ -94,27 +94,29 @@ impl Routes {
                 PRIVATE.iter().find(|component| component.job == job && component.paths.contains(&path.as_str()));
             let component = component.filter(|component| self.pages.is_expected(component)).ok_or_else(not_found)?;
             let page = self.pages.read(component, &path).await;
-            page.map_err(|error| refuse(StatusCode::BAD_GATEWAY, format!("{}: {error}", component.service)))?
+            page.map_err(|error| error_response(StatusCode::BAD_GATEWAY, format!("{}: {error}", component.service)))?
         };
         Ok(daemon::http::metrics_response(&head.headers, page).map(|body| body.map_err(Failure::from).boxed_unsync()))
     }
 }
 
 /// Both variants are sent to the client. The error exists so that handlers can use `?`.
-type Answer = Result<Response, Box<Response>>;
+type HandlerResult = Result<Response, Box<Response>>;
 
 fn not_found() -> Box<Response> {
-    refuse(StatusCode::NOT_FOUND, "404 page not found")
+    error_response(StatusCode::NOT_FOUND, "404 page not found")
 }
 
 /// Reads the JSON query in a request body.
-async fn question<T: DeserializeOwned>(body: Incoming) -> Result<T, Box<Response>> {
-    let body =
-        Limited::new(body, MAX_QUESTION).collect().await.map_err(|error| refuse(StatusCode::BAD_REQUEST, error))?;
-    serde_json::from_slice(&body.to_bytes()).map_err(|error| refuse(StatusCode::BAD_REQUEST, error))
+async fn read_query<T: DeserializeOwned>(body: Incoming) -> Result<T, Box<Response>> {
+    let body = Limited::new(body, MAX_QUERY_BYTES)
+        .collect()
+        .await
+        .map_err(|error| error_response(StatusCode::BAD_REQUEST, error))?;
+    serde_json::from_slice(&body.to_bytes()).map_err(|error| error_response(StatusCode::BAD_REQUEST, error))
 }
 
-fn json(answer: &impl Serialize) -> Answer {
-    let body = serde_json::to_vec(answer).map_err(|error| refuse(StatusCode::INTERNAL_SERVER_ERROR, error))?;
+fn json(value: &impl Serialize) -> HandlerResult {
+    let body = serde_json::to_vec(value).map_err(|error| error_response(StatusCode::INTERNAL_SERVER_ERROR, error))?;
     Ok(response(StatusCode::OK, "application/json", web::body(body)))
 }

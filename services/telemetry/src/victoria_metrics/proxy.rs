@@ -34,9 +34,9 @@ pub enum Purpose {
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("only the paths that Grafana needs are served")]
-    Closed,
+    PathNotAllowed,
     #[error("this machine does not run VictoriaMetrics")]
-    Off,
+    Disabled,
     #[error(transparent)]
     Request(#[from] http::Error),
     #[error("VictoriaMetrics: {0}")]
@@ -48,7 +48,7 @@ pub enum Error {
 impl Error {
     pub fn status(&self) -> StatusCode {
         match self {
-            Error::Closed | Error::Off => StatusCode::NOT_FOUND,
+            Error::PathNotAllowed | Error::Disabled => StatusCode::NOT_FOUND,
             Error::Request(_) | Error::Exchange(_) => StatusCode::BAD_GATEWAY,
             Error::Timeout => StatusCode::GATEWAY_TIMEOUT,
         }
@@ -57,36 +57,37 @@ impl Error {
 
 /// Returns the permission that a path needs, or `None` if the path is not below [`PREFIX`].
 pub fn purpose(path: &str) -> Option<Purpose> {
-    let below = path.strip_prefix(PREFIX).filter(|below| below.starts_with('/'))?;
-    Some(if below == WRITE { Purpose::Write } else { Purpose::Read })
+    let subpath = path.strip_prefix(PREFIX).filter(|subpath| subpath.starts_with('/'))?;
+    Some(if subpath == WRITE { Purpose::Write } else { Purpose::Read })
 }
 
-fn is_open(method: &Method, below: &str) -> bool {
+fn is_allowed(method: &Method, subpath: &str) -> bool {
     let is_name = |name: &str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
     let is_values =
         |path: &str| path.strip_prefix("label/").and_then(|rest| rest.strip_suffix("/values")).is_some_and(is_name);
-    let is_read = below.strip_prefix("/api/v1/").is_some_and(|path| READS.contains(&path) || is_values(path));
-    matches!(*method, Method::GET | Method::POST) && (is_read || below == WRITE)
+    let is_read = subpath.strip_prefix("/api/v1/").is_some_and(|path| READS.contains(&path) || is_values(path));
+    matches!(*method, Method::GET | Method::POST) && (is_read || subpath == WRITE)
 }
 
 /// Forwards a request that has been authorized for its [`purpose`]. Both bodies are streamed.
 pub async fn forward(head: &Parts, body: Incoming) -> Result<Response<Body>, Error> {
-    let below = head.uri.path().strip_prefix(PREFIX).filter(|below| is_open(&head.method, below));
-    let url = format!("http://{ADDRESS}{}?{}", below.ok_or(Error::Closed)?, head.uri.query().unwrap_or_default());
+    let subpath = head.uri.path().strip_prefix(PREFIX).filter(|subpath| is_allowed(&head.method, subpath));
+    let url =
+        format!("http://{ADDRESS}{}?{}", subpath.ok_or(Error::PathNotAllowed)?, head.uri.query().unwrap_or_default());
     // The file is on tmpfs. It is read for each request because it changes whenever VictoriaMetrics is enabled.
-    let password = std::fs::read_to_string(PASSWORD_FILE).map_err(|_| Error::Off)?;
+    let password = std::fs::read_to_string(PASSWORD_FILE).map_err(|_| Error::Disabled)?;
     let credentials = format!("Basic {}", BASE64_STANDARD.encode(format!("{USER}:{password}")));
     let request = Request::builder().method(&head.method).uri(url).header(AUTHORIZATION, credentials);
     let mut request = request.body(body.map_err(Failure::from).boxed_unsync())?;
-    request.headers_mut().extend(about_bodies(&head.headers));
+    request.headers_mut().extend(content_headers(&head.headers));
     let response = tokio::time::timeout(TIMEOUT, CLIENT.send(request)).await.map_err(|_| Error::Timeout)??;
     let mut response = response.map(|body| body.map_err(Failure::from).boxed_unsync());
-    *response.headers_mut() = about_bodies(response.headers());
+    *response.headers_mut() = content_headers(response.headers());
     Ok(response)
 }
 
 /// Returns only the headers that describe a body. This drops the client's token and the hop-by-hop headers.
-fn about_bodies(headers: &HeaderMap) -> HeaderMap {
+fn content_headers(headers: &HeaderMap) -> HeaderMap {
     let names = [ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE];
     names.into_iter().filter_map(|name| headers.get(&name).cloned().map(|value| (name, value))).collect()
 }
@@ -97,7 +98,7 @@ mod tests {
 
     #[test]
     fn a_reader_reaches_only_what_grafana_needs() {
-        for (below, want) in [
+        for (subpath, want) in [
             ("/api/v1/query_range", Some(Purpose::Read)),
             ("/api/v1/label/__name__/values", Some(Purpose::Read)),
             ("/api/v1/write", Some(Purpose::Write)),
@@ -110,9 +111,9 @@ mod tests {
             ("/snapshot/create", None),
             ("x/api/v1/query", None),
         ] {
-            let got = purpose(&format!("{PREFIX}{below}")).filter(|_| is_open(&Method::POST, below));
-            assert_eq!(got, want, "{below}");
+            let got = purpose(&format!("{PREFIX}{subpath}")).filter(|_| is_allowed(&Method::POST, subpath));
+            assert_eq!(got, want, "{subpath}");
         }
-        assert!(!is_open(&Method::DELETE, "/api/v1/series"));
+        assert!(!is_allowed(&Method::DELETE, "/api/v1/series"));
     }
 }

@@ -31,10 +31,10 @@ use crate::remote_write::{Group, RemoteWrite};
 
 const INTERVAL: Duration = Duration::from_secs(60);
 /// A control plane that is down disappears from the Endpoints. It stays a receiver, with its backlog, for this long.
-const PATIENCE: Duration = Duration::from_secs(3 * 3600);
+const GRACE_PERIOD: Duration = Duration::from_secs(3 * 3600);
 
 /// When each control plane was last an endpoint.
-type Seen = BTreeMap<IpAddr, Instant>;
+type LastSeen = BTreeMap<IpAddr, Instant>;
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -79,7 +79,7 @@ struct Reconciler {
 }
 
 struct State {
-    seen: Seen,
+    seen: LastSeen,
     /// The addresses and the generation of the credentials that remote write uses now.
     applied: Option<(Vec<IpAddr>, u64)>,
 }
@@ -128,7 +128,7 @@ impl Reconciler {
 
 /// Records the current endpoints, and forgets those that have been gone for long. Returns false, and changes nothing,
 /// if there are no endpoints.
-fn update(seen: &mut Seen, endpoints: &Endpoints, now: Instant) -> bool {
+fn update(seen: &mut LastSeen, endpoints: &Endpoints, now: Instant) -> bool {
     let addresses = endpoints.subsets.iter().flat_map(|subset| &subset.addresses);
     let addresses: Vec<IpAddr> = addresses.filter_map(|address| address.ip.parse().ok()).collect();
     if addresses.is_empty() {
@@ -137,7 +137,7 @@ fn update(seen: &mut Seen, endpoints: &Endpoints, now: Instant) -> bool {
     for address in addresses {
         seen.insert(address, now);
     }
-    seen.retain(|_, last| now.duration_since(*last) < PATIENCE);
+    seen.retain(|_, last| now.duration_since(*last) < GRACE_PERIOD);
     true
 }
 
@@ -165,7 +165,7 @@ mod tests {
 
     #[test]
     fn a_control_plane_is_forgotten_only_long_after_it_was_an_endpoint() {
-        let (mut seen, start) = (Seen::new(), Instant::now());
+        let (mut seen, start) = (LastSeen::new(), Instant::now());
         for (hours, endpoints, want) in [
             (0, &["::1", "::2"][..], &["::1", "::2"][..]),
             (2, &["::2"], &["::1", "::2"]),

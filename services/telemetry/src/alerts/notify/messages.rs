@@ -6,13 +6,13 @@ use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 use telemetry_api::series::Labels;
 
-use super::ledger::{Entry, Group};
+use super::notification_log::{Entry, Group};
 
 /// An Alertmanager resolves an alert that is not sent again within this many seconds. That is long enough for a change
 /// of the leader or a short outage of the API server.
 const VALIDITY: i64 = 15 * 60;
 /// Go's zero time, which marks an alert that has not ended.
-const OPEN: &str = "0001-01-01T00:00:00Z";
+const NO_END: &str = "0001-01-01T00:00:00Z";
 
 fn time(seconds: i64) -> String {
     rfc3339(Timestamp::from_second(seconds).unwrap_or_default())
@@ -44,7 +44,7 @@ pub fn for_webhook(group: &Group<'_>, external: &Labels, now: i64) -> Value {
     let alert = |(fingerprint, entry): (&&str, &&Entry)| {
         let mut alert = postable(entry, external, now);
         alert["status"] = json!(status(entry.resolved.is_none()));
-        alert["endsAt"] = json!(entry.resolved.map_or(OPEN.to_owned(), time));
+        alert["endsAt"] = json!(entry.resolved.map_or(NO_END.to_owned(), time));
         alert["generatorURL"] = json!("");
         alert["fingerprint"] = json!(fingerprint);
         alert
@@ -71,30 +71,30 @@ pub fn for_webhook(group: &Group<'_>, external: &Labels, now: i64) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::alerts::notify::ledger::Ledger;
-    use crate::alerts::notify::ledger::tests::alert;
+    use crate::alerts::notify::notification_log::NotificationLog;
+    use crate::alerts::notify::notification_log::tests::alert;
 
     #[test]
     fn an_alert_has_its_own_labels_first_and_never_ends_before_it_starts() {
         let external = Labels::from([("cluster".into(), "c".into()), ("node".into(), "other".into())]);
-        let mut ledger = Ledger::default();
-        ledger.update(vec![alert("A1")], |_| false, 10);
+        let mut notification_log = NotificationLog::default();
+        notification_log.update(vec![alert("A1")], |_| false, 10);
         let expected = json!([{
             "labels": {"alertname": "A", "severity": "warning", "node": "1", "cluster": "c"},
             "annotations": {"summary": "It is full.", "description": "It is full. Empty it."},
             "startsAt": time(10),
             "endsAt": time(10 + VALIDITY),
         }]);
-        assert_eq!(for_alertmanager(ledger.entries(), &external, 10), expected);
+        assert_eq!(for_alertmanager(notification_log.entries(), &external, 10), expected);
 
-        ledger.delivered("hook", "A", 10);
-        ledger.update(vec![alert("A2")], |_| false, 100);
-        let message = for_webhook(&ledger.owed("hook", 100)[0], &external, 100);
+        notification_log.mark_delivered("hook", "A", 10);
+        notification_log.update(vec![alert("A2")], |_| false, 100);
+        let message = for_webhook(&notification_log.due_groups("hook", 100)[0], &external, 100);
         assert_eq!(message["commonLabels"], json!({"alertname": "A", "severity": "warning", "cluster": "c"}));
         assert_eq!([&message["status"], &message["groupKey"]], ["firing", r#"{}:{alertname="A"}"#]);
         for alert in message["alerts"].as_array().unwrap() {
             let expected =
-                if alert["labels"]["node"] == "1" { ["resolved", "1970-01-01T00:01:40Z"] } else { ["firing", OPEN] };
+                if alert["labels"]["node"] == "1" { ["resolved", "1970-01-01T00:01:40Z"] } else { ["firing", NO_END] };
             assert_eq!([&alert["status"], &alert["endsAt"]], expected);
         }
     }

@@ -1,10 +1,10 @@
 //! Sends alerts to Alertmanagers and to webhooks.
 //!
 //! An Alertmanager deduplicates by itself, so it regularly gets all alerts. A webhook gets only the messages that are
-//! due according to the [`ledger`].
+//! due according to the [`notification_log`].
 
-pub mod ledger;
 mod messages;
+pub mod notification_log;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -16,8 +16,8 @@ use serde_json::Value;
 use telemetry_api::series::Labels;
 use telemetry_api::settings::{self, Endpoint};
 
-use crate::receiver::{Failure, InvalidEndpoint, Receiver};
-use ledger::Ledger;
+use crate::receiver::{InvalidEndpoint, Receiver, SendError};
+use notification_log::NotificationLog;
 
 /// How often unchanged alerts are sent to Alertmanagers again, as in Prometheus.
 const RESEND: Duration = Duration::from_mins(1);
@@ -52,48 +52,56 @@ impl Notifier {
     }
 
     /// Makes one attempt to send everything that is due. Whatever fails is still due at the next call.
-    pub async fn send(&self, ledger: &mut Ledger, has_changed: bool, now: i64) {
-        let to_alertmanagers =
-            self.alertmanagers.iter().map(|alertmanager| self.to_alertmanager(alertmanager, ledger, has_changed, now));
-        let to_webhooks = self.webhooks.iter().map(|webhook| self.to_webhook(webhook, ledger, now));
+    pub async fn send(&self, notification_log: &mut NotificationLog, has_changed: bool, now: i64) {
+        let to_alertmanagers = self
+            .alertmanagers
+            .iter()
+            .map(|alertmanager| self.to_alertmanager(alertmanager, notification_log, has_changed, now));
+        let to_webhooks = self.webhooks.iter().map(|webhook| self.to_webhook(webhook, notification_log, now));
         let (_, delivered) = tokio::join!(join_all(to_alertmanagers), join_all(to_webhooks));
         for (webhook, names) in self.webhooks.iter().zip(delivered) {
             for name in names {
-                ledger.delivered(&webhook.id, &name, now);
+                notification_log.mark_delivered(&webhook.id, &name, now);
             }
         }
     }
 
     /// Even an empty list is sent, so that a wrong address is noticed before the first real alert.
-    async fn to_alertmanager(&self, destination: &Destination, ledger: &Ledger, has_changed: bool, now: i64) {
+    async fn to_alertmanager(
+        &self,
+        destination: &Destination,
+        notification_log: &NotificationLog,
+        has_changed: bool,
+        now: i64,
+    ) {
         let is_due = destination.last_sent.lock().is_none_or(|last| last.elapsed() >= RESEND);
         if has_changed || is_due || destination.is_failing.load(Ordering::Relaxed) {
-            let body = messages::for_alertmanager(ledger.entries(), &self.external_labels, now);
-            destination.judge(destination.post("/api/v2/alerts", &body).await.err());
+            let body = messages::for_alertmanager(notification_log.entries(), &self.external_labels, now);
+            destination.record_outcome(destination.post("/api/v2/alerts", &body).await.err());
         }
     }
 
     /// Sends one message for each alert name that is due. Returns the names whose messages were accepted.
-    async fn to_webhook(&self, destination: &Destination, ledger: &Ledger, now: i64) -> Vec<String> {
+    async fn to_webhook(&self, destination: &Destination, notification_log: &NotificationLog, now: i64) -> Vec<String> {
         let mut delivered = Vec::new();
         let mut last_error = None;
-        for group in ledger.owed(&destination.id, now) {
+        for group in notification_log.due_groups(&destination.id, now) {
             match destination.post("", &messages::for_webhook(&group, &self.external_labels, now)).await {
                 Ok(()) => delivered.push(group.name.to_owned()),
                 // A message that the webhook rejects must not hold up the others.
-                Err(error @ Failure::Refused { .. }) => last_error = Some(error),
+                Err(error @ SendError::Rejected { .. }) => last_error = Some(error),
                 Err(error) => {
                     last_error = Some(error);
                     break;
                 }
             }
         }
-        destination.judge(last_error);
+        destination.record_outcome(last_error);
         delivered
     }
 
     /// Stops reporting receivers as failing. Call it when this node is no longer the one that sends.
-    pub fn rest(&self) {
+    pub fn clear_failures(&self) {
         for destination in self.destinations() {
             destination.is_failing.store(false, Ordering::Relaxed);
         }
@@ -135,7 +143,7 @@ impl Destination {
     fn new(name: String, endpoint: &Endpoint) -> Result<Self, InvalidEndpoint> {
         Ok(Destination {
             name,
-            id: ledger::fingerprint([&endpoint.url]),
+            id: notification_log::fingerprint([&endpoint.url]),
             receiver: Receiver::new(endpoint)?,
             last_sent: Mutex::default(),
             sent: AtomicU64::new(0),
@@ -144,7 +152,7 @@ impl Destination {
         })
     }
 
-    async fn post(&self, path: &str, body: &Value) -> Result<(), Failure> {
+    async fn post(&self, path: &str, body: &Value) -> Result<(), SendError> {
         *self.last_sent.lock() = Some(Instant::now());
         let outcome = self.receiver.post(path, &[("content-type", "application/json")], body.to_string()).await;
         let counter = if outcome.is_ok() { &self.sent } else { &self.errors };
@@ -153,7 +161,7 @@ impl Destination {
     }
 
     /// Records the outcome of a round, and logs the first failure.
-    fn judge(&self, error: Option<Failure>) {
+    fn record_outcome(&self, error: Option<SendError>) {
         let was_failing = self.is_failing.swap(error.is_some(), Ordering::Relaxed);
         if let Some(error) = error
             && !was_failing

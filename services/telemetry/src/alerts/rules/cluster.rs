@@ -6,8 +6,8 @@
 use apimachinery::time::rfc3339;
 use telemetry_api::job::MACHINED;
 
-use super::machine::ends_within;
-use crate::alerts::facts::{Facts, Finding, Findings, Volume, each};
+use super::machine::expires_within;
+use crate::alerts::facts::{Facts, Finding, Findings, Volume, findings_for};
 use crate::alerts::node::Node;
 
 /// Returns a finding for each Node for which `describe` returns the rest of the sentence "Node NAME …".
@@ -37,7 +37,7 @@ pub fn pressure(facts: &Facts) -> Findings {
 
 /// Finds ready nodes whose `telemetry` does not respond. A node that is not ready has an alert already.
 pub fn silent(facts: &Facts) -> Findings {
-    let silent = facts.observed.silent_nodes.as_ref()?;
+    let silent = facts.observed.unresponsive_nodes.as_ref()?;
     each_node(facts, |node| {
         let is_silent = node.has_condition("Ready") && silent.contains(&node.metadata.name);
         is_silent.then(|| "is ready, but its telemetry does not answer, so its alerts are not known".to_owned())
@@ -47,7 +47,7 @@ pub fn silent(facts: &Facts) -> Findings {
 /// Finds CAs that expire within a year. The warning comes early because a rotation involves every client.
 pub fn authorities(facts: &Facts) -> Findings {
     let all = facts.latest(MACHINED, "corten_authority_expiration_timestamp_seconds");
-    each(all, &["field"], |authority| ends_within(facts, authority, "field", 365))
+    findings_for(all, &["field"], |authority| expires_within(facts, authority, "field", 365))
 }
 
 /// Returns a finding for each volume for which `describe` returns the rest of the sentence "The volume of …".
@@ -83,7 +83,7 @@ pub fn overdue_backups(facts: &Facts) -> Findings {
             // Another rule reports that.
             return None;
         }
-        let since = volume.safe_until?;
+        let since = volume.last_backup_or_creation?;
         let is_overdue = (since.as_second() as f64) < due.first()?.value;
         is_overdue.then(|| format!("has had no backup since {}", rfc3339(since)))
     })

@@ -5,7 +5,7 @@ use jiff::SignedDuration;
 use telemetry_api::job::{MACHINED, NODE};
 use telemetry_api::series::Series;
 
-use crate::alerts::facts::{Facts, Findings, Sample, each, percent};
+use crate::alerts::facts::{Facts, Findings, Sample, findings_for, percent};
 
 const MOUNT: &[&str] = &["mountpoint"];
 const AVAILABLE: &str = "node_filesystem_avail_bytes";
@@ -17,7 +17,7 @@ const SHORTEST_TREND_MS: i64 = 45 * 60_000;
 
 /// Keeps the samples of the data partition and of user volumes. Other file systems are read-only by design, are in
 /// memory, or belong to pods.
-fn writable(samples: Option<Vec<Sample>>) -> Option<Vec<Sample>> {
+fn on_data_mounts(samples: Option<Vec<Sample>>) -> Option<Vec<Sample>> {
     let is_kept =
         |mount: &str| mount == "/var" || mount.strip_prefix("/var/mnt/").is_some_and(|name| !name.contains('/'));
     Some(samples?.into_iter().filter(|sample| is_kept(sample.label("mountpoint"))).collect())
@@ -25,9 +25,9 @@ fn writable(samples: Option<Vec<Sample>>) -> Option<Vec<Sample>> {
 
 /// Finds file systems that will be full within a day, according to the last three hours.
 pub fn filling_up(facts: &Facts) -> Findings {
-    let present = writable(facts.latest(NODE, AVAILABLE));
+    let present = on_data_mounts(facts.latest(NODE, AVAILABLE));
     let past = facts.recent(NODE, AVAILABLE, SignedDuration::from_mins(5), 36)?;
-    each(present, MOUNT, |now| {
+    findings_for(present, MOUNT, |now| {
         let loss = steady_loss(past.iter().find(|series| series.labels == now.labels)?)?;
         let hours = now.value / loss;
         let mebibytes = loss / f64::from(1 << 20);
@@ -61,7 +61,7 @@ pub fn out_of_files(facts: &Facts) -> Findings {
 }
 
 fn low(ratios: Option<Vec<Sample>>, what: &str) -> Findings {
-    each(writable(ratios), MOUNT, |free| {
+    findings_for(on_data_mounts(ratios), MOUNT, |free| {
         (free.value < LOW)
             .then(|| format!("{} has {} of its {what} left.", free.label("mountpoint"), percent(free.value)))
     })
@@ -70,19 +70,19 @@ fn low(ratios: Option<Vec<Sample>>, what: &str) -> Findings {
 /// Finds file systems that have failed. After an I/O error, ext4 becomes read-only, and XFS fails every call.
 pub fn read_only(facts: &Facts) -> Findings {
     let both = [facts.latest(NODE, "node_filesystem_readonly")?, facts.latest(NODE, "node_filesystem_device_error")?];
-    each(writable(Some(both.concat())), MOUNT, |state| {
+    findings_for(on_data_mounts(Some(both.concat())), MOUNT, |state| {
         (state.value > 0.0).then(|| format!("{} can no longer be written.", state.label("mountpoint")))
     })
 }
 
 pub fn failing(facts: &Facts) -> Findings {
-    each(facts.latest(MACHINED, "corten_disk_failing"), &["device"], |disk| {
+    findings_for(facts.latest(MACHINED, "corten_disk_failing"), &["device"], |disk| {
         (disk.value > 0.0).then(|| format!("The SMART status of {} says that it is failing.", disk.label("device")))
     })
 }
 
 pub fn worn(facts: &Facts) -> Findings {
-    each(facts.latest(MACHINED, "corten_disk_wear_ratio"), &["device"], |disk| {
+    findings_for(facts.latest(MACHINED, "corten_disk_wear_ratio"), &["device"], |disk| {
         let used = percent(disk.value);
         (disk.value >= 0.9).then(|| format!("{} has used {used} of its rated endurance.", disk.label("device")))
     })

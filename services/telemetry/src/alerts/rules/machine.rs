@@ -6,19 +6,19 @@ use apimachinery::time::rfc3339;
 use jiff::Timestamp;
 use telemetry_api::job::{KUBELET, MACHINED, NODE, TELEMETRY};
 
-use crate::alerts::facts::{Facts, Finding, Findings, Sample, each, percent};
+use crate::alerts::facts::{Facts, Finding, Findings, Sample, findings_for, percent};
 
 /// The minutes over which restarts and losses are counted.
 const WINDOW: i64 = 10;
 
 pub fn memory(facts: &Facts) -> Findings {
-    each(facts.ratio(NODE, "node_memory_MemAvailable_bytes", "node_memory_MemTotal_bytes"), &[], |free| {
+    findings_for(facts.ratio(NODE, "node_memory_MemAvailable_bytes", "node_memory_MemTotal_bytes"), &[], |free| {
         (free.value < 0.1).then(|| format!("Only {} of the memory is available.", percent(free.value)))
     })
 }
 
 pub fn conntrack(facts: &Facts) -> Findings {
-    each(facts.ratio(NODE, "node_nf_conntrack_entries", "node_nf_conntrack_entries_limit"), &[], |used| {
+    findings_for(facts.ratio(NODE, "node_nf_conntrack_entries", "node_nf_conntrack_entries_limit"), &[], |used| {
         let text = || format!("The conntrack table is {} full. A full one drops new connections.", percent(used.value));
         (used.value > 0.75).then(text)
     })
@@ -29,7 +29,7 @@ pub fn unsynchronized(facts: &Facts) -> Findings {
 }
 
 pub fn skew(facts: &Facts) -> Findings {
-    each(facts.latest(MACHINED, "corten_time_offset_seconds"), &[], |offset| {
+    findings_for(facts.latest(MACHINED, "corten_time_offset_seconds"), &[], |offset| {
         let seconds = offset.value.abs();
         (seconds > 0.05).then(|| format!("The clock is {seconds:.3} seconds off its NTP server."))
     })
@@ -37,7 +37,7 @@ pub fn skew(facts: &Facts) -> Findings {
 
 /// Returns a finding if a gauge of machined is 0.
 fn when_zero(facts: &Facts, name: &str, description: &str) -> Findings {
-    each(facts.latest(MACHINED, name), &[], |state| (state.value == 0.0).then(|| description.to_owned()))
+    findings_for(facts.latest(MACHINED, name), &[], |state| (state.value == 0.0).then(|| description.to_owned()))
 }
 
 /// Finds the certificate that expires first, if that is within 90 days. `cortenctl health` uses the same threshold. By
@@ -45,25 +45,25 @@ fn when_zero(facts: &Facts, name: &str, description: &str) -> Findings {
 pub fn certificates(facts: &Facts) -> Findings {
     let all = facts.latest(MACHINED, "corten_certificate_expiration_timestamp_seconds")?;
     let first = all.into_iter().min_by(|a, b| a.value.total_cmp(&b.value));
-    each(Some(first.into_iter().collect()), &[], |first| ends_within(facts, first, "file", 90))
+    findings_for(Some(first.into_iter().collect()), &[], |first| expires_within(facts, first, "file", 90))
 }
 
 /// Describes a certificate if it expires within `days`. The sample's value is its expiry, and `label` holds its name.
-pub(super) fn ends_within(facts: &Facts, certificate: &Sample, label: &str, days: i64) -> Option<String> {
+pub(super) fn expires_within(facts: &Facts, certificate: &Sample, label: &str, days: i64) -> Option<String> {
     let end = Timestamp::from_second(certificate.value as i64).ok()?;
     let is_near = end.as_second() - facts.now.as_second() < days * 24 * 3600;
     is_near.then(|| format!("{} is valid until {}.", certificate.label(label), rfc3339(end)))
 }
 
 pub fn crash_loops(facts: &Facts) -> Findings {
-    each(facts.increase(MACHINED, "corten_service_restarts_total", WINDOW), &["service"], |restarts| {
+    findings_for(facts.increase(MACHINED, "corten_service_restarts_total", WINDOW), &["service"], |restarts| {
         let (name, count) = (restarts.label("service"), restarts.value);
         (count >= 5.0).then(|| format!("{name} has ended {count} times in {WINDOW} minutes."))
     })
 }
 
 pub fn services_down(facts: &Facts) -> Findings {
-    each(facts.latest(MACHINED, "corten_service_running"), &["service"], |state| {
+    findings_for(facts.latest(MACHINED, "corten_service_running"), &["service"], |state| {
         (state.value == 0.0).then(|| format!("{} does not run.", state.label("service")))
     })
 }
@@ -91,7 +91,7 @@ pub fn members_down(facts: &Facts) -> Findings {
         members.iter().filter(|member| member.value > 0.0).map(|member| member.label("member").to_owned()).collect();
     let is_reporter = healthy.iter().min().is_some_and(|first| first == facts.node);
     let count = format!("{} of {} members are healthy", healthy.len(), members.len());
-    each(Some(members), &["member"], |member| {
+    findings_for(Some(members), &["member"], |member| {
         let name = member.label("member");
         (is_reporter && member.value == 0.0).then(|| format!("The store's member {name} is down or cut off; {count}."))
     })
@@ -102,20 +102,20 @@ pub fn no_leader(facts: &Facts) -> Findings {
 }
 
 pub fn store_quota(facts: &Facts) -> Findings {
-    each(facts.ratio(MACHINED, "corten_store_size_bytes", "corten_store_quota_bytes"), &[], |used| {
+    findings_for(facts.ratio(MACHINED, "corten_store_size_bytes", "corten_store_quota_bytes"), &[], |used| {
         let text = || format!("The store has used {} of its quota, at which it refuses writes.", percent(used.value));
         (used.value > 0.8).then(text)
     })
 }
 
 pub fn store_alarms(facts: &Facts) -> Findings {
-    each(facts.latest(MACHINED, "corten_store_alarms"), &[], |alarms| {
+    findings_for(facts.latest(MACHINED, "corten_store_alarms"), &[], |alarms| {
         (alarms.value > 0.0).then(|| "The store has an alarm, and refuses new data.".to_owned())
     })
 }
 
 pub fn snapshots(facts: &Facts) -> Findings {
-    each(facts.latest(MACHINED, "corten_snapshot_failing"), &["destination"], |state| {
+    findings_for(facts.latest(MACHINED, "corten_snapshot_failing"), &["destination"], |state| {
         let place = state.label("destination");
         (state.value > 0.0).then(|| format!("The store's snapshots in {place} are overdue or failing."))
     })
@@ -157,7 +157,7 @@ fn losses(facts: &Facts, sender: &str, counters: [(&str, &str); 2]) -> Findings 
 }
 
 pub fn undeliverable(facts: &Facts) -> Findings {
-    each(facts.latest(TELEMETRY, "telemetry_alert_receiver_failing"), &["receiver"], |state| {
+    findings_for(facts.latest(TELEMETRY, "telemetry_alert_receiver_failing"), &["receiver"], |state| {
         let receiver = state.label("receiver");
         (state.value > 0.0).then(|| format!("cluster.telemetry.alerts.{receiver} does not take the alerts."))
     })

@@ -59,7 +59,7 @@ const BACK_UP_VOLUME: &str = "Look at `cortenctl volumes list` and the bucket, a
                               {namespace}/{persistentvolumeclaim}`. See docs/volume-backups.md.";
 
 /// The rules that every node evaluates about itself. Their alerts get the label `node`.
-pub static OF_NODE: &[Rule] = &[
+pub static NODE_RULES: &[Rule] = &[
     Rule {
         // This rule reads hours of history, so it runs less often.
         interval: Duration::from_mins(5),
@@ -167,7 +167,7 @@ pub static OF_NODE: &[Rule] = &[
 ];
 
 /// The rules that only the leader evaluates, about the whole cluster.
-pub static OF_CLUSTER: &[Rule] = &[
+pub static CLUSTER_RULES: &[Rule] = &[
     rule(
         "KubeNodeNotReady",
         Critical,
@@ -211,10 +211,10 @@ pub static OF_CLUSTER: &[Rule] = &[
 
 /// Returns true for the alerts about an outage of the API server or the store. There is no leader during such an
 /// outage, so the node that raises them always sends them itself.
-pub fn is_sent_alone(name: &str) -> bool {
+pub fn is_outage_alert(name: &str) -> bool {
     [API_DOWN, NO_LEADER].contains(&name)
 }
 
-pub fn is_of_cluster(name: &str) -> bool {
-    OF_CLUSTER.iter().any(|rule| rule.name == name)
+pub fn is_cluster_rule(name: &str) -> bool {
+    CLUSTER_RULES.iter().any(|rule| rule.name == name)
 }

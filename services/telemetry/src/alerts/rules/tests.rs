@@ -46,7 +46,7 @@ fn findings(job: &str, minutes: i64, page: impl Fn(i64) -> String, observed: &Ob
         });
         found.collect::<Vec<_>>()
     };
-    OF_NODE.iter().chain(OF_CLUSTER).flat_map(of).collect::<Vec<_>>().join("\n")
+    NODE_RULES.iter().chain(CLUSTER_RULES).flat_map(of).collect::<Vec<_>>().join("\n")
 }
 
 #[track_caller]
@@ -191,8 +191,8 @@ fn a_crash_loop_is_many_restarts_and_a_short_recent_run() {
 
 #[test]
 fn nodes_and_volumes_are_judged_for_the_cluster() {
-    let volume = Volume { node: "b".into(), safe_until: Some(ago(100)), ..Volume::default() };
-    let old = Volume { safe_until: Some(ago(101)), ..volume.clone() };
+    let volume = Volume { node: "b".into(), last_backup_or_creation: Some(ago(100)), ..Volume::default() };
+    let old = Volume { last_backup_or_creation: Some(ago(101)), ..volume.clone() };
     for (ready, pressure, is_silent, volume, expected) in [
         ("True", "False", false, volume.clone(), ""),
         ("False", "False", false, volume.clone(), "KubeNodeNotReady: Node b is not ready"),
@@ -203,13 +203,13 @@ fn nodes_and_volumes_are_judged_for_the_cluster() {
         ("True", "False", false, Volume { node: "gone".into(), ..volume.clone() }, "VolumeLost"),
         ("True", "False", false, Volume { backup_failure: Some("403".into()), ..old.clone() }, "VolumeBackupFailing"),
         ("True", "False", false, old.clone(), "VolumeBackupOverdue"),
-        ("True", "False", false, Volume { safe_until: None, ..volume.clone() }, ""),
+        ("True", "False", false, Volume { last_backup_or_creation: None, ..volume.clone() }, ""),
     ] {
         let conditions = json!([{"type": "Ready", "status": ready}, {"type": "DiskPressure", "status": pressure}]);
         let node = json!({"metadata": {"name": "b"}, "status": {"conditions": conditions}});
         let observed = Observed {
             nodes: Some(vec![Arc::new(serde_json::from_value(node).unwrap())]),
-            silent_nodes: Some(is_silent.then(|| "b".to_owned()).into_iter().collect()),
+            unresponsive_nodes: Some(is_silent.then(|| "b".to_owned()).into_iter().collect()),
             volumes: Some(Arc::new(vec![volume])),
             ..Observed::default()
         };
@@ -224,7 +224,7 @@ fn names_are_unique_and_remedies_name_what_exists() {
     let read = |path: &str| std::fs::read_to_string(root.join(path)).unwrap_or_else(|_| panic!("{path}"));
     let commands = read("services/cortenctl/src/help.rs");
     let mut names = BTreeSet::new();
-    for Rule { name, remedy, .. } in OF_NODE.iter().chain(OF_CLUSTER) {
+    for Rule { name, remedy, .. } in NODE_RULES.iter().chain(CLUSTER_RULES) {
         assert!(names.insert(name), "{name}");
         for command in remedy.split("`cortenctl ").skip(1).filter_map(|rest| rest.split([' ', '`']).next()) {
             assert!(commands.contains(&format!("{command:?}")), "{name}: {command}");

@@ -4,7 +4,7 @@
 use jiff::SignedDuration;
 use telemetry_api::job::KUBELET;
 
-use crate::alerts::facts::{Facts, Finding, Findings, each, percent};
+use crate::alerts::facts::{Facts, Finding, Findings, findings_for, percent};
 use crate::pods::{Crash, Pod};
 
 /// With the kubelet's backoff, this many restarts take over two minutes. That lets a pod wait for its database.
@@ -43,7 +43,7 @@ pub fn volume_inodes(facts: &Facts) -> Findings {
 
 /// Finds volumes for which the metric `free` is below 5 % of the metric `all`.
 fn low(facts: &Facts, free: &str, all: &str, what: &str) -> Findings {
-    each(facts.ratio(KUBELET, free, all), &["namespace", "persistentvolumeclaim"], |free| {
+    findings_for(facts.ratio(KUBELET, free, all), &["namespace", "persistentvolumeclaim"], |free| {
         let (namespace, claim) = (free.label("namespace"), free.label("persistentvolumeclaim"));
         let text = || format!("The volume of {namespace}/{claim} has {} of its {what} left.", percent(free.value));
         (free.value < 0.05).then(text)

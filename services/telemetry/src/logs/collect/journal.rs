@@ -17,7 +17,7 @@ use daemon::fs::with_path;
 use crate::logs::cri::{Entry, Position};
 use crate::logs::reader::{Mode, Reader, line_start};
 use crate::logs::store::{Origin, Released, Segment, Store, Stream};
-use crate::logs::time::Calendar;
+use crate::logs::time::TimestampCodec;
 
 const SEGMENT_BYTES: u64 = 1 << 20;
 /// The limit on a copied line. With its time and tags, it must fit into the largest window of a reader.
@@ -25,7 +25,7 @@ pub const MAX_LINE: usize = 200 << 10;
 
 /// A position in the source of a journal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Mark {
+pub struct SourcePosition {
     /// The inode of a log file, or the boot ID for the kernel's log.
     pub source: u64,
     /// The offset of the next line in that file, or the sequence number of the kernel's next record.
@@ -36,12 +36,12 @@ pub struct Mark {
 #[derive(Default)]
 pub struct Lines {
     pub bytes: Vec<u8>,
-    calendar: Calendar,
+    timestamps: TimestampCodec,
 }
 
 impl Lines {
-    pub fn push(&mut self, time: i64, severity: u8, Mark { source, offset }: Mark, text: &[u8]) {
-        self.calendar.write(time, 9, &mut self.bytes);
+    pub fn push(&mut self, time: i64, severity: u8, SourcePosition { source, offset }: SourcePosition, text: &[u8]) {
+        self.timestamps.write(time, 9, &mut self.bytes);
         let _ = write!(self.bytes, " stdout F:{severity}:{source:x}:{offset:x} ");
         self.bytes.extend_from_slice(text);
         self.bytes.push(b'\n');
@@ -57,7 +57,7 @@ pub struct Journal {
 
 impl Journal {
     /// Opens the journal of a source. Also returns the source position and the text of its last line, if it has one.
-    pub fn open(store: &Store, name: &str) -> (Self, Option<(Mark, Vec<u8>)>) {
+    pub fn open(store: &Store, name: &str) -> (Self, Option<(SourcePosition, Vec<u8>)>) {
         let journal = Journal { stream: store.stream(&Origin::Service(name.into())), open: None };
         let segments = journal.stream.segments();
         let last = segments.iter().rev().find_map(|segment| Some((segment.id, journal.last_line(segment)?)));
@@ -65,7 +65,7 @@ impl Journal {
         (journal, last.map(|(_, line)| line))
     }
 
-    fn last_line(&self, segment: &Segment) -> Option<(Mark, Vec<u8>)> {
+    fn last_line(&self, segment: &Segment) -> Option<(SourcePosition, Vec<u8>)> {
         let size = self.stream.size(segment);
         let file = File::open(self.stream.path(segment.id)).ok()?;
         let mut position = Position::at(segment.id, line_start(&file, size.saturating_sub(2 * MAX_LINE as u64)).ok()?);
@@ -74,7 +74,7 @@ impl Journal {
             let mut numbers = str::from_utf8(entry.tags).unwrap_or_default().split(':').skip(2);
             let mut number = || u64::from_str_radix(numbers.next()?, 16).ok();
             if let (Some(source), Some(offset)) = (number(), number()) {
-                last = Some((Mark { source, offset }, entry.text.to_vec()));
+                last = Some((SourcePosition { source, offset }, entry.text.to_vec()));
             }
             true
         };
@@ -111,14 +111,20 @@ impl Journal {
         if is_first {
             self.release_before(self.stream.end().segment);
         }
-        self.stream.version.raise();
+        self.stream.version.increment();
         Ok(())
     }
 
     fn create(&self, store: &Store) -> io::Result<File> {
         let id = store.prepare_segment(&self.stream)?;
         let file = File::options().write(true).create_new(true).mode(0o600).open(self.stream.path(id))?;
-        self.stream.segments.lock().push(Segment { id, inode: 0, start: 0, settles: Instant::now(), released: None });
+        self.stream.segments.lock().push(Segment {
+            id,
+            inode: 0,
+            start: 0,
+            previous_complete_at: Instant::now(),
+            released: None,
+        });
         Ok(file)
     }
 }

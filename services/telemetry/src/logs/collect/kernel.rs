@@ -10,14 +10,14 @@ use nix::unistd::{Whence, lseek, read};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-use super::journal::{Journal, Lines, Mark};
+use super::journal::{Journal, Lines, SourcePosition};
 use crate::logs::store::{KERNEL, Store};
 use crate::logs::time;
 
-/// The limit on what one call of [`Kernel::copy`] copies.
+/// The limit on what one call of [`KernelLog::copy`] copies.
 const ROUND_BYTES: usize = 256 << 10;
 
-pub struct Kernel {
+pub struct KernelLog {
     device: AsyncFd<OwnedFd>,
     journal: Journal,
     /// Identifies this boot. Sequence numbers start at 0 in each.
@@ -28,7 +28,7 @@ pub struct Kernel {
     is_behind: bool,
 }
 
-impl Kernel {
+impl KernelLog {
     pub fn open(store: &Store) -> io::Result<Self> {
         let device = File::options().read(true).custom_flags(nix::libc::O_NONBLOCK).open("/dev/kmsg")?;
         let uuid = procfs::sys::kernel::random::boot_id().map_err(io::Error::other)?;
@@ -43,7 +43,13 @@ impl Kernel {
             Some((mark, _)) if mark.source == boot => mark.offset,
             _ => 0,
         };
-        Ok(Kernel { device: daemon::fs::register(device, Interest::READABLE)?, journal, boot, next, is_behind: true })
+        Ok(KernelLog {
+            device: daemon::fs::register(device, Interest::READABLE)?,
+            journal,
+            boot,
+            next,
+            is_behind: true,
+        })
     }
 
     pub fn is_behind(&self) -> bool {
@@ -76,7 +82,12 @@ impl Kernel {
                     missed += record.sequence - next;
                     next = record.sequence + 1;
                     let time = booted + record.micros * 1000;
-                    lines.push(time, record.severity, Mark { source: self.boot, offset: next }, record.text.as_bytes());
+                    lines.push(
+                        time,
+                        record.severity,
+                        SourcePosition { source: self.boot, offset: next },
+                        record.text.as_bytes(),
+                    );
                 }
             }
         }
@@ -138,7 +149,7 @@ mod tests {
             for record in &records[..count] {
                 ring.send(record.as_bytes()).unwrap();
             }
-            Kernel::new(&store, device.into(), boot).unwrap().copy(&store).unwrap();
+            KernelLog::new(&store, device.into(), boot).unwrap().copy(&store).unwrap();
             lines.clear();
             let read = Reader::new(Mode::Snapshot, usize::MAX).read(
                 &store.streams()[0],

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use daemon::fs::{Watcher, WriteOptions, with_path, write_atomic};
 
-use crate::logs::store::{DESCRIPTION, Description, Origin, Released, Segment, Store, Stream, entries};
+use crate::logs::store::{Origin, POD_METADATA_FILE, PodMetadata, Released, Segment, Store, Stream, entries};
 use crate::pods::{Pod, Pods};
 
 /// How long the container runtime may still write to a rotated file after it has created the next one.
@@ -77,9 +77,9 @@ impl Links {
                 continue;
             }
             let description =
-                Description { labels: pod.labels.clone(), owner: pod.owner.clone(), workload: pod.workload.clone() };
+                PodMetadata { labels: pod.labels.clone(), owner: pod.owner.clone(), workload: pod.workload.clone() };
             let text = serde_json::to_vec(&description)?;
-            let path = stream.directory().join(DESCRIPTION);
+            let path = stream.directory().join(POD_METADATA_FILE);
             if !std::fs::read(&path).is_ok_and(|written| written == text) {
                 write_atomic(&path, &text, WriteOptions::PRIVATE).map_err(with_path(&path))?;
                 store.mark_described(&stream);
@@ -125,8 +125,14 @@ fn link(store: &Store, stream: &Stream, path: &Path, inode: u64) -> io::Result<(
         std::fs::remove_file(kept)?;
         return Err(io::ErrorKind::NotFound.into());
     }
-    stream.segments.lock().push(Segment { id, inode, start: 0, settles: Instant::now() + HANDOVER, released: None });
-    stream.version.raise();
+    stream.segments.lock().push(Segment {
+        id,
+        inode,
+        start: 0,
+        previous_complete_at: Instant::now() + HANDOVER,
+        released: None,
+    });
+    stream.version.increment();
     Ok(())
 }
 

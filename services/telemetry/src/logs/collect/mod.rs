@@ -20,18 +20,18 @@ use futures_util::FutureExt as _;
 use telemetry_api::settings::{LogSource, Retention};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use self::kernel::Kernel;
+use self::kernel::KernelLog;
 use self::links::Links;
 use self::services::ServiceLog;
-use super::notice::Notice;
 use super::shipping::Destination;
 use super::store::{AUDIT, Origin, Store};
+use super::throttled_warning::ThrottledWarning;
 use crate::pods::Pods;
 
 /// The pause after each round. It lets one round handle a burst of events.
 const PAUSE: Duration = Duration::from_millis(100);
 /// How often retention is applied and failed work is retried, if no event causes that sooner.
-const SWEEP: Duration = Duration::from_secs(10);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The logs to collect.
 #[derive(Debug, Clone)]
@@ -57,8 +57,8 @@ pub struct Collector {
     directories: Watcher,
     links: Links,
     services: Vec<ServiceLog>,
-    kernel: Option<Kernel>,
-    notice: Notice,
+    kernel: Option<KernelLog>,
+    warning: ThrottledWarning,
     /// True if some work has failed, and no full round has succeeded since.
     has_failed: bool,
 }
@@ -86,7 +86,7 @@ impl Collector {
         directories.add(&inputs.services).map_err(with_path(&inputs.services))?;
         let mut names: Vec<_> = node_services::SERVICES.iter().map(|service| service.name).collect();
         // The API server retains its audit log itself, so a copy is needed only for shipping.
-        if destinations.iter().any(|destination| destination.takes(LogSource::Audit)) {
+        if destinations.iter().any(|destination| destination.wants(LogSource::Audit)) {
             names.push(AUDIT);
         } else {
             store.remove(&store.stream(&Origin::Service(AUDIT.into())));
@@ -94,7 +94,7 @@ impl Collector {
         let services = names.into_iter().map(|name| ServiceLog::new(store, &inputs.services, name)).collect();
         let mut kernel = None;
         if inputs.has_kernel {
-            match Kernel::open(store) {
+            match KernelLog::open(store) {
                 Ok(opened) => kernel = Some(opened),
                 Err(error) => tracing::warn!("logs: the kernel's log is left out: {error}"),
             }
@@ -108,7 +108,7 @@ impl Collector {
             links: Links::new(inputs.pods.clone()),
             services,
             kernel,
-            notice: Notice::default(),
+            warning: ThrottledWarning::default(),
             has_failed: false,
         })
     }
@@ -126,7 +126,7 @@ impl Collector {
             let mut round = Round::default();
             let is_behind = !self.has_failed
                 && (self.services.iter().any(ServiceLog::is_behind)
-                    || self.kernel.as_ref().is_some_and(Kernel::is_behind));
+                    || self.kernel.as_ref().is_some_and(KernelLog::is_behind));
             tokio::select! {
                 // A short-lived pod's file must be linked before anything else is done.
                 biased;
@@ -143,7 +143,7 @@ impl Collector {
             }
             round.sweeps = round.scans || next_sweep <= Instant::now();
             if round.sweeps {
-                next_sweep = Instant::now() + SWEEP;
+                next_sweep = Instant::now() + SWEEP_INTERVAL;
             }
             self = self.work(round).await;
             sleep(PAUSE).await;
@@ -183,14 +183,14 @@ impl Collector {
         let failure = outcomes.into_iter().find_map(Result::err);
         self.has_failed = failure.is_some() || (self.has_failed && !round.scans);
         if let Some(error) = failure {
-            self.notice.warn(format_args!("some lines cannot be kept or shipped for now: {error}"));
+            self.warning.warn(format_args!("some lines cannot be kept or shipped for now: {error}"));
         }
         store.changes.send_replace(());
     }
 }
 
 /// Waits for a new record of the kernel. Never resolves on a machine whose kernel log is not collected.
-async fn kernel_readable(kernel: Option<&mut Kernel>) -> io::Result<()> {
+async fn kernel_readable(kernel: Option<&mut KernelLog>) -> io::Result<()> {
     match kernel {
         Some(kernel) => kernel.readable().await,
         None => std::future::pending().await,

@@ -24,13 +24,13 @@ use crate::logs::time;
 /// Each stream is charged at least the size limit divided by this number. That bounds the memory of the index.
 const MAX_STREAMS: u64 = 2000;
 /// The minimum charge for a stream: the disk blocks of its directories, its pod's metadata and one file.
-const LEAST_CHARGE: u64 = 16 << 10;
+const MIN_CHARGE: u64 = 16 << 10;
 /// By default the kubelet begins to remove images, and then to evict pods, when this much of the disk is free.
 const PRESSURE_PERCENT: u64 = 15;
 /// Additional free space to leave, for what is written between two sweeps.
 const MARGIN: u64 = 256 << 20;
 /// This much is kept even on a full disk, because the last lines of evicted pods are most valuable then.
-const LEAST_BOUND: u64 = 16 << 20;
+const MIN_SIZE_LIMIT: u64 = 16 << 20;
 
 /// Applies both limits once. Without a `retention`, lines are kept only until they have been shipped. Blocks.
 pub fn sweep(store: &Store, retention: Option<Retention>, destinations: &[Arc<Destination>]) -> io::Result<()> {
@@ -43,7 +43,7 @@ pub fn sweep(store: &Store, retention: Option<Retention>, destinations: &[Arc<De
             let Some(released) = segment.released else { continue };
             let end = Position::at(segment.id, released.size);
             let is_needed = retention.is_some_and(|retention| !is_expired(released.time, now, retention.seconds))
-                || destinations.iter().any(|destination| destination.lacks(stream, end));
+                || destinations.iter().any(|destination| destination.still_needs(stream, end));
             if released.size == 0 || !is_needed {
                 remove(stream, &segment)?;
             }
@@ -61,16 +61,16 @@ pub fn sweep(store: &Store, retention: Option<Retention>, destinations: &[Arc<De
 
 /// Evicts lines until the released segments fit into `max_bytes`, or into less if the disk is nearly full.
 fn enforce_size_limit(streams: &[Arc<Stream>], max_bytes: u64, destinations: &[Arc<Destination>]) -> io::Result<()> {
-    let (streams, holdings): (Vec<_>, Vec<_>) =
-        streams.iter().filter_map(|stream| Some((stream, Holding::of(stream)?))).unzip();
+    let (streams, usages): (Vec<_>, Vec<_>) =
+        streams.iter().filter_map(|stream| Some((stream, StreamUsage::of(stream)?))).unzip();
     let Some(first) = streams.first() else { return Ok(()) };
     #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
     let disk = statvfs(&first.directory())?;
     let bytes = |blocks| blocks * disk.fragment_size();
-    let used = holdings.iter().map(|holding| holding.bytes).sum();
-    let limit = bound(max_bytes, used, bytes(disk.blocks_available()), bytes(disk.blocks()));
-    for ((stream, holding), allowed) in streams.iter().zip(&holdings).zip(share(&holdings, limit)) {
-        evict(stream, holding.bytes - allowed, destinations)?;
+    let used = usages.iter().map(|usage| usage.bytes).sum();
+    let limit = size_limit(max_bytes, used, bytes(disk.blocks_available()), bytes(disk.blocks()));
+    for ((stream, usage), allowed) in streams.iter().zip(&usages).zip(allocate(&usages, limit)) {
+        evict(stream, usage.bytes - allowed, destinations)?;
     }
     Ok(())
 }
@@ -81,36 +81,40 @@ fn is_expired(released: i64, now: i64, seconds: u64) -> bool {
 
 /// Returns the effective size limit, which is lowered so that logs do not cause disk pressure. `used` is the current
 /// size of the released segments. `free` and `total` describe the file system.
-fn bound(max_bytes: u64, used: u64, free: u64, total: u64) -> u64 {
+fn size_limit(max_bytes: u64, used: u64, free: u64, total: u64) -> u64 {
     let reserved = total / 100 * PRESSURE_PERCENT + MARGIN;
-    (used + free).saturating_sub(reserved).max(LEAST_BOUND).min(max_bytes)
+    (used + free).saturating_sub(reserved).max(MIN_SIZE_LIMIT).min(max_bytes)
 }
 
 /// The space that the released segments of one stream use.
-struct Holding<'a> {
+struct StreamUsage<'a> {
     tenant: &'a str,
     bytes: u64,
     /// When the newest of them was released.
     time: i64,
 }
 
-impl<'a> Holding<'a> {
+impl<'a> StreamUsage<'a> {
     fn of(stream: &'a Stream) -> Option<Self> {
         let segments = stream.segments.lock();
         let time = segments.iter().filter_map(|segment| Some(segment.released?.time)).max()?;
-        Some(Holding { tenant: stream.origin.tenant(), bytes: segments.iter().map(Segment::held).sum(), time })
+        Some(StreamUsage {
+            tenant: stream.origin.tenant(),
+            bytes: segments.iter().map(Segment::released_bytes).sum(),
+            time,
+        })
     }
 }
 
 /// Returns how many bytes each stream may keep. It repeatedly takes from the largest stream of the largest tenant.
 /// Among streams of the minimum charge, the oldest goes first.
-fn share(holdings: &[Holding<'_>], limit: u64) -> Vec<u64> {
-    let min_charge = (limit / MAX_STREAMS).max(LEAST_CHARGE);
+fn allocate(usages: &[StreamUsage<'_>], limit: u64) -> Vec<u64> {
+    let min_charge = (limit / MAX_STREAMS).max(MIN_CHARGE);
     let charge = |bytes: u64| if bytes == 0 { 0 } else { bytes.max(min_charge) };
-    let mut kept: Vec<_> = holdings.iter().map(|holding| holding.bytes).collect();
+    let mut kept: Vec<_> = usages.iter().map(|usage| usage.bytes).collect();
     let mut tenants = BTreeMap::<_, u64>::new();
-    for holding in holdings {
-        *tenants.entry(holding.tenant).or_default() += charge(holding.bytes);
+    for usage in usages {
+        *tenants.entry(usage.tenant).or_default() += charge(usage.bytes);
     }
     loop {
         let excess = tenants.values().sum::<u64>().saturating_sub(limit);
@@ -118,8 +122,8 @@ fn share(holdings: &[Holding<'_>], limit: u64) -> Vec<u64> {
             break;
         }
         let Some((tenant, total)) = tenants.iter_mut().max_by_key(|(_, total)| **total) else { break };
-        let candidates = (0..holdings.len()).filter(|index| holdings[*index].tenant == *tenant);
-        let largest = candidates.max_by_key(|index| (charge(kept[*index]), Reverse(holdings[*index].time)));
+        let candidates = (0..usages.len()).filter(|index| usages[*index].tenant == *tenant);
+        let largest = candidates.max_by_key(|index| (charge(kept[*index]), Reverse(usages[*index].time)));
         let Some(index) = largest else { break };
         let bytes = kept[index];
         // Take at most an eighth at a time, since another stream may then be the largest.
@@ -135,16 +139,16 @@ fn evict(stream: &Stream, mut bytes: u64, destinations: &[Arc<Destination>]) -> 
         if bytes == 0 {
             break;
         }
-        let end = if bytes < segment.held()
+        let end = if bytes < segment.released_bytes()
             && let Ok(new_start) = trim(stream, segment, segment.start + bytes)
         {
             new_start
         } else {
             remove(stream, segment)?;
-            segment.start + segment.held()
+            segment.start + segment.released_bytes()
         };
         for destination in destinations {
-            destination.lose(stream, segment.id, segment.start..end);
+            destination.record_eviction(stream, segment.id, segment.start..end);
         }
         bytes = bytes.saturating_sub(end - segment.start);
     }
@@ -181,15 +185,15 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     #[test]
-    fn the_loudest_gives_way_first() {
-        for (what, holdings, bound, want) in [
+    fn the_largest_user_is_evicted_first() {
+        for (what, usages, bound, want) in [
             ("room", &[("a", 40), ("b", 60)][..], 100, &[40, 60][..]),
             ("a loud pod", &[("a", 10), ("a", 900), ("b", 20)], 100, &[10, 70, 20]),
             ("a loud namespace", &[("a", 30), ("a", 30), ("a", 30), ("b", 40)], 100, &[20, 20, 20, 40]),
             ("two loud namespaces", &[("a", 500), ("b", 900)], 100, &[50, 50]),
         ] {
-            let holding = |(tenant, size): &(&'static str, u64)| Holding { tenant, bytes: size * MIB, time: 0 };
-            let kept = share(&holdings.iter().map(holding).collect::<Vec<_>>(), bound * MIB);
+            let usage = |(tenant, size): &(&'static str, u64)| StreamUsage { tenant, bytes: size * MIB, time: 0 };
+            let kept = allocate(&usages.iter().map(usage).collect::<Vec<_>>(), bound * MIB);
             assert!(kept.iter().sum::<u64>() <= bound * MIB, "{what}");
             let is_near = |(kept, want): (&u64, &u64)| kept.abs_diff(want * MIB) <= want * MIB / 8;
             assert!(kept.iter().zip(want).all(is_near), "{what}: {kept:?}");
@@ -198,16 +202,16 @@ mod tests {
 
     #[test]
     fn many_small_pods_evict_their_own_oldest() {
-        let mut holdings = vec![Holding { tenant: "quiet", bytes: 10, time: 0 }];
-        holdings.extend((1..=2100).map(|time| Holding { tenant: "jobs", bytes: 10, time }));
-        let kept = share(&holdings, 2000 * MIB);
+        let mut usages = vec![StreamUsage { tenant: "quiet", bytes: 10, time: 0 }];
+        usages.extend((1..=2100).map(|time| StreamUsage { tenant: "jobs", bytes: 10, time }));
+        let kept = allocate(&usages, 2000 * MIB);
         assert_eq!((kept[0], kept[1], kept[101], kept[102], kept[2100]), (10, 0, 0, 10, 10));
     }
 
     #[test]
-    fn kept_files_give_way_before_the_disk_is_under_pressure() {
+    fn files_are_evicted_before_the_disk_is_under_pressure() {
         for (held, free, want) in [(0, 9000, 512), (512, 1500, 256), (300, 1756, 300), (512, 100, 16)] {
-            assert_eq!(bound(512 * MIB, held * MIB, free * MIB, 10_000 * MIB), want * MIB, "{held} {free}");
+            assert_eq!(size_limit(512 * MIB, held * MIB, free * MIB, 10_000 * MIB), want * MIB, "{held} {free}");
         }
     }
 

@@ -11,24 +11,24 @@ use std::path::{Path, PathBuf};
 use daemon::fs::with_path;
 use memchr::memmem;
 
-use super::journal::{Journal, Lines, MAX_LINE, Mark};
+use super::journal::{Journal, Lines, MAX_LINE, SourcePosition};
 use crate::logs::cri::INFO;
 use crate::logs::reader::line_start;
 use crate::logs::store::{Store, entries};
-use crate::logs::time::{self, Calendar};
+use crate::logs::time::{self, TimestampCodec};
 use crate::logs::writes::Version;
 
 /// How much of the end of a file is copied if there is no saved position.
 const FIRST_BYTES: u64 = 1 << 20;
 /// The limit on reads in one round, so that a noisy service does not hold up the others.
-const READS: usize = 16;
+const MAX_READS_PER_ROUND: usize = 16;
 
 pub struct ServiceLog {
     name: &'static str,
     path: PathBuf,
     journal: Journal,
     /// The position up to which the file has been copied.
-    mark: Option<Mark>,
+    position: Option<SourcePosition>,
     /// Incremented when the file is written to.
     version: Version,
     /// The version that has been copied completely.
@@ -44,21 +44,21 @@ impl ServiceLog {
     pub fn new(store: &Store, directory: &Path, name: &'static str) -> Self {
         let (journal, last) = Journal::open(store, name);
         let path = directory.join(format!("{name}.log"));
-        let mut log = ServiceLog { name, path, journal, mark: None, version: Version::default(), copied: None };
-        if let Some((mark, text)) = last
-            && log.has_line_before(mark, &text)
+        let mut log = ServiceLog { name, path, journal, position: None, version: Version::default(), copied: None };
+        if let Some((position, text)) = last
+            && log.has_line_before(position, &text)
         {
-            log.mark = Some(mark);
+            log.position = Some(position);
         }
         log
     }
 
     /// Checks that a saved position is still valid. The inode may have been reused, or a power cut may have truncated
     /// the file.
-    fn has_line_before(&self, mark: Mark, text: &[u8]) -> bool {
-        let Some(log) = self.files().into_iter().find(|log| log.inode == mark.source) else { return false };
+    fn has_line_before(&self, position: SourcePosition, text: &[u8]) -> bool {
+        let Some(log) = self.files().into_iter().find(|log| log.inode == position.source) else { return false };
         let mut found = vec![0; text.len() + 1];
-        let start = mark.offset.saturating_sub(found.len() as u64);
+        let start = position.offset.saturating_sub(found.len() as u64);
         let Ok(length) = log.file.read_at(&mut found, start) else { return false };
         memmem::find(&found[..length], text).is_some()
     }
@@ -101,7 +101,7 @@ impl ServiceLog {
     /// Returns true if everything has been copied, and false if the limit on reads was reached.
     fn copy_files(&mut self, store: &Store) -> io::Result<bool> {
         let mut files = Vec::from_iter(open(&self.path));
-        if self.index_of_marked_file(&files).is_none() {
+        if self.index_of_current_file(&files).is_none() {
             files = self.files();
         }
         let Some((first, mut offset)) = self.starting_point(&files)? else { return Ok(true) };
@@ -109,9 +109,9 @@ impl ServiceLog {
         for (index, LogFile { file, inode }) in files.iter().enumerate().skip(first) {
             let is_rotated = index + 1 < files.len();
             loop {
-                let mark = Mark { source: *inode, offset };
-                self.mark = Some(mark);
-                if reads == READS {
+                let position = SourcePosition { source: *inode, offset };
+                self.position = Some(position);
+                if reads == MAX_READS_PER_ROUND {
                     return Ok(false);
                 }
                 reads += 1;
@@ -128,7 +128,7 @@ impl ServiceLog {
                     break;
                 }
                 let written = metadata.modified().map_or_else(|_| time::now(), time::nanos);
-                self.journal.append(store, &transcribe(&bytes[..end], mark, written))?;
+                self.journal.append(store, &to_cri_lines(&bytes[..end], position, written))?;
                 offset += end as u64;
             }
             offset = 0;
@@ -136,22 +136,22 @@ impl ServiceLog {
         Ok(true)
     }
 
-    fn index_of_marked_file(&self, files: &[LogFile]) -> Option<usize> {
-        let mark = self.mark?;
-        files.iter().position(|log| log.inode == mark.source)
+    fn index_of_current_file(&self, files: &[LogFile]) -> Option<usize> {
+        let position = self.position?;
+        files.iter().position(|log| log.inode == position.source)
     }
 
     /// Returns the index of the file and the offset at which copying continues, or `None` if there is no file.
     fn starting_point(&self, files: &[LogFile]) -> io::Result<Option<(usize, u64)>> {
         let Some(newest) = files.last() else { return Ok(None) };
-        let Some(mark) = self.mark else {
+        let Some(position) = self.position else {
             let offset = line_start(&newest.file, newest.file.metadata()?.len().saturating_sub(FIRST_BYTES))?;
             return Ok(Some((files.len() - 1, offset)));
         };
-        if let Some(index) = self.index_of_marked_file(files)
-            && mark.offset <= files[index].file.metadata()?.len()
+        if let Some(index) = self.index_of_current_file(files)
+            && position.offset <= files[index].file.metadata()?.len()
         {
-            return Ok(Some((index, mark.offset)));
+            return Ok(Some((index, position.offset)));
         }
         tracing::warn!("logs: lines of {} were removed before they could be copied", self.name);
         Ok(Some((0, 0)))
@@ -170,24 +170,24 @@ fn is_rotated(file: &str, service: &str) -> bool {
     rest == b".log.1" || matches!(rest, [b'-', b'0'..=b'9', .., b'.', b'l', b'o', b'g'])
 }
 
-/// Converts lines that begin at `mark`. A line without a time gets that of the line before it, or else `written`, the
+/// Converts lines that begin at `position`. A line without a time gets that of the line before it, or else `written`, the
 /// modification time of the file.
-fn transcribe(bytes: &[u8], mut mark: Mark, written: i64) -> Lines {
+fn to_cri_lines(bytes: &[u8], mut position: SourcePosition, written: i64) -> Lines {
     let mut lines = Lines::default();
-    let mut calendar = Calendar::default();
+    let mut timestamps = TimestampCodec::default();
     let mut time = written;
     for line in bytes.split_inclusive(|byte| *byte == b'\n') {
-        mark.offset += line.len() as u64;
+        position.offset += line.len() as u64;
         let line = line.strip_suffix(b"\n").unwrap_or(line);
-        let (stamp, severity) = heading(line);
-        time = calendar.parse(stamp).unwrap_or(time);
-        lines.push(time, severity, mark, line);
+        let (stamp, severity) = time_and_severity(line);
+        time = timestamps.parse(stamp).unwrap_or(time);
+        lines.push(time, severity, position, line);
     }
     lines
 }
 
 /// Finds the time and the severity in a line of our services, of containerd or of the audit log.
-fn heading(line: &[u8]) -> (&[u8], u8) {
+fn time_and_severity(line: &[u8]) -> (&[u8], u8) {
     const STAGE: &[u8] = br#""stageTimestamp":""#;
     let line = match line.first() {
         // An audit event. Search from the end, since the objects embedded before its own field may have one too.
@@ -215,7 +215,8 @@ mod tests {
         let file = "no time\n1970-01-01T00:00:01.000002Z  WARN kubelet: x\n  continued\n\
             time=\"1970-01-01T00:00:02.5Z\" level=error msg=y\n\
             {\"a\":1,\"stageTimestamp\":\"1970-01-01T00:00:03.000000Z\"}\n";
-        let lines = String::from_utf8(transcribe(file.as_bytes(), Mark { source: 10, offset: 8 }, 7).bytes).unwrap();
+        let lines = String::from_utf8(to_cri_lines(file.as_bytes(), SourcePosition { source: 10, offset: 8 }, 7).bytes)
+            .unwrap();
         let heads: Vec<_> = lines.lines().map(|line| &line[17..41]).collect();
         let want = ["00.000000007Z stdout F:6", "01.000002000Z stdout F:4", "01.000002000Z stdout F:6"];
         assert_eq!(heads, [&want[..], &["02.500000000Z stdout F:3", "03.000000000Z stdout F:6"]].concat());

@@ -91,7 +91,7 @@ impl Merge {
             self.surplus += lines as i64;
             self.tails.pop();
         }
-        while !reader.is_spent() && out.len() < STEP_WRITES {
+        while !reader.is_budget_used_up() && out.len() < STEP_WRITES {
             let Some(Reverse((mut time, id))) = self.heap.pop() else { break };
             let Some(input) = self.inputs.get_mut(&id) else { continue };
             let next_of_other_inputs = self.heap.peek().map_or(i64::MAX, |Reverse((time, _))| *time);
@@ -177,7 +177,7 @@ impl Merge {
         if workload.is_none() && self.selector.is_none() {
             return true;
         }
-        let pod = stream.description();
+        let pod = stream.pod_metadata();
         let is_in_workload = workload.is_none() || *workload == pod.workload || *workload == pod.owner;
         let label = |key: &str| pod.labels.get(key).map(String::as_str);
         is_in_workload && self.selector.as_ref().is_none_or(|selector| selector.matches_by(label))

@@ -28,7 +28,7 @@ const PER_NAMESPACE: usize = 16;
 /// While this many queries are open in total, the limit for a namespace is one.
 const BUSY: usize = 128;
 /// The delay before a query polls a stream that has an incomplete line or cannot be watched.
-const SOON: Duration = Duration::from_millis(250);
+const POLL_DELAY: Duration = Duration::from_millis(250);
 
 #[derive(Debug, thiserror::Error)]
 pub enum QueryError {
@@ -62,7 +62,7 @@ impl Queries {
         let queue = self.admit(query.pods.as_ref().and_then(|pods| pods.namespace.clone()))?;
         let follows_until = query.follow.then_some(query.until.unwrap_or(i64::MAX));
         let merge = Merge::new(Arc::clone(&self.store), self.node.clone(), query, selector);
-        let answer = Answer {
+        let answer = QueryResponse {
             queue,
             worker: Arc::clone(&self.worker),
             changes: self.store.changes.subscribe(),
@@ -90,7 +90,7 @@ impl Queries {
 }
 
 /// The state of the response to one query.
-struct Answer {
+struct QueryResponse {
     queue: Arc<Queue>,
     worker: Arc<Semaphore>,
     changes: watch::Receiver<()>,
@@ -99,14 +99,14 @@ struct Answer {
     progress: Progress,
 }
 
-impl Answer {
+impl QueryResponse {
     /// Runs steps until there is a chunk of lines to send. Returns `None` at the end of the response.
     async fn next(mut self, mut merge: Merge) -> Option<(Bytes, (Self, Merge))> {
         loop {
             if self.progress != Progress::More {
                 // The response ends here unless the query follows, and its `until` is still in the future.
                 let left = u64::try_from(self.follows_until?.saturating_sub(time::now())).ok()?;
-                let longest = if self.progress == Progress::Soon { SOON } else { Duration::from_nanos(left) };
+                let longest = if self.progress == Progress::Soon { POLL_DELAY } else { Duration::from_nanos(left) };
                 let _ = tokio::time::timeout(longest, self.changes.changed()).await;
             }
             let namespace_guard = Arc::clone(&self.queue).lock_owned().await;

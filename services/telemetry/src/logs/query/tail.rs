@@ -50,7 +50,7 @@ impl Tail {
         if self.wanted == 0 {
             return Some((self.end, 0));
         }
-        while !reader.is_spent() {
+        while !reader.is_budget_used_up() {
             let Attempt { start, counted_up_to, lines } = self.attempt.get_or_insert_with(|| {
                 let start = before(stream, self.end, self.bytes).max(self.first);
                 Attempt { start, counted_up_to: start, lines: 0 }

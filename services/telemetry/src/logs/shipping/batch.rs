@@ -14,7 +14,7 @@ use telemetry_api::settings::{LogDestination, LogFormat};
 use super::{otlp, syslog};
 use crate::logs::cri::Entry;
 use crate::logs::store::Origin;
-use crate::logs::time::Calendar;
+use crate::logs::time::TimestampCodec;
 
 /// The size limit of a message over TCP or UDP. By default, rsyslog splits one above 8096 bytes into headerless pieces.
 const MAX_MESSAGE: usize = 8000;
@@ -31,7 +31,7 @@ const RESERVED: [&str; 10] =
 pub struct Encoding {
     format: LogFormat,
     /// True if syslog messages are framed by octet counting instead of newlines.
-    is_counted: bool,
+    uses_octet_counting: bool,
     node: String,
     labels: Vec<(String, String)>,
 }
@@ -49,12 +49,12 @@ impl Encoding {
                 tracing::warn!("logs: the lines for {url} have no place for the external label {name}");
             }
         }
-        let is_counted = destination.octet_counting && !url.starts_with("udp:");
-        Encoding { format, is_counted, node: node.to_owned(), labels }
+        let uses_octet_counting = destination.octet_counting && !url.starts_with("udp:");
+        Encoding { format, uses_octet_counting, node: node.to_owned(), labels }
     }
 
     /// Encodes the fields that the lines of a stream share.
-    fn head(&self, origin: &Origin) -> Head {
+    fn head(&self, origin: &Origin) -> SharedFields {
         let external = self.labels.iter().map(|(name, value)| (name.as_str(), value.as_str()));
         let (own, uid) = match origin {
             Origin::Container { namespace, pod, uid, container } => {
@@ -69,28 +69,30 @@ impl Encoding {
             Value::from_iter(all).to_string()
         };
         match self.format {
-            LogFormat::JsonLines => Head::Json(["stdout", "stderr"].map(|channel| {
+            LogFormat::JsonLines => SharedFields::Json(["stdout", "stderr"].map(|channel| {
                 let mut fields = object([Some(("host", &self.node)), uid.map(|_| ("stream", channel))]);
                 // Remove the closing brace, since each line appends its time and text.
                 fields.pop();
                 fields + r#","time":""#
             })),
-            LogFormat::Syslog => Head::Syslog(syslog::Head::new(&self.node, origin, labels)),
+            LogFormat::Syslog => SharedFields::Syslog(syslog::SharedFields::new(&self.node, origin, labels)),
             // With the UID, Loki does not reject a pod's backlog as older than the lines of a new pod of the same name.
-            LogFormat::Loki => Head::Loki(object([Some(("node", &self.node)), uid.map(|uid| ("pod_uid", uid))])),
-            LogFormat::Otlp => Head::Otlp(otlp::Head::new(&self.node, origin, external)),
+            LogFormat::Loki => {
+                SharedFields::Loki(object([Some(("node", &self.node)), uid.map(|uid| ("pod_uid", uid))]))
+            }
+            LogFormat::Otlp => SharedFields::Otlp(otlp::SharedFields::new(&self.node, origin, external)),
         }
     }
 }
 
 /// The encoded fields that all lines of a stream share.
-enum Head {
+enum SharedFields {
     /// The start of a record, for stdout and stderr.
     Json([String; 2]),
-    Syslog(syslog::Head),
+    Syslog(syslog::SharedFields),
     /// The stream's labels.
     Loki(String),
-    Otlp(otlp::Head),
+    Otlp(otlp::SharedFields),
 }
 
 pub struct Batch {
@@ -98,8 +100,8 @@ pub struct Batch {
     bytes: Vec<u8>,
     pub lines: u64,
     pub truncated: u64,
-    calendar: Calendar,
-    head: Head,
+    timestamps: TimestampCodec,
+    head: SharedFields,
     /// The offset in `bytes` at which the lines of the current stream begin.
     start: usize,
     /// The time of the current stream's last line.
@@ -117,9 +119,9 @@ impl Batch {
             bytes,
             lines: 0,
             truncated: 0,
-            calendar: Calendar::default(),
+            timestamps: TimestampCodec::default(),
             // A placeholder until `begin` is called.
-            head: Head::Loki(String::new()),
+            head: SharedFields::Loki(String::new()),
             start: 0,
             last_time: None,
             repeats: 0,
@@ -139,7 +141,8 @@ impl Batch {
     /// Adds a line of the current stream. Its text is truncated if the encoded line exceeds the format's limit.
     pub fn push(&mut self, entry: &Entry<'_>) {
         let whole = str::from_utf8(entry.text).map_or_else(|_| String::from_utf8_lossy(entry.text), Cow::Borrowed);
-        let limit = if matches!(self.head, Head::Json(_) | Head::Syslog(_)) { MAX_MESSAGE } else { MAX_ENTRY };
+        let limit =
+            if matches!(self.head, SharedFields::Json(_) | SharedFields::Syslog(_)) { MAX_MESSAGE } else { MAX_ENTRY };
         self.repeats = if self.last_time == Some(entry.time) { self.repeats + 1 } else { 0 };
         self.last_time = Some(entry.time);
         let start = self.bytes.len();
@@ -162,20 +165,22 @@ impl Batch {
         let out = &mut self.bytes;
         // Writing to a `Vec` cannot fail.
         match &self.head {
-            Head::Json(starts) => {
+            SharedFields::Json(starts) => {
                 out.extend_from_slice(starts[usize::from(entry.is_stderr)].as_bytes());
-                self.calendar.write(entry.time, 9, out);
+                self.timestamps.write(entry.time, 9, out);
                 out.extend_from_slice(br#"","msg":"#);
                 let _ = serde_json::to_writer(&mut *out, text);
                 out.extend_from_slice(b"}\n");
             }
-            Head::Syslog(head) => head.write(entry, text, self.encoding.is_counted, &mut self.calendar, out),
-            Head::Loki(_) => {
+            SharedFields::Syslog(head) => {
+                head.write(entry, text, self.encoding.uses_octet_counting, &mut self.timestamps, out)
+            }
+            SharedFields::Loki(_) => {
                 let _ = write!(out, r#"["{}","#, entry.time.saturating_add(self.repeats));
                 let _ = serde_json::to_writer(&mut *out, text);
                 out.extend_from_slice(b"],");
             }
-            Head::Otlp(head) => {
+            SharedFields::Otlp(head) => {
                 head.write(&Entry { time: entry.time.saturating_add(self.repeats), ..*entry }, text, out);
             }
         }
@@ -188,13 +193,13 @@ impl Batch {
             return;
         }
         let envelope = match &self.head {
-            Head::Json(_) | Head::Syslog(_) => return,
-            Head::Loki(labels) => {
+            SharedFields::Json(_) | SharedFields::Syslog(_) => return,
+            SharedFields::Loki(labels) => {
                 self.bytes.pop();
                 self.bytes.extend_from_slice(b"]},");
                 format!(r#"{{"stream":{labels},"values":["#).into_bytes()
             }
-            Head::Otlp(head) => head.envelope(self.bytes.len() - self.start),
+            SharedFields::Otlp(head) => head.envelope(self.bytes.len() - self.start),
         };
         self.bytes.splice(self.start..self.start, envelope);
     }
@@ -261,7 +266,7 @@ mod tests {
             container=\"app\" site=\"a\\\"\\]\"] a \"\u{fffd}";
         let service =
             r#"<28>1 1970-01-01T00:16:40.123456Z n1 kubelet - - [corten@32473 service="kubelet" site="a\"\]"] b"#;
-        let text = |is_counted| String::from_utf8(sample(LogFormat::Syslog, is_counted)).unwrap();
+        let text = |uses_octet_counting| String::from_utf8(sample(LogFormat::Syslog, uses_octet_counting)).unwrap();
         assert_eq!(text(false), format!("{pod}\n{service}\n{service}\n"));
         assert_eq!(text(true), [pod, service, service].map(|message| format!("{} {message}", message.len())).concat());
         let long = Origin::container("a_b_c", &"x".repeat(63)).unwrap();

@@ -13,30 +13,30 @@ use telemetry_api::settings::LogSource;
 use crate::logs::cri::Position;
 use crate::logs::store::{Store, Stream};
 
-/// The progress in one stream. `confirmed` never exceeds `aging`, which never exceeds `sent`.
+/// The progress in one stream. `confirmed` never exceeds `sent_at_checkpoint`, which never exceeds `sent`.
 #[derive(Debug, Clone)]
 pub struct Cursor {
     pub stream: Arc<Stream>,
     pub sent: Position,
     /// The value of `sent` at the last checkpoint. It is confirmed at the next one.
-    aging: Position,
+    sent_at_checkpoint: Position,
     /// Everything before this has arrived. Sending resumes here after a restart or a broken connection.
     pub confirmed: Position,
     /// The version of the stream that has been sent completely.
     pub version: Option<u64>,
     /// The number of the last batch that included this stream, for round-robin scheduling.
-    pub turn: u64,
+    pub last_batch: u64,
 }
 
 impl Cursor {
     fn at_start_of(stream: Arc<Stream>) -> Self {
         let start = Position::default();
-        Cursor { stream, sent: start, aging: start, confirmed: start, version: None, turn: 0 }
+        Cursor { stream, sent: start, sent_at_checkpoint: start, confirmed: start, version: None, last_batch: 0 }
     }
 
     fn reset_to(&mut self, position: Position) {
         self.sent = position;
-        self.aging = position;
+        self.sent_at_checkpoint = position;
         self.confirmed = position;
     }
 }
@@ -68,7 +68,7 @@ impl Cursors {
             let position = if saved.sources.contains(&source) {
                 let segments = cursor.stream.segments();
                 segments.iter().find_map(|segment| positions.get(&segment.id).copied()).unwrap_or_default()
-            } else if source == LogSource::Kernel {
+            } else if source == LogSource::KernelLog {
                 Position::default()
             } else {
                 cursor.stream.end()
@@ -99,11 +99,11 @@ impl Cursors {
     pub fn due(&self) -> Vec<Cursor> {
         let due = self.by_stream.values().filter(|cursor| cursor.version != Some(cursor.stream.version.get()));
         let mut due: Vec<_> = due.collect();
-        due.sort_by_key(|cursor| cursor.turn);
+        due.sort_by_key(|cursor| cursor.last_batch);
         let mut last_served = HashMap::<_, u64>::new();
         for cursor in self.by_stream.values() {
             let batch = last_served.entry(cursor.stream.origin.tenant()).or_default();
-            *batch = cursor.turn.max(*batch);
+            *batch = cursor.last_batch.max(*batch);
         }
         // The first stream of every tenant comes before the second stream of any.
         let mut streams_seen = HashMap::<_, usize>::new();
@@ -129,10 +129,10 @@ impl Cursors {
     }
 
     /// Performs a checkpoint: confirms what had been sent at the previous one.
-    pub fn age(&mut self) {
+    pub fn checkpoint(&mut self) {
         for cursor in self.by_stream.values_mut() {
-            cursor.confirmed = cursor.aging;
-            cursor.aging = cursor.sent;
+            cursor.confirmed = cursor.sent_at_checkpoint;
+            cursor.sent_at_checkpoint = cursor.sent;
         }
     }
 

@@ -25,8 +25,8 @@ use telemetry_api::settings::{LogDestination, LogSource};
 use self::cursors::Cursors;
 pub use self::shipper::Shipper;
 use super::cri::Position;
-use super::notice::Notice;
 use super::store::{Store, Stream, entries};
+use super::throttled_warning::ThrottledWarning;
 
 /// The state of one destination, which its shipper shares with eviction and with the metrics page.
 #[derive(Debug)]
@@ -38,7 +38,7 @@ pub struct Destination {
     file: PathBuf,
     cursors: Mutex<Cursors>,
     counts: Counts,
-    losses: Notice,
+    losses: ThrottledWarning,
 }
 
 #[derive(Debug, Default)]
@@ -63,7 +63,14 @@ impl Destination {
             let saved = serde_json::from_slice(&std::fs::read(&file).unwrap_or_default()).unwrap_or_default();
             let cursors = Mutex::new(Cursors::restore(store, &settings.sources, &saved));
             let settings = settings.clone();
-            Destination { name, settings, file, cursors, counts: Counts::default(), losses: Notice::default() }
+            Destination {
+                name,
+                settings,
+                file,
+                cursors,
+                counts: Counts::default(),
+                losses: ThrottledWarning::default(),
+            }
         };
         let destinations: Vec<_> = all.iter().enumerate().map(open).collect();
         for path in entries(directory).map(|(_, entry)| entry.path()) {
@@ -76,18 +83,18 @@ impl Destination {
         destinations
     }
 
-    pub fn takes(&self, source: LogSource) -> bool {
+    pub fn wants(&self, source: LogSource) -> bool {
         self.settings.sources.contains(&source)
     }
 
     /// Returns true if the destination may not have received all lines of the stream before `end`.
-    pub fn lacks(&self, stream: &Stream, end: Position) -> bool {
-        self.takes(stream.origin.source())
+    pub fn still_needs(&self, stream: &Stream, end: Position) -> bool {
+        self.wants(stream.origin.source())
             && self.cursors.lock().by_stream.get(&stream.id).is_none_or(|cursor| cursor.confirmed < end)
     }
 
     /// Records that a range of a segment has been evicted. The part that had not been sent counts as dropped.
-    pub fn lose(&self, stream: &Stream, segment: u64, bytes: Range<u64>) {
+    pub fn record_eviction(&self, stream: &Stream, segment: u64, bytes: Range<u64>) {
         let lost = self.unsent(stream, segment, bytes);
         if lost > 0 {
             self.counts.dropped_bytes.fetch_add(lost, Ordering::Relaxed);
@@ -100,7 +107,7 @@ impl Destination {
     fn unsent(&self, stream: &Stream, segment: u64, bytes: Range<u64>) -> u64 {
         let sent = self.cursors.lock().by_stream.get(&stream.id).map(|cursor| cursor.sent).unwrap_or_default();
         let first = Position::at(segment, bytes.start).max(sent);
-        let is_wanted = first.segment == segment && self.takes(stream.origin.source());
+        let is_wanted = first.segment == segment && self.wants(stream.origin.source());
         if is_wanted { bytes.end.saturating_sub(first.offset) } else { 0 }
     }
 
@@ -109,7 +116,7 @@ impl Destination {
             let segments = stream.segments();
             segments.iter().map(|segment| self.unsent(stream, segment.id, segment.start..stream.size(segment))).sum()
         };
-        store.streams().iter().filter(|stream| self.takes(stream.origin.source())).map(|stream| of_stream(stream)).sum()
+        store.streams().iter().filter(|stream| self.wants(stream.origin.source())).map(|stream| of_stream(stream)).sum()
     }
 
     /// Writes the cursors to disk. Blocks.

@@ -23,14 +23,14 @@ const SEVERITIES: [u8; 8] = [21, 19, 18, 17, 13, 10, 9, 5];
 
 /// The encoded fields that all records of a stream share.
 #[derive(Debug, Default)]
-pub struct Head {
+pub struct SharedFields {
     /// The field `resource` of `ResourceLogs`.
     resource: Vec<u8>,
     /// The field `attributes` of `LogRecord`, for stdout and stderr.
     attributes: [Vec<u8>; 2],
 }
 
-impl Head {
+impl SharedFields {
     pub fn new<'a>(node: &'a str, origin: &'a Origin, labels: impl Iterator<Item = (&'a str, &'a str)>) -> Self {
         // Loki indexes `service.instance.id`, but neither the node nor the UID. Without it, Loki would reject the
         // backlog of one machine or pod as older than the lines of another with the same service name.
@@ -52,7 +52,7 @@ impl Head {
             Origin::Container { .. } => ["stdout", "stderr"].map(|channel| attribute(6, "log.iostream", channel)),
             Origin::Service(_) => Default::default(),
         };
-        Head { resource: field(1, &resource), attributes }
+        SharedFields { resource: field(1, &resource), attributes }
     }
 
     /// Appends an element of `log_records`.

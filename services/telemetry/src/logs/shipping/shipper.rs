@@ -16,21 +16,21 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::Destination;
 use super::batch::{Batch, Encoding};
 use super::cursors::Cursor;
-use super::transport::{Transport, UNACKNOWLEDGED};
+use super::transport::{TCP_USER_TIMEOUT, Transport};
 use crate::logs::cri::Position;
-use crate::logs::notice::Notice;
 use crate::logs::reader::{Mode, Progress, Reader};
 use crate::logs::store::Store;
-use crate::receiver::{Failure, InvalidEndpoint};
+use crate::logs::throttled_warning::ThrottledWarning;
+use crate::receiver::{InvalidEndpoint, SendError};
 
 const BATCH_BYTES: usize = 256 << 10;
 /// The minimum share of a batch that one stream may fill.
-const TURN_BYTES: usize = 16 << 10;
+const MIN_SHARE_BYTES: usize = 16 << 10;
 /// The interval at which cursors are confirmed and saved. It is longer than the TCP timeout, so a connection that is
 /// still alive has delivered everything that was sent before the previous checkpoint.
-const CHECKPOINT: Duration = UNACKNOWLEDGED.saturating_add(Duration::from_secs(5));
+const CHECKPOINT_INTERVAL: Duration = TCP_USER_TIMEOUT.saturating_add(Duration::from_secs(5));
 /// The delay before a stream that has an incomplete line or cannot be watched is polled.
-const SOON: Duration = Duration::from_millis(250);
+const POLL_DELAY: Duration = Duration::from_millis(250);
 const RETRY: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(30));
 
 pub struct Shipper {
@@ -41,8 +41,8 @@ pub struct Shipper {
     backoff: Backoff,
     /// The time of the next checkpoint. `None` while all cursors are confirmed and saved.
     checkpoint: Option<Instant>,
-    failures: Notice,
-    refusals: Notice,
+    failures: ThrottledWarning,
+    rejections: ThrottledWarning,
 }
 
 /// A batch, and the cursors to store once it has been sent.
@@ -68,8 +68,8 @@ impl Shipper {
             backoff: RETRY,
             // Save at once, so that the starting positions of a new destination survive a crash.
             checkpoint: Some(Instant::now()),
-            failures: Notice::default(),
-            refusals: Notice::default(),
+            failures: ThrottledWarning::default(),
+            rejections: ThrottledWarning::default(),
         })
     }
 
@@ -86,8 +86,8 @@ impl Shipper {
 
     async fn ship(&mut self) {
         let mut changes = self.store.changes.subscribe();
-        for turn in 1.. {
-            if let Some(error) = self.transport.hangup().now_or_never() {
+        for batch_number in 1.. {
+            if let Some(error) = self.transport.peer_closed().now_or_never() {
                 self.disconnect(error).await;
             }
             if self.checkpoint.is_some_and(|due| due <= Instant::now()) {
@@ -96,28 +96,28 @@ impl Shipper {
                 if self.transport.is_connected() {
                     self.backoff.reset();
                 }
-                self.destination.cursors.lock().age();
+                self.destination.cursors.lock().checkpoint();
                 self.save().await;
                 let is_confirmed = self.destination.cursors.lock().is_confirmed();
-                self.checkpoint = (!is_confirmed).then(|| Instant::now() + CHECKPOINT);
+                self.checkpoint = (!is_confirmed).then(|| Instant::now() + CHECKPOINT_INTERVAL);
             }
             changes.mark_unchanged();
-            let progress = self.send_next(turn).await;
+            let progress = self.send_next(batch_number).await;
             if progress == Progress::More {
                 continue;
             }
-            let soon = (progress == Progress::Soon).then(|| Instant::now() + SOON);
+            let soon = (progress == Progress::Soon).then(|| Instant::now() + POLL_DELAY);
             let wake = self.checkpoint.into_iter().chain(soon).min();
             tokio::select! {
                 _ = changes.changed() => {}
                 () = sleep_until(wake.unwrap_or_else(Instant::now)), if wake.is_some() => {}
-                error = self.transport.hangup() => self.disconnect(error).await,
+                error = self.transport.peer_closed() => self.disconnect(error).await,
             }
         }
     }
 
-    /// Reads and sends one batch, which gets the number `turn`.
-    async fn send_next(&mut self, turn: u64) -> Progress {
+    /// Reads and sends one batch, which gets the number `batch_number`.
+    async fn send_next(&mut self, batch_number: u64) -> Progress {
         let due = {
             let mut cursors = self.destination.cursors.lock();
             cursors.refresh(&self.store);
@@ -137,15 +137,15 @@ impl Shipper {
         let sent = if lines == 0 { Ok(None) } else { self.transport.send(batch.finish()).await };
         let refused = match sent {
             Ok(refused) => refused,
-            Err(Failure::Refused { status, answer }) => Some((lines, format!("{status}: {answer}"))),
-            Err(Failure::Retry { reason, after }) => {
+            Err(SendError::Rejected { status, response_body }) => Some((lines, format!("{status}: {response_body}"))),
+            Err(SendError::Retryable { reason, after }) => {
                 self.retry(&reason, after).await;
                 return Progress::More;
             }
         };
         let refused = match refused {
             Some((refused, reason)) => {
-                self.refusals.warn(format_args!("{name} has refused {refused} lines, which are dropped: {reason}"));
+                self.rejections.warn(format_args!("{name} has refused {refused} lines, which are dropped: {reason}"));
                 refused.min(lines)
             }
             None => 0,
@@ -155,11 +155,11 @@ impl Shipper {
         counts.truncated.fetch_add(truncated, Ordering::Relaxed);
         let mut known = self.destination.cursors.lock();
         for mut cursor in cursors {
-            cursor.turn = turn;
+            cursor.last_batch = batch_number;
             known.by_stream.insert(cursor.stream.id, cursor);
         }
         if !known.is_confirmed() {
-            self.checkpoint.get_or_insert_with(|| Instant::now() + CHECKPOINT);
+            self.checkpoint.get_or_insert_with(|| Instant::now() + CHECKPOINT_INTERVAL);
         }
         if self.transport.acknowledges() {
             self.backoff.reset();
@@ -195,7 +195,7 @@ impl Shipper {
 
 /// Reads a share of lines from each stream in order, until the batch is full. Blocks.
 fn fill(store: &Store, mut batch: Batch, mut cursors: Vec<Cursor>) -> Filled {
-    let share = (BATCH_BYTES / cursors.len()).max(TURN_BYTES);
+    let share = (BATCH_BYTES / cursors.len()).max(MIN_SHARE_BYTES);
     let mut reader = Reader::new(Mode::Follow, 16 * BATCH_BYTES);
     let mut progress = Progress::Done;
     let mut error = None;

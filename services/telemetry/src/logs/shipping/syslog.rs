@@ -6,7 +6,7 @@ use telemetry_api::settings::LogSource;
 
 use crate::logs::cri::{Entry, INFO};
 use crate::logs::store::Origin;
-use crate::logs::time::Calendar;
+use crate::logs::time::TimestampCodec;
 
 /// The ID of the structured data element. 32473 is the enterprise number for examples (RFC 5612), since Corten has none
 /// of its own.
@@ -17,13 +17,13 @@ const TIME_LENGTH: usize = "2026-01-02T03:04:05.000006Z".len();
 
 /// The encoded fields that all messages of a stream share.
 #[derive(Debug, Default)]
-pub struct Head {
+pub struct SharedFields {
     facility: u8,
     /// Everything between the timestamp and the text, for stdout and for stderr.
     fields: [String; 2],
 }
 
-impl Head {
+impl SharedFields {
     /// The names of `parameters` must contain no dots, because syslog-ng would split them there.
     pub fn new<'a>(host: &str, origin: &Origin, parameters: impl Iterator<Item = (&'a str, &'a str)>) -> Self {
         let facility = match origin.source() {
@@ -41,23 +41,33 @@ impl Head {
             format!(" {name:.MAX_PARAMETER_NAME$}=\"{value}\"")
         };
         let data: String = parameters.map(parameter).collect();
-        Head { facility, fields: ids.map(|id| format!(" {host} {name:.MAX_APP_NAME$} - {id} [{ELEMENT}{data}] ")) }
+        SharedFields {
+            facility,
+            fields: ids.map(|id| format!(" {host} {name:.MAX_APP_NAME$} - {id} [{ELEMENT}{data}] ")),
+        }
     }
 
-    /// Appends a message. It is preceded by its length if `is_counted`, and otherwise followed by a newline (RFC 6587).
-    pub fn write(&self, entry: &Entry<'_>, text: &str, is_counted: bool, calendar: &mut Calendar, out: &mut Vec<u8>) {
+    /// Appends a message. It is preceded by its length if `uses_octet_counting`, and otherwise followed by a newline (RFC 6587).
+    pub fn write(
+        &self,
+        entry: &Entry<'_>,
+        text: &str,
+        uses_octet_counting: bool,
+        timestamps: &mut TimestampCodec,
+        out: &mut Vec<u8>,
+    ) {
         let priority = self.facility * 8 + entry.severity().unwrap_or(INFO);
         // This is the decimal form of the priority without leading zeros. It is faster than `write!`.
         let digits = [100, 10, 1].map(|unit| b'0' + priority / unit % 10);
         let digits = &digits[usize::from(priority < 100) + usize::from(priority < 10)..];
         let fields = &self.fields[usize::from(entry.is_stderr)];
-        if is_counted {
+        if uses_octet_counting {
             let _ = write!(out, "{} ", "<>1 ".len() + digits.len() + TIME_LENGTH + fields.len() + text.len());
         }
         out.push(b'<');
         out.extend_from_slice(digits);
         out.extend_from_slice(b">1 ");
-        calendar.write(entry.time, 6, out);
+        timestamps.write(entry.time, 6, out);
         out.extend_from_slice(fields.as_bytes());
         let start = out.len();
         out.extend_from_slice(text.as_bytes());
@@ -65,7 +75,7 @@ impl Head {
         for nul in memchr::memchr_iter(0, text.as_bytes()) {
             out[start + nul] = b' ';
         }
-        if !is_counted {
+        if !uses_octet_counting {
             out.push(b'\n');
         }
     }

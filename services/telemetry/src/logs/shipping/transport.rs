@@ -19,10 +19,10 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
 
 use super::otlp;
-use crate::receiver::{self, Failure, InvalidEndpoint, Receiver};
+use crate::receiver::{self, InvalidEndpoint, Receiver, SendError};
 
 /// `TCP_USER_TIMEOUT`: the kernel fails a connection on which sent data stays unacknowledged for this long.
-pub const UNACKNOWLEDGED: Duration = Duration::from_secs(10);
+pub const TCP_USER_TIMEOUT: Duration = Duration::from_secs(10);
 /// `SO_SNDBUF`, which limits how much data can wait in the socket for a slow peer.
 const SEND_BUFFER: usize = 256 << 10;
 const SEND_TIMEOUT: Duration = Duration::from_secs(60);
@@ -90,7 +90,7 @@ impl Transport {
     }
 
     /// Sends a batch. If the receiver has accepted only a part, returns the number of rejected lines and the reason.
-    pub async fn send(&mut self, batch: Vec<u8>) -> Result<Option<(u64, String)>, Failure> {
+    pub async fn send(&mut self, batch: Vec<u8>) -> Result<Option<(u64, String)>, SendError> {
         match self {
             Transport::Http { receiver, path, format: LogFormat::Otlp } => {
                 let answer = receiver.post(path, &[("content-type", "application/x-protobuf")], batch).await?;
@@ -102,7 +102,8 @@ impl Transport {
             Transport::Socket { peer, connection } => {
                 let sent = timeout(SEND_TIMEOUT, peer.send(connection.take(), &batch)).await;
                 let sent = sent.unwrap_or_else(|elapsed| Err(elapsed.into()));
-                *connection = Some(sent.map_err(|error| Failure::Retry { reason: error.to_string(), after: None })?);
+                *connection =
+                    Some(sent.map_err(|error| SendError::Retryable { reason: error.to_string(), after: None })?);
                 Ok(None)
             }
         }
@@ -110,7 +111,7 @@ impl Transport {
 
     /// Waits until the peer closes the connection (`None`) or it fails. Without this check, the next write would still
     /// succeed, and its lines would be lost. Never resolves while there is no connection.
-    pub async fn hangup(&mut self) -> Option<io::Error> {
+    pub async fn peer_closed(&mut self) -> Option<io::Error> {
         let Transport::Socket { connection: Some(connection), .. } = self else { return std::future::pending().await };
         let mut ignored = [0; 512];
         loop {
@@ -129,7 +130,7 @@ impl Transport {
         }
     }
 
-    /// Drops the connection after [`Transport::hangup`] has returned `error`. Succeeds if the peer has read everything.
+    /// Drops the connection after [`Transport::peer_closed`] has returned `error`. Succeeds if the peer has read everything.
     /// A peer that closes with unread data sends a reset, which is detected here.
     pub async fn disconnect(&mut self, error: Option<io::Error>) -> io::Result<()> {
         let Transport::Socket { connection, .. } = self else { return Ok(()) };
@@ -151,7 +152,7 @@ impl Transport {
         let closed = async {
             match self {
                 Transport::Socket { connection: Some(Connection::Stream { stream, .. }), .. } => {
-                    stream.shutdown().await.is_ok() && self.hangup().await.is_none()
+                    stream.shutdown().await.is_ok() && self.peer_closed().await.is_none()
                 }
                 Transport::Socket { connection: Some(Connection::Udp(socket)), .. } => {
                     socket.take_error().is_ok_and(|error| error.is_none())
@@ -199,7 +200,7 @@ impl Peer {
             return Ok(Connection::Udp(socket));
         }
         let tcp = TcpStream::connect(address).await?;
-        setsockopt(&tcp, sockopt::TcpUserTimeout, &(UNACKNOWLEDGED.as_millis() as u32))?;
+        setsockopt(&tcp, sockopt::TcpUserTimeout, &(TCP_USER_TIMEOUT.as_millis() as u32))?;
         setsockopt(&tcp, sockopt::SndBuf, &SEND_BUFFER)?;
         let socket = tcp.as_fd().try_clone_to_owned()?;
         let Some(tls) = &self.tls else { return Ok(Connection::Stream { stream: Box::new(tcp), socket }) };

@@ -10,9 +10,9 @@ const INTERVAL: Duration = Duration::from_secs(600);
 
 /// One kind of warning, which is logged at most once per [`INTERVAL`].
 #[derive(Debug, Default)]
-pub struct Notice(Mutex<Option<Instant>>);
+pub struct ThrottledWarning(Mutex<Option<Instant>>);
 
-impl Notice {
+impl ThrottledWarning {
     pub fn warn(&self, text: Arguments<'_>) {
         let mut last = self.0.lock();
         if last.is_none_or(|last| last.elapsed() > INTERVAL) {

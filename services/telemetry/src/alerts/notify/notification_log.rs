@@ -21,7 +21,7 @@ const UNDELIVERED_KEPT: i64 = 24 * 3600;
 
 /// The firing and recently resolved alerts, by fingerprint.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Ledger(BTreeMap<String, Entry>);
+pub struct NotificationLog(BTreeMap<String, Entry>);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
@@ -29,7 +29,8 @@ pub struct Entry {
     /// When the alert was resolved, or `None` while it fires.
     pub resolved: Option<i64>,
     /// The webhooks whose last message said that the alert fires, with the time of that message.
-    told: BTreeMap<String, i64>,
+    #[serde(rename = "told")]
+    notified_at: BTreeMap<String, i64>,
 }
 
 /// The content of one message to a webhook: the alerts that have the same name.
@@ -39,7 +40,7 @@ pub struct Group<'a> {
     pub entries: BTreeMap<&'a str, &'a Entry>,
 }
 
-/// The result of [`Ledger::update`].
+/// The result of [`NotificationLog::update`].
 #[derive(Debug, Default)]
 pub struct Update {
     /// The alerts that have begun to fire or have been resolved.
@@ -59,7 +60,7 @@ fn key(alert: &Alert) -> String {
     fingerprint([&alert.name].into_iter().chain(alert.labels.iter().flat_map(|(name, value)| [name, value])))
 }
 
-impl Ledger {
+impl NotificationLog {
     pub fn entries(&self) -> impl Iterator<Item = &Entry> {
         self.0.values()
     }
@@ -73,7 +74,7 @@ impl Ledger {
     }
 
     /// Adds the entries of `other` that this log does not have.
-    pub fn adopt(&mut self, other: Ledger) {
+    pub fn insert_missing(&mut self, other: NotificationLog) {
         for (key, entry) in other.0 {
             self.0.entry(key).or_insert(entry);
         }
@@ -81,10 +82,13 @@ impl Ledger {
 
     /// Returns true if the logs differ in their alerts or notifications. Descriptions are ignored, since the measured
     /// values in them change all the time.
-    pub fn differs_from(&self, other: &Ledger) -> bool {
+    pub fn differs_from(&self, other: &NotificationLog) -> bool {
         self.0.len() != other.0.len()
             || self.0.iter().any(|(key, entry)| {
-                other.0.get(key).is_none_or(|other| other.resolved != entry.resolved || other.told != entry.told)
+                other
+                    .0
+                    .get(key)
+                    .is_none_or(|other| other.resolved != entry.resolved || other.notified_at != entry.notified_at)
             })
     }
 
@@ -100,21 +104,22 @@ impl Ledger {
             }
         }
         self.0.retain(|_, entry| {
-            let kept = if entry.told.is_empty() { RESOLVED_KEPT } else { UNDELIVERED_KEPT };
+            let kept = if entry.notified_at.is_empty() { RESOLVED_KEPT } else { UNDELIVERED_KEPT };
             entry.resolved.is_none_or(|time| (now - time).abs() < kept)
         });
         firing.sort_by_key(|alert| alert.severity);
         for alert in firing {
             let key = key(&alert);
             let is_small = serde_json::to_vec(&alert).is_ok_and(|json| json.len() <= MAX_ALERT_BYTES);
-            let is_admitted = is_small && (self.0.contains_key(&key) || self.make_room(&alert));
+            let is_admitted = is_small && (self.0.contains_key(&key) || self.make_space(&alert));
             if !is_admitted {
                 update.left_out += 1;
                 continue;
             }
             let old = self.0.remove(&key);
             let was_firing = old.as_ref().is_some_and(|old| old.resolved.is_none());
-            let entry = Entry { alert, resolved: None, told: old.map(|old| old.told).unwrap_or_default() };
+            let entry =
+                Entry { alert, resolved: None, notified_at: old.map(|old| old.notified_at).unwrap_or_default() };
             if !was_firing {
                 update.changes.push(entry.clone());
             }
@@ -126,7 +131,7 @@ impl Ledger {
     /// Ensures that there is space for a new alert, by evicting another if necessary. Returns false if there is none.
     /// Alerts with a namespace and those without each get half of the log, so tenants cannot displace those of
     /// machines.
-    fn make_room(&mut self, alert: &Alert) -> bool {
+    fn make_space(&mut self, alert: &Alert) -> bool {
         let namespace = alert.labels.get("namespace");
         let same_half: Vec<(&String, &Entry)> = self
             .0
@@ -143,27 +148,27 @@ impl Ledger {
 
     /// Returns the messages that are due for a webhook. There is one for each alert name that has a new or resolved
     /// alert, or whose reminder is due. As in Alertmanager, a message also lists the other firing alerts of that name.
-    pub fn owed(&self, webhook: &str, now: i64) -> Vec<Group<'_>> {
+    pub fn due_groups(&self, webhook: &str, now: i64) -> Vec<Group<'_>> {
         let mut groups = BTreeMap::<&str, BTreeMap<&str, &Entry>>::new();
         for (key, entry) in &self.0 {
-            if entry.resolved.is_none() || entry.told.contains_key(webhook) {
+            if entry.resolved.is_none() || entry.notified_at.contains_key(webhook) {
                 groups.entry(&entry.alert.name).or_default().insert(key, entry);
             }
         }
         let is_due = |entry: &Entry| {
-            entry.resolved.is_some() || entry.told.get(webhook).is_none_or(|time| (now - time).abs() >= REPEAT)
+            entry.resolved.is_some() || entry.notified_at.get(webhook).is_none_or(|time| (now - time).abs() >= REPEAT)
         };
         groups.retain(|_, entries| entries.values().any(|entry| is_due(entry)));
         groups.into_iter().map(|(name, entries)| Group { name, entries }).collect()
     }
 
     /// Records that a webhook has accepted the message for one alert name.
-    pub fn delivered(&mut self, webhook: &str, name: &str, now: i64) {
+    pub fn mark_delivered(&mut self, webhook: &str, name: &str, now: i64) {
         for entry in self.0.values_mut().filter(|entry| entry.alert.name == name) {
             if entry.resolved.is_some() {
-                entry.told.remove(webhook);
+                entry.notified_at.remove(webhook);
             } else {
-                entry.told.insert(webhook.to_owned(), now);
+                entry.notified_at.insert(webhook.to_owned(), now);
             }
         }
     }
@@ -217,7 +222,7 @@ pub mod tests {
 
     #[test]
     fn a_webhook_hears_of_each_change_once() {
-        let mut ledger = Ledger::default();
+        let mut notification_log = NotificationLog::default();
         // The minute, what fires, the silent node, whether the webhook answers; the Events, and the messages.
         for (minute, firing, silent, is_up, events, messages) in [
             (0, "A1 B1", "", true, "A1+ B1+", "A1+ | B1+"),
@@ -236,31 +241,31 @@ pub mod tests {
             (601, "", "", true, "", ""),
         ] {
             // Every round has a new leader.
-            ledger = serde_json::from_str(&serde_json::to_string(&ledger).unwrap()).unwrap();
+            notification_log = serde_json::from_str(&serde_json::to_string(&notification_log).unwrap()).unwrap();
             let firing = firing.split_whitespace().map(alert).collect();
-            let update = ledger.update(firing, |alert| alert.labels["node"] == silent, minute * 60);
+            let update = notification_log.update(firing, |alert| alert.labels["node"] == silent, minute * 60);
             assert_eq!(show(update.changes.iter()), events, "minute {minute}");
-            let owed = ledger.owed("hook", minute * 60);
-            let owed: Vec<_> = owed.iter().map(|group| show(group.entries.values().copied())).collect();
-            assert_eq!(owed.join(" | "), messages, "minute {minute}");
+            let due_groups = notification_log.due_groups("hook", minute * 60);
+            let due_groups: Vec<_> = due_groups.iter().map(|group| show(group.entries.values().copied())).collect();
+            assert_eq!(due_groups.join(" | "), messages, "minute {minute}");
             if is_up {
-                for message in &owed {
-                    ledger.delivered("hook", &message[..1], minute * 60);
+                for message in &due_groups {
+                    notification_log.mark_delivered("hook", &message[..1], minute * 60);
                 }
             }
         }
-        assert_eq!(ledger, Ledger::default());
+        assert_eq!(notification_log, NotificationLog::default());
     }
 
     #[test]
     fn new_figures_are_not_worth_a_write() {
-        let mut ledger = Ledger::default();
-        ledger.update(vec![alert("A1")], |_| false, 0);
-        let saved = ledger.clone();
-        ledger.update(vec![Alert { description: "Fuller.".into(), ..alert("A1") }], |_| false, 1);
-        assert!(!ledger.differs_from(&saved));
-        ledger.delivered("hook", "A", 1);
-        assert!(ledger.differs_from(&saved));
+        let mut notification_log = NotificationLog::default();
+        notification_log.update(vec![alert("A1")], |_| false, 0);
+        let saved = notification_log.clone();
+        notification_log.update(vec![Alert { description: "Fuller.".into(), ..alert("A1") }], |_| false, 1);
+        assert!(!notification_log.differs_from(&saved));
+        notification_log.mark_delivered("hook", "A", 1);
+        assert!(notification_log.differs_from(&saved));
     }
 
     #[test]
@@ -273,12 +278,12 @@ pub mod tests {
         let mut firing: Vec<_> = (0..600).map(|index| of_tenant(large(format!("A{index}")))).collect();
         firing.extend((0..200).map(|index| large(format!("B{index}"))));
         firing.insert(0, Alert { remedy: "x".repeat(MAX_ALERT_BYTES), ..alert("C1") });
-        let mut ledger = Ledger::default();
-        assert_eq!(ledger.update(firing, |_| false, 0).left_out, 401);
-        assert_eq!(ledger.entries().filter(|entry| entry.alert.name == "B").count(), 200);
-        assert!(serde_json::to_vec(&ledger).unwrap().len() < 1 << 20);
+        let mut notification_log = NotificationLog::default();
+        assert_eq!(notification_log.update(firing, |_| false, 0).left_out, 401);
+        assert_eq!(notification_log.entries().filter(|entry| entry.alert.name == "B").count(), 200);
+        assert!(serde_json::to_vec(&notification_log).unwrap().len() < 1 << 20);
         // Resolved alerts are evicted for new ones.
-        assert_eq!(ledger.update(vec![of_tenant(alert("D1"))], |_| false, 1).left_out, 0);
+        assert_eq!(notification_log.update(vec![of_tenant(alert("D1"))], |_| false, 1).left_out, 0);
     }
 
     #[test]
@@ -290,13 +295,14 @@ pub mod tests {
                 alert
             })
         };
-        let mut ledger = Ledger::default();
-        ledger.update(of("loud", 500).collect(), |_| false, 0);
+        let mut notification_log = NotificationLog::default();
+        notification_log.update(of("loud", 500).collect(), |_| false, 0);
         let all: Vec<_> = of("loud", 500).chain(of("quiet", 3)).chain(of("busy", 300)).collect();
-        ledger.update(all.clone(), |_| false, 1);
-        let count = |name: &str| ledger.entries().filter(|entry| entry.alert.labels["namespace"] == name).count();
+        notification_log.update(all.clone(), |_| false, 1);
+        let count =
+            |name: &str| notification_log.entries().filter(|entry| entry.alert.labels["namespace"] == name).count();
         assert_eq!(["loud", "quiet", "busy"].map(count), [99, 3, 98]);
-        let update = ledger.update(all, |_| false, 2);
+        let update = notification_log.update(all, |_| false, 2);
         assert_eq!((update.changes.len(), update.left_out), (0, 603));
     }
 }

@@ -10,7 +10,7 @@ use jiff::Timestamp;
 use telemetry_api::alerts::Alert;
 use tokio::sync::Mutex;
 
-use super::notify::ledger::Ledger;
+use super::notify::notification_log::NotificationLog;
 use super::rules::{self, API_DOWN};
 use super::{Alerts, INTERVAL, objects};
 
@@ -19,69 +19,75 @@ const FILE: &str = "sent-alone.json";
 
 struct State {
     /// The notifications that this node has sent by itself.
-    ledger: Ledger,
+    notification_log: NotificationLog,
     /// The notifications that the leader has sent about this node, as last read. They are not repeated in an outage.
-    sent_by_leader: Ledger,
+    sent_by_leader: NotificationLog,
 }
 
 /// Runs on every control plane, whether or not it is the leader. Never returns.
 pub(super) async fn run(alerts: &Alerts, client: &Client) {
     let path = alerts.directory.join(FILE);
-    let ledger = daemon::task::blocking(move || super::load(&path)).await;
-    let state = Mutex::new(State { ledger, sent_by_leader: Ledger::default() });
+    let notification_log = daemon::task::blocking(move || super::load(&path)).await;
+    let state = Mutex::new(State { notification_log, sent_by_leader: NotificationLog::default() });
     Controller::singleton("fallback-alerts").run(|All| reconcile(alerts, client, &state)).await;
 }
 
 async fn reconcile(alerts: &Alerts, client: &Client, state: &Mutex<State>) -> Result<Action, Error> {
     let mut state = state.lock().await;
-    let State { ledger, sent_by_leader } = &mut *state;
+    let State { notification_log, sent_by_leader } = &mut *state;
     // This read is also the probe. Unlike a health check, it fails if the API server has no working store.
-    let response = objects::read_ledger(client).await;
+    let response = objects::read_notification_log(client).await;
     let is_api_down = response.is_err();
     *alerts.is_api_down.lock() = Some(is_api_down);
     if let Ok(stored) = response {
         *sent_by_leader = stored;
         sent_by_leader
-            .retain(|alert| alert.labels.get("node") == Some(&alerts.node) && !rules::is_of_cluster(&alert.name));
+            .retain(|alert| alert.labels.get("node") == Some(&alerts.node) && !rules::is_cluster_rule(&alert.name));
     }
 
-    let before = ledger.clone();
-    let firing = alerts.own.borrow().clone();
+    let before = notification_log.clone();
+    let firing = alerts.node_alerts.borrow().clone();
     let now = Timestamp::now().as_second();
-    let has_changed = plan(ledger, sent_by_leader, firing, is_api_down, now);
-    if !ledger.is_empty() {
-        alerts.notifier.send(ledger, has_changed, now).await;
+    let has_changed = plan(notification_log, sent_by_leader, firing, is_api_down, now);
+    if !notification_log.is_empty() {
+        alerts.notifier.send(notification_log, has_changed, now).await;
     } else if !before.is_empty() {
-        alerts.notifier.rest();
+        alerts.notifier.clear_failures();
     }
-    if ledger.differs_from(&before) {
-        alerts.save(FILE, &*ledger).await;
+    if notification_log.differs_from(&before) {
+        alerts.save(FILE, &*notification_log).await;
     }
     Ok(Action::Requeue(INTERVAL))
 }
 
 /// Updates this node's notification log. During an outage it holds all alerts of this node. Otherwise it holds only the
 /// alerts about the outage itself, which a leader never sends. Returns true if an alert has begun or ended.
-fn plan(ledger: &mut Ledger, sent_by_leader: &mut Ledger, mut firing: Vec<Alert>, is_api_down: bool, now: i64) -> bool {
+fn plan(
+    notification_log: &mut NotificationLog,
+    sent_by_leader: &mut NotificationLog,
+    mut firing: Vec<Alert>,
+    is_api_down: bool,
+    now: i64,
+) -> bool {
     if is_api_down && firing.iter().any(|alert| alert.name == API_DOWN) {
-        ledger.adopt(std::mem::take(sent_by_leader));
+        notification_log.insert_missing(std::mem::take(sent_by_leader));
     } else {
-        ledger.retain(|alert| rules::is_sent_alone(&alert.name));
-        firing.retain(|alert| rules::is_sent_alone(&alert.name));
+        notification_log.retain(|alert| rules::is_outage_alert(&alert.name));
+        firing.retain(|alert| rules::is_outage_alert(&alert.name));
     }
-    !ledger.update(firing, |_| false, now).changes.is_empty()
+    !notification_log.update(firing, |_| false, now).changes.is_empty()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::alerts::notify::ledger::tests::alert;
+    use crate::alerts::notify::notification_log::tests::alert;
 
     #[test]
     fn a_control_plane_speaks_only_during_a_long_outage_and_repeats_nothing() {
-        let (mut ledger, mut known) = (Ledger::default(), Ledger::default());
+        let (mut notification_log, mut known) = (NotificationLog::default(), NotificationLog::default());
         known.update(vec![alert("A1")], |_| false, 0);
-        known.delivered("hook", "A", 0);
+        known.mark_delivered("hook", "A", 0);
         for (firing, is_down, expected) in [
             ("A", false, ""),
             ("A B", true, ""),
@@ -94,11 +100,12 @@ mod tests {
             ("C", false, ""),
         ] {
             let own = firing.split(' ').map(|name| Alert { name: name.into(), ..alert("X1") }).collect();
-            plan(&mut ledger, &mut known, own, is_down, 1);
-            let names: Vec<_> = ledger.owed("hook", 1).iter().map(|group| group.name.to_owned()).collect();
+            plan(&mut notification_log, &mut known, own, is_down, 1);
+            let names: Vec<_> =
+                notification_log.due_groups("hook", 1).iter().map(|group| group.name.to_owned()).collect();
             assert_eq!(names.join(" "), expected, "{firing}");
             for name in &names {
-                ledger.delivered("hook", name, 1);
+                notification_log.mark_delivered("hook", name, 1);
             }
         }
     }

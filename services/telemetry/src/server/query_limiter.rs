@@ -22,7 +22,7 @@ struct Key {
 /// Lets one range query and one instant query run at a time. The quick instant queries of autoscalers therefore never
 /// wait for a range query.
 #[derive(Default)]
-pub struct Turns {
+pub struct QueryLimiter {
     /// An entry is alive while a query of its namespaces runs or waits.
     queues: Mutex<HashMap<Key, Weak<Queue>>>,
     instant_queries: Arc<Queue>,
@@ -35,7 +35,7 @@ pub struct Permit {
     _shared: OwnedMutexGuard<()>,
 }
 
-impl Turns {
+impl QueryLimiter {
     /// Waits until `query` may run.
     pub async fn wait(&self, query: &Query) -> Permit {
         let has_range = query.range.is_some();
@@ -68,11 +68,11 @@ mod tests {
             range: has_range.then_some(Range { start: 0, end: 1, step: 1 }),
             ..Query::default()
         };
-        let (turns, loud, quiet) = (Turns::default(), query("loud", true), query("quiet", true));
-        let running = turns.wait(&loud).await;
-        let (mut second, mut other) = (Box::pin(turns.wait(&loud)), Box::pin(turns.wait(&quiet)));
+        let (query_limiter, loud, quiet) = (QueryLimiter::default(), query("loud", true), query("quiet", true));
+        let running = query_limiter.wait(&loud).await;
+        let (mut second, mut other) = (Box::pin(query_limiter.wait(&loud)), Box::pin(query_limiter.wait(&quiet)));
         assert!(poll!(&mut second).is_pending() && poll!(&mut other).is_pending());
-        assert!(turns.wait(&query("loud", false)).now_or_never().is_some());
+        assert!(query_limiter.wait(&query("loud", false)).now_or_never().is_some());
         drop(running);
         assert!(poll!(&mut second).is_pending() && poll!(&mut other).is_ready());
     }
