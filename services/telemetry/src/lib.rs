@@ -232,8 +232,8 @@ async fn serve(
     Ok(())
 }
 
-/// Takes part in leader election until `shutdown`. The leader sends the alerts of the whole cluster. `is_leader` is true
-/// meanwhile, which makes this node also scrape the cluster's object metrics.
+/// Takes part in leader election until `shutdown`. The leader sends the alerts of the whole cluster. `is_leader` is
+/// true meanwhile, which makes this node also scrape the cluster's object metrics.
 async fn lead(client: &Client, is_leader: &AtomicBool, shutdown: &Shutdown, alerts: Option<&Arc<Alerts>>) {
     let elector = controller::LeaderElector::new(client, NAMESPACE, NAME);
     let work = || async {

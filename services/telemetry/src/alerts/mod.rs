@@ -2,7 +2,8 @@
 //!
 //! Every node evaluates the [`rules`] about itself, and a [`tracker`] decides which of them fire. The elected
 //! [`leader`] collects the alerts of all nodes through the API server, evaluates the rules about the whole cluster, and
-//! sends everything with [`notify`]. While the API server is down, each control plane sends its own alerts ([`fallback`]).
+//! sends everything with [`notify`]. While the API server is down, each control plane sends its own alerts
+//! ([`fallback`]).
 
 mod facts;
 mod fallback;

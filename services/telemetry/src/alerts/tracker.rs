@@ -46,24 +46,24 @@ enum State {
 impl Tracker {
     /// `fired` has the alerts that were firing in an earlier process. They keep firing until their rules resolve them.
     pub fn new(rules: &'static [Rule], labels: Labels, fired: &[Alert]) -> Self {
-        let watch = |rule: &'static Rule| {
+        let restore = |rule: &'static Rule| {
             let state = State::Firing { missing_since: None };
             let own = fired.iter().filter(|alert| alert.name == rule.name);
             let by_labels = own.map(|alert| (alert.labels.clone(), Tracked { alert: alert.clone(), state })).collect();
             RuleState { rule, evaluated: None, by_labels }
         };
-        Tracker { rules: rules.iter().map(watch).collect(), labels }
+        Tracker { rules: rules.iter().map(restore).collect(), labels }
     }
 
     /// Evaluates the rules that are due, and returns the alerts that fire.
     pub fn evaluate(&mut self, facts: &Facts, now: Instant) -> Vec<Alert> {
-        for state in &mut self.rules {
-            if state.evaluated.is_none_or(|last| now - last >= state.rule.interval) {
-                state.evaluated = Some(now);
-                state.evaluate(facts, &self.labels, now);
+        for rule_state in &mut self.rules {
+            if rule_state.evaluated.is_none_or(|last| now - last >= rule_state.rule.interval) {
+                rule_state.evaluated = Some(now);
+                rule_state.evaluate(facts, &self.labels, now);
             }
         }
-        let all = self.rules.iter().flat_map(|state| state.by_labels.values());
+        let all = self.rules.iter().flat_map(|rule_state| rule_state.by_labels.values());
         all.filter(|tracked| matches!(tracked.state, State::Firing { .. }))
             .map(|tracked| tracked.alert.clone())
             .collect()

@@ -159,12 +159,16 @@ fn labels<'a>(target: &'a Labels, series: &'a str) -> Vec<(Cow<'a, str>, Cow<'a,
 /// Formats the value of `le` or `quantile` as Prometheus 3 does when it scrapes. Prometheus does not normalize what it
 /// receives by remote write, so its rules would otherwise not match.
 fn format_float_label(number: f64) -> String {
-    match daemon::metrics::number(number) {
-        text if text == "inf" => "+Inf".into(),
-        text if text == "-inf" => "-Inf".into(),
-        text if text.contains(['.', 'e', 'N']) => text,
-        text => text + ".0",
+    if number.is_infinite() {
+        return if number > 0.0 { "+Inf" } else { "-Inf" }.to_owned();
     }
+    // Go's format `g` has an exponent of at least two digits, below 0.0001 and from a million up.
+    if let Some((digits, exponent)) = format!("{number:e}").split_once('e')
+        && let Ok(exponent @ (..-4 | 6..)) = exponent.parse::<i32>()
+    {
+        return format!("{digits}e{exponent:+03}");
+    }
+    if number.fract() == 0.0 { format!("{number}.0") } else { number.to_string() }
 }
 
 #[cfg(test)]
@@ -180,6 +184,7 @@ mod tests {
             (r#"a_bucket{le="1"}"#, "__name__=a_bucket job=j le=1.0"),
             (r#"a_bucket{le="0.250"}"#, "__name__=a_bucket job=j le=0.25"),
             (r#"a_bucket{le="1000000"}"#, "__name__=a_bucket job=j le=1e+06"),
+            (r#"a_bucket{le="0.00001"}"#, "__name__=a_bucket job=j le=1e-05"),
             (r#"a_bucket{le="+Inf"}"#, "__name__=a_bucket job=j le=+Inf"),
             (r#"a_bucket{le="few"}"#, "__name__=a_bucket job=j le=few"),
             (r#"a{le="1",quantile="0"}"#, "__name__=a job=j le=1 quantile=0.0"),

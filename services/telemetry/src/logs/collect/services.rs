@@ -170,8 +170,8 @@ fn is_rotated(file: &str, service: &str) -> bool {
     rest == b".log.1" || matches!(rest, [b'-', b'0'..=b'9', .., b'.', b'l', b'o', b'g'])
 }
 
-/// Converts lines that begin at `position`. A line without a time gets that of the line before it, or else `written`, the
-/// modification time of the file.
+/// Converts lines that begin at `position`. A line without a time gets that of the line before it, or else `written`,
+/// the modification time of the file.
 fn to_cri_lines(bytes: &[u8], mut position: SourcePosition, written: i64) -> Lines {
     let mut lines = Lines::default();
     let mut timestamps = TimestampCodec::default();

@@ -47,7 +47,8 @@ impl SharedFields {
         }
     }
 
-    /// Appends a message. It is preceded by its length if `uses_octet_counting`, and otherwise followed by a newline (RFC 6587).
+    /// Appends a message. It is preceded by its length if `uses_octet_counting`, and otherwise followed by a newline
+    /// (RFC 6587).
     pub fn write(
         &self,
         entry: &Entry<'_>,

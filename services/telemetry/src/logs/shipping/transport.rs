@@ -130,8 +130,8 @@ impl Transport {
         }
     }
 
-    /// Drops the connection after [`Transport::peer_closed`] has returned `error`. Succeeds if the peer has read everything.
-    /// A peer that closes with unread data sends a reset, which is detected here.
+    /// Drops the connection after [`Transport::peer_closed`] has returned `error`. Succeeds if the peer has read
+    /// everything. A peer that closes with unread data sends a reset, which is detected here.
     pub async fn disconnect(&mut self, error: Option<io::Error>) -> io::Result<()> {
         let Transport::Socket { connection, .. } = self else { return Ok(()) };
         match (connection.take(), error) {
