@@ -1,20 +1,23 @@
-//! The admission plugins of upstream and of Corten, as `--enable-admission-plugins` and its opposite name them.
+//! The table of admission plugins, upstream's and Corten's own, against which the API server's flags
+//! `--enable-admission-plugins` and `--disable-admission-plugins` are checked.
 
 use State::{NoMeaning, Off, On, Refused, Required};
 
 use crate::error::Error;
 
+/// Whether an admission plugin runs, and whether the flags can change that.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum State {
-    /// It runs unless it is disabled.
+    /// The plugin runs unless it is disabled.
     On,
-    /// It runs if it is enabled.
+    /// The plugin runs only if it is enabled.
     Off,
-    /// It always runs, since the isolation of nodes or namespaces rests on it.
+    /// The plugin cannot be disabled, because the isolation of nodes or namespaces depends on it.
     Required,
-    /// It does nothing, repeats a required plugin or guards an API that Corten does not serve.
+    /// The name is accepted but has no effect: upstream's plugin does nothing, duplicates a required plugin, or guards
+    /// an API that Corten does not serve.
     NoMeaning,
-    /// Corten lacks it. The phrase follows its name.
+    /// Corten lacks the plugin, so enabling it is an error. The text follows the plugin's name in the error message.
     Refused(&'static str),
 }
 

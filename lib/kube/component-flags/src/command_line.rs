@@ -1,4 +1,7 @@
-//! Reads a command line as Go's programs do, and leaves the component only the flags that it follows.
+//! Parses a component's command line with the syntax of Go programs, and checks each flag against the flag table.
+//!
+//! A flag is *followed* if Corten's component acts on it. Followed flags are normalized to `--name=value` and passed on
+//! to the component's own argument parser. The others are dropped, with a warning where that matters, or are an error.
 
 use std::collections::BTreeMap;
 
@@ -50,6 +53,7 @@ impl CommandLine {
         Ok(line)
     }
 
+    /// Validates one flag, given the values of all its occurrences, and keeps it if the component follows it.
     fn add(&mut self, name: &str, support: Support, setting: &Setting, texts: &[String]) -> Result<(), Error> {
         let value = setting.kind.parse(texts)?;
         if !setting.judge(support, &value)?.passes(name) {

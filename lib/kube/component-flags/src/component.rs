@@ -1,17 +1,21 @@
-//! Finds the rows for a component's flags and fields.
+//! Looks up and validates the flags and configuration fields of one component, such as the kubelet.
+//!
+//! Each flag or field has a row ([`Setting`]) in the tables under `table/`. To *judge* a value is to validate it and to
+//! return a [`Verdict`], which says whether the component *follows* the setting, that is, acts on it.
 
 use serde_json::{Map, Value};
 
 use crate::error::{Error, SettingError};
 use crate::setting::{Group, Setting, Support, Verdict};
 
-/// A program with its part of the table.
+/// A Kubernetes component, or the store, with the tables of its flags and configuration fields.
 #[derive(Debug, Clone, Copy)]
 pub struct Component {
     /// The name of Corten's program.
     pub name: &'static str,
+    /// The tables that apply to the component. Some are shared with other components.
     pub(crate) parts: &'static [&'static [Group]],
-    /// A prefix that flags have in some of upstream's versions.
+    /// A prefix, such as etcd's `experimental-`, that flags have only in some upstream versions.
     pub(crate) optional_prefix: &'static str,
 }
 
@@ -72,6 +76,7 @@ impl Component {
         self.followed_below("", document)
     }
 
+    /// Filters one mapping of the file recursively. `prefix` is its path with a trailing dot, or empty at the top.
     fn followed_below(self, prefix: &str, section: &Value) -> Result<Value, SettingError> {
         let mut followed = Map::new();
         for (name, value) in section.as_object().into_iter().flatten() {

@@ -1,6 +1,6 @@
-//! The reasons for refusing a setting.
+//! The errors for a command-line flag or a configuration field that a component cannot start with.
 
-/// The fault of a flag or field, as a phrase that follows its name.
+/// What is wrong with a flag or field. The message omits the setting's name, which [`SettingError`] puts before it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     #[error("unknown {noun}{}", .similar.map(|name| format!(" (did you mean {name}?)")).unwrap_or_default())]
@@ -11,6 +11,7 @@ pub enum Error {
     Choice { value: String, supported: &'static [&'static str] },
     #[error("is not supported: {0}")]
     Refused(&'static str),
+    /// The name of an admission plugin, and why it cannot be enabled or disabled.
     #[error("{0} {1}")]
     Plugin(&'static str, &'static str),
     #[error(transparent)]
@@ -18,7 +19,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// Reports an unknown name, with the known one that it may be a slip for.
+    /// Reports an unknown name, and suggests the closest known name if the difference looks like a typo.
     pub(crate) fn unknown(noun: String, name: &str, known: impl Iterator<Item = &'static str>) -> Self {
         const MAX_EDITS: usize = 3;
         let nearest = known.map(|known| (strsim::levenshtein(name, known), known)).min();
@@ -27,7 +28,7 @@ impl Error {
     }
 }
 
-/// An [`Error`] with the flag, or the path of the field, that has it.
+/// An [`Error`] together with the name of the flag, or the path of the field, that caused it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{name}: {source}")]
 pub struct SettingError {

@@ -1,4 +1,6 @@
-//! The types of values, with the syntax of Go's `pflag` and of `k8s.io/component-base/cli/flag`.
+//! The value types of flags and configuration fields, and their conversion between flag text and JSON.
+//!
+//! The syntax is that of Go's `pflag` and of `k8s.io/component-base/cli/flag`, so that upstream's command lines work.
 
 use std::net::IpAddr;
 
@@ -9,6 +11,7 @@ use serde_json::{Value, json};
 use crate::admission;
 use crate::error::Error;
 
+/// The type of a setting's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// The flag alone means true.
@@ -41,7 +44,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// Parses all occurrences of a flag into the value of its field. Lists add up; otherwise the last one counts.
+    /// Parses the values of all occurrences of a flag into JSON. Lists are concatenated; otherwise the last value wins.
     pub(crate) fn parse(self, texts: &[String]) -> Result<Value, Error> {
         let last = texts.last().map_or("", String::as_str);
         let all = texts.join(",");
@@ -84,7 +87,7 @@ impl Kind {
         if fits { self.parse(&[self.format(value)]).map(drop) } else { Err(Error::Expected(expected)) }
     }
 
-    /// Writes a value as that of a flag, in the plainest spelling.
+    /// Formats a JSON value as it would be written in a flag.
     pub(crate) fn format(self, value: &Value) -> String {
         let sign = if self == Kind::Thresholds { '<' } else { '=' };
         let pair = |(name, value)| format!("{name}{sign}{}", self.format(value));
@@ -130,6 +133,7 @@ fn pairs(text: &str, sign: char) -> Option<Value> {
     items(text, ',').map(|item| item.split_once(sign).map(|(name, value)| (name.trim(), value.trim()))).collect()
 }
 
+/// Parses one NUMA node's entry of `--reserved-memory`, such as `0:memory=1Gi`.
 fn reservation(text: &str) -> Option<Value> {
     let (node, limits) = text.split_once(':')?;
     Some(json!({"numaNode": node.parse::<u32>().ok()?, "limits": pairs(limits, '=')?}))

@@ -1,8 +1,9 @@
-//! The flags of upstream's five components and of etcd, the kubelet's fields and the admission plugins, each with its
-//! [`Support`] in Corten.
+//! A table of the flags of kube-apiserver, kube-controller-manager, kube-scheduler, the kubelet, kube-proxy and etcd,
+//! of the kubelet's configuration fields, and of the admission plugins. Each row states Corten's [`Support`] for it.
 //!
-//! Owns that table and Go's syntax of flags. The machine configuration is checked against it offline, and each
-//! component passes its command line through it. Must never drop a setting that matters without a warning.
+//! This crate owns that table and Go's flag syntax. The machine configuration is validated against the table offline,
+//! and each component filters its command line through it. A setting is *followed* if the component acts on it. The
+//! crate must never drop a setting that matters without a warning.
 //!
 //! Start reading at `setting.rs`, then `table/`. To follow another flag, move its row to the group `Works` and add it
 //! to the component's parser; `cargo api flags` compares the two, and the table with upstream's `--help`.

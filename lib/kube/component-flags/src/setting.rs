@@ -1,20 +1,23 @@
-//! A row of the table, and the verdict on a value for it.
+//! One row of the flag table ([`Setting`]), Corten's [`Support`] for it, and the [`Verdict`] on a value given for it.
+//!
+//! A setting is *followed* if Corten's component acts on it, as opposed to accepting and ignoring it.
 
 use serde_json::Value;
 
 use crate::error::Error;
 use crate::kind::Kind;
 
-/// The treatment of a setting. Each text gives the reason, or names what to use instead.
+/// How Corten treats a setting. Each text gives the reason, or names what to use instead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Support {
     Works,
-    /// It works, but `machined` sets it, so a machine configuration cannot.
+    /// The setting works, but `machined` (the node's management daemon) sets it, so a machine configuration must not.
     Managed(&'static str),
-    /// It is accepted in silence, since it concerns a mechanism that Corten does not have.
+    /// The setting is ignored without a warning, because it concerns a mechanism that Corten does not have.
     NoMeaning(&'static str),
-    /// It is accepted with a warning.
+    /// The setting is ignored with a warning.
     NotFollowed(&'static str),
+    /// The setting is an error.
     Refused(&'static str),
 }
 
@@ -29,17 +32,19 @@ pub struct Setting {
     /// The path with dots, such as `authorization.mode`.
     pub field: Option<&'static str>,
     pub kind: Kind,
+    /// Values that ask for what Corten does anyway; see [`Setting::unless`].
     built_in: &'static [&'static str],
 }
 
-/// The outcome for a value that a component can start with.
+/// The result of validating a value that does not prevent the component from starting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
     Followed,
-    /// The component follows it, but a machine configuration must not have it.
+    /// The component follows the setting, but a machine configuration must not contain it.
     Managed(&'static str),
-    /// Nothing is lost without it.
+    /// The setting is dropped without a warning, because that changes nothing.
     Needless,
+    /// The setting is dropped with a warning that gives this reason.
     NotFollowed(&'static str),
 }
 
@@ -73,11 +78,13 @@ impl Setting {
         Setting { field: Some(path), ..self }
     }
 
-    /// Lists values that ask for what Corten does anyway, and so pass in silence. A final `*` matches any rest.
+    /// Lists values that ask for what Corten does anyway, and so cause neither a warning nor an error. A value that
+    /// ends in `*` is a prefix.
     pub(crate) const fn unless(self, built_in: &'static [&'static str]) -> Self {
         Setting { built_in, ..self }
     }
 
+    /// Decides what happens to a value of this setting.
     pub(crate) fn judge(&self, support: Support, value: &Value) -> Result<Verdict, Error> {
         let text = self.kind.format(value);
         let is_built_in = self.built_in.iter().any(|own| match own.strip_suffix('*') {

@@ -1,5 +1,5 @@
-//! What a pod needs of its node's `status.declaredFeatures` (KEP-5328); upstream's
-//! `component-helpers/nodedeclaredfeatures`. Features whose fields the API server drops or refuses are left out.
+//! Determines which entries of a node's `status.declaredFeatures` (KEP-5328) a pod needs, like upstream's
+//! `component-helpers/nodedeclaredfeatures`. Features whose fields the API server drops or rejects are left out.
 
 use apimachinery::tree::{at, items, str_at};
 use serde_json::Value;
@@ -18,7 +18,7 @@ pub fn required_for_scheduling(pod_spec: &Value) -> Vec<&'static str> {
     rules.any(|rule| rule["action"] == "RestartAllContainers").then_some(RESTART_ALL_CONTAINERS).into_iter().collect()
 }
 
-/// Returns the features without which a node cannot follow a change of a PodSpec, sorted.
+/// Returns the features without which a node cannot apply a change of a PodSpec, sorted.
 pub fn required_for_update(old_spec: &Value, new_spec: &Value) -> Vec<&'static str> {
     let resources = |owner: &Value| ["requests", "limits"].map(|which| resource_list(at(owner, &["resources", which])));
     let mut init_containers = items(old_spec, &["initContainers"]).iter().zip(items(new_spec, &["initContainers"]));
@@ -30,8 +30,8 @@ pub fn required_for_update(old_spec: &Value, new_spec: &Value) -> Vec<&'static s
         .collect()
 }
 
-/// Tells whether a kubelet of a version such as `v1.35.0` is too old to declare features. What its Node declares is
-/// then left over from before a rollback, since that kubelet does not know the field.
+/// Returns whether a kubelet with a version such as `v1.35.0` is too old to declare features. Any features in its Node
+/// are then stale: a newer kubelet wrote them before a rollback, and the old one does not know the field.
 pub fn predates_declared_features(kubelet_version: &str) -> bool {
     kubelet_version.split('.').nth(1).and_then(|minor| minor.parse::<u32>().ok()).is_some_and(|minor| minor < 36)
 }

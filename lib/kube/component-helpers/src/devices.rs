@@ -3,19 +3,20 @@
 
 use serde_json::Value;
 
-/// Followed by the name of any DeviceClass, this is an extended resource.
+/// This prefix, followed by the name of any DeviceClass, is the implicit extended resource of that class.
 pub const CLASS_RESOURCE_PREFIX: &str = "deviceclass.resource.kubernetes.io/";
 /// Annotation of the claim that the scheduler creates for a pod's extended resources.
 pub const EXTENDED_CLAIM: &str = "resource.kubernetes.io/extended-resource-claim";
 
-/// Tells whether the `deviceSelector` of a DeviceTaintRule selects the device of that driver, pool and name.
+/// Returns whether the `deviceSelector` of a DeviceTaintRule selects a device, given as `[driver, pool, name]`.
 pub fn is_selected(selector: &Value, device: [&str; 3]) -> bool {
     let mut fields = ["driver", "pool", "device"].into_iter().zip(device);
     selector.is_object() && fields.all(|(field, own)| selector[field].as_str().is_none_or(|wanted| wanted == own))
 }
 
-/// Names the claim for a pod's extended resources. It looks like upstream's generated name but follows from the pod, so
-/// that a pod never has two, and quota can tell it from a claim that only pretends to be it.
+/// Returns the name of the ResourceClaim for a pod's extended resources. The name looks like upstream's generated one,
+/// but its suffix comes from the pod's UID. A pod therefore never gets two such claims, and quota can recognize a
+/// forged one.
 pub fn extended_claim_name(pod_name: &str, pod_uid: &str) -> String {
     let base: String = pod_name.chars().chain("-extended-resources-".chars()).take(58).collect();
     base + pod_uid.get(pod_uid.len().saturating_sub(5)..).unwrap_or_default()
@@ -27,7 +28,6 @@ mod tests {
 
     use super::*;
 
-    /// Level fact 8.
     #[test]
     fn rule_without_a_selector_taints_nothing_and_an_empty_one_everything() {
         for (selector, expected) in [

@@ -2,8 +2,8 @@
 //! `k8s.io/component-helpers`. Otherwise the kubelet rejects what the scheduler has placed, or the quota controller
 //! undoes what admission has charged.
 //!
-//! Owns the meaning of these fields. Must never read a clock or do I/O. The modules stand alone, except that [`quota`]
-//! builds on the others; start reading at [`resource`].
+//! This crate owns the meaning of the fields involved, and must never read a clock or do I/O. The modules stand alone,
+//! except that [`quota`] builds on the others; start reading at [`resource`].
 
 pub mod declared_features;
 pub mod devices;

@@ -34,7 +34,7 @@ impl NodeSelectorTerm {
             && self.labels.iter().all(|requirement| requirement.matches(Some(labels)))
     }
 
-    /// Names the only nodes that can match, if the term tells.
+    /// Returns the names of the only nodes that can match, or `None` if the term does not restrict the name to a list.
     pub fn names(&self) -> Option<&[String]> {
         let required = self.fields.iter().find(|field| field.is_in);
         if self.is_empty() { Some(&[]) } else { required.map(|field| std::slice::from_ref(&field.name)) }
@@ -55,7 +55,8 @@ fn requirement(expression: &Value) -> Option<Requirement> {
     Requirement::new(tree::str_at(expression, &["key"]), operator, values).ok()
 }
 
-/// An entry of `matchFields`. It is no label requirement, because a node's name can be longer than a label's value.
+/// An entry of `matchFields`. A label [`Requirement`] cannot hold it, because a node's name can be longer than a
+/// label's value.
 #[derive(Clone, Debug)]
 struct NameRequirement {
     name: String,
@@ -107,7 +108,8 @@ impl RequiredNodeAffinity {
         Self { labels: LabelSelector::from_map(node_selector), selector, id: OnceLock::new() }
     }
 
-    /// Returns a text that is equal for equal requirements and empty for none. The scheduler asks in every cycle.
+    /// Returns a key that is equal for equal requirements, and empty if there are none. The key is cached, because the
+    /// scheduler needs it in every scheduling cycle.
     pub fn id(&self) -> &str {
         if self.is_empty() { "" } else { self.id.get_or_init(|| format!("({}){:?}", self.labels, self.selector)) }
     }

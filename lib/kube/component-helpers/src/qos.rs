@@ -16,9 +16,10 @@ pub enum QosClass {
 }
 
 impl QosClass {
-    /// Classifies a pod by its ResourceRequirements `R`. `request_and_limit` reads a resource in any unit.
+    /// Classifies a pod by its ResourceRequirements, of type `R`. `request_and_limit` returns the request and the limit
+    /// for a resource name, in any unit.
     ///
-    /// Pod-level resources hide those of init and main containers, unless they are empty.
+    /// If pod-level resources are set, those of the init containers and main containers are ignored.
     pub fn compute<'a, R>(
         pod_level: Option<&'a R>,
         containers: impl Iterator<Item = &'a R>,

@@ -38,7 +38,7 @@ pub fn is_extended_resource(name: &str) -> bool {
         && qualified_name(&format!("requests.{name}")).is_empty()
 }
 
-/// An amount of one or several resources, in the form that a component computes with. The default is nothing.
+/// An amount of one or several resources, in the form that a component computes with. The default value is zero.
 pub trait Amount: Default {
     fn add(&mut self, other: &Self);
 

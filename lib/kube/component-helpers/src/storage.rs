@@ -33,7 +33,8 @@ pub fn is_default_class(class: &Value) -> bool {
     keys.iter().any(|key| meta::annotation(class, key) == Some("true"))
 }
 
-/// Names the one in force among several default classes: the newest, then the first by name (`GetDefaultClass`).
+/// Returns the name of the effective default class if several are marked: the newest, then the first by name
+/// (upstream's `GetDefaultClass`).
 pub fn newest_class<'a>(defaults: impl Iterator<Item = &'a Value>) -> Option<&'a str> {
     defaults.min_by_key(|&class| (Reverse(meta::creation_timestamp(class)), meta::name(class))).map(meta::name)
 }

@@ -1,4 +1,4 @@
-//! Taints and tolerations, of nodes and of devices.
+//! Matches tolerations against the taints of nodes and of devices.
 
 use apimachinery::tree;
 use serde_json::Value;

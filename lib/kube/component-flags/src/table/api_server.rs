@@ -1,4 +1,7 @@
 //! Flags of kube-apiserver.
+//!
+//! Each group pairs a level of support in Corten with the settings that it applies to. `unless` lists the values that
+//! match what Corten does anyway, and so cause neither a warning nor an error. See `setting.rs` for the types.
 
 use crate::kind::Kind::{
     Bool, DisabledPlugins, Duration, EnabledPlugins, Float, Int, Ip, List, ListOf, Map, OneOf, Repeated, RuntimeConfig,

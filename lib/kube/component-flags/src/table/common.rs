@@ -1,4 +1,7 @@
-//! Flags that several components of Kubernetes share.
+//! The rows of the flag table that several Kubernetes components share.
+//!
+//! Each group pairs Corten's [`Support`] with the flags that it applies to. `unless` lists the values that match
+//! Corten's behaviour anyway, and so cause neither a warning nor an error.
 
 use apimachinery::level;
 

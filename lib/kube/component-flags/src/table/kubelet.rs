@@ -1,4 +1,7 @@
 //! Flags of the kubelet, and the fields of KubeletConfiguration (`kubelet.config.k8s.io/v1beta1`).
+//!
+//! Each group pairs a level of support in Corten with the settings that it applies to. `unless` lists the values that
+//! match what Corten does anyway, and so cause neither a warning nor an error. See `setting.rs` for the types.
 
 use super::common::{REMOVED, TLS_VERSIONS};
 use crate::kind::Kind::{

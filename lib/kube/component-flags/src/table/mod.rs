@@ -1,6 +1,6 @@
-//! The rows of each component, grouped by their support and its reason.
+//! The flag tables of all components. Each table groups its settings by Corten's support for them and the reason.
 //!
-//! A setting is refused, not merely reported, if going without it would let somebody in or lose data.
+//! An unsupported setting is an error, not just a warning, if ignoring it could grant access or lose data.
 
 mod api_server;
 mod common;

@@ -1,4 +1,7 @@
 //! Flags of kube-proxy. The proxy has its own table of the fields of KubeProxyConfiguration.
+//!
+//! Each group pairs a level of support in Corten with the settings that it applies to. `unless` lists the values that
+//! match what Corten does anyway, and so cause neither a warning nor an error. See `setting.rs` for the types.
 
 use crate::kind::Kind::{Bool, Duration, Int, Ip, List, OneOf, Text};
 use crate::setting::Support::{Managed, NoMeaning, NotFollowed, Refused, Works};

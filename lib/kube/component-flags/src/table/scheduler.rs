@@ -1,4 +1,7 @@
 //! Flags of kube-scheduler.
+//!
+//! Each group pairs a level of support in Corten with the settings that it applies to. `unless` lists the values that
+//! match what Corten does anyway, and so cause neither a warning nor an error. See `setting.rs` for the types.
 
 use crate::kind::Kind::{Duration, Text};
 use crate::setting::Support::{Managed, NotFollowed, Refused};

@@ -1,4 +1,7 @@
 //! Flags of etcd 3.4 to 3.6, and two of the store's own. Each may also have the prefix `experimental-`.
+//!
+//! Each group pairs a level of support in Corten with the settings that it applies to. `unless` lists the values that
+//! match what Corten does anyway, and so cause neither a warning nor an error. See `setting.rs` for the types.
 
 use crate::kind::Kind::{Bool, Duration, Int, List, OneOf, Text};
 use crate::setting::Support::{Managed, NoMeaning, NotFollowed, Refused, Works};

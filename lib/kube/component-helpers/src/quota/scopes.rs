@@ -1,4 +1,5 @@
-//! The objects that a quota applies to; upstream's `podMatchesScopeFunc` and `pvcMatchesScopeFunc`.
+//! Decides whether an object matches the scopes of a ResourceQuota, like upstream's `podMatchesScopeFunc` and
+//! `pvcMatchesScopeFunc`.
 
 use apimachinery::tree::{at, int_at, items, str_at};
 use serde_json::Value;

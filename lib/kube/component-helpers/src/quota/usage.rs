@@ -1,4 +1,6 @@
-//! The usage of a single object.
+//! Computes how much of a ResourceQuota a single object uses, keyed by the resource names of `spec.hard`.
+//!
+//! Quota admission and the quota controller both call these functions, so that they arrive at the same usage.
 
 use apimachinery::quantity::Quantity;
 use apimachinery::tree::{at, int_at, items, str_at};
@@ -106,9 +108,11 @@ pub fn counts_claimed_devices(name: &str) -> bool {
     name.strip_prefix("requests.").is_some_and(|r| !is_native_resource(r) || r.starts_with(CLASS_RESOURCE_PREFIX))
 }
 
-/// Returns a ResourceClaim's usage of the extended resources that stand for its DeviceClasses, so that a quota holds
-/// in whichever way the devices are asked for. `owner` is the pod that the claim names as its controller: what that has
-/// been charged is not charged again for the claim that the scheduler makes for it.
+/// Returns a ResourceClaim's usage of the extended resources that its DeviceClasses provide. A quota thus applies
+/// whether devices are requested through a claim or as extended resources.
+///
+/// `owner` is the pod that the claim names as its controller. If the scheduler created the claim for that pod's
+/// extended resources, the pod has been charged for them already, so they are subtracted here.
 pub fn extended_usage<'a>(
     claim: &Value,
     classes: impl Iterator<Item = &'a Value>,
