@@ -81,16 +81,27 @@ pub const PLUGINS: &[(&str, State)] = &[
 /// # Errors
 /// The name is unknown, or Corten lacks the plugin.
 pub fn check_name(name: &str) -> Result<(), Error> {
-    check(name, true)
+    check_enabled(name)
 }
 
-/// Checks that a plugin exists, and can be enabled or disabled.
-pub(crate) fn check(name: &str, enable: bool) -> Result<(), Error> {
-    let known = PLUGINS.iter().map(|(name, _)| *name);
-    match PLUGINS.iter().find(|(known, _)| *known == name) {
-        None => Err(Error::unknown(format!("admission plugin {name}"), name, known)),
-        Some((name, Refused(phrase))) if enable => Err(Error::Plugin(name, phrase)),
-        Some((name, Required)) if !enable => Err(Error::Plugin(name, "is required and cannot be disabled")),
-        Some(_) => Ok(()),
+/// Checks a name in `--enable-admission-plugins`.
+pub(crate) fn check_enabled(name: &str) -> Result<(), Error> {
+    match find(name)? {
+        (name, Refused(reason)) => Err(Error::Plugin(name, reason)),
+        _ => Ok(()),
     }
+}
+
+/// Checks a name in `--disable-admission-plugins`.
+pub(crate) fn check_disabled(name: &str) -> Result<(), Error> {
+    match find(name)? {
+        (name, Required) => Err(Error::Plugin(name, "is required and cannot be disabled")),
+        _ => Ok(()),
+    }
+}
+
+fn find(name: &str) -> Result<(&'static str, State), Error> {
+    let known_names = PLUGINS.iter().map(|(name, _)| *name);
+    let plugin = PLUGINS.iter().copied().find(|(known, _)| *known == name);
+    plugin.ok_or_else(|| Error::unknown(format!("admission plugin {name}"), name, known_names))
 }

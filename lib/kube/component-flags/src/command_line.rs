@@ -23,6 +23,13 @@ pub struct CommandLine {
     fields: Vec<(&'static str, Value)>,
 }
 
+/// All occurrences of one flag on a command line.
+struct Occurrences {
+    support: Support,
+    setting: &'static Setting,
+    values: Vec<String>,
+}
+
 impl CommandLine {
     /// Reads the arguments, of which the first names the program, and logs a warning for each that is not followed.
     ///
@@ -32,35 +39,48 @@ impl CommandLine {
         let mut args = args.into_iter().map(Into::<String>::into);
         let mut line = CommandLine { args: args.next().into_iter().collect(), ..CommandLine::default() };
         let mut flags = BTreeMap::new();
-        let mut others = Vec::new();
+        let mut unknown_args = Vec::new();
         while let Some(arg) = args.next() {
-            let (word, value) = arg.split_once('=').map_or((arg.as_str(), None), |(word, value)| (word, Some(value)));
+            let (word, inline_value) = match arg.split_once('=') {
+                Some((word, value)) => (word, Some(value)),
+                None => (arg.as_str(), None),
+            };
             let name = word.strip_prefix("--").or_else(|| word.strip_prefix('-'));
             let Some((support, setting)) = name.and_then(|name| component.flag(name)) else {
-                others.push(arg);
+                unknown_args.push(arg);
                 continue;
             };
-            let value = value.or((setting.kind == Kind::Bool).then_some("true")).map(str::to_owned);
-            let missing = || SettingError { name: word.to_owned(), source: Error::Expected("a value") };
-            let (.., values) = flags.entry(setting.flag.unwrap_or_default()).or_insert((support, setting, Vec::new()));
-            values.push(value.or_else(|| args.next()).ok_or_else(missing)?);
+            let value = match inline_value {
+                Some(value) => Some(value.to_owned()),
+                None if setting.kind == Kind::Bool => Some("true".to_owned()),
+                None => args.next(),
+            };
+            let Some(value) = value else {
+                return Err(SettingError { name: word.to_owned(), source: Error::Expected("a value") });
+            };
+            let entry = flags.entry(setting.flag.unwrap_or_default());
+            entry.or_insert(Occurrences { support, setting, values: Vec::new() }).values.push(value);
         }
-        for (name, (support, setting, values)) in flags {
+        for (name, Occurrences { support, setting, values }) in flags {
             let name = format!("--{name}");
             line.add(&name, support, setting, &values).map_err(|source| SettingError { name, source })?;
         }
-        line.args.extend(others);
+        line.args.extend(unknown_args);
         Ok(line)
     }
 
     /// Validates one flag, given the values of all its occurrences, and keeps it if the component follows it.
     fn add(&mut self, name: &str, support: Support, setting: &Setting, texts: &[String]) -> Result<(), Error> {
         let value = setting.kind.parse(texts)?;
-        if !setting.judge(support, &value)?.passes(name) {
+        let verdict = setting.judge(support, &value)?;
+        verdict.log_warning(name);
+        if !verdict.is_followed() {
             return Ok(());
         }
         let text = setting.kind.format(&value);
-        self.flags.extend(setting.flag.map(|flag| (flag, text.clone())));
+        if let Some(flag) = setting.flag {
+            self.flags.insert(flag, text.clone());
+        }
         match (setting.field, setting.kind) {
             (Some(path), _) => self.fields.push((path, value)),
             (None, Kind::Repeated) => self.args.extend(texts.iter().map(|text| format!("{name}={text}"))),
@@ -74,7 +94,11 @@ impl CommandLine {
     /// Replaces the fields that flags override, in a result of [`Component::followed_fields`].
     pub fn override_fields(&self, document: &mut Value) {
         for (path, value) in &self.fields {
-            *path.split('.').fold(&mut *document, |section, name| &mut section[name]) = value.clone();
+            let mut field = &mut *document;
+            for name in path.split('.') {
+                field = &mut field[name];
+            }
+            *field = value.clone();
         }
     }
 }

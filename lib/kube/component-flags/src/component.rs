@@ -52,10 +52,12 @@ impl Component {
     /// # Errors
     /// The field is unknown or refused, or has the wrong type.
     pub fn judge_field(self, path: &str, value: &Value) -> Result<Option<Verdict>, Error> {
+        if value.is_null() {
+            return Ok(Some(Verdict::Needless));
+        }
         let known = || self.settings().filter_map(|(_, setting)| setting.field);
         let is_section = || known().any(|field| field.strip_prefix(path).is_some_and(|rest| rest.starts_with('.')));
         match self.settings().find(|(_, setting)| setting.field == Some(path)) {
-            _ if value.is_null() => Ok(Some(Verdict::Needless)),
             Some((support, setting)) => {
                 if matches!(support, Support::Works | Support::Managed(_)) {
                     setting.kind.check(value)?;
@@ -81,13 +83,21 @@ impl Component {
         let mut followed = Map::new();
         for (name, value) in section.as_object().into_iter().flatten() {
             let path = format!("{prefix}{name}");
-            let kept = match self.judge_field(&path, value) {
-                Ok(Some(verdict)) => verdict.passes(&path).then(|| value.clone()),
-                Ok(None) => Some(self.followed_below(&format!("{path}."), value)?)
-                    .filter(|fields| *fields != Value::Object(Map::new())),
+            match self.judge_field(&path, value) {
+                Ok(Some(verdict)) => {
+                    verdict.log_warning(&path);
+                    if verdict.is_followed() {
+                        followed.insert(name.clone(), value.clone());
+                    }
+                }
+                Ok(None) => {
+                    let nested = self.followed_below(&format!("{path}."), value)?;
+                    if nested != Value::Object(Map::new()) {
+                        followed.insert(name.clone(), nested);
+                    }
+                }
                 Err(source) => return Err(SettingError { name: path, source }),
-            };
-            followed.extend(kept.map(|value| (name.clone(), value)));
+            }
         }
         Ok(followed.into())
     }

@@ -48,7 +48,7 @@ impl Kind {
     pub(crate) fn parse(self, texts: &[String]) -> Result<Value, Error> {
         let last = texts.last().map_or("", String::as_str);
         let all = texts.join(",");
-        let checked = |check: &dyn Fn(&str) -> Result<(), Error>| -> Result<Value, Error> {
+        let checked_list = |check: &dyn Fn(&str) -> Result<(), Error>| -> Result<Value, Error> {
             items(&all, ',').map(|item| check(item).map(|()| item)).collect()
         };
         let value = match self {
@@ -61,22 +61,22 @@ impl Kind {
             Kind::OneOf(supported) => Some(one_of(last, supported).map(|()| last.into())?),
             Kind::Repeated => Some(texts.into()),
             Kind::List => Some(items(&all, ',').collect()),
-            Kind::ListOf(supported) => Some(checked(&|item| one_of(item, supported))?),
+            Kind::ListOf(supported) => Some(checked_list(&|item| one_of(item, supported))?),
             Kind::Ints => items(&all, ',').map(integer).collect(),
             Kind::Map => pairs(&all, '='),
             Kind::Thresholds => pairs(&all, '<'),
             Kind::ReservedMemory => items(&texts.join(";"), ';').map(reservation).collect(),
             Kind::FeatureGates => Some(all.parse::<FeatureGates>().map(|_| all.as_str().into())?),
             Kind::RuntimeConfig => Some(all.parse::<RuntimeConfig>().map(|_| all.as_str().into())?),
-            Kind::EnabledPlugins => Some(checked(&|name| admission::check(name, true))?),
-            Kind::DisabledPlugins => Some(checked(&|name| admission::check(name, false))?),
+            Kind::EnabledPlugins => Some(checked_list(&admission::check_enabled)?),
+            Kind::DisabledPlugins => Some(checked_list(&admission::check_disabled)?),
         };
         value.ok_or(Error::Expected(self.description()))
     }
 
     /// Checks the value of a field in a configuration file.
     pub(crate) fn check(self, value: &Value) -> Result<(), Error> {
-        let (fits, expected) = match self {
+        let (has_right_type, expected) = match self {
             Kind::Any | Kind::ReservedMemory => return Ok(()),
             Kind::Bool => (value.is_boolean(), self.description()),
             Kind::Int | Kind::Float => (value.is_number(), self.description()),
@@ -84,7 +84,12 @@ impl Kind {
             Kind::Map | Kind::Thresholds => (value.is_object(), "a mapping"),
             _ => (value.is_string(), self.description()),
         };
-        if fits { self.parse(&[self.format(value)]).map(drop) } else { Err(Error::Expected(expected)) }
+        if !has_right_type {
+            return Err(Error::Expected(expected));
+        }
+        // The flag parser checks the content, such as the syntax of a duration.
+        self.parse(&[self.format(value)])?;
+        Ok(())
     }
 
     /// Formats a JSON value as it would be written in a flag.
@@ -101,11 +106,11 @@ impl Kind {
     }
 
     /// Compares two formatted values, so that `1m` equals `60s`.
-    pub(crate) fn is_same(self, one: &str, other: &str) -> bool {
+    pub(crate) fn is_same(self, left: &str, right: &str) -> bool {
         match self {
-            Kind::Duration => duration::parse(one) == duration::parse(other),
-            Kind::Float => one.parse::<f64>() == other.parse(),
-            _ => one == other,
+            Kind::Duration => duration::parse(left) == duration::parse(right),
+            Kind::Float => left.parse::<f64>() == right.parse(),
+            _ => left == right,
         }
     }
 

@@ -55,11 +55,15 @@ impl Verdict {
         Some(format!("is not followed yet: {reason}"))
     }
 
-    /// Tells whether the component gets the setting, and logs the warning if there is one.
-    pub(crate) fn passes(self, name: &str) -> bool {
+    /// Logs the warning for the setting `name`, if there is one.
+    pub(crate) fn log_warning(self, name: &str) {
         if let Some(warning) = self.warning() {
             tracing::warn!("{name} {warning}");
         }
+    }
+
+    /// Returns whether the setting is passed on to the component.
+    pub(crate) fn is_followed(self) -> bool {
         matches!(self, Verdict::Followed | Verdict::Managed(_))
     }
 }
@@ -87,9 +91,9 @@ impl Setting {
     /// Decides what happens to a value of this setting.
     pub(crate) fn judge(&self, support: Support, value: &Value) -> Result<Verdict, Error> {
         let text = self.kind.format(value);
-        let is_built_in = self.built_in.iter().any(|own| match own.strip_suffix('*') {
+        let is_built_in = self.built_in.iter().any(|built_in| match built_in.strip_suffix('*') {
             Some(prefix) => text.starts_with(prefix),
-            None => self.kind.is_same(own, &text),
+            None => self.kind.is_same(built_in, &text),
         });
         match support {
             Support::Works => Ok(Verdict::Followed),

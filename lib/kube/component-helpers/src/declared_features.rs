@@ -15,7 +15,7 @@ pub const RESTART_ALL_CONTAINERS: &str = "RestartAllContainersOnContainerExits";
 pub fn required_for_scheduling(pod_spec: &Value) -> Vec<&'static str> {
     let containers = items(pod_spec, &["containers"]).iter().chain(items(pod_spec, &["initContainers"]));
     let mut rules = containers.flat_map(|container| items(container, &["restartPolicyRules"]));
-    rules.any(|rule| rule["action"] == "RestartAllContainers").then_some(RESTART_ALL_CONTAINERS).into_iter().collect()
+    if rules.any(|rule| rule["action"] == "RestartAllContainers") { vec![RESTART_ALL_CONTAINERS] } else { Vec::new() }
 }
 
 /// Returns the features without which a node cannot apply a change of a PodSpec, sorted.
@@ -24,10 +24,14 @@ pub fn required_for_update(old_spec: &Value, new_spec: &Value) -> Vec<&'static s
     let mut init_containers = items(old_spec, &["initContainers"]).iter().zip(items(new_spec, &["initContainers"]));
     let resizes_init_container =
         init_containers.any(|(old, new)| old["restartPolicy"] != "Always" && resources(old) != resources(new));
-    [(POD_LEVEL_RESIZE, resources(old_spec) != resources(new_spec)), (INIT_CONTAINER_RESIZE, resizes_init_container)]
-        .into_iter()
-        .filter_map(|(feature, is_required)| is_required.then_some(feature))
-        .collect()
+    let mut features = Vec::new();
+    if resources(old_spec) != resources(new_spec) {
+        features.push(POD_LEVEL_RESIZE);
+    }
+    if resizes_init_container {
+        features.push(INIT_CONTAINER_RESIZE);
+    }
+    features
 }
 
 /// Returns whether a kubelet with a version such as `v1.35.0` is too old to declare features. Any features in its Node

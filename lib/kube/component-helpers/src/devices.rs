@@ -11,7 +11,7 @@ pub const EXTENDED_CLAIM: &str = "resource.kubernetes.io/extended-resource-claim
 /// Returns whether the `deviceSelector` of a DeviceTaintRule selects a device, given as `[driver, pool, name]`.
 pub fn is_selected(selector: &Value, device: [&str; 3]) -> bool {
     let mut fields = ["driver", "pool", "device"].into_iter().zip(device);
-    selector.is_object() && fields.all(|(field, own)| selector[field].as_str().is_none_or(|wanted| wanted == own))
+    selector.is_object() && fields.all(|(field, actual)| selector[field].as_str().is_none_or(|wanted| wanted == actual))
 }
 
 /// Returns the name of the ResourceClaim for a pod's extended resources. The name looks like upstream's generated one,

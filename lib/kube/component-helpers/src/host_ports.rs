@@ -12,8 +12,12 @@ pub struct HostPort {
 impl HostPort {
     /// Takes the fields of a ContainerPort, which are empty or zero if unset. Returns `None` without a host port.
     pub fn new(host_ip: &str, protocol: &str, port: i64) -> Option<Self> {
-        let or = |text: &str, default: &str| if text.is_empty() { default } else { text }.to_owned();
-        (port > 0).then(|| Self { port, protocol: or(protocol, "TCP"), host_ip: or(host_ip, ANY_ADDRESS) })
+        if port <= 0 {
+            return None;
+        }
+        let protocol = if protocol.is_empty() { "TCP" } else { protocol };
+        let host_ip = if host_ip.is_empty() { ANY_ADDRESS } else { host_ip };
+        Some(Self { port, protocol: protocol.to_owned(), host_ip: host_ip.to_owned() })
     }
 
     /// Returns true if two pods with these ports cannot run on one node.

@@ -36,8 +36,11 @@ impl NodeSelectorTerm {
 
     /// Returns the names of the only nodes that can match, or `None` if the term does not restrict the name to a list.
     pub fn names(&self) -> Option<&[String]> {
-        let required = self.fields.iter().find(|field| field.is_in);
-        if self.is_empty() { Some(&[]) } else { required.map(|field| std::slice::from_ref(&field.name)) }
+        if self.is_empty() {
+            return Some(&[]);
+        }
+        let required = self.fields.iter().find(|field| field.is_in)?;
+        Some(std::slice::from_ref(&required.name))
     }
 }
 

@@ -26,20 +26,26 @@ impl QosClass {
         request_and_limit: impl Fn(&R, &str) -> [Option<i128>; 2],
     ) -> Self {
         let is_set = |resources: &&R| RESOURCES.iter().any(|name| request_and_limit(resources, name) != [None; 2]);
-        let pod_level = pod_level.filter(is_set);
+        let considered: Vec<&R> = match pod_level.filter(is_set) {
+            Some(pod_level) => vec![pod_level],
+            None => containers.collect(),
+        };
         let mut has_any = false;
         let mut is_guaranteed = true;
-        for resources in containers.filter(|_| pod_level.is_none()).chain(pod_level) {
-            for [request, limit] in RESOURCES.map(|name| request_and_limit(resources, name)) {
+        for resources in considered {
+            for name in RESOURCES {
+                let [request, limit] = request_and_limit(resources, name);
                 has_any |= request.max(limit) > Some(0);
                 // An unset request defaults to its limit.
                 is_guaranteed &= limit > Some(0) && request.or(limit) == limit;
             }
         }
-        match (has_any, is_guaranteed) {
-            (false, _) => Self::BestEffort,
-            (true, true) => Self::Guaranteed,
-            (true, false) => Self::Burstable,
+        if !has_any {
+            Self::BestEffort
+        } else if is_guaranteed {
+            Self::Guaranteed
+        } else {
+            Self::Burstable
         }
     }
 

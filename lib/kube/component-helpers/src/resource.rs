@@ -95,7 +95,10 @@ pub fn aggregate<A: Amount>(
         }
     }
     let mut total = A::default();
-    containers.chain([sidecars]).for_each(|amount| total.add(&amount));
+    for amount in containers {
+        total.add(&amount);
+    }
+    total.add(&sidecars);
     total.raise_to(&starting);
     total
 }

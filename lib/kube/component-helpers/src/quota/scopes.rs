@@ -9,20 +9,23 @@ use crate::storage::attributes_classes;
 
 /// Returns true if the object matches all scopes of the quota. Scopes apply only to pods and claims.
 pub fn in_scope(quota: &Value, group: &str, plural: &str, object: &Value) -> bool {
-    let plain = items(quota, &["spec", "scopes"]).iter().filter_map(Value::as_str).map(|s| (s, "Exists", &[][..]));
-    let chosen = items(quota, &["spec", "scopeSelector", "matchExpressions"])
-        .iter()
-        .map(|e| (str_at(e, &["scopeName"]), str_at(e, &["operator"]), items(e, &["values"])));
-    let kind = if group.is_empty() { plural } else { "" };
-    plain.chain(chosen).all(|(scope, operator, values)| matches_scope(kind, object, scope, operator, values))
+    let core_resource = if group.is_empty() { plural } else { "" };
+    let mut scopes = items(quota, &["spec", "scopes"]).iter().filter_map(Value::as_str);
+    let matches_expression = |expression: &Value| {
+        let scope = str_at(expression, &["scopeName"]);
+        let operator = str_at(expression, &["operator"]);
+        matches_scope(core_resource, object, scope, operator, items(expression, &["values"]))
+    };
+    scopes.all(|scope| matches_scope(core_resource, object, scope, "Exists", &[]))
+        && items(quota, &["spec", "scopeSelector", "matchExpressions"]).iter().all(matches_expression)
 }
 
-fn matches_scope(kind: &str, object: &Value, scope: &str, operator: &str, values: &[Value]) -> bool {
-    let ends = int_at(object, &["spec", "activeDeadlineSeconds"]).is_some_and(|n| n >= 0);
+fn matches_scope(resource: &str, object: &Value, scope: &str, operator: &str, values: &[Value]) -> bool {
+    let has_deadline = int_at(object, &["spec", "activeDeadlineSeconds"]).is_some_and(|seconds| seconds >= 0);
     let best_effort = || QosClass::of(object) == QosClass::BestEffort;
-    match (kind, scope) {
-        ("pods", "Terminating") => ends,
-        ("pods", "NotTerminating") => !ends,
+    match (resource, scope) {
+        ("pods", "Terminating") => has_deadline,
+        ("pods", "NotTerminating") => !has_deadline,
         ("pods", "BestEffort") => best_effort(),
         ("pods", "NotBestEffort") => !best_effort(),
         ("pods", "PriorityClass") => {
@@ -50,12 +53,12 @@ fn matches_requirement(names: &[&str], operator: &str, values: &[Value]) -> bool
 
 /// Returns true if an affinity term sets `namespaces` or `namespaceSelector`.
 fn has_cross_namespace_affinity(pod: &Value) -> bool {
-    ["podAffinity", "podAntiAffinity"].iter().any(|side| {
-        let of = |list: &str| items(pod, &["spec", "affinity", side, list]);
-        let required = of("requiredDuringSchedulingIgnoredDuringExecution").iter();
-        let preferred = of("preferredDuringSchedulingIgnoredDuringExecution").iter();
+    ["podAffinity", "podAntiAffinity"].iter().any(|affinity| {
+        let terms = |list: &str| items(pod, &["spec", "affinity", affinity, list]);
+        let required = terms("requiredDuringSchedulingIgnoredDuringExecution").iter();
+        let preferred = terms("preferredDuringSchedulingIgnoredDuringExecution").iter();
         required
-            .chain(preferred.filter_map(|p| at(p, &["podAffinityTerm"])))
-            .any(|t| !items(t, &["namespaces"]).is_empty() || at(t, &["namespaceSelector"]).is_some())
+            .chain(preferred.filter_map(|weighted| at(weighted, &["podAffinityTerm"])))
+            .any(|term| !items(term, &["namespaces"]).is_empty() || at(term, &["namespaceSelector"]).is_some())
     })
 }

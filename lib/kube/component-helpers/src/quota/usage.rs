@@ -134,8 +134,10 @@ pub fn extended_usage<'a>(
             && meta::is_controlled_by(claim, pod)
             && meta::name(claim) == named.unwrap_or_else(|| extended_claim_name(meta::name(pod), meta::uid(pod)))
     };
-    for (name, charged) in owner.filter(is_made_for).into_iter().flat_map(|pod| object_usage("", "pods", pod, now)) {
-        used.entry(name).and_modify(|own| *own = own.sub(charged).max(Quantity::ZERO));
+    if let Some(pod) = owner.filter(is_made_for) {
+        for (name, charged) in object_usage("", "pods", pod, now) {
+            used.entry(name).and_modify(|amount| *amount = amount.sub(charged).max(Quantity::ZERO));
+        }
     }
     used
 }
