@@ -1,6 +1,8 @@
-//! The memory that one namespace may take in the gateway of each node. The time of a rebuild grows with it.
+//! Limits the memory that one namespace's Ingresses, Gateways and routes may use in the gateway, the reverse proxy that
+//! runs on each node. This budget also bounds the time to rebuild the routing table.
 //!
-//! All figures are estimates in bytes that depend on the objects alone, so that all nodes decide alike.
+//! All figures are estimates in bytes that depend only on the objects, so that all nodes and the API server reach the
+//! same decision. A label on a Namespace multiplies its default budget.
 
 use std::collections::BTreeMap;
 
@@ -10,15 +12,15 @@ pub use node_services::budget::{REASON, exceeded};
 use serde_json::Value;
 
 const DEFAULT_BYTES: usize = 32 << 20;
-/// The kinds that have a budget. Each gets the namespace's budget divided by its number.
+/// The kinds that have a budget, each with a divisor: objects of the kind may use the namespace's budget divided by it.
 const KINDS: [(&str, usize); 6] =
     [("Ingress", 1), ("Gateway", 1), ("HTTPRoute", 1), ("GRPCRoute", 4), ("TLSRoute", 4), ("ReferenceGrant", 4)];
-/// The cost of a listener, which also takes one of the 4,000 ports of the nodes.
+/// The cost of a Gateway's listener. It is high because each listener also occupies one of the 4,000 node ports.
 const LISTENER_BYTES: usize = 64 << 10;
 /// The overhead of a host name or an annotation, in addition to its text.
 const ENTRY_BYTES: usize = 1 << 10;
 
-/// The budgets of all namespaces.
+/// The budgets of all namespaces, in bytes. Only namespaces with the budget label have an entry.
 #[derive(Clone, Debug, Default)]
 pub struct Budgets(BTreeMap<String, usize>);
 
@@ -41,7 +43,7 @@ impl Budgets {
     }
 }
 
-/// Counts one sort of cost against the budgets.
+/// Adds up costs per namespace and compares each total with the namespace's budget.
 #[derive(Debug, Default)]
 pub struct Meter {
     budgets: Budgets,
@@ -61,18 +63,18 @@ impl Meter {
     }
 }
 
-/// Estimates the memory for an object, decoded and compiled.
+/// Estimates the bytes that an object uses in the gateway once it is decoded and compiled into the routing table.
 pub fn weigh(object: &Value) -> usize {
     let entries = crate::claims::names(object).len() + meta::annotations(object).map_or(0, |all| all.len());
     let listeners = tree::items(object, &["spec", "listeners"]).len();
     let parts: usize = ["metadata", "spec", "data"].iter().map(|field| size(&object[field])).sum();
-    // Managed fields are decoded but not kept.
+    // Managed fields are decoded but not kept, so only a quarter of their size counts.
     let discount = size(&object["metadata"]["managedFields"]) / 4 * 3;
     parts - discount + entries * ENTRY_BYTES + listeners * LISTENER_BYTES
 }
 
 fn size(value: &Value) -> usize {
-    // The smallest map takes a whole node of a B-tree, and a text is parsed and copied several times.
+    // Even the smallest map allocates a whole B-tree node, and a string is parsed and copied several times.
     const NODE: usize = 640;
     const COPIES: usize = 8;
     let content = match value {

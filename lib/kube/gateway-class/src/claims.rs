@@ -1,7 +1,9 @@
-//! The host names that an Ingress claims, and the time of each claim.
+//! Lists the host names that an Ingress claims, and records when each was first claimed. A host name belongs to the
+//! namespace with the oldest claim (see `owners.rs`).
 //!
-//! The creation time of an Ingress cannot serve, since a host can be added to an old one. So the API server keeps an
-//! annotation of the form `TIME NAME=TIME…`, whose first time applies to the names that are not listed.
+//! The creation time of an Ingress is not enough, because a host can be added to an old Ingress. The API server
+//! therefore maintains an annotation of the form `TIME NAME=TIME…`. Its first time applies to all names that are not
+//! listed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +14,7 @@ use crate::NGINX_PREFIX;
 
 /// The annotation of an Ingress that only the API server can write.
 pub const ANNOTATION: &str = "corten.dev/hosts-claimed";
-/// Sorts after all times. A manifest that was never stored claims last.
+/// The claim time of a manifest that was never stored. It sorts after every timestamp.
 const NEVER: &str = "never";
 
 /// Lists the hosts of rules, their aliases, and the names that redirect to them. A wildcard keeps its star.
@@ -33,7 +35,7 @@ fn is_name(name: &str) -> bool {
     !rest.is_empty() && !rest.starts_with('.') && !rest.contains(['*', '='])
 }
 
-/// Adds `www` to a host name, or takes it away.
+/// Adds the prefix `www.` to a host name, or removes it. Returns `None` for an empty host or a wildcard.
 pub fn toggle_www(host: &str) -> Option<String> {
     let toggled = || host.strip_prefix("www.").map_or_else(|| format!("www.{host}"), str::to_owned);
     (!host.is_empty() && !host.starts_with('*')).then(toggled)
@@ -44,7 +46,7 @@ pub(crate) fn list_items(text: &str) -> impl Iterator<Item = &str> {
     text.split(',').flat_map(str::split_whitespace)
 }
 
-/// Returns the time of each claim. It lacks the final `Z`, so that times of any precision compare as text.
+/// Returns the claim time of each name, without the final `Z`, so that times of any precision compare as strings.
 pub(crate) fn times(ingress: &Value) -> BTreeMap<String, &str> {
     let mut list_items = list_items(meta::annotation(ingress, ANNOTATION).unwrap_or(meta::creation_timestamp(ingress)));
     let default_time = list_items.next().unwrap_or(NEVER);
@@ -56,10 +58,11 @@ pub(crate) fn times(ingress: &Value) -> BTreeMap<String, &str> {
     names(ingress).into_iter().map(timed).collect()
 }
 
-/// Makes the annotation for an Ingress that is written at `now`, a time of RFC 3339 in UTC.
+/// Builds the value of [`ANNOTATION`] for an Ingress that is written at `now`, an RFC 3339 time in UTC. Returns `None`
+/// if the Ingress claims no name.
 ///
-/// A name keeps its time from the `old` version. A new one takes the earliest among the namespace's other Ingresses,
-/// so that one can succeed another.
+/// A name keeps its time from the `old` version. If a name is added, the earliest claims among `others`, the other
+/// Ingresses of the namespace, are inherited, so that a new Ingress can replace an old one without losing the host.
 pub fn record(new: &Value, old: Option<&Value>, others: impl Iterator<Item = Value>, now: &str) -> Option<String> {
     let now = now.trim_end_matches('Z');
     let kept = old.map(times).unwrap_or_default();

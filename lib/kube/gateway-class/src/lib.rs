@@ -1,7 +1,7 @@
 //! The rules on which `gateway` and `kube-apiserver` must agree: which Ingresses the gateway serves, the objects that
 //! they refer to, the namespace that a host name belongs to, and what one namespace may cost.
 //!
-//! Must never do I/O. Start reading at [`our_class`].
+//! This crate must never do I/O. Start reading at [`our_class`].
 
 pub mod budget;
 pub mod claims;

@@ -1,4 +1,7 @@
-//! The namespace that each host name belongs to, and the others that may use it.
+//! Decides which namespace owns each host name, so that one tenant cannot take over another's traffic.
+//!
+//! The owner is the namespace that an administrator has assigned the name to, or else the one whose Ingress claimed the
+//! name first. Annotations can allow other namespaces to use the name too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,9 +20,12 @@ const ALLOWED: &str = "corten.dev/allowed-hosts";
 
 type Names = BTreeSet<String>;
 
-/// By default no name has an owner. Wildcards are stored without their star, so a suffix of a name finds them.
+/// The owners of all host names. In the default value, no name has an owner.
+///
+/// Wildcards are stored without their star: the key `.example.com` stands for `*.example.com`.
 #[derive(Debug, Default)]
 pub struct Owners {
+    /// The oldest claim to each name.
     first: BTreeMap<String, Claim>,
     /// The lists of [`SHARE`], by the namespace that has written them and by host name.
     shared: BTreeMap<String, BTreeMap<String, Vec<Arc<Names>>>>,
@@ -80,7 +86,7 @@ impl Owners {
             || self.allowed.get(namespace).is_some_and(|names| keys(host).chain([""]).any(|key| names.contains(key)))
     }
 
-    /// Explains why a namespace may not serve a name, if that is so.
+    /// Explains why a namespace may not serve a name. Returns `None` if it may.
     pub fn refusal(&self, host: &str, namespace: &str) -> Option<String> {
         let owner = self.owner(host).filter(|_| !self.admits(host, namespace))?;
         Some(format!(

@@ -1,4 +1,4 @@
-//! The Secrets and ConfigMaps that an Ingress refers to.
+//! Finds the Secrets and ConfigMaps that an Ingress refers to. The API server lets the gateway read only those.
 
 use apimachinery::{meta, tree};
 use serde_json::Value;
@@ -6,7 +6,8 @@ use serde_json::Value;
 /// The prefix of ingress-nginx's annotations.
 pub const NGINX_PREFIX: &str = "nginx.ingress.kubernetes.io/";
 
-/// A sort of object that the gateway may read by name. Tokens and pull secrets have other types, and stay hidden.
+/// A type of object that an Ingress can refer to. Tokens and pull secrets have other types, so the gateway cannot read
+/// them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Referent {
     TlsSecret,

@@ -1,8 +1,8 @@
-//! The meaning of Ingresses that were written for ingress-nginx or another controller.
+//! Interprets Ingresses that were written for ingress-nginx or another Ingress controller.
 //!
-//! Owns the table of annotations, their parsing, and the order in which the paths of a host are matched. `gateway`
-//! serves the resulting [`Plan`] and `cortenctl` prints its findings, so the two agree. Must never do I/O. Start
-//! reading at `table.rs`.
+//! This crate owns the table of annotations, their parsing, and the order in which the paths of a host are matched. The
+//! `gateway` service serves the resulting [`Plan`] and `cortenctl` prints its findings, so the two agree. The crate
+//! must never do I/O. Start reading at `table.rs`.
 
 mod annotations;
 mod memo;
@@ -25,11 +25,11 @@ pub use template::{Part, Template};
 /// The class whose Ingresses get ingress-nginx's defaults without asking for them.
 pub const NGINX_CLASS: &str = "nginx";
 
-/// A difference between an Ingress as it is written and as it is served.
+/// A problem that makes the gateway serve an Ingress differently from how it is written.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Finding {
     pub effect: Effect,
-    /// The reason of its Event.
+    /// The reason of the Kubernetes Event that reports the finding.
     pub reason: &'static str,
     pub message: String,
 }

@@ -1,8 +1,9 @@
-//! Memoizes results across rebuilds of the routing table.
+//! A cache for values that are expensive to compute, such as compiled regular expressions, and that are needed again
+//! each time the gateway rebuilds its routing table. One rebuild is called a *round*.
 
 use std::collections::BTreeMap;
 
-/// Keeps each value until a whole round has passed without its use.
+/// A cache that evicts a value once a whole round has passed without using it.
 #[derive(Debug)]
 pub struct Memo<K, V> {
     current: BTreeMap<K, V>,
@@ -16,7 +17,7 @@ impl<K, V> Default for Memo<K, V> {
 }
 
 impl<K: Ord, V: Clone> Memo<K, V> {
-    /// Returns a value that this round has used already.
+    /// Returns the value for a key only if the current round has already used it.
     pub fn used(&self, key: &K) -> Option<V> {
         self.current.get(key).cloned()
     }

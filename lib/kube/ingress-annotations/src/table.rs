@@ -1,6 +1,7 @@
-//! The support for every annotation of the known Ingress controllers.
+//! Lists the annotations of the known Ingress controllers, and how the gateway treats each.
 //!
-//! An Ingress with a name that is missing here fails closed, so a new or misspelled restriction is never ignored.
+//! If an Ingress has an annotation of such a controller that is missing here, it *fails closed*: it answers with status
+//! 500. A new or misspelled access restriction is therefore never ignored.
 
 use gateway_class::NGINX_PREFIX;
 
@@ -59,7 +60,8 @@ const NGINX: [(Support, &str); 4] = [
     (Support::HostFailsClosed, "auth-tls-secret server-snippet"),
 ];
 
-/// The other controllers by their domains, which include subdomains, with their harmless annotations. The first counts.
+/// The annotation domains of other controllers (subdomains included), each with the annotations that are safe to
+/// ignore. The first matching row applies.
 const OTHERS: [(&str, &str); 14] = [
     (
         "traefik.ingress.kubernetes.io traefik.io",
@@ -111,7 +113,7 @@ const OTHERS: [(&str, &str); 14] = [
 const RESTRICTIONS: &str = "allow-list allowlist-source-range auth-tls-secret auth-type auth-url basic-auth-secret
     configuration-snippet deny-list denylist-source-range ingress.allow-http=false router.middlewares server-snippet
     whitelist-source-range";
-/// The source ranges that cert-manager gives the Ingress of a challenge, under a prefix that can be configured.
+/// Source ranges that allow everybody and so restrict nothing. cert-manager sets them on the Ingress for a challenge.
 const ALLOW_ALL: &str = "whitelist-source-range=0.0.0.0/0,::/0 allowlist-source-range=0.0.0.0/0,::/0";
 
 /// Looks up an annotation by its whole key. Returns `None` if it is not meant for an Ingress controller.

@@ -1,4 +1,5 @@
-//! Texts with nginx's variables, such as `https://$host/login?rd=$escaped_request_uri`.
+//! Parses annotation values that contain nginx variables, such as `https://$host/login?rd=$escaped_request_uri`. The
+//! gateway expands the resulting [`Template`] for each request.
 
 /// The maximum number of parts in one template. Each may expand to most of a request's head.
 const MAX_PARTS: usize = 32;

@@ -1,4 +1,5 @@
-//! The annotations for access control: source ranges, authentication and rate limits.
+//! Parses ingress-nginx's annotations for access control: source ranges, authentication and rate limits. The gateway
+//! enforces the resulting settings. Function names in parentheses are those of ingress-nginx.
 
 use std::net::IpAddr;
 
@@ -37,13 +38,15 @@ impl Access {
         self.allowlist.is_some() || !self.denylist.is_empty() || self.basic.is_some() || self.external.is_some()
     }
 
-    /// Checks a client against the source ranges. Returns `None` if it is not denied and there is no allowlist.
+    /// Checks a client's address against the source ranges. Returns `Some(false)` if the client is on the denylist or
+    /// missing from the allowlist, `Some(true)` if it is on the allowlist, and `None` if the ranges do not decide.
     pub fn admits(&self, client: IpAddr) -> Option<bool> {
         let covers = |networks: &[IpNet]| networks.iter().any(|network| network.contains(&client));
         if covers(&self.denylist) { Some(false) } else { self.allowlist.as_deref().map(covers) }
     }
 }
 
+/// HTTP Basic authentication against the users in a Secret.
 #[derive(Debug)]
 pub struct BasicAuth {
     pub secret: String,
@@ -71,6 +74,7 @@ impl BasicAuth {
     }
 }
 
+/// Authentication by a subrequest to another server (`auth-url`).
 #[derive(Debug)]
 pub struct ExternalAuth {
     pub is_tls: bool,

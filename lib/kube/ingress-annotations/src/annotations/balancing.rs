@@ -1,4 +1,4 @@
-//! The annotations that choose among backends and endpoints: canaries and session affinity.
+//! Parses ingress-nginx's annotations that choose among backends and endpoints: canaries and session affinity.
 
 use std::sync::Arc;
 
@@ -7,18 +7,20 @@ use http::HeaderName;
 use super::reader::Reader;
 use crate::pattern::Pattern;
 
+/// The settings of a canary Ingress, which takes some of the requests of a main Ingress with the same host and path.
 #[derive(Debug)]
 pub struct Canary {
     pub header: Option<(HeaderName, HeaderRule)>,
     /// The cookie whose value may be `always` or `never`.
     pub cookie: Option<String>,
-    /// The share of the other requests, out of `weight_total`.
+    /// The canary's share, out of `weight_total`, of the requests that neither the header nor the cookie decides.
     pub weight: u32,
     pub weight_total: u32,
     /// True if session affinity keeps a client with the canary.
     pub is_sticky: bool,
 }
 
+/// How the value of the header in `canary-by-header` selects the canary.
 #[derive(Debug)]
 pub enum HeaderRule {
     AlwaysOrNever,
@@ -28,7 +30,7 @@ pub enum HeaderRule {
 
 impl Canary {
     pub(super) fn read(reader: &mut Reader<'_>) -> Option<Canary> {
-        // With an invalid value it is still a canary, and so cannot take the place of the main Ingress.
+        // An Ingress with an invalid value still counts as a canary, so that it cannot replace the main Ingress.
         if !reader.has("canary") || reader.flag("canary") == Some(false) {
             return None;
         }

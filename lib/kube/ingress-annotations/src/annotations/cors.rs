@@ -1,4 +1,4 @@
-//! The annotations for cross-origin resource sharing.
+//! Parses ingress-nginx's annotations for cross-origin resource sharing (CORS), and checks origins against them.
 
 use http::{HeaderMap, HeaderValue, header};
 
@@ -12,7 +12,7 @@ const MAX_AGE: u32 = 1_728_000;
 
 #[derive(Debug)]
 pub struct Cors {
-    /// In lower case; a star stands for one label. `None` allows all.
+    /// The allowed origins in lower case, where a star stands for one DNS label. `None` allows all origins.
     origins: Option<Vec<String>>,
     /// The headers that accompany `Access-Control-Allow-Origin`.
     pub headers: HeaderMap,

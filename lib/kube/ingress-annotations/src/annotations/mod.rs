@@ -23,9 +23,9 @@ use crate::template::Template;
 
 #[derive(Debug)]
 pub struct Annotations {
-    /// True if ingress-nginx's defaults apply.
+    /// True if the Ingress has the class `nginx`, so that ingress-nginx's defaults apply.
     pub has_nginx_class: bool,
-    /// True if neither an annotation nor such a default applies.
+    /// True if the Ingress has neither a supported annotation nor the class `nginx`.
     pub is_plain: bool,
     pub access: Access,
     pub limits: Option<Limits>,
@@ -37,11 +37,13 @@ pub struct Annotations {
     pub transport: Transport,
     /// The name of a ConfigMap with headers for responses.
     pub custom_headers: Option<String>,
-    /// The key of an unsupported annotation that may restrict the whole host.
+    /// The key of an unsupported annotation that ingress-nginx would apply to the whole host. Because it may restrict
+    /// access, the host's other Ingresses fail closed too (they answer with status 500).
     pub(crate) closes_host: Option<String>,
 }
 
 impl Annotations {
+    /// Parses the annotations of an Ingress, and returns them with the problems found.
     pub(crate) fn read(
         ingress: &Value,
         has_nginx_class: bool,

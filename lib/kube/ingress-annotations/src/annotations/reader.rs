@@ -1,4 +1,8 @@
-//! Takes typed values out of an Ingress's annotations, and reports all that are invalid or left over.
+//! Reads typed values from an Ingress's annotations, and collects a [`Finding`] for each annotation that is
+//! unsupported, invalid or left unread.
+//!
+//! Each getter consumes its annotation, so that [`Reader::finish`] can report those that had no effect. Depending on
+//! `table.rs`, a bad annotation is either ignored or makes the Ingress *fail closed*, that is, answer with status 500.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -14,6 +18,7 @@ use crate::pattern::{Pattern, Patterns};
 use crate::table::{Support, support};
 use crate::template::Template;
 
+/// What the message about an invalid [`Template`] says is expected.
 pub const WITH_VARIABLES: &str = "a valid text with only the variables of nginx that are supported";
 /// The maximum length of an object or host name. Every path of the Ingress keeps a copy.
 pub const MAX_NAME_BYTES: usize = 253;
@@ -24,6 +29,7 @@ pub struct Reader<'a> {
     /// The supported annotations that have not been read yet, without their prefix.
     unread: BTreeMap<&'a str, &'a str>,
     findings: BTreeSet<Finding>,
+    /// The key of an unsupported annotation that makes the whole host fail closed.
     pub closes_host: Option<String>,
 }
 
@@ -66,7 +72,7 @@ impl<'a> Reader<'a> {
         self.unread.contains_key(name)
     }
 
-    /// Reports that an annotation must be `expected`, with the effect that the table gives it.
+    /// Reports an invalid annotation. `expected` completes the sentence "… must be".
     pub fn reject(&mut self, name: &str, expected: &str) {
         let key = format!("{NGINX_PREFIX}{name}");
         let finding = if support(&key, "") == Some(Support::Lenient) { Finding::ignored } else { Finding::closed };
@@ -77,7 +83,7 @@ impl<'a> Reader<'a> {
         self.unread.remove(name)
     }
 
-    /// Takes an annotation, and rejects it if `parse` does.
+    /// Consumes an annotation and parses it. If `parse` returns `None`, the annotation is reported as invalid.
     pub fn parse<T>(&mut self, name: &str, expected: &str, parse: impl FnOnce(&'a str) -> Option<T>) -> Option<T> {
         let parsed = parse(self.text(name)?);
         if parsed.is_none() {
@@ -139,6 +145,7 @@ impl<'a> Reader<'a> {
         self.parse(name, "a name in the namespace of the Ingress", local)
     }
 
+    /// Returns all findings, including one for each annotation that was never read.
     pub fn finish(mut self) -> BTreeSet<Finding> {
         for name in self.unread.keys() {
             let fault = format!("{NGINX_PREFIX}{name} has no effect with the other annotations as they are");

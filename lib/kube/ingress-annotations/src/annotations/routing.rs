@@ -1,4 +1,4 @@
-//! The annotations that rewrite or redirect requests, or give a host more names.
+//! Parses ingress-nginx's annotations that rewrite or redirect requests, or give a host more names.
 
 use http::StatusCode;
 
@@ -70,7 +70,7 @@ impl Routing {
         }
     }
 
-    /// Returns whether requests for this path of the Ingress are rewritten (`needsRewrite`).
+    /// Returns whether requests for this path of the Ingress are rewritten (`needsRewrite` in ingress-nginx).
     pub fn rewrites(&self, path: &str) -> bool {
         self.rewrite_target.is_some() && self.rewrite_target != Template::parse(path)
     }

@@ -1,10 +1,12 @@
-//! The annotations for the connection to a backend: sizes, timeouts, protocol and TLS.
+//! Parses ingress-nginx's annotations for the connection to a backend: sizes, timeouts, protocol and TLS.
+//!
+//! An Ingress of the class `nginx` also gets ingress-nginx's defaults for the annotations that it lacks.
 
 use std::time::Duration;
 
 use super::reader::Reader;
 
-/// A field that is `None` leaves the gateway's own behaviour.
+/// How requests are sent to the backends of an Ingress. Where a field is `None`, the gateway's own default applies.
 #[derive(Debug)]
 pub struct Transport {
     /// The maximum size of a request's body in bytes.
@@ -18,6 +20,7 @@ pub struct Transport {
     pub ssl_passthrough: bool,
 }
 
+/// The settings for TLS to the backend (`proxy-ssl-*`).
 #[derive(Debug)]
 pub struct ProxySsl {
     /// The Secret with `ca.crt`, and perhaps with a client certificate.
@@ -69,7 +72,7 @@ fn switch(reader: &mut Reader<'_>, name: &str) -> Option<bool> {
     reader.choice(name, &["on", "off", "true", "false"]).map(|choice| matches!(choice, "on" | "true"))
 }
 
-/// Reads bytes with one of nginx's binary units.
+/// Parses an nginx size such as `512k` or `8m` into bytes.
 fn size(text: &str) -> Option<u64> {
     let (digits, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
     let power = ["", "k", "m", "g"].iter().position(|known| known.eq_ignore_ascii_case(unit))?;

@@ -1,4 +1,7 @@
-//! Compiles each regular expression once, and holds its namespace to a budget of memory and of time.
+//! Compiles and caches the regular expressions in Ingresses.
+//!
+//! Tenants write these expressions, so each namespace has a memory budget for compiling them and a share of CPU time
+//! for searching with them (see `throttle.rs`).
 
 use std::cell::RefCell;
 use std::ops::Range;
@@ -20,14 +23,15 @@ const MAX_NFA_BYTES: usize = 64 << 10;
 const MAX_DFA_BYTES: usize = 16 << 10;
 /// The maximum number of capture groups. A search keeps their positions for every state.
 const MAX_GROUPS: usize = 64;
-/// The maximum number of steps that a search may need, and an upper bound for the time of one step.
+/// The maximum number of steps (NFA states times input bytes) of one search, and an upper bound for the time of a step.
 const MAX_STEPS: usize = 4 << 20;
 const STEP_NANOS: u64 = 50;
 
+/// A compiled regular expression whose searches are charged to its namespace.
 #[derive(Debug)]
 pub struct Pattern {
     regex: Regex,
-    /// The scratch space of searches. The pool inside `regex` would keep one for each thread, beyond the budget.
+    /// Scratch space for searches. The pool inside `regex` would keep one per thread, which would exceed the budget.
     cache: Mutex<Option<Box<Cache>>>,
     states: usize,
     throttle: Arc<Throttle>,
@@ -38,18 +42,19 @@ impl Pattern {
         let tree = syntax::parse_with(text, &syntax::Config::new().unicode(false).utf8(false)).ok()?;
         let config = NFA::config().utf8(false).nfa_size_limit(Some(MAX_NFA_BYTES));
         let states = NFA::compiler().configure(config).build_from_hir(&tree).ok()?.states().len();
-        // The crate `regex` has no setting for some of these, whose defaults allow a megabyte for one expression.
+        // The `regex` crate does not expose all of these settings, and their defaults allow a megabyte per expression.
         let config = Regex::config().utf8_empty(false).auto_prefilter(false).backtrack(false);
         let config = config.onepass_size_limit(Some(MAX_DFA_BYTES)).hybrid_cache_capacity(MAX_DFA_BYTES);
         let regex = Regex::builder().configure(config).build_from_hir(&tree).ok()?;
         (regex.captures_len() <= MAX_GROUPS).then_some(Pattern { regex, cache: Mutex::default(), states, throttle })
     }
 
-    /// Estimates its memory in bytes, including the search caches.
+    /// Estimates the pattern's memory in bytes, including the search caches.
     fn size(&self) -> usize {
         self.regex.memory_usage() + MAX_DFA_BYTES + self.states * (self.regex.captures_len() + 1) * 32
     }
 
+    /// Returns the worst-case number of steps for searching `text`.
     pub(crate) fn steps(&self, text: &[u8]) -> usize {
         self.states * (text.len() + 1)
     }
@@ -81,7 +86,7 @@ impl Pattern {
         Ok(found)
     }
 
-    /// Finds the groups in a text that [`Pattern::is_match`] has accepted. One that took no part is empty.
+    /// Returns the capture groups in a text that [`Pattern::is_match`] has accepted. An unmatched group is empty.
     pub fn groups(&self, text: &[u8]) -> Vec<Range<usize>> {
         let started = Instant::now();
         let mut captures = self.regex.create_captures();
@@ -116,7 +121,7 @@ struct State {
 }
 
 impl Patterns {
-    /// Begins a table, and forgets the expressions that the last one did not use.
+    /// Starts a rebuild of the routing table: resets the budgets, and evicts expressions that the last one did not use.
     pub fn renew(&mut self, budgets: &Budgets) {
         let state = self.0.get_mut();
         state.compiled.end_round();
@@ -124,7 +129,8 @@ impl Patterns {
         state.meter = Meter::new(budgets);
     }
 
-    /// Returns an expression on bytes. Each text counts once against its namespace, be it valid or not.
+    /// Compiles an expression or finds it in the cache. Each distinct text, valid or not, is charged to its namespace
+    /// once per rebuild.
     ///
     /// # Errors
     /// The text is invalid or too large, or the budget is used up.

@@ -1,5 +1,5 @@
-//! Regular expressions that were written for PCRE. Ours match in linear time, so they lack look-around and
-//! backreferences.
+//! The regular expressions in Ingress paths and annotations. Users write them for nginx's PCRE, but the gateway matches
+//! in linear time, so look-around and backreferences are not supported.
 
 mod compiled;
 mod throttle;

@@ -1,18 +1,18 @@
-//! A leaky bucket for the time that one namespace's regular expressions take from the proxy.
+//! Limits the CPU time that one namespace's regular expressions may use in the gateway, with a leaky bucket.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// A namespace gets 1/`SHARE` of the time.
 const SHARE: u32 = 4;
-/// The time that it may use in one burst.
+/// The CPU time that a namespace may use in one burst.
 const BURST: Duration = Duration::from_millis(50);
 
-/// A search was not made, since it would be too long or its namespace has used up its time.
+/// The error for a search that was skipped because it would take too long, or its namespace has used up its time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Overloaded;
 
-/// Holds the time at which the bucket will be empty.
+/// One namespace's bucket, stored as the time at which it will be empty. A search adds `SHARE` times its duration.
 #[derive(Debug, Default)]
 pub(super) struct Throttle(Mutex<Option<Instant>>);
 

@@ -1,6 +1,8 @@
-//! Merges the Ingresses of one host: conflicts, canaries, the application root and aliases.
+//! Merges all Ingresses that name the same host into one [`Host`]. This resolves path conflicts, attaches canaries, and
+//! adds the `app-root` redirect and the aliases.
 //!
-//! Corresponds to `createServers` and `getBackendServers` in ingress-nginx.
+//! An Ingress is *closed* if it answers with status 500 because it cannot be served safely, and *guarded* if it is
+//! closed or restricts access. This file corresponds to `createServers` and `getBackendServers` in ingress-nginx.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,6 +19,7 @@ use crate::annotations::routing::{MAX_ALIASES, Redirect};
 type ByPath<'a> = BTreeMap<(&'a str, Option<&'a str>), Entry<'a>>;
 
 impl<'a> Plan<'a> {
+    /// Builds the host `name` from the paths that Ingresses declare for it.
     pub(super) fn host(&mut self, name: &str, Claims { ingresses, entries }: Claims<'a>) -> Host<'a> {
         let (canaries, entries): (Vec<_>, Vec<_>) =
             entries.into_iter().partition(|entry| self.ingresses[entry.ingress].annotations.canary.is_some());
@@ -45,7 +48,8 @@ impl<'a> Plan<'a> {
         let has_tls = members().any(|(_, ingress)| !tree::items(ingress.object, &["spec", "tls"]).is_empty());
         let mut host = Host { locations: Vec::from_iter(app_root), has_tls, ..Host::default() };
         for entry in entries {
-            // In another class, the same path can rank higher than its owner's.
+            // The same path can have a higher precedence in an Ingress of another class, and must not bypass the
+            // restrictions of the path's owner.
             let owner = owners[&(entry.path, entry.path_type)].ingress;
             if self.ingresses[owner].is_guarded() && !self.ingresses[entry.ingress].is_guarded() {
                 continue;
@@ -92,7 +96,7 @@ impl<'a> Plan<'a> {
         Action::Close
     }
 
-    /// Finds the first claim to each path, and reports the others.
+    /// Returns the first entry for each path, which owns it, and reports later entries as conflicts.
     fn owners(&mut self, host: &str, entries: &[Entry<'a>]) -> ByPath<'a> {
         let mut owners = ByPath::new();
         for entry in entries {

@@ -1,4 +1,8 @@
-//! The requests that a path of an Ingress stands for (`updateServerLocations` and `buildLocation` in ingress-nginx).
+//! Converts each path of an Ingress into *locations* (nginx's term for a path matcher with an action), and sorts the
+//! locations of a host. The counterparts in ingress-nginx are `updateServerLocations` and `buildLocation`.
+//!
+//! An Ingress is *closed* if it answers with status 500 because it cannot be served safely, and *guarded* if it is
+//! closed or restricts access. No request for a guarded path may reach an unguarded location instead.
 
 use std::sync::Arc;
 
@@ -24,6 +28,7 @@ pub enum Matcher {
     Prefix(String),
     /// Matches a string prefix, also within a segment.
     Start(String),
+    /// Like `Start`, but ignores case.
     CaselessStart(String),
     Pattern(Arc<Pattern>),
 }
@@ -54,7 +59,7 @@ impl<'a> Ingress<'a> {
         self.annotations.routing.use_regex || self.annotations.routing.rewrites(path)
     }
 
-    /// Returns whether it restricts access or fails closed.
+    /// Returns whether the Ingress restricts access or fails closed.
     pub(super) fn is_guarded(&self) -> bool {
         self.is_closed || self.annotations.access.is_restricted()
     }
@@ -105,6 +110,7 @@ impl<'a> Ingress<'a> {
         locations
     }
 
+    /// Makes a location that matches `text` as a case-insensitive regular expression, or fails closed if it cannot.
     fn regex_location(&mut self, entry: Entry<'a>, text: &str, action: Action<'a>) -> Location<'a> {
         if !text.contains(pattern::METACHARACTERS) && !text.contains('.') {
             return entry.location(Matcher::CaselessStart(text.to_owned()), Precedence::of(text), action);
@@ -130,10 +136,11 @@ impl<'a> Ingress<'a> {
 }
 
 impl Plan<'_> {
-    /// Sorts the locations of a host by precedence. An unrestricted pattern goes after the restricted paths that it
-    /// would shadow. Once its namespace has used up [`MAX_ORDER_STEPS`], it goes after all of them.
+    /// Sorts the locations of a host by precedence. An unguarded pattern is moved behind any guarded path that it would
+    /// shadow. Once the pattern's namespace has used up [`MAX_ORDER_STEPS`], it is moved behind all guarded paths.
     pub(super) fn order(&mut self, host: &str, locations: &mut [Location<'_>]) {
         locations.sort_by(|a, b| b.precedence.cmp(&a.precedence));
+        // The guarded paths with their literal prefixes, lowest precedence first.
         let guarded = locations.iter().rev().filter(|location| self.ingresses[location.ingress].is_guarded());
         let guarded: Vec<(&str, &str)> = guarded.map(|each| (each.path, pattern::literal_prefix(each.path))).collect();
         for location in locations.iter_mut() {

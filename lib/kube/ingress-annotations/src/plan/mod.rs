@@ -1,4 +1,8 @@
-//! Arranges the paths of all Ingresses by host. Several annotations affect the other Ingresses of a host too.
+//! Builds the [`Plan`]: for each host name, the ordered list of *locations* (nginx's term for a path matcher with an
+//! action) that the gateway serves.
+//!
+//! All Ingresses are planned together, because several annotations also affect the other Ingresses of a host. An
+//! Ingress that cannot be served safely is *closed*: its paths answer with status 500.
 
 mod hosts;
 mod matching;
@@ -29,9 +33,9 @@ const ACME_CHALLENGE_PATH: &str = "/.well-known/acme-challenge";
 
 #[derive(Debug)]
 pub struct Plan<'a> {
-    /// In the order given. Everything else refers to an Ingress by its index here.
+    /// The Ingresses in the order given. Everything else refers to an Ingress by its index here.
     pub ingresses: Vec<Ingress<'a>>,
-    /// By name or wildcard; the empty name stands for any host.
+    /// The hosts by name or wildcard. The empty name stands for any host.
     pub hosts: BTreeMap<String, Host<'a>>,
     owners: &'a Owners,
     /// The steps that [`Plan::order`] has taken for each namespace.
@@ -43,27 +47,27 @@ pub struct Ingress<'a> {
     pub object: &'a Value,
     pub annotations: Arc<Annotations>,
     pub findings: BTreeSet<Finding>,
-    /// True if none of its paths is served.
+    /// True if all paths of the Ingress answer with status 500.
     pub is_closed: bool,
-    /// True if it is closed for its size, so that nothing should be spent on it.
+    /// True if the Ingress is closed because of its size, so that no further work should be done for it.
     pub is_too_large: bool,
-    /// The number of regular expressions that were compiled for it.
+    /// The number of regular expressions that were compiled for the Ingress.
     pattern_count: usize,
     patterns: &'a Patterns,
 }
 
 #[derive(Debug, Default)]
 pub struct Host<'a> {
-    /// The first that matches takes a request.
+    /// The first location that matches handles a request.
     pub locations: Vec<Location<'a>>,
     pub default_backend: Option<Location<'a>>,
     /// Further names, none of which is a host itself.
     pub aliases: Vec<String>,
     /// The host with or without `www` that only redirects here.
     pub redirected_from: Option<String>,
-    /// True if one of its Ingresses has a section `tls`.
+    /// True if one of the host's Ingresses has a `tls` section.
     pub has_tls: bool,
-    /// The Ingress and the `IngressBackend` that get its TLS connections as they are.
+    /// The index of the Ingress, and the `IngressBackend`, that receive the host's TLS connections undecrypted.
     pub passthrough: Option<(usize, &'a Value)>,
 }
 
@@ -78,12 +82,12 @@ pub struct Location<'a> {
 }
 
 impl Location<'_> {
-    /// Returns whether it is exempt from authentication and from the redirect to HTTPS.
+    /// Returns whether the location serves ACME challenges, which are exempt from authentication and HTTPS redirects.
     pub fn is_acme_challenge(&self) -> bool {
         self.path.starts_with(ACME_CHALLENGE_PATH) && !self.path.contains('|')
     }
 
-    /// Returns the path for an affinity cookie, which for a pattern is the folder above all its matches.
+    /// Returns the `Path` of an affinity cookie. For a pattern, that is the directory that contains all its matches.
     pub fn cookie_path(&self) -> &str {
         if self.path.starts_with('/') && !self.path.contains(crate::pattern::METACHARACTERS) {
             return self.path;
@@ -101,6 +105,7 @@ pub enum Action<'a> {
         canary: Option<(usize, &'a Value)>,
     },
     Redirect(Redirect),
+    /// Answers with status 500.
     Close,
 }
 
@@ -117,7 +122,7 @@ struct Entry<'a> {
 /// Everything that Ingresses say about one host.
 #[derive(Default)]
 struct Claims<'a> {
-    /// Includes those whose rule has no paths.
+    /// The indexes of the Ingresses that name the host, including those whose rule has no paths.
     ingresses: BTreeSet<usize>,
     entries: Vec<Entry<'a>>,
 }
@@ -141,6 +146,7 @@ impl<'a> Plan<'a> {
         plan
     }
 
+    /// Groups the paths and default backends by host, leaving out hosts that belong to another namespace.
     fn claims(&self) -> BTreeMap<&'a str, Claims<'a>> {
         let mut hosts: BTreeMap<&str, Claims<'_>> = BTreeMap::new();
         for (ingress, each) in self.ingresses.iter().enumerate() {
@@ -197,6 +203,7 @@ impl<'a> Ingress<'a> {
         }
     }
 
+    /// Adds a finding for each host of the Ingress that belongs to another namespace.
     fn report_lost_hosts(&mut self, owners: &Owners) {
         let listed = tree::items(self.object, &["spec", "tls"]).iter().flat_map(|tls| tree::items(tls, &["hosts"]));
         // A wildcard's certificate still serves the names of its own namespace.

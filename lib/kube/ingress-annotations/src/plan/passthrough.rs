@@ -1,4 +1,8 @@
-//! Decides which hosts end TLS at their backend, for the annotation `ssl-passthrough`.
+//! Implements the annotation `ssl-passthrough`, with which a host's TLS connections are forwarded to a backend without
+//! being decrypted.
+//!
+//! Passthrough bypasses all path rules of the host. It is therefore granted only to the namespace of the host's oldest
+//! Ingress, and only if no Ingress of that namespace restricts access to the host or fails closed.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +13,8 @@ use super::{Action, Host, Plan};
 use crate::Finding;
 
 impl<'a> Plan<'a> {
-    /// Finds the Ingress and the backend that take a host's connections, and reports the others that ask for them.
+    /// Returns the index of the Ingress and the backend that receive the host's TLS connections. Every other Ingress
+    /// that asks for passthrough gets a finding.
     pub(super) fn passthrough(&mut self, name: &str, host: &Host<'a>) -> Option<(usize, &'a Value)> {
         let locations = || host.locations.iter().chain(&host.default_backend);
         let members: BTreeSet<usize> = locations().map(|location| location.ingress).collect();
