@@ -24,9 +24,13 @@ pub fn names(ingress: &Value) -> BTreeSet<String> {
     let annotation = |name| meta::annotation(ingress, &format!("{NGINX_PREFIX}{name}")).unwrap_or_default().trim();
     let rules = tree::items(ingress, &["spec", "rules"]).iter().map(|rule| tree::str_at(rule, &["host"]));
     let redirects = matches!(annotation("from-to-www-redirect"), "1" | "t" | "T" | "true" | "True" | "TRUE");
-    let redirected = rules.clone().filter(|_| redirects).filter_map(toggle_www);
-    let named = rules.chain(list_items(annotation("server-alias"))).map(str::to_ascii_lowercase);
-    named.chain(redirected).filter(|name| is_name(name)).collect()
+    let named = rules.clone().chain(list_items(annotation("server-alias")));
+    let mut names: BTreeSet<String> = named.map(str::to_ascii_lowercase).collect();
+    if redirects {
+        names.extend(rules.filter_map(toggle_www));
+    }
+    names.retain(|name| is_name(name));
+    names
 }
 
 /// Rejects aliases that could be mistaken for a wildcard, the catch-all host, or a time in the annotation.
@@ -37,8 +41,13 @@ fn is_name(name: &str) -> bool {
 
 /// Adds the prefix `www.` to a host name, or removes it. Returns `None` for an empty host or a wildcard.
 pub fn toggle_www(host: &str) -> Option<String> {
-    let toggled = || host.strip_prefix("www.").map_or_else(|| format!("www.{host}"), str::to_owned);
-    (!host.is_empty() && !host.starts_with('*')).then(toggled)
+    if host.is_empty() || host.starts_with('*') {
+        return None;
+    }
+    match host.strip_prefix("www.") {
+        Some(bare) => Some(bare.to_owned()),
+        None => Some(format!("www.{host}")),
+    }
 }
 
 /// Splits a list at commas and spaces.
@@ -74,8 +83,10 @@ pub fn record(new: &Value, old: Option<&Value>, others: impl Iterator<Item = Val
     if claims.keys().any(|name| !kept.contains_key(name)) {
         for other in others {
             for (name, time) in times(&other) {
-                if let Some(own) = claims.get_mut(&name).filter(|own| time < own.as_str()) {
-                    time.clone_into(own);
+                if let Some(claimed_at) = claims.get_mut(&name)
+                    && time < claimed_at.as_str()
+                {
+                    time.clone_into(claimed_at);
                 }
             }
         }

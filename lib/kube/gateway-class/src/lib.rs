@@ -35,5 +35,9 @@ pub fn our_class<'a>(ingress: &Value, classes: impl IntoIterator<Item = &'a Valu
         None => meta::annotation(class, "ingressclass.kubernetes.io/is-default-class") == Some("true"),
     };
     let found = classes.into_iter().find(|class| is_selected(class) && class["spec"]["controller"] == CONTROLLER);
-    found.map(meta::name).or((name == Some(CLASS)).then_some(CLASS))
+    match found {
+        Some(class) => Some(meta::name(class)),
+        None if name == Some(CLASS) => Some(CLASS),
+        None => None,
+    }
 }

@@ -48,7 +48,9 @@ impl Owners {
         let list = |object: &'a Value, key| list_items(meta::annotation(object, key).unwrap_or_default());
         let mut owners = Owners::default();
         for namespace in namespaces {
-            list(namespace, OWNED).for_each(|name| owners.claim(name, "", meta::name(namespace)));
+            for name in list(namespace, OWNED) {
+                owners.claim(name, "", meta::name(namespace));
+            }
             owners.allowed.insert(meta::name(namespace).to_owned(), list(namespace, ALLOWED).map(to_key).collect());
         }
         for ingress in ingresses {
@@ -80,15 +82,24 @@ impl Owners {
 
     /// Returns whether a namespace may serve a name or a wildcard, given in lower case.
     pub fn admits(&self, host: &str, namespace: &str) -> bool {
-        let Some(owner) = self.owner(host).filter(|owner| *owner != namespace) else { return true };
+        let Some(owner) = self.owner(host) else { return true };
+        if owner == namespace {
+            return true;
+        }
         let mut lists = keys(host).filter_map(|key| self.shared.get(owner)?.get(key)).flatten();
-        lists.any(|grantees| grantees.contains(namespace) || grantees.contains("*"))
-            || self.allowed.get(namespace).is_some_and(|names| keys(host).chain([""]).any(|key| names.contains(key)))
+        if lists.any(|grantees| grantees.contains(namespace) || grantees.contains("*")) {
+            return true;
+        }
+        // The entry `*`, which allows every name, is stored as the empty key.
+        self.allowed.get(namespace).is_some_and(|names| keys(host).chain([""]).any(|key| names.contains(key)))
     }
 
     /// Explains why a namespace may not serve a name. Returns `None` if it may.
     pub fn refusal(&self, host: &str, namespace: &str) -> Option<String> {
-        let owner = self.owner(host).filter(|_| !self.admits(host, namespace))?;
+        if self.admits(host, namespace) {
+            return None;
+        }
+        let owner = self.owner(host)?;
         Some(format!(
             "the host {host} belongs to the namespace {owner:?}, which can share it with the annotation {SHARE} of its \
              Ingress, as can an administrator with {ALLOWED} of this Namespace"

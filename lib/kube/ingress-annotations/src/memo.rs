@@ -23,7 +23,8 @@ impl<K: Ord, V: Clone> Memo<K, V> {
     }
 
     pub fn get_or_make(&mut self, key: K, make: impl FnOnce() -> V) -> V {
-        self.current.entry(key).or_insert_with_key(|key| self.previous.remove(key).unwrap_or_else(make)).clone()
+        let entry = self.current.entry(key);
+        entry.or_insert_with_key(|key| self.previous.remove(key).unwrap_or_else(make)).clone()
     }
 
     pub fn end_round(&mut self) {

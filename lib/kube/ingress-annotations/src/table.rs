@@ -128,10 +128,12 @@ pub fn support(key: &str, value: &str) -> Option<Support> {
     if key.starts_with(NGINX_PREFIX) {
         return Some(NGINX.iter().find(|(_, names)| is_listed(names)).map_or(Support::FailsClosed, |row| row.0));
     }
+    if is_listed(ALLOW_ALL) {
+        return None;
+    }
     let is_within =
         |parent| domain.strip_suffix(parent).is_some_and(|rest: &str| rest.is_empty() || rest.ends_with('.'));
     match OTHERS.iter().find(|(domains, _)| domains.split_ascii_whitespace().any(is_within)) {
-        _ if is_listed(ALLOW_ALL) => None,
         Some((_, harmless)) if is_listed(harmless) => Some(Support::Ignored),
         Some(_) => Some(Support::FailsClosed),
         None => is_listed(RESTRICTIONS).then_some(Support::FailsClosed),

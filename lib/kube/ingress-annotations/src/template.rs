@@ -44,7 +44,9 @@ impl Template {
                 _ => piece.split_at(end),
             };
             parts.push(variable(name)?);
-            parts.extend(literal(rest));
+            if !rest.is_empty() {
+                parts.push(Part::Text(rest.to_owned()));
+            }
         }
         (parts.len() <= MAX_PARTS && !text.contains(char::is_control)).then_some(Template(parts))
     }

@@ -97,7 +97,7 @@ pub struct ExternalAuth {
 impl ExternalAuth {
     fn read(reader: &mut Reader<'_>) -> Option<ExternalAuth> {
         let expected = "an HTTP or HTTPS URL with a fixed host or $host, and only supported variables";
-        let (is_tls, host, port, target) = reader.parse("auth-url", expected, split_url)?;
+        let AuthUrl { is_tls, host, port, target } = reader.parse("auth-url", expected, split_url)?;
         let parameter = reader.text("auth-signin-redirect-param").unwrap_or("rd");
         let headers = reader.list("auth-response-headers", "a list of header names", |name| name.parse().ok());
         if headers.as_ref().map_or(0, Vec::len) > MAX_RESPONSE_HEADERS {
@@ -118,8 +118,15 @@ impl ExternalAuth {
     }
 }
 
-/// Returns the use of TLS, the host, the port and the target.
-fn split_url(url: &str) -> Option<(bool, Option<String>, u16, Template)> {
+/// The parts of `auth-url`, which mean the same as in [`ExternalAuth`].
+struct AuthUrl {
+    is_tls: bool,
+    host: Option<String>,
+    port: u16,
+    target: Template,
+}
+
+fn split_url(url: &str) -> Option<AuthUrl> {
     let (scheme, rest) = url.split_once("://").filter(|(scheme, _)| matches!(*scheme, "http" | "https"))?;
     let end = rest.find(['/', '?']).into_iter().chain(rest.find("$request_uri")).min();
     let (authority, target) = rest.split_at(end.unwrap_or(rest.len()));
@@ -133,7 +140,7 @@ fn split_url(url: &str) -> Option<(bool, Option<String>, u16, Template)> {
     let is_tls = scheme == "https";
     let port = authority.port_u16().unwrap_or(if is_tls { 443 } else { 80 });
     let slash = if target.starts_with(['/', '$']) { "" } else { "/" };
-    Some((is_tls, host, port, Template::parse(&format!("{slash}{target}"))?))
+    Some(AuthUrl { is_tls, host, port, target: Template::parse(&format!("{slash}{target}"))? })
 }
 
 /// Adds the return URL to the URL of a login page, unless it has one (`buildAuthSignURL`).
@@ -159,9 +166,13 @@ pub struct Limits {
 
 impl Limits {
     pub(super) fn read(reader: &mut Reader<'_>) -> Option<Limits> {
-        let numbers = ["limit-rps", "limit-rpm", "limit-connections"].map(|name| reader.number(name).unwrap_or(0));
-        let [per_second, per_minute, connections] = numbers;
-        (numbers != [0; 3]).then(|| Limits {
+        let per_second = reader.number("limit-rps").unwrap_or(0);
+        let per_minute = reader.number("limit-rpm").unwrap_or(0);
+        let connections = reader.number("limit-connections").unwrap_or(0);
+        if per_second == 0 && per_minute == 0 && connections == 0 {
+            return None;
+        }
+        Some(Limits {
             per_second,
             per_minute,
             burst_multiplier: reader.number("limit-burst-multiplier").filter(|factor| *factor > 0).unwrap_or(5),

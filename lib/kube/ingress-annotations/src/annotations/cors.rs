@@ -20,15 +20,18 @@ pub struct Cors {
 
 impl Cors {
     pub(super) fn read(reader: &mut Reader<'_>) -> Option<Cors> {
-        reader.flag("enable-cors").filter(|is_on| *is_on)?;
+        if reader.flag("enable-cors") != Some(true) {
+            return None;
+        }
         let mut headers = HeaderMap::new();
         for (name, annotation, default) in [
             (header::ACCESS_CONTROL_ALLOW_METHODS, "cors-allow-methods", Some(METHODS)),
             (header::ACCESS_CONTROL_ALLOW_HEADERS, "cors-allow-headers", Some(HEADERS)),
             (header::ACCESS_CONTROL_EXPOSE_HEADERS, "cors-expose-headers", None),
         ] {
-            let value = reader.header_value(annotation).or(default.map(HeaderValue::from_static));
-            headers.extend(value.map(|value| (name, value)));
+            if let Some(value) = reader.header_value(annotation).or(default.map(HeaderValue::from_static)) {
+                headers.insert(name, value);
+            }
         }
         headers.insert(header::ACCESS_CONTROL_MAX_AGE, reader.number("cors-max-age").unwrap_or(MAX_AGE).into());
         if reader.flag("cors-allow-credentials") != Some(false) {
@@ -50,6 +53,6 @@ impl Cors {
             }
             None => *allowed == text,
         };
-        origin.filter(|_| origins.iter().any(matches)).cloned()
+        if origins.iter().any(matches) { origin.cloned() } else { None }
     }
 }

@@ -49,10 +49,13 @@ impl Redirect {
 impl Routing {
     pub(super) fn read(reader: &mut Reader<'_>, has_nginx_class: bool) -> Routing {
         let app_root = |path: &str| {
-            let is_valid = path.starts_with('/') && path != "/";
-            Redirect::new(StatusCode::FOUND, &format!("$scheme://$http_host{path}")).filter(|_| is_valid)
+            if !path.starts_with('/') || path == "/" {
+                return None;
+            }
+            Redirect::new(StatusCode::FOUND, &format!("$scheme://$http_host{path}"))
         };
-        let target = |text: &str| Template::parse(text.trim_matches(['"', '\''])).filter(|_| !text.contains(' '));
+        let target =
+            |text: &str| if text.contains(' ') { None } else { Template::parse(text.trim_matches(['"', '\''])) };
         Routing {
             rewrite_target: reader.parse("rewrite-target", WITH_VARIABLES, target),
             x_forwarded_prefix: reader.template("x-forwarded-prefix"),
@@ -77,7 +80,7 @@ impl Routing {
 }
 
 fn proxy_redirect(reader: &mut Reader<'_>) -> Option<(Template, Template)> {
-    let start = |text: &str| Template::parse(text).filter(|_| text.contains('/') && !text.starts_with('~'));
+    let start = |text: &str| if text.contains('/') && !text.starts_with('~') { Template::parse(text) } else { None };
     let to = reader.template("proxy-redirect-to")?;
     Some((reader.parse("proxy-redirect-from", "the start of a URL", start)?, to))
 }

@@ -46,7 +46,10 @@ impl Pattern {
         let config = Regex::config().utf8_empty(false).auto_prefilter(false).backtrack(false);
         let config = config.onepass_size_limit(Some(MAX_DFA_BYTES)).hybrid_cache_capacity(MAX_DFA_BYTES);
         let regex = Regex::builder().configure(config).build_from_hir(&tree).ok()?;
-        (regex.captures_len() <= MAX_GROUPS).then_some(Pattern { regex, cache: Mutex::default(), states, throttle })
+        if regex.captures_len() > MAX_GROUPS {
+            return None;
+        }
+        Some(Pattern { regex, cache: Mutex::default(), states, throttle })
     }
 
     /// Estimates the pattern's memory in bytes, including the search caches.
@@ -97,8 +100,8 @@ impl Pattern {
 
     fn charge(&self, started: Instant, text: &[u8]) {
         // Caps the elapsed time, since any excess means that this thread was preempted.
-        let most = Duration::from_nanos(self.steps(text) as u64 * STEP_NANOS);
-        self.throttle.charge(started, started.elapsed().min(most));
+        let limit = Duration::from_nanos(self.steps(text) as u64 * STEP_NANOS);
+        self.throttle.charge(started, started.elapsed().min(limit));
     }
 }
 
@@ -163,7 +166,9 @@ mod tests {
         let first = Arc::downgrade(&patterns.compile("a", "x+").unwrap());
         patterns.renew(&Budgets::default());
         assert!(Arc::ptr_eq(&patterns.compile("a", "x+").unwrap(), &first.upgrade().unwrap()));
-        (0..2).for_each(|_| patterns.renew(&Budgets::default()));
+        for _ in 0..2 {
+            patterns.renew(&Budgets::default());
+        }
         assert!(first.upgrade().is_none());
     }
 

@@ -14,12 +14,18 @@ pub const METACHARACTERS: [char; 11] = ['(', ')', '[', '{', '*', '+', '?', '^', 
 pub fn literal_prefix(pattern: &str) -> &str {
     // Kong marks a regular expression with a tilde.
     let pattern = pattern.strip_prefix("/~").unwrap_or(pattern);
-    let end = pattern.find(|c| c == '.' || METACHARACTERS.contains(&c)).unwrap_or(pattern.len());
-    match pattern.split_at(end) {
-        _ if has_outer_alternative(pattern) => "",
-        (start, rest) if rest.starts_with(['*', '?', '{']) => start.strip_suffix(|_| true).unwrap_or_default(),
-        (start, _) => start,
+    if has_outer_alternative(pattern) {
+        return "";
     }
+    let end = pattern.find(|c| c == '.' || METACHARACTERS.contains(&c)).unwrap_or(pattern.len());
+    let (literal, rest) = pattern.split_at(end);
+    if rest.starts_with(['*', '?', '{']) {
+        // The quantifier can make the last character optional.
+        let mut characters = literal.chars();
+        characters.next_back();
+        return characters.as_str();
+    }
+    literal
 }
 
 /// Looks for a `|` outside of all groups.

@@ -76,14 +76,14 @@ impl<'a> Plan<'a> {
     ) -> Action<'a> {
         let ingress = &mut self.ingresses[entry.ingress];
         let annotations = &ingress.annotations;
-        let restriction =
-            restriction.filter(|_| annotations.has_nginx_class && !entry.path.starts_with(ACME_CHALLENGE_PATH));
-        let asks_own_host = annotations.access.external.as_ref().is_some_and(|auth| auth.host.is_none());
-        let fault = if ingress.is_closed {
+        if ingress.is_closed {
             return Action::Close;
-        } else if let Some(restriction) = restriction {
+        }
+        let is_affected = annotations.has_nginx_class && !entry.path.starts_with(ACME_CHALLENGE_PATH);
+        let auth_uses_host = annotations.access.external.as_ref().is_some_and(|auth| auth.host.is_none());
+        let fault = if is_affected && let Some(restriction) = restriction {
             format!("{restriction} is not supported and may restrict the whole host {host:?}")
-        } else if asks_own_host && (host.is_empty() || host.starts_with('*')) {
+        } else if auth_uses_host && (host.is_empty() || host.starts_with('*')) {
             // The client could choose the authentication server with its Host header.
             "auth-url can use $host only in a rule for one host name".to_owned()
         } else if let Some(redirect) = &annotations.routing.redirect {
@@ -150,10 +150,16 @@ impl<'a> Plan<'a> {
                     ingress.findings.insert(Finding::ignored("HostConflict", &format!("the alias {alias} is in use")));
                 }
             }
-            for name in ingress.hosts().filter(|name| routing.from_to_www_redirect && is_admitted(name)) {
+            if !routing.from_to_www_redirect {
+                continue;
+            }
+            for name in ingress.hosts().filter(|name| is_admitted(name)) {
                 let Some(other) = toggle_www(name).filter(|other| is_admitted(other)) else { continue };
                 let redirect = Redirect::new(StatusCode::PERMANENT_REDIRECT, &format!("$scheme://{name}$request_uri"));
-                if let Some(action) = redirect.filter(|_| taken.insert(other.clone())).map(Action::Redirect) {
+                if let Some(redirect) = redirect
+                    && taken.insert(other.clone())
+                {
+                    let action = Action::Redirect(redirect);
                     let matcher = Matcher::Prefix(String::new());
                     let location =
                         Location { ingress: index, path: "/", matcher, action, precedence: Precedence::First };

@@ -96,12 +96,17 @@ impl<'a> Ingress<'a> {
             locations.push(self.regex_location(entry, path, action.clone()));
         }
         if is_regex {
-            locations.extend((is_prefix && folder != path).then(|| self.regex_location(entry, &folder, action)));
+            if is_prefix && folder != path {
+                locations.push(self.regex_location(entry, &folder, action));
+            }
         } else if is_like_nginx && !is_exact && !is_prefix {
             if folder == path && !bare.is_empty() {
                 // nginx redirects to the path with the trailing slash, unless another location matches it without.
                 let redirect = Redirect::new(StatusCode::MOVED_PERMANENTLY, "$scheme://$http_host$uri/$is_args$args");
-                let action = redirect.filter(|_| !self.is_closed).map_or(Action::Close, Action::Redirect);
+                let action = match redirect {
+                    Some(redirect) if !self.is_closed => Action::Redirect(redirect),
+                    _ => Action::Close,
+                };
                 let precedence = Precedence::Length(bare.len(), String::new());
                 locations.push(entry.location(Matcher::Exact(bare.to_owned()), precedence, action));
             }
@@ -117,18 +122,18 @@ impl<'a> Ingress<'a> {
         }
         self.pattern_count += 1;
         let unsupported = |fault: String| Finding::closed("UnsupportedPath", &fault);
-        let is_allowed = !self.is_too_large && self.pattern_count <= MAX_PATTERNS;
-        let compile = || self.patterns.compile(meta::namespace(self.object), &format!("(?is)^{text}"));
-        let finding = match is_allowed.then(compile) {
-            Some(Ok(regex)) => return entry.location(Matcher::Pattern(regex), Precedence::of(text), action),
-            Some(Err(PatternError::OverBudget)) => {
-                Finding::closed(budget::REASON, &budget::exceeded("regular expressions"))
-            }
-            Some(Err(PatternError::Unsupported)) => unsupported(format!(
+        if self.is_too_large || self.pattern_count > MAX_PATTERNS {
+            let fault = format!("some paths are beyond the limit of {MAX_PATTERNS} regular expressions");
+            self.findings.insert(unsupported(fault));
+            return close_prefix(entry, text);
+        }
+        let finding = match self.patterns.compile(meta::namespace(self.object), &format!("(?is)^{text}")) {
+            Ok(regex) => return entry.location(Matcher::Pattern(regex), Precedence::of(text), action),
+            Err(PatternError::OverBudget) => Finding::closed(budget::REASON, &budget::exceeded("regular expressions")),
+            Err(PatternError::Unsupported) => unsupported(format!(
                 "the regular expression {} is invalid, too large, looks around or refers back",
                 entry.path
             )),
-            None => unsupported(format!("some paths are beyond the limit of {MAX_PATTERNS} regular expressions")),
         };
         self.findings.insert(finding);
         close_prefix(entry, text)
@@ -142,23 +147,27 @@ impl Plan<'_> {
         locations.sort_by(|a, b| b.precedence.cmp(&a.precedence));
         // The guarded paths with their literal prefixes, lowest precedence first.
         let guarded = locations.iter().rev().filter(|location| self.ingresses[location.ingress].is_guarded());
-        let guarded: Vec<(&str, &str)> = guarded.map(|each| (each.path, pattern::literal_prefix(each.path))).collect();
+        let guarded: Vec<(&str, &str)> =
+            guarded.map(|location| (location.path, pattern::literal_prefix(location.path))).collect();
         for location in locations.iter_mut() {
             let ingress = &mut self.ingresses[location.ingress];
             let Matcher::Pattern(regex) = &location.matcher else { continue };
             if ingress.is_guarded() {
                 continue;
             }
-            let own_start = pattern::literal_prefix(location.path);
+            let pattern_prefix = pattern::literal_prefix(location.path);
             let steps = self.steps.entry(meta::namespace(ingress.object)).or_default();
             let mut shorter = guarded.iter().take_while(|(path, _)| path.len() <= location.path.len());
-            let hidden = shorter.find(|(_, start)| {
-                let is_below = start.len() > own_start.len().max(1)
-                    && start.get(..own_start.len()).is_some_and(|common| common.eq_ignore_ascii_case(own_start));
-                *steps += if is_below { regex.steps(start.as_bytes()) } else { 1 + own_start.len() / 16 };
-                *steps > MAX_ORDER_STEPS || (is_below && regex.is_match_unthrottled(start.as_bytes()))
+            let shadowed = shorter.find(|(_, prefix)| {
+                let is_below = prefix.len() > pattern_prefix.len().max(1)
+                    && prefix
+                        .get(..pattern_prefix.len())
+                        .is_some_and(|common| common.eq_ignore_ascii_case(pattern_prefix));
+                *steps += if is_below { regex.steps(prefix.as_bytes()) } else { 1 + pattern_prefix.len() / 16 };
+                *steps > MAX_ORDER_STEPS || (is_below && regex.is_match_unthrottled(prefix.as_bytes()))
             });
-            let Some((path, _)) = hidden else { continue };
+            let Some((path, _)) = shadowed else { continue };
+            // This is the highest precedence below that of all paths with the shadowed path's length.
             location.precedence = Precedence::Length(path.len() - 1, char::MAX.into());
             let (reason, message) = if *steps > MAX_ORDER_STEPS {
                 (budget::REASON, format!("{host:?} has too many patterns to compare; some go after restricted paths"))

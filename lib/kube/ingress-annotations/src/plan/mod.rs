@@ -136,7 +136,9 @@ impl<'a> Plan<'a> {
     ) -> Plan<'a> {
         let ingresses = ingresses.into_iter().map(|(object, class)| Ingress::new(object, class, patterns)).collect();
         let mut plan = Plan { ingresses, hosts: BTreeMap::new(), owners, steps: BTreeMap::new() };
-        plan.ingresses.iter_mut().for_each(|ingress| ingress.report_lost_hosts(owners));
+        for ingress in &mut plan.ingresses {
+            ingress.report_lost_hosts(owners);
+        }
         for (name, claims) in plan.claims() {
             let mut host = plan.host(name, claims);
             host.passthrough = plan.passthrough(name, &host);
@@ -149,9 +151,9 @@ impl<'a> Plan<'a> {
     /// Groups the paths and default backends by host, leaving out hosts that belong to another namespace.
     fn claims(&self) -> BTreeMap<&'a str, Claims<'a>> {
         let mut hosts: BTreeMap<&str, Claims<'_>> = BTreeMap::new();
-        for (ingress, each) in self.ingresses.iter().enumerate() {
-            let is_admitted = |host: &&str| self.owners.admits(host, meta::namespace(each.object));
-            let rules = tree::items(each.object, &["spec", "rules"]).iter().zip(each.hosts());
+        for (ingress, source) in self.ingresses.iter().enumerate() {
+            let is_admitted = |host: &&str| self.owners.admits(host, meta::namespace(source.object));
+            let rules = tree::items(source.object, &["spec", "rules"]).iter().zip(source.hosts());
             for (rule, host) in rules.filter(|(_, host)| is_admitted(host)) {
                 let entries = tree::items(rule, &["http", "paths"]).iter().map(|item| Entry {
                     ingress,
@@ -163,10 +165,13 @@ impl<'a> Plan<'a> {
                 claims.ingresses.insert(ingress);
                 claims.entries.extend(entries);
             }
-            if let Some(backend) = each.object["spec"].get("defaultBackend") {
+            if let Some(backend) = source.object["spec"].get("defaultBackend") {
+                let mut names: BTreeSet<&str> = source.hosts().filter(is_admitted).collect();
                 // In ingress-nginx, only an Ingress without rules becomes the catch-all backend.
-                let takes_all = !each.annotations.has_nginx_class || each.hosts().next().is_none();
-                for host in each.hosts().filter(is_admitted).chain(takes_all.then_some("")).collect::<BTreeSet<_>>() {
+                if !source.annotations.has_nginx_class || source.hosts().next().is_none() {
+                    names.insert("");
+                }
+                for host in names {
                     let claims = hosts.entry(host).or_default();
                     claims.ingresses.insert(ingress);
                     claims.entries.push(Entry { ingress, path: "", path_type: None, backend });
@@ -209,8 +214,9 @@ impl<'a> Ingress<'a> {
         // A wildcard's certificate still serves the names of its own namespace.
         let listed = listed.filter_map(Value::as_str).filter(|host| !host.starts_with('*')).take(MAX_ENTRIES);
         for host in claims::names(self.object).iter().map(String::as_str).chain(listed) {
-            let fault = owners.refusal(host, meta::namespace(self.object));
-            self.findings.extend(fault.map(|fault| Finding::ignored(HOST_CLAIMED, &fault)));
+            if let Some(fault) = owners.refusal(host, meta::namespace(self.object)) {
+                self.findings.insert(Finding::ignored(HOST_CLAIMED, &fault));
+            }
         }
     }
 

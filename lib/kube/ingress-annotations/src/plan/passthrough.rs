@@ -30,15 +30,17 @@ impl<'a> Plan<'a> {
                 continue;
             }
             let root = locations().find(|location| location.ingress == index && matches!(location.path, "/" | ""));
-            let fault = match root.map(|location| &location.action) {
-                _ if name.is_empty() || name.starts_with('*') => "needs a rule for one host name",
-                _ if found.is_some() || meta::namespace(ingress.object) != owner => "yields to an older Ingress",
-                _ if is_restricted => "would bypass the restrictions of another Ingress",
-                Some(Action::Forward { backend, .. }) => {
-                    found = Some((index, *backend));
-                    continue;
-                }
-                _ => "needs a backend for the path /",
+            let fault = if name.is_empty() || name.starts_with('*') {
+                "needs a rule for one host name"
+            } else if found.is_some() || meta::namespace(ingress.object) != owner {
+                "yields to an older Ingress"
+            } else if is_restricted {
+                "would bypass the restrictions of another Ingress"
+            } else if let Some(Action::Forward { backend, .. }) = root.map(|location| &location.action) {
+                found = Some((index, *backend));
+                continue;
+            } else {
+                "needs a backend for the path /"
             };
             ingress
                 .findings
