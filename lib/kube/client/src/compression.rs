@@ -1,6 +1,7 @@
-//! Compresses the cached objects of a large resource. They would fill the memory, and few are read twice.
+//! Compresses the JSON of cached API objects with zstd, for resources (such as pods) whose cache has grown large. Few
+//! of these objects are read twice, so saving memory is worth the time to decompress them.
 //!
-//! Most of an object is what its siblings have too, so each resource gets a dictionary.
+//! Objects of one resource are mostly alike, so each resource gets a dictionary made of sample objects.
 
 use std::cell::RefCell;
 use std::ops::RangeInclusive;
@@ -9,12 +10,12 @@ use std::sync::Arc;
 use zstd::dict::DecoderDictionary;
 use zstd::zstd_safe::DCtx;
 
-/// A resource with less JSON stays as it is, and pays nothing.
+/// A resource with fewer bytes of JSON in total is not compressed.
 pub const THRESHOLD: u64 = 8 << 20;
-/// A smaller object gains little, and a larger one is sent without a copy.
+/// The object sizes that are compressed. A smaller object gains little, and a larger one is sent without a copy.
 const SIZES: RangeInclusive<usize> = 1 << 10..=32 << 10;
 const DICTIONARY_SIZE: usize = 64 << 10;
-/// Neighbours are often of one workload, so the dictionary takes one object of this many.
+/// Consecutive objects often belong to one workload, so only every 16th object is sampled for the dictionary.
 const SAMPLE_INTERVAL: usize = 16;
 const LEVEL: i32 = 1;
 
@@ -43,22 +44,24 @@ impl Compressed {
         self.len as usize
     }
 
-    /// Returns the bytes that it takes in memory.
+    /// Returns the compressed size in bytes.
     pub fn size(&self) -> usize {
         self.frame.len()
     }
 }
 
-/// The compression of one resource.
+/// Compresses the objects of one resource, after it has collected enough samples for a dictionary.
 #[derive(Default)]
 pub struct Compressor {
     seen: usize,
     sample: Vec<u8>,
+    /// The compression context and the matching dictionary for decompression, once the sample is complete.
     ready: Option<(zstd::bulk::Compressor<'static>, Arc<DecoderDictionary<'static>>)>,
 }
 
 impl Compressor {
-    /// Compresses an object's text if that pays. `total` is the length of all JSON of the resource.
+    /// Compresses an object's JSON, or returns `None` if that is not worthwhile or the dictionary is not ready. `total`
+    /// is the length of all JSON of the resource.
     pub fn compress(&mut self, json: &[u8], total: u64) -> Option<Compressed> {
         if total < THRESHOLD || !SIZES.contains(&json.len()) {
             return None;
@@ -67,7 +70,7 @@ impl Compressor {
             self.learn(json);
             return None;
         };
-        // Copied, since shrinking would leave it in a larger size class.
+        // The frame is copied, because shrinking the buffer in place would keep it in a larger allocator size class.
         let frame = context.compress(json).ok()?.as_slice().into();
         Some(Compressed { frame, dictionary: dictionary.clone(), len: json.len().try_into().ok()? })
     }

@@ -1,4 +1,6 @@
-//! The pooled HTTPS connection behind a client.
+//! The HTTP/2 connections and credentials with which a client reaches the API server.
+//!
+//! Requests share one TCP connection until it carries [`STREAMS_MAX`] streams; then another is opened.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,14 +28,16 @@ use crate::metrics;
 
 /// Interval and timeout of the HTTP/2 pings that detect a dead connection under open requests or watches.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
-/// For TCP and TLS together. All requests wait for one attempt, so it must end.
+/// The timeout for the TCP and TLS handshakes together. All pending requests wait for the same attempt.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The requests and watches on one connection. Beyond the server's limit of 1,000, hyper would make further ones wait.
+/// The maximum number of requests and watches on one connection. At the server's limit of 1,000, hyper would queue
+/// further requests instead of opening another connection.
 const STREAMS_MAX: usize = 500;
 
-/// The bytes that may wait for one reader.
+/// The HTTP/2 flow-control window of a stream: the bytes that may be buffered for one reader.
 const STREAM_WINDOW: u32 = 512 << 10;
-/// Room for all streams, so that those which are not read hold up no other. An adaptive window is the same for both.
+/// The flow-control window of a connection. It covers all streams, so that an unread stream cannot block the others.
+/// hyper's adaptive window would give a single stream the whole connection's window.
 const CONNECTION_WINDOW: u32 = 2 * STREAMS_MAX as u32 * STREAM_WINDOW;
 
 /// A server and the credentials for it.
@@ -46,13 +50,14 @@ pub(crate) struct Connection {
     http: RwLock<Arc<Pool>>,
     /// The pool shared by all token clients derived from this one. They differ only in a request header.
     token_pool: OnceLock<Arc<Pool>>,
-    /// The kubeconfig, with the generation that `http` was last made from.
+    /// The kubeconfig file, which is reloaded when it changes, and the generation of it that `http` was built from.
     file: Option<(Reloading<Access>, AtomicU64)>,
 }
 
 type Http = HttpClient<BoxCloneSyncService<Uri, MaybeHttpsStream<TokioIo<TcpStream>>, BoxError>, Full<Bytes>>;
 
-/// The connections with one set of TLS credentials. Each reference to one stands for an open stream.
+/// The connections with one set of TLS credentials. Each open stream holds a clone of its connection's `Arc`, so the
+/// reference count tells how many streams are open.
 #[derive(Debug)]
 struct Pool {
     access: Access,
@@ -86,7 +91,7 @@ impl Connection {
         Ok(Connection { access, server, authorization, user_agent, http, token_pool, file: None })
     }
 
-    /// Creates a connection that follows the certificate in a kubeconfig.
+    /// Creates a connection that reloads its client certificate when the kubeconfig changes.
     pub fn from_kubeconfig(path: &Path) -> Result<Self, Error> {
         let owned = path.to_owned();
         let file = Reloading::new(&[path], move || kubeconfig::load(&owned))?;
@@ -201,14 +206,14 @@ fn http(access: &Access) -> Result<Http, Error> {
         // Otherwise each waiting request dials, in case the server turns out to speak HTTP/1. A node has dozens.
         .http2_only(true)
         .pool_timer(TokioTimer::new())
-        // The pool takes a connection for idle while only watches use it, and would dial another for each new one.
-        // The server closes those that are really idle.
+        // hyper's pool considers a connection idle while only watches use it, and would then open another connection
+        // for each new watch. The server closes connections that are really idle.
         .pool_idle_timeout(None)
         .timer(TokioTimer::new())
         .http2_keep_alive_interval(KEEP_ALIVE)
         .http2_keep_alive_timeout(KEEP_ALIVE)
-        // Responses have few headers, and unique ones. A table of them costs a server with thousands of connections
-        // more memory and time than it saves bytes.
+        // Responses have few headers, whose values rarely repeat. On a server with thousands of connections, HPACK's
+        // dynamic table costs more memory and time than it saves.
         .http2_header_table_size(0)
         .http2_initial_stream_window_size(STREAM_WINDOW)
         .http2_initial_connection_window_size(CONNECTION_WINDOW)

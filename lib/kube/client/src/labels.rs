@@ -1,10 +1,10 @@
-//! The labels of a cached object.
+//! A compact representation of a cached object's labels, against which label selectors can be matched.
 
 use apimachinery::selector::LabelSelector;
 use serde_json::{Map, Value};
 
-/// Labels packed into one text. A map takes 600 bytes for even one label, and three allocations that a list with a
-/// selector would have to visit for every object.
+/// Labels packed into one string. A JSON map would need 600 bytes for even one label, and a list request with a
+/// selector would have to follow three pointers for every object.
 #[derive(Clone, Debug, Default)]
 pub struct Labels {
     text: Box<str>,

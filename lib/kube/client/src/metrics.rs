@@ -9,10 +9,10 @@ use parking_lot::Mutex;
 
 /// The Kubernetes version that the components implement, as `/version` shows it.
 pub const GIT_VERSION: &str = concat!("v", apimachinery::level!(), ".0+corten");
-/// The bounds of client-go, which dashboards select by.
+/// The histogram buckets of client-go, which existing dashboards depend on.
 const REQUEST_BUCKETS: [f64; 12] = [0.005, 0.025, 0.1, 0.25, 0.5, 1.0, 2.0, 4.0, 8.0, 15.0, 30.0, 60.0];
 
-/// By host and method.
+/// The statistics of this process's requests, by host and method.
 static REQUESTS: Mutex<BTreeMap<(String, String), Requests>> = Mutex::new(BTreeMap::new());
 
 struct Requests {
@@ -65,7 +65,7 @@ fn requests(page: &mut Page) {
     }
 }
 
-/// The results of a component's health checks, for `/metrics/slis`. As upstream, a check shows once it has been asked.
+/// The results of a component's health checks, for `/metrics/slis`. As upstream, a check appears after its first run.
 #[derive(Debug, Default)]
 pub struct HealthChecks(Mutex<BTreeMap<(String, String), Results>>);
 

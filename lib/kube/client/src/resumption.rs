@@ -1,7 +1,8 @@
-//! Resumes the watches of a node one at a time. Not in upstream.
+//! Serializes the requests with which a node resumes its watches. Upstream has no counterpart.
 //!
-//! When an API server restarts, each of thousands of nodes has dozens of watches to resume. Were they all to ask, and
-//! to ask again while it starts, it would be busy refusing them, and Leases would wait behind them.
+//! When an API server restarts, each of thousands of nodes has dozens of watches to resume. If they all reconnected at
+//! once and kept retrying while the server starts, rejecting them would keep it so busy that Lease renewals are
+//! delayed.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,21 +13,22 @@ use tokio::sync::Mutex;
 
 use crate::error::Error;
 
-/// The time for which no watch of a resource resumes after one has found the server away or busy. From the second such
-/// answer in a row it holds for all resources: one alone may be a cache that is not ready.
+/// The backoff after the server was unreachable or busy. After one such response, only watches of the same resource
+/// wait, because perhaps only that resource's cache is not ready. After two in a row, all watches wait.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Serves those that wait in the order of their arrival.
+/// The locks that serialize resumed watches. tokio's mutex is fair, so requests are sent in the order of arrival.
 #[derive(Default)]
 pub(crate) struct Resumptions {
-    /// The turn within each resource, by its plural.
+    /// A lock for each resource, by its plural name.
     resources: parking_lot::Mutex<HashMap<String, Arc<Mutex<()>>>>,
-    /// The turn among the resources, and what the last answer said.
+    /// The lock for all resources. It holds whether the last request found the server unreachable or busy.
     was_busy: Mutex<bool>,
 }
 
 impl Resumptions {
-    /// Sends a request, in its turn if it resumes a watch. A new watch goes at once, since a pod may wait for it.
+    /// Sends a request, after waiting for the locks if it resumes a watch. A new watch is sent at once, because a
+    /// starting pod may be waiting for it.
     pub(crate) async fn send<T>(
         &self,
         path: &str,

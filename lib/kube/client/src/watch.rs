@@ -71,7 +71,7 @@ impl<T> State<T> {
                 return Some(Err(self.error("an event is larger than 16 MiB")));
             }
             if scanned == 0 {
-                // Or a quiet watch would keep the room for its largest event.
+                // Otherwise an idle watch would keep a buffer as large as its largest event.
                 self.buffer = BytesMut::new();
             }
             match self.response.frame().await {

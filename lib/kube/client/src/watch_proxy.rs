@@ -1,4 +1,5 @@
-//! The way to a node's watch proxy, which is a part of machined. It speaks the API's protocol on a Unix socket.
+//! The client side of the node's watch proxy. The proxy is part of `machined` and lets the services on a node share
+//! watches of the API server. It speaks the Kubernetes API over HTTP/1.1 on a Unix socket.
 
 use std::time::Instant;
 
@@ -15,11 +16,12 @@ pub use crate::watch::LINE_LIMIT_BYTES;
 pub const SOCKET: &str = "/run/corten/watch-proxy.sock";
 /// The proxy's status while it cannot reach an API server.
 pub const UNREACHABLE: StatusCode = StatusCode::BAD_GATEWAY;
-/// As a frame of HTTP/2. By default, a long list grows hyper's buffer to 400 KiB, which a quiet watch then keeps.
+/// The read buffer's size, equal to an HTTP/2 frame. By default, a long list would grow hyper's buffer to 400 KiB,
+/// which an idle watch then keeps.
 const BUFFER_BYTES: usize = 16 << 10;
 
-/// Requests a watch. Returns `None` if there is no proxy or it is not authorized, so that the caller must ask the API
-/// server itself. Any other failure would meet the caller there too.
+/// Requests a watch. Returns `None` if there is no proxy or the proxy is not authorized; the caller must then ask the
+/// API server directly. Other error responses are returned, because the API server would give the same.
 pub(crate) async fn send(path: &str, accept: &str) -> Option<Response<Incoming>> {
     let started = Instant::now();
     let stream = UnixStream::connect(SOCKET).await.ok()?;

@@ -10,7 +10,7 @@ use http::{HeaderMap, StatusCode, header};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-/// Stands where upstream has the version of Go.
+/// Reported in the fields where upstream reports its Go version.
 pub const COMPILER_VERSION: &str = concat!("rust", env!("CARGO_PKG_RUST_VERSION"));
 const TEXT: &str = "text/plain; charset=utf-8";
 const WARNING: &str = "Warning: This endpoint is not meant to be machine parseable, has no formatting compatibility \
@@ -25,7 +25,7 @@ struct Process {
     flags: BTreeMap<&'static str, String>,
 }
 
-/// Records the component's name, its start and the flags that it follows. Only the first call counts.
+/// Records the component's name, start time and effective flags. Only the first call has an effect.
 pub fn init(name: &'static str, flags: &BTreeMap<&'static str, String>) {
     PROCESS.get_or_init(|| Process::new(name, flags));
 }
@@ -87,7 +87,8 @@ impl Process {
     }
 }
 
-/// Most flags name the file of a secret. These hold one themselves: a password, a header, or a URL with credentials.
+/// Returns whether a flag's value may be a secret: a password, a header, or a URL with credentials. Most flags only
+/// name the file that holds a secret.
 fn is_secret(flag: &str, value: &str) -> bool {
     flag.ends_with("-password") || flag.ends_with("-header") || (value.contains("://") && value.contains(['@', '?']))
 }

@@ -31,7 +31,8 @@ struct State<K> {
     ready: RoundRobin<K>,
     /// Keys in `ready`, plus keys that must run again once their worker is done, and when they were added.
     dirty: HashMap<K, Instant>,
-    /// The dirty keys that are in the lane of low priority alone. One that is promoted leaves a stale entry there.
+    /// The dirty keys that are queued only in the low-priority lane. When such a key is promoted to its namespace's
+    /// lane, a stale entry stays behind, which `pop_ready` skips.
     low_priority: HashSet<K>,
     /// Keys that are being processed, with their start times.
     running: HashMap<K, Instant>,
@@ -44,7 +45,7 @@ struct State<K> {
 }
 
 impl<K: Clone + Eq + Hash + fmt::Display> State<K> {
-    /// Notes that a key needs work. Returns true if it must now be put into `ready`.
+    /// Marks a key as needing work. Returns true if the caller must now push it to `ready`.
     fn mark_dirty(&mut self, key: &K) -> bool {
         if self.closed || self.dirty.contains_key(key) {
             return false;
@@ -54,6 +55,7 @@ impl<K: Clone + Eq + Hash + fmt::Display> State<K> {
         !self.running.contains_key(key)
     }
 
+    /// Takes the next key, skipping stale entries of keys that have been processed or are being processed.
     fn pop_ready(&mut self) -> Option<K> {
         let is_due = |key: &K| self.dirty.contains_key(key) && !self.running.contains_key(key);
         let key = std::iter::from_fn(|| self.ready.pop_front()).find(is_due)?;
@@ -65,7 +67,7 @@ impl<K: Clone + Eq + Hash + fmt::Display> State<K> {
 /// One queue for each namespace, which is the part of a key before its first slash.
 struct RoundRobin<K> {
     lanes: HashMap<String, VecDeque<K>>,
-    /// The namespaces that have keys.
+    /// The namespaces that have keys, in the order in which they are served next.
     turns: VecDeque<String>,
 }
 
@@ -161,7 +163,7 @@ impl<K: Clone + Eq + Hash + fmt::Display + Send + 'static> WorkQueue<K> {
     }
 
     /// Like [`WorkQueue::add`], for a key that probably needs no work, as in controller-runtime's priority queue. All
-    /// such keys together take turns like one namespace, so they neither delay the others nor starve.
+    /// such keys share one lane, so they neither delay the other keys nor starve.
     pub fn add_with_low_priority(&self, key: K) {
         let mut state = self.0.state.lock();
         if state.mark_dirty(&key) {

@@ -74,8 +74,8 @@ impl FitError {
     }
 }
 
-/// State that carries over from one pod to the next: the start of the search, so that in a large cluster all nodes get
-/// their turn, and the sequence of tie-breaks.
+/// State that carries over from one pod to the next: the start of the search, so that in a large cluster all nodes are
+/// considered eventually, and the sequence of tie-breaks.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Rotation {
     pub next_start_node_index: usize,

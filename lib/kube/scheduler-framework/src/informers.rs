@@ -123,13 +123,14 @@ impl Update {
     }
 }
 
-/// An older API server has no DeviceTaintRules. Scheduling does not wait until it is upgraded.
+/// Watches DeviceTaintRules. An older API server does not serve them; they are then reported as synced at once, so that
+/// scheduling does not wait for its upgrade.
 async fn follow_rules(client: Client, sender: mpsc::Sender<Update>) {
     let mut backoff = Backoff::default();
     let served = loop {
         match client.get_raw("/apis/resource.k8s.io/v1").await {
             Ok(served) => break served,
-            // The other watches report why.
+            // The other watches log the error.
             Err(_) => tokio::time::sleep(backoff.next_delay()).await,
         }
     };

@@ -1,4 +1,4 @@
-//! Parses the selectors of a pod.
+//! Parses the node affinity and the label selectors in a pod's spec for the scheduler's plugins.
 
 use apimachinery::selector::LabelSelector;
 use apimachinery::tree;

@@ -1,6 +1,7 @@
-//! The room for new volumes that CSI drivers publish as CSIStorageCapacity objects. Pure.
+//! An index of the free space for new volumes, which CSI drivers publish as CSIStorageCapacity objects.
 //!
-//! As upstream, each claim is checked alone and nothing is deducted: a driver that runs out of room refuses the node.
+//! As upstream, each claim is checked on its own and nothing is deducted. If the space has run out by the time of
+//! provisioning, the driver rejects the node.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -12,8 +13,8 @@ use crate::selectors::label;
 
 /// Namespace and name of a CSIStorageCapacity.
 type Key = (Box<str>, Box<str>);
-/// The objects of a class by the key and the value of a label that they require. Both are empty for those that require
-/// no single value.
+/// The objects of one StorageClass, indexed by the key and then the value of a node label that they require. Objects
+/// that require no single label value are under the empty key and value.
 type ByLabel = HashMap<Box<str>, HashMap<Box<str>, BTreeSet<Key>>>;
 
 #[derive(Debug, PartialEq)]
@@ -22,7 +23,7 @@ struct Capacity {
     nodes: LabelSelector,
     /// Size of the largest volume that can be made, in bytes.
     largest: i64,
-    /// All free bytes; those of the largest volume if the driver tells nothing else.
+    /// The total free bytes, or `largest` if the driver does not report them.
     free: i64,
 }
 
@@ -92,7 +93,8 @@ impl StorageCapacities {
         Some(old)
     }
 
-    /// Returns the free bytes where a volume of this class and size can be made for the node with these labels.
+    /// Returns the free bytes of the largest capacity in which a volume of this class and size can be created for a
+    /// node with these labels, or `None` if the volume fits nowhere.
     pub fn room(&self, class: &str, bytes: i64, labels: &Labels) -> Option<i64> {
         let by_label = self.by_class.get(class).into_iter().flatten();
         let keys = by_label.filter_map(|(name, by_value)| by_value.get(label(labels, name).unwrap_or_default()));

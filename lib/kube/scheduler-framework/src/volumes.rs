@@ -1,4 +1,4 @@
-//! PersistentVolumes and everything that decides which of them a pod gets. Pure.
+//! The scheduler's cache of PersistentVolumes, claims and other storage objects, and its choice of volumes for a pod.
 //!
 //! A claim whose StorageClass has the binding mode WaitForFirstConsumer is bound only when its pod has a node: to an
 //! existing volume that the node can reach (*static binding*), or to one that is provisioned for the node (*dynamic
@@ -43,13 +43,13 @@ pub struct PodVolumeClaims<'a> {
     pub delay_binding: Vec<UnboundClaim<'a>>,
 }
 
-/// A claim that waits for a node, with all that is the same on every node.
+/// A claim that waits for a node, with the data that does not depend on the node computed in advance.
 pub struct UnboundClaim<'a> {
     key: ClaimKey,
     object: &'a ClaimObject,
     bytes: i64,
     selected_node: Option<&'a str>,
-    /// The existing volumes that it could get, the smallest first.
+    /// The existing volumes that the claim could be bound to, the smallest first.
     matching: Vec<&'a Volume>,
 }
 
@@ -69,8 +69,8 @@ pub struct PodVolumes {
     pub dynamic_provisions: Vec<ClaimKey>,
 }
 
-/// The resource versions that the writes of [`PodVolumes`] resulted in, in the same order. An older object in the cache
-/// says nothing about their outcome.
+/// The resource versions that the writes of [`PodVolumes`] resulted in, in the same order. A cached object with an
+/// older version does not reflect the write yet.
 #[derive(Clone, Debug, Default)]
 pub struct WrittenVersions {
     pub volumes: Vec<u64>,
@@ -355,8 +355,8 @@ impl Volumes {
         Ok(pod_volumes)
     }
 
-    /// Returns for each StorageClass the percentage that the claims would take of the existing volumes that they get on
-    /// a node, or else, if they get none, of the room for new ones.
+    /// Returns a utilization in percent for each StorageClass of the claims. If any claim gets an existing volume on
+    /// the node, that is the requested share of those volumes; otherwise it is the requested share of the free space.
     pub fn utilizations(&self, delay_binding: &[UnboundClaim<'_>], node: &Node) -> Vec<i64> {
         let bindings = self.find_pod_volumes(delay_binding, node).unwrap_or_default().static_bindings;
         let mut classes: BTreeMap<&str, [i128; 2]> = BTreeMap::new();
@@ -403,7 +403,7 @@ impl Volumes {
         self.assumed_nodes.extend(pod_volumes.dynamic_provisions.iter().map(|key| (key.clone(), node.into())));
     }
 
-    /// Reverts [`Volumes::assume`] when the binding has ended, in either way.
+    /// Reverts [`Volumes::assume`] when the binding has succeeded or failed.
     pub fn forget(&mut self, pod_volumes: &PodVolumes) {
         self.version += 1;
         pod_volumes.static_bindings.iter().for_each(|(volume, _)| drop(self.assumed.remove(volume)));

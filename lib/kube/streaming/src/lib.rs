@@ -1,7 +1,8 @@
-//! Exec, attach and port-forward between a WebSocket client and a backend that speaks SPDY/3.1 (KEP-4006). The kubelet
-//! does this before the container runtime, and the API server before a kubelet that does not declare that it can.
+//! Translates exec, attach and port-forward streams between a WebSocket client and a backend that speaks SPDY/3.1
+//! (KEP-4006). The kubelet does this in front of the container runtime. The API server does it in front of a kubelet
+//! that does not declare WebSocket support.
 //!
-//! Owns these protocols. Must never dial or authorize. Start reading at [`translate`].
+//! This crate owns these protocols, and must never open connections or authorize. Start reading at [`translate`].
 
 mod spdy;
 pub mod translate;

@@ -29,6 +29,7 @@ pub enum HandshakeError {
     Header(#[from] http::header::InvalidHeaderValue),
 }
 
+/// Returns whether the request asks for an upgrade to WebSocket.
 pub fn is_requested(headers: &HeaderMap) -> bool {
     let has = |name, token: &str| {
         headers

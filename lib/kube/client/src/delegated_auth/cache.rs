@@ -1,4 +1,4 @@
-//! A bounded cache whose entries expire.
+//! A bounded cache whose entries expire, for the results of TokenReviews and SubjectAccessReviews.
 
 use std::collections::HashMap;
 use std::hash::Hash;

@@ -51,7 +51,8 @@ impl DelegatedAuth {
         Self { client, ttls, users: Mutex::new(TtlCache::new()), decisions: Mutex::new(TtlCache::new()) }
     }
 
-    /// Returns the user of a valid certificate, or else of the token. A token that cannot be reviewed has none.
+    /// Returns the user of a valid client certificate, or else of the token. Returns `None` if the token is missing or
+    /// invalid, or if the TokenReview fails.
     pub async fn authenticate(&self, certificate: &ClientCertificate, token: Option<&str>) -> Option<User> {
         if let Some(identity) = certificate.identity() {
             return Some(User::from_certificate(identity));
@@ -97,8 +98,8 @@ impl DelegatedAuth {
         Ok(allowed)
     }
 
-    /// Returns a review's status. Repeats it once if its connection breaks, as when the node's proxy moves to another
-    /// API server.
+    /// Creates a review and returns its status. Retries once if the connection breaks, as it does when the node's proxy
+    /// switches to another API server.
     async fn review(&self, resource: Resource<'static>, spec: Value) -> Result<Value, Error> {
         let review = json!({"apiVersion": resource.api_version(), "kind": resource.kind, "spec": spec});
         let response = match self.client.create(resource, None, &review).await {

@@ -61,6 +61,7 @@ pub enum BindError {
     Tls(#[from] TlsError),
 }
 
+/// A bound HTTPS port that is not being served yet.
 pub struct Server {
     listener: TcpListener,
     tls: SecureServing<1>,
@@ -124,6 +125,7 @@ impl<C: Component> Handler<C> {
         let Some(user) = self.auth.authenticate(&certificate, bearer_token(&request.headers)).await else {
             return text(StatusCode::UNAUTHORIZED, "Unauthorized\n");
         };
+        // The client has authenticated, so the limits for unauthenticated connections no longer apply.
         pre_auth_limits.lift();
         self.page(&user, path, &request.headers).await
     }

@@ -9,8 +9,10 @@ use sha2::{Digest, Sha256};
 
 use crate::objects::Device;
 
-/// Returns what a share for these `capacity.requests` takes of a device; nothing of one that is allocated whole, for
-/// which they are only a minimum. `None` if the device cannot serve them even when it is unused.
+/// Returns how much of each capacity of a device an allocation with these `capacity.requests` consumes, or `None` if
+/// even the unused device cannot satisfy them.
+///
+/// The list is empty for a device that is allocated as a whole, because the requests are then only a minimum size.
 pub fn consumption(device: &Device, requests: &ResourceList) -> Option<ResourceList> {
     if !requests.iter().all(|(name, requested)| total(device, name).is_some_and(|total| *requested <= total)) {
         return None;
@@ -51,7 +53,7 @@ fn round_up(requested: Quantity, policy: &Value) -> Option<Quantity> {
     max.is_none_or(|max| amount <= max).then_some(amount)
 }
 
-/// Tells whether the capacities of a device cover all these shares.
+/// Returns whether a device has enough capacity for the share `wanted` in addition to the shares already `taken`.
 pub fn covers<'a>(
     device: &Device,
     wanted: &ResourceList,

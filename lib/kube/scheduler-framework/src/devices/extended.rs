@@ -1,5 +1,7 @@
-//! Extended resources that a DeviceClass serves (KEP-5004). On a node that has none of such a resource allocatable, the
-//! scheduler makes one claim for all of them, and tells the kubelet in the pod's status which container gets what.
+//! Extended resources that a DeviceClass provides (KEP-5004).
+//!
+//! If a pod requests such resources and its node does not list them as allocatable, the scheduler creates one
+//! ResourceClaim for all of them. The pod's status then tells the kubelet which container gets which request's devices.
 
 use std::cmp::Reverse;
 
@@ -51,13 +53,14 @@ impl Devices {
         pod.spec.requests.scalar_resources.keys().any(|resource| self.class_of(resource).is_some())
     }
 
-    /// Finds the claim that an earlier attempt has left behind. It may be for another node, so it has to go.
+    /// Finds a claim left over from an earlier scheduling attempt. It must be deleted, since it may be for another
+    /// node.
     pub fn stale_extended_claim(&self, pod: &Pod) -> Option<&ResourceClaim> {
         let name = (!pod.container_requests().is_empty()).then(|| extended_claim_name(&pod.name, &pod.uid))?;
         self.claim(&pod.spec.namespace, &name)
     }
 
-    /// Builds the claim that the pod needs on a node, if any, in the forms for the search and for the API.
+    /// Builds the claim that the pod needs on a node, if any: once for the device allocator, and once as an API object.
     pub fn extended_claim(&self, pod: &Pod, node: &Node) -> Option<(ResourceClaim, ExtendedClaim)> {
         let containers = pod.container_requests();
         let (mut requests, mut mappings) = (Vec::new(), Vec::new());
@@ -90,9 +93,10 @@ impl Devices {
     }
 }
 
-/// Returns the requests for one resource, and pairs of a container and a request that it uses. An init container
-/// borrows the devices of the containers that start after it; what it still lacks comes from one request for all init
-/// containers.
+/// Returns the claim's requests for one resource, and pairs of a container name and a request that the container uses.
+///
+/// An init container reuses the devices of the containers that start after it. Any devices that it needs beyond those
+/// come from one extra request, which all init containers share.
 fn plan<'a>(containers: &'a [ContainerRequests], resource: &str) -> (Vec<Request>, Vec<(&'a str, String)>) {
     let request = |(position, container): (usize, &ContainerRequests)| {
         let count = container.requests.get(resource).and_then(quantity).map(|q| q.value()).filter(|n| *n > 0)?;

@@ -22,7 +22,7 @@ impl BalancedAllocation {
         Ok(BalancedAllocation { resources: resources.into_iter().map(|(name, _)| name).collect() })
     }
 
-    /// Scores the change of the balance: 75 for none, more for a gain.
+    /// Scores how the pod changes the node's balance: 75 for no change, more for an improvement.
     fn score_node(&self, pod: &Pod, info: &NodeInfo) -> i64 {
         let [with, without] = self.balances(pod, info);
         MAX_NODE_SCORE / 2 + (MAX_NODE_SCORE / 2 + with - without) / 2

@@ -1,4 +1,5 @@
-//! The function from utilization to score that NodeResourcesFit and VolumeBinding take as an argument.
+//! Parses and evaluates the `shape` argument of the plugins NodeResourcesFit and VolumeBinding. A shape is a piecewise
+//! linear function, given as points of a utilization in percent and a score.
 
 use apimachinery::tree;
 use serde_json::Value;

@@ -121,7 +121,8 @@ impl Plugin for VolumeBinding {
     }
 }
 
-/// Tells whether the pod or one of its replicas, which share a hint, may use the claim.
+/// Returns whether the pod may use the claim. Replicas share one queueing hint, but their ephemeral claims have
+/// different names, so an ephemeral volume matches any claim.
 fn may_use(pod: &Pod, (namespace, name): &ClaimKey) -> bool {
     let matches = |claim: &VolumeClaim| match claim {
         VolumeClaim::Named(own) => own == name,
