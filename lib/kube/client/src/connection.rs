@@ -71,7 +71,7 @@ impl Pool {
 
     fn reserve_stream(&self) -> Result<Arc<Http>, Error> {
         let mut connections = self.connections.lock();
-        if let Some(free) = connections.iter().find(|one| Arc::strong_count(one) <= STREAMS_MAX) {
+        if let Some(free) = connections.iter().find(|connection| Arc::strong_count(connection) <= STREAMS_MAX) {
             return Ok(Arc::clone(free));
         }
         let fresh = Arc::new(http(&self.access)?);

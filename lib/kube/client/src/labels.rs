@@ -8,8 +8,16 @@ use serde_json::{Map, Value};
 #[derive(Clone, Debug, Default)]
 pub struct Labels {
     text: Box<str>,
-    /// For each label, in the order of the keys: the offsets in `text` of its key, of its value and of its end.
-    offsets: Box<[[usize; 3]]>,
+    /// The position of each label in `text`, sorted by key.
+    offsets: Box<[LabelOffsets]>,
+}
+
+/// A label's key is `text[key..value]`, and its value is `text[value..end]`.
+#[derive(Clone, Copy, Debug)]
+struct LabelOffsets {
+    key: usize,
+    value: usize,
+    end: usize,
 }
 
 impl Labels {
@@ -17,18 +25,20 @@ impl Labels {
     pub fn new(map: Option<&Map<String, Value>>) -> Self {
         let mut text = String::new();
         let pairs = map.into_iter().flatten().filter_map(|(key, value)| Some((key.as_str(), value.as_str()?)));
-        let offsets = pairs.map(|(key, value)| {
+        let mut offsets = Vec::with_capacity(map.map_or(0, Map::len));
+        for (key, value) in pairs {
             let start = text.len();
-            text.extend([key, value]);
-            [start, start + key.len(), text.len()]
-        });
-        Self { offsets: offsets.collect(), text: text.into() }
+            text.push_str(key);
+            text.push_str(value);
+            offsets.push(LabelOffsets { key: start, value: start + key.len(), end: text.len() });
+        }
+        Self { offsets: offsets.into(), text: text.into() }
     }
 
     pub fn get(&self, key: &str) -> Option<&str> {
-        let found = self.offsets.binary_search_by(|&[start, value, _]| self.text[start..value].cmp(key)).ok()?;
-        let [_, value, end] = self.offsets[found];
-        Some(&self.text[value..end])
+        let index = self.offsets.binary_search_by(|label| self.text[label.key..label.value].cmp(key)).ok()?;
+        let label = self.offsets[index];
+        Some(&self.text[label.value..label.end])
     }
 
     pub fn are_selected_by(&self, selector: &LabelSelector) -> bool {

@@ -82,7 +82,11 @@ impl HealthChecks {
         let mut checks = self.0.lock();
         let results = checks.entry((name.to_owned(), endpoint.to_owned())).or_default();
         results.is_healthy = is_healthy;
-        *if is_healthy { &mut results.successes } else { &mut results.errors } += 1;
+        if is_healthy {
+            results.successes += 1;
+        } else {
+            results.errors += 1;
+        }
     }
 
     /// Renders `/metrics/slis`.
@@ -139,7 +143,9 @@ mod tests {
     #[test]
     fn health_checks_show_the_last_result_and_count_all() {
         let checks = HealthChecks::default();
-        [true, true, false].into_iter().for_each(|is_healthy| checks.record("etcd", "readyz", is_healthy));
+        for is_healthy in [true, true, false] {
+            checks.record("etcd", "readyz", is_healthy);
+        }
         let lines = [
             r#"kubernetes_healthcheck{name="etcd",type="readyz"} 0"#,
             r#"kubernetes_healthchecks_total{name="etcd",status="error",type="readyz"} 1"#,

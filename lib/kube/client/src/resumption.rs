@@ -40,11 +40,16 @@ impl Resumptions {
         }
         let plural = path.split('?').next().and_then(|path| path.rsplit('/').next()).unwrap_or_default();
         let resource = Arc::clone(self.resources.lock().entry(plural.to_owned()).or_default());
-        let _of_resource = resource.lock().await;
+        let _resource_guard = resource.lock().await;
         let mut was_busy = self.was_busy.lock().await;
         let outcome = request.await;
-        let is_busy = outcome.as_ref().is_err_and(|error| error.status().is_none_or(|it| matches!(it.code, 429 | 503)));
-        let _of_all = std::mem::replace(&mut *was_busy, is_busy).then_some(was_busy);
+        let is_busy =
+            outcome.as_ref().is_err_and(|error| error.status().is_none_or(|status| matches!(status.code, 429 | 503)));
+        let previous_was_busy = std::mem::replace(&mut *was_busy, is_busy);
+        if !previous_was_busy {
+            // Let other resources proceed during the pause.
+            drop(was_busy);
+        }
         if is_busy {
             tokio::time::sleep(jitter(PAUSE, 0.5)).await;
         }
@@ -88,10 +93,10 @@ mod tests {
         for (busy, is_held_up) in [(&["secrets"][..], false), (&["secrets", "pods"], true)] {
             let (resumptions, begun) = (Resumptions::default(), Instant::now());
             let resume = async |plural: &str| {
-                let refusal = Error::Api(Box::new(Status { code: 429, ..Status::default() }));
+                let error = Error::Api(Box::new(Status { code: 429, ..Status::default() }));
                 let request = async {
                     sleep(Duration::from_millis(1)).await;
-                    if busy.contains(&plural) { Err(refusal) } else { Ok(()) }
+                    if busy.contains(&plural) { Err(error) } else { Ok(()) }
                 };
                 let outcome = resumptions.send(&format!("/{plural}?watch=true&resourceVersion=7"), request).await;
                 outcome.ok().map(|()| begun.elapsed())

@@ -29,5 +29,8 @@ pub(crate) async fn send(path: &str, accept: &str) -> Option<Response<Incoming>>
     let request = Request::get(path).header(ACCEPT, accept).body(web::body("")).ok()?;
     let response = sender.send_request(request).await.ok()?;
     metrics::observe_request(SOCKET, &Method::GET, Some(response.status()), started.elapsed());
-    (![StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN].contains(&response.status())).then_some(response)
+    match response.status() {
+        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => None,
+        _ => Some(response),
+    }
 }

@@ -97,10 +97,13 @@ fn is_secret(flag: &str, value: &str) -> bool {
 fn negotiate(accept: &str, kind: &str) -> Option<&'static str> {
     accept.split(',').find_map(|clause| {
         let parts: Vec<&str> = clause.split(';').map(str::trim).collect();
-        let names_kind = ["g=config.k8s.io", "v=v1beta1", &format!("as={kind}")].iter().all(|it| parts.contains(it));
+        let names_kind =
+            ["g=config.k8s.io", "v=v1beta1", &format!("as={kind}")].iter().all(|parameter| parts.contains(parameter));
         match parts[0] {
             "" | "*/*" | "text/*" | "text/plain" => Some(TEXT),
-            other => ["application/json", "application/yaml"].into_iter().find(|known| names_kind && *known == other),
+            "application/json" if names_kind => Some("application/json"),
+            "application/yaml" if names_kind => Some("application/yaml"),
+            _ => None,
         }
     })
 }

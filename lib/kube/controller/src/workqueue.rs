@@ -57,10 +57,13 @@ impl<K: Clone + Eq + Hash + fmt::Display> State<K> {
 
     /// Takes the next key, skipping stale entries of keys that have been processed or are being processed.
     fn pop_ready(&mut self) -> Option<K> {
-        let is_due = |key: &K| self.dirty.contains_key(key) && !self.running.contains_key(key);
-        let key = std::iter::from_fn(|| self.ready.pop_front()).find(is_due)?;
-        self.low_priority.remove(&key);
-        Some(key)
+        while let Some(key) = self.ready.pop_front() {
+            if self.dirty.contains_key(&key) && !self.running.contains_key(&key) {
+                self.low_priority.remove(&key);
+                return Some(key);
+            }
+        }
+        None
     }
 }
 
@@ -286,7 +289,9 @@ mod tests {
     #[tokio::test]
     async fn namespaces_take_turns() {
         let queue = WorkQueue::new();
-        ["a/1", "a/2", "a/3", "b/1", "node", "b/2"].into_iter().for_each(|key| queue.add(key));
+        for key in ["a/1", "a/2", "a/3", "b/1", "node", "b/2"] {
+            queue.add(key);
+        }
         for expected in ["a/1", "b/1", "node", "a/2", "b/2", "a/3"] {
             assert_eq!(queue.next().await, Some(expected));
         }
@@ -295,8 +300,11 @@ mod tests {
     #[tokio::test]
     async fn keys_of_low_priority_share_one_turn_until_they_are_promoted() {
         let queue = WorkQueue::new();
-        ["a/1", "a/2", "b/1", "b/2"].into_iter().for_each(|key| queue.add_with_low_priority(key));
-        ["a/new", "b/2"].into_iter().for_each(|key| queue.add(key));
+        for key in ["a/1", "a/2", "b/1", "b/2"] {
+            queue.add_with_low_priority(key);
+        }
+        queue.add("a/new");
+        queue.add("b/2");
         queue.add_with_low_priority("a/new");
         queue.close();
         for expected in ["a/1", "a/new", "b/2", "a/2", "b/1"] {

@@ -139,8 +139,12 @@ impl<'t> Attempt<'t> {
     ) -> Result<(), (&'static str, Status)> {
         let run_filters = |cache: &Cache| {
             let cycle = self.cycle(cache);
-            let reject = |(name, filter): &(&'static str, Filter<'_>)| Some((*name, filter(cache.node_info(slot))?));
-            self.filters(&cycle).iter().find_map(reject).map_or(Ok(()), Err)
+            for (name, filter) in self.filters(&cycle) {
+                if let Some(status) = filter(cache.node_info(slot)) {
+                    return Err((name, status));
+                }
+            }
+            Ok(())
         };
         let nominated = cache.nominated_pods(&cache.node_info(slot).node.name);
         let nominated: Vec<_> = nominated.iter().filter(|other| self.must_respect(other)).cloned().collect();
@@ -242,7 +246,8 @@ impl Search<'_, '_> {
                         None if cache.nominated_pods(&info.node.name).iter().any(|pod| attempt.must_respect(pod)) => {
                             with_nominated_pods.push(slot);
                         }
-                        rejection => self.record(slot, info, rejection.map_or(Ok(()), Err)),
+                        None => self.record(slot, info, Ok(())),
+                        Some(rejection) => self.record(slot, info, Err(rejection)),
                     }
                 }
             }

@@ -214,7 +214,7 @@ impl Placements {
             None => self.0.values().collect(),
         };
         let all = namespaces.into_iter().flat_map(HashMap::values);
-        let matching = all.filter(|it| pods.matches(&it.spec.namespace, &it.spec.labels, false, namespace_labels));
+        let matching = all.filter(|pod| pods.matches(&pod.spec.namespace, &pod.spec.labels, false, namespace_labels));
         matching.flat_map(|placement| placement.pods_by_slot.keys().copied()).collect()
     }
 }

@@ -31,8 +31,10 @@ impl Capacity {
     /// Returns `None` for an object without nodes or without a size, which offers nothing.
     fn read(object: &CapacityObject) -> Option<Capacity> {
         let largest = quantity(&object.maximum_volume_size).or_else(|| quantity(&object.capacity))?.value();
-        let nodes =
-            object.node_topology.is_object().then(|| LabelSelector::from_object(&object.node_topology))?.ok()?;
+        if !object.node_topology.is_object() {
+            return None;
+        }
+        let nodes = LabelSelector::from_object(&object.node_topology).ok()?;
         let free = quantity(&object.capacity).map_or(largest, |free| free.value());
         Some(Capacity { class: object.storage_class_name.clone(), nodes, largest, free })
     }
@@ -99,7 +101,8 @@ impl StorageCapacities {
         let by_label = self.by_class.get(class).into_iter().flatten();
         let keys = by_label.filter_map(|(name, by_value)| by_value.get(label(labels, name).unwrap_or_default()));
         let candidates = keys.flatten().filter_map(|key| self.all.get(key));
-        candidates.filter(|own| own.largest >= bytes && own.nodes.matches(Some(labels))).map(|own| own.free).max()
+        let usable = candidates.filter(|capacity| capacity.largest >= bytes && capacity.nodes.matches(Some(labels)));
+        usable.map(|capacity| capacity.free).max()
     }
 }
 

@@ -113,6 +113,13 @@ pub struct Volumes {
     version: u64,
 }
 
+/// The bytes that a pod's claims of one StorageClass request, and the bytes that are available to them.
+#[derive(Default)]
+struct ClassUsage {
+    requested: i128,
+    capacity: i128,
+}
+
 /// A PersistentVolume with parsed node affinity.
 #[derive(Debug)]
 pub struct Volume {
@@ -359,21 +366,26 @@ impl Volumes {
     /// the node, that is the requested share of those volumes; otherwise it is the requested share of the free space.
     pub fn utilizations(&self, delay_binding: &[UnboundClaim<'_>], node: &Node) -> Vec<i64> {
         let bindings = self.find_pod_volumes(delay_binding, node).unwrap_or_default().static_bindings;
-        let mut classes: BTreeMap<&str, [i128; 2]> = BTreeMap::new();
+        let mut classes: BTreeMap<&str, ClassUsage> = BTreeMap::new();
         for claim in delay_binding {
             let class = &*claim.object.spec.storage_class_name;
-            let [requested, capacity] = classes.get(class).copied().unwrap_or_default();
-            let capacity = if bindings.is_empty() {
-                let room = self.capacities.room(class, claim.bytes, &node.labels);
-                room.filter(|_| self.needs_capacity(class)).map(i128::from)
-            } else {
-                let volume = bindings.iter().find(|(_, key)| *key == claim.key).and_then(|(name, _)| self.volume(name));
-                volume.map(|volume| capacity + i128::from(volume.capacity()))
-            };
-            classes.extend(capacity.map(|capacity| (class, [requested + i128::from(claim.bytes), capacity])));
+            if !bindings.is_empty() {
+                let binding = bindings.iter().find(|(_, key)| *key == claim.key);
+                let Some(volume) = binding.and_then(|(name, _)| self.volume(name)) else { continue };
+                let usage = classes.entry(class).or_default();
+                usage.requested += i128::from(claim.bytes);
+                usage.capacity += i128::from(volume.capacity());
+            } else if self.needs_capacity(class)
+                && let Some(free) = self.capacities.room(class, claim.bytes, &node.labels)
+            {
+                // All claims of the class share the same free space.
+                let usage = classes.entry(class).or_default();
+                usage.requested += i128::from(claim.bytes);
+                usage.capacity = i128::from(free);
+            }
         }
-        let percent = |[requested, capacity]: [i128; 2]| i64::try_from((requested * 100).checked_div(capacity)?).ok();
-        classes.into_values().map(|amounts| percent(amounts).unwrap_or(100).min(100)).collect()
+        let percent = |usage: ClassUsage| i64::try_from((usage.requested * 100).checked_div(usage.capacity)?).ok();
+        classes.into_values().map(|usage| percent(usage).unwrap_or(100).min(100)).collect()
     }
 
     fn needs_capacity(&self, class: &str) -> bool {
@@ -406,8 +418,12 @@ impl Volumes {
     /// Reverts [`Volumes::assume`] when the binding has succeeded or failed.
     pub fn forget(&mut self, pod_volumes: &PodVolumes) {
         self.version += 1;
-        pod_volumes.static_bindings.iter().for_each(|(volume, _)| drop(self.assumed.remove(volume)));
-        pod_volumes.dynamic_provisions.iter().for_each(|key| drop(self.assumed_nodes.remove(key)));
+        for (volume, _) in &pod_volumes.static_bindings {
+            self.assumed.remove(volume);
+        }
+        for key in &pod_volumes.dynamic_provisions {
+            self.assumed_nodes.remove(key);
+        }
     }
 
     /// Tells whether all claims are bound by now; upstream's `checkBindings`.

@@ -57,7 +57,13 @@ impl DelegatedAuth {
         if let Some(identity) = certificate.identity() {
             return Some(User::from_certificate(identity));
         }
-        self.review_token(token?).await.inspect_err(|error| tracing::warn!(%error, "TokenReview failed")).ok()?
+        match self.review_token(token?).await {
+            Ok(user) => user,
+            Err(error) => {
+                tracing::warn!(%error, "TokenReview failed");
+                None
+            }
+        }
     }
 
     /// Returns the user that a token authenticates, `None` if it is invalid.

@@ -132,7 +132,9 @@ impl<C: Component> Handler<C> {
 
     fn health(&self, endpoint: &str) -> HttpResponse {
         self.checks.record("ping", endpoint, true);
-        if let Some((check, is_ready)) = self.component.readiness().filter(|_| endpoint == "readyz") {
+        if endpoint == "readyz"
+            && let Some((check, is_ready)) = self.component.readiness()
+        {
             self.checks.record(check, endpoint, is_ready);
             if !is_ready {
                 let report = format!("[-]{check} failed: reason withheld\nreadyz check failed\n");

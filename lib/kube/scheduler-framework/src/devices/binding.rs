@@ -29,15 +29,20 @@ impl Devices {
         let statuses = claim.map_or(&[][..], |claim| tree::items(&claim.object.status, &["devices"]));
         let mut is_ready = true;
         for result in tree::items(&allocation.status, &["devices", "results"]) {
-            let is_own =
-                |status: &&Value| ["driver", "pool", "device", "shareID"].iter().all(|f| status[f] == result[f]);
-            let conditions = statuses.iter().find(is_own).map_or(&[][..], |own| tree::items(own, &["conditions"]));
-            let if_true = |kind: &Value| conditions.iter().find(|c| c["type"] == *kind && c["status"] == "True");
-            if let Some(failed) = tree::items(result, &["bindingFailureConditions"]).iter().find_map(if_true) {
-                let [reason, message] = ["reason", "message"].map(|field| tree::str_at(failed, &[field]).to_owned());
+            let is_same_device = |status: &&Value| {
+                ["driver", "pool", "device", "shareID"].iter().all(|field| status[field] == result[field])
+            };
+            let status = statuses.iter().find(is_same_device);
+            let conditions = status.map_or(&[][..], |status| tree::items(status, &["conditions"]));
+            let true_condition = |kind: &Value| {
+                conditions.iter().find(|condition| condition["type"] == *kind && condition["status"] == "True")
+            };
+            if let Some(failed) = tree::items(result, &["bindingFailureConditions"]).iter().find_map(true_condition) {
+                let reason = tree::str_at(failed, &["reason"]).to_owned();
+                let message = tree::str_at(failed, &["message"]).to_owned();
                 return Err(DeviceBindingError::Failed { claim: key.1.clone(), reason, message });
             }
-            is_ready &= tree::items(result, &["bindingConditions"]).iter().all(|kind| if_true(kind).is_some());
+            is_ready &= tree::items(result, &["bindingConditions"]).iter().all(|kind| true_condition(kind).is_some());
         }
         Ok(is_ready)
     }

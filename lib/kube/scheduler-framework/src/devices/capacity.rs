@@ -17,18 +17,24 @@ pub fn consumption(device: &Device, requests: &ResourceList) -> Option<ResourceL
     if !requests.iter().all(|(name, requested)| total(device, name).is_some_and(|total| *requested <= total)) {
         return None;
     }
-    let capacities = device.capacity.as_object().into_iter().flatten().filter(|_| device.allow_multiple_allocations);
-    let consumed = capacities.map(|(name, capacity)| {
+    let mut consumed = ResourceList::new();
+    if !device.allow_multiple_allocations {
+        return Some(consumed);
+    }
+    for (name, capacity) in device.capacity.as_object().into_iter().flatten() {
         let policy = &capacity["requestPolicy"];
         let total = total(device, name)?;
         let amount = match requests.get(name) {
             Some(requested) => round_up(*requested, policy)?,
             None => quantity(&policy["default"]).unwrap_or(total),
         };
-        // A negative amount must not make room for others.
-        (amount.sign() >= 0 && amount <= total).then(|| (name.clone(), amount))
-    });
-    consumed.collect()
+        // A negative amount would increase the capacity that is left for other claims.
+        if amount.sign() < 0 || amount > total {
+            return None;
+        }
+        consumed.insert(name.clone(), amount);
+    }
+    Some(consumed)
 }
 
 fn total(device: &Device, name: &str) -> Option<Quantity> {
@@ -68,9 +74,10 @@ pub fn covers<'a>(
 /// Derives the UUID of a share from its claim and its position among the claim's devices.
 pub fn share_id(claim_uid: &str, position: usize) -> String {
     let digest = Sha256::digest(format!("{claim_uid}/{position}"));
-    let hex = |from: usize, to: usize| digest[from..to].iter().fold(0_u64, |sum, byte| sum << 8 | u64::from(*byte));
-    let (version, variant) = (hex(6, 8) & 0x0fff | 0x8000, hex(8, 10) & 0x3fff | 0x8000);
-    format!("{:08x}-{:04x}-{version:04x}-{variant:04x}-{:012x}", hex(0, 4), hex(4, 6), hex(10, 16))
+    let number = |from: usize, to: usize| digest[from..to].iter().fold(0_u64, |sum, byte| sum << 8 | u64::from(*byte));
+    // The version (8, custom) and the variant of RFC 9562.
+    let (version, variant) = (number(6, 8) & 0x0fff | 0x8000, number(8, 10) & 0x3fff | 0x8000);
+    format!("{:08x}-{:04x}-{version:04x}-{variant:04x}-{:012x}", number(0, 4), number(4, 6), number(10, 16))
 }
 
 #[cfg(test)]

@@ -56,7 +56,10 @@ impl Devices {
     /// Finds a claim left over from an earlier scheduling attempt. It must be deleted, since it may be for another
     /// node.
     pub fn stale_extended_claim(&self, pod: &Pod) -> Option<&ResourceClaim> {
-        let name = (!pod.container_requests().is_empty()).then(|| extended_claim_name(&pod.name, &pod.uid))?;
+        if pod.container_requests().is_empty() {
+            return None;
+        }
+        let name = extended_claim_name(&pod.name, &pod.uid);
         self.claim(&pod.spec.namespace, &name)
     }
 
@@ -66,8 +69,8 @@ impl Devices {
         let (mut requests, mut mappings) = (Vec::new(), Vec::new());
         for resource in pod.spec.requests.scalar_resources.keys().filter(|name| node.allocatable.get(name) == 0) {
             let Some(class) = self.class_of(resource) else { continue };
-            let (own, users) = plan(containers, resource);
-            requests.extend(own.into_iter().map(|Request { name, count, .. }| {
+            let (resource_requests, users) = plan(containers, resource);
+            requests.extend(resource_requests.into_iter().map(|Request { name, count, .. }| {
                 let exactly = json!({"deviceClassName": class, "allocationMode": "ExactCount", "count": count});
                 json!({"name": name, "exactly": exactly})
             }));
@@ -104,21 +107,24 @@ fn plan<'a>(containers: &'a [ContainerRequests], resource: &str) -> (Vec<Request
         Some(Request { container: position, name: format!("container-{position}-request-{index}"), count })
     };
     let all = containers.iter().enumerate().filter_map(request);
-    let (init, mut requests): (Vec<_>, Vec<_>) = all.partition(|own| containers[own.container].is_init);
+    let (init_requests, mut requests): (Vec<_>, Vec<_>) =
+        all.partition(|request| containers[request.container].is_init);
     let name_of = |request: &Request| &*containers[request.container].name;
-    let mut users: Vec<_> = requests.iter().map(|own| (name_of(own), own.name.clone())).collect();
-    let mut lacking = Vec::new();
-    for mut own in init {
-        for later in requests.iter().filter(|later| later.container > own.container) {
-            if own.count > 0 {
-                own.count -= later.count;
-                users.push((name_of(&own), later.name.clone()));
+    let mut users: Vec<_> = requests.iter().map(|request| (name_of(request), request.name.clone())).collect();
+    let mut unsatisfied = Vec::new();
+    for mut init in init_requests {
+        for later in requests.iter().filter(|later| later.container > init.container) {
+            if init.count > 0 {
+                init.count -= later.count;
+                users.push((name_of(&init), later.name.clone()));
             }
         }
-        lacking.extend((own.count > 0).then_some(own));
+        if init.count > 0 {
+            unsatisfied.push(init);
+        }
     }
-    if let Some(largest) = lacking.iter().min_by_key(|own| Reverse(own.count)) {
-        users.extend(lacking.iter().map(|own| (name_of(own), largest.name.clone())));
+    if let Some(largest) = unsatisfied.iter().min_by_key(|request| Reverse(request.count)) {
+        users.extend(unsatisfied.iter().map(|request| (name_of(request), largest.name.clone())));
         requests.insert(0, largest.clone());
     }
     (requests, users)

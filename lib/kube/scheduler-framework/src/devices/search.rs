@@ -222,8 +222,8 @@ impl<'a, 'c> Search<'a, 'c> {
                 Some(subrequest["count"].as_u64().unwrap_or(1))
             };
             let chosen = self.chosen.iter().filter(|chosen| chosen.claim == claim);
-            let room = chosen.fold(MAX_RESULTS, |room, _| room - 1);
-            let count = count.filter(|count| *count <= room);
+            let remaining = MAX_RESULTS - chosen.count() as u64;
+            let count = count.filter(|count| *count <= remaining);
             count.is_some_and(|count| self.choose_devices(&request, count, self.first_candidate(&request), rest))
         })
     }

@@ -24,32 +24,46 @@ impl BalancedAllocation {
 
     /// Scores how the pod changes the node's balance: 75 for no change, more for an improvement.
     fn score_node(&self, pod: &Pod, info: &NodeInfo) -> i64 {
-        let [with, without] = self.balances(pod, info);
-        MAX_NODE_SCORE / 2 + (MAX_NODE_SCORE / 2 + with - without) / 2
+        let mut with_pod = Utilizations::default();
+        let mut without_pod = Utilizations::default();
+        for name in &self.resources {
+            let Some((allocatable, requested)) = allocatable_and_requested(name, false, &pod.spec, info) else {
+                continue;
+            };
+            with_pod.add(requested, allocatable);
+            without_pod.add(info.requested.get(name), allocatable);
+        }
+        MAX_NODE_SCORE / 2 + (MAX_NODE_SCORE / 2 + with_pod.balance() - without_pod.balance()) / 2
+    }
+}
+
+/// Running sums over the utilizations (from 0 to 1) of a node's resources, for their standard deviation.
+#[derive(Default)]
+struct Utilizations {
+    count: f64,
+    sum: f64,
+    sum_of_squares: f64,
+}
+
+#[expect(
+    clippy::cast_precision_loss,
+    clippy::cast_possible_truncation,
+    reason = "fractions of 0 to 1, scores of 0 to 100"
+)]
+impl Utilizations {
+    fn add(&mut self, requested: i64, allocatable: i64) {
+        let fraction = (requested as f64 / allocatable as f64).min(1.0);
+        self.count += 1.0;
+        self.sum += fraction;
+        self.sum_of_squares += fraction * fraction;
     }
 
-    /// Rates the standard deviation of a node's utilization with and without the pod: 100 if all fractions are equal.
-    #[expect(
-        clippy::cast_precision_loss,
-        clippy::cast_possible_truncation,
-        reason = "fractions of 0 to 1, scores of 0 to 100"
-    )]
-    fn balances(&self, pod: &Pod, info: &NodeInfo) -> [i64; 2] {
-        let mut sums = [(0.0, 0.0); 2];
-        let mut count = 0.0;
-        for name in &self.resources {
-            let Some((allocatable, with)) = allocatable_and_requested(name, false, &pod.spec, info) else { continue };
-            for ((sum, squares), requested) in sums.iter_mut().zip([with, info.requested.get(name)]) {
-                let fraction = (requested as f64 / allocatable as f64).min(1.0);
-                *sum += fraction;
-                *squares += fraction * fraction;
-            }
-            count += 1.0;
-        }
-        sums.map(|(sum, squares): (f64, f64)| {
-            let deviation = if count > 1.0 { (squares / count - (sum / count).powi(2)).max(0.0).sqrt() } else { 0.0 };
-            ((1.0 - deviation) * MAX_NODE_SCORE as f64) as i64
-        })
+    /// Returns 100 if all utilizations are equal, and less the larger their standard deviation is.
+    fn balance(&self) -> i64 {
+        let Utilizations { count, sum, sum_of_squares } = *self;
+        let deviation =
+            if count > 1.0 { (sum_of_squares / count - (sum / count).powi(2)).max(0.0).sqrt() } else { 0.0 };
+        ((1.0 - deviation) * MAX_NODE_SCORE as f64) as i64
     }
 }
 

@@ -33,5 +33,8 @@ impl Plugin for NodeDeclaredFeatures {
 }
 
 fn has_features(node: &Node, pod: &Pod) -> bool {
-    pod.spec.required_features.iter().all(|feature| node.declared_features.iter().any(|own| **own == **feature))
+    pod.spec
+        .required_features
+        .iter()
+        .all(|feature| node.declared_features.iter().any(|declared| **declared == **feature))
 }

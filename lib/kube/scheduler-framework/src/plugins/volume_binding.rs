@@ -125,7 +125,7 @@ impl Plugin for VolumeBinding {
 /// different names, so an ephemeral volume matches any claim.
 fn may_use(pod: &Pod, (namespace, name): &ClaimKey) -> bool {
     let matches = |claim: &VolumeClaim| match claim {
-        VolumeClaim::Named(own) => own == name,
+        VolumeClaim::Named(claim_name) => claim_name == name,
         VolumeClaim::Ephemeral(_) => true,
     };
     pod.spec.namespace == **namespace && pod.spec.volume_claims.iter().any(matches)
