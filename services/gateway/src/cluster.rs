@@ -1,4 +1,5 @@
-//! The view of the cluster from which everything is decided, and the names under which the gateway appears in it.
+//! The [`Cluster`] trait, through which the gateway's compiler reads Kubernetes objects, and helpers for those objects.
+//! The informers in `caches` implement it, and tests use a fake.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -44,7 +45,7 @@ pub trait Cluster {
     }
 }
 
-/// Excludes the addresses that mean the node itself or its link, such as a cloud's metadata service.
+/// Returns false for addresses of the node itself or of its link, such as a cloud's metadata service.
 pub fn is_remote(address: IpAddr) -> bool {
     let is_special = match address.to_canonical() {
         IpAddr::V4(ip) => ip.is_loopback() || ip.is_link_local() || ip.is_broadcast() || ip.octets()[0] == 0,

@@ -17,11 +17,12 @@ pub const NAMESPACE: &str = "kube-system";
 pub const INGRESS: &str = "gateway-ingress";
 /// The load balancer's annotation that selects an address pool.
 pub const POOL: &str = "corten.dev/load-balancer-pool";
-/// The beginnings of other load balancers' annotations, which pass from a Gateway to its Service.
+/// The prefixes of other load balancers' annotations, which are copied from a Gateway to its Service.
 const BALANCERS: [&str; 5] =
     ["metallb.io/", "metallb.universe.tf/", "kube-vip.io/", "lbipam.cilium.io/", "io.cilium/lb-ipam-"];
 
-/// The port on which a node shows the leader that it serves. All ports are above the kernel's ephemeral range.
+/// The port to which the leader connects to learn that a node's gateway is serving. All of the gateway's ports are
+/// above the kernel's ephemeral range.
 pub const PRESENCE_PORT: u16 = 61000;
 /// The port of the metrics, on loopback.
 pub const METRICS_PORT: u16 = 61001;
@@ -58,7 +59,7 @@ pub fn hash(text: &str) -> u64 {
     Sha256::digest(text).iter().take(8).fold(0, |hash, byte| hash << 8 | u64::from(*byte))
 }
 
-/// Returns the port of the nodes to which a Service leads one of its own.
+/// Returns the node port to which a frontend Service forwards its port `port`.
 pub fn node_port(service: &Value, port: u16) -> Option<u16> {
     let entry = tree::items(service, &["spec", "ports"]).iter().find(|entry| entry["port"] == port)?;
     port_number(&entry["targetPort"]).filter(|target| NODE_PORTS.contains(target))

@@ -1,10 +1,11 @@
 //! The gateway, which serves Ingresses and Gateway API on every node of a cluster that enables it.
 //!
-//! Owns the way of HTTP, gRPC and TLS from a load balancer's address to a Service's endpoints, and the status of the
-//! objects that describe it. Must never connect to anything but the endpoints that a route may refer to and its
-//! server for authentication, and never write to the API on a worker. Start reading at [`compile`], which is pure and
-//! yields the [`model`] that [`proxy`] serves. [`caches`] feeds it; [`leader`] writes statuses and keeps the Services
-//! that lead to the nodes.
+//! This crate owns the path of HTTP, gRPC and TLS traffic from a load balancer's address to a Service's endpoints, and
+//! the status of the objects that describe it. It must never connect to anything but the endpoints that a route may
+//! refer to and the route's authentication server, and must never write to the API on a worker node.
+//!
+//! Start reading at [`compile`], which is pure and yields the [`model`] that [`proxy`] serves. [`caches`] feeds it;
+//! [`leader`] writes statuses and maintains the Services that lead to the nodes.
 
 mod caches;
 mod cluster;
@@ -31,13 +32,14 @@ use cluster::Cluster;
 use leader::Work;
 use proxy::{Proxy, Settings};
 
-/// Time for which a stopping gateway still accepts connections, while the load balancer turns to other nodes.
+/// How long a stopping gateway still accepts connections, while the load balancer switches to other nodes.
 const HANDOVER: Duration = Duration::from_secs(2);
-/// Time that it then gives to requests in flight.
+/// How long a stopping gateway then waits for requests in flight.
 const DRAIN: Duration = Duration::from_secs(10);
-/// Time for which new Secrets may hold a table back. One object that keeps naming others must not stop all changes.
+/// How long a new routing table waits for the Secrets that it refers to. Without a limit, an object that keeps naming
+/// new Secrets would block all changes.
 const HOLD_BACK: Duration = Duration::from_secs(1);
-/// The same for the first table, before which this node gets no clients.
+/// The same timeout for the first table. It can be longer, since this node gets no clients until then.
 const FIRST_HOLD_BACK: Duration = Duration::from_secs(10);
 
 /// Serves Ingresses and Gateway API on this node.
@@ -118,7 +120,7 @@ async fn follow(client: Client, config: Config, proxy: &Proxy, publish: watch::S
         let missing_class = caches.class_version().filter(|_| caches.get("GatewayClass", "", cluster::CLASS).is_none());
         // The leader would take an object that is not listed yet for a deleted one.
         publish.send_replace(caches.is_complete().then(|| Work { compiled: Arc::clone(&compiled), missing_class }));
-        // Leaves most of the processor to the proxy while objects churn.
+        // Leaves most of the CPU time to the proxy while objects change rapidly.
         tokio::time::sleep(spent * 3).await;
         caches.changed(&compiled.services).await;
     }

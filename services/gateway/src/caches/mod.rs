@@ -1,5 +1,5 @@
-//! The informers behind [`Cluster`]. The kinds of Gateway API are watched while their definitions are established, and
-//! each Secret or ConfigMap by name while something refers to it.
+//! The informers that implement [`Cluster`]. The kinds of Gateway API are watched while their CRDs are established.
+//! Each Secret or ConfigMap (a *referent*) is watched by name while an Ingress or a Gateway refers to it.
 
 mod referents;
 mod trim;
@@ -64,7 +64,7 @@ struct Watched {
 pub struct Caches {
     client: Client,
     kinds: BTreeMap<&'static str, Watched>,
-    /// The definition of each kind of [`GATEWAY_API`]. Those of other projects are large, and are not fetched.
+    /// A watch of the CRD of each kind in [`GATEWAY_API`]. Other CRDs can be large, so they are not fetched.
     definitions: Vec<Watched>,
     referents: Referents,
     sender: mpsc::UnboundedSender<Event>,
@@ -77,7 +77,7 @@ impl Caches {
         let (sender, events) = mpsc::unbounded_channel();
         let referents = Referents::new(kubeconfig);
         let mut caches = Caches { client, kinds: BTreeMap::new(), definitions: Vec::new(), referents, sender, events };
-        // A watch is shared only if it is asked for in the same form as by the node's other services.
+        // The node's watch proxy shares a watch only among services that request it in exactly the same form.
         let shared = caches.client.with_watch_proxy();
         for (client, resource) in [
             (shared.with_node_view(), resource::SERVICES),
@@ -132,6 +132,7 @@ impl Caches {
         self.follow_definitions().await;
     }
 
+    /// Starts, stops or replaces the informers of Gateway API to match the versions that the CRDs serve.
     async fn follow_definitions(&mut self) {
         let mut started = Vec::new();
         for (resource, definition) in GATEWAY_API.into_iter().zip(&self.definitions) {

@@ -1,5 +1,7 @@
-//! The Secrets and ConfigMaps that are watched by name. Their size is known only once they are read, so a namespace
-//! gets a few at a time until it has used up its budget.
+//! Watches the Secrets and ConfigMaps that Ingresses and Gateways refer to (the *referents*), each by its name.
+//!
+//! Each namespace has a memory budget for them. An object's size is known only after it has been read, so they are
+//! fetched in small batches until the budget is used up.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -29,13 +31,13 @@ pub struct Referents {
     kubeconfig: PathBuf,
     clients: Vec<Arc<Client>>,
     pub watched: BTreeMap<Reference, WatchedReferent>,
-    /// Those that are wanted, but beyond a limit.
+    /// The referents that are wanted but not watched, because a limit or budget is exceeded.
     pub set_aside: BTreeSet<Reference>,
 }
 
 pub struct WatchedReferent {
     watched: Watched,
-    /// Counts as a user of its connection.
+    /// Counts this watch against the client's [`PER_CONNECTION`] limit.
     _client: Arc<Client>,
     /// The last version that was parsed, and its content.
     parsed: Mutex<(String, Option<Arc<Certificate>>)>,
@@ -55,7 +57,7 @@ impl WatchedReferent {
         parsed.1.clone()
     }
 
-    /// Estimates its bytes, as text and parsed.
+    /// Estimates the object's memory in bytes, as text and in parsed form.
     fn size(&self) -> usize {
         let object = self.object().unwrap_or_default();
         let entries = object["data"].as_object().into_iter().flatten();
@@ -76,8 +78,8 @@ impl Referents {
         Referents { kubeconfig, clients: Vec::new(), watched: BTreeMap::new(), set_aside: BTreeSet::new() }
     }
 
-    /// Drops the largest objects of the namespaces that are over budget. The one that crosses the limit stays, or
-    /// there would seem to be room to fetch it again.
+    /// Drops the largest objects of the namespaces that are over budget, and returns the remaining usage. The object
+    /// that crosses the limit is kept; otherwise the budget would appear to allow fetching it again.
     fn shed(&mut self, budgets: &Budgets) -> BTreeMap<String, Usage> {
         let mut all = Vec::from_iter(std::mem::take(&mut self.watched));
         all.sort_by_cached_key(|(_, referent)| referent.size());
@@ -95,7 +97,7 @@ impl Referents {
         usages
     }
 
-    /// Finds a connection with room for another watch.
+    /// Finds or creates a client whose connection can take another watch.
     fn client(&mut self) -> Option<Arc<Client>> {
         let has_room = |client: &Arc<Client>| Arc::strong_count(client) <= PER_CONNECTION;
         if !self.clients.iter().any(has_room) {
@@ -107,8 +109,8 @@ impl Referents {
 }
 
 impl Caches {
-    /// Watches these objects and no others, and waits for them until `deadline`. Returns true if some are new or set
-    /// aside, in which case [`Caches::changed`] returns too.
+    /// Watches exactly the `wanted` objects, and waits until `deadline` for them to load. Returns true if a watch was
+    /// started or the set of objects over budget has changed; [`Caches::changed`] then returns too.
     pub async fn watch_referents(
         &mut self,
         wanted: &BTreeSet<Reference>,

@@ -1,4 +1,4 @@
-//! Reduces each object to the fields that the compiler reads, since its owner can fill the others with megabytes.
+//! Reduces each cached object to the fields that the gateway reads, since a tenant can fill the others with megabytes.
 
 use apimachinery::{meta, tree};
 use client::Resource;
@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::cluster::{SERVICE_NAME, identity, select};
 
 pub fn params(resource: Resource<'_>) -> InformerParams {
-    // These are looked up many times for each table.
+    // These kinds are looked up many times for each routing table, so they are kept decoded.
     let compact = !matches!(resource.kind, "Namespace" | "GatewayClass" | "Secret" | "ConfigMap");
     InformerParams { compact, trim: Some(trim), ..InformerParams::default() }
 }

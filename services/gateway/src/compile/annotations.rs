@@ -1,4 +1,7 @@
-//! Resolves the Secrets, ConfigMaps and servers that the annotations of an Ingress name.
+//! Resolves the Secrets, ConfigMaps (together, *referents*) and authentication servers that an Ingress's annotations
+//! name.
+//!
+//! `charge` counts the work against the namespace's budget, and fails once that is used up.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -17,7 +20,7 @@ use super::{Compiler, Problem, Reading, problem};
 use crate::cluster::key;
 use crate::model::{AuthServer, BackendTls, Credentials, Referents, Transport, Upstream, Users};
 
-/// The headers in one ConfigMap, and their bytes.
+/// The maximum number of headers in one ConfigMap, and their maximum total size.
 const HEADERS: usize = 64;
 const HEADER_BYTES: usize = 64 << 10;
 
@@ -146,7 +149,7 @@ impl Compiler<'_> {
         Ok(tls)
     }
 
-    /// Finds the server of `auth-url`. A node does not ask the cluster's DNS, so Services are resolved here.
+    /// Resolves the server of `auth-url`. Nodes do not use the cluster's DNS, so Service names are resolved here.
     pub(super) fn auth_server(
         &mut self,
         ingress: &Value,

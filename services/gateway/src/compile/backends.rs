@@ -1,4 +1,6 @@
 //! Resolves references to Services into the addresses of their endpoints.
+//!
+//! `charge` counts the work against the budget of the referring object's namespace, and fails once that is used up.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -13,10 +15,10 @@ use super::{Compiler, Problem, problem, refers_to};
 use crate::cluster::{Cluster, SERVICE_NAME, key, port_number};
 use crate::model::Upstream;
 
-/// The usable part of an EndpointSlice, which takes a hundredth of its tree.
+/// The ports and usable endpoints of an EndpointSlice, in about a hundredth of the memory of its JSON.
 pub(super) struct Slice {
     ports: Vec<(String, u16)>,
-    /// Each is true if it is ready, and false if it still serves while it terminates.
+    /// Each address with whether it is ready. Those that are not ready are terminating but still serving.
     endpoints: Vec<(IpAddr, bool)>,
 }
 
@@ -38,7 +40,7 @@ impl Slice {
 }
 
 impl Compiler<'_> {
-    /// Looks up a Service at the cost of the object that refers to it first.
+    /// Looks up a Service. Its size is charged to the first object that refers to it.
     pub(super) fn backend_service(
         &mut self,
         from: &Value,

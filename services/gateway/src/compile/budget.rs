@@ -1,4 +1,7 @@
-//! Holds each namespace to its budget: for its objects of each kind, and for all that they refer to.
+//! Enforces each namespace's budget during compilation, so that one tenant cannot exhaust the gateway's memory or CPU.
+//!
+//! The budget covers the namespace's objects of each kind, and everything that they refer to. The youngest objects that
+//! exceed it are *set aside*: they are replaced by stubs that are only used to report the problem.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,7 +13,7 @@ use serde_json::Value;
 use super::{Compiler, Problem, problem};
 use crate::cluster::{age_key, identity, oldest_first, select};
 
-/// The price in bytes of work that takes about as long as decoding that many.
+/// The cost of one comparison, expressed as the number of bytes that take about as long to decode.
 pub(super) const COMPARISON: usize = 64;
 /// The field that marks an object as set aside. It lists the hosts of an Ingress.
 const SET_ASIDE: &str = "setAside";
@@ -26,6 +29,7 @@ struct Oldest {
 }
 
 impl Oldest {
+    /// Removes the youngest object if the total weight exceeds `limit`, or if the object is younger than the cutoff.
     fn pop_excess(&mut self, limit: usize) -> Option<Arc<Value>> {
         let youngest = self.kept.last_entry()?;
         if self.cutoff.as_ref().is_none_or(|cutoff| youngest.key() < cutoff) {
@@ -41,13 +45,14 @@ impl Oldest {
 }
 
 impl Compiler<'_> {
-    /// Lists the objects of a kind, the oldest first. Those beyond the budget keep only what their [`refusal`] needs.
+    /// Lists the objects of a kind, the oldest first. Those beyond the budget are replaced by stubs.
     pub(super) fn within_budget(&self, kind: &str) -> Vec<Arc<Value>> {
         let mut namespaces: BTreeMap<String, Oldest> = BTreeMap::new();
         let mut objects = Vec::new();
         for object in self.cluster.iter(kind, None) {
             let namespace = meta::namespace(&object);
-            // The API server refuses what is over budget. The margin is for writes that it has judged side by side.
+            // The API server rejects writes over the budget. The margin allows for writes that it admitted
+            // concurrently.
             let limit = self.out.budgets.of_kind(namespace, kind).map_or(usize::MAX, |limit| limit + limit / 2);
             let oldest = namespaces.entry(namespace.to_owned()).or_default();
             let weight = budget::weigh(&object);
@@ -99,7 +104,8 @@ impl<'a> UnservedHosts<'a> {
         }
     }
 
-    /// True if an Ingress would get requests that one of its namespace's unserved ones may restrict.
+    /// Returns true if `ingress` would receive requests meant for an unserved Ingress of its namespace, and so might
+    /// bypass that Ingress's access restrictions.
     pub(super) fn fall_through_to(&self, ingress: &Value) -> bool {
         self.0.get(meta::namespace(ingress)).is_some_and(|hosts| {
             tree::has(&ingress["spec"], "defaultBackend")

@@ -24,7 +24,7 @@ impl Compiler<'_> {
             let hosts: Vec<&str> = tree::items(entry, &["hosts"]).iter().filter_map(Value::as_str).collect();
             for host in if hosts.is_empty() { vec![""] } else { hosts } {
                 listed.entry(host).or_insert((name, Arc::clone(&certificate)));
-                // A handshake goes through this list.
+                // Each TLS handshake searches this list, so it must not hold duplicates.
                 let spares = listener.spare_certificates.entry(host);
                 if !spares.iter().any(|spare| Arc::ptr_eq(spare, &certificate)) {
                     spares.push(Arc::clone(&certificate));

@@ -1,4 +1,4 @@
-//! Compiles the filters of rules and of their backends.
+//! Compiles the Gateway API filters of a route's rules and backends: header changes, redirects, rewrites and mirrors.
 
 use apimachinery::tree;
 use http::uri::{Authority, PathAndQuery};
@@ -9,7 +9,7 @@ use super::{Compiler, Problem, problem};
 use crate::cluster::port_number;
 use crate::model::{Filter, HeaderEdit, NewPath, Redirect};
 
-/// Headers that no filter may change. A false length would spill into other requests on the same connection.
+/// Headers that no filter may change. A wrong length would corrupt other requests on the same connection.
 pub(super) const RESERVED: [&str; 8] =
     ["connection", "content-length", "host", "keep-alive", "proxy-connection", "te", "transfer-encoding", "upgrade"];
 
@@ -18,7 +18,8 @@ pub(super) fn unsupported(subject: &str) -> Problem {
 }
 
 impl Compiler<'_> {
-    /// Compiles the filters of `holder`. Returns `None` if its requests must fail for want of an extension.
+    /// Compiles the filters of `holder`, a rule or a `backendRef`. Returns `None` if it names an unknown extension
+    /// filter, so that its requests must fail. The first reference that cannot be resolved is stored in `unresolved`.
     pub(super) fn filters(
         &mut self,
         route: &Value,
@@ -106,6 +107,7 @@ fn redirect(spec: &Value) -> Result<Redirect, Problem> {
     Ok(Redirect { status, is_tls, host, port: port_number(&spec["port"]), path: path(spec)? })
 }
 
+/// Returns the fraction of requests to mirror, as numerator and denominator.
 fn share(mirror: &Value) -> (u64, u64) {
     let part = mirror["fraction"]["numerator"].as_u64().or(mirror["percent"].as_u64());
     (part.unwrap_or(100), mirror["fraction"]["denominator"].as_u64().unwrap_or(100).max(1))

@@ -31,7 +31,8 @@ impl Compiler<'_> {
         self.index_grants();
         let mut gateways = self.within_budget("Gateway");
         let class_of = |gateway: &Value| classes.get(tree::str_at(gateway, &["spec", "gatewayClassName"]));
-        // A Service has an address and perhaps source ranges, which must outlast a class that is made again.
+        // The Service of a Gateway whose class is missing is kept, so that its address and source ranges survive if the
+        // class is recreated.
         let lacks_class = |gateway: &&Arc<Value>| {
             self.cluster.get("GatewayClass", "", tree::str_at(gateway, &["spec", "gatewayClassName"])).is_none()
         };
@@ -51,7 +52,7 @@ impl Compiler<'_> {
         }
     }
 
-    /// Returns our classes by name, each with the reason for which it is not accepted.
+    /// Returns our GatewayClasses by name, each with the reason why it is not accepted, if any.
     fn classes(&mut self) -> BTreeMap<String, Option<Problem>> {
         let mut classes = BTreeMap::new();
         for class in self.cluster.list("GatewayClass", None) {
@@ -67,6 +68,7 @@ impl Compiler<'_> {
         classes
     }
 
+    /// Records a Gateway's status and its frontend Service, and adds its ports to the routing table.
     fn gateway(&mut self, gateway: &Arc<Value>, listeners: Vec<Draft<'_>>, refusal: Option<&Problem>) {
         let wanted = Frontend {
             name: frontend::name_for(gateway),

@@ -1,4 +1,4 @@
-//! The ReferenceGrants, by which a namespace lets the objects of another refer to its own.
+//! Checks cross-namespace references against ReferenceGrants, with which a namespace allows that in Gateway API.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use super::budget::{COMPARISON, refusal};
 use super::{Compiler, Problem, problem};
 use crate::cluster::GROUP;
 
-/// By their namespace, and the kind and the namespace that they permit.
+/// The grants by `[their own namespace, the referring kind, the referring namespace]`.
 pub(super) type Grants = BTreeMap<[String; 3], Vec<Arc<Value>>>;
 
 impl Compiler<'_> {

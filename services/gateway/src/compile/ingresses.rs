@@ -1,6 +1,7 @@
 //! Compiles the Ingresses of our classes, which all share ports 80 and 443 of one address.
 //!
-//! The crate `ingress-annotations` decides what their paths mean. This adds the backends.
+//! The crate `ingress-annotations` decides what their paths mean; this module resolves the backends and certificates.
+//! An Ingress or a path that cannot be served safely is *closed*: it answers with status 500.
 
 use std::sync::Arc;
 
@@ -14,7 +15,7 @@ use super::{Compiler, NO_ADDRESS, problem};
 use crate::frontend::{self, Frontend};
 use crate::model::{Hosts, Listener, Mode, PathMatch, Policy, Port, Referents, Route, Rule, Upstream};
 
-/// The findings about one Ingress that become Events, the gravest first.
+/// The maximum number of findings about one Ingress that become Events. The most severe come first.
 const FINDINGS: usize = 20;
 
 /// An Ingress with the things that its paths share.
@@ -146,7 +147,7 @@ impl Compiler<'_> {
         locations: &[Location<'_>],
     ) -> Vec<Arc<Route>> {
         let mut routes = Vec::new();
-        // A closed Ingress may have any number of paths, so neighbours among them become few routes.
+        // A closed Ingress may have any number of paths, so consecutive ones are merged into a few routes.
         for run in locations.chunk_by(|a, b| a.ingress == b.ingress && ingresses[a.ingress].referents.is_none()) {
             let rule = self.ingress_rule(ingresses, host, &run[0]);
             let rule = rule.map_or_else(|| Arc::clone(&ingresses[run[0].ingress].closed), Arc::new);

@@ -1,4 +1,4 @@
-//! The listeners of a Gateway: their validity, their conflicts and the routes that they admit.
+//! Compiles the listeners of a Gateway: validates them, detects conflicts, and decides which routes they admit.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -21,10 +21,11 @@ pub(super) struct Draft<'a> {
     pub(super) hostname: &'a str,
     pub(super) is_tls: bool,
     kinds: Vec<&'static str>,
-    /// The verdicts of its selector so far, by namespace.
+    /// Cached results of its namespace selector, by namespace.
     selected: RefCell<BTreeMap<String, bool>>,
-    /// The reason for which it is not accepted.
+    /// The reason why the listener is not accepted, if any.
     pub(super) refusal: Option<Problem>,
+    /// A reference of the listener that cannot be resolved.
     unresolved: Option<Problem>,
     lacks_certificate: bool,
     pub(super) attached: usize,

@@ -1,7 +1,7 @@
-//! Compiles Ingresses and the objects of Gateway API into the routing table, their statuses and the Services that they
-//! need. Pure.
+//! Compiles Ingresses and the objects of Gateway API into the routing table, their statuses, and the LoadBalancer
+//! Services (*frontends*) that they need. Nothing here does I/O.
 //!
-//! A fault in one object never affects another: it becomes a condition, or for an Ingress an Event.
+//! An error in one object never affects another: it becomes a condition, or for an Ingress an Event.
 
 mod annotations;
 mod backends;
@@ -49,10 +49,10 @@ pub struct Compiled {
     pub budgets: Budgets,
 }
 
-/// A Secret, its resourceVersion, and the one choice in reading it.
+/// The cache key of a parsed Secret: its namespace and name, its resourceVersion, and the option it was parsed with.
 type Reading = (Key, String, bool);
 
-/// The costly results that one table hands to the next. They never change its content.
+/// Caches of expensive results that are reused by the next compilation. They never change the table's content.
 #[derive(Default)]
 pub struct Memos {
     patterns: Patterns,
@@ -60,7 +60,7 @@ pub struct Memos {
     credentials: Memo<Reading, Option<Arc<Credentials>>>,
 }
 
-/// A fault, with the reason that the specification has for it.
+/// An error in an object, with the `reason` for its condition or Event.
 #[derive(Clone, Debug)]
 pub struct Problem {
     pub reason: &'static str,
@@ -105,7 +105,7 @@ struct Compiler<'a> {
     patterns: &'a Patterns,
     users: &'a mut Memo<Reading, Option<Arc<Users>>>,
     credentials: &'a mut Memo<Reading, Option<Arc<Credentials>>>,
-    /// Counts what the objects of a namespace refer to.
+    /// Counts the cost of each namespace's references (to Services, Secrets and so on) against its budget.
     meter: Meter,
     table: Table,
     /// The backends that have been decoded.
@@ -151,7 +151,7 @@ impl Compiler<'_> {
         source
     }
 
-    /// Serves a port, once the leader has given it a port of the nodes.
+    /// Adds a port to the table, if the leader has assigned it a node port in the frontend `service`.
     fn open(&mut self, service: Option<&Value>, port: Port) {
         if let Some(node_port) = service.and_then(|service| frontend::node_port(service, port.number)) {
             self.table.ports.entry(node_port).or_insert_with(|| Arc::new(port));

@@ -1,4 +1,5 @@
-//! Attaches routes to the listeners that they name, and reports the outcome for each parent.
+//! Attaches Gateway API routes to the listeners that their `parentRefs` name, and reports the outcome for each parent
+//! in the route's status.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,7 +14,8 @@ use super::{Compiler, Problem, problem, refers_to};
 use crate::cluster::{CONTROLLER, GROUP, Key};
 use crate::model::covers;
 
-/// The bytes for a host name of a listener, and for each match under it.
+/// The cost in bytes, against the namespace's budget, of a route's host name on one listener and of each match under
+/// it.
 const HOST_COST: usize = 256;
 const MATCH_COST: usize = 32;
 
@@ -56,7 +58,7 @@ impl Compiler<'_> {
             let conditions = self.stamp(route, before, conditions);
             entries.push(json!({"parentRef": reference, "controllerName": CONTROLLER, "conditions": conditions}));
         }
-        // The order is not compared, or two controllers would take turns at moving their entries to the end.
+        // Only our own entries are compared. Otherwise two controllers would keep moving their entries to the end.
         if !old.iter().filter(|entry| is_ours(entry)).eq(&entries) {
             let foreign = old.iter().filter(|entry| !is_ours(entry)).cloned();
             self.report(route, json!({"parents": foreign.chain(entries).collect::<Value>()}));

@@ -12,7 +12,7 @@ use super::filters::unsupported;
 use super::{Compiler, Problem, budget};
 use crate::model::{Backend, PathMatch, Route, Rule, Text};
 
-/// The regular expressions of one route, beyond which its further matches are dropped.
+/// The maximum number of regular expressions in one route. Further matches are dropped.
 const PATTERNS: usize = 64;
 
 /// Compiles a regular expression at the cost of the route's namespace.
@@ -25,7 +25,7 @@ pub(super) struct Rules {
     pub(super) has_valid: bool,
     /// The first rule that is not supported.
     pub(super) invalid: Option<Problem>,
-    /// The first reference that leads nowhere.
+    /// The first reference that cannot be resolved.
     pub(super) unresolved: Option<Problem>,
 }
 
@@ -36,8 +36,8 @@ impl Compiler<'_> {
         let mut patterns = 0;
         for (index, spec) in tree::items(route, &["spec", "rules"]).iter().enumerate() {
             let mut fault = None;
-            // A rule that cannot be followed still takes its requests, and fails them. They might otherwise reach a
-            // backend without the filter that was meant to guard it.
+            // An unsupported rule still matches its requests, and fails them. They might otherwise reach a backend
+            // without the filter that was meant to guard it.
             let rule = self.rule(route, &source, spec, &mut rules.unresolved).unwrap_or_else(|problem| {
                 fault = Some(problem);
                 Rule::to(Arc::clone(&source), None)
@@ -93,7 +93,8 @@ impl Compiler<'_> {
     }
 }
 
-/// Returns the shorter timeout. They mean the same here, since a request gets one answer from one backend.
+/// Returns the shorter of the timeouts `request` and `backendRequest`, where zero means none. They are equivalent here,
+/// since a request gets one response from one backend.
 fn timeout(timeouts: &Value) -> Result<Option<Duration>, Problem> {
     let mut given = Vec::new();
     for text in ["request", "backendRequest"].into_iter().filter_map(|field| timeouts[field].as_str()) {

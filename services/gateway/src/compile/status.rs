@@ -1,4 +1,4 @@
-//! Conditions as Gateway API has them, and the warnings that become Events.
+//! Builds the status conditions of Gateway API objects, and collects the warnings that become Events.
 
 use std::sync::Arc;
 
@@ -8,9 +8,9 @@ use serde_json::{Value, json};
 use super::{Compiler, Problem};
 use crate::cluster::{identity, key};
 
-/// The warnings about one object. The recorder of Events would drop any more.
+/// The maximum number of warnings about one object. The Event recorder would drop any more.
 const WARNINGS: usize = 25;
-/// The characters in the message of an Event.
+/// The maximum number of characters in the message of an Event.
 const MESSAGE_LENGTH: usize = 1024;
 /// The types that we write. Conditions of other types belong to other controllers.
 const OURS: [&str; 5] = ["Accepted", "Conflicted", "PartiallyInvalid", "Programmed", "ResolvedRefs"];
@@ -25,7 +25,8 @@ pub(super) fn unless(kind: &str, problem: Option<&Problem>) -> Value {
 }
 
 impl Compiler<'_> {
-    /// Adds generation and time to new conditions, and keeps the foreign ones of the `old` part of a status.
+    /// Adds `observedGeneration` and `lastTransitionTime` to new conditions, and appends the conditions of other
+    /// controllers from `old`, which is the corresponding part of the current status.
     pub(super) fn stamp(&self, object: &Value, old: Option<&Value>, mut new: Vec<Value>) -> Vec<Value> {
         let old = old.map_or(&[][..], |old| tree::items(old, &["conditions"]));
         for condition in &mut new {

@@ -1,4 +1,4 @@
-//! The certificates with which listeners end TLS.
+//! Parses the certificates in TLS Secrets, and chooses the one that a listener presents for a server name.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock};
@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::Listener;
 
-/// The counterpart of ingress-nginx's "fake certificate". A proxy in front that does not verify is content with it.
+/// A self-signed certificate like ingress-nginx's "fake certificate", for upstream proxies that do not verify it.
 static DEFAULT: LazyLock<Option<Arc<Certificate>>> = LazyLock::new(|| {
     let request = pki::IssueRequest {
         common_name: "Corten default certificate".to_owned(),

@@ -1,4 +1,4 @@
-//! Changes to requests and responses on their way.
+//! The compiled filters of a route's rule, which modify, redirect or mirror requests and modify responses.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Values by host name, with wildcards.
+//! A map from host names and wildcards to values, with a lookup that returns the most specific match first.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 pub struct Hosts<T> {
     /// Wildcards are stored without their star, so a suffix of a name finds them.
     values: BTreeMap<String, T>,
-    /// The value of the empty key. With AVX-512, a comparison with an empty string can take the processor's slow path.
+    /// The value of the empty key. It is kept apart because, with AVX-512, comparing an empty string can be slow.
     any: Option<T>,
     /// True if a star stands for one label, as in an Ingress. In Gateway API it stands for any number.
     is_single_label: bool,

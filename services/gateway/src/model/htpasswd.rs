@@ -13,7 +13,7 @@ use subtle::ConstantTimeEq;
 /// The highest cost of bcrypt and the most rounds of SHA-crypt. Either takes about a second.
 const BCRYPT_COST: u32 = 14;
 const SHA_ROUNDS: usize = 1_000_000;
-/// The bytes in a password, as in htpasswd. The work of some schemes grows with them.
+/// The maximum length of a password in bytes, as in htpasswd. The cost of some schemes grows with the length.
 const PASSWORD_SIZE: usize = 256;
 
 #[derive(Default)]

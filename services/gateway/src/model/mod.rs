@@ -1,4 +1,4 @@
-//! The routing model into which both APIs are compiled, and the search in it. Pure.
+//! The routing table into which Ingresses and Gateway API objects are compiled, and the lookup of a request in it.
 //!
 //! A port has listeners by host name, a listener has routes by host name, and a route leads to a rule.
 
@@ -54,7 +54,7 @@ pub struct Port {
 pub struct Listener {
     pub mode: Mode,
     pub certificates: Hosts<Vec<Arc<Certificate>>>,
-    /// All that Ingresses list for a host, even without a rule for it. They serve hosts that have no other.
+    /// All certificates that Ingresses list for a host, even without a rule for it. They are the fallback.
     pub spare_certificates: Hosts<Vec<Arc<Certificate>>>,
     /// True if a host without any certificate gets a self-signed one.
     pub has_default_certificate: bool,
@@ -73,7 +73,7 @@ pub struct Listener {
 pub enum Mode {
     #[default]
     Http,
-    /// TLS ends here, and its content goes to a backend as it is.
+    /// TLS is terminated here, and the decrypted bytes are forwarded to a backend unchanged.
     Terminate,
     /// TLS ends at the backend.
     Passthrough,
@@ -83,7 +83,7 @@ impl Listener {
     /// Finds the route of a request. `host` is in lower case.
     ///
     /// # Errors
-    /// A regular expression was not tried, so no later route may have the request.
+    /// A regular expression was skipped because of overload, so it is unknown which route matches.
     pub fn route(&self, host: &str, request: &Parts) -> Result<Option<&Arc<Route>>, Overloaded> {
         if !self.decodes_paths {
             return self.first_match(host, &path::normalize(request.uri.path()), request);
@@ -91,7 +91,8 @@ impl Listener {
         let decoded = path::decode(request.uri.path());
         let decoded = String::from_utf8_lossy(&decoded);
         let Some(route) = self.first_match(host, &decoded, request)? else { return Ok(None) };
-        // The backend must not take the path for one that another Ingress restricts.
+        // Some backends interpret `;` and `\` in a path. If that interpretation matches a restricted route of another
+        // Ingress, that route handles the request, or none if both are restricted.
         let Some(path) = path::other_reading(&decoded) else { return Ok(Some(route)) };
         Ok(match self.first_match(host, &path, request)? {
             Some(other) if other.rule.is_restricted() && other.rule.source != route.rule.source => {
@@ -169,6 +170,7 @@ fn parse_query(query: &str) -> Parameters {
     parameters
 }
 
+/// A test of a whole path, header value or query parameter.
 #[derive(Debug)]
 pub enum Text {
     Exact(String),

@@ -1,4 +1,4 @@
-//! The form of a path that routes are compared with, so that `/open/../closed` does not pass for `/open`.
+//! Normalizes URL paths before they are compared with routes, so that `/open/../closed` does not match `/open`.
 
 use std::borrow::Cow;
 
@@ -21,7 +21,8 @@ pub fn decode(path: &str) -> Cow<'_, [u8]> {
     Cow::Owned(remove_dot_segments(&percent_decode_str(path).collect::<Vec<u8>>()))
 }
 
-/// Returns a decoded path as those servers read it that drop parameters or take a backslash for a slash, if it has any.
+/// Returns a decoded path as it is seen by servers that drop `;parameters` or treat a backslash as a slash. Returns
+/// `None` if the path contains neither character.
 pub fn other_reading(path: &str) -> Option<String> {
     memchr::memchr2(b';', b'\\', path.as_bytes())?;
     let segments: Vec<&str> = path.split(['/', '\\']).filter_map(|segment| segment.split(';').next()).collect();

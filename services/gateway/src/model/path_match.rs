@@ -1,4 +1,4 @@
-//! The tests that a route makes of a path.
+//! The ways in which a route can match a request's path: exactly, by prefix, or by regular expression.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -13,7 +13,7 @@ pub enum PathMatch {
     Whole(Text),
     /// Whole segments, without a final slash.
     Prefix(String),
-    /// The first characters, which may end within a segment.
+    /// A plain string prefix (a *start*), which may end within a segment.
     Start(String),
     CaselessStart(String),
     /// A pattern that need not match the whole path.
@@ -34,8 +34,8 @@ impl PathMatch {
         PathMatch::Prefix(path::normalize(text).trim_end_matches('/').to_owned())
     }
 
-    /// Merges the exact paths, and the prefixes and starts of each length, so that a request need not be compared with
-    /// each. The result matches the same paths, and starts in either case.
+    /// Merges exact paths, and prefixes or starts of equal length, into sets, so that a request need not be compared
+    /// with each. The result matches the same paths, except that all starts become case-insensitive.
     pub fn merge(matches: Vec<PathMatch>) -> Vec<PathMatch> {
         if matches.len() < 2 {
             return matches;

@@ -15,7 +15,7 @@ pub struct Policy {
     pub auth_server: Option<AuthServer>,
     pub redirect: Option<Redirect>,
     pub redirects_to_https: bool,
-    /// False for the challenges of a certificate authority.
+    /// False for ACME challenge paths, which skip authentication.
     pub authenticates: bool,
     /// True if `rewrite-target` applies to this path.
     pub rewrites: bool,

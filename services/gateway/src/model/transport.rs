@@ -1,4 +1,4 @@
-//! The way in which a rule's requests travel to its backends.
+//! The settings for sending a rule's requests to its backends: size limit, timeouts, protocol and TLS.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use sha2::{Digest, Sha256};
 /// The settings of ingress-nginx's `proxy-*` annotations and their like. The default is the gateway's own behaviour.
 #[derive(Clone, Debug, Default)]
 pub struct Transport {
-    /// The most bytes in a request's body. A larger one gets status 413.
+    /// The maximum size of a request's body in bytes. A larger one gets status 413.
     pub max_body_size: Option<u64>,
     /// True if a body of unknown length is gathered first, for backends that need a Content-Length.
     pub buffers_requests: bool,
@@ -37,7 +37,8 @@ pub struct BackendTls {
     pub credentials: Option<Arc<Credentials>>,
 }
 
-/// The authorities to verify a backend with and the gateway's own certificate, parsed. They compare by their text.
+/// The parsed CA certificates for verifying a backend, and the gateway's client certificate. Two values are equal if
+/// their PEM texts are.
 pub struct Credentials {
     digest: [u8; 32],
     pub config: ClientConfig,

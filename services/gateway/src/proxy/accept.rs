@@ -1,4 +1,7 @@
-//! Detects the protocol of a new connection. TLS is ended or passed on, by the name that the client asks for.
+//! The first stage of every client connection: detects whether it carries HTTP/1.1, HTTP/2 or TLS, and hands it to the
+//! matching server. The server name (SNI) decides whether TLS is terminated here or passed through to a backend.
+//!
+//! `watchdog.guard(future)` returns `None` if the connection times out first. The connection is then just closed.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -20,9 +23,9 @@ use super::watchdog::Phase;
 use super::{backend, forward, serve1, serve2};
 use crate::model::{Mode, Route};
 
-/// The beginning of HTTP/2 without TLS.
+/// The start of the HTTP/2 connection preface, which identifies HTTP/2 without TLS.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0";
-/// The most bytes of a TLS ClientHello.
+/// The maximum size of a TLS ClientHello in bytes.
 const HELLO_SIZE: usize = 64 << 10;
 
 /// Serves a connection until it ends.
@@ -35,7 +38,9 @@ pub async fn serve(stream: TcpStream, client: Client) {
     }
 }
 
-/// Greets the leader, and holds its connection while this node serves. Anybody can connect, so it must be renewed.
+/// Serves the presence port, by which the elected leader of the gateways learns that this node can take traffic. Sends
+/// one byte and holds the connection until the port is drained. Anybody can connect, so the connection also times out,
+/// and the leader must renew it.
 async fn show_presence(mut stream: TcpStream, client: &Client) {
     client.watchdog.enter(Phase::Busy);
     let mut holding = pin!(async {
@@ -111,7 +116,8 @@ async fn serve_tls(mut stream: TcpStream, mut client: Client) -> Option<()> {
     Some(())
 }
 
-/// Reads a TLS ClientHello, and also returns its bytes. `charge` gets the memory in use after each read.
+/// Reads a TLS ClientHello, and also returns its raw bytes. `charge` is called with the estimated memory use after each
+/// read.
 async fn read_client_hello(
     mut stream: impl AsyncRead + Unpin,
     mut charge: impl FnMut(usize),

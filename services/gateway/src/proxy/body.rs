@@ -1,4 +1,7 @@
-//! Bodies on their way, which are streamed unless a rule asks to buffer them.
+//! The body of a proxied request, and helpers that send and receive bodies on HTTP/2 streams.
+//!
+//! Bodies are streamed unless the route's rule asks to buffer them. [`RequestBody`] also enforces the rule's size limit
+//! and timeouts, and keeps a copy for request mirrors.
 
 use std::pin::Pin;
 use std::rc::Rc;
@@ -21,6 +24,7 @@ const MIRRORED_SIZE: usize = 256 << 10;
 /// The largest body that is buffered.
 const BUFFERED_SIZE: usize = 1 << 20;
 
+/// The reason why a request could not be proxied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
     #[error("the request's body is incomplete or malformed")]
@@ -53,12 +57,12 @@ pub enum Source {
     Whole(Bytes),
 }
 
-/// The step that an exchange waits for.
+/// What a request is waiting for, which decides the timeout that applies.
 #[derive(Clone, Copy)]
 pub enum Turn {
-    /// The client must send or take something.
+    /// The client must send or receive data.
     Client,
-    /// The backend must take more of the request.
+    /// The backend must receive more of the request.
     Send,
     /// The backend must send more of the response.
     Read,
@@ -68,16 +72,17 @@ pub enum Turn {
 pub struct RequestBody {
     source: Source,
     pub watchdog: Rc<Watchdog>,
-    /// The memory of the whole exchange.
+    /// The memory of the request and its response, counted against the client's connection.
     pub charge: Charge,
-    /// True once a part is gone, so that the request cannot be sent again.
+    /// True once part of the body has been read, so that the request cannot be retried.
     pub is_consumed: bool,
-    /// The bytes that may still come.
+    /// The bytes that may still arrive before the body is too large.
     allowance: u64,
-    /// The beginning of the body, if it was read ahead, and its share of the memory for that.
+    /// The beginning of the body, if it was read ahead.
     buffered: Vec<u8>,
+    /// Counts this body against the limit on bodies that are read ahead.
     pub slot: Option<Slots>,
-    /// Counts the exchange against `limit-connections`.
+    /// Counts the request against the annotation `limit-connections`.
     pub permit: Option<Permit>,
     /// The watchdog's phase for each [`Turn`], if they differ.
     phases: Option<[Phase; 3]>,
@@ -101,7 +106,7 @@ impl RequestBody {
         }
     }
 
-    /// Puts a rule's limits on size and silence in force.
+    /// Applies a rule's size limit and idle timeouts.
     pub fn limit(&mut self, transport: &Transport) {
         self.allowance = transport.max_body_size.unwrap_or(u64::MAX);
         if transport.send_timeout.or(transport.read_timeout).is_some() {
@@ -201,7 +206,7 @@ impl Body for RequestBody {
     }
 }
 
-/// Reads the next part of an HTTP/2 stream, and lets its sender go on.
+/// Reads the next frame of an HTTP/2 stream, and releases its flow-control capacity.
 pub fn poll_stream(stream: &mut RecvStream, cx: &mut Context<'_>) -> Poll<Result<Option<Frame<Bytes>>, h2::Error>> {
     if let Some(data) = ready!(stream.poll_data(cx)).transpose()? {
         stream.flow_control().release_capacity(data.len())?;
@@ -213,7 +218,7 @@ pub fn poll_stream(stream: &mut RecvStream, cx: &mut Context<'_>) -> Poll<Result
 /// Sends a body on an HTTP/2 stream, no faster than the peer takes it.
 pub struct Pump {
     stream: SendStream<Bytes>,
-    /// Data that waits for room in the peer's window.
+    /// Data that waits for capacity in the peer's flow-control window.
     waiting: Bytes,
 }
 
@@ -222,12 +227,12 @@ impl Pump {
         Pump { stream, waiting: Bytes::new() }
     }
 
-    /// True if the peer, and not the body, holds things up.
+    /// Returns true if sending waits for the peer, rather than for more of the body.
     pub fn is_blocked(&self) -> bool {
         !self.waiting.is_empty()
     }
 
-    /// Ends with the body, or early if the peer wants no more of it. Only a failure of the body is an error.
+    /// Sends until the body ends or the peer resets the stream. Only a failure to read the body is an error.
     pub fn poll(
         &mut self,
         cx: &mut Context<'_>,

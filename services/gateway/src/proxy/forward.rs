@@ -1,4 +1,5 @@
-//! Matches a request to a route, applies its filters and proxies it.
+//! The path of one HTTP request through the gateway: matches it to a route, applies the route's filters (or, for an
+//! Ingress, the policy from its annotations), and sends it to a backend.
 
 use std::borrow::Cow;
 use std::rc::Rc;
@@ -20,7 +21,7 @@ use super::watchdog::Phase;
 use super::{headers, ledger, origin, policy};
 use crate::model::{Filter, Mode, NewPath, Port, Route, Transport, Upstream, path};
 
-/// The copies of requests that may be in flight.
+/// The maximum number of mirrored requests in flight.
 const MAX_MIRRORS: usize = 256;
 const MIRROR_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -45,7 +46,7 @@ pub async fn handle(
         return metrics(client, &head).map(|answer| ResponseBody::new(answer, upload, None));
     }
     let started = Instant::now();
-    // A request keeps only its route. A few slow ones could otherwise keep as many whole tables alive.
+    // A request holds only its route. Otherwise a few slow requests could each keep a whole old routing table alive.
     let found = match_route(client, &client.bound.port(), &mut head);
     let is_grpc = head.headers.get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
     let counted = client.shared.metrics.count_request(found.as_ref().map_or("", |route| &route.rule.source));
@@ -58,7 +59,7 @@ pub async fn handle(
                 upload.watchdog.enter(Phase::for_request_timeout(timeout));
                 deadline = (!timeout.is_zero()).then(|| Box::pin(tokio::time::sleep(timeout)));
             } else if is_grpc {
-                // Watches are quiet for long, and neither a GRPCRoute nor an Ingress can set a timeout.
+                // gRPC streams can be idle for a long time, and neither a GRPCRoute nor an Ingress can set a timeout.
                 upload.watchdog.enter(Phase::Tunnel);
             }
             let transport = &route.rule.transport;
@@ -98,7 +99,7 @@ fn match_route(client: &Client, port: &Port, head: &mut Parts) -> Result<Arc<Rou
     let authority = headers::authority(head)?;
     headers::prepare(head, &authority)?;
     let claims = origin::set_forwarded(&mut head.headers, &authority, &client.forwarded, port.is_tls);
-    // Servers differ in their reading of `..`, so none gets to see one.
+    // Servers interpret `..` differently, so it is resolved here and never forwarded.
     if path::has_dot_segments(head.uri.path()) {
         head.uri = path::resolve(&head.uri).ok_or((StatusCode::BAD_REQUEST, "the path is ambiguous"))?;
     }
@@ -154,7 +155,7 @@ async fn proxy(client: &Client, route: &Route, call: backend::Call<'_>) -> Resul
     Ok(response)
 }
 
-/// Passes a request to a Service, beginning with the endpoint of the index `first`.
+/// Sends a request to a Service. `first` is the index of the endpoint to try first, or `None` for a random one.
 ///
 /// # Errors
 /// Status 503 without endpoints, or the status for a [`Failure`].
@@ -245,8 +246,6 @@ fn error_response((status, text): &Rejection, is_grpc: bool) -> Response<BodySou
     if !is_grpc {
         return plain(*status, "text/plain; charset=utf-8", format!("{text}\n"));
     }
-    // UNIMPLEMENTED, DEADLINE_EXCEEDED, RESOURCE_EXHAUSTED, INTERNAL, UNAUTHENTICATED, PERMISSION_DENIED and
-    // UNAVAILABLE.
     let code: u16 = match *status {
         StatusCode::NOT_FOUND => 12,
         StatusCode::GATEWAY_TIMEOUT => 4,

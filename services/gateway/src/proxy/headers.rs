@@ -1,4 +1,5 @@
-//! The headers that a proxy must not pass on as they came. Pure.
+//! Validates and rewrites the headers that a proxy must not forward unchanged, such as `Host`, the hop-by-hop headers
+//! and the body's framing. The *head* of a message is its start line and its headers. Nothing here does I/O.
 
 use http::header::{CONNECTION, CONTENT_LENGTH, COOKIE, HOST, TE, TRANSFER_ENCODING, UPGRADE};
 use http::request::Parts;
@@ -6,9 +7,9 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Version};
 
 use super::origin;
 
-/// The most bytes in the head of a request or a response.
+/// The maximum size of the head of a request or a response, in bytes.
 pub const HEAD_SIZE: usize = 64 << 10;
-/// The most header lines in it.
+/// The maximum number of header lines in a head.
 pub const LINES: usize = 256;
 
 /// Estimates the bytes that headers take in memory.
@@ -16,7 +17,7 @@ pub fn size(headers: &HeaderMap) -> usize {
     headers.iter().map(|(name, value)| size_of::<(HeaderName, HeaderValue)>() + name.as_str().len() + value.len()).sum()
 }
 
-/// Estimates the same for the whole head of a request.
+/// Estimates the bytes that the whole head of a request takes in memory.
 pub fn head_size(head: &Parts) -> usize {
     size(&head.headers) + head.uri.path_and_query().map_or(0, |target| target.as_str().len())
 }
@@ -38,7 +39,7 @@ pub fn authority(head: &Parts) -> Result<HeaderValue, (StatusCode, &'static str)
     if hosts.next().is_some() || (host.is_none() && head.version == Version::HTTP_11) {
         return Err(bad("the request must have exactly one Host header"));
     }
-    // The authority of HTTP/2, or of an absolute target, goes before the header.
+    // The authority of HTTP/2, or of an absolute target, takes precedence over the header.
     let authority = head.uri.authority().and_then(|authority| HeaderValue::from_str(authority.as_str()).ok());
     // Health checks often name no host. ingress-nginx then sends the name of its default server.
     let nameless = || (head.version == Version::HTTP_10).then(|| HeaderValue::from_static("_"));
@@ -74,6 +75,7 @@ pub fn elements<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<
     values.flat_map(|value| value.as_bytes().split(|byte| *byte == b',')).map(<[u8]>::trim_ascii)
 }
 
+/// Returns whether the comma-separated header `name` contains `element`, ignoring case.
 pub fn lists(headers: &HeaderMap, name: &HeaderName, element: &str) -> bool {
     elements(headers, name).any(|listed| listed.eq_ignore_ascii_case(element.as_bytes()))
 }
@@ -112,7 +114,7 @@ pub fn clean_trailers(trailers: &mut HeaderMap) {
     });
 }
 
-/// Turns the headers of a client's connection into those for the backend's.
+/// Rewrites a client's request headers for the connection to a backend.
 pub fn prepare(head: &mut Parts, authority: &HeaderValue) -> Result<(), (StatusCode, &'static str)> {
     let headers = &mut head.headers;
     if headers.keys().any(is_hop_by_hop) {

@@ -1,5 +1,8 @@
-//! Counts the connections of clients and estimates their memory. When either runs out, the clients that have most lose
-//! some, so that a flood neither has the gateway killed nor keeps newcomers out.
+//! Limits the number of client connections and their estimated memory, across all of the proxy's threads.
+//!
+//! Each connection has an [`Account`], and each [`Charge`] adds bytes to it until it is dropped. When a limit is
+//! reached, connections of the clients that use the most are closed (*shed*). A flood therefore neither gets the
+//! gateway OOM-killed nor locks out new clients.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -12,23 +15,23 @@ use tokio::task::AbortHandle;
 
 use super::state::{Settings, Slots};
 
-/// The bytes of a connection that does nothing.
+/// The estimated bytes of an idle connection.
 pub const CONNECTION: usize = 32 << 10;
-/// The bytes of a request beyond its head, with its connection to a backend.
+/// The estimated bytes of a request and its backend connection, in addition to the request's headers.
 pub const REQUEST: usize = 24 << 10;
-/// The bytes that pile up here and in the kernel while a client does not read.
+/// The bytes that are buffered here and in the kernel while a client does not read.
 pub const BACKLOG: usize = 256 << 10;
-/// An idle connection counts this many times, since closing it fails no request.
+/// Multiplies the rank of an idle connection, so that it is shed early: closing it fails no request.
 const IDLE_FACTOR: usize = 8;
 
-/// The accounts of all threads. Its lock is never taken under that of an account.
+/// The accounts of all connections. Lock order: `accounts` first, then the `state` of an account.
 pub struct Ledger {
     settings: Settings,
     /// The oldest comes first.
     accounts: Mutex<Vec<Weak<Account>>>,
     count: AtomicUsize,
     bytes: AtomicUsize,
-    /// The connections that were closed to make room.
+    /// The number of connections that were closed to stay within the limits.
     pub shed: AtomicU64,
 }
 
@@ -37,7 +40,7 @@ impl Ledger {
         Arc::new(Ledger { settings, accounts: Mutex::default(), count: 0.into(), bytes: 0.into(), shed: 0.into() })
     }
 
-    /// Makes room for a connection from an IPv4 address or IPv6 /64, and counts it.
+    /// Registers a connection from an IPv4 address or IPv6 /64, and sheds others if the limit is reached.
     pub fn open(self: &Arc<Self>, network: IpAddr) -> Arc<Account> {
         let mut accounts = self.accounts.lock();
         if self.count.load(Relaxed) >= self.settings.connections {
@@ -50,6 +53,7 @@ impl Ledger {
         account
     }
 
+    /// Removes the entries of closed connections.
     pub fn tick(&self) {
         self.accounts.lock().retain(|account| account.strong_count() > 0);
     }
@@ -65,7 +69,8 @@ impl Ledger {
         }
     }
 
-    /// Closes connections by max-min fairness. It frees a sixteenth more than it must, so that it runs seldom.
+    /// Closes connections by max-min fairness until their total weight is a sixteenth below `limit`, so that this runs
+    /// rarely.
     fn shed_to(&self, accounts: &[Weak<Account>], limit: usize, weigh: fn(&State) -> usize) {
         // Other threads go on changing the accounts, and sorting needs keys that stay the same.
         let snapshot = |account: Arc<Account>| {
@@ -93,7 +98,7 @@ impl Ledger {
     }
 }
 
-/// The connections of a client are closed from the last of these to the first.
+/// What a connection is doing. A client's idle connections are shed first, and its working ones last.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Activity {
     Working,
@@ -101,13 +106,13 @@ pub enum Activity {
     Idle,
 }
 
-/// The entry of one connection.
+/// The resource usage of one connection.
 pub struct Account {
     ledger: Arc<Ledger>,
     network: IpAddr,
-    /// Its HTTP/2 requests in flight.
+    /// The connection's HTTP/2 requests in flight.
     pub streams: Slots,
-    /// `None` once it no longer counts.
+    /// `None` once the connection has been closed or shed.
     state: Mutex<Option<State>>,
 }
 
@@ -124,7 +129,7 @@ impl Account {
         charge
     }
 
-    /// Names the task to abort when the connection is shed, which may have happened on its way to the worker.
+    /// Sets the task to abort when the connection is shed. Aborts it at once if that has happened already.
     pub fn attach(&self, task: AbortHandle) {
         match &mut *self.state.lock() {
             Some(state) => state.task = Some(task),

@@ -1,4 +1,5 @@
-//! The proxy's metrics. Their labels come from objects, never from requests.
+//! The gateway's Prometheus metrics. Label values come from Kubernetes objects, never from requests, so that clients
+//! cannot create time series.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,7 +14,7 @@ const CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
 /// The kinds of sources that take HTTP requests.
 const KINDS: [&str; 3] = ["Ingress", "HTTPRoute", "GRPCRoute"];
 
-/// The figures of one Ingress or route.
+/// The metrics of one Ingress or route.
 pub struct RouteMetrics {
     /// Counted on arrival, so that an autoscaler also sees the requests that an overloaded backend never answers.
     arrived: AtomicU64,
@@ -37,7 +38,7 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    /// Keeps the figures of exactly these sources.
+    /// Creates the metrics of new sources (Ingresses and routes), and removes those of all sources not listed.
     pub fn retain(&self, sources: &BTreeSet<Arc<str>>) {
         let mut routes = self.routes.write();
         routes.retain(|source, _| source.is_empty() || sources.contains(source));

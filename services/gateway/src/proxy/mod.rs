@@ -1,7 +1,7 @@
 //! The proxy, which serves a [`Table`] on threads of its own.
 //!
-//! One thread listens on the [`ports`] and hands each connection to the least loaded [`worker`], on which it stays.
-//! All limits are in [`state::Shared`], and so hold for the node. Only connections to backends belong to one worker.
+//! One thread listens on the [`ports`] and hands each connection to the least loaded [`worker`], on which it stays. All
+//! limits are in [`state::Shared`], and so apply to the whole node. Only backend connections belong to one worker.
 //!
 //! An HTTP/1.1 request costs no new task or timer: the task of the client's connection writes it to a pooled
 //! connection and reads the response from there. [`accept`] detects the protocol, [`serve1`] and [`serve2`] speak
@@ -74,12 +74,12 @@ impl Proxy {
         let _ = applied.await;
     }
 
-    /// Tells the leader to send no more clients to this node.
+    /// Closes the presence port, which tells the leader to send no more clients to this node.
     pub(crate) fn withdraw(&self) {
         let _ = self.commands.send(Command::Withdraw);
     }
 
-    /// Closes all ports and idle connections. The proxy ends with the last of the others.
+    /// Closes all ports and idle connections. The proxy ends when the last active connection has ended.
     pub(crate) fn close(&self) {
         let _ = self.commands.send(Command::Close);
     }

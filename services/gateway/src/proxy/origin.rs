@@ -1,11 +1,14 @@
-//! The headers that tell a backend where a request comes from. They are those of ingress-nginx's `nginx.tmpl`.
+//! Sets the `X-Forwarded-*` headers and their relatives, which tell a backend where a request comes from. They are the
+//! same as in ingress-nginx's `nginx.tmpl`.
+//!
+//! A client can forge these headers, so the values that it sends (its *claims*) are replaced.
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
-/// The claims that a backend gets to see under another name.
+/// The headers whose original value from the client is forwarded under another name.
 static ORIGINALS: [(HeaderName, HeaderName); 2] = [
     (FORWARDED_FOR, HeaderName::from_static("x-original-forwarded-for")),
     (FORWARDED_HOST, HeaderName::from_static("x-original-forwarded-host")),
@@ -34,8 +37,8 @@ pub fn is_forwarding_header(name: &HeaderName) -> bool {
     }
 }
 
-/// Replaces a client's claims with the facts, and returns the claims. `forwarded` has the client's address and the port
-/// that it dialled.
+/// Replaces the client's forwarding headers with the true values, and returns the headers that were removed. The tuple
+/// holds the client's address and the port that it connected to.
 pub fn set_forwarded(
     headers: &mut HeaderMap,
     authority: &HeaderValue,
@@ -66,7 +69,7 @@ pub fn set_forwarded(
     claims
 }
 
-/// Puts back the claims that ingress-nginx has no opinion on, such as `X-Forwarded-Prefix`.
+/// Puts back the client's forwarding headers that ingress-nginx passes through, such as `X-Forwarded-Prefix`.
 pub fn restore(headers: &mut HeaderMap, claims: &HeaderMap) {
     for (name, value) in claims {
         if name.as_str().starts_with("x-forwarded-") && !FORWARDED.contains(name) {

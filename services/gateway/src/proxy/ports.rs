@@ -1,4 +1,4 @@
-//! Listens on the ports of a table, and accepts connections for the workers.
+//! Listens on the ports of the routing table, and accepts connections for the worker threads.
 //!
 //! A port has one socket. With one for each worker (`SO_REUSEPORT`), the kernel would choose by hash and not by load,
 //! and a pod on the host's network could bind the same port and get a share of the clients.
@@ -37,7 +37,8 @@ impl Ports {
         Ports { shared, workers: Rc::new(workers), wanted: BTreeMap::new(), bound: BTreeMap::new() }
     }
 
-    /// Binds and updates the ports of a table, and drains all others.
+    /// Binds and updates the ports of a table, and drains all others. `is_present` opens the presence port, by which
+    /// the leader learns that this node can take traffic.
     pub async fn reconcile(&mut self, table: Option<&Table>, is_present: bool) {
         self.wanted.clear();
         if let Some(table) = table {

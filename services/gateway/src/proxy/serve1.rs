@@ -1,4 +1,4 @@
-//! HTTP/1.1 with clients.
+//! Serves a client's HTTP/1.1 connection with hyper, and passes each request to [`forward`].
 
 use std::cell::{Cell, RefCell};
 use std::convert::Infallible;
@@ -27,7 +27,8 @@ pub async fn serve(socket: Socket, client: &Client) {
         handle(client, &interim, request)
     });
     let mut builder = hyper::server::conn::http1::Builder::new();
-    // The watchdog limits the time for a head. One buffer makes one system call, and one TLS record, of a response.
+    // The watchdog enforces the header timeout. Without vectored writes, a response needs only one system call and one
+    // TLS record.
     builder.header_read_timeout(None).max_headers(LINES).max_buf_size(HEAD_SIZE).writev(false);
     let mut connection = builder.serve_connection(TokioIo::new(socket), service);
     let mut is_closing = false;
@@ -69,12 +70,12 @@ async fn handle(
     };
     let upload = RequestBody::new(Source::Http1(body), Rc::clone(&client.watchdog));
     let mut response = forward::handle(client, head, upload, &inform).await;
-    // The backend's response may wake this task before the news of the drain has reached its thread.
+    // The backend's response may wake this task before its thread has been notified of the drain.
     if client.bound.is_draining() && response.status() != StatusCode::SWITCHING_PROTOCOLS {
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }
     if !interim.borrow().is_empty() {
-        // Lets hyper flush. Whatever is still there afterwards would come too late.
+        // Lets hyper flush the 1xx responses. Any that remain would follow the final response, so they are dropped.
         tokio::task::yield_now().await;
         interim.take();
     }

@@ -1,4 +1,5 @@
-//! HTTP/2 with clients.
+//! Serves a client's HTTP/2 connection with the `h2` crate. Each stream runs in a task of its own, which passes the
+//! request to [`forward`].
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -23,7 +24,7 @@ use super::state::Client;
 use super::watchdog::{Phase, Watchdog};
 
 const STREAMS_PER_CONNECTION: u32 = 100;
-/// The bytes that a client may send ahead, for one request and for all.
+/// The flow-control windows in bytes, for one request and for the whole connection.
 const STREAM_WINDOW: u32 = 256 << 10;
 const CONNECTION_WINDOW: u32 = 1 << 20;
 /// The bytes of one response that wait for the connection.
@@ -39,6 +40,7 @@ pub async fn serve(socket: Socket, client: Rc<Client>) {
     watchdog.enter(Phase::Idle);
     let streams = &client.account.streams;
     let mut is_closing = false;
+    // Request data that `h2` has received and nobody has read yet counts against the connection's memory.
     let mut windows: Vec<Weak<FlowControl>> = Vec::new();
     let mut uploads = client.account.charge(0);
     let serving = poll_fn(|cx| {

@@ -1,4 +1,5 @@
-//! A client's connection below HTTP, with or without TLS.
+//! Wraps a client's TCP or TLS stream. The wrapper replays the bytes that were read to detect the protocol, reports
+//! traffic to the connection's timeout (its watchdog), estimates buffer memory, and injects 1xx responses.
 
 use std::cell::RefCell;
 use std::io;
@@ -22,16 +23,17 @@ pub struct Socket {
     stream: Box<dyn Stream>,
     /// Bytes that were read to find out the protocol.
     pub unread: Bytes,
-    /// Hears of all traffic. HTTP/2 has none, since pings are no progress.
+    /// Notified of all traffic. `None` for HTTP/2, where pings must not count as progress.
     watchdog: Option<Rc<Watchdog>>,
-    /// Informational responses, which hyper cannot send. They go out when it flushes, and so has nothing half written.
+    /// Encoded 1xx responses, which hyper cannot send. They are written when hyper flushes, since it then has nothing
+    /// half written.
     pub interim: Rc<RefCell<Vec<u8>>>,
-    /// The part of them that must go out before anything else.
+    /// The 1xx responses that are being written, and must be finished before any other data.
     urgent: Bytes,
     buffers: Buffers,
 }
 
-/// Estimates the buffers of the protocol above from its reads and writes. They grow by doubling, and never shrink.
+/// Estimates the size of hyper's or h2's buffers from their reads and writes. They grow by doubling and never shrink.
 #[derive(Default)]
 struct Buffers {
     charge: Charge,

@@ -1,4 +1,4 @@
-//! The state that the connections of all threads share, and the limits on it.
+//! The proxy's settings, the state that all its threads share, and the state of one client connection.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -23,12 +23,12 @@ use super::policy;
 use super::watchdog::{Watchdog, Watchdogs};
 use crate::model::Port;
 
-/// The limits hold for all threads together.
+/// The proxy's configuration. The limits apply to all threads together.
 #[derive(Clone, Copy)]
 pub struct Settings {
     /// The address to listen on.
     pub address: IpAddr,
-    /// The unit of the watchdogs and of the pool's ages.
+    /// The interval at which timeouts and the ages of idle backend connections are checked.
     pub tick: Duration,
     /// The threads that serve connections; at least one.
     pub threads: usize,
@@ -54,7 +54,7 @@ impl Settings {
             connections_per_client: connections / 16,
             streams: connections,
             streams_per_client: connections / 8,
-            // The tables need room too, and the ledger only estimates.
+            // The rest is left for the routing tables, and for errors in the estimate of the connections' memory.
             memory: memory_limit.map_or(usize::MAX, |limit| limit as usize / 8 * 3),
         }
     }
@@ -74,7 +74,7 @@ pub fn network(client: IpAddr) -> IpAddr {
     }
 }
 
-/// A count of things in use, each of which holds a clone.
+/// A counter of resources in use. Each user holds a clone, so the count is the number of extra references.
 #[derive(Clone, Default)]
 pub struct Slots(Arc<()>);
 
@@ -83,6 +83,7 @@ impl Slots {
         Arc::strong_count(&self.0) - 1
     }
 
+    /// Returns a slot, which counts until it is dropped, or `None` if `limit` slots are in use.
     pub fn take(&self, limit: usize) -> Option<Slots> {
         // Counting first keeps two threads from both taking the last one.
         let slot = self.clone();
@@ -90,7 +91,7 @@ impl Slots {
     }
 }
 
-/// The things that one IPv4 address or IPv6 /64 has in use.
+/// The connections and HTTP/2 streams that one IPv4 address or IPv6 /64 has open.
 #[derive(Default)]
 pub struct Usage {
     connections: Slots,
@@ -153,9 +154,11 @@ impl Shared {
     }
 }
 
+/// What a listening port is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
     Traffic,
+    /// The leader of the gateways connects to this port to learn that the node can take traffic.
     Presence,
     Metrics,
 }
@@ -194,7 +197,7 @@ impl BoundPort {
 /// The connection of a client.
 pub struct Client {
     pub shared: Arc<Shared>,
-    /// Like `watchdogs`, it belongs to the connection's worker.
+    /// The backend connections of the worker thread that serves this connection.
     pub pool: Rc<Pool>,
     pub watchdogs: Rc<Watchdogs>,
     pub bound: Arc<BoundPort>,
@@ -202,9 +205,9 @@ pub struct Client {
     pub account: Arc<Account>,
     pub usage: Arc<Usage>,
     pub address: IpAddr,
-    /// Its address and the port that it dialled, as headers.
+    /// The client's address and the port that it connected to, as header values.
     pub forwarded: (HeaderValue, HeaderValue),
-    /// The name from its TLS handshake.
+    /// The server name (SNI) from the TLS handshake.
     pub server_name: Option<String>,
     /// The backend that has agreed to an upgrade.
     pub upgraded: Cell<Option<Connection>>,

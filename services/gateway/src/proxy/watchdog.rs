@@ -1,4 +1,7 @@
-//! Time limits without timers. One tick ages all watchdogs, and progress resets one by a plain store.
+//! Idle timeouts for connections and HTTP/2 streams, without a timer for each.
+//!
+//! Each has a [`Watchdog`] that counts the ticks (normally seconds) since its last progress. One periodic tick per
+//! thread increments all counters, so recording progress is just a store to memory.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -10,7 +13,7 @@ use std::time::Duration;
 
 use super::ledger::{Account, Activity};
 
-/// The thing that a connection or a stream waits for.
+/// What a connection or a stream is waiting for, which determines its timeout.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Phase {
     /// The rest of a handshake or of a request's head. Bytes that trickle in do not count as progress.
@@ -27,7 +30,8 @@ pub enum Phase {
 }
 
 impl Phase {
-    /// Returns the phase of a request with a timeout, which is noticed only while the client takes the response.
+    /// Returns the phase of a request with an overall timeout. That timeout has its own timer, which is polled only
+    /// while the client reads the response, so the watchdog is a backstop that expires later.
     pub fn for_request_timeout(timeout: Duration) -> Phase {
         let beyond = u32::try_from(timeout.as_secs()).unwrap_or(u32::MAX).saturating_add(Phase::Busy.timeout_ticks());
         if timeout.is_zero() { Phase::Tunnel } else { Phase::Timeout(beyond) }
@@ -55,7 +59,7 @@ pub struct Watchdog {
     phase: Cell<Phase>,
     idle_ticks: Cell<u32>,
     waker: RefCell<Option<Waker>>,
-    /// Learns of each phase. The watchdog of a single stream has none.
+    /// The connection's memory account, which is told of phase changes. `None` for the watchdog of a stream.
     account: Option<Arc<Account>>,
 }
 

@@ -1,4 +1,5 @@
-//! The threads that serve connections.
+//! The proxy's worker threads. Each runs a single-threaded runtime with its own backend connections and timeouts, and a
+//! client connection stays on the worker that it was dispatched to.
 
 use std::cell::Cell;
 use std::io;
@@ -29,7 +30,7 @@ struct Accepted {
     bound: Arc<BoundPort>,
     usage: Arc<Usage>,
     account: Arc<Account>,
-    /// Count it for its client, for its worker and for the drain at shutdown.
+    /// While held, these count the connection for its client, for its worker, and for the drain at shutdown.
     guards: (Slots, Slots, TaskTrackerToken),
 }
 

@@ -1,4 +1,5 @@
-//! A client that takes too much loses its own connections, and keeps nobody out.
+//! Tests that a client that uses too many connections or too much memory loses its own connections, while other clients
+//! are still served.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! HTTP/1.1 with backends. hyper's client would need a task for each connection and two channels for each request.
+//! An HTTP/1.1 client for backends, which runs in the task of the client's connection. hyper's client would need a task
+//! for each connection and two channels for each request.
 
 use std::io::Write;
 use std::pin::Pin;
@@ -18,7 +19,7 @@ use super::{BodySource, Call, Deadline, INTERIM, Peer, has_passed};
 use crate::proxy::body::{Failure, Next, RequestBody, Turn};
 use crate::proxy::headers;
 
-/// The time that a backend has to agree to a body, as clients give it too. Some never do.
+/// How long to wait for a backend's `100 Continue` before sending the body anyway. Some backends never send one.
 const CONTINUE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The largest body that the backend's kernel takes even if the backend does not read.
 const SMALL_BODY: u64 = 16 << 10;
@@ -32,7 +33,7 @@ enum Encoder {
     /// The bytes that remain; a complete body of any framing has none.
     Length(u64),
     Chunked,
-    /// The backend takes no more.
+    /// The backend accepts no more of the body.
     Broken,
 }
 
@@ -45,7 +46,9 @@ pub struct Exchange {
     encoder: Encoder,
     /// Holds the body back until the backend asks for it.
     expecting: Deadline,
+    /// The bytes of the input that have been searched for the end of the response's headers.
     searched: usize,
+    /// The number of 1xx responses so far.
     interim: u8,
     decoder: Decoder,
     is_reusable: bool,
@@ -156,7 +159,7 @@ impl Exchange {
                 self.sent = 0;
             }
         }
-        // TLS holds back what the kernel had no room for.
+        // The TLS layer may still hold data that did not fit into the socket's buffer.
         let is_blocked = Pin::new(stream).poll_flush(cx).is_pending() || !output.is_empty();
         upload.begin(match self.encoder {
             Encoder::Broken => Turn::Read,
@@ -279,7 +282,7 @@ impl Exchange {
 }
 
 fn poll_fill(connection: &mut Buffered, cx: &mut Context<'_>) -> Poll<std::io::Result<usize>> {
-    // Start at the front of the buffer again, which is still in the processor's cache.
+    // Start at the front of the buffer again, which is still in the CPU cache.
     let is_rewound = connection.input.is_empty() && connection.input.try_reclaim(16 << 10);
     if !is_rewound && connection.input.capacity() - connection.input.len() < 4 << 10 {
         connection.input.reserve(16 << 10);

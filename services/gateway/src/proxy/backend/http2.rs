@@ -1,4 +1,4 @@
-//! HTTP/2 with backends.
+//! Sends requests to backends over HTTP/2, on connections that many requests share.
 
 use std::cell::Cell;
 use std::pin::Pin;
@@ -18,10 +18,11 @@ use crate::proxy::body::{Failure, Next, Pump, RequestBody, Turn, poll_stream};
 use crate::proxy::headers::HEAD_SIZE;
 use crate::proxy::socket::Socket;
 
-/// The bytes that a backend may send ahead of a client. The connection has room for all its streams, so that a slow
-/// client holds up no other.
+/// The flow-control window of a stream in bytes. The connection's window covers all its streams, so that a slow client
+/// blocks no other.
 const WINDOW: u32 = 128 << 10;
 
+/// A request whose response headers have arrived. The request's body may still be uploading.
 pub struct Exchange {
     response: RecvStream,
     /// The part of the body that came with the head.
@@ -58,7 +59,7 @@ pub async fn send(
         Pin::new(&mut answer).poll(cx).map_err(|error| failure(&error))
     });
     let (mut head, mut response) = response.await?.into_parts();
-    // A stream that is broken already can still become status 502.
+    // Look at the body once without waiting: if the stream has failed already, the client can still get status 502.
     let first = std::future::poll_fn(|cx| match (!response.is_end_stream()).then(|| poll_stream(&mut response, cx)) {
         Some(Poll::Ready(first)) => Poll::Ready(first.map_err(|_| Failure::Backend)),
         _ => Poll::Ready(Ok(None)),

@@ -28,11 +28,11 @@ use super::headers;
 use super::watchdog::Phase;
 use crate::model::{Transport, Upstream};
 
-/// The endpoints that one request tries at most.
+/// The maximum number of endpoints that one request tries.
 const ATTEMPTS: usize = 3;
-/// The informational responses that may precede a final one.
+/// The maximum number of informational (1xx) responses before the final one.
 const INTERIM: u8 = 8;
-/// The requests in flight whose bodies are buffered. Further ones are streamed.
+/// The maximum number of requests in flight whose bodies are buffered. Further ones are streamed.
 const MAX_BUFFERED: usize = 128;
 
 /// Passes an informational response on to the client.
@@ -120,7 +120,7 @@ pub async fn send(
     let mut last = Failure::Unreachable;
     for address in candidates(upstream, first) {
         let peer = Peer { address, is_http2, tls: call.transport.tls.clone() };
-        // A kept connection may close just as the request arrives. That says nothing about a new one.
+        // The backend may close a pooled connection just as the request arrives, so a new connection is tried next.
         for is_pooled in [true, false] {
             let outcome = if is_http2 {
                 Box::pin(http2::send(pool, &peer, is_pooled, &mut call)).await
@@ -208,7 +208,8 @@ impl Body for ResponseBody {
             BodySource::Broken(failure) => return Poll::Ready(Some(Err(*failure))),
         };
         if let Some(Err(failure)) = next {
-            // The server gets a turn to send what it has. On an error it would drop that, perhaps with the head.
+            // Yield once, so that the HTTP server flushes what it has. On an error it would discard its buffer, perhaps
+            // including the response's headers.
             *answer = BodySource::Broken(failure);
             cx.waker().wake_by_ref();
             return Poll::Pending;

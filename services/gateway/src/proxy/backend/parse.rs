@@ -1,7 +1,7 @@
-//! Reads the responses of HTTP/1.1 backends. Pure.
+//! Parses the responses of HTTP/1.1 backends, without I/O.
 //!
-//! `httparse` reads the syntax. This module decides the framing (RFC 9112, section 6.3), and refuses whatever two
-//! readers could understand differently. The client gets a head and a framing that are written anew.
+//! `httparse` parses the syntax. This module determines the framing (RFC 9112, section 6.3), and rejects anything that
+//! two parsers could interpret differently. The headers and the framing are then encoded again for the client.
 
 use bytes::{Buf, Bytes, BytesMut};
 use http::header::{CONNECTION, CONTENT_LENGTH, TRANSFER_ENCODING};
@@ -17,8 +17,8 @@ const MALFORMED: Failure = Failure::Backend;
 /// The limit on the bytes of a chunk's size and extensions.
 const CHUNK_LINE_SIZE: usize = 1024;
 
-/// Takes the lines up to an empty one off the input, once they are complete. `searched` remembers how far it has
-/// looked, so that a head that trickles in costs no more than another.
+/// Removes a header block (the lines up to an empty one) from the input, once it is complete. `searched` remembers how
+/// far earlier calls have searched, so that headers that arrive byte by byte are not scanned repeatedly.
 ///
 /// # Errors
 /// The lines exceed [`HEAD_SIZE`].
@@ -118,7 +118,7 @@ pub fn head(
     })
 }
 
-/// The place in a body that the input has reached.
+/// The state of decoding a response's body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decoder {
     /// The bytes that remain; a complete body of any framing has none.

@@ -1,4 +1,4 @@
-//! Connections to endpoints, and those that are kept for the next request.
+//! Opens connections to backend endpoints, and pools idle ones for reuse. Each worker thread has its own [`Pool`].
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -16,21 +16,21 @@ use crate::proxy::body::Failure;
 use crate::proxy::state::Slots;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// A node that has died sends no reset.
+/// Detects a dead node, which sends no TCP reset.
 const KEEPALIVE: TcpKeepalive =
     TcpKeepalive::new().with_time(Duration::from_secs(15)).with_interval(Duration::from_secs(5)).with_retries(3);
-/// The time for the backend's kernel to take what was sent. No keepalive probes go out meanwhile.
+/// `TCP_USER_TIMEOUT`: how long sent data may stay unacknowledged. Keepalive probes are not sent during that time.
 const USER_TIMEOUT: Duration = Duration::from_secs(30);
-/// The ticks for which an unused connection is kept.
+/// The number of ticks (normally seconds) for which an idle connection is kept.
 const IDLE_TICKS: u32 = 30;
 /// The unused HTTP/1.1 connections that one thread keeps for one endpoint.
 const MAX_IDLE_PER_ENDPOINT: usize = 256;
-/// The same for all threads and endpoints together.
+/// The maximum number of idle HTTP/1.1 connections for all threads and endpoints together.
 const MAX_IDLE: usize = 4096;
 /// The requests that share one HTTP/2 connection.
 pub const STREAMS: u32 = 100;
 
-/// A connection with its buffers. It is boxed because it is handed around much.
+/// A backend connection with its buffers. It is boxed because it is moved often.
 pub struct Connection(pub(super) Box<Buffered>);
 
 pub struct Buffered {
@@ -107,7 +107,7 @@ pub struct Pool {
 }
 
 impl Pool {
-    /// Creates the pool for one of so many threads.
+    /// Creates the pool of one thread, which gets an equal share of [`MAX_IDLE`].
     pub fn new(threads: usize, buffered: Arc<Slots>) -> Pool {
         Pool {
             buffered,
@@ -138,7 +138,7 @@ impl Pool {
         }
     }
 
-    /// Finds an HTTP/2 connection with room for another request.
+    /// Finds an HTTP/2 connection that can take another request.
     pub(super) fn share(&self, peer: &Peer) -> Option<Rc<Multiplexed>> {
         let has_room = |shared: &&Rc<Multiplexed>| {
             let most = shared.sender.current_max_send_streams().min(STREAMS as usize);
@@ -151,6 +151,7 @@ impl Pool {
         self.http2.borrow_mut().entry(peer).or_default().push(shared);
     }
 
+    /// Ages the idle connections, and drops those that have expired or that the backend has closed.
     pub fn tick(&self) {
         let mut http1 = self.http1.borrow_mut();
         http1.retain(|_, kept| {

@@ -1,4 +1,4 @@
-//! A connection to an endpoint below HTTP, with or without TLS.
+//! The TCP or TLS stream to a backend endpoint.
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
@@ -16,7 +16,7 @@ use tokio_rustls::client::TlsStream;
 use crate::model::BackendTls;
 use crate::proxy::socket::Stream;
 
-/// An endpoint and the way to speak with it. Only requests that agree in all of this may share a connection.
+/// An endpoint with its protocol and TLS settings. Only requests with an equal `Peer` may share a connection.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Peer {
     pub address: SocketAddr,

@@ -1,4 +1,5 @@
-//! Combines source ranges, basic and external authentication, as nginx's `satisfy` does.
+//! Enforces an Ingress's access control: source ranges, basic authentication and external authentication (`auth-url`).
+//! As with nginx's `satisfy`, a request must pass either all configured checks or any one.
 
 use http::header::{AUTHORIZATION, CONTENT_LENGTH, LOCATION, SET_COOKIE, WWW_AUTHENTICATE};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
@@ -15,7 +16,7 @@ use crate::proxy::state::Client;
 struct Verdict {
     satisfy_any: bool,
     has_passed: bool,
-    /// Status 401 goes before 403, since a client can do something about it.
+    /// The status of a failed check. 401 takes precedence over 403, since a client can retry with credentials.
     denial: Option<StatusCode>,
     challenge: Option<HeaderValue>,
 }
@@ -34,7 +35,8 @@ impl Verdict {
     }
 }
 
-/// Admits or refuses a request. Returns the headers with which the server of `auth-url` has admitted it.
+/// Admits or rejects a request. Returns the response headers of the `auth-url` server, if it was asked. Headers for the
+/// client's response, such as cookies or a challenge, are put into `added`.
 pub async fn check(
     client: &Client,
     request: &Request<'_>,

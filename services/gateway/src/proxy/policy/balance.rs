@@ -1,7 +1,7 @@
 //! Chooses between a backend and its canary, and among their endpoints.
 //!
-//! Affinity is rendezvous hashing: a key goes to the endpoint with which it has the highest score. So all threads and
-//! nodes agree without shared state. A cookie holds a random key and the score of its endpoint.
+//! Session affinity uses rendezvous hashing: a key goes to the endpoint with which it has the highest score. All
+//! threads and nodes therefore agree without shared state. The cookie holds a random key and the score of its endpoint.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -62,6 +62,7 @@ fn routes_to_canary(canary: &Canary, request: &Request<'_>) -> bool {
     by_header.or_else(by_cookie).unwrap_or_else(|| rand::random_range(0..canary.weight_total) < canary.weight)
 }
 
+/// Returns the index of the endpoint with the highest score for a key.
 fn best(key: u64, upstream: &Upstream) -> Option<usize> {
     (0..upstream.endpoints.len()).max_by_key(|index| score(key, &upstream.endpoints[*index]))
 }

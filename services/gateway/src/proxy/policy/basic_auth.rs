@@ -1,4 +1,5 @@
-//! Checks passwords (RFC 7617) without holding up other requests: one at a time, on another thread.
+//! HTTP Basic authentication (RFC 7617) for Ingresses. Password hashes are slow by design, so they are verified one at
+//! a time on a blocking thread, and correct passwords are cached.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,10 +25,12 @@ type Attempt = (Arc<PasswordHash>, [u8; 32]);
 
 #[derive(Default)]
 pub struct Verifier {
-    /// A browser repeats the password with every request.
+    /// The passwords that were verified recently. A browser repeats the password with every request.
     accepted: Mutex<Recent<Attempt, (), 4096>>,
-    /// Each namespace has one place in the queue for the thread, so a flood of guesses delays others by one check.
+    /// A lock per namespace, so that each namespace has only one request waiting for `thread`. A flood of guesses then
+    /// delays other namespaces by only one check.
     namespaces: Mutex<Recent<String, Queue, 1024>>,
+    /// Held while a hash is being computed.
     thread: Queue,
 }
 

@@ -1,4 +1,5 @@
-//! Asks the server of `auth-url` about a request, like nginx's `auth_request` with ingress-nginx's headers.
+//! External authentication: sends a subrequest to the server in an Ingress's `auth-url` annotation, whose status
+//! decides whether the client's request may proceed. This matches nginx's `auth_request` with ingress-nginx's headers.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -22,10 +23,10 @@ use crate::proxy::forward::Rejection;
 use crate::proxy::headers;
 use crate::proxy::state::Client;
 
-/// The time for the server's answer, and for its body, which is read only to keep the connection.
+/// The timeouts for the server's response, and for its body, which is read only so that the connection can be reused.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 const BODY_TIMEOUT: Duration = Duration::from_millis(200);
-/// The time for which the addresses of a name are kept, and the lack of any.
+/// How long a successful DNS lookup is cached, and a failed one.
 const ADDRESS_LIFETIME: Duration = Duration::from_secs(30);
 const FAILURE_LIFETIME: Duration = Duration::from_secs(1);
 /// The header by which some servers recognize the form of the subrequest.
@@ -43,7 +44,7 @@ pub async fn ask(
     auth: &ExternalAuth,
 ) -> Result<(StatusCode, HeaderMap), Rejection> {
     let server = policy.auth_server.as_ref().ok_or(failure("the route has no valid server for authentication"))?;
-    // Such a subrequest would come back here without end.
+    // The request is itself such a subrequest, so sending another would loop forever.
     if request.header(SENT_FROM.0) == SENT_FROM.1 {
         return Err(failure("the server for authentication is itself behind auth-url"));
     }
@@ -107,10 +108,10 @@ fn subrequest(
     Ok(head)
 }
 
-/// The addresses of a name, with the time until which they hold.
+/// The cached addresses of a name, with their expiry time.
 type Addresses = Arc<tokio::sync::Mutex<Option<(Instant, Arc<Upstream>)>>>;
 
-/// Resolves names outside the cluster, each once at a time.
+/// A DNS cache for names outside the cluster, with at most one lookup in flight per name.
 #[derive(Default)]
 pub struct Resolver(Mutex<Recent<(String, u16), Addresses, 1024>>);
 

@@ -25,8 +25,7 @@ use crate::model::{Policy, Route};
 
 const HSTS: &str = "max-age=31536000; includeSubDomains";
 
-/// The state that outlasts requests and tables. It is bounded, and any number of threads can share it. Affinity needs
-/// none.
+/// The policy state that outlives requests and routing tables. Its size is bounded, and all threads share it.
 #[derive(Default)]
 pub struct State {
     limiter: limits::Limiter,
@@ -34,7 +33,8 @@ pub struct State {
     resolver: external_auth::Resolver,
 }
 
-/// The headers that a policy gives to the answer, be it the backend's or the gateway's own.
+/// The headers that a policy adds to the response, whether that comes from the backend or from the gateway. An empty
+/// value removes the header.
 #[derive(Default)]
 pub struct ResponseHeaders(HeaderMap);
 

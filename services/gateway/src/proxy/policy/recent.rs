@@ -1,4 +1,6 @@
-//! A map of bounded size, which forgets the entries that were not used for longest.
+//! A bounded map that approximately evicts the least recently used entries.
+//!
+//! It keeps two generations. Used entries move to the young one; when that is full, it replaces the old one.
 
 use std::collections::HashMap;
 use std::hash::Hash;

@@ -1,4 +1,5 @@
-//! Redirects and rewrites, by the rules of nginx's `return` and `rewrite`. Pure.
+//! Computes the redirects and URL rewrites that an Ingress's annotations ask for, following the rules of nginx's
+//! `return` and `rewrite` directives. Nothing here does I/O.
 
 use http::header::HOST;
 use http::request::Parts;
@@ -34,7 +35,7 @@ impl Changes {
         if let Some(template) = rewrite_target(policy) {
             let text = rewritten(request, template);
             let target = Uri::try_from(if text.starts_with('/') { text } else { format!("/{text}") }).ok();
-            // A group can begin in the middle of a name, and so turn its last dots into a segment.
+            // A capture group can start in the middle of a segment such as `a..`, and so produce a `..` segment.
             let target = target.filter(|target| !path::has_dot_segments(target.path()));
             changes.target = Some(target.ok_or((StatusCode::BAD_REQUEST, "the new path is not valid".into()))?);
         }

@@ -1,4 +1,4 @@
-//! The values of nginx's variables for a request. Pure.
+//! Expands nginx variables such as `$host` or `$request_uri` for one request, in the templates of Ingress annotations.
 
 use std::borrow::Cow;
 use std::cell::OnceCell;
