@@ -125,9 +125,12 @@ impl Caches {
 
     /// Waits for a change. Of Services and their endpoints, only those in `services` count.
     pub async fn changed(&mut self, services: &BTreeSet<Key>) {
-        while let Some(Event::Service(key)) = self.events.recv().await
-            && !services.contains(&key)
-        {}
+        loop {
+            match self.events.recv().await {
+                Some(Event::Service(key)) if !services.contains(&key) => {}
+                _ => break,
+            }
+        }
         while self.events.try_recv().is_ok() {}
         self.follow_definitions().await;
     }
@@ -212,7 +215,10 @@ fn drop_schemas(definition: &mut Value) {
 }
 
 fn served_version(definition: &Value) -> Option<&'static str> {
+    if !meta::is_condition_true(definition, "Established") {
+        return None;
+    }
     let versions = tree::items(definition, &["spec", "versions"]);
     let is_served = |name: &&str| versions.iter().any(|version| version["name"] == *name && version["served"] == true);
-    VERSIONS.into_iter().find(is_served).filter(|_| meta::is_condition_true(definition, "Established"))
+    VERSIONS.into_iter().find(is_served)
 }

@@ -99,12 +99,13 @@ impl Referents {
 
     /// Finds or creates a client whose connection can take another watch.
     fn client(&mut self) -> Option<Arc<Client>> {
-        let has_room = |client: &Arc<Client>| Arc::strong_count(client) <= PER_CONNECTION;
-        if !self.clients.iter().any(has_room) {
-            let client = Client::from_kubeconfig(&self.kubeconfig);
-            self.clients.push(Arc::new(client.inspect_err(|error| warn!(%error, "cannot watch Secrets")).ok()?));
+        if let Some(client) = self.clients.iter().find(|client| Arc::strong_count(client) <= PER_CONNECTION) {
+            return Some(Arc::clone(client));
         }
-        self.clients.iter().find(|client| has_room(client)).cloned()
+        let client = Client::from_kubeconfig(&self.kubeconfig);
+        let client = Arc::new(client.inspect_err(|error| warn!(%error, "cannot watch Secrets")).ok()?);
+        self.clients.push(Arc::clone(&client));
+        Some(client)
     }
 }
 
@@ -152,7 +153,9 @@ impl Caches {
             {
                 self.referents.set_aside.insert(reference.clone());
             } else if usage.loading < BATCH {
-                started.extend(self.start_referent(reference));
+                if let Some(informer) = self.start_referent(reference) {
+                    started.push(informer);
+                }
                 usage.count += 1;
                 usage.loading += 1;
             }

@@ -32,8 +32,8 @@ fn secret_text(secret: &Value, key: &str) -> Option<String> {
     Some(String::from_utf8_lossy(&STANDARD.decode(secret["data"][key].as_str()?).ok()?).into_owned())
 }
 
-fn reading(secret: &Value, choice: bool) -> Reading {
-    (key(secret), meta::resource_version(secret).to_owned(), choice)
+fn reading(secret: &Value, option: bool) -> Reading {
+    (key(secret), meta::resource_version(secret).to_owned(), option)
 }
 
 fn parse_users(secret: &Value, is_map: bool) -> Option<Arc<Users>> {
@@ -55,7 +55,13 @@ fn parse_credentials(secret: &Value, verifies: bool) -> Option<Arc<Credentials>>
 impl Compiler<'_> {
     /// Returns `None`, with a warning, if something is missing or unusable.
     pub(super) fn referents(&mut self, ingress: &Arc<Value>, annotations: &Annotations) -> Option<Arc<Referents>> {
-        self.try_referents(ingress, annotations).map(Arc::new).map_err(|problem| self.warn(ingress, problem)).ok()
+        match self.try_referents(ingress, annotations) {
+            Ok(referents) => Some(Arc::new(referents)),
+            Err(problem) => {
+                self.warn(ingress, problem);
+                None
+            }
+        }
     }
 
     fn try_referents(&mut self, ingress: &Arc<Value>, annotations: &Annotations) -> Result<Referents, Problem> {

@@ -83,13 +83,13 @@ impl Compiler<'_> {
         if service["spec"]["type"] == "ExternalName" {
             return Err(fault("InvalidKind", "is of type ExternalName, which is not supported"));
         }
-        let is_meant = |entry: &&Value| {
+        let is_requested = |entry: &&Value| {
             let is_tcp = entry["protocol"].as_str().is_none_or(|protocol| protocol == "TCP");
             is_tcp && !port.is_null() && (entry["port"] == *port || entry["name"] == *port)
         };
         let ports = tree::items(&service, &["spec", "ports"]);
         self.charge(from, ports.len() * COMPARISON)?;
-        let entry = ports.iter().find(is_meant);
+        let entry = ports.iter().find(is_requested);
         let entry = entry.ok_or_else(|| fault("BackendNotFound", &format!("has no TCP port {port}")))?;
         let protocol = tree::str_at(entry, &["appProtocol"]);
         if !matches!(kind, "TLSRoute" | "Ingress") && matches!(protocol, "https" | "kubernetes.io/wss") {
@@ -128,10 +128,12 @@ impl Compiler<'_> {
         for slice in self.slices(service) {
             let Some((_, port)) = slice.ports.iter().find(|(name, _)| name == port_name) else { continue };
             for (ip, is_ready) in &slice.endpoints {
-                found.insert(((!is_ready, ip.is_ipv6() != prefers_ipv6), SocketAddr::new(*ip, *port)));
+                // The lowest rank is the best: ready before terminating, then the preferred IP family.
+                let rank = (!is_ready, ip.is_ipv6() != prefers_ipv6);
+                found.insert((rank, SocketAddr::new(*ip, *port)));
             }
         }
-        let best = found.first().map(|(class, _)| *class);
-        found.into_iter().filter(|(class, _)| Some(*class) == best).map(|(_, address)| address).collect()
+        let best = found.first().map(|(rank, _)| *rank);
+        found.into_iter().filter(|(rank, _)| Some(*rank) == best).map(|(_, address)| address).collect()
     }
 }

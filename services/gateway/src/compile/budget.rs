@@ -58,7 +58,9 @@ impl Compiler<'_> {
             let weight = budget::weigh(&object);
             oldest.weight += weight;
             oldest.kept.insert(age_key(&object), (object, weight));
-            objects.extend(std::iter::from_fn(|| oldest.pop_excess(limit)).map(|excess| set_aside(&excess)));
+            while let Some(excess) = oldest.pop_excess(limit) {
+                objects.push(set_aside(&excess));
+            }
         }
         objects.extend(namespaces.into_values().flat_map(|oldest| oldest.kept.into_values()).map(|(object, _)| object));
         oldest_first(objects)

@@ -17,9 +17,12 @@ impl Compiler<'_> {
         let mut listed: BTreeMap<&str, (&str, Arc<Certificate>)> = BTreeMap::new();
         for entry in tree::items(ingress, &["spec", "tls"]) {
             let Some(name) = entry["secretName"].as_str().filter(|name| !name.is_empty()) else { continue };
-            let found = self.certificate(meta::namespace(ingress), name);
-            let Ok(certificate) = found.map_err(|problem| self.warn(ingress, problem)) else {
-                continue;
+            let certificate = match self.certificate(meta::namespace(ingress), name) {
+                Ok(certificate) => certificate,
+                Err(problem) => {
+                    self.warn(ingress, problem);
+                    continue;
+                }
             };
             let hosts: Vec<&str> = tree::items(entry, &["hosts"]).iter().filter_map(Value::as_str).collect();
             for host in if hosts.is_empty() { vec![""] } else { hosts } {
@@ -37,17 +40,18 @@ impl Compiler<'_> {
             .filter(|host| !host.is_empty() && listener.owners.admits(host, meta::namespace(ingress)))
             .collect::<BTreeSet<_>>()
         {
-            let own = listed.get(host);
-            if let Some((name, _)) = own.filter(|(_, certificate)| !certificate.is_for(host)) {
+            let listed_for_host = listed.get(host);
+            if let Some((name, _)) = listed_for_host.filter(|(_, certificate)| !certificate.is_for(host)) {
                 let message = format!("the certificate in Secret {name} is not valid for {host}");
                 self.warn(ingress, problem("InvalidCertificateRef", message));
             }
-            if own.is_none_or(|(_, certificate)| !certificate.is_for(host))
+            // Without a matching certificate, all of the Ingress's certificates are searched, which costs budget.
+            if listed_for_host.is_none_or(|(_, certificate)| !certificate.is_for(host))
                 && let Err(problem) = self.charge(ingress, all.len() * COMPARISON)
             {
                 return self.warn(ingress, problem);
             }
-            let mut candidates = own.map(|(_, certificate)| certificate).into_iter().chain(&all);
+            let mut candidates = listed_for_host.map(|(_, certificate)| certificate).into_iter().chain(&all);
             if let Some(certificate) = candidates.find(|certificate| certificate.is_for(host)) {
                 let chosen = listener.certificates.entry(host);
                 // A younger Ingress cannot replace the certificate of a host.

@@ -40,7 +40,9 @@ impl Compiler<'_> {
                 }
                 "RequestMirror" => match self.backend(route, &spec["requestMirror"]["backendRef"]) {
                     Ok(upstream) => filters.push(Filter::Mirror { upstream, share: share(&spec["requestMirror"]) }),
-                    Err(problem) => *unresolved = unresolved.take().or(Some(problem)),
+                    Err(problem) => {
+                        unresolved.get_or_insert(problem);
+                    }
                 },
                 "ExtensionRef" => {
                     let kind = tree::str_at(spec, &["extensionRef", "kind"]);

@@ -38,7 +38,8 @@ impl Compiler<'_> {
         };
         self.out.dormant = gateways.iter().filter(lacks_class).map(|gateway| frontend::name_for(gateway)).collect();
         gateways.retain(|gateway| class_of(gateway).is_some());
-        let mut parents: Parents<'_> = gateways.iter().map(|g| (key(g), (&**g, self.listeners(g)))).collect();
+        let mut parents: Parents<'_> =
+            gateways.iter().map(|gateway| (key(gateway), (&**gateway, self.listeners(gateway)))).collect();
         let routes = ["HTTPRoute", "GRPCRoute", "TLSRoute"].map(|kind| self.within_budget(kind));
         for route in oldest_first(routes.concat()) {
             self.route(&route, &mut parents);
@@ -46,8 +47,11 @@ impl Compiler<'_> {
         for gateway in &gateways {
             if let Some((_, listeners)) = parents.remove(&key(gateway)) {
                 let refusal = class_of(gateway).cloned().flatten().or_else(|| refusal(gateway, &listeners));
-                let excess = budget::refusal(gateway).inspect(|problem| self.warn(gateway, problem.clone()));
-                self.gateway(gateway, listeners, excess.or(refusal).as_ref());
+                let over_budget = budget::refusal(gateway);
+                if let Some(problem) = &over_budget {
+                    self.warn(gateway, problem.clone());
+                }
+                self.gateway(gateway, listeners, over_budget.or(refusal).as_ref());
             }
         }
     }
@@ -78,7 +82,9 @@ impl Compiler<'_> {
             annotations: frontend::annotations(gateway),
             pool: gateway["spec"]["infrastructure"]["annotations"][frontend::POOL].as_str().map(str::to_owned),
         };
-        let service = self.service(frontend::NAMESPACE, &wanted.name).filter(|_| refusal.is_none());
+        // The lookup also registers the Service as one whose changes matter.
+        let found = self.service(frontend::NAMESPACE, &wanted.name);
+        let service = if refusal.is_none() { found } else { None };
         let waiting = match refusal {
             Some(refusal) => Some(problem("Invalid", refusal.message.as_str())),
             None => self.address_problem(&wanted, service.as_deref()),
@@ -103,10 +109,14 @@ impl Compiler<'_> {
             let number = draft.port;
             let is_tls = draft.is_tls;
             let port = ports.entry(number).or_insert(Port { frontend, number, is_tls, ..Port::default() });
-            draft.model.routes.values_mut().for_each(|routes| Route::sort(routes));
+            for routes in draft.model.routes.values_mut() {
+                Route::sort(routes);
+            }
             *port.listeners.entry(draft.hostname) = draft.model;
         }
-        ports.into_values().for_each(|port| self.open(service.as_deref(), port));
+        for port in ports.into_values() {
+            self.open(service.as_deref(), port);
+        }
         if refusal.is_none() {
             self.out.frontends.push(wanted);
         } else {

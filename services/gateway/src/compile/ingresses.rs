@@ -88,13 +88,15 @@ impl Compiler<'_> {
         let owners = Arc::new(self.owners(ours));
         let plan = Plan::new(ours.iter().map(|(object, class)| (&**object, *class)), &owners, self.patterns);
         let mut unserved = UnservedHosts::default();
-        ours.iter().for_each(|(object, _)| unserved.add(object));
+        for (object, _) in ours {
+            unserved.add(object);
+        }
         let mut secure = listener(&owners);
         let mut ingresses = Vec::new();
         for ((object, _), planned) in ours.iter().zip(plan.ingresses) {
             let is_exposed = unserved.fall_through_to(object);
-            if let Some(refusal) = budget::refusal(object) {
-                self.warn(object, refusal);
+            if let Some(problem) = budget::refusal(object) {
+                self.warn(object, problem);
             } else if is_exposed {
                 let message = "it would get the requests of an Ingress that is over budget; answering 500";
                 self.warn(object, problem(gateway_class::budget::REASON, message));
@@ -110,10 +112,11 @@ impl Compiler<'_> {
             let closed = Arc::new(Rule::to(self.source(object), None));
             ingresses.push(Ingress { object, annotations: planned.annotations, referents, closed });
         }
-        let mut ports: [Hosts<Listener>; 2] = Default::default();
+        let mut http_listeners: Hosts<Listener> = Hosts::default();
+        let mut https_listeners: Hosts<Listener> = Hosts::default();
         for (name, host) in &plan.hosts {
             if let Some((index, backend)) = host.passthrough {
-                *ports[1].entry(name) = self.passthrough(&ingresses[index], backend);
+                *https_listeners.entry(name) = self.passthrough(&ingresses[index], backend);
             }
             let routes = self.host_routes(&ingresses, (name, host), &host.locations);
             let fallbacks = self.host_routes(&ingresses, (name, host), host.default_backend.as_slice());
@@ -126,10 +129,10 @@ impl Compiler<'_> {
                 secure.spare_certificates.entry(other).extend(certificate.clone());
             }
         }
-        *ports[0].entry("") =
+        *http_listeners.entry("") =
             Listener { routes: secure.routes.clone(), fallbacks: secure.fallbacks.clone(), ..listener(&owners) };
-        *ports[1].entry("") = secure;
-        ports
+        *https_listeners.entry("") = secure;
+        [http_listeners, https_listeners]
     }
 
     fn passthrough(&mut self, ingress: &Ingress<'_>, backend: &Value) -> Listener {

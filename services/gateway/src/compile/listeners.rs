@@ -46,9 +46,14 @@ impl Compiler<'_> {
         let claims: Vec<_> = supported.map(|draft| (draft.port, draft.is_tls, draft.hostname)).collect();
         for draft in drafts.iter_mut().filter(|draft| draft.refusal.is_none()) {
             let port = draft.port;
-            if claims.iter().any(|claim| claim.0 == port && claim.1 != draft.is_tls) {
+            if claims.iter().any(|&(other_port, is_tls, _)| other_port == port && is_tls != draft.is_tls) {
                 draft.refusal = Some(problem("ProtocolConflict", format!("port {port} is used with and without TLS")));
-            } else if claims.iter().filter(|claim| claim.0 == port && claim.2 == draft.hostname).count() > 1 {
+            } else if claims
+                .iter()
+                .filter(|&&(other_port, _, hostname)| other_port == port && hostname == draft.hostname)
+                .count()
+                > 1
+            {
                 draft.refusal = Some(problem("HostnameConflict", format!("port {port} has this host name twice")));
             }
         }

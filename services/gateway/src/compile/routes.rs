@@ -31,8 +31,10 @@ impl Compiler<'_> {
         for reference in tree::items(route, &["spec", "parentRefs"]) {
             let namespace = reference["namespace"].as_str().unwrap_or(meta::namespace(route));
             let key = (namespace.to_owned(), tree::str_at(reference, &["name"]).to_owned());
-            let parent = parents.get_mut(&key).filter(|_| refers_to(reference, GROUP, "Gateway"));
-            let Some((gateway, listeners)) = parent else { continue };
+            if !refers_to(reference, GROUP, "Gateway") {
+                continue;
+            }
+            let Some((gateway, listeners)) = parents.get_mut(&key) else { continue };
             let rules = compiled.get_or_insert_with(|| self.rules(route));
             let hosts = tree::items(route, &["spec", "hostnames"]).len().max(1);
             let cost = hosts * (HOST_COST + rules.routes.len() * MATCH_COST);
@@ -40,13 +42,22 @@ impl Compiler<'_> {
                 .charge_route(route, listeners.len() * COMPARISON)
                 .and_then(|()| self.places(route, reference, gateway, listeners))
                 .and_then(|places| self.charge_route(route, places.len() * cost).map(|()| places));
-            let refusal = places.as_ref().err().or(rules.invalid.as_ref().filter(|_| !rules.has_valid));
+            let refusal = match &places {
+                Err(problem) => Some(problem),
+                Ok(_) if !rules.has_valid => rules.invalid.as_ref(),
+                Ok(_) => None,
+            };
             let mut conditions = vec![unless("Accepted", refusal), unless("ResolvedRefs", rules.unresolved.as_ref())];
             if let (Ok(places), None) = (&places, refusal) {
-                let partly =
-                    rules.invalid.iter().map(|cause| (cause.reason, format!("Dropped Rule {}", cause.message)));
-                conditions.extend(partly.map(|(reason, text)| condition("PartiallyInvalid", true, reason, &text)));
-                for index in places.iter().filter(|index| attached.insert((key.clone(), **index))) {
+                if let Some(cause) = &rules.invalid {
+                    let message = format!("Dropped Rule {}", cause.message);
+                    conditions.push(condition("PartiallyInvalid", true, cause.reason, &message));
+                }
+                for index in places {
+                    // Several parentRefs may select the same listener.
+                    if !attached.insert((key.clone(), *index)) {
+                        continue;
+                    }
                     let listener = &mut listeners[*index];
                     listener.attached += 1;
                     for host in hostnames(route, listener.hostname) {
@@ -67,7 +78,10 @@ impl Compiler<'_> {
 
     /// Counts a cost of attaching a route, and warns if that is over budget.
     fn charge_route(&mut self, route: &Value, bytes: usize) -> Result<(), Problem> {
-        let outcome = budget::refusal(route).map_or_else(|| self.charge(route, bytes), Err);
+        let outcome = match budget::refusal(route) {
+            Some(problem) => Err(problem),
+            None => self.charge(route, bytes),
+        };
         outcome.inspect_err(|problem| self.warn(route, problem.clone()))
     }
 

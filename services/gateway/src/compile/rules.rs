@@ -80,8 +80,10 @@ impl Compiler<'_> {
             let weight = reference["weight"].as_u64().unwrap_or(1);
             let filters = self.filters(route, reference, unresolved)?;
             if weight > 0 {
-                let upstream = upstream.filter(|_| filters.is_some());
-                backends.push(Backend { weight, filters: filters.unwrap_or_default(), upstream });
+                backends.push(match filters {
+                    Some(filters) => Backend { weight, filters, upstream },
+                    None => Backend { weight, filters: Vec::new(), upstream: None },
+                });
             }
         }
         let source = Arc::clone(source);

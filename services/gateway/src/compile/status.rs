@@ -21,7 +21,10 @@ pub(super) fn condition(kind: &str, holds: bool, reason: &str, message: &str) ->
 
 /// Builds a condition that holds unless there is a problem.
 pub(super) fn unless(kind: &str, problem: Option<&Problem>) -> Value {
-    problem.map_or_else(|| condition(kind, true, kind, ""), |p| condition(kind, false, p.reason, &p.message))
+    match problem {
+        None => condition(kind, true, kind, ""),
+        Some(problem) => condition(kind, false, problem.reason, &problem.message),
+    }
 }
 
 impl Compiler<'_> {

@@ -24,6 +24,14 @@ static DEFAULT: LazyLock<Option<Arc<Certificate>>> = LazyLock::new(|| {
     Certificate::from_pem("", &issued.cert_pem, &issued.key_pem).map(Arc::new)
 });
 
+/// How well a certificate matches a host name, from worst to best.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum NameMatch {
+    None,
+    Wildcard,
+    Exact,
+}
+
 #[derive(Debug)]
 pub struct Certificate {
     pub key: Arc<CertifiedKey>,
@@ -53,13 +61,17 @@ impl Certificate {
     }
 
     pub fn is_for(&self, host: &str) -> bool {
-        self.fit(host) > 0
+        self.name_match(host) != NameMatch::None
     }
 
-    /// Rates the fit for a host: 2 for its very name, 1 for a wildcard, else 0.
-    fn fit(&self, host: &str) -> u8 {
-        let has_wildcard = |(_, parent)| self.names.contains(&format!("*.{parent}"));
-        if self.names.contains(host) { 2 } else { u8::from(host.split_once('.').is_some_and(has_wildcard)) }
+    fn name_match(&self, host: &str) -> NameMatch {
+        if self.names.contains(host) {
+            NameMatch::Exact
+        } else if host.split_once('.').is_some_and(|(_, parent)| self.names.contains(&format!("*.{parent}"))) {
+            NameMatch::Wildcard
+        } else {
+            NameMatch::None
+        }
     }
 }
 
@@ -72,7 +84,7 @@ impl Listener {
         let listed = self.certificates.matching(host).take(1).flatten().filter(is_usable);
         let spares = || self.spare_certificates.matching(host).flatten().filter(is_usable);
         listed
-            .min_by_key(|certificate| std::cmp::Reverse(certificate.fit(host)))
+            .min_by_key(|certificate| std::cmp::Reverse(certificate.name_match(host)))
             .or_else(|| spares().find(|certificate| certificate.is_for(host)))
             .or_else(|| spares().next())
             .or_else(|| if self.has_default_certificate { DEFAULT.as_ref() } else { None })

@@ -18,8 +18,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use gateway_class::Owners;
+use http::header::GetAll;
 use http::request::Parts;
-use http::{HeaderName, Method};
+use http::{HeaderName, HeaderValue, Method};
 use ingress_annotations::{Overloaded, Pattern};
 use percent_encoding::percent_decode_str;
 
@@ -146,15 +147,19 @@ impl Route {
         if !self.path.matches(path)? || self.method.as_ref().is_some_and(|method| *method != request.method) {
             return Ok(false);
         }
-        let headers = self.headers.iter().map(|(name, text)| {
-            let mut outcomes = request.headers.get_all(name).into_iter().map(|value| text.matches(value.as_bytes()));
-            outcomes.find(|outcome| *outcome != Ok(false)).unwrap_or(Ok(false))
-        });
-        let parameters = self.query.iter().map(|(name, text)| {
+        for (name, text) in &self.headers {
+            if !text.matches_any(request.headers.get_all(name))? {
+                return Ok(false);
+            }
+        }
+        for (name, text) in &self.query {
             let query = query.get_or_init(|| parse_query(request.uri.query().unwrap_or_default()));
-            query.get(name.as_bytes()).map_or(Ok(false), |value| text.matches(value))
-        });
-        headers.chain(parameters).find(|outcome| *outcome != Ok(true)).unwrap_or(Ok(true))
+            let Some(value) = query.get(name.as_bytes()) else { return Ok(false) };
+            if !text.matches(value)? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 }
 
@@ -179,6 +184,15 @@ pub enum Text {
 }
 
 impl Text {
+    fn matches_any(&self, values: GetAll<'_, HeaderValue>) -> Result<bool, Overloaded> {
+        for value in values {
+            if self.matches(value.as_bytes())? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     fn matches(&self, value: &[u8]) -> Result<bool, Overloaded> {
         match self {
             Text::Exact(text) => Ok(text.as_bytes() == value),
@@ -224,12 +238,15 @@ impl Rule {
         if self.backends.len() < 2 {
             return self.backends.first();
         }
-        let lot = random_below(self.backends.iter().map(|backend| backend.weight).sum());
+        let random = random_below(self.backends.iter().map(|backend| backend.weight).sum());
         let mut sum = 0;
-        self.backends.iter().find(|backend| {
+        for backend in &self.backends {
             sum += backend.weight;
-            lot < sum
-        })
+            if random < sum {
+                return Some(backend);
+            }
+        }
+        None
     }
 }
 

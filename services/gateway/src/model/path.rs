@@ -24,7 +24,9 @@ pub fn decode(path: &str) -> Cow<'_, [u8]> {
 /// Returns a decoded path as it is seen by servers that drop `;parameters` or treat a backslash as a slash. Returns
 /// `None` if the path contains neither character.
 pub fn other_reading(path: &str) -> Option<String> {
-    memchr::memchr2(b';', b'\\', path.as_bytes())?;
+    if !path.contains(';') && !path.contains('\\') {
+        return None;
+    }
     let segments: Vec<&str> = path.split(['/', '\\']).filter_map(|segment| segment.split(';').next()).collect();
     String::from_utf8(remove_dot_segments(segments.join("/").as_bytes())).ok()
 }

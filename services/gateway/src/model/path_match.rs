@@ -44,17 +44,23 @@ impl PathMatch {
         let mut merged = Vec::new();
         let mut exact = BTreeSet::new();
         let mut prefixes: BTreeMap<usize, BTreeSet<String>> = BTreeMap::new();
-        for each in matches {
-            match each {
-                PathMatch::Whole(Text::Exact(path)) => exact.extend([path]),
-                PathMatch::Prefix(prefix) => prefixes.entry(prefix.len()).or_default().extend([prefix]),
+        for path_match in matches {
+            match path_match {
+                PathMatch::Whole(Text::Exact(path)) => {
+                    exact.insert(path);
+                }
+                PathMatch::Prefix(prefix) => {
+                    prefixes.entry(prefix.len()).or_default().insert(prefix);
+                }
                 PathMatch::Start(start) | PathMatch::CaselessStart(start) => {
                     starts.entry(start.len()).or_default().insert(start.to_ascii_lowercase());
                 }
                 other => merged.push(other),
             }
         }
-        merged.extend((!exact.is_empty()).then_some(PathMatch::AnyExact(exact)));
+        if !exact.is_empty() {
+            merged.push(PathMatch::AnyExact(exact));
+        }
         merged.extend(prefixes.into_iter().map(|(length, prefixes)| PathMatch::AnyPrefix(length, prefixes)));
         merged.extend(starts.into_iter().map(|(length, starts)| PathMatch::AnyCaselessStart(length, starts)));
         merged

@@ -31,10 +31,12 @@ const HELLO_SIZE: usize = 64 << 10;
 /// Serves a connection until it ends.
 pub async fn serve(stream: TcpStream, client: Client) {
     let _charge = client.account.charge(ledger::CONNECTION);
-    match client.bound.purpose {
-        Purpose::Presence => show_presence(stream, &client).await,
-        _ if client.bound.port().is_tls => drop(Box::pin(serve_tls(stream, client)).await),
-        _ => drop(serve_plaintext(stream, client).await),
+    if client.bound.purpose == Purpose::Presence {
+        show_presence(stream, &client).await;
+    } else if client.bound.port().is_tls {
+        Box::pin(serve_tls(stream, client)).await;
+    } else {
+        serve_plaintext(stream, client).await;
     }
 }
 
@@ -52,14 +54,13 @@ async fn show_presence(mut stream: TcpStream, client: &Client) {
     client.watchdog.guard(open).await;
 }
 
-async fn serve_plaintext(mut stream: TcpStream, client: Client) -> Option<()> {
+async fn serve_plaintext(mut stream: TcpStream, client: Client) {
     let mut start = Vec::with_capacity(1024);
     while start.len() < PREFACE.len() && PREFACE.starts_with(&start) {
-        client.watchdog.guard(stream.read_buf(&mut start)).await?.ok().filter(|read| *read > 0)?;
+        let Some(Ok(1..)) = client.watchdog.guard(stream.read_buf(&mut start)).await else { return };
     }
     let is_http2 = start.starts_with(PREFACE);
     serve_http(Box::new(stream), start.into(), client, is_http2).await;
-    Some(())
 }
 
 async fn serve_http(stream: Box<dyn Stream>, unread: Bytes, client: Client, is_http2: bool) {
@@ -73,26 +74,31 @@ async fn serve_http(stream: Box<dyn Stream>, unread: Bytes, client: Client, is_h
 }
 
 /// Serves TLS. A name that nothing serves ends the connection without an alert, as Gateway API's conformance asks.
-async fn serve_tls(mut stream: TcpStream, mut client: Client) -> Option<()> {
+async fn serve_tls(mut stream: TcpStream, mut client: Client) {
     let mut charge = client.account.charge(0);
     let reading = read_client_hello(&mut stream, |bytes| charge.set(bytes));
-    let (accepted, hello) = client.watchdog.guard(reading).await??;
+    let Some(Some((accepted, hello))) = client.watchdog.guard(reading).await else { return };
     let name = accepted.client_hello().server_name().unwrap_or_default().trim_end_matches('.').to_ascii_lowercase();
     let port = client.bound.port();
-    let listener = port.listeners.matching(&name).next()?;
+    let Some(listener) = port.listeners.matching(&name).next() else { return };
     let mode = listener.mode;
-    let route = listener.routes.matching(&name).flatten().next().filter(|_| mode != Mode::Http).cloned();
-    let key = listener.certificate(&name, accepted.client_hello().signature_schemes()).map(|own| Arc::clone(&own.key));
+    let route = if mode == Mode::Http { None } else { listener.routes.matching(&name).flatten().next().cloned() };
+    let certificate = listener.certificate(&name, accepted.client_hello().signature_schemes());
+    let key = certificate.map(|certificate| Arc::clone(&certificate.key));
     // A slow connection must not keep an old table alive.
     drop(port);
     let backend = match mode {
         Mode::Http => None,
-        Mode::Terminate | Mode::Passthrough => Some(connect(route?).await?),
+        Mode::Terminate | Mode::Passthrough => {
+            let Some(route) = route else { return };
+            let Some(backend) = connect(route).await else { return };
+            Some(backend)
+        }
     };
     let (stream, unread, is_http2): (Box<dyn Stream>, _, _) = if mode == Mode::Passthrough {
         (Box::new(stream), hello.into(), false)
     } else {
-        let key = key?;
+        let Some(key) = key else { return };
         charge.add(key.cert.iter().map(|certificate| certificate.len()).sum());
         let mut config = client.shared.tls.clone();
         config.cert_resolver = Arc::new(SingleCertAndKey::from(key));
@@ -100,7 +106,7 @@ async fn serve_tls(mut stream: TcpStream, mut client: Client) -> Option<()> {
             config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec(), b"http/1.0".to_vec()];
         }
         let handshake = StartHandshake::from_parts(accepted, stream).into_stream(Arc::new(config));
-        let stream = client.watchdog.guard(handshake).await?.ok()?;
+        let Some(Ok(stream)) = client.watchdog.guard(handshake).await else { return };
         let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
         (Box::new(stream), Bytes::new(), is_http2)
     };
@@ -113,7 +119,6 @@ async fn serve_tls(mut stream: TcpStream, mut client: Client) -> Option<()> {
         }
         None => serve_http(stream, unread, client, is_http2).await,
     }
-    Some(())
 }
 
 /// Reads a TLS ClientHello, and also returns its raw bytes. `charge` is called with the estimated memory use after each
@@ -126,11 +131,11 @@ async fn read_client_hello(
     let mut bytes = Vec::with_capacity(4096);
     while bytes.len() < HELLO_SIZE {
         let known = bytes.len();
-        stream.read_buf(&mut bytes).await.ok().filter(|read| *read > 0)?;
+        let Ok(1..) = stream.read_buf(&mut bytes).await else { return None };
         charge(bytes.len() * 3);
         let mut new = &bytes[known..];
         while !new.is_empty() {
-            acceptor.read_tls(&mut new).ok().filter(|read| *read > 0)?;
+            let Ok(1..) = acceptor.read_tls(&mut new) else { return None };
         }
         if let Some(accepted) = acceptor.accept().ok()? {
             return Some((accepted, bytes));

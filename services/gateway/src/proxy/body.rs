@@ -68,6 +68,22 @@ pub enum Turn {
     Read,
 }
 
+/// The watchdog's phase for each [`Turn`].
+#[derive(Clone, Copy)]
+struct Timeouts {
+    client: Phase,
+    send: Phase,
+    read: Phase,
+}
+
+/// A copy of a body for request mirrors.
+#[derive(Default)]
+struct MirrorCopy {
+    bytes: Vec<u8>,
+    /// Each mirror receives the copy once it is complete.
+    senders: Vec<oneshot::Sender<Bytes>>,
+}
+
 /// The body of a request.
 pub struct RequestBody {
     source: Source,
@@ -84,10 +100,9 @@ pub struct RequestBody {
     pub slot: Option<Slots>,
     /// Counts the request against the annotation `limit-connections`.
     pub permit: Option<Permit>,
-    /// The watchdog's phase for each [`Turn`], if they differ.
-    phases: Option<[Phase; 3]>,
-    /// A copy for the mirrors, and their way to get it when it is complete.
-    copy: (Vec<u8>, Vec<oneshot::Sender<Bytes>>),
+    /// `None` unless the rule sets a send or read timeout.
+    timeouts: Option<Timeouts>,
+    copy: MirrorCopy,
 }
 
 impl RequestBody {
@@ -101,8 +116,8 @@ impl RequestBody {
             buffered: Vec::new(),
             slot: None,
             permit: None,
-            phases: None,
-            copy: Default::default(),
+            timeouts: None,
+            copy: MirrorCopy::default(),
         }
     }
 
@@ -113,15 +128,22 @@ impl RequestBody {
             let usual = self.watchdog.phase();
             let send = transport.send_timeout.map_or(usual, Phase::for_idle_timeout);
             let read = transport.read_timeout.map_or(usual, Phase::for_idle_timeout);
-            // A stream that is open in both directions counts as the client's turn.
-            self.phases = Some([Phase::Timeout(usual.timeout_ticks().max(read.timeout_ticks())), send, read]);
+            // A stream that is open in both directions counts as waiting for the client, so that timeout must not be
+            // shorter than the read timeout.
+            let client = Phase::Timeout(usual.timeout_ticks().max(read.timeout_ticks()));
+            self.timeouts = Some(Timeouts { client, send, read });
         }
     }
 
-    /// Has the watchdog apply the limit of a turn, so that a slow client does not count against the backend.
-    pub fn begin(&self, turn: Turn) {
-        let phase = self.phases.map(|phases| phases[turn as usize]);
-        if let Some(phase) = phase.filter(|phase| *phase != self.watchdog.phase()) {
+    /// Switches to the timeout for `state`, so that a slow client does not count against the backend's timeouts.
+    pub fn begin(&self, state: Turn) {
+        let Some(timeouts) = self.timeouts else { return };
+        let phase = match state {
+            Turn::Client => timeouts.client,
+            Turn::Send => timeouts.send,
+            Turn::Read => timeouts.read,
+        };
+        if phase != self.watchdog.phase() {
             self.watchdog.enter(phase);
         }
     }
@@ -143,7 +165,7 @@ impl RequestBody {
     /// Asks for a copy, which never comes if the body is too large or not read to its end.
     pub fn copy(&mut self) -> oneshot::Receiver<Bytes> {
         let (sender, receiver) = oneshot::channel();
-        self.copy.1.push(sender);
+        self.copy.senders.push(sender);
         if self.is_end_stream() {
             self.deliver_copy();
         }
@@ -151,9 +173,11 @@ impl RequestBody {
     }
 
     fn deliver_copy(&mut self) {
-        let (bytes, senders) = std::mem::take(&mut self.copy);
+        let MirrorCopy { bytes, senders } = std::mem::take(&mut self.copy);
         let bytes = Bytes::from(bytes);
-        senders.into_iter().for_each(|sender| drop(sender.send(bytes.clone())));
+        for sender in senders {
+            let _ = sender.send(bytes.clone());
+        }
     }
 
     fn poll_source(&mut self, cx: &mut Context<'_>) -> Next {
@@ -168,12 +192,12 @@ impl RequestBody {
         let length = frame.as_ref().and_then(Frame::data_ref).map_or(0, Bytes::len);
         self.allowance = self.allowance.checked_sub(length as u64).ok_or(Failure::TooLarge)?;
         self.watchdog.progress();
-        if !self.copy.1.is_empty() {
+        if !self.copy.senders.is_empty() {
             let data = frame.as_ref().and_then(Frame::data_ref);
-            self.copy.0.extend_from_slice(data.map_or(&[][..], |data| data));
+            self.copy.bytes.extend_from_slice(data.map_or(&[][..], |data| data));
             self.charge.add(length);
-            if self.copy.0.len() > MIRRORED_SIZE {
-                self.copy = Default::default();
+            if self.copy.bytes.len() > MIRRORED_SIZE {
+                self.copy = MirrorCopy::default();
             } else if data.is_none() || self.is_end_stream() {
                 self.deliver_copy();
             }
@@ -197,8 +221,10 @@ impl Body for RequestBody {
     }
 
     fn is_end_stream(&self) -> bool {
+        if !self.buffered.is_empty() {
+            return false;
+        }
         match &self.source {
-            _ if !self.buffered.is_empty() => false,
             Source::Http1(body) => body.is_end_stream(),
             Source::Http2(stream) => stream.is_end_stream(),
             Source::Whole(bytes) => bytes.is_empty(),

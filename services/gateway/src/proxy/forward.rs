@@ -211,8 +211,10 @@ fn apply(
 
 /// Sends a copy of a request in the background, unless too many are under way.
 fn mirror(client: &Client, upstream: &Arc<Upstream>, head: &Parts, upload: &mut RequestBody) {
-    let slot = client.shared.mirrors.take(MAX_MIRRORS).filter(|_| !head.headers.contains_key(UPGRADE));
-    let Some(slot) = slot else { return };
+    if head.headers.contains_key(UPGRADE) {
+        return;
+    }
+    let Some(slot) = client.shared.mirrors.take(MAX_MIRRORS) else { return };
     let pool = Rc::clone(&client.pool);
     let upstream = Arc::clone(upstream);
     let mut head = head.clone();
@@ -220,13 +222,14 @@ fn mirror(client: &Client, upstream: &Arc<Upstream>, head: &Parts, upload: &mut 
     head.headers.remove(EXPECT);
     tokio::task::spawn_local(task::local::isolated(tokio::time::timeout(MIRROR_TIMEOUT, async move {
         let _slot = slot;
-        let mut upload = RequestBody::new(Source::Whole(body.await.ok()?), Rc::default());
+        let Ok(body) = body.await else { return };
+        let mut upload = RequestBody::new(Source::Whole(body), Rc::default());
         let transport = &Transport::default();
         let call =
             backend::Call { head: &mut head, upload: &mut upload, transport, inform: &drop, deadline: &mut None };
-        let answer = backend::send(&pool, &upstream, None, call).await.ok()?.into_body();
-        ResponseBody::new(answer, upload, None).discard().await;
-        Some(())
+        if let Ok(response) = backend::send(&pool, &upstream, None, call).await {
+            ResponseBody::new(response.into_body(), upload, None).discard().await;
+        }
     })));
 }
 
@@ -247,13 +250,13 @@ fn error_response((status, text): &Rejection, is_grpc: bool) -> Response<BodySou
         return plain(*status, "text/plain; charset=utf-8", format!("{text}\n"));
     }
     let code: u16 = match *status {
-        StatusCode::NOT_FOUND => 12,
-        StatusCode::GATEWAY_TIMEOUT => 4,
-        StatusCode::PAYLOAD_TOO_LARGE => 8,
-        StatusCode::BAD_REQUEST => 13,
-        StatusCode::UNAUTHORIZED | StatusCode::FOUND => 16,
-        StatusCode::FORBIDDEN => 7,
-        _ => 14,
+        StatusCode::NOT_FOUND => 12,                        // UNIMPLEMENTED
+        StatusCode::GATEWAY_TIMEOUT => 4,                   // DEADLINE_EXCEEDED
+        StatusCode::PAYLOAD_TOO_LARGE => 8,                 // RESOURCE_EXHAUSTED
+        StatusCode::BAD_REQUEST => 13,                      // INTERNAL
+        StatusCode::UNAUTHORIZED | StatusCode::FOUND => 16, // UNAUTHENTICATED
+        StatusCode::FORBIDDEN => 7,                         // PERMISSION_DENIED
+        _ => 14,                                            // UNAVAILABLE
     };
     let mut response = plain(StatusCode::OK, "application/grpc", String::new());
     response.headers_mut().insert("grpc-status", code.into());
@@ -269,7 +272,7 @@ fn metrics(client: &Client, head: &Parts) -> Response<BodySource> {
     }
     let shared = &client.shared;
     let page = shared.metrics.page(shared.connections.len(), shared.ledger.shed.load(Ordering::Relaxed));
-    let compressed = accepts_gzip(&head.headers).then(|| gzip(page.as_bytes()).ok()).flatten();
+    let compressed = if accepts_gzip(&head.headers) { gzip(page.as_bytes()).ok() } else { None };
     let mut response = plain(StatusCode::OK, daemon::metrics::CONTENT_TYPE, page);
     if let Some(compressed) = compressed {
         *response.body_mut() = BodySource::Whole(compressed.into());

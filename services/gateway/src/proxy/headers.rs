@@ -88,13 +88,17 @@ pub fn is_hop_by_hop(name: &HeaderName) -> bool {
 pub fn remove_hop_by_hop(headers: &mut HeaderMap) {
     let named = elements(headers, &CONNECTION).filter_map(|name| HeaderName::from_bytes(name).ok());
     let named = named.filter(|name| *name != CONTENT_LENGTH);
-    let doomed: Vec<HeaderName> = headers.keys().filter(|name| is_hop_by_hop(name)).cloned().chain(named).collect();
-    doomed.into_iter().for_each(|name| drop(headers.remove(name)));
+    let to_remove: Vec<HeaderName> = headers.keys().filter(|name| is_hop_by_hop(name)).cloned().chain(named).collect();
+    for name in to_remove {
+        headers.remove(name);
+    }
 }
 
-fn remove_where(headers: &mut HeaderMap, is_doomed: impl Fn(&HeaderName) -> bool) {
-    let doomed: Vec<HeaderName> = headers.keys().filter(|name| is_doomed(name)).cloned().collect();
-    doomed.into_iter().for_each(|name| drop(headers.remove(name)));
+fn remove_where(headers: &mut HeaderMap, should_remove: impl Fn(&HeaderName) -> bool) {
+    let to_remove: Vec<HeaderName> = headers.keys().filter(|name| should_remove(name)).cloned().collect();
+    for name in to_remove {
+        headers.remove(name);
+    }
 }
 
 /// Removes the headers of a request that nginx calls invalid. To CGI, `Remote_User` is the same as `Remote-User`.
@@ -124,7 +128,7 @@ pub fn prepare(head: &mut Parts, authority: &HeaderValue) -> Result<(), (StatusC
         if headers.contains_key(TRANSFER_ENCODING) {
             headers.remove(CONTENT_LENGTH);
         }
-        let protocols = upgrade(headers).filter(|_| head.version == Version::HTTP_11);
+        let protocols = if head.version == Version::HTTP_11 { upgrade(headers) } else { None };
         let takes_trailers = lists(headers, &TE, "trailers");
         remove_hop_by_hop(headers);
         if takes_trailers {
@@ -168,7 +172,11 @@ pub fn length(headers: &HeaderMap) -> Result<Option<u64>, InvalidLength> {
     let mut values = headers.get_all(CONTENT_LENGTH).iter();
     let Some(first) = values.next() else { return Ok(None) };
     let is_plain = first.as_bytes().iter().all(u8::is_ascii_digit) && values.all(|other| other == first);
-    first.to_str().ok().filter(|_| is_plain).and_then(|text| text.parse().ok()).map(Some).ok_or(InvalidLength)
+    if !is_plain {
+        return Err(InvalidLength);
+    }
+    let text = first.to_str().map_err(|_| InvalidLength)?;
+    text.parse().map(Some).map_err(|_| InvalidLength)
 }
 
 /// A Content-Length that is malformed or ambiguous.

@@ -60,11 +60,12 @@ impl Ledger {
 
     fn limit_memory(&self) {
         let is_over = || self.bytes.load(Relaxed) > self.settings.memory;
-        // Another thread may make room while this one waits for the lock.
-        if is_over()
-            && let accounts = self.accounts.lock()
-            && is_over()
-        {
+        if !is_over() {
+            return;
+        }
+        let accounts = self.accounts.lock();
+        // Another thread may have shed connections while this one waited for the lock.
+        if is_over() {
             self.shed_to(&accounts, self.settings.memory, |state| state.bytes);
         }
     }
@@ -79,12 +80,14 @@ impl Ledger {
         };
         let mut accounts: Vec<_> = accounts.iter().rev().filter_map(Weak::upgrade).filter_map(snapshot).collect();
         accounts.sort_by_key(|(activity, weight, _)| (*activity, *weight));
-        let mut held: BTreeMap<IpAddr, usize> = BTreeMap::new();
+        // A connection's rank is the running total of its client's weights, so heavy clients get the highest ranks.
+        let mut client_totals: BTreeMap<IpAddr, usize> = BTreeMap::new();
         let mut ranked = Vec::new();
         for (activity, weight, account) in accounts {
-            let held = held.entry(account.network).or_default();
-            *held += weight;
-            ranked.push((*held * if activity == Activity::Idle { IDLE_FACTOR } else { 1 }, weight, account));
+            let total = client_totals.entry(account.network).or_default();
+            *total += weight;
+            let factor = if activity == Activity::Idle { IDLE_FACTOR } else { 1 };
+            ranked.push((*total * factor, weight, account));
         }
         ranked.sort_by_key(|(rank, ..)| *rank);
         let mut kept = 0;
@@ -92,7 +95,9 @@ impl Ledger {
             kept += weight;
             if kept > limit - limit.div_ceil(16) {
                 self.shed.fetch_add(1, Relaxed);
-                account.close().iter().for_each(AbortHandle::abort);
+                if let Some(task) = account.close() {
+                    task.abort();
+                }
             }
         }
     }
@@ -172,7 +177,10 @@ impl Charge {
 
     pub fn set(&mut self, new: usize) {
         let old = std::mem::replace(&mut self.bytes, new);
-        let Some(account) = self.account.as_deref().filter(|_| new != old) else { return };
+        if new == old {
+            return;
+        }
+        let Some(account) = self.account.as_deref() else { return };
         if let Some(state) = &mut *account.state.lock() {
             state.bytes = state.bytes - old + new;
             // The sum wraps around, so this also subtracts.
@@ -201,7 +209,9 @@ mod tests {
         let work = || {
             for _ in 0..50 {
                 let mut charges: Vec<_> = (0..20).map(|_| ledger.open(address).charge(10)).collect();
-                charges.iter_mut().for_each(|charge| charge.add(100));
+                for charge in &mut charges {
+                    charge.add(100);
+                }
                 assert!(ledger.count.load(Relaxed) <= 16);
                 ledger.tick();
             }

@@ -32,7 +32,7 @@ use daemon::{Shutdown, task};
 use tokio::runtime::LocalOptions;
 use tokio::sync::{mpsc, oneshot};
 
-use self::ports::Ports;
+use self::ports::{BindAttempt, Ports};
 pub use self::state::Settings;
 use self::state::Shared;
 use self::worker::Workers;
@@ -118,16 +118,23 @@ async fn run(shared: &Arc<Shared>, workers: Workers, mut commands: mpsc::Unbound
                 let mut done = None;
                 match command {
                     None => return,
-                    Some(Command::Serve(new, sender)) => (table, done) = (Some(new), Some(sender)),
+                    Some(Command::Serve(new, sender)) => {
+                        table = Some(new);
+                        done = Some(sender);
+                    }
                     Some(Command::Withdraw) => is_present = false,
-                    Some(Command::Close) => (table, _) = (None, shared.connections.close()),
+                    Some(Command::Close) => {
+                        table = None;
+                        shared.connections.close();
+                    }
                 }
-                ports.reconcile(table.as_deref().filter(|_| !shared.connections.is_closed()), is_present).await;
+                let served = if shared.connections.is_closed() { None } else { table.as_deref() };
+                ports.reconcile(served, is_present).await;
                 drop(done);
             }
             _ = ticks.tick() => {
                 shared.tick();
-                ports.bind_missing(true);
+                ports.bind_missing(BindAttempt::Retry);
             }
             () = shared.connections.wait() => return,
         }

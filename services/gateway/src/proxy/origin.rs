@@ -47,7 +47,9 @@ pub fn set_forwarded(
 ) -> HeaderMap {
     let claims = headers.iter().filter(|(name, _)| is_forwarding_header(name));
     let claims: HeaderMap = claims.map(|(name, value)| (name.clone(), value.clone())).collect();
-    claims.keys().for_each(|name| drop(headers.remove(name)));
+    for name in claims.keys() {
+        headers.remove(name);
+    }
     for (name, original) in &ORIGINALS {
         let lines: Vec<&[u8]> = claims.get_all(name).iter().map(HeaderValue::as_bytes).collect();
         if !lines.is_empty()

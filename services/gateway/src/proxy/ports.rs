@@ -24,6 +24,13 @@ use crate::model::{Port, Table};
 /// The unsent bytes that the kernel takes for a client. It would otherwise keep megabytes for one that does not read.
 const UNSENT_SIZE: u32 = 128 << 10;
 
+/// Whether a port is bound for the first time. A failed retry is not logged again.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum BindAttempt {
+    First,
+    Retry,
+}
+
 /// The listening sockets, by port.
 pub struct Ports {
     shared: Arc<Shared>,
@@ -66,11 +73,11 @@ impl Ports {
                 }
             }
         }
-        self.bind_missing(false);
+        self.bind_missing(BindAttempt::First);
     }
 
-    /// Binds the wanted ports that have no socket. A retry fails silently.
-    pub fn bind_missing(&mut self, is_retry: bool) {
+    /// Binds the wanted ports that have no socket yet.
+    pub fn bind_missing(&mut self, attempt: BindAttempt) {
         for (number, (purpose, port)) in &self.wanted {
             if self.bound.contains_key(number) {
                 continue;
@@ -85,7 +92,7 @@ impl Ports {
                     let task = tokio::task::spawn_local(task::local::lasting("listener", accepting));
                     self.bound.insert(*number, (bound, AbortOnDropHandle::new(task)));
                 }
-                Err(_) if is_retry => {}
+                Err(_) if attempt == BindAttempt::Retry => {}
                 Err(error) => warn!(port = number, service = port.frontend, %error, "cannot listen; retrying"),
             }
         }

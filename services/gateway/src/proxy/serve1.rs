@@ -35,7 +35,8 @@ pub async fn serve(socket: Socket, client: &Client) {
     let serving = poll_fn(|cx| {
         // The connection is polled first, so that a request that has arrived already gets its answer.
         let polled = Pin::new(&mut connection).poll(cx);
-        if polled.is_pending() && client.bound.is_draining() && !std::mem::replace(&mut is_closing, true) {
+        if polled.is_pending() && client.bound.is_draining() && !is_closing {
+            is_closing = true;
             Pin::new(&mut connection).graceful_shutdown();
             return Pin::new(&mut connection).poll(cx);
         }
@@ -58,10 +59,10 @@ async fn handle(
     request: Request<Incoming>,
 ) -> Result<Response<ResponseBody>, Infallible> {
     let (head, body) = request.into_parts();
-    let understands = head.version == Version::HTTP_11;
+    let accepts_interim = head.version == Version::HTTP_11;
     // hyper itself sends 100 when the body is first read, which happens once the backend has agreed.
     let inform = |response: Response<()>| {
-        if understands && response.status() != StatusCode::CONTINUE {
+        if accepts_interim && response.status() != StatusCode::CONTINUE {
             let mut bytes = interim.borrow_mut();
             bytes.extend_from_slice(format!("HTTP/1.1 {}\r\n", response.status()).as_bytes());
             headers::write(response.headers(), &mut bytes);

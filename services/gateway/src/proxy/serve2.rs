@@ -48,7 +48,8 @@ pub async fn serve(socket: Socket, client: Rc<Client>) {
         if streams.used() > 0 {
             watchdog.enter(Phase::Idle);
         }
-        if (client.bound.is_draining() || watchdog.is_expired()) && !std::mem::replace(&mut is_closing, true) {
+        if (client.bound.is_draining() || watchdog.is_expired()) && !is_closing {
+            is_closing = true;
             watchdog.enter(Phase::Head);
             connection.graceful_shutdown();
         }
@@ -78,12 +79,7 @@ pub async fn serve(socket: Socket, client: Rc<Client>) {
     watchdog.guard(serving).await;
 }
 
-async fn handle(
-    client: &Client,
-    watchdog: &Rc<Watchdog>,
-    request: Request<RecvStream>,
-    respond: SendResponse<Bytes>,
-) -> Option<()> {
+async fn handle(client: &Client, watchdog: &Rc<Watchdog>, request: Request<RecvStream>, respond: SendResponse<Bytes>) {
     let (head, body) = request.into_parts();
     let respond = RefCell::new(respond);
     let inform = |response: Response<()>| drop(respond.borrow_mut().send_informational(response));
@@ -93,14 +89,16 @@ async fn handle(
         let is_cancelled = respond.borrow_mut().poll_reset(cx).is_ready();
         if is_cancelled { Poll::Ready(None) } else { handling.as_mut().poll(cx).map(Some) }
     });
-    let (mut head, mut reply) = response.await?.into_parts();
+    let Some(response) = response.await else { return };
+    let (mut head, mut reply) = response.into_parts();
     // RFC 9110, section 6.6.1. For HTTP/1.1, hyper does this.
     if !head.headers.contains_key(DATE) {
         let now = jiff::Timestamp::now().strftime("%a, %d %b %Y %H:%M:%S GMT").to_string();
-        head.headers.insert(DATE, HeaderValue::try_from(now).ok()?);
+        let Ok(date) = HeaderValue::try_from(now) else { return };
+        head.headers.insert(DATE, date);
     }
     let is_empty = reply.is_end_stream();
-    let stream = respond.borrow_mut().send_response(Response::from_parts(head, ()), is_empty).ok()?;
+    let Ok(stream) = respond.borrow_mut().send_response(Response::from_parts(head, ()), is_empty) else { return };
     if !is_empty {
         let mut pump = Pump::new(stream);
         let buffered = reply.size_hint().upper().map_or(SEND_BUFFER, |length| SEND_BUFFER.min(length as usize));
@@ -110,7 +108,7 @@ async fn handle(
             charge.set(if pump.is_blocked() && buffered == SEND_BUFFER { BACKLOG } else { buffered });
             polled
         });
-        sending.await.ok()?;
+        // If the body fails, the stream has been reset already.
+        let _ = sending.await;
     }
-    Some(())
 }

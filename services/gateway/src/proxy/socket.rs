@@ -123,7 +123,9 @@ impl AsyncWrite for Socket {
         let polled = Pin::new(&mut self.stream).poll_write(cx, data);
         self.buffers.written(data.len(), polled.is_pending());
         let written = ready!(polled);
-        self.watchdog.iter().for_each(|watchdog| watchdog.progress());
+        if let Some(watchdog) = &self.watchdog {
+            watchdog.progress();
+        }
         Poll::Ready(written)
     }
 

@@ -110,7 +110,9 @@ impl Watchdog {
     }
 
     fn wake(&self) {
-        self.waker.borrow().iter().for_each(Waker::wake_by_ref);
+        if let Some(waker) = &*self.waker.borrow() {
+            waker.wake_by_ref();
+        }
     }
 }
 
@@ -137,6 +139,8 @@ impl Watchdogs {
 
     /// Wakes all connections to check for a drain.
     pub fn wake_all(&self) {
-        self.0.borrow().iter().filter_map(Weak::upgrade).for_each(|watchdog| watchdog.wake());
+        for watchdog in self.0.borrow().iter().filter_map(Weak::upgrade) {
+            watchdog.wake();
+        }
     }
 }

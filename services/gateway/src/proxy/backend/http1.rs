@@ -79,7 +79,9 @@ pub async fn send(
     });
     let StatusLine { status, reason, .. } = call.wait(|cx, call| exchange.poll_head(cx, call)).await?;
     let answer = if status == StatusCode::SWITCHING_PROTOCOLS {
-        exchange.connection.iter_mut().for_each(|connection| connection.upgrade(call.transport.read_timeout));
+        if let Some(connection) = &mut exchange.connection {
+            connection.upgrade(call.transport.read_timeout);
+        }
         BodySource::Upgraded(exchange.connection.take())
     } else {
         let mut end = None;
@@ -187,7 +189,9 @@ impl Exchange {
             }
             (Encoder::Chunked, None) => {
                 output.extend_from_slice(b"0\r\n");
-                frame.iter().filter_map(Frame::trailers_ref).for_each(|trailers| headers::write(trailers, output));
+                if let Some(trailers) = frame.as_ref().and_then(Frame::trailers_ref) {
+                    headers::write(trailers, output);
+                }
                 output.extend_from_slice(b"\r\n");
                 Ok(Encoder::Length(0))
             }
@@ -228,7 +232,8 @@ impl Exchange {
             let mut response = Response::new(());
             let mut headers = HeaderMap::new();
             parse::head(&block, &line, false, &mut headers)?;
-            (*response.status_mut(), *response.headers_mut()) = (line.status, headers);
+            *response.status_mut() = line.status;
+            *response.headers_mut() = headers;
             (call.inform)(response);
             self.interim += 1;
             if line.status == StatusCode::CONTINUE {
@@ -292,9 +297,12 @@ fn poll_fill(connection: &mut Buffered, cx: &mut Context<'_>) -> Poll<std::io::R
 
 impl Drop for Exchange {
     fn drop(&mut self) {
-        let is_through = self.is_reusable && self.is_complete() && self.encoder == Encoder::Length(0);
+        let is_finished = self.is_reusable && self.is_complete() && self.encoder == Encoder::Length(0);
         let is_clean = |connection: &Connection| connection.0.input.is_empty() && connection.0.output.is_empty();
-        if let Some(connection) = self.connection.take().filter(|connection| is_through && is_clean(connection)) {
+        if let Some(connection) = self.connection.take()
+            && is_finished
+            && is_clean(&connection)
+        {
             self.pool.keep(connection);
         }
     }

@@ -79,7 +79,8 @@ fn request(call: &Call<'_>) -> Option<Request<()>> {
     let scheme = if call.transport.tls.is_some() { "https" } else { "http" };
     let uri = Uri::builder().scheme(scheme).authority(host.as_bytes());
     *request.uri_mut() = uri.path_and_query(call.head.uri.path_and_query()?.clone()).build().ok()?;
-    (*request.method_mut(), *request.version_mut()) = (call.head.method.clone(), Version::HTTP_2);
+    *request.method_mut() = call.head.method.clone();
+    *request.version_mut() = Version::HTTP_2;
     Some(request)
 }
 
@@ -106,7 +107,9 @@ async fn open(pool: &Pool, peer: &Peer, call: &mut Call<'_>) -> Result<Rc<Multip
     let pooled = Rc::downgrade(&connection);
     tokio::task::spawn_local(task::local::isolated(async move {
         let _ = driver.await;
-        pooled.upgrade().inspect(|connection| connection.is_usable.set(false));
+        if let Some(connection) = pooled.upgrade() {
+            connection.is_usable.set(false);
+        }
     }));
     pool.add(peer.clone(), Rc::clone(&connection));
     Ok(connection)
@@ -117,7 +120,11 @@ fn pump(request: &mut Option<Pump>, cx: &mut Context<'_>, upload: &mut RequestBo
         *request = None;
         outcome?;
     }
-    upload.begin(request.as_ref().map_or(Turn::Read, |pump| if pump.is_blocked() { Turn::Send } else { Turn::Client }));
+    upload.begin(match request {
+        None => Turn::Read,
+        Some(sender) if sender.is_blocked() => Turn::Send,
+        Some(_) => Turn::Client,
+    });
     Ok(())
 }
 

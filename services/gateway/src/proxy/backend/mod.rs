@@ -70,7 +70,7 @@ impl Call<'_> {
             return Ok(());
         }
         let length = headers::length(&self.head.headers).map_err(|_| Failure::Client)?;
-        if length.zip(self.transport.max_body_size).is_some_and(|(length, most)| length > most) {
+        if length.zip(self.transport.max_body_size).is_some_and(|(length, limit)| length > limit) {
             return Err(Failure::TooLarge);
         }
         if !self.transport.buffers_requests || is_http2 {

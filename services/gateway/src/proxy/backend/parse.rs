@@ -42,8 +42,8 @@ fn line_length(bytes: &[u8]) -> usize {
 
 /// Adds the header lines of a block to `headers`, whose values then share its memory.
 fn fields(block: &Bytes, lines: &[u8], headers: &mut HeaderMap) -> Result<(), Failure> {
-    let mut room = [httparse::EMPTY_HEADER; LINES];
-    let Ok(Status::Complete((_, fields))) = httparse::parse_headers(lines, &mut room) else { return Err(MALFORMED) };
+    let mut storage = [httparse::EMPTY_HEADER; LINES];
+    let Ok(Status::Complete((_, fields))) = httparse::parse_headers(lines, &mut storage) else { return Err(MALFORMED) };
     for field in fields {
         let name = HeaderName::from_bytes(field.name.as_bytes()).map_err(|_| MALFORMED)?;
         headers.append(name, HeaderValue::from_maybe_shared(block.slice_ref(field.value)).map_err(|_| MALFORMED)?);

@@ -122,9 +122,13 @@ impl Pool {
     pub(super) fn take(&self, peer: &Peer) -> Option<Connection> {
         let mut all = self.http1.borrow_mut();
         let kept = all.get_mut(peer)?;
-        std::iter::from_fn(|| kept.pop())
-            .inspect(|_| self.kept.update(|count| count - 1))
-            .find(|connection| connection.0.stream.is_idle())
+        while let Some(connection) = kept.pop() {
+            self.kept.update(|count| count - 1);
+            if connection.0.stream.is_idle() {
+                return Some(connection);
+            }
+        }
+        None
     }
 
     pub(super) fn keep(&self, mut connection: Connection) {
@@ -140,11 +144,14 @@ impl Pool {
 
     /// Finds an HTTP/2 connection that can take another request.
     pub(super) fn share(&self, peer: &Peer) -> Option<Rc<Multiplexed>> {
-        let has_room = |shared: &&Rc<Multiplexed>| {
-            let most = shared.sender.current_max_send_streams().min(STREAMS as usize);
-            shared.is_usable.get() && Rc::strong_count(shared) <= most
+        let has_capacity = |shared: &&Rc<Multiplexed>| {
+            let limit = shared.sender.current_max_send_streams().min(STREAMS as usize);
+            shared.is_usable.get() && Rc::strong_count(shared) <= limit
         };
-        self.http2.borrow().get(peer)?.iter().find(has_room).inspect(|shared| shared.idle.set(0)).cloned()
+        let connections = self.http2.borrow();
+        let shared = connections.get(peer)?.iter().find(has_capacity)?;
+        shared.idle.set(0);
+        Some(Rc::clone(shared))
     }
 
     pub(super) fn add(&self, peer: Peer, shared: Rc<Multiplexed>) {
@@ -155,14 +162,19 @@ impl Pool {
     pub fn tick(&self) {
         let mut http1 = self.http1.borrow_mut();
         http1.retain(|_, kept| {
-            kept.iter_mut().for_each(|connection| connection.0.idle += 1);
+            for connection in kept.iter_mut() {
+                connection.0.idle += 1;
+            }
             kept.retain(|connection| connection.0.idle <= IDLE_TICKS && connection.0.stream.is_idle());
             !kept.is_empty()
         });
         self.kept.set(http1.values().map(Vec::len).sum());
         self.http2.borrow_mut().retain(|_, kept| {
-            kept.iter().for_each(|one| one.idle.update(|idle| if Rc::strong_count(one) > 1 { 0 } else { idle + 1 }));
-            kept.retain(|one| one.is_usable.get() && one.idle.get() <= IDLE_TICKS);
+            for shared in kept.iter() {
+                let is_in_use = Rc::strong_count(shared) > 1;
+                shared.idle.set(if is_in_use { 0 } else { shared.idle.get() + 1 });
+            }
+            kept.retain(|shared| shared.is_usable.get() && shared.idle.get() <= IDLE_TICKS);
             !kept.is_empty()
         });
     }

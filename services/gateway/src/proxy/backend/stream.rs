@@ -44,7 +44,9 @@ impl MaybeTlsStream {
             None => peer.address.ip().into(),
         };
         let mut config = config(tls);
-        config.alpn_protocols.extend(peer.is_http2.then(|| b"h2".to_vec()));
+        if peer.is_http2 {
+            config.alpn_protocols.push(b"h2".to_vec());
+        }
         let handshake = Box::pin(TlsConnector::from(Arc::new(config)).connect(name, stream));
         Some(MaybeTlsStream::Tls(Box::new(handshake.await.ok()?)))
     }

@@ -22,7 +22,8 @@ struct Verdict {
 }
 
 impl Verdict {
-    fn is_open(&self) -> bool {
+    /// Returns whether further checks can still change the outcome.
+    fn is_undecided(&self) -> bool {
         if self.satisfy_any { !self.has_passed } else { self.denial.is_none() }
     }
 
@@ -49,12 +50,18 @@ pub async fn check(
     if let Some(is_admitted) = access.admits(request.client) {
         verdict.record(is_admitted, StatusCode::FORBIDDEN);
     }
-    if let Some(basic) = access.basic.as_ref().filter(|_| policy.authenticates && verdict.is_open()) {
+    if let Some(basic) = &access.basic
+        && policy.authenticates
+        && verdict.is_undecided()
+    {
         let is_known = client.shared.policies.verifier.check(request, &policy.referents.users).await?;
         verdict.record(is_known, StatusCode::UNAUTHORIZED);
         verdict.challenge = (!is_known).then(|| basic.challenge.clone());
     }
-    if let Some(auth) = access.external.as_ref().filter(|_| policy.authenticates && verdict.is_open()) {
+    if let Some(auth) = &access.external
+        && policy.authenticates
+        && verdict.is_undecided()
+    {
         let (status, answer) = Box::pin(external_auth::ask(client, request, policy, auth)).await?;
         verdict.record(status.is_success(), status);
         verdict.challenge = verdict.challenge.or_else(|| answer.get(WWW_AUTHENTICATE).cloned());
@@ -68,15 +75,20 @@ pub async fn check(
         }
         identity = answer;
     }
+    if verdict.satisfy_any && verdict.has_passed {
+        return Ok(identity);
+    }
     let signin = access.external.as_ref().and_then(|auth| auth.signin.as_ref());
-    match (verdict.denial.filter(|_| !(verdict.satisfy_any && verdict.has_passed)), signin) {
+    match (verdict.denial, signin) {
         (None, _) => Ok(identity),
         (Some(StatusCode::UNAUTHORIZED), Some(signin)) => {
             added.insert(LOCATION, header_value(request.render(signin))?);
             Err((StatusCode::FOUND, "authentication is required".into()))
         }
         (Some(StatusCode::UNAUTHORIZED), None) => {
-            added.extend(verdict.challenge.map(|challenge| (WWW_AUTHENTICATE, challenge)));
+            if let Some(challenge) = verdict.challenge {
+                added.insert(WWW_AUTHENTICATE, challenge);
+            }
             Err((StatusCode::UNAUTHORIZED, "authentication is required".into()))
         }
         (Some(status), _) => Err((status, "access is denied".into())),
@@ -94,8 +106,9 @@ pub fn identify(request: &mut HeaderMap, policy: &Policy, identity: HeaderMap) {
         || auth.response_headers.iter().filter(|name| *name != CONTENT_LENGTH && !headers::is_hop_by_hop(name));
     // Some servers read an underscore as a dash.
     let is_alike = |a: &HeaderName, b: &HeaderName| a.as_str().split(['-', '_']).eq(b.as_str().split(['-', '_']));
-    let claims: Vec<HeaderName> = request.keys().filter(|name| trusted().any(|t| is_alike(name, t))).cloned().collect();
-    for name in claims {
+    let forged: Vec<HeaderName> =
+        request.keys().filter(|name| trusted().any(|trusted| is_alike(name, trusted))).cloned().collect();
+    for name in forged {
         request.remove(name);
     }
     for (name, value) in identity.iter().filter(|(name, _)| trusted().any(|trusted| trusted == *name)) {

@@ -22,8 +22,8 @@ pub fn choose<'p>(
     added: &mut HeaderMap,
 ) -> (&'p Upstream, Option<usize>) {
     let canary = policy.canary.as_ref().and_then(|(annotations, to)| Some((annotations.canary.as_ref()?, &**to)));
-    let drawn = canary.filter(|(canary, _)| routes_to_canary(canary, request));
-    let upstream = drawn.map_or(main, |(_, upstream)| upstream);
+    let chosen_canary = canary.filter(|(canary, _)| routes_to_canary(canary, request));
+    let upstream = chosen_canary.map_or(main, |(_, upstream)| upstream);
     let Some(affinity) = &policy.annotations.affinity else {
         let key = policy.annotations.upstream_hash_by.as_ref().map(|key| hash(&request.render(key)));
         return (upstream, key.and_then(|key| best(key, upstream)));
@@ -39,7 +39,8 @@ pub fn choose<'p>(
     }
     // The key is kept, so that several Services can share one cookie.
     let key = session.map_or_else(rand::random, |(key, _)| key);
-    let first = best(key, upstream).filter(|_| drawn.is_none_or(|(canary, _)| canary.is_sticky));
+    let sets_cookie = chosen_canary.is_none_or(|(canary, _)| canary.is_sticky);
+    let first = if sets_cookie { best(key, upstream) } else { None };
     let value = first.map(|index| format!("{key:x}.{:x}", score(key, &upstream.endpoints[index])));
     if let Some(cookie) = value.and_then(|value| set_cookie(&value, affinity, policy, request.is_tls)) {
         added.append(SET_COOKIE, cookie);
@@ -49,17 +50,22 @@ pub fn choose<'p>(
 
 /// Decides by header, else by cookie, else by weight (`route_to_alternative_balancer` in ingress-nginx).
 fn routes_to_canary(canary: &Canary, request: &Request<'_>) -> bool {
-    let wish = |value: &[u8]| matches!(value, b"always" | b"never").then_some(value == b"always");
-    let by_header = canary.header.as_ref().and_then(|(name, rule)| {
-        let value = request.head.headers.get(name)?.as_bytes();
-        match rule {
-            HeaderRule::AlwaysOrNever => wish(value),
-            HeaderRule::Value(wanted) => (value == wanted.as_bytes()).then_some(true),
-            HeaderRule::Pattern(pattern) => (pattern.is_match(value) == Ok(true)).then_some(true),
+    if let Some((name, rule)) = &canary.header
+        && let Some(value) = request.head.headers.get(name)
+    {
+        match (rule, value.as_bytes()) {
+            (HeaderRule::AlwaysOrNever, b"always") => return true,
+            (HeaderRule::AlwaysOrNever, b"never") => return false,
+            (HeaderRule::Value(wanted), value) if value == wanted.as_bytes() => return true,
+            (HeaderRule::Pattern(pattern), value) if pattern.is_match(value) == Ok(true) => return true,
+            _ => {}
         }
-    });
-    let by_cookie = || wish(request.cookie(canary.cookie.as_ref()?)?.as_bytes());
-    by_header.or_else(by_cookie).unwrap_or_else(|| rand::random_range(0..canary.weight_total) < canary.weight)
+    }
+    match canary.cookie.as_ref().and_then(|name| request.cookie(name)) {
+        Some("always") => true,
+        Some("never") => false,
+        _ => rand::random_range(0..canary.weight_total) < canary.weight,
+    }
 }
 
 /// Returns the index of the endpoint with the highest score for a key.
@@ -73,10 +79,14 @@ fn score(key: u64, endpoint: &SocketAddr) -> u64 {
         IpAddr::V4(ip) => ip.to_bits().into(),
         IpAddr::V6(ip) => ip.to_bits(),
     };
-    [(address >> 64) as u64, address as u64, endpoint.port().into()].into_iter().fold(key, |state, word| {
-        let steps = [(30, 0xbf58_476d_1ce4_e5b9), (27, 0x94d0_49bb_1331_11eb), (31, 1)];
-        steps.into_iter().fold(state ^ word, |bits: u64, (shift, factor)| (bits ^ (bits >> shift)).wrapping_mul(factor))
-    })
+    let mut bits = key;
+    for word in [(address >> 64) as u64, address as u64, endpoint.port().into()] {
+        bits ^= word;
+        bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        bits ^= bits >> 31;
+    }
+    bits
 }
 
 fn parse_cookie(value: &str) -> Option<(u64, u64)> {

@@ -49,14 +49,14 @@ impl Verifier {
             return true;
         }
         let queue = Arc::clone(self.namespaces.lock().entry(namespace.to_owned()));
-        let _place = queue.lock().await;
+        let _namespace_guard = queue.lock().await;
         if self.accepted.lock().contains(&attempt) {
             return true;
         }
-        let turn = Arc::clone(&self.thread).lock_owned().await;
+        let guard = Arc::clone(&self.thread).lock_owned().await;
         let work = tokio::task::spawn_blocking(move || {
-            // The work goes on if the client leaves, and so must its turn.
-            let _turn = turn;
+            // The computation continues if the client disconnects, so the closure must own the lock.
+            let _guard = guard;
             hash.verify(&password)
         });
         let is_right = work.await.unwrap_or(false);

@@ -21,8 +21,9 @@ pub struct Permit(Arc<()>);
 
 #[derive(Default)]
 struct Usage {
-    /// The times at which the leaky buckets for seconds and for minutes will be empty.
-    drained: [Option<Instant>; 2],
+    /// The times at which the leaky buckets of the two rate limits will be empty.
+    second_drained_at: Option<Instant>,
+    minute_drained_at: Option<Instant>,
     in_flight: Permit,
 }
 
@@ -37,9 +38,13 @@ impl Limiter {
         if limits.connections > 0 && Arc::strong_count(&usage.in_flight.0) > limits.connections as usize {
             return None;
         }
-        let mut drained = usage.drained;
-        for (bucket, (rate, seconds)) in drained.iter_mut().zip([(limits.per_second, 1), (limits.per_minute, 60)]) {
-            let period = Duration::from_secs(seconds);
+        // The buckets are updated only if the request passes both limits.
+        let (mut second, mut minute) = (usage.second_drained_at, usage.minute_drained_at);
+        for (bucket, rate, period) in [
+            (&mut second, limits.per_second, Duration::from_secs(1)),
+            (&mut minute, limits.per_minute, Duration::from_secs(60)),
+        ] {
+            // A rate of zero means no limit.
             let Some(interval) = period.checked_div(rate) else { continue };
             let backlog = bucket.map_or(Duration::ZERO, |time| time.saturating_duration_since(now));
             if backlog > period * limits.burst_multiplier {
@@ -47,7 +52,8 @@ impl Limiter {
             }
             *bucket = Some(now + backlog + interval);
         }
-        usage.drained = drained;
+        usage.second_drained_at = second;
+        usage.minute_drained_at = minute;
         Some(usage.in_flight.clone())
     }
 }

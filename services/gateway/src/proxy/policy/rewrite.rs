@@ -18,8 +18,10 @@ pub fn redirect(request: &Request<'_>, policy: &Policy) -> Option<(StatusCode, S
     if let Some(url) = rewrite_target(policy).filter(|target| is_url(target)) {
         return Some((StatusCode::FOUND, rewritten(request, url)));
     }
-    let secure = || (StatusCode::PERMANENT_REDIRECT, format!("https://{}{}", request.host(), request.target()));
-    (policy.redirects_to_https && !request.is_tls).then(secure)
+    if policy.redirects_to_https && !request.is_tls {
+        return Some((StatusCode::PERMANENT_REDIRECT, format!("https://{}{}", request.host(), request.target())));
+    }
+    None
 }
 
 /// The differences between a client's request and the one for the backend.
@@ -57,7 +59,7 @@ impl Changes {
 }
 
 fn rewrite_target(policy: &Policy) -> Option<&Template> {
-    policy.annotations.routing.rewrite_target.as_ref().filter(|_| policy.rewrites)
+    if policy.rewrites { policy.annotations.routing.rewrite_target.as_ref() } else { None }
 }
 
 fn is_url(template: &Template) -> bool {
