@@ -177,7 +177,7 @@ mod tests {
     use super::*;
 
     /// Reads one line per call of `scan`, like a reader that is restarted after each. `@` stands for a time and `std`.
-    fn lines(file: &str, after: Beyond) -> (String, Stop) {
+    fn lines(file: &str, after: AfterWindow) -> (String, Stop) {
         let file = file.replace('@', "1970-01-01T00:00:00.000000100Z std");
         let (mut position, mut lines) = (Position::default(), Vec::new());
         loop {

@@ -68,7 +68,7 @@ impl Cursors {
             let position = if saved.sources.contains(&source) {
                 let segments = cursor.stream.segments();
                 segments.iter().find_map(|segment| positions.get(&segment.id).copied()).unwrap_or_default()
-            } else if source == LogSource::KernelLog {
+            } else if source == LogSource::Kernel {
                 Position::default()
             } else {
                 cursor.stream.end()
