@@ -20,10 +20,17 @@ use crate::{Global, confirm, names};
 #[derive(Debug)]
 pub(crate) struct Machines {
     list: Vec<Machine>,
-    /// True if the user listed them explicitly, so acting on all of them is intended.
-    is_explicit: bool,
+    selection: Selection,
     /// The discovery error, if the list may be incomplete.
     incomplete: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Selection {
+    /// The user has listed the machines, so acting on all of them is intended.
+    Explicit,
+    /// The machines come from the context or from discovery.
+    Implicit,
 }
 
 /// The outcome of a command on each machine, by its [display name](Credentials::display_name).
@@ -104,13 +111,13 @@ impl Machines {
     pub(crate) async fn find(global: &Global) -> anyhow::Result<Self> {
         if global.insecure {
             anyhow::ensure!(global.nodes.len() == 1, "--insecure requires exactly one machine address in -n");
-            return Ok(Self::known(&global.nodes, &connect::insecure(global)?, true));
+            return Ok(Self::known(&global.nodes, &connect::insecure(global)?, Selection::Explicit));
         }
         let context = context::load(global)?;
         let credentials = connect::credentials(&context)?;
         match source(global, &context) {
-            Source::Named(nodes) => Ok(Self::known(nodes, &credentials, true)),
-            Source::Context(nodes) => Ok(Self::known(nodes, &credentials, false)),
+            Source::Named(nodes) => Ok(Self::known(nodes, &credentials, Selection::Explicit)),
+            Source::Context(nodes) => Ok(Self::known(nodes, &credentials, Selection::Implicit)),
             Source::Cluster(endpoints) => Self::of_cluster(endpoints, &credentials).await,
         }
     }
@@ -120,10 +127,10 @@ impl Machines {
         let context = context::load(global)?;
         let credentials = connect::credentials(&context)?;
         let given = [&global.nodes, &global.endpoints].into_iter().find(|list| !list.is_empty());
-        Ok(Self::known(given.unwrap_or(&context.endpoints), &credentials, true))
+        Ok(Self::known(given.unwrap_or(&context.endpoints), &credentials, Selection::Explicit))
     }
 
-    fn known(addresses: &[String], credentials: &Credentials, is_explicit: bool) -> Self {
+    fn known(addresses: &[String], credentials: &Credentials, selection: Selection) -> Self {
         let machine = |address: &String| Machine {
             address: address.clone(),
             name: String::new(),
@@ -131,7 +138,7 @@ impl Machines {
             credentials: credentials.clone(),
             client: None,
         };
-        Self { list: addresses.iter().map(machine).collect(), is_explicit, incomplete: None }
+        Self { list: addresses.iter().map(machine).collect(), selection, incomplete: None }
     }
 
     async fn of_cluster(endpoints: &[String], credentials: &Credentials) -> anyhow::Result<Self> {
@@ -145,7 +152,7 @@ impl Machines {
             let (address, _) = credentials.server_names.iter().find(|(_, server_name)| *server_name == name)?;
             Some(address.clone())
         };
-        let mut found = Self { list: Vec::new(), is_explicit: false, incomplete: None };
+        let mut found = Self { list: Vec::new(), selection: Selection::Implicit, incomplete: None };
         match response {
             Ok(response) => {
                 for machine in response {
@@ -177,7 +184,7 @@ impl Machines {
 
     /// Guards disruptive commands: fails unless the targets are explicit or there is only one machine.
     pub(crate) fn require_explicit(self) -> anyhow::Result<Self> {
-        if self.is_explicit {
+        if self.selection == Selection::Explicit {
             return Ok(self);
         }
         self.require_complete()?;
@@ -446,7 +453,11 @@ mod tests {
         let credentials = Credentials { tls: pki::unverified_client(), server_names: Default::default() };
         for keeps_connections in [false, true] {
             let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-            let machines = Machines::known(&vec![silent.local_addr().unwrap().to_string(); 300], &credentials, true);
+            let machines = Machines::known(
+                &vec![silent.local_addr().unwrap().to_string(); 300],
+                &credentials,
+                Selection::Explicit,
+            );
             let command = async {
                 if keeps_connections {
                     machines.stream(true, async |_, _| Ok(())).await
@@ -471,7 +482,7 @@ mod tests {
     #[tokio::test]
     async fn single_machine_commands_list_candidates() {
         connect::install_provider();
-        let machines = |names: &[&str], is_explicit| Machines {
+        let machines = |names: &[&str], selection| Machines {
             list: names
                 .iter()
                 .map(|name| Machine {
@@ -482,18 +493,21 @@ mod tests {
                     client: None,
                 })
                 .collect(),
-            is_explicit,
+            selection,
             incomplete: None,
         };
-        assert_eq!(machines(&["a"], false).targets()[0].0, "shared.example");
-        assert_eq!(machines(&["a", "b"], false).targets()[0].0, "a.example");
+        assert_eq!(machines(&["a"], Selection::Implicit).targets()[0].0, "shared.example");
+        assert_eq!(machines(&["a", "b"], Selection::Implicit).targets()[0].0, "a.example");
         let expected = "this command acts only on the machines that -n names; found 2: a.example (a), b.example (b)";
-        assert_eq!(machines(&["a", "b"], false).require_explicit().unwrap_err().to_string(), expected);
+        assert_eq!(machines(&["a", "b"], Selection::Implicit).require_explicit().unwrap_err().to_string(), expected);
         let expected = "this command takes one machine, which -n names; found 2: a.example (a), b.example (b)";
-        assert_eq!(machines(&["a", "b"], true).connect_single().await.unwrap_err().to_string(), expected);
+        assert_eq!(
+            machines(&["a", "b"], Selection::Explicit).connect_single().await.unwrap_err().to_string(),
+            expected
+        );
         assert!(
-            machines(&["a", "b"], true).require_explicit().is_ok()
-                && machines(&["a"], false).require_explicit().is_ok()
+            machines(&["a", "b"], Selection::Explicit).require_explicit().is_ok()
+                && machines(&["a"], Selection::Implicit).require_explicit().is_ok()
         );
     }
 }

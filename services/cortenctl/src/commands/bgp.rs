@@ -22,12 +22,13 @@ const ROUTES: &[&str] = &["PREFIX", "SOURCE", "COMMUNITIES", "WITHHELD"];
 
 pub(crate) async fn run(args: Bgp, global: &Global) -> anyhow::Result<()> {
     let heading = if args.routes { ROUTES } else { HEADING };
-    listing::print(global, args.output, heading, async |client| rows(client, args.routes).await).await
+    listing::print(global, args.output, heading, async |client| rows(client, BgpRequest { routes: args.routes }).await)
+        .await
 }
 
-pub(super) async fn rows(mut client: Client, routes: bool) -> anyhow::Result<Rows> {
-    let status: Status = serde_json::from_slice(&client.bgp(BgpRequest { routes }).await?.into_inner().status)?;
-    if routes {
+pub(super) async fn rows(mut client: Client, request: BgpRequest) -> anyhow::Result<Rows> {
+    let status: Status = serde_json::from_slice(&client.bgp(request).await?.into_inner().status)?;
+    if request.routes {
         return Ok(status.routes.into_iter().map(route_row).collect());
     }
     let waiting = status.waiting_for.map(|what| format!("waiting for {what}"));

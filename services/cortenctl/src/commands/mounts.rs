@@ -19,10 +19,11 @@ pub(super) const HEADING: &[&str] =
     &["DEVICE", "TYPE", "SIZE BYTES", "USED BYTES", "AVAILABLE BYTES", "MOUNT POINT", "ERROR"];
 
 pub(crate) async fn run(args: Mounts, global: &Global) -> anyhow::Result<()> {
-    listing::print(global, args.output, HEADING, async |client| rows(client, args.all).await).await
+    listing::print(global, args.output, HEADING, async |client| rows(client, MountsRequest { all: args.all }).await)
+        .await
 }
 
-pub(super) async fn rows(mut client: Client, all: bool) -> anyhow::Result<Rows> {
+pub(super) async fn rows(mut client: Client, request: MountsRequest) -> anyhow::Result<Rows> {
     let row = |mount: Mount| {
         let sizes = mount
             .usage
@@ -30,5 +31,5 @@ pub(super) async fn rows(mut client: Client, all: bool) -> anyhow::Result<Rows> 
         let [size, used, available] = sizes.unwrap_or_default();
         vec![mount.device, mount.filesystem, size, used, available, mount.mount_point, mount.error]
     };
-    Ok(client.mounts(MountsRequest { all }).await?.into_inner().mounts.into_iter().map(row).collect())
+    Ok(client.mounts(request).await?.into_inner().mounts.into_iter().map(row).collect())
 }

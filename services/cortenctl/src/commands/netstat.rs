@@ -18,14 +18,17 @@ pub(crate) struct Netstat {
 pub(super) const HEADING: &[&str] = &["PROTOCOL", "LOCAL", "REMOTE", "STATE", "RECV Q", "SEND Q", "PID", "PROCESS"];
 
 pub(crate) async fn run(args: Netstat, global: &Global) -> anyhow::Result<()> {
-    listing::print(global, args.output, HEADING, async |client| rows(client, args.listening).await).await
+    listing::print(global, args.output, HEADING, async |client| {
+        rows(client, NetstatRequest { listening: args.listening }).await
+    })
+    .await
 }
 
-pub(super) async fn rows(mut client: Client, listening: bool) -> anyhow::Result<Rows> {
+pub(super) async fn rows(mut client: Client, request: NetstatRequest) -> anyhow::Result<Rows> {
     let row = |socket: Socket| {
         let pid = if socket.pid == 0 { String::new() } else { socket.pid.to_string() };
         let [receive, send] = [socket.receive_queue, socket.send_queue].map(|bytes| bytes.to_string());
         vec![socket.protocol, socket.local, socket.remote, socket.state, receive, send, pid, socket.process]
     };
-    Ok(client.netstat(NetstatRequest { listening }).await?.into_inner().sockets.into_iter().map(row).collect())
+    Ok(client.netstat(request).await?.into_inner().sockets.into_iter().map(row).collect())
 }

@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use flate2::write::GzEncoder;
-use machine_api::v1::{Data, DmesgRequest, GetConfigRequest, LogsRequest, Mode, VersionRequest};
+use machine_api::v1::{
+    BgpRequest, Data, DmesgRequest, GetConfigRequest, LogsRequest, Mode, MountsRequest, NetstatRequest, VersionRequest,
+};
 use machine_config::{Document, REDACTED};
 use tonic::{Response, Status, Streaming};
 
@@ -89,11 +91,15 @@ async fn collect(bundle: &Bundle, directory: &str, client: &Client) -> anyhow::R
     collect_public(bundle, directory, client).await?;
     bundle.add(&path("boot-report.txt"), table(boot_report::HEADING, boot_report::rows(new_client()))).await?;
     bundle.add(&path("events.txt"), table(events::HEADING, events::rows(new_client(), None))).await?;
-    bundle.add(&path("mounts.txt"), table(mounts::HEADING, mounts::rows(new_client(), true))).await?;
+    bundle
+        .add(&path("mounts.txt"), table(mounts::HEADING, mounts::rows(new_client(), MountsRequest { all: true })))
+        .await?;
     bundle.add(&path("layers.txt"), table(layers::HEADING, layers::rows(new_client()))).await?;
     bundle.add(&path("memory.txt"), table(memory::HEADING, memory::rows(new_client()))).await?;
-    bundle.add(&path("netstat.txt"), table(netstat::HEADING, netstat::rows(new_client(), false))).await?;
-    bundle.add(&path("bgp.txt"), table(bgp::HEADING, bgp::rows(new_client(), false))).await?;
+    bundle
+        .add(&path("netstat.txt"), table(netstat::HEADING, netstat::rows(new_client(), NetstatRequest::default())))
+        .await?;
+    bundle.add(&path("bgp.txt"), table(bgp::HEADING, bgp::rows(new_client(), BgpRequest::default()))).await?;
     bundle.add(&path("processes.txt"), table(processes::HEADING, processes::rows(new_client()))).await?;
     bundle.add(&path("health.txt"), table(health::HEADING, health::rows(new_client()))).await?;
     bundle.add(&path("alerts.txt"), table(alerts::HEADING, alerts::rows(new_client()))).await?;

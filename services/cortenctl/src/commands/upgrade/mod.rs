@@ -124,9 +124,15 @@ impl Image {
         }
     }
 
-    fn requests(&self, machine: &str, dry_run: bool) -> impl Iterator<Item = UpgradeStageRequest> + use<> {
-        let options = UpgradeOptions { dry_run, ..self.options.clone() };
-        let chunks = progress::upload(machine, if dry_run { Arc::default() } else { self.bytes.clone() });
+    fn dry_run_request(&self) -> UpgradeStageRequest {
+        let options = UpgradeOptions { dry_run: true, ..self.options.clone() };
+        UpgradeStageRequest { options: Some(options), image: Vec::new() }
+    }
+
+    /// Returns the stream that stages the image: the options, followed by the chunks of a local file.
+    fn requests(&self, machine: &str) -> impl Iterator<Item = UpgradeStageRequest> + use<> {
+        let options = self.options.clone();
+        let chunks = progress::upload(machine, self.bytes.clone());
         let rest = chunks.map(|image| UpgradeStageRequest { options: None, image });
         std::iter::once(UpgradeStageRequest { options: Some(options), image: Vec::new() }).chain(rest)
     }

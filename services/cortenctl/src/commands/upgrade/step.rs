@@ -74,11 +74,11 @@ impl Step<'_> {
     pub(super) async fn check(&self) -> anyhow::Result<Plan> {
         // Wait for a trial that an interrupted run has started. A rollback does not wait: if the machine rolled back by
         // itself meanwhile, the rollback would undo that.
-        let state = self.status(false).await?.state();
+        let state = self.status().await?.state();
         if matches!(state, UpgradeState::Rebooting | UpgradeState::Trial) && self.image.is_some() {
             self.wait_for_trial().await?;
         }
-        let status = self.status(true).await?;
+        let status = self.status_with_quorum().await?;
         let mut client = self.connect().await?;
         // The Node of this name will be drained, so verify the name against the machine's certificate.
         if !self.options.no_drain {
@@ -88,13 +88,14 @@ impl Step<'_> {
         let level = client.version(VersionRequest {}).await?.into_inner().kubernetes.parse()?;
         let (version, next_level) = match self.image {
             Some(image) => {
-                let requests = tokio_stream::iter(image.requests(&status.hostname, true));
+                let requests = tokio_stream::once(image.dry_run_request());
                 let staged = client.upgrade_stage(requests).await?.into_inner();
                 let next = if staged.is_running { level } else { image.level(&staged.version, &staged.kubernetes)? };
                 ((!staged.is_running).then_some(staged.version), next)
             }
             None => {
-                let previous = client.upgrade_start(self.start_request(None, true)).await?.into_inner();
+                let request = UpgradeStartRequest { dry_run: true, ..self.start_request(None) };
+                let previous = client.upgrade_start(request).await?.into_inner();
                 (Some(previous.version), previous.kubernetes.parse().unwrap_or(level))
             }
         };
@@ -112,7 +113,7 @@ impl Step<'_> {
         let mut sha256 = None;
         if let Some(image) = self.image {
             plan.say("writing and verifying the image");
-            let requests = tokio_stream::iter(image.requests(&plan.status.hostname, false));
+            let requests = tokio_stream::iter(image.requests(&plan.status.hostname));
             let staged = self.connect().await?.upgrade_stage(requests).await?;
             sha256 = Some(staged.into_inner().sha256);
         }
@@ -136,12 +137,12 @@ impl Step<'_> {
             plan.say(&drained.context("not drained (--no-drain skips this)")?.into_inner().message);
         }
         self.require_quorum().await?;
-        self.connect().await?.upgrade_start(self.start_request(sha256, false)).await?;
+        self.connect().await?.upgrade_start(self.start_request(sha256)).await?;
         Ok(())
     }
 
     async fn require_quorum(&self) -> anyhow::Result<()> {
-        retry(async || plan::check_quorum(&self.status(true).await?, self.outage)).await
+        retry(async || plan::check_quorum(&self.status_with_quorum().await?, self.outage)).await
     }
 
     /// Uncordons the Node, whatever the outcome was.
@@ -173,7 +174,7 @@ impl Step<'_> {
         let deadline = Instant::now() + self.options.health_timeout * 2 + REBOOTS_TIMEOUT;
         let mut last = String::new();
         loop {
-            match self.status(false).await {
+            match self.status().await {
                 Ok(status) => {
                     if status.message != last {
                         last.clone_from(&status.message);
@@ -194,15 +195,22 @@ impl Step<'_> {
         }
     }
 
-    async fn status(&self, with_quorum: bool) -> anyhow::Result<UpgradeStatusResponse> {
+    async fn status(&self) -> anyhow::Result<UpgradeStatusResponse> {
+        self.request_status(UpgradeStatusRequest { with_quorum: false }).await
+    }
+
+    async fn status_with_quorum(&self) -> anyhow::Result<UpgradeStatusResponse> {
         // With an outage accepted, the quorum is not asked for, so an upgrade can repair a machine whose store is down.
-        let request = UpgradeStatusRequest { with_quorum: with_quorum && self.outage != Outage::Accepted };
+        self.request_status(UpgradeStatusRequest { with_quorum: self.outage != Outage::Accepted }).await
+    }
+
+    async fn request_status(&self, request: UpgradeStatusRequest) -> anyhow::Result<UpgradeStatusResponse> {
         let call = async { anyhow::Ok(self.connect().await?.upgrade_status(request).await?.into_inner()) };
         timeout(CALL_TIMEOUT, call).await.context("no answer")?
     }
 
-    fn start_request(&self, sha256: Option<String>, dry_run: bool) -> UpgradeStartRequest {
-        UpgradeStartRequest { sha256, trial_seconds: self.options.health_timeout.as_secs(), dry_run }
+    fn start_request(&self, sha256: Option<String>) -> UpgradeStartRequest {
+        UpgradeStartRequest { sha256, trial_seconds: self.options.health_timeout.as_secs(), dry_run: false }
     }
 
     async fn connect(&self) -> anyhow::Result<Client> {
