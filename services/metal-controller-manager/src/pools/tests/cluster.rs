@@ -132,6 +132,55 @@ fn no_fault_gives_out_an_address_twice_or_leaves_one_unused() {
     });
 }
 
+/// Creates the Service `first`, and returns while the controller's write of its address is still on its way.
+async fn start_slow_write(cluster: &Cluster) {
+    cluster.set_faults(Faults { max_latency: Duration::from_secs(1), ..Faults::NONE });
+    cluster.settle(Duration::from_secs(10)).await;
+    let requests = cluster.request_count();
+    cluster.create(SERVICES, load_balancer("first", 80));
+    while cluster.request_count() == requests {
+        tokio::time::sleep(Duration::from_micros(100)).await;
+    }
+    // The next requests are fast, so they overtake that write.
+    cluster.set_faults(Faults::NONE);
+}
+
+#[test]
+fn a_write_for_an_outdated_version_of_a_service_has_no_effect() {
+    simulate(0..10, async |cluster| {
+        cluster.set_faults(Faults::NONE);
+        add_invariants(cluster);
+        start(cluster, 1, "a=192.0.2.1");
+        start_slow_write(cluster).await;
+        let patch = json!({"spec": {"type": "ClusterIP"}, "status": {"loadBalancer": null}});
+        cluster.patch(SERVICES, "n", "first", &patch);
+        cluster.create(SERVICES, load_balancer("second", 80));
+        cluster.settle(QUIET).await;
+        assert_eq!(addresses_of(cluster, "second"), [IpAddr::from([192, 0, 2, 1])]);
+    });
+}
+
+#[test]
+fn a_new_leader_waits_for_the_last_write_of_its_predecessor() {
+    simulate(0..10, async |cluster| {
+        cluster.set_faults(Faults::NONE);
+        add_invariants(cluster);
+        let pools = ["a=192.0.2.1".parse().unwrap()];
+        let client = cluster.client();
+        tokio::select! {
+            () = pools::run(&client, Some(&pools)) => panic!("the controller has ended"),
+            () = start_slow_write(cluster) => {}
+        }
+        // A Service that names the address comes before `first`, unless the new leader sees that `first` has it.
+        let mut second = load_balancer("second", 80);
+        second["spec"]["loadBalancerIP"] = "192.0.2.1".into();
+        cluster.create(SERVICES, second);
+        start(cluster, 1, "a=192.0.2.1");
+        cluster.settle(QUIET).await;
+        assert_eq!(addresses_of(cluster, "first"), [IpAddr::from([192, 0, 2, 1])]);
+    });
+}
+
 #[test]
 fn the_later_service_moves_when_an_edit_ends_the_sharing() {
     simulate(0..3, async |cluster| {
