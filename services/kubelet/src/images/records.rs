@@ -67,7 +67,7 @@ pub struct PullRecords {
 pub struct Pull {
     records: Arc<PullRecords>,
     image: String,
-    /// Set if the record could not be written, so that the intent file is kept.
+    /// Set while the image is on the node without a record, so that the intent file is kept.
     unrecorded: bool,
 }
 
@@ -170,8 +170,14 @@ impl PullRecords {
 }
 
 impl Pull {
+    /// Notes that the image is on the node. From now on the intent stays until [`Pull::done`] has written the record.
+    pub fn arrived(&mut self) {
+        self.unrecorded = true;
+    }
+
     /// Records a successful pull and the secret it used, if any.
     pub fn done(mut self, id: &str, secret: Option<&Secret>) {
+        self.unrecorded = false;
         let _guard = self.records.pulls.lock();
         let known = read::<PulledRecord>(&self.records.pulled, id).ok().flatten().filter(|r| r.image_ref == id);
         let mut record = known.unwrap_or_else(|| PulledRecord { image_ref: id.to_owned(), ..PulledRecord::default() });
@@ -295,6 +301,16 @@ mod tests {
         assert!(records.may_use("a:v1", "id", &[]) && !records.may_use("b:v1", "id", &[]));
         fs::write(&path, "{").unwrap();
         assert!(!records.may_use("a:v1", "id", &[]), "an unreadable record forces a pull");
+        fs::remove_dir_all(root).unwrap();
+    }
+
+    #[test]
+    fn an_image_whose_pull_is_cancelled_after_its_arrival_does_not_count_as_preloaded() {
+        let (root, records) = records("cancelled");
+        let mut pull = records.begin("private:v1").unwrap();
+        pull.arrived();
+        drop(pull);
+        assert!(!records.may_use("private:v1", "sha256:1", &[]));
         fs::remove_dir_all(root).unwrap();
     }
 }

@@ -108,11 +108,13 @@ pub async fn ensure(
         return Err(unavailable("ErrImageNeverPull", message, None));
     }
     let (records, name) = (Arc::clone(records), image.to_owned());
-    let intent = one_at_a_time(&RECORDS, move || records.begin(&name)).await.map_err(|e| {
+    let mut intent = one_at_a_time(&RECORDS, move || records.begin(&name)).await.map_err(|e| {
         let message = format!("Failed to record image pull intent for container image {image:?}: {e}");
         unavailable("ErrImagePull", message, None)
     })?;
     let (took, secret) = pull(shared, target, image, credentials, sandbox).await?;
+    // The pod may be deleted while the record waits for its turn.
+    intent.arrived();
     match shared.cri.image(image).await {
         Ok(Some(found)) => {
             let id = found.id.clone();
