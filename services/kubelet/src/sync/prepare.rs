@@ -6,14 +6,13 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use client::resource::Resource;
-use daemon::task;
 
 use super::PodSync;
 use super::certificates::PodCertificates;
 use super::error::{SandboxError, SyncError};
 use super::users::UserNamespace;
 use super::{dns, sandbox};
-use crate::blocking::on_own_thread;
+use crate::blocking::{on_own_thread, one_at_a_time};
 use crate::objects::{self, Kind};
 use crate::path_error::PathError;
 use crate::pod::{Pod, Volume};
@@ -66,7 +65,9 @@ impl PodSync {
     async fn ensure_cgroup(&self, pod: &Arc<Pod>) -> std::io::Result<()> {
         let shared = Arc::clone(&self.shared);
         let pod = Arc::clone(pod);
-        task::blocking(move || {
+        // When many pods start, they wait here instead of filling the pool of blocking threads.
+        static CGROUPS: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+        one_at_a_time(&CGROUPS, move || {
             let Some(cgroups) = &shared.cgroups else { return Ok(()) };
             cgroups.ensure(&pod)?;
             cgroups.update_qos_shares(&shared.pod_allocations.pods())
