@@ -6,7 +6,7 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
 use client::{DeleteParams, ListParams, Resource, resource};
-use controller::{Action, All, Controller, Informer, InformerParams, WorkQueue};
+use controller::{Action, All, Change, Controller, Informer, InformerParams, WorkQueue};
 use daemon::backoff::Backoff;
 use device_api::DRIVER;
 use serde_json::{Value, json};
@@ -67,10 +67,13 @@ pub async fn publish(context: &Context) {
         let stored = stored.wait().await;
         stored.synced().await;
         let mut changes = stored.subscribe_from_now();
-        loop {
-            // The first pass finds slices that were deleted before the watch began.
-            queue.add(All);
-            changes.recv().await;
+        // This pass finds slices that were deleted before the watch began.
+        queue.add(All);
+        while let Some(change) = changes.recv().await {
+            // A pass that fails halfway must wait for its backoff, so the echoes of its writes start no new one.
+            if !publisher.lock().await.is_own_write(&change) {
+                queue.add(All);
+            }
         }
     };
     let controller = Controller::with_queue("resource-slices", queue.clone()).backoff(Backoff::default());
@@ -121,6 +124,11 @@ impl Publisher<'_> {
         let trim = |slice: &mut Value| slice["spec"] = Value::Null;
         let params = InformerParams { field_selector: self.selector.clone(), trim: Some(trim), ..Default::default() };
         Informer::start(self.context.client.clone(), SLICES, params)
+    }
+
+    fn is_own_write(&self, change: &Change) -> bool {
+        let Change::Applied { new, .. } = change else { return false };
+        self.written.iter().any(|own| new["metadata"]["resourceVersion"] == *own.resource_version)
     }
 
     /// Returns false if the cache shows anything but the last writes: it lags, or someone else has changed a slice.
