@@ -27,6 +27,7 @@ use self::kernel::Table;
 use self::nodes::Nodes;
 use super::membership::data;
 use crate::config::Subscription;
+use crate::host::blocking::STATE_READS;
 use crate::host::files;
 use crate::machine::callers::LINGER;
 use crate::machine::reports::FirewallStatus;
@@ -124,7 +125,7 @@ async fn converge(machine: &Machine, table: &mut Option<Table>, rules: String, n
     let lines: Vec<String> = nodes.iter().map(ToString::to_string).collect();
     files::replace(&path, lines.join("\n").as_bytes(), WriteOptions::PUBLIC)?;
     let members =
-        data::QUEUE.with_paths(&machine.paths, data::record).await.map(|record| record.peers).unwrap_or_default();
+        STATE_READS.with_paths(&machine.paths, data::record).await.map(|record| record.peers).unwrap_or_default();
     let mut machines = BTreeSet::from_iter(nodes);
     machines.extend(members.iter().filter_map(|host| host.parse::<IpAddr>().ok()).chain(machine.callers.sweep()));
     *table = Some(match table.take().filter(|table| table.rules == rules) {

@@ -100,8 +100,10 @@ async fn route(
     let port = slot.insert(Port::open(handle.clone(), shared, interface.clone()).await?);
     // The setting is in effect, whoever wins the election.
     problems.send_replace(Some(Vec::new()));
-    // Polled beside the election, so that no advertisement waits for the kernel's network lock.
-    let mut link_changed = std::pin::pin!(wait_for_link_change(&handle, shared, &interface, network));
+    // Polled beside the election, so that no advertisement waits for the kernel's network lock. It needs a
+    // socket of its own, because the kernel refuses a second dump on a socket while the first is in progress.
+    let link_handle = Handle::new()?;
+    let mut link_changed = std::pin::pin!(wait_for_link_change(&link_handle, shared, &interface, network));
     let mut router = Router::new(interface.own, *priority.borrow_and_update() as u8, Instant::now());
     loop {
         let holder = match router.state {
