@@ -124,7 +124,7 @@ fn serve(context: &Context, rclone: &Path) -> Result<(Server, Value)> {
     fs::write(folder.join("s3.key"), &issued.key_pem)?;
     fs::create_dir_all(folder.join("s3/backups/some/folder"))?;
     let mut command = Command::new(rclone);
-    // With a cache time of zero, rclone's timers that expire the cache spin on every CPU.
+    // The scenario also changes the files directly, so rclone may cache the directories only briefly.
     command.args(["serve", "s3", "s3", "--config=", "--cert=s3.crt", "--key=s3.key", "--dir-cache-time=100ms"]);
     command.args([format!("--addr={BRIDGE_ADDRESS}:{PORT}"), format!("--auth-key={ACCESS_KEY},{SECRET_KEY}")]);
     command.current_dir(folder).stdin(Stdio::null()).stderr(fs::File::create(folder.join("s3.log"))?);
