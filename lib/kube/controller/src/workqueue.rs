@@ -71,7 +71,7 @@ impl<K: Clone + Eq + Hash + fmt::Display> State<K> {
 struct RoundRobin<K> {
     lanes: HashMap<String, VecDeque<K>>,
     /// The namespaces that have keys, in the order in which they are served next.
-    turns: VecDeque<String>,
+    rotation: VecDeque<String>,
 }
 
 impl<K: fmt::Display> RoundRobin<K> {
@@ -83,19 +83,19 @@ impl<K: fmt::Display> RoundRobin<K> {
 
     fn push_to(&mut self, namespace: String, key: K) {
         if !self.lanes.contains_key(&namespace) {
-            self.turns.push_back(namespace.clone());
+            self.rotation.push_back(namespace.clone());
         }
         self.lanes.entry(namespace).or_default().push_back(key);
     }
 
     fn pop_front(&mut self) -> Option<K> {
-        let namespace = self.turns.pop_front()?;
+        let namespace = self.rotation.pop_front()?;
         let lane = self.lanes.get_mut(&namespace)?;
         let key = lane.pop_front();
         if lane.is_empty() {
             self.lanes.remove(&namespace);
         } else {
-            self.turns.push_back(namespace);
+            self.rotation.push_back(namespace);
         }
         key
     }
@@ -141,7 +141,7 @@ impl<K: Clone + Eq + Hash + fmt::Display + Send + 'static> Default for WorkQueue
 impl<K: Clone + Eq + Hash + fmt::Display + Send + 'static> WorkQueue<K> {
     pub fn new() -> Self {
         let state = State {
-            ready: RoundRobin { lanes: HashMap::new(), turns: VecDeque::new() },
+            ready: RoundRobin { lanes: HashMap::new(), rotation: VecDeque::new() },
             dirty: HashMap::new(),
             low_priority: HashSet::new(),
             running: HashMap::new(),
@@ -218,7 +218,7 @@ impl<K: Clone + Eq + Hash + fmt::Display + Send + 'static> WorkQueue<K> {
                         state.waited.observe((now - added).as_secs_f64());
                     }
                     state.running.insert(key.clone(), now);
-                    if !state.ready.turns.is_empty() {
+                    if !state.ready.rotation.is_empty() {
                         self.0.wake.notify_one();
                     }
                     return Some(key);

@@ -95,7 +95,7 @@ impl Owners {
     }
 
     /// Explains why a namespace may not serve a name. Returns `None` if it may.
-    pub fn refusal(&self, host: &str, namespace: &str) -> Option<String> {
+    pub fn ownership_conflict(&self, host: &str, namespace: &str) -> Option<String> {
         if self.admits(host, namespace) {
             return None;
         }

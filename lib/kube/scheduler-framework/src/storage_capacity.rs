@@ -97,7 +97,7 @@ impl StorageCapacities {
 
     /// Returns the free bytes of the largest capacity in which a volume of this class and size can be created for a
     /// node with these labels, or `None` if the volume fits nowhere.
-    pub fn room(&self, class: &str, bytes: i64, labels: &Labels) -> Option<i64> {
+    pub fn free_space(&self, class: &str, bytes: i64, labels: &Labels) -> Option<i64> {
         let by_label = self.by_class.get(class).into_iter().flatten();
         let keys = by_label.filter_map(|(name, by_value)| by_value.get(label(labels, name).unwrap_or_default()));
         let candidates = keys.flatten().filter_map(|key| self.all.get(key));
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn room_is_found_by_size_and_topology() {
+    fn free_space_is_found_by_size_and_topology() {
         let labels = Labels::from_iter([("zone".to_owned(), json!("a"))]);
         let here = json!({"matchLabels": {"zone": "a"}});
         let several = json!({"matchExpressions": [{"key": "zone", "operator": "In", "values": ["a", "b"]}]});
@@ -137,15 +137,15 @@ mod tests {
             (json!({"nodeTopology": {}, "capacity": "9"}), true),
         ] {
             capacities.set(&object(fields.clone()));
-            assert_eq!(capacities.room("fast", 5, &labels).is_some(), expected, "{fields}");
-            assert_eq!(capacities.room("slow", 5, &labels), None);
+            assert_eq!(capacities.free_space("fast", 5, &labels).is_some(), expected, "{fields}");
+            assert_eq!(capacities.free_space("slow", 5, &labels), None);
         }
         capacities.remove("n", "c");
         assert!(capacities.all.is_empty() && capacities.by_class.is_empty());
     }
 
     #[test]
-    fn only_more_room_is_a_gain() {
+    fn only_more_space_is_a_gain() {
         let mut capacities = StorageCapacities::default();
         let gains =
             ["5", "5", "4", "6"].map(|size| capacities.set(&object(json!({"nodeTopology": {}, "capacity": size}))));

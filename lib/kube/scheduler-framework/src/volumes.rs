@@ -353,7 +353,9 @@ impl Volumes {
                 pod_volumes.static_bindings.push((name.clone(), claim.key.clone()));
             } else if !self.can_provision(claim.object, node) {
                 return Err(Conflict::NoVolume);
-            } else if self.needs_capacity(class) && self.capacities.room(class, claim.bytes, &node.labels).is_none() {
+            } else if self.needs_capacity(class)
+                && self.capacities.free_space(class, claim.bytes, &node.labels).is_none()
+            {
                 return Err(Conflict::NotEnoughSpace);
             } else {
                 pod_volumes.dynamic_provisions.push(claim.key.clone());
@@ -376,7 +378,7 @@ impl Volumes {
                 usage.requested += i128::from(claim.bytes);
                 usage.capacity += i128::from(volume.capacity());
             } else if self.needs_capacity(class)
-                && let Some(free) = self.capacities.room(class, claim.bytes, &node.labels)
+                && let Some(free) = self.capacities.free_space(class, claim.bytes, &node.labels)
             {
                 // All claims of the class share the same free space.
                 let usage = classes.entry(class).or_default();

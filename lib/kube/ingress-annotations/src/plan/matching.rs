@@ -68,7 +68,7 @@ impl<'a> Ingress<'a> {
     pub(super) fn locations(&mut self, entry: Entry<'a>, action: Action<'a>, is_regex_host: bool) -> Vec<Location<'a>> {
         let path = entry.path;
         let bare = path.trim_end_matches('/');
-        let folder = format!("{bare}/");
+        let with_slash = format!("{bare}/");
         // In any class, a restricted path must match all that it matches in ingress-nginx, or an unrestricted path
         // would get the remaining requests.
         let is_guarded = self.is_guarded();
@@ -89,18 +89,18 @@ impl<'a> Ingress<'a> {
             locations.push(if is_exact {
                 entry.location(Matcher::Exact(path.to_owned()), Precedence::Exact, action.clone())
             } else {
-                entry.location(Matcher::Prefix(bare.to_owned()), Precedence::of(&folder), action.clone())
+                entry.location(Matcher::Prefix(bare.to_owned()), Precedence::of(&with_slash), action.clone())
             });
         }
         if is_regex || is_guarded_pattern {
             locations.push(self.regex_location(entry, path, action.clone()));
         }
         if is_regex {
-            if is_prefix && folder != path {
-                locations.push(self.regex_location(entry, &folder, action));
+            if is_prefix && with_slash != path {
+                locations.push(self.regex_location(entry, &with_slash, action));
             }
         } else if is_like_nginx && !is_exact && !is_prefix {
-            if folder == path && !bare.is_empty() {
+            if with_slash == path && !bare.is_empty() {
                 // nginx redirects to the path with the trailing slash, unless another location matches it without.
                 let redirect = Redirect::new(StatusCode::MOVED_PERMANENTLY, "$scheme://$http_host$uri/$is_args$args");
                 let action = match redirect {

@@ -214,7 +214,7 @@ impl<'a> Ingress<'a> {
         // A wildcard's certificate still serves the names of its own namespace.
         let listed = listed.filter_map(Value::as_str).filter(|host| !host.starts_with('*')).take(MAX_ENTRIES);
         for host in claims::names(self.object).iter().map(String::as_str).chain(listed) {
-            if let Some(fault) = owners.refusal(host, meta::namespace(self.object)) {
+            if let Some(fault) = owners.ownership_conflict(host, meta::namespace(self.object)) {
                 self.findings.insert(Finding::ignored(HOST_CLAIMED, &fault));
             }
         }
