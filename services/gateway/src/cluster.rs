@@ -32,7 +32,7 @@ pub trait Cluster {
     fn referent(&self, reference: &Reference) -> Option<Arc<Value>>;
 
     /// True if a Secret or a ConfigMap is not read, since its namespace has too many or too large ones.
-    fn is_set_aside(&self, _: &Reference) -> bool {
+    fn is_over_budget(&self, _: &Reference) -> bool {
         false
     }
 

@@ -38,9 +38,9 @@ const HANDOVER: Duration = Duration::from_secs(2);
 const DRAIN: Duration = Duration::from_secs(10);
 /// How long a new routing table waits for the Secrets that it refers to. Without a limit, an object that keeps naming
 /// new Secrets would block all changes.
-const HOLD_BACK: Duration = Duration::from_secs(1);
+const SECRET_LOAD_TIMEOUT: Duration = Duration::from_secs(1);
 /// The same timeout for the first table. It can be longer, since this node gets no clients until then.
-const FIRST_HOLD_BACK: Duration = Duration::from_secs(10);
+const FIRST_SECRET_LOAD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Serves Ingresses and Gateway API on this node.
 #[derive(Debug, Parser)]
@@ -103,14 +103,14 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
 async fn follow(client: Client, config: Config, proxy: &Proxy, publish: watch::Sender<Option<Work>>) {
     let mut caches = Caches::start(client, config.kubeconfig).await;
     let mut memos = compile::Memos::default();
-    let mut held_until = Some(Instant::now() + FIRST_HOLD_BACK);
+    let mut held_until = Some(Instant::now() + FIRST_SECRET_LOAD_TIMEOUT);
     loop {
         let started = Instant::now();
         let now = jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
         let compiled = Arc::new(compile::compile(&caches, config.host_ownership, &now, &mut memos));
         let spent = started.elapsed();
         // Certificates are loaded first, so that a listener that changes its Secret is never without one.
-        let deadline = *held_until.get_or_insert(Instant::now() + HOLD_BACK);
+        let deadline = *held_until.get_or_insert(Instant::now() + SECRET_LOAD_TIMEOUT);
         if caches.watch_referents(&compiled.references, &compiled.budgets, deadline.into()).await && started < deadline
         {
             continue;

@@ -181,8 +181,8 @@ impl Cluster for Caches {
         self.referents.watched.get(reference)?.object()
     }
 
-    fn is_set_aside(&self, reference: &Reference) -> bool {
-        self.referents.set_aside.contains(reference)
+    fn is_over_budget(&self, reference: &Reference) -> bool {
+        self.referents.over_budget.contains(reference)
     }
 
     fn certificate(&self, key: &Key) -> Option<Arc<Certificate>> {

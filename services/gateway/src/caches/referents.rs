@@ -32,7 +32,7 @@ pub struct Referents {
     clients: Vec<Arc<Client>>,
     pub watched: BTreeMap<Reference, WatchedReferent>,
     /// The referents that are wanted but not watched, because a limit or budget is exceeded.
-    pub set_aside: BTreeSet<Reference>,
+    pub over_budget: BTreeSet<Reference>,
 }
 
 pub struct WatchedReferent {
@@ -75,7 +75,7 @@ struct Usage {
 
 impl Referents {
     pub fn new(kubeconfig: PathBuf) -> Referents {
-        Referents { kubeconfig, clients: Vec::new(), watched: BTreeMap::new(), set_aside: BTreeSet::new() }
+        Referents { kubeconfig, clients: Vec::new(), watched: BTreeMap::new(), over_budget: BTreeSet::new() }
     }
 
     /// Drops the largest objects of the namespaces that are over budget, and returns the remaining usage. The object
@@ -119,7 +119,7 @@ impl Caches {
         deadline: Instant,
     ) -> bool {
         self.referents.watched.retain(|reference, _| wanted.contains(reference));
-        let set_aside = std::mem::take(&mut self.referents.set_aside);
+        let over_budget = std::mem::take(&mut self.referents.over_budget);
         let mut has_changed = false;
         loop {
             let started = self.start_batch(wanted, budgets);
@@ -129,7 +129,7 @@ impl Caches {
                 break;
             }
         }
-        if set_aside != self.referents.set_aside {
+        if over_budget != self.referents.over_budget {
             has_changed = true;
             let _ = self.sender.send(super::Event::Other);
         }
@@ -139,7 +139,7 @@ impl Caches {
     fn start_batch(&mut self, wanted: &BTreeSet<Reference>, budgets: &Budgets) -> Vec<Informer> {
         let mut usages = self.referents.shed(budgets);
         let mut started = Vec::new();
-        self.referents.set_aside.clear();
+        self.referents.over_budget.clear();
         for reference @ (_, (namespace, name)) in wanted {
             // An Ingress can name anything, including text that would change the selector's meaning.
             let is_name = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte));
@@ -151,7 +151,7 @@ impl Caches {
                 || usage.count >= PER_NAMESPACE
                 || self.referents.watched.len() >= TOTAL
             {
-                self.referents.set_aside.insert(reference.clone());
+                self.referents.over_budget.insert(reference.clone());
             } else if usage.loading < BATCH {
                 if let Some(informer) = self.start_referent(reference) {
                     started.push(informer);

@@ -16,7 +16,7 @@ use ingress_annotations::{Annotations, BasicAuth, ExternalAuth, ProxySsl, Templa
 use serde_json::Value;
 
 use super::filters::RESERVED;
-use super::{Compiler, Problem, Reading, problem};
+use super::{Compiler, Problem, SecretCacheKey, problem};
 use crate::cluster::key;
 use crate::model::{AuthServer, BackendTls, Credentials, Referents, Transport, Upstream, Users};
 
@@ -32,7 +32,7 @@ fn secret_text(secret: &Value, key: &str) -> Option<String> {
     Some(String::from_utf8_lossy(&STANDARD.decode(secret["data"][key].as_str()?).ok()?).into_owned())
 }
 
-fn reading(secret: &Value, option: bool) -> Reading {
+fn secret_cache_key(secret: &Value, option: bool) -> SecretCacheKey {
     (key(secret), meta::resource_version(secret).to_owned(), option)
 }
 
@@ -103,11 +103,11 @@ impl Compiler<'_> {
     fn users(&mut self, ingress: &Arc<Value>, basic: &BasicAuth) -> Result<Arc<Users>, Problem> {
         let name = &basic.secret;
         let secret = self.referent(Referent::OpaqueSecret, ingress, name)?;
-        let reading = reading(&secret, basic.is_map);
-        if self.users.used(&reading).is_none() {
+        let cache_key = secret_cache_key(&secret, basic.is_map);
+        if self.users.used(&cache_key).is_none() {
             self.charge(ingress, weigh(&secret))?;
         }
-        let users = self.users.get_or_make(reading, || parse_users(&secret, basic.is_map));
+        let users = self.users.get_or_make(cache_key, || parse_users(&secret, basic.is_map));
         let users = users.ok_or_else(|| invalid(&format!("Secret {name} has no key auth")))?;
         if users.unusable > 0 {
             let message = format!("some users in Secret {name} cannot log in: their hashes are unknown or too costly");
@@ -145,11 +145,11 @@ impl Compiler<'_> {
         let Some(name) = &ssl.secret else { return Ok(tls) };
         let typed = self.referent(Referent::TlsSecret, ingress, name);
         let secret = typed.or(self.referent(Referent::OpaqueSecret, ingress, name))?;
-        let reading = reading(&secret, ssl.verifies);
-        if self.credentials.used(&reading).is_none() {
+        let cache_key = secret_cache_key(&secret, ssl.verifies);
+        if self.credentials.used(&cache_key).is_none() {
             self.charge(ingress, weigh(&secret))?;
         }
-        let parsed = self.credentials.get_or_make(reading, || parse_credentials(&secret, ssl.verifies));
+        let parsed = self.credentials.get_or_make(cache_key, || parse_credentials(&secret, ssl.verifies));
         let unusable = || invalid(&format!("Secret {name} has no valid ca.crt, or an unusable tls.crt or tls.key"));
         tls.credentials = Some(parsed.ok_or_else(unusable)?);
         Ok(tls)

@@ -10,7 +10,7 @@ use apimachinery::{meta, tree};
 use gateway_class::budget::weigh;
 use serde_json::Value;
 
-use super::budget::COMPARISON;
+use super::budget::COMPARISON_COST;
 use super::{Compiler, Problem, problem, refers_to};
 use crate::cluster::{Cluster, SERVICE_NAME, key, port_number};
 use crate::model::Upstream;
@@ -88,7 +88,7 @@ impl Compiler<'_> {
             is_tcp && !port.is_null() && (entry["port"] == *port || entry["name"] == *port)
         };
         let ports = tree::items(&service, &["spec", "ports"]);
-        self.charge(from, ports.len() * COMPARISON)?;
+        self.charge(from, ports.len() * COMPARISON_COST)?;
         let entry = ports.iter().find(is_requested);
         let entry = entry.ok_or_else(|| fault("BackendNotFound", &format!("has no TCP port {port}")))?;
         let protocol = tree::str_at(entry, &["appProtocol"]);
@@ -102,7 +102,7 @@ impl Compiler<'_> {
         }
         let entries: usize =
             self.slices(&service).iter().map(|slice| 1 + slice.ports.len() + slice.endpoints.len()).sum();
-        self.charge(from, entries * COMPARISON)?;
+        self.charge(from, entries * COMPARISON_COST)?;
         let upstream = Arc::new(Upstream { endpoints: self.endpoints(&service, &id.1), is_http2 });
         Ok(Arc::clone(self.upstreams.entry(id).or_insert(upstream)))
     }

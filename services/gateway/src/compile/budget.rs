@@ -14,7 +14,7 @@ use super::{Compiler, Problem, problem};
 use crate::cluster::{age_key, identity, oldest_first, select};
 
 /// The cost of one comparison, expressed as the number of bytes that take about as long to decode.
-pub(super) const COMPARISON: usize = 64;
+pub(super) const COMPARISON_COST: usize = 64;
 /// The field that marks an object as set aside. It lists the hosts of an Ingress.
 const SET_ASIDE: &str = "setAside";
 
@@ -90,7 +90,7 @@ pub(super) fn exceeded(things: &str) -> Problem {
 }
 
 /// Returns the problem of an object that is set aside.
-pub(super) fn refusal(object: &Value) -> Option<Problem> {
+pub(super) fn over_budget_problem(object: &Value) -> Option<Problem> {
     object.get(SET_ASIDE).map(|_| exceeded(&format!("{} objects", meta::kind(object))))
 }
 

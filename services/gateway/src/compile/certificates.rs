@@ -6,7 +6,7 @@ use std::sync::Arc;
 use apimachinery::{meta, tree};
 use serde_json::Value;
 
-use super::budget::COMPARISON;
+use super::budget::COMPARISON_COST;
 use super::{Compiler, problem};
 use crate::model::{Certificate, Listener};
 
@@ -47,7 +47,7 @@ impl Compiler<'_> {
             }
             // Without a matching certificate, all of the Ingress's certificates are searched, which costs budget.
             if listed_for_host.is_none_or(|(_, certificate)| !certificate.is_for(host))
-                && let Err(problem) = self.charge(ingress, all.len() * COMPARISON)
+                && let Err(problem) = self.charge(ingress, all.len() * COMPARISON_COST)
             {
                 return self.warn(ingress, problem);
             }

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use apimachinery::{meta, tree};
 use serde_json::{Value, json};
 
-use super::listeners::Draft;
+use super::listeners::ListenerDraft;
 use super::routes::Parents;
-use super::status::{condition, unless};
+use super::status::{condition, condition_unless};
 use super::{Compiler, NO_ADDRESS, Problem, budget, problem};
 use crate::cluster::{CONTROLLER, key, oldest_first};
 use crate::frontend::{self, Frontend};
@@ -46,12 +46,12 @@ impl Compiler<'_> {
         }
         for gateway in &gateways {
             if let Some((_, listeners)) = parents.remove(&key(gateway)) {
-                let refusal = class_of(gateway).cloned().flatten().or_else(|| refusal(gateway, &listeners));
-                let over_budget = budget::refusal(gateway);
+                let rejection = class_of(gateway).cloned().flatten().or_else(|| rejection_reason(gateway, &listeners));
+                let over_budget = budget::over_budget_problem(gateway);
                 if let Some(problem) = &over_budget {
                     self.warn(gateway, problem.clone());
                 }
-                self.gateway(gateway, listeners, over_budget.or(refusal).as_ref());
+                self.gateway(gateway, listeners, over_budget.or(rejection).as_ref());
             }
         }
     }
@@ -62,49 +62,54 @@ impl Compiler<'_> {
         for class in self.cluster.list("GatewayClass", None) {
             if class["spec"]["controllerName"] == CONTROLLER {
                 let parameters = class["spec"].get("parametersRef");
-                let refusal = parameters.map(|_| problem("InvalidParameters", "the GatewayClass takes no parameters"));
-                let conditions = self.stamp(&class, class.get("status"), vec![unless("Accepted", refusal.as_ref())]);
+                let rejection =
+                    parameters.map(|_| problem("InvalidParameters", "the GatewayClass takes no parameters"));
+                let conditions = self.complete_conditions(
+                    &class,
+                    class.get("status"),
+                    vec![condition_unless("Accepted", rejection.as_ref())],
+                );
                 let features: Vec<Value> = FEATURES.split(' ').map(|name| json!({"name": name})).collect();
                 self.report(&class, json!({"conditions": conditions, "supportedFeatures": features}));
-                classes.insert(meta::name(&class).to_owned(), refusal);
+                classes.insert(meta::name(&class).to_owned(), rejection);
             }
         }
         classes
     }
 
     /// Records a Gateway's status and its frontend Service, and adds its ports to the routing table.
-    fn gateway(&mut self, gateway: &Arc<Value>, listeners: Vec<Draft<'_>>, refusal: Option<&Problem>) {
+    fn gateway(&mut self, gateway: &Arc<Value>, listeners: Vec<ListenerDraft<'_>>, rejection: Option<&Problem>) {
         let wanted = Frontend {
             name: frontend::name_for(gateway),
             gateway: Some(meta::key(gateway)),
-            ports: listeners.iter().filter(|draft| draft.refusal.is_none()).map(|draft| draft.port).collect(),
+            ports: listeners.iter().filter(|draft| draft.rejection.is_none()).map(|draft| draft.port).collect(),
             addresses: asked_addresses(gateway).map(str::to_owned).collect(),
             annotations: frontend::annotations(gateway),
             pool: gateway["spec"]["infrastructure"]["annotations"][frontend::POOL].as_str().map(str::to_owned),
         };
         // The lookup also registers the Service as one whose changes matter.
         let found = self.service(frontend::NAMESPACE, &wanted.name);
-        let service = if refusal.is_none() { found } else { None };
-        let waiting = match refusal {
-            Some(refusal) => Some(problem("Invalid", refusal.message.as_str())),
+        let service = if rejection.is_none() { found } else { None };
+        let waiting = match rejection {
+            Some(rejection) => Some(problem("Invalid", rejection.message.as_str())),
             None => self.address_problem(&wanted, service.as_deref()),
         };
-        let accepted = if refusal.is_none() && !listeners.iter().all(Draft::is_valid) {
+        let accepted = if rejection.is_none() && !listeners.iter().all(ListenerDraft::is_valid) {
             condition("Accepted", true, "ListenersNotValid", "some listeners are not valid")
         } else {
-            unless("Accepted", refusal)
+            condition_unless("Accepted", rejection)
         };
         let addresses = service.as_deref().map(frontend::addresses).unwrap_or_default();
-        let conditions = vec![accepted, unless("Programmed", waiting.as_ref())];
+        let conditions = vec![accepted, condition_unless("Programmed", waiting.as_ref())];
         let status = json!({
             "addresses": addresses.iter().map(|ip| json!({"type": "IPAddress", "value": ip})).collect::<Value>(),
-            "conditions": self.stamp(gateway, gateway.get("status"), conditions),
+            "conditions": self.complete_conditions(gateway, gateway.get("status"), conditions),
             "listeners": listeners.iter().map(|l| self.listener_status(gateway, l, waiting.as_ref())).collect::<Value>(),
         });
         self.report(gateway, status);
         let mut ports: BTreeMap<u16, Port> = BTreeMap::new();
         // A listener without a certificate keeps its host name, which must not fall to a wildcard's listener.
-        for mut draft in listeners.into_iter().filter(|draft| draft.refusal.is_none()) {
+        for mut draft in listeners.into_iter().filter(|draft| draft.rejection.is_none()) {
             let frontend = wanted.name.clone();
             let number = draft.port;
             let is_tls = draft.is_tls;
@@ -117,7 +122,7 @@ impl Compiler<'_> {
         for port in ports.into_values() {
             self.open(service.as_deref(), port);
         }
-        if refusal.is_none() {
+        if rejection.is_none() {
             self.out.frontends.push(wanted);
         } else {
             self.out.dormant.insert(wanted.name);
@@ -149,7 +154,7 @@ fn asked_addresses(gateway: &Value) -> impl Iterator<Item = &str> {
 }
 
 /// Returns the reason for which a Gateway is not accepted.
-fn refusal(gateway: &Value, listeners: &[Draft<'_>]) -> Option<Problem> {
+fn rejection_reason(gateway: &Value, listeners: &[ListenerDraft<'_>]) -> Option<Problem> {
     let spec = &gateway["spec"];
     let is_ip = |entry: &Value| entry["type"].as_str().is_none_or(|kind| kind == "IPAddress");
     if !tree::items(spec, &["addresses"]).iter().all(is_ip) {
@@ -161,7 +166,7 @@ fn refusal(gateway: &Value, listeners: &[Draft<'_>]) -> Option<Problem> {
     } else if !spec["tls"]["frontend"].is_null() {
         // Ignoring it would let in the clients that it is meant to keep out.
         Some(problem("Invalid", "spec.tls.frontend: client certificates are not supported"))
-    } else if listeners.iter().all(|listener| listener.refusal.is_some()) {
+    } else if listeners.iter().all(|listener| listener.rejection.is_some()) {
         Some(problem("ListenersNotValid", "no listener is accepted"))
     } else {
         None

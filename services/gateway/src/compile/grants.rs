@@ -6,7 +6,7 @@ use std::sync::Arc;
 use apimachinery::{meta, tree};
 use serde_json::Value;
 
-use super::budget::{COMPARISON, refusal};
+use super::budget::{COMPARISON_COST, over_budget_problem};
 use super::{Compiler, Problem, problem};
 use crate::cluster::GROUP;
 
@@ -16,7 +16,7 @@ pub(super) type Grants = BTreeMap<[String; 3], Vec<Arc<Value>>>;
 impl Compiler<'_> {
     pub(super) fn index_grants(&mut self) {
         for grant in self.within_budget("ReferenceGrant") {
-            if let Some(problem) = refusal(&grant) {
+            if let Some(problem) = over_budget_problem(&grant) {
                 self.warn(&grant, problem);
             }
             for from in tree::items(&grant, &["spec", "from"]).iter().filter(|from| from["group"] == GROUP) {
@@ -42,7 +42,7 @@ impl Compiler<'_> {
         let name = tree::str_at(reference, &["name"]);
         let grants = self.grants.get(&[namespace, meta::kind(from), own].map(str::to_owned));
         let mut targets = grants.into_iter().flatten().flat_map(|grant| tree::items(grant, &["spec", "to"]));
-        let cost = targets.clone().count() * COMPARISON;
+        let cost = targets.clone().count() * COMPARISON_COST;
         let is_granted =
             targets.any(|to| to["group"] == "" && to["kind"] == kind && (to["name"].is_null() || to["name"] == name));
         self.charge(from, cost)?;

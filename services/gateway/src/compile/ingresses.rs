@@ -95,7 +95,7 @@ impl Compiler<'_> {
         let mut ingresses = Vec::new();
         for ((object, _), planned) in ours.iter().zip(plan.ingresses) {
             let is_exposed = unserved.fall_through_to(object);
-            if let Some(problem) = budget::refusal(object) {
+            if let Some(problem) = budget::over_budget_problem(object) {
                 self.warn(object, problem);
             } else if is_exposed {
                 let message = "it would get the requests of an Ingress that is over budget; answering 500";

@@ -8,13 +8,13 @@ use apimachinery::selector::LabelSelector;
 use apimachinery::{meta, tree};
 use serde_json::{Value, json};
 
-use super::status::{condition, unless};
+use super::status::{condition, condition_unless};
 use super::{Compiler, Problem, problem, refers_to};
 use crate::cluster::{GROUP, port_number};
 use crate::model::{Certificate, Listener, Mode};
 
 /// A listener while routes are being attached to it.
-pub(super) struct Draft<'a> {
+pub(super) struct ListenerDraft<'a> {
     pub(super) spec: &'a Value,
     pub(super) port: u16,
     /// Empty for any host.
@@ -24,7 +24,7 @@ pub(super) struct Draft<'a> {
     /// Cached results of its namespace selector, by namespace.
     selected: RefCell<BTreeMap<String, bool>>,
     /// The reason why the listener is not accepted, if any.
-    pub(super) refusal: Option<Problem>,
+    pub(super) rejection: Option<Problem>,
     /// A reference of the listener that cannot be resolved.
     unresolved: Option<Problem>,
     lacks_certificate: bool,
@@ -32,35 +32,36 @@ pub(super) struct Draft<'a> {
     pub(super) model: Listener,
 }
 
-impl Draft<'_> {
+impl ListenerDraft<'_> {
     pub(super) fn is_valid(&self) -> bool {
-        self.refusal.is_none() && !self.lacks_certificate
+        self.rejection.is_none() && !self.lacks_certificate
     }
 }
 
 impl Compiler<'_> {
-    pub(super) fn listeners<'g>(&mut self, gateway: &'g Value) -> Vec<Draft<'g>> {
+    pub(super) fn listeners<'g>(&mut self, gateway: &'g Value) -> Vec<ListenerDraft<'g>> {
         let specs = tree::items(gateway, &["spec", "listeners"]);
-        let mut drafts: Vec<Draft<'g>> = specs.iter().map(|spec| self.listener(gateway, spec)).collect();
-        let supported = drafts.iter().filter(|draft| draft.refusal.is_none());
+        let mut drafts: Vec<ListenerDraft<'g>> = specs.iter().map(|spec| self.listener(gateway, spec)).collect();
+        let supported = drafts.iter().filter(|draft| draft.rejection.is_none());
         let claims: Vec<_> = supported.map(|draft| (draft.port, draft.is_tls, draft.hostname)).collect();
-        for draft in drafts.iter_mut().filter(|draft| draft.refusal.is_none()) {
+        for draft in drafts.iter_mut().filter(|draft| draft.rejection.is_none()) {
             let port = draft.port;
             if claims.iter().any(|&(other_port, is_tls, _)| other_port == port && is_tls != draft.is_tls) {
-                draft.refusal = Some(problem("ProtocolConflict", format!("port {port} is used with and without TLS")));
+                draft.rejection =
+                    Some(problem("ProtocolConflict", format!("port {port} is used with and without TLS")));
             } else if claims
                 .iter()
                 .filter(|&&(other_port, _, hostname)| other_port == port && hostname == draft.hostname)
                 .count()
                 > 1
             {
-                draft.refusal = Some(problem("HostnameConflict", format!("port {port} has this host name twice")));
+                draft.rejection = Some(problem("HostnameConflict", format!("port {port} has this host name twice")));
             }
         }
         drafts
     }
 
-    fn listener<'g>(&mut self, gateway: &Value, spec: &'g Value) -> Draft<'g> {
+    fn listener<'g>(&mut self, gateway: &Value, spec: &'g Value) -> ListenerDraft<'g> {
         let protocol = tree::str_at(spec, &["protocol"]);
         let (mode, possible): (Mode, &[&'static str]) = match (protocol, spec["tls"]["mode"] == "Passthrough") {
             ("HTTP", _) | ("HTTPS", false) => (Mode::Http, &["HTTPRoute", "GRPCRoute"]),
@@ -72,23 +73,23 @@ impl Compiler<'_> {
         let is_asked = |kind: &&str| asked.is_empty() || asked.iter().any(|entry| refers_to(entry, GROUP, kind));
         let impossible = asked.iter().find(|entry| !possible.iter().any(|kind| refers_to(entry, GROUP, kind)));
         let impossible = impossible.map(|entry| format!("{protocol} takes no {}", tree::str_at(entry, &["kind"])));
-        let mut draft = Draft {
+        let mut draft = ListenerDraft {
             spec,
             port: port_number(&spec["port"]).unwrap_or_default(),
             hostname: tree::str_at(spec, &["hostname"]),
             is_tls: protocol != "HTTP",
             kinds: possible.iter().copied().filter(is_asked).collect(),
             selected: RefCell::default(),
-            refusal: None,
+            rejection: None,
             unresolved: impossible.map(|message| problem("InvalidRouteKinds", message)),
             lacks_certificate: false,
             attached: 0,
             model: Listener { mode, ..Listener::default() },
         };
         if possible.is_empty() {
-            draft.refusal = Some(problem("UnsupportedProtocol", format!("{protocol} is not supported in this form")));
+            draft.rejection = Some(problem("UnsupportedProtocol", format!("{protocol} is not supported in this form")));
         } else if draft.port == 0 {
-            draft.refusal = Some(problem("PortUnavailable", "the port must be between 1 and 65535"));
+            draft.rejection = Some(problem("PortUnavailable", "the port must be between 1 and 65535"));
         } else if draft.is_tls && mode != Mode::Passthrough {
             let certificates = draft.model.certificates.entry("");
             for reference in tree::items(spec, &["tls", "certificateRefs"]) {
@@ -115,7 +116,7 @@ impl Compiler<'_> {
     }
 
     /// True if a listener's `allowedRoutes` admit a route.
-    pub(super) fn admits(&self, gateway: &Value, listener: &Draft<'_>, route: &Value) -> bool {
+    pub(super) fn admits(&self, gateway: &Value, listener: &ListenerDraft<'_>, route: &Value) -> bool {
         let namespaces = &listener.spec["allowedRoutes"]["namespaces"];
         let is_selected = || {
             let namespace = self.cluster.get("Namespace", "", meta::namespace(route));
@@ -134,27 +135,32 @@ impl Compiler<'_> {
     }
 
     /// Builds a listener's status. `waiting` is the reason for which the whole Gateway is not programmed.
-    pub(super) fn listener_status(&self, gateway: &Value, listener: &Draft<'_>, waiting: Option<&Problem>) -> Value {
+    pub(super) fn listener_status(
+        &self,
+        gateway: &Value,
+        listener: &ListenerDraft<'_>,
+        waiting: Option<&Problem>,
+    ) -> Value {
         let name = &listener.spec["name"];
         let old = tree::items(gateway, &["status", "listeners"]).iter().find(|old| old["name"] == *name);
         let unprogrammed = if listener.is_valid() {
             waiting.map(|cause| problem("Pending", cause.message.as_str()))
         } else {
-            let cause = listener.refusal.as_ref().or(listener.unresolved.as_ref());
+            let cause = listener.rejection.as_ref().or(listener.unresolved.as_ref());
             cause.map(|cause| problem("Invalid", cause.message.as_str()))
         };
-        let conflicted = match listener.refusal.as_ref().filter(|refusal| refusal.reason.ends_with("Conflict")) {
+        let conflicted = match listener.rejection.as_ref().filter(|rejection| rejection.reason.ends_with("Conflict")) {
             Some(conflict) => condition("Conflicted", true, conflict.reason, &conflict.message),
             None => condition("Conflicted", false, "NoConflicts", ""),
         };
         let conditions = vec![
-            unless("Accepted", listener.refusal.as_ref()),
-            unless("Programmed", unprogrammed.as_ref()),
-            unless("ResolvedRefs", listener.unresolved.as_ref()),
+            condition_unless("Accepted", listener.rejection.as_ref()),
+            condition_unless("Programmed", unprogrammed.as_ref()),
+            condition_unless("ResolvedRefs", listener.unresolved.as_ref()),
             conflicted,
         ];
         let kinds: Vec<Value> = listener.kinds.iter().map(|kind| json!({"group": GROUP, "kind": kind})).collect();
-        let conditions = self.stamp(gateway, old, conditions);
+        let conditions = self.complete_conditions(gateway, old, conditions);
         json!({"name": name, "supportedKinds": kinds, "attachedRoutes": listener.attached, "conditions": conditions})
     }
 }

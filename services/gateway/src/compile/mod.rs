@@ -50,14 +50,14 @@ pub struct Compiled {
 }
 
 /// The cache key of a parsed Secret: its namespace and name, its resourceVersion, and the option it was parsed with.
-type Reading = (Key, String, bool);
+type SecretCacheKey = (Key, String, bool);
 
 /// Caches of expensive results that are reused by the next compilation. They never change the table's content.
 #[derive(Default)]
 pub struct Memos {
     patterns: Patterns,
-    users: Memo<Reading, Option<Arc<Users>>>,
-    credentials: Memo<Reading, Option<Arc<Credentials>>>,
+    users: Memo<SecretCacheKey, Option<Arc<Users>>>,
+    credentials: Memo<SecretCacheKey, Option<Arc<Credentials>>>,
 }
 
 /// An error in an object, with the `reason` for its condition or Event.
@@ -103,8 +103,8 @@ struct Compiler<'a> {
     host_ownership: bool,
     now: &'a str,
     patterns: &'a Patterns,
-    users: &'a mut Memo<Reading, Option<Arc<Users>>>,
-    credentials: &'a mut Memo<Reading, Option<Arc<Credentials>>>,
+    users: &'a mut Memo<SecretCacheKey, Option<Arc<Users>>>,
+    credentials: &'a mut Memo<SecretCacheKey, Option<Arc<Credentials>>>,
     /// Counts the cost of each namespace's references (to Services, Secrets and so on) against its budget.
     meter: Meter,
     table: Table,
@@ -139,9 +139,9 @@ impl Compiler<'_> {
 
     /// Asks for a Secret or a ConfigMap to be watched.
     fn refer(&mut self, reference: Reference) -> Result<(), Problem> {
-        let is_set_aside = self.cluster.is_set_aside(&reference);
+        let is_over_budget = self.cluster.is_over_budget(&reference);
         self.out.references.insert(reference);
-        if is_set_aside { Err(budget::exceeded("Secrets and ConfigMaps")) } else { Ok(()) }
+        if is_over_budget { Err(budget::exceeded("Secrets and ConfigMaps")) } else { Ok(()) }
     }
 
     /// Names an object as the source of rules.

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use apimachinery::{meta, tree};
 use serde_json::{Value, json};
 
-use super::budget::{self, COMPARISON};
-use super::listeners::Draft;
-use super::status::{condition, unless};
+use super::budget::{self, COMPARISON_COST};
+use super::listeners::ListenerDraft;
+use super::status::{condition, condition_unless};
 use super::{Compiler, Problem, problem, refers_to};
 use crate::cluster::{CONTROLLER, GROUP, Key};
 use crate::model::covers;
@@ -20,7 +20,7 @@ const HOST_COST: usize = 256;
 const MATCH_COST: usize = 32;
 
 /// Our Gateways with their listeners.
-pub(super) type Parents<'a> = BTreeMap<Key, (&'a Value, Vec<Draft<'a>>)>;
+pub(super) type Parents<'a> = BTreeMap<Key, (&'a Value, Vec<ListenerDraft<'a>>)>;
 
 impl Compiler<'_> {
     pub(super) fn route(&mut self, route: &Arc<Value>, parents: &mut Parents<'_>) {
@@ -38,22 +38,27 @@ impl Compiler<'_> {
             let rules = compiled.get_or_insert_with(|| self.rules(route));
             let hosts = tree::items(route, &["spec", "hostnames"]).len().max(1);
             let cost = hosts * (HOST_COST + rules.routes.len() * MATCH_COST);
-            let places = self
-                .charge_route(route, listeners.len() * COMPARISON)
-                .and_then(|()| self.places(route, reference, gateway, listeners))
-                .and_then(|places| self.charge_route(route, places.len() * cost).map(|()| places));
-            let refusal = match &places {
+            let listener_indexes = self
+                .charge_route(route, listeners.len() * COMPARISON_COST)
+                .and_then(|()| self.listener_indexes(route, reference, gateway, listeners))
+                .and_then(|listener_indexes| {
+                    self.charge_route(route, listener_indexes.len() * cost).map(|()| listener_indexes)
+                });
+            let rejection = match &listener_indexes {
                 Err(problem) => Some(problem),
                 Ok(_) if !rules.has_valid => rules.invalid.as_ref(),
                 Ok(_) => None,
             };
-            let mut conditions = vec![unless("Accepted", refusal), unless("ResolvedRefs", rules.unresolved.as_ref())];
-            if let (Ok(places), None) = (&places, refusal) {
+            let mut conditions = vec![
+                condition_unless("Accepted", rejection),
+                condition_unless("ResolvedRefs", rules.unresolved.as_ref()),
+            ];
+            if let (Ok(listener_indexes), None) = (&listener_indexes, rejection) {
                 if let Some(cause) = &rules.invalid {
                     let message = format!("Dropped Rule {}", cause.message);
                     conditions.push(condition("PartiallyInvalid", true, cause.reason, &message));
                 }
-                for index in places {
+                for index in listener_indexes {
                     // Several parentRefs may select the same listener.
                     if !attached.insert((key.clone(), *index)) {
                         continue;
@@ -66,7 +71,7 @@ impl Compiler<'_> {
                 }
             }
             let before = old.iter().find(|entry| is_ours(entry) && entry["parentRef"] == *reference);
-            let conditions = self.stamp(route, before, conditions);
+            let conditions = self.complete_conditions(route, before, conditions);
             entries.push(json!({"parentRef": reference, "controllerName": CONTROLLER, "conditions": conditions}));
         }
         // Only our own entries are compared. Otherwise two controllers would keep moving their entries to the end.
@@ -78,7 +83,7 @@ impl Compiler<'_> {
 
     /// Counts a cost of attaching a route, and warns if that is over budget.
     fn charge_route(&mut self, route: &Value, bytes: usize) -> Result<(), Problem> {
-        let outcome = match budget::refusal(route) {
+        let outcome = match budget::over_budget_problem(route) {
             Some(problem) => Err(problem),
             None => self.charge(route, bytes),
         };
@@ -86,28 +91,28 @@ impl Compiler<'_> {
     }
 
     /// Returns the positions of the listeners to which a `parentRef` attaches a route.
-    fn places(
+    fn listener_indexes(
         &self,
         route: &Value,
         reference: &Value,
         gateway: &Value,
-        listeners: &[Draft<'_>],
+        listeners: &[ListenerDraft<'_>],
     ) -> Result<Vec<usize>, Problem> {
-        let mut places: Vec<usize> = (0..listeners.len()).collect();
-        let mut keep = |test: &dyn Fn(&Draft<'_>) -> bool, reason, message: &str| {
-            places.retain(|index| test(&listeners[*index]));
-            if places.is_empty() { Err(problem(reason, message)) } else { Ok(()) }
+        let mut listener_indexes: Vec<usize> = (0..listeners.len()).collect();
+        let mut keep = |test: &dyn Fn(&ListenerDraft<'_>) -> bool, reason, message: &str| {
+            listener_indexes.retain(|index| test(&listeners[*index]));
+            if listener_indexes.is_empty() { Err(problem(reason, message)) } else { Ok(()) }
         };
-        let is_named = |listener: &Draft<'_>| {
+        let is_named = |listener: &ListenerDraft<'_>| {
             reference.get("sectionName").is_none_or(|name| *name == listener.spec["name"])
                 && reference.get("port").is_none_or(|port| *port == listener.port)
         };
         keep(&is_named, "NoMatchingParent", "the Gateway has no listener of this name and port")?;
-        let admits = |listener: &Draft<'_>| self.admits(gateway, listener, route);
+        let admits = |listener: &ListenerDraft<'_>| self.admits(gateway, listener, route);
         keep(&admits, "NotAllowedByListeners", "no listener admits routes of this kind from this namespace")?;
-        let intersects = |listener: &Draft<'_>| !hostnames(route, listener.hostname).is_empty();
+        let intersects = |listener: &ListenerDraft<'_>| !hostnames(route, listener.hostname).is_empty();
         keep(&intersects, "NoMatchingListenerHostname", "no listener serves any of the route's host names")?;
-        Ok(places)
+        Ok(listener_indexes)
     }
 }
 

@@ -20,7 +20,7 @@ pub(super) fn condition(kind: &str, holds: bool, reason: &str, message: &str) ->
 }
 
 /// Builds a condition that holds unless there is a problem.
-pub(super) fn unless(kind: &str, problem: Option<&Problem>) -> Value {
+pub(super) fn condition_unless(kind: &str, problem: Option<&Problem>) -> Value {
     match problem {
         None => condition(kind, true, kind, ""),
         Some(problem) => condition(kind, false, problem.reason, &problem.message),
@@ -30,7 +30,7 @@ pub(super) fn unless(kind: &str, problem: Option<&Problem>) -> Value {
 impl Compiler<'_> {
     /// Adds `observedGeneration` and `lastTransitionTime` to new conditions, and appends the conditions of other
     /// controllers from `old`, which is the corresponding part of the current status.
-    pub(super) fn stamp(&self, object: &Value, old: Option<&Value>, mut new: Vec<Value>) -> Vec<Value> {
+    pub(super) fn complete_conditions(&self, object: &Value, old: Option<&Value>, mut new: Vec<Value>) -> Vec<Value> {
         let old = old.map_or(&[][..], |old| tree::items(old, &["conditions"]));
         for condition in &mut new {
             let same = old.iter().find(|c| c["type"] == condition["type"] && c["status"] == condition["status"]);

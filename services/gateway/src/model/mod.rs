@@ -94,7 +94,7 @@ impl Listener {
         let Some(route) = self.first_match(host, &decoded, request)? else { return Ok(None) };
         // Some backends interpret `;` and `\` in a path. If that interpretation matches a restricted route of another
         // Ingress, that route handles the request, or none if both are restricted.
-        let Some(path) = path::other_reading(&decoded) else { return Ok(Some(route)) };
+        let Some(path) = path::alternate_interpretation(&decoded) else { return Ok(Some(route)) };
         Ok(match self.first_match(host, &path, request)? {
             Some(other) if other.rule.is_restricted() && other.rule.source != route.rule.source => {
                 (!route.rule.is_restricted()).then_some(other)

@@ -23,7 +23,7 @@ pub fn decode(path: &str) -> Cow<'_, [u8]> {
 
 /// Returns a decoded path as it is seen by servers that drop `;parameters` or treat a backslash as a slash. Returns
 /// `None` if the path contains neither character.
-pub fn other_reading(path: &str) -> Option<String> {
+pub fn alternate_interpretation(path: &str) -> Option<String> {
     if !path.contains(';') && !path.contains('\\') {
         return None;
     }

@@ -16,7 +16,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::server::StartHandshake;
 
-use super::ledger;
+use super::accounting;
 use super::socket::{Socket, Stream};
 use super::state::{Client, Purpose};
 use super::watchdog::Phase;
@@ -30,9 +30,9 @@ const HELLO_SIZE: usize = 64 << 10;
 
 /// Serves a connection until it ends.
 pub async fn serve(stream: TcpStream, client: Client) {
-    let _charge = client.account.charge(ledger::CONNECTION);
+    let _charge = client.account.charge(accounting::CONNECTION);
     if client.bound.purpose == Purpose::Presence {
-        show_presence(stream, &client).await;
+        serve_presence(stream, &client).await;
     } else if client.bound.port().is_tls {
         Box::pin(serve_tls(stream, client)).await;
     } else {
@@ -43,7 +43,7 @@ pub async fn serve(stream: TcpStream, client: Client) {
 /// Serves the presence port, by which the elected leader of the gateways learns that this node can take traffic. Sends
 /// one byte and holds the connection until the port is drained. Anybody can connect, so the connection also times out,
 /// and the leader must renew it.
-async fn show_presence(mut stream: TcpStream, client: &Client) {
+async fn serve_presence(mut stream: TcpStream, client: &Client) {
     client.watchdog.enter(Phase::Busy);
     let mut holding = pin!(async {
         stream.write_u8(b'\n').await?;

@@ -12,8 +12,8 @@ use h2::{RecvStream, SendStream};
 use hyper::body::{Body, Frame, Incoming};
 use tokio::sync::oneshot;
 
+use super::accounting::Charge;
 use super::headers;
-use super::ledger::Charge;
 use super::policy::Permit;
 use super::state::Slots;
 use super::watchdog::{Phase, Watchdog};
@@ -26,7 +26,7 @@ const BUFFERED_SIZE: usize = 1 << 20;
 
 /// The reason why a request could not be proxied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Failure {
+pub enum ProxyError {
     #[error("the request's body is incomplete or malformed")]
     Client,
     #[error("the request's body is too large")]
@@ -49,7 +49,7 @@ pub enum Failure {
 }
 
 /// The next part of a body, if there is one.
-pub type Next = Poll<Option<Result<Frame<Bytes>, Failure>>>;
+pub type Next = Poll<Option<Result<Frame<Bytes>, ProxyError>>>;
 
 pub enum Source {
     Http1(Incoming),
@@ -59,7 +59,7 @@ pub enum Source {
 
 /// What a request is waiting for, which decides the timeout that applies.
 #[derive(Clone, Copy)]
-pub enum Turn {
+pub enum WaitState {
     /// The client must send or receive data.
     Client,
     /// The backend must receive more of the request.
@@ -68,7 +68,7 @@ pub enum Turn {
     Read,
 }
 
-/// The watchdog's phase for each [`Turn`].
+/// The watchdog's phase for each [`WaitState`].
 #[derive(Clone, Copy)]
 struct Timeouts {
     client: Phase,
@@ -136,12 +136,12 @@ impl RequestBody {
     }
 
     /// Switches to the timeout for `state`, so that a slow client does not count against the backend's timeouts.
-    pub fn begin(&self, state: Turn) {
+    pub fn begin(&self, state: WaitState) {
         let Some(timeouts) = self.timeouts else { return };
         let phase = match state {
-            Turn::Client => timeouts.client,
-            Turn::Send => timeouts.send,
-            Turn::Read => timeouts.read,
+            WaitState::Client => timeouts.client,
+            WaitState::Send => timeouts.send,
+            WaitState::Read => timeouts.read,
         };
         if phase != self.watchdog.phase() {
             self.watchdog.enter(phase);
@@ -149,7 +149,7 @@ impl RequestBody {
     }
 
     /// Reads ahead, and returns the body's length unless that exceeds [`BUFFERED_SIZE`]. Trailers are then lost.
-    pub fn poll_buffer(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<usize>, Failure>> {
+    pub fn poll_buffer(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<usize>, ProxyError>> {
         while self.buffered.len() <= BUFFERED_SIZE {
             let Some(frame) = ready!(self.poll_source(cx)).transpose()? else {
                 self.source = Source::Whole(Bytes::new());
@@ -182,15 +182,15 @@ impl RequestBody {
 
     fn poll_source(&mut self, cx: &mut Context<'_>) -> Next {
         let mut frame = match &mut self.source {
-            Source::Http1(body) => ready!(Pin::new(body).poll_frame(cx)).transpose().map_err(|_| Failure::Client)?,
-            Source::Http2(stream) => ready!(poll_stream(stream, cx)).map_err(|_| Failure::Client)?,
+            Source::Http1(body) => ready!(Pin::new(body).poll_frame(cx)).transpose().map_err(|_| ProxyError::Client)?,
+            Source::Http2(stream) => ready!(poll_stream(stream, cx)).map_err(|_| ProxyError::Client)?,
             Source::Whole(bytes) => (!bytes.is_empty()).then(|| Frame::data(std::mem::take(bytes))),
         };
         if let Some(trailers) = frame.as_mut().and_then(Frame::trailers_mut) {
             headers::clean_trailers(trailers);
         }
         let length = frame.as_ref().and_then(Frame::data_ref).map_or(0, Bytes::len);
-        self.allowance = self.allowance.checked_sub(length as u64).ok_or(Failure::TooLarge)?;
+        self.allowance = self.allowance.checked_sub(length as u64).ok_or(ProxyError::TooLarge)?;
         self.watchdog.progress();
         if !self.copy.senders.is_empty() {
             let data = frame.as_ref().and_then(Frame::data_ref);
@@ -208,7 +208,7 @@ impl RequestBody {
 
 impl Body for RequestBody {
     type Data = Bytes;
-    type Error = Failure;
+    type Error = ProxyError;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Next {
         let next = if self.buffered.is_empty() {
@@ -242,15 +242,15 @@ pub fn poll_stream(stream: &mut RecvStream, cx: &mut Context<'_>) -> Poll<Result
 }
 
 /// Sends a body on an HTTP/2 stream, no faster than the peer takes it.
-pub struct Pump {
+pub struct BodySender {
     stream: SendStream<Bytes>,
     /// Data that waits for capacity in the peer's flow-control window.
     waiting: Bytes,
 }
 
-impl Pump {
-    pub fn new(stream: SendStream<Bytes>) -> Pump {
-        Pump { stream, waiting: Bytes::new() }
+impl BodySender {
+    pub fn new(stream: SendStream<Bytes>) -> BodySender {
+        BodySender { stream, waiting: Bytes::new() }
     }
 
     /// Returns true if sending waits for the peer, rather than for more of the body.
@@ -262,8 +262,8 @@ impl Pump {
     pub fn poll(
         &mut self,
         cx: &mut Context<'_>,
-        body: &mut (dyn Body<Data = Bytes, Error = Failure> + Unpin),
-    ) -> Poll<Result<(), Failure>> {
+        body: &mut (dyn Body<Data = Bytes, Error = ProxyError> + Unpin),
+    ) -> Poll<Result<(), ProxyError>> {
         while self.stream.poll_reset(cx).is_pending() {
             if !self.waiting.is_empty() {
                 self.stream.reserve_capacity(1);

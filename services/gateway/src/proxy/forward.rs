@@ -15,10 +15,10 @@ use http::request::Parts;
 use http::{HeaderValue, Method, Response, StatusCode, Uri};
 
 use super::backend::{self, BodySource, Inform, ResponseBody};
-use super::body::{Failure, RequestBody, Source};
+use super::body::{ProxyError, RequestBody, Source};
 use super::state::{Client, Purpose};
 use super::watchdog::Phase;
-use super::{headers, ledger, origin, policy};
+use super::{accounting, headers, origin, policy};
 use crate::model::{Filter, Mode, NewPath, Port, Route, Transport, Upstream, path};
 
 /// The maximum number of mirrored requests in flight.
@@ -41,7 +41,7 @@ pub async fn handle(
     inform: Inform<'_>,
 ) -> Response<ResponseBody> {
     upload.watchdog.enter(Phase::Busy);
-    upload.charge = client.account.charge(ledger::REQUEST + headers::head_size(&head));
+    upload.charge = client.account.charge(accounting::REQUEST + headers::head_size(&head));
     if client.bound.purpose == Purpose::Metrics {
         return metrics(client, &head).map(|answer| ResponseBody::new(answer, upload, None));
     }
@@ -98,7 +98,7 @@ fn match_route(client: &Client, port: &Port, head: &mut Parts) -> Result<Arc<Rou
     const OVERLOADED: (StatusCode, &str) = (StatusCode::SERVICE_UNAVAILABLE, "the routes take too long to match");
     let authority = headers::authority(head)?;
     headers::prepare(head, &authority)?;
-    let claims = origin::set_forwarded(&mut head.headers, &authority, &client.forwarded, port.is_tls);
+    let client_headers = origin::set_forwarded(&mut head.headers, &authority, &client.forwarded, port.is_tls);
     // Servers interpret `..` differently, so it is resolved here and never forwarded.
     if path::has_dot_segments(head.uri.path()) {
         head.uri = path::resolve(&head.uri).ok_or((StatusCode::BAD_REQUEST, "the path is ambiguous"))?;
@@ -120,7 +120,7 @@ fn match_route(client: &Client, port: &Port, head: &mut Parts) -> Result<Arc<Rou
         if head.method == Method::TRACE {
             return Err((StatusCode::METHOD_NOT_ALLOWED, "TRACE is not supported"));
         }
-        origin::restore(&mut head.headers, &claims);
+        origin::restore(&mut head.headers, &client_headers);
         headers::remove_invalid(&mut head.headers);
     }
     Ok(Arc::clone(route))
@@ -158,7 +158,7 @@ async fn proxy(client: &Client, route: &Route, call: backend::Call<'_>) -> Resul
 /// Sends a request to a Service. `first` is the index of the endpoint to try first, or `None` for a random one.
 ///
 /// # Errors
-/// Status 503 without endpoints, or the status for a [`Failure`].
+/// Status 503 without endpoints, or the status for a [`ProxyError`].
 pub async fn send(
     client: &Client,
     upstream: &Upstream,
@@ -233,14 +233,16 @@ fn mirror(client: &Client, upstream: &Arc<Upstream>, head: &Parts, upload: &mut 
     })));
 }
 
-fn rejection_of(failure: Failure) -> Rejection {
+fn rejection_of(failure: ProxyError) -> Rejection {
     let status = match failure {
-        Failure::Client => StatusCode::BAD_REQUEST,
-        Failure::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
-        Failure::Timeout | Failure::ConnectTimeout => StatusCode::GATEWAY_TIMEOUT,
-        Failure::Unreachable | Failure::Handshake | Failure::Refused | Failure::Closed | Failure::Backend => {
-            StatusCode::BAD_GATEWAY
-        }
+        ProxyError::Client => StatusCode::BAD_REQUEST,
+        ProxyError::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
+        ProxyError::Timeout | ProxyError::ConnectTimeout => StatusCode::GATEWAY_TIMEOUT,
+        ProxyError::Unreachable
+        | ProxyError::Handshake
+        | ProxyError::Refused
+        | ProxyError::Closed
+        | ProxyError::Backend => StatusCode::BAD_GATEWAY,
     };
     (status, failure.to_string().into())
 }
@@ -271,7 +273,7 @@ fn metrics(client: &Client, head: &Parts) -> Response<BodySource> {
         return error_response(&(StatusCode::NOT_FOUND, "only /metrics is served here".into()), false);
     }
     let shared = &client.shared;
-    let page = shared.metrics.page(shared.connections.len(), shared.ledger.shed.load(Ordering::Relaxed));
+    let page = shared.metrics.page(shared.connections.len(), shared.limiter.shed.load(Ordering::Relaxed));
     let compressed = if accepts_gzip(&head.headers) { gzip(page.as_bytes()).ok() } else { None };
     let mut response = plain(StatusCode::OK, daemon::metrics::CONTENT_TYPE, page);
     if let Some(compressed) = compressed {

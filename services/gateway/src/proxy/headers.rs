@@ -8,9 +8,9 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Version};
 use super::origin;
 
 /// The maximum size of the head of a request or a response, in bytes.
-pub const HEAD_SIZE: usize = 64 << 10;
+pub const MAX_HEAD_BYTES: usize = 64 << 10;
 /// The maximum number of header lines in a head.
-pub const LINES: usize = 256;
+pub const MAX_HEADER_LINES: usize = 256;
 
 /// Estimates the bytes that headers take in memory.
 pub fn size(headers: &HeaderMap) -> usize {
@@ -199,7 +199,7 @@ mod tests {
     /// Reads a head. Its first byte chooses the version, since HTTP/2 has no text form.
     fn parse(input: &[u8]) -> Option<Parts> {
         let (version, text) = input.split_first()?;
-        let mut lines = [httparse::EMPTY_HEADER; LINES];
+        let mut lines = [httparse::EMPTY_HEADER; MAX_HEADER_LINES];
         let mut request = httparse::Request::new(&mut lines);
         request.parse(text).ok().filter(|status| status.is_complete())?;
         let version = [Version::HTTP_10, Version::HTTP_11, Version::HTTP_2][usize::from(*version % 3)];

@@ -9,11 +9,11 @@
 //! annotations of an Ingress, which [`policy`] applies, cost more.
 
 mod accept;
+mod accounting;
 mod backend;
 mod body;
 mod forward;
 mod headers;
-mod ledger;
 mod metrics;
 mod origin;
 mod policy;

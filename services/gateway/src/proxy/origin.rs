@@ -1,7 +1,7 @@
 //! Sets the `X-Forwarded-*` headers and their relatives, which tell a backend where a request comes from. They are the
 //! same as in ingress-nginx's `nginx.tmpl`.
 //!
-//! A client can forge these headers, so the values that it sends (its *claims*) are replaced.
+//! A client can forge these headers, so the values that it sends are replaced.
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 
@@ -45,13 +45,13 @@ pub fn set_forwarded(
     (address, port): &(HeaderValue, HeaderValue),
     is_tls: bool,
 ) -> HeaderMap {
-    let claims = headers.iter().filter(|(name, _)| is_forwarding_header(name));
-    let claims: HeaderMap = claims.map(|(name, value)| (name.clone(), value.clone())).collect();
-    for name in claims.keys() {
+    let client_headers = headers.iter().filter(|(name, _)| is_forwarding_header(name));
+    let client_headers: HeaderMap = client_headers.map(|(name, value)| (name.clone(), value.clone())).collect();
+    for name in client_headers.keys() {
         headers.remove(name);
     }
     for (name, original) in &ORIGINALS {
-        let lines: Vec<&[u8]> = claims.get_all(name).iter().map(HeaderValue::as_bytes).collect();
+        let lines: Vec<&[u8]> = client_headers.get_all(name).iter().map(HeaderValue::as_bytes).collect();
         if !lines.is_empty()
             && let Ok(joined) = HeaderValue::from_bytes(&lines.join(&b", "[..]))
         {
@@ -68,12 +68,12 @@ pub fn set_forwarded(
     {
         headers.insert(REQUEST_ID, id);
     }
-    claims
+    client_headers
 }
 
 /// Puts back the client's forwarding headers that ingress-nginx passes through, such as `X-Forwarded-Prefix`.
-pub fn restore(headers: &mut HeaderMap, claims: &HeaderMap) {
-    for (name, value) in claims {
+pub fn restore(headers: &mut HeaderMap, client_headers: &HeaderMap) {
+    for (name, value) in client_headers {
         if name.as_str().starts_with("x-forwarded-") && !FORWARDED.contains(name) {
             headers.append(name, value.clone());
         }

@@ -15,7 +15,7 @@ use hyper_util::rt::TokioIo;
 use super::backend::ResponseBody;
 use super::body::{RequestBody, Source};
 use super::forward;
-use super::headers::{self, HEAD_SIZE, LINES};
+use super::headers::{self, MAX_HEAD_BYTES, MAX_HEADER_LINES};
 use super::socket::Socket;
 use super::state::Client;
 
@@ -29,7 +29,7 @@ pub async fn serve(socket: Socket, client: &Client) {
     let mut builder = hyper::server::conn::http1::Builder::new();
     // The watchdog enforces the header timeout. Without vectored writes, a response needs only one system call and one
     // TLS record.
-    builder.header_read_timeout(None).max_headers(LINES).max_buf_size(HEAD_SIZE).writev(false);
+    builder.header_read_timeout(None).max_headers(MAX_HEADER_LINES).max_buf_size(MAX_HEAD_BYTES).writev(false);
     let mut connection = builder.serve_connection(TokioIo::new(socket), service);
     let mut is_closing = false;
     let serving = poll_fn(|cx| {

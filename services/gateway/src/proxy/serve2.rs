@@ -15,10 +15,10 @@ use http::header::DATE;
 use http::{HeaderValue, Request, Response};
 use hyper::body::Body;
 
-use super::body::{Pump, RequestBody, Source};
+use super::accounting::BACKLOG;
+use super::body::{BodySender, RequestBody, Source};
 use super::forward;
-use super::headers::HEAD_SIZE;
-use super::ledger::BACKLOG;
+use super::headers::MAX_HEAD_BYTES;
 use super::socket::Socket;
 use super::state::Client;
 use super::watchdog::{Phase, Watchdog};
@@ -34,7 +34,7 @@ pub async fn serve(socket: Socket, client: Rc<Client>) {
     let mut builder = h2::server::Builder::new();
     builder.max_concurrent_streams(STREAMS_PER_CONNECTION).max_send_buffer_size(SEND_BUFFER);
     builder.initial_window_size(STREAM_WINDOW).initial_connection_window_size(CONNECTION_WINDOW);
-    builder.max_header_list_size(u32::try_from(HEAD_SIZE).unwrap_or(u32::MAX));
+    builder.max_header_list_size(u32::try_from(MAX_HEAD_BYTES).unwrap_or(u32::MAX));
     let watchdog = &client.watchdog;
     let Some(Ok(mut connection)) = watchdog.guard(builder.handshake::<_, Bytes>(socket)).await else { return };
     watchdog.enter(Phase::Idle);
@@ -100,12 +100,12 @@ async fn handle(client: &Client, watchdog: &Rc<Watchdog>, request: Request<RecvS
     let is_empty = reply.is_end_stream();
     let Ok(stream) = respond.borrow_mut().send_response(Response::from_parts(head, ()), is_empty) else { return };
     if !is_empty {
-        let mut pump = Pump::new(stream);
+        let mut sender = BodySender::new(stream);
         let buffered = reply.size_hint().upper().map_or(SEND_BUFFER, |length| SEND_BUFFER.min(length as usize));
         let mut charge = client.account.charge(0);
         let sending = poll_fn(|cx| {
-            let polled = pump.poll(cx, &mut reply);
-            charge.set(if pump.is_blocked() && buffered == SEND_BUFFER { BACKLOG } else { buffered });
+            let polled = sender.poll(cx, &mut reply);
+            charge.set(if sender.is_blocked() && buffered == SEND_BUFFER { BACKLOG } else { buffered });
             polled
         });
         // If the body fails, the stream has been reset already.

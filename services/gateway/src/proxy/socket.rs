@@ -10,9 +10,9 @@ use std::task::{Context, Poll, ready};
 use bytes::{Buf, Bytes};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 
+use super::accounting::{BACKLOG, Charge};
 use super::backend::Connection;
-use super::headers::HEAD_SIZE;
-use super::ledger::{BACKLOG, Charge};
+use super::headers::MAX_HEAD_BYTES;
 use super::watchdog::{Phase, Watchdog};
 
 /// Any connection. One type for all keeps the protocols from being compiled several times.
@@ -46,7 +46,7 @@ struct Buffers {
 
 impl Buffers {
     fn read(&mut self, length: usize, continues_head: bool) {
-        self.unparsed = (length + if continues_head { self.unparsed } else { 0 }).min(HEAD_SIZE);
+        self.unparsed = (length + if continues_head { self.unparsed } else { 0 }).min(MAX_HEAD_BYTES);
         self.input = self.input.max(self.unparsed);
         self.update();
     }

@@ -16,8 +16,8 @@ use rustls::server::ResolvesServerCertUsingSni;
 use tokio::time::{Interval, MissedTickBehavior};
 use tokio_util::task::TaskTracker;
 
+use super::accounting::{Account, ConnectionLimiter};
 use super::backend::{Connection, Pool};
-use super::ledger::{Account, Ledger};
 use super::metrics::Metrics;
 use super::policy;
 use super::watchdog::{Watchdog, Watchdogs};
@@ -102,7 +102,7 @@ pub struct Shared {
     pub settings: Settings,
     /// Has a token for each connection of a client.
     pub connections: TaskTracker,
-    pub ledger: Arc<Ledger>,
+    pub limiter: Arc<ConnectionLimiter>,
     clients: Mutex<BTreeMap<IpAddr, Arc<Usage>>>,
     /// HTTP/2 requests in flight.
     streams: Slots,
@@ -122,7 +122,7 @@ impl Shared {
         Shared {
             settings,
             connections: TaskTracker::new(),
-            ledger: Ledger::new(settings),
+            limiter: ConnectionLimiter::new(settings),
             clients: Mutex::default(),
             streams: Slots::default(),
             mirrors: Slots::default(),
@@ -149,7 +149,7 @@ impl Shared {
     }
 
     pub fn tick(&self) {
-        self.ledger.tick();
+        self.limiter.tick();
         self.clients.lock().retain(|_, usage| Arc::strong_count(usage) > 1);
     }
 }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use super::ledger::{Account, Activity};
+use super::accounting::{Account, Activity};
 
 /// What a connection or a stream is waiting for, which determines its timeout.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -14,8 +14,8 @@ use tokio::net::TcpStream;
 use tokio::sync::{mpsc, watch};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
+use super::accounting::Account;
 use super::backend::Pool;
-use super::ledger::Account;
 use super::state::{BoundPort, Client, Shared, Slots, Usage, network};
 use super::watchdog::Watchdogs;
 use super::{accept, start_thread};
@@ -74,7 +74,7 @@ impl Workers {
         // A worker that is too busy to take connections must not hold up those for the others.
         let load = |worker: &&Handle| (worker.queue.capacity() == 0, worker.connections.used());
         let Some(worker) = self.handles.iter().min_by_key(load) else { return };
-        let account = shared.ledger.open(network(address));
+        let account = shared.limiter.open(network(address));
         let guards = (slot, worker.connections.clone(), shared.connections.token());
         // It fails only if the worker has died, which ends the process.
         let _ = worker.queue.send(Accepted { stream, address, bound: Arc::clone(bound), usage, account, guards }).await;

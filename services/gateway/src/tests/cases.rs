@@ -175,7 +175,7 @@ async fn shares(rig: &Rig, request: &str, expected: &str) -> Vec<String> {
 fn status(object: &Value, compiled: &Compiled) -> Vec<String> {
     let status = &object["status"];
     let mut words = Vec::new();
-    let mut places = vec![(String::new(), status)];
+    let mut listener_indexes = vec![(String::new(), status)];
     for listener in tree::items(status, &["listeners"]) {
         let name = tree::str_at(listener, &["name"]);
         let kinds: Vec<&str> =
@@ -184,13 +184,13 @@ fn status(object: &Value, compiled: &Compiled) -> Vec<String> {
             format!("{name}:attached={}", listener["attachedRoutes"]),
             format!("{name}:kinds={}", kinds.join(",")),
         ]);
-        places.push((format!("{name}:"), listener));
+        listener_indexes.push((format!("{name}:"), listener));
     }
     for parent in tree::items(status, &["parents"]) {
         let name = parent["parentRef"].get("sectionName").unwrap_or(&parent["parentRef"]["name"]);
-        places.push((format!("{}:", name.as_str().unwrap()), parent));
+        listener_indexes.push((format!("{}:", name.as_str().unwrap()), parent));
     }
-    for (place, part) in places {
+    for (place, part) in listener_indexes {
         for condition in tree::items(part, &["conditions"]) {
             let not = if condition["status"] == "True" { "" } else { "not-" };
             let word = format!("{place}{not}{}", tree::str_at(condition, &["type"]));

@@ -7,7 +7,7 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::parse::{self, Decoder};
-use crate::proxy::headers::LINES;
+use crate::proxy::headers::MAX_HEADER_LINES;
 
 /// Beyond this many bytes, hyper has limits that we lack.
 const INPUT_SIZE: usize = 8 << 10;
@@ -54,7 +54,7 @@ fn ours(response: &[u8], step: usize) -> Option<Message> {
 async fn hypers(response: &[u8]) -> Option<Message> {
     let (near, mut far) = tokio::io::duplex(INPUT_SIZE);
     let mut builder = hyper::client::conn::http1::Builder::new();
-    let (mut sender, connection) = builder.max_headers(LINES).handshake(TokioIo::new(near)).await.unwrap();
+    let (mut sender, connection) = builder.max_headers(MAX_HEADER_LINES).handshake(TokioIo::new(near)).await.unwrap();
     let backend = async {
         far.read_u8().await.unwrap();
         far.write_all(response).await.unwrap();

@@ -15,8 +15,8 @@ use tokio::io::AsyncWrite;
 
 use super::parse::{self, Decoder, StatusLine};
 use super::pool::{Buffered, Connection, Pool};
-use super::{BodySource, Call, Deadline, INTERIM, Peer, has_passed};
-use crate::proxy::body::{Failure, Next, RequestBody, Turn};
+use super::{BodySource, Call, Deadline, MAX_INTERIM_RESPONSES, Peer, has_passed};
+use crate::proxy::body::{Next, ProxyError, RequestBody, WaitState};
 use crate::proxy::headers;
 
 /// How long to wait for a backend's `100 Continue` before sending the body anyway. Some backends never send one.
@@ -60,9 +60,9 @@ pub async fn send(
     peer: &Peer,
     is_pooled: bool,
     call: &mut Call<'_>,
-) -> Result<Response<BodySource>, Failure> {
+) -> Result<Response<BodySource>, ProxyError> {
     let mut connection =
-        if is_pooled { pool.take(peer).ok_or(Failure::Refused)? } else { super::open(peer, call).await? };
+        if is_pooled { pool.take(peer).ok_or(ProxyError::Refused)? } else { super::open(peer, call).await? };
     let encoder = write_head(call, &mut connection.0.output)?;
     connection.allow_pauses(!matches!(encoder, Encoder::Length(..=SMALL_BODY)));
     let expects = encoder != Encoder::Length(0) && headers::lists(&call.head.headers, &EXPECT, "100-continue");
@@ -98,9 +98,9 @@ pub async fn send(
 }
 
 /// Writes a request's head, with a framing that [`Exchange::encode`] then enforces.
-fn write_head(call: &mut Call<'_>, output: &mut Vec<u8>) -> Result<Encoder, Failure> {
+fn write_head(call: &mut Call<'_>, output: &mut Vec<u8>) -> Result<Encoder, ProxyError> {
     let head = &mut *call.head;
-    let encoder = match headers::length(&head.headers).map_err(|_| Failure::Client)? {
+    let encoder = match headers::length(&head.headers).map_err(|_| ProxyError::Client)? {
         Some(length) => {
             head.headers.insert(CONTENT_LENGTH, length.into());
             Encoder::Length(length)
@@ -132,7 +132,7 @@ impl Exchange {
     }
 
     /// Sends as much of the request as the client has and the backend takes.
-    fn send(&mut self, cx: &mut Context<'_>, upload: &mut RequestBody) -> Result<(), Failure> {
+    fn send(&mut self, cx: &mut Context<'_>, upload: &mut RequestBody) -> Result<(), ProxyError> {
         let Some(Connection(connection)) = &mut self.connection else { return Ok(()) };
         let Buffered { stream, output, .. } = &mut **connection;
         while self.encoder != Encoder::Broken {
@@ -164,18 +164,18 @@ impl Exchange {
         // The TLS layer may still hold data that did not fit into the socket's buffer.
         let is_blocked = Pin::new(stream).poll_flush(cx).is_pending() || !output.is_empty();
         upload.begin(match self.encoder {
-            Encoder::Broken => Turn::Read,
-            _ if is_blocked => Turn::Send,
-            Encoder::Length(0) => Turn::Read,
-            _ => Turn::Client,
+            Encoder::Broken => WaitState::Read,
+            _ if is_blocked => WaitState::Send,
+            Encoder::Length(0) => WaitState::Read,
+            _ => WaitState::Client,
         });
         Ok(())
     }
 
-    fn encode(encoder: Encoder, frame: Option<Frame<Bytes>>, output: &mut Vec<u8>) -> Result<Encoder, Failure> {
+    fn encode(encoder: Encoder, frame: Option<Frame<Bytes>>, output: &mut Vec<u8>) -> Result<Encoder, ProxyError> {
         match (encoder, frame.as_ref().and_then(Frame::data_ref)) {
             (Encoder::Length(rest), Some(data)) => {
-                let rest = rest.checked_sub(data.len() as u64).ok_or(Failure::Client)?;
+                let rest = rest.checked_sub(data.len() as u64).ok_or(ProxyError::Client)?;
                 output.extend_from_slice(data);
                 Ok(Encoder::Length(rest))
             }
@@ -195,29 +195,31 @@ impl Exchange {
                 output.extend_from_slice(b"\r\n");
                 Ok(Encoder::Length(0))
             }
-            _ => Err(Failure::Client),
+            _ => Err(ProxyError::Client),
         }
     }
 
     /// Waits for the final response, and puts its headers in place of the request's. hyper then uses that memory for
     /// the next request.
-    fn poll_head(&mut self, cx: &mut Context<'_>, call: &mut Call<'_>) -> Poll<Result<StatusLine, Failure>> {
+    fn poll_head(&mut self, cx: &mut Context<'_>, call: &mut Call<'_>) -> Poll<Result<StatusLine, ProxyError>> {
         loop {
             self.send(cx, call.upload)?;
-            let Some(Connection(connection)) = &mut self.connection else { return Poll::Ready(Err(Failure::Backend)) };
+            let Some(Connection(connection)) = &mut self.connection else {
+                return Poll::Ready(Err(ProxyError::Backend));
+            };
             let block = loop {
                 if let Some(block) = parse::block(&mut connection.input, &mut self.searched)? {
                     break block;
                 }
                 if !matches!(ready!(poll_fill(connection, cx)), Ok(1..)) {
                     let is_silent = connection.input.is_empty() && self.interim == 0;
-                    return Poll::Ready(Err(if is_silent { Failure::Closed } else { Failure::Backend }));
+                    return Poll::Ready(Err(if is_silent { ProxyError::Closed } else { ProxyError::Backend }));
                 }
             };
             let line = parse::status_line(&block)?;
             let is_upgrade = line.status == StatusCode::SWITCHING_PROTOCOLS;
-            if (is_upgrade && !call.head.headers.contains_key(UPGRADE)) || self.interim == INTERIM {
-                return Poll::Ready(Err(Failure::Backend));
+            if (is_upgrade && !call.head.headers.contains_key(UPGRADE)) || self.interim == MAX_INTERIM_RESPONSES {
+                return Poll::Ready(Err(ProxyError::Backend));
             }
             if is_upgrade || !line.status.is_informational() {
                 call.head.headers.clear();
@@ -248,14 +250,14 @@ impl Exchange {
         cx: &mut Context<'_>,
         upload: &mut RequestBody,
         end: &mut Deadline,
-    ) -> Poll<Result<(), Failure>> {
+    ) -> Poll<Result<(), ProxyError>> {
         while let Some(Connection(connection)) = &mut self.connection
             && !self.decoder.may_end_within(&connection.input)?
             && connection.input.len() < PREREAD_SIZE
         {
             match poll_fill(connection, cx) {
                 Poll::Ready(Ok(1..)) => {}
-                Poll::Ready(_) => return Poll::Ready(Err(Failure::Backend)),
+                Poll::Ready(_) => return Poll::Ready(Err(ProxyError::Backend)),
                 Poll::Pending => {
                     self.send(cx, upload)?;
                     return end
@@ -280,7 +282,7 @@ impl Exchange {
             match ready!(poll_fill(connection, cx)) {
                 Ok(1..) => {}
                 Ok(0) if self.decoder == Decoder::UntilClose => self.decoder = Decoder::Length(0),
-                _ => return Poll::Ready(Some(Err(Failure::Backend))),
+                _ => return Poll::Ready(Some(Err(ProxyError::Backend))),
             }
         }
     }

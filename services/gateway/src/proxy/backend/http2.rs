@@ -13,9 +13,9 @@ use http::{Request, Response, StatusCode, Uri, Version};
 use hyper::body::{Body, Frame};
 
 use super::pool::{Multiplexed, Pool, STREAMS};
-use super::{BodySource, Call, INTERIM, Peer};
-use crate::proxy::body::{Failure, Next, Pump, RequestBody, Turn, poll_stream};
-use crate::proxy::headers::HEAD_SIZE;
+use super::{BodySource, Call, MAX_INTERIM_RESPONSES, Peer};
+use crate::proxy::body::{BodySender, Next, ProxyError, RequestBody, WaitState, poll_stream};
+use crate::proxy::headers::MAX_HEAD_BYTES;
 use crate::proxy::socket::Socket;
 
 /// The flow-control window of a stream in bytes. The connection's window covers all its streams, so that a slow client
@@ -27,7 +27,7 @@ pub struct Exchange {
     response: RecvStream,
     /// The part of the body that came with the head.
     first: Option<Frame<Bytes>>,
-    request: Option<Pump>,
+    request: Option<BodySender>,
     _connection: Rc<Multiplexed>,
 }
 
@@ -37,22 +37,23 @@ pub async fn send(
     peer: &Peer,
     is_pooled: bool,
     call: &mut Call<'_>,
-) -> Result<Response<BodySource>, Failure> {
-    let connection = if is_pooled { pool.share(peer).ok_or(Failure::Refused)? } else { open(pool, peer, call).await? };
+) -> Result<Response<BodySource>, ProxyError> {
+    let connection =
+        if is_pooled { pool.share(peer).ok_or(ProxyError::Refused)? } else { open(pool, peer, call).await? };
     let is_empty = call.upload.is_end_stream();
-    let sent = connection.sender.clone().send_request(request(call).ok_or(Failure::Client)?, is_empty);
+    let sent = connection.sender.clone().send_request(request(call).ok_or(ProxyError::Client)?, is_empty);
     let (mut answer, stream) = sent.map_err(|_| {
         connection.is_usable.set(false);
-        Failure::Refused
+        ProxyError::Refused
     })?;
-    let mut request = (!is_empty).then(|| Pump::new(stream));
+    let mut request = (!is_empty).then(|| BodySender::new(stream));
     let mut interim = 0;
     let response = call.wait(|cx, call| {
-        pump(&mut request, cx, call.upload)?;
+        poll_upload(&mut request, cx, call.upload)?;
         while let Poll::Ready(Some(Ok(response))) = answer.poll_informational(cx) {
             interim += 1;
-            if interim > INTERIM || response.status() == StatusCode::SWITCHING_PROTOCOLS {
-                return Poll::Ready(Err(Failure::Backend));
+            if interim > MAX_INTERIM_RESPONSES || response.status() == StatusCode::SWITCHING_PROTOCOLS {
+                return Poll::Ready(Err(ProxyError::Backend));
             }
             (call.inform)(response);
         }
@@ -61,7 +62,7 @@ pub async fn send(
     let (mut head, mut response) = response.await?.into_parts();
     // Look at the body once without waiting: if the stream has failed already, the client can still get status 502.
     let first = std::future::poll_fn(|cx| match (!response.is_end_stream()).then(|| poll_stream(&mut response, cx)) {
-        Some(Poll::Ready(first)) => Poll::Ready(first.map_err(|_| Failure::Backend)),
+        Some(Poll::Ready(first)) => Poll::Ready(first.map_err(|_| ProxyError::Backend)),
         _ => Poll::Ready(Ok(None)),
     });
     let first = first.await?;
@@ -84,25 +85,25 @@ fn request(call: &Call<'_>) -> Option<Request<()>> {
     Some(request)
 }
 
-fn failure(error: &h2::Error) -> Failure {
+fn failure(error: &h2::Error) -> ProxyError {
     if error.is_remote() && (error.is_go_away() || error.reason() == Some(Reason::REFUSED_STREAM)) {
-        Failure::Refused
+        ProxyError::Refused
     } else if error.is_io() {
-        Failure::Closed
+        ProxyError::Closed
     } else {
-        Failure::Backend
+        ProxyError::Backend
     }
 }
 
-async fn open(pool: &Pool, peer: &Peer, call: &mut Call<'_>) -> Result<Rc<Multiplexed>, Failure> {
+async fn open(pool: &Pool, peer: &Peer, call: &mut Call<'_>) -> Result<Rc<Multiplexed>, ProxyError> {
     let (stream, _) = super::open(peer, call).await?.into_parts();
     let mut builder = h2::client::Builder::new();
     builder.enable_push(false).max_send_buffer_size(64 << 10).initial_max_send_streams(STREAMS as usize);
     builder.initial_window_size(WINDOW).initial_connection_window_size(WINDOW * STREAMS);
-    builder.max_header_list_size(u32::try_from(HEAD_SIZE).unwrap_or(u32::MAX));
+    builder.max_header_list_size(u32::try_from(MAX_HEAD_BYTES).unwrap_or(u32::MAX));
     let handshake =
         builder.handshake::<_, Bytes>(Socket::new(Box::new(stream), Bytes::new(), None, Default::default()));
-    let (sender, driver) = handshake.await.map_err(|_| Failure::Unreachable)?;
+    let (sender, driver) = handshake.await.map_err(|_| ProxyError::Unreachable)?;
     let connection = Rc::new(Multiplexed { sender, is_usable: Cell::new(true), idle: Cell::new(0) });
     let pooled = Rc::downgrade(&connection);
     tokio::task::spawn_local(task::local::isolated(async move {
@@ -115,15 +116,19 @@ async fn open(pool: &Pool, peer: &Peer, call: &mut Call<'_>) -> Result<Rc<Multip
     Ok(connection)
 }
 
-fn pump(request: &mut Option<Pump>, cx: &mut Context<'_>, upload: &mut RequestBody) -> Result<(), Failure> {
-    if let Some(Poll::Ready(outcome)) = request.as_mut().map(|pump| pump.poll(cx, upload)) {
+fn poll_upload(
+    request: &mut Option<BodySender>,
+    cx: &mut Context<'_>,
+    upload: &mut RequestBody,
+) -> Result<(), ProxyError> {
+    if let Some(Poll::Ready(outcome)) = request.as_mut().map(|sender| sender.poll(cx, upload)) {
         *request = None;
         outcome?;
     }
     upload.begin(match request {
-        None => Turn::Read,
-        Some(sender) if sender.is_blocked() => Turn::Send,
-        Some(_) => Turn::Client,
+        None => WaitState::Read,
+        Some(sender) if sender.is_blocked() => WaitState::Send,
+        Some(_) => WaitState::Client,
     });
     Ok(())
 }
@@ -134,10 +139,10 @@ impl Exchange {
     }
 
     pub fn poll_frame(&mut self, cx: &mut Context<'_>, upload: &mut RequestBody) -> Next {
-        pump(&mut self.request, cx, upload)?;
+        poll_upload(&mut self.request, cx, upload)?;
         if let Some(first) = self.first.take() {
             return Poll::Ready(Some(Ok(first)));
         }
-        poll_stream(&mut self.response, cx).map(|next| next.map_err(|_| Failure::Backend).transpose())
+        poll_stream(&mut self.response, cx).map(|next| next.map_err(|_| ProxyError::Backend).transpose())
     }
 }

@@ -23,15 +23,15 @@ use tokio::time::Sleep;
 
 pub use self::pool::{Connection, Pool};
 use self::stream::Peer;
-use super::body::{Failure, Next, RequestBody, Turn};
+use super::body::{Next, ProxyError, RequestBody, WaitState};
 use super::headers;
 use super::watchdog::Phase;
 use crate::model::{Transport, Upstream};
 
 /// The maximum number of endpoints that one request tries.
-const ATTEMPTS: usize = 3;
+const MAX_ATTEMPTS: usize = 3;
 /// The maximum number of informational (1xx) responses before the final one.
-const INTERIM: u8 = 8;
+const MAX_INTERIM_RESPONSES: u8 = 8;
 /// The maximum number of requests in flight whose bodies are buffered. Further ones are streamed.
 const MAX_BUFFERED: usize = 128;
 
@@ -52,11 +52,11 @@ impl Call<'_> {
     /// Polls a step towards the response's head, within the time limits.
     async fn wait<T>(
         &mut self,
-        mut step: impl FnMut(&mut Context<'_>, &mut Self) -> Poll<Result<T, Failure>>,
-    ) -> Result<T, Failure> {
+        mut step: impl FnMut(&mut Context<'_>, &mut Self) -> Poll<Result<T, ProxyError>>,
+    ) -> Result<T, ProxyError> {
         poll_fn(|cx| match step(cx, self) {
             Poll::Pending if self.upload.watchdog.is_expired() || has_passed(self.deadline, cx) => {
-                Poll::Ready(Err(Failure::Timeout))
+                Poll::Ready(Err(ProxyError::Timeout))
             }
             polled => polled,
         })
@@ -64,14 +64,14 @@ impl Call<'_> {
     }
 
     /// Applies the rule's limits to the body, and finds out its length if the rule asks for that.
-    async fn prepare(&mut self, pool: &Pool, is_http2: bool) -> Result<(), Failure> {
+    async fn prepare(&mut self, pool: &Pool, is_http2: bool) -> Result<(), ProxyError> {
         self.upload.limit(self.transport);
         if self.upload.is_end_stream() {
             return Ok(());
         }
-        let length = headers::length(&self.head.headers).map_err(|_| Failure::Client)?;
+        let length = headers::length(&self.head.headers).map_err(|_| ProxyError::Client)?;
         if length.zip(self.transport.max_body_size).is_some_and(|(length, limit)| length > limit) {
-            return Err(Failure::TooLarge);
+            return Err(ProxyError::TooLarge);
         }
         if !self.transport.buffers_requests || is_http2 {
             return Ok(());
@@ -101,7 +101,7 @@ fn has_passed(deadline: &mut Deadline, cx: &mut Context<'_>) -> bool {
 pub fn candidates(upstream: &Upstream, first: Option<usize>) -> impl Iterator<Item = SocketAddr> {
     let endpoints = &upstream.endpoints;
     let first = first.unwrap_or_else(|| if endpoints.len() > 1 { rand::random_range(0..endpoints.len()) } else { 0 });
-    endpoints[first..].iter().chain(&endpoints[..first]).take(ATTEMPTS).copied()
+    endpoints[first..].iter().chain(&endpoints[..first]).take(MAX_ATTEMPTS).copied()
 }
 
 /// Returns the response of the first endpoint that gives one, like nginx with `proxy_next_upstream error`.
@@ -113,11 +113,11 @@ pub async fn send(
     upstream: &Upstream,
     first: Option<usize>,
     mut call: Call<'_>,
-) -> Result<Response<BodySource>, Failure> {
+) -> Result<Response<BodySource>, ProxyError> {
     let is_http2 = (upstream.is_http2 || call.transport.is_http2) && !call.head.headers.contains_key(UPGRADE);
     call.upload.charge.add(2 * headers::head_size(call.head));
     call.prepare(pool, is_http2).await?;
-    let mut last = Failure::Unreachable;
+    let mut last = ProxyError::Unreachable;
     for address in candidates(upstream, first) {
         let peer = Peer { address, is_http2, tls: call.transport.tls.clone() };
         // The backend may close a pooled connection just as the request arrives, so a new connection is tried next.
@@ -127,7 +127,7 @@ pub async fn send(
             } else {
                 http1::send(pool, &peer, is_pooled, &mut call).await
             };
-            call.upload.begin(Turn::Client);
+            call.upload.begin(WaitState::Client);
             last = match outcome {
                 Ok(mut response) => {
                     if call.transport.has_nginx_headers {
@@ -138,9 +138,11 @@ pub async fn send(
                 Err(failure) => failure,
             };
             let is_safe = match last {
-                Failure::Unreachable | Failure::ConnectTimeout | Failure::Handshake | Failure::Refused => true,
-                Failure::Closed => call.head.method.is_idempotent(),
-                Failure::Client | Failure::TooLarge | Failure::Backend | Failure::Timeout => false,
+                ProxyError::Unreachable | ProxyError::ConnectTimeout | ProxyError::Handshake | ProxyError::Refused => {
+                    true
+                }
+                ProxyError::Closed => call.head.method.is_idempotent(),
+                ProxyError::Client | ProxyError::TooLarge | ProxyError::Backend | ProxyError::Timeout => false,
             };
             if !is_safe || call.upload.is_consumed {
                 return Err(last);
@@ -151,7 +153,7 @@ pub async fn send(
 }
 
 /// Opens a connection within the time limits of a call.
-async fn open(peer: &Peer, call: &mut Call<'_>) -> Result<Connection, Failure> {
+async fn open(peer: &Peer, call: &mut Call<'_>) -> Result<Connection, ProxyError> {
     let mut opening = Box::pin(Connection::open(peer, call.transport.connect_timeout));
     call.wait(|cx, _| opening.as_mut().poll(cx)).await
 }
@@ -164,7 +166,7 @@ pub enum BodySource {
     /// No body follows, but another protocol.
     Upgraded(Option<Connection>),
     /// The rest of the body is lost.
-    Broken(Failure),
+    Broken(ProxyError),
 }
 
 /// The body of a response. Reading it also sends the rest of the request, since a backend may answer before that.
@@ -193,12 +195,12 @@ impl Drop for ResponseBody {
 
 impl Body for ResponseBody {
     type Data = Bytes;
-    type Error = Failure;
+    type Error = ProxyError;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Next {
         let ResponseBody { answer, upload, deadline } = &mut *self;
         if has_passed(deadline, cx) {
-            return Poll::Ready(Some(Err(Failure::Timeout)));
+            return Poll::Ready(Some(Err(ProxyError::Timeout)));
         }
         let next = match answer {
             BodySource::Whole(bytes) => (!bytes.is_empty()).then(|| Ok(Frame::data(std::mem::take(bytes)))),
@@ -214,7 +216,7 @@ impl Body for ResponseBody {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
-        upload.begin(Turn::Client);
+        upload.begin(WaitState::Client);
         upload.watchdog.progress();
         Poll::Ready(next)
     }

@@ -10,10 +10,10 @@ use httparse::Status;
 use hyper::body::Frame;
 use hyper::ext::ReasonPhrase;
 
-use crate::proxy::body::Failure;
-use crate::proxy::headers::{self, HEAD_SIZE, LINES};
+use crate::proxy::body::ProxyError;
+use crate::proxy::headers::{self, MAX_HEAD_BYTES, MAX_HEADER_LINES};
 
-const MALFORMED: Failure = Failure::Backend;
+const MALFORMED: ProxyError = ProxyError::Backend;
 /// The limit on the bytes of a chunk's size and extensions.
 const CHUNK_LINE_SIZE: usize = 1024;
 
@@ -21,10 +21,10 @@ const CHUNK_LINE_SIZE: usize = 1024;
 /// far earlier calls have searched, so that headers that arrive byte by byte are not scanned repeatedly.
 ///
 /// # Errors
-/// The lines exceed [`HEAD_SIZE`].
-pub fn block(input: &mut BytesMut, searched: &mut usize) -> Result<Option<Bytes>, Failure> {
+/// The lines exceed [`MAX_HEAD_BYTES`].
+pub fn block(input: &mut BytesMut, searched: &mut usize) -> Result<Option<Bytes>, ProxyError> {
     let mut at = *searched;
-    while at < input.len().min(HEAD_SIZE) {
+    while at < input.len().min(MAX_HEAD_BYTES) {
         if input[at] == b'\n' && matches!(input[..at], [] | [b'\r'] | [.., b'\n'] | [.., b'\n', b'\r']) {
             *searched = 0;
             return Ok(Some(input.split_to(at + 1).freeze()));
@@ -32,7 +32,7 @@ pub fn block(input: &mut BytesMut, searched: &mut usize) -> Result<Option<Bytes>
         at += 1 + line_length(&input[at + 1..]);
     }
     *searched = input.len();
-    if input.len() < HEAD_SIZE { Ok(None) } else { Err(MALFORMED) }
+    if input.len() < MAX_HEAD_BYTES { Ok(None) } else { Err(MALFORMED) }
 }
 
 /// Returns the number of bytes before the first line feed, or of all.
@@ -41,8 +41,8 @@ fn line_length(bytes: &[u8]) -> usize {
 }
 
 /// Adds the header lines of a block to `headers`, whose values then share its memory.
-fn fields(block: &Bytes, lines: &[u8], headers: &mut HeaderMap) -> Result<(), Failure> {
-    let mut storage = [httparse::EMPTY_HEADER; LINES];
+fn fields(block: &Bytes, lines: &[u8], headers: &mut HeaderMap) -> Result<(), ProxyError> {
+    let mut storage = [httparse::EMPTY_HEADER; MAX_HEADER_LINES];
     let Ok(Status::Complete((_, fields))) = httparse::parse_headers(lines, &mut storage) else { return Err(MALFORMED) };
     for field in fields {
         let name = HeaderName::from_bytes(field.name.as_bytes()).map_err(|_| MALFORMED)?;
@@ -63,7 +63,7 @@ pub struct StatusLine {
 ///
 /// # Errors
 /// It is no status line of HTTP/1.0 or 1.1.
-pub fn status_line(block: &[u8]) -> Result<StatusLine, Failure> {
+pub fn status_line(block: &[u8]) -> Result<StatusLine, ProxyError> {
     let line = block.get(..=line_length(block)).ok_or(MALFORMED)?;
     let mut response = httparse::Response::new(&mut []);
     response.parse(line).map_err(|_| MALFORMED)?;
@@ -78,13 +78,13 @@ pub fn status_line(block: &[u8]) -> Result<StatusLine, Failure> {
 /// Reads the end-to-end headers of a response. Returns its framing, and true if the connection can be used again.
 ///
 /// # Errors
-/// A header is malformed, there are more than [`LINES`], or the framing is ambiguous.
+/// A header is malformed, there are more than [`MAX_HEADER_LINES`], or the framing is ambiguous.
 pub fn head(
     block: &Bytes,
     line: &StatusLine,
     is_head: bool,
     headers: &mut HeaderMap,
-) -> Result<(Decoder, bool), Failure> {
+) -> Result<(Decoder, bool), ProxyError> {
     fields(block, block.get(line_length(block) + 1..).unwrap_or_default(), headers)?;
     let length = headers::length(headers).map_err(|_| MALFORMED)?;
     let mut is_chunked = false;
@@ -133,7 +133,7 @@ pub enum Decoder {
 
 impl Decoder {
     /// True if the body would be complete if nothing followed this input.
-    pub fn may_end_within(mut self, input: &[u8]) -> Result<bool, Failure> {
+    pub fn may_end_within(mut self, input: &[u8]) -> Result<bool, ProxyError> {
         match self {
             Decoder::Length(rest) => Ok(rest <= input.len() as u64),
             Decoder::UntilClose => Ok(true),
@@ -149,7 +149,7 @@ impl Decoder {
     ///
     /// # Errors
     /// A chunk or a trailer is malformed.
-    pub fn next(&mut self, input: &mut BytesMut) -> Result<Option<Frame<Bytes>>, Failure> {
+    pub fn next(&mut self, input: &mut BytesMut) -> Result<Option<Frame<Bytes>>, ProxyError> {
         while !input.is_empty() {
             match self {
                 Decoder::Length(0) => break,
@@ -183,7 +183,7 @@ impl Decoder {
     }
 }
 
-fn chunk_size(input: &mut BytesMut) -> Result<Option<u64>, Failure> {
+fn chunk_size(input: &mut BytesMut) -> Result<Option<u64>, ProxyError> {
     let length = line_length(input);
     if length >= CHUNK_LINE_SIZE {
         return Err(MALFORMED);
@@ -204,7 +204,7 @@ mod tests {
     use super::*;
 
     /// Reads a response that arrives `step` bytes at a time, and describes it.
-    fn read(response: &str, step: usize) -> Result<String, Failure> {
+    fn read(response: &str, step: usize) -> Result<String, ProxyError> {
         let mut input = BytesMut::new();
         let mut searched = 0;
         let mut decoder = None;
@@ -249,7 +249,7 @@ mod tests {
             ("\r\nHTTP/1.1 200 OK\r\n\r\n".into(), None),
             ("HTTP/1.1 200 O\0K\r\n\r\n".into(), None),
             ("HTTP/1.1 200 OK\r\nA : b\r\n\r\n".into(), None),
-            (format!("HTTP/1.1 200 OK\r\n{}\r\n", "A: b\r\n".repeat(LINES + 1)), None),
+            (format!("HTTP/1.1 200 OK\r\n{}\r\n", "A: b\r\n".repeat(MAX_HEADER_LINES + 1)), None),
             (format!("{chunked}one\r\n"), None),
             (format!("{chunked}{}\r\n", "f".repeat(17)), None),
             ("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nContent-Length: 1\r\n\r\n".into(), None),
@@ -257,7 +257,7 @@ mod tests {
             ("HTTP/1.1 200 OK\r\nContent-Length: 1\r\nContent-Length: 2\r\n\r\n".into(), None),
             ("HTTP/1.1 200 OK\r\nA: b\r\n folded\r\n\r\n".into(), None),
             ("SSH-2.0\r\n\r\n".into(), None),
-            (format!("HTTP/1.1 200 OK\r\nA: {}\r\n\r\n", "b".repeat(HEAD_SIZE)), None),
+            (format!("HTTP/1.1 200 OK\r\nA: {}\r\n\r\n", "b".repeat(MAX_HEAD_BYTES)), None),
         ] {
             for step in [1, 3, 1 << 20] {
                 assert_eq!(read(&response, step).ok().as_deref(), want, "{response:.80?} by {step}");

@@ -12,7 +12,7 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 
 use super::stream::{MaybeTlsStream, Peer};
-use crate::proxy::body::Failure;
+use crate::proxy::body::ProxyError;
 use crate::proxy::state::Slots;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -44,17 +44,17 @@ pub struct Buffered {
 }
 
 impl Connection {
-    pub async fn open(peer: &Peer, timeout: Option<Duration>) -> Result<Connection, Failure> {
+    pub async fn open(peer: &Peer, timeout: Option<Duration>) -> Result<Connection, ProxyError> {
         let opening = tokio::time::timeout(timeout.unwrap_or(CONNECT_TIMEOUT), Connection::connect(peer.clone()));
-        opening.await.unwrap_or(Err(Failure::ConnectTimeout))
+        opening.await.unwrap_or(Err(ProxyError::ConnectTimeout))
     }
 
-    async fn connect(peer: Peer) -> Result<Connection, Failure> {
-        let stream = TcpStream::connect(peer.address).await.map_err(|_| Failure::Unreachable)?;
+    async fn connect(peer: Peer) -> Result<Connection, ProxyError> {
+        let stream = TcpStream::connect(peer.address).await.map_err(|_| ProxyError::Unreachable)?;
         let _ = stream.set_nodelay(true);
         let _ = SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE);
         let _ = SockRef::from(&stream).set_tcp_user_timeout(Some(USER_TIMEOUT));
-        let stream = MaybeTlsStream::new(stream, &peer).await.ok_or(Failure::Handshake)?;
+        let stream = MaybeTlsStream::new(stream, &peer).await.ok_or(ProxyError::Handshake)?;
         Ok(Connection(Box::new(Buffered {
             stream,
             peer,

@@ -13,7 +13,7 @@ use crate::proxy::state::Client;
 
 /// The outcomes of the checks so far.
 #[derive(Default)]
-struct Verdict {
+struct CheckResults {
     satisfy_any: bool,
     has_passed: bool,
     /// The status of a failed check. 401 takes precedence over 403, since a client can retry with credentials.
@@ -21,7 +21,7 @@ struct Verdict {
     challenge: Option<HeaderValue>,
 }
 
-impl Verdict {
+impl CheckResults {
     /// Returns whether further checks can still change the outcome.
     fn is_undecided(&self) -> bool {
         if self.satisfy_any { !self.has_passed } else { self.denial.is_none() }
@@ -45,26 +45,26 @@ pub async fn check(
     added: &mut HeaderMap,
 ) -> Result<HeaderMap, Rejection> {
     let access = &policy.annotations.access;
-    let mut verdict = Verdict { satisfy_any: access.satisfy_any, ..Verdict::default() };
+    let mut results = CheckResults { satisfy_any: access.satisfy_any, ..CheckResults::default() };
     let mut identity = HeaderMap::new();
     if let Some(is_admitted) = access.admits(request.client) {
-        verdict.record(is_admitted, StatusCode::FORBIDDEN);
+        results.record(is_admitted, StatusCode::FORBIDDEN);
     }
     if let Some(basic) = &access.basic
         && policy.authenticates
-        && verdict.is_undecided()
+        && results.is_undecided()
     {
         let is_known = client.shared.policies.verifier.check(request, &policy.referents.users).await?;
-        verdict.record(is_known, StatusCode::UNAUTHORIZED);
-        verdict.challenge = (!is_known).then(|| basic.challenge.clone());
+        results.record(is_known, StatusCode::UNAUTHORIZED);
+        results.challenge = (!is_known).then(|| basic.challenge.clone());
     }
     if let Some(auth) = &access.external
         && policy.authenticates
-        && verdict.is_undecided()
+        && results.is_undecided()
     {
         let (status, answer) = Box::pin(external_auth::ask(client, request, policy, auth)).await?;
-        verdict.record(status.is_success(), status);
-        verdict.challenge = verdict.challenge.or_else(|| answer.get(WWW_AUTHENTICATE).cloned());
+        results.record(status.is_success(), status);
+        results.challenge = results.challenge.or_else(|| answer.get(WWW_AUTHENTICATE).cloned());
         if status.is_success()
             || auth.always_set_cookie
             || (status == StatusCode::UNAUTHORIZED && auth.signin.is_some())
@@ -75,18 +75,18 @@ pub async fn check(
         }
         identity = answer;
     }
-    if verdict.satisfy_any && verdict.has_passed {
+    if results.satisfy_any && results.has_passed {
         return Ok(identity);
     }
     let signin = access.external.as_ref().and_then(|auth| auth.signin.as_ref());
-    match (verdict.denial, signin) {
+    match (results.denial, signin) {
         (None, _) => Ok(identity),
         (Some(StatusCode::UNAUTHORIZED), Some(signin)) => {
             added.insert(LOCATION, header_value(request.render(signin))?);
             Err((StatusCode::FOUND, "authentication is required".into()))
         }
         (Some(StatusCode::UNAUTHORIZED), None) => {
-            if let Some(challenge) = verdict.challenge {
+            if let Some(challenge) = results.challenge {
                 added.insert(WWW_AUTHENTICATE, challenge);
             }
             Err((StatusCode::UNAUTHORIZED, "authentication is required".into()))

@@ -10,7 +10,7 @@ use http::StatusCode;
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 
-use super::recent::Recent;
+use super::lru::LruMap;
 use super::variables::Request;
 use crate::model::{PasswordHash, Users};
 use crate::proxy::forward::Rejection;
@@ -26,10 +26,10 @@ type Attempt = (Arc<PasswordHash>, [u8; 32]);
 #[derive(Default)]
 pub struct Verifier {
     /// The passwords that were verified recently. A browser repeats the password with every request.
-    accepted: Mutex<Recent<Attempt, (), 4096>>,
+    accepted: Mutex<LruMap<Attempt, (), 4096>>,
     /// A lock per namespace, so that each namespace has only one request waiting for `thread`. A flood of guesses then
     /// delays other namespaces by only one check.
-    namespaces: Mutex<Recent<String, Queue, 1024>>,
+    namespaces: Mutex<LruMap<String, Queue, 1024>>,
     /// Held while a hash is being computed.
     thread: Queue,
 }

@@ -13,7 +13,7 @@ use http::{HeaderMap, StatusCode, Uri};
 use ingress_annotations::ExternalAuth;
 use parking_lot::Mutex;
 
-use super::recent::Recent;
+use super::lru::LruMap;
 use super::variables::{Request, header_value};
 use crate::cluster::is_remote;
 use crate::model::{AuthServer, Policy, Upstream};
@@ -24,7 +24,7 @@ use crate::proxy::headers;
 use crate::proxy::state::Client;
 
 /// The timeouts for the server's response, and for its body, which is read only so that the connection can be reused.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 const BODY_TIMEOUT: Duration = Duration::from_millis(200);
 /// How long a successful DNS lookup is cached, and a failed one.
 const ADDRESS_LIFETIME: Duration = Duration::from_secs(30);
@@ -62,7 +62,7 @@ pub async fn ask(
         let _ = tokio::time::timeout(BODY_TIMEOUT, ResponseBody::new(body, upload, None).discard()).await;
         Some((answer.status, answer.headers))
     };
-    match tokio::time::timeout(ANSWER_TIMEOUT, exchange).await {
+    match tokio::time::timeout(RESPONSE_TIMEOUT, exchange).await {
         Ok(Some(answer)) if matches!(answer.0.as_u16(), 200..300 | 401 | 403) => Ok(answer),
         Ok(Some(_)) => Err(failure("the server for authentication has answered with an unexpected status")),
         _ => Err(failure("the server for authentication does not answer")),
@@ -101,7 +101,7 @@ fn subrequest(
     }
     for (name, template) in policy.referents.auth_headers.iter().filter(|(name, _)| name != SENT_FROM.0) {
         head.headers.insert(name, header_value(request.render(template))?);
-        if headers::size(&head.headers) > 4 * headers::HEAD_SIZE {
+        if headers::size(&head.headers) > 4 * headers::MAX_HEAD_BYTES {
             return Err(failure("the headers for authentication are too large"));
         }
     }
@@ -113,7 +113,7 @@ type Addresses = Arc<tokio::sync::Mutex<Option<(Instant, Arc<Upstream>)>>>;
 
 /// A DNS cache for names outside the cluster, with at most one lookup in flight per name.
 #[derive(Default)]
-pub struct Resolver(Mutex<Recent<(String, u16), Addresses, 1024>>);
+pub struct Resolver(Mutex<LruMap<(String, u16), Addresses, 1024>>);
 
 impl Resolver {
     async fn resolve(&self, host: &str, port: u16) -> Option<Arc<Upstream>> {

@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 use ingress_annotations::Limits;
 use parking_lot::Mutex;
 
-use super::recent::Recent;
+use super::lru::LruMap;
 
 /// The pairs of Ingress and client that are remembered.
 const CLIENTS: usize = 65_536;
 
 #[derive(Default)]
-pub struct Limiter(Mutex<Recent<(Arc<str>, IpAddr), Usage, CLIENTS>>);
+pub struct Limiter(Mutex<LruMap<(Arc<str>, IpAddr), Usage, CLIENTS>>);
 
 /// Counts as a request in flight until it is dropped.
 #[derive(Clone, Default)]

@@ -6,7 +6,7 @@ mod balance;
 mod basic_auth;
 mod external_auth;
 mod limits;
-mod recent;
+mod lru;
 mod rewrite;
 mod variables;
 

@@ -89,7 +89,7 @@ impl Request<'_> {
             };
             text.push_str(&value);
             // No header and no target can be this long, so the rest would only take memory.
-            if text.len() > headers::HEAD_SIZE {
+            if text.len() > headers::MAX_HEAD_BYTES {
                 break;
             }
         }
@@ -102,6 +102,6 @@ fn value_of<'a>(name: &str, pairs: impl Iterator<Item = &'a str>) -> Option<&'a 
 }
 
 pub fn header_value(text: String) -> Result<HeaderValue, Rejection> {
-    let value = HeaderValue::try_from(text).ok().filter(|value| value.len() <= headers::HEAD_SIZE);
+    let value = HeaderValue::try_from(text).ok().filter(|value| value.len() <= headers::MAX_HEAD_BYTES);
     value.ok_or((StatusCode::BAD_REQUEST, "the request yields an invalid header".into()))
 }

@@ -6,18 +6,18 @@ use std::collections::HashMap;
 use std::hash::Hash;
 
 /// Holds at least the latest `SIZE` entries, and at most twice as many.
-pub struct Recent<K, V, const SIZE: usize> {
+pub struct LruMap<K, V, const SIZE: usize> {
     young: HashMap<K, V>,
     old: HashMap<K, V>,
 }
 
-impl<K, V, const SIZE: usize> Default for Recent<K, V, SIZE> {
+impl<K, V, const SIZE: usize> Default for LruMap<K, V, SIZE> {
     fn default() -> Self {
-        Recent { young: HashMap::new(), old: HashMap::new() }
+        LruMap { young: HashMap::new(), old: HashMap::new() }
     }
 }
 
-impl<K: Eq + Hash, V: Default, const SIZE: usize> Recent<K, V, SIZE> {
+impl<K: Eq + Hash, V: Default, const SIZE: usize> LruMap<K, V, SIZE> {
     /// Looks for an entry without counting that as a use.
     pub fn contains(&self, key: &K) -> bool {
         self.young.contains_key(key) || self.old.contains_key(key)
@@ -36,7 +36,7 @@ impl<K: Eq + Hash, V: Default, const SIZE: usize> Recent<K, V, SIZE> {
 mod tests {
     #[test]
     fn an_entry_in_use_outlasts_a_flood_of_others() {
-        let mut recent = super::Recent::<u32, u32, 4>::default();
+        let mut recent = super::LruMap::<u32, u32, 4>::default();
         for other in 1..=100 {
             *recent.entry(0) += 1;
             recent.entry(other);

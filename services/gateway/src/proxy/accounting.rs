@@ -25,7 +25,7 @@ pub const BACKLOG: usize = 256 << 10;
 const IDLE_FACTOR: usize = 8;
 
 /// The accounts of all connections. Lock order: `accounts` first, then the `state` of an account.
-pub struct Ledger {
+pub struct ConnectionLimiter {
     settings: Settings,
     /// The oldest comes first.
     accounts: Mutex<Vec<Weak<Account>>>,
@@ -35,9 +35,15 @@ pub struct Ledger {
     pub shed: AtomicU64,
 }
 
-impl Ledger {
-    pub fn new(settings: Settings) -> Arc<Ledger> {
-        Arc::new(Ledger { settings, accounts: Mutex::default(), count: 0.into(), bytes: 0.into(), shed: 0.into() })
+impl ConnectionLimiter {
+    pub fn new(settings: Settings) -> Arc<ConnectionLimiter> {
+        Arc::new(ConnectionLimiter {
+            settings,
+            accounts: Mutex::default(),
+            count: 0.into(),
+            bytes: 0.into(),
+            shed: 0.into(),
+        })
     }
 
     /// Registers a connection from an IPv4 address or IPv6 /64, and sheds others if the limit is reached.
@@ -47,7 +53,7 @@ impl Ledger {
             self.shed_to(&accounts, self.settings.connections, |_| 1);
         }
         let state = Mutex::new(Some(State { bytes: 0, activity: Activity::Starting, task: None }));
-        let account = Arc::new(Account { ledger: Arc::clone(self), network, streams: Slots::default(), state });
+        let account = Arc::new(Account { limiter: Arc::clone(self), network, streams: Slots::default(), state });
         self.count.fetch_add(1, Relaxed);
         accounts.push(Arc::downgrade(&account));
         account
@@ -113,7 +119,7 @@ pub enum Activity {
 
 /// The resource usage of one connection.
 pub struct Account {
-    ledger: Arc<Ledger>,
+    limiter: Arc<ConnectionLimiter>,
     network: IpAddr,
     /// The connection's HTTP/2 requests in flight.
     pub streams: Slots,
@@ -151,8 +157,8 @@ impl Account {
     /// Stops counting the connection, and returns its task.
     fn close(&self) -> Option<AbortHandle> {
         let state = self.state.lock().take()?;
-        self.ledger.bytes.fetch_sub(state.bytes, Relaxed);
-        self.ledger.count.fetch_sub(1, Relaxed);
+        self.limiter.bytes.fetch_sub(state.bytes, Relaxed);
+        self.limiter.count.fetch_sub(1, Relaxed);
         state.task
     }
 }
@@ -184,10 +190,10 @@ impl Charge {
         if let Some(state) = &mut *account.state.lock() {
             state.bytes = state.bytes - old + new;
             // The sum wraps around, so this also subtracts.
-            account.ledger.bytes.fetch_add(new.wrapping_sub(old), Relaxed);
+            account.limiter.bytes.fetch_add(new.wrapping_sub(old), Relaxed);
         }
         if new > old {
-            account.ledger.limit_memory();
+            account.limiter.limit_memory();
         }
     }
 }
@@ -205,26 +211,26 @@ mod tests {
     #[test]
     fn threads_that_shed_each_others_connections_leave_nothing_counted() {
         let address = IpAddr::from([192, 0, 2, 1]);
-        let ledger = Ledger::new(Settings { connections: 16, memory: 1000, ..Settings::new(address) });
+        let limiter = ConnectionLimiter::new(Settings { connections: 16, memory: 1000, ..Settings::new(address) });
         let work = || {
             for _ in 0..50 {
-                let mut charges: Vec<_> = (0..20).map(|_| ledger.open(address).charge(10)).collect();
+                let mut charges: Vec<_> = (0..20).map(|_| limiter.open(address).charge(10)).collect();
                 for charge in &mut charges {
                     charge.add(100);
                 }
-                assert!(ledger.count.load(Relaxed) <= 16);
-                ledger.tick();
+                assert!(limiter.count.load(Relaxed) <= 16);
+                limiter.tick();
             }
         };
         std::thread::scope(|scope| (0..4).for_each(|_| drop(scope.spawn(work))));
-        assert_eq!([ledger.count.load(Relaxed), ledger.bytes.load(Relaxed)], [0, 0]);
+        assert_eq!([limiter.count.load(Relaxed), limiter.bytes.load(Relaxed)], [0, 0]);
     }
 
     #[tokio::test]
     async fn a_connection_that_is_shed_before_its_task_starts_is_closed() {
         let address = IpAddr::from([192, 0, 2, 1]);
-        let ledger = Ledger::new(Settings { connections: 1, ..Settings::new(address) });
-        let accounts = [ledger.open(address), ledger.open(address)];
+        let limiter = ConnectionLimiter::new(Settings { connections: 1, ..Settings::new(address) });
+        let accounts = [limiter.open(address), limiter.open(address)];
         let task = tokio::spawn(async {});
         accounts[0].attach(task.abort_handle());
         assert!(task.await.unwrap_err().is_cancelled());
