@@ -103,6 +103,13 @@ fn crates_depend_only_downwards() {
             continue;
         };
         for dependency in package["dependencies"].as_array().into_iter().flatten() {
+            // The tests of any layer may use the harness, which also checks CustomResourceDefinitions.
+            if dependency["name"] == "controller-testing" {
+                if dependency["kind"] != "dev" {
+                    violations.push(format!("{name} may use controller-testing only in its tests"));
+                }
+                continue;
+            }
             let dependency = dependency["name"].as_str().unwrap_or_default();
             let Some(below) = layer_of.get(dependency) else { continue };
             let same_allowed = *layer != "L3";
