@@ -178,6 +178,30 @@ mod tests {
     use crate::alerts::notify::notification_log::tests::alert;
 
     #[test]
+    fn an_alert_is_recorded_and_resolved_across_faults_and_changes_of_the_leader() {
+        controller_testing::simulate(0..3, async |cluster| {
+            let directory = tempfile::tempdir().unwrap();
+            let history = Arc::new(tsdb::Db::open(None));
+            let settings = telemetry_api::settings::Alerts::default();
+            let alerts = Alerts::new("1", directory.path().to_owned(), history, &settings, &Labels::new()).unwrap();
+            let alerts = Arc::new(alerts);
+            let shared = Arc::clone(&alerts);
+            cluster.start_replicas(2, move |client| {
+                let alerts = Arc::clone(&shared);
+                async move { run(&alerts, &client).await }
+            });
+            let firing_in_config_map = || {
+                let config_map = cluster.get::<objects::ConfigMap>("kube-system", "telemetry").unwrap_or_default();
+                config_map.notification_log().entries().filter(|entry| entry.resolved.is_none()).count()
+            };
+            alerts.node_alerts.send_replace(vec![alert("A1")]);
+            cluster.wait_until("the alert is recorded", || firing_in_config_map() == 1).await;
+            alerts.node_alerts.send_replace(Vec::new());
+            cluster.wait_until("the alert is resolved", || firing_in_config_map() == 0).await;
+        });
+    }
+
+    #[test]
     fn only_a_node_that_answers_can_resolve_its_alerts() {
         let named = |name: &str| Alert { name: name.into(), ..alert("X3") };
         let items = vec![alert("A1"), alert("B2"), named("KubeNodeNotReady"), named(rules::API_DOWN)];

@@ -144,7 +144,8 @@ impl Alerts {
 
     /// Evaluates the rules of a tracker on a blocking thread, since they read the history from disk.
     async fn evaluate(self: &Arc<Self>, tracker: &Arc<Mutex<Tracker>>, observed: Observed) -> Vec<Alert> {
-        let (alerts, tracker) = (Arc::clone(self), Arc::clone(tracker));
+        let alerts = Arc::clone(self);
+        let tracker = Arc::clone(tracker);
         blocking(move || {
             let now = Timestamp::now();
             let history = |query: &Query| {
@@ -159,7 +160,8 @@ impl Alerts {
 
     /// Writes a state file. A failure is only logged, because a full disk must not suppress the alert about it.
     async fn save(&self, file: &str, state: &impl Serialize) {
-        let (path, bytes) = (self.directory.join(file), serde_json::to_vec(state).unwrap_or_default());
+        let path = self.directory.join(file);
+        let bytes = serde_json::to_vec(state).unwrap_or_default();
         if let Err(error) = blocking(move || daemon::fs::write_atomic(&path, &bytes, WriteOptions::PRIVATE)).await {
             tracing::warn!(%error, "failed to save the state of alerts");
         }

@@ -42,12 +42,19 @@ pub enum Error {
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct ConfigMap {
+pub struct ConfigMap {
     metadata: ObjectMeta,
     data: BTreeMap<String, String>,
 }
 
 impl_object!(ConfigMap, CONFIGMAPS);
+
+impl ConfigMap {
+    /// A log that is missing or malformed counts as empty, since repeating a message is better than sending none.
+    pub fn notification_log(&self) -> NotificationLog {
+        self.data.get(LOG_KEY).and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
+    }
+}
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -66,11 +73,10 @@ async fn ignore_not_found<T>(request: impl Future<Output = Result<T, client::Err
     with_timeout(async { controller::ignore_not_found(request.await) }).await
 }
 
-/// Reads the log of sent notifications. One that is missing or malformed counts as empty, since repeating a message is
-/// better than sending none.
+/// Reads the log of sent notifications. It is empty if the ConfigMap does not exist.
 pub async fn read_notification_log(client: &Client) -> Result<NotificationLog, Error> {
     let config_map = with_timeout(Api::<ConfigMap>::new(client).get(NAMESPACE, CONFIG_MAP)).await?.unwrap_or_default();
-    Ok(config_map.data.get(LOG_KEY).and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default())
+    Ok(config_map.notification_log())
 }
 
 pub async fn write_notification_log(client: &Client, notification_log: &NotificationLog) -> Result<(), Error> {

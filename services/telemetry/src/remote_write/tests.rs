@@ -225,11 +225,11 @@ async fn a_slow_receiver_blocks_no_scrape_and_the_oldest_samples_go_first() {
     let fixture = Fixture::new(None).await;
     let writer =
         RemoteWrite::with_limit(&fixture.directory.path().join("remote-write"), &fixture.settings, 32 << 10).unwrap();
-    let shut = fixture.gate.write().await;
+    let blocked = fixture.gate.write().await;
     scrape_rounds(&writer, 0..120);
     let bytes: u64 = fixture.files().iter().map(|file| file.metadata().unwrap().len()).sum();
     assert!((30 << 10..=32 << 10).contains(&bytes), "{bytes}");
-    drop(shut);
+    drop(blocked);
     fixture.drain(&writer, "end").await;
     let dropped = metric(&writer, "dropped_total");
     assert!(dropped > 0);

@@ -258,7 +258,16 @@ pub mod tests {
     }
 
     #[test]
-    fn new_figures_are_not_worth_a_write() {
+    fn the_stored_form_keeps_its_field_names() {
+        let stored =
+            serde_json::json!({key(&alert("A1")): {"alert": alert("A1"), "resolved": null, "told": {"hook": 7}}});
+        let notification_log: NotificationLog = serde_json::from_value(stored.clone()).unwrap();
+        assert!(notification_log.due_groups("hook", 8).is_empty());
+        assert_eq!(serde_json::to_value(&notification_log).unwrap(), stored);
+    }
+
+    #[test]
+    fn a_new_description_is_not_worth_a_write() {
         let mut notification_log = NotificationLog::default();
         notification_log.update(vec![alert("A1")], |_| false, 0);
         let saved = notification_log.clone();
