@@ -119,7 +119,7 @@ impl Pages {
     }
 
     pub async fn read(&self, component: &Component, path: &str) -> Result<String, FetchError> {
-        // Only the node's own identity may read the kubelet's pages.
+        // The kubelet's pages are always read with the node's identity.
         let client = match &self.control_plane {
             Some(client) if component.job != job::KUBELET => client,
             _ => &self.node,

@@ -75,7 +75,7 @@ pub fn failing_backups(facts: &Facts) -> Findings {
     each_volume(facts, |volume| Some(format!("cannot be backed up: {}", volume.backup_failure.as_ref()?)))
 }
 
-/// Finds volumes whose last backup is older than the most recent scheduled time, which machined reports.
+/// Finds volumes that have had no backup since the time by which, according to machined, one was due.
 pub fn overdue_backups(facts: &Facts) -> Findings {
     let due = facts.latest(MACHINED, "corten_volume_backups_due_timestamp_seconds")?;
     each_volume(facts, |volume| {

@@ -101,7 +101,7 @@ impl ServiceLog {
     /// Returns true if everything has been copied, and false if the limit on reads was reached.
     fn copy_files(&mut self, store: &Store) -> io::Result<bool> {
         let mut files = Vec::from_iter(open(&self.path));
-        if self.index_of_current_file(&files).is_none() {
+        if self.index_of_file_being_copied(&files).is_none() {
             files = self.files();
         }
         let Some((first, mut offset)) = self.starting_point(&files)? else { return Ok(true) };
@@ -136,7 +136,7 @@ impl ServiceLog {
         Ok(true)
     }
 
-    fn index_of_current_file(&self, files: &[LogFile]) -> Option<usize> {
+    fn index_of_file_being_copied(&self, files: &[LogFile]) -> Option<usize> {
         let position = self.position?;
         files.iter().position(|log| log.inode == position.source)
     }
@@ -148,7 +148,7 @@ impl ServiceLog {
             let offset = line_start(&newest.file, newest.file.metadata()?.len().saturating_sub(FIRST_BYTES))?;
             return Ok(Some((files.len() - 1, offset)));
         };
-        if let Some(index) = self.index_of_current_file(files)
+        if let Some(index) = self.index_of_file_being_copied(files)
             && position.offset <= files[index].file.metadata()?.len()
         {
             return Ok(Some((index, position.offset)));
@@ -196,6 +196,7 @@ fn time_and_severity(line: &[u8]) -> (&[u8], u8) {
     };
     let mut words = line.split(|byte| b" \"".contains(byte)).filter(|word| !word.is_empty());
     let time = words.next().unwrap_or_default();
+    // These are syslog's severities: critical, error, warning and debug.
     let severity = match words.next().unwrap_or_default() {
         b"level=fatal" | b"level=panic" => 2,
         b"ERROR" | b"level=error" => 3,

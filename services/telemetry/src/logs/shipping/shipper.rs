@@ -126,14 +126,15 @@ impl Shipper {
         if due.is_empty() {
             return Progress::Done;
         }
-        let (store, batch) = (Arc::clone(&self.store), Batch::new(Arc::clone(&self.encoding)));
+        let store = Arc::clone(&self.store);
+        let batch = Batch::new(Arc::clone(&self.encoding));
         let filled = tokio::task::spawn_blocking(task::isolated_blocking(move || fill(&store, batch, due))).await;
         let Ok(Filled { batch, cursors, progress, error }) = filled else { return Progress::Soon };
         let (name, counts) = (&self.destination.name, &self.destination.counts);
         if let Some(error) = error {
             self.failures.warn(format_args!("lines for {name} cannot be read: {error}"));
         }
-        let (lines, truncated) = (batch.lines, batch.truncated);
+        let Batch { lines, truncated, .. } = batch;
         let sent = if lines == 0 { Ok(None) } else { self.transport.send(batch.finish()).await };
         let refused = match sent {
             Ok(refused) => refused,
