@@ -6,6 +6,16 @@ use super::rules::{Role, named, r, role};
 const CORE: &[&str] = &[""];
 const SNAPSHOTS: &[&str] = &["snapshot.storage.k8s.io"];
 const LEASES: &[&str] = &["coordination.k8s.io"];
+const EXTENSIONS: &[&str] = &["apiextensions.k8s.io"];
+/// The CustomResourceDefinitions that the controller installs and upgrades.
+const DEFINITIONS: &[&str] = &[
+    "localsnapshots.storage.corten.dev",
+    "localvolumes.storage.corten.dev",
+    "storagenodes.storage.corten.dev",
+    "volumesnapshotclasses.snapshot.storage.k8s.io",
+    "volumesnapshotcontents.snapshot.storage.k8s.io",
+    "volumesnapshots.snapshot.storage.k8s.io",
+];
 const READ: &[&str] = &["get", "list", "watch"];
 const OWN: &[&str] = &["create", "delete", "get", "list", "patch", "watch"];
 /// For what `--cleanup` removes by label.
@@ -27,7 +37,8 @@ pub const ROLES: &[Role] = &[
             r(OWN, SNAPSHOTS, &["volumesnapshotcontents"]),
             r(&["get", "list", "patch", "watch"], SNAPSHOTS, &["volumesnapshots"]),
             r(&["patch"], SNAPSHOTS, &["volumesnapshotcontents/status", "volumesnapshots/status"]),
-            r(&["create", "delete", "get", "list", "watch"], &["apiextensions.k8s.io"], &["customresourcedefinitions"]),
+            r(&["create", "delete", "get", "list", "watch"], EXTENSIONS, &["customresourcedefinitions"]),
+            named(&["patch"], EXTENSIONS, &["customresourcedefinitions"], DEFINITIONS),
             r(&["create"], LEASES, &["leases"]),
             named(&["delete", "get", "update"], LEASES, &["leases"], &["local-storage"]),
             named(&["list", "watch"], LEASES, &["leases"], &["snapshot-controller-leader"]),
