@@ -194,7 +194,7 @@ fn warnings(decision: &Decision, write_error: Option<&client::Error>) -> Vec<War
 /// Builds the strategic merge patch that sets the addresses and conditions of this version of a Service.
 fn status_patch(service: &Service, ips: &[IpAddr], bgp_message: &str) -> Value {
     let now = format!("{:.0}", Timestamp::try_from(daemon::clock::now()).unwrap_or_default());
-    let set = |kind: &str, message: &str| {
+    let true_condition = |kind: &str, message: &str| {
         json!({"type": kind, "status": "True", "reason": "FromPool", "lastTransitionTime": now,
             "message": message})
     };
@@ -205,10 +205,10 @@ fn status_patch(service: &Service, ips: &[IpAddr], bgp_message: &str) -> Value {
         conditions.push(delete(ASSIGNED_CONDITION));
     } else if !service.is_assigned() || service.addresses() != ips {
         // The time of this condition decides who keeps a shared address, so it is only reset if the addresses change.
-        conditions.push(set(ASSIGNED_CONDITION, "machines of this cluster announce the addresses"));
+        conditions.push(true_condition(ASSIGNED_CONDITION, "machines of this cluster announce the addresses"));
     }
     if !bgp_message.is_empty() {
-        conditions.push(set(BGP_CONDITION, bgp_message));
+        conditions.push(true_condition(BGP_CONDITION, bgp_message));
     } else if !service.bgp_message().is_empty() {
         conditions.push(delete(BGP_CONDITION));
     }
