@@ -37,8 +37,8 @@ impl Presence {
         self.tasks.retain(|address, _| addresses.contains(address));
         for &address in &addresses {
             self.tasks.entry(address).or_insert_with(|| {
-                let monitoring = task::lasting("presence", monitor(address, self.serving.clone()));
-                AbortOnDropHandle::new(tokio::spawn(monitoring))
+                let monitoring = monitor(address, self.serving.clone());
+                AbortOnDropHandle::new(tokio::spawn(task::lasting("presence", monitoring)))
             });
         }
         self.serving.send_if_modified(|serving| {
