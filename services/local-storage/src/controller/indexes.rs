@@ -1,0 +1,74 @@
+//! The indexes of the controller's caches, which keep the work for one object independent of the size of the cluster.
+//!
+//! The first functions build the key that a decision looks up. The `keys_of_*` functions list the keys of one object.
+
+use api_types::{Meta as _, Object as _};
+use storage_api::{Kind, LocalData, Source};
+
+use super::kinds::{Claim, VolumeSnapshot};
+
+/// Finds the LocalVolumes or LocalSnapshots that count against the budget of a namespace on a node.
+pub fn budget(node: &str, namespace: &str) -> String {
+    format!("budget/{node}/{namespace}")
+}
+
+/// Finds the LocalVolumes or LocalSnapshots that are still being copied from this source.
+pub fn unfinished_copies_of(kind: Kind, source: &str) -> String {
+    format!("copies/{}/{source}", kind.plural())
+}
+
+/// Finds the LocalVolumes that are about to replace this one.
+pub fn successors_of(local_volume: &str) -> String {
+    format!("successors/{local_volume}")
+}
+
+/// Finds the claims whose volumes are being provisioned from this VolumeSnapshot.
+pub fn claims_restoring_from(snapshot: &VolumeSnapshot) -> String {
+    restores(snapshot.namespace(), snapshot.name())
+}
+
+/// Finds the VolumeSnapshots that are still being taken of this claim.
+pub fn unfinished_snapshots_of(claim: &Claim) -> String {
+    snapshots(claim.namespace(), claim.name())
+}
+
+fn restores(namespace: &str, snapshot: &str) -> String {
+    format!("restores/{namespace}/{snapshot}")
+}
+
+fn snapshots(namespace: &str, claim: &str) -> String {
+    format!("snapshots/{namespace}/{claim}")
+}
+
+pub fn keys_of_local_data(local: &impl LocalData) -> Vec<String> {
+    let spec = local.spec();
+    let mut keys = vec![budget(&spec.node_name, &spec.claim_ref.namespace)];
+    if local.status().created.is_none() && !local.metadata().is_terminating() {
+        match &spec.source {
+            Some(Source::Volume(name)) => keys.push(unfinished_copies_of(Kind::Volume, name)),
+            Some(Source::Snapshot(name)) => keys.push(unfinished_copies_of(Kind::Snapshot, name)),
+            Some(Source::Backup(_)) | None => {}
+        }
+    }
+    if let Some(replaced) = &spec.replaces {
+        keys.push(successors_of(replaced));
+    }
+    keys
+}
+
+pub fn keys_of_claim(claim: &Claim) -> Vec<String> {
+    let is_being_provisioned = claim.selected_node().is_some() && claim.spec.volume_name.is_empty();
+    match &claim.spec.data_source {
+        Some(source) if is_being_provisioned && source.kind == VolumeSnapshot::RESOURCE.kind => {
+            vec![restores(claim.namespace(), &source.name)]
+        }
+        _ => Vec::new(),
+    }
+}
+
+pub fn keys_of_snapshot(snapshot: &VolumeSnapshot) -> Vec<String> {
+    if snapshot.metadata.is_terminating() || snapshot.status.ready_to_use || snapshot.status.error.is_some() {
+        return Vec::new();
+    }
+    vec![snapshots(snapshot.namespace(), &snapshot.spec.source.persistent_volume_claim_name)]
+}
