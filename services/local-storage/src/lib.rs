@@ -1,8 +1,10 @@
-//! Serves claims from the disks of the nodes: a CSI driver with the work of the usual sidecars built in.
+//! Serves PersistentVolumeClaims from the disks of the nodes. It is a CSI driver with the usual sidecars built in.
 //!
-//! Owns this node's volumes, snapshots and backups ([`driver`], which [`csi`] offers to the kubelet). On the control
-//! plane, the elected [`controller`] turns claims into LocalVolumes, and each node's [`agent`] follows those that name
-//! it. Must never touch another node's volumes, or delete data without the control plane's order. Start reading at
+//! Owns this node's volumes, snapshots and backups. The [`driver`] manages them on the disks, and [`csi`] offers them to
+//! the kubelet. On the control plane, the elected [`controller`] turns claims into LocalVolumes, and each node's
+//! [`agent`] has its driver carry out the LocalVolumes that name that node.
+//!
+//! Must never touch another node's volumes, or erase data unless the control plane requests it. Start reading at
 //! [`controller`], or at [`driver`] for what is on a disk.
 
 mod agent;
@@ -21,7 +23,8 @@ use daemon::{Outcome, Running, Shutdown, task};
 use storage_api::Settings;
 use tokio::task::JoinSet;
 
-use driver::Driver;
+use self::controller::SnapshotController;
+use self::driver::Driver;
 
 const NAME: &str = "local-storage";
 
@@ -66,25 +69,31 @@ pub fn run(args: Vec<String>, shutdown: Shutdown) -> Running {
 async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     let flags = Flags::try_parse_from(args)?;
     let controller_client = flags.controller_kubeconfig.as_deref().map(Client::from_kubeconfig).transpose()?;
-    if let Some(client) = controller_client.as_ref().filter(|_| flags.cleanup) {
+    if flags.cleanup
+        && let Some(client) = &controller_client
+    {
         return Ok(controller::clean_up(client).await?);
     }
     let settings = flags.config.as_deref().map(read_settings).transpose()?.unwrap_or_default();
     let schedule = settings.backups.as_ref().map(|backups| apimachinery::cron::parse(&backups.schedule)).transpose()?;
-    let binds_snapshots = settings.snapshot_controller;
+    let snapshot_controller =
+        if settings.snapshot_controller { SnapshotController::Enabled } else { SnapshotController::Disabled };
     let driver = Driver::open(&flags.host_root, &flags.node_name, settings).await?;
     let mut tasks = JoinSet::new();
     let socket = csi::serve(Arc::clone(&driver), flags.node_name.clone(), flags.kubelet_root_dir);
     tasks.spawn(task::lasting("CSI", socket));
     if let Some(address) = flags.metrics_bind_address {
-        tasks.spawn(task::lasting("metrics", ::controller::metrics::serve(address)));
+        tasks.spawn(task::lasting("metrics", async move {
+            ::controller::metrics::serve(address).await;
+            Ok(())
+        }));
     }
     if let Some(path) = &flags.kubeconfig {
         let agent = agent::run(Client::from_kubeconfig(path)?, flags.node_name, Arc::clone(&driver), schedule);
         tasks.spawn(task::lasting("agent", agent));
     }
     match &controller_client {
-        Some(client) => task::lasting("leader", controller::lead(client, binds_snapshots, &shutdown)).await,
+        Some(client) => task::lasting("leader", controller::lead(client, snapshot_controller, &shutdown)).await,
         None => shutdown.wait().await,
     }
     tasks.shutdown().await;

@@ -1,244 +1,216 @@
-//! Caches the cluster, has each object decided again when something changes that its last plan has read, and makes the
-//! writes.
+//! Runs the decisions of the controller, and carries out their plans.
+//!
+//! An object is reconciled when it changes, and when anything changes that the last decision about it has read. Writes
+//! may destroy data, so they are made only after the API server has confirmed what the decision read from the caches.
 
-use std::collections::{HashMap, HashSet};
-use std::hash::{BuildHasher as _, RandomState};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api_types::Resource;
 use apimachinery::meta;
-use client::{Client, DeleteParams, EventQueue, EventRecorder, Patch, Resource};
-use controller::{Change, Informer, InformerParams, WorkQueue};
+use client::{Client, DeleteParams, EventQueue, EventRecorder, ListParams, Patch};
+use controller::{Action, Change, Controller, Error, InformerBuilder, ignore_not_found};
 use daemon::Failure;
 use daemon::backoff::Backoff;
-use futures_util::future::{join, join_all};
+use futures_util::future::join_all;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use serde_json::Value;
-use tokio::task::AbortHandle;
 
-use super::plan::{Address, Cache, Event, Plan, Write};
-use super::{Decide, MANAGED_BY, NAMESPACE, WATCHES, Watch};
+use super::SnapshotController;
+use super::caches::Caches;
+use super::dependencies::{Dependencies, Dependency, ObjectKey};
+use super::kinds::Cached;
+use super::plan::{Event, Incomplete, Plan, Precondition, Write};
 use crate::NAME;
 
 const WORKERS: usize = 8;
-const RETRY: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(30));
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(30));
 
-struct Informers(Vec<(&'static Watch, Informer)>);
+/// Reads the object with this key from its cache, and decides about it if it exists.
+type Decide = Box<dyn Fn(&mut Plan<'_>, &ObjectKey) + Send + Sync>;
 
-impl Informers {
-    fn start(client: &Client) -> Self {
-        let start = |watch: &'static Watch, field_selector| {
-            let is_limited = watch.is_own || !watch.names.is_empty();
-            let params = InformerParams {
-                mask: None,
-                namespace: is_limited.then(|| NAMESPACE.to_owned()),
-                label_selector: if watch.is_own { format!("{MANAGED_BY}={NAME}") } else { String::new() },
-                field_selector,
-                trim: watch.trim,
-                compact: true,
-                index: None,
-            };
-            (watch, Informer::start(client.clone(), watch.resource, params))
-        };
-        let mut all = Vec::new();
-        for watch in WATCHES {
-            all.extend(watch.names.iter().map(|name| start(watch, format!("metadata.name={name}"))));
-            all.extend(watch.names.is_empty().then(|| start(watch, String::new())));
-        }
-        Informers(all)
-    }
-
-    fn of(&self, resource: Resource<'_>) -> impl Iterator<Item = &Informer> {
-        self.0.iter().filter(move |(watch, _)| watch.resource.plural == resource.plural).map(|(_, informer)| informer)
-    }
+/// Collects the informers and the decision functions, and then runs them as one controller.
+pub struct Executor {
+    controller: Controller<'static, Arc<ObjectKey>>,
+    reconciler: Reconciler,
 }
 
-impl Cache for Informers {
-    fn is_synced(&self, resource: Resource<'_>) -> bool {
-        self.of(resource).all(Informer::is_synced)
-    }
-
-    fn get(&self, resource: Resource<'_>, namespace: &str, name: &str) -> Option<Arc<Value>> {
-        self.of(resource).find_map(|informer| informer.get(namespace, name))
-    }
-
-    fn list(&self, resource: Resource<'_>, field: Option<(&str, &str)>) -> Vec<Arc<Value>> {
-        let list = |informer: &Informer| match field {
-            Some((name, value)) => informer.iter_with_field(name, value).collect(),
-            None => informer.list(),
-        };
-        self.of(resource).flat_map(list).collect()
-    }
-}
-
-/// What the last decision about each object has read. Addresses are hashed, since a collision only costs a decision.
-#[derive(Default)]
-struct Dependencies {
-    hasher: RandomState,
-    reads: HashMap<Arc<Address>, Vec<u64>>,
-    readers: HashMap<u64, HashSet<Arc<Address>>>,
-}
-
-impl Dependencies {
-    fn replace<'a>(&mut self, subject: &Arc<Address>, reads: impl Iterator<Item = &'a Address>) {
-        for read in self.reads.remove(subject).unwrap_or_default() {
-            if self.readers.get_mut(&read).is_some_and(|readers| readers.remove(subject) && readers.is_empty()) {
-                self.readers.remove(&read);
-            }
-        }
-        let others = reads.filter(|read| **read != **subject);
-        let reads: Vec<u64> = others.map(|read| self.hasher.hash_one(read)).collect();
-        for read in &reads {
-            self.readers.entry(*read).or_default().insert(Arc::clone(subject));
-        }
-        if !reads.is_empty() {
-            self.reads.insert(Arc::clone(subject), reads);
-        }
-    }
-
-    fn readers(&self, address: &Address) -> impl Iterator<Item = &Arc<Address>> {
-        let reads = [self.hasher.hash_one(address), self.hasher.hash_one(Address::new(address.resource, "", ""))];
-        reads.into_iter().filter_map(|read| self.readers.get(&read)).flatten()
-    }
-}
-
-struct Executor<'a> {
-    client: &'a Client,
-    binds_snapshots: bool,
-    informers: Informers,
-    queue: WorkQueue<Arc<Address>>,
-    dependencies: Mutex<Dependencies>,
-    /// The timer of each object that is to be decided again, and its consecutive failures.
-    retries: Mutex<HashMap<Arc<Address>, (AbortHandle, u32)>>,
+struct Reconciler {
+    client: Client,
+    snapshot_controller: SnapshotController,
+    caches: Caches,
+    decisions: HashMap<Resource<'static>, Decide>,
+    dependencies: Arc<Mutex<Dependencies>>,
     recorder: EventRecorder,
     events: EventQueue,
 }
 
-/// Never returns. All its parts are one task, so no change can slip between a decision and the record of its reads.
-pub async fn run(client: &Client, binds_snapshots: bool) {
-    let executor = Executor {
-        client,
-        binds_snapshots,
-        informers: Informers::start(client),
-        queue: WorkQueue::new(),
-        dependencies: Mutex::default(),
-        retries: Mutex::default(),
-        recorder: EventRecorder::new(client.clone(), NAME, None),
-        events: EventQueue::start(),
-    };
-    let followers = executor.informers.0.iter().map(|(watch, informer)| executor.follow(watch, informer));
-    join(join_all(followers), join_all((0..WORKERS).map(|_| executor.work()))).await;
+impl Executor {
+    pub fn new(client: &Client, snapshot_controller: SnapshotController) -> Self {
+        Executor {
+            controller: Controller::new(NAME).workers(WORKERS).backoff(BACKOFF),
+            reconciler: Reconciler {
+                client: client.clone(),
+                snapshot_controller,
+                caches: Caches::default(),
+                decisions: HashMap::new(),
+                dependencies: Arc::default(),
+                recorder: EventRecorder::new(client.clone(), NAME, None),
+                events: EventQueue::start(),
+            },
+        }
+    }
+
+    /// Starts an informer whose objects are reconciled by `decide`.
+    pub fn reconciles<T: Cached>(
+        mut self,
+        informer: InformerBuilder<T>,
+        decide: impl Fn(&mut Plan<'_>, &T) + Send + Sync + 'static,
+    ) -> Self {
+        let decide: Decide = Box::new(move |plan, key| {
+            if let Some(object) = plan.get::<T>(&key.namespace, &key.name) {
+                decide(plan, &object);
+            }
+        });
+        self.reconciler.decisions.insert(T::RESOURCE, decide);
+        self.reads(informer)
+    }
+
+    /// Starts an informer whose objects decisions can read.
+    pub fn reads<T: Cached>(mut self, informer: InformerBuilder<T>) -> Self {
+        let informer = informer.trim(T::trim).index(T::index_keys).start();
+        let dependencies = Arc::clone(&self.reconciler.dependencies);
+        let is_reconciled = self.reconciler.decisions.contains_key(&T::RESOURCE);
+        // The workers wait for no cache, since some resources may never be served. A plan checks the caches it reads.
+        self.controller = self.controller.watches_optional(&informer, move |change| {
+            if change.old().is_some_and(|old| !change.object().is_relevant_update(old)) {
+                return Vec::new();
+            }
+            let mut keys = dependencies.lock().dependents_of(&changed_dependencies(change));
+            if is_reconciled {
+                keys.push(Arc::new(ObjectKey::of(change.object().as_ref())));
+            }
+            keys
+        });
+        self.reconciler.caches.add(informer);
+        self
+    }
+
+    /// Runs until the future is dropped.
+    pub async fn run(self) {
+        let Executor { controller, reconciler } = self;
+        controller.run(|key| reconciler.reconcile(key)).await;
+    }
 }
 
-impl Executor<'_> {
-    async fn follow(&self, watch: &Watch, informer: &Informer) {
-        let mut changes = informer.subscribe();
-        while let Some(change) = changes.recv().await {
-            // A Node's heartbeat changes nothing that is cached.
-            if matches!(&change, Change::Applied { old: Some(old), new } if is_same(old, new)) {
-                continue;
-            }
-            let address = Address::of(watch.resource, change.object());
-            self.dependencies.lock().readers(&address).for_each(|reader| self.queue.add(Arc::clone(reader)));
-            if watch.decide.is_some() {
-                self.queue.add(Arc::new(address));
-            }
+/// Lists what a change affects: the object, its collection, and the index keys that the object has gained or lost.
+fn changed_dependencies<T: Cached>(change: &Change<T>) -> Vec<Dependency> {
+    let object = change.object().as_ref();
+    let mut changed = vec![Dependency::Object(ObjectKey::of(object)), Dependency::Collection(T::RESOURCE)];
+    let old_keys = change.old().map(|old| old.index_keys()).unwrap_or_default();
+    let new_keys = object.index_keys();
+    for key in old_keys.iter().chain(&new_keys) {
+        if old_keys.contains(key) != new_keys.contains(key) {
+            changed.push(Dependency::Index(T::RESOURCE, key.clone()));
         }
     }
+    changed
+}
 
-    async fn work(&self) {
-        while let Some(subject) = self.queue.next().await {
-            let decide = WATCHES.iter().find(|watch| watch.resource == subject.resource).and_then(|watch| watch.decide);
-            if let Some(decide) = decide {
-                Box::pin(self.sync(&subject, decide)).await;
+impl Reconciler {
+    async fn reconcile(&self, key: Arc<ObjectKey>) -> Result<Action, Error> {
+        let now = Timestamp::try_from(daemon::clock::now()).map_err(Failure::from)?;
+        let mut plan = Plan::new(&self.caches, now, self.snapshot_controller);
+        if let Some(decide) = self.decisions.get(&key.resource) {
+            decide(&mut plan, &key);
+        }
+        // The controller handles changes in this same task. As nothing is awaited between the decision and this line, no
+        // change can be handled before its dependents are known.
+        self.dependencies.lock().replace(&key, &plan.dependencies);
+        match plan.incomplete.take() {
+            Some(Incomplete::NotSynced) => return Err(Error::StaleCache),
+            Some(Incomplete::Unreadable(message)) => return Err(Error::Object(message)),
+            None => {}
+        }
+        if let Err(error) = self.apply(&plan).await {
+            if let Some(event) = &plan.failure_event
+                && !error.is_conflict()
+            {
+                self.record(event, daemon::chain(&error));
             }
-            self.queue.done(&subject);
-            // Most decisions await nothing, and this thread also renews the Lease and serves the kubelet.
-            tokio::task::coop::consume_budget().await;
+            return Err(error);
         }
+        for event in &plan.events {
+            self.record(event, event.message.clone());
+        }
+        Ok(plan.requeue.map_or(Action::AwaitChange, Action::Requeue))
     }
 
-    async fn sync(&self, subject: &Arc<Address>, decide: Decide) {
-        let mut plan = Plan::new(&self.informers, Timestamp::now(), self.binds_snapshots);
-        if let Some(object) = plan.get(subject.resource, &subject.namespace, &subject.name) {
-            decide(&mut plan, &object);
+    /// Confirms the reads of a plan, and then makes its writes.
+    async fn apply(&self, plan: &Plan<'_>) -> Result<(), Error> {
+        if plan.writes.is_empty() {
+            return Ok(());
         }
-        self.dependencies.lock().replace(subject, plan.reads.iter().map(|(address, _)| address));
-        let is_done = !plan.is_premature
-            && self.perform(&plan).await.unwrap_or_else(|error| {
-                let message = daemon::chain(&*error);
-                tracing::warn!(%subject, error = message, "sync failed");
-                plan.on_failure.iter().for_each(|event| self.record(event, message.clone()));
-                false
-            });
-        let mut retries = self.retries.lock();
-        let before = retries.remove(subject).inspect(|(timer, _)| timer.abort()).map_or(0, |(_, failures)| failures);
-        let failures = if is_done { 0 } else { before.saturating_add(1) };
-        if let Some(delay) = if is_done { plan.retry } else { Some(RETRY.after(failures)) } {
-            retries.insert(Arc::clone(subject), (self.queue.add_after(Arc::clone(subject), delay), failures));
-        }
-    }
-
-    /// Returns false if the plan was made from an outdated cache.
-    async fn perform(&self, plan: &Plan<'_>) -> Result<bool, Failure> {
-        if !plan.writes.is_empty() {
-            // Writes may destroy data, so the absence of an object, too, is confirmed by the API server.
-            let objects = plan.reads.iter().filter(|(address, _)| !address.name.is_empty());
-            for found in join_all(objects.map(|(address, version)| self.has_version(address, version))).await {
-                if !found? {
-                    return Ok(false);
-                }
+        for holds in join_all(plan.preconditions.iter().map(|precondition| self.holds(precondition))).await {
+            if !holds? {
+                return Err(Error::StaleCache);
             }
         }
         for write in &plan.writes {
             match self.write(write).await {
-                Err(error) if error.downcast_ref().is_some_and(is_outdated) => return Ok(false),
+                Err(Error::Client(error)) if error.is_not_found() => return Err(Error::StaleCache),
                 result => result?,
             }
-        }
-        plan.events.iter().for_each(|event| self.record(event, event.message.clone()));
-        Ok(true)
-    }
-
-    async fn has_version(&self, address: &Address, version: &Option<String>) -> Result<bool, client::Error> {
-        match self.client.get(address.resource, Some(&address.namespace), &address.name).await {
-            Err(error) if error.is_not_found() => Ok(version.is_none()),
-            found => Ok(Some(meta::resource_version(&found?)) == version.as_deref()),
-        }
-    }
-
-    async fn write(&self, write: &Write) -> Result<(), Failure> {
-        let client = self.client;
-        match write {
-            Write::Create(resource, object) => {
-                drop(client.create(*resource, Some(meta::namespace(object)), object).await?)
-            }
-            Write::Patch(Address { resource, namespace, name }, part, patch) => {
-                client.patch(*resource, Some(namespace), name, *part, &Patch::Merge(patch.clone())).await?;
-            }
-            Write::Delete(Address { resource, namespace, name }, uid) => {
-                let params = DeleteParams { uid: Some(uid.clone()), ..DeleteParams::default() };
-                client.delete(*resource, Some(namespace), name, &params).await?;
-            }
-            Write::MakeFolder(folder) => folder.make().await?,
-            Write::RemoveFolder(folder) => folder.remove().await?,
         }
         Ok(())
     }
 
-    fn record(&self, event: &Event, message: String) {
-        self.events.note(&self.recorder, &event.object, event.kind, event.reason, message);
+    async fn holds(&self, precondition: &Precondition) -> Result<bool, client::Error> {
+        match precondition {
+            Precondition::Version(key, version) => {
+                let object = self.fetch(key).await?;
+                Ok(object.as_ref().map(meta::resource_version) == version.as_deref())
+            }
+            Precondition::Count(resource, count) => {
+                let list = ignore_not_found(self.client.list(*resource, None, &ListParams::default()).await)?;
+                Ok(list.map_or(0, |list| list.items.len()) == *count)
+            }
+        }
     }
-}
 
-fn is_outdated(error: &client::Error) -> bool {
-    error.is_conflict() || error.is_already_exists() || error.is_not_found()
-}
+    async fn write(&self, write: &Write) -> Result<(), Error> {
+        match write {
+            Write::Create(resource, object) => {
+                self.client.create(*resource, Some(meta::namespace(object)), object).await?;
+            }
+            Write::Patch { object, subresource, patch } => self.patch(object, *subresource, patch.clone()).await?,
+            Write::Delete { object, uid } => {
+                let params = DeleteParams { uid: Some(uid.clone()), ..DeleteParams::default() };
+                self.client.delete(object.resource, Some(&object.namespace), &object.name, &params).await?;
+            }
+            Write::SaveSuccessor(successor) => {
+                let volume = self.fetch(&successor.persistent_volume).await?;
+                let patch = volume.and_then(|volume| successor.patch(&volume)).ok_or(Error::StaleCache)?;
+                self.patch(&successor.local_volume, None, patch).await?;
+            }
+            Write::CreateNfsDirectory(directory) => directory.create().await?,
+            Write::RemoveNfsDirectory(directory) => directory.remove().await?,
+        }
+        Ok(())
+    }
 
-/// Returns true if two states of an object differ in their resourceVersion at most.
-fn is_same(old: &Value, new: &Value) -> bool {
-    let mut old = old.clone();
-    old["metadata"]["resourceVersion"] = meta::resource_version(new).into();
-    old == *new
+    async fn fetch(&self, key: &ObjectKey) -> Result<Option<Value>, client::Error> {
+        ignore_not_found(self.client.get(key.resource, Some(&key.namespace), &key.name).await)
+    }
+
+    async fn patch(&self, key: &ObjectKey, subresource: Option<&str>, patch: Value) -> Result<(), client::Error> {
+        self.client.patch(key.resource, Some(&key.namespace), &key.name, subresource, &Patch::Merge(patch)).await?;
+        Ok(())
+    }
+
+    fn record(&self, event: &Event, message: String) {
+        self.events.note(&self.recorder, &event.subject, event.kind, event.reason, message);
+    }
 }

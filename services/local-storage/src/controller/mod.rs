@@ -1,14 +1,21 @@
-//! The work of the CSI sidecars and of the snapshot controller, done for the whole cluster by one elected process.
+//! The cluster-wide controller, which runs in one elected process on the control plane. It does the work that the CSI
+//! sidecars (provisioner, resizer, snapshotter) and the snapshot controller do for other drivers.
 //!
-//! Each row of [`WATCHES`] caches a resource, and may name a pure function that decides about its objects on a
-//! [`Plan`]. [`executor`] calls that function whenever something changes that it has read.
+//! [`run`] lists the kinds that are cached, and the function that decides about the objects of each. Such a function is
+//! pure: it reads the caches through a [`Plan`], and adds the writes that it wants to that plan. The [`executor`] carries
+//! the plan out, and calls the function again whenever something changes that it has read.
 
+mod caches;
 mod capacity;
+mod dependencies;
 mod executor;
+mod indexes;
 mod install;
+mod kinds;
 mod local_volumes;
 mod nfs;
 mod persistent_volumes;
+mod placement;
 mod plan;
 mod provision;
 mod replace;
@@ -18,86 +25,76 @@ mod snapshots;
 #[cfg(test)]
 mod tests;
 
-use apimachinery::meta;
-use client::{Client, Resource};
+use api_types::Object;
+use client::Client;
+use controller::crd::{CustomResourceDefinition, MANAGED_BY};
+use controller::{Informer, InformerBuilder, LeaderElector};
 use daemon::Shutdown;
-use serde_json::{Value, json};
+use storage_api::DRIVER;
 
+use self::executor::Executor;
+pub use self::install::clean_up;
+use self::kinds::{Claim, CsiDriver, Lease, StorageClass, VolumeSnapshotClass};
+use self::plan::Plan;
 use crate::NAME;
-use crate::resources::{
-    CAPACITIES, CLAIMS, CLASSES, CONTENTS, DEFINITIONS, DRIVERS, LEASES, LOCAL_SNAPSHOTS, LOCAL_VOLUMES, NAMESPACES,
-    NODES, PERSISTENTVOLUMES, SNAPSHOT_CLASSES, SNAPSHOTS, STORAGE_NODES,
-};
-pub use install::clean_up;
-use plan::Plan;
 
+/// The namespace of the controller's Lease and of its CSIStorageCapacities.
 const NAMESPACE: &str = "kube-system";
-/// The label, with the value [`NAME`], of the objects that the controller makes for itself.
-const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
 
-/// Returns `None` where there is nothing more to do for now.
-type Decide = fn(&mut Plan<'_>, &Value) -> Option<()>;
-
-struct Watch {
-    resource: Resource<'static>,
-    decide: Option<Decide>,
-    /// Limits the cache to objects of these names. That of a namespaced resource holds only those in [`NAMESPACE`].
-    names: &'static [&'static str],
-    /// Limits it to the objects with the label [`MANAGED_BY`] in [`NAMESPACE`].
-    is_own: bool,
-    trim: Option<fn(&mut Value)>,
+/// Says whether the controller also does the work of upstream's snapshot-controller, and installs the CRDs for that.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SnapshotController {
+    Enabled,
+    Disabled,
 }
 
-const fn cached(resource: Resource<'static>) -> Watch {
-    Watch { resource, decide: None, names: &[], is_own: false, trim: None }
+/// Runs the controller whenever this process is the leader, until shutdown.
+pub async fn lead(client: &Client, snapshot_controller: SnapshotController, shutdown: &Shutdown) {
+    LeaderElector::new(client, NAMESPACE, NAME).run(shutdown, || run(client.clone(), snapshot_controller)).await;
 }
 
-const fn decided(resource: Resource<'static>, decide: Decide) -> Watch {
-    Watch { decide: Some(decide), ..cached(resource) }
-}
-
-const WATCHES: &[Watch] = &[
-    decided(CLAIMS, claim),
-    decided(PERSISTENTVOLUMES, persistent_volumes::reclaim),
-    decided(LOCAL_VOLUMES, local_volumes::volume),
-    decided(LOCAL_SNAPSHOTS, local_volumes::snapshot),
-    decided(SNAPSHOTS, snapshots::bind),
-    decided(CONTENTS, snapshots::content),
-    Watch { trim: Some(trim_node), ..decided(NODES, capacity::register) },
-    decided(STORAGE_NODES, capacity::publish),
-    Watch { is_own: true, ..decided(CAPACITIES, capacity::withdraw) },
-    Watch { trim: Some(keep_metadata), ..decided(NAMESPACES, install::cluster) },
-    Watch { names: &install::DEFINED, trim: Some(keep_metadata), ..decided(DEFINITIONS, install::snapshot_class) },
-    Watch { names: &[storage_api::DRIVER], ..cached(DRIVERS) },
-    Watch { names: &[snapshots::UPSTREAM_LEASE], ..cached(LEASES) },
-    cached(CLASSES),
-    cached(SNAPSHOT_CLASSES),
-];
-
-fn claim(plan: &mut Plan<'_>, claim: &Value) -> Option<()> {
-    if snapshots::release_source(plan, claim) || plan::is_deleted(claim) {
-        return None;
+/// Installs the CRDs and reconciles all objects, until the future is dropped.
+async fn run(client: Client, snapshot_controller: SnapshotController) {
+    let client = &client;
+    let own_capacities = Informer::builder(client).namespace(NAMESPACE).labels(format!("{MANAGED_BY}={NAME}"));
+    let mut executor = Executor::new(client, snapshot_controller)
+        .reconciles(Informer::builder(client), reconcile_claim)
+        .reconciles(Informer::builder(client), persistent_volumes::reconcile)
+        .reconciles(Informer::builder(client), local_volumes::reconcile_volume)
+        .reconciles(Informer::builder(client), local_volumes::reconcile_snapshot)
+        .reconciles(Informer::builder(client), snapshots::reconcile)
+        .reconciles(Informer::builder(client), snapshots::content::reconcile)
+        .reconciles(Informer::builder(client), capacity::reconcile_node)
+        .reconciles(Informer::builder(client), capacity::reconcile_storage_node)
+        .reconciles(own_capacities, capacity::reconcile_capacity)
+        .reconciles(Informer::builder(client), install::reconcile_namespace)
+        .reads(Informer::<StorageClass>::builder(client))
+        .reads(Informer::<VolumeSnapshotClass>::builder(client))
+        .reads(named::<CsiDriver>(client, DRIVER))
+        .reads(named::<Lease>(client, snapshots::UPSTREAM_LEASE).namespace(NAMESPACE));
+    for name in install::snapshot_definition_names() {
+        let installer = install::crd_installer(client);
+        executor = executor.reconciles(named::<CustomResourceDefinition>(client, &name), move |plan, definition| {
+            install::reconcile_snapshot_definition(plan, definition, &installer);
+        });
     }
-    if request::volume_name(claim).is_empty() { provision::claim(plan, claim) } else { resize::claim(plan, claim) }
+    let installer = install::crd_installer(client);
+    let definitions = install::definitions(snapshot_controller);
+    tokio::join!(installer.run(&definitions), executor.run());
 }
 
-fn keep_metadata(object: &mut Value) {
-    if let Some(metadata) = object["metadata"].as_object_mut() {
-        metadata.remove("annotations");
+/// Describes an informer for the single object with this name.
+fn named<T: Object>(client: &Client, name: &str) -> InformerBuilder<T> {
+    Informer::builder(client).fields(format!("metadata.name={name}"))
+}
+
+fn reconcile_claim(plan: &mut Plan<'_>, claim: &Claim) {
+    if snapshots::release_source_claim(plan, claim) || claim.metadata.is_terminating() {
+        return;
     }
-    *object = json!({"apiVersion": object["apiVersion"], "kind": object["kind"], "metadata": object["metadata"]});
-}
-
-fn trim_node(node: &mut Value) {
-    let ready = meta::condition(node, "Ready").map(|ready| json!({"type": "Ready", "status": ready["status"]}));
-    let is_cordoned = node["spec"]["unschedulable"] == true;
-    keep_metadata(node);
-    node["spec"] = json!({"unschedulable": is_cordoned});
-    node["status"] = json!({"conditions": Vec::from_iter(ready)});
-}
-
-/// Runs the controllers whenever this process is the leader, until shutdown.
-pub async fn lead(client: &Client, binds_snapshots: bool, shutdown: &Shutdown) {
-    let elector = controller::LeaderElector::new(client, NAMESPACE, NAME);
-    elector.run(shutdown, || executor::run(client, binds_snapshots)).await;
+    if claim.spec.volume_name.is_empty() {
+        provision::reconcile_unbound_claim(plan, claim);
+    } else {
+        resize::reconcile_bound_claim(plan, claim);
+    }
 }

@@ -1,213 +1,284 @@
-//! The record of one decision: the objects that it has read, and the writes and Events that follow from them. Pure.
+//! The plan for one object: what a decision about it has read from the caches, and the writes and Events that follow.
 //!
-//! The reads say when to decide again, and what must still be true when the writes are made.
+//! A decision is a pure function that reads and writes only through a [`Plan`]. The caches may be out of date, so the
+//! plan records each read. The executor confirms the reads with the API server before it makes any write, and
+//! reconciles the object again when something that was read changes.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use apimachinery::meta;
-use client::Resource;
+use api_types::{Meta as _, Object, Resource};
+use controller::{Informer, ObjectRef};
 use jiff::Timestamp;
+use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::nfs::Folder;
+use super::SnapshotController;
+use super::caches::Caches;
+use super::dependencies::{Dependency, ObjectKey};
+use super::kinds::Cached;
+use super::nfs::NfsDirectory;
+use super::replace::Successor;
 
-/// The objects of the cluster, perhaps out of date.
-pub trait Cache: Sync {
-    /// Returns false until it holds the first list, and while the resource has never been served.
-    fn is_synced(&self, resource: Resource<'_>) -> bool;
-    fn get(&self, resource: Resource<'_>, namespace: &str, name: &str) -> Option<Arc<Value>>;
-    /// Lists at least the objects that have this field with this value somewhere, or all without a field.
-    fn list(&self, resource: Resource<'_>, field: Option<(&str, &str)>) -> Vec<Arc<Value>>;
-}
+/// A warning is recorded again at this interval, because the API server deletes Events after an hour.
+const WARNING_INTERVAL: Duration = Duration::from_secs(30 * 60);
 
-/// An object that was read, or a whole resource if the name is empty.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Address {
-    pub resource: Resource<'static>,
-    pub namespace: String,
-    pub name: String,
-}
-
-impl Address {
-    pub fn new(resource: Resource<'static>, namespace: &str, name: &str) -> Self {
-        Address { resource, namespace: namespace.to_owned(), name: name.to_owned() }
-    }
-
-    pub fn of(resource: Resource<'static>, object: &Value) -> Self {
-        Address::new(resource, meta::namespace(object), meta::name(object))
-    }
-}
-
-/// Begins with the namespace, by which the queue takes turns.
-impl std::fmt::Display for Address {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}/{}/{}", self.namespace, self.resource.plural, self.name)
-    }
+/// A result of a read that the API server must confirm before any write is made.
+#[derive(Debug)]
+pub enum Precondition {
+    /// The object has this resource version, or does not exist if that is `None`.
+    Version(ObjectKey, Option<String>),
+    /// The resource has exactly this many objects.
+    Count(Resource<'static>, usize),
 }
 
 #[derive(Debug)]
 pub enum Write {
     Create(Resource<'static>, Value),
-    /// A merge patch, which names the resourceVersion that it was made for.
-    Patch(Address, Option<&'static str>, Value),
-    /// With the UID that the object must have.
-    Delete(Address, String),
-    MakeFolder(Folder),
-    RemoveFolder(Folder),
+    /// Applies a JSON merge patch, which contains the resource version that the object must still have.
+    Patch {
+        object: ObjectKey,
+        subresource: Option<&'static str>,
+        patch: Value,
+    },
+    Delete {
+        object: ObjectKey,
+        uid: String,
+    },
+    SaveSuccessor(Successor),
+    CreateNfsDirectory(NfsDirectory),
+    RemoveNfsDirectory(NfsDirectory),
 }
 
 #[derive(Debug)]
 pub struct Event {
-    pub object: Value,
+    /// The type and identity of the object that the Event is about.
+    pub subject: Value,
+    /// `Normal` or `Warning`.
     pub kind: &'static str,
     pub reason: &'static str,
     pub message: String,
 }
 
-pub struct Plan<'a> {
-    cache: &'a dyn Cache,
-    pub now: Timestamp,
-    /// Whether to do the work of upstream's snapshot-controller.
-    pub binds_snapshots: bool,
-    /// Each with its resourceVersion, if the object exists.
-    pub reads: Vec<(Address, Option<String>)>,
-    /// A cache that was read is not synced, so the rest must be discarded.
-    pub is_premature: bool,
-    /// To be made in order, until one fails.
-    pub writes: Vec<Write>,
-    /// To be recorded if all writes succeed.
-    pub events: Vec<Event>,
-    /// The Event to record, with the error as its message, if a write fails.
-    pub on_failure: Option<Event>,
-    pub retry: Option<Duration>,
+/// The reason that a plan rests on incomplete knowledge, and must be discarded.
+#[derive(Debug)]
+pub enum Incomplete {
+    /// A cache does not hold its first list yet.
+    NotSynced,
+    /// An object that may matter exists, but could not be deserialized. The text names it and the error.
+    Unreadable(String),
 }
 
+pub struct Plan<'a> {
+    caches: &'a Caches,
+    pub now: Timestamp,
+    pub snapshot_controller: SnapshotController,
+    pub dependencies: Vec<Dependency>,
+    pub preconditions: Vec<Precondition>,
+    pub incomplete: Option<Incomplete>,
+    /// The writes are made in order, until one fails.
+    pub writes: Vec<Write>,
+    /// The Events are recorded if all writes succeed.
+    pub events: Vec<Event>,
+    /// The Event that is recorded if a write fails. The error becomes its message.
+    pub failure_event: Option<Event>,
+    pub requeue: Option<Duration>,
+}
+
+/// Reading from the caches.
 impl<'a> Plan<'a> {
-    pub fn new(cache: &'a dyn Cache, now: Timestamp, binds_snapshots: bool) -> Self {
-        let (reads, writes, events) = Default::default();
-        Plan { cache, now, binds_snapshots, reads, is_premature: false, writes, events, on_failure: None, retry: None }
+    pub fn new(caches: &'a Caches, now: Timestamp, snapshot_controller: SnapshotController) -> Self {
+        Plan {
+            caches,
+            now,
+            snapshot_controller,
+            dependencies: Vec::new(),
+            preconditions: Vec::new(),
+            incomplete: None,
+            writes: Vec::new(),
+            events: Vec::new(),
+            failure_event: None,
+            requeue: None,
+        }
     }
 
-    pub fn get(&mut self, resource: Resource<'static>, namespace: &str, name: &str) -> Option<Arc<Value>> {
+    /// Reads one object. `namespace` is empty for cluster-scoped kinds. An empty `name` finds nothing.
+    pub fn get<T: Cached>(&mut self, namespace: &str, name: &str) -> Option<Arc<T>> {
         if name.is_empty() {
             return None;
         }
-        self.is_premature |= !self.cache.is_synced(resource);
-        let object = self.cache.get(resource, namespace, name);
-        let version = object.as_ref().map(|object| meta::resource_version(object).to_owned());
-        self.reads.push((Address::new(resource, namespace, name), version));
+        let object = self.untracked::<T>().iter().find_map(|informer| informer.get(namespace, name));
+        if object.is_none() {
+            self.require_readable::<T>(|object| object.namespace == namespace && object.name == name);
+        }
+        let version = object.as_ref().map(|object| object.resource_version().to_owned());
+        self.record_read(ObjectKey::new(T::RESOURCE, namespace, name), version);
         object
     }
 
-    /// Lists a resource that seldom changes.
-    pub fn list(&mut self, resource: Resource<'static>) -> Vec<Arc<Value>> {
-        self.reads.push((Address::new(resource, "", ""), None));
-        self.scan(resource, None)
+    /// Reads the objects that have an index key, sorted by name. `namespace` is the one that they are all in.
+    ///
+    /// The API server confirms the objects that were found, but it cannot confirm that there are no others.
+    pub fn by_index<T: Cached>(&mut self, namespace: &str, key: &str) -> Vec<Arc<T>> {
+        self.dependencies.push(Dependency::Index(T::RESOURCE, key.to_owned()));
+        // An unreadable object is in no index, although it might belong under this key.
+        self.require_readable::<T>(|object| object.namespace == namespace);
+        let mut objects: Vec<Arc<T>> = self.untracked::<T>().iter().flat_map(|cache| cache.by_index(key)).collect();
+        objects.sort_by(|left, right| left.name().cmp(right.name()));
+        self.record_reads(&objects);
+        objects
     }
 
-    /// Lists as [`Cache::list`] does. Changes lead to no new decision, so the caller asks for one with `retry`.
-    pub fn scan(&mut self, resource: Resource<'static>, field: Option<(&str, &str)>) -> Vec<Arc<Value>> {
-        self.is_premature |= !self.cache.is_synced(resource);
-        self.cache.list(resource, field)
+    /// Counts the objects that have an index key, in constant time. The count is not confirmed.
+    pub fn count_by_index<T: Cached>(&mut self, key: &str) -> usize {
+        self.dependencies.push(Dependency::Index(T::RESOURCE, key.to_owned()));
+        self.untracked::<T>().iter().map(|informer| informer.count_by_index(key)).sum()
     }
 
-    /// Scans for objects, and reads them, so that their changes count. Others that come to match do not.
-    pub fn find(
+    /// Reads all objects of a kind that has few of them, such as classes. The list is not confirmed.
+    pub fn list<T: Cached>(&mut self) -> Vec<Arc<T>> {
+        self.dependencies.push(Dependency::Collection(T::RESOURCE));
+        self.untracked::<T>().iter().flat_map(Informer::iter).collect()
+    }
+
+    /// Like [`Plan::list`], but the API server must confirm each object, and that there are no others.
+    pub fn list_confirmed<T: Cached>(&mut self) -> Vec<Arc<T>> {
+        let objects = self.list::<T>();
+        self.record_reads(&objects);
+        self.preconditions.push(Precondition::Count(T::RESOURCE, objects.len()));
+        objects
+    }
+
+    /// Returns the informers of a kind, for reads that are not recorded. Such reads are not confirmed, and changes cause
+    /// no new decision, so the caller has to ask for one with [`Plan::requeue_after`].
+    pub fn untracked<T: Cached>(&mut self) -> &'a [Informer<T>] {
+        let informers = self.caches.informers::<T>();
+        if informers.is_empty() || !informers.iter().all(Informer::is_synced) {
+            self.incomplete = Some(Incomplete::NotSynced);
+        }
+        informers
+    }
+
+    /// Marks the plan as incomplete if an object that `matters` could not be deserialized.
+    fn require_readable<T: Cached>(&mut self, matters: impl Fn(&ObjectRef) -> bool) {
+        for (object, error) in self.caches.informers::<T>().iter().flat_map(Informer::unreadable) {
+            if matters(&object) {
+                let message = format!("{} {object} cannot be read: {error}", T::RESOURCE.kind);
+                self.incomplete = Some(Incomplete::Unreadable(message));
+            }
+        }
+    }
+
+    fn record_reads<T: Object>(&mut self, objects: &[Arc<T>]) {
+        for object in objects {
+            self.record_read(ObjectKey::of(object.as_ref()), Some(object.resource_version().to_owned()));
+        }
+    }
+
+    fn record_read(&mut self, key: ObjectKey, version: Option<String>) {
+        self.dependencies.push(Dependency::Object(key.clone()));
+        self.preconditions.push(Precondition::Version(key, version));
+    }
+}
+
+/// Planning writes. A method that returns a bool returns true if it has planned a write, and false if none is needed.
+impl Plan<'_> {
+    pub fn create<T: Object>(&mut self, mut object: Value) {
+        object["apiVersion"] = T::RESOURCE.api_version().into();
+        object["kind"] = T::RESOURCE.kind.into();
+        self.writes.push(Write::Create(T::RESOURCE, object));
+    }
+
+    /// Plans a JSON merge patch, unless the object has these values already. `T` must have all fields of the patch.
+    pub fn patch<T: Object + Serialize>(&mut self, object: &T, patch: Value) -> bool {
+        self.patch_subresource(object, None, patch)
+    }
+
+    pub fn patch_status<T: Object + Serialize>(&mut self, object: &T, status: Value) -> bool {
+        self.patch_subresource(object, Some("status"), json!({"status": status}))
+    }
+
+    fn patch_subresource<T: Object + Serialize>(
         &mut self,
-        resource: Resource<'static>,
-        field: (&str, &str),
-        matches: impl Fn(&Value) -> bool,
-    ) -> Vec<Arc<Value>> {
-        let mut found = self.scan(resource, Some(field));
-        found.retain(|object| matches(object));
-        let version = |object: &Value| Some(meta::resource_version(object).to_owned());
-        self.reads.extend(found.iter().map(|object| (Address::of(resource, object), version(object))));
-        found
-    }
-
-    pub fn create(&mut self, resource: Resource<'static>, mut object: Value) {
-        object["apiVersion"] = resource.api_version().into();
-        object["kind"] = resource.kind.into();
-        self.writes.push(Write::Create(resource, object));
-    }
-
-    /// Returns false, and plans nothing, if the patch would change nothing.
-    pub fn patch(&mut self, resource: Resource<'static>, object: &Value, patch: Value) -> bool {
-        self.patch_part(resource, object, None, patch)
-    }
-
-    pub fn patch_status(&mut self, resource: Resource<'static>, object: &Value, status: Value) -> bool {
-        self.patch_part(resource, object, Some("status"), json!({"status": status}))
-    }
-
-    fn patch_part(
-        &mut self,
-        of: Resource<'static>,
-        object: &Value,
-        part: Option<&'static str>,
+        object: &T,
+        subresource: Option<&'static str>,
         mut patch: Value,
     ) -> bool {
-        let changes = !is_applied(object, &patch);
-        if changes {
-            patch["metadata"]["resourceVersion"] = meta::resource_version(object).into();
-            self.writes.push(Write::Patch(Address::of(of, object), part, patch));
-        }
-        changes
-    }
-
-    /// Adds or removes finalizers, as [`Plan::patch`] does. An object that is being deleted takes no new ones.
-    pub fn finalize(&mut self, resource: Resource<'static>, object: &Value, names: &[&str], is_set: bool) -> bool {
-        let mut all = meta::finalizers(object);
-        if names.iter().all(|name| all.contains(name) == is_set) || (is_set && is_deleted(object)) {
+        if is_applied(&json!(object), &patch) {
             return false;
         }
-        all.retain(|name| !names.contains(name));
-        all.extend(names.iter().filter(|_| is_set));
-        self.patch(resource, object, json!({"metadata": {"finalizers": all}}))
+        patch["metadata"]["resourceVersion"] = object.resource_version().into();
+        self.writes.push(Write::Patch { object: ObjectKey::of(object), subresource, patch });
+        true
     }
 
-    /// Returns false if the object is being deleted already.
-    pub fn delete(&mut self, resource: Resource<'static>, object: &Value) -> bool {
-        if !is_deleted(object) {
-            self.writes.push(Write::Delete(Address::of(resource, object), meta::uid(object).to_owned()));
+    /// Does nothing for an object that is being deleted, because the API server would reject new finalizers.
+    pub fn add_finalizers<T: Object + Serialize>(&mut self, object: &T, names: &[&str]) -> bool {
+        let metadata = object.metadata();
+        if metadata.is_terminating() || names.iter().all(|name| metadata.has_finalizer(name)) {
+            return false;
         }
-        !is_deleted(object)
+        let mut finalizers = finalizers_except(object, names);
+        finalizers.extend(names);
+        self.patch(object, json!({"metadata": {"finalizers": finalizers}}))
     }
 
-    pub fn note(&mut self, object: &Value, reason: &'static str, message: String) {
-        self.events.push(Event { object: object.clone(), kind: "Normal", reason, message });
-    }
-
-    /// Records a warning, and repeats it before the API server forgets it.
-    pub fn warn(&mut self, object: &Value, reason: &'static str, message: String) {
-        self.events.push(Event { object: object.clone(), kind: "Warning", reason, message });
-        self.retry_after(Duration::from_secs(30 * 60));
-    }
-
-    pub fn warn_on_failure(&mut self, object: &Value, reason: &'static str) {
-        self.on_failure = Some(Event { object: object.clone(), kind: "Warning", reason, message: String::new() });
-    }
-
-    pub fn retry_after(&mut self, delay: Duration) {
-        self.retry = Some(self.retry.map_or(delay, |other| other.min(delay)));
-    }
-
-    /// Returns true if a time in RFC 3339 is at least `age` ago. Otherwise asks for a decision when it is.
-    pub fn is_older(&mut self, time: &str, age: Duration) -> bool {
-        let Ok(time) = time.parse::<Timestamp>() else { return true };
-        let left = age.saturating_sub(Duration::try_from(self.now.duration_since(time)).unwrap_or_default());
-        if !left.is_zero() {
-            self.retry_after(left);
+    pub fn remove_finalizers<T: Object + Serialize>(&mut self, object: &T, names: &[&str]) -> bool {
+        if !names.iter().any(|name| object.metadata().has_finalizer(name)) {
+            return false;
         }
-        left.is_zero()
+        self.patch(object, json!({"metadata": {"finalizers": finalizers_except(object, names)}}))
+    }
+
+    /// Plans to delete an object, unless it is being deleted already.
+    pub fn delete<T: Object>(&mut self, object: &T) -> bool {
+        if object.metadata().is_terminating() {
+            return false;
+        }
+        self.writes.push(Write::Delete { object: ObjectKey::of(object), uid: object.uid().to_owned() });
+        true
     }
 }
 
-pub fn is_deleted(object: &Value) -> bool {
-    meta::deletion_timestamp(object).is_some()
+/// Events and timers. The `subject` of an Event comes from [`Object::identity`].
+impl Plan<'_> {
+    pub fn inform(&mut self, subject: Value, reason: &'static str, message: String) {
+        self.events.push(Event { subject, kind: "Normal", reason, message });
+    }
+
+    /// Records a warning, and asks for another decision in time to repeat it.
+    pub fn warn(&mut self, subject: Value, reason: &'static str, message: String) {
+        self.events.push(Event { subject, kind: "Warning", reason, message });
+        self.requeue_after(WARNING_INTERVAL);
+    }
+
+    pub fn warn_on_failure(&mut self, subject: Value, reason: &'static str) {
+        self.failure_event = Some(Event { subject, kind: "Warning", reason, message: String::new() });
+    }
+
+    /// Asks for another decision after `delay` at the latest.
+    pub fn requeue_after(&mut self, delay: Duration) {
+        self.requeue = Some(self.requeue.map_or(delay, |earlier| earlier.min(delay)));
+    }
+
+    /// Returns true if `duration` has passed since `start`, or if there is no start. Otherwise asks for another
+    /// decision at the time when it has.
+    pub fn has_elapsed(&mut self, duration: Duration, start: Option<Timestamp>) -> bool {
+        let Some(start) = start else { return true };
+        let elapsed = Duration::try_from(self.now.duration_since(start)).unwrap_or_default();
+        if elapsed < duration {
+            self.requeue_after(duration - elapsed);
+            return false;
+        }
+        true
+    }
 }
 
+fn finalizers_except<'a>(object: &'a impl Object, names: &[&str]) -> Vec<&'a str> {
+    object.metadata().finalizers.iter().map(String::as_str).filter(|finalizer| !names.contains(finalizer)).collect()
+}
+
+/// Returns true if a JSON merge patch would not change the object.
 fn is_applied(object: &Value, patch: &Value) -> bool {
     match patch {
         Value::Object(fields) => fields.iter().all(|(name, value)| is_applied(&object[name], value)),
