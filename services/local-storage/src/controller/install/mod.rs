@@ -1,158 +1,181 @@
-//! The definitions, the driver and the classes of a cluster. Each is made if it is missing, and never changed: the
-//! administrator may have edited or replaced it.
+//! Installs the objects that a cluster needs for local storage, and removes them again for `--cleanup`.
+//!
+//! The [`CrdInstaller`] creates and upgrades the CustomResourceDefinitions (CRDs). Those of Corten's own kinds are
+//! derived from their Rust types, and those of `snapshot.storage.k8s.io` come from the YAML files in this directory.
+//! The CSIDriver and the classes are created if they are missing but never updated, because the administrator may have
+//! edited or replaced them.
 
-use apimachinery::meta;
-use client::{Client, DeleteParams, ListParams, Resource};
-use component_helpers::storage::is_default_class;
+use api_types::custom_resource::{self, definition_name};
+use api_types::{CustomResource as _, Meta as _, Object, Resource};
+use client::{Client, DeleteParams, ListParams};
+use controller::crd::{CustomResourceDefinition, MANAGED_BY};
+use controller::{Api, CrdInstaller, ignore_not_found};
 use serde_json::{Value, json};
-use storage_api::{DRIVER, GROUP, Kind};
+use storage_api::{DRIVER, GROUP, LocalSnapshot, LocalVolume, StorageNode};
 
-use super::plan::Plan;
-use super::snapshots::IS_DEFAULT;
-use super::{MANAGED_BY, NAMESPACE};
-use crate::NAME;
-use crate::resources::{
-    CAPACITIES, CLASSES, CONTENTS, DEFINITIONS, DRIVERS, LEASES, LOCAL_SNAPSHOTS, LOCAL_VOLUMES, SNAPSHOT_CLASSES,
-    SNAPSHOT_GROUP, SNAPSHOTS, STORAGE_NODES,
+use super::kinds::{
+    Cached, CsiDriver, CsiStorageCapacity, Lease, Namespace, StorageClass, VolumeSnapshot, VolumeSnapshotClass,
+    VolumeSnapshotContent,
 };
+use super::plan::Plan;
+use super::{NAMESPACE, SnapshotController};
+use crate::NAME;
 
-pub const DEFINED: [&str; 6] = [
-    "localvolumes.storage.corten.dev",
-    "localsnapshots.storage.corten.dev",
-    "storagenodes.storage.corten.dev",
-    "volumesnapshots.snapshot.storage.k8s.io",
-    "volumesnapshotcontents.snapshot.storage.k8s.io",
-    "volumesnapshotclasses.snapshot.storage.k8s.io",
+/// The name of the default StorageClass and of the VolumeSnapshotClass.
+const CLASS_NAME: &str = "local";
+/// Each snapshot resource with the YAML of its CRD's only version. The YAML also lists the resource's `shortNames`.
+const SNAPSHOT_RESOURCES: [(Resource, &str); 3] = [
+    (VolumeSnapshot::RESOURCE, include_str!("volume_snapshot.yaml")),
+    (VolumeSnapshotContent::RESOURCE, include_str!("volume_snapshot_content.yaml")),
+    (VolumeSnapshotClass::RESOURCE, include_str!("volume_snapshot_class.yaml")),
 ];
-/// The resource of each definition in [`DEFINED`], and its version without the name.
-const VERSIONS: [(Resource, &str); 6] = [
-    (LOCAL_VOLUMES, include_str!("local_volume.yaml")),
-    (LOCAL_SNAPSHOTS, include_str!("local_volume.yaml")),
-    (STORAGE_NODES, include_str!("storage_node.yaml")),
-    (SNAPSHOTS, include_str!("volume_snapshot.yaml")),
-    (CONTENTS, include_str!("volume_snapshot_content.yaml")),
-    (SNAPSHOT_CLASSES, include_str!("volume_snapshot_class.yaml")),
-];
-const SNAPSHOT_RESOURCES: [Resource; 3] = [SNAPSHOTS, CONTENTS, SNAPSHOT_CLASSES];
 
-/// Hangs on the Namespace kube-system, which every cluster has. Pure.
-pub fn cluster(plan: &mut Plan<'_>, namespace: &Value) -> Option<()> {
-    (meta::name(namespace) == NAMESPACE).then_some(())?;
-    for (name, (resource, version)) in DEFINED.into_iter().zip(VERSIONS) {
-        if (resource.group == GROUP || plan.binds_snapshots) && plan.get(DEFINITIONS, "", name).is_none() {
-            plan.create(DEFINITIONS, definition(name, resource, version)?);
-        }
+pub fn crd_installer(client: &Client) -> CrdInstaller {
+    CrdInstaller::new(client, NAME, GROUP)
+}
+
+/// Returns the CRDs to install.
+pub fn definitions(snapshot_controller: SnapshotController) -> Vec<Value> {
+    let mut definitions = vec![LocalVolume::definition(), LocalSnapshot::definition(), StorageNode::definition()];
+    if snapshot_controller == SnapshotController::Enabled {
+        definitions.extend(SNAPSHOT_RESOURCES.iter().filter_map(|(resource, yaml)| parse_definition(*resource, yaml)));
     }
-    if plan.get(DRIVERS, "", DRIVER).is_none() {
+    definitions
+}
+
+pub fn snapshot_definition_names() -> Vec<String> {
+    SNAPSHOT_RESOURCES.iter().map(|(resource, _)| definition_name(*resource)).collect()
+}
+
+/// Builds the CRD of one of [`SNAPSHOT_RESOURCES`]. A test ensures that this succeeds for all of them.
+fn parse_definition(resource: Resource<'_>, yaml: &str) -> Option<Value> {
+    let (mut version, _) = apimachinery::yaml::parse(yaml.as_bytes()).ok()?;
+    let short_names = version.as_object_mut()?.remove("shortNames")?;
+    let mut definition = custom_resource::definition(resource, version);
+    definition["spec"]["names"]["shortNames"] = short_names;
+    // The API server requires this annotation for every group below k8s.io.
+    definition["metadata"]["annotations"] = json!({"api-approved.kubernetes.io": "unapproved, defined by Corten"});
+    Some(definition)
+}
+
+/// Creates the CSIDriver and the StorageClasses. Every decision needs an object to be about, and this one uses the
+/// Namespace kube-system because every cluster has it. This function is pure.
+pub fn reconcile_namespace(plan: &mut Plan<'_>, namespace: &Namespace) {
+    if namespace.name() != NAMESPACE {
+        return;
+    }
+    if plan.get::<CsiDriver>("", DRIVER).is_none() {
         let spec = json!({"attachRequired": false, "storageCapacity": true, "fsGroupPolicy": "File"});
-        plan.create(DRIVERS, json!({"metadata": metadata(DRIVER, None), "spec": spec}));
+        plan.create::<CsiDriver>(json!({"metadata": own_metadata(DRIVER), "spec": spec}));
     }
-    let classes = plan.list(CLASSES);
-    let default =
-        Some("storageclass.kubernetes.io/is-default-class").filter(|_| !classes.iter().any(|it| is_default_class(it)));
-    for (name, default, parameters) in
-        [("local", default, json!({})), ("local-directory", None, json!({"type": "directory"}))]
+    let has_default = plan.list::<StorageClass>().iter().any(|class| class.is_default());
+    if let Some(mut class) = missing_class(plan, CLASS_NAME, json!({})) {
+        if !has_default {
+            class["metadata"]["annotations"] = json!({StorageClass::IS_DEFAULT: "true"});
+        }
+        plan.create::<StorageClass>(class);
+    }
+    if let Some(class) = missing_class(plan, "local-directory", json!({"type": "directory"})) {
+        plan.create::<StorageClass>(class);
+    }
+}
+
+/// Builds a StorageClass of the local driver, unless it exists already.
+fn missing_class(plan: &mut Plan<'_>, name: &str, parameters: Value) -> Option<Value> {
+    // Before Corten had its own storage, its guide told administrators to create a class with the same name.
+    let is_name_taken = plan.get::<StorageClass>("", name).is_some_and(|class| class.provisioner != DRIVER);
+    let name = if is_name_taken { format!("corten-{name}") } else { name.to_owned() };
+    if plan.get::<StorageClass>("", &name).is_some() {
+        return None;
+    }
+    Some(json!({
+        "metadata": own_metadata(&name),
+        "provisioner": DRIVER,
+        "parameters": parameters,
+        "volumeBindingMode": "WaitForFirstConsumer",
+        "allowVolumeExpansion": true,
+    }))
+}
+
+/// Decides about one of the snapshot CRDs. This function is pure.
+///
+/// If the snapshot controller is disabled, an unused CRD that this controller installed is deleted, so that the
+/// administrator can install another. Otherwise the local driver gets a VolumeSnapshotClass, whoever installed the CRD.
+pub fn reconcile_snapshot_definition(plan: &mut Plan<'_>, crd: &CustomResourceDefinition, installer: &CrdInstaller) {
+    if plan.snapshot_controller == SnapshotController::Disabled
+        && installer.manages(&crd.metadata)
+        && is_unused::<VolumeSnapshot>(plan)
+        && is_unused::<VolumeSnapshotContent>(plan)
+        && is_unused::<VolumeSnapshotClass>(plan)
     {
-        // Clusters that had no class were told to make one of that name.
-        let is_foreign = plan.get(CLASSES, "", name).is_some_and(|class| class["provisioner"] != DRIVER);
-        let name = if is_foreign { format!("corten-{name}") } else { name.to_owned() };
-        if plan.get(CLASSES, "", &name).is_none() {
-            let class = json!({
-                "metadata": metadata(&name, default),
-                "provisioner": DRIVER,
-                "parameters": parameters,
-                "volumeBindingMode": "WaitForFirstConsumer",
-                "allowVolumeExpansion": true,
-            });
-            plan.create(CLASSES, class);
-        }
+        plan.delete(crd);
+        return;
     }
-    None
-}
-
-/// Gives the driver a class of snapshots, whoever has defined those. Without the snapshot controller, it makes way for
-/// the administrator's definitions instead, if ours are unused. Pure.
-pub fn snapshot_class(plan: &mut Plan<'_>, definition: &Value) -> Option<()> {
-    meta::name(definition).ends_with(SNAPSHOT_GROUP).then_some(())?;
-    if !plan.binds_snapshots && is_untouched(definition) {
-        // One whose definition has gone before holds nothing.
-        let mut is_unused = |resource: Resource<'static>| {
-            plan.get(DEFINITIONS, "", &format!("{}.{SNAPSHOT_GROUP}", resource.plural)).is_none()
-                || plan.list(resource).iter().all(|object| is_ours(object))
-        };
-        if SNAPSHOT_RESOURCES.into_iter().all(&mut is_unused) {
-            return plan.delete(DEFINITIONS, definition).then_some(());
-        }
+    if crd.name() != definition_name(VolumeSnapshotClass::RESOURCE) {
+        return;
     }
-    meta::name(definition).starts_with(SNAPSHOT_CLASSES.plural).then_some(())?;
-    let classes = plan.list(SNAPSHOT_CLASSES);
-    if !classes.iter().any(|class| class["driver"] == DRIVER || meta::name(class) == "local") {
-        let class =
-            json!({"metadata": metadata("local", Some(IS_DEFAULT)), "driver": DRIVER, "deletionPolicy": "Delete"});
-        plan.create(SNAPSHOT_CLASSES, class);
+    if !plan.list::<VolumeSnapshotClass>().iter().any(|class| class.driver == DRIVER || class.name() == CLASS_NAME) {
+        let mut metadata = own_metadata(CLASS_NAME);
+        metadata["annotations"] = json!({VolumeSnapshotClass::IS_DEFAULT: "true"});
+        plan.create::<VolumeSnapshotClass>(json!({"metadata": metadata, "driver": DRIVER, "deletionPolicy": "Delete"}));
     }
-    None
 }
 
-/// `default` is the annotation that marks a class as the default.
-fn metadata(name: &str, default: Option<&str>) -> Value {
-    json!({"name": name, "labels": {MANAGED_BY: NAME}, "annotations": Value::from_iter(default.map(|key| (key, "true")))})
+/// Returns true if a kind is not defined, or has no objects other than those that the controller made for itself.
+fn is_unused<T: Cached>(plan: &mut Plan<'_>) -> bool {
+    // Deleting a CRD deletes all its objects, so the cache alone must not decide that there are none.
+    plan.get::<CustomResourceDefinition>("", &definition_name(T::RESOURCE)).is_none()
+        || plan.list_confirmed::<T>().iter().all(|object| object.metadata().label(MANAGED_BY) == Some(NAME))
 }
 
-fn is_ours(object: &Value) -> bool {
-    meta::label(object, MANAGED_BY) == Some(NAME)
+/// Builds the metadata of an object that [`clean_up`] removes again.
+fn own_metadata(name: &str) -> Value {
+    json!({"name": name, "labels": {MANAGED_BY: NAME}})
 }
 
-/// Applying another definition over ours keeps the label, but begins a new generation.
-fn is_untouched(definition: &Value) -> bool {
-    is_ours(definition) && meta::generation(definition) == 1
-}
-
-fn definition(name: &str, resource: Resource<'_>, version: &str) -> Option<Value> {
-    let (mut version, _) = apimachinery::yaml::parse(version.as_bytes()).ok()?;
-    let short_names = version.as_object_mut()?.remove("shortNames");
-    for (field, value) in [("name", json!(resource.version)), ("served", json!(true)), ("storage", json!(true))] {
-        version[field] = value;
-    }
-    let mut metadata = metadata(name, None);
-    if resource.group == SNAPSHOT_GROUP {
-        // The API server wants this of every group below k8s.io.
-        metadata["annotations"]["api-approved.kubernetes.io"] = "unapproved, defined by Corten".into();
-    }
-    let spec = json!({
-        "group": resource.group,
-        "scope": if resource.namespaced { "Namespaced" } else { "Cluster" },
-        "names": {"plural": resource.plural, "kind": resource.kind, "shortNames": short_names},
-        "versions": [version],
-    });
-    Some(json!({"metadata": metadata, "spec": spec}))
-}
-
-/// Removes what the controller has made for itself, except the definitions that still describe data.
+/// Removes the objects that the controller has made for itself, except for the CRDs that still describe data.
 ///
 /// # Errors
 /// The first request that fails.
 pub async fn clean_up(client: &Client) -> Result<(), client::Error> {
-    let found = |result: Result<Value, client::Error>| match result {
-        Err(error) if error.is_not_found() => Ok(None),
-        other => other.map(Some),
-    };
     let params = DeleteParams::default();
-    for resource in [CLASSES, SNAPSHOT_CLASSES, CAPACITIES, DRIVERS] {
-        found(client.delete_collection(resource, Some(NAMESPACE), &format!("{MANAGED_BY}={NAME}"), &params).await)?;
+    let selector = format!("{MANAGED_BY}={NAME}");
+    for resource in
+        [StorageClass::RESOURCE, VolumeSnapshotClass::RESOURCE, CsiStorageCapacity::RESOURCE, CsiDriver::RESOURCE]
+    {
+        ignore_not_found(client.delete_collection(resource, Some(NAMESPACE), &selector, &params).await)?;
     }
-    found(client.delete(LEASES, Some(NAMESPACE), NAME, &params).await)?;
-    let mut used_groups = Vec::new();
-    for resource in Kind::ALL.map(crate::resources::local).into_iter().chain(SNAPSHOT_RESOURCES) {
-        match client.list(resource, None, &ListParams { limit: 1, ..ListParams::default() }).await {
-            Err(error) if error.is_not_found() => {}
-            list => used_groups.extend(list?.items.first().map(|_| resource.group)),
+    ignore_not_found(client.delete(Lease::RESOURCE, Some(NAMESPACE), NAME, &params).await)?;
+    // StorageNodes describe no data, so they do not keep their group installed.
+    if !has_objects(client, &[LocalVolume::RESOURCE, LocalSnapshot::RESOURCE]).await? {
+        delete_definitions(client, &[LocalVolume::RESOURCE, LocalSnapshot::RESOURCE, StorageNode::RESOURCE]).await?;
+    }
+    let snapshot_resources = SNAPSHOT_RESOURCES.map(|(resource, _)| resource);
+    if !has_objects(client, &snapshot_resources).await? {
+        delete_definitions(client, &snapshot_resources).await?;
+    }
+    Ok(())
+}
+
+async fn has_objects(client: &Client, resources: &[Resource<'static>]) -> Result<bool, client::Error> {
+    let params = ListParams { limit: 1, ..ListParams::default() };
+    for resource in resources {
+        if ignore_not_found(client.list(*resource, None, &params).await)?.is_some_and(|list| !list.items.is_empty()) {
+            return Ok(true);
         }
     }
-    for (name, (resource, _)) in DEFINED.into_iter().zip(VERSIONS) {
-        let definition = found(client.get(DEFINITIONS, None, name).await)?;
-        if !used_groups.contains(&resource.group) && definition.is_some_and(|definition| is_untouched(&definition)) {
-            found(client.delete(DEFINITIONS, None, name, &params).await)?;
+    Ok(false)
+}
+
+/// Deletes the CRDs of these resources, except for those that belong to someone else.
+async fn delete_definitions(client: &Client, resources: &[Resource<'static>]) -> Result<(), client::Error> {
+    let installer = crd_installer(client);
+    let api = Api::<CustomResourceDefinition>::new(client);
+    for resource in resources {
+        let name = definition_name(*resource);
+        if api.get("", &name).await?.is_some_and(|crd| installer.manages(&crd.metadata)) {
+            let params = DeleteParams::default();
+            ignore_not_found(client.delete(CustomResourceDefinition::RESOURCE, None, &name, &params).await)?;
         }
     }
     Ok(())
