@@ -1,67 +1,78 @@
-//! Tells the scheduler the room of each node in each class, as CSIStorageCapacity (KEP-1472). Pure.
+//! Tells the scheduler how much space each node has in each StorageClass (KEP-1472).
+//!
+//! Each Node gets a StorageNode, in whose status the node reports its disks. From that status, the controller derives
+//! one CSIStorageCapacity for each class that the node can serve. All functions are pure.
 
-use apimachinery::meta;
-use apimachinery::tree::str_at;
+use api_types::{Meta as _, Object as _};
+use controller::crd::MANAGED_BY;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
-use storage_api::{DRIVER, Layout, TOPOLOGY_KEY};
+use storage_api::{DRIVER, Layout, StorageNode, TOPOLOGY_KEY};
 
+use super::NAMESPACE;
+use super::kinds::{CsiStorageCapacity, Node, StorageClass, format_bytes};
 use super::plan::Plan;
-use super::request::{format_bytes, parameters};
-use super::{MANAGED_BY, NAMESPACE};
 use crate::NAME;
-use crate::resources::{self, CAPACITIES, CLASSES, STORAGE_NODES};
 
-/// Returns a SHA-256 in hexadecimal, for names that must be short.
+const MIB: u64 = 1 << 20;
+
+/// Returns a SHA-256 in hexadecimal. A prefix of it stands for the parts in names that must be short.
 pub fn digest(parts: &[&str]) -> String {
-    format!("{:x}", Sha256::digest(parts.join("/")))
+    hex::encode(Sha256::digest(parts.join("/")))
 }
 
-/// Gives a Node the object in which it reports its disks. It may not create one itself.
-pub fn register(plan: &mut Plan<'_>, node: &Value) -> Option<()> {
-    let name = meta::name(node);
-    if plan.get(STORAGE_NODES, "", name).is_none() {
-        let owner = json!({"apiVersion": "v1", "kind": "Node", "name": name, "uid": meta::uid(node)});
-        let metadata = json!({"name": name, "ownerReferences": [owner]});
-        plan.create(STORAGE_NODES, json!({"metadata": metadata, "spec": {"nodeName": name}}));
+/// Creates the StorageNode of a Node, because a node has no permission to do that itself.
+pub fn reconcile_node(plan: &mut Plan<'_>, node: &Node) {
+    if plan.get::<StorageNode>("", node.name()).is_none() {
+        let metadata = json!({"name": node.name(), "ownerReferences": [node.owner_reference()]});
+        plan.create::<StorageNode>(json!({"metadata": metadata, "spec": {"nodeName": node.name()}}));
     }
-    None
 }
 
-pub fn publish(plan: &mut Plan<'_>, storage_node: &Value) -> Option<()> {
-    let node = meta::name(storage_node);
-    for class in plan.list(CLASSES) {
-        let Some(sizes) = sizes(storage_node, &class) else { continue };
-        let name = format!("{NAME}-{}", &digest(&[node, meta::name(&class)])[..20]);
-        if let Some(existing) = plan.get(CAPACITIES, NAMESPACE, &name) {
-            plan.patch(CAPACITIES, &existing, sizes);
+/// Creates or updates the CSIStorageCapacities of one node.
+pub fn reconcile_storage_node(plan: &mut Plan<'_>, storage_node: &StorageNode) {
+    let node = storage_node.name();
+    for class in plan.list::<StorageClass>() {
+        let Some(sizes) = size_fields(storage_node, &class) else { continue };
+        let name = format!("{NAME}-{}", &digest(&[node, class.name()])[..20]);
+        if let Some(existing) = plan.get::<CsiStorageCapacity>(NAMESPACE, &name) {
+            plan.patch(&*existing, sizes);
             continue;
         }
         let mut capacity = sizes;
         let labels = json!({MANAGED_BY: NAME, "csi.storage.k8s.io/drivername": DRIVER});
         capacity["metadata"] = json!({"namespace": NAMESPACE, "name": name, "labels": labels});
-        capacity["storageClassName"] = meta::name(&class).into();
+        capacity["storageClassName"] = class.name().into();
         capacity["nodeTopology"] = json!({"matchLabels": {TOPOLOGY_KEY: node}});
-        plan.create(CAPACITIES, capacity);
+        plan.create::<CsiStorageCapacity>(capacity);
     }
-    None
 }
 
-/// Deletes a capacity whose node, disk or class is gone.
-pub fn withdraw(plan: &mut Plan<'_>, capacity: &Value) -> Option<()> {
-    let storage_node = plan.get(STORAGE_NODES, "", str_at(capacity, &["nodeTopology", "matchLabels", TOPOLOGY_KEY]));
-    let class = plan.get(CLASSES, "", str_at(capacity, &["storageClassName"]));
-    if storage_node.zip(class).and_then(|(storage_node, class)| sizes(&storage_node, &class)).is_none() {
-        plan.delete(CAPACITIES, capacity);
+/// Deletes a CSIStorageCapacity whose node, disk or class is gone.
+pub fn reconcile_capacity(plan: &mut Plan<'_>, capacity: &CsiStorageCapacity) {
+    let node = capacity.node_topology.match_labels.get(TOPOLOGY_KEY).map_or("", String::as_str);
+    let storage_node = plan.get::<StorageNode>("", node);
+    let class = plan.get::<StorageClass>("", &capacity.storage_class_name);
+    let is_offered = match (storage_node, class) {
+        (Some(storage_node), Some(class)) => size_fields(&storage_node, &class).is_some(),
+        _ => false,
+    };
+    if !is_offered {
+        plan.delete(capacity);
     }
-    None
 }
 
-/// The scheduler compares a claim with `maximumVolumeSize` alone.
-fn sizes(storage_node: &Value, class: &Value) -> Option<Value> {
-    (class["provisioner"] == DRIVER).then_some(())?;
-    let layout = Layout::parse(parameters(class), false).ok()?;
-    let disk = resources::node_status(storage_node).disks.into_iter().find(|disk| disk.name == layout.disk)?;
-    let [capacity, largest] = [disk.available_bytes, layout.largest_on(&disk)].map(|bytes| bytes >> 20 << 20);
-    Some(json!({"capacity": format_bytes(capacity), "maximumVolumeSize": format_bytes(largest)}))
+/// Returns the two sizes of a CSIStorageCapacity, or `None` if the node cannot serve the class. The scheduler compares a
+/// claim only with `maximumVolumeSize`.
+fn size_fields(storage_node: &StorageNode, class: &StorageClass) -> Option<Value> {
+    if class.provisioner != DRIVER {
+        return None;
+    }
+    let layout = Layout::parse(class.parameter_pairs(), false).ok()?;
+    let disk = storage_node.status.disk(&layout.disk)?;
+    let whole_mebibytes = |bytes: u64| format_bytes(bytes / MIB * MIB);
+    Some(json!({
+        "capacity": whole_mebibytes(disk.available_bytes),
+        "maximumVolumeSize": whole_mebibytes(layout.largest_on(disk)),
+    }))
 }

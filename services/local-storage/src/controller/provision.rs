@@ -1,187 +1,150 @@
-//! Gives a claim a LocalVolume on a node, and then a PersistentVolume; the work of external-provisioner. Pure.
+//! Provisions the volume of a claim, as external-provisioner does for other CSI drivers. All functions are pure.
+//!
+//! This takes two steps. [`reconcile_unbound_claim`] creates a LocalVolume for the chosen node. Once that node reports
+//! that the data exists, [`reconcile_new_volume`] creates the PersistentVolume, which Kubernetes binds to the claim.
 
 use std::time::Duration;
 
-use apimachinery::meta;
-use apimachinery::tree::{self, str_at};
-use component_helpers::storage::class_of;
-use node_services::budget::{self, Factor};
-use serde_json::{Value, json};
+use api_types::{Meta as _, Object as _};
+use serde_json::json;
 use storage_api::{
-    DRIVER, FINALIZER, Layout, NFS_PROVISIONER, RESTORE_ANNOTATION, Reason, SELECTED_NODE, Source, Spec, Status,
+    DRIVER, FINALIZER, LocalVolume, NFS_PROVISIONER, Problem, RESTORE_ANNOTATION, Reason, SELECTED_NODE, Source, Spec,
 };
 
-use super::plan::{Plan, is_deleted};
-use super::request::{self, Refusal, SIZE, format_bytes};
-use super::{capacity, nfs, persistent_volumes};
-use crate::resources::{
-    self, CLAIMS, CLASSES, LOCAL_SNAPSHOTS, LOCAL_VOLUMES, NAMESPACES, NODES, PERSISTENTVOLUMES, STORAGE_NODES,
-};
+use super::kinds::{Claim, Node, PersistentVolume, StorageClass};
+use super::plan::Plan;
+use super::request::{self, ProvisionError};
+use super::{capacity, nfs, persistent_volumes, placement};
 
-/// The binder sets it once no existing volume will do.
-const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
-const FAILED: &str = "ProvisioningFailed";
-/// The volumes and snapshots that one namespace may have on a node.
-const BUDGET: usize = 500;
-/// The interval at which a claim looks for room again.
-const ROOM_RETRY: Duration = Duration::from_secs(30);
+/// The reason of Events about a claim that gets no volume.
+pub const PROVISIONING_FAILED: &str = "ProvisioningFailed";
+/// The time for which a claim stays on a node that has no space. Without it, a scheduler that chooses the same node
+/// again and again would cause a busy loop.
+const RESCHEDULE_DELAY: Duration = Duration::from_secs(1);
 
-pub fn claim(plan: &mut Plan<'_>, claim: &Value) -> Option<()> {
-    let class = plan.get(CLASSES, "", class_of(claim))?;
-    let is_due = meta::annotation(claim, PROVISIONER) == class["provisioner"].as_str();
-    let outcome = match str_at(&class, &["provisioner"]) {
-        DRIVER => local(plan, claim, &class, is_due),
-        NFS_PROVISIONER => nfs::provision(plan, claim, &class, is_due),
-        _ => return None,
+pub fn reconcile_unbound_claim(plan: &mut Plan<'_>, claim: &Claim) {
+    let Some(class) = plan.get::<StorageClass>("", claim.class_name()) else { return };
+    let outcome = match class.provisioner.as_str() {
+        DRIVER => provision_local_volume(plan, claim, &class),
+        NFS_PROVISIONER => nfs::provision(plan, claim, &class),
+        _ => return,
     };
-    match outcome.err()? {
-        Refusal::Wait(message) => plan.note(claim, "Provisioning", message),
-        Refusal::Invalid(message) => plan.warn(claim, FAILED, message),
+    match outcome {
+        Ok(()) => {}
+        Err(ProvisionError::Waiting(message)) => plan.inform(claim.identity(), "Provisioning", message),
+        Err(ProvisionError::Invalid(message)) => plan.warn(claim.identity(), PROVISIONING_FAILED, message),
     }
-    None
 }
 
-fn local(plan: &mut Plan<'_>, claim: &Value, class: &Value, is_due: bool) -> Result<(), Refusal> {
-    let selected = meta::annotation(claim, SELECTED_NODE).unwrap_or_default();
+/// The claim is validated even while it waits for a pod or for the volume binder, so that users see mistakes early.
+fn provision_local_volume(plan: &mut Plan<'_>, claim: &Claim, class: &StorageClass) -> Result<(), ProvisionError> {
+    let selected = claim.selected_node().unwrap_or_default();
     if !selected.is_empty() {
-        let Some(node) = plan.get(NODES, "", selected) else {
-            select(plan, claim, None);
+        let Some(node) = plan.get::<Node>("", selected) else {
+            set_selected_node(plan, claim, None);
             return Ok(());
         };
-        if plan.get(LOCAL_VOLUMES, "", &local_name(claim, selected)).is_some() {
+        if plan.get::<LocalVolume>("", &local_volume_name(claim, selected)).is_some() {
             return Ok(());
         }
-        // A tenant can write the annotation too.
-        if !is_allowed(&node, class) {
-            let name = meta::name(class);
-            return Err(Refusal::Invalid(format!("StorageClass {name}: allowedTopologies: lacks the node {selected}")));
+        // The scheduler respects the topology, but a tenant can write the annotation too.
+        if !class.allows(&node) {
+            let message = format!("StorageClass {}: allowedTopologies: lacks the node {selected}", class.name());
+            return Err(ProvisionError::Invalid(message));
         }
     }
-    let mut spec = request::read(plan, claim, class)?;
-    if spec.node_name.is_empty() {
-        spec.node_name = if selected.is_empty() { roomiest_node(plan, &spec, class)? } else { selected.to_owned() };
-    } else if plan.get(NODES, "", &spec.node_name).is_none() {
-        return Err(Refusal::Invalid(format!("spec.dataSource: is on the node {}, which is gone", spec.node_name)));
+    let waits_for_scheduler = selected.is_empty() && class.volume_binding_mode == "WaitForFirstConsumer";
+    let mut spec = request::volume_spec(plan, claim, class)?;
+    if !spec.node_name.is_empty() {
+        // A copy must be made on the node of its source.
+        if plan.get::<Node>("", &spec.node_name).is_none() {
+            let message = format!("spec.dataSource: is on the node {}, which is gone", spec.node_name);
+            return Err(ProvisionError::Invalid(message));
+        }
+    } else if !selected.is_empty() {
+        spec.node_name = selected.to_owned();
+    } else if waits_for_scheduler && placement::fits_anywhere(plan, &spec, class) {
+        return Ok(());
+    } else {
+        spec.node_name = placement::node_with_most_space(plan, &spec, class)?;
     }
-    if !is_due || (selected.is_empty() && class["volumeBindingMode"] == "WaitForFirstConsumer") {
+    if waits_for_scheduler || !request::is_provisioning_requested(claim, class) {
         return Ok(());
     }
     if spec.node_name != selected {
-        // The scheduler knows nothing of sources. It notices this, and follows.
-        select(plan, claim, Some(&spec.node_name));
+        // The scheduler does not know where a source is. It notices the new annotation, and places the pod there.
+        set_selected_node(plan, claim, Some(&spec.node_name));
         return Ok(());
     }
-    if is_within_budget(plan, claim, selected) {
-        let metadata = json!({"name": local_name(claim, selected), "finalizers": [FINALIZER]});
-        plan.warn_on_failure(claim, FAILED);
-        plan.create(LOCAL_VOLUMES, json!({"metadata": metadata, "spec": spec}));
+    if placement::check_budget(plan, selected, claim.namespace(), claim.identity()) {
+        let metadata = json!({"name": local_volume_name(claim, selected), "finalizers": [FINALIZER]});
+        plan.warn_on_failure(claim.identity(), PROVISIONING_FAILED);
+        plan.create::<LocalVolume>(json!({"metadata": metadata, "spec": spec}));
     }
     Ok(())
 }
 
-/// Includes the node, so that a volume on a node that has died does not block the name.
-fn local_name(claim: &Value, node: &str) -> String {
-    format!("{}-{}", persistent_volumes::name(meta::uid(claim)), &capacity::digest(&[node])[..8])
+/// The name depends on the node, so that a LocalVolume on a dead node does not block a second attempt elsewhere.
+fn local_volume_name(claim: &Claim, node: &str) -> String {
+    format!("{}-{}", persistent_volumes::name_for(claim.uid()), &capacity::digest(&[node])[..8])
 }
 
-fn select(plan: &mut Plan<'_>, claim: &Value, node: Option<&str>) {
-    plan.patch(CLAIMS, claim, json!({"metadata": {"annotations": {SELECTED_NODE: node}}}));
+/// `None` removes the annotation, which makes the scheduler choose again.
+fn set_selected_node(plan: &mut Plan<'_>, claim: &Claim, node: Option<&str>) {
+    plan.patch(claim, json!({"metadata": {"annotations": {SELECTED_NODE: node}}}));
 }
 
-fn roomiest_node(plan: &mut Plan<'_>, spec: &Spec, class: &Value) -> Result<String, Refusal> {
-    let Layout { disk: name, .. } = &spec.layout;
-    let nodes = plan.scan(NODES, None);
-    let usable: std::collections::HashSet<&str> =
-        nodes.iter().filter(|node| takes_volumes(node, class)).map(|node| meta::name(node)).collect();
-    let storage_nodes = plan.scan(STORAGE_NODES, None);
-    let disks = storage_nodes.iter().filter(|node| usable.contains(meta::name(node))).filter_map(|node| {
-        let disk = resources::node_status(node).disks.into_iter().find(|disk| disk.name == *name)?;
-        Some((disk, meta::name(node)))
-    });
-    let message = match disks.max_by_key(|(disk, node)| (disk.available_bytes, *node)) {
-        Some((disk, node)) if spec.layout.largest_on(&disk) >= spec.bytes => return Ok(node.to_owned()),
-        Some((disk, node)) => format!(
-            "{SIZE}: no node has room for {}; the most is {} on the disk {name} of {node}. Ask for less, delete volumes \
-             or snapshots, add a disk, or use a class with sparse: \"true\"",
-            format_bytes(spec.bytes),
-            format_bytes(disk.available_bytes),
-        ),
-        None => format!(
-            "StorageClass {}: parameters[disk]: no ready node offers the disk {name}; see machine.volumes, the class's \
-             allowedTopologies, and kubectl get storagenodes -o yaml",
-            meta::name(class),
-        ),
-    };
-    plan.retry_after(ROOM_RETRY);
-    Err(Refusal::Invalid(message))
-}
-
-fn takes_volumes(node: &Value, class: &Value) -> bool {
-    meta::is_condition_true(node, "Ready") && node["spec"]["unschedulable"] != true && is_allowed(node, class)
-}
-
-fn is_allowed(node: &Value, class: &Value) -> bool {
-    let has = |expression: &Value| {
-        let label = meta::label(node, str_at(expression, &["key"]));
-        tree::items(expression, &["values"]).iter().any(|value| value.as_str() == label)
-    };
-    let terms = tree::items(class, &["allowedTopologies"]);
-    terms.is_empty() || terms.iter().any(|term| tree::items(term, &["matchLabelExpressions"]).iter().all(has))
-}
-
-/// Returns false, and warns `object`, if its namespace has its share of a node's volumes and snapshots.
-pub fn is_within_budget(plan: &mut Plan<'_>, object: &Value, node: &str) -> bool {
-    let namespace = meta::namespace(object);
-    let on_node = [LOCAL_VOLUMES, LOCAL_SNAPSHOTS].map(|resource| plan.scan(resource, Some(("nodeName", node))));
-    let is_counted = |spec: &&Value| spec["nodeName"] == node && spec["claimRef"]["namespace"] == namespace;
-    let count = on_node.iter().flatten().map(|local| &local["spec"]).filter(is_counted).count();
-    let namespace = plan.get(NAMESPACES, "", namespace);
-    let is_within = count < Factor::of(namespace.as_ref().and_then(|it| meta::label(it, budget::LABEL))).times(BUDGET);
-    if !is_within {
-        plan.warn(object, budget::REASON, budget::exceeded("volumes and snapshots"));
-        plan.retry_after(ROOM_RETRY);
-    }
-    is_within
-}
-
-/// Decides about a LocalVolume that no PersistentVolume has had yet, so that it holds nothing of value.
-pub fn pending(plan: &mut Plan<'_>, local: &Value, spec: &Spec, status: &Status) -> Option<()> {
-    let volume = plan.get(PERSISTENTVOLUMES, "", &persistent_volumes::name(&spec.claim_ref.uid));
-    if volume.as_ref().is_some_and(|volume| request::handle(volume) == Some(meta::name(local))) {
-        return None;
-    }
-    let backup = if let Some(Source::Backup(id)) = &spec.source { Some(id.to_string()) } else { None };
-    let is_waiting = |claim: &Value| {
-        meta::uid(claim) == spec.claim_ref.uid
-            && request::volume_name(claim).is_empty()
-            && meta::annotation(claim, SELECTED_NODE) == Some(&spec.node_name)
-            && meta::annotation(claim, RESTORE_ANNOTATION) == backup.as_deref()
-    };
-    let claim = plan.get(CLAIMS, &spec.claim_ref.namespace, &spec.claim_ref.name);
-    let claim = claim.filter(|claim| volume.is_none() && !is_deleted(claim) && is_waiting(claim));
-    let class = claim.as_ref().and_then(|claim| plan.get(CLASSES, "", class_of(claim)));
-    let Some((claim, class)) = claim.zip(class) else {
-        plan.delete(LOCAL_VOLUMES, local);
-        return None;
-    };
-    if let Some(problem) = &status.problem {
-        plan.warn(&claim, FAILED, format!("node {}: {}", spec.node_name, problem.message));
-        let is_movable = !matches!(spec.source, Some(Source::Volume(_) | Source::Snapshot(_)));
-        // The pause keeps a node that is chosen again and again from causing a busy loop.
-        let pause = Duration::from_secs(1);
-        if problem.reason == Reason::Lost {
-            plan.delete(LOCAL_VOLUMES, local);
-        } else if problem.reason == Reason::NoRoom
-            && is_movable
-            && plan.is_older(meta::creation_timestamp(local), pause)
-        {
-            select(plan, &claim, None);
+/// Decides about a LocalVolume that has never had a PersistentVolume. No pod can have written to such a volume, so it is
+/// deleted as soon as its claim no longer waits for it.
+pub fn reconcile_new_volume(plan: &mut Plan<'_>, local: &LocalVolume) {
+    let spec = &local.spec;
+    if let Some(volume) = plan.get::<PersistentVolume>("", &persistent_volumes::name_for(&spec.claim_ref.uid)) {
+        if !volume.is_backed_by(local.name()) {
+            plan.delete(local);
         }
-        return None;
+        return;
     }
-    status.created.as_ref()?;
-    let mut volume = persistent_volumes::new(&claim, &class, spec.bytes);
-    persistent_volumes::point_at(&mut volume, meta::name(local), &spec.node_name);
-    persistent_volumes::create(plan, &claim, volume);
-    None
+    let claim = plan.get::<Claim>(&spec.claim_ref.namespace, &spec.claim_ref.name);
+    let Some(claim) = claim.filter(|claim| is_waiting_for(claim, spec)) else {
+        plan.delete(local);
+        return;
+    };
+    let Some(class) = plan.get::<StorageClass>("", claim.class_name()) else {
+        plan.delete(local);
+        return;
+    };
+    if let Some(problem) = &local.status.problem {
+        handle_problem(plan, local, &claim, problem);
+    } else if local.status.created.is_some() {
+        let mut volume = persistent_volumes::build(&claim, &class, spec.bytes);
+        persistent_volumes::set_local_source(&mut volume, local.name(), &spec.node_name);
+        persistent_volumes::create(plan, &claim, volume);
+    }
+}
+
+/// Returns true if the claim is unbound, and still wants a volume on this node and from this backup.
+fn is_waiting_for(claim: &Claim, spec: &Spec) -> bool {
+    let backup = match &spec.source {
+        Some(Source::Backup(id)) => Some(id.to_string()),
+        _ => None,
+    };
+    claim.uid() == spec.claim_ref.uid
+        && !claim.metadata.is_terminating()
+        && claim.spec.volume_name.is_empty()
+        && claim.selected_node() == Some(spec.node_name.as_str())
+        && claim.metadata.annotation(RESTORE_ANNOTATION) == backup.as_deref()
+}
+
+/// Reports that the node could not create the volume, and starts over if that can help.
+fn handle_problem(plan: &mut Plan<'_>, local: &LocalVolume, claim: &Claim, problem: &Problem) {
+    plan.warn(claim.identity(), PROVISIONING_FAILED, format!("node {}: {}", local.spec.node_name, problem.message));
+    let is_tied_to_node = matches!(local.spec.source, Some(Source::Volume(_) | Source::Snapshot(_)));
+    if problem.reason == Reason::Lost {
+        plan.delete(local);
+    } else if problem.reason == Reason::NoRoom
+        && !is_tied_to_node
+        && plan.has_elapsed(RESCHEDULE_DELAY, local.metadata.creation_timestamp)
+    {
+        set_selected_node(plan, claim, None);
+    }
 }

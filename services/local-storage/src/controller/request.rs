@@ -1,108 +1,89 @@
-//! Reads what a claim asks for, or says why it cannot have it. Pure.
+//! Translates an unbound claim into the spec of a LocalVolume, or explains why it cannot have one. All functions are
+//! pure.
 
-use apimachinery::meta;
-use apimachinery::quantity::Quantity;
-use apimachinery::tree::{self, str_at};
-use component_helpers::resource::quantity;
-use serde_json::Value;
-use storage_api::{BackupId, ClaimRef, DRIVER, Format, Layout, RESTORE_ANNOTATION, Source, Spec};
+use std::sync::Arc;
 
-use super::plan::{Plan, is_deleted};
-use crate::resources::{self, CLAIMS, CONTENTS, LOCAL_SNAPSHOTS, LOCAL_VOLUMES, PERSISTENTVOLUMES, SNAPSHOTS};
+use api_types::{Meta as _, Object as _};
+use storage_api::{
+    BackupId, DRIVER, Format, Layout, LocalData, LocalSnapshot, LocalVolume, RESTORE_ANNOTATION, Source, Spec,
+};
 
-pub const SIZE: &str = "spec.resources.requests.storage";
+use super::kinds::{
+    Cached, Claim, PersistentVolume, SNAPSHOT_GROUP, STORAGE_PROVISIONER, StorageClass, VolumeSnapshot,
+    VolumeSnapshotContent, format_bytes,
+};
+use super::plan::Plan;
+use crate::resources::claim_ref;
 
-/// The reason that a claim gets no volume now.
+/// The path of a claim's requested size, for messages.
+pub const SIZE_FIELD: &str = "spec.resources.requests.storage";
+
+/// The reason that a claim gets no volume now. The text becomes an Event of the claim.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Refusal {
-    /// It is somebody else's turn.
-    Wait(String),
-    /// Begins with the field, and ends with the remedy.
+pub enum ProvisionError {
+    /// Another component has to act first.
+    Waiting(String),
+    /// The user has to act. The text begins with the field at fault, and ends with the remedy.
     Invalid(String),
 }
 
-fn invalid<T>(message: impl Into<String>) -> Result<T, Refusal> {
-    Err(Refusal::Invalid(message.into()))
+pub fn invalid<T>(message: impl Into<String>) -> Result<T, ProvisionError> {
+    Err(ProvisionError::Invalid(message.into()))
 }
 
-pub fn volume_name(claim: &Value) -> &str {
-    str_at(claim, &["spec", "volumeName"])
+/// Returns true once the volume binder has found no existing volume, and has handed the claim to the provisioner.
+pub fn is_provisioning_requested(claim: &Claim, class: &StorageClass) -> bool {
+    claim.metadata.annotation(STORAGE_PROVISIONER) == Some(class.provisioner.as_str())
 }
 
-pub fn bytes(value: &Value) -> u64 {
-    quantity(value).and_then(|quantity| u64::try_from(quantity.value()).ok()).unwrap_or(0)
+/// Returns the PersistentVolume of a claim, if each is bound to the other. The claim's word alone is not enough, because
+/// a tenant can write any name into `spec.volumeName`.
+pub fn bound_volume(plan: &mut Plan<'_>, claim: &Claim) -> Option<Arc<PersistentVolume>> {
+    let volume = plan.get::<PersistentVolume>("", &claim.spec.volume_name)?;
+    let refers_to_claim = volume.spec.claim_ref.as_ref().is_some_and(|reference| reference.uid == claim.uid());
+    if refers_to_claim && claim.status.phase == "Bound" { Some(volume) } else { None }
 }
 
-pub fn format_bytes(bytes: u64) -> String {
-    Quantity::from_bytes(i64::try_from(bytes).unwrap_or(i64::MAX)).to_string()
-}
-
-pub fn requested_bytes(claim: &Value) -> u64 {
-    bytes(&claim["spec"]["resources"]["requests"]["storage"])
-}
-
-pub fn claim_ref(object: &Value) -> ClaimRef {
-    let [namespace, name, uid] = [meta::namespace, meta::name, meta::uid].map(|field| field(object).to_owned());
-    ClaimRef { namespace, name, uid }
-}
-
-pub fn parameters(class: &Value) -> impl Iterator<Item = (&str, &str)> {
-    let all = tree::map_at(class, &["parameters"]).into_iter().flatten();
-    all.map(|(name, value)| (name.as_str(), value.as_str().unwrap_or_default()))
-}
-
-/// Returns the name of a PersistentVolume's LocalVolume, if it is ours.
-pub fn handle(volume: &Value) -> Option<&str> {
-    let csi = &volume["spec"]["csi"];
-    csi["volumeHandle"].as_str().filter(|_| csi["driver"] == DRIVER)
-}
-
-/// Returns the PersistentVolume of a claim, if each is bound to the other. A tenant may name any volume.
-pub fn bound_volume(plan: &mut Plan<'_>, claim: &Value) -> Option<std::sync::Arc<Value>> {
-    let volume = plan.get(PERSISTENTVOLUMES, "", volume_name(claim))?;
-    (volume["spec"]["claimRef"]["uid"] == meta::uid(claim) && claim["status"]["phase"] == "Bound").then_some(volume)
-}
-
-/// Refuses the fields that no class of ours follows.
-pub fn check_common(claim: &Value) -> Result<(), Refusal> {
-    if claim["spec"]["selector"].is_object() {
+/// Rejects the fields of a claim that neither local nor NFS classes support.
+pub fn check_unsupported_fields(claim: &Claim) -> Result<(), ProvisionError> {
+    if claim.spec.selector.is_some() {
         return invalid("spec.selector: only chooses among existing volumes; remove it to get a new one");
     }
-    if !str_at(claim, &["spec", "volumeAttributesClassName"]).is_empty() {
+    if !claim.spec.volume_attributes_class_name.is_empty() {
         return invalid("spec.volumeAttributesClassName: these volumes have no attributes; remove it");
     }
     Ok(())
 }
 
-/// Builds the spec of a claim's LocalVolume. It names a node only if the source is on one.
-pub fn read(plan: &mut Plan<'_>, claim: &Value, class: &Value) -> Result<Spec, Refusal> {
-    check_common(claim)?;
-    let modes = tree::items(claim, &["spec", "accessModes"]).iter();
-    if let Some(mode) = modes.filter_map(Value::as_str).find(|mode| mode.ends_with("Many")) {
+/// Builds the spec of a claim's LocalVolume. The spec names a node only if the claim's data source is on one.
+pub fn volume_spec(plan: &mut Plan<'_>, claim: &Claim, class: &StorageClass) -> Result<Spec, ProvisionError> {
+    check_unsupported_fields(claim)?;
+    if let Some(mode) = claim.spec.access_modes.iter().find(|mode| mode.ends_with("Many")) {
         let remedy = "use ReadWriteOnce, which pods on one node can share, or a class for an NFS server";
         return invalid(format!("spec.accessModes: a local volume cannot be {mode}; {remedy}"));
     }
-    let layout = Layout::parse(parameters(class), claim["spec"]["volumeMode"] == "Block");
-    let layout = layout.or_else(|error| invalid(format!("StorageClass {}: {error}", meta::name(class))))?;
+    let layout = Layout::parse(class.parameter_pairs(), claim.is_block());
+    let layout = layout.or_else(|error| invalid(format!("StorageClass {}: {error}", class.name())))?;
     let mut spec = Spec { claim_ref: claim_ref(claim), layout, ..Spec::default() };
-    let source_bytes = read_source(plan, claim, &mut spec)?;
-    let size = spec.layout.format.size_for(requested_bytes(claim));
-    spec.bytes = size.or_else(|error| invalid(format!("{SIZE}: {error}")))?;
+    let source_bytes = resolve_source(plan, claim, &mut spec)?;
+    let size = spec.layout.format.size_for(claim.requested_bytes());
+    spec.bytes = size.or_else(|error| invalid(format!("{SIZE_FIELD}: {error}")))?;
     if spec.bytes < source_bytes {
-        return invalid(format!("{SIZE}: must be at least {}, the size of the source", format_bytes(source_bytes)));
+        let minimum = format_bytes(source_bytes);
+        return invalid(format!("{SIZE_FIELD}: must be at least {minimum}, the size of the source"));
     }
-    if (1..spec.bytes).contains(&bytes(&claim["spec"]["resources"]["limits"]["storage"])) {
+    let limit = claim.spec.resources.limits.bytes();
+    if limit > 0 && limit < spec.bytes {
         let size = format_bytes(spec.bytes);
         return invalid(format!("spec.resources.limits.storage: the volume would have {size}; raise the limit"));
     }
     Ok(spec)
 }
 
-/// Enters the source into `spec`, and returns its size if that is known here.
-fn read_source(plan: &mut Plan<'_>, claim: &Value, spec: &mut Spec) -> Result<u64, Refusal> {
-    let field = |name: &str| Some(&claim["spec"][name]).filter(|source| source.is_object());
-    let reference = field("dataSourceRef").or(field("dataSource"));
-    let backup = meta::annotation(claim, RESTORE_ANNOTATION);
+/// Enters the claim's data source or backup into `spec`. Returns the size of the source, or 0 if that is not known.
+fn resolve_source(plan: &mut Plan<'_>, claim: &Claim, spec: &mut Spec) -> Result<u64, ProvisionError> {
+    let reference = claim.spec.data_source_ref.as_ref().or(claim.spec.data_source.as_ref());
+    let backup = claim.metadata.annotation(RESTORE_ANNOTATION);
     if (reference.is_some() || backup.is_some()) && spec.layout.format == Format::Directory {
         return invalid("spec.storageClassName: a directory cannot start as a copy; use a class of images");
     }
@@ -110,36 +91,51 @@ fn read_source(plan: &mut Plan<'_>, claim: &Value, spec: &mut Spec) -> Result<u6
         (None, None) => return Ok(0),
         (Some(_), Some(_)) => return invalid(format!("spec.dataSource: does not go with {RESTORE_ANNOTATION}")),
         (None, Some(text)) => {
-            spec.source = Some(Source::Backup(read_backup(text, meta::namespace(claim))?));
+            spec.source = Some(Source::Backup(parse_backup_id(text, claim.namespace())?));
             return Ok(0);
         }
         (Some(reference), None) => reference,
     };
-    let [group, kind, name] = ["apiGroup", "kind", "name"].map(|field| str_at(reference, &[field]));
-    let namespace = meta::namespace(claim);
-    let (resource, id, source): (_, _, fn(String) -> Source) = match (group, kind) {
-        ("", "PersistentVolumeClaim") => (LOCAL_VOLUMES, claim_source(plan, namespace, name)?, Source::Volume),
-        (resources::SNAPSHOT_GROUP, "VolumeSnapshot") => {
-            (LOCAL_SNAPSHOTS, snapshot_source(plan, namespace, name)?, Source::Snapshot)
-        }
-        _ => return Err(Refusal::Wait("Assuming an external populator will provision the volume".to_owned())),
+    let (kind, name) = (reference.kind.as_str(), reference.name.as_str());
+    if reference.api_group.is_empty() && kind == Claim::RESOURCE.kind {
+        let id = local_volume_of_claim(plan, claim.namespace(), name)?;
+        spec.source = Some(Source::Volume(id.clone()));
+        inherit_from_source::<LocalVolume>(plan, &id, kind, name, spec)
+    } else if reference.api_group == SNAPSHOT_GROUP && kind == VolumeSnapshot::RESOURCE.kind {
+        let id = local_snapshot_of_snapshot(plan, claim.namespace(), name)?;
+        spec.source = Some(Source::Snapshot(id.clone()));
+        inherit_from_source::<LocalSnapshot>(plan, &id, kind, name, spec)
+    } else {
+        Err(ProvisionError::Waiting("Assuming an external populator will provision the volume".to_owned()))
+    }
+}
+
+/// Gives `spec` the node and the format of the LocalVolume or LocalSnapshot `id`, and returns the size of that source.
+/// `kind` and `name` are those in the claim's `dataSource`, for messages.
+fn inherit_from_source<T: LocalData + Cached>(
+    plan: &mut Plan<'_>,
+    id: &str,
+    kind: &str,
+    name: &str,
+    spec: &mut Spec,
+) -> Result<u64, ProvisionError> {
+    let Some(source) = plan.get::<T>("", id).filter(|source| !source.metadata().is_terminating()) else {
+        return invalid(format!("spec.dataSource: the {} {id} of {kind} {name} is gone", T::RESOURCE.kind));
     };
-    let found = plan.get(resource, "", &id).filter(|local| !is_deleted(local));
-    let Some((other, status)) = found.and_then(|local| resources::spec(&local).zip(resources::status(&local))) else {
-        return invalid(format!("spec.dataSource: the {} {id} of {kind} {name} is gone", resource.kind));
-    };
-    let format = status.format.unwrap_or(other.layout.format);
+    let format = source.status().format.unwrap_or(source.spec().layout.format);
     if format == Format::Directory {
         return invalid(format!("spec.dataSource: {name} is a directory, which cannot be cloned; copy it in a pod"));
     }
     if format.volume_mode() != spec.layout.format.volume_mode() {
         return invalid(format!("spec.volumeMode: must be {}, as that of {kind} {name}", format.volume_mode()));
     }
-    (spec.node_name, spec.layout.format, spec.source) = (other.node_name, format, Some(source(id)));
-    Ok(status.bytes)
+    spec.node_name.clone_from(&source.spec().node_name);
+    spec.layout.format = format;
+    Ok(source.status().bytes)
 }
 
-fn read_backup(text: &str, namespace: &str) -> Result<BackupId, Refusal> {
+/// A tenant writes the annotation, so a backup of another namespace is rejected.
+fn parse_backup_id(text: &str, namespace: &str) -> Result<BackupId, ProvisionError> {
     let field = format!("metadata.annotations[{RESTORE_ANNOTATION}]");
     match text.parse::<BackupId>() {
         Ok(id) if id.namespace == namespace => Ok(id),
@@ -148,30 +144,37 @@ fn read_backup(text: &str, namespace: &str) -> Result<BackupId, Refusal> {
     }
 }
 
-fn claim_source(plan: &mut Plan<'_>, namespace: &str, name: &str) -> Result<String, Refusal> {
-    let Some(source) = plan.get(CLAIMS, namespace, name).filter(|source| !is_deleted(source)) else {
+/// Returns the name of the LocalVolume behind the claim that is to be cloned.
+fn local_volume_of_claim(plan: &mut Plan<'_>, namespace: &str, name: &str) -> Result<String, ProvisionError> {
+    let Some(source) = plan.get::<Claim>(namespace, name).filter(|source| !source.metadata.is_terminating()) else {
         return invalid(format!("spec.dataSource: this namespace has no PersistentVolumeClaim {name}"));
     };
-    let volume = bound_volume(plan, &source).ok_or(Refusal::Wait(format!("Waiting until claim {name} is bound")))?;
-    handle(&volume).map(str::to_owned).map_or_else(|| of_another_driver(name), Ok)
+    let Some(volume) = bound_volume(plan, &source) else {
+        return Err(ProvisionError::Waiting(format!("Waiting until claim {name} is bound")));
+    };
+    match volume.local_volume_name() {
+        Some(id) => Ok(id.to_owned()),
+        None => belongs_to_another_driver(name),
+    }
 }
 
-fn snapshot_source(plan: &mut Plan<'_>, namespace: &str, name: &str) -> Result<String, Refusal> {
-    // One that is being deleted waits for this claim.
-    let Some(snapshot) = plan.get(SNAPSHOTS, namespace, name) else {
+/// Returns the name of the LocalSnapshot behind the VolumeSnapshot that is to be restored.
+fn local_snapshot_of_snapshot(plan: &mut Plan<'_>, namespace: &str, name: &str) -> Result<String, ProvisionError> {
+    // A snapshot that is being deleted can still be used, because its deletion waits for this claim.
+    let Some(snapshot) = plan.get::<VolumeSnapshot>(namespace, name) else {
         return invalid(format!("spec.dataSource: this namespace has no VolumeSnapshot {name}"));
     };
-    let content = plan.get(CONTENTS, "", str_at(&snapshot, &["status", "boundVolumeSnapshotContentName"]));
-    let content = content
-        .filter(|content| content["spec"]["volumeSnapshotRef"]["uid"] == meta::uid(&snapshot))
-        .filter(|content| content["status"]["readyToUse"] == true)
-        .ok_or(Refusal::Wait(format!("Waiting until VolumeSnapshot {name} is ready")))?;
-    if content["spec"]["driver"] != DRIVER {
-        return of_another_driver(name);
+    let content_name = snapshot.status.bound_volume_snapshot_content_name.as_deref().unwrap_or_default();
+    let content = plan.get::<VolumeSnapshotContent>("", content_name);
+    let Some(content) = content.filter(|content| content.is_bound_to(&snapshot) && content.status.ready_to_use) else {
+        return Err(ProvisionError::Waiting(format!("Waiting until VolumeSnapshot {name} is ready")));
+    };
+    if content.spec.driver != DRIVER {
+        return belongs_to_another_driver(name);
     }
-    Ok(str_at(&content, &["status", "snapshotHandle"]).to_owned())
+    Ok(content.status.snapshot_handle.clone().unwrap_or_default())
 }
 
-fn of_another_driver<T>(name: &str) -> Result<T, Refusal> {
+fn belongs_to_another_driver<T>(name: &str) -> Result<T, ProvisionError> {
     invalid(format!("spec.dataSource: {name} is not of the driver {DRIVER}; use a class of its own driver"))
 }
