@@ -1,110 +1,124 @@
-//! The life of LocalVolumes and LocalSnapshots once they exist: backups, Events about their loss, and the order to
-//! erase them. Pure.
+//! Decides about LocalVolumes and LocalSnapshots that exist: it enables scheduled backups, warns a claim whose data is
+//! lost or unreachable, and tells the node to erase the data of a deleted object. All functions are pure.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use apimachinery::meta;
-use serde_json::{Value, json};
-use storage_api::{BACKUP_LABEL, FINALIZER, Format, Kind, Reason, Spec, Status};
+use api_types::{Meta as _, Object as _};
+use serde_json::json;
+use storage_api::{BACKUP_LABEL, FINALIZER, Format, LocalData, LocalSnapshot, LocalVolume, Reason};
 
-use super::persistent_volumes::{self, is_unclaimed};
-use super::plan::{Plan, is_deleted};
-use super::provision;
-use super::replace;
-use super::request::{self, handle};
-use crate::resources::{self, CLAIMS, LOCAL_SNAPSHOTS, LOCAL_VOLUMES, NODES, PERSISTENTVOLUMES};
+use super::kinds::{Claim, Node, PersistentVolume};
+use super::plan::Plan;
+use super::{indexes, persistent_volumes, provision, replace};
 
-/// The time for which the order to erase waits for a Node that is gone.
-const ORDER_LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
+/// The time for which a deleted object is kept if its Node is gone, so that the node still erases the data if it returns.
+const ERASE_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 
-pub fn volume(plan: &mut Plan<'_>, local: &Value) -> Option<()> {
-    let spec = resources::spec(local)?;
-    let status = resources::status(local)?;
-    if plan.finalize(LOCAL_VOLUMES, local, &[FINALIZER], true) {
-        return None;
+pub fn reconcile_volume(plan: &mut Plan<'_>, local: &LocalVolume) {
+    if plan.add_finalizers(local, &[FINALIZER]) {
+        return;
     }
-    if let Some(old) = &spec.replaces {
-        return replace::volume(plan, local, &spec, &status, old);
+    if let Some(old_name) = &local.spec.replaces {
+        replace::reconcile(plan, local, old_name);
+    } else if local.spec.persistent_volume_name.is_none() && !local.metadata.is_terminating() {
+        provision::reconcile_new_volume(plan, local);
+    } else {
+        reconcile_provisioned_volume(plan, local);
     }
-    if spec.persistent_volume_name.is_none() && !is_deleted(local) {
-        return provision::pending(plan, local, &spec, &status);
-    }
-    let name = spec.persistent_volume_name.clone().unwrap_or_else(|| persistent_volumes::name(&spec.claim_ref.uid));
-    let volume = plan.get(PERSISTENTVOLUMES, "", &name);
-    let volume = volume.filter(|volume| handle(volume) == Some(meta::name(local)));
-    let is_claimed = volume.as_ref().is_some_and(|volume| !is_unclaimed(volume));
-    let claim = plan.get(CLAIMS, &spec.claim_ref.namespace, &spec.claim_ref.name);
-    let claim = claim.filter(|claim| is_claimed && request::volume_name(claim) == name);
-    if is_deleted(local) {
-        if !is_claimed && volume.is_none_or(|volume| volume["spec"]["persistentVolumeReclaimPolicy"] == "Delete") {
-            return erase(plan, Kind::Volume, local, &spec, &status);
-        }
-        plan.warn(local, "VolumeInUse", format!("is erased only together with PersistentVolume {name}"));
-    }
-    let is_chosen = claim.as_ref().is_some_and(|claim| meta::label(claim, BACKUP_LABEL) == Some("true"));
-    let is_sealed = spec.sealed && !replace::successors(plan, meta::name(local)).is_empty();
-    plan.patch(LOCAL_VOLUMES, local, json!({"spec": {"scheduledBackups": is_chosen, "sealed": is_sealed}}));
-    let claim = claim?;
-    let node = plan.get(NODES, "", &spec.node_name);
-    let (reason, what) = trouble(node.as_deref(), &spec, &status)?;
-    plan.warn(&claim, reason, format!("{what}. {}", way_out(&spec, &status)));
-    None
 }
 
-pub fn snapshot(plan: &mut Plan<'_>, local: &Value) -> Option<()> {
-    is_deleted(local).then_some(())?;
-    erase(plan, Kind::Snapshot, local, &resources::spec(local)?, &resources::status(local)?)
-}
-
-fn erase(plan: &mut Plan<'_>, kind: Kind, local: &Value, spec: &Spec, status: &Status) -> Option<()> {
-    let resource = resources::local(kind);
-    let source = (if kind == Kind::Volume { "volume" } else { "snapshot" }, meta::name(local));
-    let is_copying = |copy: &Value| {
-        copy["spec"]["source"][source.0] == source.1 && copy["status"]["created"].is_null() && !is_deleted(copy)
+/// Decides about a LocalVolume that has had a PersistentVolume, or that has been deleted.
+fn reconcile_provisioned_volume(plan: &mut Plan<'_>, local: &LocalVolume) {
+    let spec = &local.spec;
+    let volume_name = match &spec.persistent_volume_name {
+        Some(name) => name.clone(),
+        None => persistent_volumes::name_for(&spec.claim_ref.uid),
     };
-    if let Some(copy) = [LOCAL_VOLUMES, LOCAL_SNAPSHOTS].map(|of| plan.find(of, source, is_copying)).concat().first() {
-        let (name, claim) = (meta::name(copy), &copy["spec"]["claimRef"]["name"]);
-        plan.warn(local, "VolumeInUse", format!("is erased once {name} is copied from it, or {claim} is deleted"));
-        return None;
+    let volume = plan.get::<PersistentVolume>("", &volume_name).filter(|volume| volume.is_backed_by(local.name()));
+    let is_claimed = volume.as_ref().is_some_and(|volume| !volume.is_unclaimed());
+    let claim = plan.get::<Claim>(&spec.claim_ref.namespace, &spec.claim_ref.name);
+    let bound_claim = claim.filter(|claim| is_claimed && claim.spec.volume_name == volume_name);
+    if local.metadata.is_terminating() {
+        if !is_claimed && volume.is_none_or(|volume| volume.has_delete_policy()) {
+            erase(plan, local);
+            return;
+        }
+        let message = format!("is erased only together with PersistentVolume {volume_name}");
+        plan.warn(local.identity(), "VolumeInUse", message);
     }
-    if plan.patch(resource, local, json!({"spec": {"erase": true}})) {
-        return None;
+    let wants_backups = bound_claim.as_ref().is_some_and(|claim| claim.metadata.label(BACKUP_LABEL) == Some("true"));
+    // Pods may use the volume again once its replacement has been aborted.
+    let stays_sealed = spec.sealed && !replace::successors(plan, local.name()).is_empty();
+    plan.patch(local, json!({"spec": {"scheduledBackups": wants_backups, "sealed": stays_sealed}}));
+    if let Some(claim) = bound_claim {
+        warn_if_unusable(plan, local, &claim);
     }
-    let is_gone = plan.get(NODES, "", &spec.node_name).is_none();
-    if status.erased || (is_gone && plan.is_older(meta::deletion_timestamp(local)?, ORDER_LIFETIME)) {
-        plan.finalize(resource, local, &[FINALIZER], false);
-    } else if let Some(problem) = &status.problem {
-        plan.warn(local, "VolumeFailedDelete", problem.message.clone());
-    }
-    None
 }
 
-/// Returns the reason and the first sentence of an Event, if no pod can have the volume.
-fn trouble(node: Option<&Value>, spec: &Spec, status: &Status) -> Option<(&'static str, String)> {
-    let name = &spec.node_name;
-    let is_silent = |node| meta::condition(node, "Ready").is_some_and(|ready| ready["status"] == "Unknown");
-    let unreachable = |what: &str| Some(("VolumeUnreachable", format!("The volume is on node {name}, {what}")));
-    match (node, &status.problem) {
+pub fn reconcile_snapshot(plan: &mut Plan<'_>, local: &LocalSnapshot) {
+    if local.metadata.is_terminating() {
+        erase(plan, local);
+    }
+}
+
+/// Has the node erase the data of a deleted object, and then removes the object's finalizer.
+fn erase<T: LocalData>(plan: &mut Plan<'_>, local: &T) {
+    let key = indexes::unfinished_copies_of(T::KIND, local.name());
+    let volume_copies = plan.by_index::<LocalVolume>("", &key);
+    let snapshot_copies = plan.by_index::<LocalSnapshot>("", &key);
+    if let Some(message) = describe_first_copy(&volume_copies).or_else(|| describe_first_copy(&snapshot_copies)) {
+        plan.warn(local.identity(), "VolumeInUse", message);
+        return;
+    }
+    if plan.patch(local, json!({"spec": {"erase": true}})) {
+        return;
+    }
+    let is_node_gone = plan.get::<Node>("", &local.spec().node_name).is_none();
+    if local.status().erased || (is_node_gone && plan.has_elapsed(ERASE_TIMEOUT, local.metadata().deletion_timestamp)) {
+        plan.remove_finalizers(local, &[FINALIZER]);
+    } else if let Some(problem) = &local.status().problem {
+        plan.warn(local.identity(), "VolumeFailedDelete", problem.message.clone());
+    }
+}
+
+/// Returns the message for a source that cannot be erased because of these unfinished copies, if there are any.
+fn describe_first_copy(copies: &[Arc<impl LocalData>]) -> Option<String> {
+    let copy = copies.first()?;
+    Some(format!("is erased once {} is copied from it, or {:?} is deleted", copy.name(), copy.spec().claim_ref.name))
+}
+
+/// Warns the claim if no pod can use its volume.
+fn warn_if_unusable(plan: &mut Plan<'_>, local: &LocalVolume, claim: &Claim) {
+    let name = &local.spec.node_name;
+    let node = plan.get::<Node>("", name);
+    let unreachable = |detail: &str| ("VolumeUnreachable", format!("The volume is on node {name}, {detail}"));
+    let (reason, cause) = match (node, &local.status.problem) {
         (_, Some(problem)) if problem.reason == Reason::Lost => {
-            Some(("VolumeLost", format!("Node {name} no longer has the volume: {}", problem.message)))
+            ("VolumeLost", format!("Node {name} no longer has the volume: {}", problem.message))
         }
         (None, _) => unreachable("which has left the cluster"),
-        (Some(node), _) if is_silent(node) => unreachable("which does not respond; it is back when the node is"),
-        // Any other problem is that of a resize.
-        (_, Some(problem)) if status.bytes >= spec.bytes => unreachable(&format!("which reports: {}", problem.message)),
-        _ => None,
-    }
+        (Some(node), _) if node.ready_status() == Some("Unknown") => {
+            unreachable("which does not respond; it is back when the node is")
+        }
+        // If the volume is smaller than its spec, the problem is a failed expansion, which leaves it usable.
+        (_, Some(problem)) if local.status.bytes >= local.spec.bytes => {
+            unreachable(&format!("which reports: {}", problem.message))
+        }
+        _ => return,
+    };
+    plan.warn(claim.identity(), reason, format!("{cause}. {}", recovery_advice(local)));
 }
 
-fn way_out(spec: &Spec, status: &Status) -> String {
-    let claim = format!("{}/{}", spec.claim_ref.namespace, spec.claim_ref.name);
+fn recovery_advice(local: &LocalVolume) -> String {
+    let claim = format!("{}/{}", local.spec.claim_ref.namespace, local.spec.claim_ref.name);
     let start_over = "delete the claim and its pod to start with an empty volume";
-    match &status.backup.last {
+    match &local.status.backup.last {
         Some(backup) => format!(
             "To go on from the backup of {}, run: cortenctl volumes restore {claim} --to NODE. Or {start_over}",
             backup.time
         ),
-        None if spec.layout.format == Format::Directory => format!("If it stays away, {start_over}"),
+        None if local.spec.layout.format == Format::Directory => format!("If it stays away, {start_over}"),
         None => {
             format!("This volume has no backup; cortenctl volumes backups {claim} lists older ones. Or {start_over}")
         }

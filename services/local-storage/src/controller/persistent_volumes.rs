@@ -1,112 +1,120 @@
-//! The PersistentVolumes of our classes: their form, and their reclaim policy. Pure.
+//! Builds the PersistentVolumes of the local and NFS classes, and applies their reclaim policy. All functions are pure.
 
+use api_types::{Meta as _, Object as _};
 use apimachinery::meta;
-use apimachinery::tree::str_at;
-use serde::Deserialize as _;
 use serde_json::{Value, json};
-use storage_api::{ClaimRef, DRIVER, NFS_PROVISIONER, TOPOLOGY_KEY};
+use storage_api::{DRIVER, LocalVolume, TOPOLOGY_KEY};
 
-use super::nfs::Folder;
-use super::plan::{Plan, Write, is_deleted};
-use super::request::{claim_ref, format_bytes, handle};
-use crate::resources::{self, CLAIMS, LOCAL_VOLUMES, NODES, PERSISTENTVOLUMES};
+use super::kinds::{Claim, Node, PROVISIONED_BY, PersistentVolume, StorageClass, format_bytes, object_reference};
+use super::nfs::NfsDirectory;
+use super::plan::{Plan, Write};
+use super::provision::PROVISIONING_FAILED;
 
-const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
-/// Makes the reclaim policy hold even if the volume is deleted before its claim (KEP-2644).
+/// The finalizer that makes the reclaim policy apply even if a volume is deleted before its claim (KEP-2644).
 const FINALIZER: &str = "external-provisioner.volume.kubernetes.io/finalizer";
 
-pub fn name(claim_uid: &str) -> String {
+/// Returns the name of the PersistentVolume that is provisioned for a claim.
+pub fn name_for(claim_uid: &str) -> String {
     format!("pvc-{claim_uid}")
 }
 
-pub fn is_nfs(volume: &Value) -> bool {
-    meta::annotation(volume, PROVISIONED_BY) == Some(NFS_PROVISIONER)
-}
-
-/// Builds a claim's volume, without its source.
-pub fn new(claim: &Value, class: &Value, bytes: u64) -> Value {
-    let mut reference = json!(claim_ref(claim));
-    reference["apiVersion"] = CLAIMS.api_version().into();
-    reference["kind"] = CLAIMS.kind.into();
+/// Builds the PersistentVolume for a claim. The caller adds the volume source, `spec.csi` or `spec.nfs`.
+pub fn build(claim: &Claim, class: &StorageClass, bytes: u64) -> Value {
     json!({
         "metadata": {
-            "name": name(meta::uid(claim)),
-            "annotations": {PROVISIONED_BY: class["provisioner"]},
+            "name": name_for(claim.uid()),
+            "annotations": {PROVISIONED_BY: class.provisioner},
             "finalizers": [FINALIZER],
         },
         "spec": {
             "capacity": {"storage": format_bytes(bytes)},
-            "accessModes": claim["spec"]["accessModes"],
-            "volumeMode": claim["spec"]["volumeMode"],
-            "claimRef": reference,
-            "storageClassName": meta::name(class),
-            "persistentVolumeReclaimPolicy": class["reclaimPolicy"],
-            "mountOptions": class["mountOptions"],
+            "accessModes": claim.spec.access_modes,
+            "volumeMode": claim.spec.volume_mode,
+            "claimRef": object_reference(claim),
+            "storageClassName": class.name(),
+            "persistentVolumeReclaimPolicy": class.reclaim_policy,
+            "mountOptions": class.mount_options,
         },
     })
 }
 
-/// Makes a LocalVolume the source of a volume. It is pinned by a label, since `matchFields` fits every node here.
-pub fn point_at(volume: &mut Value, local: &str, node: &str) {
+/// Makes a LocalVolume the source of a PersistentVolume, and pins that to the node. The node affinity uses a label,
+/// because Kubernetes ignores `matchFields` in the affinity of a volume.
+pub fn set_local_source(volume: &mut Value, local_volume: &str, node: &str) {
     let term = json!({"matchExpressions": [{"key": TOPOLOGY_KEY, "operator": "In", "values": [node]}]});
-    volume["spec"]["csi"] = json!({"driver": DRIVER, "volumeHandle": local});
+    volume["spec"]["csi"] = json!({"driver": DRIVER, "volumeHandle": local_volume});
     volume["spec"]["nodeAffinity"] = json!({"required": {"nodeSelectorTerms": [term]}});
 }
 
-pub fn create(plan: &mut Plan<'_>, claim: &Value, volume: Value) {
-    plan.warn_on_failure(claim, "ProvisioningFailed");
-    plan.note(claim, "ProvisioningSucceeded", format!("Successfully provisioned volume {}", meta::name(&volume)));
-    plan.create(PERSISTENTVOLUMES, volume);
+/// Plans to create a PersistentVolume, and to tell the claim of the outcome.
+pub fn create(plan: &mut Plan<'_>, claim: &Claim, volume: Value) {
+    plan.warn_on_failure(claim.identity(), PROVISIONING_FAILED);
+    let message = format!("Successfully provisioned volume {}", meta::name(&volume));
+    plan.inform(claim.identity(), "ProvisioningSucceeded", message);
+    plan.create::<PersistentVolume>(volume);
 }
 
-/// Returns true if the volume has no claim, nor is about to be bound to one.
-pub fn is_unclaimed(volume: &Value) -> bool {
-    matches!(str_at(volume, &["status", "phase"]), "Released" | "Failed") || volume["spec"]["claimRef"].is_null()
-}
-
-pub fn reclaim(plan: &mut Plan<'_>, volume: &Value) -> Option<()> {
-    let local = if is_nfs(volume) { None } else { plan.get(LOCAL_VOLUMES, "", handle(volume)?) };
-    if local.as_ref().is_some_and(|local| adopt(plan, volume, local)) || !is_unclaimed(volume) {
-        return None;
+pub fn reconcile(plan: &mut Plan<'_>, volume: &PersistentVolume) {
+    let mut local = None;
+    if !volume.is_provisioned_on_nfs() {
+        let Some(name) = volume.local_volume_name() else { return };
+        local = plan.get::<LocalVolume>("", name);
     }
-    let is_released = !volume["spec"]["claimRef"].is_null();
-    let is_provisioned = meta::annotation(volume, PROVISIONED_BY).is_some();
-    if is_provisioned
-        && volume["spec"]["persistentVolumeReclaimPolicy"] == "Delete"
-        && (is_released || is_deleted(volume))
+    if let Some(local) = &local
+        && record_binding(plan, volume, local)
     {
-        if let Some(local) = local.filter(|local| local["spec"]["persistentVolumeName"] == meta::name(volume)) {
-            // A node that is gone finds the order if it returns.
-            if plan.delete(LOCAL_VOLUMES, &local) || plan.get(NODES, "", &resources::spec(&local)?.node_name).is_some()
-            {
-                return None;
-            }
-        }
-        if plan.delete(PERSISTENTVOLUMES, volume) {
-            return None;
-        }
-        if is_nfs(volume) && meta::finalizers(volume).contains(&FINALIZER) {
-            plan.warn_on_failure(volume, "VolumeFailedDelete");
-            plan.writes.extend(Folder::of(volume).map(Write::RemoveFolder));
-        }
+        return;
     }
-    if is_deleted(volume) {
-        plan.finalize(PERSISTENTVOLUMES, volume, &[FINALIZER], false);
+    if !volume.is_unclaimed() {
+        return;
     }
-    None
+    let had_claim = volume.spec.claim_ref.is_some();
+    let is_provisioned = volume.metadata.annotation(PROVISIONED_BY).is_some();
+    if is_provisioned && volume.has_delete_policy() && (had_claim || volume.metadata.is_terminating()) {
+        delete_with_data(plan, volume, local.as_deref());
+    } else if volume.metadata.is_terminating() {
+        plan.remove_finalizers(volume, &[FINALIZER]);
+    }
 }
 
-/// Tells a LocalVolume its PersistentVolume and claim, which an administrator or a populator may change. Returns true
-/// if that takes a write.
-fn adopt(plan: &mut Plan<'_>, volume: &Value, local: &Value) -> bool {
-    let is_bound = |volume: &Value| volume["status"]["phase"] == "Bound" && handle(volume) == Some(meta::name(local));
-    let mut spec = json!({"persistentVolumeName": meta::name(volume)});
-    if let Some(known) = local["spec"]["persistentVolumeName"].as_str() {
-        let is_taken = |plan: &mut Plan<'_>| plan.get(PERSISTENTVOLUMES, "", known).is_some_and(|it| is_bound(&it));
-        if !is_bound(volume) || (known != meta::name(volume) && is_taken(plan)) {
+/// Takes the next step of the reclaim policy Delete.
+fn delete_with_data(plan: &mut Plan<'_>, volume: &PersistentVolume, local: Option<&LocalVolume>) {
+    if let Some(local) = local
+        && local.spec.persistent_volume_name.as_deref() == Some(volume.name())
+    {
+        // The PersistentVolume stays until the data is erased, unless the Node is gone. In that case the deleted
+        // LocalVolume alone remains, so that the node erases the data if it returns.
+        if plan.delete(local) || plan.get::<Node>("", &local.spec.node_name).is_some() {
+            return;
+        }
+    }
+    if plan.delete(volume) {
+        return;
+    }
+    if volume.is_provisioned_on_nfs() && volume.metadata.has_finalizer(FINALIZER) {
+        plan.warn_on_failure(volume.identity(), "VolumeFailedDelete");
+        if let Some(directory) = NfsDirectory::of(volume) {
+            plan.writes.push(Write::RemoveNfsDirectory(directory));
+        }
+    }
+    plan.remove_finalizers(volume, &[FINALIZER]);
+}
+
+/// Records in a LocalVolume which PersistentVolume and claim it serves. An administrator or a volume populator may bind
+/// it to others later. Returns true if a write is planned.
+fn record_binding(plan: &mut Plan<'_>, volume: &PersistentVolume, local: &LocalVolume) -> bool {
+    let is_bound = |volume: &PersistentVolume| volume.status.phase == "Bound" && volume.is_backed_by(local.name());
+    let mut spec = json!({"persistentVolumeName": volume.name()});
+    if let Some(recorded) = &local.spec.persistent_volume_name {
+        if !is_bound(volume) {
             return false;
         }
-        spec["claimRef"] = json!(ClaimRef::deserialize(&volume["spec"]["claimRef"]).unwrap_or_default());
+        // If two bound PersistentVolumes refer to the same LocalVolume, the recorded one keeps it.
+        if recorded != volume.name() && plan.get::<PersistentVolume>("", recorded).is_some_and(|other| is_bound(&other))
+        {
+            return false;
+        }
+        spec["claimRef"] = json!(volume.spec.claim_ref.clone().unwrap_or_default());
     }
-    plan.patch(LOCAL_VOLUMES, local, json!({"spec": spec}))
+    plan.patch(local, json!({"spec": spec}))
 }

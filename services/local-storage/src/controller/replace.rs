@@ -1,107 +1,158 @@
-//! Puts another LocalVolume behind a bound claim, to move its volume or to restore it. Pure.
+//! Replaces the LocalVolume behind a bound claim, to move the data to another node or to restore a backup.
 //!
-//! Neither a claim's volume nor a volume's node can change. So the PersistentVolume is deleted and made again under its
-//! name, and the claim is Lost for a moment. A copy of it on the new LocalVolume carries that over a crash.
+//! `cortenctl volumes` starts this by creating a new LocalVolume whose `spec.replaces` names the old one. The steps are:
+//!
+//! 1. The old volume is sealed, so that no further pod can use it.
+//! 2. For a move, the old volume's node takes a final backup, which becomes the source of the new volume.
+//! 3. Once the new volume has its data, the future PersistentVolume is saved in an annotation of the new volume.
+//! 4. The PersistentVolume is deleted, and created again from that annotation under the same name. This is necessary
+//!    because neither a claim's volume name nor a PersistentVolume's source can change. The claim is Lost for a moment.
+//!
+//! The replacement can be aborted before step 3. After it, the annotation lets any leader finish. All functions are pure.
 
 use std::sync::Arc;
 
+use api_types::{Meta as _, Object as _};
 use apimachinery::meta;
 use serde_json::{Value, json};
-use storage_api::{Reason, Source, Spec, Status};
+use storage_api::{LocalVolume, Source};
 
-use super::persistent_volumes::{is_unclaimed, point_at};
-use super::plan::{Plan, is_deleted};
-use super::request::{format_bytes, handle};
-use crate::resources::{self, CLAIMS, LOCAL_VOLUMES, PERSISTENTVOLUMES};
+use super::dependencies::ObjectKey;
+use super::indexes;
+use super::kinds::{Claim, PersistentVolume, format_bytes};
+use super::persistent_volumes::set_local_source;
+use super::plan::{Plan, Write};
+use super::provision::PROVISIONING_FAILED;
+use crate::resources::event_subject;
 
-/// The PersistentVolume to be, in JSON. Once it is set, there is no way back.
+/// The annotation of the new LocalVolume that holds the future PersistentVolume, in JSON.
 const SUCCESSOR: &str = "storage.corten.dev/persistent-volume";
 
-pub fn volume(plan: &mut Plan<'_>, new: &Value, spec: &Spec, status: &Status, old_name: &str) -> Option<()> {
-    let old = plan.get(LOCAL_VOLUMES, "", old_name);
-    if let Some(successor) = meta::annotation(new, SUCCESSOR).and_then(|text| serde_json::from_str(text).ok()) {
-        return switch(plan, new, spec, old.as_deref(), successor);
+/// Takes the next step for the LocalVolume `new`, which is to replace the one called `old_name`.
+pub fn reconcile(plan: &mut Plan<'_>, new: &LocalVolume, old_name: &str) {
+    let old = plan.get::<LocalVolume>("", old_name);
+    if let Some(successor) = new.metadata.annotation(SUCCESSOR).and_then(|text| serde_json::from_str(text).ok()) {
+        return recreate_persistent_volume(plan, new, old.as_deref(), successor);
     }
-    let name = old.as_ref().and_then(|old| old["spec"]["persistentVolumeName"].as_str());
-    let volume = plan.get(PERSISTENTVOLUMES, "", name.unwrap_or_default());
-    let volume = volume.filter(|volume| handle(volume) == Some(old_name) && !is_unclaimed(volume));
-    let has_rival = successors(plan, old_name).len() > 1;
-    let (Some(old), Some(volume)) = (old, volume) else { return abort(plan, new) };
-    // A seal that was broken meanwhile would make the last backup miss writes.
-    let is_broken = spec.source.is_some() && is_move(&old, new) && old["spec"]["sealed"] != true;
-    if is_deleted(new) || is_broken {
+    let Some(old) = old else { return abort(plan, new) };
+    let volume = plan.get::<PersistentVolume>("", old.spec.persistent_volume_name.as_deref().unwrap_or_default());
+    let Some(volume) = volume.filter(|volume| volume.is_backed_by(old_name) && !volume.is_unclaimed()) else {
         return abort(plan, new);
-    }
-    if has_rival && spec.source.is_none() && old["spec"]["sealed"] == true && !is_move(&old, new) {
-        return abort(plan, new);
-    }
-    if spec.source.is_none() {
-        plan.patch(LOCAL_VOLUMES, &old, json!({"spec": {"sealed": true, "backupRequest": meta::name(new)}}));
-        let backup = resources::status(&old)?.backup;
-        let last = backup.last.filter(|_| backup.request.as_deref() == Some(meta::name(new)))?;
-        let bytes = spec.bytes.max(resources::status(&old)?.bytes);
-        plan.patch(LOCAL_VOLUMES, new, json!({"spec": {"source": Source::Backup(last), "bytes": bytes}}));
-    } else if !plan.patch(LOCAL_VOLUMES, &old, json!({"spec": {"sealed": true}}))
-        && status.created.is_some()
-        && status.problem.is_none()
-    {
-        let successor = successor(&volume, meta::name(new), spec).to_string();
-        plan.patch(LOCAL_VOLUMES, new, json!({"metadata": {"annotations": {SUCCESSOR: successor}}}));
-    }
-    None
-}
-
-/// Lists the LocalVolumes that are to take the place of this one.
-pub fn successors(plan: &mut Plan<'_>, old: &str) -> Vec<Arc<Value>> {
-    plan.find(LOCAL_VOLUMES, ("replaces", old), |other| other["spec"]["replaces"] == old)
-}
-
-/// Returns true if the new volume gets a last backup of the old one.
-fn is_move(old: &Value, new: &Value) -> bool {
-    old["spec"]["backupRequest"] == meta::name(new)
-}
-
-/// Makes the new volume one that is deleted like any other.
-fn abort(plan: &mut Plan<'_>, new: &Value) -> Option<()> {
-    if !plan.delete(LOCAL_VOLUMES, new) {
-        plan.patch(LOCAL_VOLUMES, new, json!({"spec": {"replaces": null, "erase": true}}));
-    }
-    None
-}
-
-fn successor(volume: &Value, local: &str, spec: &Spec) -> Value {
-    let kept = ["name", "labels", "annotations", "finalizers"].map(|field| (field, volume["metadata"][field].clone()));
-    let mut successor = json!({"metadata": Value::from_iter(kept), "spec": volume["spec"]});
-    successor["spec"]["capacity"]["storage"] = format_bytes(spec.bytes).into();
-    point_at(&mut successor, local, &spec.node_name);
-    successor
-}
-
-fn switch(plan: &mut Plan<'_>, new: &Value, spec: &Spec, old: Option<&Value>, successor: Value) -> Option<()> {
-    let name = meta::name(&successor).to_owned();
-    let Some(volume) = plan.get(PERSISTENTVOLUMES, "", &name) else {
-        plan.warn_on_failure(new, "ProvisioningFailed");
-        plan.create(PERSISTENTVOLUMES, successor);
-        return None;
     };
-    if handle(&volume) == spec.replaces.as_deref() {
-        // In the other order, the protection controller would put its finalizer back.
-        if !plan.delete(PERSISTENTVOLUMES, &volume) {
-            plan.patch(PERSISTENTVOLUMES, &volume, json!({"metadata": {"finalizers": null}}));
+    let has_source = new.spec.source.is_some();
+    // If the old volume was unsealed after its final backup, pods may have written data that the backup lacks.
+    let is_backup_outdated = has_source && is_move(&old, new) && !old.spec.sealed;
+    let is_preceded_by_another =
+        successors(plan, old_name).len() > 1 && !has_source && old.spec.sealed && !is_move(&old, new);
+    if new.metadata.is_terminating() || is_backup_outdated || is_preceded_by_another {
+        return abort(plan, new);
+    }
+    if !has_source {
+        return take_final_backup(plan, &old, new);
+    }
+    if plan.patch(&*old, json!({"spec": {"sealed": true}})) {
+        return;
+    }
+    if new.status.created.is_some() && new.status.problem.is_none() {
+        plan.writes.push(Write::SaveSuccessor(Successor::new(&volume, new)));
+    }
+}
+
+/// Lists the LocalVolumes that are about to replace the one with this name.
+pub fn successors(plan: &mut Plan<'_>, name: &str) -> Vec<Arc<LocalVolume>> {
+    plan.by_index("", &indexes::successors_of(name))
+}
+
+/// Returns true if `new` is filled from a final backup of `old`, and false if it restores an earlier backup.
+fn is_move(old: &LocalVolume, new: &LocalVolume) -> bool {
+    old.spec.backup_request.as_deref() == Some(new.name())
+}
+
+/// Seals the old volume and requests a backup of it. Once that is complete, makes it the source of the new volume.
+fn take_final_backup(plan: &mut Plan<'_>, old: &LocalVolume, new: &LocalVolume) {
+    plan.patch(old, json!({"spec": {"sealed": true, "backupRequest": new.name()}}));
+    if old.status.backup.request.as_deref() == Some(new.name())
+        && let Some(backup) = &old.status.backup.last
+    {
+        let bytes = new.spec.bytes.max(old.status.bytes);
+        plan.patch(new, json!({"spec": {"source": Source::Backup(backup.clone()), "bytes": bytes}}));
+    }
+}
+
+/// Deletes the new volume, and then clears `spec.replaces` so that it is erased like any other deleted volume.
+fn abort(plan: &mut Plan<'_>, new: &LocalVolume) {
+    if !plan.delete(new) {
+        plan.patch(new, json!({"spec": {"replaces": null, "erase": true}}));
+    }
+}
+
+/// The write of step 3. The future PersistentVolume must keep all fields of the present one, but the cache has only a
+/// few. The executor therefore fetches the whole object, and passes it to [`Successor::patch`].
+#[derive(Debug)]
+pub struct Successor {
+    pub persistent_volume: ObjectKey,
+    persistent_volume_version: String,
+    /// The new LocalVolume, which the remaining fields describe.
+    pub local_volume: ObjectKey,
+    local_volume_version: String,
+    node: String,
+    bytes: u64,
+}
+
+impl Successor {
+    fn new(volume: &PersistentVolume, new: &LocalVolume) -> Self {
+        Successor {
+            persistent_volume: ObjectKey::of(volume),
+            persistent_volume_version: volume.resource_version().to_owned(),
+            local_volume: ObjectKey::of(new),
+            local_volume_version: new.resource_version().to_owned(),
+            node: new.spec.node_name.clone(),
+            bytes: new.spec.bytes,
         }
-        return None;
     }
-    let is_ours = handle(&volume) == Some(meta::name(new));
-    // After a restore, the old volume may have newer data than the backup.
-    let is_lost = |old| resources::status(old).and_then(|it| it.problem).is_some_and(|it| it.reason == Reason::Lost);
-    if let Some(old) = old.filter(|old| is_ours && (is_move(old, new) || is_lost(old))) {
-        plan.delete(LOCAL_VOLUMES, old);
+
+    /// Returns the patch of the new LocalVolume, or `None` if the PersistentVolume has changed since the decision.
+    pub fn patch(&self, volume: &Value) -> Option<Value> {
+        if meta::resource_version(volume) != self.persistent_volume_version {
+            return None;
+        }
+        let mut successor = json!({"spec": volume["spec"]});
+        for field in ["name", "labels", "annotations", "finalizers"] {
+            successor["metadata"][field] = volume["metadata"][field].clone();
+        }
+        successor["spec"]["capacity"]["storage"] = format_bytes(self.bytes).into();
+        set_local_source(&mut successor, &self.local_volume.name, &self.node);
+        let annotations = json!({SUCCESSOR: successor.to_string()});
+        Some(json!({"metadata": {"resourceVersion": self.local_volume_version, "annotations": annotations}}))
     }
-    let done = json!({"replaces": null, "persistentVolumeName": name});
-    plan.patch(LOCAL_VOLUMES, new, json!({"metadata": {"annotations": {SUCCESSOR: null}}, "spec": done}));
-    if let (true, Some(Source::Backup(backup))) = (is_ours, &spec.source) {
-        let message = format!("The volume is now on node {}, with the data of {}", spec.node_name, backup.time);
-        plan.note(&resources::referent(CLAIMS, &spec.claim_ref), "VolumeReplaced", message);
+}
+
+/// Takes the next part of step 4. `successor` is the saved PersistentVolume.
+fn recreate_persistent_volume(plan: &mut Plan<'_>, new: &LocalVolume, old: Option<&LocalVolume>, successor: Value) {
+    let Some(volume) = plan.get::<PersistentVolume>("", meta::name(&successor)) else {
+        plan.warn_on_failure(new.identity(), PROVISIONING_FAILED);
+        plan.create::<PersistentVolume>(successor);
+        return;
+    };
+    if volume.local_volume_name() == new.spec.replaces.as_deref() {
+        // The deletion comes first, because the protection controller would otherwise put its finalizer back.
+        if !plan.delete(&*volume) {
+            plan.patch(&*volume, json!({"metadata": {"finalizers": null}}));
+        }
+        return;
     }
-    None
+    let is_replaced = volume.is_backed_by(new.name());
+    // After a restore, the old volume is kept unless it is lost, because it may hold newer data than the backup.
+    if is_replaced
+        && let Some(old) = old
+        && (is_move(old, new) || old.is_lost())
+    {
+        plan.delete(old);
+    }
+    let spec = json!({"replaces": null, "persistentVolumeName": volume.name()});
+    plan.patch(new, json!({"metadata": {"annotations": {SUCCESSOR: null}}, "spec": spec}));
+    if is_replaced && let Some(Source::Backup(backup)) = &new.spec.source {
+        let message = format!("The volume is now on node {}, with the data of {}", new.spec.node_name, backup.time);
+        plan.inform(event_subject(Claim::RESOURCE, &new.spec.claim_ref), "VolumeReplaced", message);
+    }
 }

@@ -1,103 +1,141 @@
-//! Grows a bound claim's volume, with the states of KEP-1790; the work of external-resizer. Pure.
+//! Expands the volume of a bound claim, as external-resizer does for other CSI drivers. The states in the claim's status
+//! are those of KEP-1790. All functions are pure.
+//!
+//! The node first grows the image file. The controller then raises the capacity of the PersistentVolume, and the kubelet
+//! finally grows the file system. Directories, whether local or on NFS, have no real size and need only the second step.
 
-use apimachinery::{meta, time, tree};
+use api_types::Object as _;
+use apimachinery::time;
 use serde_json::{Value, json};
-use storage_api::Format;
+use storage_api::{Format, LocalVolume};
 
-use super::persistent_volumes::is_nfs;
+use super::kinds::{Claim, format_bytes};
 use super::plan::Plan;
-use super::request::{self, SIZE, bytes, format_bytes};
-use crate::resources::{self, CLAIMS, LOCAL_VOLUMES, PERSISTENTVOLUMES};
+use super::request::{self, ProvisionError, SIZE_FIELD};
 
 const IN_PROGRESS: &str = "ControllerResizeInProgress";
-const CONDITIONS: [&str; 3] = ["Resizing", "FileSystemResizePending", "ControllerResizeError"];
+const RESIZING: &str = "Resizing";
+const NODE_RESIZE_PENDING: &str = "FileSystemResizePending";
+const RESIZE_ERROR: &str = "ControllerResizeError";
+/// The types of the claim's conditions that this module manages.
+const OWN_CONDITIONS: [&str; 3] = [RESIZING, NODE_RESIZE_PENDING, RESIZE_ERROR];
 
-pub fn claim(plan: &mut Plan<'_>, claim: &Value) -> Option<()> {
-    let requested = request::requested_bytes(claim);
-    let has_attributes = !tree::str_at(claim, &["spec", "volumeAttributesClassName"]).is_empty();
-    (has_attributes || requested > bytes(&claim["status"]["capacity"]["storage"])).then_some(())?;
-    let volume = request::bound_volume(plan, claim)?;
-    let local = if is_nfs(&volume) { None } else { Some(plan.get(LOCAL_VOLUMES, "", request::handle(&volume)?)?) };
-    if let Err(request::Refusal::Invalid(message)) = request::check_common(claim) {
-        plan.warn(claim, "VolumeModifyFailed", message);
+pub fn reconcile_bound_claim(plan: &mut Plan<'_>, claim: &Claim) {
+    let needs_expansion = claim.requested_bytes() > claim.status.capacity.bytes();
+    if !needs_expansion && claim.spec.volume_attributes_class_name.is_empty() {
+        return;
     }
-    (requested > bytes(&claim["status"]["capacity"]["storage"])).then_some(())?;
-    let capacity = bytes(&volume["spec"]["capacity"]["storage"]);
-    let size = match &local {
-        Some(local) => grow(plan, claim, local, requested.max(capacity))?,
-        None => requested.max(capacity),
+    let Some(volume) = request::bound_volume(plan, claim) else { return };
+    let local = if volume.is_provisioned_on_nfs() {
+        None
+    } else {
+        let Some(name) = volume.local_volume_name() else { return };
+        let Some(local) = plan.get::<LocalVolume>("", name) else { return };
+        Some(local)
     };
+    if let Err(ProvisionError::Invalid(message)) = request::check_unsupported_fields(claim) {
+        plan.warn(claim.identity(), "VolumeModifyFailed", message);
+    }
+    if !needs_expansion {
+        return;
+    }
+    let capacity = volume.spec.capacity.bytes();
+    let mut size = claim.requested_bytes().max(capacity);
+    if let Some(local) = &local {
+        let Some(expanded_size) = expand_on_node(plan, claim, local, size) else { return };
+        size = expanded_size;
+    }
     if capacity < size {
-        plan.patch(PERSISTENTVOLUMES, &volume, json!({"spec": {"capacity": {"storage": format_bytes(size)}}}));
+        plan.patch(&*volume, json!({"spec": {"capacity": {"storage": format_bytes(size)}}}));
     }
-    let state = tree::str_at(claim, &["status", "allocatedResourceStatuses", "storage"]);
-    if local.is_none_or(|local| local["status"]["format"] == json!(Format::Directory)) {
-        let conditions = conditions(plan, claim, &[]);
-        let size = json!({"storage": format_bytes(size)});
-        let done = json!({"capacity": size, "allocatedResources": size, "allocatedResourceStatuses": null, "conditions": conditions});
-        plan.patch_status(CLAIMS, claim, done);
-        plan.note(claim, "VolumeResizeSuccessful", "Resize volume succeeded".to_owned());
-    } else if !state.starts_with("NodeResize") || allocated_bytes(claim) < size {
+    let is_directory = local.is_none_or(|local| local.status.format == Some(Format::Directory));
+    let is_handed_to_kubelet = claim.status.allocated_resource_statuses.storage.starts_with("NodeResize");
+    if is_directory {
+        finish(plan, claim, size);
+    } else if !is_handed_to_kubelet || claim.status.allocated_resources.bytes() < size {
         let message = "Waiting for a pod to use the volume, to finish the resize on its node";
-        enter(plan, claim, size, "NodeResizePending", &[("FileSystemResizePending", message)]);
-        plan.note(claim, "FileSystemResizeRequired", "Require file system resize of volume on node".to_owned());
+        set_state(plan, claim, size, "NodeResizePending", &[(NODE_RESIZE_PENDING, message)]);
+        let message = "Require file system resize of volume on node".to_owned();
+        plan.inform(claim.identity(), "FileSystemResizeRequired", message);
     }
-    None
 }
 
-/// Returns the size of the image once it has at least `wanted` bytes. A ResourceQuota counts the allocated size, so
-/// that is raised before the node is asked, and lowered only when the node has refused.
-fn grow(plan: &mut Plan<'_>, claim: &Value, local: &Value, wanted: u64) -> Option<u64> {
-    let (spec, status) = (resources::spec(local)?, resources::status(local)?);
-    let refusal = status.problem.filter(|_| status.observed_generation == meta::generation(local));
-    let asked = if refusal.is_some() { 0 } else { spec.bytes };
-    let size = match status.format?.size_for(wanted.max(status.bytes).max(asked)) {
+/// Has the node expand a LocalVolume to at least `wanted` bytes. Returns the new size once the node has done so.
+///
+/// A ResourceQuota counts the claim's allocated size. That size is therefore raised before the node is asked, and a size
+/// that the node has been asked for is lowered only after the node has reported a failure.
+fn expand_on_node(plan: &mut Plan<'_>, claim: &Claim, local: &LocalVolume, wanted: u64) -> Option<u64> {
+    let LocalVolume { metadata, spec, status } = local;
+    let is_status_current = status.observed_generation == metadata.generation;
+    let failure = if is_status_current { status.problem.as_ref() } else { None };
+    let mut minimum = wanted.max(status.bytes);
+    if failure.is_none() {
+        minimum = minimum.max(spec.bytes);
+    }
+    let size = match status.format?.size_for(minimum) {
         Ok(size) => size,
-        Err(error) => return fail(plan, claim, spec.bytes, "ControllerResizeInfeasible", &error.to_string()),
+        Err(error) => {
+            report_failure(plan, claim, spec.bytes, "ControllerResizeInfeasible", &error.to_string());
+            return None;
+        }
     };
-    if size <= allocated_bytes(claim) && plan.patch(LOCAL_VOLUMES, local, json!({"spec": {"bytes": size}})) {
+    let is_counted_by_quota = size <= claim.status.allocated_resources.bytes();
+    if is_counted_by_quota && plan.patch(local, json!({"spec": {"bytes": size}})) {
         return None;
     }
-    match refusal.filter(|_| spec.bytes == size) {
-        _ if status.bytes >= size && spec.bytes == size => Some(size),
-        Some(problem) => fail(plan, claim, size, IN_PROGRESS, &problem.message),
-        None => {
-            enter(plan, claim, size.max(spec.bytes), IN_PROGRESS, &[("Resizing", "")]);
-            None
-        }
+    if spec.bytes == size && status.bytes >= size {
+        return Some(size);
     }
-}
-
-fn allocated_bytes(claim: &Value) -> u64 {
-    bytes(&claim["status"]["allocatedResources"]["storage"])
-}
-
-fn fail(plan: &mut Plan<'_>, claim: &Value, allocated: u64, state: &str, cause: &str) -> Option<u64> {
-    let current = tree::str_at(claim, &["status", "capacity", "storage"]);
-    let message = format!("{SIZE}: {cause}. The request can be lowered to anything above {current}");
-    enter(plan, claim, allocated, state, &[("Resizing", ""), ("ControllerResizeError", &message)]);
-    plan.warn(claim, "VolumeResizeFailed", message);
+    match failure {
+        Some(problem) if spec.bytes == size => report_failure(plan, claim, size, IN_PROGRESS, &problem.message),
+        _ => set_state(plan, claim, size.max(spec.bytes), IN_PROGRESS, &[(RESIZING, "")]),
+    }
     None
 }
 
-/// Sets the state of the resize, and its conditions, each with its message.
-fn enter(plan: &mut Plan<'_>, claim: &Value, allocated: u64, state: &str, wanted: &[(&str, &str)]) {
+/// Completes an expansion that needs no work from the kubelet.
+fn finish(plan: &mut Plan<'_>, claim: &Claim, bytes: u64) {
+    let size = json!({"storage": format_bytes(bytes)});
     let status = json!({
-        "allocatedResources": {"storage": format_bytes(allocated)},
-        "allocatedResourceStatuses": {"storage": state},
-        "conditions": conditions(plan, claim, wanted),
+        "capacity": size,
+        "allocatedResources": size,
+        "allocatedResourceStatuses": null,
+        "conditions": merge_conditions(plan, claim, &[]),
     });
-    plan.patch_status(CLAIMS, claim, status);
+    plan.patch_status(claim, status);
+    plan.inform(claim.identity(), "VolumeResizeSuccessful", "Resize volume succeeded".to_owned());
 }
 
-fn conditions(plan: &Plan<'_>, claim: &Value, wanted: &[(&str, &str)]) -> Vec<Value> {
-    let present = tree::items(claim, &["status", "conditions"]);
-    let others = present.iter().filter(|condition| !CONDITIONS.iter().any(|kind| condition["type"] == *kind));
-    let own = wanted.iter().map(|(kind, message)| {
-        let same = meta::condition(claim, kind).filter(|old| tree::str_at(old, &["message"]) == *message);
-        let now = time::rfc3339(plan.now);
-        let new = || json!({"type": kind, "status": "True", "message": message, "lastTransitionTime": now});
-        same.cloned().unwrap_or_else(new)
+fn report_failure(plan: &mut Plan<'_>, claim: &Claim, allocated_bytes: u64, state: &str, cause: &str) {
+    let current = &claim.status.capacity.storage;
+    let message = format!("{SIZE_FIELD}: {cause}. The request can be lowered to anything above {current}");
+    set_state(plan, claim, allocated_bytes, state, &[(RESIZING, ""), (RESIZE_ERROR, &message)]);
+    plan.warn(claim.identity(), "VolumeResizeFailed", message);
+}
+
+/// Writes the state of the expansion into the claim's status. Each of the `conditions` is a type and a message.
+fn set_state(plan: &mut Plan<'_>, claim: &Claim, allocated_bytes: u64, state: &str, conditions: &[(&str, &str)]) {
+    let status = json!({
+        "allocatedResources": {"storage": format_bytes(allocated_bytes)},
+        "allocatedResourceStatuses": {"storage": state},
+        "conditions": merge_conditions(plan, claim, conditions),
     });
-    others.cloned().chain(own).collect()
+    plan.patch_status(claim, status);
+}
+
+/// Returns the claim's conditions, with [`OWN_CONDITIONS`] replaced by `wanted`. An unchanged one keeps its time.
+fn merge_conditions(plan: &Plan<'_>, claim: &Claim, wanted: &[(&str, &str)]) -> Vec<Value> {
+    let existing = &claim.status.conditions;
+    let foreign = existing.iter().filter(|condition| !OWN_CONDITIONS.contains(&condition.kind.as_str()));
+    let mut merged: Vec<Value> = foreign.map(|condition| json!(condition)).collect();
+    for (kind, message) in wanted {
+        match existing.iter().find(|condition| condition.kind == *kind && condition.message == *message) {
+            Some(unchanged) => merged.push(json!(unchanged)),
+            None => {
+                let now = time::rfc3339(plan.now);
+                merged.push(json!({"type": kind, "status": "True", "message": message, "lastTransitionTime": now}));
+            }
+        }
+    }
+    merged
 }
