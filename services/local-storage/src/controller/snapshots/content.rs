@@ -1,99 +1,112 @@
-//! Gives each VolumeSnapshotContent of our driver a LocalSnapshot on the node of its volume. Pure.
+//! Gives each VolumeSnapshotContent of the local driver a LocalSnapshot on the node of its volume, and reports the state
+//! of that in the content's status. The csi-snapshotter sidecar does this for other drivers. All functions are pure.
 
-use apimachinery::meta;
-use apimachinery::tree::str_at;
+use api_types::{Meta as _, Object as _};
 use jiff::Timestamp;
-use serde::Deserialize as _;
-use serde_json::{Value, json};
-use storage_api::{ClaimRef, DRIVER, FINALIZER, Format, Source, Spec};
+use serde_json::json;
+use storage_api::{DRIVER, FINALIZER, Format, LocalSnapshot, LocalVolume, Source, Spec};
 
-use super::{BEING_DELETED, CONTENT_FINALIZER, fail};
-use crate::controller::plan::{Plan, is_deleted};
-use crate::controller::provision::is_within_budget;
-use crate::controller::request::parameters;
-use crate::resources::{self, CONTENTS, LOCAL_SNAPSHOTS, LOCAL_VOLUMES, NODES, SNAPSHOT_CLASSES, SNAPSHOTS};
+use super::{CONTENT_FINALIZER, set_error};
+use crate::controller::kinds::{BEING_DELETED, Node, VolumeSnapshot, VolumeSnapshotClass, VolumeSnapshotContent};
+use crate::controller::placement::check_budget;
+use crate::controller::plan::Plan;
+use crate::resources::event_subject;
 
-pub fn content(plan: &mut Plan<'_>, content: &Value) -> Option<()> {
-    (content["spec"]["driver"] == DRIVER).then_some(())?;
-    let owner = ClaimRef::deserialize(&content["spec"]["volumeSnapshotRef"]).ok()?;
-    let given = content["spec"]["source"]["snapshotHandle"].as_str();
-    let name = given.map_or_else(|| format!("snapshot-{}", owner.uid), str::to_owned);
-    let local = plan.get(LOCAL_SNAPSHOTS, "", &name);
-    let snapshot = plan.get(SNAPSHOTS, &owner.namespace, &owner.name);
-    let is_wanted = snapshot.is_some_and(|snapshot| meta::uid(&snapshot) == owner.uid);
-    if is_deleted(content) && (!is_wanted || meta::annotation(content, BEING_DELETED).is_some()) {
-        return delete(plan, content, local.as_deref());
+pub fn reconcile(plan: &mut Plan<'_>, content: &VolumeSnapshotContent) {
+    if content.spec.driver != DRIVER {
+        return;
     }
-    // A tenant can remove the finalizers of its snapshot.
-    if !is_wanted && given.is_none() && content["spec"]["deletionPolicy"] == "Delete" {
-        return plan.delete(CONTENTS, content).then_some(());
+    let reference = &content.spec.volume_snapshot_ref;
+    let pre_provisioned = &content.spec.source.snapshot_handle;
+    let name = pre_provisioned.clone().unwrap_or_else(|| format!("snapshot-{}", reference.uid));
+    let local = plan.get::<LocalSnapshot>("", &name);
+    let snapshot = plan.get::<VolumeSnapshot>(&reference.namespace, &reference.name);
+    let has_snapshot = snapshot.is_some_and(|snapshot| content.is_bound_to(&snapshot));
+    if content.metadata.is_terminating() && (!has_snapshot || content.metadata.annotation(BEING_DELETED).is_some()) {
+        return finalize(plan, content, local.as_deref());
     }
-    let message = match local {
-        Some(local) => follow(plan, content, &local)?,
-        None if given.is_some() || content["status"]["snapshotHandle"].is_string() => {
-            format!("LocalSnapshot {name} does not exist")
+    // A tenant can remove the finalizers of a VolumeSnapshot, which then vanishes without its content being deleted.
+    if !has_snapshot && pre_provisioned.is_none() && content.has_delete_policy() {
+        plan.delete(content);
+        return;
+    }
+    match local {
+        Some(local) => report_status(plan, content, &local),
+        None if pre_provisioned.is_some() || content.status.snapshot_handle.is_some() => {
+            report_error(plan, content, &format!("LocalSnapshot {name} does not exist"));
         }
-        None => create(plan, content, &name, owner)?,
-    };
-    fail(plan, CONTENTS, content, &message);
-    None
+        None => create_local_snapshot(plan, content, &name),
+    }
 }
 
-/// Returns the reason that the snapshot cannot be used, if there is one.
-fn follow(plan: &mut Plan<'_>, content: &Value, local: &Value) -> Option<String> {
-    let status = resources::status(local)?;
-    let node = str_at(local, &["spec", "nodeName"]);
-    if let Some(problem) = status.problem {
-        return Some(format!("node {node}: {}", problem.message));
+fn report_error(plan: &mut Plan<'_>, content: &VolumeSnapshotContent, message: &str) {
+    set_error(plan, content, content.status.error.as_ref(), message);
+}
+
+/// Copies the state of the LocalSnapshot into the status of the content.
+fn report_status(plan: &mut Plan<'_>, content: &VolumeSnapshotContent, local: &LocalSnapshot) {
+    let node = &local.spec.node_name;
+    if let Some(problem) = &local.status.problem {
+        return report_error(plan, content, &format!("node {node}: {}", problem.message));
     }
-    if status.created.is_none() && plan.get(NODES, "", node).is_none() {
-        return Some(format!("node {node} has left the cluster"));
-    }
-    let created = status.created?.parse::<Timestamp>().ok()?;
-    let ready = json!({
-        "snapshotHandle": meta::name(local),
+    let Some(created) = &local.status.created else {
+        if plan.get::<Node>("", node).is_none() {
+            report_error(plan, content, &format!("node {node} has left the cluster"));
+        }
+        return;
+    };
+    let Ok(created) = created.parse::<Timestamp>() else { return };
+    let status = json!({
+        "snapshotHandle": local.name(),
         "creationTime": i64::try_from(created.as_nanosecond()).ok(),
-        "restoreSize": status.bytes,
+        "restoreSize": local.status.bytes,
         "readyToUse": true,
         "error": null,
     });
-    plan.patch_status(CONTENTS, content, ready);
-    None
+    plan.patch_status(content, status);
 }
 
-/// Returns the reason that it cannot be made, if there is one.
-fn create(plan: &mut Plan<'_>, content: &Value, name: &str, owner: ClaimRef) -> Option<String> {
-    let class = plan.get(SNAPSHOT_CLASSES, "", str_at(content, &["spec", "volumeSnapshotClassName"]));
-    if let Some((class, (parameter, _))) = class.as_ref().and_then(|class| Some((class, parameters(class).next()?))) {
-        return Some(format!(
-            "VolumeSnapshotClass {}: parameters[{parameter}]: is unknown; remove it",
-            meta::name(class)
-        ));
+fn create_local_snapshot(plan: &mut Plan<'_>, content: &VolumeSnapshotContent, name: &str) {
+    if let Some(class) = plan.get::<VolumeSnapshotClass>("", &content.spec.volume_snapshot_class_name)
+        && let Some(parameter) = class.parameters.keys().next()
+    {
+        let message = format!("VolumeSnapshotClass {}: parameters[{parameter}]: is unknown; remove it", class.name());
+        return report_error(plan, content, &message);
     }
-    let handle = str_at(content, &["spec", "source", "volumeHandle"]);
-    let volume = plan.get(LOCAL_VOLUMES, "", handle).and_then(|volume| resources::spec(&volume));
-    let Some(Spec { node_name, layout, bytes, .. }) = volume else {
-        return Some(format!("LocalVolume {handle} does not exist"));
+    let volume_name = &content.spec.source.volume_handle;
+    let Some(volume) = plan.get::<LocalVolume>("", volume_name) else {
+        return report_error(plan, content, &format!("LocalVolume {volume_name} does not exist"));
     };
-    if layout.format == Format::Directory {
-        return Some(
-            "spec.source: the claim has a directory, which can have no snapshot; use a class of images".into(),
-        );
+    if volume.spec.layout.format == Format::Directory {
+        let message = "spec.source: the claim has a directory, which can have no snapshot; use a class of images";
+        return report_error(plan, content, message);
     }
-    if is_within_budget(plan, &resources::referent(SNAPSHOTS, &owner), &node_name) {
-        let source = Some(Source::Volume(handle.to_owned()));
-        let spec = Spec { node_name, claim_ref: owner, layout, bytes, source, ..Spec::default() };
-        plan.create(LOCAL_SNAPSHOTS, json!({"metadata": {"name": name, "finalizers": [FINALIZER]}, "spec": spec}));
+    let reference = &content.spec.volume_snapshot_ref;
+    let subject = event_subject(VolumeSnapshot::RESOURCE, reference);
+    if !check_budget(plan, &volume.spec.node_name, &reference.namespace, subject) {
+        return;
     }
-    None
+    let spec = Spec {
+        node_name: volume.spec.node_name.clone(),
+        claim_ref: reference.clone(),
+        layout: volume.spec.layout.clone(),
+        bytes: volume.spec.bytes,
+        source: Some(Source::Volume(volume_name.clone())),
+        ..Spec::default()
+    };
+    plan.create::<LocalSnapshot>(json!({"metadata": {"name": name, "finalizers": [FINALIZER]}, "spec": spec}));
 }
 
-fn delete(plan: &mut Plan<'_>, content: &Value, local: Option<&Value>) -> Option<()> {
-    if let Some(local) = local.filter(|_| content["spec"]["deletionPolicy"] == "Delete") {
-        // A node that is gone finds the order if it returns.
-        if plan.delete(LOCAL_SNAPSHOTS, local) || plan.get(NODES, "", str_at(local, &["spec", "nodeName"])).is_some() {
-            return None;
+/// Takes the next step for a deleted content.
+fn finalize(plan: &mut Plan<'_>, content: &VolumeSnapshotContent, local: Option<&LocalSnapshot>) {
+    if let Some(local) = local
+        && content.has_delete_policy()
+    {
+        // The content stays until the data is erased, unless the Node is gone. In that case the deleted LocalSnapshot
+        // alone remains, so that the node erases the data if it returns.
+        if plan.delete(local) || plan.get::<Node>("", &local.spec.node_name).is_some() {
+            return;
         }
     }
-    plan.finalize(CONTENTS, content, &[CONTENT_FINALIZER], false).then_some(())
+    plan.remove_finalizers(content, &[CONTENT_FINALIZER]);
 }

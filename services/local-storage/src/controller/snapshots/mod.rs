@@ -1,221 +1,234 @@
-//! VolumeSnapshots. This module binds them to their contents for every driver, with the names, finalizers and
-//! annotations of upstream's snapshot-controller; [`content`] does the work of our driver's csi-snapshotter. Pure.
+//! Binds VolumeSnapshots to VolumeSnapshotContents for every CSI driver, with the same names, finalizers and annotations
+//! as upstream's snapshot-controller. [`content`] then takes the snapshots of the local driver. All functions are pure.
 
-mod content;
+pub mod content;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use apimachinery::tree::str_at;
-use apimachinery::{meta, time};
-use client::Resource;
+use api_types::{Meta as _, Object};
+use apimachinery::time;
+use controller::Informer;
 use jiff::Timestamp;
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::json;
 
-use super::plan::{Plan, is_deleted};
-use super::request::{self, format_bytes};
-use crate::resources::{CLAIMS, CONTENTS, LEASES, SNAPSHOT_CLASSES, SNAPSHOTS};
-pub use content::content;
+use super::kinds::{
+    BEING_DELETED, Claim, Lease, SnapshotError, VolumeSnapshot, VolumeSnapshotClass, VolumeSnapshotContent,
+    format_bytes, object_reference,
+};
+use super::plan::Plan;
+use super::{SnapshotController, indexes, request};
 
-/// While this Lease in kube-system is renewed, upstream's controller runs, and the binding is left to it.
+/// The Lease of upstream's snapshot-controller in kube-system. While it is being renewed, this module does nothing.
 pub const UPSTREAM_LEASE: &str = "snapshot-controller-leader";
-pub const IS_DEFAULT: &str = "snapshot.storage.kubernetes.io/is-default-class";
-const BEING_DELETED: &str = "snapshot.storage.kubernetes.io/volumesnapshot-being-deleted";
+/// The time after its last renewal at which [`UPSTREAM_LEASE`] counts as abandoned.
+const UPSTREAM_LEASE_TIMEOUT: Duration = Duration::from_secs(60);
 const SNAPSHOT_FINALIZERS: [&str; 2] = [
     "snapshot.storage.kubernetes.io/volumesnapshot-as-source-protection",
     "snapshot.storage.kubernetes.io/volumesnapshot-bound-protection",
 ];
 const CONTENT_FINALIZER: &str = "snapshot.storage.kubernetes.io/volumesnapshotcontent-bound-protection";
+/// Keeps a claim while a snapshot of it is being taken.
 const CLAIM_FINALIZER: &str = "snapshot.storage.kubernetes.io/pvc-as-source-protection";
+const CREATION_FAILED: &str = "SnapshotContentCreationFailed";
 
-/// The reason of an Event, and its message.
-type Failure = (&'static str, String);
-
-fn is_ours_to_bind(plan: &mut Plan<'_>) -> bool {
-    let is_expired = |plan: &mut Plan<'_>, lease: &Value| {
-        plan.is_older(str_at(lease, &["spec", "renewTime"]), Duration::from_secs(60))
-    };
-    plan.binds_snapshots && plan.scan(LEASES, None).iter().all(|lease| is_expired(plan, lease))
+/// The reason that a VolumeSnapshot cannot be bound. It goes into the snapshot's status and into an Event.
+struct BindError {
+    reason: &'static str,
+    message: String,
 }
 
-pub fn bind(plan: &mut Plan<'_>, snapshot: &Value) -> Option<()> {
-    is_ours_to_bind(plan).then_some(())?;
-    let given = snapshot["spec"]["source"]["volumeSnapshotContentName"].as_str();
-    let name = given.map_or_else(|| format!("snapcontent-{}", meta::uid(snapshot)), str::to_owned);
-    let content = plan.get(CONTENTS, "", &name);
-    if is_deleted(snapshot) {
-        return delete(plan, snapshot, content.filter(|content| is_bound_to(content, snapshot)));
+/// Returns true if this module is enabled, and upstream's snapshot-controller is not running.
+fn is_responsible(plan: &mut Plan<'_>) -> bool {
+    if plan.snapshot_controller == SnapshotController::Disabled {
+        return false;
     }
-    if plan.finalize(SNAPSHOTS, snapshot, &SNAPSHOT_FINALIZERS, true) {
-        return None;
+    // The read is untracked, because each renewal would otherwise reconcile all snapshots.
+    match plan.untracked::<Lease>().iter().flat_map(Informer::iter).next() {
+        Some(lease) => plan.has_elapsed(UPSTREAM_LEASE_TIMEOUT, lease.spec.renew_time.parse().ok()),
+        None => true,
+    }
+}
+
+pub fn reconcile(plan: &mut Plan<'_>, snapshot: &VolumeSnapshot) {
+    if !is_responsible(plan) {
+        return;
+    }
+    let pre_provisioned = &snapshot.spec.source.volume_snapshot_content_name;
+    let name = pre_provisioned.clone().unwrap_or_else(|| format!("snapcontent-{}", snapshot.uid()));
+    let content = plan.get::<VolumeSnapshotContent>("", &name);
+    if snapshot.metadata.is_terminating() {
+        return finalize(plan, snapshot, content.as_deref().filter(|content| content.is_bound_to(snapshot)));
+    }
+    if plan.add_finalizers(snapshot, &SNAPSHOT_FINALIZERS) {
+        return;
     }
     let outcome = match content {
-        Some(content) => follow(plan, snapshot, &content),
-        // A second one would have the data of another time.
-        None if given.is_some() || snapshot["status"]["boundVolumeSnapshotContentName"].is_string() => {
-            Err(("SnapshotContentMissing", format!("VolumeSnapshotContent {name} is missing")))
+        Some(content) => bind(plan, snapshot, &content),
+        // A content that has vanished is not created again, because it would hold the data of a later time.
+        None if pre_provisioned.is_some() || snapshot.status.bound_volume_snapshot_content_name.is_some() => {
+            let message = format!("VolumeSnapshotContent {name} is missing");
+            Err(BindError { reason: "SnapshotContentMissing", message })
         }
         None => create_content(plan, snapshot, &name),
     };
-    let (reason, message) = outcome.err()?;
-    fail(plan, SNAPSHOTS, snapshot, &message);
-    plan.warn(snapshot, reason, message);
-    None
+    if let Err(BindError { reason, message }) = outcome {
+        set_error(plan, snapshot, snapshot.status.error.as_ref(), &message);
+        plan.warn(snapshot.identity(), reason, message);
+    }
 }
 
-fn is_bound_to(content: &Value, snapshot: &Value) -> bool {
-    content["spec"]["volumeSnapshotRef"]["uid"] == meta::uid(snapshot)
-}
-
-/// Puts an error into the status of a snapshot or content, with the time at which it was first seen.
-fn fail(plan: &mut Plan<'_>, resource: Resource<'static>, object: &Value, message: &str) {
-    if object["status"]["error"]["message"] != message {
+/// Writes an error into the status of a snapshot or content. If the `current` error is the same, it keeps its time.
+fn set_error(plan: &mut Plan<'_>, object: &(impl Object + Serialize), current: Option<&SnapshotError>, message: &str) {
+    if current.and_then(|error| error.message.as_deref()) != Some(message) {
         let error = json!({"message": message, "time": time::rfc3339(plan.now)});
-        plan.patch_status(resource, object, json!({"readyToUse": false, "error": error}));
+        plan.patch_status(object, json!({"readyToUse": false, "error": error}));
     }
 }
 
-fn follow(plan: &mut Plan<'_>, snapshot: &Value, content: &Value) -> Result<(), Failure> {
-    let name = meta::name(content);
-    let owner = &content["spec"]["volumeSnapshotRef"];
-    let is_named = owner["namespace"] == meta::namespace(snapshot) && owner["name"] == meta::name(snapshot);
-    if !is_named || !(is_bound_to(content, snapshot) || str_at(owner, &["uid"]).is_empty()) {
+/// Binds an existing content to the snapshot, and then copies the content's status to the snapshot.
+fn bind(plan: &mut Plan<'_>, snapshot: &VolumeSnapshot, content: &VolumeSnapshotContent) -> Result<(), BindError> {
+    let name = content.name();
+    let reference = &content.spec.volume_snapshot_ref;
+    let names_snapshot = reference.namespace == snapshot.namespace() && reference.name == snapshot.name();
+    if !names_snapshot || !(reference.uid.is_empty() || content.is_bound_to(snapshot)) {
         let field = "spec.source.volumeSnapshotContentName";
-        return Err((
-            "SnapshotContentMisbound",
-            format!("{field}: the volumeSnapshotRef of {name} names another snapshot"),
-        ));
+        let message = format!("{field}: the volumeSnapshotRef of {name} names another snapshot");
+        return Err(BindError { reason: "SnapshotContentMisbound", message });
     }
-    if plan.patch(CONTENTS, content, json!({"spec": {"volumeSnapshotRef": {"uid": meta::uid(snapshot)}}}))
-        || plan.finalize(CONTENTS, content, &[CONTENT_FINALIZER], true)
+    if plan.patch(content, json!({"spec": {"volumeSnapshotRef": {"uid": snapshot.uid()}}}))
+        || plan.add_finalizers(content, &[CONTENT_FINALIZER])
     {
         return Ok(());
     }
-    let status = &content["status"];
-    let created = status["creationTime"].as_i64().and_then(|nanos| Timestamp::from_nanosecond(nanos.into()).ok());
-    let is_ready = status["readyToUse"] == true;
-    let mirrored = json!({
+    let status = &content.status;
+    let created = status.creation_time.and_then(|nanoseconds| Timestamp::from_nanosecond(nanoseconds.into()).ok());
+    let snapshot_status = json!({
         "boundVolumeSnapshotContentName": name,
         "creationTime": created.map(time::rfc3339),
-        "readyToUse": is_ready,
-        "restoreSize": status["restoreSize"].as_u64().map(format_bytes),
-        "error": status["error"],
+        "readyToUse": status.ready_to_use,
+        "restoreSize": status.restore_size.map(format_bytes),
+        "error": status.error,
     });
-    let is_new = plan.patch_status(SNAPSHOTS, snapshot, mirrored);
-    if let Some(message) = status["error"]["message"].as_str() {
-        plan.warn(snapshot, "SnapshotContentCreationFailed", message.to_owned());
-    } else if is_new && is_ready {
-        plan.note(snapshot, "SnapshotReady", format!("Snapshot {} is ready to use.", meta::key(snapshot)));
+    let has_changed = plan.patch_status(snapshot, snapshot_status);
+    if let Some(message) = status.error.as_ref().and_then(|error| error.message.clone()) {
+        plan.warn(snapshot.identity(), CREATION_FAILED, message);
+    } else if has_changed && status.ready_to_use {
+        let message = format!("Snapshot {}/{} is ready to use.", snapshot.namespace(), snapshot.name());
+        plan.inform(snapshot.identity(), "SnapshotReady", message);
     }
     Ok(())
 }
 
-fn create_content(plan: &mut Plan<'_>, snapshot: &Value, name: &str) -> Result<(), Failure> {
-    let source = str_at(snapshot, &["spec", "source", "persistentVolumeClaimName"]);
-    let invalid = |what: &str| {
-        ("SnapshotContentCreationFailed", format!("spec.source.persistentVolumeClaimName: the claim {source} {what}"))
+/// Creates the content that asks the CSI driver of the source claim for a snapshot.
+fn create_content(plan: &mut Plan<'_>, snapshot: &VolumeSnapshot, name: &str) -> Result<(), BindError> {
+    let source = &snapshot.spec.source.persistent_volume_claim_name;
+    let invalid = |detail: &str| BindError {
+        reason: CREATION_FAILED,
+        message: format!("spec.source.persistentVolumeClaimName: the claim {source} {detail}"),
     };
-    let claim = plan.get(CLAIMS, meta::namespace(snapshot), source).ok_or_else(|| invalid("does not exist"))?;
+    let claim = plan.get::<Claim>(snapshot.namespace(), source).ok_or_else(|| invalid("does not exist"))?;
     let volume = request::bound_volume(plan, &claim).ok_or_else(|| invalid("is not bound; a pod must use it first"))?;
-    let csi = volume["spec"].get("csi").ok_or_else(|| invalid("has no CSI volume, so it can have no snapshot"))?;
-    let class = class(plan, snapshot, str_at(csi, &["driver"]))?;
-    if is_deleted(&claim) && !meta::finalizers(&claim).contains(&CLAIM_FINALIZER) {
+    let csi = volume.spec.csi.as_ref().ok_or_else(|| invalid("has no CSI volume, so it can have no snapshot"))?;
+    let class = choose_class(plan, snapshot, &csi.driver)?;
+    if claim.metadata.is_terminating() && !claim.metadata.has_finalizer(CLAIM_FINALIZER) {
         return Err(invalid("is being deleted"));
     }
-    if plan.patch(SNAPSHOTS, snapshot, json!({"spec": {"volumeSnapshotClassName": meta::name(&class)}})) {
+    if plan.patch(snapshot, json!({"spec": {"volumeSnapshotClassName": class.name()}})) {
         return Ok(());
     }
-    plan.finalize(CLAIMS, &claim, &[CLAIM_FINALIZER], true);
-    let mut reference = json!(request::claim_ref(snapshot));
-    reference["apiVersion"] = SNAPSHOTS.api_version().into();
-    reference["kind"] = SNAPSHOTS.kind.into();
+    plan.add_finalizers(&*claim, &[CLAIM_FINALIZER]);
     let annotations = secret_annotations(&class, snapshot, name);
     let content = json!({
         "metadata": {"name": name, "annotations": annotations, "finalizers": [CONTENT_FINALIZER]},
         "spec": {
-            "volumeSnapshotRef": reference,
-            "source": {"volumeHandle": csi["volumeHandle"]},
-            "sourceVolumeMode": volume["spec"]["volumeMode"],
-            "volumeSnapshotClassName": meta::name(&class),
-            "deletionPolicy": class["deletionPolicy"],
-            "driver": class["driver"],
+            "volumeSnapshotRef": object_reference(snapshot),
+            "source": {"volumeHandle": csi.volume_handle},
+            "sourceVolumeMode": volume.spec.volume_mode,
+            "volumeSnapshotClassName": class.name(),
+            "deletionPolicy": class.deletion_policy,
+            "driver": class.driver,
         },
     });
-    plan.warn_on_failure(snapshot, "SnapshotContentCreationFailed");
-    plan.create(CONTENTS, content);
+    plan.warn_on_failure(snapshot.identity(), CREATION_FAILED);
+    plan.create::<VolumeSnapshotContent>(content);
     Ok(())
 }
 
-fn class(plan: &mut Plan<'_>, snapshot: &Value, driver: &str) -> Result<Arc<Value>, Failure> {
-    let name = snapshot["spec"]["volumeSnapshotClassName"].as_str();
-    let mut classes = plan.list(SNAPSHOT_CLASSES);
-    classes.retain(|class| class["driver"] == driver);
-    classes
-        .retain(|class| name.map_or(meta::annotation(class, IS_DEFAULT) == Some("true"), |n| meta::name(class) == n));
-    let problem = match (&classes[..], name) {
-        ([class], _) => return Ok(Arc::clone(class)),
-        (_, Some(name)) => format!("the driver {driver} has no VolumeSnapshotClass {name}"),
-        (all, None) => format!("is needed, because the driver {driver} has {} default classes", all.len()),
+/// Returns the class that the snapshot names, or else the only default class of the driver.
+fn choose_class(
+    plan: &mut Plan<'_>,
+    snapshot: &VolumeSnapshot,
+    driver: &str,
+) -> Result<Arc<VolumeSnapshotClass>, BindError> {
+    let name = snapshot.spec.volume_snapshot_class_name.as_deref();
+    let mut classes = plan.list::<VolumeSnapshotClass>();
+    classes.retain(|class| class.driver == driver);
+    match name {
+        Some(name) => classes.retain(|class| class.name() == name),
+        None => classes.retain(|class| class.metadata.annotation(VolumeSnapshotClass::IS_DEFAULT) == Some("true")),
+    }
+    if let [class] = classes.as_slice() {
+        return Ok(Arc::clone(class));
+    }
+    let problem = match name {
+        Some(name) => format!("the driver {driver} has no VolumeSnapshotClass {name}"),
+        None => format!("is needed, because the driver {driver} has {} default classes", classes.len()),
     };
-    Err(("GetSnapshotClassFailed", format!("spec.volumeSnapshotClassName: {problem}; see kubectl get vsclass")))
+    let message = format!("spec.volumeSnapshotClassName: {problem}; see kubectl get vsclass");
+    Err(BindError { reason: "GetSnapshotClassFailed", message })
 }
 
-/// Tells another driver's sidecar the Secret that its class names. A tenant's names never choose the namespace.
-fn secret_annotations(class: &Value, snapshot: &Value, content: &str) -> Value {
-    let expand = |part: &str| {
-        let template = class["parameters"][format!("csi.storage.k8s.io/snapshotter-secret-{part}")].as_str()?;
-        let mut text = template
+/// Builds the annotations that tell another driver's sidecar which Secret it needs to delete the snapshot. The class
+/// names that Secret with templates.
+fn secret_annotations(
+    class: &VolumeSnapshotClass,
+    snapshot: &VolumeSnapshot,
+    content: &str,
+) -> BTreeMap<String, String> {
+    let mut annotations = BTreeMap::new();
+    for field in ["name", "namespace"] {
+        let parameter = format!("csi.storage.k8s.io/snapshotter-secret-{field}");
+        let Some(template) = class.parameters.get(&parameter) else { continue };
+        let mut value = template
             .replace("${volumesnapshotcontent.name}", content)
-            .replace("${volumesnapshot.namespace}", meta::namespace(snapshot));
-        if part == "name" {
-            text = text.replace("${volumesnapshot.name}", meta::name(snapshot));
+            .replace("${volumesnapshot.namespace}", snapshot.namespace());
+        // A tenant chooses the snapshot's name, so that name must not select the namespace of the Secret.
+        if field == "name" {
+            value = value.replace("${volumesnapshot.name}", snapshot.name());
         }
-        Some((format!("snapshot.storage.kubernetes.io/deletion-secret-{part}"), text))
-    };
-    Value::from_iter(["name", "namespace"].into_iter().filter_map(expand))
+        annotations.insert(format!("snapshot.storage.kubernetes.io/deletion-secret-{field}"), value);
+    }
+    annotations
 }
 
-fn delete(plan: &mut Plan<'_>, snapshot: &Value, content: Option<Arc<Value>>) -> Option<()> {
-    let is_restoring = |claim: &Value| {
-        let source = &claim["spec"]["dataSource"];
-        let is_named = source["kind"] == SNAPSHOTS.kind && source["name"] == meta::name(snapshot);
-        let is_under_way = meta::annotation(claim, storage_api::SELECTED_NODE).is_some();
-        is_named
-            && is_under_way
-            && meta::namespace(claim) == meta::namespace(snapshot)
-            && request::volume_name(claim).is_empty()
-    };
-    if let Some(claim) = plan.find(CLAIMS, ("name", meta::name(snapshot)), is_restoring).first() {
-        plan.warn(
-            snapshot,
-            "SnapshotDeletePending",
-            format!("Snapshot is being used to restore {}", meta::name(claim)),
-        );
-        return None;
+/// Takes the next step for a deleted snapshot. `content` is the one that is bound to it, if that still exists.
+fn finalize(plan: &mut Plan<'_>, snapshot: &VolumeSnapshot, content: Option<&VolumeSnapshotContent>) {
+    let restoring = plan.by_index::<Claim>(snapshot.namespace(), &indexes::claims_restoring_from(snapshot));
+    if let Some(claim) = restoring.first() {
+        let message = format!("Snapshot is being used to restore {}", claim.name());
+        plan.warn(snapshot.identity(), "SnapshotDeletePending", message);
+        return;
     }
     if let Some(content) = content {
-        plan.patch(CONTENTS, &content, json!({"metadata": {"annotations": {BEING_DELETED: "yes"}}}));
-        if content["spec"]["deletionPolicy"] == "Delete" {
-            return plan.delete(CONTENTS, &content).then_some(());
+        plan.patch(content, json!({"metadata": {"annotations": {BEING_DELETED: "yes"}}}));
+        if content.has_delete_policy() {
+            plan.delete(content);
+            return;
         }
     }
-    plan.finalize(SNAPSHOTS, snapshot, &SNAPSHOT_FINALIZERS, false).then_some(())
+    plan.remove_finalizers(snapshot, &SNAPSHOT_FINALIZERS);
 }
 
-/// Lets a claim go once no snapshot of it is being taken. Returns true if that takes a write.
-pub fn release_source(plan: &mut Plan<'_>, claim: &Value) -> bool {
-    if !meta::finalizers(claim).contains(&CLAIM_FINALIZER) || !is_ours_to_bind(plan) {
+/// Removes [`CLAIM_FINALIZER`] from a claim once no snapshot of it is being taken. Returns true if a write is planned.
+pub fn release_source_claim(plan: &mut Plan<'_>, claim: &Claim) -> bool {
+    if !claim.metadata.has_finalizer(CLAIM_FINALIZER) || !is_responsible(plan) {
         return false;
     }
-    let namespace = meta::namespace(claim);
-    let is_under_way = |snapshot: &Value| {
-        let status = &snapshot["status"];
-        snapshot["spec"]["source"]["persistentVolumeClaimName"] == meta::name(claim)
-            && meta::namespace(snapshot) == namespace
-            && !is_deleted(snapshot)
-            && status["readyToUse"] != true
-            && status["error"].is_null()
-    };
-    plan.find(SNAPSHOTS, ("persistentVolumeClaimName", meta::name(claim)), is_under_way).is_empty()
-        && plan.finalize(CLAIMS, claim, &[CLAIM_FINALIZER], false)
+    if !plan.by_index::<VolumeSnapshot>(claim.namespace(), &indexes::unfinished_snapshots_of(claim)).is_empty() {
+        return false;
+    }
+    plan.remove_finalizers(claim, &[CLAIM_FINALIZER])
 }
