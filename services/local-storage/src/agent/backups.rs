@@ -1,37 +1,46 @@
-//! Has volumes backed up, one at a time: on the schedule, and when their objects ask for it.
+//! Backs up this node's volumes, one at a time: on the cluster's schedule, and when `spec.backupRequest` changes.
+//!
+//! Backups have a work queue of their own, so that a long upload does not hold up the creation or expansion of volumes.
 
 use std::collections::HashMap;
 use std::time::Duration;
 
 use apimachinery::cron::Schedule;
+use client::resource::PERSISTENTVOLUMECLAIMS;
 use client::{Client, EventRecorder};
-use controller::WorkQueue;
+use controller::{Action, Controller, WorkQueue};
 use daemon::backoff::Backoff;
 use jiff::Timestamp;
 use parking_lot::Mutex;
-use storage_api::{BackupStatus, Kind, Record, Spec};
+use storage_api::{BackupStatus, Kind, LocalVolume, Record, Spec};
 use tokio::time::Instant;
 
-use super::{Agent, Key, plan, shorten};
+use super::{Agent, Key, plan, truncate_message};
 use crate::driver::Driver;
-use crate::resources::{self, CLAIMS};
+use crate::resources::event_subject;
 
-/// Each attempt holds the volume's writes for a moment.
-const RETRY: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(15 * 60));
-/// The interval at which a sealed volume is asked whether its last pod has gone.
-const SEALED_RETRY: Duration = Duration::from_secs(1);
+/// The delays are long, because each attempt briefly freezes the volume's file system.
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(15 * 60));
+/// The interval at which a sealed volume is checked for whether its last pod has gone.
+const SEALED_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Consecutive attempts that have failed for one request, or for the schedule.
-struct Failures {
+/// The consecutive failed attempts to back up one volume.
+///
+/// The controller's own backoff is not enough here. Each reconciliation of a volume queues its backup again, which must
+/// not cut the delay short, whereas a new request must.
+#[derive(Clone)]
+struct FailedAttempts {
+    /// The `spec.backupRequest` that the attempts were for, or `None` for a scheduled backup.
     request: Option<String>,
     count: u32,
-    next: Instant,
+    retry_at: Instant,
 }
 
 pub struct Backups {
     schedule: Option<Schedule>,
+    /// Holds the names of LocalVolumes, which are also the keys of `failures`.
     queue: WorkQueue<String>,
-    failures: Mutex<HashMap<String, Failures>>,
+    failures: Mutex<HashMap<String, FailedAttempts>>,
     recorder: EventRecorder,
 }
 
@@ -41,82 +50,92 @@ impl Backups {
         Backups { schedule, queue: WorkQueue::new(), failures: Mutex::default(), recorder }
     }
 
-    /// Queues a backup that may be due, and returns the status to report.
+    /// Queues a backup of the volume if one may be due, and returns the backup status to report.
     pub fn observe(&self, driver: &Driver, spec: &Spec, record: &Record) -> BackupStatus {
-        let request = plan::open_request(spec, record);
-        let is_due = plan::is_backup_due(spec, record, driver.is_in_use(&record.id), self.period_start());
-        if is_due || request.is_some() {
+        let request = plan::pending_request(spec, record);
+        if request.is_some() || plan::is_backup_due(spec, record, driver.is_in_use(&record.id), self.period_start()) {
             self.queue.add(record.id.clone());
         }
-        // Whoever waits for a request must not take an earlier failure for its answer.
-        let was_tried = self.failures.lock().get(&record.id).is_some_and(|failed| failed.request.as_ref() == request);
-        let failure = record.backup.failure.as_deref().filter(|_| request.is_none() || was_tried);
-        BackupStatus { failure: failure.map(shorten), ..record.backup.clone() }
+        // A client that waits for its request must not mistake an earlier failure for the answer.
+        let is_failure_outdated = request.is_some() && self.failed_attempts(&record.id, request).is_none();
+        let failure = if is_failure_outdated { None } else { record.backup.failure.as_deref().map(truncate_message) };
+        BackupStatus { failure, ..record.backup.clone() }
     }
 
-    /// Intervals count from 1970, so that a restart does not shift them.
+    /// Runs until the future is dropped.
+    pub(super) async fn run(&self, agent: &Agent) {
+        let controller = Controller::with_queue("local-storage-backups", self.queue.clone());
+        let reconcile = |name: String| async move { Ok(self.reconcile(agent, &name).await) };
+        tokio::join!(controller.run(reconcile), self.follow_schedule(agent));
+    }
+
+    /// Returns the latest scheduled time that has passed. Intervals count from 1970, so a restart does not shift them.
     fn period_start(&self) -> Option<Timestamp> {
         self.schedule.as_ref()?.last(Timestamp::UNIX_EPOCH, Timestamp::now())
     }
 
-    pub async fn run(&self, agent: &Agent) {
-        let work = async {
-            while let Some(id) = self.queue.next().await {
-                if Box::pin(self.attempt(agent, &id)).await.is_none() {
-                    self.failures.lock().remove(&id);
-                }
-                self.queue.done(&id);
-            }
+    /// Has all volumes reconciled at each scheduled time, which queues the backups that are then due.
+    async fn follow_schedule(&self, agent: &Agent) {
+        let Some(schedule) = &self.schedule else { return };
+        while let Some(start) = self.period_start()
+            && let Some(end) = schedule.next(start)
+        {
+            daemon::clock::sleep_through(start..end).await;
+            agent.enqueue_matching(&agent.volumes, |_| true);
+        }
+    }
+
+    fn failed_attempts(&self, name: &str, request: Option<&String>) -> Option<FailedAttempts> {
+        self.failures.lock().get(name).filter(|attempts| attempts.request.as_ref() == request).cloned()
+    }
+
+    async fn reconcile(&self, agent: &Agent, name: &str) -> Action {
+        let (Some(volume), Some(record)) = (agent.volumes.get("", name), agent.driver.record(Kind::Volume, name))
+        else {
+            self.failures.lock().remove(name);
+            return Action::AwaitChange;
         };
-        tokio::join!(work, self.follow_schedule(agent));
-    }
-
-    async fn follow_schedule(&self, agent: &Agent) -> Option<()> {
-        loop {
-            let start = self.period_start()?;
-            daemon::clock::sleep_through(start..self.schedule.as_ref()?.next(start)?).await;
-            agent.sync_all(Kind::Volume);
-        }
-    }
-
-    /// Returns `None` if nothing is left to do for this volume.
-    async fn attempt(&self, agent: &Agent, id: &str) -> Option<()> {
-        let spec = resources::spec(&*agent.volumes.get("", id)?)?;
-        let record = agent.driver.record(Kind::Volume, id)?;
-        let request = plan::open_request(&spec, &record).cloned();
+        let spec = &volume.spec;
+        let request = plan::pending_request(spec, &record);
         if spec.sealed {
-            // The backup would fail for the same reason, and report it.
-            let _ = agent.driver.look_at_use(id).await;
+            // The error can be ignored, because the backup would fail for the same reason and report it.
+            let _ = agent.driver.look_at_use(name).await;
         }
-        if !plan::is_backup_due(&spec, &record, agent.driver.is_in_use(id), self.period_start()) {
-            if request.is_some() && !spec.erase {
-                self.queue.add_after(id.to_owned(), SEALED_RETRY);
-            }
-            return None;
+        if !plan::is_backup_due(spec, &record, agent.driver.is_in_use(name), self.period_start()) {
+            self.failures.lock().remove(name);
+            let waits_for_pods = request.is_some() && !spec.erase;
+            return if waits_for_pods { Action::Requeue(SEALED_POLL_INTERVAL) } else { Action::AwaitChange };
         }
-        let before = self.failures.lock().get(id).filter(|it| it.request == request).map(|it| (it.count, it.next));
-        if before.is_some_and(|(_, next)| Instant::now() < next) {
-            return Some(());
+        match self.failed_attempts(name, request) {
+            Some(attempts) if Instant::now() < attempts.retry_at => Action::Requeue(attempts.retry_at - Instant::now()),
+            Some(attempts) => self.back_up(agent, &volume, request.cloned(), attempts.count).await,
+            None => self.back_up(agent, &volume, request.cloned(), 0).await,
         }
-        let outcome = agent.driver.back_up(id, request.clone()).await;
-        let claim = resources::referent(CLAIMS, &spec.claim_ref);
-        let has_failed = outcome.is_err();
-        if has_failed {
-            let count = before.map_or(0, |(count, _)| count) + 1;
-            let delay = RETRY.after(count);
-            self.failures.lock().insert(id.to_owned(), Failures { request, count, next: Instant::now() + delay });
-            self.queue.add_after(id.to_owned(), delay);
-        }
-        agent.queue.add(Key(Kind::Volume, id.to_owned()));
-        match outcome {
+    }
+
+    /// Makes one attempt, and reports its outcome in the volume's status and in an Event of the claim.
+    async fn back_up(&self, agent: &Agent, volume: &LocalVolume, request: Option<String>, failures: u32) -> Action {
+        let name = &volume.metadata.name;
+        let claim = event_subject(PERSISTENTVOLUMECLAIMS, &volume.spec.claim_ref);
+        match agent.driver.back_up(name, request.clone()).await {
             Ok(BackupStatus { last, sent_bytes, .. }) => {
-                let message = format!("Backup {} is verified; {sent_bytes} bytes were sent", last?);
-                self.recorder.event(&claim, "Normal", "BackupSucceeded", &message).await;
+                self.failures.lock().remove(name);
+                agent.queue.add(Key::of(volume));
+                if let Some(backup) = last {
+                    let message = format!("Backup {backup} is verified; {sent_bytes} bytes were sent");
+                    self.recorder.event(&claim, "Normal", "BackupSucceeded", &message).await;
+                }
+                Action::AwaitChange
             }
             Err(error) => {
-                self.recorder.event(&claim, "Warning", "BackupFailed", &shorten(&daemon::chain(&error))).await
+                let count = failures + 1;
+                let delay = BACKOFF.after(count);
+                let attempts = FailedAttempts { request, count, retry_at: Instant::now() + delay };
+                self.failures.lock().insert(name.clone(), attempts);
+                agent.queue.add(Key::of(volume));
+                self.recorder.event(&claim, "Warning", "BackupFailed", &truncate_message(&daemon::chain(&error))).await;
+                Action::Requeue(delay)
             }
         }
-        has_failed.then_some(())
     }
 }

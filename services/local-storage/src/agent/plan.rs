@@ -1,62 +1,86 @@
-//! Compares a LocalVolume or LocalSnapshot with what the node has. Pure.
+//! The decisions of the agent. They compare a LocalVolume or LocalSnapshot with the driver's record of the data on the
+//! disk. All functions are pure.
 
 use jiff::Timestamp;
-use storage_api::{Disk, Problem, Reason, Record, Spec, Status};
+use storage_api::{Disk, Kind, Problem, Reason, Record, Spec, Status};
 
-/// The next thing to do about one object.
+/// The next thing to do for one object.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Step {
     Create,
-    /// Sets [`Record::sealed`] and the claim to those of the spec.
+    /// Copies `sealed` and `claim_ref` from the spec into the record.
     Update,
     Expand,
     Erase,
+    /// The spec cannot be fulfilled, and the status should say why.
     Report(Problem),
     Nothing,
 }
 
-/// `disk` is the one that the spec names, if the node offers it.
-pub fn step(spec: &Spec, status: &Status, record: Option<&Record>, disk: Option<&Disk>) -> Step {
-    let name = &spec.layout.disk;
-    let failure = disk.map_or(Some("is not in machine.volumes"), |disk| disk.failure.as_deref());
-    let report = |reason, message| Step::Report(Problem { reason, message });
-    match (record, status.created.is_some(), failure) {
-        (None, true, Some(failure)) if spec.erase => {
-            let remedy = "bring it back, or remove the finalizer of this object to leave the data there";
-            report(Reason::Failed, format!("the disk {name}: {failure}; {remedy}"))
-        }
-        (None, true, Some(failure)) => report(Reason::Failed, format!("the disk {name}: {failure}")),
-        _ if spec.erase => Step::Erase,
-        (None, true, None) => report(Reason::Lost, format!("its disk {name} was reset or replaced")),
-        // A move waits for the last backup of the old volume.
-        (None, false, _) if spec.replaces.is_some() && spec.source.is_none() => Step::Nothing,
-        (None, false, _) => Step::Create,
-        (Some(record), ..) if record.sealed != spec.sealed || record.claim_ref != spec.claim_ref => Step::Update,
-        (Some(record), ..) if record.bytes < spec.bytes && record.kind == storage_api::Kind::Volume => Step::Expand,
-        (Some(_), ..) => Step::Nothing,
+/// `record` is `None` if the driver does not have the data. `disk` is the disk that the spec names, if the node has it.
+pub fn next_step(spec: &Spec, status: &Status, record: Option<&Record>, disk: Option<&Disk>) -> Step {
+    if record.is_none() && status.created.is_some() {
+        return step_for_missing_data(spec, disk);
+    }
+    if spec.erase {
+        return Step::Erase;
+    }
+    match record {
+        // A move waits until the final backup of the old volume becomes its source.
+        None if spec.replaces.is_some() && spec.source.is_none() => Step::Nothing,
+        None => Step::Create,
+        Some(record) if record.sealed != spec.sealed || record.claim_ref != spec.claim_ref => Step::Update,
+        Some(record) if record.bytes < spec.bytes && record.kind == Kind::Volume => Step::Expand,
+        Some(_) => Step::Nothing,
     }
 }
 
-/// Returns the request of the spec that no backup has fulfilled yet.
-pub fn open_request<'a>(spec: &'a Spec, record: &Record) -> Option<&'a String> {
+/// Decides about data that once existed and that the driver does not have now. It must never be created again, empty.
+fn step_for_missing_data(spec: &Spec, disk: Option<&Disk>) -> Step {
+    let name = &spec.layout.disk;
+    let report = |reason, message| Step::Report(Problem { reason, message });
+    let disk_failure = match disk {
+        Some(disk) => disk.failure.as_deref(),
+        None => Some("is not in machine.volumes"),
+    };
+    match disk_failure {
+        Some(failure) if spec.erase => {
+            let remedy = "bring it back, or remove the finalizer of this object to leave the data there";
+            report(Reason::Failed, format!("the disk {name}: {failure}; {remedy}"))
+        }
+        Some(failure) => report(Reason::Failed, format!("the disk {name}: {failure}")),
+        None if spec.erase => Step::Erase,
+        None => report(Reason::Lost, format!("its disk {name} was reset or replaced")),
+    }
+}
+
+/// Returns `spec.backupRequest` if no backup has fulfilled it yet.
+pub fn pending_request<'a>(spec: &'a Spec, record: &Record) -> Option<&'a String> {
     spec.backup_request.as_ref().filter(|request| record.backup.request.as_ref() != Some(request))
 }
 
-/// `period_start` is the last time on the schedule, if there is one.
+/// `period_start` is the latest scheduled time that has passed, if there is a schedule.
 pub fn is_backup_due(spec: &Spec, record: &Record, is_in_use: bool, period_start: Option<Timestamp>) -> bool {
-    // The last backup before a move must have every write.
-    let is_early = spec.sealed != record.sealed || (spec.sealed && is_in_use);
-    let is_current = record.backup.last.as_ref().zip(period_start).is_some_and(|(last, start)| last.time >= start);
-    !spec.erase && !is_early && (open_request(spec, record).is_some() || (spec.scheduled_backups && !is_current))
+    // The final backup before a move must contain every write, so it waits until the seal is on disk and no pod is left.
+    let must_wait = spec.sealed != record.sealed || (spec.sealed && is_in_use);
+    if spec.erase || must_wait {
+        return false;
+    }
+    let has_backup_of_period = match (&record.backup.last, period_start) {
+        (Some(last), Some(start)) => last.time >= start,
+        _ => false,
+    };
+    pending_request(spec, record).is_some() || (spec.scheduled_backups && !has_backup_of_period)
 }
 
-/// Returns true if the scheduler should hear of a change that no volume has caused. Logs and images cause many.
-pub fn has_drifted(published: &[Disk], found: &[Disk]) -> bool {
+/// Returns true if the available space of a disk differs from the published one by more than 1%, or if anything else
+/// about the disks differs.
+pub fn has_drifted(published: &[Disk], measured: &[Disk]) -> bool {
     let is_close = |(old, new): (&Disk, &Disk)| {
-        let is_same = Disk { available_bytes: old.available_bytes, ..new.clone() } == *old;
-        is_same && old.available_bytes.abs_diff(new.available_bytes) <= old.available_bytes / 100
+        let is_otherwise_equal = Disk { available_bytes: old.available_bytes, ..new.clone() } == *old;
+        is_otherwise_equal && old.available_bytes.abs_diff(new.available_bytes) <= old.available_bytes / 100
     };
-    published.len() != found.len() || !published.iter().zip(found).all(is_close)
+    published.len() != measured.len() || !published.iter().zip(measured).all(is_close)
 }
 
 #[cfg(test)]
@@ -66,28 +90,35 @@ mod tests {
     use super::*;
 
     #[test]
-    fn data_is_made_once_and_erased_only_by_order() {
-        let [had, new] = [json!({"created": "2026-01-01T00:00:00Z"}), json!({})];
-        let [mounted, missing] = [json!({}), json!({"failure": "is not mounted"})];
+    fn data_is_created_once_and_erased_only_on_request() {
+        let created = json!({"created": "2026-01-01T00:00:00Z"});
+        let new = json!({});
+        let mounted = json!({});
+        let unmounted = json!({"failure": "is not mounted"});
+        let report = |reason, message: &str| Step::Report(Problem { reason, message: message.to_owned() });
+        let failed = |message| report(Reason::Failed, message);
+        let cannot_erase = "the disk DATA: is not mounted; bring it back, or remove the finalizer of this object to \
+                            leave the data there";
         for (spec, status, record, disk, expected) in [
-            (json!({}), &new, Value::Null, &mounted, "Create"),
-            (json!({}), &had, Value::Null, &mounted, "Report(Problem { reason: Lost"),
-            (json!({}), &had, Value::Null, &missing, "Report(Problem { reason: Failed"),
-            (json!({}), &had, Value::Null, &Value::Null, "Report(Problem { reason: Failed"),
-            (json!({"erase": true}), &had, Value::Null, &missing, "Report(Problem { reason: Failed"),
-            (json!({"erase": true}), &new, Value::Null, &missing, "Erase"),
-            (json!({"erase": true}), &had, json!({}), &mounted, "Erase"),
-            (json!({"replaces": "old"}), &new, Value::Null, &mounted, "Nothing"),
-            (json!({"sealed": true, "bytes": 2}), &had, json!({"bytes": 1}), &mounted, "Update"),
-            (json!({"bytes": 2}), &had, json!({"bytes": 1}), &mounted, "Expand"),
-            (json!({"bytes": 2}), &had, json!({"bytes": 1, "kind": "snapshot"}), &mounted, "Nothing"),
-            (json!({"bytes": 1}), &had, json!({"bytes": 2}), &mounted, "Nothing"),
+            (json!({}), &new, Value::Null, &mounted, Step::Create),
+            (json!({}), &created, Value::Null, &mounted, report(Reason::Lost, "its disk DATA was reset or replaced")),
+            (json!({}), &created, Value::Null, &unmounted, failed("the disk DATA: is not mounted")),
+            (json!({}), &created, Value::Null, &Value::Null, failed("the disk DATA: is not in machine.volumes")),
+            (json!({"erase": true}), &created, Value::Null, &unmounted, failed(cannot_erase)),
+            (json!({"erase": true}), &created, Value::Null, &mounted, Step::Erase),
+            (json!({"erase": true}), &new, Value::Null, &unmounted, Step::Erase),
+            (json!({"erase": true}), &created, json!({}), &mounted, Step::Erase),
+            (json!({"replaces": "old"}), &new, Value::Null, &mounted, Step::Nothing),
+            (json!({"sealed": true, "bytes": 2}), &created, json!({"bytes": 1}), &mounted, Step::Update),
+            (json!({"bytes": 2}), &created, json!({"bytes": 1}), &mounted, Step::Expand),
+            (json!({"bytes": 2}), &created, json!({"bytes": 1, "kind": "snapshot"}), &mounted, Step::Nothing),
+            (json!({"bytes": 1}), &created, json!({"bytes": 2}), &mounted, Step::Nothing),
         ] {
             let record: Option<Record> = from_value(record).unwrap();
             let disk: Option<Disk> = from_value(disk.clone()).unwrap();
             let status = from_value(status.clone()).unwrap();
-            let found = step(&from_value(spec.clone()).unwrap(), &status, record.as_ref(), disk.as_ref());
-            assert!(format!("{found:?}").starts_with(expected), "{spec}: {found:?}");
+            let found = next_step(&from_value(spec.clone()).unwrap(), &status, record.as_ref(), disk.as_ref());
+            assert_eq!(found, expected, "{spec}");
         }
     }
 

@@ -1,0 +1,80 @@
+//! Reports the size and the free space of this node's disks in the status of its StorageNode.
+//!
+//! A change that the driver has made, such as a new volume, is always published. Logs and container images change the
+//! free space all the time, so other changes are published only once they are large enough to matter to the scheduler.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use controller::{Action, All, Controller, Error};
+use futures_util::stream;
+use parking_lot::Mutex;
+use serde_json::json;
+use storage_api::{Disk, NodeStatus, Reason, Status};
+
+use super::{Agent, BACKOFF, plan};
+
+/// The disks are polled at this interval, because no event reports a change of free space.
+const POLL_INTERVAL: Duration = Duration::from_secs(30);
+
+struct Reporter<'a> {
+    agent: &'a Agent,
+    /// True if the next pass must publish even the smallest difference.
+    must_be_exact: AtomicBool,
+    /// The names of the disks that were usable in the previous pass.
+    usable_disks: Mutex<Vec<String>>,
+}
+
+/// Runs until the future is dropped.
+pub(super) async fn run(agent: &Agent) {
+    let reporter = &Reporter { agent, must_be_exact: AtomicBool::new(true), usable_disks: Mutex::default() };
+    let driver_changes = stream::unfold(agent.driver.changes(), move |mut changes| async move {
+        changes.changed().await.ok()?;
+        reporter.must_be_exact.store(true, Ordering::Relaxed);
+        Some((All, changes))
+    });
+    Controller::singleton("local-storage-disks")
+        .backoff(BACKOFF)
+        .watches_optional(&agent.storage_node, |_| [All])
+        .reconcile_on(driver_changes)
+        .run(|All| reporter.reconcile())
+        .await;
+}
+
+impl Reporter<'_> {
+    async fn reconcile(&self) -> Result<Action, Error> {
+        let agent = self.agent;
+        let must_be_exact = self.must_be_exact.swap(false, Ordering::Relaxed);
+        let disks = agent.driver.disks().await;
+        let usable: Vec<String> =
+            disks.iter().filter(|disk| disk.failure.is_none()).map(|disk| disk.name.clone()).collect();
+        let previously_usable = std::mem::replace(&mut *self.usable_disks.lock(), usable.clone());
+        if usable != previously_usable {
+            // The volumes on a disk that has come or gone need a new status.
+            self.enqueue_matching(|_| true);
+        }
+        let storage_node = agent.storage_node.get("", &agent.node);
+        let published = storage_node.map(|object| object.status.disks.clone()).unwrap_or_default();
+        let has_more_space = published.iter().zip(&disks).any(|(old, new)| new.available_bytes > old.available_bytes);
+        if must_be_exact && has_more_space {
+            self.enqueue_matching(|status| status.has_problem(Reason::NoRoom));
+        }
+        let is_outdated = if must_be_exact { published != disks } else { plan::has_drifted(&published, &disks) };
+        if is_outdated && let Err(error) = publish(agent, disks).await {
+            self.must_be_exact.store(true, Ordering::Relaxed);
+            return Err(error.into());
+        }
+        Ok(Action::Requeue(POLL_INTERVAL))
+    }
+
+    fn enqueue_matching(&self, condition: fn(&Status) -> bool) {
+        self.agent.enqueue_matching(&self.agent.volumes, condition);
+        self.agent.enqueue_matching(&self.agent.snapshots, condition);
+    }
+}
+
+/// Writes the status of the StorageNode. Does nothing until the control plane has created that object.
+pub(super) async fn publish(agent: &Agent, disks: Vec<Disk>) -> Result<(), client::Error> {
+    let Some(storage_node) = agent.storage_node.get("", &agent.node) else { return Ok(()) };
+    agent.write_status(storage_node.as_ref(), json!(NodeStatus { disks })).await
+}
