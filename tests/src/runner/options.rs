@@ -29,8 +29,8 @@ pub struct Options {
     /// Take the images and cortenctl of the scenarios from this release.
     #[arg(long, global = true, value_name = "DIRECTORY|URL")]
     pub from_release: Option<String>,
-    /// The system that `upgrade_from` and `upgrade_level` begin with: a commit, or a directory with corten.raw and
-    /// cortenctl.
+    /// The system that `upgrade_from`, `upgrade_level` and `upgrade_resources` begin with: a commit, or a directory
+    /// with corten.raw and cortenctl.
     #[arg(long, global = true, value_name = "COMMIT|DIRECTORY")]
     pub from: Option<String>,
 }

@@ -278,6 +278,7 @@ pub const SCENARIOS: &[Scenario] = &[
     own_machine("rollback", NO_DISKS, boot::upgrade::rollback::run),
     own_machine("upgrade_from", NO_DISKS, boot::upgrade::earlier::run),
     own_machine("upgrade_level", NO_DISKS, boot::upgrade::level::run),
+    own_machine("upgrade_resources", NO_DISKS, boot::upgrade::resources::run),
     own_machine("upgrade_loader", NO_DISKS, boot::upgrade::loader::run),
     own_machine("upgrade_cuts", NO_DISKS, boot::upgrade::cuts::run),
     own_machine("upgrade_cluster", NO_DISKS, boot::upgrade::cluster::run),
@@ -330,5 +331,6 @@ pub const ONLY_BY_NAME: &[&str] = &[
     "ui_long",
     "upgrade_from",
     "upgrade_level",
+    "upgrade_resources",
     "victoria_metrics",
 ];

@@ -16,7 +16,7 @@ use crate::runner::options;
 use crate::scenarios::pods::workload;
 
 /// A commit of version 0.1.0.
-const DEFAULT_COMMIT: &str = "84ea09f7";
+pub(super) const FIRST_RELEASE: &str = "84ea09f7";
 
 /// Sees a directory of DATA.
 const KEEPER: &str = "
@@ -46,17 +46,19 @@ const OF_EARLIER: Marker = Marker { name: "earlier", sysctl: "vm.max_map_count",
 const OF_CURRENT: Marker = Marker { name: "current", sysctl: "fs.aio-max-nr", value: "300002" };
 
 pub fn run(context: &Context) -> Result<()> {
-    on_earlier_system(context, 1, there_and_back)
+    on_earlier_system(context, FIRST_RELEASE, 1, there_and_back)
 }
 
-/// Runs `trial` on machines that have the earlier system on their disks, and are still off.
+/// Runs `trial` on machines that have the earlier system on their disks, and are still off. That system is
+/// `default_commit`, unless `--from` names another.
 pub(super) fn on_earlier_system(
     context: &Context,
+    default_commit: &str,
     size: impl Into<Size>,
     trial: impl FnOnce(&Context, &EarlierBuild) -> Result<()>,
 ) -> Result<()> {
     let hardware = hardware();
-    let earlier = EarlierBuild::obtain(options().from.as_deref().unwrap_or(DEFAULT_COMMIT), &hardware.board)?;
+    let earlier = EarlierBuild::obtain(options().from.as_deref().unwrap_or(default_commit), &hardware.board)?;
     let artifacts = context.artifacts.for_hardware(&hardware)?.with_raw_image(earlier.raw.clone())?;
     down::down(CLUSTER)?;
     let mut cluster = Cluster::create(CLUSTER, DriverName::Qemu, size)?;
@@ -101,7 +103,7 @@ fn there_and_back(machine: &Context, earlier: &EarlierBuild) -> Result<()> {
 }
 
 /// Returns the path of the current image, which the machine now trusts. A release brings its own key and manifest.
-fn trusted_image(machine: &Context) -> Result<String> {
+pub(super) fn trusted_image(machine: &Context) -> Result<String> {
     if let Some(release) = machine.artifacts.release() {
         machine.cortenctl(&["patch", "-p", &release.trust()?])?;
         return Ok(release.signed_file(&machine.node().hardware.board, image::assets::UKI)?.display().to_string());

@@ -11,7 +11,7 @@ use qemu::{Node, Size, up};
 use serde_json::{Value, json};
 
 use super::cluster::{WORKLOAD, is_schedulable, under_load};
-use super::earlier::on_earlier_system;
+use super::earlier::{FIRST_RELEASE, on_earlier_system};
 use super::images::Images;
 use super::rollback::ENDS;
 use super::{api_servers, fails};
@@ -62,7 +62,7 @@ const NEW_FIELD: &str = "---
 const REMOVED_GATE: &str = "SidecarContainers";
 
 pub fn run(context: &Context) -> Result<()> {
-    on_earlier_system(context, Size { control_planes: 3, workers: 0 }, |cluster, _| {
+    on_earlier_system(context, FIRST_RELEASE, Size { control_planes: 3, workers: 0 }, |cluster, _| {
         let [first, _, last] = &cluster.cluster.nodes[..] else { return Err(anyhow!("not three nodes")) };
         let images = fill(cluster)?;
         let objects = objects(cluster)?;

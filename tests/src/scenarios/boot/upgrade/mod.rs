@@ -8,6 +8,7 @@ mod earlier_build;
 pub mod images;
 pub mod level;
 pub mod loader;
+pub mod resources;
 pub mod rollback;
 pub mod server;
 pub mod worker;
