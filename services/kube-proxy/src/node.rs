@@ -75,7 +75,6 @@ mod tests {
 
     use super::*;
 
-    /// Level fact 19.
     #[test]
     fn kube_proxy_exits_when_its_node_changes_address_or_goes() {
         let node = |texts: Option<&str>| {

@@ -78,7 +78,6 @@ mod tests {
         files.iter().map(|(file, value)| format!("{file}={value}")).collect::<Vec<_>>().join(" ")
     }
 
-    /// Level fact 15.
     #[test]
     fn memory_qos_does_nothing_while_the_throttling_factor_is_unset() {
         let qos = MemoryQos::of(&KubeletConfiguration::default());

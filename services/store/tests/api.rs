@@ -137,7 +137,6 @@ impl Watch {
     }
 }
 
-/// Level fact 22.
 #[tokio::test]
 async fn the_store_has_range_stream_and_its_chunks_add_up_to_the_range() {
     use prost::Message as _;

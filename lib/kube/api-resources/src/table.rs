@@ -510,7 +510,6 @@ mod tests {
         }
     }
 
-    /// Level fact 7.
     #[test]
     fn a_mutating_policy_has_no_status_and_no_delete_and_needs_a_reinvocation_policy() {
         let policies = builtin().into_iter().find(|r| r.kind() == "MutatingAdmissionPolicy").expect("served");
@@ -524,7 +523,6 @@ mod tests {
         }
     }
 
-    /// Level fact 6.
     #[test]
     fn four_of_the_six_new_kinds_are_stored_as_beta() {
         let mut written = Vec::new();

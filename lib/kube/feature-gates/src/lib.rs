@@ -149,7 +149,6 @@ mod tests {
         }
     }
 
-    /// Level fact 23.
     #[test]
     fn gates_that_were_turned_off_before_the_release_are_off() {
         for name in ["PodLevelResourceManagers", "SchedulerPreQueueingHints"] {
@@ -157,7 +156,6 @@ mod tests {
         }
     }
 
-    /// Level fact 24.
     #[test]
     fn an_old_gate_is_an_error_whatever_its_value() {
         for text in ["SidecarContainers=true", "MemoryManager=false"] {

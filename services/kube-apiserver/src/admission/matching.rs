@@ -189,7 +189,6 @@ mod tests {
     use crate::testing::{REGISTRY, lookup};
     use serde_json::json;
 
-    /// Level fact 12.
     #[test]
     fn webhooks_do_not_see_token_reviews_access_reviews_and_their_kin() {
         let exempt = REGISTRY.resources().iter().filter(|r| r.group() != GROUP && is_exempt_from_webhooks(r));

@@ -315,7 +315,6 @@ impl Drop for Record {
 mod tests {
     use super::*;
 
-    /// Level fact 21.
     #[test]
     fn audit_logs_are_rotated_and_kept_for_366_days_or_100_files() {
         let limits = |more: &str| {

@@ -249,7 +249,6 @@ fn decisions_and_conditions() {
     assert_eq!(plan::status(&settled, Some(2), &decide(&settled), now()), None);
 }
 
-/// Level fact 11.
 #[test]
 fn scaled_to_zero_tells_an_idle_autoscaler_from_one_that_is_switched_off() {
     // minReplicas, the condition, the scale and the proposal; then the new scale, the condition and ScalingActive.

@@ -193,7 +193,6 @@ fn on_delete_moves_the_current_revision_once_all_pods_are_replaced() {
     }
 }
 
-/// Level fact 1.
 #[test]
 fn max_unavailable_of_a_stateful_set_needs_no_gate() {
     let set = set(3, |s| s["spec"]["updateStrategy"]["rollingUpdate"]["maxUnavailable"] = 2.into());

@@ -561,7 +561,6 @@ mod tests {
         assert!(config.options.enable_debugging_handlers == Some(true));
     }
 
-    /// Level fact 14.
     #[test]
     fn event_record_qps_of_zero_means_no_limit() {
         // No default takes its place: the kubelet has no such rate, and so nothing to warn of.

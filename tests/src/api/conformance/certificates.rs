@@ -55,7 +55,6 @@ async fn issuance(fixture: Fixture) -> Result<()> {
     pod_certificate_requests_have_a_stub_request_and_no_proof_of_possession(&fixture).await
 }
 
-/// Level fact 4.
 async fn pod_certificate_requests_have_a_stub_request_and_no_proof_of_possession(fixture: &Fixture) -> Result<()> {
     let mut request = lifecycle::object_of(REQUESTS.plural)?;
     request["metadata"] = json!({"generateName": "beta-"});

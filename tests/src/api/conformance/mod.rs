@@ -168,7 +168,7 @@ mod tests {
 
     use super::*;
 
-    /// Level fact 18. Upstream's suite has 462 tests. Of those here, only "create Endpoints for Pods matching a
+    /// Upstream's suite has 462 tests. Of those here, only "create Endpoints for Pods matching a
     /// Service" starts containers there.
     #[test]
     fn of_462_conformance_tests_143_run_without_containers() {

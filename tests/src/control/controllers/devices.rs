@@ -132,7 +132,6 @@ pub(super) async fn taint_rules(fixture: &Fixture) -> Result<()> {
     fixture.condition(RULES, "aimless", ["EvictionInProgress", "False", "NotStarted"]).await.map(drop)
 }
 
-/// Level fact 2.
 ///
 /// Claims share a device until it is full.
 pub(super) async fn capacity_fields_are_kept(fixture: &Fixture) -> Result<()> {

@@ -212,7 +212,6 @@ fn headings(group: &str, plural: &str, wide: bool) -> Vec<&'static str> {
         .collect()
 }
 
-/// Level fact 16.
 #[test]
 fn a_node_has_its_architecture_behind_the_kernel_and_in_no_column() {
     let wide = ["Internal-IP", "External-IP", "OS-Image", "Kernel-Version", "Container-Runtime"];
@@ -221,7 +220,6 @@ fn a_node_has_its_architecture_behind_the_kernel_and_in_no_column() {
     assert_eq!(cells("", "nodes", node)[8], "6.18.35 (arm64)");
 }
 
-/// Level fact 17.
 #[test]
 fn a_definition_shows_its_group_only_under_wide() {
     let [group, plural] = ["apiextensions.k8s.io", "customresourcedefinitions"];

@@ -53,7 +53,6 @@ fn pod(mut spec: Value) -> Value {
     spec
 }
 
-/// Level fact 3.
 #[test]
 fn gang_scheduling_is_off_and_its_field_is_scheduling_group() {
     let spec = apimachinery::schema::builtin().named("io.k8s.api.core.v1.PodSpec").unwrap();
@@ -67,7 +66,6 @@ fn gang_scheduling_is_off_and_its_field_is_scheduling_group() {
     }
 }
 
-/// Level fact 9.
 #[test]
 fn a_service_name_may_start_with_a_digit() {
     let service = |name| write(SERVICES, json!({"metadata": {"name": name}, "spec": {"ports": [{"port": 80}]}}), None);
@@ -77,7 +75,6 @@ fn a_service_name_may_start_with_a_digit() {
     create("networking.k8s.io/v1/ingresses", json!({"defaultBackend": backend})).unwrap();
 }
 
-/// Level fact 10.
 #[test]
 fn odd_addresses_are_refused_unless_they_are_stored() {
     let service = |ip| create(SERVICES, json!({"ports": [{"port": 80}], "externalIPs": [ip]}));
@@ -99,7 +96,6 @@ fn odd_addresses_are_refused_unless_they_are_stored() {
     assert_refused(except("11.0.0.0/16"), "must be a strict subset");
 }
 
-/// Level fact 11.
 #[test]
 fn min_replicas_may_be_zero_with_an_object_or_external_metric() {
     let target = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "d"});
@@ -126,7 +122,6 @@ fn autoscalers_count_generations() {
     assert_eq!([generation("a"), generation("autoscaling.alpha.kubernetes.io/behavior")], [1, 2]);
 }
 
-/// Level fact 13.
 #[test]
 fn a_suspended_job_may_change_whenever_no_pod_is_active() {
     let jobs = "batch/v1/jobs";
@@ -155,7 +150,6 @@ fn a_suspended_job_may_change_whenever_no_pod_is_active() {
     }
 }
 
-/// Level fact 20.
 #[test]
 fn ownership_errors_are_required_values_at_an_index() {
     let owned = |owner: Value| {

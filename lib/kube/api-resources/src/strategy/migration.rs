@@ -63,7 +63,6 @@ mod tests {
     use apimachinery::schema::{Shape, TypeRef, builtin};
     use serde_json::json;
 
-    /// Level fact 5.
     #[test]
     fn a_migration_names_no_version_and_keeps_no_continue_token() {
         let registry = Registry::builtin();
