@@ -99,7 +99,7 @@ impl Backups {
         let request = plan::pending_request(spec, &record);
         if spec.sealed {
             // The error can be ignored, because the backup would fail for the same reason and report it.
-            let _ = agent.driver.look_at_use(name).await;
+            let _ = agent.driver.refresh_usage(name).await;
         }
         if !plan::is_backup_due(spec, &record, agent.driver.is_in_use(name), self.period_start()) {
             self.failures.lock().remove(name);

@@ -83,7 +83,7 @@ impl Plugin {
     }
 
     /// Returns the record that the driver would make, as far as that can be told without making it.
-    fn foresee(&self, wanted: &Record) -> Result<Option<Record>, Status> {
+    fn predict_record(&self, wanted: &Record) -> Result<Option<Record>, Status> {
         let source = match &wanted.source {
             Some(Source::Volume(id)) => self.driver.record(Kind::Volume, id),
             Some(Source::Snapshot(id)) => self.driver.record(Kind::Snapshot, id),
@@ -118,10 +118,10 @@ impl Controller for Plugin {
         }
         let check = |record: &Record| accesses.iter().try_for_each(|access| access.check(record));
         if self.driver.record(Kind::Volume, &wanted.id).is_none()
-            && let Some(foreseen) = self.foresee(&wanted)?
+            && let Some(predicted) = self.predict_record(&wanted)?
         {
-            range.check(foreseen.bytes)?;
-            check(&foreseen).map_err(|error| Status::invalid_argument(error.to_string()))?;
+            range.check(predicted.bytes)?;
+            check(&predicted).map_err(|error| Status::invalid_argument(error.to_string()))?;
         }
         let mut record = self.driver.create(wanted.clone()).await?;
         let fits = range.contains(record.bytes) && record.source == wanted.source && check(&record).is_ok();
@@ -169,7 +169,8 @@ impl Controller for Plugin {
     async fn get_capacity(&self, request: Request<csi::GetCapacityRequest>) -> Reply<csi::GetCapacityResponse> {
         let request = request.into_inner();
         // The provisioner asks with an access mode that is unknown.
-        let accesses: Vec<_> = request.volume_capabilities.iter().flat_map(|one| request::access(Some(one))).collect();
+        let accesses: Vec<_> =
+            request.volume_capabilities.iter().flat_map(|capability| request::access(Some(capability))).collect();
         let is_here = request.accessible_topology.is_none_or(|topology| self.is_in(&topology));
         let Some(accesses) = accesses.into_iter().collect::<Option<Vec<_>>>().filter(|_| is_here) else {
             return Ok(Response::new(csi::GetCapacityResponse::default()));
@@ -209,7 +210,7 @@ impl Controller for Plugin {
         let request = request.into_inner();
         let id = id_of(required("name", &request.name)?);
         let source = Some(Source::Volume(required("source_volume_id", &request.source_volume_id)?.to_owned()));
-        if let Some((name, _)) = request::own(&request.parameters).next() {
+        if let Some((name, _)) = request::driver_parameters(&request.parameters).next() {
             return Err(Status::invalid_argument(format!("parameters[{name}]: snapshots have no parameters")));
         }
         let claim_ref = request::claim_ref(&request.parameters, "volumesnapshot");

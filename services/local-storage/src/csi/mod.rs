@@ -51,8 +51,9 @@ impl Plugin {
 pub async fn serve(driver: Arc<Driver>, node: String, kubelet_root: PathBuf) -> daemon::Outcome {
     let endpoint = kubelet_root.join("plugins").join(DRIVER).join("csi.sock");
     let listener = listen(&endpoint)?;
-    let announcement = Announcement(kubelet_root.join("plugins_registry").join(format!("{DRIVER}-reg.sock")));
-    let registry = listen(&announcement.0)?;
+    let registration_socket =
+        RegistrationSocket(kubelet_root.join("plugins_registry").join(format!("{DRIVER}-reg.sock")));
+    let registry = listen(&registration_socket.0)?;
     let plugin = Arc::new(Plugin { driver, node, endpoint });
     let routes = Routes::new(IdentityServer::from_arc(Arc::clone(&plugin)))
         .add_service(ControllerServer::from_arc(Arc::clone(&plugin)))
@@ -63,9 +64,9 @@ pub async fn serve(driver: Arc<Driver>, node: String, kubelet_root: PathBuf) -> 
 }
 
 /// The registration's socket. It goes with the service, so that the kubelet takes the driver off its CSINode.
-struct Announcement(PathBuf);
+struct RegistrationSocket(PathBuf);
 
-impl Drop for Announcement {
+impl Drop for RegistrationSocket {
     fn drop(&mut self) {
         let _ = std::fs::remove_file(&self.0);
     }

@@ -78,7 +78,7 @@ impl Range {
 }
 
 /// Returns the parameters that are the driver's own.
-pub fn own(parameters: &HashMap<String, String>) -> impl Iterator<Item = (&str, &str)> {
+pub fn driver_parameters(parameters: &HashMap<String, String>) -> impl Iterator<Item = (&str, &str)> {
     let is_own = |name: &str| name.strip_prefix(RESERVED).is_none_or(|name| name == "fstype");
     parameters.iter().map(|(name, value)| (name.as_str(), value.as_str())).filter(move |(name, _)| is_own(name))
 }
@@ -93,5 +93,6 @@ pub fn claim_ref(parameters: &HashMap<String, String>, kind: &str) -> ClaimRef {
 pub fn layout(parameters: &HashMap<String, String>, accesses: &[Access]) -> Result<Layout, Status> {
     let named = accesses.iter().map(|access| ("fsType", access.fs_type.as_str())).filter(|(_, name)| !name.is_empty());
     let is_block = accesses.iter().any(|access| access.is_block);
-    Layout::parse(named.chain(own(parameters)), is_block).map_err(|error| Status::invalid_argument(error.to_string()))
+    Layout::parse(named.chain(driver_parameters(parameters)), is_block)
+        .map_err(|error| Status::invalid_argument(error.to_string()))
 }

@@ -122,8 +122,8 @@ fn the_plugin_describes_itself() {
         assert_eq!((info.node_id.as_str(), info.accessible_topology), ("n1", Some(on("n1"))));
 
         let request = GetCapacityRequest::default();
-        let room = call!(controller, get_capacity, request, accessible_topology = on("n1")).await.unwrap();
-        assert!(room.available_capacity > 10240 * MIB && room.maximum_volume_size == Some(room.available_capacity));
+        let space = call!(controller, get_capacity, request, accessible_topology = on("n1")).await.unwrap();
+        assert!(space.available_capacity > 10240 * MIB && space.maximum_volume_size == Some(space.available_capacity));
         for none in [
             call!(controller, get_capacity, request, accessible_topology = on("n2")).await,
             call!(controller, get_capacity, request, parameters = pair("disk", "no")).await,
@@ -196,7 +196,7 @@ fn volumes_are_created_once_or_refused() {
         let deleted =
             join_all(ids.iter().map(|id| call!(controller, delete_volume, delete, volume_id = id.as_str()))).await;
         assert!(deleted.iter().all(Result::is_ok) && lab.driver.records(storage_api::Kind::Volume).is_empty());
-        lab.assert_tidy();
+        lab.assert_no_leftovers();
     });
 }
 
@@ -257,7 +257,7 @@ fn snapshots_outlive_their_volumes_and_lists_have_pages() {
             );
         }
         call!(controller, create_volume, restore).await.unwrap();
-        lab.assert_tidy();
+        lab.assert_no_leftovers();
     });
 }
 

@@ -15,9 +15,9 @@ use super::error::Error;
 const INDEX_FILE: &str = "backup-index";
 
 /// Holds what blocks when it is dropped, and drops it on another thread.
-struct Offloaded<T: Send + 'static>(Option<T>);
+struct DropOnBlockingThread<T: Send + 'static>(Option<T>);
 
-impl<T: Send + 'static> Drop for Offloaded<T> {
+impl<T: Send + 'static> Drop for DropOnBlockingThread<T> {
     fn drop(&mut self) {
         if let (Some(value), Ok(runtime)) = (self.0.take(), tokio::runtime::Handle::try_current()) {
             runtime.spawn_blocking(move || drop(value));
@@ -52,7 +52,7 @@ impl Driver {
         let record = plan(&wanted, Some((&Layout { format, ..Layout::default() }, bytes)))?;
         let start = move |driver: &Arc<Driver>| {
             let draft = Draft::new(driver, record, 0)?;
-            Ok((draft.image(), Offloaded(Some((draft, guard)))))
+            Ok((draft.image(), DropOnBlockingThread(Some((draft, guard)))))
         };
         let (image, mut held) = self.blocking(start).await?;
         let restored = repository.restore(&backup, &image).await;
@@ -82,7 +82,7 @@ impl Driver {
             // A full disk must not hide the outcome. If this is lost, a backup is made once too often.
             if let Err(error) = driver.save(&volume) {
                 warn!("{error}");
-                driver.remember(&volume.record, |entry| entry.record.backup = volume.record.backup.clone());
+                driver.update_entry(&volume.record, |entry| entry.record.backup = volume.record.backup.clone());
             }
             Ok(volume.record.backup)
         });
@@ -115,8 +115,8 @@ impl Driver {
             backup.to_string().parse::<BackupId>().map_err(|_| Error::NoClaim(id.clone()))?;
             let draft = Draft::temporary(driver, &volume)?;
             let about = About { format: layout.format, bytes: *bytes };
-            let index = volume.folder.join(INDEX_FILE);
-            Ok((backup, about, draft.image(), index, Offloaded(Some(draft))))
+            let index = volume.dir.join(INDEX_FILE);
+            Ok((backup, about, draft.image(), index, DropOnBlockingThread(Some(draft))))
         });
         let (backup, about, image, index, mut snapshot) = snapshot.await?;
         *last_attempt = Some(backup.clone());

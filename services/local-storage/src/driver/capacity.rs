@@ -20,7 +20,7 @@ const MAX_MARGIN_BYTES: u64 = 2 << 30;
 
 /// What an image has been promised.
 #[derive(Clone)]
-pub struct Promise {
+pub struct Reservation {
     pub disk: String,
     pub kind: Kind,
     pub bytes: u64,
@@ -37,9 +37,9 @@ pub enum Image {
     None,
 }
 
-impl Promise {
-    pub fn of(record: &Record, image: Image) -> Promise {
-        Promise {
+impl Reservation {
+    pub fn of(record: &Record, image: Image) -> Reservation {
+        Reservation {
             disk: record.layout.disk.clone(),
             kind: record.kind,
             bytes: if record.layout.is_reserved() { record.bytes } else { 0 },
@@ -51,33 +51,33 @@ impl Promise {
 
 /// In bytes.
 #[derive(Clone, Copy, Debug, Default)]
-struct Taken {
-    promised: u64,
+struct ImageUsage {
+    reserved: u64,
     allocated: u64,
     /// The part of `allocated` that needs new blocks when it is overwritten.
     shared: u64,
 }
 
 /// Returns what is left after all promises. `free` is as a directory shows it, which is what a project quota leaves,
-/// if there is one; that has charged shared blocks to each of their files. `really_free` is as a file shows it.
-fn left(free: u64, really_free: u64, images: &[Taken]) -> u64 {
-    let holes = images.iter().map(|image| image.promised.saturating_sub(image.allocated));
+/// if there is one; that has charged shared blocks to each of their files. `disk_free` is as a file shows it.
+fn unreserved_bytes(free: u64, disk_free: u64, images: &[ImageUsage]) -> u64 {
+    let holes = images.iter().map(|image| image.reserved.saturating_sub(image.allocated));
     let unowned =
-        images.iter().map(|image| image.promised.saturating_sub(image.allocated.saturating_sub(image.shared)));
-    free.saturating_sub(holes.sum()).min(really_free.saturating_sub(unowned.sum()))
+        images.iter().map(|image| image.reserved.saturating_sub(image.allocated.saturating_sub(image.shared)));
+    free.saturating_sub(holes.sum()).min(disk_free.saturating_sub(unowned.sum()))
 }
 
 fn free_bytes(statistics: &Statvfs) -> u64 {
     statistics.blocks_available() * statistics.fragment_size()
 }
 
-struct Room {
+struct Space {
     total: u64,
     left: u64,
     keep_free: u64,
 }
 
-impl Room {
+impl Space {
     fn available(&self) -> u64 {
         self.left.saturating_sub(self.keep_free) / MIB * MIB
     }
@@ -85,18 +85,18 @@ impl Room {
 
 impl Driver {
     /// Finding the shared blocks means reading all extents. Without `is_exact`, it assumes the worst instead.
-    fn measure(&self, store: &Store, is_exact: bool) -> Result<Room, Error> {
-        let promises: Vec<Promise> = {
+    fn measure(&self, store: &Store, is_exact: bool) -> Result<Space, Error> {
+        let reservations: Vec<Reservation> = {
             let state = self.state.lock();
             let records = state.entries.values().map(|entry| &entry.record);
-            let path = |record: &Record| store.folder(record.kind, &record.id).join(image::FILE);
-            let made = records.map(|record| Promise::of(record, Image::At(path(record))));
-            made.chain(state.drafts.values().cloned()).filter(|promise| promise.disk == store.name).collect()
+            let path = |record: &Record| store.dir(record.kind, &record.id).join(image::FILE);
+            let made = records.map(|record| Reservation::of(record, Image::At(path(record))));
+            made.chain(state.drafts.values().cloned()).filter(|reservation| reservation.disk == store.name).collect()
         };
-        let may_share = store.is_xfs() && promises.iter().any(|promise| promise.is_copy);
+        let may_share = store.is_xfs() && reservations.iter().any(|reservation| reservation.is_copy);
         let (mut images, mut any_file) = (Vec::new(), None);
-        for promise in promises.into_iter().filter(|promise| promise.bytes > 0) {
-            let file = match promise.image {
+        for reservation in reservations.into_iter().filter(|reservation| reservation.bytes > 0) {
+            let file = match reservation.image {
                 Image::Open(file) => file,
                 Image::At(path) => match File::open(&path) {
                     // It has just been deleted.
@@ -105,19 +105,19 @@ impl Driver {
                 },
                 Image::None => continue,
             };
-            let metadata = file.metadata().at(store.anchor())?;
+            let metadata = file.metadata().at(store.base_dir())?;
             let allocated = metadata.blocks() * 512;
-            let shared = match (promise.kind, may_share, is_exact) {
-                (Kind::Volume, true, true) => image::sum(&file, |extent| extent.is_shared).at(store.anchor())?,
+            let shared = match (reservation.kind, may_share, is_exact) {
+                (Kind::Volume, true, true) => image::sum(&file, |extent| extent.is_shared).at(store.base_dir())?,
                 (Kind::Volume, true, false) => allocated,
                 _ => 0,
             };
-            images.push(Taken { promised: promise.bytes, allocated, shared });
+            images.push(ImageUsage { reserved: reservation.bytes, allocated, shared });
             any_file = Some(file);
         }
         // Last, so that a block that is taken meanwhile counts twice rather than not at all.
-        let directory = statvfs(store.anchor()).at(store.anchor())?;
-        let disk = any_file.map_or(Ok(directory), |file| fstatvfs(&*file)).at(store.anchor())?;
+        let directory = statvfs(store.base_dir()).at(store.base_dir())?;
+        let disk = any_file.map_or(Ok(directory), |file| fstatvfs(&*file)).at(store.base_dir())?;
         let total = directory.blocks() * directory.fragment_size();
         let keep_free = if store.name == DATA {
             let threshold =
@@ -127,31 +127,31 @@ impl Driver {
         } else {
             total / 100 * USER_VOLUME_KEEP_PERCENT
         };
-        Ok(Room { total, left: left(free_bytes(&directory), free_bytes(&disk), &images), keep_free })
+        Ok(Space { total, left: unreserved_bytes(free_bytes(&directory), free_bytes(&disk), &images), keep_free })
     }
 
     pub(super) fn describe(&self, store: &Store) -> Disk {
         let name = store.name.clone();
         match self.refresh(store).and_then(|()| self.measure(store, true)) {
-            Ok(room) => Disk { name, total_bytes: room.total, available_bytes: room.available(), failure: None },
+            Ok(space) => Disk { name, total_bytes: space.total, available_bytes: space.available(), failure: None },
             Err(error) => Disk { name, failure: Some(error.to_string()), ..Disk::default() },
         }
     }
 
     /// Checks that the disk has room. What `is_temporary` may use the part that is kept free. The caller holds
-    /// [`Store::admission`] until it has taken the room or left a [`Promise`].
+    /// [`Store::admission`] until it has taken the room or left a [`Reservation`].
     pub(super) fn admit(&self, store: &Store, needed: u64, is_temporary: bool) -> Result<(), Error> {
         // What reserves nothing is still refused by a disk that is full.
         let needed = needed.max(MIB);
         let mut available = 0;
         for is_exact in [false, true] {
-            let room = self.measure(store, is_exact)?;
-            available = if is_temporary { room.left } else { room.available() };
+            let space = self.measure(store, is_exact)?;
+            available = if is_temporary { space.left } else { space.available() };
             if available >= needed {
                 return Ok(());
             }
         }
-        Err(Error::NoRoom { node: self.node.clone(), disk: store.name.clone(), available, needed })
+        Err(Error::NoSpace { node: self.node.clone(), disk: store.name.clone(), available, needed })
     }
 }
 
@@ -160,11 +160,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn promises_count_once_with_and_without_a_quota() {
-        let image = |promised, allocated, shared| Taken { promised, allocated, shared };
+    fn reservations_count_once_with_and_without_a_quota() {
+        let image = |reserved, allocated, shared| ImageUsage { reserved, allocated, shared };
         // A volume of 100 with 30 written, and its snapshot, on a disk of 1000.
         let with_snapshot = [image(100, 100, 30), image(100, 30, 0)];
-        for (name, free, really_free, images, expected) in [
+        for (name, free, disk_free, images, expected) in [
             ("reserved", 900, 900, &[image(100, 100, 0)][..], 900),
             ("being made", 1000, 1000, &[image(100, 0, 0)], 900),
             ("snapshot", 900, 900, &with_snapshot, 800),
@@ -172,7 +172,7 @@ mod tests {
             ("snapshot on a disk that others have filled", 820, 300, &with_snapshot, 200),
             ("overbooked", 50, 50, &with_snapshot, 0),
         ] {
-            assert_eq!(left(free, really_free, images), expected, "{name}");
+            assert_eq!(unreserved_bytes(free, disk_free, images), expected, "{name}");
         }
     }
 }

@@ -155,8 +155,8 @@ impl Driver {
 
     /// Succeeds if there is no such thing, unless a disk that might have it is missing. Refuses a staged volume.
     pub async fn delete(self: &Arc<Self>, kind: Kind, id: &str) -> Result<(), Error> {
-        let is_tree = self.record(kind, id).is_some_and(|record| record.layout.format == Format::Directory);
-        let permit = self.permit(is_tree).await?;
+        let is_directory = self.record(kind, id).is_some_and(|record| record.layout.format == Format::Directory);
+        let permit = self.permit(is_directory).await?;
         let key = (kind, id.to_owned());
         self.locked(vec![key.clone()], move |driver| {
             let _permit = permit;
@@ -171,13 +171,13 @@ impl Driver {
     fn erase(&self, volume: &Volume) -> Result<(), Error> {
         let Record { kind, id, layout, .. } = &volume.record;
         let usage = volume.usage()?;
-        if volume.is_staged(&usage) || usage.others.iter().any(|target| target.starts_with(&volume.folder)) {
+        if volume.is_staged(&usage) || usage.others.iter().any(|target| target.starts_with(&volume.dir)) {
             return Err(Error::InUse(id.clone()));
         }
-        let trash = self.store(&layout.disk)?.discard(&volume.folder)?;
+        let trash = self.store(&layout.disk)?.discard(&volume.dir)?;
         self.state.lock().entries.remove(&(*kind, id.clone()));
         fault::point("discarded");
-        daemon::fs::sync_parent(&volume.folder).at(&volume.folder)?;
+        daemon::fs::sync_parent(&volume.dir).at(&volume.dir)?;
         if usage.devices.is_empty() {
             // XFS frees the blocks of a removed file only later, and ext4 at its next commit.
             let image = File::options().write(true).open(trash.path().join(image::FILE));

@@ -20,7 +20,7 @@ const FIRST_NUMBER: u32 = 1024;
 const SECTOR_BYTES: u32 = 4096;
 const ATTEMPTS: usize = 64;
 /// Others open a device for a moment, such as udev.
-const RELEASE_DEADLINE: Duration = Duration::from_secs(2);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 const RELEASE_PERIOD: Duration = Duration::from_millis(5);
 
 pub struct Device {
@@ -103,7 +103,7 @@ impl Device {
         loopdev::detach(&path)?;
         drop(file);
         fault::point("device detached");
-        let deadline = Instant::now() + RELEASE_DEADLINE;
+        let deadline = Instant::now() + RELEASE_TIMEOUT;
         // The kernel does not announce that a device has been closed.
         while loopdev::remove(number).is_err_and(|error| error.is(Errno::EBUSY)) {
             let now = loopdev::backing_file(number);
@@ -117,7 +117,7 @@ impl Device {
 }
 
 /// Removes the devices in our range that are neither attached nor open.
-pub fn sweep() {
+pub fn remove_unused() {
     let is_unused = |number: &u32| *number >= FIRST_NUMBER && loopdev::backing_file(*number).is_none();
     loopdev::numbers().into_iter().filter(is_unused).for_each(|number| drop(loopdev::remove(number)));
 }

@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use storage_api::{Format, Kind, Record, Source};
 
-use super::capacity::{Image, Promise};
+use super::capacity::{Image, Reservation};
 use super::error::{At as _, Error};
-use super::store::{self, Work};
-use super::volume::{DATA_FOLDER, Volume};
+use super::store::{self, WorkDir};
+use super::volume::{DATA_DIR, Volume};
 use super::{Driver, Entry, MAX_RECORDS, fault, image};
 
 /// Dropping it blocks.
@@ -19,7 +19,7 @@ pub struct Draft {
     pub record: Record,
     /// Empty for a directory.
     pub file: Arc<File>,
-    work: Work,
+    work: WorkDir,
     is_committed: bool,
 }
 
@@ -41,23 +41,23 @@ impl Draft {
 
     fn start(driver: &Arc<Driver>, record: Record, content_bytes: u64, is_temporary: bool) -> Result<Draft, Error> {
         let store = driver.store(&record.layout.disk)?;
-        let mut promise = Promise::of(&record, Image::None);
-        promise.bytes = promise.bytes.max(content_bytes);
+        let mut reservation = Reservation::of(&record, Image::None);
+        reservation.bytes = reservation.bytes.max(content_bytes);
         let _admission = store.admission.lock();
-        driver.admit(store, promise.bytes, is_temporary)?;
+        driver.admit(store, reservation.bytes, is_temporary)?;
         let work = store.work()?;
         let path = work.path().join(image::FILE);
         let file = Arc::new(File::options().read(true).write(true).create_new(true).mode(0o600).open(&path).at(&path)?);
         let draft = Draft { driver: Arc::clone(driver), record, file, work, is_committed: false };
-        let is_copy = promise.is_copy;
+        let is_copy = reservation.is_copy;
         {
             let mut state = driver.state.lock();
             if !is_temporary && state.entries.len() + state.drafts.len() >= MAX_RECORDS {
                 drop(state);
                 return Err(Error::TooMany(driver.node.clone()));
             }
-            let promise = Promise { image: Image::Open(Arc::clone(&draft.file)), ..promise };
-            state.drafts.insert(draft.work.path().to_owned(), promise);
+            let reservation = Reservation { image: Image::Open(Arc::clone(&draft.file)), ..reservation };
+            state.drafts.insert(draft.work.path().to_owned(), reservation);
         }
         // Here, so that the next one who measures sees either the promise or the blocks, and not both.
         if !is_copy {
@@ -75,7 +75,7 @@ impl Draft {
     pub fn grow(&self) -> Result<(), Error> {
         let Record { kind, layout, bytes, .. } = &self.record;
         if layout.format == Format::Directory {
-            let data = self.work.path().join(DATA_FOLDER);
+            let data = self.work.path().join(DATA_DIR);
             fs::remove_file(self.image()).and_then(|()| fs::create_dir(&data)).at(&data)?;
             return fs::set_permissions(&data, Permissions::from_mode(0o777)).at(&data);
         }
@@ -85,16 +85,16 @@ impl Draft {
     pub fn commit(mut self) -> Result<Record, Error> {
         let (driver, record) = (Arc::clone(&self.driver), self.record.clone());
         self.file.sync_all().at(&self.image())?;
-        image::uncache(&self.file);
+        image::drop_page_cache(&self.file);
         store::save(self.work.path(), &record)?;
         fault::point("draft complete");
-        let folder = driver.store(&record.layout.disk)?.folder(record.kind, &record.id);
-        fs::rename(self.work.path(), &folder).at(&folder)?;
+        let dir = driver.store(&record.layout.disk)?.dir(record.kind, &record.id);
+        fs::rename(self.work.path(), &dir).at(&dir)?;
         fault::point("draft renamed");
         // Nobody may hear of it before it is durable.
-        if let Err(error) = daemon::fs::sync_parent(&folder) {
-            self.is_committed = fs::rename(&folder, self.work.path()).is_err();
-            return Err(error).at(&folder);
+        if let Err(error) = daemon::fs::sync_parent(&dir) {
+            self.is_committed = fs::rename(&dir, self.work.path()).is_err();
+            return Err(error).at(&dir);
         }
         self.is_committed = true;
         let mut state = driver.state.lock();

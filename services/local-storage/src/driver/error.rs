@@ -33,7 +33,7 @@ pub enum Error {
         "disk {disk} of node {node} has room for {}, and {} are needed; request less, delete volumes or snapshots, \
          or add a disk to machine.volumes", Size(*.available), Size(*.needed)
     )]
-    NoRoom { node: String, disk: String, available: u64, needed: u64 },
+    NoSpace { node: String, disk: String, available: u64, needed: u64 },
     #[error("{}: the disk is full; delete volumes or snapshots, or add a disk to machine.volumes", .0.display())]
     Full(PathBuf),
     #[error("node {0} has {MAX_RECORDS} volumes and snapshots, which is the limit; delete some")]
@@ -97,7 +97,7 @@ impl Error {
             E::InvalidId(_) | E::OtherMode(_) | E::Directory | E::NoSource => Code::InvalidArgument,
             E::MountOption { .. } | E::Mount { .. } => Code::InvalidArgument,
             E::Size(_) | E::TooSmall { .. } | E::NotExpanded { .. } => Code::OutOfRange,
-            E::NoRoom { .. } | E::Full(_) | E::TooMany(_) => Code::ResourceExhausted,
+            E::NoSpace { .. } | E::Full(_) | E::TooMany(_) => Code::ResourceExhausted,
             E::NoDisk { .. } | E::NotMounted(_) => Code::ResourceExhausted,
             E::Unreachable { .. } | E::Closed => Code::Unavailable,
             E::NotFound { .. } | E::NotMountedAt { .. } => Code::NotFound,

@@ -16,8 +16,8 @@ use storage_api::Format;
 use super::error::{At as _, Error};
 
 pub const FILE: &str = "image";
-const MKFS_DEADLINE: Duration = Duration::from_secs(300);
-const FSCK_DEADLINE: Duration = Duration::from_secs(3600);
+const MKFS_TIMEOUT: Duration = Duration::from_secs(300);
+const FSCK_TIMEOUT: Duration = Duration::from_secs(3600);
 /// How much is copied between two looks at whether to go on.
 const COPY_BYTES: u64 = 32 << 20;
 
@@ -80,8 +80,8 @@ pub fn reflink(from: &File, to: &File) -> io::Result<bool> {
     }
 }
 
-/// Copies into an empty file, by reflink if possible. Gives up, with success, once `goes_on` returns false.
-pub fn copy(from: &File, to: &File, goes_on: impl Fn() -> bool) -> io::Result<()> {
+/// Copies into an empty file, by reflink if possible. Gives up, with success, once `should_continue` returns false.
+pub fn copy(from: &File, to: &File, should_continue: impl Fn() -> bool) -> io::Result<()> {
     if reflink(from, to)? {
         return Ok(());
     }
@@ -91,12 +91,12 @@ pub fn copy(from: &File, to: &File, goes_on: impl Fn() -> bool) -> io::Result<()
     let bytes = from.metadata()?.len();
     walk(from, |extent| {
         let end = if extent.is_unwritten { 0 } else { bytes.min(extent.offset + extent.length) };
-        for offset in (extent.offset..end).step_by(COPY_BYTES as usize).take_while(|_| goes_on()) {
+        for offset in (extent.offset..end).step_by(COPY_BYTES as usize).take_while(|_| should_continue()) {
             copy_range(from, to, offset..end.min(offset + COPY_BYTES))?;
         }
         Ok(())
     })?;
-    uncache(from);
+    drop_page_cache(from);
     to.set_len(bytes)
 }
 
@@ -108,7 +108,7 @@ pub fn copy_range(mut from: &File, mut to: &File, range: Range<u64>) -> io::Resu
 }
 
 /// Drops a file from the cache, which the loop device would have to do at each write. It is only advice.
-pub fn uncache(file: &File) {
+pub fn drop_page_cache(file: &File) {
     let _ = posix_fadvise(file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
 }
 
@@ -120,7 +120,7 @@ pub fn make_file_system(image: &Path, format: Format) -> Result<(), Error> {
         Format::Block | Format::Directory => return Ok(()),
     };
     let arguments: Vec<&str> = arguments.split(' ').chain(features.iter().copied()).collect();
-    run(program, &arguments, image, MKFS_DEADLINE, 0)
+    run(program, &arguments, image, MKFS_TIMEOUT, 0)
 }
 
 /// Repairs an ext4 that is not mounted, if the kernel has found errors in it. The kernel replays the journal itself.
@@ -131,14 +131,20 @@ pub fn repair_ext4(image: &Path) -> Result<(), Error> {
         return Ok(());
     }
     tracing::warn!("checking {}, which has errors", image.display());
-    run("/usr/sbin/e2fsck", &["-p"], image, FSCK_DEADLINE, REPAIRED)
+    run("/usr/sbin/e2fsck", &["-p"], image, FSCK_TIMEOUT, REPAIRED)
 }
 
-fn run(program: &'static str, arguments: &[&str], image: &Path, deadline: Duration, worst: i32) -> Result<(), Error> {
+fn run(
+    program: &'static str,
+    arguments: &[&str],
+    image: &Path,
+    timeout: Duration,
+    max_exit_code: i32,
+) -> Result<(), Error> {
     let mut command = Command::new(program);
     command.args(arguments).arg(image);
-    let message = match daemon::child::run_blocking(command, deadline) {
-        Ok(output) if output.status.code().is_some_and(|code| code <= worst) => return Ok(()),
+    let message = match daemon::child::run_blocking(command, timeout) {
+        Ok(output) if output.status.code().is_some_and(|code| code <= max_exit_code) => return Ok(()),
         Ok(output) => {
             let text = String::from_utf8_lossy(&[output.stderr, output.stdout].concat()).into_owned();
             format!("{}: {}", output.status, text.split_whitespace().take(80).collect::<Vec<_>>().join(" "))

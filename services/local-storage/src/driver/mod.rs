@@ -14,10 +14,10 @@ mod draft;
 mod error;
 mod fault;
 mod image;
+mod incremental_clone;
 mod locks;
 mod mounts;
 mod options;
-mod shadow;
 mod store;
 #[cfg(test)]
 pub mod testing;
@@ -34,7 +34,7 @@ use storage_api::{BackupId, ClaimRef, DATA, Disk, Kind, RECORD_FILE, Record, Set
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tracing::warn;
 
-use capacity::Promise;
+use capacity::Reservation;
 pub use create::plan;
 use error::At as _;
 pub use error::Error;
@@ -65,7 +65,7 @@ pub struct Driver {
 struct State {
     entries: BTreeMap<Key, Entry>,
     /// By their folders.
-    drafts: BTreeMap<PathBuf, Promise>,
+    drafts: BTreeMap<PathBuf, Reservation>,
 }
 
 struct Entry {
@@ -101,7 +101,7 @@ impl Driver {
             for error in driver.stores.iter().filter_map(|store| driver.refresh(store).err()) {
                 warn!("{error}");
             }
-            device::sweep();
+            device::remove_unused();
             Ok(())
         };
         driver.blocking(load).await?;
@@ -132,7 +132,7 @@ impl Driver {
     /// Measures the disks. Also loads the records of those that have been mounted since the last look.
     pub async fn disks(self: &Arc<Self>) -> Vec<Disk> {
         let describe = |driver: &Arc<Driver>| {
-            device::sweep();
+            device::remove_unused();
             Ok(driver.stores.iter().map(|store| driver.describe(store)).collect())
         };
         self.blocking(describe).await.unwrap_or_else(|error| {
@@ -151,8 +151,8 @@ impl Driver {
     pub async fn update(self: &Arc<Self>, kind: Kind, id: &str, claim: &ClaimRef, sealed: bool) -> Result<(), Error> {
         let (id, claim_ref) = (id.to_owned(), claim.clone());
         self.locked(vec![(kind, id.clone())], move |driver| {
-            let Volume { record, folder } = driver.volume(kind, &id)?;
-            let changed = Volume { record: Record { claim_ref, sealed, ..record.clone() }, folder };
+            let Volume { record, dir } = driver.volume(kind, &id)?;
+            let changed = Volume { record: Record { claim_ref, sealed, ..record.clone() }, dir };
             if changed.record == record { Ok(()) } else { driver.save(&changed) }
         })
         .await
@@ -254,9 +254,9 @@ impl Driver {
     fn existing(&self, kind: Kind, id: &str) -> Result<Option<Record>, Error> {
         let present: Vec<&Store> = self.stores.iter().filter(|store| self.refresh(store).is_ok()).collect();
         let record = self.record(kind, id);
-        let mut folders = present.iter().filter(|_| check_id(id).is_ok()).map(|store| store.folder(kind, id));
-        match folders.find(|folder| record.is_none() && folder.exists()) {
-            Some(folder) => Err(Error::Damaged(folder.join(RECORD_FILE))),
+        let mut dirs = present.iter().filter(|_| check_id(id).is_ok()).map(|store| store.dir(kind, id));
+        match dirs.find(|dir| record.is_none() && dir.exists()) {
+            Some(dir) => Err(Error::Damaged(dir.join(RECORD_FILE))),
             None => Ok(record),
         }
     }
@@ -269,38 +269,38 @@ impl Driver {
             })
         };
         let known = self.record(kind, id).map_or_else(|| self.existing(kind, id), |record| Ok(Some(record)))?;
-        let suspects =
+        let candidates =
             self.stores.iter().filter(|store| known.as_ref().is_none_or(|known| known.layout.disk == store.name));
-        for store in suspects {
+        for store in candidates {
             reach(store)?;
             // Reaching it may have loaded the disk anew.
             if let Some(record) = self.record(kind, id).filter(|record| record.layout.disk == store.name) {
-                return Ok(Volume { record, folder: store.folder(kind, id) });
+                return Ok(Volume { record, dir: store.dir(kind, id) });
             }
         }
         Err(Error::NotFound { node: self.node.clone(), kind, id: id.to_owned() })
     }
 
     fn save(&self, volume: &Volume) -> Result<(), Error> {
-        store::save(&volume.folder, &volume.record)?;
-        self.remember(&volume.record, |entry| entry.record = volume.record.clone());
+        store::save(&volume.dir, &volume.record)?;
+        self.update_entry(&volume.record, |entry| entry.record = volume.record.clone());
         Ok(())
     }
 
-    fn remember(&self, record: &Record, change: impl FnOnce(&mut Entry)) {
+    fn update_entry(&self, record: &Record, change: impl FnOnce(&mut Entry)) {
         self.state.lock().entries.get_mut(&(record.kind, record.id.clone())).map(change);
     }
 }
 
 /// Completes what a crash may have interrupted: a freeze, or an expansion, of which the image's length is the truth.
 fn recover(store: &Store, record: Record) -> Entry {
-    let mut volume = Volume { folder: store.folder(record.kind, &record.id), record };
+    let mut volume = Volume { dir: store.dir(record.kind, &record.id), record };
     let length = volume.image().metadata().map_or(0, |image| image.len());
     if length > volume.record.bytes {
         volume.record.bytes = length;
         let resize = |device: &device::Device| Ok(linux::loopdev::set_capacity(&device.path)?);
         let resized = volume.usage().and_then(|usage| usage.devices.iter().try_for_each(resize));
-        resized.and_then(|()| store::save(&volume.folder, &volume.record)).unwrap_or_else(|error| warn!("{error}"));
+        resized.and_then(|()| store::save(&volume.dir, &volume.record)).unwrap_or_else(|error| warn!("{error}"));
     }
     let is_staged = volume.record.kind == Kind::Volume
         && volume.thaw().unwrap_or_else(|error| {

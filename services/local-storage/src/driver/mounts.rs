@@ -18,7 +18,7 @@ use super::device::Device;
 use super::error::{At as _, Error};
 use super::image::{self, Ext4};
 use super::options::Options;
-use super::volume::{DATA_FOLDER, Usage, Volume};
+use super::volume::{DATA_DIR, Usage, Volume};
 use super::{Driver, fault};
 
 /// ext4 leaves out a last group that has too little room for its own tables.
@@ -63,16 +63,16 @@ impl Driver {
         self.with_volume(id, move |driver, volume| {
             access.check(&volume.record)?;
             let staged = stage(&volume, &resolve(&path), &access);
-            driver.note_staging(&volume);
+            driver.update_staged_flag(&volume);
             staged
         })
         .await
     }
 
     pub async fn unstage(self: &Arc<Self>, id: &str, path: PathBuf) -> Result<(), Error> {
-        self.take_down(id, path, |driver, volume, path| {
+        self.unmount_with(id, path, |driver, volume, path| {
             let unstaged = unstage(volume, path);
-            driver.note_staging(volume);
+            driver.update_staged_flag(volume);
             unstaged
         })
         .await
@@ -93,13 +93,13 @@ impl Driver {
     }
 
     pub async fn unpublish(self: &Arc<Self>, id: &str, target: PathBuf) -> Result<(), Error> {
-        self.take_down(id, target.clone(), |driver, volume, target| {
+        self.unmount_with(id, target.clone(), |driver, volume, target| {
             if volume.usage()?.is_at(target) {
                 mount::unmount(target, false)?;
                 fault::point("unpublished");
             }
             // If it was unstaged too early, this was its last mount.
-            driver.note_staging(volume);
+            driver.update_staged_flag(volume);
             Ok(())
         })
         .await?;
@@ -107,7 +107,7 @@ impl Driver {
     }
 
     /// Runs a step that removes a mount. A pod must be able to end even if its volume is lost.
-    async fn take_down(
+    async fn unmount_with(
         self: &Arc<Self>,
         id: &str,
         path: PathBuf,
@@ -127,19 +127,19 @@ impl Driver {
     }
 
     /// Brings [`Self::is_in_use`] up to date. Others may remove a volume's last mount, which nothing announces.
-    pub async fn look_at_use(self: &Arc<Self>, id: &str) -> Result<(), Error> {
+    pub async fn refresh_usage(self: &Arc<Self>, id: &str) -> Result<(), Error> {
         self.with_volume(id, |driver, volume| {
-            driver.note_staging(&volume);
+            driver.update_staged_flag(&volume);
             Ok(())
         })
         .await
     }
 
-    fn note_staging(&self, volume: &Volume) {
+    fn update_staged_flag(&self, volume: &Volume) {
         // When in doubt, it is in use.
         let is_staged = volume.usage().map_or(true, |usage| volume.is_staged(&usage));
         if is_staged != self.is_in_use(&volume.record.id) {
-            self.remember(&volume.record, |entry| entry.is_staged = is_staged);
+            self.update_entry(&volume.record, |entry| entry.is_staged = is_staged);
             self.notify();
         }
     }
@@ -213,7 +213,7 @@ fn stage(volume: &Volume, path: &Path, access: &Access) -> Result<(), Error> {
     let options = Options::parse(&access.mount_options, layout)?;
     if layout.format == Format::Directory {
         if is_new {
-            mount::bind_with(&volume.folder.join(DATA_FOLDER), path, options.flags - MsFlags::MS_RDONLY)?;
+            mount::bind_with(&volume.dir.join(DATA_DIR), path, options.flags - MsFlags::MS_RDONLY)?;
         }
         return Ok(());
     }
@@ -250,8 +250,8 @@ fn prepare(volume: &Volume, device: &Device, path: &Path) -> Result<(), Error> {
     // Databases take it for data. It is back after a repair, and then stays if it has something in it.
     let _ = fs::remove_dir(path.join("lost+found"));
     let root = fs::metadata(path).at(path)?;
-    let is_as_made = (root.uid(), root.mode() & 0o7777) == (0, 0o755) && fs::read_dir(path).at(path)?.next().is_none();
-    if is_as_made {
+    let is_fresh = (root.uid(), root.mode() & 0o7777) == (0, 0o755) && fs::read_dir(path).at(path)?.next().is_none();
+    if is_fresh {
         fs::set_permissions(path, Permissions::from_mode(0o777)).at(path)?;
     }
     match grow_file_system(volume, device, path, EXT4_SLACK_BYTES) {

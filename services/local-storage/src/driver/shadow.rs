@@ -15,7 +15,7 @@ use nix::sys::statfs::{XFS_SUPER_MAGIC, fstatfs};
 use super::image;
 
 /// Nothing else may copy the source meanwhile, since that would make new blocks look like old ones.
-pub struct Shadow<'a> {
+pub struct IncrementalClone<'a> {
     from: &'a File,
     to: &'a File,
     bytes: u64,
@@ -23,9 +23,9 @@ pub struct Shadow<'a> {
     gaps: Vec<Range<u64>>,
 }
 
-impl<'a> Shadow<'a> {
+impl<'a> IncrementalClone<'a> {
     /// Shares all blocks with an empty file. Returns `None` if the two cannot share any.
-    pub fn start(from: &'a File, to: &'a File) -> io::Result<Option<Shadow<'a>>> {
+    pub fn start(from: &'a File, to: &'a File) -> io::Result<Option<IncrementalClone<'a>>> {
         let source = from.metadata()?;
         let is_on_one_xfs = source.dev() == to.metadata()?.dev() && fstatfs(to)?.filesystem_type() == XFS_SUPER_MAGIC;
         // Cloning nothing tells whether this XFS has the feature.
@@ -33,13 +33,13 @@ impl<'a> Shadow<'a> {
             return Ok(None);
         }
         to.set_len(source.len())?;
-        let shadow = Shadow { from, to, bytes: source.len(), gaps: Vec::new() };
+        let clone = IncrementalClone { from, to, bytes: source.len(), gaps: Vec::new() };
         let mut offset = 0;
         while let Some(last) = linux::filesystem::extents(from, offset)?.last() {
-            shadow.share(offset..last.offset + last.length)?;
+            clone.share(offset..last.offset + last.length)?;
             offset = last.offset + last.length;
         }
-        Ok(Some(shadow))
+        Ok(Some(clone))
     }
 
     /// Shares what has been written since.

@@ -38,12 +38,12 @@ impl Store {
 
     /// Returns a directory that tells the disk's size. A user volume may serve other ends, and gets no folder of ours
     /// before its first volume.
-    pub fn anchor(&self) -> &Path {
+    pub fn base_dir(&self) -> &Path {
         self.directory.parent().filter(|_| self.name != DATA).unwrap_or(&self.directory)
     }
 
     pub fn is_mounted(&self) -> Result<bool, Error> {
-        Ok(self.name == DATA || linux::mount::is_mount_point(self.anchor())?)
+        Ok(self.name == DATA || linux::mount::is_mount_point(self.base_dir())?)
     }
 
     /// Returns true if files on it may share blocks.
@@ -51,7 +51,7 @@ impl Store {
         self.is_xfs.load(Ordering::Relaxed)
     }
 
-    pub fn folder(&self, kind: Kind, id: &str) -> PathBuf {
+    pub fn dir(&self, kind: Kind, id: &str) -> PathBuf {
         self.directory.join(kind.plural()).join(id)
     }
 
@@ -60,15 +60,15 @@ impl Store {
         if self.name == DATA {
             self.create_directories()?;
         }
-        let kind = statfs(self.anchor()).at(self.anchor())?.filesystem_type();
+        let kind = statfs(self.base_dir()).at(self.base_dir())?.filesystem_type();
         self.is_xfs.store(kind == XFS_SUPER_MAGIC, Ordering::Relaxed);
-        list(&self.directory.join(WORK))?.into_iter().for_each(|leftover| drop(Work(leftover)));
+        list(&self.directory.join(WORK))?.into_iter().for_each(|leftover| drop(WorkDir(leftover)));
         let mut records = Vec::new();
         for kind in Kind::ALL {
-            for folder in list(&self.directory.join(kind.plural()))? {
-                match read(&folder) {
-                    Ok(record) if folder == self.folder(record.kind, &record.id) => records.push(record),
-                    Ok(_) => warn!("{} has the record of something else", folder.display()),
+            for dir in list(&self.directory.join(kind.plural()))? {
+                match read(&dir) {
+                    Ok(record) if dir == self.dir(record.kind, &record.id) => records.push(record),
+                    Ok(_) => warn!("{} has the record of something else", dir.display()),
                     Err(error) => warn!("{error}"),
                 }
             }
@@ -79,7 +79,7 @@ impl Store {
     }
 
     /// Makes an empty folder in `work/`.
-    pub fn work(&self) -> Result<Work, Error> {
+    pub fn work(&self) -> Result<WorkDir, Error> {
         self.create_directories()?;
         let work = self.work_name();
         DirBuilder::new().mode(0o700).create(&work.0).at(&work.0)?;
@@ -87,26 +87,26 @@ impl Store {
     }
 
     /// Moves a folder to `work/`, for good. That needs no room on the disk.
-    pub fn discard(&self, folder: &Path) -> Result<Work, Error> {
+    pub fn discard(&self, dir: &Path) -> Result<WorkDir, Error> {
         self.create_directories()?;
         let work = self.work_name();
-        fs::rename(folder, &work.0).at(folder)?;
+        fs::rename(dir, &work.0).at(dir)?;
         Ok(work)
     }
 
-    fn work_name(&self) -> Work {
+    fn work_name(&self) -> WorkDir {
         static SERIAL: AtomicU64 = AtomicU64::new(0);
         let (now, serial) = (jiff::Timestamp::now().as_microsecond(), SERIAL.fetch_add(1, Ordering::Relaxed));
-        Work(self.directory.join(WORK).join(format!("{now}-{serial}")))
+        WorkDir(self.directory.join(WORK).join(format!("{now}-{serial}")))
     }
 
     /// They are closed to other users, since the roots of volumes are open to all.
     fn create_directories(&self) -> Result<(), Error> {
-        let folders = [WORK, Kind::Volume.plural(), Kind::Snapshot.plural()].map(|name| self.directory.join(name));
+        let dirs = [WORK, Kind::Volume.plural(), Kind::Snapshot.plural()].map(|name| self.directory.join(name));
         if let Some(parent) = self.directory.parent().filter(|_| self.name == DATA) {
             fs::create_dir_all(parent).at(parent)?;
         }
-        for path in [&self.directory].into_iter().chain(&folders) {
+        for path in [&self.directory].into_iter().chain(&dirs) {
             match DirBuilder::new().mode(0o700).create(path) {
                 Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
                 created => created.and_then(|()| sync_parent(path)).at(path)?,
@@ -117,15 +117,15 @@ impl Store {
 }
 
 /// A folder that is removed when this is dropped, unless it has been renamed. Dropping blocks.
-pub struct Work(PathBuf);
+pub struct WorkDir(PathBuf);
 
-impl Work {
+impl WorkDir {
     pub fn path(&self) -> &Path {
         &self.0
     }
 }
 
-impl Drop for Work {
+impl Drop for WorkDir {
     fn drop(&mut self) {
         let mut trees = vec![self.0.clone()];
         while let Some(tree) = trees.pop() {
@@ -162,13 +162,13 @@ fn list(directory: &Path) -> Result<Vec<PathBuf>, Error> {
     }
 }
 
-fn read(folder: &Path) -> Result<Record, Error> {
-    let path = folder.join(RECORD_FILE);
+fn read(dir: &Path) -> Result<Record, Error> {
+    let path = dir.join(RECORD_FILE);
     serde_json::from_slice(&fs::read(&path).at(&path)?).at(&path)
 }
 
 /// Writes a record so that it survives a power cut.
-pub fn save(folder: &Path, record: &Record) -> Result<(), Error> {
-    let path = folder.join(RECORD_FILE);
+pub fn save(dir: &Path, record: &Record) -> Result<(), Error> {
+    let path = dir.join(RECORD_FILE);
     write_atomic(&path, &serde_json::to_vec(record).at(&path)?, WriteOptions::PRIVATE.durable()).at(&path)
 }

@@ -16,7 +16,7 @@ pub const MIB: u64 = 1 << 20;
 /// A user volume with ext4. DATA has XFS.
 pub const OLD: &str = "old";
 const ROOT: &str = "LOCAL_STORAGE_TEST_ROOT";
-const DEADLINE: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_secs(180);
 
 pub struct Lab {
     pub root: PathBuf,
@@ -58,7 +58,7 @@ pub fn run(test: impl AsyncFnOnce(&mut Lab)) {
     runtime.block_on(async {
         let settings = Settings { user_volumes: vec![OLD.to_owned()], ..Settings::default() };
         let driver = Driver::open(&root, "n1", settings.clone()).await.unwrap();
-        tokio::time::timeout(DEADLINE, test(&mut Lab { root, settings, driver })).await.unwrap();
+        tokio::time::timeout(TIMEOUT, test(&mut Lab { root, settings, driver })).await.unwrap();
     });
 }
 
@@ -80,7 +80,7 @@ fn unmount_all(root: &Path) {
     targets.iter().filter(|target| target.is_dir()).for_each(|target| drop(filesystem::thaw(target)));
     devices(&root.join("var")).iter().for_each(|device| drop(loopdev::detach(device)));
     targets.iter().for_each(|target| drop(mount::unmount(target, true)));
-    super::device::sweep();
+    super::device::remove_unused();
 }
 
 /// Returns the loop devices whose files are below `path`.
@@ -130,13 +130,13 @@ impl Lab {
         self.driver.create(wanted).await.unwrap()
     }
 
-    pub fn folder(&self, kind: Kind, id: &str) -> PathBuf {
+    pub fn dir(&self, kind: Kind, id: &str) -> PathBuf {
         let disk = self.driver.record(kind, id).unwrap().layout.disk;
         self.root.join(storage_api::directory(&disk)).join(kind.plural()).join(id)
     }
 
     pub fn image(&self, id: &str) -> PathBuf {
-        self.folder(Kind::Volume, id).join("image")
+        self.dir(Kind::Volume, id).join("image")
     }
 
     pub fn staging(&self, id: &str) -> PathBuf {
@@ -180,11 +180,11 @@ impl Lab {
     }
 
     /// Checks that the disks have nothing but what the driver knows.
-    pub fn assert_tidy(&self) {
+    pub fn assert_no_leftovers(&self) {
         let mut known: Vec<PathBuf> = Kind::ALL
             .iter()
             .flat_map(|kind| self.driver.records(*kind))
-            .map(|record| self.folder(record.kind, &record.id))
+            .map(|record| self.dir(record.kind, &record.id))
             .collect();
         let list = |path: PathBuf| fs::read_dir(path).into_iter().flatten().map(|entry| entry.unwrap().path());
         let directories = [DATA, OLD].map(|disk| self.root.join(storage_api::directory(disk)));

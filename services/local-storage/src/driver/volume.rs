@@ -15,11 +15,11 @@ use tracing::debug;
 
 use super::device::Device;
 use super::error::{At as _, Error};
+use super::incremental_clone::IncrementalClone;
 use super::options::Options;
-use super::shadow::Shadow;
 use super::{fault, image};
 
-pub const DATA_FOLDER: &str = "data";
+pub const DATA_DIR: &str = "data";
 /// Where a file system is mounted for a moment if this mount namespace no longer has it.
 const OWN_MOUNT: &str = "mnt";
 /// A round that takes longer has left time for more writes, which the freeze would have to wait for.
@@ -28,7 +28,7 @@ const MAX_ROUNDS: usize = 4;
 
 pub struct Volume {
     pub record: Record,
-    pub folder: PathBuf,
+    pub dir: PathBuf,
 }
 
 pub struct Usage {
@@ -91,7 +91,7 @@ impl Freezer {
 }
 
 /// Does ahead of a freeze what can be done of its work.
-fn settle(mounted: &Path, mut catch_up: impl FnMut() -> Result<(), Error>) -> Result<(), Error> {
+fn flush_before_freeze(mounted: &Path, mut catch_up: impl FnMut() -> Result<(), Error>) -> Result<(), Error> {
     let directory = File::open(mounted).at(mounted)?;
     for _ in 0..MAX_ROUNDS {
         let start = Instant::now();
@@ -114,7 +114,7 @@ impl Volume {
     }
 
     pub fn image(&self) -> PathBuf {
-        self.folder.join(image::FILE)
+        self.dir.join(image::FILE)
     }
 
     pub fn usage(&self) -> Result<Usage, Error> {
@@ -132,8 +132,8 @@ impl Volume {
     /// Compares the names first, since asking a mount of another driver can hang.
     fn is_directory_of(&self, mount: &Mounted) -> bool {
         let identity = |path: &Path| fs::metadata(path).ok().map(|metadata| (metadata.dev(), metadata.ino()));
-        mount.root.ends_with(Path::new(&self.record.id).join(DATA_FOLDER))
-            && identity(&mount.target).is_some_and(|found| Some(found) == identity(&self.folder.join(DATA_FOLDER)))
+        mount.root.ends_with(Path::new(&self.record.id).join(DATA_DIR))
+            && identity(&mount.target).is_some_and(|found| Some(found) == identity(&self.dir.join(DATA_DIR)))
     }
 
     /// A file system can outlive its mounts here, in a container that has copied them. That does not count.
@@ -162,7 +162,7 @@ impl Volume {
         device: &Device,
         work: impl FnOnce(&Path) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        let own = self.folder.join(OWN_MOUNT);
+        let own = self.dir.join(OWN_MOUNT);
         // A pod can mount something else on top, and freezing that might stop the whole machine.
         let number = device.file.metadata().at(&device.path)?.rdev();
         let is_visible = |mount: &&Mounted| fs::metadata(&mount.target).is_ok_and(|found| found.dev() == number);
@@ -185,7 +185,7 @@ impl Volume {
             Some(device) => self.with_mount(&usage, device, |path| Ok(filesystem::thaw(path)?))?,
             None => return Ok(self.is_staged(&usage)),
         }
-        Ok(usage.mounts.iter().any(|mount| mount.target != self.folder.join(OWN_MOUNT)))
+        Ok(usage.mounts.iter().any(|mount| mount.target != self.dir.join(OWN_MOUNT)))
     }
 
     /// Copies the image into an empty file, as it is at one instant.
@@ -197,11 +197,13 @@ impl Volume {
             None => copy()?,
             Some(device) if self.has_file_system() => {
                 self.with_mount(&usage, device, |mounted| {
-                    let mut shadow = Shadow::start(&from, to).at(path)?;
-                    settle(mounted, || shadow.as_mut().map_or(Ok(()), Shadow::catch_up).at(path))?;
-                    let Some(mut shadow) = shadow else { return freezer.while_frozen(mounted, copy) };
-                    freezer.while_frozen(mounted, || shadow.catch_up().at(path))?;
-                    shadow.finish().at(path)
+                    let mut clone = IncrementalClone::start(&from, to).at(path)?;
+                    flush_before_freeze(mounted, || {
+                        clone.as_mut().map_or(Ok(()), IncrementalClone::catch_up).at(path)
+                    })?;
+                    let Some(mut clone) = clone else { return freezer.while_frozen(mounted, copy) };
+                    freezer.while_frozen(mounted, || clone.catch_up().at(path))?;
+                    clone.finish().at(path)
                 })?;
             }
             Some(device) => {

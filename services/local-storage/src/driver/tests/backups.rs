@@ -78,7 +78,7 @@ fn a_backup_is_recorded_and_restored_only_in_its_namespace() {
         *server.refuses.lock() = true;
         lab.driver.back_up("a", Some("later".into())).await.unwrap_err();
         *server.refuses.lock() = false;
-        lab.assert_tidy();
+        lab.assert_no_leftovers();
         lab.reopen().await;
         let status = lab.driver.record(Kind::Volume, "a").unwrap().backup;
         assert!(status.failure.is_some() && status.last == second.last && status.request == second.request);
@@ -93,7 +93,7 @@ fn a_backup_is_recorded_and_restored_only_in_its_namespace() {
         assert_eq!(lab.read("b"), "next");
         lab.stop("b").await;
         check_file_system(lab, Kind::Volume, "b");
-        lab.assert_tidy();
+        lab.assert_no_leftovers();
     });
 }
 
@@ -115,7 +115,7 @@ fn a_slow_server_holds_up_nothing_else_and_can_be_given_up() {
         }
         // It waits for the lock of the restore, which is dropped last.
         lab.driver.delete(Kind::Volume, "b").await.unwrap();
-        lab.assert_tidy();
+        lab.assert_no_leftovers();
         let (ended, ()) = tokio::join!(driver.back_up("a", None), async {
             server.waiting.notified().await;
             lab.stop("a").await;
@@ -123,6 +123,6 @@ fn a_slow_server_holds_up_nothing_else_and_can_be_given_up() {
             drop(gate);
         });
         assert_fails(ended, Code::NotFound, "does not have volume a");
-        lab.assert_tidy();
+        lab.assert_no_leftovers();
     });
 }

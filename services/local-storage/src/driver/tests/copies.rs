@@ -27,7 +27,7 @@ fn a_snapshot_has_what_was_written_and_mounts_beside_its_source() {
             if format == Format::Ext4 {
                 check_file_system(lab, Kind::Snapshot, "s");
             }
-            let taken = lab.folder(Kind::Snapshot, "s").join("image").metadata().unwrap().blocks() * 512;
+            let taken = lab.dir(Kind::Snapshot, "s").join("image").metadata().unwrap().blocks() * 512;
             assert!(taken < mebibytes * MIB / 2, "{disk} {format}: {taken}");
             let other = if disk == DATA { OLD } else { DATA };
             lab.create(copy("b", disk, format, 0, Source::Snapshot("s".into()))).await;
@@ -43,7 +43,7 @@ fn a_snapshot_has_what_was_written_and_mounts_beside_its_source() {
                 lab.driver.delete(Kind::Volume, id).await.unwrap();
             }
         }
-        lab.assert_tidy();
+        lab.assert_no_leftovers();
     });
 }
 
@@ -72,12 +72,12 @@ fn a_block_volume_in_use_is_copied_only_in_one_instant() {
         lab.create(volume("a", OLD, Format::Block, 4)).await;
         write(&lab.start("a").await.unwrap(), b"kept");
         assert_fails(lab.driver.create(snapshot("s", "a")).await, Code::FailedPrecondition, "stop the pods");
-        lab.assert_tidy();
+        lab.assert_no_leftovers();
         lab.stop("a").await;
         // Reading brings the reserved range into the cache, where SEEK_DATA takes it for data.
         fs::read(lab.image("a")).unwrap();
         lab.create(snapshot("s", "a")).await;
-        let image = lab.folder(Kind::Snapshot, "s").join("image");
+        let image = lab.dir(Kind::Snapshot, "s").join("image");
         assert!(image.metadata().unwrap().blocks() * 512 < MIB);
         assert!(fs::read(image).unwrap() == fs::read(lab.image("a")).unwrap());
     });
@@ -98,13 +98,13 @@ fn the_freeze_of_a_hook_is_kept_until_the_volume_or_the_service_stops() {
         lab.driver.close().await;
         assert_fails(lab.driver.create(snapshot("t", "a")).await, Code::Unavailable, "stopping");
         assert!(!is_frozen(&path));
-        lab.assert_tidy();
+        lab.assert_no_leftovers();
     });
 }
 
 #[test]
 #[ignore = "needs root, xfsprogs and e2fsprogs"]
-fn a_shadow_follows_every_kind_of_change_and_takes_no_blocks() {
+fn an_incremental_clone_follows_every_kind_of_change_and_takes_no_blocks() {
     run(async |lab| {
         let var = lab.root.join("var");
         let change = |commands: &str| {
@@ -115,15 +115,15 @@ fn a_shadow_follows_every_kind_of_change_and_takes_no_blocks() {
         // More extents than one call lists, and blocks that an older copy has too.
         shell(&var, "for n in $(seq 0 16 8000); do echo fpunch ${n}k 4k; done | xfs_io from; cp --reflink from old");
         let (from, to) = (File::open(var.join("from")).unwrap(), File::create_new(var.join("to")).unwrap());
-        let mut shadow = crate::driver::shadow::Shadow::start(&from, &to).unwrap().unwrap();
+        let mut clone = crate::driver::incremental_clone::IncrementalClone::start(&from, &to).unwrap().unwrap();
         change("pwrite -S 2 4k 64k;pwrite -S 3 12m 8k;pwrite -S 4 14m 8k;fpunch 1m 1m");
-        shadow.catch_up().unwrap();
+        clone.catch_up().unwrap();
         change("pwrite -S 5 8k 4k;pwrite -S 6 1m 4k;fzero 3m 1m;fpunch 14m 2m");
-        shadow.catch_up().unwrap();
+        clone.catch_up().unwrap();
         assert_eq!(crate::driver::image::sum(&to, |extent| !extent.is_shared).unwrap() / MIB, 0);
         let expected = fs::read(var.join("from")).unwrap();
         change("pwrite -S 7 0 16m");
-        shadow.finish().unwrap();
+        clone.finish().unwrap();
         assert!(fs::read(var.join("to")).unwrap() == expected);
     });
 }

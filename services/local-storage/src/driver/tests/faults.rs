@@ -8,7 +8,8 @@ use crate::driver::fault::PASSED;
 use crate::driver::testing::same_test;
 
 const STEP: &str = "LOCAL_STORAGE_TEST_STEP";
-const LIFE: [&str; 9] = ["create", "start", "expand", "snapshot", "clone", "stop", "delete s", "delete b", "delete a"];
+const LIFECYCLE: [&str; 9] =
+    ["create", "start", "expand", "snapshot", "clone", "stop", "delete s", "delete b", "delete a"];
 
 async fn take(lab: &Lab, step: &str, disk: &str, format: Format) {
     let driver = &lab.driver;
@@ -27,13 +28,13 @@ async fn take(lab: &Lab, step: &str, disk: &str, format: Format) {
 }
 
 /// Takes each step in a process that dies at the first fault point that is new, until one survives.
-fn live_with_kills(disk: &'static str, format: Format, points: usize) {
+fn run_lifecycle_with_kills(disk: &'static str, format: Format, points: usize) {
     run(async |lab| {
         if let Ok(step) = std::env::var(STEP) {
             return take(lab, &step, disk, format).await;
         }
         let (empty, passed, mut kills) = (lab.available_mib(disk).await, lab.root.join("passed"), 0);
-        for (number, step) in LIFE.into_iter().enumerate() {
+        for (number, step) in LIFECYCLE.into_iter().enumerate() {
             fs::write(&passed, "").unwrap();
             loop {
                 let [program, arguments @ ..] = same_test();
@@ -41,9 +42,9 @@ fn live_with_kills(disk: &'static str, format: Format, points: usize) {
                     Command::new(program).args(arguments).env(STEP, step).env(PASSED, &passed).output().unwrap();
                 println!("{step}: {:?}", fs::read_to_string(&passed).unwrap().lines().last());
                 lab.reopen().await;
-                lab.assert_tidy();
+                lab.assert_no_leftovers();
                 assert!(devices(&lab.root.join("var")).len() <= 1);
-                assert!(!(1..LIFE.len() - 1).contains(&number) || lab.image("a").exists());
+                assert!(!(1..LIFECYCLE.len() - 1).contains(&number) || lab.image("a").exists());
                 assert!(!lab.driver.is_in_use("a") || format == Format::Block || !is_frozen(&lab.staging("a")));
                 if child.status.signal() != Some(9) {
                     assert!(child.status.success(), "{child:?}");
@@ -73,19 +74,19 @@ fn live_with_kills(disk: &'static str, format: Format, points: usize) {
 #[test]
 #[ignore = "needs root, xfsprogs and e2fsprogs"]
 fn xfs_on_xfs_survives_kills() {
-    live_with_kills(DATA, Format::Xfs, 22);
+    run_lifecycle_with_kills(DATA, Format::Xfs, 22);
 }
 
 #[test]
 #[ignore = "needs root, xfsprogs and e2fsprogs"]
 fn ext4_on_ext4_survives_kills() {
-    live_with_kills(OLD, Format::Ext4, 22);
+    run_lifecycle_with_kills(OLD, Format::Ext4, 22);
 }
 
 #[test]
 #[ignore = "needs root, xfsprogs and e2fsprogs"]
 fn a_block_volume_survives_kills() {
-    live_with_kills(DATA, Format::Block, 20);
+    run_lifecycle_with_kills(DATA, Format::Block, 20);
 }
 
 #[test]
@@ -105,7 +106,7 @@ fn what_was_acknowledged_survives_a_power_cut() {
         let records = Kind::ALL.map(|kind| lab.driver.records(kind));
         lab.cut_power().await;
         assert_eq!(Kind::ALL.map(|kind| lab.driver.records(kind)), records);
-        lab.assert_tidy();
+        lab.assert_no_leftovers();
         // The volumes have not been mounted since, so their copies start with a journal to replay.
         for id in ["ext4", "xfs"] {
             for (source, expected) in [(Source::Volume(id.into()), "next"), (Source::Snapshot(id.into()), "then")] {

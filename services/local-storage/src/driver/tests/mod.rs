@@ -1,9 +1,9 @@
 //! The driver on real loop devices, judged by the tools of the file systems.
 
 mod backups;
+mod capacity;
 mod copies;
 mod faults;
-mod room;
 mod speed;
 
 use std::fs::{self, File};
@@ -28,15 +28,15 @@ fn df(lab: &Lab, field: &str, id: &str) -> u64 {
 }
 
 fn check_file_system(lab: &Lab, kind: Kind, id: &str) {
-    let folder = lab.folder(kind, id);
+    let dir = lab.dir(kind, id);
     match lab.driver.record(kind, id).unwrap().layout.format {
         Format::Ext4 => {
-            let report = shell(&folder, "e2fsck -fn image 2>&1 || true");
+            let report = shell(&dir, "e2fsck -fn image 2>&1 || true");
             let mut complaints = report.lines().filter(|line| line.contains("? no") || line.contains("journal"));
             let is_clean = complaints.all(|line| line.starts_with("/lost+found not found"));
             assert!(is_clean && report.contains("Pass 5"), "{report}");
         }
-        Format::Xfs => drop(shell(&folder, "xfs_repair -n -f image")),
+        Format::Xfs => drop(shell(&dir, "xfs_repair -n -f image")),
         Format::Block | Format::Directory => {}
     }
 }
@@ -66,10 +66,10 @@ fn an_image_has_a_hard_size_an_empty_root_and_keeps_its_reservation() {
             assert!(devices(&lab.image(id)).is_empty() && !lab.driver.is_in_use(id) && !path.exists());
             assert!(lab.image(id).metadata().unwrap().blocks() * 512 >= mebibytes * MIB, "{id}");
             check_file_system(lab, Kind::Volume, id);
-            assert_eq!(shell(&lab.folder(Kind::Volume, id), "stat -c %a . .. ../.."), "700\n700\n700");
+            assert_eq!(shell(&lab.dir(Kind::Volume, id), "stat -c %a . .. ../.."), "700\n700\n700");
             lab.driver.delete(Kind::Volume, id).await.unwrap();
         }
-        lab.assert_tidy();
+        lab.assert_no_leftovers();
     });
 }
 
@@ -149,11 +149,11 @@ fn a_directory_enforces_nothing_and_says_so() {
             directory = fcntl::openat(&directory, "deep", fcntl::OFlag::O_CLOEXEC, stat::Mode::empty()).unwrap();
         }
         drop(directory);
-        std::os::unix::fs::symlink(lab.folder(Kind::Volume, "b"), path.join("link")).unwrap();
+        std::os::unix::fs::symlink(lab.dir(Kind::Volume, "b"), path.join("link")).unwrap();
         lab.stop("a").await;
         lab.driver.delete(Kind::Volume, "a").await.unwrap();
         assert!(lab.image("b").exists());
-        lab.assert_tidy();
+        lab.assert_no_leftovers();
     });
 }
 
@@ -214,7 +214,7 @@ fn a_missing_disk_or_record_is_not_taken_for_a_deletion() {
         );
         assert_fails(lab.driver.create(volume("../b", DATA, Format::Ext4, 1)).await, Code::InvalidArgument, "no ID");
 
-        fs::write(lab.folder(Kind::Volume, "a").join("record.json"), "{").unwrap();
+        fs::write(lab.dir(Kind::Volume, "a").join("record.json"), "{").unwrap();
         lab.reopen().await;
         assert_fails(lab.driver.create(volume("a", DATA, Format::Ext4, 16)).await, Code::Internal, "record.json");
         assert_fails(lab.driver.delete(Kind::Volume, "a").await, Code::Internal, "record.json");
@@ -261,8 +261,8 @@ fn an_ext4_with_errors_is_repaired_before_it_is_mounted() {
         lab.create(volume("a", DATA, Format::Ext4, 16)).await;
         write(&lab.start("a").await.unwrap().join("file"), b"kept");
         lab.stop("a").await;
-        let folder = lab.folder(Kind::Volume, "a");
-        shell(&folder, "debugfs -w -R 'freeb 1 4000' image; debugfs -w -R 'ssv state 3' image");
+        let dir = lab.dir(Kind::Volume, "a");
+        shell(&dir, "debugfs -w -R 'freeb 1 4000' image; debugfs -w -R 'ssv state 3' image");
         assert_eq!(shell(&lab.start("a").await.unwrap(), "ls -A"), "file");
         lab.stop("a").await;
         check_file_system(lab, Kind::Volume, "a");

@@ -40,7 +40,7 @@ fn volumes_and_snapshots_count_in_full_and_once() {
 
 #[test]
 #[ignore = "needs root, xfsprogs and e2fsprogs"]
-fn concurrent_creations_get_all_the_room_and_no_more() {
+fn concurrent_creations_get_all_the_space_and_no_more() {
     run(async |lab| {
         for disk in [DATA, OLD] {
             let each = lab.available_mib(disk).await / 5 - 2;
@@ -57,7 +57,7 @@ fn concurrent_creations_get_all_the_room_and_no_more() {
             // XFS would refuse to allocate the whole range.
             lab.driver.expand(id, (each + 4) * MIB).await.unwrap();
         }
-        lab.assert_tidy();
+        lab.assert_no_leftovers();
     });
 }
 
@@ -81,7 +81,7 @@ fn a_full_disk_spares_reserved_volumes_and_lets_them_be_deleted() {
             for (kind, id) in [(Kind::Snapshot, "s"), (Kind::Volume, "sparse"), (Kind::Volume, "a")] {
                 lab.driver.delete(kind, id).await.unwrap();
             }
-            lab.assert_tidy();
+            lab.assert_no_leftovers();
         }
     });
 }
@@ -104,13 +104,13 @@ fn the_number_of_records_is_bounded() {
     run(async |lab| {
         for number in 1..crate::driver::MAX_RECORDS {
             let record = volume(&number.to_string(), DATA, Format::Directory, 1);
-            let folder = lab.root.join("var/lib/local-storage/localvolumes").join(&record.id);
-            fs::create_dir(&folder).unwrap();
-            fs::write(folder.join("record.json"), serde_json::to_vec(&record).unwrap()).unwrap();
+            let dir = lab.root.join("var/lib/local-storage/localvolumes").join(&record.id);
+            fs::create_dir(&dir).unwrap();
+            fs::write(dir.join("record.json"), serde_json::to_vec(&record).unwrap()).unwrap();
         }
         lab.reopen().await;
         lab.create(volume("a", DATA, Format::Block, 1)).await;
         assert_fails(lab.driver.create(snapshot("s", "a")).await, Code::ResourceExhausted, "2000 volumes");
-        lab.assert_tidy();
+        lab.assert_no_leftovers();
     });
 }
