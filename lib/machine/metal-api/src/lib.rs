@@ -1,1 +1,45 @@
-//! The resources of the API group `metal.corten.dev`.
+//! The resources of the API group `metal.corten.dev`: [`Machine`], a physical server, and [`MachinePool`], a group of
+//! servers with common policies.
+//!
+//! Owns the only definition of both kinds, from which their CustomResourceDefinitions are derived. It must never perform
+//! I/O or decide what happens to a server. Start reading at [`Machine`].
+//!
+//! The doc comments of fields are the descriptions that users read in `kubectl explain`.
+
+mod machine;
+mod pool;
+#[cfg(test)]
+mod tests;
+
+use api_types::{ObjectMeta, Resource};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+pub use machine::autoscaler::{AutoscalerStatus, LastNode};
+pub use machine::fleet::{Cause, FleetStatus, Hardware, Operation, OperationStep, PowerStatus};
+pub use machine::provisioning::{Inventory, InventoryDisk, InventoryNic, ProvisioningStatus, ProvisioningStep};
+pub use machine::spec::{BmcSpec, MachineSpec, PowerPolicy, SecretRef};
+pub use machine::{Machine, MachineStatus};
+pub use pool::{DiskType, InstallDisk, InstallSpec, MachinePool, MachinePoolSpec, MachinePoolStatus, RepairSpec};
+
+pub const GROUP: &str = "metal.corten.dev";
+pub const MACHINES: Resource = Resource::new(GROUP, "v1", "machines", "Machine", false);
+pub const MACHINE_POOLS: Resource = Resource::new(GROUP, "v1", "machinepools", "MachinePool", false);
+
+/// An object whose spec and status have not been decoded yet.
+///
+/// Both kinds are decoded in two stages, so that an object which a later release has written stays in the caches of
+/// controllers. Otherwise it would look deleted, and the limits that depend on it would no longer apply.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct RawObject {
+    metadata: ObjectMeta,
+    spec: Value,
+    status: Value,
+}
+
+/// Decodes a part of an object. A part that is absent has its default value.
+fn decode_part<T: DeserializeOwned + Default>(part: &Value) -> Result<T, serde_json::Error> {
+    if part.is_null() { Ok(T::default()) } else { T::deserialize(part) }
+}

@@ -1,0 +1,48 @@
+//! The fields of a Machine's status that the cluster autoscaler writes.
+//!
+//! The autoscaler patches single fields of them, so these types are only read.
+
+use std::collections::BTreeMap;
+
+use apimachinery::Map;
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct AutoscalerStatus {
+    /// True if the Node has been drained and the server should be off.
+    pub sleep: bool,
+    /// The time at which the reason last changed.
+    #[schemars(extend("format" = "date-time"))]
+    pub since: String,
+    /// Unneeded, Draining, Asleep or Waking, or one word that tells why the autoscaler leaves the server as it is.
+    pub reason: String,
+    /// The reason as a text for people.
+    pub message: String,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase")]
+pub struct LastNode {
+    /// The UID of the recorded Node.
+    pub uid: Option<String>,
+    /// True once the labels and taints have been copied to the next Node.
+    pub restored: bool,
+    /// The labels of the Node.
+    pub labels: BTreeMap<String, String>,
+    /// The resources that the Node offered to pods.
+    pub allocatable: BTreeMap<String, String>,
+    /// The features that the Node's kubelet declared.
+    pub declared_features: Vec<String>,
+    /// The version of the Node's kubelet.
+    pub kubelet_version: String,
+    /// The taints of the Node, except those that describe a temporary state.
+    pub taints: Vec<Map>,
+    /// The specs of the Node's ResourceSlices.
+    pub resource_slices: Vec<Map>,
+    /// The drivers that the Node's CSINode listed.
+    pub csi_drivers: Vec<Map>,
+    /// The CSIStorageCapacities of the Node.
+    pub storage_capacities: Vec<Map>,
+}
