@@ -22,7 +22,7 @@ fn id_of(name: &str) -> String {
     if driver::check_id(name).is_ok() {
         return name.to_owned();
     }
-    Sha256::digest(name).iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(Sha256::digest(name))
 }
 
 /// Returns `None` if one of them has several nodes.
@@ -98,7 +98,9 @@ impl Controller for Plugin {
     async fn create_volume(&self, request: Request<csi::CreateVolumeRequest>) -> Reply<csi::CreateVolumeResponse> {
         let request = request.into_inner();
         let id = id_of(required("name", &request.name)?);
-        request.volume_capabilities.first().ok_or_else(|| missing("volume_capabilities"))?;
+        if request.volume_capabilities.is_empty() {
+            return Err(missing("volume_capabilities"));
+        }
         let accesses = accesses(&request.volume_capabilities)?.ok_or_else(|| Status::invalid_argument(ONE_NODE))?;
         if !request.mutable_parameters.is_empty() {
             return Err(Status::invalid_argument("mutable_parameters: there are none"));
@@ -126,6 +128,7 @@ impl Controller for Plugin {
         let mut record = self.driver.create(wanted.clone()).await?;
         let fits = range.contains(record.bytes) && record.source == wanted.source && check(&record).is_ok();
         if wanted.source.is_some() {
+            // A copy keeps the format of its source, so a different format is no conflict.
             record.layout.format = wanted.layout.format;
         }
         if !fits || record.layout != wanted.layout {
@@ -145,7 +148,9 @@ impl Controller for Plugin {
     ) -> Reply<csi::ValidateVolumeCapabilitiesResponse> {
         let csi::ValidateVolumeCapabilitiesRequest { volume_id, volume_capabilities } = request.into_inner();
         let id = required("volume_id", &volume_id)?;
-        volume_capabilities.first().ok_or_else(|| missing("volume_capabilities"))?;
+        if volume_capabilities.is_empty() {
+            return Err(missing("volume_capabilities"));
+        }
         let accesses = accesses(&volume_capabilities)?;
         let record = self.driver.find(Kind::Volume, id).await?;
         let message = match accesses {
@@ -154,7 +159,7 @@ impl Controller for Plugin {
             }
             None => Some(ONE_NODE.to_owned()),
         };
-        let confirmed = message.is_none().then_some(Confirmed { volume_capabilities });
+        let confirmed = if message.is_none() { Some(Confirmed { volume_capabilities }) } else { None };
         Ok(Response::new(csi::ValidateVolumeCapabilitiesResponse { confirmed, message: message.unwrap_or_default() }))
     }
 
@@ -168,13 +173,19 @@ impl Controller for Plugin {
 
     async fn get_capacity(&self, request: Request<csi::GetCapacityRequest>) -> Reply<csi::GetCapacityResponse> {
         let request = request.into_inner();
-        // The provisioner asks with an access mode that is unknown.
-        let accesses: Vec<_> =
-            request.volume_capabilities.iter().flat_map(|capability| request::access(Some(capability))).collect();
-        let is_here = request.accessible_topology.is_none_or(|topology| self.is_in(&topology));
-        let Some(accesses) = accesses.into_iter().collect::<Option<Vec<_>>>().filter(|_| is_here) else {
-            return Ok(Response::new(csi::GetCapacityResponse::default()));
-        };
+        let no_capacity = || Ok(Response::new(csi::GetCapacityResponse::default()));
+        if request.accessible_topology.is_some_and(|topology| !self.is_in(&topology)) {
+            return no_capacity();
+        }
+        let mut accesses = Vec::new();
+        for capability in &request.volume_capabilities {
+            match request::access(Some(capability)) {
+                Ok(Some(access)) => accesses.push(access),
+                Ok(None) => return no_capacity(),
+                // external-provisioner sends a capability whose access mode is unknown, which must not be an error.
+                Err(_) => {}
+            }
+        }
         let layout = request::layout(&request.parameters, &accesses)?;
         let disk = self.driver.disks().await.into_iter().find(|disk| disk.name == layout.disk).unwrap_or_default();
         Ok(Response::new(csi::GetCapacityResponse {

@@ -22,6 +22,7 @@ use cri_api::csi::plugin_capability::{self as capability, service, volume_expans
 use cri_api::csi::{self, Topology};
 use cri_api::registration::registration_server::{Registration, RegistrationServer};
 use cri_api::registration::{InfoRequest, PluginInfo, RegistrationStatus, RegistrationStatusResponse};
+use daemon::fs::{remove_if_exists, with_path};
 use storage_api::{DRIVER, TOPOLOGY_KEY};
 use tokio::net::UnixListener;
 use tonic::service::Routes;
@@ -74,9 +75,11 @@ impl Drop for RegistrationSocket {
 
 /// Binds a socket in the place of any earlier one, in a directory that is closed to other users.
 fn listen(path: &Path) -> io::Result<UnixListener> {
-    let parent = path.parent().map_or(Ok(()), |parent| DirBuilder::new().recursive(true).mode(0o750).create(parent));
-    let cleared = parent.and_then(|()| daemon::fs::remove_if_exists(path));
-    cleared.and_then(|()| UnixListener::bind(path)).map_err(daemon::fs::with_path(path))
+    if let Some(parent) = path.parent() {
+        DirBuilder::new().recursive(true).mode(0o750).create(parent).map_err(with_path(path))?;
+    }
+    remove_if_exists(path).map_err(with_path(path))?;
+    UnixListener::bind(path).map_err(with_path(path))
 }
 
 #[tonic::async_trait]

@@ -4,6 +4,7 @@ use cri_api::csi::node_server::Node;
 use cri_api::csi::node_service_capability::{self as capability, rpc};
 use cri_api::csi::volume_usage::Unit;
 use cri_api::csi::{self, VolumeCapability, VolumeUsage};
+use nix::sys::statvfs::Statvfs;
 use tonic::{Request, Response, Status};
 
 use super::request::{self, ONE_NODE, Range, path, required};
@@ -14,9 +15,22 @@ fn access(capability: Option<&VolumeCapability>) -> Result<Access, Status> {
     request::access(capability)?.ok_or_else(|| Status::failed_precondition(ONE_NODE))
 }
 
-fn usage(unit: Unit, [total, free, available]: [u64; 3]) -> VolumeUsage {
-    let [total, used, available] = [total, total.saturating_sub(free), available].map(u64::cast_signed);
-    VolumeUsage { available, total, used, unit: unit.into() }
+/// Reports the usage of a file system in bytes and in inodes.
+fn file_system_usage(statistics: &Statvfs) -> Vec<VolumeUsage> {
+    let bytes = |blocks: u64| (blocks * statistics.fragment_size()).cast_signed();
+    let space = VolumeUsage {
+        unit: Unit::Bytes.into(),
+        total: bytes(statistics.blocks()),
+        used: bytes(statistics.blocks().saturating_sub(statistics.blocks_free())),
+        available: bytes(statistics.blocks_available()),
+    };
+    let inodes = VolumeUsage {
+        unit: Unit::Inodes.into(),
+        total: statistics.files().cast_signed(),
+        used: statistics.files().saturating_sub(statistics.files_free()).cast_signed(),
+        available: statistics.files_free().cast_signed(),
+    };
+    vec![space, inodes]
 }
 
 #[tonic::async_trait]
@@ -75,14 +89,10 @@ impl Node for Plugin {
         let request = request.into_inner();
         let id = required("volume_id", &request.volume_id)?;
         let usage = match self.driver.statistics(id, required("volume_path", &request.volume_path)?.into()).await? {
-            Statistics::Block { bytes } => vec![usage(Unit::Bytes, [bytes, bytes, 0])],
-            Statistics::FileSystem(found) => {
-                let blocks = [found.blocks(), found.blocks_free(), found.blocks_available()];
-                vec![
-                    usage(Unit::Bytes, blocks.map(|blocks| blocks * found.fragment_size())),
-                    usage(Unit::Inodes, [found.files(), found.files_free(), found.files_free()]),
-                ]
+            Statistics::Block { bytes } => {
+                vec![VolumeUsage { unit: Unit::Bytes.into(), total: bytes.cast_signed(), used: 0, available: 0 }]
             }
+            Statistics::FileSystem(statistics) => file_system_usage(&statistics),
         };
         Ok(Response::new(csi::NodeGetVolumeStatsResponse { usage }))
     }

@@ -71,21 +71,39 @@ fn free_bytes(statistics: &Statvfs) -> u64 {
     statistics.blocks_available() * statistics.fragment_size()
 }
 
+/// Says how long an image will exist.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Lifetime {
+    Permanent,
+    /// The image exists only during a backup or a copy. It may use the space that is otherwise kept free.
+    Temporary,
+}
+
+/// Says how a measurement finds the blocks that images share.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Accuracy {
+    /// It assumes that all blocks are shared, which is fast.
+    WorstCase,
+    /// It reads the extents of all images.
+    Exact,
+}
+
+/// The result of measuring a disk, in bytes.
 struct Space {
     total: u64,
-    left: u64,
+    unreserved: u64,
     keep_free: u64,
 }
 
 impl Space {
     fn available(&self) -> u64 {
-        self.left.saturating_sub(self.keep_free) / MIB * MIB
+        self.unreserved.saturating_sub(self.keep_free) / MIB * MIB
     }
 }
 
 impl Driver {
     /// Finding the shared blocks means reading all extents. Without `is_exact`, it assumes the worst instead.
-    fn measure(&self, store: &Store, is_exact: bool) -> Result<Space, Error> {
+    fn measure(&self, store: &Store, accuracy: Accuracy) -> Result<Space, Error> {
         let reservations: Vec<Reservation> = {
             let state = self.state.lock();
             let records = state.entries.values().map(|entry| &entry.record);
@@ -94,7 +112,8 @@ impl Driver {
             made.chain(state.drafts.values().cloned()).filter(|reservation| reservation.disk == store.name).collect()
         };
         let may_share = store.is_xfs() && reservations.iter().any(|reservation| reservation.is_copy);
-        let (mut images, mut any_file) = (Vec::new(), None);
+        let mut images = Vec::new();
+        let mut any_file = None;
         for reservation in reservations.into_iter().filter(|reservation| reservation.bytes > 0) {
             let file = match reservation.image {
                 Image::Open(file) => file,
@@ -107,17 +126,23 @@ impl Driver {
             };
             let metadata = file.metadata().at(store.base_dir())?;
             let allocated = metadata.blocks() * 512;
-            let shared = match (reservation.kind, may_share, is_exact) {
-                (Kind::Volume, true, true) => image::sum(&file, |extent| extent.is_shared).at(store.base_dir())?,
-                (Kind::Volume, true, false) => allocated,
-                _ => 0,
+            // Snapshots are never written, so their shared blocks never have to be replaced.
+            let shared = if reservation.kind == Kind::Snapshot || !may_share {
+                0
+            } else if accuracy == Accuracy::Exact {
+                image::sum(&file, |extent| extent.is_shared).at(store.base_dir())?
+            } else {
+                allocated
             };
             images.push(ImageUsage { reserved: reservation.bytes, allocated, shared });
             any_file = Some(file);
         }
         // Last, so that a block that is taken meanwhile counts twice rather than not at all.
         let directory = statvfs(store.base_dir()).at(store.base_dir())?;
-        let disk = any_file.map_or(Ok(directory), |file| fstatvfs(&*file)).at(store.base_dir())?;
+        let disk = match any_file {
+            Some(file) => fstatvfs(&*file).at(store.base_dir())?,
+            None => directory,
+        };
         let total = directory.blocks() * directory.fragment_size();
         let keep_free = if store.name == DATA {
             let threshold =
@@ -127,12 +152,12 @@ impl Driver {
         } else {
             total / 100 * USER_VOLUME_KEEP_PERCENT
         };
-        Ok(Space { total, left: unreserved_bytes(free_bytes(&directory), free_bytes(&disk), &images), keep_free })
+        Ok(Space { total, unreserved: unreserved_bytes(free_bytes(&directory), free_bytes(&disk), &images), keep_free })
     }
 
     pub(super) fn describe(&self, store: &Store) -> Disk {
         let name = store.name.clone();
-        match self.refresh(store).and_then(|()| self.measure(store, true)) {
+        match self.refresh(store).and_then(|()| self.measure(store, Accuracy::Exact)) {
             Ok(space) => Disk { name, total_bytes: space.total, available_bytes: space.available(), failure: None },
             Err(error) => Disk { name, failure: Some(error.to_string()), ..Disk::default() },
         }
@@ -140,13 +165,13 @@ impl Driver {
 
     /// Checks that the disk has room. What `is_temporary` may use the part that is kept free. The caller holds
     /// [`Store::admission`] until it has taken the room or left a [`Reservation`].
-    pub(super) fn admit(&self, store: &Store, needed: u64, is_temporary: bool) -> Result<(), Error> {
+    pub(super) fn admit(&self, store: &Store, needed: u64, lifetime: Lifetime) -> Result<(), Error> {
         // What reserves nothing is still refused by a disk that is full.
         let needed = needed.max(MIB);
         let mut available = 0;
-        for is_exact in [false, true] {
-            let space = self.measure(store, is_exact)?;
-            available = if is_temporary { space.left } else { space.available() };
+        for accuracy in [Accuracy::WorstCase, Accuracy::Exact] {
+            let space = self.measure(store, accuracy)?;
+            available = if lifetime == Lifetime::Temporary { space.unreserved } else { space.available() };
             if available >= needed {
                 return Ok(());
             }

@@ -8,6 +8,7 @@ use linux::loopdev;
 use storage_api::{Format, Kind, Layout, Record, Source};
 use tracing::info;
 
+use super::capacity::Lifetime;
 use super::device::Device;
 use super::draft::{self, Draft};
 use super::error::{At as _, Error};
@@ -67,10 +68,14 @@ impl Driver {
             Some(Source::Snapshot(id)) => Some((Kind::Snapshot, id)),
             Some(Source::Backup(backup)) => return self.restore(wanted, backup).await,
         };
-        let from = source.as_ref().and_then(|(kind, id)| self.record(*kind, id)).map(|record| record.layout.disk);
-        let stays = |disk: &String| wanted.kind == Kind::Snapshot || *disk == wanted.layout.disk;
-        let permit = self.permit(from.is_some_and(|disk| !(stays(&disk) && self.is_xfs(&disk)))).await?;
-        let keys = [(wanted.kind, wanted.id.clone())].into_iter().chain(source.clone()).collect();
+        let mut keys = vec![(wanted.kind, wanted.id.clone())];
+        let mut permit = None;
+        if let Some((kind, id)) = &source {
+            keys.push((*kind, id.clone()));
+            if self.record(*kind, id).is_some_and(|source| !self.can_reflink(&source, &wanted)) {
+                permit = Some(self.slow_step_permit().await?);
+            }
+        }
         self.locked(keys, move |driver| {
             let _permit = permit;
             match driver.existing(wanted.kind, &wanted.id)? {
@@ -81,6 +86,13 @@ impl Driver {
         .await
     }
 
+    /// Returns true if the copy can share the blocks of its source, which is fast. That needs one XFS for both.
+    fn can_reflink(&self, source: &Record, copy: &Record) -> bool {
+        let is_on_same_disk = copy.kind == Kind::Snapshot || copy.layout.disk == source.layout.disk;
+        is_on_same_disk && self.is_xfs(&source.layout.disk)
+    }
+
+    /// Makes a draft with an empty file system, or with a copy of the source. Blocks.
     fn fill(self: &Arc<Self>, wanted: &Record, source: Option<Key>) -> Result<Draft, Error> {
         let Some((kind, id)) = source else {
             let draft = Draft::new(self, plan(wanted, None)?, 0)?;
@@ -144,19 +156,22 @@ impl Driver {
         // An earlier attempt may have got this far.
         let missing = bytes.saturating_sub(file.metadata().at(&path)?.len());
         if layout.is_reserved() && missing > 0 {
-            self.admit(store, missing, false)?;
+            self.admit(store, missing, Lifetime::Permanent)?;
         }
         image::grow(&file, bytes, layout.is_reserved()).at(&path)?;
         drop(admission);
         file.sync_all().at(&path)?;
         fault::point("image grown");
-        Ok(Device::of(&path)?.iter().try_for_each(|device| loopdev::set_capacity(&device.path))?)
+        for device in Device::of(&path)? {
+            loopdev::set_capacity(&device.path)?;
+        }
+        Ok(())
     }
 
     /// Succeeds if there is no such thing, unless a disk that might have it is missing. Refuses a staged volume.
     pub async fn delete(self: &Arc<Self>, kind: Kind, id: &str) -> Result<(), Error> {
         let is_directory = self.record(kind, id).is_some_and(|record| record.layout.format == Format::Directory);
-        let permit = self.permit(is_directory).await?;
+        let permit = if is_directory { Some(self.slow_step_permit().await?) } else { None };
         let key = (kind, id.to_owned());
         self.locked(vec![key.clone()], move |driver| {
             let _permit = permit;

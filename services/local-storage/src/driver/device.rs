@@ -23,6 +23,17 @@ const ATTEMPTS: usize = 64;
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 const RELEASE_PERIOD: Duration = Duration::from_millis(5);
 
+/// Says what a new loop device is used for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Purpose {
+    /// The device is mounted. The kernel detaches it by itself when the last mount is gone.
+    FileSystem,
+    /// The device is handed to pods, and stays attached until the volume is unstaged.
+    Block,
+    ReadOnlyBlock,
+}
+
+/// An open loop device that is attached to an image.
 pub struct Device {
     number: u32,
     pub path: PathBuf,
@@ -40,8 +51,11 @@ impl Device {
         let is_candidate = |number: &u32| loopdev::backing_file(*number).is_some_and(|file| file.ends_with(&end));
         let mut devices = Vec::new();
         for number in loopdev::numbers().into_iter().filter(|number| *number >= FIRST_NUMBER).filter(is_candidate) {
-            let device = Device::open(number)?;
-            devices.extend(device.filter(|device| device.status.file == (metadata.dev(), metadata.ino())));
+            if let Some(device) = Device::open(number)?
+                && device.status.file == (metadata.dev(), metadata.ino())
+            {
+                devices.push(device);
+            }
         }
         Ok(devices)
     }
@@ -56,7 +70,10 @@ impl Device {
         Ok(loopdev::status(&path)?.map(|status| Device { number, path, status, file }))
     }
 
-    pub fn attach(image: &Path, read_only: bool, autoclear: bool) -> Result<Device, Error> {
+    /// Creates a loop device with a free number, and attaches the image to it.
+    pub fn attach(image: &Path, purpose: Purpose) -> Result<Device, Error> {
+        let read_only = purpose == Purpose::ReadOnlyBlock;
+        let autoclear = purpose == Purpose::FileSystem;
         let options = Options { read_only, autoclear, direct: true, sector_size: SECTOR_BYTES };
         let taken = loopdev::numbers();
         let mut result = Err(Errno::EBUSY).at(image);
@@ -106,9 +123,10 @@ impl Device {
         let deadline = Instant::now() + RELEASE_TIMEOUT;
         // The kernel does not announce that a device has been closed.
         while loopdev::remove(number).is_err_and(|error| error.is(Errno::EBUSY)) {
-            let now = loopdev::backing_file(number);
-            if (now.is_some() && now != image) || Instant::now() >= deadline {
-                return Ok(now != image);
+            let current_image = loopdev::backing_file(number);
+            let is_reused = current_image.is_some() && current_image != image;
+            if is_reused || Instant::now() >= deadline {
+                return Ok(current_image != image);
             }
             std::thread::sleep(RELEASE_PERIOD);
         }
@@ -118,6 +136,10 @@ impl Device {
 
 /// Removes the devices in our range that are neither attached nor open.
 pub fn remove_unused() {
-    let is_unused = |number: &u32| *number >= FIRST_NUMBER && loopdev::backing_file(*number).is_none();
-    loopdev::numbers().into_iter().filter(is_unused).for_each(|number| drop(loopdev::remove(number)));
+    for number in loopdev::numbers() {
+        if number >= FIRST_NUMBER && loopdev::backing_file(number).is_none() {
+            // This fails if another process has the device open.
+            let _ = loopdev::remove(number);
+        }
+    }
 }

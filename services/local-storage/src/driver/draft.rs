@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use storage_api::{Format, Kind, Record, Source};
 
-use super::capacity::{Image, Reservation};
+use super::capacity::{Image, Lifetime, Reservation};
 use super::error::{At as _, Error};
 use super::store::{self, WorkDir};
 use super::volume::{DATA_DIR, Volume};
@@ -26,7 +26,7 @@ pub struct Draft {
 impl Draft {
     /// Takes the room for `record`, or else the `content_bytes` with which it starts if it reserves nothing.
     pub fn new(driver: &Arc<Driver>, record: Record, content_bytes: u64) -> Result<Draft, Error> {
-        Draft::start(driver, record, content_bytes, false)
+        Draft::start(driver, record, content_bytes, Lifetime::Permanent)
     }
 
     /// Makes a snapshot that is never committed.
@@ -34,17 +34,17 @@ impl Draft {
         let source = Some(Source::Volume(volume.record.id.clone()));
         let mut record = Record { kind: Kind::Snapshot, source, ..volume.record.clone() };
         record.layout.sparse = true;
-        let draft = Draft::start(driver, record, written_bytes(volume)?, true)?;
+        let draft = Draft::start(driver, record, written_bytes(volume)?, Lifetime::Temporary)?;
         volume.copy_to(&draft.file, &draft.image(), &driver.freezer)?;
         Ok(draft)
     }
 
-    fn start(driver: &Arc<Driver>, record: Record, content_bytes: u64, is_temporary: bool) -> Result<Draft, Error> {
+    fn start(driver: &Arc<Driver>, record: Record, content_bytes: u64, lifetime: Lifetime) -> Result<Draft, Error> {
         let store = driver.store(&record.layout.disk)?;
         let mut reservation = Reservation::of(&record, Image::None);
         reservation.bytes = reservation.bytes.max(content_bytes);
         let _admission = store.admission.lock();
-        driver.admit(store, reservation.bytes, is_temporary)?;
+        driver.admit(store, reservation.bytes, lifetime)?;
         let work = store.work()?;
         let path = work.path().join(image::FILE);
         let file = Arc::new(File::options().read(true).write(true).create_new(true).mode(0o600).open(&path).at(&path)?);
@@ -52,7 +52,7 @@ impl Draft {
         let is_copy = reservation.is_copy;
         {
             let mut state = driver.state.lock();
-            if !is_temporary && state.entries.len() + state.drafts.len() >= MAX_RECORDS {
+            if lifetime == Lifetime::Permanent && state.entries.len() + state.drafts.len() >= MAX_RECORDS {
                 drop(state);
                 return Err(Error::TooMany(driver.node.clone()));
             }

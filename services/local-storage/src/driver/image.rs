@@ -33,7 +33,9 @@ pub fn walk(file: &File, mut visit: impl FnMut(Extent) -> io::Result<()>) -> io:
         let extents = linux::filesystem::extents(file, offset)?;
         let Some(last) = extents.last() else { return Ok(()) };
         offset = last.offset + last.length;
-        extents.into_iter().try_for_each(&mut visit)?;
+        for extent in extents {
+            visit(extent)?;
+        }
     }
 }
 
@@ -41,7 +43,9 @@ pub fn walk(file: &File, mut visit: impl FnMut(Extent) -> io::Result<()>) -> io:
 pub fn sum(file: &File, counts: impl Fn(&Extent) -> bool) -> io::Result<u64> {
     let mut bytes = 0;
     let add = |extent: Extent| {
-        bytes += if counts(&extent) { extent.length } else { 0 };
+        if counts(&extent) {
+            bytes += extent.length;
+        }
         Ok(())
     };
     walk(file, add)?;
@@ -51,9 +55,10 @@ pub fn sum(file: &File, counts: impl Fn(&Extent) -> bool) -> io::Result<u64> {
 /// Makes a file `bytes` long, in one step. With `is_reserved` it gets blocks for all its holes first.
 pub fn grow(file: &File, bytes: u64, is_reserved: bool) -> io::Result<()> {
     let before = file.metadata()?.len();
-    if is_reserved {
-        // ext4 keeps what a failed call has got, and leaves the disk full.
-        reserve(file, bytes).inspect_err(|_| drop(file.set_len(before)))?;
+    if is_reserved && let Err(error) = reserve(file, bytes) {
+        // ext4 keeps the blocks that a failed allocation has obtained, which would leave the disk full.
+        let _ = file.set_len(before);
+        return Err(error);
     }
     file.set_len(bytes.max(before))
 }
@@ -64,9 +69,13 @@ fn reserve(file: &File, bytes: u64) -> io::Result<()> {
         0 => Ok(()),
         length => Ok(fallocate(file, FallocateFlags::FALLOC_FL_KEEP_SIZE, start.cast_signed(), length.cast_signed())?),
     };
-    let mut end = 0;
-    walk(file, |extent| allocate(std::mem::replace(&mut end, extent.offset + extent.length), extent.offset))?;
-    allocate(end, bytes)
+    let mut hole_start = 0;
+    walk(file, |extent| {
+        allocate(hole_start, extent.offset)?;
+        hole_start = extent.offset + extent.length;
+        Ok(())
+    })?;
+    allocate(hole_start, bytes)
 }
 
 /// Makes `to` share the blocks of `from`, in one instant. Returns false if their disks cannot.
@@ -90,7 +99,10 @@ pub fn copy(from: &File, to: &File, should_continue: impl Fn() -> bool) -> io::R
     from.sync_all()?;
     let bytes = from.metadata()?.len();
     walk(from, |extent| {
-        let end = if extent.is_unwritten { 0 } else { bytes.min(extent.offset + extent.length) };
+        if extent.is_unwritten {
+            return Ok(());
+        }
+        let end = bytes.min(extent.offset + extent.length);
         for offset in (extent.offset..end).step_by(COPY_BYTES as usize).take_while(|_| should_continue()) {
             copy_range(from, to, offset..end.min(offset + COPY_BYTES))?;
         }
@@ -164,11 +176,17 @@ impl Ext4 {
     pub fn read(device: &File) -> io::Result<Ext4> {
         const INCOMPAT_64BIT: u64 = 0x80;
         const ERROR_FS: u64 = 2;
+        // The offsets of fields in `struct ext4_super_block`. The state is the upper half of the word at `MAGIC`.
+        const BLOCKS_COUNT_LO: usize = 0x4;
+        const LOG_BLOCK_SIZE: usize = 0x18;
+        const MAGIC: usize = 0x38;
+        const FEATURE_INCOMPAT: usize = 0x60;
+        const BLOCKS_COUNT_HI: usize = 0x150;
         let mut block = [0; 1024];
         device.read_exact_at(&mut block, 1024)?;
         let field = |at: usize| u64::from(u32::from_le_bytes([block[at], block[at + 1], block[at + 2], block[at + 3]]));
-        let high = if field(0x60) & INCOMPAT_64BIT == 0 { 0 } else { field(0x150) };
-        let bytes = (high << 32 | field(0x4)).saturating_mul(1024 << field(0x18).min(6));
-        Ok(Ext4 { bytes, has_errors: (field(0x38) >> 16) & ERROR_FS != 0 })
+        let high = if field(FEATURE_INCOMPAT) & INCOMPAT_64BIT == 0 { 0 } else { field(BLOCKS_COUNT_HI) };
+        let bytes = (high << 32 | field(BLOCKS_COUNT_LO)).saturating_mul(1024 << field(LOG_BLOCK_SIZE).min(6));
+        Ok(Ext4 { bytes, has_errors: (field(MAGIC) >> 16) & ERROR_FS != 0 })
     }
 }

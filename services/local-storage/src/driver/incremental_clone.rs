@@ -44,16 +44,21 @@ impl<'a> IncrementalClone<'a> {
 
     /// Shares what has been written since.
     pub fn catch_up(&mut self) -> io::Result<()> {
-        let (mut gaps, mut end) = (Vec::new(), 0);
+        let mut gaps = Vec::new();
+        let mut end = 0;
         image::walk(self.from, |extent| {
             if extent.is_unwritten {
                 return Ok(());
             }
-            gaps.extend(Some(end..extent.offset).filter(|gap| !gap.is_empty()));
+            if end < extent.offset {
+                gaps.push(end..extent.offset);
+            }
             end = extent.offset + extent.length;
             if extent.is_shared { Ok(()) } else { self.share(extent.offset..end) }
         })?;
-        gaps.extend(Some(end..self.bytes).filter(|gap| !gap.is_empty()));
+        if end < self.bytes {
+            gaps.push(end..self.bytes);
+        }
         self.gaps = gaps;
         Ok(())
     }

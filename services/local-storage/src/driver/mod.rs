@@ -98,8 +98,10 @@ impl Driver {
             changes: watch::Sender::new(()),
         });
         let load = |driver: &Arc<Driver>| {
-            for error in driver.stores.iter().filter_map(|store| driver.refresh(store).err()) {
-                warn!("{error}");
+            for store in &driver.stores {
+                if let Err(error) = driver.refresh(store) {
+                    warn!("{error}");
+                }
             }
             device::remove_unused();
             Ok(())
@@ -204,11 +206,9 @@ impl Driver {
             .await
     }
 
-    async fn permit(&self, is_slow: bool) -> Result<Option<OwnedSemaphorePermit>, Error> {
-        if !is_slow {
-            return Ok(None);
-        }
-        Arc::clone(&self.slow_steps).acquire_owned().await.map(Some).map_err(|_| Error::Closed)
+    /// Waits until fewer than [`MAX_SLOW_STEPS`] slow steps are running.
+    async fn slow_step_permit(&self) -> Result<OwnedSemaphorePermit, Error> {
+        Arc::clone(&self.slow_steps).acquire_owned().await.map_err(|_| Error::Closed)
     }
 
     fn notify(&self) {
@@ -223,7 +223,8 @@ impl Driver {
     fn store(&self, disk: &str) -> Result<&Store, Error> {
         let store = self.stores.iter().find(|store| store.name == disk);
         let store = store.ok_or_else(|| Error::NoDisk { node: self.node.clone(), disk: disk.to_owned() })?;
-        self.refresh(store).map(|()| store)
+        self.refresh(store)?;
+        Ok(store)
     }
 
     fn refresh(&self, store: &Store) -> Result<(), Error> {
@@ -252,28 +253,36 @@ impl Driver {
 
     /// Looks for something on the disks that are there. What cannot be read must not be made a second time.
     fn existing(&self, kind: Kind, id: &str) -> Result<Option<Record>, Error> {
-        let present: Vec<&Store> = self.stores.iter().filter(|store| self.refresh(store).is_ok()).collect();
+        let mounted: Vec<&Store> = self.stores.iter().filter(|store| self.refresh(store).is_ok()).collect();
         let record = self.record(kind, id);
-        let mut dirs = present.iter().filter(|_| check_id(id).is_ok()).map(|store| store.dir(kind, id));
-        match dirs.find(|dir| record.is_none() && dir.exists()) {
-            Some(dir) => Err(Error::Damaged(dir.join(RECORD_FILE))),
-            None => Ok(record),
+        if record.is_none() && check_id(id).is_ok() {
+            for store in mounted {
+                let dir = store.dir(kind, id);
+                if dir.exists() {
+                    return Err(Error::Damaged(dir.join(RECORD_FILE)));
+                }
+            }
         }
+        Ok(record)
     }
 
+    /// Finds a volume or snapshot. The error is `NotFound` only if every disk that might hold it is mounted. Blocks.
     fn volume(&self, kind: Kind, id: &str) -> Result<Volume, Error> {
-        let reach = |store: &Store| {
-            let reason = self.refresh(store).err().map(Box::new);
-            reason.map_or(Ok(()), |reason| {
-                Err(Error::Unreachable { id: id.to_owned(), disk: store.name.clone(), reason })
-            })
+        let known = match self.record(kind, id) {
+            Some(record) => Some(record),
+            None => self.existing(kind, id)?,
         };
-        let known = self.record(kind, id).map_or_else(|| self.existing(kind, id), |record| Ok(Some(record)))?;
         let candidates =
             self.stores.iter().filter(|store| known.as_ref().is_none_or(|known| known.layout.disk == store.name));
         for store in candidates {
-            reach(store)?;
-            // Reaching it may have loaded the disk anew.
+            if let Err(reason) = self.refresh(store) {
+                return Err(Error::Unreachable {
+                    id: id.to_owned(),
+                    disk: store.name.clone(),
+                    reason: Box::new(reason),
+                });
+            }
+            // The refresh may have loaded the disk's records again.
             if let Some(record) = self.record(kind, id).filter(|record| record.layout.disk == store.name) {
                 return Ok(Volume { record, dir: store.dir(kind, id) });
             }
@@ -288,7 +297,9 @@ impl Driver {
     }
 
     fn update_entry(&self, record: &Record, change: impl FnOnce(&mut Entry)) {
-        self.state.lock().entries.get_mut(&(record.kind, record.id.clone())).map(change);
+        if let Some(entry) = self.state.lock().entries.get_mut(&(record.kind, record.id.clone())) {
+            change(entry);
+        }
     }
 }
 
@@ -298,9 +309,9 @@ fn recover(store: &Store, record: Record) -> Entry {
     let length = volume.image().metadata().map_or(0, |image| image.len());
     if length > volume.record.bytes {
         volume.record.bytes = length;
-        let resize = |device: &device::Device| Ok(linux::loopdev::set_capacity(&device.path)?);
-        let resized = volume.usage().and_then(|usage| usage.devices.iter().try_for_each(resize));
-        resized.and_then(|()| store::save(&volume.dir, &volume.record)).unwrap_or_else(|error| warn!("{error}"));
+        if let Err(error) = finish_expansion(&volume) {
+            warn!("{error}");
+        }
     }
     let is_staged = volume.record.kind == Kind::Volume
         && volume.thaw().unwrap_or_else(|error| {
@@ -308,4 +319,12 @@ fn recover(store: &Store, record: Record) -> Entry {
             volume.usage().is_ok_and(|usage| volume.is_staged(&usage))
         });
     Entry { record: volume.record, is_staged }
+}
+
+/// Tells the loop devices of an image that has grown about its new size, and saves the record.
+fn finish_expansion(volume: &Volume) -> Result<(), Error> {
+    for device in volume.usage()?.devices {
+        linux::loopdev::set_capacity(&device.path)?;
+    }
+    store::save(&volume.dir, &volume.record)
 }

@@ -14,7 +14,7 @@ use nix::sys::statvfs::{FsFlags, Statvfs, statvfs};
 use storage_api::{Format, Kind, Record};
 use tracing::warn;
 
-use super::device::Device;
+use super::device::{Device, Purpose};
 use super::error::{At as _, Error};
 use super::image::{self, Ext4};
 use super::options::Options;
@@ -40,14 +40,18 @@ impl Access {
     /// Checks that the volume can be used like this.
     pub fn check(&self, record: &Record) -> Result<(), Error> {
         let format = record.layout.format;
-        let wanted = match (self.is_block, format) {
-            (true, Format::Block) => return Ok(()),
-            (true, _) => "a block device",
-            (false, Format::Block) => "a file system",
-            (false, _) if self.fs_type.is_empty() || self.fs_type == format.to_string() => {
-                return Options::parse(&self.mount_options, &record.layout).map(drop);
+        let wanted = if self.is_block {
+            if format == Format::Block {
+                return Ok(());
             }
-            (false, _) => &self.fs_type,
+            "a block device"
+        } else if format == Format::Block {
+            "a file system"
+        } else if self.fs_type.is_empty() || self.fs_type == format.to_string() {
+            Options::parse(&self.mount_options, &record.layout)?;
+            return Ok(());
+        } else {
+            &self.fs_type
         };
         Err(Error::OtherFormat { id: record.id.clone(), format, wanted: wanted.to_owned() })
     }
@@ -153,9 +157,11 @@ impl Driver {
             if bytes > *size {
                 return Err(Error::NotExpanded { id: id.clone(), bytes: *size });
             }
-            usage.devices.iter().try_for_each(|device| loopdev::set_capacity(&device.path))?;
+            for device in &usage.devices {
+                loopdev::set_capacity(&device.path)?;
+            }
             // The oldest is where it is staged, which unlike `path` is never read-only.
-            if let (Some(device), Some(staged)) = (usage.device(false), usage.mounts.first()) {
+            if let (Some(device), Some(staged)) = (usage.writable_device(), usage.mounts.first()) {
                 grow_file_system(&volume, device, &staged.target, 0)?;
             }
             Ok(*size)
@@ -205,7 +211,7 @@ fn stage(volume: &Volume, path: &Path, access: &Access) -> Result<(), Error> {
     let Record { id, layout, .. } = &volume.record;
     let mut usage = volume.usage()?;
     let is_block = layout.format == Format::Block;
-    let is_new = if is_block { usage.device(false).is_none() } else { !usage.is_at(path) };
+    let is_new = if is_block { usage.writable_device().is_none() } else { !usage.is_at(path) };
     if is_new {
         check_new(volume, &usage, path)?;
         fs::create_dir_all(path).at(path)?;
@@ -224,7 +230,7 @@ fn stage(volume: &Volume, path: &Path, access: &Access) -> Result<(), Error> {
             if layout.format == Format::Ext4 {
                 image::repair_ext4(&volume.image())?;
             }
-            Device::attach(&volume.image(), false, !is_block)?
+            Device::attach(&volume.image(), if is_block { Purpose::Block } else { Purpose::FileSystem })?
         }
     };
     if layout.is_reserved() {
@@ -238,7 +244,9 @@ fn stage(volume: &Volume, path: &Path, access: &Access) -> Result<(), Error> {
     let prepared = mounted.and_then(|()| prepare(volume, &device, path));
     if prepared.is_err() && is_new {
         drop((device, usage));
-        unstage(volume, path).unwrap_or_else(|error| warn!("{error}"));
+        if let Err(error) = unstage(volume, path) {
+            warn!("{error}");
+        }
     }
     prepared
 }
@@ -269,7 +277,10 @@ fn grow_file_system(volume: &Volume, device: &Device, path: &Path, slack_bytes: 
         Format::Xfs => Ok(filesystem::grow_xfs(path, bytes)?),
         Format::Ext4 => {
             let missing = bytes.saturating_sub(Ext4::read(&device.file).at(&device.path)?.bytes);
-            match if missing == 0 { Ok(()) } else { filesystem::grow_ext4(path, bytes) } {
+            if missing == 0 {
+                return Ok(());
+            }
+            match filesystem::grow_ext4(path, bytes) {
                 Err(_) if missing <= slack_bytes => Ok(()),
                 Err(error) if error.is(Errno::EPERM) => Err(Error::GrowExt4(error)),
                 grown => Ok(grown?),
@@ -332,16 +343,19 @@ fn publish(volume: &Volume, staging: &Path, target: &Path, access: &Access) -> R
         fault::point("target made");
         return Ok(mount::bind_with(staging, target, flags)?);
     }
-    let writable = usage.device(false).filter(|device| !device.status.autoclear).ok_or_else(not_staged)?;
+    let writable = usage.writable_device().filter(|device| !device.status.autoclear).ok_or_else(not_staged)?;
     // A read-only mount does not keep anyone from writing to a device node.
-    let device = match usage.device(read_only) {
-        Some(device) => device.path.clone(),
-        None => {
-            writable.file.sync_all().at(&writable.path)?;
-            Device::attach(&volume.image(), true, false)?.path
-        }
+    let device = if !read_only {
+        writable.path.clone()
+    } else if let Some(device) = usage.read_only_device() {
+        device.path.clone()
+    } else {
+        writable.file.sync_all().at(&writable.path)?;
+        Device::attach(&volume.image(), Purpose::ReadOnlyBlock)?.path
     };
-    target.parent().map_or(Ok(()), fs::create_dir_all).at(target)?;
+    if let Some(parent) = target.parent() {
+        fs::create_dir_all(parent).at(target)?;
+    }
     if !target.exists() {
         File::create_new(target).at(target)?;
     }
@@ -351,10 +365,14 @@ fn publish(volume: &Volume, staging: &Path, target: &Path, access: &Access) -> R
 
 /// Leaves alone what is mounted, or has files in it.
 fn remove_target(target: &Path) -> Result<(), Error> {
-    let removed = fs::symlink_metadata(target).and_then(|found| match found.len() {
-        _ if found.is_dir() => fs::remove_dir(target),
-        0 => fs::remove_file(target),
-        _ => Ok(()),
+    let removed = fs::symlink_metadata(target).and_then(|found| {
+        if found.is_dir() {
+            fs::remove_dir(target)
+        } else if found.len() == 0 {
+            fs::remove_file(target)
+        } else {
+            Ok(())
+        }
     });
     match removed {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ResourceBusy) => Ok(()),

@@ -32,14 +32,22 @@ pub struct Store {
 impl Store {
     pub fn new(root: &Path, name: &str) -> Store {
         let directory = root.join(storage_api::directory(name));
-        let (is_loaded, admission, is_xfs) = Default::default();
-        Store { name: name.to_owned(), directory, is_loaded, admission, is_xfs }
+        Store {
+            name: name.to_owned(),
+            directory,
+            is_loaded: Mutex::new(false),
+            admission: Mutex::new(()),
+            is_xfs: AtomicBool::new(false),
+        }
     }
 
     /// Returns a directory that tells the disk's size. A user volume may serve other ends, and gets no folder of ours
     /// before its first volume.
     pub fn base_dir(&self) -> &Path {
-        self.directory.parent().filter(|_| self.name != DATA).unwrap_or(&self.directory)
+        match self.directory.parent() {
+            Some(mount_point) if self.name != DATA => mount_point,
+            _ => &self.directory,
+        }
     }
 
     pub fn is_mounted(&self) -> Result<bool, Error> {
@@ -62,7 +70,10 @@ impl Store {
         }
         let kind = statfs(self.base_dir()).at(self.base_dir())?.filesystem_type();
         self.is_xfs.store(kind == XFS_SUPER_MAGIC, Ordering::Relaxed);
-        list(&self.directory.join(WORK))?.into_iter().for_each(|leftover| drop(WorkDir(leftover)));
+        for leftover in list(&self.directory.join(WORK))? {
+            // Dropping a `WorkDir` removes the directory.
+            drop(WorkDir(leftover));
+        }
         let mut records = Vec::new();
         for kind in Kind::ALL {
             for dir in list(&self.directory.join(kind.plural()))? {
@@ -74,7 +85,9 @@ impl Store {
             }
         }
         // The disk may have had another name.
-        records.iter_mut().for_each(|record| record.layout.disk.clone_from(&self.name));
+        for record in &mut records {
+            record.layout.disk.clone_from(&self.name);
+        }
         Ok(records)
     }
 
@@ -103,7 +116,9 @@ impl Store {
     /// They are closed to other users, since the roots of volumes are open to all.
     fn create_directories(&self) -> Result<(), Error> {
         let dirs = [WORK, Kind::Volume.plural(), Kind::Snapshot.plural()].map(|name| self.directory.join(name));
-        if let Some(parent) = self.directory.parent().filter(|_| self.name == DATA) {
+        if self.name == DATA
+            && let Some(parent) = self.directory.parent()
+        {
             fs::create_dir_all(parent).at(parent)?;
         }
         for path in [&self.directory].into_iter().chain(&dirs) {

@@ -77,9 +77,15 @@ fn mount_all(root: &Path) {
 fn unmount_all(root: &Path) {
     let targets = mount::mounted().unwrap().into_iter().rev().map(|mount| mount.target);
     let targets: Vec<PathBuf> = targets.filter(|target| target.starts_with(root) && target != root).collect();
-    targets.iter().filter(|target| target.is_dir()).for_each(|target| drop(filesystem::thaw(target)));
-    devices(&root.join("var")).iter().for_each(|device| drop(loopdev::detach(device)));
-    targets.iter().for_each(|target| drop(mount::unmount(target, true)));
+    for target in targets.iter().filter(|target| target.is_dir()) {
+        let _ = filesystem::thaw(target);
+    }
+    for device in devices(&root.join("var")) {
+        let _ = loopdev::detach(&device);
+    }
+    for target in &targets {
+        let _ = mount::unmount(target, true);
+    }
     super::device::remove_unused();
 }
 

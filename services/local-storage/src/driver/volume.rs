@@ -41,10 +41,15 @@ pub struct Usage {
 }
 
 impl Usage {
-    pub fn device(&self, read_only: bool) -> Option<&Device> {
-        self.devices.iter().find(|device| device.status.read_only == read_only)
+    pub fn read_only_device(&self) -> Option<&Device> {
+        self.devices.iter().find(|device| device.status.read_only)
     }
 
+    pub fn writable_device(&self) -> Option<&Device> {
+        self.devices.iter().find(|device| !device.status.read_only)
+    }
+
+    /// Returns true if the volume is mounted at this path.
     pub fn is_at(&self, path: &Path) -> bool {
         self.mounts.iter().any(|mount| mount.target == path)
     }
@@ -143,9 +148,11 @@ impl Volume {
 
     /// Mounts the file system, always for writing, so that a journal can be replayed.
     pub fn mount(&self, device: &Device, target: &Path, options: &Options) -> Result<(), Error> {
-        // A copy has the UUID of its source.
-        let own = (self.format() == Format::Xfs).then_some("nouuid");
-        let data: Vec<&str> = options.data.iter().map(String::as_str).chain(own).collect();
+        let mut data: Vec<&str> = options.data.iter().map(String::as_str).collect();
+        if self.format() == Format::Xfs {
+            // A copy has the UUID of its source, and XFS would refuse to mount both.
+            data.push("nouuid");
+        }
         let (kind, flags) = (self.format().to_string(), options.flags - MsFlags::MS_RDONLY);
         mount::mount(device.path.to_str(), target, Some(&kind), flags, Some(&data.join(","))).map_err(|source| {
             if source.is(Errno::EINVAL) && !options.data.is_empty() {
@@ -181,9 +188,9 @@ impl Volume {
     /// Ends a freeze, which outlives its process and even the mount. Returns true if the volume is staged.
     pub fn thaw(&self) -> Result<bool, Error> {
         let usage = self.usage()?;
-        match usage.device(false).filter(|_| self.has_file_system()) {
-            Some(device) => self.with_mount(&usage, device, |path| Ok(filesystem::thaw(path)?))?,
-            None => return Ok(self.is_staged(&usage)),
+        match usage.writable_device() {
+            Some(device) if self.has_file_system() => self.with_mount(&usage, device, |path| Ok(filesystem::thaw(path)?))?,
+            _ => return Ok(self.is_staged(&usage)),
         }
         Ok(usage.mounts.iter().any(|mount| mount.target != self.dir.join(OWN_MOUNT)))
     }
@@ -193,14 +200,18 @@ impl Volume {
         let from = File::open(self.image()).at(&self.image())?;
         let copy = || image::copy(&from, to, || freezer.is_open()).at(path);
         let usage = self.usage()?;
-        match usage.device(false) {
+        match usage.writable_device() {
             None => copy()?,
             Some(device) if self.has_file_system() => {
                 self.with_mount(&usage, device, |mounted| {
-                    let mut clone = IncrementalClone::start(&from, to).at(path)?;
-                    flush_before_freeze(mounted, || {
-                        clone.as_mut().map_or(Ok(()), IncrementalClone::catch_up).at(path)
-                    })?;
+                    let Some(mut clone) = IncrementalClone::start(&from, to).at(path)? else {
+                        flush_before_freeze(mounted, || Ok(()))?;
+                        return freezer.while_frozen(mounted, copy);
+                    };
+                    flush_before_freeze(mounted, || clone.catch_up().at(path))?;
+                    freezer.while_frozen(mounted, || clone.catch_up().at(path))?;
+                    clone.finish().at(path)
+                })?;
                     let Some(mut clone) = clone else { return freezer.while_frozen(mounted, copy) };
                     freezer.while_frozen(mounted, || clone.catch_up().at(path))?;
                     clone.finish().at(path)
