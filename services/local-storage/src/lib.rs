@@ -1,7 +1,7 @@
 //! Serves PersistentVolumeClaims from the disks of the nodes. It is a CSI driver with the usual sidecars built in.
 //!
-//! Owns this node's volumes, snapshots and backups. The [`driver`] manages them on the disks, and [`csi`] offers them to
-//! the kubelet. On the control plane, the elected [`controller`] turns claims into LocalVolumes, and each node's
+//! Owns this node's volumes, snapshots and backups. The [`driver`] manages them on the disks, and [`csi`] offers them
+//! to the kubelet. On the control plane, the elected [`controller`] turns claims into LocalVolumes, and each node's
 //! [`agent`] has its driver carry out the LocalVolumes that name that node.
 //!
 //! Must never touch another node's volumes, or erase data unless the control plane requests it. Start reading at

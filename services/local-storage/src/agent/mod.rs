@@ -1,8 +1,9 @@
 //! The agent, which runs on every node and connects the API server with the node's [`Driver`].
 //!
-//! It reconciles the LocalVolumes and LocalSnapshots whose `spec.nodeName` is this node: it has the driver create, expand
-//! or erase the data, and writes the outcome into the object's status. [`backups`] takes their backups, and [`disks`]
-//! reports the free space. Only `spec.erase` erases data. An object that vanishes or cannot be read erases nothing.
+//! It reconciles the LocalVolumes and LocalSnapshots whose `spec.nodeName` is this node: it has the driver create,
+//! expand or erase the data, and writes the outcome into the object's status. [`backups`] takes their backups, and
+//! [`disks`] reports the free space. Only `spec.erase` erases data. An object that vanishes or cannot be read erases
+//! nothing.
 
 mod backups;
 mod disks;
@@ -160,8 +161,8 @@ impl Agent {
         }
     }
 
-    /// Calls [`Agent::apply_spec`] while holding the object's [`CopySlot`]. Returns `None` if the slot is busy, or if the
-    /// copy was cancelled because the object is to be erased. In both cases the key is queued again later.
+    /// Calls [`Agent::apply_spec`] while holding the object's [`CopySlot`]. Returns `None` if the slot is busy, or if
+    /// the copy was cancelled because the object is to be erased. In both cases the key is queued again later.
     async fn apply_spec_in_slot<T: LocalData>(
         &self,
         informer: &Informer<T>,

@@ -61,7 +61,8 @@ pub fn pending_request<'a>(spec: &'a Spec, record: &Record) -> Option<&'a String
 
 /// `period_start` is the latest scheduled time that has passed, if there is a schedule.
 pub fn is_backup_due(spec: &Spec, record: &Record, is_in_use: bool, period_start: Option<Timestamp>) -> bool {
-    // The final backup before a move must contain every write, so it waits until the seal is on disk and no pod is left.
+    // The final backup before a move must contain every write, so it waits until the seal is on disk and no pod is
+    // left.
     let must_wait = spec.sealed != record.sealed || (spec.sealed && is_in_use);
     if spec.erase || must_wait {
         return false;

@@ -62,8 +62,8 @@ pub fn reconcile_capacity(plan: &mut Plan<'_>, capacity: &CsiStorageCapacity) {
     }
 }
 
-/// Returns the two sizes of a CSIStorageCapacity, or `None` if the node cannot serve the class. The scheduler compares a
-/// claim only with `maximumVolumeSize`.
+/// Returns the two sizes of a CSIStorageCapacity, or `None` if the node cannot serve the class. The scheduler compares
+/// a claim only with `maximumVolumeSize`.
 fn size_fields(storage_node: &StorageNode, class: &StorageClass) -> Option<Value> {
     if class.provisioner != DRIVER {
         return None;

@@ -126,8 +126,8 @@ impl Reconciler {
         if let Some(decide) = self.decisions.get(&key.resource) {
             decide(&mut plan, &key);
         }
-        // The controller handles changes in this same task. As nothing is awaited between the decision and this line, no
-        // change can be handled before its dependents are known.
+        // The controller handles changes in this same task. As nothing is awaited between the decision and this line,
+        // no change can be handled before its dependents are known.
         self.dependencies.lock().replace(&key, &plan.dependencies);
         match plan.incomplete.take() {
             Some(Incomplete::NotSynced) => return Err(Error::StaleCache),

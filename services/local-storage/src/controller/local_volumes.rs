@@ -12,7 +12,8 @@ use super::kinds::{Claim, Node, PersistentVolume};
 use super::plan::Plan;
 use super::{indexes, persistent_volumes, provision, replace};
 
-/// The time for which a deleted object is kept if its Node is gone, so that the node still erases the data if it returns.
+/// The time for which a deleted object is kept if its Node is gone, so that the node still erases the data if it
+/// returns.
 const ERASE_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 
 pub fn reconcile_volume(plan: &mut Plan<'_>, local: &LocalVolume) {

@@ -2,8 +2,8 @@
 //! sidecars (provisioner, resizer, snapshotter) and the snapshot controller do for other drivers.
 //!
 //! [`run`] lists the kinds that are cached, and the function that decides about the objects of each. Such a function is
-//! pure: it reads the caches through a [`Plan`], and adds the writes that it wants to that plan. The [`executor`] carries
-//! the plan out, and calls the function again whenever something changes that it has read.
+//! pure: it reads the caches through a [`Plan`], and adds the writes that it wants to that plan. The [`executor`]
+//! carries the plan out, and calls the function again whenever something changes that it has read.
 
 mod caches;
 mod capacity;

@@ -149,8 +149,8 @@ impl<'a> Plan<'a> {
         objects
     }
 
-    /// Returns the informers of a kind, for reads that are not recorded. Such reads are not confirmed, and changes cause
-    /// no new decision, so the caller has to ask for one with [`Plan::requeue_after`].
+    /// Returns the informers of a kind, for reads that are not recorded. Such reads are not confirmed, and changes
+    /// cause no new decision, so the caller has to ask for one with [`Plan::requeue_after`].
     pub fn untracked<T: Cached>(&mut self) -> &'a [Informer<T>] {
         let informers = self.caches.informers::<T>();
         if informers.is_empty() || !informers.iter().all(Informer::is_synced) {

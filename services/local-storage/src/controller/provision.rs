@@ -94,8 +94,8 @@ fn set_selected_node(plan: &mut Plan<'_>, claim: &Claim, node: Option<&str>) {
     plan.patch(claim, json!({"metadata": {"annotations": {SELECTED_NODE: node}}}));
 }
 
-/// Decides about a LocalVolume that has never had a PersistentVolume. No pod can have written to such a volume, so it is
-/// deleted as soon as its claim no longer waits for it.
+/// Decides about a LocalVolume that has never had a PersistentVolume. No pod can have written to such a volume, so it
+/// is deleted as soon as its claim no longer waits for it.
 pub fn reconcile_new_volume(plan: &mut Plan<'_>, local: &LocalVolume) {
     let spec = &local.spec;
     if let Some(volume) = plan.get::<PersistentVolume>("", &persistent_volumes::name_for(&spec.claim_ref.uid)) {

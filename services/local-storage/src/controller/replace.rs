@@ -1,6 +1,7 @@
 //! Replaces the LocalVolume behind a bound claim, to move the data to another node or to restore a backup.
 //!
-//! `cortenctl volumes` starts this by creating a new LocalVolume whose `spec.replaces` names the old one. The steps are:
+//! `cortenctl volumes` starts this by creating a new LocalVolume whose `spec.replaces` names the old one. The steps
+//! are:
 //!
 //! 1. The old volume is sealed, so that no further pod can use it.
 //! 2. For a move, the old volume's node takes a final backup, which becomes the source of the new volume.
@@ -8,7 +9,8 @@
 //! 4. The PersistentVolume is deleted, and created again from that annotation under the same name. This is necessary
 //!    because neither a claim's volume name nor a PersistentVolume's source can change. The claim is Lost for a moment.
 //!
-//! The replacement can be aborted before step 3. After it, the annotation lets any leader finish. All functions are pure.
+//! The replacement can be aborted before step 3. After it, the annotation lets any leader finish. All functions are
+//! pure.
 
 use std::sync::Arc;
 

@@ -36,8 +36,8 @@ pub fn is_provisioning_requested(claim: &Claim, class: &StorageClass) -> bool {
     claim.metadata.annotation(STORAGE_PROVISIONER) == Some(class.provisioner.as_str())
 }
 
-/// Returns the PersistentVolume of a claim, if each is bound to the other. The claim's word alone is not enough, because
-/// a tenant can write any name into `spec.volumeName`.
+/// Returns the PersistentVolume of a claim, if each is bound to the other. The claim's word alone is not enough,
+/// because a tenant can write any name into `spec.volumeName`.
 pub fn bound_volume(plan: &mut Plan<'_>, claim: &Claim) -> Option<Arc<PersistentVolume>> {
     let volume = plan.get::<PersistentVolume>("", &claim.spec.volume_name)?;
     let refers_to_claim = volume.spec.claim_ref.as_ref().is_some_and(|reference| reference.uid == claim.uid());

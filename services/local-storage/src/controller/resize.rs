@@ -1,8 +1,9 @@
-//! Expands the volume of a bound claim, as external-resizer does for other CSI drivers. The states in the claim's status
-//! are those of KEP-1790. All functions are pure.
+//! Expands the volume of a bound claim, as external-resizer does for other CSI drivers. The states in the claim's
+//! status are those of KEP-1790. All functions are pure.
 //!
-//! The node first grows the image file. The controller then raises the capacity of the PersistentVolume, and the kubelet
-//! finally grows the file system. Directories, whether local or on NFS, have no real size and need only the second step.
+//! The node first grows the image file. The controller then raises the capacity of the PersistentVolume, and the
+//! kubelet finally grows the file system. Directories, whether local or on NFS, have no real size and need only the
+//! second step.
 
 use api_types::Object as _;
 use apimachinery::time;
@@ -62,8 +63,8 @@ pub fn reconcile_bound_claim(plan: &mut Plan<'_>, claim: &Claim) {
 
 /// Has the node expand a LocalVolume to at least `wanted` bytes. Returns the new size once the node has done so.
 ///
-/// A ResourceQuota counts the claim's allocated size. That size is therefore raised before the node is asked, and a size
-/// that the node has been asked for is lowered only after the node has reported a failure.
+/// A ResourceQuota counts the claim's allocated size. That size is therefore raised before the node is asked, and a
+/// size that the node has been asked for is lowered only after the node has reported a failure.
 fn expand_on_node(plan: &mut Plan<'_>, claim: &Claim, local: &LocalVolume, wanted: u64) -> Option<u64> {
     let LocalVolume { metadata, spec, status } = local;
     let is_status_current = status.observed_generation == metadata.generation;

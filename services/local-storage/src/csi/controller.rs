@@ -1,4 +1,7 @@
-//! The Controller service, for the volumes of this node.
+//! The CSI Controller service, which creates, lists, expands and deletes the volumes and snapshots of this node.
+//!
+//! Corten itself does not call it, because the node's agent uses the driver directly. It exists for the standard CSI
+//! sidecars and test suites.
 
 use std::time::SystemTime;
 
@@ -15,9 +18,10 @@ use super::request::{self, ONE_NODE, Range, missing, required};
 use super::{Plugin, Reply};
 use crate::driver::{self, Access};
 
+/// A pagination token consists of this prefix and the last ID of the previous page.
 const TOKEN_PREFIX: &str = "after/";
 
-/// Returns the ID for a name, which in CSI can be any text.
+/// Returns the ID for a CSI name. A name can be any text, so one that is no valid ID is hashed.
 fn id_of(name: &str) -> String {
     if driver::check_id(name).is_ok() {
         return name.to_owned();
@@ -25,7 +29,7 @@ fn id_of(name: &str) -> String {
     hex::encode(Sha256::digest(name))
 }
 
-/// Returns `None` if one of them has several nodes.
+/// Converts the capabilities of a request. Returns `None` if any of them asks for access from several nodes.
 fn accesses(capabilities: &[VolumeCapability]) -> Result<Option<Vec<Access>>, Status> {
     capabilities.iter().map(|capability| request::access(Some(capability))).collect()
 }
@@ -52,7 +56,8 @@ fn snapshot(record: Record) -> csi::Snapshot {
     }
 }
 
-/// Returns a page of records that are sorted by ID, and the token of the next, which stays valid whatever is deleted.
+/// Returns one page of `records`, which must be sorted by ID, and the token for the next page. The token stays valid
+/// even if records are deleted.
 fn page(mut records: Vec<Record>, max_entries: i32, token: &str) -> Result<(Vec<Record>, String), Status> {
     let max_entries = usize::try_from(max_entries).map_err(|_| Status::invalid_argument("max_entries is negative"))?;
     if !token.is_empty() {
@@ -82,7 +87,7 @@ impl Plugin {
         }
     }
 
-    /// Returns the record that the driver would make, as far as that can be told without making it.
+    /// Returns the record that the driver would create for `wanted`, or `None` if its source does not exist.
     fn predict_record(&self, wanted: &Record) -> Result<Option<Record>, Status> {
         let source = match &wanted.source {
             Some(Source::Volume(id)) => self.driver.record(Kind::Volume, id),

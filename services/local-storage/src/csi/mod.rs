@@ -1,7 +1,7 @@
-//! Serves the [`Driver`] by the Container Storage Interface, and registers it with the kubelet.
+//! Serves the [`Driver`] over the Container Storage Interface (CSI), and registers it with the kubelet.
 //!
-//! The kubelet calls only the Node service. The Controller service lets the usual sidecars and test suites drive this
-//! one node. Requests are checked here; all state is the driver's.
+//! The kubelet calls only the Node service. The Controller service lets the standard CSI sidecars and test suites
+//! manage the volumes of this one node. This module validates the requests, and the driver holds all state.
 
 mod controller;
 mod node;
@@ -32,6 +32,7 @@ use crate::driver::Driver;
 
 type Reply<T> = Result<Response<T>, Status>;
 
+/// Implements all gRPC services.
 struct Plugin {
     driver: Arc<Driver>,
     node: String,
@@ -43,12 +44,14 @@ impl Plugin {
         Topology { segments: [(TOPOLOGY_KEY.to_owned(), self.node.clone())].into() }
     }
 
+    /// Returns true if this node is part of a topology.
     fn is_in(&self, topology: &Topology) -> bool {
         topology.segments.get(TOPOLOGY_KEY).is_none_or(|node| *node == self.node)
     }
 }
 
-/// Returns only if a socket fails. A restarted kubelet finds the sockets by itself.
+/// Serves the CSI socket and the registration socket, and returns only if one of them fails. A restarted kubelet finds
+/// the sockets by itself.
 pub async fn serve(driver: Arc<Driver>, node: String, kubelet_root: PathBuf) -> daemon::Outcome {
     let endpoint = kubelet_root.join("plugins").join(DRIVER).join("csi.sock");
     let listener = listen(&endpoint)?;
@@ -64,7 +67,7 @@ pub async fn serve(driver: Arc<Driver>, node: String, kubelet_root: PathBuf) -> 
     Ok(())
 }
 
-/// The registration's socket. It goes with the service, so that the kubelet takes the driver off its CSINode.
+/// Removes the registration socket when the service stops, so that the kubelet removes the driver from its CSINode.
 struct RegistrationSocket(PathBuf);
 
 impl Drop for RegistrationSocket {
@@ -73,7 +76,7 @@ impl Drop for RegistrationSocket {
     }
 }
 
-/// Binds a socket in the place of any earlier one, in a directory that is closed to other users.
+/// Binds a Unix socket, replacing any stale one, in a directory that other users cannot enter.
 fn listen(path: &Path) -> io::Result<UnixListener> {
     if let Some(parent) = path.parent() {
         DirBuilder::new().recursive(true).mode(0o750).create(parent).map_err(with_path(path))?;

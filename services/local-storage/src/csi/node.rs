@@ -1,4 +1,5 @@
-//! The Node service.
+//! The CSI Node service, through which the kubelet mounts, unmounts, measures and expands volumes. Each method
+//! validates its request and calls the driver.
 
 use cri_api::csi::node_server::Node;
 use cri_api::csi::node_service_capability::{self as capability, rpc};
@@ -104,7 +105,7 @@ impl Node for Plugin {
         let request = request.into_inner();
         let id = required("volume_id", &request.volume_id)?;
         let path = required("volume_path", &request.volume_path)?.into();
-        // The limit was the matter of the controller, which has chosen the size.
+        // The upper limit is ignored, because the controller has checked it when it chose the size.
         let bytes = self.driver.grow(id, path, Range::read(request.capacity_range)?.required).await?;
         Ok(Response::new(csi::NodeExpandVolumeResponse { capacity_bytes: bytes.cast_signed() }))
     }

@@ -1,4 +1,4 @@
-//! Reads the fields that several requests have.
+//! Validates and converts the fields that several CSI requests have in common.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -29,7 +29,7 @@ pub fn path(field: &str, value: &str) -> Result<PathBuf, Status> {
     Err(Status::invalid_argument(format!("{field} must be absolute")))
 }
 
-/// Returns `None` for an access mode with several nodes.
+/// Converts a volume capability. Returns `None` if its access mode is for several nodes.
 pub fn access(capability: Option<&VolumeCapability>) -> Result<Option<Access>, Status> {
     let capability = capability.ok_or_else(|| missing("volume_capability"))?;
     let access = match capability.access_type.as_ref().ok_or_else(|| missing("volume_capability.access_type"))? {
@@ -47,6 +47,7 @@ pub fn access(capability: Option<&VolumeCapability>) -> Result<Option<Access>, S
     })
 }
 
+/// The error message for an access mode that is for several nodes.
 pub const ONE_NODE: &str = "a local volume is on one node; use ReadWriteOnce or ReadWriteOncePod";
 
 /// A capacity range, in which 0 means that there is no bound.
@@ -77,13 +78,13 @@ impl Range {
     }
 }
 
-/// Returns the parameters that are the driver's own.
+/// Returns the parameters that come from the class, without those that a sidecar has added.
 pub fn driver_parameters(parameters: &HashMap<String, String>) -> impl Iterator<Item = (&str, &str)> {
     let is_own = |name: &str| name.strip_prefix(RESERVED).is_none_or(|name| name == "fstype");
     parameters.iter().map(|(name, value)| (name.as_str(), value.as_str())).filter(move |(name, _)| is_own(name))
 }
 
-/// Reads what a sidecar says about the object of a `kind`, such as `pvc`.
+/// Reads the namespace and name that a sidecar has added to the parameters. `kind` is `pvc` or `volumesnapshot`.
 pub fn claim_ref(parameters: &HashMap<String, String>, kind: &str) -> ClaimRef {
     let get = |field| parameters.get(&format!("{RESERVED}{kind}/{field}")).cloned().unwrap_or_default();
     ClaimRef { namespace: get("namespace"), name: get("name"), uid: String::new() }

@@ -1,4 +1,4 @@
-//! The rules of the CSI specification, over the socket.
+//! Tests that the gRPC services follow the rules of the CSI specification. They call the services through the socket.
 
 use std::collections::HashMap;
 use std::path::Path;

@@ -1,4 +1,7 @@
-//! Backups and restores. They wait for a server, so unlike other steps they end when their future is dropped.
+//! Backs volumes up to an S3 bucket, and restores them from it. The crate `volume-backup` does the transfers.
+//!
+//! These operations wait for a remote server. Unlike the driver's other operations, they are therefore cancelled when
+//! their future is dropped.
 
 use std::sync::Arc;
 
@@ -12,9 +15,10 @@ use super::create::plan;
 use super::draft::Draft;
 use super::error::Error;
 
+/// The file in a volume's directory in which `volume-backup` keeps its index between backups.
 const INDEX_FILE: &str = "backup-index";
 
-/// Holds what blocks when it is dropped, and drops it on another thread.
+/// Wraps a value whose destructor blocks, such as a [`Draft`], so that async code can drop it.
 struct DropOnBlockingThread<T: Send + 'static>(Option<T>);
 
 impl<T: Send + 'static> Drop for DropOnBlockingThread<T> {
@@ -25,7 +29,8 @@ impl<T: Send + 'static> Drop for DropOnBlockingThread<T> {
     }
 }
 
-/// Returns the whole second that names a backup. No name may be used twice, and the newest must come last.
+/// Returns the time for the ID of a new backup, in whole seconds. It is later than all `earlier` times even if the
+/// clock has been set back, so that IDs are unique and sort by age.
 fn next_time(now: Timestamp, earlier: impl IntoIterator<Item = Timestamp>) -> Timestamp {
     let now = Timestamp::from_second(now.as_second()).unwrap_or(now);
     let after = |time: Timestamp| time.checked_add(SignedDuration::from_secs(1)).ok();
@@ -33,11 +38,13 @@ fn next_time(now: Timestamp, earlier: impl IntoIterator<Item = Timestamp>) -> Ti
 }
 
 impl Driver {
+    /// Returns the repository of backups, and the number of backups to keep of each volume.
     fn repository(&self) -> Result<(Repository, u32), Error> {
         let settings = self.settings.backups.as_ref().ok_or(Error::NoBucket)?;
         Ok((Repository::new(settings)?, settings.retention))
     }
 
+    /// Creates the volume `wanted` from a backup.
     pub(super) async fn restore(self: &Arc<Self>, wanted: Record, backup: BackupId) -> Result<Record, Error> {
         if backup.namespace != wanted.claim_ref.namespace {
             return Err(Error::OtherNamespace(Box::new(backup)));
@@ -64,8 +71,8 @@ impl Driver {
         .await
     }
 
-    /// Takes a snapshot of a volume, uploads and verifies it, and prunes older backups. The outcome, also a failure,
-    /// is kept in [`Record::backup`], and so is a `request` that has been fulfilled. Backups take turns.
+    /// Takes a snapshot of a volume, uploads and verifies it, and prunes older backups. [`Record::backup`] keeps the
+    /// outcome, even a failure, and the `request` once it is fulfilled. Only one backup runs at a time.
     pub async fn back_up(self: &Arc<Self>, id: &str, request: Option<String>) -> Result<BackupStatus, Error> {
         let mut last_attempt = self.last_backup.lock().await;
         let outcome = self.upload(id, &mut last_attempt).await;
@@ -79,7 +86,8 @@ impl Driver {
                 }
                 Err(failure) => status.failure = Some(failure),
             }
-            // A full disk must not hide the outcome. If this is lost, a backup is made once too often.
+            // If the disk is full, the outcome is kept in memory only. After a restart, that merely causes one backup
+            // too many.
             if let Err(error) = driver.save(&volume) {
                 warn!("{error}");
                 driver.update_entry(&volume.record, |entry| entry.record.backup = volume.record.backup.clone());
@@ -90,13 +98,14 @@ impl Driver {
         let (backup, sent_bytes) = outcome?;
         info!(%backup, sent_bytes, "backed up a volume");
         let (repository, retention) = self.repository()?;
-        // The backup is good all the same, and the next one prunes again.
+        // The backup itself has succeeded, and the next one will prune again.
         if let Err(error) = repository.prune(&backup, retention).await {
             warn!(%backup, "cannot prune older backups: {error}");
         }
         status
     }
 
+    /// Uploads a temporary snapshot of a volume. Returns the ID of the backup and the number of bytes sent.
     async fn upload(self: &Arc<Self>, id: &str, last_attempt: &mut Option<BackupId>) -> Result<(BackupId, u64), Error> {
         let (repository, _) = self.repository()?;
         let attempt = last_attempt.as_ref().filter(|attempt| attempt.volume == id).map(|attempt| attempt.time);

@@ -1,4 +1,8 @@
-//! The room on a disk. Nothing is booked: it is measured, from the free space and from what the images have taken.
+//! Computes the space that a disk has available for new volumes and snapshots.
+//!
+//! No running total is kept, because it could be wrong after a crash. Each computation starts from the free space of
+//! the file system, and subtracts what the images have reserved but not yet allocated. The functions of this module
+//! block.
 
 use std::fs::File;
 use std::os::unix::fs::MetadataExt as _;
@@ -13,27 +17,30 @@ use super::store::Store;
 use super::{Driver, image};
 
 const MIB: u64 = 1 << 20;
-/// For the file system's own needs, such as the extent trees of images.
+/// The share of a user volume that is kept free for its file system's own needs, such as the extent trees of images.
 const USER_VOLUME_KEEP_PERCENT: u64 = 1;
 
+/// The limit of the margin that DATA keeps free in addition to the kubelet's eviction threshold.
 const MAX_MARGIN_BYTES: u64 = 2 << 30;
 
-/// What an image has been promised.
+/// The space that is guaranteed to one image. `bytes` is 0 for a sparse image or a directory.
 #[derive(Clone)]
 pub struct Reservation {
     pub disk: String,
     pub kind: Kind,
     pub bytes: u64,
-    /// Whether it may share blocks with other images.
+    /// True if the image was copied from another, and may thus share blocks.
     pub is_copy: bool,
     pub image: Image,
 }
 
+/// Says where the file of a [`Reservation`] is.
 #[derive(Clone)]
 pub enum Image {
     At(PathBuf),
-    /// One that is being made, and will be renamed.
+    /// The file of a draft. It is held open, because its path changes when the draft is committed.
     Open(Arc<File>),
+    /// The file has not been created yet.
     None,
 }
 
@@ -49,7 +56,7 @@ impl Reservation {
     }
 }
 
-/// In bytes.
+/// The space that one image has reserved and allocated, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 struct ImageUsage {
     reserved: u64,
@@ -58,8 +65,11 @@ struct ImageUsage {
     shared: u64,
 }
 
-/// Returns what is left after all promises. `free` is as a directory shows it, which is what a project quota leaves,
-/// if there is one; that has charged shared blocks to each of their files. `disk_free` is as a file shows it.
+/// Returns the free space that no image has reserved.
+///
+/// `free` is what `statvfs` reports for a directory. If a project quota applies, that is the rest of the quota, which
+/// charges a shared block to each file that has it. `disk_free` is what `fstatvfs` reports for a file, which is the
+/// free space of the whole file system.
 fn unreserved_bytes(free: u64, disk_free: u64, images: &[ImageUsage]) -> u64 {
     let holes = images.iter().map(|image| image.reserved.saturating_sub(image.allocated));
     let unowned =
@@ -102,7 +112,7 @@ impl Space {
 }
 
 impl Driver {
-    /// Finding the shared blocks means reading all extents. Without `is_exact`, it assumes the worst instead.
+    /// Measures a disk, taking the reservations of all its images and drafts into account.
     fn measure(&self, store: &Store, accuracy: Accuracy) -> Result<Space, Error> {
         let reservations: Vec<Reservation> = {
             let state = self.state.lock();
@@ -118,7 +128,7 @@ impl Driver {
             let file = match reservation.image {
                 Image::Open(file) => file,
                 Image::At(path) => match File::open(&path) {
-                    // It has just been deleted.
+                    // The volume has just been deleted.
                     Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
                     opened => Arc::new(opened.at(&path)?),
                 },
@@ -137,7 +147,7 @@ impl Driver {
             images.push(ImageUsage { reserved: reservation.bytes, allocated, shared });
             any_file = Some(file);
         }
-        // Last, so that a block that is taken meanwhile counts twice rather than not at all.
+        // The free space is read last, so that a block that is allocated meanwhile counts twice rather than not at all.
         let directory = statvfs(store.base_dir()).at(store.base_dir())?;
         let disk = match any_file {
             Some(file) => fstatvfs(&*file).at(store.base_dir())?,
@@ -147,7 +157,7 @@ impl Driver {
         let keep_free = if store.name == DATA {
             let threshold =
                 (total / 100 * u64::from(self.settings.keep_free_percent)).max(self.settings.keep_free_bytes);
-            // Without a margin, the next log line would have pods evicted, which frees no reservation.
+            // Without a margin, the next log line would make the kubelet evict pods, which frees no reserved space.
             threshold + (threshold / 3).min(MAX_MARGIN_BYTES)
         } else {
             total / 100 * USER_VOLUME_KEEP_PERCENT
@@ -163,10 +173,10 @@ impl Driver {
         }
     }
 
-    /// Checks that the disk has room. What `is_temporary` may use the part that is kept free. The caller holds
-    /// [`Store::admission`] until it has taken the room or left a [`Reservation`].
+    /// Checks that a disk has `needed` bytes available. The caller must hold [`Store::admission`] until it has
+    /// allocated the space or registered a [`Reservation`].
     pub(super) fn admit(&self, store: &Store, needed: u64, lifetime: Lifetime) -> Result<(), Error> {
-        // What reserves nothing is still refused by a disk that is full.
+        // A full disk also rejects volumes that reserve nothing.
         let needed = needed.max(MIB);
         let mut available = 0;
         for accuracy in [Accuracy::WorstCase, Accuracy::Exact] {

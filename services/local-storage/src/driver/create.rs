@@ -1,4 +1,5 @@
-//! Making, growing and deleting volumes and snapshots.
+//! Creates, expands and deletes volumes and snapshots. A new one is built as a [`Draft`], which becomes visible only
+//! once it is complete and durable.
 
 use std::fs::File;
 use std::sync::Arc;
@@ -16,14 +17,15 @@ use super::locks::Key;
 use super::volume::Volume;
 use super::{Driver, check_id, fault, image};
 
-/// Returns the record of something new, with the layout and size of its source if it has one.
+/// Computes the record of a new volume or snapshot. `source` is the layout and size of what it is copied from, if
+/// anything. This function is pure.
 pub fn plan(wanted: &Record, source: Option<(&Layout, u64)>) -> Result<Record, Error> {
     let (layout, bytes) = match (wanted.kind, source) {
         (Kind::Volume, None) => (wanted.layout.clone(), wanted.layout.format.size_for(wanted.bytes)?),
         (_, Some((Layout { format: Format::Directory, .. }, _))) => return Err(Error::Directory),
         (Kind::Volume, Some(_)) if wanted.layout.format == Format::Directory => return Err(Error::Directory),
         (Kind::Volume, Some((&Layout { format, .. }, needed))) => {
-            // The kernel must never mount what a pod has written as blocks.
+            // A pod can write anything to a block volume, so the kernel must never mount that as a file system.
             if format.volume_mode() != wanted.layout.format.volume_mode() {
                 return Err(Error::OtherMode(format.volume_mode()));
             }
@@ -52,11 +54,11 @@ pub fn plan(wanted: &Record, source: Option<(&Layout, u64)>) -> Result<Record, E
 }
 
 impl Driver {
-    /// Makes a volume or snapshot from `id`, `kind`, `claim_ref`, `layout`, `bytes` and `source` of `wanted`. If there
-    /// is one with this ID, it returns that, whatever it is like.
+    /// Creates a volume or snapshot from the fields `id`, `kind`, `claim_ref`, `layout`, `bytes` and `source` of
+    /// `wanted`. If the ID exists already, its record is returned without being compared with `wanted`.
     ///
-    /// A copy is made on the disk that `layout` names, a snapshot on that of its volume. Both keep their source's file
-    /// system, and with `bytes` at 0 its size.
+    /// A clone is made on the disk that `layout` names, and a snapshot on the disk of its volume. Both keep the file
+    /// system of their source, and also its size if `bytes` is 0.
     pub async fn create(self: &Arc<Self>, wanted: Record) -> Result<Record, Error> {
         check_id(&wanted.id)?;
         if let Some(existing) = self.record(wanted.kind, &wanted.id) {
@@ -109,7 +111,7 @@ impl Driver {
             && draft.record.layout.disk != layout.disk
             && self.is_xfs(&layout.disk)
         {
-            // The way to another disk is long, and the source's pods need not wait for it.
+            // Copying to another disk is slow. A quick local snapshot keeps the source from being frozen for that long.
             let snapshot = Draft::temporary(self, &source)?;
             image::copy(&snapshot.file, &draft.file, || self.freezer.is_open()).at(&draft.image())?;
             self.freezer.check()?;
@@ -153,7 +155,7 @@ impl Driver {
         let file = File::options().write(true).open(&path).at(&path)?;
         let store = self.store(&layout.disk)?;
         let admission = store.admission.lock();
-        // An earlier attempt may have got this far.
+        // An interrupted attempt may have grown the image already.
         let missing = bytes.saturating_sub(file.metadata().at(&path)?.len());
         if layout.is_reserved() && missing > 0 {
             self.admit(store, missing, Lifetime::Permanent)?;
@@ -168,7 +170,8 @@ impl Driver {
         Ok(())
     }
 
-    /// Succeeds if there is no such thing, unless a disk that might have it is missing. Refuses a staged volume.
+    /// Erases a volume or snapshot. It is no error if the ID does not exist, unless a disk that might hold it is not
+    /// mounted. A staged volume cannot be deleted.
     pub async fn delete(self: &Arc<Self>, kind: Kind, id: &str) -> Result<(), Error> {
         let is_directory = self.record(kind, id).is_some_and(|record| record.layout.format == Format::Directory);
         let permit = if is_directory { Some(self.slow_step_permit().await?) } else { None };
@@ -194,7 +197,8 @@ impl Driver {
         fault::point("discarded");
         daemon::fs::sync_parent(&volume.dir).at(&volume.dir)?;
         if usage.devices.is_empty() {
-            // XFS frees the blocks of a removed file only later, and ext4 at its next commit.
+            // Truncating frees the space at once. XFS would free the blocks of a removed file only later, and ext4 at
+            // its next commit.
             let image = File::options().write(true).open(trash.path().join(image::FILE));
             let _ = image.and_then(|file| file.set_len(0).and_then(|()| file.sync_all()));
         }

@@ -1,5 +1,8 @@
-//! The loop devices of images. They belong to the whole kernel, which other drivers and even other nodes may share, so
-//! nothing is remembered about them: each step finds its device anew, and holds it open.
+//! Finds, attaches and removes the loop devices of images.
+//!
+//! Loop devices are global to the kernel, which other drivers share, and in tests even other nodes. The driver
+//! therefore remembers nothing about them: each step looks its device up again, and holds it open while using it. The
+//! functions of this module block.
 
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt as _;
@@ -13,13 +16,15 @@ use tracing::warn;
 use super::error::{At as _, Error};
 use super::fault;
 
-/// Ours are made for one use and then removed, because [`Device::forbid_discard`] cannot be undone. Others take the
-/// lowest free number.
+/// The lowest number of the driver's devices. Other programs take the lowest free number, so they stay below it. Each
+/// device is created for a single use and then removed, because [`Device::forbid_discard`] cannot be undone.
 const FIRST_NUMBER: u32 = 1024;
-/// The kernel's default depends on whether the file shares blocks, and a file system does not survive a change.
+/// The sector size is fixed, because the kernel's default depends on whether the image shares blocks, and a file system
+/// does not survive a change.
 const SECTOR_BYTES: u32 = 4096;
+/// The number of device numbers that are tried when other processes take them first.
 const ATTEMPTS: usize = 64;
-/// Others open a device for a moment, such as udev.
+/// The time to wait for other processes, such as udev, that have opened a device briefly.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 const RELEASE_PERIOD: Duration = Duration::from_millis(5);
 
@@ -38,7 +43,7 @@ pub struct Device {
     number: u32,
     pub path: PathBuf,
     pub status: Status,
-    /// Keeps the device attached to the same image.
+    /// While this is open, the kernel keeps the device attached to the same image.
     pub file: File,
 }
 
@@ -46,7 +51,8 @@ impl Device {
     /// Finds the devices of an image.
     pub fn of(image: &Path) -> Result<Vec<Device>, Error> {
         let metadata = fs::metadata(image).at(image)?;
-        // Only the end of the path is the same in all mount namespaces. It spares opening the devices of others.
+        // Comparing paths first avoids opening the devices of other programs. Only the last two components are the same
+        // in all mount namespaces.
         let end: PathBuf = image.components().skip(image.components().count().saturating_sub(2)).collect();
         let is_candidate = |number: &u32| loopdev::backing_file(*number).is_some_and(|file| file.ends_with(&end));
         let mut devices = Vec::new();
@@ -94,7 +100,7 @@ impl Device {
                 }
                 Err(error) => error,
             };
-            // Someone may have taken or swept the device in between.
+            // Another process may have attached or removed the device since it was added.
             let is_race = [Errno::EBUSY, Errno::ENXIO, Errno::ENOENT].into_iter().any(|errno| error.is(errno));
             let _ = loopdev::remove(number);
             result = Err(error.into());
@@ -105,15 +111,16 @@ impl Device {
         result
     }
 
-    /// Keeps fstrim and the like from giving the image's reservation away.
+    /// Disables discards, with which fstrim would free the image's reserved blocks.
     pub fn forbid_discard(&self) {
-        // The holes are still counted as taken.
+        // A failure is tolerable, because the capacity computation counts holes as reserved.
         if let Err(error) = loopdev::forbid_discard(self.number) {
             warn!("{error}");
         }
     }
 
-    /// Detaches and removes the device. Returns false if another user keeps it; it is detached when that one leaves.
+    /// Detaches and removes the device. Returns false if another process still has it open. The kernel then detaches it
+    /// when that process closes it.
     pub fn release(self) -> Result<bool, Error> {
         let Device { number, path, file, .. } = self;
         let image = loopdev::backing_file(number);
@@ -121,7 +128,7 @@ impl Device {
         drop(file);
         fault::point("device detached");
         let deadline = Instant::now() + RELEASE_TIMEOUT;
-        // The kernel does not announce that a device has been closed.
+        // This polls, because no event reports that a device has been closed.
         while loopdev::remove(number).is_err_and(|error| error.is(Errno::EBUSY)) {
             let current_image = loopdev::backing_file(number);
             let is_reused = current_image.is_some() && current_image != image;
@@ -134,7 +141,7 @@ impl Device {
     }
 }
 
-/// Removes the devices in our range that are neither attached nor open.
+/// Removes the devices in the driver's range of numbers that are neither attached nor open.
 pub fn remove_unused() {
     for number in loopdev::numbers() {
         if number >= FIRST_NUMBER && loopdev::backing_file(number).is_none() {

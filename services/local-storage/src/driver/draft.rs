@@ -1,4 +1,6 @@
-//! A volume or snapshot that is being made. It has its room already, and vanishes unless it is committed.
+//! A draft is a volume or snapshot that is being created in the `work/` directory of its disk. Its space is reserved
+//! from the start. Committing it renames it into place, and dropping it without a commit removes it. The functions of
+//! this module block.
 
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
@@ -13,23 +15,24 @@ use super::store::{self, WorkDir};
 use super::volume::{DATA_DIR, Volume};
 use super::{Driver, Entry, MAX_RECORDS, fault, image};
 
-/// Dropping it blocks.
+/// Dropping a draft blocks.
 pub struct Draft {
     driver: Arc<Driver>,
     pub record: Record,
-    /// Empty for a directory.
+    /// The image file. For a directory volume it is empty and has been unlinked.
     pub file: Arc<File>,
     work: WorkDir,
     is_committed: bool,
 }
 
 impl Draft {
-    /// Takes the room for `record`, or else the `content_bytes` with which it starts if it reserves nothing.
+    /// Reserves the size of `record`. A sparse image reserves only `content_bytes`, the amount of data with which it
+    /// starts.
     pub fn new(driver: &Arc<Driver>, record: Record, content_bytes: u64) -> Result<Draft, Error> {
         Draft::start(driver, record, content_bytes, Lifetime::Permanent)
     }
 
-    /// Makes a snapshot that is never committed.
+    /// Takes a snapshot that is never committed, as the source of a backup or of a slow copy.
     pub fn temporary(driver: &Arc<Driver>, volume: &Volume) -> Result<Draft, Error> {
         let source = Some(Source::Volume(volume.record.id.clone()));
         let mut record = Record { kind: Kind::Snapshot, source, ..volume.record.clone() };
@@ -59,7 +62,8 @@ impl Draft {
             let reservation = Reservation { image: Image::Open(Arc::clone(&draft.file)), ..reservation };
             state.drafts.insert(draft.work.path().to_owned(), reservation);
         }
-        // Here, so that the next one who measures sees either the promise or the blocks, and not both.
+        // The blocks are allocated under the admission lock. A concurrent measurement could otherwise count both the
+        // reservation and the blocks.
         if !is_copy {
             draft.grow()?;
         }
@@ -71,7 +75,8 @@ impl Draft {
         self.work.path().join(image::FILE)
     }
 
-    /// Gives it its full size. A copy has holes where its source was only reserved.
+    /// Gives the image its full size, or creates the data directory of a directory volume. A copy needs this too,
+    /// because it has holes where its source had reserved but unwritten blocks.
     pub fn grow(&self) -> Result<(), Error> {
         let Record { kind, layout, bytes, .. } = &self.record;
         if layout.format == Format::Directory {
@@ -82,6 +87,7 @@ impl Draft {
         image::grow(&self.file, *bytes, *kind == Kind::Volume && layout.is_reserved()).at(&self.image())
     }
 
+    /// Makes the draft durable, and moves it to its final place.
     pub fn commit(mut self) -> Result<Record, Error> {
         let (driver, record) = (Arc::clone(&self.driver), self.record.clone());
         self.file.sync_all().at(&self.image())?;
@@ -91,7 +97,7 @@ impl Draft {
         let dir = driver.store(&record.layout.disk)?.dir(record.kind, &record.id);
         fs::rename(self.work.path(), &dir).at(&dir)?;
         fault::point("draft renamed");
-        // Nobody may hear of it before it is durable.
+        // The volume must not be reported as created before the rename is durable.
         if let Err(error) = daemon::fs::sync_parent(&dir) {
             self.is_committed = fs::rename(&dir, self.work.path()).is_err();
             return Err(error).at(&dir);
@@ -107,14 +113,14 @@ impl Draft {
 impl Drop for Draft {
     fn drop(&mut self) {
         if !self.is_committed {
-            // XFS frees the blocks of a removed file only later.
+            // Truncating frees the space at once. XFS would free the blocks of a removed file only later.
             let _ = self.file.set_len(0);
             self.driver.state.lock().drafts.remove(self.work.path());
         }
     }
 }
 
-/// Returns what a copy of an image takes.
+/// Returns the amount of data in an image, which is the space that a sparse copy of it needs.
 pub fn written_bytes(volume: &Volume) -> Result<u64, Error> {
     let path = volume.image();
     File::open(&path).and_then(|file| image::sum(&file, |extent| !extent.is_unwritten)).at(&path)

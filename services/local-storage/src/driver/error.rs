@@ -1,4 +1,5 @@
-//! What can go wrong, with the code that CSI gives it. The texts end up in Events, so they name the remedy.
+//! The errors of the driver, each with the gRPC code that the CSI specification gives it. The messages end up in
+//! Events, so they name the remedy.
 
 use std::path::{Path, PathBuf};
 use std::{fmt, io};
@@ -124,7 +125,7 @@ impl From<Error> for tonic::Status {
     }
 }
 
-/// Adds the path to the error of a file.
+/// Converts an I/O error into an [`Error`] that names the path.
 pub trait At<T> {
     fn at(self, path: &Path) -> Result<T, Error>;
 }
@@ -147,7 +148,7 @@ fn missing(kind: Kind, id: &str) -> String {
     }
 }
 
-/// Bytes as a claim would request them, rounded up.
+/// Displays a number of bytes as a claim would request them, rounded up to Mi or Gi.
 struct Size(u64);
 
 impl fmt::Display for Size {

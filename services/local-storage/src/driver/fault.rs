@@ -1,9 +1,11 @@
-//! The places between two steps at which tests kill the process.
+//! Fault injection for crash tests. The driver calls [`point`] between the steps of an operation. That does nothing in
+//! production, and can kill the process in a test.
 
 #[cfg(not(test))]
 pub fn point(_name: &str) {}
 
-/// Names a file with the points at which earlier processes have died. This one dies at the first other one.
+/// The environment variable that names a file, which lists the points at which earlier processes were killed. This
+/// process is killed at the first point that is not listed yet.
 #[cfg(test)]
 pub const PASSED: &str = "LOCAL_STORAGE_PASSED_FAULTS";
 

@@ -1,4 +1,5 @@
-//! Image files: reserving, copying, and the programs that make and check their file systems. All of it blocks.
+//! Operations on image files: allocating their blocks, copying them, and running the programs that make and check their
+//! file systems. The functions of this module block.
 
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _, SeekFrom};
@@ -18,11 +19,11 @@ use super::error::{At as _, Error};
 pub const FILE: &str = "image";
 const MKFS_TIMEOUT: Duration = Duration::from_secs(300);
 const FSCK_TIMEOUT: Duration = Duration::from_secs(3600);
-/// How much is copied between two looks at whether to go on.
+/// The number of bytes that are copied between two checks for cancellation.
 const COPY_BYTES: u64 = 32 << 20;
 
-/// Blocks must not be smaller than the loop device's sectors. Discarding would give the reservation away. The default
-/// of one inode for 16 KiB runs out under a source tree.
+/// The arguments of mke2fs. Blocks must not be smaller than the loop device's sectors. Discarding would free the
+/// reserved blocks of the image. The default of one inode per 16 KiB is too few for a tree of source code.
 const MKE2FS: &str = "-q -F -t ext4 -b 4096 -i 8192 -m 0 -e remount-ro -E nodiscard,assume_storage_prezeroed=1";
 const MKFS_XFS: &str = "-q -K -s size=4096";
 
@@ -39,7 +40,7 @@ pub fn walk(file: &File, mut visit: impl FnMut(Extent) -> io::Result<()>) -> io:
     }
 }
 
-/// Adds up the lengths of some extents.
+/// Adds up the lengths of the extents for which `counts` returns true.
 pub fn sum(file: &File, counts: impl Fn(&Extent) -> bool) -> io::Result<u64> {
     let mut bytes = 0;
     let add = |extent: Extent| {
@@ -52,7 +53,8 @@ pub fn sum(file: &File, counts: impl Fn(&Extent) -> bool) -> io::Result<u64> {
     Ok(bytes)
 }
 
-/// Makes a file `bytes` long, in one step. With `is_reserved` it gets blocks for all its holes first.
+/// Extends a file to `bytes`. If `is_reserved`, all its holes are allocated first, so the length changes only on
+/// success.
 pub fn grow(file: &File, bytes: u64, is_reserved: bool) -> io::Result<()> {
     let before = file.metadata()?.len();
     if is_reserved && let Err(error) = reserve(file, bytes) {
@@ -63,7 +65,8 @@ pub fn grow(file: &File, bytes: u64, is_reserved: bool) -> io::Result<()> {
     file.set_len(bytes.max(before))
 }
 
-/// Names only the holes, because XFS wants free room for the whole range even where it is allocated.
+/// Allocates each hole separately, because XFS demands free space for the whole range of a call, even for the parts
+/// that are allocated already.
 fn reserve(file: &File, bytes: u64) -> io::Result<()> {
     let allocate = |start: u64, end: u64| match end.min(bytes).saturating_sub(start) {
         0 => Ok(()),
@@ -78,7 +81,7 @@ fn reserve(file: &File, bytes: u64) -> io::Result<()> {
     allocate(hole_start, bytes)
 }
 
-/// Makes `to` share the blocks of `from`, in one instant. Returns false if their disks cannot.
+/// Atomically makes `to` share the blocks of `from`. Returns false if their file systems do not support that.
 pub fn reflink(from: &File, to: &File) -> io::Result<bool> {
     match linux::filesystem::reflink(from, to) {
         Ok(()) => Ok(true),
@@ -89,13 +92,14 @@ pub fn reflink(from: &File, to: &File) -> io::Result<bool> {
     }
 }
 
-/// Copies into an empty file, by reflink if possible. Gives up, with success, once `should_continue` returns false.
+/// Copies into an empty file, by reflink if possible. Once `should_continue` returns false, it stops without an error
+/// and leaves the copy incomplete, so the caller must check for that.
 pub fn copy(from: &File, to: &File, should_continue: impl Fn() -> bool) -> io::Result<()> {
     if reflink(from, to)? {
         return Ok(());
     }
-    // Extents and not SEEK_DATA, which takes reserved ranges for data once they are in the cache. They are true only
-    // after a sync.
+    // The data is found by its extents, which are accurate only after a sync. SEEK_DATA would mistake reserved ranges
+    // for data once they are in the page cache.
     from.sync_all()?;
     let bytes = from.metadata()?.len();
     walk(from, |extent| {
@@ -112,19 +116,20 @@ pub fn copy(from: &File, to: &File, should_continue: impl Fn() -> bool) -> io::R
     to.set_len(bytes)
 }
 
-/// Copies to the same place with copy_file_range(2), which on one XFS makes a reflink.
+/// Copies a range to the same offset with copy_file_range(2), which makes a reflink within one XFS.
 pub fn copy_range(mut from: &File, mut to: &File, range: Range<u64>) -> io::Result<()> {
     from.seek(SeekFrom::Start(range.start))?;
     to.seek(SeekFrom::Start(range.start))?;
     io::copy(&mut from.take(range.end - range.start), &mut to).map(drop)
 }
 
-/// Drops a file from the cache, which the loop device would have to do at each write. It is only advice.
+/// Evicts a file from the page cache, which a loop device with direct I/O would otherwise have to do for each write. A
+/// failure is harmless.
 pub fn drop_page_cache(file: &File) {
     let _ = posix_fadvise(file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
 }
 
-/// Makes the file system of a format, if it has one, in a file of zeros.
+/// Makes the file system for a format, if it has one. The image must contain only zeros.
 pub fn make_file_system(image: &Path, format: Format) -> Result<(), Error> {
     let (program, arguments, features) = match format {
         Format::Ext4 => ("/usr/sbin/mke2fs", MKE2FS, &[][..]),
@@ -137,7 +142,7 @@ pub fn make_file_system(image: &Path, format: Format) -> Result<(), Error> {
 
 /// Repairs an ext4 that is not mounted, if the kernel has found errors in it. The kernel replays the journal itself.
 pub fn repair_ext4(image: &Path) -> Result<(), Error> {
-    /// Below 4, e2fsck has repaired all that it found.
+    /// The highest exit code with which e2fsck reports that it has repaired everything.
     const REPAIRED: i32 = 3;
     if !Ext4::read(&File::open(image).at(image)?).at(image)?.has_errors {
         return Ok(());
@@ -166,7 +171,7 @@ fn run(
     Err(Error::Program { program, message })
 }
 
-/// What the superblock of an ext4 says.
+/// The size and the error state of an ext4 file system, as its superblock records them.
 pub struct Ext4 {
     pub bytes: u64,
     pub has_errors: bool,

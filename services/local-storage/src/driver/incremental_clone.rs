@@ -1,8 +1,9 @@
-//! A reflink copy that is made while its source is still being written.
+//! Makes a reflink copy of an image while it is still being written, so that the final freeze is short.
 //!
-//! FICLONE takes about 30 µs for each extent and holds all writes meanwhile, and a database makes tens of thousands.
-//! So the blocks are shared in small steps beforehand. Whatever is written after that gets blocks that are not shared,
-//! and only those are left for the freeze, where finding them takes a tenth of the time.
+//! Cloning a whole file with the FICLONE ioctl takes about 30 µs for each extent and blocks all writes meanwhile, and a
+//! database creates tens of thousands of extents. The blocks are therefore shared in small steps before the freeze. Any
+//! later write goes to new, unshared blocks. Only those remain to be cloned during the freeze, and finding them takes a
+//! tenth of the time. The functions of this module block.
 
 use std::fs::File;
 use std::io;
@@ -14,21 +15,22 @@ use nix::sys::statfs::{XFS_SUPER_MAGIC, fstatfs};
 
 use super::image;
 
-/// Nothing else may copy the source meanwhile, since that would make new blocks look like old ones.
+/// A copy in progress. Nothing else may clone the source meanwhile, because its new blocks would then be shared too and
+/// be mistaken for blocks that this copy has already.
 pub struct IncrementalClone<'a> {
     from: &'a File,
     to: &'a File,
     bytes: u64,
-    /// Where the source had no data at the last look.
+    /// The ranges in which the source had no data during the last [`Self::catch_up`].
     gaps: Vec<Range<u64>>,
 }
 
 impl<'a> IncrementalClone<'a> {
-    /// Shares all blocks with an empty file. Returns `None` if the two cannot share any.
+    /// Makes the empty file `to` share all blocks of `from`. Returns `None` if the two files cannot share blocks.
     pub fn start(from: &'a File, to: &'a File) -> io::Result<Option<IncrementalClone<'a>>> {
         let source = from.metadata()?;
         let is_on_one_xfs = source.dev() == to.metadata()?.dev() && fstatfs(to)?.filesystem_type() == XFS_SUPER_MAGIC;
-        // Cloning nothing tells whether this XFS has the feature.
+        // Cloning the empty file onto itself tests whether this XFS supports reflinks.
         if !is_on_one_xfs || !image::reflink(to, to)? {
             return Ok(None);
         }
@@ -42,7 +44,7 @@ impl<'a> IncrementalClone<'a> {
         Ok(Some(clone))
     }
 
-    /// Shares what has been written since.
+    /// Clones the blocks that have been written since the previous call, or since the start.
     pub fn catch_up(&mut self) -> io::Result<()> {
         let mut gaps = Vec::new();
         let mut end = 0;
@@ -63,7 +65,8 @@ impl<'a> IncrementalClone<'a> {
         Ok(())
     }
 
-    /// Drops what the source has discarded. The copy is then as the source was during the last [`Self::catch_up`].
+    /// Punches holes where the source has discarded data. The copy then equals the source as it was during the last
+    /// [`Self::catch_up`].
     pub fn finish(self) -> io::Result<()> {
         let punch = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
         for Range { start, end } in self.gaps {

@@ -1,4 +1,5 @@
-//! A lock for each volume and snapshot, which takes no memory while it is free.
+//! The locks that serialize the driver's operations on each volume and snapshot. They are kept as a set of the IDs that
+//! are locked, so a free lock takes no memory.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -7,6 +8,7 @@ use parking_lot::Mutex;
 use storage_api::Kind;
 use tokio::sync::Notify;
 
+/// The kind and the ID of a volume or snapshot.
 pub type Key = (Kind, String);
 
 #[derive(Default)]
@@ -15,13 +17,15 @@ pub struct Locks {
     released: Notify,
 }
 
+/// Releases its locks when it is dropped.
 pub struct Guard {
     locks: Arc<Locks>,
     keys: Vec<Key>,
 }
 
 impl Locks {
-    /// Takes all locks at once, so that no order of them can deadlock.
+    /// Waits until all keys are free, and then locks them at once. Callers thus cannot deadlock by their order of
+    /// locking.
     pub async fn lock(self: &Arc<Self>, keys: Vec<Key>) -> Guard {
         loop {
             let released = self.released.notified();

@@ -1,8 +1,12 @@
-//! The volumes and snapshots on the disks of this node.
+//! Manages the volumes and snapshots on the disks of this node.
 //!
-//! A volume is an image file on a loop device, or a plain directory. The disks, the list of mounts and /sys are the
-//! truth, and memory only has a copy of the records, so the process may be killed between any two steps. Calls on one
-//! ID take turns. Each runs on a blocking thread, to its end even if its future is dropped.
+//! A volume is an image file on a loop device, or a plain directory. Each has a record, a JSON file next to its data.
+//! The process may be killed between any two steps, so the disks, the mount table and /sys are the source of truth, and
+//! memory holds only a copy of the records.
+//!
+//! Operations on the same ID are serialized by [`locks`]. Their steps run on blocking threads, and run to completion
+//! even if the caller's future is dropped. Every function in this module tree that is not `async` may block, except for
+//! those that only read the copy of the records.
 //!
 //! Start reading at [`create`], then [`mounts`] and [`capacity`].
 
@@ -43,28 +47,31 @@ pub use mounts::{Access, Statistics};
 use store::Store;
 use volume::{Freezer, Volume};
 
+/// The maximum number of volumes and snapshots on one node.
 const MAX_RECORDS: usize = 2000;
-/// Steps that can take minutes get only some of the runtime's blocking threads.
+/// The number of steps that may run at once among those that can take minutes, such as a full copy. The limit keeps
+/// most of the runtime's blocking threads free for mounts.
 const MAX_SLOW_STEPS: usize = 4;
 
 pub struct Driver {
     node: String,
     settings: Settings,
-    /// DATA comes first.
+    /// One store for each disk. The first is that of DATA.
     stores: Vec<Store>,
     state: Mutex<State>,
     locks: Arc<Locks>,
     slow_steps: Arc<Semaphore>,
     freezer: Freezer,
-    /// The latest attempt. Locked while one runs.
+    /// The ID of the latest backup attempt. The lock is held during a backup, so that only one runs at a time.
     last_backup: tokio::sync::Mutex<Option<BackupId>>,
     changes: watch::Sender<()>,
 }
 
+/// The driver's in-memory state. Its lock is never held during I/O, so async code may take it.
 #[derive(Default)]
 struct State {
     entries: BTreeMap<Key, Entry>,
-    /// By their folders.
+    /// The space reserved for the volumes and snapshots that are being created, keyed by their work directories.
     drafts: BTreeMap<PathBuf, Reservation>,
 }
 
@@ -73,7 +80,7 @@ struct Entry {
     is_staged: bool,
 }
 
-/// An ID becomes the name of a folder.
+/// Checks that an ID is safe to use as the name of a directory.
 pub fn check_id(id: &str) -> Result<(), Error> {
     let is_valid = id.starts_with(|first: char| first.is_ascii_alphanumeric())
         && id.len() <= 253
@@ -82,7 +89,8 @@ pub fn check_id(id: &str) -> Result<(), Error> {
 }
 
 impl Driver {
-    /// Loads the records, thaws everything, and clears what a crash has left. `root` is `/` on a machine.
+    /// Loads the records, thaws any frozen file system, and removes what a crash has left behind. `root` is `/` except
+    /// in tests.
     pub async fn open(root: &Path, node: &str, settings: Settings) -> Result<Arc<Driver>, Error> {
         let root = root.canonicalize().at(root)?;
         let disks = [DATA].into_iter().chain(settings.user_volumes.iter().map(String::as_str));
@@ -114,13 +122,14 @@ impl Driver {
         self.state.lock().entries.get(&(kind, id.to_owned())).map(|entry| entry.record.clone())
     }
 
-    /// Returns all records of a kind, by ID. Those of a disk that has gone missing stay.
+    /// Returns all records of a kind, sorted by ID. The records of a disk that has gone missing are included.
     pub fn records(&self, kind: Kind) -> Vec<Record> {
         let state = self.state.lock();
         state.entries.values().map(|entry| &entry.record).filter(|record| record.kind == kind).cloned().collect()
     }
 
-    /// Like [`Self::record`], but says why there is none: the code is `NotFound` only if no disk can have it.
+    /// Like [`Self::record`], but looks on the disks and says why there is no record. The code is `NotFound` only if no
+    /// disk can hold it.
     pub async fn find(self: &Arc<Self>, kind: Kind, id: &str) -> Result<Record, Error> {
         let id = id.to_owned();
         self.blocking(move |driver| Ok(driver.volume(kind, &id)?.record)).await
@@ -131,7 +140,7 @@ impl Driver {
         self.state.lock().entries.get(&(Kind::Volume, id.to_owned())).is_some_and(|entry| entry.is_staged)
     }
 
-    /// Measures the disks. Also loads the records of those that have been mounted since the last look.
+    /// Measures the disks. It also loads the records of any disk that has been mounted since the last call.
     pub async fn disks(self: &Arc<Self>) -> Vec<Disk> {
         let describe = |driver: &Arc<Driver>| {
             device::remove_unused();
@@ -144,12 +153,13 @@ impl Driver {
         })
     }
 
-    /// Fires when something is created, expanded, deleted, staged or unstaged, and when a disk comes or goes.
+    /// Returns a receiver that is notified when a volume or snapshot is created, expanded, deleted, staged or unstaged,
+    /// and when a disk comes or goes.
     pub fn changes(&self) -> watch::Receiver<()> {
         self.changes.subscribe()
     }
 
-    /// Sets what an owner may change, so that it survives a power cut. Staging and publishing refuse what is `sealed`.
+    /// Durably updates the claim and the seal in a record. A sealed volume cannot be staged or published again.
     pub async fn update(self: &Arc<Self>, kind: Kind, id: &str, claim: &ClaimRef, sealed: bool) -> Result<(), Error> {
         let (id, claim_ref) = (id.to_owned(), claim.clone());
         self.locked(vec![(kind, id.clone())], move |driver| {
@@ -160,7 +170,7 @@ impl Driver {
         .await
     }
 
-    /// Ends all copies, and leaves nothing frozen.
+    /// Cancels all running copies and thaws all file systems, before the service exits.
     pub async fn close(self: &Arc<Self>) {
         let driver = Arc::clone(self);
         let thaw = move || {
@@ -171,10 +181,11 @@ impl Driver {
                 }
             }
         };
-        // A panic has been logged.
+        // The only possible error is a panic, which has been logged already.
         let _ = tokio::task::spawn_blocking(thaw).await;
     }
 
+    /// Runs a step on a blocking thread.
     async fn blocking<T: Send + 'static>(
         self: &Arc<Self>,
         step: impl FnOnce(&Arc<Driver>) -> Result<T, Error> + Send + 'static,
@@ -183,6 +194,7 @@ impl Driver {
         tokio::task::spawn_blocking(move || step(&driver)).await?
     }
 
+    /// Runs a step on a blocking thread, while holding the locks of these volumes and snapshots.
     async fn locked<T: Send + 'static>(
         self: &Arc<Self>,
         keys: Vec<Key>,
@@ -196,6 +208,7 @@ impl Driver {
         .await
     }
 
+    /// Runs a step for an existing volume on a blocking thread, while holding its lock.
     async fn with_volume<T: Send + 'static>(
         self: &Arc<Self>,
         id: &str,
@@ -219,7 +232,7 @@ impl Driver {
         self.stores.iter().any(|store| store.name == disk && store.is_xfs())
     }
 
-    /// Returns a disk that is mounted and loaded.
+    /// Returns the store of a disk, provided that the disk is mounted. Blocks.
     fn store(&self, disk: &str) -> Result<&Store, Error> {
         let store = self.stores.iter().find(|store| store.name == disk);
         let store = store.ok_or_else(|| Error::NoDisk { node: self.node.clone(), disk: disk.to_owned() })?;
@@ -227,6 +240,7 @@ impl Driver {
         Ok(store)
     }
 
+    /// Checks that a disk is mounted, and loads its records if that has not happened since it was mounted. Blocks.
     fn refresh(&self, store: &Store) -> Result<(), Error> {
         let mut is_loaded = store.is_loaded.lock();
         if !store.is_mounted()? {
@@ -251,7 +265,8 @@ impl Driver {
         Ok(())
     }
 
-    /// Looks for something on the disks that are there. What cannot be read must not be made a second time.
+    /// Looks for a record on the mounted disks. A directory whose record cannot be read is an error, because its volume
+    /// must not be created a second time. Blocks.
     fn existing(&self, kind: Kind, id: &str) -> Result<Option<Record>, Error> {
         let mounted: Vec<&Store> = self.stores.iter().filter(|store| self.refresh(store).is_ok()).collect();
         let record = self.record(kind, id);
@@ -303,7 +318,8 @@ impl Driver {
     }
 }
 
-/// Completes what a crash may have interrupted: a freeze, or an expansion, of which the image's length is the truth.
+/// Repairs what a crash may have interrupted: it thaws a frozen file system, and finishes an expansion. After an
+/// interrupted expansion, the image is longer than the record says.
 fn recover(store: &Store, record: Record) -> Entry {
     let mut volume = Volume { dir: store.dir(record.kind, &record.id), record };
     let length = volume.image().metadata().map_or(0, |image| image.len());

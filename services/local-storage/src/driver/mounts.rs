@@ -1,5 +1,8 @@
-//! Hands volumes to pods: staging, publishing and growing, as CSI defines them. Each step looks at what is there, so
-//! repeating it completes an earlier attempt.
+//! Makes volumes available to pods, in the steps that CSI defines. Staging mounts a volume once for the node,
+//! publishing bind-mounts it for one pod, and growing expands its file system.
+//!
+//! Each step first inspects the kernel's state, so that repeating a step completes an interrupted attempt. The methods
+//! of [`Driver`] run the free functions of this module on blocking threads.
 
 use std::fs::{self, File, Permissions};
 use std::io::ErrorKind;
@@ -21,23 +24,24 @@ use super::options::Options;
 use super::volume::{DATA_DIR, Usage, Volume};
 use super::{Driver, fault};
 
-/// ext4 leaves out a last group that has too little room for its own tables.
+/// The number of bytes by which an ext4 may be smaller than its image, because it omits a last block group that is too
+/// small for its own tables.
 const EXT4_SLACK_BYTES: u64 = 16 << 20;
 
-/// How a pod wants a volume.
+/// The way in which a pod wants to use a volume.
 #[derive(Clone, Debug, Default)]
 pub struct Access {
     pub is_block: bool,
-    /// Empty for whatever the volume has.
+    /// The required file system type. If it is empty, any type is accepted.
     pub fs_type: String,
     pub mount_options: Vec<String>,
     pub read_only: bool,
-    /// It may be published only once.
+    /// If true, the volume may be published for only one pod, as ReadWriteOncePod demands.
     pub is_exclusive: bool,
 }
 
 impl Access {
-    /// Checks that the volume can be used like this.
+    /// Checks that the format of a volume and the mount options allow this access.
     pub fn check(&self, record: &Record) -> Result<(), Error> {
         let format = record.layout.format;
         let wanted = if self.is_block {
@@ -102,7 +106,7 @@ impl Driver {
                 mount::unmount(target, false)?;
                 fault::point("unpublished");
             }
-            // If it was unstaged too early, this was its last mount.
+            // If the kubelet has unstaged the volume too early, this was its last mount.
             driver.update_staged_flag(volume);
             Ok(())
         })
@@ -130,7 +134,8 @@ impl Driver {
         .await
     }
 
-    /// Brings [`Self::is_in_use`] up to date. Others may remove a volume's last mount, which nothing announces.
+    /// Updates [`Self::is_in_use`] from the mount table. Another process may remove a volume's last mount, and no event
+    /// reports that.
     pub async fn refresh_usage(self: &Arc<Self>, id: &str) -> Result<(), Error> {
         self.with_volume(id, |driver, volume| {
             driver.update_staged_flag(&volume);
@@ -140,7 +145,7 @@ impl Driver {
     }
 
     fn update_staged_flag(&self, volume: &Volume) {
-        // When in doubt, it is in use.
+        // If the mount table cannot be read, it is safer to assume that the volume is in use.
         let is_staged = volume.usage().map_or(true, |usage| volume.is_staged(&usage));
         if is_staged != self.is_in_use(&volume.record.id) {
             self.update_entry(&volume.record, |entry| entry.is_staged = is_staged);
@@ -160,7 +165,7 @@ impl Driver {
             for device in &usage.devices {
                 loopdev::set_capacity(&device.path)?;
             }
-            // The oldest is where it is staged, which unlike `path` is never read-only.
+            // The oldest mount is the staging mount, which unlike `path` is never read-only.
             if let (Some(device), Some(staged)) = (usage.writable_device(), usage.mounts.first()) {
                 grow_file_system(&volume, device, &staged.target, 0)?;
             }
@@ -169,7 +174,8 @@ impl Driver {
         .await
     }
 
-    /// Takes no lock, so that a slow copy does not hold it up.
+    /// Returns the size and usage of a volume. It does not take the volume's lock, so that a slow copy does not delay
+    /// it.
     pub async fn statistics(self: &Arc<Self>, id: &str, path: PathBuf) -> Result<Statistics, Error> {
         let id = id.to_owned();
         self.blocking(move |driver| {
@@ -184,13 +190,15 @@ impl Driver {
     }
 }
 
-/// Returns a path as the list of mounts has it, without touching what is mounted there.
+/// Resolves symbolic links as the mount table does. The last component is not accessed, because a mount there might
+/// hang.
 fn resolve(path: &Path) -> PathBuf {
     let resolved = || Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?));
     resolved().unwrap_or_else(|| path.to_owned())
 }
 
-/// A staged block volume has no mount, but CSI may name the directory where it would be.
+/// Returns the usage of a volume, provided that it is mounted at `path`. A staged block volume has no mount, but a CSI
+/// request may name its staging directory.
 fn usage_at(volume: &Volume, path: &Path) -> Result<Usage, Error> {
     let usage = volume.usage()?;
     if usage.is_at(&resolve(path)) || (volume.format() == Format::Block && volume.is_staged(&usage) && path.is_dir()) {
@@ -199,7 +207,7 @@ fn usage_at(volume: &Volume, path: &Path) -> Result<Usage, Error> {
     Err(Error::NotMountedAt { id: volume.record.id.clone(), path: path.to_owned() })
 }
 
-/// Checks that a volume may get a new mount. Those that it has stay valid when it is sealed.
+/// Checks that a volume may be mounted at a further path. Sealing a volume does not affect its existing mounts.
 fn check_new(volume: &Volume, usage: &Usage, path: &Path) -> Result<(), Error> {
     if volume.record.sealed {
         return Err(Error::Sealed(volume.record.id.clone()));
@@ -223,7 +231,8 @@ fn stage(volume: &Volume, path: &Path, access: &Access) -> Result<(), Error> {
         }
         return Ok(());
     }
-    // A second device would corrupt the image, also if only a container of another driver still has the first.
+    // Two writable devices would corrupt the image. An existing device is therefore reused, even if only some
+    // container's copy of a mount still holds it.
     let device = match usage.devices.iter().position(|device| !device.status.read_only) {
         Some(found) => usage.devices.swap_remove(found),
         None => {
@@ -237,7 +246,8 @@ fn stage(volume: &Volume, path: &Path, access: &Access) -> Result<(), Error> {
         device.forbid_discard();
     }
     if is_block {
-        // It has been unstaged, and goes away when a process closes it.
+        // A device with autoclear was unstaged while a process had it open. It vanishes when that process closes it, so
+        // it cannot be used again.
         return if device.status.autoclear { Err(Error::InUse(id.clone())) } else { Ok(()) };
     }
     let mounted = if is_new { volume.mount(&device, path, &options) } else { Ok(()) };
@@ -255,7 +265,8 @@ fn stage(volume: &Volume, path: &Path, access: &Access) -> Result<(), Error> {
 fn prepare(volume: &Volume, device: &Device, path: &Path) -> Result<(), Error> {
     fault::point("mounted");
     filesystem::thaw(path)?;
-    // Databases take it for data. It is back after a repair, and then stays if it has something in it.
+    // Databases refuse to initialize a directory that contains lost+found. A repair creates it again, and it is kept if
+    // it is not empty.
     let _ = fs::remove_dir(path.join("lost+found"));
     let root = fs::metadata(path).at(path)?;
     let is_fresh = (root.uid(), root.mode() & 0o7777) == (0, 0o755) && fs::read_dir(path).at(path)?.next().is_none();
@@ -263,14 +274,15 @@ fn prepare(volume: &Volume, device: &Device, path: &Path) -> Result<(), Error> {
         fs::set_permissions(path, Permissions::from_mode(0o777)).at(path)?;
     }
     match grow_file_system(volume, device, path, EXT4_SLACK_BYTES) {
-        // Its data stays in reach, and the kubelet asks again, since the claim has been expanded.
+        // The volume is usable at its old size, and the kubelet will request the expansion again. For a copy it would
+        // not, so there the error counts.
         Err(error) if volume.record.source.is_none() => warn!("{error}"),
         grown => grown?,
     }
     Ok(())
 }
 
-/// With ext4, a failure is ignored if no more than `slack_bytes` are missing.
+/// Grows the file system to the size of the image. For ext4, a failure is ignored if at most `slack_bytes` are missing.
 fn grow_file_system(volume: &Volume, device: &Device, path: &Path, slack_bytes: u64) -> Result<(), Error> {
     let bytes = volume.record.bytes;
     match volume.format() {
@@ -295,13 +307,13 @@ fn unstage(volume: &Volume, path: &Path) -> Result<(), Error> {
     let in_use = || Err(Error::InUse(volume.record.id.clone()));
     let is_block = volume.format() == Format::Block;
     if is_block && !usage.mounts.is_empty() {
-        // The pod's device node would come to mean the next volume that gets the number.
+        // If the device were removed, the pod's device node would refer to the next volume that gets the same number.
         return in_use();
     }
     if usage.is_at(path) {
         if volume.has_file_system() {
-            // Both fail on a file system that has shut down, which must still be unmounted. Another mount namespace
-            // may keep it, and then unmounting writes nothing.
+            // The explicit sync is needed because unmounting writes nothing while another mount namespace keeps the
+            // file system. Errors are ignored, because a file system that has shut down must still be unmounted.
             let _ = filesystem::thaw(path);
             let _ = File::open(path).map(nix::unistd::syncfs);
         }
@@ -330,7 +342,7 @@ fn publish(volume: &Volume, staging: &Path, target: &Path, access: &Access) -> R
         return if is_read_only == read_only { Ok(()) } else { Err(Error::Occupied(target.to_owned())) };
     }
     check_new(volume, &usage, target)?;
-    // Propagation can show the staging directory in several places.
+    // Mount propagation can show the staging mount at several paths, so only the last component is compared.
     if access.is_exclusive && usage.mounts.iter().any(|mount| mount.target.file_name() != staging.file_name()) {
         return Err(Error::InUse(id.clone()));
     }
@@ -344,7 +356,7 @@ fn publish(volume: &Volume, staging: &Path, target: &Path, access: &Access) -> R
         return Ok(mount::bind_with(staging, target, flags)?);
     }
     let writable = usage.writable_device().filter(|device| !device.status.autoclear).ok_or_else(not_staged)?;
-    // A read-only mount does not keep anyone from writing to a device node.
+    // A read-only bind mount does not prevent writes to a device node, so readers get a read-only loop device.
     let device = if !read_only {
         writable.path.clone()
     } else if let Some(device) = usage.read_only_device() {
@@ -363,7 +375,7 @@ fn publish(volume: &Volume, staging: &Path, target: &Path, access: &Access) -> R
     Ok(mount::bind_with(&device, target, flags & MsFlags::MS_RDONLY)?)
 }
 
-/// Leaves alone what is mounted, or has files in it.
+/// Removes the empty directory or file at which a volume was published, unless something is still mounted there.
 fn remove_target(target: &Path) -> Result<(), Error> {
     let removed = fs::symlink_metadata(target).and_then(|found| {
         if found.is_dir() {

@@ -1,12 +1,15 @@
-//! The mount options of a class.
+//! Parses the `mountOptions` of a StorageClass or PersistentVolume into the flags and the data of mount(2), and rejects
+//! the options that a volume cannot have.
 
 use linux::mount::MsFlags;
 use storage_api::{Format, Layout};
 
 use super::error::Error;
 
+/// The flags for access times. They exclude each other, so the last one wins.
 const ATIME: MsFlags = MsFlags::MS_RELATIME.union(MsFlags::MS_NOATIME).union(MsFlags::MS_STRICTATIME);
-/// These change a whole file system, which a directory does not have to itself.
+/// The flags that affect a whole file system. A directory volume shares its file system with others, and cannot have
+/// them.
 const OF_FILE_SYSTEM: MsFlags = MsFlags::MS_SYNCHRONOUS.union(MsFlags::MS_DIRSYNC).union(MsFlags::MS_LAZYTIME);
 const FLAGS: [(&str, MsFlags); 16] = [
     ("defaults", MsFlags::empty()),

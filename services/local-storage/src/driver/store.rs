@@ -1,5 +1,8 @@
-//! The folders on one disk. Whatever is unfinished or half deleted lies in `work/`, so that one rename makes a volume
-//! appear or vanish, and a start can clear that folder without thinking.
+//! The directory of the driver on one disk, which is called a store.
+//!
+//! A store has a directory for each volume in `localvolumes/`, and one for each snapshot in `localsnapshots/`. Anything
+//! that is unfinished or half deleted is in `work/` instead. A single rename thus makes a volume appear or vanish, and
+//! `work/` can simply be emptied after a crash. The functions of this module block.
 
 use std::fs::{self, DirBuilder};
 use std::io::{self, ErrorKind};
@@ -16,15 +19,16 @@ use tracing::warn;
 use super::error::{At as _, Error};
 
 const WORK: &str = "work";
-/// Names of 255 bytes at this depth still make a path that the kernel accepts.
+/// The depth down to which [`remove`] recurses. Even with names of 255 bytes, such a path is shorter than `PATH_MAX`.
 const MAX_DEPTH: usize = 8;
 
 pub struct Store {
+    /// The name of the disk: DATA, or an entry of `machine.volumes`.
     pub name: String,
     directory: PathBuf,
-    /// Whether the driver has the records of what is mounted now.
+    /// True if the driver has loaded the records of the file system that is mounted now.
     pub is_loaded: Mutex<bool>,
-    /// Held from measuring the room to taking it.
+    /// Held from measuring the free space until it is reserved, so that two volumes cannot both get the same space.
     pub admission: Mutex<()>,
     is_xfs: AtomicBool,
 }
@@ -41,8 +45,8 @@ impl Store {
         }
     }
 
-    /// Returns a directory that tells the disk's size. A user volume may serve other ends, and gets no folder of ours
-    /// before its first volume.
+    /// Returns an existing directory on the disk, for `statfs`. For a user volume this is its mount point, because the
+    /// disk may serve other purposes and gets no store until its first volume.
     pub fn base_dir(&self) -> &Path {
         match self.directory.parent() {
             Some(mount_point) if self.name != DATA => mount_point,
@@ -54,7 +58,7 @@ impl Store {
         Ok(self.name == DATA || linux::mount::is_mount_point(self.base_dir())?)
     }
 
-    /// Returns true if files on it may share blocks.
+    /// Returns true if the disk has XFS, on which files can share blocks.
     pub fn is_xfs(&self) -> bool {
         self.is_xfs.load(Ordering::Relaxed)
     }
@@ -63,7 +67,7 @@ impl Store {
         self.directory.join(kind.plural()).join(id)
     }
 
-    /// Clears what a crash has left, and reads the records.
+    /// Removes what a crash has left in `work/`, and reads all records.
     pub fn load(&self) -> Result<Vec<Record>, Error> {
         if self.name == DATA {
             self.create_directories()?;
@@ -84,14 +88,14 @@ impl Store {
                 }
             }
         }
-        // The disk may have had another name.
+        // The disk may have had another name in `machine.volumes` when the record was written.
         for record in &mut records {
             record.layout.disk.clone_from(&self.name);
         }
         Ok(records)
     }
 
-    /// Makes an empty folder in `work/`.
+    /// Creates an empty directory in `work/`.
     pub fn work(&self) -> Result<WorkDir, Error> {
         self.create_directories()?;
         let work = self.work_name();
@@ -99,7 +103,7 @@ impl Store {
         Ok(work)
     }
 
-    /// Moves a folder to `work/`, for good. That needs no room on the disk.
+    /// Moves a directory to `work/`, where it will be removed. This works even if the disk is full.
     pub fn discard(&self, dir: &Path) -> Result<WorkDir, Error> {
         self.create_directories()?;
         let work = self.work_name();
@@ -113,7 +117,8 @@ impl Store {
         WorkDir(self.directory.join(WORK).join(format!("{now}-{serial}")))
     }
 
-    /// They are closed to other users, since the roots of volumes are open to all.
+    /// Creates the directories of the store. Other users cannot enter them, because the root of each volume is
+    /// world-writable.
     fn create_directories(&self) -> Result<(), Error> {
         let dirs = [WORK, Kind::Volume.plural(), Kind::Snapshot.plural()].map(|name| self.directory.join(name));
         if self.name == DATA
@@ -131,7 +136,7 @@ impl Store {
     }
 }
 
-/// A folder that is removed when this is dropped, unless it has been renamed. Dropping blocks.
+/// A directory in `work/`. Dropping this removes the directory, unless it has been renamed. Dropping blocks.
 pub struct WorkDir(PathBuf);
 
 impl WorkDir {
@@ -152,8 +157,8 @@ impl Drop for WorkDir {
     }
 }
 
-/// Removes a directory. A pod can nest them deeper than any stack, so those below [`MAX_DEPTH`] become siblings of
-/// `top` and are added to `moved`.
+/// Removes a directory tree. A pod can nest directories deeper than any stack or path allows. Those below [`MAX_DEPTH`]
+/// are therefore renamed to siblings of `top`, and added to `moved` for the caller to remove next.
 fn remove(directory: &Path, depth: usize, top: &Path, moved: &mut Vec<PathBuf>) -> io::Result<()> {
     for entry in fs::read_dir(directory)? {
         let entry = entry?;

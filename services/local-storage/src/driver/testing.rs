@@ -1,4 +1,5 @@
-//! Real file systems for tests, each test in a process and a mount namespace of its own. They need root.
+//! Runs tests of the driver on real file systems and loop devices. Each test runs again in a child process with a mount
+//! namespace of its own. These tests need root.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -13,11 +14,12 @@ use storage_api::{ClaimRef, DATA, Format, Kind, Layout, Record, Settings, Source
 use super::{Access, Driver, Error};
 
 pub const MIB: u64 = 1 << 20;
-/// A user volume with ext4. DATA has XFS.
+/// The name of a second disk, which has ext4 and thus no reflinks. DATA has XFS.
 pub const OLD: &str = "old";
 const ROOT: &str = "LOCAL_STORAGE_TEST_ROOT";
 const TIMEOUT: Duration = Duration::from_secs(180);
 
+/// A driver with two disks, which are mounted below `root`.
 pub struct Lab {
     pub root: PathBuf,
     pub settings: Settings,
@@ -47,7 +49,7 @@ pub fn run(test: impl AsyncFnOnce(&mut Lab)) {
     // A test may start further processes, which find the disks mounted.
     let _disks = (!root.join("var").exists()).then(|| {
         let disks = Disks(root.clone());
-        // In memory, because a real disk takes a minute to free a fragmented file.
+        // The disk images are in memory, because a real disk takes a minute to free a fragmented file.
         mount::mount_dir("tmpfs", &root, "tmpfs", mount::MsFlags::empty(), Some("size=2g")).unwrap();
         shell(&root, "truncate -s 14G data.img; mkfs.xfs -q data.img; truncate -s 1G old.img");
         shell(&root, "mke2fs -q -t ext4 -m 0 -E assume_storage_prezeroed=1 old.img");
@@ -122,11 +124,11 @@ impl Lab {
         self.driver = Driver::open(&self.root, "n1", self.settings.clone()).await.unwrap();
     }
 
-    /// Has DATA drop all that it has not made durable, and starts anew.
+    /// Simulates a power cut, in which DATA loses all that is not durable, and opens the driver again.
     pub async fn cut_power(&mut self) {
         shell(&self.root, "xfs_io -x -c shutdown var");
         unmount_all(&self.root);
-        // The old file system may linger in the namespaces of other processes, and this one gets a device of its own.
+        // The old file system may linger in the mount namespaces of other processes, so a copy of the disk is mounted.
         shell(&self.root, "cp --sparse=always data.img new.img; mv new.img data.img");
         mount_all(&self.root);
         self.reopen().await;
@@ -158,7 +160,7 @@ impl Lab {
         Access { is_block, ..Access::default() }
     }
 
-    /// Stages and publishes a volume, and returns where.
+    /// Stages and publishes a volume, and returns the path at which it is published.
     pub async fn start(&self, id: &str) -> Result<PathBuf, Error> {
         self.driver.stage(id, self.staging(id), self.access(id)).await?;
         self.driver.publish(id, self.staging(id), self.target(id), self.access(id)).await?;

@@ -1,4 +1,5 @@
-//! One volume or snapshot as the kernel has it now: its devices, its mounts, and freezing them. All of it blocks.
+//! Inspects the kernel's current view of one volume or snapshot, namely its loop devices and mounts, and takes
+//! consistent copies of it by freezing its file system. The functions of this module block.
 
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt as _;
@@ -19,24 +20,29 @@ use super::incremental_clone::IncrementalClone;
 use super::options::Options;
 use super::{fault, image};
 
+/// The subdirectory that holds the files of a directory volume.
 pub const DATA_DIR: &str = "data";
-/// Where a file system is mounted for a moment if this mount namespace no longer has it.
+/// The subdirectory at which a file system is mounted briefly, if it is active but has no usable mount in this mount
+/// namespace.
 const OWN_MOUNT: &str = "mnt";
-/// A round that takes longer has left time for more writes, which the freeze would have to wait for.
+/// Flushing is repeated until one round takes less than this. A longer round has left time for more writes, which would
+/// prolong the freeze.
 const SHORT_ROUND: Duration = Duration::from_millis(20);
 const MAX_ROUNDS: usize = 4;
 
+/// A volume or snapshot that exists on a mounted disk.
 pub struct Volume {
     pub record: Record,
     pub dir: PathBuf,
 }
 
+/// The loop devices and the mounts of a volume at one moment.
 pub struct Usage {
-    /// At most one that can write, and for a block volume one that cannot.
+    /// There is at most one writable device. A block volume may also have one read-only device.
     pub devices: Vec<Device>,
-    /// Oldest first.
+    /// The mounts of the volume, oldest first.
     pub mounts: Vec<Mounted>,
-    /// The targets of all other mounts.
+    /// The mount points of everything else on the node.
     pub others: Vec<PathBuf>,
 }
 
@@ -55,10 +61,11 @@ impl Usage {
     }
 }
 
-/// Refuses new freezes once the service is stopping.
+/// Freezes file systems, and refuses to do so once the service is stopping, so that none stays frozen.
 #[derive(Default)]
 pub struct Freezer {
     is_closed: AtomicBool,
+    /// Read-locked while a freeze is being started, so that [`Freezer::close`] can wait for those.
     starting: RwLock<()>,
 }
 
@@ -83,7 +90,7 @@ impl Freezer {
         let frozen = filesystem::freeze(path);
         drop(starting);
         match frozen {
-            // A backup tool's hook has frozen it for this very snapshot, and will thaw it.
+            // The hook of a backup tool has frozen the file system for this very snapshot, and will also thaw it.
             Err(error) if error.is(Errno::EBUSY) => return work(),
             frozen => frozen?,
         }
@@ -95,7 +102,7 @@ impl Freezer {
     }
 }
 
-/// Does ahead of a freeze what can be done of its work.
+/// Flushes a file system and calls `catch_up` while pods can still write, so that the freeze itself is short.
 fn flush_before_freeze(mounted: &Path, mut catch_up: impl FnMut() -> Result<(), Error>) -> Result<(), Error> {
     let directory = File::open(mounted).at(mounted)?;
     for _ in 0..MAX_ROUNDS {
@@ -134,14 +141,16 @@ impl Volume {
         Ok(Usage { devices, mounts, others: others.into_iter().map(|mount| mount.target).collect() })
     }
 
-    /// Compares the names first, since asking a mount of another driver can hang.
+    /// Returns true if a mount is a bind mount of this directory volume. The names are compared first, because `stat`
+    /// on another driver's mount can hang.
     fn is_directory_of(&self, mount: &Mounted) -> bool {
         let identity = |path: &Path| fs::metadata(path).ok().map(|metadata| (metadata.dev(), metadata.ino()));
         mount.root.ends_with(Path::new(&self.record.id).join(DATA_DIR))
             && identity(&mount.target).is_some_and(|found| Some(found) == identity(&self.dir.join(DATA_DIR)))
     }
 
-    /// A file system can outlive its mounts here, in a container that has copied them. That does not count.
+    /// A container may keep the file system active through a copy of a mount, after all mounts in this namespace are
+    /// gone. The volume does not count as staged then.
     pub fn is_staged(&self, usage: &Usage) -> bool {
         !usage.mounts.is_empty() || (self.format() == Format::Block && !usage.devices.is_empty())
     }
@@ -162,7 +171,8 @@ impl Volume {
         })
     }
 
-    /// Runs `work` with the path of the file system on `device`.
+    /// Calls `work` with a path at which the file system on `device` is mounted, and mounts it briefly if there is
+    /// none.
     fn with_mount(
         &self,
         usage: &Usage,
@@ -170,7 +180,7 @@ impl Volume {
         work: impl FnOnce(&Path) -> Result<(), Error>,
     ) -> Result<(), Error> {
         let own = self.dir.join(OWN_MOUNT);
-        // A pod can mount something else on top, and freezing that might stop the whole machine.
+        // A pod can mount another file system on top of the volume, and freezing that one might stop the whole machine.
         let number = device.file.metadata().at(&device.path)?.rdev();
         let is_visible = |mount: &&Mounted| fs::metadata(&mount.target).is_ok_and(|found| found.dev() == number);
         if let Some(mount) = usage.mounts.iter().filter(|mount| mount.target != own).find(is_visible) {
@@ -185,7 +195,8 @@ impl Volume {
         result
     }
 
-    /// Ends a freeze, which outlives its process and even the mount. Returns true if the volume is staged.
+    /// Thaws the file system, since a freeze outlives the process that made it and even the mount. Returns true if the
+    /// volume is staged.
     pub fn thaw(&self) -> Result<bool, Error> {
         let usage = self.usage()?;
         match usage.writable_device() {
@@ -195,7 +206,8 @@ impl Volume {
         Ok(usage.mounts.iter().any(|mount| mount.target != self.dir.join(OWN_MOUNT)))
     }
 
-    /// Copies the image into an empty file, as it is at one instant.
+    /// Copies the image, as it is at one instant, into the empty file `to`. `path` is the path of that file, for
+    /// errors.
     pub fn copy_to(&self, to: &File, path: &Path, freezer: &Freezer) -> Result<(), Error> {
         let from = File::open(self.image()).at(&self.image())?;
         let copy = || image::copy(&from, to, || freezer.is_open()).at(path);
@@ -226,7 +238,7 @@ impl Volume {
                 }
             }
         }
-        // Closing ends the copy, and thaws its source.
+        // If the service has begun to stop, the copy was cut short or its source was thawed, so it must not be used.
         freezer.check()
     }
 }

@@ -1,5 +1,6 @@
-//! Gives each VolumeSnapshotContent of the local driver a LocalSnapshot on the node of its volume, and reports the state
-//! of that in the content's status. The csi-snapshotter sidecar does this for other drivers. All functions are pure.
+//! Gives each VolumeSnapshotContent of the local driver a LocalSnapshot on the node of its volume, and reports the
+//! state of that in the content's status. The csi-snapshotter sidecar does this for other drivers. All functions are
+//! pure.
 
 use api_types::{Meta as _, Object as _};
 use jiff::Timestamp;

@@ -1,5 +1,6 @@
-//! Binds VolumeSnapshots to VolumeSnapshotContents for every CSI driver, with the same names, finalizers and annotations
-//! as upstream's snapshot-controller. [`content`] then takes the snapshots of the local driver. All functions are pure.
+//! Binds VolumeSnapshots to VolumeSnapshotContents for every CSI driver, with the same names, finalizers and
+//! annotations as upstream's snapshot-controller. [`content`] then takes the snapshots of the local driver. All
+//! functions are pure.
 
 pub mod content;
 

@@ -1,4 +1,4 @@
-//! The driver's part of backups. The crate `volume-backup` tests the rest.
+//! Tests of the driver's part in backups and restores. The crate `volume-backup` tests the transfers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,11 +13,11 @@ use tokio::sync::{Notify, RwLock};
 
 use super::*;
 
-/// Just enough of S3.
+/// A minimal S3 server.
 #[derive(Default)]
 struct Server {
     objects: Mutex<BTreeMap<String, Bytes>>,
-    /// Locked to hold up the requests for data, of which `waiting` then tells.
+    /// A test write-locks this to stall the requests for data. `waiting` is notified when a request stalls.
     gate: RwLock<()>,
     waiting: Notify,
     refuses: Mutex<bool>,

@@ -1,4 +1,4 @@
-//! Capacity, and disks that are full.
+//! Tests of the available space that the driver reports, and of its behaviour on full disks.
 
 use futures_util::future::join_all;
 

@@ -1,4 +1,4 @@
-//! Snapshots and clones.
+//! Tests of snapshots and clones, on disks with and without reflinks.
 
 use super::*;
 

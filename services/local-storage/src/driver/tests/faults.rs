@@ -1,4 +1,4 @@
-//! The process is killed, or the power is cut, between the steps of a volume's life.
+//! Tests that kill the process, or cut the power, between the steps of a volume's lifecycle.
 
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::Command;
@@ -27,7 +27,8 @@ async fn take(lab: &Lab, step: &str, disk: &str, format: Format) {
     }
 }
 
-/// Takes each step in a process that dies at the first fault point that is new, until one survives.
+/// Runs each step in a child process that is killed at the first fault point it has not passed before, and repeats that
+/// until the step completes.
 fn run_lifecycle_with_kills(disk: &'static str, format: Format, points: usize) {
     run(async |lab| {
         if let Ok(step) = std::env::var(STEP) {

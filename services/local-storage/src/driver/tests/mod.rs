@@ -1,4 +1,4 @@
-//! The driver on real loop devices, judged by the tools of the file systems.
+//! Tests of the driver on real loop devices. The tools of ext4 and XFS check the results.
 
 mod backups;
 mod capacity;

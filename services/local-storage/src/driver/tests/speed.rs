@@ -1,4 +1,5 @@
-//! Prints the times of a large volume. They depend too much on the load of the machine to be judged here.
+//! Prints how long it takes to create and to snapshot a large volume. The times depend too much on the machine's load
+//! to be asserted.
 
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::sync::atomic::{AtomicBool, Ordering};
