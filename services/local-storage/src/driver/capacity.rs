@@ -4,6 +4,8 @@
 //! the file system, and subtracts what the images have reserved but not yet allocated. The functions of this module
 //! block.
 
+#![expect(clippy::disallowed_methods, reason = "the driver runs its steps on blocking threads")]
+
 use std::fs::File;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;

@@ -1,6 +1,8 @@
 //! Creates, expands and deletes volumes and snapshots. A new one is built as a [`Draft`], which becomes visible only
 //! once it is complete and durable.
 
+#![expect(clippy::disallowed_methods, reason = "the driver runs its steps on blocking threads")]
+
 use std::fs::File;
 use std::sync::Arc;
 

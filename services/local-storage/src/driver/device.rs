@@ -4,6 +4,8 @@
 //! therefore remembers nothing about them: each step looks its device up again, and holds it open while using it. The
 //! functions of this module block.
 
+#![expect(clippy::disallowed_methods, reason = "the driver runs its steps on blocking threads")]
+
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};

@@ -2,6 +2,8 @@
 //! from the start. Committing it renames it into place, and dropping it without a commit removes it. The functions of
 //! this module block.
 
+#![expect(clippy::disallowed_methods, reason = "the driver runs its steps on blocking threads")]
+
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::PathBuf;

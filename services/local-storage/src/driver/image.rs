@@ -1,6 +1,8 @@
 //! Operations on image files: allocating their blocks, copying them, and running the programs that make and check their
 //! file systems. The functions of this module block.
 
+#![expect(clippy::disallowed_methods, reason = "the driver runs its steps on blocking threads")]
+
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _, SeekFrom};
 use std::ops::Range;

@@ -5,6 +5,8 @@
 //! later write goes to new, unshared blocks. Only those remain to be cloned during the freeze, and finding them takes a
 //! tenth of the time. The functions of this module block.
 
+#![expect(clippy::disallowed_methods, reason = "the driver runs its steps on blocking threads")]
+
 use std::fs::File;
 use std::io;
 use std::ops::Range;

@@ -4,6 +4,8 @@
 //! Each step first inspects the kernel's state, so that repeating a step completes an interrupted attempt. The methods
 //! of [`Driver`] run the free functions of this module on blocking threads.
 
+#![expect(clippy::disallowed_methods, reason = "the driver runs its steps on blocking threads")]
+
 use std::fs::{self, File, Permissions};
 use std::io::ErrorKind;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};

@@ -4,6 +4,8 @@
 //! that is unfinished or half deleted is in `work/` instead. A single rename thus makes a volume appear or vanish, and
 //! `work/` can simply be emptied after a crash. The functions of this module block.
 
+#![expect(clippy::disallowed_methods, reason = "the driver runs its steps on blocking threads")]
+
 use std::fs::{self, DirBuilder};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt as _, DirEntryExt as _};

@@ -1,6 +1,8 @@
 //! Runs tests of the driver on real file systems and loop devices. Each test runs again in a child process with a mount
 //! namespace of its own. These tests need root.
 
+#![expect(clippy::disallowed_methods, reason = "a test may block")]
+
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};

@@ -1,6 +1,8 @@
 //! Inspects the kernel's current view of one volume or snapshot, namely its loop devices and mounts, and takes
 //! consistent copies of it by freezing its file system. The functions of this module block.
 
+#![expect(clippy::disallowed_methods, reason = "the driver runs its steps on blocking threads")]
+
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -200,7 +202,9 @@ impl Volume {
     pub fn thaw(&self) -> Result<bool, Error> {
         let usage = self.usage()?;
         match usage.writable_device() {
-            Some(device) if self.has_file_system() => self.with_mount(&usage, device, |path| Ok(filesystem::thaw(path)?))?,
+            Some(device) if self.has_file_system() => {
+                self.with_mount(&usage, device, |path| Ok(filesystem::thaw(path)?))?
+            }
             _ => return Ok(self.is_staged(&usage)),
         }
         Ok(usage.mounts.iter().any(|mount| mount.target != self.dir.join(OWN_MOUNT)))
@@ -221,10 +225,6 @@ impl Volume {
                         return freezer.while_frozen(mounted, copy);
                     };
                     flush_before_freeze(mounted, || clone.catch_up().at(path))?;
-                    freezer.while_frozen(mounted, || clone.catch_up().at(path))?;
-                    clone.finish().at(path)
-                })?;
-                    let Some(mut clone) = clone else { return freezer.while_frozen(mounted, copy) };
                     freezer.while_frozen(mounted, || clone.catch_up().at(path))?;
                     clone.finish().at(path)
                 })?;

@@ -1,5 +1,7 @@
 //! Tests of the driver on real loop devices. The tools of ext4 and XFS check the results.
 
+#![expect(clippy::disallowed_methods, reason = "a test may block")]
+
 mod backups;
 mod capacity;
 mod copies;
