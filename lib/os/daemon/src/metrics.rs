@@ -170,7 +170,7 @@ impl Page {
 
 /// Formats a bucket bound like the Go client, since queries match `le` as a string: with an exponent below 0.0001 and
 /// from a million up.
-fn format_bound(value: f64) -> String {
+pub fn format_bound(value: f64) -> String {
     let scientific = format!("{value:e}");
     let Some((digits, exponent)) = scientific.split_once('e') else { return scientific };
     match exponent.parse::<i32>() {

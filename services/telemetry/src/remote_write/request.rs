@@ -162,13 +162,8 @@ fn format_float_label(number: f64) -> String {
     if number.is_infinite() {
         return if number > 0.0 { "+Inf" } else { "-Inf" }.to_owned();
     }
-    // Go's format `g` has an exponent of at least two digits, below 0.0001 and from a million up.
-    if let Some((digits, exponent)) = format!("{number:e}").split_once('e')
-        && let Ok(exponent @ (..-4 | 6..)) = exponent.parse::<i32>()
-    {
-        return format!("{digits}e{exponent:+03}");
-    }
-    if number.fract() == 0.0 { format!("{number}.0") } else { number.to_string() }
+    let text = daemon::metrics::format_bound(number);
+    if text.contains(['.', 'e']) { text } else { text + ".0" }
 }
 
 #[cfg(test)]
