@@ -45,7 +45,7 @@ async fn with_bucket(lab: &mut Lab) -> &'static Server {
             _ => Ok(objects.remove(&key).unwrap_or_default()),
         }
     };
-    let routes = axum::Router::new().route("/b", get(list)).route("/b/{*key}", any(object));
+    let routes = axum::Router::new().route("/b/", get(list)).route("/b/{*key}", any(object));
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let authority = listener.local_addr().unwrap().to_string();
     tokio::spawn(async { axum::serve(listener, routes).await });
