@@ -1,0 +1,139 @@
+//! The installation of the CRDs and classes: in a new cluster, after an upgrade, and when they are removed again.
+
+use std::time::Duration;
+
+use api_types::custom_resource::definition_name;
+use api_types::{Meta as _, Object as _};
+use client::resource::CUSTOMRESOURCEDEFINITIONS;
+use controller::crd::{CustomResourceDefinition, MANAGED_BY};
+use controller_testing::{Cluster, Faults, simulate};
+use serde_json::{Value, json};
+use storage_api::{FINALIZER, LocalVolume};
+
+use super::schemas::previous_definitions;
+use super::world::{SHOP, World, create_basic_objects};
+use crate::NAME;
+use crate::controller::kinds::{StorageClass, VolumeSnapshot, VolumeSnapshotClass};
+use crate::controller::{SnapshotController, clean_up, install, run};
+
+/// Runs the controller under faults, and then without them until it has nothing left to do.
+async fn run_until_quiet(cluster: &Cluster, snapshot_controller: SnapshotController) {
+    let waiting = async {
+        tokio::time::sleep(Duration::from_secs(20)).await;
+        // An informer waits up to three minutes before it looks again for a resource that was not served.
+        cluster.settle(Duration::from_secs(240)).await;
+    };
+    tokio::select! {
+        () = run(cluster.client(), snapshot_controller) => unreachable!(),
+        () = waiting => {}
+    }
+}
+
+fn count_definitions(cluster: &Cluster) -> usize {
+    cluster.list::<CustomResourceDefinition>().len()
+}
+
+fn create_retained_volume(cluster: &Cluster, name: &str) -> Value {
+    let spec = json!({"nodeName": "a", "persistentVolumeName": "gone", "sealed": false, "scheduledBackups": false});
+    let volume = json!({"metadata": {"name": name, "finalizers": [FINALIZER]}, "spec": spec});
+    Value::clone(&cluster.create(LocalVolume::RESOURCE, volume))
+}
+
+fn create_snapshot(cluster: &Cluster) {
+    let spec = json!({"source": {"persistentVolumeClaimName": "data"}});
+    cluster.create(VolumeSnapshot::RESOURCE, json!({"metadata": {"namespace": SHOP, "name": "kept"}, "spec": spec}));
+}
+
+#[test]
+fn a_cluster_gets_its_definitions_and_one_default_class() {
+    simulate(0..2, async |cluster| {
+        create_basic_objects(cluster, "Delete");
+        cluster.start_replicas(2, |client| run(client, SnapshotController::Enabled));
+        let is_installed = || count_definitions(cluster) == 6 && cluster.list::<VolumeSnapshotClass>().len() == 1;
+        cluster.wait_until("everything is installed", is_installed).await;
+        cluster.delete(CUSTOMRESOURCEDEFINITIONS, "", &definition_name(LocalVolume::RESOURCE));
+        World::new(cluster).settle().await;
+        assert_eq!(count_definitions(cluster), 6);
+        let classes = cluster.list::<StorageClass>();
+        let defaults: Vec<&str> = classes.iter().filter(|class| class.is_default()).map(|class| class.name()).collect();
+        assert_eq!(defaults, ["local"]);
+    });
+}
+
+#[test]
+fn an_upgrade_keeps_all_objects_and_stores_the_fields_that_the_previous_release_lacked() {
+    simulate(0..3, async |cluster| {
+        create_basic_objects(cluster, "Delete");
+        for mut definition in previous_definitions() {
+            definition["metadata"]["labels"] = json!({MANAGED_BY: NAME});
+            // No field has been added since the previous release, so this one stands in for a new field.
+            let spec = "/spec/versions/0/schema/openAPIV3Schema/properties/spec/properties";
+            definition.pointer_mut(spec).unwrap().as_object_mut().unwrap().remove("backupRequest");
+            cluster.create(CUSTOMRESOURCEDEFINITIONS, definition);
+        }
+        let before = create_retained_volume(cluster, "kept");
+        let stores_field = || {
+            cluster.patch(LocalVolume::RESOURCE, "", "kept", &json!({"spec": {"backupRequest": "now"}}));
+            cluster.get::<LocalVolume>("", "kept").unwrap().spec.backup_request.is_some()
+        };
+        assert!(!stores_field());
+        run_until_quiet(cluster, SnapshotController::Enabled).await;
+        let after = cluster.read(|objects| objects.get_json(LocalVolume::RESOURCE, "", "kept")).unwrap();
+        assert_eq!((after.uid(), &after["spec"]), (before.uid(), &before["spec"]));
+        assert!(stores_field());
+    });
+}
+
+#[test]
+fn the_administrators_snapshot_definitions_are_never_changed() {
+    simulate(0..1, async |cluster| {
+        create_basic_objects(cluster, "Delete");
+        let mut theirs = Vec::new();
+        for mut definition in install::definitions(SnapshotController::Enabled).split_off(3) {
+            definition["spec"]["names"]["shortNames"] = json!([]);
+            theirs.push(cluster.create(CUSTOMRESOURCEDEFINITIONS, definition));
+        }
+        for snapshot_controller in [SnapshotController::Enabled, SnapshotController::Disabled] {
+            run_until_quiet(cluster, snapshot_controller).await;
+            assert_eq!(cluster.list::<VolumeSnapshotClass>().len(), 1);
+        }
+        cluster.set_faults(Faults::NONE);
+        clean_up(&cluster.client()).await.unwrap();
+        theirs.sort_by(|left, right| left.name().cmp(right.name()));
+        assert_eq!(cluster.read(|objects| objects.list_json(CUSTOMRESOURCEDEFINITIONS)), theirs);
+    });
+}
+
+#[test]
+fn without_the_snapshot_controller_its_definitions_are_removed_once_they_are_unused() {
+    simulate(0..2, async |cluster| {
+        create_basic_objects(cluster, "Delete");
+        run_until_quiet(cluster, SnapshotController::Enabled).await;
+        create_snapshot(cluster);
+        run_until_quiet(cluster, SnapshotController::Disabled).await;
+        assert_eq!(count_definitions(cluster), 6);
+        cluster.delete(VolumeSnapshot::RESOURCE, SHOP, "kept");
+        run_until_quiet(cluster, SnapshotController::Disabled).await;
+        assert_eq!(count_definitions(cluster), 3);
+    });
+}
+
+#[test]
+fn cleaning_up_keeps_only_the_definitions_that_describe_data() {
+    simulate(0..1, async |cluster| {
+        cluster.set_faults(Faults::NONE);
+        create_basic_objects(cluster, "Delete");
+        run_until_quiet(cluster, SnapshotController::Enabled).await;
+        create_retained_volume(cluster, "kept");
+        create_snapshot(cluster);
+        clean_up(&cluster.client()).await.unwrap();
+        assert_eq!((count_definitions(cluster), cluster.list::<StorageClass>().len()), (6, 1));
+        cluster.delete(VolumeSnapshot::RESOURCE, SHOP, "kept");
+        clean_up(&cluster.client()).await.unwrap();
+        assert_eq!(count_definitions(cluster), 3);
+        cluster.patch(LocalVolume::RESOURCE, "", "kept", &json!({"metadata": {"finalizers": null}}));
+        cluster.delete(LocalVolume::RESOURCE, "", "kept");
+        clean_up(&cluster.client()).await.unwrap();
+        assert_eq!(count_definitions(cluster), 0);
+    });
+}

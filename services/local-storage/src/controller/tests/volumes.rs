@@ -1,0 +1,221 @@
+//! The life of a volume: provisioning, expansion, replacement and deletion.
+
+use api_types::Object as _;
+use node_services::budget;
+use serde_json::{Value, json};
+use storage_api::{FINALIZER, LocalVolume};
+
+use super::world::{BACKUP, CLAIM, CLASS, OTHER, QUIET, SHOP, World, run_scenario};
+use crate::controller::kinds::{Claim, Namespace, Node, PersistentVolume, StorageClass};
+
+fn is_sealed(world: &World, name: &str) -> bool {
+    world.cluster.get::<LocalVolume>("", name).unwrap().spec.sealed
+}
+
+#[test]
+fn a_claim_that_is_deleted_at_any_time_leaves_nothing_and_spares_its_namesake() {
+    run_scenario("Delete", async |world| {
+        world.create_claim(OTHER);
+        world.create_claim(SHOP);
+        world.run_for_a_while().await;
+        world.delete_claim();
+        world.settle().await;
+        assert_eq!(world.data_of(SHOP), [""; 0]);
+        assert_eq!(world.names::<LocalVolume>(), [world.bound_volume(OTHER).unwrap()]);
+        assert_eq!(world.names::<PersistentVolume>().len(), 1);
+    });
+}
+
+#[test]
+fn retained_data_outlives_claim_and_volume() {
+    run_scenario("Retain", async |world| {
+        world.create_claim(SHOP);
+        world.cluster.wait_until("the claim is bound", || world.bound_volume(SHOP).is_some()).await;
+        world.cluster.delete(PersistentVolume::RESOURCE, "", &world.names::<PersistentVolume>()[0]);
+        world.run_for_a_while().await;
+        world.delete_claim();
+        world.settle().await;
+        assert_eq!(world.data_of(SHOP).len(), 1);
+        assert_eq!(world.names::<PersistentVolume>(), [""; 0]);
+    });
+}
+
+#[test]
+fn a_node_without_space_gives_the_claim_back_to_the_scheduler() {
+    run_scenario("Delete", async |world| {
+        world.disks.lock().full_node = "a";
+        world.create_claim(SHOP);
+        world.settle().await;
+        assert_eq!(world.cluster.get::<Claim>(SHOP, CLAIM).unwrap().selected_node(), None);
+        assert_eq!(world.names::<LocalVolume>(), [""; 0]);
+        assert!(world.has_event("ProvisioningFailed"));
+    });
+}
+
+#[test]
+fn a_move_is_made_wholly_or_not_at_all() {
+    for is_aborted in [false, true] {
+        run_scenario("Delete", async |world| {
+            world.create_bound_claim(SHOP).await;
+            world.start_replacement(Value::Null);
+            world.run_for_a_while().await;
+            if is_aborted {
+                world.cluster.delete(LocalVolume::RESOURCE, "", "new");
+            }
+            world.settle().await;
+            let bound = world.bound_volume(SHOP).unwrap();
+            assert!(bound == "new" || is_aborted);
+            assert!(!is_sealed(world, &bound));
+            assert_eq!(world.data_of(SHOP), [bound.as_str()]);
+            assert_eq!(world.names::<LocalVolume>(), [bound]);
+        });
+    }
+}
+
+#[test]
+fn a_restore_keeps_all_fields_of_the_persistent_volume_and_the_data_of_a_node_that_may_return() {
+    run_scenario("Delete", async |world| {
+        let cluster = &world.cluster;
+        let old = world.create_bound_claim(SHOP).await;
+        let name = world.names::<PersistentVolume>().remove(0);
+        let metadata = json!({"labels": {"team": "red"}, "annotations": {"note": "kept"}});
+        let uncached = json!({"metadata": metadata, "spec": {"volumeAttributesClassName": "gold"}});
+        cluster.patch(PersistentVolume::RESOURCE, "", &name, &uncached);
+        let read_volume = || cluster.read(|objects| objects.get_json(PersistentVolume::RESOURCE, "", &name)).unwrap();
+        let before = read_volume();
+        cluster.delete(Node::RESOURCE, "", "a");
+        cluster.settle(QUIET).await;
+        assert!(world.has_event("VolumeUnreachable"));
+
+        world.start_replacement(json!({"backup": BACKUP}));
+        world.settle().await;
+        assert_eq!(world.bound_volume(SHOP).as_deref(), Some("new"));
+        let after = read_volume();
+        let mut expected_spec = before["spec"].clone();
+        expected_spec["csi"]["volumeHandle"] = "new".into();
+        let node = "/nodeAffinity/required/nodeSelectorTerms/0/matchExpressions/0/values/0";
+        *expected_spec.pointer_mut(node).unwrap() = "b".into();
+        assert_eq!(after["spec"], expected_spec);
+        for field in ["labels", "annotations", "finalizers"] {
+            assert_eq!(after["metadata"][field], before["metadata"][field]);
+        }
+
+        world.delete_claim();
+        world.settle().await;
+        assert_eq!(world.data_of(SHOP), [old.as_str()]);
+        assert_eq!(world.names::<LocalVolume>(), [old]);
+    });
+}
+
+#[test]
+fn a_quota_counts_all_that_a_resize_takes() {
+    run_scenario("Delete", async |world| {
+        let name = world.create_bound_claim(SHOP).await;
+        for size in ["9Gi", "2Gi"] {
+            let request = json!({"spec": {"resources": {"requests": {"storage": size}}}});
+            world.cluster.patch(Claim::RESOURCE, SHOP, CLAIM, &request);
+            world.run_for_a_while().await;
+        }
+        world.settle().await;
+        let taken = world.cluster.get::<LocalVolume>("", &name).unwrap().status.bytes;
+        let counted = world.cluster.get::<Claim>(SHOP, CLAIM).unwrap().status.allocated_resources.bytes();
+        assert!(counted == taken && taken >= 2 << 30, "{counted} for {taken}");
+    });
+}
+
+#[test]
+fn retained_data_stays_usable_after_a_move_that_is_given_up_or_aborted_too_late() {
+    for is_late in [false, true] {
+        run_scenario("Retain", async |world| {
+            world.create_bound_claim(SHOP).await;
+            world.start_replacement(Value::Null);
+            if is_late {
+                let is_moved = || world.bound_volume(SHOP).as_deref() == Some("new");
+                world.cluster.wait_until("the volume has moved", is_moved).await;
+                world.cluster.delete(LocalVolume::RESOURCE, "", "new");
+            }
+            world.run_for_a_while().await;
+            world.delete_claim();
+            world.settle().await;
+            let volume = world.cluster.list::<PersistentVolume>().remove(0);
+            let kept = volume.local_volume_name().unwrap();
+            assert!(!is_sealed(world, kept));
+            assert_eq!(world.data_of(SHOP), [kept]);
+        });
+    }
+}
+
+#[test]
+fn a_node_outside_the_allowed_topologies_gets_no_volume() {
+    run_scenario("Delete", async |world| {
+        let elsewhere = json!([{"matchLabelExpressions": [{"key": "zone", "values": ["other"]}]}]);
+        world.cluster.patch(StorageClass::RESOURCE, "", CLASS, &json!({"allowedTopologies": elsewhere}));
+        world.create_claim(SHOP);
+        world.settle().await;
+        assert_eq!(world.data_of(SHOP), [""; 0]);
+    });
+}
+
+#[test]
+fn a_claim_whose_class_is_deleted_during_provisioning_leaves_no_data() {
+    run_scenario("Delete", async |world| {
+        world.create_claim(SHOP);
+        world.cluster.wait_until("the node has created the data", || !world.data_of(SHOP).is_empty()).await;
+        world.cluster.delete(StorageClass::RESOURCE, "", CLASS);
+        world.settle().await;
+        assert_eq!(world.data_of(SHOP), [""; 0]);
+    });
+}
+
+#[test]
+fn a_claim_over_its_namespaces_budget_waits_until_a_volume_is_gone() {
+    run_scenario("Delete", async |world| {
+        let cluster = &world.cluster;
+        // The smallest factor allows five volumes on a node.
+        for namespace in [SHOP, OTHER] {
+            let labels = json!({"metadata": {"labels": {budget::LABEL: "0.01"}}});
+            cluster.patch(Namespace::RESOURCE, "", namespace, &labels);
+        }
+        for number in 0..5 {
+            let spec = json!({"nodeName": "a", "claimRef": {"namespace": SHOP}, "persistentVolumeName": "retained"});
+            let metadata = json!({"name": format!("retained-{number}"), "finalizers": [FINALIZER]});
+            cluster.create(LocalVolume::RESOURCE, json!({"metadata": metadata, "spec": spec}));
+        }
+        world.settle().await;
+        world.create_claim(SHOP);
+        world.create_claim(OTHER);
+        cluster.settle(QUIET).await;
+        assert!(world.bound_volume(SHOP).is_none() && world.has_event(budget::REASON));
+        assert!(world.bound_volume(OTHER).is_some());
+        cluster.delete(LocalVolume::RESOURCE, "", "retained-0");
+        world.settle().await;
+        assert!(world.bound_volume(SHOP).is_some());
+    });
+}
+
+#[test]
+fn an_unreadable_local_volume_causes_no_erasure_and_blocks_no_provisioning() {
+    run_scenario("Delete", async |world| {
+        let cluster = &world.cluster;
+        let name = world.create_bound_claim(SHOP).await;
+        // The schema admits any string as the ID of a backup.
+        cluster.patch(LocalVolume::RESOURCE, "", &name, &json!({"spec": {"source": {"backup": "invalid"}}}));
+        world.delete_claim();
+        world.create_claim(OTHER);
+        world.settle().await;
+        let stored = cluster.read(|objects| objects.get_json(LocalVolume::RESOURCE, "", &name)).unwrap();
+        assert!(stored["spec"]["erase"] == false && stored["metadata"]["deletionTimestamp"].is_null());
+        assert_eq!(world.names::<PersistentVolume>().len(), 2);
+        assert_eq!(world.data_of(SHOP), [name.as_str()]);
+
+        // The unreadable object might be an unfinished copy of any other volume.
+        let other = world.bound_volume(OTHER).unwrap();
+        cluster.delete(Claim::RESOURCE, OTHER, CLAIM);
+        world.settle().await;
+        assert_eq!(world.data_of(OTHER), [other]);
+
+        cluster.patch(LocalVolume::RESOURCE, "", &name, &json!({"spec": {"source": null}}));
+        world.settle().await;
+        assert!(world.data_of(SHOP).is_empty() && world.data_of(OTHER).is_empty());
+    });
+}

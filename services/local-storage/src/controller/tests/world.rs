@@ -1,0 +1,244 @@
+//! Everything around the controller under test: two nodes with their disks, the volume binder and the kubelet.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use api_types::{Meta as _, Object};
+use controller_testing::{Cluster, Faults, Objects, simulate};
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use storage_api::{DRIVER, FINALIZER, LocalData, LocalSnapshot, LocalVolume, SELECTED_NODE, StorageNode};
+
+use crate::controller::kinds::{
+    Claim, Namespace, Node, PersistentVolume, STORAGE_PROVISIONER, StorageClass, VolumeSnapshotClass,
+};
+use crate::controller::{SnapshotController, run};
+
+pub const SEEDS: Range<u64> = 0..4;
+/// The time without changes after which the controller has nothing left to do.
+pub const QUIET: Duration = Duration::from_secs(60);
+/// The namespace in which a scenario acts.
+pub const SHOP: &str = "shop";
+/// A namespace with objects of the same names, which a scenario must not affect.
+pub const OTHER: &str = "other";
+/// The name of the claim in either namespace.
+pub const CLAIM: &str = "data";
+pub const CLASS: &str = "test";
+pub const BACKUP: &str = "a/shop/data/v/20260101T000000Z";
+const ACTOR_DELAY: Duration = Duration::from_secs(2);
+
+#[derive(Default)]
+pub struct Disks {
+    /// The IDs of the volumes and snapshots that the nodes hold, each with the namespace that it serves.
+    data: BTreeMap<String, String>,
+    /// A node that has no free space.
+    pub full_node: &'static str,
+}
+
+pub struct World {
+    pub cluster: Cluster,
+    pub disks: Arc<Mutex<Disks>>,
+}
+
+/// Runs a scenario for each seed, in a cluster whose class has this reclaim policy. The controller is running, but
+/// there are no claims yet.
+pub fn run_scenario(reclaim_policy: &str, scenario: impl AsyncFn(&World)) {
+    simulate(SEEDS, async |cluster| scenario(&World::start(cluster, reclaim_policy).await).await);
+}
+
+/// Creates the namespaces, the nodes `a` and `b`, and the class [`CLASS`].
+pub fn create_basic_objects(cluster: &Cluster, reclaim_policy: &str) {
+    for name in ["kube-system", SHOP, OTHER] {
+        cluster.create(Namespace::RESOURCE, json!({"metadata": {"name": name}}));
+    }
+    for name in ["a", "b"] {
+        let status = json!({"conditions": [{"type": "Ready", "status": "True"}]});
+        cluster.create(Node::RESOURCE, json!({"metadata": {"name": name}, "status": status}));
+    }
+    let class = json!({"metadata": {"name": CLASS}, "provisioner": DRIVER, "reclaimPolicy": reclaim_policy});
+    cluster.create(StorageClass::RESOURCE, class);
+}
+
+/// Builds a claim for which the scheduler has chosen the node `a`.
+pub fn claim(namespace: &str, name: &str) -> Value {
+    let annotations = json!({SELECTED_NODE: "a", STORAGE_PROVISIONER: DRIVER});
+    let spec = json!({"storageClassName": CLASS, "resources": {"requests": {"storage": "1Gi"}}});
+    json!({"metadata": {"namespace": namespace, "name": name, "annotations": annotations}, "spec": spec})
+}
+
+impl World {
+    /// Creates a world in which only the scenario acts.
+    pub fn new(cluster: &Cluster) -> World {
+        World { cluster: cluster.clone(), disks: Arc::default() }
+    }
+
+    pub async fn start(cluster: &Cluster, reclaim_policy: &str) -> World {
+        create_basic_objects(cluster, reclaim_policy);
+        let world = World::new(cluster);
+        let disks = Arc::clone(&world.disks);
+        cluster.add_invariant(move |objects| assert_bound_claims_have_data(objects, &disks.lock()));
+        let disks = Arc::clone(&world.disks);
+        cluster.add_actor(ACTOR_DELAY, move |cluster| run_nodes(cluster, &disks));
+        cluster.add_actor(ACTOR_DELAY, run_binder);
+        cluster.add_actor(ACTOR_DELAY, run_kubelet);
+        // The installation under faults has tests of its own.
+        cluster.set_faults(Faults::NONE);
+        cluster.start_replicas(2, |client| run(client, SnapshotController::Enabled));
+        let is_installed =
+            || cluster.list::<StorageNode>().len() == 2 && cluster.list::<VolumeSnapshotClass>().len() == 1;
+        cluster.wait_until("the controller has installed itself", is_installed).await;
+        cluster.set_faults(Faults::ALL);
+        world
+    }
+
+    pub fn create_claim(&self, namespace: &str) {
+        self.cluster.create(Claim::RESOURCE, claim(namespace, CLAIM));
+    }
+
+    /// Creates the claim, and waits until its LocalVolume knows its PersistentVolume. Returns the LocalVolume's name.
+    pub async fn create_bound_claim(&self, namespace: &str) -> String {
+        self.create_claim(namespace);
+        let is_complete = || {
+            let volume = self.bound_volume(namespace).and_then(|name| self.cluster.get::<LocalVolume>("", &name));
+            volume.is_some_and(|volume| volume.spec.persistent_volume_name.is_some())
+        };
+        self.cluster.wait_until("the claim is bound", is_complete).await;
+        self.bound_volume(namespace).unwrap()
+    }
+
+    pub fn delete_claim(&self) {
+        assert!(self.cluster.delete(Claim::RESOURCE, SHOP, CLAIM));
+    }
+
+    /// Returns the name of the LocalVolume behind the claim of a namespace.
+    pub fn bound_volume(&self, namespace: &str) -> Option<String> {
+        self.cluster.read(|objects| local_volume_of(objects, &objects.get(namespace, CLAIM)?))
+    }
+
+    /// Does what `cortenctl volumes` does to move or restore the claim: it creates the LocalVolume `new` on the node
+    /// `b`.
+    pub fn start_replacement(&self, source: Value) {
+        let old_name = self.bound_volume(SHOP).unwrap();
+        let mut spec = json!(self.cluster.get::<LocalVolume>("", &old_name).unwrap().spec);
+        spec["nodeName"] = "b".into();
+        spec["replaces"] = old_name.into();
+        spec["source"] = source;
+        spec["persistentVolumeName"] = Value::Null;
+        let metadata = json!({"name": "new", "finalizers": [FINALIZER]});
+        self.cluster.create(LocalVolume::RESOURCE, json!({"metadata": metadata, "spec": spec}));
+    }
+
+    /// Returns the IDs of all data that the nodes hold for a namespace.
+    pub fn data_of(&self, namespace: &str) -> Vec<String> {
+        self.disks.lock().data.iter().filter(|(_, owner)| *owner == namespace).map(|(id, _)| id.clone()).collect()
+    }
+
+    pub fn names<T: Object>(&self) -> Vec<String> {
+        self.cluster.list::<T>().iter().map(|object| object.name().to_owned()).collect()
+    }
+
+    pub fn has_event(&self, reason: &str) -> bool {
+        self.cluster.event_reasons().iter().any(|recorded| recorded == reason)
+    }
+
+    /// Lets everything run for a random time, so that the scenario's next action meets an arbitrary state.
+    pub async fn run_for_a_while(&self) {
+        self.cluster.sleep_up_to(Duration::from_secs(20)).await;
+    }
+
+    /// Lets everything run under faults, and then without them until nothing changes any more.
+    pub async fn settle(&self) {
+        tokio::time::sleep(Duration::from_secs(20)).await;
+        self.cluster.settle(QUIET).await;
+    }
+}
+
+fn local_volume_of(objects: &Objects, claim: &Claim) -> Option<String> {
+    let volume = objects.get::<PersistentVolume>("", &claim.spec.volume_name)?;
+    volume.local_volume_name().map(str::to_owned)
+}
+
+fn assert_bound_claims_have_data(objects: &Objects, disks: &Disks) {
+    for claim in objects.list::<Claim>() {
+        if let Some(id) = local_volume_of(objects, &claim) {
+            assert!(disks.data.contains_key(&id), "the claim in {} has lost its data:\n{objects}", claim.namespace());
+        }
+    }
+}
+
+/// Has the nodes act once on all their objects.
+fn run_nodes(cluster: &Cluster, disks: &Mutex<Disks>) {
+    for volume in list_readable::<LocalVolume>(cluster) {
+        run_node(cluster, disks, &volume);
+    }
+    for snapshot in list_readable::<LocalSnapshot>(cluster) {
+        run_node(cluster, disks, &snapshot);
+    }
+}
+
+/// Skips the objects that do not fit `T`, as the informers of a real agent do.
+fn list_readable<T: Object>(cluster: &Cluster) -> Vec<T> {
+    let objects = cluster.read(|objects| objects.list_json(T::RESOURCE));
+    objects.iter().filter_map(|object| client::nulls::from_value(object).ok()).collect()
+}
+
+pub fn run_node<T: LocalData>(cluster: &Cluster, disks: &Mutex<Disks>, local: &T) {
+    let spec = local.spec();
+    let waits_for_final_backup = spec.replaces.is_some() && spec.source.is_none();
+    if cluster.get::<Node>("", &spec.node_name).is_none() || waits_for_final_backup {
+        return;
+    }
+    let mut disks = disks.lock();
+    let status = if spec.erase {
+        disks.data.remove(local.name());
+        json!({"erased": true})
+    } else if spec.node_name == disks.full_node && local.status().created.is_none() {
+        json!({"problem": {"reason": "NoRoom", "message": "full"}})
+    } else {
+        disks.data.insert(local.name().to_owned(), spec.claim_ref.namespace.clone());
+        json!({
+            "created": "2026-01-02T00:00:00Z",
+            "format": spec.layout.format,
+            "bytes": spec.bytes.max(local.status().bytes),
+            "backup": {"last": BACKUP, "request": spec.backup_request},
+        })
+    };
+    // The invariant reads the disks during the write.
+    drop(disks);
+    cluster.patch(T::RESOURCE, "", local.name(), &json!({"status": status}));
+}
+
+fn run_binder(cluster: &Cluster) {
+    for volume in cluster.list::<PersistentVolume>() {
+        bind_or_release(cluster, &volume);
+    }
+}
+
+/// Binds a PersistentVolume to the claim that it names, or releases it if that claim is gone.
+pub fn bind_or_release(cluster: &Cluster, volume: &PersistentVolume) {
+    let reference = volume.spec.claim_ref.as_ref().unwrap();
+    let claim = cluster.get::<Claim>(&reference.namespace, &reference.name);
+    let phase = if claim.is_some() { "Bound" } else { "Released" };
+    if claim.is_some_and(|claim| claim.spec.volume_name.is_empty()) {
+        let status = json!({"phase": "Bound", "capacity": volume.spec.capacity});
+        let patch = json!({"spec": {"volumeName": volume.name()}, "status": status});
+        cluster.patch(Claim::RESOURCE, &reference.namespace, &reference.name, &patch);
+    }
+    if volume.status.phase != phase {
+        cluster.patch(PersistentVolume::RESOURCE, "", volume.name(), &json!({"status": {"phase": phase}}));
+    }
+}
+
+/// Completes the expansions that the controller has handed to the kubelet.
+fn run_kubelet(cluster: &Cluster) {
+    for claim in cluster.list::<Claim>() {
+        if claim.status.allocated_resource_statuses.storage == "NodeResizePending" {
+            let volume = cluster.get::<PersistentVolume>("", &claim.spec.volume_name).unwrap();
+            let status =
+                json!({"capacity": volume.spec.capacity, "allocatedResourceStatuses": null, "conditions": null});
+            cluster.patch(Claim::RESOURCE, claim.namespace(), claim.name(), &json!({"status": status}));
+        }
+    }
+}
