@@ -170,7 +170,9 @@ impl Usage {
         }
         address.check_against_keepers(service)?;
         for (other_key, other) in &address.leaving {
-            if *other_key != key {
+            // An address that another controller has put into a status is not announced by us, and we never remove it.
+            let is_reserved = address.holders.get(other_key).is_some_and(|holder| holder.hold == Hold::Reserved);
+            if *other_key != key && (other.is_assigned() || is_reserved) {
                 sharing::check_policies(service, other)?;
                 sharing::check_ports(service, |port| other.spec.ports.contains(port))?;
             }

@@ -296,6 +296,15 @@ fn an_address_is_not_reused_before_its_release_is_seen() {
 }
 
 #[test]
+fn a_service_with_another_controllers_address_does_not_prevent_sharing() {
+    let mut foreign = Value::clone(&described("2", "has=192.0.2.1 wants=192.0.2.1"));
+    foreign["status"]["conditions"] = json!([]);
+    let services =
+        [described("1", "has=192.0.2.1 since=1 key=k TCP/80"), foreign.into(), described("3", "key=k TCP/81")];
+    assert!(decide(&services, &["a=192.0.2.1"]).contains(&"3 192.0.2.1".to_owned()));
+}
+
+#[test]
 fn a_change_of_the_owner_reaches_those_that_share_or_want_its_address() {
     let pools = pools(&["a=192.0.2.1"]);
     let mut allocator = Allocator::new(Some(&pools));
