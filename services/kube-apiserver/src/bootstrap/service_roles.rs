@@ -43,7 +43,7 @@ pub const SERVICES: &[Role] = &[
             // For Machines and their repair.
             r(CREATE, &["apiextensions.k8s.io"], &["customresourcedefinitions"]),
             named(
-                &["get", "patch"],
+                &["get", "list", "patch", "watch"],
                 &["apiextensions.k8s.io"],
                 &["customresourcedefinitions"],
                 &["machinepools.metal.corten.dev", "machines.metal.corten.dev"],
