@@ -1,62 +1,40 @@
-//! The objects as the plan reads them. The schemas beside this file describe the fields.
+//! The types in which the fleet controller caches Nodes, MachinePools and Secrets. Machines are cached as
+//! [`metal_api::Machine`].
 
-pub mod definitions;
-mod machine;
 mod node;
 mod pool;
 
-use apimachinery::{Map, meta};
-use client::Resource;
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use std::collections::BTreeMap;
 
-pub use machine::{
-    Cause, Hardware, Machine, Operation, OperationStep, PowerPolicy, PowerStatus, ProvisioningStep, Status,
-};
-pub use node::{Health, Node, SHUTDOWN, TaintOwner, out_of_service};
-pub use pool::{Pool, PoolStatus, Repair};
+use api_types::{ObjectMeta, impl_object};
+use client::resource::SECRETS;
+use serde::Deserialize;
 
-const GROUP: &str = "metal.corten.dev";
-pub const MACHINES: Resource = Resource::new(GROUP, "v1", "machines", "Machine", false);
-pub const POOLS: Resource = Resource::new(GROUP, "v1", "machinepools", "MachinePool", false);
+pub use node::{Health, Node, SHUTDOWN_ANNOTATION, TaintOwner, out_of_service_taint};
+pub use pool::{Pool, RepairPolicy};
 
-#[derive(Clone, Debug, Default)]
-pub struct Metadata {
-    pub name: String,
-    pub uid: String,
-    pub version: String,
-    pub labels: Option<Map>,
+/// The namespace with the credentials of BMCs. This process may read no other Secrets.
+pub const SECRET_NAMESPACE: &str = "corten-machines";
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub struct Secret {
+    pub metadata: ObjectMeta,
+    /// The values are in base64.
+    pub data: BTreeMap<String, String>,
 }
 
-impl From<&Value> for Metadata {
-    fn from(object: &Value) -> Self {
-        Self {
-            name: meta::name(object).to_owned(),
-            uid: meta::uid(object).to_owned(),
-            version: meta::resource_version(object).to_owned(),
-            labels: meta::labels(object).cloned(),
-        }
+impl_object!(Secret, SECRETS);
+
+#[cfg(test)]
+mod tests {
+    use controller_testing::schemas::assert_fields_exist;
+
+    use super::*;
+
+    #[test]
+    fn the_fields_that_are_read_exist() {
+        assert_fields_exist::<Node>();
+        assert_fields_exist::<Secret>();
     }
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
-#[serde(default, rename_all = "camelCase")]
-pub struct Condition {
-    #[serde(rename = "type")]
-    pub kind: String,
-    pub status: String,
-    pub reason: String,
-    pub message: String,
-    pub last_transition_time: String,
-}
-
-/// The words of a condition or an Event.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Reason {
-    pub name: &'static str,
-    pub message: String,
-}
-
-pub fn reason(name: &'static str, message: impl Into<String>) -> Reason {
-    Reason { name, message: message.into() }
 }

@@ -1,56 +1,79 @@
-//! What matters of a Node. It writes much of this itself, so texts are checked or cut, and its times are not used.
+//! A Node as the fleet controller caches it.
+//!
+//! A node writes most of these fields itself, and may be compromised. Its strings are therefore validated or truncated,
+//! and its timestamps are never used.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use apimachinery::{meta, tree};
+use api_types::{Condition, ObjectMeta, impl_object};
+use client::resource::NODES;
+use component_helpers::taints::Taint;
+use metal_api::Hardware;
+use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::Hardware;
 use crate::nodes::role;
 
-/// machined lists the permanent addresses of the network cards here.
-const MACS: &str = "corten.dev/macs";
-/// machined shuts a worker down when this annotation is its boot ID.
-pub const SHUTDOWN: &str = "metal.corten.dev/shutdown";
-/// The autoscaler's taint.
+/// machined lists the permanent MAC addresses of the server's NICs in this annotation, separated by commas.
+const MACS_ANNOTATION: &str = "corten.dev/macs";
+/// machined shuts a worker down when this annotation equals the ID of the current boot.
+pub const SHUTDOWN_ANNOTATION: &str = "metal.corten.dev/shutdown";
+/// The key of the taint that the autoscaler adds to a Node which it drains.
 const TO_BE_DELETED: &str = "ToBeDeletedByClusterAutoscaler";
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
-/// Tells our taint from an administrator's.
+/// The value that distinguishes this controller's out-of-service taint from an administrator's.
 const FENCED: &str = "fenced";
+const MAX_MACS: usize = 64;
+const MAX_STRING_CHARS: usize = 40;
 
-/// Only NoExecute makes pods terminate, and only terminating pods are deleted by force.
-pub fn out_of_service() -> Value {
+/// Returns the taint for the Node of a server that is confirmed to be off.
+///
+/// Kubernetes force-deletes only the terminating pods of such a Node, and only the effect NoExecute terminates them.
+pub fn out_of_service_taint() -> Value {
     json!({"key": OUT_OF_SERVICE, "value": FENCED, "effect": "NoExecute"})
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Deserialize)]
+#[serde(from = "NodeObject")]
 pub struct Node {
-    pub name: String,
-    pub version: String,
+    /// Has only the name, the UID and the resource version.
+    pub metadata: ObjectMeta,
     pub health: Health,
-    pub taint: Option<TaintOwner>,
+    /// All taints as JSON, so that a patch of the list keeps the fields that this release does not know.
+    pub taints: Vec<Value>,
+    /// Set if the Node has an out-of-service taint.
+    pub out_of_service: Option<TaintOwner>,
     pub is_cordoned: bool,
+    /// True if the autoscaler has tainted the Node in order to drain it.
     pub is_to_be_deleted: bool,
     pub boot_id: String,
+    /// True if [`SHUTDOWN_ANNOTATION`] names the current boot.
     pub is_shutdown_requested: bool,
-    /// The kubelet's last word before the power goes.
+    /// True if the kubelet has reported a graceful shutdown, which is its last report before the power goes off.
     pub is_shutting_down: bool,
     pub is_control_plane: bool,
+    /// The first InternalIP address.
     pub address: Option<IpAddr>,
     pub macs: Vec<String>,
+    /// The SMBIOS UUID, in lower case.
     pub uuid: Option<String>,
     pub hardware: Hardware,
 }
 
+impl_object!(Node, NODES);
+
+/// The status of a Node's Ready condition.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Health {
     Ready,
-    /// The kubelet says so itself, so the server has power.
+    /// The kubelet itself has reported that it is not ready, so the server had power at that time.
     NotReady,
+    /// The kubelet has stopped reporting.
     Unknown,
 }
 
-/// Whose out-of-service taint it is.
+/// Tells who added an out-of-service taint.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum TaintOwner {
     Ours,
@@ -58,51 +81,106 @@ pub enum TaintOwner {
 }
 
 impl TaintOwner {
-    pub fn read(taint: &Value) -> Option<Self> {
-        (taint["key"] == OUT_OF_SERVICE).then(|| if taint["value"] == FENCED { Self::Ours } else { Self::Foreign })
+    /// Returns `None` for a taint other than out-of-service.
+    pub fn of(taint: &Value) -> Option<Self> {
+        let taint = Taint::read(taint);
+        if taint.key != OUT_OF_SERVICE {
+            return None;
+        }
+        Some(if taint.value == FENCED { Self::Ours } else { Self::Foreign })
     }
 }
 
-impl From<&Value> for Node {
-    fn from(node: &Value) -> Self {
-        let text = |value: &Value| value.as_str().unwrap_or_default().chars().take(40).collect::<String>();
-        let status = &node["status"];
-        let capacity = |resource: &str| text(&status["capacity"][resource]);
-        let macs = meta::annotation(node, MACS).unwrap_or_default().split(',').take(64);
-        let internal = tree::items(node, &["status", "addresses"]).iter().find(|it| it["type"] == "InternalIP");
-        let uuid = text(&status["nodeInfo"]["systemUUID"]).to_lowercase();
-        let boot_id = text(&status["nodeInfo"]["bootID"]);
-        let ready = meta::condition(node, "Ready");
-        let taints = tree::items(node, &["spec", "taints"]);
+/// The fields of a Node from which [`Node`] is computed.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct NodeObject {
+    metadata: ObjectMeta,
+    spec: NodeSpec,
+    status: NodeStatus,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct NodeSpec {
+    taints: Vec<Value>,
+    unschedulable: bool,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct NodeStatus {
+    addresses: Vec<NodeAddress>,
+    capacity: BTreeMap<String, String>,
+    conditions: Vec<Condition>,
+    node_info: NodeSystemInfo,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct NodeAddress {
+    #[serde(rename = "type")]
+    kind: String,
+    address: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct NodeSystemInfo {
+    architecture: String,
+    #[serde(rename = "bootID")]
+    boot_id: String,
+    #[serde(rename = "systemUUID")]
+    system_uuid: String,
+}
+
+impl From<NodeObject> for Node {
+    fn from(NodeObject { metadata, spec, status }: NodeObject) -> Self {
+        let capacity = |resource: &str| truncate(status.capacity.get(resource).map_or("", String::as_str));
+        let macs = metadata.annotation(MACS_ANNOTATION).unwrap_or_default().split(',').take(MAX_MACS);
+        let internal_ip = status.addresses.iter().find(|address| address.kind == "InternalIP");
+        let uuid = truncate(&status.node_info.system_uuid).to_lowercase();
+        let boot_id = truncate(&status.node_info.boot_id);
+        let ready = Condition::find(&status.conditions, "Ready");
         Self {
-            name: meta::name(node).to_owned(),
-            version: meta::resource_version(node).to_owned(),
-            health: match ready.and_then(|ready| ready["status"].as_str()) {
+            health: match ready.map(|ready| ready.status.as_str()) {
                 Some("True") => Health::Ready,
                 Some("Unknown") => Health::Unknown,
                 _ => Health::NotReady,
             },
-            taint: taints.iter().find_map(TaintOwner::read),
-            is_to_be_deleted: taints.iter().any(|taint| taint["key"] == TO_BE_DELETED),
-            is_shutdown_requested: meta::annotation(node, SHUTDOWN) == Some(boot_id.as_str()),
+            out_of_service: spec.taints.iter().find_map(TaintOwner::of),
+            is_to_be_deleted: spec.taints.iter().any(|taint| Taint::read(taint).key == TO_BE_DELETED),
+            taints: spec.taints,
+            is_cordoned: spec.unschedulable,
+            is_shutdown_requested: metadata.annotation(SHUTDOWN_ANNOTATION) == Some(boot_id.as_str()),
             boot_id,
-            is_shutting_down: ready.is_some_and(|it| tree::str_at(it, &["message"]).contains("node is shutting down")),
-            is_cordoned: tree::bool_at(node, &["spec", "unschedulable"]),
-            is_control_plane: meta::label(node, role::LABEL).is_some(),
-            address: internal.and_then(|it| it["address"].as_str()?.parse().ok()),
-            macs: macs.filter(|mac| is_hex(mac, ':', &[2; 6])).map(str::to_owned).collect(),
-            // Without SMBIOS the kubelet reports the machine ID, which has no dashes and names only an installation.
-            uuid: is_hex(&uuid, '-', &[8, 4, 4, 4, 12]).then_some(uuid),
+            is_shutting_down: ready.is_some_and(|ready| ready.message.contains("node is shutting down")),
+            is_control_plane: metadata.label(role::LABEL).is_some(),
+            address: internal_ip.and_then(|internal| internal.address.parse().ok()),
+            macs: macs.filter(|mac| is_hex_groups(mac, ':', &[2; 6])).map(str::to_owned).collect(),
+            // Without SMBIOS, the kubelet reports the machine ID instead. That has no dashes, and identifies only an
+            // installation rather than the hardware.
+            uuid: is_hex_groups(&uuid, '-', &[8, 4, 4, 4, 12]).then_some(uuid),
             hardware: Hardware {
-                architecture: text(&status["nodeInfo"]["architecture"]),
+                architecture: truncate(&status.node_info.architecture),
                 cpu: capacity("cpu"),
                 memory: capacity("memory"),
+            },
+            metadata: ObjectMeta {
+                uid: metadata.uid,
+                resource_version: metadata.resource_version,
+                ..ObjectMeta::named(metadata.name)
             },
         }
     }
 }
 
-fn is_hex(text: &str, separator: char, lengths: &[usize]) -> bool {
+fn truncate(text: &str) -> String {
+    text.chars().take(MAX_STRING_CHARS).collect()
+}
+
+/// Tests whether `text` consists of groups of lower-case hexadecimal digits that have the given lengths.
+fn is_hex_groups(text: &str, separator: char, lengths: &[usize]) -> bool {
     text.split(separator).map(str::len).eq(lengths.iter().copied())
         && text.chars().all(|c| c == separator || matches!(c, '0'..='9' | 'a'..='f'))
 }

@@ -1,61 +1,56 @@
-//! The kind MachinePool; see `machine_pool.yaml`.
+//! A MachinePool as the fleet controller caches it, with its selector compiled and its repair policy parsed.
 
 use std::time::Duration;
 
+use api_types::{IntOrString, ObjectMeta, impl_object};
 use apimachinery::selector::LabelSelector;
-use serde::{Deserialize, Deserializer, Serialize, de};
-use serde_json::Value;
+use metal_api::{MACHINE_POOLS, Machine, MachinePool, MachinePoolStatus};
+use serde::Deserialize;
 
-use super::{Condition, Metadata, Reason, reason};
-
-#[derive(Clone, Debug)]
-pub struct Pool {
-    pub metadata: Metadata,
-    pub selector: LabelSelector,
-    /// The policy, or why there is none.
-    pub repair: Result<Repair, Reason>,
-    pub status: PoolStatus,
-}
-
-#[derive(Deserialize)]
-struct Spec {
-    repair: Option<Repair>,
-}
+use crate::fleet::reason::{Reason, reason};
 
 #[derive(Clone, Debug, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Repair {
-    #[serde(deserialize_with = "duration")]
+#[serde(from = "MachinePool")]
+pub struct Pool {
+    pub metadata: ObjectMeta,
+    selector: LabelSelector,
+    /// The repair policy, or the reason that the pool has none.
+    pub repair: Result<RepairPolicy, Reason>,
+    pub status: MachinePoolStatus,
+}
+
+impl_object!(Pool, MACHINE_POOLS);
+
+/// The parsed form of [`metal_api::RepairSpec`], which describes the fields.
+#[derive(Clone, Debug)]
+pub struct RepairPolicy {
     pub after: Duration,
-    pub max_unhealthy: Value,
+    pub max_unhealthy: IntOrString,
     pub retries: u32,
 }
 
-fn duration<'de, D: Deserializer<'de>>(source: D) -> Result<Duration, D::Error> {
-    apimachinery::duration::parse(&String::deserialize(source)?).map_err(de::Error::custom)
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
-#[serde(default)]
-pub struct PoolStatus {
-    pub machines: i64,
-    pub unhealthy: i64,
-    pub conditions: Vec<Condition>,
-}
-
-impl From<&Value> for Pool {
-    fn from(object: &Value) -> Self {
-        let selector = LabelSelector::from_object(&object["spec"]["selector"]);
-        let repair = match (&selector, Spec::deserialize(&object["spec"])) {
-            (Err(error), _) => Err(reason("Invalid", format!("spec.selector: {error}"))),
-            (_, Err(error)) => Err(reason("Invalid", format!("spec.repair: {error}"))),
-            (_, Ok(spec)) => spec.repair.ok_or_else(|| reason("NoPolicy", "the pool has no spec.repair")),
-        };
-        Self {
-            metadata: object.into(),
-            selector: selector.unwrap_or_else(|_| LabelSelector::nothing()),
-            repair,
-            status: PoolStatus::deserialize(&object["status"]).unwrap_or_default(),
-        }
+impl Pool {
+    pub fn selects(&self, machine: &Machine) -> bool {
+        self.selector.matches_by(|key| machine.metadata.label(key))
     }
+}
+
+impl From<MachinePool> for Pool {
+    fn from(pool: MachinePool) -> Self {
+        let (selector, repair) = match pool.spec.selector.compile() {
+            Ok(selector) => (selector, repair_policy(&pool)),
+            Err(error) => (LabelSelector::nothing(), Err(reason("Invalid", format!("spec.selector: {error}")))),
+        };
+        Pool { metadata: pool.metadata, selector, repair, status: pool.status }
+    }
+}
+
+fn repair_policy(pool: &MachinePool) -> Result<RepairPolicy, Reason> {
+    if let Some(error) = &pool.decode_error {
+        return Err(reason("Invalid", error));
+    }
+    let Some(repair) = &pool.spec.repair else { return Err(reason("NoPolicy", "the pool has no spec.repair")) };
+    let after = apimachinery::duration::parse(&repair.after)
+        .map_err(|error| reason("Invalid", format!("spec.repair: {error}")))?;
+    Ok(RepairPolicy { after, max_unhealthy: repair.max_unhealthy.clone(), retries: repair.retries })
 }
