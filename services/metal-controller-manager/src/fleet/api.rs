@@ -1,151 +1,158 @@
-//! The caches that the plan reads, and the writes that it asks for.
+//! The fleet controller's access to the Kubernetes API: the caches that the plan reads, and the writes that it asks for.
 
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use apimachinery::field_mask::{FieldMask, METADATA};
-use apimachinery::{meta, time, tree};
-use client::resource::{NODES, SECRETS};
-use client::{Client, DeleteParams, Error, EventQueue, EventRecorder, Patch, Resource};
-use controller::{CachedObject, Informer, InformerParams};
+use apimachinery::time::rfc3339;
+use client::{Client, Error};
+use controller::{Api, Informer};
+use jiff::Timestamp;
+use metal_api::{FleetStatus, LastNode, MACHINES, Machine};
 use serde_json::{Value, json};
-use tokio::time::timeout;
-use tracing::info;
+use tokio::time::{Instant, timeout};
+use tracing::warn;
 
-use super::job::NAMESPACE;
-use super::kinds::{MACHINES, Machine, Metadata, POOLS, Pool, SHUTDOWN, TaintOwner, out_of_service};
-use super::plan::{Event, Snapshot, Write};
+use super::kinds::{Node, Pool, SECRET_NAMESPACE, SHUTDOWN_ANNOTATION, Secret, TaintOwner, out_of_service_taint};
+use super::plan::{Snapshot, Write};
+use super::reason::{Event, Events};
 
-static NODE: FieldMask = FieldMask::Except(&[METADATA, ("status", FieldMask::Except(&[("images", FieldMask::Skip)]))]);
+/// The longest wait for a cache that the controller can also do without.
 const CACHE_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub struct Api {
+pub struct FleetApi {
     client: Client,
-    pub machines: Informer,
-    pools: Informer,
-    pub nodes: Informer,
-    pub secrets: Informer,
-    recorder: EventRecorder,
-    events: EventQueue,
+    pub machines: Informer<Machine>,
+    pub pools: Informer<Pool>,
+    pub nodes: Informer<Node>,
+    pub secrets: Informer<Secret>,
+    pub events: Events,
 }
 
-impl Api {
+impl FleetApi {
+    /// Starts the informers, and waits until they are synced.
     pub async fn start(client: &Client) -> Self {
-        let compact = |resource, mask| {
-            Informer::start(
-                client.clone(),
-                resource,
-                InformerParams { mask, compact: true, ..InformerParams::default() },
-            )
-        };
-        let own = InformerParams { namespace: Some(NAMESPACE.to_owned()), ..InformerParams::default() };
         let api = Self {
             client: client.clone(),
-            machines: compact(MACHINES, None),
-            pools: compact(POOLS, None),
-            nodes: compact(NODES, Some(&NODE)),
-            secrets: Informer::start(client.clone(), SECRETS, own),
-            recorder: EventRecorder::new(client.clone(), crate::NAME, None),
-            events: EventQueue::start(),
+            machines: Informer::<Machine>::builder(client).trim(trim_machine).start(),
+            pools: Informer::<Pool>::builder(client).start(),
+            nodes: Informer::<Node>::builder(client).start(),
+            secrets: Informer::<Secret>::builder(client).namespace(SECRET_NAMESPACE).start(),
+            events: Events::start(client, crate::NAME),
         };
         tokio::join!(api.machines.synced(), api.pools.synced(), api.nodes.synced());
-        // Without its Secrets, the controller can still say that it lacks them.
+        // If the Secrets cannot be listed, the controller still runs, and reports on each Machine that they are missing.
         let _ = timeout(CACHE_TIMEOUT, api.secrets.synced()).await;
         api
     }
 
-    pub fn read(&self, leader: &str) -> Snapshot {
-        let mut machines: Vec<Arc<Machine>> = self.machines.cached_in("").iter().map(CachedObject::typed).collect();
+    /// Returns the current content of the caches. `own_node` is the Node on which this process runs.
+    ///
+    /// It fails if a cache has had to leave out an object, because the limits on repairs would then be computed wrongly.
+    /// That takes invalid metadata: a Machine or a pool with an unknown value in its spec or status is still cached.
+    pub fn snapshot(&self, own_node: &str) -> Result<Snapshot, controller::Error> {
+        let unreadable = [self.machines.unreadable(), self.pools.unreadable(), self.nodes.unreadable()].concat();
+        if let Some((object, error)) = unreadable.first() {
+            return Err(controller::Error::Object(format!("cannot read {object}: {error}")));
+        }
+        let mut machines = self.machines.list();
         machines.sort_by(|a, b| a.metadata.name.cmp(&b.metadata.name));
-        let mut pools: Vec<Arc<Pool>> = self.pools.cached_in("").iter().map(CachedObject::typed).collect();
+        let mut pools = self.pools.list();
         pools.sort_by(|a, b| a.metadata.name.cmp(&b.metadata.name));
-        let nodes = self.nodes.cached_in("").iter().map(CachedObject::typed).collect();
-        Snapshot {
+        Ok(Snapshot {
             machines,
             pools,
-            nodes,
-            leader: leader.to_owned(),
-            now: Instant::now(),
-            time: jiff::Timestamp::now(),
-        }
+            nodes: self.nodes.list(),
+            own_node: own_node.to_owned(),
+            now: Instant::now().into_std(),
+            time: wall_clock(),
+        })
     }
 
     pub async fn write(&self, write: Write) -> Result<(), Error> {
         match write {
-            Write::Create(name) => {
+            Write::CreateMachine(name) => {
                 let machine = json!({
                     "apiVersion": MACHINES.api_version(), "kind": MACHINES.kind, "metadata": {"name": name}, "spec": {},
                 });
-                self.client.create(MACHINES, None, &machine).await.map(drop)
+                self.client.create(MACHINES, None, &machine).await?;
             }
-            Write::Learn(machine, spec) => {
-                self.patch_spec(MACHINES, &machine.metadata.name, &machine.metadata.version, spec).await
+            Write::MachineSpec(machine, fields) => {
+                Api::<Machine>::new(&self.client).patch(&machine, json!({"spec": fields})).await?;
             }
-            Write::Status(machine, status, events) => {
-                self.set_status(MACHINES, &machine.metadata, json!(status), events).await?;
-                if status.last_operation != machine.status.last_operation {
-                    // The next pass must not count on a machine that this one has begun to power off.
-                    let _ = timeout(CACHE_TIMEOUT, self.wait_for_cache(&machine.metadata)).await;
-                }
-                Ok(())
-            }
+            Write::MachineStatus(machine, status, events) => self.set_machine_status(&machine, &status, events).await?,
             Write::PoolStatus(pool, status, events) => {
-                self.set_status(POOLS, &pool.metadata, json!(status), events).await
-            }
-            Write::Taint { node, version, is_wanted } => {
-                let Some(cached) = self.nodes.get("", &node) else { return Ok(()) };
-                let mut taints = tree::items(&cached, &["spec", "taints"]).to_vec();
-                taints.retain(|taint| TaintOwner::read(taint) != Some(TaintOwner::Ours));
-                if is_wanted {
-                    let mut taint = out_of_service();
-                    taint["timeAdded"] = time::now_rfc3339().into();
-                    taints.push(taint);
-                }
-                self.patch_spec(NODES, &node, &version, json!({"taints": taints})).await
-            }
-            Write::Shutdown { node, version, boot_id } => {
-                let patch = json!({"metadata": {"resourceVersion": version, "annotations": {SHUTDOWN: boot_id}}});
-                self.client.patch(NODES, None, &node, None, &Patch::Merge(patch)).await.map(drop)
-            }
-            Write::DeleteNode { node, version } => {
-                let params = DeleteParams { resource_version: Some(version), ..DeleteParams::default() };
-                match self.client.delete(NODES, None, &node, &params).await {
-                    Err(error) if !error.is_not_found() => Err(error),
-                    _ => Ok(()),
+                Api::<Pool>::new(&self.client).patch_status(&pool, json!(status)).await?;
+                for event in events {
+                    self.events.log_and_send(pool.as_ref(), event);
                 }
             }
+            Write::AddTaint(node) => {
+                let mut taint = out_of_service_taint();
+                taint["timeAdded"] = rfc3339(wall_clock()).into();
+                let mut taints = taints_of_others(&node);
+                taints.push(taint);
+                self.patch_node(&node, json!({"spec": {"taints": taints}})).await?;
+            }
+            Write::RemoveTaint(node) => {
+                self.patch_node(&node, json!({"spec": {"taints": taints_of_others(&node)}})).await?;
+            }
+            Write::RequestShutdown(node) => {
+                let patch = json!({"metadata": {"annotations": {SHUTDOWN_ANNOTATION: node.boot_id}}});
+                self.patch_node(&node, patch).await?;
+            }
+            Write::CancelShutdown(node) => {
+                self.patch_node(&node, json!({"metadata": {"annotations": {SHUTDOWN_ANNOTATION: null}}})).await?;
+            }
+            Write::DeleteNode(node) => Api::<Node>::new(&self.client).delete(&node).await?,
         }
-    }
-
-    async fn patch_spec(&self, resource: Resource<'_>, name: &str, version: &str, spec: Value) -> Result<(), Error> {
-        let patch = Patch::Merge(json!({"metadata": {"resourceVersion": version}, "spec": spec}));
-        self.client.patch(resource, None, name, None, &patch).await.map(drop)
-    }
-
-    async fn set_status(
-        &self,
-        resource: Resource<'_>,
-        old: &Metadata,
-        status: Value,
-        events: Vec<Event>,
-    ) -> Result<(), Error> {
-        // A merge keeps the fields of the autoscaler and of machined.
-        let patch = Patch::Merge(json!({"metadata": {"resourceVersion": old.version}, "status": status}));
-        self.client.patch(resource, None, &old.name, Some("status"), &patch).await?;
-        events.into_iter().for_each(|event| self.note(resource, old, event));
         Ok(())
     }
 
-    pub fn note(&self, resource: Resource<'_>, about: &Metadata, (kind, why): Event) {
-        info!(kind = resource.kind, name = about.name, reason = why.name, "{}", why.message);
-        let metadata = json!({"name": about.name, "uid": about.uid});
-        let object = json!({"apiVersion": resource.api_version(), "kind": resource.kind, "metadata": metadata});
-        self.events.note(&self.recorder, &object, kind, why.name, why.message);
+    async fn patch_node(&self, node: &Node, patch: Value) -> Result<(), Error> {
+        Api::<Node>::new(&self.client).patch(node, patch).await?;
+        Ok(())
     }
 
-    async fn wait_for_cache(&self, old: &Metadata) {
-        let mut changes = self.machines.subscribe_from_now();
-        let is_stale = || self.machines.get("", &old.name).is_some_and(|it| meta::resource_version(&it) == old.version);
-        while is_stale() && changes.recv().await.is_some() {}
+    async fn set_machine_status(
+        &self,
+        machine: &Machine,
+        status: &FleetStatus,
+        events: Vec<Event>,
+    ) -> Result<(), Error> {
+        // The merge patch keeps the fields that the autoscaler and machined write.
+        Api::<Machine>::new(&self.client).patch_status(machine, json!(status)).await?;
+        for event in events {
+            self.events.log_and_send(machine, event);
+        }
+        if status.last_operation != machine.status.fleet.last_operation {
+            // The next pass must not count a server towards the quorum that this pass has begun to power off.
+            let old_version = &machine.metadata.resource_version;
+            let has_changed =
+                |cached: Option<&Machine>| cached.is_none_or(|cached| cached.metadata.resource_version != *old_version);
+            let _ = timeout(CACHE_TIMEOUT, self.machines.wait_for("", &machine.metadata.name, has_changed)).await;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the time of the wall clock, which is only used for the timestamps in objects.
+pub fn wall_clock() -> Timestamp {
+    Timestamp::try_from(daemon::clock::now()).unwrap_or_default()
+}
+
+/// Returns the taints of a Node without the out-of-service taint that this controller adds.
+fn taints_of_others(node: &Node) -> Vec<Value> {
+    node.taints.iter().filter(|taint| TaintOwner::of(taint) != Some(TaintOwner::Ours)).cloned().collect()
+}
+
+/// Drops the large fields that the plan does not read before a Machine is cached.
+fn trim_machine(machine: &mut Machine) {
+    if let Some(error) = &machine.decode_error {
+        warn!(machine = machine.metadata.name, error, "leaving a Machine alone that this release cannot read");
+    }
+    machine.metadata.annotations.clear();
+    machine.status.inventory = None;
+    // The plan only checks whether this record exists.
+    if let Some(last_node) = &mut machine.status.last_node {
+        *last_node = LastNode::default();
     }
 }

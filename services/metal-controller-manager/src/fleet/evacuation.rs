@@ -1,16 +1,25 @@
-//! Tells whether a fenced Node's pods and volumes have left. No tenant's pod may keep a machine off.
-//! Of a Node that goes to sleep, it tells whether it has only the pods that a drain leaves.
+//! Checks whether a Node has been evacuated, by listing its pods from the API server.
+//!
+//! - A fenced server, which was powered off for a repair, must stay off until the pods that ran on it are deleted and
+//!   their volumes are detached. Only pods that Kubernetes will really remove are awaited, so that no tenant can keep a
+//!   server off with a toleration or a finalizer.
+//! - A server that goes to sleep for the autoscaler must have only the pods that a drain leaves in place.
 
 use apimachinery::field_mask::FieldMask::{self, Keep, Only};
-use apimachinery::{meta, tree};
 use client::{Client, ListParams, Resource, resource};
 use component_helpers::taints::tolerates;
+use metal_api::{Cause, Machine};
+use serde::Deserialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::Value;
 
-use super::kinds::{Cause, Machine, out_of_service};
+use super::kinds::out_of_service_taint;
 
-const ATTACHMENTS: Resource = Resource::new("storage.k8s.io", "v1", "volumeattachments", "VolumeAttachment", false);
-const ITEM: FieldMask = Only(&[
+const VOLUME_ATTACHMENTS: Resource =
+    Resource::new("storage.k8s.io", "v1", "volumeattachments", "VolumeAttachment", false);
+const PAGE_SIZE: u32 = 250;
+/// The fields of [`Pod`] and [`VolumeAttachment`]. The client skips all others, since tenants can make pods very large.
+const ITEM_MASK: FieldMask = Only(&[
     (
         "metadata",
         Only(&[
@@ -23,60 +32,139 @@ const ITEM: FieldMask = Only(&[
     ("spec", Only(&[("nodeName", Keep), ("tolerations", Keep), ("volumes", Keep)])),
     ("status", Only(&[("phase", Keep)])),
 ]);
-static LIST: FieldMask = Only(&[("metadata", Keep), ("items", ITEM)]);
+static LIST_MASK: FieldMask = Only(&[("metadata", Keep), ("items", ITEM_MASK)]);
 
+/// The timestamps stay strings, because a tenant can set a grace period that puts one beyond any valid date.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Metadata {
+    creation_timestamp: String,
+    deletion_timestamp: Option<String>,
+    deletion_grace_period_seconds: Option<i64>,
+    owner_references: Vec<api_types::OwnerReference>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Pod {
+    metadata: Metadata,
+    spec: PodSpec,
+    status: PodStatus,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct PodSpec {
+    tolerations: Vec<Value>,
+    volumes: Vec<Volume>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Volume {
+    persistent_volume_claim: Option<IgnoredAny>,
+    ephemeral: Option<IgnoredAny>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct PodStatus {
+    phase: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct VolumeAttachment {
+    metadata: Metadata,
+    spec: VolumeAttachmentSpec,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct VolumeAttachmentSpec {
+    node_name: String,
+}
+
+/// Returns true if everything that must leave the Machine's Node has left.
 pub async fn is_complete(client: &Client, machine: &Machine) -> Result<bool, client::Error> {
-    let client = client.with_mask(&LIST);
+    let client = client.with_mask(&LIST_MASK);
     let node = machine.metadata.name.as_str();
-    let fenced_at = machine.operation().map_or("", |operation| &operation.since);
+    let fenced_at = machine.active_operation().map_or("", |operation| &operation.since);
+    let is_going_to_sleep = machine.operation_cause() == Some(Cause::Sleep);
     let mut params =
-        ListParams { field_selector: format!("spec.nodeName={node}"), limit: 250, ..ListParams::default() };
-    let is_sleeper = machine.cause() == Some(Cause::Sleep);
-    let mut keeps_volumes = false;
+        ListParams { field_selector: format!("spec.nodeName={node}"), limit: PAGE_SIZE, ..ListParams::default() };
+    let mut remaining_pods_use_claims = false;
     loop {
         let page = client.list(resource::PODS, None, &params).await?;
-        if page.items.iter().any(|pod| if is_sleeper { is_workload(pod) } else { must_leave(pod, fenced_at) }) {
-            return Ok(false);
+        for item in &page.items {
+            let pod: Pod = decode(resource::PODS, item)?;
+            let is_awaited = if is_going_to_sleep { pod.is_workload() } else { pod.must_leave(fenced_at) };
+            if is_awaited {
+                return Ok(false);
+            }
+            remaining_pods_use_claims |= pod.uses_claims();
         }
-        keeps_volumes |= page.items.iter().any(uses_claims);
         params.continue_token = page.continue_token;
         if params.continue_token.is_empty() {
             break;
         }
     }
-    if is_sleeper {
+    if is_going_to_sleep {
         return Ok(true);
     }
-    let attachments = client.list(ATTACHMENTS, None, &ListParams::default()).await?.items;
-    Ok(!attachments.iter().any(|attachment| must_detach(attachment, node, keeps_volumes)))
+    for item in &client.list(VOLUME_ATTACHMENTS, None, &ListParams::default()).await?.items {
+        let attachment: VolumeAttachment = decode(VOLUME_ATTACHMENTS, item)?;
+        if attachment.must_detach(node, remaining_pods_use_claims) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
-fn is_finished(pod: &Value) -> bool {
-    matches!(tree::str_at(pod, &["status", "phase"]), "Succeeded" | "Failed")
+fn decode<T: DeserializeOwned>(resource: Resource<'_>, item: &Value) -> Result<T, client::Error> {
+    client::nulls::from_value(item).map_err(|error| client::Error::Response {
+        request: resource.path(None, None, None),
+        reason: error.to_string(),
+    })
 }
 
-/// The Node owns the mirrors of its static pods.
-fn is_workload(pod: &Value) -> bool {
-    let owners = tree::items(pod, &["metadata", "ownerReferences"]);
-    !is_finished(pod) && !owners.iter().any(|owner| owner["kind"] == "DaemonSet" || owner["kind"] == "Node")
+impl Pod {
+    fn is_finished(&self) -> bool {
+        matches!(self.status.phase.as_str(), "Succeeded" | "Failed")
+    }
+
+    /// Returns true for a pod that a drain removes. DaemonSet pods stay, and so do mirror pods, which the Node owns.
+    fn is_workload(&self) -> bool {
+        let owners = &self.metadata.owner_references;
+        !self.is_finished() && !owners.iter().any(|owner| owner.kind == "DaemonSet" || owner.kind == "Node")
+    }
+
+    /// Returns true for a pod that may have run on a fenced Node, and that the out-of-service taint will remove.
+    fn must_leave(&self, fenced_at: &str) -> bool {
+        // A pod that was created after the server was powered off has never run there.
+        if self.metadata.creation_timestamp.as_str() > fenced_at {
+            return false;
+        }
+        // A terminating pod without a grace period has been force-deleted, and only waits for its finalizers.
+        if let Some(seconds) = self.metadata.deletion_grace_period_seconds {
+            return seconds > 0;
+        }
+        let taint = out_of_service_taint();
+        !self.is_finished() && !self.spec.tolerations.iter().any(|toleration| tolerates(toleration, &taint))
+    }
+
+    fn uses_claims(&self) -> bool {
+        let is_claim = |volume: &Volume| volume.persistent_volume_claim.is_some() || volume.ephemeral.is_some();
+        !self.is_finished() && self.spec.volumes.iter().any(is_claim)
+    }
 }
 
-/// A pod that is younger than the fence never ran there, and one without a grace period waits only for finalizers.
-fn must_leave(pod: &Value, fenced_at: &str) -> bool {
-    let taint = out_of_service();
-    let stays = tree::items(pod, &["spec", "tolerations"]).iter().any(|toleration| tolerates(toleration, &taint));
-    meta::creation_timestamp(pod) <= fenced_at
-        && meta::deletion_grace_period_seconds(pod).map_or(!stays && !is_finished(pod), |seconds| seconds > 0)
-}
-
-fn uses_claims(pod: &Value) -> bool {
-    let is_claim = |volume: &Value| tree::has(volume, "persistentVolumeClaim") || tree::has(volume, "ephemeral");
-    !is_finished(pod) && tree::items(pod, &["spec", "volumes"]).iter().any(is_claim)
-}
-
-/// The attachments of pods that stay are never deleted.
-fn must_detach(attachment: &Value, node: &str, keeps_volumes: bool) -> bool {
-    attachment["spec"]["nodeName"] == node && (!keeps_volumes || meta::deletion_timestamp(attachment).is_some())
+impl VolumeAttachment {
+    /// The attachments of pods that stay on the Node are never deleted. If any of those pods uses a claim, only the
+    /// attachments that are already being deleted are therefore awaited.
+    fn must_detach(&self, node: &str, remaining_pods_use_claims: bool) -> bool {
+        self.spec.node_name == node && (!remaining_pods_use_claims || self.metadata.deletion_timestamp.is_some())
+    }
 }
 
 #[cfg(test)]
@@ -85,13 +173,32 @@ mod tests {
 
     use super::*;
 
+    fn parse<T: DeserializeOwned>(object: &Value) -> T {
+        T::deserialize(object).unwrap()
+    }
+
+    #[test]
+    fn the_fields_that_are_read_exist() {
+        #[derive(Deserialize)]
+        #[expect(dead_code, reason = "only the names of the fields are used")]
+        struct WithObjectMeta<Spec, Status> {
+            metadata: api_types::ObjectMeta,
+            spec: Spec,
+            status: Status,
+        }
+        api_types::impl_object!(WithObjectMeta<PodSpec, PodStatus>, resource::PODS);
+        api_types::impl_object!(WithObjectMeta<VolumeAttachmentSpec, IgnoredAny>, VOLUME_ATTACHMENTS);
+        controller_testing::schemas::assert_fields_exist::<WithObjectMeta<PodSpec, PodStatus>>();
+        controller_testing::schemas::assert_fields_exist::<WithObjectMeta<VolumeAttachmentSpec, IgnoredAny>>();
+    }
+
     #[test]
     fn a_drained_node_has_no_workload() {
         for (owner, phase, expected) in
             [("StatefulSet", "Pending", true), ("Job", "Failed", false), ("DaemonSet", "", false), ("Node", "", false)]
         {
             let pod = json!({"metadata": {"ownerReferences": [{"kind": owner}]}, "status": {"phase": phase}});
-            assert_eq!(is_workload(&pod), expected, "{pod}");
+            assert_eq!(parse::<Pod>(&pod).is_workload(), expected, "{pod}");
         }
     }
 
@@ -107,13 +214,18 @@ mod tests {
             (json!({"metadata": {"creationTimestamp": "2026-01-01T00:00:01Z"}}), false),
             (json!({"status": {"phase": "Succeeded"}}), false),
         ] {
-            assert_eq!(must_leave(&pod, "2026-01-01T00:00:00Z"), expected, "{pod}");
+            assert_eq!(parse::<Pod>(&pod).must_leave("2026-01-01T00:00:00Z"), expected, "{pod}");
         }
-        assert!(uses_claims(&json!({"spec": {"volumes": [{"persistentVolumeClaim": {"claimName": "a"}}]}})));
+        assert!(
+            parse::<Pod>(&json!({"spec": {"volumes": [{"persistentVolumeClaim": {"claimName": "a"}}]}})).uses_claims()
+        );
         let mut attachment = json!({"spec": {"nodeName": "a"}});
-        assert!(must_detach(&attachment, "a", false));
-        assert!(!must_detach(&attachment, "b", false) && !must_detach(&attachment, "a", true));
+        assert!(parse::<VolumeAttachment>(&attachment).must_detach("a", false));
+        assert!(
+            !parse::<VolumeAttachment>(&attachment).must_detach("b", false)
+                && !parse::<VolumeAttachment>(&attachment).must_detach("a", true)
+        );
         attachment["metadata"] = json!({"deletionTimestamp": "2026-01-01T00:00:00Z"});
-        assert!(must_detach(&attachment, "a", true));
+        assert!(parse::<VolumeAttachment>(&attachment).must_detach("a", true));
     }
 }

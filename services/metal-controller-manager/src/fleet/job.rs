@@ -1,88 +1,124 @@
-//! Carries out a [`Job`].
+//! Carries out one [`Job`]: it may send a power command to a server's BMC, and then reads the power state.
+//!
+//! The plan decides from caches, which may be stale. Just before a command, the job therefore checks again that the BMC
+//! belongs to the same server, that the control plane keeps its quorum, and that the Machine and its Node are unchanged.
 
-use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::net::IpAddr;
+use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use bmc::{Action, Bmc, Error, Identity, Settings};
-use client::{Client, resource};
-use controller::Informer;
+use bmc::{Action, Error, Identity, Settings};
+use client::Client;
+use controller::{Api, Informer};
 use futures_util::future::join_all;
-use tokio::time::timeout;
+use metal_api::Machine;
+use tokio::time::{Instant, timeout};
 use tracing::{info, warn};
 
 use super::evacuation;
-use super::kinds::{MACHINES, Machine, Node, Reason, reason};
-use super::plan::{Job, JobReport, NO_NETWORK_BOOT, UNAUTHORIZED, WAKE_ON_LAN};
+use super::kinds::{Node, SECRET_NAMESPACE, Secret};
+use super::plan::{CommandResult, Evacuation, Job, JobReport, NO_NETWORK_BOOT, Reading, UNAUTHORIZED, WAKE_ON_LAN};
+use super::reason::{Event, Events, Reason, reason};
+use super::servers::{PowerControl, Servers};
 
-/// The only namespace whose Secrets this process may read.
-pub const NAMESPACE: &str = "corten-machines";
-const BMC_TIMEOUT: Duration = Duration::from_secs(30);
 const API_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How a BMC is reached, or why it cannot be.
-pub type Access = Result<Settings, Reason>;
+/// The address and credentials of a BMC, or the reason that they are not available.
+pub type BmcAccess = Result<Settings, Reason>;
 
-pub fn access(machine: &Machine, secrets: &Informer) -> Access {
+pub fn bmc_access(machine: &Machine, secrets: &Informer<Secret>) -> BmcAccess {
     let Some(bmc) = &machine.spec.bmc else { return Ok(Settings::default()) };
-    let credential = |key: &str| {
-        let name = match (&bmc.secret_ref, machine.wakes_on_lan()) {
-            (None, true) => return Ok(String::new()),
-            (Some(_), true) => return Err(reason("Invalid", "spec.bmc.secretRef: Wake-on-LAN has no password")),
-            (None, false) => return Err(reason("NoSecret", "spec.bmc.secretRef is not set")),
-            (Some(reference), false) => &reference.name,
-        };
-        let secret = secrets.get(NAMESPACE, name);
-        let bytes = secret.and_then(|secret| BASE64_STANDARD.decode(secret["data"][key].as_str()?).ok());
-        let missing = || reason("NoSecret", format!("spec.bmc.secretRef: no Secret {NAMESPACE}/{name} with a {key}"));
-        bytes.and_then(|bytes| String::from_utf8(bytes).ok()).ok_or_else(missing)
-    };
-    Ok(Settings {
+    let mut settings = Settings {
         url: bmc.url.clone(),
-        username: credential("username")?,
-        password: credential("password")?,
         fingerprint: bmc.fingerprint.clone(),
         macs: machine.spec.macs.clone(),
-    })
+        ..Settings::default()
+    };
+    match &bmc.secret_ref {
+        None if machine.uses_wake_on_lan() => {}
+        None => return Err(reason("NoSecret", "spec.bmc.secretRef is not set")),
+        Some(_) if machine.uses_wake_on_lan() => {
+            return Err(reason("Invalid", "spec.bmc.secretRef: Wake-on-LAN has no password"));
+        }
+        Some(secret) => {
+            settings.username = read_secret(secrets, &secret.name, "username")?;
+            settings.password = read_secret(secrets, &secret.name, "password")?;
+        }
+    }
+    Ok(settings)
 }
 
-#[derive(Clone)]
-pub struct Runner {
+fn read_secret(secrets: &Informer<Secret>, name: &str, key: &str) -> Result<String, Reason> {
+    let missing =
+        || reason("NoSecret", format!("spec.bmc.secretRef: no Secret {SECRET_NAMESPACE}/{name} with a {key}"));
+    let secret = secrets.get(SECRET_NAMESPACE, name).ok_or_else(missing)?;
+    let encoded = secret.data.get(key).ok_or_else(missing)?;
+    let bytes = BASE64_STANDARD.decode(encoded).map_err(|_| missing())?;
+    String::from_utf8(bytes).map_err(|_| missing())
+}
+
+/// The clients that all jobs share.
+pub struct Runner<S> {
     pub client: Client,
-    pub kubeconfig: PathBuf,
+    pub servers: S,
+    pub events: Events,
 }
 
-impl Runner {
-    pub async fn run(&self, job: &Job, access: Access) -> JobReport {
-        let machine = job.machine.metadata.name.as_str();
-        let mut is_evacuated = None;
-        if job.checks_evacuation {
-            let found = evacuation::is_complete(&self.client, &job.machine).await;
-            is_evacuated = Some(found.inspect_err(|error| warn!(machine, %error, "failed to list")).unwrap_or(false));
-        }
-        let bmc = access.and_then(|settings| Bmc::new(&settings, BMC_TIMEOUT).map_err(fault));
-        let identity = match (&bmc, &job.identity, job.order) {
-            (Err(why), ..) => Err(why.clone()),
-            (_, Some(known), None) => Ok(known.clone()),
-            // It takes a real BMC seconds to list its cards, while pods wait.
-            (_, Some(known), Some(Action::On)) if job.machine.is_waking() => Ok(known.clone()),
-            // Its address may have passed to another server's BMC.
-            (Ok(bmc), ..) => bmc.identity().await.map_err(fault),
+impl<S: Servers> Runner<S> {
+    pub async fn run(&self, job: &Job, access: BmcAccess) -> JobReport {
+        let evacuation = self.check_evacuation(job).await;
+        let bmc = access.and_then(|settings| self.servers.bmc(&settings).map_err(to_reason));
+        let identity = match &bmc {
+            Ok(bmc) => identify(job, bmc).await,
+            Err(error) => Err(error.clone()),
         };
-        let mut order = None;
-        if let Some(action) = job.order.filter(|_| is_evacuated != Some(false)) {
-            let outcome = async { self.order(job, &bmc.clone()?, action, &identity).await }.await;
-            info!(machine, ?action, ?outcome, "power order");
-            order = Some((action, outcome));
+        let mut command = None;
+        if let Some(action) = job.command
+            && evacuation != Evacuation::Incomplete
+        {
+            let result = match &bmc {
+                Ok(bmc) => self.send_command(job, bmc, action, &identity).await,
+                Err(error) => Err(error.clone()),
+            };
+            info!(machine = job.machine.metadata.name, ?action, outcome = ?result, "power order");
+            if result.is_ok() {
+                let event = Event::normal("PowerOrdered", format!("sent the order {action:?}"));
+                self.events.log_and_send(job.machine.as_ref(), event);
+            }
+            command = Some(CommandResult { action, result });
         }
-        let reading = async { Ok::<_, Reason>((identity?, bmc?.power().await.map_err(fault)?)) }.await;
-        JobReport { at: Instant::now(), order, reading, is_evacuated }
+        let reading = match (identity, bmc) {
+            (Ok(identity), Ok(bmc)) => bmc.power().await.map(|power| Reading { identity, power }).map_err(to_reason),
+            (Err(error), _) | (_, Err(error)) => Err(error),
+        };
+        JobReport { at: Instant::now().into_std(), command, reading, evacuation }
     }
 
-    async fn order(&self, job: &Job, bmc: &Bmc, action: Action, seen: &Result<Identity, Reason>) -> Result<(), Reason> {
+    async fn check_evacuation(&self, job: &Job) -> Evacuation {
+        if !job.checks_evacuation {
+            return Evacuation::NotChecked;
+        }
+        match evacuation::is_complete(&self.client, &job.machine).await {
+            Ok(true) => Evacuation::Complete,
+            Ok(false) => Evacuation::Incomplete,
+            Err(error) => {
+                warn!(machine = job.machine.metadata.name, %error, "failed to list");
+                Evacuation::Incomplete
+            }
+        }
+    }
+
+    /// Sends a power command if the facts on which the plan relied still hold. `identity` is what the BMC reports now.
+    async fn send_command(
+        &self,
+        job: &Job,
+        bmc: &S::Bmc,
+        action: Action,
+        identity: &Result<Identity, Reason>,
+    ) -> Result<(), Reason> {
+        // A plain power-on does no harm. A network boot can lead to an installation, so it is checked like a power-off.
         if action != Action::On || (job.boots_from_network && job.identity.is_some()) {
-            if job.identity != Some(seen.clone()?) {
+            if job.identity != Some(identity.clone()?) {
                 return Err(reason("Outdated", "the BMC reports another identity than before"));
             }
             let answers = join_all(job.quorum.peers.iter().map(|peer| self.is_serving(*peer))).await;
@@ -90,50 +126,66 @@ impl Runner {
                 return Err(reason("Quorum", "too few of the other control-plane machines answer"));
             }
         }
-        match timeout(API_TIMEOUT, self.is_current(job)).await {
+        match timeout(API_TIMEOUT, self.is_up_to_date(job)).await {
             Ok(Ok(true)) if job.boots_from_network => start_from_network(bmc).await,
-            Ok(Ok(true)) => bmc.set_power(action).await.map_err(fault),
+            Ok(Ok(true)) => bmc.set_power(action).await.map_err(to_reason),
             Ok(Ok(false)) => Err(reason("Outdated", "the Machine or its Node changed just before the order")),
-            _ => Err(reason("CutOff", "the API server did not answer just before the order")),
+            Ok(Err(_)) | Err(_) => Err(reason("CutOff", "the API server did not answer just before the order")),
         }
     }
 
-    /// A Node can be Ready while its member of the store is dead. An API server uses only its own machine's member.
+    /// Tests whether another control-plane machine takes part in the store's quorum. Its Node can be Ready while its
+    /// store member is down, but its API server uses only the local member, and is then not ready.
     async fn is_serving(&self, peer: IpAddr) -> bool {
-        let server = format!("https://{}", SocketAddr::new(peer, 6443));
-        let probe = async { Client::for_server(&self.kubeconfig, &server)?.get_text("/readyz").await };
-        matches!(timeout(API_TIMEOUT, probe).await, Ok(Ok(_)))
+        timeout(API_TIMEOUT, self.servers.is_api_server_ready(peer)).await.unwrap_or(false)
     }
 
-    /// The caches of a controller that is cut off look merely quiet, but these reads need the store's quorum.
-    async fn is_current(&self, job: &Job) -> Result<bool, client::Error> {
-        let name = &job.machine.metadata.name;
-        let machine = Machine::from(&self.client.get(MACHINES, None, name).await?);
-        let health = match self.client.get(resource::NODES, None, name).await {
-            Err(error) if error.is_not_found() => None,
-            node => Some(Node::from(&node?).health),
-        };
-        let wishes = |machine: &Machine| (machine.should_sleep, machine.stage(), machine.is_to_be_erased());
-        Ok(health == job.health
-            && machine.spec == job.machine.spec
-            && machine.operation() == job.machine.operation()
-            && wishes(&machine) == wishes(&job.machine))
+    /// Reads the Machine and its Node from the API server, and compares them with what the plan saw.
+    ///
+    /// A controller that has lost its connection cannot tell that from its caches, which merely stop changing. These
+    /// reads need the store's quorum, and so fail in that case.
+    async fn is_up_to_date(&self, job: &Job) -> Result<bool, client::Error> {
+        let planned = job.machine.as_ref();
+        let name = &planned.metadata.name;
+        let Some(current) = Api::<Machine>::new(&self.client).get("", name).await? else { return Ok(false) };
+        let node = Api::<Node>::new(&self.client).get("", name).await?;
+        Ok(node.map(|node| node.health) == job.health
+            && current.spec == planned.spec
+            && current.active_operation() == planned.active_operation()
+            && current.should_sleep() == planned.should_sleep()
+            && current.provisioning_step() == planned.provisioning_step()
+            && current.has_pending_erase_request() == planned.has_pending_erase_request())
     }
 }
 
-/// A refused override does not keep the server off: with blank disks, most boot from the network by themselves.
-async fn start_from_network(bmc: &Bmc) -> Result<(), Reason> {
-    let outcome = match bmc.boot_from_network().await {
+/// Returns the identity of the server behind a BMC. A real BMC takes seconds to list the server's NICs, so the identity
+/// that the plan knows is reused for a mere reading, and for waking a server that pods are waiting for.
+async fn identify(job: &Job, bmc: &impl PowerControl) -> Result<Identity, Reason> {
+    let is_wake_up = job.command == Some(Action::On) && job.machine.is_waking();
+    match &job.identity {
+        Some(known) if job.command.is_none() || is_wake_up => Ok(known.clone()),
+        // The BMC's IP address may have been given to another server's BMC since the last reading.
+        _ => bmc.identity().await.map_err(to_reason),
+    }
+}
+
+/// Powers a server on with a one-time override of its boot order.
+///
+/// If the BMC rejects the override, the server is started anyway and the rejection is returned. Most servers boot from
+/// the network by themselves when their disks are blank.
+async fn start_from_network(bmc: &impl PowerControl) -> Result<(), Reason> {
+    let override_result = match bmc.boot_from_network().await {
         Ok(()) => Ok(()),
         Err(error @ (Error::Refused(_) | Error::Malformed(_) | Error::Unauthorized)) => {
             Err(reason(NO_NETWORK_BOOT, format!("started without a boot override: {error}")))
         }
-        Err(error) => return Err(fault(error)),
+        Err(error) => return Err(to_reason(error)),
     };
-    bmc.set_power(Action::On).await.map_err(fault).and(outcome)
+    bmc.set_power(Action::On).await.map_err(to_reason)?;
+    override_result
 }
 
-fn fault(error: Error) -> Reason {
+fn to_reason(error: Error) -> Reason {
     let name = match error {
         Error::Invalid { .. } => "Invalid",
         Error::Unreachable(_) | Error::Timeout => "Unreachable",

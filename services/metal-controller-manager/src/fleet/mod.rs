@@ -1,143 +1,98 @@
-//! Machines and MachinePools: which server each Node is, its power, and its repair.
+//! The fleet controller. It keeps a Machine for each Node, controls the power of servers through their baseboard
+//! management controllers (BMCs), and repairs servers whose Nodes stay unready.
 //!
-//! It must never taint a Node without a confirmed Off, power off a server whose identity is in doubt, or cost the store
-//! its quorum. [`plan`] decides, [`api`] writes, and [`job`] talks to the BMCs.
+//! A repair *fences* the server: it cuts the power, confirms that the server is off, and then gives the Node the
+//! out-of-service taint so that its pods and volumes can move. Afterwards it starts the server again.
+//!
+//! The controller must never add that taint without a confirmed power-off, power off a server whose identity is in
+//! doubt, or cost the store its quorum. These limits span all Machines, so each pass looks at the whole cluster:
+//! [`api`] takes a snapshot of the caches, [`plan`] decides, [`api`] carries out the writes, and [`jobs`] runs the
+//! requests to BMCs in the background.
 
 mod api;
 mod evacuation;
 mod job;
-pub mod kinds;
+mod jobs;
+mod kinds;
 mod plan;
+pub mod reason;
+mod servers;
+#[cfg(test)]
+mod tests;
 
-use std::collections::{HashMap, HashSet};
 use std::path::Path;
 use std::time::Duration;
 
+use api_types::CustomResource as _;
 use client::Client;
-use controller::Informer;
-use daemon::backoff::{Backoff, cooldown_after};
-use daemon::task;
+use controller::{Action, All, Controller, CrdInstaller, Error, WorkQueue};
+use daemon::backoff::Backoff;
 use futures_util::{StreamExt as _, stream};
-use tokio::task::{AbortHandle, Id, JoinSet};
-use tokio::time::sleep;
-use tracing::{info, warn};
+use metal_api::{Machine, MachinePool};
+use parking_lot::Mutex;
 
-use api::Api;
-use job::{Access, Runner};
-use kinds::{MACHINES, definitions, reason};
-use plan::{Job, JobReport, ObservedState, Snapshot};
+use api::FleetApi;
+pub use api::wall_clock;
+use job::Runner;
+use jobs::Jobs;
+use servers::{RealServers, Servers};
 
-/// The resolution of the plan's waits, and of the polling of BMCs.
-const TICK: Duration = Duration::from_secs(1);
+/// The longest time between passes. It is the resolution of the plan's timeouts, and of the polling of BMCs.
+const PASS_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 const CONCURRENT_WRITES: usize = 16;
 
-/// Runs until it is dropped, which also ends its jobs.
+/// Runs the controller until the future is dropped, which also aborts its requests to BMCs. `node_name` is the Node on
+/// which this process runs.
 pub async fn run(client: &Client, kubeconfig: &Path, node_name: &str) {
-    install(client).await;
-    let api = Api::start(client).await;
-    let runner = Runner { client: client.clone(), kubeconfig: kubeconfig.to_owned() };
-    let [mut machines, mut nodes] = [&api.machines, &api.nodes].map(Informer::subscribe_from_now);
-    let mut jobs = Jobs::default();
-    let mut retry = RETRY;
-    loop {
-        while machines.try_recv().is_ok() || nodes.try_recv().is_ok() {}
-        while let Some(done) = jobs.running.try_join_next_with_id() {
-            jobs.finish(&api, done.ok());
-        }
-        let fleet = api.read(node_name);
-        jobs.follow(&fleet, &api.secrets);
-        let plan = plan::plan(&fleet, &mut jobs.observed);
-        // A node can change its Node as often as it likes.
-        let rest = sleep(cooldown_after(fleet.now.elapsed()));
-        plan.jobs.into_iter().for_each(|job| jobs.start(&runner, job));
-        let writes = stream::iter(plan.writes).map(|write| api.write(write)).buffer_unordered(CONCURRENT_WRITES);
-        let outcomes: Vec<_> = writes.collect().await;
-        match outcomes.into_iter().filter_map(Result::err).find(|it| !it.is_conflict() && !it.is_already_exists()) {
-            Some(error) => {
-                warn!(%error, "failed to update Machines");
-                if error.is_not_found() {
-                    install(client).await;
-                }
-                sleep(retry.next_delay()).await;
-            }
-            None => retry.reset(),
-        }
-        rest.await;
-        let is_urgent =
-            fleet.machines.iter().any(|it| it.is_waking() || (it.operation().is_some() && !it.is_planned_outage()));
-        tokio::select! {
-            _ = machines.recv() => {}
-            _ = nodes.recv() => {}
-            Some(done) = jobs.running.join_next_with_id(), if is_urgent => jobs.finish(&api, done.ok()),
-            () = sleep(TICK) => {}
-        }
-    }
+    run_with(client, RealServers { kubeconfig: kubeconfig.to_owned() }, node_name).await;
 }
 
-async fn install(client: &Client) {
-    let mut retry = RETRY;
-    while let Err(error) = definitions::install(client).await {
-        info!(%error, "Machines are not served yet");
-        sleep(retry.next_delay()).await;
-    }
+async fn run_with<S: Servers>(client: &Client, servers: S, node_name: &str) {
+    let installer = CrdInstaller::new(client, crate::NAME, metal_api::GROUP);
+    let definitions = [Machine::definition(), MachinePool::definition()];
+    tokio::join!(installer.run(&definitions), run_controller(client, servers, node_name));
 }
 
-/// The maps are by the Machine's UID.
-#[derive(Default)]
-struct Jobs {
-    observed: HashMap<String, ObservedState>,
-    bmcs: HashMap<String, Contact>,
-    running: JoinSet<(Job, JobReport)>,
+async fn run_controller<S: Servers>(client: &Client, servers: S, node_name: &str) {
+    let api = FleetApi::start(client).await;
+    let queue = WorkQueue::new();
+    queue.add(All);
+    let runner = Runner { client: client.clone(), servers, events: api.events.clone() };
+    let jobs = Mutex::new(Jobs::new(runner, queue.clone()));
+    Controller::with_queue("fleet", queue)
+        .backoff(RETRY)
+        .triggered_by(&api.machines)
+        .triggered_by(&api.pools)
+        .triggered_by(&api.nodes)
+        .run(|_| reconcile(&api, &jobs, node_name))
+        .await;
 }
 
-struct Contact {
-    access: Access,
-    job: Option<AbortHandle>,
-}
-
-impl Drop for Contact {
-    fn drop(&mut self) {
-        self.job.iter().for_each(AbortHandle::abort);
-    }
-}
-
-impl Jobs {
-    /// Forgets Machines that are gone, and all that was read through another address or password.
-    fn follow(&mut self, fleet: &Snapshot, secrets: &Informer) {
-        for machine in &fleet.machines {
-            let (uid, access) = (&machine.metadata.uid, job::access(machine, secrets));
-            if self.bmcs.get(uid).is_none_or(|known| known.access != access) {
-                self.bmcs.insert(uid.clone(), Contact { access, job: None });
-                self.observed.remove(uid);
-            }
+/// Makes one pass over all Machines.
+async fn reconcile<S: Servers>(api: &FleetApi, jobs: &Mutex<Jobs<S>>, node_name: &str) -> Result<Action, Error> {
+    let writes = {
+        let mut jobs = jobs.lock();
+        // The reports are collected first, so that none of them is newer than the time of the snapshot.
+        jobs.collect_reports();
+        let snapshot = api.snapshot(node_name)?;
+        jobs.sync_machines(&snapshot.machines, &api.secrets);
+        let plan = plan::plan(&snapshot, &mut jobs.observed);
+        for job in plan.jobs {
+            jobs.start(job);
         }
-        if self.bmcs.len() > fleet.machines.len() {
-            let present: HashSet<&String> = fleet.machines.iter().map(|machine| &machine.metadata.uid).collect();
-            self.bmcs.retain(|uid, _| present.contains(uid));
-            self.observed.retain(|uid, _| present.contains(uid));
+        plan.writes
+    };
+    let requests = stream::iter(writes).map(|write| api.write(write));
+    let results: Vec<_> = requests.buffer_unordered(CONCURRENT_WRITES).collect().await;
+    for result in results {
+        // After a conflict, the cache is about to change, and that starts another pass.
+        if let Err(error) = result
+            && !error.is_conflict()
+            && !error.is_already_exists()
+        {
+            return Err(error.into());
         }
     }
-
-    fn start(&mut self, runner: &Runner, job: Job) {
-        let Some(contact) = self.bmcs.get_mut(&job.machine.metadata.uid) else { return };
-        let (runner, access) = (runner.clone(), contact.access.clone());
-        contact.job.iter().for_each(AbortHandle::abort);
-        contact.job = Some(self.running.spawn(task::finite("BMC", async move {
-            let report = runner.run(&job, access).await;
-            (job, report)
-        })));
-    }
-
-    fn finish(&mut self, api: &Api, done: Option<(Id, (Job, JobReport))>) {
-        let Some((id, (job, report))) = done else { return };
-        let metadata = &job.machine.metadata;
-        if let Some((action, Ok(()))) = &report.order {
-            api.note(MACHINES, metadata, ("Normal", reason("PowerOrdered", format!("sent the order {action:?}"))));
-        }
-        let awaited = self.bmcs.get_mut(&metadata.uid).and_then(|contact| contact.job.take_if(|job| job.id() == id));
-        if let Some(memory) = self.observed.get_mut(&metadata.uid).filter(|_| awaited.is_some()) {
-            memory.finish(report);
-        }
-    }
+    Ok(Action::Requeue(PASS_INTERVAL))
 }
