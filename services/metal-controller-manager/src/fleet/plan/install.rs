@@ -1,63 +1,74 @@
-//! The steps of the cause Install: PoweringOff (only to erase), PoweringOn, and an end.
+//! The state machine of operations with the cause Install, which make a server boot from the network so that machined
+//! can install it.
 //!
-//! The operation stays open for as long as machined awaits the network boot.
+//! The steps are PoweringOff, PoweringOn, and then Succeeded or Cancelled. PoweringOff happens only if `spec.erase` asks
+//! for the reinstallation of a running server. The operation stays open for as long as machined awaits the boot.
 
 use std::time::Duration;
 
 use bmc::{Action, Power};
+use metal_api::{Cause, OperationStep, ProvisioningStep};
 
 use super::context::MachineContext;
-use super::steps::{Decision, Next, or_power_on, turn_back};
-use crate::fleet::kinds::{Cause, OperationStep, PowerPolicy, ProvisioningStep};
+use super::steps::{Decision, end_power_off, power_on_if_off};
+use crate::fleet::reason::Reason;
 
-/// A kubelet that runs has registered its deleted Node again by then.
-const REGISTRATION: Duration = Duration::from_secs(30);
+/// The time within which a running kubelet registers its Node again after that has been deleted.
+const REGISTRATION_TIME: Duration = Duration::from_secs(30);
 
+/// Returns true if machined is waiting for this server to boot from the network, and nothing speaks against that.
 pub fn is_wanted(context: &MachineContext<'_>) -> bool {
     let machine = context.machine;
-    machine.stage() == Some(ProvisioningStep::Booting)
-        && (machine.spec.accepted || machine.is_to_be_erased())
+    machine.provisioning_step() == Some(ProvisioningStep::Booting)
+        && (machine.spec.accepted || machine.has_pending_erase_request())
         && machine.spec.bmc.is_some()
-        && machine.spec.power != PowerPolicy::Off
-        && !machine.status.control_plane
+        && !context.wants_off()
+        && !machine.status.fleet.control_plane
         && context.node.is_none()
 }
 
-/// The power is cut once for each order.
-fn has_new_order(context: &MachineContext<'_>) -> bool {
+/// Returns true if no operation has been started for the current `spec.erase`. Each request cuts the power only once.
+fn has_unhandled_erase_request(context: &MachineContext<'_>) -> bool {
     let machine = context.machine;
-    machine.is_to_be_erased() && machine.status.last_operation.as_ref().is_none_or(|it| it.erase != machine.spec.erase)
+    let last_operation = machine.status.fleet.last_operation.as_ref();
+    machine.has_pending_erase_request() && last_operation.is_none_or(|operation| operation.erase != machine.spec.erase)
 }
 
-pub fn begin(context: &MachineContext<'_>) -> Next {
-    if or_power_on(context, Ok(Decision::Wait))? != Decision::Wait {
-        // A server that has started since the last reading would miss its power cycle.
-        let is_sure = context.memory.is_fresh(context.fleet.now);
-        return Ok(if is_sure {
-            Decision::Begin(Cause::Install, OperationStep::PoweringOn, 0)
-        } else {
-            Decision::Wait
-        });
+/// Decides whether to begin an operation, for a Machine for which [`is_wanted`] is true.
+pub fn begin(context: &MachineContext<'_>) -> Result<Decision, Reason> {
+    if power_on_if_off(context)? != Decision::Wait {
+        // If the server has started since an old reading, it would miss the power cycle that an erase request needs.
+        if !context.has_fresh_reading() {
+            return Ok(Decision::Wait);
+        }
+        return Ok(Decision::begin(Cause::Install, OperationStep::PoweringOn));
     }
-    if !has_new_order(context) || !context.is_steady_for(REGISTRATION) {
+    if !has_unhandled_erase_request(context) || !context.is_unchanged_for(REGISTRATION_TIME) {
         return Ok(Decision::Wait);
     }
-    context.may_power_off().map(|()| Decision::Begin(Cause::Install, OperationStep::PoweringOff, 0))
+    context.may_power_off()?;
+    Ok(Decision::begin(Cause::Install, OperationStep::PoweringOff))
 }
 
-pub fn next(context: &MachineContext<'_>, step: OperationStep) -> Next {
-    let may_cut = is_wanted(context) && context.machine.is_to_be_erased() && !context.reads(Power::Off);
-    match (step, context.machine.stage()) {
-        (OperationStep::PoweringOff, _) if may_cut => {
-            context.may_power_off().map(|()| Decision::Order(Action::ForceOff))
+/// Decides how to continue an operation that has reached `step`.
+pub fn advance(context: &MachineContext<'_>, step: OperationStep) -> Result<Decision, Reason> {
+    if step == OperationStep::PoweringOff {
+        if !is_wanted(context) || !context.machine.has_pending_erase_request() || context.bmc_reports(Power::Off) {
+            return Ok(end_power_off(context));
         }
-        (OperationStep::PoweringOff, _) => Ok(turn_back(context)),
-        _ if is_wanted(context) && has_new_order(context) => begin(context),
-        // The second is a server that lost its power just as its Node returned.
-        _ if is_wanted(context) || (context.node.is_some() && context.reads(Power::Off)) => {
-            or_power_on(context, Ok(Decision::Wait))
-        }
-        (_, Some(ProvisioningStep::Installing | ProvisioningStep::Joining | ProvisioningStep::Provisioned)) => {
+        context.may_power_off()?;
+        return Ok(Decision::Send(Action::ForceOff));
+    }
+    if is_wanted(context) && has_unhandled_erase_request(context) {
+        return begin(context);
+    }
+    // If the Node returned just as the power was cut, the server must be started again without being installed.
+    let was_cut_too_late = context.node.is_some() && context.bmc_reports(Power::Off);
+    if is_wanted(context) || was_cut_too_late {
+        return power_on_if_off(context);
+    }
+    match context.machine.provisioning_step() {
+        Some(ProvisioningStep::Installing | ProvisioningStep::Joining | ProvisioningStep::Provisioned) => {
             Ok(Decision::Enter(OperationStep::Succeeded))
         }
         _ => Ok(Decision::Enter(OperationStep::Cancelled)),

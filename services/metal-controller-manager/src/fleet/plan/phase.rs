@@ -1,70 +1,81 @@
-//! The words for a Machine's state and steps.
+//! The texts that describe a Machine to its administrator: `status.phase`, the condition Ready, and the Event for each
+//! step of a power operation.
+
+use metal_api::{Cause, FleetStatus, Operation, OperationStep, ProvisioningStep};
 
 use super::context::MachineContext;
-use super::status::Event;
-use crate::fleet::kinds::{Cause, Operation, OperationStep, ProvisioningStep, Reason, Status, reason};
+use crate::fleet::reason::{Event, Reason, reason};
 
-const NOT_BACK: &str = "it was to wake, but has no Ready Node; look at its console";
+const WAKE_FAILED_MESSAGE: &str = "it was to wake, but has no Ready Node; look at its console";
 
-/// Returns the phase and the condition Ready, given the rest of the new status.
-pub fn of(context: &MachineContext<'_>, status: &Status) -> (&'static str, Result<Reason, Reason>) {
-    let machine = context.machine;
-    let has_node = status.node_name.is_some();
-    let is_tainted = context.node.is_some_and(|node| node.taint.is_some());
-    let progress = machine.provisioning.as_ref().map_or("", |provisioning| &provisioning.message);
-    let plain = if has_node { ("NodeNotReady", "its Node is not Ready") } else { ("NoNode", "it has no Node") };
-    let (phase, (name, message)) = match status.last_operation.as_ref().map(|it| (it.cause, it.step)) {
-        Some((Cause::Sleep, OperationStep::Asleep)) if !has_node => ("Asleep", ("Asleep", "no pod needs it")),
-        Some((Cause::Sleep, OperationStep::PoweringOn)) if !has_node => ("Asleep", ("Waking", "it is being started")),
-        Some((Cause::Repair | Cause::Request, OperationStep::Fenced | OperationStep::PoweringOn))
-            if machine.is_planned_outage() =>
-        {
-            ("Asleep", plain)
-        }
-        _ if machine.is_provisioning() && !context.is_ready() => ("Installing", ("Provisioning", progress)),
-        Some((Cause::Sleep, OperationStep::Failed)) => ("Failed", ("WakeFailed", NOT_BACK)),
-        Some((_, OperationStep::Failed)) => ("Failed", plain),
-        Some((_, OperationStep::Fenced)) => ("Fenced", plain),
-        Some((_, OperationStep::PoweringOff | OperationStep::PoweringOn)) if is_tainted => ("Fenced", plain),
-        _ if has_node => ("Running", plain),
-        _ => match machine.stage() {
-            Some(ProvisioningStep::Failed) => ("Failed", ("ProvisioningFailed", progress)),
-            Some(ProvisioningStep::Discovered) if !machine.spec.accepted => {
-                ("Discovered", ("NotAccepted", "set spec.accepted"))
-            }
-            _ => ("Available", plain),
-        },
-    };
-    (phase, if has_node && context.is_ready() { Ok(reason("NodeReady", "")) } else { Err(reason(name, message)) })
+/// Returns the phase and the condition Ready, which is true if it is `Ok`. `status` is the rest of the new status.
+pub fn phase_and_readiness(
+    context: &MachineContext<'_>,
+    status: &FleetStatus,
+) -> (&'static str, Result<Reason, Reason>) {
+    let (phase, unready_reason) = phase_and_unready_reason(context, status);
+    if status.node_name.is_some() && context.is_node_ready() {
+        (phase, Ok(reason("NodeReady", "")))
+    } else {
+        (phase, Err(unready_reason))
+    }
 }
 
-pub fn announce(operation: &Operation) -> Event {
-    let (kind, name, message) = match (operation.step, operation.cause) {
-        (OperationStep::ShuttingDown, Cause::Sleep) => ("Normal", "ShuttingDown", "the autoscaler has drained it"),
-        (OperationStep::ShuttingDown, _) => ("Normal", "ShuttingDown", "spec.power is Off"),
-        (OperationStep::PoweringOff, Cause::Repair) => {
-            ("Warning", "Repairing", "the Node stays unready, so its power is cut")
+/// Returns the phase, and the reason that the condition Ready has if it is false.
+fn phase_and_unready_reason(context: &MachineContext<'_>, status: &FleetStatus) -> (&'static str, Reason) {
+    use OperationStep::{Asleep, Failed, Fenced, PoweringOff, PoweringOn};
+
+    let machine = context.machine;
+    let has_node = status.node_name.is_some();
+    let is_tainted = context.node.is_some_and(|node| node.out_of_service.is_some());
+    let provisioning_message = machine.status.provisioning.as_ref().map_or("", |provisioning| &provisioning.message);
+    let node_reason =
+        if has_node { reason("NodeNotReady", "its Node is not Ready") } else { reason("NoNode", "it has no Node") };
+    match status.last_operation.as_ref().map(|operation| (operation.cause, operation.step)) {
+        Some((Cause::Sleep, Asleep)) if !has_node => ("Asleep", reason("Asleep", "no pod needs it")),
+        Some((Cause::Sleep, PoweringOn)) if !has_node => ("Asleep", reason("Waking", "it is being started")),
+        Some((Cause::Repair | Cause::Request, Fenced | PoweringOn)) if machine.is_planned_outage() => {
+            ("Asleep", node_reason)
         }
-        (OperationStep::PoweringOff, Cause::Request) => ("Normal", "PoweringOff", "making sure that it is off"),
-        (OperationStep::PoweringOff, Cause::Sleep) => {
-            ("Warning", "PoweringOff", "its shutdown hangs, so its power is cut")
+        _ if machine.is_provisioning() && !context.is_node_ready() => {
+            ("Installing", reason("Provisioning", provisioning_message))
         }
-        (OperationStep::PoweringOff, Cause::Install) => {
-            ("Normal", "PoweringOff", "spec.erase is set, so its power is cut")
-        }
-        (OperationStep::Asleep, _) => ("Normal", "Asleep", "it is down, and its Node is deleted"),
-        (OperationStep::PoweringOn, Cause::Sleep) => ("Normal", "Waking", "it is needed, or has been started"),
-        (OperationStep::PoweringOn, Cause::Install) => ("Normal", "PoweringOn", "starting it for its installation"),
-        (OperationStep::Succeeded, Cause::Install) => ("Normal", "Booted", "it has started"),
-        (OperationStep::Cancelled, Cause::Install) => ("Normal", "Cancelled", "its network boot is no longer awaited"),
-        (OperationStep::Failed, Cause::Sleep) => ("Warning", "WakeFailed", NOT_BACK),
-        (OperationStep::Fenced, _) => ("Normal", "Fenced", "it is confirmed off, so its pods and volumes may move"),
-        (OperationStep::PoweringOn, _) => ("Normal", "PoweringOn", "starting it again"),
-        (OperationStep::Succeeded, _) => ("Normal", "Returned", "it runs again"),
-        (OperationStep::Cancelled, _) => ("Normal", "Cancelled", "it no longer needs to be powered off"),
-        (OperationStep::Failed, _) => {
-            ("Warning", "RepairFailed", "repairs have not helped; only spec.power On starts it again")
-        }
-    };
-    (kind, reason(name, message))
+        Some((Cause::Sleep, Failed)) => ("Failed", reason("WakeFailed", WAKE_FAILED_MESSAGE)),
+        Some((_, Failed)) => ("Failed", node_reason),
+        Some((_, Fenced)) => ("Fenced", node_reason),
+        Some((_, PoweringOff | PoweringOn)) if is_tainted => ("Fenced", node_reason),
+        _ if has_node => ("Running", node_reason),
+        _ => match machine.provisioning_step() {
+            Some(ProvisioningStep::Failed) => ("Failed", reason("ProvisioningFailed", provisioning_message)),
+            Some(ProvisioningStep::Discovered) if !machine.spec.accepted => {
+                ("Discovered", reason("NotAccepted", "set spec.accepted"))
+            }
+            _ => ("Available", node_reason),
+        },
+    }
+}
+
+/// Returns the Event for an operation that has just entered its step.
+pub fn step_event(operation: &Operation) -> Event {
+    use OperationStep::{Asleep, Cancelled, Failed, Fenced, PoweringOff, PoweringOn, ShuttingDown, Succeeded};
+
+    match (operation.step, operation.cause) {
+        (ShuttingDown, Cause::Sleep) => Event::normal("ShuttingDown", "the autoscaler has drained it"),
+        (ShuttingDown, _) => Event::normal("ShuttingDown", "spec.power is Off"),
+        (PoweringOff, Cause::Repair) => Event::warning("Repairing", "the Node stays unready, so its power is cut"),
+        (PoweringOff, Cause::Request) => Event::normal("PoweringOff", "making sure that it is off"),
+        (PoweringOff, Cause::Sleep) => Event::warning("PoweringOff", "its shutdown hangs, so its power is cut"),
+        (PoweringOff, Cause::Install) => Event::normal("PoweringOff", "spec.erase is set, so its power is cut"),
+        (Fenced, _) => Event::normal("Fenced", "it is confirmed off, so its pods and volumes may move"),
+        (Asleep, _) => Event::normal("Asleep", "it is down, and its Node is deleted"),
+        (PoweringOn, Cause::Sleep) => Event::normal("Waking", "it is needed, or has been started"),
+        (PoweringOn, Cause::Install) => Event::normal("PoweringOn", "starting it for its installation"),
+        (PoweringOn, _) => Event::normal("PoweringOn", "starting it again"),
+        (Succeeded, Cause::Install) => Event::normal("Booted", "it has started"),
+        (Succeeded, _) => Event::normal("Returned", "it runs again"),
+        (Cancelled, Cause::Install) => Event::normal("Cancelled", "its network boot is no longer awaited"),
+        (Cancelled, _) => Event::normal("Cancelled", "it no longer needs to be powered off"),
+        (Failed, Cause::Sleep) => Event::warning("WakeFailed", WAKE_FAILED_MESSAGE),
+        (Failed, _) => Event::warning("RepairFailed", "repairs have not helped; only spec.power On starts it again"),
+    }
 }

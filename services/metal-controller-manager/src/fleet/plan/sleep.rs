@@ -1,40 +1,52 @@
-//! The steps of the cause Sleep: ShuttingDown, PoweringOff (only if that hangs), Asleep, PoweringOn, and an end.
+//! The state machine of operations with the cause Sleep, which power off a server that the autoscaler has drained, and
+//! start it again when the autoscaler needs it.
 //!
-//! The Node is deleted before Asleep is recorded. Any Node after that is a new one, which nobody has drained.
+//! The steps are ShuttingDown, Asleep, PoweringOn, and then Succeeded or Failed. If the shutdown hangs, PoweringOff comes
+//! before Asleep. The Node is deleted before Asleep is recorded, so any Node after that is new and has not been drained.
 
 use bmc::{Action, Power};
+use metal_api::{Cause, OperationStep, PowerPolicy};
 
-use super::context::{MachineContext, SETTLE};
-use super::observed::WAKE_ON_LAN;
-use super::steps::{Decision, Next, or_power_on};
-use crate::fleet::kinds::{Cause, Health, Node, OperationStep, PowerPolicy, reason};
+use super::context::{MachineContext, SETTLE_TIME};
+use super::observed::{Evacuation, WAKE_ON_LAN};
+use super::steps::{Decision, power_on_if_off};
+use crate::fleet::kinds::{Health, Node};
+use crate::fleet::reason::{Reason, reason};
 
-/// Without the autoscaler's taint, the wish is older than the Node, and pods may have come since.
+/// Returns true if the autoscaler wants the server to be off, and nothing speaks against that.
+///
+/// A Node without the autoscaler's taint has registered after the drain, and may have received pods since.
 pub fn is_wanted(context: &MachineContext<'_>) -> bool {
-    context.machine.should_sleep
+    context.machine.should_sleep()
         && context.machine.spec.power == PowerPolicy::Auto
-        && !context.machine.status.control_plane
+        && !context.machine.status.fleet.control_plane
         && context.node.is_none_or(|node| node.is_to_be_deleted && !node.is_control_plane)
 }
 
-/// Only a server that can be started again, and whose BMC tells On from Off.
-pub fn begin(context: &MachineContext<'_>) -> Next {
+/// Begins an operation for a server with a Ready Node. The server must either use Wake-on-LAN, or have a verified BMC
+/// that correctly reports it as on. Otherwise it might be impossible to start it again.
+pub fn begin(context: &MachineContext<'_>) -> Result<Decision, Reason> {
     match context.verify_identity() {
-        Err(fault) if fault.name != WAKE_ON_LAN => Err(fault),
-        Ok(()) if !context.reads(Power::On) => {
+        Err(error) if error.name != WAKE_ON_LAN => Err(error),
+        Ok(()) if !context.bmc_reports(Power::On) => {
             Err(reason("Contradicted", "the Node is Ready, but the BMC is not at On"))
         }
-        _ => Ok(Decision::Begin(Cause::Sleep, OperationStep::ShuttingDown, 0)),
+        _ => Ok(Decision::begin(Cause::Sleep, OperationStep::ShuttingDown)),
     }
 }
 
-pub fn next(context: &MachineContext<'_>, step: OperationStep) -> Next {
+/// Decides how to continue an operation that has reached `step`.
+pub fn advance(context: &MachineContext<'_>, step: OperationStep) -> Result<Decision, Reason> {
+    if step == OperationStep::PoweringOn {
+        return waking(context);
+    }
+    if !is_wanted(context) {
+        return Ok(Decision::Enter(OperationStep::PoweringOn));
+    }
     match (step, context.node) {
-        (OperationStep::PoweringOn, _) => waking(context),
-        _ if !is_wanted(context) => Ok(Decision::Enter(OperationStep::PoweringOn)),
         (OperationStep::Asleep, Some(_)) => Ok(Decision::Enter(OperationStep::PoweringOn)),
-        // It may register at any moment, or somebody is at its console.
-        (OperationStep::Asleep, None) if context.reads(Power::On) => {
+        // Someone else has started the server. It may register a Node at any moment, or someone may be working on it.
+        (OperationStep::Asleep, None) if context.bmc_reports(Power::On) => {
             Err(reason("Started", "it is on unasked, and is left on"))
         }
         (OperationStep::Asleep, None) => Ok(Decision::Wait),
@@ -43,47 +55,61 @@ pub fn next(context: &MachineContext<'_>, step: OperationStep) -> Next {
     }
 }
 
-fn shutting_down(context: &MachineContext<'_>, step: OperationStep, node: &Node) -> Next {
+/// Handles the steps ShuttingDown and PoweringOff. machined is asked to shut the node down. The BMC is only used if that
+/// has not worked after [`SETTLE_TIME`], and never while the Node has pods that a drain would remove.
+fn shutting_down(context: &MachineContext<'_>, step: OperationStep, node: &Node) -> Result<Decision, Reason> {
     if !node.is_shutdown_requested {
-        return Ok(Decision::Shutdown(true));
+        return Ok(Decision::RequestShutdown);
     }
-    let is_empty = context.memory.is_evacuated();
-    let is_silent = node.health == Health::Unknown;
-    let seems_off = if context.machine.wakes_on_lan() {
-        is_silent
+    let evacuation = context.observed.evacuation();
+    let has_stopped_reporting = node.health == Health::Unknown;
+    let seems_off = if context.machine.uses_wake_on_lan() {
+        has_stopped_reporting
     } else {
         context.verify_identity()?;
-        context.reads(Power::Off) && (is_silent || node.is_shutting_down)
+        context.bmc_reports(Power::Off) && (has_stopped_reporting || node.is_shutting_down)
     };
-    // The pods of a deleted Node start elsewhere, so if there are any, the BMC's word is not enough.
-    let have_pods_ended = context.memory.has_seen_shutdown && is_silent && context.is_steady_for(SETTLE);
-    let is_down = seems_off && (is_empty == Some(true) || have_pods_ended);
-    if is_down && context.memory.is_fresh(context.fleet.now) {
-        return Ok(Decision::DeleteNode);
+    // The pods of a deleted Node are started elsewhere. If the Node still has some, the BMC's reading is not proof
+    // enough that they have stopped: the kubelet must also have reported its shutdown, and been silent for a long time.
+    let have_pods_stopped =
+        context.observed.has_seen_shutdown && has_stopped_reporting && context.is_unchanged_for(SETTLE_TIME);
+    if seems_off && (evacuation == Evacuation::Complete || have_pods_stopped) {
+        return Ok(if context.has_fresh_reading() { Decision::DeleteNode } else { Decision::Wait });
     }
-    let is_cutting = step == OperationStep::PoweringOff && !context.is_ready();
-    if is_down || !(is_cutting || context.is_steady_for(SETTLE)) {
+    let is_cutting_power = step == OperationStep::PoweringOff && !context.is_node_ready();
+    if !is_cutting_power && !context.is_unchanged_for(SETTLE_TIME) {
         return Ok(Decision::Wait);
     }
-    match is_empty {
-        None => Ok(Decision::Wait),
-        Some(false) => Err(reason("NotEvacuated", "pods have come to the Node since it was drained")),
-        _ if context.machine.wakes_on_lan() => Err(reason("StillRunning", "it does not shut down")),
-        _ if context.is_ready() => Ok(Decision::Order(Action::SoftOff)),
-        _ if is_cutting => Ok(Decision::Order(Action::ForceOff)),
-        _ => Ok(Decision::Enter(OperationStep::PoweringOff)),
+    match evacuation {
+        Evacuation::NotChecked => Ok(Decision::Wait),
+        Evacuation::Incomplete => Err(reason("NotEvacuated", "pods have come to the Node since it was drained")),
+        Evacuation::Complete if context.machine.uses_wake_on_lan() => {
+            Err(reason("StillRunning", "it does not shut down"))
+        }
+        Evacuation::Complete if context.is_node_ready() => Ok(Decision::Send(Action::SoftOff)),
+        Evacuation::Complete if is_cutting_power => Ok(Decision::Send(Action::ForceOff)),
+        Evacuation::Complete => Ok(Decision::Enter(OperationStep::PoweringOff)),
     }
 }
 
-/// A shutdown cannot be recalled, so a Node that was told is not back merely because it is Ready.
-fn waking(context: &MachineContext<'_>) -> Next {
-    let is_ignored = context.is_ready() && context.is_steady_for(SETTLE);
-    match context.node.filter(|node| node.is_shutdown_requested) {
-        Some(node) if node.is_shutting_down || is_ignored => Ok(Decision::Shutdown(false)),
-        None if context.is_ready() => Ok(Decision::Enter(OperationStep::Succeeded)),
-        _ if !context.is_ready() && context.is_steady_for(context.boot_time()) => {
-            Ok(Decision::Enter(OperationStep::Failed))
+/// Handles the step PoweringOn.
+///
+/// machined cannot abort a shutdown. A Ready Node that still has the request may therefore be about to go down. The
+/// request is only removed once the shutdown is visible, or once the node has clearly ignored it.
+fn waking(context: &MachineContext<'_>) -> Result<Decision, Reason> {
+    let is_ready = context.is_node_ready();
+    if let Some(node) = context.node
+        && node.is_shutdown_requested
+    {
+        let has_ignored_request = is_ready && context.is_unchanged_for(SETTLE_TIME);
+        if node.is_shutting_down || has_ignored_request {
+            return Ok(Decision::CancelShutdown);
         }
-        _ => or_power_on(context, Ok(Decision::Wait)),
+    } else if is_ready {
+        return Ok(Decision::Enter(OperationStep::Succeeded));
     }
+    if !is_ready && context.is_unchanged_for(context.boot_timeout()) {
+        return Ok(Decision::Enter(OperationStep::Failed));
+    }
+    power_on_if_off(context)
 }

@@ -1,127 +1,162 @@
-//! Statuses, and the Events that tell of their changes.
+//! Computes the status that the fleet controller writes to each Machine and MachinePool, and the Events that announce
+//! its changes.
 
 use std::time::Duration;
 
+use api_types::Condition;
 use apimachinery::time::rfc3339;
+use jiff::Timestamp;
+use metal_api::{Cause, FleetStatus, MachinePoolStatus, Operation, OperationStep, PowerStatus};
 
-use super::context::{MachineContext, NOT_READ, SETTLE};
+use super::context::{MachineContext, NOT_READ, SETTLE_TIME};
 use super::identity::{self, SHARED_UUID};
 use super::limits::Limits;
 use super::observed::NO_NETWORK_BOOT;
-use super::steps::{Decision, Next};
+use super::steps::Decision;
 use super::{Snapshot, phase};
-use crate::fleet::kinds::{
-    Cause, Condition, Operation, OperationStep, Pool, PoolStatus, PowerStatus, Reason, Status, reason,
-};
+use crate::fleet::kinds::Pool;
+use crate::fleet::reason::{Event, Reason, reason};
 
-/// Writing every reading would cost a large cluster many writes a second.
+/// The interval at which `status.power.readTime` is renewed while the power state stays the same. Recording every
+/// reading would cost a large cluster many writes per second.
 const READ_TIME_INTERVAL: Duration = Duration::from_secs(600);
-/// Reasons that are a choice or a passing state, and so get no Event.
-const QUIET: [&str; 5] = ["NoBMC", "WakeOnLAN", "NoPolicy", "NoMACs", "Provisioning"];
+/// These reasons describe a choice of the administrator or a temporary state, so they cause no warning.
+const REASONS_WITHOUT_EVENT: [&str; 5] = ["NoBMC", "WakeOnLAN", "NoPolicy", "NoMACs", "Provisioning"];
 
-/// Its type, and what it says.
-pub type Event = (&'static str, Reason);
+/// The one condition that is true when something is wrong. All others are true when all is well.
+const BLOCKED: &str = "Blocked";
 
-pub fn of_machine(context: &MachineContext<'_>, next: &Next) -> (Status, Vec<Event>) {
-    let mut status = context.machine.status.clone();
+pub fn of_machine(context: &MachineContext<'_>, decision: &Result<Decision, Reason>) -> (FleetStatus, Vec<Event>) {
+    let mut status = context.machine.status.fleet.clone();
     let mut events = Vec::new();
-    if let Some(operation) = operation(context, next) {
-        events.push(phase::announce(&operation));
+    if let Some(operation) = changed_operation(context, decision) {
+        events.push(phase::step_event(&operation));
         status.last_operation = Some(operation);
     }
-    let node = context.node.filter(|node| identity::mismatch(context.machine, node).is_none());
-    status.node_name = node.map(|node| node.name.clone());
-    status.pool = context.pool.map(|pool| pool.metadata.name.clone());
-    // A Node that registers again lacks its label for a moment, so this is never taken back.
-    status.control_plane |= context.node.is_some_and(|node| node.is_control_plane);
-    if let Some(node) = node {
-        status.hardware.clone_from(&node.hardware);
+    status.node_name = None;
+    if let Some(node) = context.node {
+        // A Node that registers again lacks its role label for a moment, so this is never set back to false.
+        status.control_plane |= node.is_control_plane;
+        if identity::mismatched_field(context.machine, node).is_none() {
+            status.node_name = Some(node.metadata.name.clone());
+            status.hardware.clone_from(&node.hardware);
+        }
     }
-    status.power = power(context);
-    let (phase, ready) = phase::of(context, &status);
+    status.pool = context.pool.map(|pool| pool.metadata.name.clone());
+    status.power = power_status(context);
+    let (phase, ready) = phase::phase_and_readiness(context, &status);
     phase.clone_into(&mut status.phase);
-    // Whatever changes this one has an Event of its own.
-    set(&mut status.conditions, "Ready", true, ready, context.fleet);
-    for (kind, good, verdict) in [
-        ("Identified", true, context.identity.clone()),
-        ("PowerControl", true, context.control.clone().map(|()| reason("Verified", ""))),
-        ("Blocked", false, obstacle(context, next).map_or_else(|| Ok(reason("None", "")), Err)),
-    ] {
-        events.extend(set(&mut status.conditions, kind, good, verdict, context.fleet));
+    let now = context.snapshot.time;
+    // Ready causes no warning, because whatever changes it has an Event of its own.
+    set_condition(&mut status.conditions, "Ready", ready, now);
+    let power_control = context.power_control.clone().map(|()| reason("Verified", ""));
+    let progress = match blocking_reason(context, decision) {
+        Some(blocker) => Err(blocker),
+        None => Ok(reason("None", "")),
+    };
+    for (kind, check) in
+        [("Identified", context.identified.clone()), ("PowerControl", power_control), (BLOCKED, progress)]
+    {
+        if let Some(warning) = set_condition(&mut status.conditions, kind, check, now) {
+            events.push(warning);
+        }
     }
     events.dedup();
     (status, events)
 }
 
-pub fn of_pool(fleet: &Snapshot, pool: &Pool, limits: &Limits<'_>) -> (PoolStatus, Vec<Event>) {
+pub fn of_pool(snapshot: &Snapshot, pool: &Pool, limits: &Limits<'_>) -> (MachinePoolStatus, Vec<Event>) {
     let count = limits.count(pool);
     let mut conditions = pool.status.conditions.clone();
-    let verdict = limits.check_pool(pool).map(|()| reason("Allowed", ""));
-    let events = Vec::from_iter(set(&mut conditions, "RepairAllowed", true, verdict, fleet));
-    (PoolStatus { machines: count.machines, unhealthy: count.unhealthy, conditions }, events)
+    let check = limits.check_pool(pool).map(|()| reason("Allowed", ""));
+    let warning = set_condition(&mut conditions, "RepairAllowed", check, snapshot.time);
+    (MachinePoolStatus { machines: count.machines, unhealthy: count.unhealthy, conditions }, Vec::from_iter(warning))
 }
 
-fn obstacle(context: &MachineContext<'_>, next: &Next) -> Option<Reason> {
-    let Ok(Decision::Order(action)) = next else {
-        // The server was started all the same, but this may be why it is not found.
-        let refusal = context.memory.refusal.as_ref().filter(|why| why.name == NO_NETWORK_BOOT);
-        return next.as_ref().err().or(refusal).cloned();
-    };
-    let is_switching = matches!(context.machine.step(), Some(OperationStep::PoweringOff | OperationStep::PoweringOn))
-        || context.machine.cause() == Some(Cause::Sleep);
-    let is_late =
-        is_switching && !context.machine.wakes_on_lan() && context.has_lasted(context.memory.step_since, SETTLE);
-    let ignored = is_late.then(|| reason("NotConfirmed", format!("the BMC has not followed the order {action:?}")));
-    context.memory.refusal.clone().or(ignored)
-}
-
-fn operation(context: &MachineContext<'_>, next: &Next) -> Option<Operation> {
-    let (machine, since) = (context.machine, || rfc3339(context.fleet.time));
-    match *next {
-        Ok(Decision::Begin(cause, step, attempts)) => {
-            let erase = machine.spec.erase.clone().filter(|_| cause == Cause::Install);
-            Some(Operation { cause, step, since: since(), attempts, erase })
+/// Returns the reason for the condition Blocked, or `None` if nothing holds the Machine up.
+fn blocking_reason(context: &MachineContext<'_>, decision: &Result<Decision, Reason>) -> Option<Reason> {
+    let machine = context.machine;
+    let command_error = context.observed.command_error.as_ref();
+    match decision {
+        Err(blocker) => Some(blocker.clone()),
+        Ok(Decision::Send(action)) => {
+            if let Some(error) = command_error {
+                return Some(error.clone());
+            }
+            let awaits_power_change =
+                matches!(machine.operation_step(), Some(OperationStep::PoweringOff | OperationStep::PoweringOn))
+                    || machine.operation_cause() == Some(Cause::Sleep);
+            let is_overdue = awaits_power_change
+                && !machine.uses_wake_on_lan()
+                && context.has_elapsed(context.observed.step_since, SETTLE_TIME);
+            is_overdue.then(|| reason("NotConfirmed", format!("the BMC has not followed the order {action:?}")))
         }
-        Ok(Decision::Enter(step)) => Some(Operation { step, since: since(), ..machine.status.last_operation.clone()? }),
+        // The server was started without the boot override, which may explain why machined does not find it.
+        Ok(_) => command_error.filter(|error| error.name == NO_NETWORK_BOOT).cloned(),
+    }
+}
+
+/// Returns the new `status.lastOperation` if the decision begins an operation or enters a step.
+fn changed_operation(context: &MachineContext<'_>, decision: &Result<Decision, Reason>) -> Option<Operation> {
+    let machine = context.machine;
+    match *decision {
+        Ok(Decision::Begin { cause, step, attempts }) => {
+            let erase = if cause == Cause::Install { machine.spec.erase.clone() } else { None };
+            Some(Operation { cause, step, since: rfc3339(context.snapshot.time), attempts, erase })
+        }
+        Ok(Decision::Enter(step)) => {
+            let operation = machine.status.fleet.last_operation.clone()?;
+            Some(Operation { step, since: rfc3339(context.snapshot.time), ..operation })
+        }
         _ => None,
     }
 }
 
-fn power(context: &MachineContext<'_>) -> Option<PowerStatus> {
-    context.machine.spec.bmc.as_ref()?;
-    let old = context.machine.status.power.clone();
-    let Some(read_at) = context.memory.read_at() else { return old };
-    let state = context.memory.power().map_or_else(|| "Unknown".to_owned(), |power| format!("{power:?}"));
-    let is_due = |time| context.memory.is_fresh(context.fleet.now) && context.fleet.is_older(time, READ_TIME_INTERVAL);
-    let read_time = match &old {
-        Some(old) if old.state == state && !is_due(&old.read_time) => old.read_time.clone(),
-        _ => rfc3339(context.fleet.time - (context.fleet.now - read_at)),
+fn power_status(context: &MachineContext<'_>) -> Option<PowerStatus> {
+    let snapshot = context.snapshot;
+    let old = context.machine.status.fleet.power.as_ref();
+    let read_at = match (&context.machine.spec.bmc, context.observed.read_at()) {
+        (None, _) => return None,
+        // A new leader keeps what its predecessor has read until it has a reading of its own.
+        (Some(_), None) => return old.cloned(),
+        (Some(_), Some(read_at)) => read_at,
     };
-    Some(PowerStatus { state, read_time, contradicted: context.is_contradicted })
+    let state = context.observed.power().map_or_else(|| "Unknown".to_owned(), |power| format!("{power:?}"));
+    let is_renewal_due =
+        |read_time: &str| context.has_fresh_reading() && !snapshot.is_recent(read_time, READ_TIME_INTERVAL);
+    let read_time = match old {
+        Some(old) if old.state == state && !is_renewal_due(&old.read_time) => old.read_time.clone(),
+        _ => rfc3339(snapshot.time - (snapshot.now - read_at)),
+    };
+    Some(PowerStatus { state, read_time, contradicted: context.is_bmc_contradicted })
 }
 
-/// Sets a condition whose status is `good` if the verdict is. Returns a warning of a new fault.
-fn set(
+/// Sets a condition from the result of a check, which is `Ok` if all is well. Returns a warning if the condition now
+/// reports a problem that it did not report before.
+fn set_condition(
     conditions: &mut Vec<Condition>,
     kind: &str,
-    good: bool,
-    verdict: Result<Reason, Reason>,
-    fleet: &Snapshot,
+    check: Result<Reason, Reason>,
+    now: Timestamp,
 ) -> Option<Event> {
-    let status = if verdict.is_ok() == good { "True" } else { "False" };
-    let (Ok(why) | Err(why)) = &verdict;
-    if why.name == NOT_READ {
+    let has_failed = check.is_err();
+    let (Ok(reason) | Err(reason)) = check;
+    if reason.name == NOT_READ {
         return None;
     }
-    if conditions.iter().all(|condition| condition.kind != kind) {
+    if Condition::find(conditions, kind).is_none() {
         conditions.push(Condition { kind: kind.to_owned(), ..Condition::default() });
     }
     let condition = conditions.iter_mut().find(|condition| condition.kind == kind)?;
+    let is_true = if kind == BLOCKED { has_failed } else { !has_failed };
+    let status = if is_true { "True" } else { "False" };
     if condition.status != status {
-        (condition.status, condition.last_transition_time) = (status.to_owned(), rfc3339(fleet.time));
+        status.clone_into(&mut condition.status);
+        condition.last_transition_time = rfc3339(now);
     }
-    condition.message.clone_from(&why.message);
-    let is_new = std::mem::replace(&mut condition.reason, why.name.to_owned()) != why.name;
-    let is_fault = why.name == SHARED_UUID || (verdict.is_err() && !QUIET.contains(&why.name));
-    (is_new && is_fault).then(|| ("Warning", why.clone()))
+    let is_new_reason = condition.reason != reason.name;
+    reason.name.clone_into(&mut condition.reason);
+    condition.message.clone_from(&reason.message);
+    let is_problem = reason.name == SHARED_UUID || (has_failed && !REASONS_WITHOUT_EVENT.contains(&reason.name));
+    (is_new_reason && is_problem).then(|| Event::warning(reason.name, reason.message))
 }

@@ -1,208 +1,270 @@
-//! The state machine: ShuttingDown (on request only), PoweringOff, Fenced, PoweringOn, and an end.
-//! Those are the steps of repairs and of `spec.power`; [`sleep`] and [`install`] have their own.
+//! The state machine that decides what happens next to one Machine.
 //!
-//! A pass either records a step or acts on the recorded one, so a new leader always finds what the old one was doing.
+//! A power cycle is called an *operation*, and its current step is stored in `status.lastOperation`. A pass either
+//! records a step or acts on the step that is recorded, never both. A new leader can therefore always tell what its
+//! predecessor may have done.
+//!
+//! This file handles repairs and `spec.power: Off`. Their steps are:
+//!
+//! 1. ShuttingDown, only for `spec.power`: the BMC asks the operating system to shut down.
+//! 2. PoweringOff: the BMC cuts the power, and must then report Off.
+//! 3. Fenced: the Node gets the out-of-service taint, and the server stays off until its pods have left.
+//! 4. PoweringOn, and finally Succeeded, Cancelled or Failed.
+//!
+//! The operations of the autoscaler and of installations are in [`sleep`] and [`install`]. In all three files, an `Err`
+//! means that an action is due but blocked. Its reason is shown in the Machine's condition Blocked.
 
 use std::time::Duration;
 
 use bmc::{Action, Power};
+use metal_api::{Cause, OperationStep, PowerPolicy};
 
-use super::context::{MachineContext, SETTLE};
+use super::context::{MachineContext, SETTLE_TIME};
 use super::identity::WRONG_SERVER;
+use super::observed::Evacuation;
 use super::{install, sleep};
-use crate::fleet::kinds::{Cause, Health, OperationStep, PowerPolicy, Reason, TaintOwner, reason};
+use crate::fleet::kinds::{Health, TaintOwner};
+use crate::fleet::reason::{Reason, reason};
 
-/// A repair that is needed again within this time has not helped.
-const PROBATION: Duration = Duration::from_secs(3600);
+/// A repair that is needed within this time after the previous operation counts as a further attempt.
+const RETRY_WINDOW: Duration = Duration::from_secs(3600);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Decision {
     Wait,
-    /// With the number of the attempt.
-    Begin(Cause, OperationStep, u32),
+    /// Records a new operation. `attempts` counts consecutive repairs, and is 0 for other causes.
+    Begin {
+        cause: Cause,
+        step: OperationStep,
+        attempts: u32,
+    },
+    /// Records the next step of the last operation.
     Enter(OperationStep),
-    Order(Action),
-    Taint,
-    Untaint,
-    /// Sets or removes the Node's annotation.
-    Shutdown(bool),
+    /// Sends a power command to the BMC.
+    Send(Action),
+    /// Adds the out-of-service taint to the Node.
+    AddTaint,
+    RemoveTaint,
+    /// Sets the annotation on the Node that makes machined shut the server down.
+    RequestShutdown,
+    CancelShutdown,
     DeleteNode,
 }
 
-/// The error says why a move that is due cannot be made.
-pub type Next = Result<Decision, Reason>;
+impl Decision {
+    /// Begins an operation that is not a repair.
+    pub fn begin(cause: Cause, step: OperationStep) -> Self {
+        Decision::Begin { cause, step, attempts: 0 }
+    }
+}
 
-pub fn next(context: &MachineContext<'_>) -> Next {
-    let next = match context.machine.operation().map(|operation| (operation.cause, operation.step)) {
-        Some((Cause::Sleep | Cause::Install, _)) if wants_off(context) => begin_request(context),
+pub fn decide(context: &MachineContext<'_>) -> Result<Decision, Reason> {
+    let machine = context.machine;
+    let decision = match machine.active_operation().map(|operation| (operation.cause, operation.step)) {
+        Some((Cause::Sleep | Cause::Install, _)) if context.wants_off() => begin_requested_power_off(context),
         Some((Cause::Sleep, _)) if install::is_wanted(context) => install::begin(context),
-        Some((Cause::Sleep, step)) => sleep::next(context, step),
-        Some((Cause::Install, step)) => install::next(context, step),
-        // Whoever has deleted the Node has taken over.
-        _ if is_repair(context) && context.node.is_none() => Ok(Decision::Enter(OperationStep::Cancelled)),
+        Some((Cause::Sleep, step)) => sleep::advance(context, step),
+        Some((Cause::Install, step)) => install::advance(context, step),
+        // An administrator who deletes the Node during its repair has taken over.
+        _ if machine.is_being_repaired() && context.node.is_none() => Ok(Decision::Enter(OperationStep::Cancelled)),
         Some((_, OperationStep::ShuttingDown)) => shutting_down(context),
-        Some((_, OperationStep::PoweringOff)) => powering_off(context, Decision::Enter(OperationStep::Fenced)),
+        Some((_, OperationStep::PoweringOff)) => ensure_powered_off(context, Decision::Enter(OperationStep::Fenced)),
         Some((_, OperationStep::Fenced)) => fenced(context),
         Some((_, OperationStep::PoweringOn)) => powering_on(context),
-        _ if context.machine.step() == Some(OperationStep::Failed) && context.is_ready() => {
+        _ if machine.operation_step() == Some(OperationStep::Failed) && context.is_node_ready() => {
             Ok(Decision::Enter(OperationStep::Succeeded))
         }
         _ => idle(context),
     };
-    if context.machine.spec.paused && next != Ok(Decision::Wait) {
+    if machine.spec.paused && decision != Ok(Decision::Wait) {
         return Err(reason("Paused", "spec.paused is set"));
     }
-    next
+    decision
 }
 
-fn is_repair(context: &MachineContext<'_>) -> bool {
-    context.machine.operation().is_some() && !context.machine.is_planned_outage()
-}
-
-fn wants_off(context: &MachineContext<'_>) -> bool {
-    context.machine.spec.power == PowerPolicy::Off
-}
-
-fn idle(context: &MachineContext<'_>) -> Next {
-    if context.is_ready() && context.node.is_some_and(|node| node.taint == Some(TaintOwner::Ours)) {
-        return Ok(Decision::Untaint);
+/// Decides for a Machine that has no operation in progress.
+fn idle(context: &MachineContext<'_>) -> Result<Decision, Reason> {
+    let machine = context.machine;
+    let is_ready = context.is_node_ready();
+    if is_ready && context.node.is_some_and(|node| node.out_of_service == Some(TaintOwner::Ours)) {
+        return Ok(Decision::RemoveTaint);
     }
-    if wants_off(context) {
-        return begin_request(context);
+    if context.wants_off() {
+        return begin_requested_power_off(context);
     }
     if install::is_wanted(context) {
         return install::begin(context);
     }
-    if sleep::is_wanted(context) && context.is_ready() {
+    if sleep::is_wanted(context) && is_ready {
         return sleep::begin(context);
     }
-    // The order has outlived its operation, as when the cache showed it late. Somebody must start the server again.
-    if context.node.is_some_and(|node| node.is_shutdown_requested && (context.is_ready() || node.is_shutting_down))
-        && context.machine.cause() == Some(Cause::Sleep)
+    // A shutdown request can outlive its operation if the cache of Nodes showed it late. The operation is then reopened,
+    // so that the server is started again after its shutdown.
+    if context.node.is_some_and(|node| node.is_shutdown_requested && (is_ready || node.is_shutting_down))
+        && machine.operation_cause() == Some(Cause::Sleep)
     {
         return Ok(Decision::Enter(OperationStep::PoweringOn));
     }
-    let failed = context.machine.cause().filter(|_| context.machine.step() == Some(OperationStep::Failed));
-    let repair = if failed == Some(Cause::Repair) { Ok(Decision::Wait) } else { begin_repair(context) };
-    // Another operation may have replaced its sleep, as for an order to erase that was then withdrawn.
-    let is_missed = context.machine.should_wake && context.node.is_none() && !context.machine.is_provisioning();
-    let is_awaited = is_missed || (failed == Some(Cause::Sleep) && !sleep::is_wanted(context));
-    let wants_on = context.machine.spec.power == PowerPolicy::On || is_awaited;
-    if wants_on && !context.is_ready() { or_power_on(context, repair) } else { repair }
+    let has_failed = |cause: Cause| {
+        machine.operation_step() == Some(OperationStep::Failed) && machine.operation_cause() == Some(cause)
+    };
+    let repair = if has_failed(Cause::Repair) { Ok(Decision::Wait) } else { begin_repair(context) };
+    // The autoscaler still waits for a server whose Sleep operation was replaced, for example by that of an erase
+    // request which was then withdrawn.
+    let has_missed_wake_up = machine.should_wake() && context.node.is_none() && !machine.is_provisioning();
+    let has_failed_to_wake = has_failed(Cause::Sleep) && !sleep::is_wanted(context);
+    let should_be_on = machine.spec.power == PowerPolicy::On || has_missed_wake_up || has_failed_to_wake;
+    if should_be_on && !is_ready { repair_or_power_on(context, repair) } else { repair }
 }
 
-fn begin_request(context: &MachineContext<'_>) -> Next {
-    context.may_power_off().map(|()| Decision::Begin(Cause::Request, OperationStep::ShuttingDown, 0))
+fn begin_requested_power_off(context: &MachineContext<'_>) -> Result<Decision, Reason> {
+    context.may_power_off()?;
+    Ok(Decision::begin(Cause::Request, OperationStep::ShuttingDown))
 }
 
-fn begin_repair(context: &MachineContext<'_>) -> Next {
-    if !context.has_lasted(context.memory.unready_since, context.policy().map_or(Duration::ZERO, |policy| policy.after))
-    {
+/// Begins a repair if the Node has been unready for long enough.
+fn begin_repair(context: &MachineContext<'_>) -> Result<Decision, Reason> {
+    // Without a policy there is no delay, so that the condition Blocked explains at once why nothing is done.
+    let delay = context.repair_policy().map_or(Duration::ZERO, |policy| policy.after);
+    if !context.has_elapsed(context.observed.unready_since, delay) {
         return Ok(Decision::Wait);
     }
     context.may_repair()?;
-    let last = context.machine.status.last_operation.as_ref();
-    let recent =
-        last.filter(|last| last.step == OperationStep::PoweringOn || !context.fleet.is_older(&last.since, PROBATION));
-    Ok(Decision::Begin(Cause::Repair, OperationStep::PoweringOff, recent.map_or(0, |last| last.attempts) + 1))
+    let earlier_attempts = match &context.machine.status.fleet.last_operation {
+        Some(last) if last.step == OperationStep::PoweringOn => last.attempts,
+        Some(last) if context.snapshot.is_recent(&last.since, RETRY_WINDOW) => last.attempts,
+        _ => 0,
+    };
+    Ok(Decision::Begin { cause: Cause::Repair, step: OperationStep::PoweringOff, attempts: earlier_attempts + 1 })
 }
 
-/// A repair goes first, since the pods of a server that cannot start must move too.
-pub fn or_power_on(context: &MachineContext<'_>, repair: Next) -> Next {
-    match &context.control {
-        _ if matches!(repair, Ok(Decision::Begin(..))) => repair,
-        _ if context.machine.wakes_on_lan() => Ok(Decision::Order(Action::On)),
-        // A lesser doubt does not keep a server off.
-        Err(fault) if fault.name == WRONG_SERVER || context.memory.power().is_none() => Err(fault.clone()),
-        _ if context.reads(Power::Off) => Ok(Decision::Order(Action::On)),
-        _ if context.reads(Power::Changing) && context.is_steady_for(SETTLE) => {
-            repair.and(Err(reason("NotConfirmed", "the BMC reports neither On nor Off")))
-        }
-        _ => repair,
+/// Decides for a server that should be on. `repair` is the decision about its repair.
+///
+/// A repair that can begin takes precedence, because the pods of a server that fails to start must move too.
+fn repair_or_power_on(context: &MachineContext<'_>, repair: Result<Decision, Reason>) -> Result<Decision, Reason> {
+    if matches!(repair, Ok(Decision::Begin { .. })) {
+        return repair;
     }
+    if context.machine.uses_wake_on_lan() {
+        return Ok(Decision::Send(Action::On));
+    }
+    // A power-on is harmless, so it is refused only if the BMC is another server's or the power state is unknown.
+    if let Err(error) = &context.power_control
+        && (error.name == WRONG_SERVER || context.observed.power().is_none())
+    {
+        return Err(error.clone());
+    }
+    if context.bmc_reports(Power::Off) {
+        return Ok(Decision::Send(Action::On));
+    }
+    if repair.is_ok() && context.bmc_reports(Power::Changing) && context.is_unchanged_for(SETTLE_TIME) {
+        return Err(reason("NotConfirmed", "the BMC reports neither On nor Off"));
+    }
+    repair
 }
 
-fn shutting_down(context: &MachineContext<'_>) -> Next {
-    if !wants_off(context) {
-        return Ok(turn_back(context));
+/// Sends a power-on if the server is off, or may be off because it has only Wake-on-LAN. Otherwise waits.
+pub fn power_on_if_off(context: &MachineContext<'_>) -> Result<Decision, Reason> {
+    repair_or_power_on(context, Ok(Decision::Wait))
+}
+
+fn shutting_down(context: &MachineContext<'_>) -> Result<Decision, Reason> {
+    if !context.wants_off() {
+        return Ok(end_power_off(context));
     }
-    if context.reads(Power::Off) {
+    if context.bmc_reports(Power::Off) {
         return Ok(Decision::Enter(OperationStep::PoweringOff));
     }
     context.may_power_off()?;
-    let is_late = context.has_lasted(context.memory.shutdown_since, SETTLE);
-    Ok(if is_late { Decision::Enter(OperationStep::PoweringOff) } else { Decision::Order(Action::SoftOff) })
+    if context.has_elapsed(context.observed.shutdown_since, SETTLE_TIME) {
+        return Ok(Decision::Enter(OperationStep::PoweringOff));
+    }
+    Ok(Decision::Send(Action::SoftOff))
 }
 
-/// Makes the move `confirmed` once the BMC and the Node agree that the server is off.
-fn powering_off(context: &MachineContext<'_>, confirmed: Decision) -> Next {
-    let is_wanted = wants_off(context) || (is_repair(context) && !context.is_ready());
-    if !is_wanted {
-        return Ok(turn_back(context));
+/// Cuts the power, and returns `once_off` when both the BMC and the Node confirm that the server is off.
+fn ensure_powered_off(context: &MachineContext<'_>, once_off: Decision) -> Result<Decision, Reason> {
+    let still_needs_repair = context.machine.is_being_repaired() && !context.is_node_ready();
+    if !context.wants_off() && !still_needs_repair {
+        return Ok(end_power_off(context));
     }
-    if context.memory.power_off_confirmed() {
+    if context.observed.power_off_confirmed() {
         context.verify_identity()?;
         if context.node.is_some_and(|node| node.health != Health::Unknown) {
-            return wait_for(context, reason("StillRunning", "the BMC reports Off, but the kubelet still reports too"));
+            let overdue = reason("StillRunning", "the BMC reports Off, but the kubelet still reports too");
+            return wait_until_overdue(context, overdue);
         }
-        return Ok(if context.memory.is_fresh(context.fleet.now) { confirmed } else { Decision::Wait });
+        return Ok(if context.has_fresh_reading() { once_off } else { Decision::Wait });
     }
-    let allowed = if wants_off(context) { context.may_power_off() } else { context.may_repair() };
-    allowed.map(|()| Decision::Order(Action::ForceOff))
+    if context.wants_off() {
+        context.may_power_off()?;
+    } else {
+        context.may_repair()?;
+    }
+    Ok(Decision::Send(Action::ForceOff))
 }
 
-/// An order cannot be recalled, so the operation stays open until it is clear what became of it.
-pub fn turn_back(context: &MachineContext<'_>) -> Decision {
-    match (context.reads(Power::Off), context.has_settled()) {
-        (true, _) => Decision::Enter(OperationStep::PoweringOn),
-        (false, true) => Decision::Enter(OperationStep::Cancelled),
-        (false, false) => Decision::Wait,
+/// Decides for an operation that should send no further power-off.
+///
+/// A command that was already sent may still take effect. The operation therefore stays open until the server is either
+/// off, and must be started again, or has clearly stayed on.
+pub fn end_power_off(context: &MachineContext<'_>) -> Decision {
+    if context.bmc_reports(Power::Off) {
+        Decision::Enter(OperationStep::PoweringOn)
+    } else if context.has_settled() {
+        Decision::Enter(OperationStep::Cancelled)
+    } else {
+        Decision::Wait
     }
 }
 
-fn wait_for(context: &MachineContext<'_>, overdue: Reason) -> Next {
+/// Waits, and reports the Machine as blocked with the reason `overdue` once [`SETTLE_TIME`] has passed.
+fn wait_until_overdue(context: &MachineContext<'_>, overdue: Reason) -> Result<Decision, Reason> {
     if context.has_settled() { Err(overdue) } else { Ok(Decision::Wait) }
 }
 
-fn fenced(context: &MachineContext<'_>) -> Next {
-    if context.node.is_some_and(|node| node.taint.is_none()) {
-        return powering_off(context, Decision::Taint);
+fn fenced(context: &MachineContext<'_>) -> Result<Decision, Reason> {
+    // The power-off is confirmed once more, because the step may have been recorded by an earlier leader.
+    if context.node.is_some_and(|node| node.out_of_service.is_none()) {
+        return ensure_powered_off(context, Decision::AddTaint);
     }
-    let is_evacuated = context.memory.is_evacuated();
-    if (context.node.is_none() || is_evacuated == Some(true)) && !wants_off(context) {
-        let attempts = context.machine.operation().map_or(0, |operation| operation.attempts);
-        let is_hopeless = context.policy().is_some_and(|policy| attempts > policy.retries + 1);
-        let step = if is_hopeless { OperationStep::Failed } else { OperationStep::PoweringOn };
-        return Ok(if context.reads(Power::Off) || context.has_settled() {
-            Decision::Enter(step)
-        } else {
-            Decision::Wait
-        });
+    let evacuation = context.observed.evacuation();
+    if (context.node.is_none() || evacuation == Evacuation::Complete) && !context.wants_off() {
+        if !context.bmc_reports(Power::Off) && !context.has_settled() {
+            return Ok(Decision::Wait);
+        }
+        let attempts = context.machine.active_operation().map_or(0, |operation| operation.attempts);
+        let has_no_retries_left = context.repair_policy().is_some_and(|policy| attempts > policy.retries + 1);
+        let step = if has_no_retries_left { OperationStep::Failed } else { OperationStep::PoweringOn };
+        return Ok(Decision::Enter(step));
     }
-    // An earlier order, the return of mains power or a hand can start it.
-    if !context.reads(Power::Off) {
-        return context.may_power_off().map(|()| Decision::Order(Action::ForceOff));
+    // The server must stay off, but a delayed command, the return of mains power or a person may have started it.
+    if !context.bmc_reports(Power::Off) {
+        context.may_power_off()?;
+        return Ok(Decision::Send(Action::ForceOff));
     }
-    if wants_off(context) || is_evacuated.is_none() {
+    if context.wants_off() || evacuation == Evacuation::NotChecked {
         return Ok(Decision::Wait);
     }
-    wait_for(context, reason("NotEvacuated", "pods or VolumeAttachments have not left the Node"))
+    wait_until_overdue(context, reason("NotEvacuated", "pods or VolumeAttachments have not left the Node"))
 }
 
-fn powering_on(context: &MachineContext<'_>) -> Next {
-    if wants_off(context) {
-        return begin_request(context);
+fn powering_on(context: &MachineContext<'_>) -> Result<Decision, Reason> {
+    if context.wants_off() {
+        return begin_requested_power_off(context);
     }
-    // A Node stays Ready for a while without power.
-    let is_on = context.reads(Power::On);
-    if (context.is_ready() && (is_on || context.has_lasted(context.memory.step_since, SETTLE)))
-        || (context.node.is_none() && is_on)
-    {
+    let step_since = context.observed.step_since;
+    let is_on = context.bmc_reports(Power::On);
+    let is_back = match context.node {
+        // A Node stays Ready for a while after it has lost power, so that alone proves nothing at first.
+        Some(_) => context.is_node_ready() && (is_on || context.has_elapsed(step_since, SETTLE_TIME)),
+        None => is_on,
+    };
+    if is_back {
         return Ok(Decision::Enter(OperationStep::Succeeded));
     }
-    let boot = context.boot_time();
-    or_power_on(
-        context,
-        if context.has_lasted(context.memory.step_since, boot) { begin_repair(context) } else { Ok(Decision::Wait) },
-    )
+    if context.has_elapsed(step_since, context.boot_timeout()) {
+        return repair_or_power_on(context, begin_repair(context));
+    }
+    power_on_if_off(context)
 }
