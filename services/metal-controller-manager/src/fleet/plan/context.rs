@@ -1,125 +1,171 @@
-//! Everything that is known about one Machine in one pass.
+//! Gathers everything that one pass of the fleet controller knows about one Machine, and provides the checks that must
+//! succeed before the server's power is cut.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bmc::Power;
+use metal_api::{Machine, OperationStep, PowerPolicy};
 
 use super::identity::IdentityIndex;
 use super::limits::{Limits, Quorum};
 use super::{ObservedState, Snapshot};
-use crate::fleet::kinds::{Health, Machine, Node, OperationStep, Pool, Reason, Repair, reason};
+use crate::fleet::kinds::{Health, Node, Pool, RepairPolicy};
+use crate::fleet::reason::{Reason, reason};
 
-/// After this time a shutdown has ended, an order has taken effect, and a Node without power is no longer Ready.
-pub const SETTLE: Duration = Duration::from_secs(300);
-/// Large servers test their memory for many minutes.
-const BOOT: Duration = Duration::from_secs(900);
-/// The reason for as long as this leader has not heard from the BMC. It is never shown.
+/// The time within which a shutdown ends, a power command takes effect, and a Node without power stops being Ready.
+pub const SETTLE_TIME: Duration = Duration::from_secs(300);
+/// The least time that a server is given to boot. Large servers test their memory for many minutes.
+const MIN_BOOT_TIMEOUT: Duration = Duration::from_secs(900);
+/// The reason for as long as this leader has not yet read the BMC. It is never written to a condition.
 pub const NOT_READ: &str = "NotRead";
 
 pub struct MachineContext<'a> {
-    pub fleet: &'a Snapshot,
+    pub snapshot: &'a Snapshot,
     pub machine: &'a Machine,
-    pub node: Option<&'a Node>,
+    /// The Node that has the Machine's name.
+    pub node: Option<&'a Arc<Node>>,
+    /// The first pool that selects the Machine.
     pub pool: Option<&'a Pool>,
-    pub memory: &'a ObservedState,
-    pub identity: Result<Reason, Reason>,
-    /// Whether the BMC can be trusted with a power-off.
-    pub control: Result<(), Reason>,
-    pub is_contradicted: bool,
+    pub observed: &'a ObservedState,
+    /// The condition Identified. It is `Ok` if the Machine and its Node are clearly the same server.
+    pub identified: Result<Reason, Reason>,
+    /// The condition PowerControl. It is `Ok` if the BMC answers, belongs to this server, and can be believed.
+    pub power_control: Result<(), Reason>,
+    /// True if the BMC has reported Off while the Node stayed Ready, and has not reported On since.
+    pub is_bmc_contradicted: bool,
+    /// The control-plane machines that must stay up without this one, or an error if there are too few.
     pub quorum: Result<Quorum, Reason>,
+    /// Set if the Node is unready, but a policy or a limit forbids its repair.
     pub repair_blocker: Option<Reason>,
 }
 
 impl<'a> MachineContext<'a> {
+    /// Builds the context, after updating `observed` with the current state of the Machine and its Node.
     pub fn new(
-        fleet: &'a Snapshot,
+        snapshot: &'a Snapshot,
         machine: &'a Machine,
-        memory: &'a mut ObservedState,
-        claims: &IdentityIndex<'_>,
+        observed: &'a mut ObservedState,
+        identities: &IdentityIndex<'_>,
         limits: &Limits<'a>,
     ) -> Self {
         let name = machine.metadata.name.as_str();
         let node = limits.nodes.get(name).copied();
-        memory.observe(machine, node, fleet.now);
-        let unready = node.filter(|node| node.health != Health::Ready);
-        let repair_blocker = unready.and_then(|node| limits.repair_blocker(machine, node));
-        if repair_blocker.is_some() {
-            memory.grace_period_start = Some(fleet.now);
-        }
-        let was_contradicted = machine.status.power.as_ref().is_some_and(|power| power.contradicted);
-        let is_contradicted = (was_contradicted && memory.power() != Some(Power::On))
-            || memory.off_but_ready_since.is_some_and(|since| fleet.now - since >= SETTLE);
-        let control = match memory.report.as_ref().map(|report| &report.reading) {
-            _ if machine.spec.bmc.is_none() => Err(reason("NoBMC", "spec.bmc is not set")),
-            None => Err(reason(NOT_READ, "")),
-            Some(Err(fault)) => Err(fault.clone()),
-            Some(Ok((seen, _))) => claims.check_bmc(machine, seen).and_then(|()| match is_contradicted {
-                true => Err(reason("Contradicted", "the BMC reported Off while the Node stayed Ready")),
-                false => Ok(()),
-            }),
+        observed.update(machine, node.map(Arc::as_ref), snapshot.now);
+        let repair_blocker = match node {
+            Some(node) if node.health != Health::Ready => limits.repair_blocker(machine, node),
+            _ => None,
         };
+        if repair_blocker.is_some() {
+            observed.grace_period_start = Some(snapshot.now);
+        }
+        let was_contradicted = machine.status.fleet.power.as_ref().is_some_and(|power| power.contradicted);
+        let is_bmc_contradicted = (was_contradicted && observed.power() != Some(Power::On))
+            || observed.off_but_ready_since.is_some_and(|since| snapshot.now - since >= SETTLE_TIME);
+        let mut power_control = check_last_reading(machine, observed, identities);
+        if power_control.is_ok() && is_bmc_contradicted {
+            power_control = Err(reason("Contradicted", "the BMC reported Off while the Node stayed Ready"));
+        }
         Self {
-            fleet,
+            snapshot,
             machine,
             node,
-            pool: fleet.pools_of(machine).next(),
-            memory,
-            identity: claims.check_node(machine, node),
-            control,
-            is_contradicted,
+            pool: snapshot.pools_of(machine).next(),
+            observed,
+            identified: identities.check_node(machine, node.map(Arc::as_ref)),
+            power_control,
+            is_bmc_contradicted,
             quorum: limits.quorum_without(name),
             repair_blocker,
         }
     }
 
-    pub fn is_ready(&self) -> bool {
+    pub fn is_node_ready(&self) -> bool {
         self.node.is_some_and(|node| node.health == Health::Ready)
     }
 
-    pub fn reads(&self, power: Power) -> bool {
-        self.memory.power() == Some(power)
+    /// Returns true if the last reading of the BMC gave this power state.
+    pub fn bmc_reports(&self, power: Power) -> bool {
+        self.observed.power() == Some(power)
     }
 
-    pub fn policy(&self) -> Option<&Repair> {
+    pub fn has_fresh_reading(&self) -> bool {
+        self.observed.has_fresh_reading(self.snapshot.now)
+    }
+
+    /// Returns true if `spec.power` is Off.
+    pub fn wants_off(&self) -> bool {
+        self.machine.spec.power == PowerPolicy::Off
+    }
+
+    pub fn repair_policy(&self) -> Option<&RepairPolicy> {
         self.pool?.repair.as_ref().ok()
     }
 
-    pub fn has_lasted(&self, since: Option<Instant>, time: Duration) -> bool {
-        since.is_some_and(|since| self.fleet.now - since >= time)
+    /// Returns true if `since` is set and is at least `duration` ago.
+    pub fn has_elapsed(&self, since: Option<Instant>, duration: Duration) -> bool {
+        since.is_some_and(|since| self.snapshot.now - since >= duration)
     }
 
-    pub fn boot_time(&self) -> Duration {
-        self.policy().map_or(BOOT, |policy| policy.after.max(BOOT))
+    /// Returns the time after a power-on within which the Node must become Ready.
+    pub fn boot_timeout(&self) -> Duration {
+        self.repair_policy().map_or(MIN_BOOT_TIMEOUT, |policy| policy.after.max(MIN_BOOT_TIMEOUT))
     }
 
-    /// Tells whether neither the step nor the Node's readiness has changed.
-    pub fn is_steady_for(&self, time: Duration) -> bool {
-        self.has_lasted(self.memory.step_since.max(self.memory.readiness.map(|(_, since)| since)), time)
+    /// Returns true if neither the operation's step nor the Node's readiness has changed for `duration`.
+    pub fn is_unchanged_for(&self, duration: Duration) -> bool {
+        self.has_elapsed(self.observed.step_since.max(self.observed.node_state_since), duration)
     }
 
-    /// Tells whether no order can still be on its way.
+    /// Returns true if no power command can still take effect, not even one that an earlier leader sent in this step.
     pub fn has_settled(&self) -> bool {
-        self.memory.quiet_for(self.fleet.now) >= SETTLE
+        self.observed.time_since_last_action(self.snapshot.now) >= SETTLE_TIME
     }
 
+    /// Checks that the Machine, its Node and its BMC are the same server, and that the BMC can be believed.
     pub fn verify_identity(&self) -> Result<(), Reason> {
-        self.identity.clone().and(self.control.clone())
+        self.identified.clone()?;
+        self.power_control.clone()
     }
 
+    /// Checks the conditions for any power-off: the control plane keeps its quorum, and the right server is hit.
     pub fn may_power_off(&self) -> Result<(), Reason> {
-        self.quorum.clone().and(self.verify_identity())
+        if let Err(error) = &self.quorum {
+            return Err(error.clone());
+        }
+        self.verify_identity()
     }
 
+    /// Checks the conditions for cutting the power in order to repair the server.
     pub fn may_repair(&self) -> Result<(), Reason> {
-        self.repair_blocker.clone().map_or(Ok(()), Err)?;
+        if let Some(blocker) = &self.repair_blocker {
+            return Err(blocker.clone());
+        }
         self.may_power_off()?;
-        // Otherwise the last nodes to return from an outage would be fenced as soon as they are few enough.
-        let after = self.policy().map_or(Duration::MAX, |policy| policy.after);
-        let is_down = self.reads(Power::Off)
-            && matches!(self.machine.step(), Some(OperationStep::PoweringOff | OperationStep::Fenced));
-        if !is_down && !self.has_lasted(self.memory.grace_period_start, after) {
+        // The grace period starts again whenever a repair was blocked. Otherwise the last nodes to return from a large
+        // outage would be fenced as soon as they are few enough. A server that is already off loses nothing.
+        let grace_period = self.repair_policy().map_or(Duration::MAX, |policy| policy.after);
+        let is_powered_off = self.bmc_reports(Power::Off)
+            && matches!(self.machine.operation_step(), Some(OperationStep::PoweringOff | OperationStep::Fenced));
+        if !is_powered_off && !self.has_elapsed(self.observed.grace_period_start, grace_period) {
             return Err(reason("GracePeriod", "the repair was interrupted, so repair.after begins again"));
         }
         Ok(())
+    }
+}
+
+/// Checks that the last reading of the BMC has succeeded, and that it came from this Machine's server.
+fn check_last_reading(
+    machine: &Machine,
+    observed: &ObservedState,
+    identities: &IdentityIndex<'_>,
+) -> Result<(), Reason> {
+    if machine.spec.bmc.is_none() {
+        return Err(reason("NoBMC", "spec.bmc is not set"));
+    }
+    let Some(report) = &observed.last_report else { return Err(reason(NOT_READ, "")) };
+    match &report.reading {
+        Ok(reading) => identities.check_bmc(machine, &reading.identity),
+        Err(error) => Err(error.clone()),
     }
 }

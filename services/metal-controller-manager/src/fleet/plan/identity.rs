@@ -1,44 +1,46 @@
-//! Whether a Node, a Machine and a BMC are the same server.
+//! Checks that a Machine, its Node and its BMC are the same physical server, by their MAC addresses and SMBIOS UUIDs.
 //!
-//! A Node belongs to the Machine of its name, which is all that its certificate proves. The addresses and the UUID that
-//! it reports can only cast doubt on that: they never lead to another Machine.
+//! A Node belongs to the Machine that has its name, because the name is all that the node's certificate proves. The MAC
+//! addresses and the UUID that a Node reports can cast doubt on that match, but never link it to another Machine.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use bmc::Identity;
-use serde_json::{Value, json};
+use metal_api::Machine;
+use serde_json::{Map, Value, json};
 
-use crate::fleet::kinds::{Machine, Node, Reason, reason};
+use crate::fleet::kinds::Node;
+use crate::fleet::reason::{Reason, reason};
 
 pub const WRONG_SERVER: &str = "WrongServer";
 pub const SHARED_UUID: &str = "SharedUUID";
 
-/// The names of the Machines that have each MAC address and UUID.
+/// Maps each MAC address and UUID to the names of the Machines that have it in their spec.
 pub struct IdentityIndex<'a>(HashMap<&'a str, Vec<&'a str>>);
 
 impl<'a> IdentityIndex<'a> {
     pub fn new(machines: &'a [Arc<Machine>]) -> Self {
-        let mut claims: HashMap<&str, Vec<&str>> = HashMap::with_capacity(2 * machines.len());
+        let mut owners: HashMap<&str, Vec<&str>> = HashMap::with_capacity(2 * machines.len());
         for machine in machines {
-            for key in machine.spec.macs.iter().chain(&machine.spec.uuid) {
-                claims.entry(key).or_default().push(&machine.metadata.name);
+            for identifier in machine.spec.macs.iter().chain(&machine.spec.uuid) {
+                owners.entry(identifier).or_default().push(&machine.metadata.name);
             }
         }
-        Self(claims)
+        Self(owners)
     }
 
-    /// Describes the first of `keys` that another Machine has.
-    fn clash(&self, machine: &Machine, keys: &[String]) -> Option<String> {
-        keys.iter().find_map(|key| {
-            let other = self.0.get(key.as_str())?.iter().find(|name| **name != machine.metadata.name)?;
-            Some(format!("the Machine {other} has {key}"))
+    /// Returns a message about the first of `identifiers` that a Machine other than `machine` has.
+    fn find_conflict(&self, machine: &Machine, identifiers: &[String]) -> Option<String> {
+        identifiers.iter().find_map(|identifier| {
+            let other = self.0.get(identifier.as_str())?.iter().find(|name| **name != machine.metadata.name)?;
+            Some(format!("the Machine {other} has {identifier}"))
         })
     }
 
-    /// The condition Identified.
+    /// Computes the condition Identified, which is true if the result is `Ok`.
     pub fn check_node(&self, machine: &Machine, node: Option<&Node>) -> Result<Reason, Reason> {
-        if let Some(field) = node.and_then(|node| mismatch(machine, node)) {
+        if let Some(field) = node.and_then(|node| mismatched_field(machine, node)) {
             let message = format!("the Node does not match {field}; if the hardware was changed, remove that field");
             return Err(reason("NodeMismatch", message));
         }
@@ -49,48 +51,69 @@ impl<'a> IdentityIndex<'a> {
             };
             return Err(reason("NoMACs", message));
         }
-        if let Some(clash) = self.clash(machine, &machine.spec.macs) {
-            return Err(reason("MACClash", format!("{clash} too")));
+        if let Some(conflict) = self.find_conflict(machine, &machine.spec.macs) {
+            return Err(reason("MACClash", format!("{conflict} too")));
         }
-        Ok(match self.clash(machine, machine.spec.uuid.as_slice()) {
-            Some(clash) => reason(SHARED_UUID, format!("{clash} too, so only MAC addresses tell them apart")),
+        Ok(match self.find_conflict(machine, machine.spec.uuid.as_slice()) {
+            Some(conflict) => reason(SHARED_UUID, format!("{conflict} too, so only MAC addresses tell them apart")),
             None => reason("Unique", ""),
         })
     }
 
-    pub fn check_bmc(&self, machine: &Machine, seen: &Identity) -> Result<(), Reason> {
-        let wrong = |why: &str| Err(reason(WRONG_SERVER, format!("spec.bmc.url leads to another server: {why}")));
-        if let Some(clash) = self.clash(machine, &seen.macs) {
-            return wrong(&clash);
+    /// Checks that the identity which a BMC has reported is that of this Machine's server.
+    pub fn check_bmc(&self, machine: &Machine, reported: &Identity) -> Result<(), Reason> {
+        let wrong_server =
+            |detail: &str| reason(WRONG_SERVER, format!("spec.bmc.url leads to another server: {detail}"));
+        if let Some(conflict) = self.find_conflict(machine, &reported.macs) {
+            return Err(wrong_server(&conflict));
         }
-        // UUIDs are neither unique nor stable, so addresses count for more.
-        if seen.macs.iter().any(|mac| machine.spec.macs.contains(mac)) {
+        // In practice UUIDs are neither unique nor stable, so MAC addresses decide whenever both sides have some.
+        if reported.macs.iter().any(|mac| machine.spec.macs.contains(mac)) {
             return Ok(());
         }
-        if let Some(mac) = seen.macs.first().filter(|_| !machine.spec.macs.is_empty()) {
-            return wrong(&format!("spec.macs lacks its addresses, such as {mac}"));
+        if let Some(mac) = reported.macs.first()
+            && !machine.spec.macs.is_empty()
+        {
+            return Err(wrong_server(&format!("spec.macs lacks its addresses, such as {mac}")));
         }
-        match machine.spec.uuid.as_ref().zip(seen.uuids.first()) {
-            Some((own, other)) if !seen.uuids.contains(own) => wrong(&format!("its UUID is {other}")),
-            Some(_) if self.clash(machine, &seen.uuids).is_none() => Ok(()),
-            _ => Err(reason("Unverified", "the BMC reports no MAC address or UUID that only this Machine has")),
+        if let (Some(expected_uuid), Some(reported_uuid)) = (&machine.spec.uuid, reported.uuids.first()) {
+            if !reported.uuids.contains(expected_uuid) {
+                return Err(wrong_server(&format!("its UUID is {reported_uuid}")));
+            }
+            if self.find_conflict(machine, &reported.uuids).is_none() {
+                return Ok(());
+            }
         }
+        Err(reason("Unverified", "the BMC reports no MAC address or UUID that only this Machine has"))
     }
 }
 
-/// Names the field that the Node contradicts. One common address is enough, since cards come and go.
-pub fn mismatch(machine: &Machine, node: &Node) -> Option<&'static str> {
+/// Returns the field of the Machine's spec that the Node contradicts, if any.
+///
+/// One MAC address in common is enough, because NICs are added and replaced over a server's life.
+pub fn mismatched_field(machine: &Machine, node: &Node) -> Option<&'static str> {
     let spec = &machine.spec;
     if !spec.macs.is_empty() && !node.macs.is_empty() && !node.macs.iter().any(|mac| spec.macs.contains(mac)) {
         return Some("spec.macs");
     }
-    spec.uuid.as_ref().zip(node.uuid.as_ref()).filter(|(own, reported)| own != reported).map(|_| "spec.uuid")
+    if spec.uuid.is_some() && node.uuid.is_some() && spec.uuid != node.uuid {
+        return Some("spec.uuid");
+    }
+    None
 }
 
-/// Returns the fields that the spec lacks and the Node has. What is set once, the Node cannot change.
-pub fn learn(machine: &Machine, node: &Node) -> Option<Value> {
-    let macs = (machine.spec.macs.is_empty() && !node.macs.is_empty()).then(|| ("macs", json!(node.macs)));
-    let uuid = (machine.spec.uuid.is_none() && node.uuid.is_some()).then(|| ("uuid", json!(node.uuid)));
-    let is_news = (macs.is_some() || uuid.is_some()) && mismatch(machine, node).is_none();
-    is_news.then(|| macs.into_iter().chain(uuid).collect())
+/// Returns a patch that copies the MAC addresses and the UUID from the Node to the spec, where the spec lacks them. A
+/// Node can never change a field that is already set.
+pub fn missing_spec_fields(machine: &Machine, node: &Node) -> Option<Value> {
+    let mut fields = Map::new();
+    if machine.spec.macs.is_empty() && !node.macs.is_empty() {
+        fields.insert("macs".to_owned(), json!(node.macs));
+    }
+    if machine.spec.uuid.is_none() && node.uuid.is_some() {
+        fields.insert("uuid".to_owned(), json!(node.uuid));
+    }
+    if fields.is_empty() || mismatched_field(machine, node).is_some() {
+        return None;
+    }
+    Some(Value::Object(fields))
 }

@@ -1,22 +1,44 @@
-//! The limits that look beyond one Machine: the quorum, the health of its pool, and that of the whole cluster.
+//! The limits on power-offs that depend on more than one Machine: the quorum of the control plane, the number of
+//! unhealthy Machines in a pool, and the health of the whole cluster.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use apimachinery::intstr::{self, Round};
+use metal_api::Machine;
+use serde_json::json;
 
 use super::Snapshot;
-use crate::fleet::kinds::{Health, Machine, Node, Pool, Reason, TaintOwner, reason};
+use crate::fleet::kinds::{Health, Node, Pool, TaintOwner};
+use crate::fleet::reason::{Reason, reason};
 
+/// The numbers of Machines in a pool, or in the whole cluster.
 #[derive(Clone, Copy, Default)]
-pub struct Count {
+pub struct HealthCount {
     pub machines: i64,
-    pub unhealthy: i64,
-    /// Those that should be running.
+    /// The Machines whose Node should be Ready: they have one, and are not in a planned outage or being installed.
     expected: i64,
+    /// Those of the expected Machines whose Node is not Ready.
+    pub unhealthy: i64,
 }
 
-/// The other control-plane machines, and how many of them must answer before one is powered off.
+impl HealthCount {
+    fn add(&mut self, machine: &Machine, node: Option<&Node>) {
+        self.machines += 1;
+        let Some(node) = node else { return };
+        if machine.is_planned_outage() || machine.is_provisioning() {
+            return;
+        }
+        self.expected += 1;
+        if node.health != Health::Ready {
+            self.unhealthy += 1;
+        }
+    }
+}
+
+/// The condition for powering off a control-plane machine: at least `needed` of the `peers` must answer. For a worker,
+/// it is empty.
 #[derive(Clone, Debug, Default)]
 pub struct Quorum {
     pub peers: Vec<IpAddr>,
@@ -24,55 +46,62 @@ pub struct Quorum {
 }
 
 pub struct Limits<'a> {
-    fleet: &'a Snapshot,
-    pub nodes: HashMap<&'a str, &'a Node>,
-    /// The control plane, with an address for each machine that can be relied on.
-    members: BTreeMap<&'a str, Option<IpAddr>>,
-    pools: BTreeMap<&'a str, Count>,
-    cluster: Count,
+    snapshot: &'a Snapshot,
+    /// All Nodes, by name.
+    pub nodes: HashMap<&'a str, &'a Arc<Node>>,
+    /// The control-plane machines by name. Only those that can be relied on to stay up have an address.
+    control_plane: BTreeMap<&'a str, Option<IpAddr>>,
+    pools: BTreeMap<&'a str, HealthCount>,
+    cluster: HealthCount,
 }
 
 impl<'a> Limits<'a> {
-    pub fn new(fleet: &'a Snapshot) -> Self {
-        let nodes: HashMap<&str, &Node> = fleet.nodes.iter().map(|node| (node.name.as_str(), &**node)).collect();
-        let mut members = BTreeMap::new();
-        for node in fleet.nodes.iter().filter(|node| node.is_control_plane) {
-            members.insert(node.name.as_str(), node.address.filter(|_| node.health == Health::Ready));
+    pub fn new(snapshot: &'a Snapshot) -> Self {
+        let nodes: HashMap<&str, &Arc<Node>> =
+            snapshot.nodes.iter().map(|node| (node.metadata.name.as_str(), node)).collect();
+        let mut control_plane = BTreeMap::new();
+        for node in snapshot.nodes.iter().filter(|node| node.is_control_plane) {
+            let address = if node.health == Health::Ready { node.address } else { None };
+            control_plane.insert(node.metadata.name.as_str(), address);
         }
-        let mut pools = BTreeMap::new();
-        let mut cluster = Count::default();
-        for machine in &fleet.machines {
+        let mut pools: BTreeMap<&str, HealthCount> = BTreeMap::new();
+        let mut cluster = HealthCount::default();
+        for machine in &snapshot.machines {
             let name = machine.metadata.name.as_str();
-            // Deleting a Node does not remove its member from the store.
-            if machine.status.control_plane || members.contains_key(name) {
-                members.entry(name).or_default().take_if(|_| machine.operation().is_some());
+            // Deleting a Node does not remove its member from the store, so a Machine without a Node counts too.
+            if machine.status.fleet.control_plane || control_plane.contains_key(name) {
+                let address = control_plane.entry(name).or_default();
+                // A Machine that cannot be decoded may be in an operation that this release does not know.
+                if machine.active_operation().is_some() || machine.decode_error.is_some() {
+                    *address = None;
+                }
             }
-            let node = nodes.get(name).filter(|_| !machine.is_planned_outage() && !machine.is_provisioning());
-            let add = |count: &mut Count| {
-                count.machines += 1;
-                count.expected += i64::from(node.is_some());
-                count.unhealthy += i64::from(node.is_some_and(|node| node.health != Health::Ready));
-            };
-            add(&mut cluster);
-            fleet.pools_of(machine).for_each(|pool| add(pools.entry(pool.metadata.name.as_str()).or_default()));
+            let node = nodes.get(name).copied().map(Arc::as_ref);
+            cluster.add(machine, node);
+            for pool in snapshot.pools_of(machine) {
+                pools.entry(pool.metadata.name.as_str()).or_default().add(machine, node);
+            }
         }
-        Self { fleet, nodes, members, pools, cluster }
+        Self { snapshot, nodes, control_plane, pools, cluster }
     }
 
-    /// Stops relying on a machine whose operation begins in this pass.
-    pub fn withdraw(&mut self, name: &str) {
-        if let Some(address) = self.members.get_mut(name) {
+    /// Stops relying on a control-plane machine whose operation begins in this pass.
+    pub fn exclude_from_quorum(&mut self, name: &str) {
+        if let Some(address) = self.control_plane.get_mut(name) {
             *address = None;
         }
     }
 
-    /// A machine whose Node is unready may still vote, so this holds for repairs too.
+    /// Checks that a majority of the control plane remains without the named machine.
+    ///
+    /// This applies to repairs too, because the store member of a machine whose Node is unready may still be voting.
     pub fn quorum_without(&self, name: &str) -> Result<Quorum, Reason> {
-        if !self.members.contains_key(name) {
+        if !self.control_plane.contains_key(name) {
             return Ok(Quorum::default());
         }
-        let peers: Vec<IpAddr> = self.members.iter().filter_map(|(other, at)| at.filter(|_| *other != name)).collect();
-        let needed = self.members.len() / 2 + 1;
+        let others = self.control_plane.iter().filter(|(other, _)| **other != name);
+        let peers: Vec<IpAddr> = others.filter_map(|(_, address)| *address).collect();
+        let needed = self.control_plane.len() / 2 + 1;
         if peers.len() < needed {
             let message = format!("the control plane needs {needed} of its machines, and {} would remain", peers.len());
             return Err(reason("Quorum", message));
@@ -80,47 +109,50 @@ impl<'a> Limits<'a> {
         Ok(Quorum { peers, needed })
     }
 
-    pub fn count(&self, pool: &Pool) -> Count {
+    pub fn count(&self, pool: &Pool) -> HealthCount {
         self.pools.get(pool.metadata.name.as_str()).copied().unwrap_or_default()
     }
 
-    /// The condition RepairAllowed. Many failures at once have a common cause, which no power cycle mends.
+    /// Computes a pool's condition RepairAllowed.
+    ///
+    /// If many Nodes fail at once, they probably share a cause, such as the network, that no power cycle can fix.
     pub fn check_pool(&self, pool: &Pool) -> Result<(), Reason> {
-        let repair = pool.repair.as_ref().map_err(Reason::clone)?;
-        let leader = self.fleet.leader.as_str();
-        if self.nodes.get(leader).is_none_or(|node| node.health != Health::Ready) {
-            return Err(reason("CutOff", format!("the controller's own Node, {leader}, is not Ready")));
+        let policy = pool.repair.as_ref().map_err(Reason::clone)?;
+        let own_node = self.snapshot.own_node.as_str();
+        if self.nodes.get(own_node).is_none_or(|node| node.health != Health::Ready) {
+            return Err(reason("CutOff", format!("the controller's own Node, {own_node}, is not Ready")));
         }
         if 2 * self.cluster.unhealthy > self.cluster.expected {
             return Err(reason("CutOff", "most Nodes are not Ready, so the fault may be the control plane's"));
         }
         let count = self.count(pool);
-        let limit = intstr::scaled_value(&repair.max_unhealthy, count.expected, Round::Up).unwrap_or(0);
+        let limit = intstr::scaled_value(&json!(policy.max_unhealthy), count.expected, Round::Up).unwrap_or(0);
         if count.unhealthy > limit {
             return Err(reason("TooManyUnhealthy", format!("more than {limit} of the pool's Machines are unhealthy")));
         }
         Ok(())
     }
 
-    /// Says why an unready Node must be left alone, whatever its BMC could do.
+    /// Returns the policy or limit that forbids the repair of an unready Node, regardless of the state of its BMC.
     pub fn repair_blocker(&self, machine: &Machine, node: &Node) -> Option<Reason> {
-        let mut pools = self.fleet.pools_of(machine);
+        let mut pools = self.snapshot.pools_of(machine);
         let Some(pool) = pools.next() else { return Some(reason("NoPolicy", "no MachinePool selects it")) };
         if let Some(other) = pools.next() {
             let message = format!("both {} and {} select it", pool.metadata.name, other.metadata.name);
             return Some(reason("SeveralPools", message));
         }
-        let table = [
-            (machine.spec.paused, "Paused", "spec.paused is set"),
-            (machine.is_provisioning(), "Provisioning", "its installation has not ended"),
-            (node.is_cordoned, "Cordoned", "the Node is cordoned, as for an upgrade or maintenance"),
-            (
-                node.taint == Some(TaintOwner::Foreign),
-                "OutOfService",
-                "somebody else has taken the Node out of service",
-            ),
-        ];
-        let own = table.into_iter().find(|(applies, ..)| *applies).map(|(_, name, message)| reason(name, message));
-        own.or_else(|| self.check_pool(pool).err())
+        if machine.spec.paused {
+            return Some(reason("Paused", "spec.paused is set"));
+        }
+        if machine.is_provisioning() {
+            return Some(reason("Provisioning", "its installation has not ended"));
+        }
+        if node.is_cordoned {
+            return Some(reason("Cordoned", "the Node is cordoned, as for an upgrade or maintenance"));
+        }
+        if node.out_of_service == Some(TaintOwner::Foreign) {
+            return Some(reason("OutOfService", "somebody else has taken the Node out of service"));
+        }
+        self.check_pool(pool).err()
     }
 }

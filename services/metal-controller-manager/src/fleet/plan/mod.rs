@@ -1,4 +1,8 @@
-//! Decides what to record, what to ask of each BMC and which Nodes to taint. Pure. Start reading at [`steps`].
+//! The decisions of the fleet controller: which steps to record, which commands to send to BMCs, and which Nodes to
+//! taint. This module performs no I/O.
+//!
+//! One call of [`plan`] is a *pass*. For each Machine it builds a [`MachineContext`], lets the state machine in [`steps`]
+//! make a [`Decision`], and turns that into at most one [`Write`] and one [`Job`]. Start reading at [`steps`].
 
 mod context;
 mod identity;
@@ -18,173 +22,205 @@ use std::time::{Duration, Instant};
 
 use bmc::{Action, Identity};
 use jiff::Timestamp;
+use metal_api::{Cause, FleetStatus, Machine, MachinePoolStatus, OperationStep, PowerPolicy};
 use serde_json::{Value, json};
 
-use super::kinds::{Cause, Health, Machine, Node, OperationStep, Pool, PoolStatus, PowerPolicy, Status};
+use super::kinds::{Health, Node, Pool};
+use super::reason::{Event, Reason};
 use context::MachineContext;
 use identity::IdentityIndex;
 use limits::{Limits, Quorum};
-pub use observed::{JobReport, NO_NETWORK_BOOT, ObservedState, UNAUTHORIZED, WAKE_ON_LAN};
-pub use status::Event;
-use steps::{Decision, Next};
+pub use observed::{
+    CommandResult, Evacuation, JobReport, NO_NETWORK_BOOT, ObservedState, Reading, UNAUTHORIZED, WAKE_ON_LAN,
+};
+use steps::Decision;
 
-/// No routine reading begins while this many jobs run.
+/// No routine reading of a BMC starts while this many jobs are running.
 const MAX_JOBS: usize = 64;
 
+/// The state of the cluster at the start of a pass.
 #[derive(Clone)]
 pub struct Snapshot {
-    /// Machines and pools are sorted by name, so that every pass gives the same messages.
+    /// Sorted by name, like `pools`, so that every pass produces the same messages.
     pub machines: Vec<Arc<Machine>>,
     pub pools: Vec<Arc<Pool>>,
     pub nodes: Vec<Arc<Node>>,
-    /// The Node on which this controller runs.
-    pub leader: String,
-    /// Waits are measured by this, so that a step of the clock fences nobody.
+    /// The name of the Node on which this controller runs.
+    pub own_node: String,
+    /// The monotonic time. All timeouts use it, so that a step of the wall clock cannot cause a repair.
     pub now: Instant,
+    /// The time of the wall clock, for the timestamps in statuses.
     pub time: Timestamp,
 }
 
 impl Snapshot {
     fn pools_of<'a>(&'a self, machine: &'a Machine) -> impl Iterator<Item = &'a Pool> {
-        self.pools.iter().map(|pool| &**pool).filter(|pool| pool.selector.matches(machine.metadata.labels.as_ref()))
+        self.pools.iter().map(Arc::as_ref).filter(|pool| pool.selects(machine))
     }
 
-    fn is_older(&self, time: &str, age: Duration) -> bool {
-        !time.parse::<Timestamp>().is_ok_and(|time| self.time.duration_since(time).unsigned_abs() < age)
+    /// Returns true if an RFC 3339 timestamp is less than `age` away from now. An invalid timestamp is not recent.
+    fn is_recent(&self, timestamp: &str, age: Duration) -> bool {
+        timestamp.parse::<Timestamp>().is_ok_and(|time| self.time.duration_since(time).unsigned_abs() < age)
     }
 }
 
-/// A write to the API. It must fail if the object has changed since the plan saw it.
+/// A write to the Kubernetes API. It must fail if the object has changed since the plan saw it.
 #[derive(Debug)]
 pub enum Write {
-    Create(String),
-    /// Adds these fields to the spec.
-    Learn(Arc<Machine>, Value),
-    Status(Arc<Machine>, Box<Status>, Vec<Event>),
-    PoolStatus(Arc<Pool>, PoolStatus, Vec<Event>),
-    Taint {
-        node: String,
-        version: String,
-        is_wanted: bool,
-    },
-    /// Orders the shutdown of this boot, or removes the order.
-    Shutdown {
-        node: String,
-        version: String,
-        boot_id: Option<String>,
-    },
-    DeleteNode {
-        node: String,
-        version: String,
-    },
+    /// Creates an empty Machine for the Node with this name.
+    CreateMachine(String),
+    /// Merges these fields into the spec.
+    MachineSpec(Arc<Machine>, Value),
+    MachineStatus(Arc<Machine>, Box<FleetStatus>, Vec<Event>),
+    PoolStatus(Arc<Pool>, MachinePoolStatus, Vec<Event>),
+    /// Adds the out-of-service taint.
+    AddTaint(Arc<Node>),
+    RemoveTaint(Arc<Node>),
+    /// Sets the annotation that makes machined shut the node down.
+    RequestShutdown(Arc<Node>),
+    CancelShutdown(Arc<Node>),
+    DeleteNode(Arc<Node>),
 }
 
-/// A visit to a BMC: perhaps an order, and then a reading. It replaces any other of its Machine.
+/// A request to a BMC: an optional power command, followed by a reading of the power state.
+///
+/// `identity`, `health` and `quorum` are the facts on which the plan has relied. A power-off is dropped unless all three
+/// still hold just before it is sent.
 #[derive(Debug)]
 pub struct Job {
     pub machine: Arc<Machine>,
-    pub order: Option<Action>,
+    pub command: Option<Action>,
+    /// True if the command `On` must make the server boot from the network.
     pub boots_from_network: bool,
-    /// What the plan relied on. A power-off is dropped unless these three still hold just before it.
+    /// The identity that the BMC last reported, if that has been verified to be this Machine's.
     pub identity: Option<Identity>,
+    /// The health of the Machine's Node, if it has one.
     pub health: Option<Health>,
     pub quorum: Quorum,
+    /// True if the job must first check whether the Node's pods have left. If they have not, it sends no command.
     pub checks_evacuation: bool,
 }
 
 #[derive(Debug, Default)]
 pub struct Plan {
     pub writes: Vec<Write>,
+    /// Each of these replaces any job that is still running for the same Machine.
     pub jobs: Vec<Job>,
 }
 
-/// `observed` are by the Machine's UID. Each job that is not replaced must end in [`ObservedState::finish`].
-pub fn plan(fleet: &Snapshot, observed: &mut HashMap<String, ObservedState>) -> Plan {
-    let claims = IdentityIndex::new(&fleet.machines);
-    let mut limits = Limits::new(fleet);
-    let mut unclaimed = limits.nodes.clone();
+/// Makes one pass. `observed` is keyed by the Machine's UID, and must be kept from one pass to the next.
+///
+/// When a job ends that has not been replaced, the caller must pass its report to [`ObservedState::finish_job`].
+pub fn plan(snapshot: &Snapshot, observed: &mut HashMap<String, ObservedState>) -> Plan {
+    let identities = IdentityIndex::new(&snapshot.machines);
+    let mut limits = Limits::new(snapshot);
+    let mut nodes_without_machine = limits.nodes.clone();
     let mut plan = Plan::default();
-    let mut routine = Vec::new();
-    for machine in &fleet.machines {
-        unclaimed.remove(machine.metadata.name.as_str());
-        let memory = observed.entry(machine.metadata.uid.clone()).or_default();
-        let context = MachineContext::new(fleet, machine, memory, &claims, &limits);
-        let next = steps::next(&context);
-        plan.writes.extend(write(machine, &context, &next));
-        let is_urgent = (machine.operation().is_some() && !machine.is_planned_outage())
-            || (machine.is_waking() && context.memory.read_at().is_none());
-        match job(machine, &context, &next) {
-            Some(job) if job.order.is_some() || is_urgent => plan.jobs.push(job),
-            job => routine.extend(job.map(|job| (context.memory.read_at(), job))),
+    let mut routine_jobs = Vec::new();
+    for machine in &snapshot.machines {
+        nodes_without_machine.remove(machine.metadata.name.as_str());
+        // Such a Machine counts in the limits, but a write would overwrite what a later release has recorded.
+        if machine.decode_error.is_some() {
+            continue;
         }
-        if matches!(next, Ok(Decision::Begin(..))) {
-            limits.withdraw(&machine.metadata.name);
+        let state = observed.entry(machine.metadata.uid.clone()).or_default();
+        let context = MachineContext::new(snapshot, machine, state, &identities, &limits);
+        let decision = steps::decide(&context);
+        if let Some(write) = write_for(machine, &context, &decision) {
+            plan.writes.push(write);
+        }
+        if let Some(job) = job_for(machine, &context, &decision) {
+            let read_at = context.observed.read_at();
+            if job.command.is_some() || machine.is_being_repaired() || (machine.is_waking() && read_at.is_none()) {
+                plan.jobs.push(job);
+            } else {
+                routine_jobs.push((read_at, job));
+            }
+        }
+        if matches!(decision, Ok(Decision::Begin { .. })) {
+            limits.exclude_from_quorum(&machine.metadata.name);
         }
     }
-    routine.sort_by_key(|(read_at, _)| *read_at);
-    let room = MAX_JOBS.saturating_sub(observed.values().filter(|memory| memory.is_busy).count());
-    plan.jobs.extend(routine.into_iter().take(room).map(|(_, job)| job));
+    // The BMCs that were read longest ago come first.
+    routine_jobs.sort_by_key(|(read_at, _)| *read_at);
+    let running_jobs = observed.values().filter(|state| state.has_job).count();
+    plan.jobs.extend(routine_jobs.into_iter().take(MAX_JOBS.saturating_sub(running_jobs)).map(|(_, job)| job));
     for job in &plan.jobs {
-        let memory = observed.entry(job.machine.metadata.uid.clone()).or_default();
-        (memory.is_busy, memory.is_ordering) = (true, job.order.is_some());
+        let state = observed.entry(job.machine.metadata.uid.clone()).or_default();
+        state.has_job = true;
+        state.job_has_command = job.command.is_some();
     }
-    for pool in &fleet.pools {
-        let (status, events) = status::of_pool(fleet, pool, &limits);
-        plan.writes.extend((status != pool.status).then(|| Write::PoolStatus(Arc::clone(pool), status, events)));
+    for pool in &snapshot.pools {
+        let (status, events) = status::of_pool(snapshot, pool, &limits);
+        if status != pool.status {
+            plan.writes.push(Write::PoolStatus(Arc::clone(pool), status, events));
+        }
     }
-    plan.writes.extend(unclaimed.into_keys().map(|name| Write::Create(name.to_owned())));
+    plan.writes.extend(nodes_without_machine.into_keys().map(|name| Write::CreateMachine(name.to_owned())));
     plan
 }
 
-fn write(machine: &Arc<Machine>, context: &MachineContext<'_>, next: &Next) -> Option<Write> {
-    if let Some(fields) = context.node.and_then(|node| identity::learn(machine, node)) {
-        return Some(Write::Learn(Arc::clone(machine), fields));
+/// Returns the most important write that a Machine or its Node needs. Any others follow in later passes.
+fn write_for(
+    machine: &Arc<Machine>,
+    context: &MachineContext<'_>,
+    decision: &Result<Decision, Reason>,
+) -> Option<Write> {
+    if let Some(node) = context.node {
+        if let Some(fields) = identity::missing_spec_fields(machine, node) {
+            return Some(Write::MachineSpec(Arc::clone(machine), fields));
+        }
+        match decision {
+            Ok(Decision::AddTaint) => return Some(Write::AddTaint(Arc::clone(node))),
+            Ok(Decision::RemoveTaint) => return Some(Write::RemoveTaint(Arc::clone(node))),
+            Ok(Decision::RequestShutdown) => return Some(Write::RequestShutdown(Arc::clone(node))),
+            Ok(Decision::CancelShutdown) => return Some(Write::CancelShutdown(Arc::clone(node))),
+            Ok(Decision::DeleteNode) => return Some(Write::DeleteNode(Arc::clone(node))),
+            _ => {}
+        }
     }
-    if let (
-        Some(found),
-        Ok(change @ (Decision::Taint | Decision::Untaint | Decision::Shutdown(_) | Decision::DeleteNode)),
-    ) = (context.node, next)
-    {
-        let (node, version) = (found.name.clone(), found.version.clone());
-        return Some(match change {
-            Decision::Shutdown(is_due) => {
-                Write::Shutdown { node, version, boot_id: is_due.then(|| found.boot_id.clone()) }
-            }
-            Decision::DeleteNode => Write::DeleteNode { node, version },
-            _ => Write::Taint { node, version, is_wanted: *change == Decision::Taint },
-        });
+    let (status, events) = status::of_machine(context, decision);
+    if status != machine.status.fleet {
+        return Some(Write::MachineStatus(Arc::clone(machine), Box::new(status), events));
     }
-    let (status, events) = status::of_machine(context, next);
-    if status != machine.status {
-        return Some(Write::Status(Arc::clone(machine), Box::new(status), events));
+    // A server that has joined by other means is accepted only after its status records the Node. Otherwise it would
+    // look like a new server that is to be installed.
+    if status.node_name.is_some() && !machine.spec.accepted {
+        return Some(Write::MachineSpec(Arc::clone(machine), json!({"accepted": true})));
     }
-    // Only once the status tells of its Node, or it would look like a new server that is to be installed.
-    let is_member = status.node_name.is_some() && !machine.spec.accepted;
-    is_member.then(|| Write::Learn(Arc::clone(machine), json!({"accepted": true})))
+    None
 }
 
-fn job(machine: &Arc<Machine>, context: &MachineContext<'_>, next: &Next) -> Option<Job> {
-    let (memory, now) = (context.memory, context.fleet.now);
-    let order = match *next {
-        Ok(Decision::Order(action)) if memory.may_order(machine, action, now) => Some(action),
+/// Returns a job if a command or a reading is due.
+fn job_for(machine: &Arc<Machine>, context: &MachineContext<'_>, decision: &Result<Decision, Reason>) -> Option<Job> {
+    let observed = context.observed;
+    let now = context.snapshot.now;
+    let command = match *decision {
+        Ok(Decision::Send(action)) if observed.may_send(machine, action, now) => Some(action),
         _ => None,
     };
-    // Pods wait for a waking machine, so its order does not wait for a reading that is under way.
-    let is_free = !memory.is_busy || (order.is_some() && machine.is_waking() && !memory.is_ordering);
-    let is_due = machine.spec.bmc.is_some() && is_free && (order.is_some() || memory.is_reading_due(machine, now));
-    is_due.then(|| Job {
+    // Pods are waiting for a waking server, so its command replaces a reading that is in progress.
+    let replaces_reading = command.is_some() && machine.is_waking() && !observed.job_has_command;
+    let is_due = command.is_some() || observed.is_reading_due(machine, now);
+    if machine.spec.bmc.is_none() || !is_due || (observed.has_job && !replaces_reading) {
+        return None;
+    }
+    let checks_evacuation = context.node.is_some_and(|node| match machine.operation_step() {
+        Some(OperationStep::Fenced) => {
+            command.is_none() && machine.spec.power != PowerPolicy::Off && node.out_of_service.is_some()
+        }
+        Some(OperationStep::ShuttingDown | OperationStep::PoweringOff) => {
+            machine.operation_cause() == Some(Cause::Sleep)
+        }
+        _ => false,
+    });
+    Some(Job {
         machine: Arc::clone(machine),
-        order,
-        boots_from_network: order == Some(Action::On) && install::is_wanted(context) && !machine.wakes_on_lan(),
-        identity: memory.identity().filter(|_| context.control.is_ok()).cloned(),
+        command,
+        boots_from_network: command == Some(Action::On) && install::is_wanted(context) && !machine.uses_wake_on_lan(),
+        identity: if context.power_control.is_ok() { observed.identity().cloned() } else { None },
         health: context.node.map(|node| node.health),
         quorum: context.quorum.clone().unwrap_or_default(),
-        checks_evacuation: context.node.is_some_and(|node| match machine.step() {
-            Some(OperationStep::Fenced) => {
-                order.is_none() && machine.spec.power != PowerPolicy::Off && node.taint.is_some()
-            }
-            Some(OperationStep::ShuttingDown | OperationStep::PoweringOff) => machine.cause() == Some(Cause::Sleep),
-            _ => false,
-        }),
+        checks_evacuation,
     })
 }

@@ -1,141 +1,240 @@
-//! What this leader has seen of one Machine. A new leader starts with nothing, so it waits and confirms again.
+//! What the current leader has observed about one Machine: the readings of its BMC, the power commands sent to it, and
+//! how long its Node has been in its present state.
+//!
+//! This state is kept only in memory. A new leader starts without it, so it waits out every timeout again and confirms
+//! every power-off again.
 
 use std::time::{Duration, Instant};
 
 use bmc::{Action, Identity, Power};
+use metal_api::{Machine, OperationStep, ProvisioningStep};
 
-use crate::fleet::kinds::{Health, Machine, Node, OperationStep, ProvisioningStep, Reason};
+use crate::fleet::kinds::{Health, Node};
+use crate::fleet::reason::Reason;
 
-/// A BMC takes up to 11 s to follow an order, and may lose one that comes meanwhile.
-const ORDER_INTERVAL: Duration = Duration::from_secs(30);
-/// Wake-on-LAN is lost on a server that has not finished its shutdown.
-const PACKET_INTERVAL: Duration = Duration::from_secs(5);
-/// An older reading confirms nothing.
-const FRESH: Duration = Duration::from_secs(15);
+/// The time between power commands. A BMC takes up to 11 s to carry one out, and may drop another that comes meanwhile.
+const COMMAND_INTERVAL: Duration = Duration::from_secs(30);
+/// The time between Wake-on-LAN packets, which a server ignores until its shutdown has finished.
+const WAKE_PACKET_INTERVAL: Duration = Duration::from_secs(5);
+/// An older reading is not used to confirm that a server is off.
+const MAX_READING_AGE: Duration = Duration::from_secs(15);
+
+/// The reason for a BMC that rejects the credentials.
 pub const UNAUTHORIZED: &str = "Unauthorized";
+/// The reason for a BMC that rejects the override for a network boot.
 pub const NO_NETWORK_BOOT: &str = "NoNetworkBoot";
+/// The reason for a reading that has failed because the server has only Wake-on-LAN.
 pub const WAKE_ON_LAN: &str = "WakeOnLAN";
 
 /// The outcome of a [`super::Job`].
 #[derive(Clone, Debug)]
 pub struct JobReport {
+    /// The time at which the job ended.
     pub at: Instant,
-    pub order: Option<(Action, Result<(), Reason>)>,
-    /// Taken after the order.
-    pub reading: Result<(Identity, Power), Reason>,
-    /// Whether pods and attachments have left the Node, if the job was to look.
-    pub is_evacuated: Option<bool>,
+    pub command: Option<CommandResult>,
+    /// The reading that was taken after the command.
+    pub reading: Result<Reading, Reason>,
+    pub evacuation: Evacuation,
+}
+
+#[derive(Clone, Debug)]
+pub struct CommandResult {
+    pub action: Action,
+    /// `Ok` means that the BMC has acknowledged the command, not that it has carried it out.
+    pub result: Result<(), Reason>,
+}
+
+/// What a BMC reports about its server.
+#[derive(Clone, Debug)]
+pub struct Reading {
+    pub identity: Identity,
+    pub power: Power,
+}
+
+/// Tells whether pods and volume attachments have left a Node.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Evacuation {
+    NotChecked,
+    Incomplete,
+    Complete,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum NodeState {
+    Absent,
+    Unready,
+    Ready,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct SentCommand {
+    action: Action,
+    at: Instant,
 }
 
 #[derive(Debug, Default)]
 pub struct ObservedState {
-    pub(super) report: Option<JobReport>,
-    /// Why the last order failed.
-    pub(super) refusal: Option<Reason>,
-    pub(super) is_busy: bool,
-    /// The job that runs has an order.
-    pub(super) is_ordering: bool,
-    /// Whether the Node is Ready, if there is one, and since when.
-    pub(super) readiness: Option<(Option<bool>, Instant)>,
+    pub(super) last_report: Option<JobReport>,
+    /// The error of the last power command in the current step.
+    pub(super) command_error: Option<Reason>,
+    /// True while a job is running for the Machine.
+    pub(super) has_job: bool,
+    /// True if the running job has a power command.
+    pub(super) job_has_command: bool,
+    node_state: Option<NodeState>,
+    /// The time at which the Node last appeared, disappeared or changed its readiness.
+    pub(super) node_state_since: Option<Instant>,
+    /// Set while the Node exists and is not Ready.
     pub(super) unready_since: Option<Instant>,
-    /// When it was last Ready, or kept from being repaired by a limit. A new leader must assume that it just was.
+    /// The time at which the Node was last Ready, or its repair was last blocked. A new leader must assume that this
+    /// was just now.
     pub(super) grace_period_start: Option<Instant>,
+    /// Set while the BMC reports Off although the Node is Ready.
     pub(super) off_but_ready_since: Option<Instant>,
-    pub(super) step_since: Option<Instant>,
-    /// When the power button was first pressed in this step.
-    pub(super) shutdown_since: Option<Instant>,
-    /// The kubelet has reported a shutdown, and nothing since.
-    pub(super) has_seen_shutdown: bool,
     step: Option<OperationStep>,
-    order: Option<(Action, Instant)>,
-    /// The BMC has taken a ForceOff, and has answered for the same server ever since.
+    /// The time at which this leader first saw the current step of the Machine's operation.
+    pub(super) step_since: Option<Instant>,
+    /// The time of the first request for a graceful shutdown in the current step.
+    pub(super) shutdown_since: Option<Instant>,
+    /// True if the last thing that the kubelet has reported is a graceful shutdown.
+    pub(super) has_seen_shutdown: bool,
+    last_command: Option<SentCommand>,
+    /// True if the BMC has acknowledged a ForceOff, and has reported the same identity in every reading since.
     is_forced_off: bool,
 }
 
 impl ObservedState {
-    pub fn finish(&mut self, report: JobReport) {
+    /// Records the outcome of the Machine's job.
+    pub fn finish_job(&mut self, report: JobReport) {
         let reading = report.reading.as_ref().ok();
-        let has_started = self.power() == Some(Power::Off) && reading.is_some_and(|(_, power)| *power != Power::Off);
-        if has_started {
-            self.order.take_if(|(action, _)| *action == Action::ForceOff);
+        // If the server has started again after a ForceOff, the next ForceOff need not wait for the interval.
+        let has_started = self.power() == Some(Power::Off) && reading.is_some_and(|new| new.power != Power::Off);
+        if has_started && self.last_action() == Some(Action::ForceOff) {
+            self.last_command = None;
         }
-        if let Some((action, outcome)) = report.order.clone() {
-            self.order = Some((action, report.at));
-            self.is_forced_off = action == Action::ForceOff && outcome.is_ok();
-            self.refusal = outcome.err();
-            self.shutdown_since = (action == Action::SoftOff).then(|| self.shutdown_since.unwrap_or(report.at));
+        if let Some(CommandResult { action, result }) = report.command.clone() {
+            self.last_command = Some(SentCommand { action, at: report.at });
+            self.is_forced_off = action == Action::ForceOff && result.is_ok();
+            self.command_error = result.err();
+            track_since(&mut self.shutdown_since, action == Action::SoftOff, report.at);
         }
-        self.is_forced_off &= reading.is_some_and(|(identity, _)| self.identity() == Some(identity));
-        (self.report, self.is_busy, self.is_ordering) = (Some(report), false, false);
+        if reading.is_none_or(|new| self.identity() != Some(&new.identity)) {
+            self.is_forced_off = false;
+        }
+        self.last_report = Some(report);
+        self.has_job = false;
+        self.job_has_command = false;
     }
 
-    pub(super) fn observe(&mut self, machine: &Machine, node: Option<&Node>, now: Instant) {
-        let health = node.map(|node| node.health);
-        if health != Some(Health::Unknown) {
+    /// Updates the timers from the current state of the Machine and its Node. Each pass calls this once.
+    pub(super) fn update(&mut self, machine: &Machine, node: Option<&Node>, now: Instant) {
+        let node_state = match node {
+            None => NodeState::Absent,
+            Some(node) if node.health == Health::Ready => NodeState::Ready,
+            Some(_) => NodeState::Unready,
+        };
+        if self.node_state != Some(node_state) {
+            self.node_state = Some(node_state);
+            self.node_state_since = Some(now);
+        }
+        // The status Unknown replaces the kubelet's last message, so what that said must be remembered.
+        if node.is_none_or(|node| node.health != Health::Unknown) {
             self.has_seen_shutdown = node.is_some_and(|node| node.is_shutting_down);
         }
-        let since = |old: Option<Instant>, holds: bool| holds.then(|| old.unwrap_or(now));
-        let is_ready = health == Some(Health::Ready);
-        self.grace_period_start = self.grace_period_start.filter(|_| !is_ready).or(Some(now));
-        self.unready_since = since(self.unready_since, health.is_some() && !is_ready);
-        self.off_but_ready_since = since(self.off_but_ready_since, is_ready && self.power() == Some(Power::Off));
-        let readiness = health.map(|_| is_ready);
-        self.readiness = self.readiness.filter(|(old, _)| *old == readiness).or(Some((readiness, now)));
-        if self.step != machine.step() {
-            (self.step, self.step_since) = (machine.step(), Some(now));
-            (self.refusal, self.shutdown_since) = (None, None);
-            // That order has been followed, and must not delay the next start.
-            self.order.take_if(|(action, _)| *action == Action::On && self.step == Some(OperationStep::Succeeded));
+        if node_state == NodeState::Ready || self.grace_period_start.is_none() {
+            self.grace_period_start = Some(now);
         }
-        self.is_forced_off &= matches!(self.step, Some(OperationStep::PoweringOff | OperationStep::Fenced));
+        track_since(&mut self.unready_since, node_state == NodeState::Unready, now);
+        let is_off_but_ready = node_state == NodeState::Ready && self.power() == Some(Power::Off);
+        track_since(&mut self.off_but_ready_since, is_off_but_ready, now);
+        if self.step != machine.operation_step() {
+            self.step = machine.operation_step();
+            self.step_since = Some(now);
+            self.command_error = None;
+            self.shutdown_since = None;
+            // That power-on has taken effect, so it must not delay the next command.
+            if self.step == Some(OperationStep::Succeeded) && self.last_action() == Some(Action::On) {
+                self.last_command = None;
+            }
+        }
+        if !matches!(self.step, Some(OperationStep::PoweringOff | OperationStep::Fenced)) {
+            self.is_forced_off = false;
+        }
+    }
+
+    fn last_action(&self) -> Option<Action> {
+        self.last_command.map(|command| command.action)
+    }
+
+    /// Returns the reading of the last job, unless that has failed.
+    fn reading(&self) -> Option<&Reading> {
+        self.last_report.as_ref()?.reading.as_ref().ok()
     }
 
     pub(super) fn identity(&self) -> Option<&Identity> {
-        Some(&self.report.as_ref()?.reading.as_ref().ok()?.0)
+        self.reading().map(|reading| &reading.identity)
     }
 
     pub(super) fn power(&self) -> Option<Power> {
-        Some(self.report.as_ref()?.reading.as_ref().ok()?.1)
+        self.reading().map(|reading| reading.power)
     }
 
-    pub(super) fn is_evacuated(&self) -> Option<bool> {
-        self.report.as_ref()?.is_evacuated
+    pub(super) fn evacuation(&self) -> Evacuation {
+        self.last_report.as_ref().map_or(Evacuation::NotChecked, |report| report.evacuation)
     }
 
+    /// Returns the time of the last attempt to read the BMC.
     pub(super) fn read_at(&self) -> Option<Instant> {
-        self.report.as_ref().map(|report| report.at)
+        self.last_report.as_ref().map(|report| report.at)
     }
 
-    /// An Off that follows no order of ours may be the moment before a start.
+    /// Returns true if the BMC reports Off after our own ForceOff. An Off without that command is not trusted, because
+    /// the server may be in the middle of a power cycle.
     pub(super) fn power_off_confirmed(&self) -> bool {
         self.is_forced_off && self.power() == Some(Power::Off)
     }
 
-    pub(super) fn is_fresh(&self, now: Instant) -> bool {
-        self.read_at().is_some_and(|at| now - at <= FRESH)
+    pub(super) fn has_fresh_reading(&self, now: Instant) -> bool {
+        self.read_at().is_some_and(|at| now - at <= MAX_READING_AGE)
     }
 
-    /// The time since the last step or order.
-    pub(super) fn quiet_for(&self, now: Instant) -> Duration {
-        self.step_since.max(self.order.map(|(_, at)| at)).map_or(Duration::MAX, |at| now - at)
+    /// Returns the time since the step last changed or a command was last sent, whichever is later.
+    pub(super) fn time_since_last_action(&self, now: Instant) -> Duration {
+        let latest = self.step_since.max(self.last_command.map(|command| command.at));
+        latest.map_or(Duration::MAX, |at| now - at)
     }
 
-    pub(super) fn may_order(&self, machine: &Machine, action: Action, now: Instant) -> bool {
-        let interval = if machine.wakes_on_lan() && machine.is_waking() { PACKET_INTERVAL } else { ORDER_INTERVAL };
-        self.order.is_none_or(|(last, at)| now - at >= interval || (last != action && last != Action::On))
+    /// Applies the rate limit for power commands. A different command may follow a power-off at once, but every command
+    /// after a power-on must wait.
+    pub(super) fn may_send(&self, machine: &Machine, action: Action, now: Instant) -> bool {
+        let Some(last) = self.last_command else { return true };
+        let is_wake_packet = machine.uses_wake_on_lan() && machine.is_waking();
+        let interval = if is_wake_packet { WAKE_PACKET_INTERVAL } else { COMMAND_INTERVAL };
+        now - last.at >= interval || (last.action != action && last.action != Action::On)
     }
 
-    /// BMCs have no events that work everywhere, so they are polled.
+    /// Returns true if it is time to poll the BMC. There is no kind of notification that all BMCs support.
     pub(super) fn is_reading_due(&self, machine: &Machine, now: Instant) -> bool {
-        let Some(report) = &self.report else { return true };
-        let is_at_rest = machine.operation().is_none_or(|operation| operation.step == OperationStep::Asleep);
+        let Some(report) = &self.last_report else { return true };
+        let is_idle = machine.active_operation().is_none_or(|operation| operation.step == OperationStep::Asleep)
+            && machine.provisioning_step() != Some(ProvisioningStep::Booting);
         let interval = match &report.reading {
-            // BMCs lock an account after a few failures.
-            Err(fault) if fault.name == UNAUTHORIZED => Duration::from_secs(600),
-            _ if is_at_rest && machine.stage() != Some(ProvisioningStep::Booting) => Duration::from_secs(60),
-            Ok(_) if self.quiet_for(now) < ORDER_INTERVAL => Duration::from_millis(500),
+            // BMCs lock an account after a few failed logins.
+            Err(error) if error.name == UNAUTHORIZED => Duration::from_secs(600),
+            _ if is_idle => Duration::from_secs(60),
+            // The power state is about to change.
+            Ok(_) if self.time_since_last_action(now) < COMMAND_INTERVAL => Duration::from_millis(500),
             _ => Duration::from_secs(10),
         };
         now - report.at >= interval
+    }
+}
+
+/// Keeps in `since` the time from which a condition has held without interruption.
+fn track_since(since: &mut Option<Instant>, holds: bool, now: Instant) {
+    if !holds {
+        *since = None;
+    } else if since.is_none() {
+        *since = Some(now);
     }
 }
