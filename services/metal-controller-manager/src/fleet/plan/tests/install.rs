@@ -1,7 +1,9 @@
-//! Stories of installation. `Network!` is a start with the boot override.
+//! Scenarios in which machined waits for a server to boot from the network. In a history, `Network!` is a power-on
+//! with the override for a network boot.
+
+use metal_api::ProvisioningStep;
 
 use super::*;
-use crate::fleet::kinds::ProvisioningStep;
 
 /// Returns a cluster in which machined awaits a server that is on.
 fn awaited(erase: Option<&str>) -> World {
@@ -25,7 +27,7 @@ fn a_server_is_started_if_it_is_off_and_accepted() {
 }
 
 #[test]
-fn an_order_to_erase_cuts_the_power_once_whoever_leads() {
+fn an_erase_request_cuts_the_power_once_whoever_leads() {
     let cycle = "PoweringOff ForceOff! PoweringOn Network!";
     for entry in cycle.split(' ') {
         let mut world = awaited(Some("serial"));
@@ -34,28 +36,37 @@ fn an_order_to_erase_cuts_the_power_once_whoever_leads() {
         expect(&mut world, WORKER, cycle, "None");
         world.machine(WORKER).spec.erase = Some("serial#2".into());
         expect(&mut world, WORKER, cycle, "None");
-        for (stage, history) in [(ProvisioningStep::Failed, "Cancelled"), (ProvisioningStep::Booting, "")] {
-            world.set_provisioning_step(WORKER, stage);
+        for (step, history) in [(ProvisioningStep::Failed, "Cancelled"), (ProvisioningStep::Booting, "")] {
+            world.set_provisioning_step(WORKER, step);
             expect(&mut world, WORKER, history, "None");
         }
     }
 }
 
 #[test]
-fn doubts_prevent_that() {
+fn any_doubt_prevents_the_power_cycle_of_an_erase_request() {
     let table: [(Change, &str, &str); 8] = [
         (
-            |it| (it.servers[WORKER].bmc, it.machine(WORKER).spec.erase) = (BmcBehavior::Stuck(Power::Changing), None),
+            |world| {
+                (world.servers[WORKER].bmc, world.machine(WORKER).spec.erase) =
+                    (BmcBehavior::Stuck(Power::Changing), None)
+            },
             "",
             "NotConfirmed",
         ),
-        (|it| it.servers[WORKER].is_blank = false, "", "None"),
-        (|it| it.machine(WORKER).status.control_plane = true, "", "None"),
-        (|it| it.machine(WORKER).provisioning.as_mut().unwrap().used_erase_requests.push("serial".into()), "", "None"),
-        (|it| it.machine(WORKER).spec.paused = true, "", "Paused"),
-        (|it| it.servers[WORKER].bmc = BmcBehavior::Miswired(6), "", "WrongServer"),
-        (|it| (it.servers[WORKER].has_ipmi, it.machine(WORKER).spec.uuid) = (true, None), "", "Unverified"),
-        (|it| it.use_wake_on_lan(WORKER), "PoweringOn On!", "None"),
+        (|world| world.servers[WORKER].is_blank = false, "", "None"),
+        (|world| world.machine(WORKER).status.fleet.control_plane = true, "", "None"),
+        (
+            |world| {
+                world.machine(WORKER).status.provisioning.as_mut().unwrap().used_erase_requests.push("serial".into())
+            },
+            "",
+            "None",
+        ),
+        (|world| world.machine(WORKER).spec.paused = true, "", "Paused"),
+        (|world| world.servers[WORKER].bmc = BmcBehavior::Miswired(6), "", "WrongServer"),
+        (|world| (world.servers[WORKER].has_ipmi, world.machine(WORKER).spec.uuid) = (true, None), "", "Unverified"),
+        (|world| world.use_wake_on_lan(WORKER), "PoweringOn On!", "None"),
     ];
     for (change, history, blocked) in table {
         let mut world = awaited(Some("serial"));
@@ -66,7 +77,7 @@ fn doubts_prevent_that() {
 
 #[test]
 fn a_joining_node_is_not_repaired() {
-    let mut world = hung(|it| it.set_provisioning_step(WORKER, ProvisioningStep::Joining));
+    let mut world = hung(|world| world.set_provisioning_step(WORKER, ProvisioningStep::Joining));
     expect(&mut world, WORKER, "", "Provisioning");
     world.set_provisioning_step(WORKER, ProvisioningStep::Provisioned);
     expect(&mut world, WORKER, &format!("{FENCED} {RETURNED}"), "None");
@@ -76,20 +87,20 @@ fn a_joining_node_is_not_repaired() {
 fn the_phase_follows_the_installation() {
     let mut world = awaited(None);
     world.machine(WORKER).spec.accepted = false;
-    for (stage, expected) in [
+    for (step, expected) in [
         (ProvisioningStep::Discovered, "Discovered NotAccepted"),
         (ProvisioningStep::Booting, "Installing Provisioning"),
         (ProvisioningStep::Joining, "Installing Provisioning"),
         (ProvisioningStep::Failed, "Failed ProvisioningFailed"),
         (ProvisioningStep::Provisioned, "Available NoNode"),
     ] {
-        world.set_provisioning_step(WORKER, stage);
+        world.set_provisioning_step(WORKER, step);
         world.pass();
-        let status = &world.machine(WORKER).status;
+        let status = &world.machine(WORKER).status.fleet;
         assert_eq!(format!("{} {}", status.phase, status.conditions[0].reason), expected);
     }
     world.servers[WORKER].is_blank = false;
     world.pass();
     let writes = plan(&world.view(), &mut HashMap::new()).writes;
-    assert!(matches!(&writes[0], Write::Learn(_, spec) if *spec == json!({"accepted": true})), "{writes:?}");
+    assert!(matches!(&writes[0], Write::MachineSpec(_, spec) if *spec == json!({"accepted": true})), "{writes:?}");
 }

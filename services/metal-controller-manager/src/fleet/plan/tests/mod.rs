@@ -1,4 +1,7 @@
-//! Stories on eight machines, of which the first three are the control plane. In a history, `!` marks an order.
+//! Scenarios for the plan on eight simulated machines, of which the first three are the control plane.
+//!
+//! Each scenario compares the *history* of a machine with the expected one. A history lists the recorded steps, such as
+//! `Fenced`, the power commands, which end in `!`, and the changes of the Node, such as `taint`.
 
 mod install;
 mod server;
@@ -9,14 +12,15 @@ mod world;
 use std::collections::HashMap;
 
 use bmc::{Action, Power};
+use metal_api::{Machine, PowerPolicy};
 use serde_json::json;
 
 use super::{Write, identity, plan};
-use crate::fleet::kinds::{Health, Machine, Node, PowerPolicy, TaintOwner};
+use crate::fleet::kinds::{Health, Node, TaintOwner};
 use server::{BmcBehavior, Fault};
-use world::{World, mac, pool, uuid};
+use world::{World, mac, parse, pool, uuid};
 
-/// A worker.
+/// The index of the worker that most scenarios are about.
 const WORKER: usize = 7;
 const FENCED: &str = "PoweringOff ForceOff! Fenced taint";
 const RETURNED: &str = "PoweringOn On! Succeeded untaint";
@@ -32,6 +36,7 @@ fn hung(prepare: Change) -> World {
     world
 }
 
+/// Runs until the worker's history ends with `entry`.
 fn until(world: &mut World, entry: &str) {
     while world.history[WORKER].last().is_none_or(|last| last != entry) {
         assert!(world.time < 7200, "no {entry} in {:?}", world.history[WORKER]);
@@ -43,25 +48,28 @@ fn until(world: &mut World, entry: &str) {
 #[track_caller]
 fn expect(world: &mut World, index: usize, history: &str, blocked: &str) {
     world.run(60);
-    let condition = world.api.machines[index].status.conditions.iter().find(|it| it.kind == "Blocked").unwrap();
+    let condition =
+        world.api.machines[index].status.fleet.conditions.iter().find(|condition| condition.kind == "Blocked").unwrap();
     assert_eq!((world.history[index].join(" ").as_str(), condition.reason.as_str()), (history, blocked));
     world.history[index].clear();
 }
 
 fn cut_off(world: &mut World, servers: std::ops::Range<usize>, until: u64) {
-    world.servers[servers].iter_mut().for_each(|server| server.cut_off_until = until);
+    for server in &mut world.servers[servers] {
+        server.cut_off_until = until;
+    }
 }
 
 #[test]
 fn an_unready_node_is_fenced_and_returns() {
     let table: [Change; 7] = [
         |_| {},
-        |it| it.servers[WORKER].bmc = BmcBehavior::Slow,
-        |it| it.servers[WORKER].has_ipmi = true,
-        |it| it.servers[WORKER].fault = Some(Fault::KubeletNotReady),
-        |it| it.machine(WORKER).spec.power = PowerPolicy::On,
-        |it| it.servers[WORKER].is_off = true,
-        |it| it.share_uuid(WORKER, 6),
+        |world| world.servers[WORKER].bmc = BmcBehavior::Slow,
+        |world| world.servers[WORKER].has_ipmi = true,
+        |world| world.servers[WORKER].fault = Some(Fault::KubeletNotReady),
+        |world| world.machine(WORKER).spec.power = PowerPolicy::On,
+        |world| world.servers[WORKER].is_off = true,
+        |world| world.share_uuid(WORKER, 6),
     ];
     for prepare in table {
         let mut world = hung(|_| {});
@@ -73,31 +81,34 @@ fn an_unready_node_is_fenced_and_returns() {
 #[test]
 fn doubts_and_limits_prevent_a_repair_and_say_so() {
     let table: &[(Change, &str)] = &[
-        (|it| it.api.pools.clear(), "NoPolicy"),
-        (|it| it.api.pools.push(pool("other", json!(1))), "SeveralPools"),
-        (|it| it.api.pools = vec![pool("all", json!(0))], "TooManyUnhealthy"),
-        (|it| cut_off(it, 5..8, u64::MAX), "TooManyUnhealthy"),
-        (|it| cut_off(it, 3..8, u64::MAX), "CutOff"),
-        (|it| cut_off(it, 0..1, u64::MAX), "CutOff"),
-        (|it| it.machine(WORKER).spec.paused = true, "Paused"),
-        (|it| it.node(WORKER).is_cordoned = true, "Cordoned"),
-        (|it| it.node(WORKER).taint = Some(TaintOwner::Foreign), "OutOfService"),
-        (|it| it.machine(WORKER).spec.bmc = None, "NoBMC"),
-        (|it| it.servers[WORKER].bmc = BmcBehavior::Unreachable, "Unreachable"),
-        (|it| it.servers[WORKER].bmc = BmcBehavior::Stuck(Power::Off), "Contradicted"),
-        (|it| it.servers[WORKER].bmc = BmcBehavior::Miswired(6), "WrongServer"),
-        (|it| (it.servers[WORKER].bmc, it.servers[WORKER].has_ipmi) = (BmcBehavior::Miswired(6), true), "WrongServer"),
+        (|world| world.api.pools.clear(), "NoPolicy"),
+        (|world| world.api.pools.push(pool("other", json!(1))), "SeveralPools"),
+        (|world| world.api.pools = vec![pool("all", json!(0))], "TooManyUnhealthy"),
+        (|world| cut_off(world, 5..8, u64::MAX), "TooManyUnhealthy"),
+        (|world| cut_off(world, 3..8, u64::MAX), "CutOff"),
+        (|world| cut_off(world, 0..1, u64::MAX), "CutOff"),
+        (|world| world.machine(WORKER).spec.paused = true, "Paused"),
+        (|world| world.node(WORKER).is_cordoned = true, "Cordoned"),
+        (|world| world.node(WORKER).out_of_service = Some(TaintOwner::Foreign), "OutOfService"),
+        (|world| world.machine(WORKER).spec.bmc = None, "NoBMC"),
+        (|world| world.servers[WORKER].bmc = BmcBehavior::Unreachable, "Unreachable"),
+        (|world| world.servers[WORKER].bmc = BmcBehavior::Stuck(Power::Off), "Contradicted"),
+        (|world| world.servers[WORKER].bmc = BmcBehavior::Miswired(6), "WrongServer"),
         (
-            |it| {
-                it.servers[WORKER].has_ipmi = true;
-                it.share_uuid(WORKER, 6)
+            |world| (world.servers[WORKER].bmc, world.servers[WORKER].has_ipmi) = (BmcBehavior::Miswired(6), true),
+            "WrongServer",
+        ),
+        (
+            |world| {
+                world.servers[WORKER].has_ipmi = true;
+                world.share_uuid(WORKER, 6)
             },
             "Unverified",
         ),
-        (|it| it.machine(6).spec.macs.push(mac(WORKER)), "MACClash"),
-        (|it| it.node(WORKER).macs.clear(), "NoMACs"),
-        (|it| it.node(WORKER).macs = vec![mac(6)], "NodeMismatch"),
-        (|it| it.node(WORKER).uuid = Some(uuid(6)), "NodeMismatch"),
+        (|world| world.machine(6).spec.macs.push(mac(WORKER)), "MACClash"),
+        (|world| world.node(WORKER).macs.clear(), "NoMACs"),
+        (|world| world.node(WORKER).macs = vec![mac(6)], "NodeMismatch"),
+        (|world| world.node(WORKER).uuid = Some(uuid(6)), "NodeMismatch"),
     ];
     for (prepare, blocked) in table {
         let mut world = hung(*prepare);
@@ -136,9 +147,9 @@ fn a_new_leader_goes_on_from_any_step() {
 
 #[test]
 fn a_fenced_machine_is_kept_off_until_it_is_empty() {
-    let mut world = hung(|it| it.servers[WORKER].has_stuck_pod = true);
+    let mut world = hung(|world| world.servers[WORKER].has_stuck_pod = true);
     expect(&mut world, WORKER, FENCED, "NotEvacuated");
-    world.servers[WORKER].order(Action::On, 0);
+    world.servers[WORKER].receive_command(Action::On, 0);
     expect(&mut world, WORKER, "ForceOff!", "NotEvacuated");
     (world.servers[WORKER].has_stuck_pod, world.machine(WORKER).spec.paused) = (false, true);
     expect(&mut world, WORKER, "", "Paused");
@@ -147,8 +158,8 @@ fn a_fenced_machine_is_kept_off_until_it_is_empty() {
 }
 
 #[test]
-fn after_the_retries_it_is_left_off() {
-    let mut world = hung(|it| it.servers[WORKER].fault = Some(Fault::Broken));
+fn a_server_is_left_off_after_the_last_retry() {
+    let mut world = hung(|world| world.servers[WORKER].fault = Some(Fault::Broken));
     let again = "PoweringOn On! PoweringOff ForceOff! Fenced";
     expect(&mut world, WORKER, &format!("{FENCED} {again} {again} Failed"), "None");
     (world.servers[WORKER].fault, world.machine(WORKER).spec.power) = (None, PowerPolicy::On);
@@ -166,11 +177,13 @@ fn the_last_to_return_from_an_outage_is_spared() {
 #[test]
 fn power_follows_the_spec_within_the_quorum() {
     let mut world = hung(|_| {});
-    [1, 2, WORKER].into_iter().for_each(|index| world.machine(index).spec.power = PowerPolicy::Off);
+    for index in [1, 2, WORKER] {
+        world.machine(index).spec.power = PowerPolicy::Off;
+    }
     let asleep = format!("ShuttingDown SoftOff! {FENCED}");
     expect(&mut world, WORKER, &asleep, "None");
     expect(&mut world, 1, &asleep, "None");
-    assert_eq!(world.machine(1).status.phase, "Asleep");
+    assert_eq!(world.machine(1).status.fleet.phase, "Asleep");
     expect(&mut world, 2, "", "Quorum");
     (world.servers[2].fault, world.machine(2).spec.power) = (Some(Fault::KubeletNotReady), PowerPolicy::Auto);
     expect(&mut world, 2, "", "Quorum");
@@ -180,20 +193,32 @@ fn power_follows_the_spec_within_the_quorum() {
 }
 
 #[test]
+fn a_machine_that_cannot_be_decoded_is_left_alone_and_not_relied_on_for_the_quorum() {
+    let mut world = World::new(8, 3);
+    world.run(1);
+    let status = json!({"controlPlane": true, "lastOperation": {"step": "OfALaterRelease"}});
+    *world.machine(1) = parse(&json!({"metadata": {"name": "1", "uid": "1"}, "status": status}));
+    let before = world.machine(1).clone();
+    world.machine(2).spec.power = PowerPolicy::Off;
+    expect(&mut world, 2, "", "Quorum");
+    assert_eq!(*world.machine(1), before);
+}
+
+#[test]
 fn wake_on_lan_needs_no_reading_and_a_wrong_password_is_rarely_tried() {
-    let mut world = hung(|it| it.servers[WORKER].bmc = BmcBehavior::WrongPassword);
+    let mut world = hung(|world| world.servers[WORKER].bmc = BmcBehavior::WrongPassword);
     expect(&mut world, WORKER, "", "Unauthorized");
     assert_eq!(world.servers[WORKER].bmc_jobs, 7);
     let spec = &mut world.machine(WORKER).spec;
     (spec.bmc.as_mut().unwrap().url, spec.power) = ("wol://192.0.2.255".into(), PowerPolicy::On);
-    assert_eq!(plan(&world.api, &mut HashMap::new()).jobs[0].order, Some(Action::On));
+    assert_eq!(plan(&world.api, &mut HashMap::new()).jobs[0].command, Some(Action::On));
 }
 
 #[test]
 fn a_node_gets_its_own_machine_and_cannot_change_it() {
     let annotations = json!({"corten.dev/macs": format!("{},nonsense", mac(1))});
     let status = json!({"nodeInfo": {"systemUUID": uuid(10).to_uppercase()}});
-    let node = Node::from(&json!({"metadata": {"name": "new", "annotations": annotations}, "status": status}));
+    let node = parse::<Node>(&json!({"metadata": {"name": "new", "annotations": annotations}, "status": status}));
     assert_eq!(node.health, Health::NotReady);
     for (spec, expected) in [
         (json!({}), Some(json!({"macs": [mac(1)], "uuid": uuid(10)}))),
@@ -201,10 +226,10 @@ fn a_node_gets_its_own_machine_and_cannot_change_it() {
         (json!({"macs": [mac(2)]}), None),
         (json!({"uuid": uuid(2)}), None),
     ] {
-        assert_eq!(identity::learn(&Machine::from(&json!({"spec": spec})), &node), expected);
+        assert_eq!(identity::missing_spec_fields(&parse::<Machine>(&json!({"spec": spec})), &node), expected);
     }
     let mut world = hung(|_| {});
     world.api.nodes.push(node.into());
     let writes = plan(&world.api, &mut HashMap::new()).writes;
-    assert!(matches!(&writes[..], [Write::PoolStatus(..), Write::Create(name)] if name == "new"), "{writes:?}");
+    assert!(matches!(&writes[..], [Write::PoolStatus(..), Write::CreateMachine(name)] if name == "new"), "{writes:?}");
 }

@@ -1,4 +1,4 @@
-//! A simulated server and its BMC. Times are in seconds.
+//! A simulated server and its BMC, for the tests of the plan. Times are in seconds from the start of the test.
 
 use bmc::{Action, Power};
 
@@ -8,22 +8,22 @@ use crate::fleet::kinds::{Health, Node};
 pub enum BmcBehavior {
     #[default]
     Normal,
-    /// Follows an order after 20 s, and loses those that come meanwhile.
+    /// Carries out a command after 20 s, and drops any that arrive meanwhile.
     Slow,
     Unreachable,
     WrongPassword,
-    /// Takes orders, and does nothing.
+    /// Acknowledges commands, but does nothing.
     IgnoresCommands,
-    /// IgnoresCommands, and always reads this.
+    /// Ignores commands, and always reports this power state.
     Stuck(Power),
-    /// Belongs to this other server.
+    /// Controls the server with this index instead.
     Miswired(usize),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Fault {
     Hung,
-    /// It runs and votes, but its kubelet says that it is not ready.
+    /// The server and its store member run, but its kubelet says that it is not ready.
     KubeletNotReady,
     /// No power cycle helps.
     Broken,
@@ -35,17 +35,17 @@ pub struct Server {
     pub fault: Option<Fault>,
     pub is_off: bool,
     pub cut_off_until: u64,
-    /// Its BMC tells no MAC addresses.
+    /// The BMC uses IPMI, which reports no MAC addresses.
     pub has_ipmi: bool,
     pub has_stuck_pod: bool,
-    /// It runs a pod that must not run twice.
+    /// The server runs a pod that must not run twice.
     pub has_workload: bool,
     pub has_no_node: bool,
     pub ignores_annotation: bool,
-    /// A start makes no Node of it.
+    /// The server has no operating system, so it registers no Node when it starts.
     pub is_blank: bool,
     pub boots_from_network: bool,
-    /// When its shutdown will have ended.
+    /// The time at which the shutdown in progress ends.
     pub halts_at: Option<u64>,
     pub pending: Option<(Action, u64)>,
     pub bmc_jobs: usize,
@@ -60,10 +60,10 @@ impl Server {
         !self.is_off && time >= self.boots_at && matches!(self.fault, None | Some(Fault::KubeletNotReady))
     }
 
-    pub fn order(&mut self, action: Action, time: u64) {
+    pub fn receive_command(&mut self, action: Action, time: u64) {
         let delay = if self.bmc == BmcBehavior::Slow || action == Action::SoftOff { 20 } else { 0 };
-        let is_heard = action != Action::SoftOff || self.runs(time);
-        if is_heard && !matches!(self.bmc, BmcBehavior::IgnoresCommands | BmcBehavior::Stuck(_)) {
+        let has_effect = action != Action::SoftOff || self.runs(time);
+        if has_effect && !matches!(self.bmc, BmcBehavior::IgnoresCommands | BmcBehavior::Stuck(_)) {
             self.pending.get_or_insert((action, time + delay));
         }
     }
@@ -86,7 +86,7 @@ impl Server {
             return;
         }
         if std::mem::take(&mut self.has_no_node) {
-            (node.is_to_be_deleted, node.is_shutdown_requested, node.taint) = (false, false, None);
+            (node.is_to_be_deleted, node.is_shutdown_requested, node.out_of_service) = (false, false, None);
             self.has_workload = true;
         }
         node.is_shutdown_requested &= std::mem::replace(&mut self.reported_boot, self.boots_at) == self.boots_at;
@@ -96,7 +96,7 @@ impl Server {
         }
     }
 
-    /// That of its Node, which lags by the grace period.
+    /// Carries out a command that is due, and returns the health of the Node, which lags by the grace period.
     fn health(&mut self, time: u64, before: Health) -> Health {
         match self.pending.take_if(|(_, due)| *due <= time) {
             Some((Action::On, _)) if self.is_off => (self.is_off, self.boots_at) = (false, time + 120),

@@ -1,13 +1,15 @@
-//! A thousand machines with random faults. [`World`] checks safety on the way; the end shows progress.
+//! Runs the plan on a thousand simulated machines with random faults. [`World`] checks the safety rules in every pass.
+//! Once the faults have stopped, every machine must be healthy, or its status must explain why it is not.
 
 use bmc::{Action, Power};
+use metal_api::{Cause, PowerPolicy, ProvisioningStep};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 
 use super::server::{BmcBehavior, Fault};
 use super::world::{PASS, World};
-use crate::fleet::kinds::{Cause, Health, PowerPolicy, ProvisioningStep};
+use crate::fleet::kinds::Health;
 
 const SIZE: usize = 1000;
 const CONTROL_PLANES: usize = 5;
@@ -23,7 +25,9 @@ fn no_machine_is_fenced_wrongly_and_the_quorum_stands() {
 #[test]
 #[ignore = "takes minutes"]
 fn soak_other_seeds() {
-    (1..=3).for_each(|seed| simulate(seed, 60));
+    for seed in 1..=3 {
+        simulate(seed, 60);
+    }
 }
 
 fn build(random: &mut StdRng) -> World {
@@ -56,16 +60,20 @@ fn simulate(seed: u64, minutes: u64) {
     println!("seed {seed}");
     let mut random = StdRng::seed_from_u64(seed);
     let mut world = build(&mut random);
-    // A BMC that is stuck at Off gives itself away only while its Node is Ready.
+    // A BMC that is stuck at Off can be detected only while its Node is Ready.
     world.run(10);
     for pass in 0..minutes * 60 / PASS {
         if pass == 36 {
-            world.servers[100..500]
-                .iter_mut()
-                .for_each(|it| it.cut_off_until = world.time + random.random_range(400..500));
+            for server in &mut world.servers[100..500] {
+                server.cut_off_until = world.time + random.random_range(400..500);
+            }
         }
-        (0..4).for_each(|_| disturb_worker(&mut world, &mut random));
-        (0..6).for_each(|_| autoscale(&mut world, &mut random));
+        for _ in 0..4 {
+            disturb_worker(&mut world, &mut random);
+        }
+        for _ in 0..6 {
+            autoscale(&mut world, &mut random);
+        }
         provision(&mut world, &mut random);
         disturb_control_plane(&mut world, &mut random);
         world.pass();
@@ -90,44 +98,44 @@ fn simulate(seed: u64, minutes: u64) {
 fn check(world: &World) {
     for (index, server) in world.servers.iter().enumerate() {
         let machine = &world.api.machines[index];
-        let (node, status) = (&world.api.nodes[index], &machine.status);
+        let (node, status) = (&world.api.nodes[index], &machine.status.fleet);
         let is_reachable = matches!(server.bmc, BmcBehavior::Normal | BmcBehavior::Slow)
             && !(index >= 900 && server.has_ipmi)
-            && !machine.wakes_on_lan();
-        let is_explained =
-            status.phase == "Fenced" || status.conditions.iter().any(|it| it.kind == "Blocked" && it.status == "True");
-        let is_well = if server.has_no_node {
-            // An installation that was ordered needs power, and the rest is machined's.
-            match machine.stage() {
+            && !machine.uses_wake_on_lan();
+        let is_explained = status.phase == "Fenced"
+            || status.conditions.iter().any(|condition| condition.kind == "Blocked" && condition.is_true());
+        let is_healthy = if server.has_no_node {
+            // A server that is to be installed must be on. The rest is up to machined.
+            match machine.provisioning_step() {
                 Some(ProvisioningStep::Booting) => !server.is_off,
                 // Without a Node, a cycle of `spec.power` ends as soon as the server is on.
-                _ if machine.cause() == Some(Cause::Request) => machine.operation().is_none(),
+                _ if machine.operation_cause() == Some(Cause::Request) => machine.active_operation().is_none(),
                 _ => NEW.contains(&index),
             }
         } else {
-            node.health == Health::Ready && node.taint.is_none()
+            node.health == Health::Ready && node.out_of_service.is_none()
         };
         let history = &world.history[index];
         assert!(
-            is_well || status.phase == "Failed" || (!is_reachable && is_explained),
+            is_healthy || status.phase == "Failed" || (!is_reachable && is_explained),
             "{index}: {server:?} {history:?} {status:?}"
         );
     }
-    for (entry, least) in [("taint", 30), ("Asleep", 30), ("untell", 5), ("Network!", 10)] {
-        let count = world.history.iter().flatten().filter(|it| *it == entry).count();
+    for (entry, least) in [("taint", 30), ("Asleep", 30), ("unannotate", 5), ("Network!", 10)] {
+        let count = world.history.iter().flatten().filter(|recorded| *recorded == entry).count();
         println!("{entry}: {count}");
         assert!(count > least);
     }
 }
 
 fn autoscale(world: &mut World, random: &mut StdRng) {
-    let leaving = Vec::from_iter(AUTOSCALED.filter(|it| world.api.nodes[*it].is_shutting_down));
+    let leaving = Vec::from_iter(AUTOSCALED.filter(|index| world.api.nodes[*index].is_shutting_down));
     let chosen = leaving.choose(random).copied().filter(|_| random.random_bool(0.1));
     let index = chosen.unwrap_or_else(|| random.random_range(AUTOSCALED));
     let (server, node) = (&mut world.servers[index], &world.api.nodes[index]);
     match random.random_range(0..10) {
-        // A hand, or the return of mains power.
-        0 if server.has_no_node => server.order(Action::On, world.time),
+        // A person or the return of mains power starts the server.
+        0 if server.has_no_node => server.receive_command(Action::On, world.time),
         0..7 if node.health == Health::Ready && !server.has_no_node => {
             world.set_sleep(index, true);
             world.servers[index].has_workload = random.random_bool(0.1);
@@ -138,7 +146,7 @@ fn autoscale(world: &mut World, random: &mut StdRng) {
 
 fn provision(world: &mut World, random: &mut StdRng) {
     let index = random.random_range(NEW);
-    if world.machine(index).provisioning.is_none() {
+    if world.machine(index).status.provisioning.is_none() {
         world.machine(index).spec.erase = random.random_bool(0.5).then(|| "serial".into());
         world.set_provisioning_step(index, ProvisioningStep::Booting);
     }
@@ -162,8 +170,9 @@ fn install(world: &mut World) {
 }
 
 fn disturb_worker(world: &mut World, random: &mut StdRng) {
-    // Half of the blows hit a machine in the middle of an operation.
-    let busy: Vec<usize> = (CONTROL_PLANES..SIZE).filter(|it| world.api.machines[*it].operation().is_some()).collect();
+    // Half of the faults hit a machine in the middle of an operation.
+    let busy: Vec<usize> =
+        (CONTROL_PLANES..SIZE).filter(|index| world.api.machines[*index].active_operation().is_some()).collect();
     let chosen = busy.choose(random).copied().filter(|_| random.random_bool(0.5));
     let index = chosen.unwrap_or_else(|| random.random_range(CONTROL_PLANES..SIZE));
     let server = &mut world.servers[index];
@@ -186,11 +195,11 @@ fn disturb_control_plane(world: &mut World, random: &mut StdRng) {
     let index = random.random_range(0..CONTROL_PLANES);
     let voters: Vec<usize> = world.voters().filter(|voter| world.servers[*voter].pending.is_none()).collect();
     let has_ended = world.stale.is_some() && random.random_bool(0.2);
-    if has_ended || !voters.contains(&world.api.leader.parse().unwrap()) || random.random_bool(0.01) {
+    if has_ended || !voters.contains(&world.api.own_node.parse().unwrap()) || random.random_bool(0.01) {
         world.elect(*voters.choose(random).unwrap());
     }
     match random.random_range(0..120) {
-        // Fate alone never takes the quorum.
+        // The injected faults alone never cost the quorum.
         0..3 if voters.len() > 3 => world.servers[index].fault = Some(Fault::Hung),
         3 => world.servers[index].fault = world.servers[index].fault.or(Some(Fault::KubeletNotReady)),
         4..8 => world.machine(index).spec.power = PowerPolicy::Off,

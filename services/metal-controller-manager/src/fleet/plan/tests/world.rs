@@ -1,33 +1,45 @@
-//! A simulated cluster around the plan, which checks every order and taint against the truth.
+//! A simulated cluster that calls the plan directly and applies its writes and jobs at once. It checks every power
+//! command and every taint against the real state of the simulated servers.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bmc::{Action, Identity};
+use metal_api::{Cause, Machine, OperationStep, PowerPolicy, ProvisioningStep};
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::server::{BmcBehavior, Server};
-use crate::fleet::kinds::{
-    Cause, Health, Machine, Node, OperationStep, Pool, PowerPolicy, ProvisioningStep, TaintOwner, reason,
+use crate::fleet::kinds::{Health, Node, Pool, TaintOwner};
+use crate::fleet::plan::{
+    CommandResult, Evacuation, Job, JobReport, ObservedState, Reading, Snapshot, UNAUTHORIZED, WAKE_ON_LAN, Write, plan,
 };
-use crate::fleet::plan::{Job, JobReport, ObservedState, Snapshot, UNAUTHORIZED, WAKE_ON_LAN, Write, plan};
+use crate::fleet::reason::{Reason, reason};
 
 /// Seconds from one pass to the next.
 pub const PASS: u64 = 15;
 
-/// The name and UID of everything is its index.
+/// The Machine and the Node of a server have its index as their name and UID.
 pub struct World {
     pub api: Snapshot,
     pub servers: Vec<Server>,
     pub time: u64,
-    /// The caches of a leader that is cut off.
+    /// The frozen caches of a leader that has lost its connection to the API server.
     pub stale: Option<Snapshot>,
-    /// Steps, orders and taints by server.
+    /// The steps, power commands and changes of the Node that each server has gone through.
     pub history: Vec<Vec<String>>,
     control_planes: usize,
     pub observed: HashMap<String, ObservedState>,
     reports: Vec<(String, JobReport)>,
+}
+
+pub fn parse<T: DeserializeOwned>(object: &Value) -> T {
+    T::deserialize(object).unwrap()
+}
+
+fn index_of(node: &Node) -> usize {
+    node.metadata.name.parse().unwrap()
 }
 
 pub fn mac(index: usize) -> String {
@@ -40,7 +52,7 @@ pub fn uuid(index: usize) -> String {
 
 pub fn pool(name: &str, max_unhealthy: Value) -> Arc<Pool> {
     let repair = json!({"after": "5m", "maxUnhealthy": max_unhealthy, "retries": 1});
-    Arc::new(Pool::from(&json!({"metadata": {"name": name}, "spec": {"selector": {}, "repair": repair}})))
+    Arc::new(parse(&json!({"metadata": {"name": name}, "spec": {"selector": {}, "repair": repair}})))
 }
 
 impl World {
@@ -48,22 +60,22 @@ impl World {
         let machine = |index: usize| {
             let spec =
                 json!({"accepted": true, "macs": [mac(index)], "uuid": uuid(index), "bmc": {"url": "redfish://a"}});
-            Machine::from(&json!({"metadata": {"name": index.to_string(), "uid": index.to_string()}, "spec": spec}))
+            parse::<Machine>(&json!({"metadata": {"name": index.to_string(), "uid": index.to_string()}, "spec": spec}))
         };
         let node = |index: usize| Node {
-            name: index.to_string(),
+            metadata: api_types::ObjectMeta::named(index.to_string()),
             health: Health::Ready,
             is_control_plane: index < control_planes,
             address: Some(std::net::Ipv6Addr::from(index as u128).into()),
             macs: vec![mac(index)],
             uuid: Some(uuid(index)),
-            ..Node::from(&json!({}))
+            ..parse(&json!({}))
         };
         let api = Snapshot {
             machines: (0..size).map(machine).map(Arc::new).collect(),
             pools: vec![pool("all", json!("25%"))],
             nodes: (0..size).map(node).map(Arc::new).collect(),
-            leader: "0".into(),
+            own_node: "0".into(),
             now: Instant::now(),
             time: jiff::Timestamp::UNIX_EPOCH,
         };
@@ -85,7 +97,7 @@ impl World {
         self.node(index).uuid = Some(uuid(with));
     }
 
-    /// [`Self::api`] without the deleted Nodes.
+    /// Returns [`Self::api`] without the Nodes that have been deleted.
     pub fn view(&self) -> Snapshot {
         let (mut view, mut servers) = (self.api.clone(), self.servers.iter());
         view.nodes.retain(|_| !servers.next().unwrap().has_no_node);
@@ -94,12 +106,13 @@ impl World {
 
     /// Plays the autoscaler, and the pods that come at once to a Node without its taint.
     pub fn set_sleep(&mut self, index: usize, sleep: bool) {
-        (self.machine(index).should_sleep, self.node(index).is_to_be_deleted) = (sleep, sleep);
+        self.machine(index).status.autoscaler.get_or_insert_default().sleep = sleep;
+        self.node(index).is_to_be_deleted = sleep;
         self.servers[index].has_workload = !sleep && !self.servers[index].has_no_node;
     }
 
-    pub fn set_provisioning_step(&mut self, index: usize, stage: ProvisioningStep) {
-        self.machine(index).provisioning.get_or_insert_default().step = stage;
+    pub fn set_provisioning_step(&mut self, index: usize, step: ProvisioningStep) {
+        self.machine(index).status.provisioning.get_or_insert_default().step = step;
     }
 
     pub fn use_wake_on_lan(&mut self, index: usize) {
@@ -109,7 +122,7 @@ impl World {
     }
 
     pub fn elect(&mut self, leader: usize) {
-        self.api.leader = leader.to_string();
+        self.api.own_node = leader.to_string();
         (self.observed, self.reports, self.stale) = Default::default();
     }
 
@@ -118,7 +131,9 @@ impl World {
     }
 
     pub fn run(&mut self, minutes: u64) {
-        (0..minutes * 60 / PASS).for_each(|_| self.pass());
+        for _ in 0..minutes * 60 / PASS {
+            self.pass();
+        }
     }
 
     pub fn pass(&mut self) {
@@ -130,43 +145,59 @@ impl World {
         }
         assert!(2 * self.voters().count() > self.control_planes, "the quorum is lost at {}", self.time);
         for (uid, report) in self.reports.drain(..) {
-            self.observed.get_mut(&uid).unwrap().finish(report);
+            self.observed.get_mut(&uid).unwrap().finish_job(report);
         }
         let stale = self.stale.clone().map(|stale| Snapshot { now: self.api.now, time: self.api.time, ..stale });
         let is_cut_off = stale.is_some();
         let plan = plan(&stale.unwrap_or_else(|| self.view()), &mut self.observed);
-        plan.jobs.iter().for_each(|job| self.visit(job));
-        plan.writes.into_iter().filter(|_| !is_cut_off).for_each(|write| self.write(write));
+        for job in &plan.jobs {
+            self.run_job(job);
+        }
+        if !is_cut_off {
+            for write in plan.writes {
+                self.write(write);
+            }
+        }
     }
 
     fn write(&mut self, write: Write) {
         match write {
-            Write::Status(machine, status, _) => {
+            Write::MachineStatus(machine, status, _) => {
                 let index: usize = machine.metadata.name.parse().unwrap();
-                let step = status.last_operation.as_ref().map(|it| it.step).filter(|it| Some(*it) != machine.step());
-                self.history[index].extend(step.map(|step| format!("{step:?}")));
-                self.machine(index).status = *status;
+                if let Some(operation) = &status.last_operation
+                    && Some(operation.step) != machine.operation_step()
+                {
+                    self.history[index].push(format!("{:?}", operation.step));
+                }
+                self.machine(index).status.fleet = *status;
             }
-            Write::Taint { node, is_wanted, .. } => {
-                let index: usize = node.parse().unwrap();
+            Write::AddTaint(node) => {
+                let index = index_of(&node);
                 let server = &self.servers[index];
-                assert!(
-                    !is_wanted || server.is_off,
-                    "{index} is tainted while on: {server:?} {:?}",
-                    self.history[index]
-                );
-                assert_eq!(self.machine(index).step() == Some(OperationStep::Fenced), is_wanted);
-                self.history[index].push(if is_wanted { "taint" } else { "untaint" }.into());
-                self.node(index).taint = is_wanted.then_some(TaintOwner::Ours);
+                assert!(server.is_off, "{index} is tainted while on: {server:?} {:?}", self.history[index]);
+                assert_eq!(self.machine(index).operation_step(), Some(OperationStep::Fenced));
+                self.history[index].push("taint".into());
+                self.node(index).out_of_service = Some(TaintOwner::Ours);
             }
-            Write::Shutdown { node, boot_id, .. } => {
-                let index: usize = node.parse().unwrap();
-                assert!(boot_id.is_none() || (self.node(index).is_to_be_deleted && index >= self.control_planes));
-                self.history[index].push(if boot_id.is_some() { "tell" } else { "untell" }.into());
-                self.node(index).is_shutdown_requested = boot_id.is_some();
+            Write::RemoveTaint(node) => {
+                let index = index_of(&node);
+                assert_ne!(self.machine(index).operation_step(), Some(OperationStep::Fenced));
+                self.history[index].push("untaint".into());
+                self.node(index).out_of_service = None;
             }
-            Write::DeleteNode { node, .. } => {
-                let index: usize = node.parse().unwrap();
+            Write::RequestShutdown(node) => {
+                let index = index_of(&node);
+                assert!(self.node(index).is_to_be_deleted && index >= self.control_planes);
+                self.history[index].push("annotate".into());
+                self.node(index).is_shutdown_requested = true;
+            }
+            Write::CancelShutdown(node) => {
+                let index = index_of(&node);
+                self.history[index].push("unannotate".into());
+                self.node(index).is_shutdown_requested = false;
+            }
+            Write::DeleteNode(node) => {
+                let index = index_of(&node);
                 let server = &mut self.servers[index];
                 assert!(!server.runs(self.time) || !server.has_workload, "{index} has pods: {:?}", self.history[index]);
                 server.has_no_node = true;
@@ -177,7 +208,7 @@ impl World {
         }
     }
 
-    fn visit(&mut self, job: &Job) {
+    fn run_job(&mut self, job: &Job) {
         let index: usize = job.machine.metadata.name.parse().unwrap();
         let Server { bmc, has_ipmi, has_stuck_pod, has_workload, .. } = self.servers[index];
         self.servers[index].bmc_jobs += 1;
@@ -188,48 +219,54 @@ impl World {
             BmcBehavior::WrongPassword => Err(reason(UNAUTHORIZED, "")),
             _ => Ok(Identity { uuids, macs: Vec::from_iter((!has_ipmi).then(|| mac(target))) }),
         };
-        let has_pods = if job.machine.cause() == Some(Cause::Sleep) { has_workload } else { has_stuck_pod };
-        let is_evacuated = job.checks_evacuation.then_some(!has_pods);
-        let order = job.order.filter(|_| is_evacuated != Some(false)).map(|action| {
-            (
-                action,
-                identity.clone().and_then(|_| {
-                    let is_peer = |voter: &usize| job.quorum.peers.contains(&self.api.nodes[*voter].address.unwrap());
-                    let lacks_quorum =
-                        action != Action::On && self.voters().filter(is_peer).count() < job.quorum.needed;
-                    if self.stale.is_some() || lacks_quorum {
-                        return Err(reason("Dropped", ""));
-                    }
-                    assert_eq!(target, index, "an order reaches another server");
-                    self.order(index, action, job.boots_from_network);
-                    Ok(())
-                }),
-            )
-        });
-        let reading = identity.map(|identity| (identity, self.servers[target].power()));
-        let reading = if job.machine.wakes_on_lan() { Err(reason(WAKE_ON_LAN, "")) } else { reading };
-        self.reports.push((index.to_string(), JobReport { at: self.api.now, order, reading, is_evacuated }));
+        let has_pods = if job.machine.operation_cause() == Some(Cause::Sleep) { has_workload } else { has_stuck_pod };
+        let evacuation = match (job.checks_evacuation, has_pods) {
+            (false, _) => Evacuation::NotChecked,
+            (true, true) => Evacuation::Incomplete,
+            (true, false) => Evacuation::Complete,
+        };
+        let mut command = None;
+        if let Some(action) = job.command
+            && evacuation != Evacuation::Incomplete
+        {
+            let result = identity.clone().and_then(|_| self.check_before_command(job, action));
+            if result.is_ok() {
+                assert_eq!(target, index, "a command reaches another server");
+                self.send_command(index, action, job.boots_from_network);
+            }
+            command = Some(CommandResult { action, result });
+        }
+        let reading = identity.map(|identity| Reading { identity, power: self.servers[target].power() });
+        let reading = if job.machine.uses_wake_on_lan() { Err(reason(WAKE_ON_LAN, "")) } else { reading };
+        self.reports.push((index.to_string(), JobReport { at: self.api.now, command, reading, evacuation }));
     }
 
-    fn order(&mut self, index: usize, action: Action, from_network: bool) {
+    /// Plays the checks that a real job makes just before it sends a command.
+    fn check_before_command(&self, job: &Job, action: Action) -> Result<(), Reason> {
+        let is_peer = |voter: &usize| job.quorum.peers.contains(&self.api.nodes[*voter].address.unwrap());
+        let lacks_quorum = action != Action::On && self.voters().filter(is_peer).count() < job.quorum.needed;
+        if self.stale.is_some() || lacks_quorum { Err(reason("Dropped", "")) } else { Ok(()) }
+    }
+
+    fn send_command(&mut self, index: usize, action: Action, from_network: bool) {
         let (machine, server) = (&self.api.machines[index], &mut self.servers[index]);
         assert!(!machine.spec.paused);
         assert!(!from_network || server.has_no_node, "{index} has a Node, and boots from the network");
         server.boots_from_network |= from_network && server.is_off;
-        if action != Action::On && machine.cause() == Some(Cause::Install) {
-            assert!(server.has_no_node && machine.spec.erase.is_some(), "{index} loses power without an order");
-        } else if action != Action::On && machine.cause() == Some(Cause::Sleep) {
+        if action != Action::On && machine.operation_cause() == Some(Cause::Install) {
+            assert!(server.has_no_node && machine.spec.erase.is_some(), "{index} loses power without an erase request");
+        } else if action != Action::On && machine.operation_cause() == Some(Cause::Sleep) {
             assert!(!server.has_workload, "{index} loses power under its pods: {:?}", self.history[index]);
         } else if action != Action::On {
-            assert!(machine.operation().is_some(), "{index} gets an order that is not recorded");
-            let is_out = machine.spec.power == PowerPolicy::Off || self.api.nodes[index].taint.is_some();
+            assert!(machine.active_operation().is_some(), "{index} gets a command that is not recorded");
+            let is_out = machine.spec.power == PowerPolicy::Off || self.api.nodes[index].out_of_service.is_some();
             assert!(
                 is_out || server.is_off || self.time - server.ready_at >= 300,
                 "{index} loses power early: {:?}",
                 self.history[index]
             );
         }
-        server.order(action, self.time);
+        server.receive_command(action, self.time);
         self.history[index].push(if from_network { "Network!".into() } else { format!("{action:?}!") });
         self.history[index].dedup();
     }
