@@ -1,4 +1,5 @@
-//! The cluster as the plan sees it: the scheduler's cache, and the facts that only the autoscaler needs. Pure.
+//! The cluster as the autoscaler's plan sees it: the scheduler's own cache, on which the scheduler's filters can run, and
+//! the further [`Facts`] that only the autoscaler needs. This module performs no I/O.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -14,177 +15,241 @@ use scheduler_framework::spec::SpecInterner;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
-use super::kinds::{CachedMachine, Drainability, Index, NodeDetails, NodeResources, RECORDED_GENERATION};
+use super::kinds::{CachedMachine, Drainability, Index, NodeDetails, NodeResources, RecordedNode};
+
+/// The generation that the recorded device pools of a sleeping Machine get in the cache. The scheduler only uses the
+/// latest generation of a pool, so this hides any real ResourceSlices, and no device is counted twice.
+const RECORDED_GENERATION: i64 = i64::MAX;
+
+/// Tells how soon a change must lead to a pass.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Urgency {
+    Routine,
+    /// A pod has become unschedulable, or a Node has registered that may lack the taints it had before its sleep.
+    Urgent,
+}
 
 #[derive(Default)]
 pub struct ClusterState {
     pub cache: Cache,
     pub facts: Facts,
     specs: SpecInterner,
-    /// The Machines whose `lastNode` has its devices and storage in the cache, by name.
-    shadows: HashMap<String, Arc<CachedMachine>>,
+    /// The Machines whose `status.lastNode` has been added to the cache, by name.
+    recorded: HashMap<String, Arc<CachedMachine>>,
 }
 
 #[derive(Default)]
 pub struct Facts {
+    /// By name.
     pub nodes: BTreeMap<Arc<str>, NodeDetails>,
-    /// The pods with a node, and those that the scheduler has found none for, by UID.
+    /// How a drain treats each pod that has a node, by the pod's UID.
     pub drainability: HashMap<Arc<str>, Drainability>,
+    /// The pods that the scheduler has marked as unschedulable, by UID.
     pub pending: HashMap<Arc<str>, Arc<Pod>>,
-    /// A pod for each DaemonSet, with the UID of that, by namespace.
-    pub daemons: Index<Arc<Pod>>,
-    /// Selectors of PodDisruptionBudgets with the disruptions that they allow, by namespace.
-    pub budgets: Index<(LabelSelector, i64)>,
-    /// Names of volumes and snapshots, by the node that holds them.
-    pub volumes: Index<Box<str>>,
-    capacities: Index<Value>,
+    /// One pod made from the template of each DaemonSet, by namespace. Each pod has the UID of its DaemonSet.
+    pub daemon_pods: Index<Arc<Pod>>,
+    /// The PodDisruptionBudgets, by namespace.
+    pub budgets: Index<Budget>,
+    /// The names of volumes and snapshots, by the node that stores them.
+    pub local_volumes: Index<Box<str>>,
+    /// The CSIStorageCapacities, by node.
+    storage_capacities: Index<Value>,
     csi_nodes: HashMap<Box<str>, CsiNodeObject>,
 }
 
+#[derive(Clone)]
+pub struct Budget {
+    pub selector: LabelSelector,
+    pub disruptions_allowed: i64,
+}
+
 impl Facts {
+    /// Returns the devices and the storage that a node really offers now, without those from `status.lastNode`.
     pub fn node_resources<'a>(&'a self, cache: &'a Cache, node: &str) -> NodeResources<'a> {
         let mut slices = cache.devices.slices_of(node);
         slices.retain(|slice| slice.pool.generation != RECORDED_GENERATION);
-        NodeResources { slices, csi_node: self.csi_nodes.get(node), capacities: self.capacities.of(node).collect() }
+        let capacities = self.storage_capacities.get(node).collect();
+        NodeResources { slices, csi_node: self.csi_nodes.get(node), capacities }
     }
 
-    fn note(&mut self, update: &Update) {
+    /// Updates the facts about budgets and storage.
+    fn apply(&mut self, update: &Update) {
         match update {
-            Update::DisruptionBudget(Delta::Applied(it)) => {
-                let selector = LabelSelector::from_object(&it.spec.selector);
-                let budget = (selector.unwrap_or_else(|_| LabelSelector::nothing()), it.status.disruptions_allowed);
-                self.budgets.set(&it.metadata.uid, vec![it.metadata.namespace.to_string()], &budget);
+            Update::DisruptionBudget(Delta::Applied(object)) => {
+                let selector = LabelSelector::from_object(&object.spec.selector);
+                let budget = Budget {
+                    selector: selector.unwrap_or_else(|_| LabelSelector::nothing()),
+                    disruptions_allowed: object.status.disruptions_allowed,
+                };
+                self.budgets.set(&object.metadata.uid, vec![object.metadata.namespace.to_string()], &budget);
             }
-            Update::PersistentVolume(Delta::Applied(it)) => {
-                let terms = tree::items(&it.spec.node_affinity, &["required", "nodeSelectorTerms"]).iter();
-                let nodes = terms.filter(|_| it.spec.claim_ref.is_some()).flat_map(required_values).collect();
-                self.volumes.set(&it.metadata.uid, nodes, &it.metadata.name);
+            Update::PersistentVolume(Delta::Applied(volume)) => {
+                let mut nodes = Vec::new();
+                // A volume that was never claimed holds no data, and keeps no node awake.
+                if volume.spec.claim_ref.is_some() {
+                    let terms = tree::items(&volume.spec.node_affinity, &["required", "nodeSelectorTerms"]);
+                    nodes = terms.iter().flat_map(selected_node_names).collect();
+                }
+                self.local_volumes.set(&volume.metadata.uid, nodes, &volume.metadata.name);
             }
-            Update::StorageCapacity(Delta::Applied(it)) => {
-                let capacity = json!({"storageClassName": it.storage_class_name, "nodeTopology": it.node_topology,
-                    "capacity": it.capacity, "maximumVolumeSize": it.maximum_volume_size});
-                self.capacities.set(&it.metadata.uid, required_values(&it.node_topology), &capacity);
+            Update::StorageCapacity(Delta::Applied(object)) => {
+                let capacity = json!({
+                    "storageClassName": object.storage_class_name, "nodeTopology": object.node_topology,
+                    "capacity": object.capacity, "maximumVolumeSize": object.maximum_volume_size,
+                });
+                self.storage_capacities.set(
+                    &object.metadata.uid,
+                    selected_node_names(&object.node_topology),
+                    &capacity,
+                );
             }
-            Update::CsiNode(Delta::Applied(it)) => drop(self.csi_nodes.insert(it.metadata.name.clone(), it.clone())),
-            Update::DisruptionBudget(Delta::Deleted(id)) => self.budgets.remove(&id.uid),
-            Update::PersistentVolume(Delta::Deleted(id)) => self.volumes.remove(&id.uid),
-            Update::StorageCapacity(Delta::Deleted(id)) => self.capacities.remove(&id.uid),
-            Update::CsiNode(Delta::Deleted(id)) => drop(self.csi_nodes.remove(&id.name)),
+            Update::CsiNode(Delta::Applied(csi_node)) => {
+                self.csi_nodes.insert(csi_node.metadata.name.clone(), csi_node.clone());
+            }
+            Update::DisruptionBudget(Delta::Deleted(deleted)) => self.budgets.remove(&deleted.uid),
+            Update::PersistentVolume(Delta::Deleted(deleted)) => self.local_volumes.remove(&deleted.uid),
+            Update::StorageCapacity(Delta::Deleted(deleted)) => self.storage_capacities.remove(&deleted.uid),
+            Update::CsiNode(Delta::Deleted(deleted)) => {
+                self.csi_nodes.remove(&deleted.name);
+            }
             _ => {}
         }
     }
 }
 
-/// Each local driver has its own topology key, but the value is the name of the node.
-fn required_values(selector: &Value) -> Vec<String> {
-    let tests = tree::items(selector, &["matchExpressions"]).iter().chain(tree::items(selector, &["matchFields"]));
-    let listed = tests.filter(|test| test["operator"] == "In").flat_map(|test| tree::items(test, &["values"]));
+/// Returns all values that a label selector or a node selector term requires, as possible names of nodes. Each driver
+/// for local storage has its own topology key, but all of them use the node's name as the value.
+fn selected_node_names(selector: &Value) -> Vec<String> {
+    let requirements =
+        tree::items(selector, &["matchExpressions"]).iter().chain(tree::items(selector, &["matchFields"]));
+    let listed = requirements
+        .filter(|requirement| requirement["operator"] == "In")
+        .flat_map(|requirement| tree::items(requirement, &["values"]));
     let equal = selector["matchLabels"].as_object().into_iter().flat_map(|labels| labels.values());
     listed.chain(equal).filter_map(Value::as_str).map(str::to_owned).collect()
 }
 
 impl ClusterState {
-    /// Returns true for what must not wait: a new pending pod, and a new Node, which may lack its taints.
-    pub fn apply(&mut self, update: Update) -> bool {
-        self.facts.note(&update);
+    pub fn apply(&mut self, update: Update) -> Urgency {
+        self.facts.apply(&update);
         match update {
             Update::Pod(delta) => match *delta {
                 Delta::Applied(object) => return self.set_pod(object),
-                Delta::Deleted(id) => {
-                    self.facts.pending.remove(&*id.uid);
-                    self.facts.drainability.remove(&*id.uid);
-                    self.cache.remove_pod(&id.uid);
+                Delta::Deleted(deleted) => {
+                    self.facts.pending.remove(&*deleted.uid);
+                    self.facts.drainability.remove(&*deleted.uid);
+                    self.cache.remove_pod(&deleted.uid);
                 }
                 Delta::Synced => {}
             },
             Update::Node(Delta::Applied(object)) => {
-                let facts = NodeDetails::from(object);
-                self.cache.set_node(Arc::clone(&facts.node));
-                return self.facts.nodes.insert(Arc::clone(&facts.node.name), facts).is_none();
+                let details = NodeDetails::from(object);
+                self.cache.set_node(Arc::clone(&details.node));
+                let previous = self.facts.nodes.insert(Arc::clone(&details.node.name), details);
+                if previous.is_none() {
+                    return Urgency::Urgent;
+                }
             }
-            Update::Node(Delta::Deleted(id)) => {
-                self.cache.remove_node(&id.name);
-                self.facts.nodes.remove(&*id.name);
+            Update::Node(Delta::Deleted(deleted)) => {
+                self.cache.remove_node(&deleted.name);
+                self.facts.nodes.remove(&*deleted.name);
             }
-            Update::Namespace(Delta::Applied(it)) => {
-                self.cache.set_namespace(&it.metadata.name, Some(it.metadata.labels))
+            Update::Namespace(Delta::Applied(namespace)) => {
+                self.cache.set_namespace(&namespace.metadata.name, Some(namespace.metadata.labels));
             }
-            Update::Namespace(Delta::Deleted(id)) => self.cache.set_namespace(&id.name, None),
+            Update::Namespace(Delta::Deleted(deleted)) => self.cache.set_namespace(&deleted.name, None),
             other => _ = other.store(&mut self.cache),
         }
-        false
+        Urgency::Routine
     }
 
-    fn set_pod(&mut self, mut object: PodObject) -> bool {
-        let resident = Drainability::from(&object);
-        // Read without its node, it keeps the claims that a successor would need.
-        let node = std::mem::take(&mut object.spec.node_name);
+    fn set_pod(&mut self, mut object: PodObject) -> Urgency {
+        let drainability = Drainability::from(&object);
+        // The pod is read as if it had no node. It then keeps its claims, which a drain needs to place its replacement.
+        let node_name = std::mem::take(&mut object.spec.node_name);
         let mut pod = Pod::read(object, &mut self.specs);
-        let verdict = pod.unassigned.as_mut().and_then(|it| it.scheduled_condition.take());
+        let scheduled_condition = pod.unassigned.as_mut().and_then(|unassigned| unassigned.scheduled_condition.take());
         let was_pending = self.facts.pending.remove(&pod.uid).is_some();
-        if !node.is_empty() {
+        if !node_name.is_empty() {
             if pod.resource_claims().is_empty() && pod.container_requests().is_empty() {
                 pod.unassigned = None;
             }
-            pod.node_name = node.into();
-            self.facts.drainability.insert(Arc::clone(&pod.uid), resident);
+            pod.node_name = node_name.into();
+            self.facts.drainability.insert(Arc::clone(&pod.uid), drainability);
             self.cache.set_pod(Arc::new(pod));
-            return false;
+            return Urgency::Routine;
         }
-        let is_unschedulable = verdict.is_some_and(|it| &*it.reason == "Unschedulable");
-        let is_pending = is_unschedulable && !pod.terminating && !matches!(resident, Drainability::Daemon(_));
-        self.facts.pending.extend(is_pending.then(|| (Arc::clone(&pod.uid), Arc::new(pod))));
-        is_pending && !was_pending
+        let is_unschedulable = scheduled_condition.is_some_and(|condition| &*condition.reason == "Unschedulable");
+        if !is_unschedulable || pod.terminating || matches!(drainability, Drainability::Daemon(_)) {
+            return Urgency::Routine;
+        }
+        self.facts.pending.insert(Arc::clone(&pod.uid), Arc::new(pod));
+        if was_pending { Urgency::Routine } else { Urgency::Urgent }
     }
 
-    pub fn set_daemon(&mut self, set: Identity, mut template: PodObject) {
-        // The API server does this for pods, but not for templates.
+    pub fn set_daemon_set(&mut self, daemon_set: Identity, mut template: PodObject) {
+        // The API server defaults requests to limits in pods, but not in templates.
         for container in template.spec.containers.iter_mut().chain(&mut template.spec.init_containers) {
             for (name, limit) in std::mem::take(&mut container.resources.limits) {
                 container.resources.requests.entry(name).or_insert(limit);
             }
         }
-        (template.metadata.namespace, template.metadata.uid) = (set.namespace, set.uid);
+        template.metadata.namespace = daemon_set.namespace;
+        template.metadata.uid = daemon_set.uid;
         let pod = Arc::new(Pod::read(template, &mut self.specs).assigned_to(""));
-        self.facts.daemons.set(&pod.uid, vec![pod.spec.namespace.clone()], &pod);
+        self.facts.daemon_pods.set(&pod.uid, vec![pod.spec.namespace.clone()], &pod);
     }
 
-    /// Keeps the devices and storage of each `lastNode` in the cache, where the filters look for them.
-    pub fn cast_shadows(&mut self, machines: &[Arc<CachedMachine>]) {
-        let mut old = std::mem::take(&mut self.shadows);
-        for (member, last) in machines.iter().filter_map(|it| Some((it, it.last_node.as_ref()?))) {
-            let known = old.remove(member.name());
-            if !known.as_ref().is_some_and(|known| Arc::ptr_eq(known, member)) {
-                known.iter().for_each(|known| self.set_shadow(known, false));
-                self.set_shadow(member, true);
+    /// Makes the cache hold the devices and the storage from each Machine's `status.lastNode`, so that the scheduler's
+    /// filters find them while the Machine sleeps.
+    pub fn sync_recorded_resources(&mut self, machines: &[Arc<CachedMachine>]) {
+        let mut previous = std::mem::take(&mut self.recorded);
+        for machine in machines {
+            let Some(last_node) = &machine.last_node else { continue };
+            match previous.remove(machine.name()) {
+                Some(old) if Arc::ptr_eq(&old, machine) => {}
+                Some(old) => {
+                    self.remove_recorded_resources(&old);
+                    self.add_recorded_resources(machine.name(), last_node);
+                }
+                None => self.add_recorded_resources(machine.name(), last_node),
             }
-            // The real CSINode has the same key, and comes and goes.
-            self.cache.volumes.set_limits(member.name(), Some(&last.csi_node));
-            self.shadows.insert(member.name().to_owned(), Arc::clone(member));
+            // The real CSINode is cached under the same name, and may have been added or deleted since the last pass.
+            self.cache.volumes.set_limits(machine.name(), Some(&last_node.csi_node));
+            self.recorded.insert(machine.name().to_owned(), Arc::clone(machine));
         }
-        for (name, member) in old {
-            self.set_shadow(&member, false);
+        for (name, old) in previous {
+            self.remove_recorded_resources(&old);
             self.cache.volumes.set_limits(&name, self.facts.csi_nodes.get(name.as_str()));
         }
     }
 
-    fn set_shadow(&mut self, member: &CachedMachine, is_present: bool) {
-        let Some(last) = &member.last_node else { return };
-        // No real object has a slash in its name.
-        let name = |index: usize| format!("{}/{index}", member.name());
-        for (index, text) in last.slices.iter().enumerate() {
-            let slice = serde_json::from_str(text).ok().filter(|_| is_present).map(|mut spec: SliceSpec| {
-                spec.pool.generation = RECORDED_GENERATION;
-                SliceObject { spec, ..SliceObject::default() }
-            });
-            self.cache.devices.set_slice(&name(index), slice);
+    fn add_recorded_resources(&mut self, machine: &str, last_node: &RecordedNode) {
+        for (index, text) in last_node.slices.iter().enumerate() {
+            let Ok(mut spec) = serde_json::from_str::<SliceSpec>(text) else { continue };
+            spec.pool.generation = RECORDED_GENERATION;
+            let slice = SliceObject { spec, ..SliceObject::default() };
+            self.cache.devices.set_slice(&recorded_name(machine, index), Some(slice));
         }
-        for (index, capacity) in last.capacities.iter().enumerate() {
-            self.cache.volumes.remove_capacity("", &name(index));
-            if is_present && let Ok(mut capacity) = CapacityObject::deserialize(capacity) {
-                capacity.metadata.name = name(index).into();
-                self.cache.volumes.set_capacity(&capacity);
-            }
+        for (index, capacity) in last_node.capacities.iter().enumerate() {
+            let Ok(mut capacity) = CapacityObject::deserialize(capacity) else { continue };
+            capacity.metadata.name = recorded_name(machine, index).into();
+            self.cache.volumes.set_capacity(&capacity);
         }
     }
+
+    fn remove_recorded_resources(&mut self, machine: &CachedMachine) {
+        let Some(last_node) = &machine.last_node else { return };
+        for index in 0..last_node.slices.len() {
+            self.cache.devices.set_slice(&recorded_name(machine.name(), index), None);
+        }
+        for index in 0..last_node.capacities.len() {
+            self.cache.volumes.remove_capacity("", &recorded_name(machine.name(), index));
+        }
+    }
+}
+
+/// Returns the name under which a recorded object is cached. No real object can have a slash in its name.
+fn recorded_name(machine: &str, index: usize) -> String {
+    format!("{machine}/{index}")
 }

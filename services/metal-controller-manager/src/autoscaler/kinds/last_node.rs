@@ -1,101 +1,141 @@
-//! `status.lastNode`: what a sleeper would offer, and what its next Node gets back.
+//! Writes and parses a Machine's `status.lastNode`, the record of its Node from before it went to sleep.
+//!
+//! A sleeping Machine has no Node. The record tells the autoscaler which pods would fit on the Machine if it were woken.
+//! It also holds the labels and taints that administrators had added, which the next Node gets back.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use apimachinery::{Map, tree};
+use apimachinery::Map;
+use component_helpers::taints::Taint;
+use metal_api::LastNode;
 use scheduler_framework::node::Node;
 use scheduler_framework::objects::{CsiNodeObject, NodeObject, SliceSpec};
-use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::{CANDIDATE, NodeDetails, TO_BE_DELETED};
 
-/// The generation of a sleeper's pools of devices in the cache. It hides real slices, so that no device counts twice.
-pub const RECORDED_GENERATION: i64 = i64::MAX;
-/// These tell of a state, which does not outlast the Node.
-const PASSING_TAINTS: [&str; 4] =
+/// The prefixes of taints that describe a temporary state of one Node. They are not recorded.
+const TEMPORARY_TAINTS: [&str; 4] =
     ["node.kubernetes.io/", "node.cloudprovider.kubernetes.io/", CANDIDATE, TO_BE_DELETED];
-/// Their writers find them out again, and would not remove one that came from elsewhere.
-const DERIVED_LABELS: [&str; 2] = ["feature.node.kubernetes.io/", "runtime.corten.dev/"];
+/// The prefixes of labels that are not restored. Their controllers detect them again, and would never remove a stale
+/// label that they have not set themselves.
+const DETECTED_LABELS: [&str; 2] = ["feature.node.kubernetes.io/", "runtime.corten.dev/"];
 
-/// The objects that go away with a Node.
+/// The devices and the storage of a node. The objects that describe them are deleted together with the Node.
 pub struct NodeResources<'a> {
     pub slices: Vec<&'a SliceSpec>,
     pub csi_node: Option<&'a CsiNodeObject>,
+    /// The node's CSIStorageCapacities.
     pub capacities: Vec<&'a Value>,
 }
 
-pub struct LastNode {
+/// The parsed form of [`LastNode`].
+pub struct RecordedNode {
     pub uid: Box<str>,
+    /// True once the labels and taints have been copied to the next Node.
     pub is_restored: bool,
     pub node: Arc<Node>,
     taints: Vec<Value>,
-    /// As text, since they are large and read once.
+    /// The specs of the ResourceSlices. They are kept as JSON text, because they are large and are read only once.
     pub slices: Vec<String>,
     pub csi_node: CsiNodeObject,
     pub capacities: Vec<Value>,
 }
 
-impl LastNode {
-    pub fn record(facts: &NodeDetails, offers: &NodeResources<'_>) -> Value {
-        let lasts = |taint: &&Value| !PASSING_TAINTS.iter().any(|key| tree::str_at(taint, &["key"]).starts_with(key));
-        let drivers = offers.csi_node.iter().flat_map(|it| &it.spec.drivers);
-        let drivers = drivers.map(|it| json!({"name": it.name, "allocatable": {"count": it.allocatable.count}}));
-        let mut slices: Vec<Value> = offers.slices.iter().map(|slice| json!(slice)).collect();
-        let devices = slices.iter_mut().filter_map(|slice| slice["devices"].as_array_mut()).flatten();
-        let defaults = [Value::Null, json!(false), json!(""), json!([])];
-        devices.filter_map(Value::as_object_mut).for_each(|device| device.retain(|_, it| !defaults.contains(it)));
+impl RecordedNode {
+    /// Returns the value of `status.lastNode` for a Node that is about to be deleted.
+    pub fn record(details: &NodeDetails, resources: &NodeResources<'_>) -> Value {
+        let taints: Vec<&Value> = details.taints.iter().filter(|taint| !is_temporary(taint)).collect();
+        let drivers: Vec<Value> = (resources.csi_node.iter())
+            .flat_map(|csi_node| &csi_node.spec.drivers)
+            .map(|driver| json!({"name": driver.name, "allocatable": {"count": driver.allocatable.count}}))
+            .collect();
+        let slices: Vec<Value> = resources.slices.iter().map(|slice| compact_slice(slice)).collect();
         json!({
-            "uid": facts.uid,
-            "labels": facts.node.labels,
-            "taints": Vec::from_iter(facts.taints.iter().filter(lasts)),
-            "allocatable": facts.allocatable,
-            "declaredFeatures": facts.node.declared_features,
-            "kubeletVersion": facts.kubelet_version,
+            "uid": details.uid,
+            "labels": details.node.labels,
+            "taints": taints,
+            "allocatable": details.allocatable,
+            "declaredFeatures": details.node.declared_features,
+            "kubeletVersion": details.kubelet_version,
             "resourceSlices": slices,
-            "csiDrivers": Vec::from_iter(drivers),
-            "storageCapacities": offers.capacities,
+            "csiDrivers": drivers,
+            "storageCapacities": resources.capacities,
         })
     }
 
-    pub fn read(name: &str, record: &Value) -> Option<Self> {
-        let uid = record["uid"].as_str()?.into();
-        let list = |field: &str| tree::items(record, &[field]).to_vec();
+    /// Parses the record of the Machine `name`. Returns `None` if the record has no UID.
+    pub fn parse(name: &str, record: LastNode) -> Option<Self> {
+        let uid = record.uid?.into();
+        let taints: Vec<Value> = record.taints.into_iter().map(Value::Object).collect();
         let mut object = NodeObject::default();
         object.metadata.name = name.into();
-        object.metadata.labels = record["labels"].as_object().cloned().unwrap_or_default();
-        object.spec.taints = list("taints");
-        object.status.allocatable = record["allocatable"].as_object().cloned().unwrap_or_default();
-        object.status.declared_features = Vec::deserialize(&record["declaredFeatures"]).unwrap_or_default();
-        object.status.node_info.kubelet_version = tree::str_at(record, &["kubeletVersion"]).to_owned();
+        object.metadata.labels = to_json_map(record.labels);
+        object.spec.taints.clone_from(&taints);
+        object.status.allocatable = to_json_map(record.allocatable);
+        object.status.declared_features = record.declared_features.into_iter().map(Into::into).collect();
+        object.status.node_info.kubelet_version = record.kubelet_version;
         Some(Self {
             uid,
-            is_restored: record["restored"] == true,
+            is_restored: record.restored,
             node: Arc::new(Node::read(object)),
-            taints: list("taints"),
-            slices: tree::items(record, &["resourceSlices"]).iter().map(Value::to_string).collect(),
-            csi_node: serde_json::from_value(json!({"spec": {"drivers": list("csiDrivers")}})).unwrap_or_default(),
-            capacities: list("storageCapacities"),
+            taints,
+            slices: record.resource_slices.into_iter().map(|slice| Value::Object(slice).to_string()).collect(),
+            csi_node: serde_json::from_value(json!({"spec": {"drivers": record.csi_drivers}})).unwrap_or_default(),
+            capacities: record.storage_capacities.into_iter().map(Value::Object).collect(),
         })
     }
 
-    /// Returns the labels and taints that the new Node lacks. Where it has registered with another value, that stays.
-    pub fn missing_from(&self, new: &NodeDetails) -> (Map, Vec<Value>) {
+    /// Returns the recorded labels that the new Node lacks. A label that it has registered with another value is kept.
+    pub fn missing_labels(&self, new: &NodeDetails) -> Map {
         let mut labels = self.node.labels.clone();
         labels.retain(|key, _| {
-            !new.node.labels.contains_key(key) && !DERIVED_LABELS.iter().any(|it| key.starts_with(it))
+            !new.node.labels.contains_key(key) && !DETECTED_LABELS.iter().any(|prefix| key.starts_with(prefix))
         });
-        let mut taints = self.taints.clone();
-        taints.retain(|old| !new.taints.iter().any(|it| it["key"] == old["key"] && it["effect"] == old["effect"]));
-        (labels, taints)
+        labels
     }
 
-    /// Drivers come later than Ready. Their pods would wake a second machine if the first were judged without them.
-    pub fn is_matched_by(&self, new: &Node, offers: &NodeResources<'_>) -> bool {
+    /// Returns the recorded taints for whose key and effect the new Node has no taint.
+    pub fn missing_taints(&self, new: &NodeDetails) -> Vec<Value> {
+        let is_missing = |recorded: &&Value| {
+            let recorded = Taint::read(recorded);
+            !new.node.taints.iter().any(|taint| taint.key == recorded.key && taint.effect == recorded.effect)
+        };
+        self.taints.iter().filter(is_missing).cloned().collect()
+    }
+
+    /// Returns true if the new Node offers everything that the recorded one did.
+    ///
+    /// Device and storage drivers register some time after a Node becomes Ready. If the record were dropped before
+    /// then, the pods that need those drivers would wake a second Machine.
+    pub fn is_matched_by(&self, new: &Node, resources: &NodeResources<'_>) -> bool {
+        let csi_drivers = resources.csi_node.map_or(0, |csi_node| csi_node.spec.drivers.len());
         self.node.allocatable.scalar_resources.keys().all(|name| new.allocatable.get(name) > 0)
             && self.node.labels.keys().all(|key| new.labels.contains_key(key))
-            && offers.slices.len() >= self.slices.len()
-            && offers.csi_node.map_or(0, |it| it.spec.drivers.len()) >= self.csi_node.spec.drivers.len()
-            && offers.capacities.len() >= self.capacities.len()
+            && resources.slices.len() >= self.slices.len()
+            && csi_drivers >= self.csi_node.spec.drivers.len()
+            && resources.capacities.len() >= self.capacities.len()
     }
+}
+
+fn is_temporary(taint: &Value) -> bool {
+    let key = Taint::read(taint).key;
+    TEMPORARY_TAINTS.iter().any(|prefix| key.starts_with(prefix))
+}
+
+/// Serializes the spec of a ResourceSlice without the empty fields of its devices, which would take up most of the space.
+fn compact_slice(slice: &SliceSpec) -> Value {
+    let empty_values = [Value::Null, json!(false), json!(""), json!([])];
+    let mut slice = json!(slice);
+    if let Some(devices) = slice["devices"].as_array_mut() {
+        for device in devices.iter_mut().filter_map(Value::as_object_mut) {
+            device.retain(|_, value| !empty_values.contains(value));
+        }
+    }
+    slice
+}
+
+fn to_json_map(strings: BTreeMap<String, String>) -> Map {
+    strings.into_iter().map(|(key, value)| (key, Value::String(value))).collect()
 }

@@ -1,90 +1,115 @@
-//! Machines and pools with the autoscaler's fields; the schemas are in [`crate::fleet::kinds`].
+//! Machines and MachinePools as the autoscaler caches them. Both are computed from the types of [`metal_api`] once per
+//! change, so that a pass does not have to parse anything.
 
 use std::time::Duration;
 
+use api_types::{Condition, Object, ObjectMeta, Resource, impl_object};
 use apimachinery::duration;
 use apimachinery::selector::LabelSelector;
+use metal_api::{AutoscalerStatus, Cause, MACHINE_POOLS, Machine, MachinePool, PowerPolicy, ProvisioningStep};
 use serde::Deserialize;
-use serde_json::Value;
 
-use super::LastNode;
-use crate::fleet::kinds::{Cause, Machine, Metadata, PowerPolicy, ProvisioningStep, Reason, reason};
+use super::RecordedNode;
+use crate::fleet::reason::{Reason, reason};
 
+#[derive(Deserialize)]
+#[serde(from = "Machine")]
 pub struct CachedMachine {
-    pub machine: Machine,
-    pub status: Option<Status>,
-    /// Present from the order to sleep until the Node is whole again.
-    pub last_node: Option<LastNode>,
+    /// The Machine without `status.lastNode`, its inventory and its annotations.
+    pub object: Machine,
+    /// The parsed `status.lastNode`. It exists from the decision to sleep until the next Node offers the same resources.
+    pub last_node: Option<RecordedNode>,
 }
 
-#[derive(Default, Deserialize)]
-#[serde(default)]
-pub struct Status {
-    pub reason: String,
-    pub message: String,
+impl Object for CachedMachine {
+    const RESOURCE: Resource<'static> = Machine::RESOURCE;
+
+    fn metadata(&self) -> &ObjectMeta {
+        &self.object.metadata
+    }
 }
 
-impl From<&Value> for CachedMachine {
-    fn from(object: &Value) -> Self {
-        let machine = Machine::from(object);
-        let last_node = LastNode::read(&machine.metadata.name, &object["status"]["lastNode"]);
-        Self { machine, status: Status::deserialize(&object["status"]["autoscaler"]).ok(), last_node }
+impl From<Machine> for CachedMachine {
+    fn from(mut object: Machine) -> Self {
+        object.metadata.annotations.clear();
+        object.status.inventory = None;
+        let last_node = object.status.last_node.take();
+        let last_node = last_node.and_then(|record| RecordedNode::parse(&object.metadata.name, record));
+        Self { object, last_node }
     }
 }
 
 impl CachedMachine {
     pub fn name(&self) -> &str {
-        &self.machine.metadata.name
+        &self.object.metadata.name
     }
 
-    pub fn is(&self, condition: &str) -> bool {
-        self.machine.status.conditions.iter().any(|it| it.kind == condition && it.status == "True")
+    /// Returns true if the condition of this type is True.
+    pub fn has_condition(&self, kind: &str) -> bool {
+        Condition::find(&self.object.status.fleet.conditions, kind).is_some_and(Condition::is_true)
     }
 
-    pub fn says(&self, reason: &str) -> bool {
-        self.status.as_ref().is_some_and(|status| status.reason == reason)
+    /// Returns `status.autoscaler`.
+    pub fn status(&self) -> Option<&AutoscalerStatus> {
+        self.object.status.autoscaler.as_ref()
     }
 
-    /// Tells why an order to wake would not be followed.
-    pub fn can_wake(&self) -> Result<(), Reason> {
-        let machine = &self.machine;
+    /// Returns true if `status.autoscaler.reason` has this value.
+    pub fn has_reason(&self, reason: &str) -> bool {
+        self.status().is_some_and(|status| status.reason == reason)
+    }
+
+    /// Checks that the fleet controller would power the server on if the autoscaler asked for that.
+    pub fn check_can_wake(&self) -> Result<(), Reason> {
+        let machine = &self.object;
         if machine.spec.paused {
             return Err(reason("Paused", "spec.paused is set"));
         }
         if machine.spec.power == PowerPolicy::Off {
             return Err(reason("PowerPolicy", "spec.power is Off"));
         }
-        if machine.operation().is_some_and(|it| it.cause != Cause::Sleep) {
+        if machine.active_operation().is_some_and(|operation| operation.cause != Cause::Sleep) {
             return Err(reason("NotReady", "it is in the middle of a power cycle"));
         }
-        if machine.stage() == Some(ProvisioningStep::Failed) {
+        if machine.provisioning_step() == Some(ProvisioningStep::Failed) {
             return Err(reason("CannotWake", "its provisioning has failed"));
         }
-        let needed = if machine.wakes_on_lan() { &["Identified"][..] } else { &["Identified", "PowerControl"] };
-        match needed.iter().find(|condition| !self.is(condition)) {
+        let required: &[&str] =
+            if machine.uses_wake_on_lan() { &["Identified"] } else { &["Identified", "PowerControl"] };
+        match required.iter().find(|condition| !self.has_condition(condition)) {
             Some(condition) => Err(reason("CannotWake", format!("its condition {condition} is not true"))),
             None => Ok(()),
         }
     }
 }
 
+#[derive(Deserialize)]
+#[serde(from = "MachinePool")]
 pub struct Pool {
-    pub metadata: Metadata,
-    pub selector: LabelSelector,
+    pub metadata: ObjectMeta,
+    selector: LabelSelector,
+    /// `None` if the pool does not autoscale.
     pub sleep_after: Option<Duration>,
     pub min_on: usize,
     pub max_on: usize,
 }
 
-impl From<&Value> for Pool {
-    fn from(object: &Value) -> Self {
-        let spec = &object["spec"];
+impl_object!(Pool, MACHINE_POOLS);
+
+impl Pool {
+    pub fn selects(&self, machine: &Machine) -> bool {
+        self.selector.matches_by(|key| machine.metadata.label(key))
+    }
+}
+
+impl From<MachinePool> for Pool {
+    fn from(MachinePool { metadata, spec, .. }: MachinePool) -> Self {
         Self {
-            metadata: object.into(),
-            selector: LabelSelector::from_object(&spec["selector"]).unwrap_or_else(|_| LabelSelector::nothing()),
-            sleep_after: spec["sleepAfter"].as_str().and_then(|text| duration::parse(text).ok()),
-            min_on: usize::deserialize(&spec["minOn"]).unwrap_or(0),
-            max_on: usize::deserialize(&spec["maxOn"]).unwrap_or(usize::MAX),
+            metadata,
+            selector: spec.selector.compile().unwrap_or_else(|_| LabelSelector::nothing()),
+            sleep_after: spec.sleep_after.and_then(|text| duration::parse(&text).ok()),
+            min_on: spec.min_on.unwrap_or(0),
+            max_on: spec.max_on.unwrap_or(usize::MAX),
         }
     }
 }

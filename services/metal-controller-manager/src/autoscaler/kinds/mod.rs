@@ -1,4 +1,4 @@
-//! The objects as the autoscaler reads them.
+//! The types in which the autoscaler keeps Machines, MachinePools, Nodes and pods, and a small index for other objects.
 
 mod drainability;
 mod last_node;
@@ -8,45 +8,51 @@ mod node;
 use std::collections::{BTreeMap, HashMap};
 
 pub use drainability::{Drainability, is_expendable};
-pub use last_node::{LastNode, NodeResources, RECORDED_GENERATION};
+pub use last_node::{NodeResources, RecordedNode};
 pub use machine::{CachedMachine, Pool};
 pub use node::{CANDIDATE, NodeDetails, TO_BE_DELETED};
 
-/// Objects by the name of a node or a namespace, and then by UID.
+/// Stores one value for each object under any number of keys, such as the names of nodes or namespaces.
 pub struct Index<T> {
+    /// The inner maps are keyed by the objects' UIDs.
     by_key: BTreeMap<String, BTreeMap<Box<str>, T>>,
-    keys: HashMap<Box<str>, Vec<String>>,
+    keys_by_uid: HashMap<Box<str>, Vec<String>>,
 }
 
 impl<T> Default for Index<T> {
     fn default() -> Self {
-        Self { by_key: BTreeMap::new(), keys: HashMap::new() }
+        Self { by_key: BTreeMap::new(), keys_by_uid: HashMap::new() }
     }
 }
 
 impl<T: Clone> Index<T> {
+    /// Adds an object, or replaces its keys and its value.
     pub fn set(&mut self, uid: &str, keys: Vec<String>, value: &T) {
         self.remove(uid);
         for key in &keys {
             self.by_key.entry(key.clone()).or_default().insert(uid.into(), value.clone());
         }
-        self.keys.extend((!keys.is_empty()).then(|| (uid.into(), keys)));
+        if !keys.is_empty() {
+            self.keys_by_uid.insert(uid.into(), keys);
+        }
     }
 
     pub fn remove(&mut self, uid: &str) {
-        for key in self.keys.remove(uid).unwrap_or_default() {
-            if self.by_key.get_mut(&key).is_some_and(|all| all.remove(uid).is_some() && all.is_empty()) {
+        for key in self.keys_by_uid.remove(uid).unwrap_or_default() {
+            let Some(values) = self.by_key.get_mut(&key) else { continue };
+            values.remove(uid);
+            if values.is_empty() {
                 self.by_key.remove(&key);
             }
         }
     }
 
-    pub fn of<'a>(&'a self, key: &str) -> impl Iterator<Item = &'a T> + use<'a, T> {
+    pub fn get<'a>(&'a self, key: &str) -> impl Iterator<Item = &'a T> + use<'a, T> {
         self.by_key.get(key).into_iter().flat_map(BTreeMap::values)
     }
 
-    /// Iterates over at most `limit` objects of each key.
-    pub fn some_of_each(&self, limit: usize) -> impl Iterator<Item = &T> {
-        self.by_key.values().flat_map(move |all| all.values().take(limit))
+    /// Iterates over all keys, and returns at most `limit` values of each.
+    pub fn take_per_key(&self, limit: usize) -> impl Iterator<Item = &T> {
+        self.by_key.values().flat_map(move |values| values.values().take(limit))
     }
 }

@@ -1,4 +1,5 @@
-//! What matters of a Node beyond what the scheduler keeps.
+//! A Node as the autoscaler keeps it: the scheduler's view of the Node, and the fields that are needed to patch it and to
+//! record it before its Machine sleeps.
 
 use std::sync::Arc;
 
@@ -7,16 +8,21 @@ use scheduler_framework::node::Node;
 use scheduler_framework::objects::NodeObject;
 use serde_json::Value;
 
-/// Upstream's taints. kube-proxy and outside load balancers know the second.
+/// The key of upstream's PreferNoSchedule taint for a Node that is not needed, but is not being drained yet.
 pub const CANDIDATE: &str = "DeletionCandidateOfClusterAutoscaler";
+/// The key of upstream's NoSchedule taint for a Node that is being drained. kube-proxy and external load balancers stop
+/// sending traffic to such a Node.
 pub const TO_BE_DELETED: &str = "ToBeDeletedByClusterAutoscaler";
 const SCALE_DOWN_DISABLED: &str = "cluster-autoscaler.kubernetes.io/scale-down-disabled";
+/// The endings of the well-known taints, such as `node.kubernetes.io/not-ready`, that mark a Node as unusable.
+const UNREADY_TAINTS: [&str; 5] =
+    ["not-ready", "unreachable", "network-unavailable", "out-of-service", "uninitialized"];
 
 pub struct NodeDetails {
     pub node: Arc<Node>,
     pub uid: Box<str>,
-    pub version: Box<str>,
-    /// As they are in the object, to be written back.
+    pub resource_version: Box<str>,
+    /// The taints as JSON, so that a patch of the list keeps all their fields.
     pub taints: Vec<Value>,
     pub allocatable: Map,
     pub kubelet_version: String,
@@ -25,15 +31,16 @@ pub struct NodeDetails {
 
 impl From<NodeObject> for NodeDetails {
     fn from(mut object: NodeObject) -> Self {
-        // Only scores read them.
+        // The scheduler only uses the list of images to score nodes, and the autoscaler runs only its filters.
         object.status.images.clear();
+        let scale_down_disabled = object.metadata.annotations.get(SCALE_DOWN_DISABLED);
         Self {
             uid: object.metadata.uid.clone(),
-            version: object.metadata.resource_version.clone(),
+            resource_version: object.metadata.resource_version.clone(),
             taints: object.spec.taints.clone(),
             allocatable: object.status.allocatable.clone(),
             kubelet_version: object.status.node_info.kubelet_version.clone(),
-            is_scale_down_disabled: object.metadata.annotations.get(SCALE_DOWN_DISABLED).is_some_and(|it| it == "true"),
+            is_scale_down_disabled: scale_down_disabled.is_some_and(|value| value == "true"),
             node: Arc::new(Node::read(object)),
         }
     }
@@ -44,10 +51,10 @@ impl NodeDetails {
         self.node.taints.iter().any(|taint| taint.key == key)
     }
 
-    /// The scheduler goes by the taints, which follow the conditions a moment later.
+    /// Returns true if the scheduler would consider the Node ready. It looks at the taints, which follow the Node's
+    /// conditions a moment later.
     pub fn is_ready(&self) -> bool {
-        let states = self.node.taints.iter().filter_map(|taint| taint.key.split_once("kubernetes.io/"));
-        let unready = ["not-ready", "unreachable", "network-unavailable", "out-of-service", "uninitialized"];
-        !states.into_iter().any(|(_, state)| unready.contains(&state))
+        let mut well_known = self.node.taints.iter().filter_map(|taint| taint.key.split_once("kubernetes.io/"));
+        !well_known.any(|(_, state)| UNREADY_TAINTS.contains(&state))
     }
 }
