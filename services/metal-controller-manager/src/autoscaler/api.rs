@@ -1,105 +1,123 @@
-//! Reads Machines and pools, and carries out a plan.
+//! The autoscaler's access to the Kubernetes API: its caches of Machines and MachinePools, the patches that a plan asks
+//! for, and the eviction of pods.
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use apimachinery::meta;
+use api_types::Object as _;
 use client::resource::{NODES, PODS};
-use client::{Client, Error, EventQueue, EventRecorder, ListParams, Patch};
-use controller::{CachedObject, Informer, InformerParams};
+use client::{Client, Error, ListParams, Patch};
+use controller::{Api, Informer};
 use daemon::task;
 use futures_util::{StreamExt as _, stream};
 use scheduler_framework::objects::{Meta, PodObject};
 use scheduler_framework::pod::Pod;
 use serde::Deserialize as _;
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
 use super::kinds::{CachedMachine, Drainability, Pool};
 use super::plan::{PendingPod, ScaleUpStatus, Snapshot, Write};
-use crate::fleet::kinds::{MACHINES, POOLS};
+use crate::fleet::reason::{Event, Events};
+use crate::fleet::wall_clock;
 
+/// The longest wait for a write to appear in the cache.
 const CACHE_TIMEOUT: Duration = Duration::from_secs(5);
 const CONCURRENT_WRITES: usize = 16;
-/// A disruption budget tells nobody whose turn it is, so a refused eviction is simply repeated.
+/// Nothing signals that a PodDisruptionBudget would now allow a particular eviction, so a rejected one is repeated.
 const EVICTION_INTERVAL: Duration = Duration::from_secs(5);
+/// While the autoscaler has no work, it looks at the changes of Machines in batches of this length.
+const IDLE_BATCH_TIME: Duration = Duration::from_secs(1);
 
-pub struct Api {
+pub struct AutoscalerApi {
     client: Client,
-    pub machines: Informer,
-    pub pools: Informer,
-    recorder: EventRecorder,
-    events: EventQueue,
-    /// A task for each node. Webhooks can make evictions slow, so no pass waits for them.
-    drains: HashMap<Arc<str>, JoinSet<()>>,
+    pub machines: Informer<CachedMachine>,
+    pub pools: Informer<Pool>,
+    pub events: Events,
 }
 
-impl Api {
+impl AutoscalerApi {
+    /// Starts the informers, and waits until they are synced.
     pub async fn start(client: &Client) -> Self {
-        let params = InformerParams { compact: true, ..InformerParams::default() };
-        let [machines, pools] = [MACHINES, POOLS].map(|it| Informer::start(client.clone(), it, params.clone()));
+        let machines = Informer::<CachedMachine>::builder(client).start();
+        let pools = Informer::<Pool>::builder(client).start();
         tokio::join!(machines.synced(), pools.synced());
-        let recorder = EventRecorder::new(client.clone(), "cluster-autoscaler", None);
-        Self { client: client.clone(), machines, pools, recorder, events: EventQueue::start(), drains: HashMap::new() }
+        Self { client: client.clone(), machines, pools, events: Events::start(client, "cluster-autoscaler") }
     }
 
-    pub fn read(&self) -> Snapshot {
-        let mut machines: Vec<Arc<CachedMachine>> =
-            self.machines.cached_in("").iter().map(CachedObject::typed).collect();
+    pub fn snapshot(&self) -> Snapshot {
+        let mut machines = self.machines.list();
         machines.sort_by(|a, b| a.name().cmp(b.name()));
-        let mut pools: Vec<Arc<Pool>> = self.pools.cached_in("").iter().map(CachedObject::typed).collect();
+        let mut pools = self.pools.list();
         pools.sort_by(|a, b| a.metadata.name.cmp(&b.metadata.name));
-        Snapshot { machines, pools, now: Instant::now(), time: jiff::Timestamp::now() }
+        Snapshot { machines, pools, now: Instant::now().into_std(), time: wall_clock() }
     }
 
-    /// Returns true if all succeeded.
-    pub async fn write(&self, writes: Vec<Write>) -> bool {
-        let attempt = |write: Write| async move {
-            let outcome = self.write_one(&write).await;
-            if let Some(error) = outcome.as_ref().err().filter(|it| !it.is_conflict() && !it.is_not_found()) {
-                warn!(machine = write.member.name(), %error, "the autoscaler failed to write");
-                self.events.note(
-                    &self.recorder,
-                    &reference(&write.member),
-                    "Warning",
-                    "FailedUpdate",
-                    error.to_string(),
-                );
+    /// Waits until [`Snapshot::has_work`] is true.
+    pub async fn wait_for_work(&self) {
+        let mut machines = self.machines.subscribe_from_now();
+        let mut pools = self.pools.subscribe_from_now();
+        while !self.snapshot().has_work() {
+            tokio::select! {
+                _ = machines.recv() => sleep(IDLE_BATCH_TIME).await,
+                _ = pools.recv() => {}
             }
-            outcome.unwrap_or(false)
-        };
-        let outcomes: Vec<bool> = stream::iter(writes).map(attempt).buffer_unordered(CONCURRENT_WRITES).collect().await;
+            while machines.try_recv().is_ok() {}
+        }
+    }
+
+    /// Carries out the writes of a plan. Returns true if all of them have succeeded.
+    pub async fn write_all(&self, writes: Vec<Write>) -> bool {
+        let attempts = stream::iter(writes).map(|write| self.write_and_report(write));
+        let outcomes: Vec<bool> = attempts.buffer_unordered(CONCURRENT_WRITES).collect().await;
         !outcomes.contains(&false)
     }
 
-    async fn write_one(&self, write: &Write) -> Result<bool, Error> {
-        let (name, version) = (write.member.name(), &write.member.machine.metadata.version);
-        let mut objects = vec![reference(&write.member)];
-        if let Some(patch) = &write.node {
-            objects.push(self.client.patch(NODES, None, name, None, &Patch::Merge(patch.clone())).await?);
+    async fn write_and_report(&self, write: Write) -> bool {
+        match self.write(&write).await {
+            Ok(is_written) => is_written,
+            Err(error) if error.is_conflict() || error.is_not_found() => false,
+            Err(error) => {
+                warn!(machine = write.machine.name(), %error, "the autoscaler failed to write");
+                self.events.send(&write.machine.identity(), Event::warning("FailedUpdate", error.to_string()));
+                false
+            }
         }
-        let Some(status) = &write.status else { return Ok(true) };
-        if write.must_be_empty && !self.is_empty(name).await? {
+    }
+
+    /// Returns false if the status was not written because the Node has turned out to have pods.
+    async fn write(&self, write: &Write) -> Result<bool, Error> {
+        let machine = write.machine.as_ref();
+        let name = machine.name();
+        let mut event_subjects = vec![machine.identity()];
+        if let Some(patch) = &write.node_patch {
+            event_subjects.push(self.client.patch(NODES, None, name, None, &Patch::Merge(patch.clone())).await?);
+        }
+        let Some(status) = &write.status_patch else { return Ok(true) };
+        if write.requires_empty_node && !self.has_only_daemon_pods(name).await? {
             return Ok(false);
         }
-        let patch = Patch::Merge(json!({"metadata": {"resourceVersion": version}, "status": status}));
-        self.client.patch(MACHINES, None, name, Some("status"), &patch).await?;
-        if let Some((kind, why)) = &write.event {
-            info!(machine = name, reason = why.name, "{}", why.message);
-            objects.iter().for_each(|it| self.events.note(&self.recorder, it, kind, why.name, why.message.clone()));
+        Api::<CachedMachine>::new(&self.client).patch_status(machine, status.clone()).await?;
+        if let Some(event) = &write.event {
+            info!(machine = name, reason = event.reason.name, "{}", event.reason.message);
+            for subject in &event_subjects {
+                self.events.send(subject, event.clone());
+            }
         }
-        // The next pass must count this machine, or it might wake another.
-        let mut changes = self.machines.subscribe_from_now();
-        let is_stale = || self.machines.get("", name).is_some_and(|it| meta::resource_version(&it) == version);
-        let _ = timeout(CACHE_TIMEOUT, async { while is_stale() && changes.recv().await.is_some() {} }).await;
+        // The next pass must see that this Machine is waking, or it might wake another one for the same pods.
+        let old_version = &machine.metadata().resource_version;
+        let has_changed = |cached: Option<&CachedMachine>| {
+            cached.is_none_or(|cached| cached.metadata().resource_version != *old_version)
+        };
+        let _ = timeout(CACHE_TIMEOUT, self.machines.wait_for("", name, has_changed)).await;
         Ok(true)
     }
 
-    /// Asks the API server, since the watch of pods may lag.
-    async fn is_empty(&self, node: &str) -> Result<bool, Error> {
+    /// Lists the pods of a Node from the API server, because the watch of pods may lag.
+    async fn has_only_daemon_pods(&self, node: &str) -> Result<bool, Error> {
         let field_selector = format!("spec.nodeName={node},status.phase!=Succeeded,status.phase!=Failed");
         let pods = self.client.list(PODS, None, &ListParams { field_selector, ..ListParams::default() }).await?;
         Ok(pods.items.iter().all(|pod| {
@@ -108,47 +126,60 @@ impl Api {
         }))
     }
 
-    /// Goes on with these drains, and ends all others.
-    pub fn evict(&mut self, evictions: HashMap<Arc<str>, Vec<Arc<Pod>>>) {
-        self.drains.retain(|node, task| evictions.contains_key(node) && task.try_join_next().is_none());
+    /// Tells the owner of a pending pod whether a Machine is woken for it, in the words of upstream's autoscaler.
+    pub fn send_pod_event(&self, pending: &PendingPod) {
+        let not_triggered =
+            |detail: &str| Event::normal("NotTriggerScaleUp", format!("pod didn't trigger scale-up: {detail}"));
+        let event = match &pending.status {
+            ScaleUpStatus::Triggered(machine) => {
+                Event::normal("TriggeredScaleUp", format!("pod triggered scale-up: Machine {machine}"))
+            }
+            ScaleUpStatus::FitsRunningNode => not_triggered("it fits on a running node"),
+            ScaleUpStatus::NotTriggered(detail) => not_triggered(detail),
+        };
+        self.events.send(&pending.pod.reference(), event);
+    }
+}
+
+/// The background tasks that evict pods. Admission webhooks can make evictions slow, so no pass waits for them.
+pub struct Drains {
+    client: Client,
+    events: Events,
+    /// At most one task for each node, by the node's name. Dropping a `JoinSet` aborts its task.
+    tasks: HashMap<Arc<str>, JoinSet<()>>,
+}
+
+impl Drains {
+    pub fn new(client: &Client, events: &Events) -> Self {
+        Drains { client: client.clone(), events: events.clone(), tasks: HashMap::new() }
+    }
+
+    /// Starts a task for each of these nodes that has none running, and aborts the tasks of all other nodes.
+    pub fn update(&mut self, evictions: HashMap<Arc<str>, Vec<Arc<Pod>>>) {
+        self.tasks.retain(|node, task| evictions.contains_key(node) && task.try_join_next().is_none());
         for (node, pods) in evictions {
-            let drain = self.drains.entry(node).or_default();
+            let drain = self.tasks.entry(node).or_default();
             if drain.is_empty() {
-                drain.spawn(task::finite("drain", evict(self.client.clone(), self.recorder.clone(), pods)));
+                drain.spawn(task::finite("drain", evict(self.client.clone(), self.events.with_own_queue(), pods)));
             }
         }
     }
-
-    pub fn tell(&self, notice: &PendingPod) {
-        let refusal = |why: &str| ("NotTriggerScaleUp", format!("pod didn't trigger scale-up: {why}"));
-        let (reason, message) = match &notice.outlook {
-            ScaleUpStatus::Wakes(machine) => ("TriggeredScaleUp", format!("pod triggered scale-up: Machine {machine}")),
-            ScaleUpStatus::Fits => refusal("it fits on a running node"),
-            ScaleUpStatus::Waits(why) => refusal(why),
-        };
-        self.events.note(&self.recorder, &notice.pod.reference(), "Normal", reason, message);
-    }
 }
 
-fn reference(member: &CachedMachine) -> Value {
-    let metadata = json!({"name": member.name(), "uid": member.machine.metadata.uid});
-    json!({"apiVersion": MACHINES.api_version(), "kind": MACHINES.kind, "metadata": metadata})
-}
-
-async fn evict(client: Client, recorder: EventRecorder, mut pods: Vec<Arc<Pod>>) {
-    let events = EventQueue::start();
+/// Evicts the pods, and repeats each eviction until it has been accepted or its pod is gone.
+async fn evict(client: Client, events: Events, mut pods: Vec<Arc<Pod>>) {
     loop {
         for pod in std::mem::take(&mut pods) {
             let eviction = json!({
                 "apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod.name},
                 "deleteOptions": {"preconditions": {"uid": pod.uid}},
             });
-            let note = |kind, reason, message| events.note(&recorder, &pod.reference(), kind, reason, message);
             match client.create_sub(PODS, Some(&pod.spec.namespace), &pod.name, "eviction", &eviction).await {
-                Ok(_) => note("Normal", "ScaleDown", "deleting pod for node scale down".to_owned()),
+                Ok(_) => events.send(&pod.reference(), Event::normal("ScaleDown", "deleting pod for node scale down")),
                 Err(error) if error.is_not_found() || error.is_conflict() => {}
                 Err(error) => {
-                    note("Warning", "ScaleDownFailed", format!("failed to delete pod for ScaleDown: {error}"));
+                    let message = format!("failed to delete pod for ScaleDown: {error}");
+                    events.send(&pod.reference(), Event::warning("ScaleDownFailed", message));
                     pods.push(pod);
                 }
             }

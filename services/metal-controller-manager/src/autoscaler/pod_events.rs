@@ -1,4 +1,7 @@
-//! Chooses the next pending pod to be told why it waits. Pure.
+//! Chooses the order in which pending pods get an Event that tells whether a Machine is woken for them.
+//!
+//! There can be thousands of such pods, and Events are sent at a limited rate. A pod only gets one when its status has
+//! changed or its last Event is about to expire. This module performs no I/O.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -6,44 +9,52 @@ use std::time::{Duration, Instant};
 
 use super::plan::{PendingPod, ScaleUpStatus};
 
-/// Events expire after an hour.
-const REPEAT: Duration = Duration::from_secs(1800);
+/// The API server deletes Events after an hour, so they are repeated before then.
+const REPEAT_INTERVAL: Duration = Duration::from_secs(1800);
 
 #[derive(Default)]
 pub struct PodEventQueue {
-    /// By the pod's UID.
-    told: HashMap<Arc<str>, (ScaleUpStatus, Instant)>,
-    /// The next one is last.
+    /// The last Event of each pending pod, by the pod's UID.
+    sent: HashMap<Arc<str>, SentEvent>,
+    /// The pods that are due for an Event. The next one is at the end.
     queue: Vec<PendingPod>,
 }
 
+struct SentEvent {
+    status: ScaleUpStatus,
+    at: Instant,
+}
+
 impl PodEventQueue {
-    /// Takes the outlook of all pending pods, and queues what is news. Namespaces take turns.
-    pub fn replace(&mut self, notices: Vec<PendingPod>, now: Instant) {
-        let mut old = std::mem::take(&mut self.told);
-        let mut turns: HashMap<String, usize> = HashMap::new();
+    /// Rebuilds the queue from all pods that are pending now. Namespaces are served round-robin.
+    pub fn replace(&mut self, pending_pods: Vec<PendingPod>, now: Instant) {
+        let mut previous = std::mem::take(&mut self.sent);
+        let mut queued_by_namespace: HashMap<String, usize> = HashMap::new();
         let mut queue = Vec::new();
-        for notice in notices {
-            let told = old.remove_entry(&notice.pod.uid).filter(|(_, (_, at))| now - *at < REPEAT);
-            // Every pod fits a running node just before it gets one.
-            if told.as_ref().is_none_or(|(_, (it, _))| *it != notice.outlook && notice.outlook != ScaleUpStatus::Fits) {
-                let turn = turns.entry(notice.pod.spec.namespace.clone()).or_default();
-                *turn += 1;
-                queue.push(((*turn, told.is_some()), notice));
+        for pending in pending_pods {
+            let last = previous.remove(&pending.pod.uid).filter(|event| now - event.at < REPEAT_INTERVAL);
+            let has_had_event = last.is_some();
+            // Every pod fits on a running node just before it is scheduled, so that change is not worth an Event.
+            let is_due = last
+                .as_ref()
+                .is_none_or(|event| event.status != pending.status && pending.status != ScaleUpStatus::FitsRunningNode);
+            if let Some(event) = last {
+                self.sent.insert(Arc::clone(&pending.pod.uid), event);
             }
-            self.told.extend(told);
+            if is_due {
+                let round = queued_by_namespace.entry(pending.pod.spec.namespace.clone()).or_default();
+                *round += 1;
+                queue.push(((*round, has_had_event), pending));
+            }
         }
         queue.sort_by_key(|(rank, _)| *rank);
-        self.queue = queue.into_iter().rev().map(|(_, notice)| notice).collect();
+        self.queue = queue.into_iter().rev().map(|(_, pending)| pending).collect();
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.queue.is_empty()
-    }
-
+    /// Returns the next pod, and records that it gets its Event now.
     pub fn pop(&mut self, now: Instant) -> Option<PendingPod> {
-        let notice = self.queue.pop()?;
-        self.told.insert(Arc::clone(&notice.pod.uid), (notice.outlook.clone(), now));
-        Some(notice)
+        let pending = self.queue.pop()?;
+        self.sent.insert(Arc::clone(&pending.pod.uid), SentEvent { status: pending.status.clone(), at: now });
+        Some(pending)
     }
 }

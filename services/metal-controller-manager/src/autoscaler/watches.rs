@@ -1,4 +1,7 @@
-//! The scheduler's watches, and the few that only the autoscaler needs.
+//! The watches that feed the autoscaler's [`ClusterState`]: all those of the scheduler, and in addition DaemonSets,
+//! LocalVolumes and LocalSnapshots.
+
+use std::collections::HashSet;
 
 use client::follow::{Delta, Identity, PartialMetadata, PartialObject, follow};
 use client::{Client, Resource};
@@ -6,86 +9,100 @@ use daemon::task;
 use scheduler_framework::informers::{self, Update};
 use scheduler_framework::objects::PodObject;
 use serde::Deserialize;
-use storage_api::{GROUP, Kind, VERSION};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::cluster_state::ClusterState;
+use super::cluster_state::{ClusterState, Urgency};
 
 const DAEMONSETS: Resource = Resource::new("apps", "v1", "daemonsets", "DaemonSet", true);
 
-/// A DaemonSet, which has a template, or a LocalVolume or LocalSnapshot, which has a node.
+/// An object of one of the kinds that the scheduler does not watch.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Other {
+pub struct ExtraObject {
     metadata: Identity,
-    spec: OtherSpec,
+    spec: ExtraSpec,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct OtherSpec {
+struct ExtraSpec {
+    /// Only a DaemonSet has this field.
     template: Option<Box<PodObject>>,
+    /// Only a LocalVolume or a LocalSnapshot has this field.
     node_name: String,
 }
 
-impl PartialObject for Other {
+impl PartialObject for ExtraObject {
     fn metadata(&self) -> &impl PartialMetadata {
         &self.metadata
     }
 }
 
+/// One event of any of the watches.
+pub enum Change {
+    Scheduler(Box<Update>),
+    Extra(Delta<ExtraObject>),
+}
+
+impl Change {
+    pub fn apply_to(self, cluster: &mut ClusterState) -> Urgency {
+        match self {
+            Change::Scheduler(update) => return cluster.apply(*update),
+            Change::Extra(Delta::Applied(ExtraObject { metadata, spec })) => match spec.template {
+                Some(template) => cluster.set_daemon_set(metadata, *template),
+                None => cluster.facts.local_volumes.set(&metadata.uid, vec![spec.node_name], &metadata.name),
+            },
+            Change::Extra(Delta::Deleted(deleted)) => {
+                cluster.facts.local_volumes.remove(&deleted.uid);
+                cluster.facts.daemon_pods.remove(&deleted.uid);
+            }
+            Change::Extra(Delta::Synced) => {}
+        }
+        Urgency::Routine
+    }
+}
+
 pub struct Watches {
-    updates: mpsc::Receiver<Update>,
-    others: mpsc::Receiver<Delta<Other>>,
+    scheduler_updates: mpsc::Receiver<Update>,
+    extra_updates: mpsc::Receiver<Delta<ExtraObject>>,
+    /// Dropping this stops the watches.
     _tasks: JoinSet<()>,
 }
 
 impl Watches {
-    /// Returns when the world has all initial lists.
-    pub async fn start(client: &Client, world: &mut ClusterState) -> Self {
-        let (mut updates, mut tasks, resources) = informers::start(client, false);
-        // A watch may list twice before another has listed once.
-        let mut synced = std::collections::HashSet::new();
-        while synced.len() < resources
-            && let Some(update) = updates.recv().await
+    /// Starts the watches, and returns once the initial list of each has been applied to `cluster`.
+    pub async fn start(client: &Client, cluster: &mut ClusterState) -> Self {
+        let (mut scheduler_updates, mut tasks, resource_count) = informers::start(client, false);
+        // One watch may list twice before another has listed once, so distinct resources are counted.
+        let mut synced = HashSet::new();
+        while synced.len() < resource_count
+            && let Some(update) = scheduler_updates.recv().await
         {
-            synced.extend(update.is_synced().then(|| std::mem::discriminant(&update)));
-            world.apply(update);
+            if update.is_synced() {
+                synced.insert(std::mem::discriminant(&update));
+            }
+            cluster.apply(update);
         }
-        let (sender, mut others) = mpsc::channel(64);
-        let local = Kind::ALL.map(|kind| Resource::new(GROUP, VERSION, kind.plural(), kind.name(), false));
-        for resource in [DAEMONSETS].into_iter().chain(local) {
-            let watch = follow(client.clone(), resource, "", sender.clone(), |delta: Delta<Other>| delta);
+        let (sender, mut extra_updates) = mpsc::channel(64);
+        for resource in [DAEMONSETS].into_iter().chain(storage_api::Kind::ALL.map(storage_api::Kind::resource)) {
+            let watch = follow(client.clone(), resource, "", sender.clone(), |delta: Delta<ExtraObject>| delta);
             tasks.spawn(task::lasting(&format!("watch: {}", resource.plural), watch));
-            while let Some(delta) = others.recv().await.filter(|delta| !matches!(delta, Delta::Synced)) {
-                apply(world, delta);
+            while let Some(delta) = extra_updates.recv().await
+                && !matches!(delta, Delta::Synced)
+            {
+                Change::Extra(delta).apply_to(cluster);
             }
         }
-        Self { updates, others, _tasks: tasks }
+        Self { scheduler_updates, extra_updates, _tasks: tasks }
     }
 
-    /// Applies the next change, and tells whether it is urgent. Cancel-safe.
-    pub async fn next(&mut self, world: &mut ClusterState) -> bool {
+    /// Waits for the next change. This method is cancel safe.
+    pub async fn next(&mut self) -> Change {
         tokio::select! {
-            Some(update) = self.updates.recv() => return world.apply(update),
-            Some(delta) = self.others.recv() => apply(world, delta),
+            Some(update) = self.scheduler_updates.recv() => Change::Scheduler(Box::new(update)),
+            Some(delta) = self.extra_updates.recv() => Change::Extra(delta),
             else => std::future::pending().await,
         }
-        false
-    }
-}
-
-fn apply(world: &mut ClusterState, delta: Delta<Other>) {
-    match delta {
-        Delta::Applied(Other { metadata, spec }) => match spec.template {
-            Some(template) => world.set_daemon(metadata, *template),
-            None => world.facts.volumes.set(&metadata.uid, vec![spec.node_name], &metadata.name),
-        },
-        Delta::Deleted(id) => {
-            world.facts.volumes.remove(&id.uid);
-            world.facts.daemons.remove(&id.uid);
-        }
-        Delta::Synced => {}
     }
 }

@@ -1,0 +1,138 @@
+//! The autoscaler's controller. Each pass looks at the whole cluster, because the pending pods are packed together.
+//!
+//! Pods change all the time, so not every change starts a pass. A change that may have to wake a Machine does so at
+//! once, and all others are batched.
+
+use std::time::Duration;
+
+use client::Client;
+use controller::{Action, All, Controller, Error, WorkQueue};
+use daemon::backoff::Backoff;
+use daemon::clock::thread_time;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::api::{AutoscalerApi, Drains};
+use super::cluster_state::{ClusterState, Urgency};
+use super::plan::Planner;
+use super::pod_events::PodEventQueue;
+use super::watches::Watches;
+
+/// The pause after each pass, in which the watches can deliver the effects of its writes.
+const MIN_PASS_INTERVAL: Duration = Duration::from_millis(50);
+/// A routine change starts a pass only if the previous pass began at least this long ago.
+const ROUTINE_PASS_INTERVAL: Duration = Duration::from_secs(1);
+/// Limits the rate of Events about pending pods.
+const POD_EVENT_INTERVAL: Duration = Duration::from_millis(20);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
+const RETRY: Backoff = Backoff::new(Duration::from_millis(100), MAX_RETRY_DELAY);
+
+struct Scaler<'a> {
+    api: &'a AutoscalerApi,
+    queue: WorkQueue<All>,
+    state: Mutex<State>,
+    has_pod_events: Notify,
+    is_finished: Notify,
+}
+
+struct State {
+    cluster: ClusterState,
+    planner: Planner,
+    drains: Drains,
+    pod_events: PodEventQueue,
+    last_pass: Instant,
+}
+
+/// Runs until no pool autoscales and the autoscaler has removed its status from every Machine.
+pub async fn run(client: &Client, api: &AutoscalerApi) {
+    let mut cluster = ClusterState::default();
+    let watches = Watches::start(client, &mut cluster).await;
+    let state = State {
+        cluster,
+        planner: Planner::default(),
+        drains: Drains::new(client, &api.events),
+        pod_events: PodEventQueue::default(),
+        last_pass: Instant::now(),
+    };
+    let scaler = Scaler {
+        api,
+        queue: WorkQueue::new(),
+        state: Mutex::new(state),
+        has_pod_events: Notify::new(),
+        is_finished: Notify::new(),
+    };
+    scaler.queue.add(All);
+    let controller = Controller::with_queue("autoscaler", scaler.queue.clone()).backoff(RETRY).triggered_by(&api.pools);
+    tokio::select! {
+        biased;
+        () = scaler.is_finished.notified() => {}
+        () = controller.run(|_| scaler.reconcile()) => {}
+        () = scaler.send_pod_events() => {}
+        () = scaler.follow_changes(watches) => {}
+    }
+}
+
+impl Scaler<'_> {
+    async fn reconcile(&self) -> Result<Action, Error> {
+        let snapshot = self.api.snapshot();
+        if !snapshot.has_work() {
+            self.is_finished.notify_one();
+            return Ok(Action::AwaitChange);
+        }
+        let plan = {
+            let mut state = self.state.lock();
+            let State { cluster, planner, last_pass, .. } = &mut *state;
+            *last_pass = Instant::now();
+            planner.plan(&snapshot, cluster, &thread_time)
+        };
+        self.state.lock().pod_events.replace(plan.pending_pods, snapshot.now);
+        self.has_pod_events.notify_one();
+        // Planning can take seconds. If the leadership has ended meanwhile, this future is dropped here.
+        tokio::task::yield_now().await;
+        self.state.lock().drains.update(plan.evictions);
+        let all_succeeded = self.api.write_all(plan.writes).await;
+        sleep(MIN_PASS_INTERVAL).await;
+        let next_pass = Instant::from_std(plan.next_pass).saturating_duration_since(Instant::now());
+        if all_succeeded {
+            return Ok(Action::Requeue(next_pass));
+        }
+        // One Machine whose writes keep failing must not delay the deadlines of the others.
+        if next_pass < MAX_RETRY_DELAY {
+            self.queue.add_after(All, next_pass);
+        }
+        // Unexpected errors have been logged already. The others mean that an object has changed.
+        Err(Error::StaleCache)
+    }
+
+    /// Applies the watched changes to the cluster state, and starts passes for them.
+    async fn follow_changes(&self, mut watches: Watches) {
+        let mut machines = self.api.machines.subscribe_from_now();
+        let mut has_routine_changes = false;
+        loop {
+            let routine_pass = self.state.lock().last_pass + ROUTINE_PASS_INTERVAL;
+            let urgency = tokio::select! {
+                change = watches.next() => change.apply_to(&mut self.state.lock().cluster),
+                _ = machines.recv() => Urgency::Routine,
+                () = sleep_until(routine_pass), if has_routine_changes => Urgency::Urgent,
+            };
+            has_routine_changes = urgency == Urgency::Routine;
+            if urgency == Urgency::Urgent {
+                self.queue.add(All);
+            }
+        }
+    }
+
+    async fn send_pod_events(&self) {
+        loop {
+            let next = self.state.lock().pod_events.pop(Instant::now().into_std());
+            match next {
+                Some(pending) => {
+                    self.api.send_pod_event(&pending);
+                    sleep(POD_EVENT_INTERVAL).await;
+                }
+                None => self.has_pod_events.notified().await,
+            }
+        }
+    }
+}
