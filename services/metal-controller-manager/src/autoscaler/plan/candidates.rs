@@ -1,4 +1,5 @@
-//! The machines that could be had for pending pods, as the nodes that they would be.
+//! The Machines that a scale-up can make available to pending pods: sleeping ones, which can be woken, and draining ones,
+//! whose drain can be cancelled. Each is modelled as the node that it would become.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,162 +9,193 @@ use scheduler_framework::node::{Node, NodeInfo};
 use scheduler_framework::pod::Pod;
 
 use super::Pass;
-use super::context::{MachineContext, ScalingState, count};
-use super::search::{NodeCapacity, NodeSearch, PlacementError, ReasonCounts};
+use super::context::{MachineContext, ScalingState, count_by_pool};
+use super::search::{NodeCapacity, NodeSearch, Nodes, PlacementError, ReasonCounts};
 use super::simulation::Simulation;
 use crate::autoscaler::kinds::{Drainability, TO_BE_DELETED};
-use crate::fleet::kinds::reason;
+use crate::fleet::reason::reason;
 
-const DAEMONSETS_PER_NAMESPACE: usize = 32;
+/// Bounds the work that one tenant can cause. Further DaemonSets of a namespace are ignored.
+const MAX_DAEMON_SETS_PER_NAMESPACE: usize = 32;
 
 pub struct ScaleUpCandidates {
-    /// One for each case. Only that of a draining machine `exists`.
-    infos: Vec<NodeInfo>,
-    /// Those that can be taken, the best first.
-    hosts: Vec<NodeCapacity>,
-    /// The sleepers that cannot.
-    pub barred: ReasonCounts,
-    /// By pool.
-    on: Vec<usize>,
+    /// The node that each Machine would become, indexed like the contexts. Its field `exists` is true only for a
+    /// draining Machine. For a Machine that is simply running, the entry is empty.
+    nodes: Vec<NodeInfo>,
+    /// The Machines that can still be chosen, the best one first.
+    available: Vec<NodeCapacity>,
+    /// The numbers of sleeping Machines that cannot be chosen, by reason.
+    pub unavailable: ReasonCounts,
+    /// The number of Machines that are on or waking in each pool.
+    on_by_pool: Vec<usize>,
 }
 
 impl ScaleUpCandidates {
-    /// Also wakes what `minOn` asks for.
+    /// Collects the candidates. It also wakes Machines in pools that have fewer than `minOn`.
     pub fn new(pass: &Pass<'_>, contexts: &mut [MachineContext<'_>], cache: &Cache) -> Self {
-        let infos: Vec<NodeInfo> = contexts.iter().map(|case| node_of(case, cache).unwrap_or_default()).collect();
-        let mut order = Vec::from_iter(
-            (0..contexts.len())
-                .filter(|it| matches!(contexts[*it].stage(), ScalingState::Asleep | ScalingState::Draining)),
-        );
-        // Ending a drain is quickest, and one that is still shutting down slowest. Devices are kept for who needs them.
-        order.sort_by_cached_key(|&index| {
-            let (case, size) = (&contexts[index], &infos[index].node.allocatable);
-            (case.stage(), case.node.is_some(), size.scalar_resources.len(), size.milli_cpu, size.memory)
+        let nodes: Vec<NodeInfo> =
+            contexts.iter().map(|context| future_node(context, cache).unwrap_or_default()).collect();
+        let mut indexes: Vec<usize> = (0..contexts.len())
+            .filter(|index| matches!(contexts[*index].state(), ScalingState::Asleep | ScalingState::Draining))
+            .collect();
+        // Cancelling a drain is fastest, and a Machine that is still shutting down is slowest. Among the others, small
+        // Machines without extended resources come first, which leaves the rest for the pods that need them.
+        indexes.sort_by_cached_key(|&index| {
+            let context = &contexts[index];
+            let size = &nodes[index].node.allocatable;
+            (context.state(), context.node.is_some(), size.scalar_resources.len(), size.milli_cpu, size.memory)
         });
-        let mut spares =
-            Self { infos, hosts: Vec::new(), barred: ReasonCounts::new(), on: count(pass, contexts, |it| it.is_on()) };
-        for index in order {
-            let case = &mut contexts[index];
-            let Some((position, pool)) = case.pool else { continue };
-            if case.stage() == ScalingState::Asleep && case.member.can_wake().is_err() {
-                *spares.barred.entry("machine(s) cannot be woken".into()).or_default() += 1;
-            } else if case.stage() == ScalingState::Asleep && spares.on[position] < pool.min_on {
-                spares.on[position] += 1;
-                case.wake("its pool has fewer than minOn");
+        let on_by_pool = count_by_pool(pass, contexts, |context| context.is_on());
+        let mut candidates = Self { nodes, available: Vec::new(), unavailable: ReasonCounts::new(), on_by_pool };
+        for index in indexes {
+            let context = &mut contexts[index];
+            let Some((pool_index, pool)) = context.pool else { continue };
+            let is_asleep = context.state() == ScalingState::Asleep;
+            if is_asleep && context.machine.check_can_wake().is_err() {
+                *candidates.unavailable.entry("machine(s) cannot be woken".into()).or_default() += 1;
+            } else if is_asleep && candidates.on_by_pool[pool_index] < pool.min_on {
+                candidates.on_by_pool[pool_index] += 1;
+                context.wake("its pool has fewer than minOn");
             } else {
-                spares.hosts.push(NodeCapacity::new(index, &spares.infos[index]));
+                candidates.available.push(NodeCapacity::new(index, &candidates.nodes[index]));
             }
         }
-        spares.bar_full_pools(contexts);
-        spares
+        candidates.apply_max_on(contexts);
+        candidates
     }
 
-    fn bar_full_pools(&mut self, contexts: &[MachineContext<'_>]) {
-        let before = self.hosts.len();
-        let has_room = |case: &MachineContext<'_>| {
-            case.is_awake() || case.pool.is_some_and(|(at, pool)| self.on[at] < pool.max_on)
-        };
-        self.hosts.retain(|host| has_room(&contexts[host.index]));
-        if self.hosts.len() < before {
-            *self.barred.entry("max node group size reached".into()).or_default() += before - self.hosts.len();
+    /// Makes the sleeping Machines of all pools unavailable that have reached `maxOn`.
+    fn apply_max_on(&mut self, contexts: &[MachineContext<'_>]) {
+        let count_before = self.available.len();
+        self.available.retain(|node| {
+            let context = &contexts[node.index];
+            context.is_awake() || context.pool.is_some_and(|(index, pool)| self.on_by_pool[index] < pool.max_on)
+        });
+        let removed = count_before - self.available.len();
+        if removed > 0 {
+            *self.unavailable.entry("max node group size reached".into()).or_default() += removed;
         }
     }
 
-    pub fn add_daemons(&mut self, pass: &Pass<'_>, search: &mut NodeSearch<'_>) {
-        for pod in pass.facts.daemons.some_of_each(DAEMONSETS_PER_NAMESPACE) {
-            search.charge(pod, |search| {
-                let absent = self.infos.iter_mut().filter(|info| !info.exists && !info.node.name.is_empty());
-                for (_, info) in absent.enumerate().take_while(|(runs, _)| !search.is_exhausted(*runs)) {
-                    let (spec, node, mut total) = (&pod.spec, &info.node, info.requested.clone());
-                    total.merge(&spec.requests, i64::saturating_add);
-                    if !total.exceeds(&node.allocatable)
-                        && spec.tolerates_taints(&node.taints)
-                        && spec.required_node_affinity.matches(&node.name, &node.labels)
-                    {
+    /// Adds to each sleeping or waking Machine the DaemonSet pods that it would run, so that their requests count.
+    pub fn add_daemon_pods(&mut self, pass: &Pass<'_>, search: &mut NodeSearch<'_>) {
+        for pod in pass.facts.daemon_pods.take_per_key(MAX_DAEMON_SETS_PER_NAMESPACE) {
+            search.within_budget(pod, |search| {
+                let recorded_nodes = self.nodes.iter_mut().filter(|info| !info.exists && !info.node.name.is_empty());
+                for (runs, info) in recorded_nodes.enumerate() {
+                    if search.is_over_budget(runs) {
+                        break;
+                    }
+                    if would_run_daemon_pod(info, pod) {
                         info.add_pod(Arc::clone(pod));
                     }
                 }
             });
         }
-        self.hosts.iter_mut().for_each(|host| *host = NodeCapacity::new(host.index, &self.infos[host.index]));
+        for node in &mut self.available {
+            *node = NodeCapacity::new(node.index, &self.nodes[node.index]);
+        }
     }
 
-    /// Puts the machines that are on their way into the cache, and returns their slots.
-    pub fn admit_upcoming(
+    /// Adds the Machines that are already waking to the simulation, and returns their slots in the scheduler's cache.
+    pub fn add_upcoming_nodes(
         &self,
         pass: &Pass<'_>,
         contexts: &[MachineContext<'_>],
-        trial: &mut Simulation<'_>,
+        simulation: &mut Simulation<'_>,
     ) -> BTreeSet<usize> {
-        // The taint of a drain that has been undone may still be there.
-        let kept = contexts
-            .iter()
-            .filter(|it| it.stage() == ScalingState::Kept && it.pool.is_some() && !it.member.machine.spec.paused);
-        for facts in kept.filter_map(|it| it.node).filter(|it| it.has_taint(TO_BE_DELETED)) {
-            trial.set_node(&untainted(&facts.node));
+        // A Node whose drain was cancelled may still have the taint, which this pass is going to remove.
+        for context in contexts {
+            let is_kept = context.state() == ScalingState::Kept && context.pool.is_some();
+            if let Some(node) = context.node
+                && is_kept
+                && !context.machine.object.spec.paused
+                && node.has_taint(TO_BE_DELETED)
+            {
+                simulation.set_node(&without_drain_taint(&node.node));
+            }
         }
-        let is_coming = |it: &MachineContext<'_>| {
-            it.stage() == ScalingState::Waking && (it.node.is_some() || it.member.can_wake().is_ok())
-        };
-        contexts
-            .iter()
-            .zip(&self.infos)
-            .filter(|(it, _)| is_coming(it))
-            .map(|(_, info)| admit(pass, trial, info))
-            .collect()
+        let mut slots = BTreeSet::new();
+        for (context, info) in contexts.iter().zip(&self.nodes) {
+            let is_waking = context.state() == ScalingState::Waking;
+            if is_waking && (context.node.is_some() || context.machine.check_can_wake().is_ok()) {
+                slots.insert(add_to_simulation(pass, simulation, info));
+            }
+        }
+        slots
     }
 
-    /// Wakes the best machine for a pod, or ends its drain, and returns its slot.
+    /// Chooses the best Machine on which the pod fits, and wakes it or cancels its drain. Returns the slot that its node
+    /// has in the simulation.
     pub fn take(
         &mut self,
         pass: &Pass<'_>,
         contexts: &mut [MachineContext<'_>],
-        trial: &mut Simulation<'_>,
+        simulation: &mut Simulation<'_>,
         search: &NodeSearch<'_>,
         pod: &Pod,
     ) -> Result<usize, PlacementError> {
-        let position = search.find(trial.cache, pod, &self.hosts, Some(&self.infos))?;
-        let index = self.hosts.remove(position).index;
-        let (case, why) = (&mut contexts[index], format!("the pod {} needs it", pod.key()));
-        if case.is_awake() {
-            case.enter(ScalingState::Kept, reason("PodsExpected", why));
-        } else if let Some((position, pool)) = case.pool {
-            case.wake(&why);
-            case.memory.woken_for = Some(Arc::clone(&pod.uid));
-            self.on[position] += 1;
-            if self.on[position] >= pool.max_on {
-                self.bar_full_pools(contexts);
+        let position = search.find(simulation.cache, pod, &self.available, Nodes::Candidates(&self.nodes))?;
+        let index = self.available.remove(position).index;
+        let context = &mut contexts[index];
+        let message = format!("the pod {} needs it", pod.key());
+        if context.is_awake() {
+            context.enter(ScalingState::Kept, reason("PodsExpected", message));
+        } else if let Some((pool_index, pool)) = context.pool {
+            context.wake(&message);
+            context.observed.woken_for = Some(Arc::clone(&pod.uid));
+            self.on_by_pool[pool_index] += 1;
+            if self.on_by_pool[pool_index] >= pool.max_on {
+                self.apply_max_on(contexts);
             }
         }
-        Ok(admit(pass, trial, &self.infos[index]))
+        Ok(add_to_simulation(pass, simulation, &self.nodes[index]))
     }
 }
 
-fn untainted(node: &Node) -> Arc<Node> {
+fn would_run_daemon_pod(info: &NodeInfo, pod: &Pod) -> bool {
+    let node = &info.node;
+    let mut requested = info.requested.clone();
+    requested.merge(&pod.spec.requests, i64::saturating_add);
+    !requested.exceeds(&node.allocatable)
+        && pod.spec.tolerates_taints(&node.taints)
+        && pod.spec.required_node_affinity.matches(&node.name, &node.labels)
+}
+
+fn without_drain_taint(node: &Node) -> Arc<Node> {
     let mut node = node.clone();
     node.taints.retain(|taint| taint.key != TO_BE_DELETED);
     Arc::new(node)
 }
 
-fn node_of(case: &MachineContext<'_>, cache: &Cache) -> Option<NodeInfo> {
-    if case.stage() != ScalingState::Draining {
-        return Some(NodeInfo { node: Arc::clone(&case.member.last_node.as_ref()?.node), ..NodeInfo::default() });
+/// Returns the node that a Machine would be after it has been woken, or after its drain has been cancelled.
+fn future_node(context: &MachineContext<'_>, cache: &Cache) -> Option<NodeInfo> {
+    if !context.is_draining() {
+        let last_node = context.machine.last_node.as_ref()?;
+        return Some(NodeInfo { node: Arc::clone(&last_node.node), ..NodeInfo::default() });
     }
-    let mut info = cache.node_info(cache.slot(case.member.name())?).clone();
-    info.node = untainted(&info.node);
-    // Their successors are among the pods that ask for this room.
-    let ending = Vec::from_iter(info.pods.iter().filter(|pod| pod.terminating).cloned());
-    ending.iter().for_each(|pod| drop(info.remove_pod(&pod.uid)));
+    let mut info = cache.node_info(cache.slot(context.machine.name())?).clone();
+    info.node = without_drain_taint(&info.node);
+    // The replacements of the evicted pods are among the pending pods, and must be able to take their place.
+    let terminating: Vec<Arc<Pod>> = info.pods.iter().filter(|pod| pod.terminating).cloned().collect();
+    for pod in terminating {
+        info.remove_pod(&pod.uid);
+    }
     Some(info)
 }
 
-fn admit(pass: &Pass<'_>, trial: &mut Simulation<'_>, info: &NodeInfo) -> usize {
-    let slot = trial.set_node(&info.node);
-    let present =
-        Vec::from_iter(trial.cache.node_info(slot).pods.iter().filter_map(|it| pass.facts.drainability.get(&it.uid)));
-    for daemon in info.pods.iter().filter(|_| !info.exists) {
-        if !present.iter().any(|it| matches!(it, Drainability::Daemon(set) if **set == *daemon.uid)) {
-            trial.place(&Pod { uid: format!("{}/{slot}", daemon.uid).into(), ..Pod::clone(daemon) }, slot);
+/// Adds a node to the simulation, with those of its expected DaemonSet pods that do not exist yet. Returns its slot.
+fn add_to_simulation(pass: &Pass<'_>, simulation: &mut Simulation<'_>, info: &NodeInfo) -> usize {
+    let slot = simulation.set_node(&info.node);
+    if info.exists {
+        return slot;
+    }
+    let existing_pods = simulation.cache.node_info(slot).pods.iter();
+    let existing: Vec<&Drainability> = existing_pods.filter_map(|pod| pass.facts.drainability.get(&pod.uid)).collect();
+    // Each expected pod has the UID of its DaemonSet.
+    for expected in &info.pods {
+        if !existing.iter().any(|pod| matches!(pod, Drainability::Daemon(owner) if **owner == *expected.uid)) {
+            simulation.place(&Pod { uid: format!("{}/{slot}", expected.uid).into(), ..Pod::clone(expected) }, slot);
         }
     }
     slot

@@ -1,6 +1,7 @@
-//! Groups the nodes that a pod cannot tell apart by taints and labels, so that one's refusal stands for all.
+//! Groups nodes that look the same to a pod, because they have the same taints and the same values for the labels that
+//! the pod selects by. If a filter on taints or labels rejects one node of a group, the search skips all the others.
 //!
-//! Upstream's autoscaler is told its node groups. Here they follow from the label keys that the pod selects by.
+//! Upstream's autoscaler gets its node groups from the cloud provider. Here they are computed for each set of label keys.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -8,44 +9,50 @@ use component_helpers::node_affinity::NAME_FIELD;
 use scheduler_framework::node::Node;
 use scheduler_framework::pod::Pod;
 
-/// The filters whose verdict is the same for a whole group.
+/// The scheduler's filter plugins that give the same result for all nodes of a group.
 pub const GROUP_FILTERS: [&str; 2] = ["TaintToleration", "NodeAffinity"];
-/// Tenants choose the keys, and each set of them takes memory for every node.
+/// Tenants choose the label keys, and each set of keys takes memory for every node, so the cache is bounded.
 const MAX_GROUPINGS: usize = 64;
 
-/// The groupings of one list of nodes, in which a node must not change once it was asked for.
+/// Caches the groupings of one list of nodes, by their label keys. A node must not change after it has been grouped.
 #[derive(Default)]
 pub struct NodeGroups(HashMap<BTreeSet<String>, Grouping>);
 
 impl NodeGroups {
+    /// Returns the grouping by the label keys in the pod's node selector and required node affinity.
     pub fn for_pod(&mut self, pod: &Pod) -> &mut Grouping {
         if self.0.len() > MAX_GROUPINGS {
             self.0.clear();
         }
         let keys = pod.spec.required_node_affinity.keys().map(str::to_owned).collect();
-        self.0.entry(keys).or_insert_with_key(|keys| Grouping { keys: keys.clone(), ..Grouping::default() })
+        self.0.entry(keys).or_insert_with_key(|keys| Grouping { label_keys: keys.clone(), ..Grouping::default() })
     }
 }
 
+/// Assigns nodes to groups, which are numbered from 0.
 #[derive(Default)]
 pub struct Grouping {
-    keys: BTreeSet<String>,
-    by_signature: HashMap<String, usize>,
-    by_index: Vec<Option<usize>>,
+    label_keys: BTreeSet<String>,
+    /// A signature is a text with everything that distinguishes the nodes of one group from those of others.
+    group_by_signature: HashMap<String, usize>,
+    group_by_node_index: Vec<Option<usize>>,
 }
 
 impl Grouping {
-    /// Returns the group of the node at `index`. Groups are numbered from 0.
-    pub fn of(&mut self, index: usize, node: &Node) -> usize {
-        if let Some(Some(group)) = self.by_index.get(index) {
+    /// Returns the group of a node. `index` is the node's position in the list.
+    pub fn group_of(&mut self, index: usize, node: &Node) -> usize {
+        if let Some(Some(group)) = self.group_by_node_index.get(index) {
             return *group;
         }
-        let labels = Vec::from_iter(node.labels.iter().filter(|(key, _)| self.keys.contains(*key)));
-        let name = self.keys.contains(NAME_FIELD).then_some(&node.name);
-        let next = self.by_signature.len();
-        let group = *self.by_signature.entry(format!("{:?}", (name, labels, &node.taints))).or_insert(next);
-        self.by_index.resize(self.by_index.len().max(index + 1), None);
-        self.by_index[index] = Some(group);
+        let labels: Vec<_> = node.labels.iter().filter(|(key, _)| self.label_keys.contains(*key)).collect();
+        let name = self.label_keys.contains(NAME_FIELD).then_some(&node.name);
+        let signature = format!("{:?}", (name, labels, &node.taints));
+        let new_group = self.group_by_signature.len();
+        let group = *self.group_by_signature.entry(signature).or_insert(new_group);
+        if self.group_by_node_index.len() <= index {
+            self.group_by_node_index.resize(index + 1, None);
+        }
+        self.group_by_node_index[index] = Some(group);
         group
     }
 }

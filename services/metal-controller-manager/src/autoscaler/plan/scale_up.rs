@@ -1,4 +1,7 @@
-//! Scale-up: packs the pending pods, first fit and the largest first, and wakes a machine whenever one has no room.
+//! Scale-up: simulates the scheduling of all pending pods, and wakes a Machine whenever a pod fits on no node so far.
+//!
+//! The pods are packed first-fit, by descending priority and size. A *slot* is the index of a node in the scheduler's
+//! cache, and an *upcoming* node is that of a Machine which is waking.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -7,139 +10,163 @@ use std::sync::Arc;
 use scheduler_framework::pod::Pod;
 
 use super::candidates::ScaleUpCandidates;
-use super::context::{MachineContext, open_slots};
-use super::search::{NodeCapacity, NodeSearch, PlacementError};
+use super::context::{MachineContext, schedulable_slots};
+use super::search::{NodeCapacity, NodeSearch, Nodes, PlacementError};
 use super::simulation::Simulation;
 use super::{Pass, PendingPod, ScaleUpStatus};
 use crate::autoscaler::kinds::is_expendable;
 
-const TOO_COSTLY: &str = "the pods of its namespace take too long to judge; it waits for those before it";
-/// Errors of selectors can differ on every machine.
-const MAX_MESSAGE: usize = 900;
+const OVER_BUDGET_MESSAGE: &str = "the pods of its namespace take too long to judge; it waits for those before it";
+/// A message lists each distinct reason, and the errors of a device selector can differ on every Machine.
+const MAX_MESSAGE_BYTES: usize = 900;
 
-pub fn wake(
+/// Places all pending pods in the simulation, and returns the result for each.
+///
+/// `hints` maps the UID of a pod to the Machine that the previous pass has chosen for it.
+pub fn place_pending_pods(
     pass: &Pass<'_>,
     contexts: &mut [MachineContext<'_>],
-    trial: &mut Simulation<'_>,
+    simulation: &mut Simulation<'_>,
     mut search: NodeSearch<'_>,
     hints: &HashMap<Arc<str>, Arc<str>>,
 ) -> Vec<PendingPod> {
-    let mut spares = ScaleUpCandidates::new(pass, contexts, trial.cache);
+    // This comes first, because it also wakes Machines for `minOn`.
+    let mut candidates = ScaleUpCandidates::new(pass, contexts, simulation.cache);
     if pass.facts.pending.is_empty() {
         return Vec::new();
     }
-    spares.add_daemons(pass, &mut search);
-    let mut slots = open_slots(pass, contexts, trial.cache);
-    let running = slots.len();
-    let upcoming = spares.admit_upcoming(pass, contexts, trial);
+    candidates.add_daemon_pods(pass, &mut search);
+    let mut slots = schedulable_slots(pass, contexts, simulation.cache);
+    let running_count = slots.len();
+    let upcoming = candidates.add_upcoming_nodes(pass, contexts, simulation);
     let mut pods: Vec<&Arc<Pod>> = pass.facts.pending.values().collect();
     pods.sort_by_cached_key(|&pod| {
         let spec = &pod.spec;
         (Reverse((spec.priority, spec.requests.milli_cpu, spec.requests.memory)), spec.id, &pod.name)
     });
-    let mut notices = Vec::new();
-    pods.retain(|&pod| {
-        let hint = hints.get(&pod.uid).and_then(|name| trial.cache.slot(name)).filter(|it| upcoming.contains(it));
-        let Some(outlook) = settle(trial, &mut search, pod, hint) else { return true };
-        notices.push(PendingPod { pod: Arc::clone(pod), outlook });
-        false
-    });
-    slots.extend(upcoming);
-    let hosts = slots.into_iter().map(|slot| NodeCapacity::new(slot, trial.cache.node_info(slot))).collect();
-    let mut packing = Packing { hosts, running, spares };
-    let too_costly = ScaleUpStatus::Waits(TOO_COSTLY.into());
-    let are_alike = |a: &&Arc<Pod>, b: &&Arc<Pod>| {
-        a.spec.id == b.spec.id && a.spec.volume_claims.is_empty() && a.spec.num_resource_claims == 0
-    };
-    for replicas in pods.chunk_by(are_alike) {
-        let (mut outlook, mut start) = (ScaleUpStatus::Fits, 0);
-        for &pod in replicas {
-            if !matches!(outlook, ScaleUpStatus::Waits(_)) {
-                let placed = search.charge(pod, |search| {
-                    packing
-                        .place(pass, contexts, trial, search, pod, &mut start)
-                        .unwrap_or_else(|it| packing.explain(it))
-                });
-                outlook = placed.unwrap_or_else(|| too_costly.clone());
-            }
-            notices.push(PendingPod { pod: Arc::clone(pod), outlook: outlook.clone() });
+    let mut results = Vec::new();
+    let mut unplaced = Vec::new();
+    for pod in pods {
+        let hinted_slot = hints.get(&pod.uid).and_then(|name| simulation.cache.slot(name));
+        match place_without_search(simulation, &mut search, pod, hinted_slot.filter(|slot| upcoming.contains(slot))) {
+            Some(status) => results.push(PendingPod { pod: Arc::clone(pod), status }),
+            None => unplaced.push(pod),
         }
     }
-    notices
+    slots.extend(upcoming);
+    let nodes = slots.into_iter().map(|slot| NodeCapacity::new(slot, simulation.cache.node_info(slot))).collect();
+    let mut packing = Packing { nodes, running_count, candidates };
+    let over_budget = ScaleUpStatus::NotTriggered(OVER_BUDGET_MESSAGE.into());
+    for replicas in unplaced.chunk_by(|a, b| are_interchangeable(a, b)) {
+        let mut status = ScaleUpStatus::FitsRunningNode;
+        let mut previous_position = 0;
+        for &pod in replicas {
+            // Once one replica has found no place, the remaining ones share its result.
+            if !matches!(status, ScaleUpStatus::NotTriggered(_)) {
+                let placed = search.within_budget(pod, |search| {
+                    let placed = packing.place(pass, contexts, simulation, search, pod, &mut previous_position);
+                    placed.unwrap_or_else(|error| packing.explain(error))
+                });
+                status = placed.unwrap_or_else(|| over_budget.clone());
+            }
+            results.push(PendingPod { pod: Arc::clone(pod), status: status.clone() });
+        }
+    }
+    results
 }
 
-/// Deals with a pod that needs no search.
-fn settle(
-    trial: &mut Simulation<'_>,
+/// Returns true if two pods fit on the same nodes. Pods with claims never count, since each may have different claims.
+fn are_interchangeable(a: &Pod, b: &Pod) -> bool {
+    a.spec.id == b.spec.id && a.spec.volume_claims.is_empty() && a.spec.num_resource_claims == 0
+}
+
+/// Handles a pod that is expendable, that the scheduler has nominated to a node, or that still fits on the upcoming node
+/// in `hinted_slot`. Returns `None` for all other pods.
+fn place_without_search(
+    simulation: &mut Simulation<'_>,
     search: &mut NodeSearch<'_>,
     pod: &Pod,
-    hint: Option<usize>,
+    hinted_slot: Option<usize>,
 ) -> Option<ScaleUpStatus> {
     if is_expendable(pod) {
-        return Some(ScaleUpStatus::Waits("its priority is below -10".into()));
+        return Some(ScaleUpStatus::NotTriggered("its priority is below -10".into()));
     }
-    let nominated = trial.cache.slot(pod.nominated_node_name());
-    nominated.or(hint)?;
-    search.charge(pod, |search| {
-        if let Some(slot) = nominated {
-            trial.place(pod, slot);
-            return Some(ScaleUpStatus::Waits("it is nominated to a node".into()));
+    if let Some(nominated_slot) = simulation.cache.slot(pod.nominated_node_name()) {
+        return search.within_budget(pod, |_| {
+            simulation.place(pod, nominated_slot);
+            ScaleUpStatus::NotTriggered("it is nominated to a node".into())
+        });
+    }
+    let slot = hinted_slot?;
+    let placed = search.within_budget(pod, |search| {
+        let node = NodeCapacity::new(slot, simulation.cache.node_info(slot));
+        if search.find(simulation.cache, pod, &[node], Nodes::InCache).is_err() {
+            return None;
         }
-        let host = hint.map(|slot| NodeCapacity::new(slot, trial.cache.node_info(slot)))?;
-        search.find(trial.cache, pod, &[host], None).ok()?;
-        trial.place(pod, host.index);
-        Some(ScaleUpStatus::Wakes(Arc::clone(&trial.cache.node_info(host.index).node.name)))
-    })?
+        simulation.place(pod, slot);
+        Some(ScaleUpStatus::Triggered(Arc::clone(&simulation.cache.node_info(slot).node.name)))
+    });
+    placed.flatten()
 }
 
+/// The state of the bin packing.
 struct Packing {
-    /// The running nodes, and then the upcoming ones.
-    hosts: Vec<NodeCapacity>,
-    running: usize,
-    spares: ScaleUpCandidates,
+    /// The running nodes, followed by the upcoming ones.
+    nodes: Vec<NodeCapacity>,
+    running_count: usize,
+    candidates: ScaleUpCandidates,
 }
 
 impl Packing {
-    /// `start` is where the previous replica went. The hosts before it rarely take this one, so they come last.
+    /// Places one pod, and wakes a Machine if necessary.
+    ///
+    /// `previous_position` is the node that took the previous replica, and is updated. The nodes before it have just
+    /// rejected an identical pod, so they are tried last.
     fn place(
         &mut self,
         pass: &Pass<'_>,
         contexts: &mut [MachineContext<'_>],
-        trial: &mut Simulation<'_>,
+        simulation: &mut Simulation<'_>,
         search: &NodeSearch<'_>,
         pod: &Pod,
-        start: &mut usize,
+        previous_position: &mut usize,
     ) -> Result<ScaleUpStatus, PlacementError> {
-        let (before, after) = self.hosts.split_at(*start);
-        let mut found = search.find(trial.cache, pod, after, None).map(|position| before.len() + position);
-        if matches!(found, Err(PlacementError::NoRoom(_))) && !before.is_empty() {
-            found = search.find(trial.cache, pod, before, None);
+        let (earlier, later) = self.nodes.split_at(*previous_position);
+        let mut found = search.find(simulation.cache, pod, later, Nodes::InCache).map(|offset| earlier.len() + offset);
+        if matches!(found, Err(PlacementError::NoFit(_))) && !earlier.is_empty() {
+            found = search.find(simulation.cache, pod, earlier, Nodes::InCache);
         }
-        if matches!(found, Err(PlacementError::NoRoom(_))) {
-            let slot = self.spares.take(pass, contexts, trial, search, pod)?;
-            found = Ok(self.hosts.len());
-            self.hosts.push(NodeCapacity::new(slot, trial.cache.node_info(slot)));
+        if matches!(found, Err(PlacementError::NoFit(_))) {
+            let slot = self.candidates.take(pass, contexts, simulation, search, pod)?;
+            found = Ok(self.nodes.len());
+            self.nodes.push(NodeCapacity::new(slot, simulation.cache.node_info(slot)));
         }
-        *start = found?;
-        let slot = self.hosts[*start].index;
-        trial.place(pod, slot);
-        let info = trial.cache.node_info(slot);
-        self.hosts[*start] = NodeCapacity::new(slot, info);
-        Ok(if *start < self.running { ScaleUpStatus::Fits } else { ScaleUpStatus::Wakes(Arc::clone(&info.node.name)) })
+        let position = found?;
+        *previous_position = position;
+        let slot = self.nodes[position].index;
+        simulation.place(pod, slot);
+        let info = simulation.cache.node_info(slot);
+        self.nodes[position] = NodeCapacity::new(slot, info);
+        if position < self.running_count {
+            Ok(ScaleUpStatus::FitsRunningNode)
+        } else {
+            Ok(ScaleUpStatus::Triggered(Arc::clone(&info.node.name)))
+        }
     }
 
-    fn explain(&self, miss: PlacementError) -> ScaleUpStatus {
-        let why = match miss {
-            PlacementError::TooCostly => TOO_COSTLY.to_owned(),
-            PlacementError::Hopeless(why) => why,
-            PlacementError::NoRoom(tally) if tally.is_empty() && self.spares.barred.is_empty() => {
+    /// Builds the status of a pod that could not be placed.
+    fn explain(&self, error: PlacementError) -> ScaleUpStatus {
+        let message = match error {
+            PlacementError::OverBudget => OVER_BUDGET_MESSAGE.to_owned(),
+            PlacementError::Unresolvable(message) => message,
+            PlacementError::NoFit(reasons) if reasons.is_empty() && self.candidates.unavailable.is_empty() => {
                 "no machine is asleep".to_owned()
             }
-            PlacementError::NoRoom(tally) => {
-                let all = tally.iter().chain(&self.spares.barred);
-                Vec::from_iter(all.map(|(why, count)| format!("{count} {why}"))).join(", ")
+            PlacementError::NoFit(reasons) => {
+                let counts = reasons.iter().chain(&self.candidates.unavailable);
+                counts.map(|(reason, count)| format!("{count} {reason}")).collect::<Vec<_>>().join(", ")
             }
         };
-        ScaleUpStatus::Waits(why[..why.floor_char_boundary(MAX_MESSAGE)].into())
+        ScaleUpStatus::NotTriggered(message[..message.floor_char_boundary(MAX_MESSAGE_BYTES)].into())
     }
 }

@@ -1,4 +1,7 @@
-//! Finds the first node that the scheduler's filters accept, within a namespace's share of processor time.
+//! Finds the first node in a list that the scheduler's filter plugins accept for a pod.
+//!
+//! Tenants can write pods that are very expensive to filter. Each namespace therefore has a budget of CPU time per
+//! search, and its remaining pods are skipped once that is used up.
 
 use std::borrow::Cow;
 use std::cell::RefCell;
@@ -14,140 +17,206 @@ use scheduler_framework::status::Status;
 
 use super::node_groups::{GROUP_FILTERS, NodeGroups};
 
-/// Counting pods would not do: one with many terms or with selectors of devices costs as much as thousands.
-const SHARE: Duration = Duration::from_millis(300);
-/// Reading the cpu_clock costs as much as some runs of ordinary filters.
-const RUNS_PER_READING: usize = 32;
+/// The budget is a time rather than a number of pods, because one pod with many affinity terms or device selectors can
+/// cost as much as thousands of ordinary ones.
+const NAMESPACE_BUDGET: Duration = Duration::from_millis(300);
+/// Reading the CPU clock costs as much as several runs of ordinary filters, so it is not done after each.
+const RUNS_PER_CLOCK_READING: usize = 32;
 
-/// A node with the room that it has left. Most are full, and this tells so without running a filter.
+/// The unrequested resources of a node. Most nodes are full, and this shows it without running any filter.
 #[derive(Clone, Copy)]
 pub struct NodeCapacity {
-    /// The slot in the cache, or the position among the spares.
+    /// Identifies the node, as described by [`Nodes`].
     pub index: usize,
-    /// Pods, processors, memory, and all extended resources together.
-    free: [i64; 4],
+    free_pods: i64,
+    free_milli_cpu: i64,
+    free_memory: i64,
+    /// The sum over all extended resources, which is an upper bound for each of them.
+    free_extended: i64,
 }
 
 impl NodeCapacity {
     pub fn new(index: usize, info: &NodeInfo) -> Self {
-        let (all, used) = (&info.node.allocatable, &info.requested);
-        let left = |all: i64, used: i64| all.saturating_sub(used).max(0);
-        let extended = all.scalar_resources.iter().map(|(name, all)| left(*all, used.get(name)));
-        let free = [
-            left(info.node.allowed_pod_number, info.pods.len().try_into().unwrap_or(i64::MAX)),
-            left(all.milli_cpu, used.milli_cpu),
-            left(all.memory, used.memory),
-            extended.fold(0, i64::saturating_add),
-        ];
-        Self { index, free }
+        let allocatable = &info.node.allocatable;
+        let free = |total: i64, used: i64| total.saturating_sub(used).max(0);
+        let extended = allocatable.scalar_resources.iter().map(|(name, total)| free(*total, info.requested.get(name)));
+        Self {
+            index,
+            free_pods: free(info.node.allowed_pod_number, info.pods.len().try_into().unwrap_or(i64::MAX)),
+            free_milli_cpu: free(allocatable.milli_cpu, info.requested.milli_cpu),
+            free_memory: free(allocatable.memory, info.requested.memory),
+            free_extended: extended.fold(0, i64::saturating_add),
+        }
     }
 }
 
-/// Numbers of machines by reason.
+/// Tells where the nodes of a search are stored.
+#[derive(Clone, Copy)]
+pub enum Nodes<'a> {
+    /// [`NodeCapacity::index`] is a slot in the scheduler's cache.
+    InCache,
+    /// [`NodeCapacity::index`] is an index into this list of Machines that could be woken. They are kept out of the
+    /// cache, where each would count as an empty topology domain and keep pods with spread constraints off all others.
+    Candidates(&'a [NodeInfo]),
+}
+
+/// For each reason, the number of nodes that a pod does not fit for that reason.
 pub type ReasonCounts = BTreeMap<Cow<'static, str>, usize>;
 
 pub enum PlacementError {
-    TooCostly,
-    /// No node could take it, for this reason.
-    Hopeless(String),
-    /// The tally is made only for spares.
-    NoRoom(ReasonCounts),
+    /// The pod's namespace has used up its CPU budget.
+    OverBudget,
+    /// No node could ever take the pod, for example because its claim does not exist. The text says why.
+    Unresolvable(String),
+    /// None of the given nodes takes the pod. The reasons are only counted for [`Nodes::Candidates`].
+    NoFit(ReasonCounts),
+}
+
+/// The numbers of nodes that have too little of each resource.
+#[derive(Default)]
+struct Shortages {
+    pods: usize,
+    cpu: usize,
+    memory: usize,
+    extended: usize,
+}
+
+impl Shortages {
+    /// Adds the counts to `reasons`. `extended_name` is the name of the extended resource that the pod requests.
+    fn report(&self, extended_name: &str, reasons: &mut ReasonCounts) {
+        let counts = [("pods", self.pods), ("cpu", self.cpu), ("memory", self.memory), (extended_name, self.extended)];
+        for (resource, count) in counts {
+            if count > 0 {
+                *reasons.entry(format!("Insufficient {resource}").into()).or_default() += count;
+            }
+        }
+    }
+}
+
+/// A filter's rejection of one node, or of all nodes of a group.
+#[derive(Clone)]
+struct Rejection {
+    status: Status,
+    nodes: usize,
+}
+
+impl Rejection {
+    fn report(self, reasons: &mut ReasonCounts) {
+        for reason in self.status.reasons {
+            *reasons.entry(reason).or_default() += self.nodes;
+        }
+    }
 }
 
 pub struct NodeSearch<'a> {
     profile: &'a Profile,
     cpu_clock: &'a dyn Fn() -> Duration,
-    spent: HashMap<String, Duration>,
-    /// The reading at which the current namespace has had its share.
-    limit: Duration,
-    /// Those of the cache, and of the spares.
-    groups: [RefCell<NodeGroups>; 2],
+    spent_by_namespace: HashMap<String, Duration>,
+    /// The reading of the CPU clock at which the namespace of the current pod has used up its budget.
+    deadline: Duration,
+    cache_groups: RefCell<NodeGroups>,
+    candidate_groups: RefCell<NodeGroups>,
 }
 
 impl<'a> NodeSearch<'a> {
     pub fn new(profile: &'a Profile, cpu_clock: &'a dyn Fn() -> Duration) -> Self {
-        Self { profile, cpu_clock, spent: HashMap::new(), limit: Duration::ZERO, groups: Default::default() }
+        Self {
+            profile,
+            cpu_clock,
+            spent_by_namespace: HashMap::new(),
+            deadline: Duration::ZERO,
+            cache_groups: RefCell::default(),
+            candidate_groups: RefCell::default(),
+        }
     }
 
-    /// Does work at the cost of a pod's namespace, unless that has had its share.
-    pub fn charge<T>(&mut self, pod: &Pod, work: impl FnOnce(&Self) -> T) -> Option<T> {
-        let spent = self.spent.get(&pod.spec.namespace).copied().unwrap_or_default();
-        let left = SHARE.checked_sub(spent)?;
-        let began = (self.cpu_clock)();
-        self.limit = began + left;
-        let outcome = work(self);
-        self.spent.insert(pod.spec.namespace.clone(), spent + (self.cpu_clock)().saturating_sub(began));
-        Some(outcome)
+    /// Runs `work`, and charges its CPU time to the pod's namespace. Returns `None` without running it if that namespace
+    /// has no budget left.
+    pub fn within_budget<T>(&mut self, pod: &Pod, work: impl FnOnce(&Self) -> T) -> Option<T> {
+        let spent = self.spent_by_namespace.get(&pod.spec.namespace).copied().unwrap_or_default();
+        let remaining = NAMESPACE_BUDGET.checked_sub(spent)?;
+        let start = (self.cpu_clock)();
+        self.deadline = start + remaining;
+        let output = work(self);
+        self.spent_by_namespace.insert(pod.spec.namespace.clone(), spent + (self.cpu_clock)().saturating_sub(start));
+        Some(output)
     }
 
-    pub fn is_exhausted(&self, runs: usize) -> bool {
-        runs % RUNS_PER_READING == 1 && (self.cpu_clock)() > self.limit
+    /// Returns true if the current namespace has used up its budget. `runs` counts the iterations of the caller's loop.
+    /// The clock is read after the first one, and then only every [`RUNS_PER_CLOCK_READING`] iterations.
+    pub fn is_over_budget(&self, runs: usize) -> bool {
+        runs % RUNS_PER_CLOCK_READING == 1 && (self.cpu_clock)() > self.deadline
     }
 
-    /// Returns a position in `hosts`. Those are in the cache, or else among `spares`: in the cache, a sleeper would
-    /// count as an empty domain and keep pods with spread constraints from every other node.
+    /// Returns the position in `capacities` of the first node on which the pod fits.
     pub fn find(
         &self,
         cache: &mut Cache,
         pod: &Pod,
-        hosts: &[NodeCapacity],
-        spares: Option<&[NodeInfo]>,
+        capacities: &[NodeCapacity],
+        nodes: Nodes<'_>,
     ) -> Result<usize, PlacementError> {
         cache.ensure_counts(&self.profile.count_queries(pod, &[]));
         let cache = &*cache;
         let cycle = Cycle { pod, cache, default_constraints: &[] };
         for plugin in self.profile.filter_plugins() {
-            plugin.pre_filter(&cycle).map_err(|status| PlacementError::Hopeless(status.reasons.join(", ")))?;
+            plugin.pre_filter(&cycle).map_err(|status| PlacementError::Unresolvable(status.reasons.join(", ")))?;
         }
-        let plugins = self.profile.filter_plugins();
-        let filters = Vec::from_iter(plugins.filter_map(|plugin| Some((plugin.name(), plugin.filter(&cycle)?))));
-        let mut groups = self.groups[usize::from(spares.is_some())].borrow_mut();
+        let filters: Vec<_> =
+            self.profile.filter_plugins().filter_map(|plugin| Some((plugin.name(), plugin.filter(&cycle)?))).collect();
+        let counts_reasons = matches!(nodes, Nodes::Candidates(_));
+        let mut groups =
+            if counts_reasons { self.candidate_groups.borrow_mut() } else { self.cache_groups.borrow_mut() };
         let grouping = groups.for_pod(pod);
-        // By group, with the number of its hosts.
-        let mut refusals: Vec<Option<(Status, usize)>> = Vec::new();
         let requests = &pod.spec.requests;
+        // A resource that a DeviceClass provides does not appear in a node's allocatable resources.
         let extended = requests.scalar_resources.iter().find(|(name, _)| cache.devices.class_of(name).is_none());
-        let (extended, amount) = extended.map_or(("", 0), |(name, amount)| (&**name, *amount));
-        let (mut tally, mut short, mut runs) = (ReasonCounts::new(), [0; 4], 0);
-        let mut count = |status: Status, hosts: usize| {
-            let reasons = status.reasons.into_iter().filter(|_| spares.is_some());
-            reasons.for_each(|reason| *tally.entry(reason).or_default() += hosts);
-        };
-        for (position, host) in hosts.iter().enumerate() {
-            match host.free {
-                [0, ..] => short[0] += 1,
-                [_, cpu, ..] if cpu < requests.milli_cpu => short[1] += 1,
-                [.., memory, _] if memory < requests.memory => short[2] += 1,
-                [.., others] if others < amount => short[3] += 1,
-                _ => {
-                    let info = spares.map_or_else(|| cache.node_info(host.index), |spares| &spares[host.index]);
-                    let group = grouping.of(host.index, &info.node);
-                    if let Some(Some((_, hosts))) = refusals.get_mut(group) {
-                        *hosts += 1;
-                        continue;
-                    }
-                    let refusal = filters.iter().find_map(|(plugin, filter)| Some((plugin, filter(info)?)));
-                    let Some((plugin, status)) = refusal else { return Ok(position) };
-                    // A search for devices can be long, so the cpu_clock is read after each.
-                    runs = if pod.spec.num_resource_claims > 0 { 1 } else { runs + 1 };
-                    if self.is_exhausted(runs) {
-                        return Err(PlacementError::TooCostly);
-                    }
-                    if GROUP_FILTERS.contains(plugin) {
-                        refusals.resize(refusals.len().max(group + 1), None);
-                        refusals[group] = Some((status, 1));
-                    } else {
-                        count(status, 1);
-                    }
+        let (extended_name, extended_amount) = extended.map_or(("", 0), |(name, amount)| (&**name, *amount));
+        let mut rejections_by_group: Vec<Option<Rejection>> = Vec::new();
+        let mut shortages = Shortages::default();
+        let mut reasons = ReasonCounts::new();
+        let mut runs = 0;
+        for (position, capacity) in capacities.iter().enumerate() {
+            if capacity.free_pods == 0 {
+                shortages.pods += 1;
+            } else if capacity.free_milli_cpu < requests.milli_cpu {
+                shortages.cpu += 1;
+            } else if capacity.free_memory < requests.memory {
+                shortages.memory += 1;
+            } else if capacity.free_extended < extended_amount {
+                shortages.extended += 1;
+            } else {
+                let info = match nodes {
+                    Nodes::InCache => cache.node_info(capacity.index),
+                    Nodes::Candidates(infos) => &infos[capacity.index],
+                };
+                let group = grouping.group_of(capacity.index, &info.node);
+                if let Some(Some(rejection)) = rejections_by_group.get_mut(group) {
+                    rejection.nodes += 1;
+                    continue;
+                }
+                let failed_filter = filters.iter().find_map(|(plugin, filter)| Some((plugin, filter(info)?)));
+                let Some((plugin, status)) = failed_filter else { return Ok(position) };
+                // Allocating devices can take long, so for such a pod the clock is read after every node.
+                runs = if pod.spec.num_resource_claims > 0 { 1 } else { runs + 1 };
+                if self.is_over_budget(runs) {
+                    return Err(PlacementError::OverBudget);
+                }
+                let rejection = Rejection { status, nodes: 1 };
+                if GROUP_FILTERS.contains(plugin) {
+                    rejections_by_group.resize(rejections_by_group.len().max(group + 1), None);
+                    rejections_by_group[group] = Some(rejection);
+                } else if counts_reasons {
+                    rejection.report(&mut reasons);
                 }
             }
         }
-        refusals.into_iter().flatten().for_each(|(status, hosts)| count(status, hosts));
-        for (name, count) in ["pods", "cpu", "memory", extended].into_iter().zip(short) {
-            if count > 0 && spares.is_some() {
-                *tally.entry(format!("Insufficient {name}").into()).or_default() += count;
+        if counts_reasons {
+            for rejection in rejections_by_group.into_iter().flatten() {
+                rejection.report(&mut reasons);
             }
+            shortages.report(extended_name, &mut reasons);
         }
-        Err(PlacementError::NoRoom(tally))
+        Err(PlacementError::NoFit(reasons))
     }
 }

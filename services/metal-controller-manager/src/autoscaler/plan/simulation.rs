@@ -1,4 +1,7 @@
-//! Changes of the scheduler's cache that are taken back, which costs less than a copy of it.
+//! Simulates scheduling decisions by changing the scheduler's cache in place, with an undo log. That is much cheaper than
+//! copying the cache for each pass.
+//!
+//! A *slot* is the index of a node in that cache.
 
 use std::sync::Arc;
 
@@ -10,78 +13,90 @@ use scheduler_framework::pod::Pod;
 use scheduler_framework::volumes::PodVolumes;
 use serde_json::Value;
 
-enum Undo {
-    Node(Arc<str>, Option<Arc<Node>>),
-    Added(Arc<str>),
-    Removed(Arc<Pod>),
-    Assumed(PodVolumes, Vec<Reservation>),
-    Released(Box<ResourceClaimObject>),
+/// An entry of the undo log. It holds what is needed to revert the change.
+enum Change {
+    NodeSet { name: Arc<str>, previous: Option<Arc<Node>> },
+    PodAdded { uid: Arc<str> },
+    PodRemoved(Arc<Pod>),
+    ResourcesAssumed { volumes: PodVolumes, devices: Vec<Reservation> },
+    ClaimReleased(Box<ResourceClaimObject>),
 }
 
 pub struct Simulation<'a> {
     pub cache: &'a mut Cache,
-    log: Vec<Undo>,
+    undo_log: Vec<Change>,
 }
 
 impl<'a> Simulation<'a> {
     pub fn new(cache: &'a mut Cache) -> Self {
-        Self { cache, log: Vec::new() }
+        Self { cache, undo_log: Vec::new() }
     }
 
-    /// Returns its slot.
+    /// Adds or replaces a node, and returns its slot.
     pub fn set_node(&mut self, node: &Arc<Node>) -> usize {
-        self.log.push(Undo::Node(Arc::clone(&node.name), self.cache.set_node(Arc::clone(node))));
+        let previous = self.cache.set_node(Arc::clone(node));
+        self.undo_log.push(Change::NodeSet { name: Arc::clone(&node.name), previous });
         self.cache.slot(&node.name).unwrap_or_default()
     }
 
-    /// Gives a pod its node, volumes and devices, as the scheduler would.
+    /// Assigns a pod to the node in `slot`, and reserves its volumes and devices as the scheduler would.
     pub fn place(&mut self, pod: &Pod, slot: usize) {
         let node = Arc::clone(&self.cache.node_info(slot).node);
-        let (volumes, devices) = (&mut self.cache.volumes, &mut self.cache.devices);
+        let Cache { volumes, devices, .. } = &mut *self.cache;
         if !pod.spec.volume_claims.is_empty() || !pod.resource_claims().is_empty() || devices.can_serve(pod) {
-            let chosen =
+            let chosen_volumes =
                 volumes.find_pod_volumes(&volumes.pod_volume_claims(pod).delay_binding, &node).unwrap_or_default();
             let reservations = devices.reservations(pod, &node).unwrap_or_default();
-            volumes.assume(&chosen, &node.name);
+            volumes.assume(&chosen_volumes, &node.name);
             devices.assume(&reservations);
-            self.log.push(Undo::Assumed(chosen, reservations));
+            self.undo_log.push(Change::ResourcesAssumed { volumes: chosen_volumes, devices: reservations });
         }
         self.cache.add_pod(Arc::new(pod.assigned_to(&node.name)));
-        self.log.push(Undo::Added(Arc::clone(&pod.uid)));
+        self.undo_log.push(Change::PodAdded { uid: Arc::clone(&pod.uid) });
     }
 
-    /// Takes a pod from its node, and frees the devices that only it uses. Returns its successor.
+    /// Removes a pod from its node, and frees the devices that no other pod uses. Returns the unscheduled pod that its
+    /// controller would create as a replacement.
     pub fn evict(&mut self, pod: &Pod) -> Pod {
-        self.log.extend(self.cache.remove_pod(&pod.uid).map(Undo::Removed));
-        let devices = &mut self.cache.devices;
-        let own = devices.claims_of(pod).into_iter().filter(|it| it.reserved_for().all(|uid| uid == &*pod.uid));
-        for claim in Vec::from_iter(own.map(|claim| claim.object.clone())) {
-            devices.set_claim(ResourceClaimObject { status: Value::Null, ..claim.clone() });
-            self.log.push(Undo::Released(Box::new(claim)));
+        if let Some(removed) = self.cache.remove_pod(&pod.uid) {
+            self.undo_log.push(Change::PodRemoved(removed));
         }
+        let devices = &mut self.cache.devices;
+        let exclusive_claims: Vec<ResourceClaimObject> = devices
+            .claims_of(pod)
+            .into_iter()
+            .filter(|claim| claim.reserved_for().all(|uid| uid == &*pod.uid))
+            .map(|claim| claim.object.clone())
+            .collect();
+        for claim in exclusive_claims {
+            devices.set_claim(ResourceClaimObject { status: Value::Null, ..claim.clone() });
+            self.undo_log.push(Change::ClaimReleased(Box::new(claim)));
+        }
+        // The claim that the scheduler has generated for the pod's extended resources is deleted with the pod.
         if let Some(claim) = devices.stale_extended_claim(pod).map(|claim| claim.object.clone()) {
             devices.remove_claim(&claim.metadata.namespace, &claim.metadata.name);
-            self.log.push(Undo::Released(Box::new(claim)));
+            self.undo_log.push(Change::ClaimReleased(Box::new(claim)));
         }
         Pod { node_name: "".into(), terminating: false, ..pod.clone() }
     }
 
-    pub fn mark(&self) -> usize {
-        self.log.len()
+    /// Returns a position for [`Self::roll_back_to`]. The start of the simulation is 0.
+    pub fn checkpoint(&self) -> usize {
+        self.undo_log.len()
     }
 
-    pub fn undo_to(&mut self, mark: usize) {
-        for undo in self.log.drain(mark..).rev() {
-            match undo {
-                Undo::Node(_, Some(old)) => drop(self.cache.set_node(old)),
-                Undo::Node(name, None) => self.cache.remove_node(&name),
-                Undo::Added(uid) => drop(self.cache.remove_pod(&uid)),
-                Undo::Removed(pod) => self.cache.add_pod(pod),
-                Undo::Assumed(volumes, reservations) => {
+    pub fn roll_back_to(&mut self, checkpoint: usize) {
+        for change in self.undo_log.drain(checkpoint..).rev() {
+            match change {
+                Change::NodeSet { previous: Some(previous), .. } => drop(self.cache.set_node(previous)),
+                Change::NodeSet { name, previous: None } => self.cache.remove_node(&name),
+                Change::PodAdded { uid } => drop(self.cache.remove_pod(&uid)),
+                Change::PodRemoved(pod) => self.cache.add_pod(pod),
+                Change::ResourcesAssumed { volumes, devices } => {
                     self.cache.volumes.forget(&volumes);
-                    self.cache.devices.forget(&reservations);
+                    self.cache.devices.forget(&devices);
                 }
-                Undo::Released(claim) => self.cache.devices.set_claim(*claim),
+                Change::ClaimReleased(claim) => self.cache.devices.set_claim(*claim),
             }
         }
     }
