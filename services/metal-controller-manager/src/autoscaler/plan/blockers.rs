@@ -1,102 +1,142 @@
-//! What keeps a machine awake, short of a lack of room elsewhere. The names are upstream's where it has one.
+//! The checks that keep a Machine from being drained, other than a lack of capacity on the remaining nodes. The reasons
+//! have the same names as in upstream's cluster autoscaler, where that has an equivalent.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use component_helpers::taints::Taint;
+use metal_api::PowerPolicy;
 use scheduler_framework::cache::Cache;
 use scheduler_framework::node::NodeInfo;
 use scheduler_framework::pod::Pod;
 use scheduler_framework::resource::Resource;
 
 use super::Pass;
-use super::context::{FAILED, MachineContext};
+use super::context::{MachineContext, SCALE_DOWN_FAILED};
 use crate::autoscaler::kinds::{Drainability, TO_BE_DELETED, is_expendable};
-use crate::fleet::kinds::{PowerPolicy, Reason, reason};
+use crate::fleet::reason::{Reason, reason};
 
 /// Upstream's `--scale-down-utilization-threshold`, in thousandths.
-const THRESHOLD: i128 = 500;
-/// A drain that fails has disturbed pods for nothing, so it is not soon repeated.
-const HOLD_AFTER_FAILURE: Duration = Duration::from_secs(1800);
+const UTILIZATION_THRESHOLD: i128 = 500;
+/// The delay before a failed drain is repeated. It is long, because each attempt disrupts pods.
+const BACKOFF_AFTER_FAILURE: Duration = Duration::from_secs(1800);
 
-/// Returns the slot of a candidate's node.
-pub fn of_machine(pass: &Pass<'_>, case: &MachineContext<'_>, cache: &Cache) -> Result<usize, Reason> {
-    let (machine, name) = (&case.member.machine, case.member.name());
-    let refuse = |applies: bool, name, message: &str| if applies { Err(reason(name, message)) } else { Ok(()) };
-    refuse(machine.status.control_plane, "ControlPlane", "only workers sleep")?;
-    refuse(machine.spec.power != PowerPolicy::Auto, "PowerPolicy", "spec.power is not Auto")?;
-    let ready = case.node.zip(cache.slot(name)).filter(|_| case.is_ready());
-    let (node, slot) = ready.ok_or_else(|| reason("NotReady", "it has no Ready Node"))?;
-    case.member.can_wake()?;
-    refuse(node.node.unschedulable, "Cordoned", "its Node is cordoned")?;
-    refuse(node.is_scale_down_disabled, "ScaleDownDisabled", "its Node has the annotation scale-down-disabled")?;
-    if let Some((at, why)) = &case.memory.failure {
-        refuse(!pass.has_lasted(*at, HOLD_AFTER_FAILURE), FAILED, why)?;
+/// Checks whether a Machine is a candidate for scale-down. If so, returns the slot of its node in the scheduler's cache.
+pub fn check_machine(pass: &Pass<'_>, context: &MachineContext<'_>, cache: &Cache) -> Result<usize, Reason> {
+    let machine = &context.machine.object;
+    let name = context.machine.name();
+    if machine.status.fleet.control_plane {
+        return Err(reason("ControlPlane", "only workers sleep"));
     }
-    if let Some(volume) = pass.facts.volumes.of(name).next() {
+    if machine.spec.power != PowerPolicy::Auto {
+        return Err(reason("PowerPolicy", "spec.power is not Auto"));
+    }
+    let (node, slot) = match (context.node, cache.slot(name)) {
+        (Some(node), Some(slot)) if context.is_ready() => (node, slot),
+        _ => return Err(reason("NotReady", "it has no Ready Node")),
+    };
+    context.machine.check_can_wake()?;
+    if node.node.unschedulable {
+        return Err(reason("Cordoned", "its Node is cordoned"));
+    }
+    if node.is_scale_down_disabled {
+        return Err(reason("ScaleDownDisabled", "its Node has the annotation scale-down-disabled"));
+    }
+    if let Some(failure) = &context.observed.last_failure
+        && !pass.has_elapsed(failure.at, BACKOFF_AFTER_FAILURE)
+    {
+        return Err(reason(SCALE_DOWN_FAILED, &failure.message));
+    }
+    if let Some(volume) = pass.facts.local_volumes.get(name).next() {
         return Err(reason("LocalVolume", format!("it holds {volume}")));
     }
+    // The simulation of the scale-up has added the pending pods to the nodes on which they fit.
     let info = cache.node_info(slot);
-    refuse(
-        info.pods.iter().any(|it| pass.facts.pending.contains_key(&it.uid)),
-        "PodsExpected",
-        "pending pods need it",
-    )?;
-    // If the real Node has less room than was foreseen, that pod would wake it again and again.
-    let is_in_vain = case.memory.woken_for.as_ref().is_some_and(|uid| pass.facts.pending.contains_key(uid));
-    refuse(is_in_vain, "PodsExpected", "the pod that woke it is still pending")?;
-    let (share, resource) = utilization(pass, info);
-    refuse(share >= THRESHOLD, "NotUnderutilized", &format!("pods request half of its {resource} or more"))?;
+    if info.pods.iter().any(|pod| pass.facts.pending.contains_key(&pod.uid)) {
+        return Err(reason("PodsExpected", "pending pods need it"));
+    }
+    // If the real Node has less capacity than its record said, the same pod would otherwise wake it again and again.
+    if context.observed.woken_for.as_ref().is_some_and(|uid| pass.facts.pending.contains_key(uid)) {
+        return Err(reason("PodsExpected", "the pod that woke it is still pending"));
+    }
+    let Utilization { thousandths, resource } = utilization(pass, info);
+    if thousandths >= UTILIZATION_THRESHOLD {
+        return Err(reason("NotUnderutilized", format!("pods request half of its {resource} or more")));
+    }
     Ok(slot)
 }
 
-/// The pods that a drain has to see gone.
-pub fn leaving<'a>(pass: &'a Pass<'_>, info: &'a NodeInfo) -> impl Iterator<Item = &'a Arc<Pod>> {
+/// Returns the pods of a node that must be gone before it can sleep, which are all except DaemonSet and static pods.
+pub fn pods_to_drain<'a>(pass: &'a Pass<'_>, info: &'a NodeInfo) -> impl Iterator<Item = &'a Arc<Pod>> {
     let drainability = &pass.facts.drainability;
     info.pods.iter().filter(move |pod| !matches!(drainability.get(&pod.uid), Some(Drainability::Daemon(_))))
 }
 
-/// Returns the thousandths that are requested of the scarcest resource, and its name.
-pub fn utilization<'a>(pass: &Pass<'_>, info: &'a NodeInfo) -> (i128, &'a str) {
-    let (all, mut used) = (&info.node.allocatable, Resource::default());
-    for pod in leaving(pass, info).filter(|pod| !pod.terminating && !is_expendable(pod)) {
-        used.merge(&pod.spec.requests, i64::saturating_add);
+/// The share of one of a node's resources that pods request.
+#[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Utilization<'a> {
+    pub thousandths: i128,
+    resource: &'a str,
+}
+
+/// Returns the utilization of the node's most heavily requested resource, counting only pods that would have to move.
+pub fn utilization<'a>(pass: &Pass<'_>, info: &'a NodeInfo) -> Utilization<'a> {
+    let allocatable = &info.node.allocatable;
+    let mut requested = Resource::default();
+    for pod in pods_to_drain(pass, info).filter(|pod| !pod.terminating && !is_expendable(pod)) {
+        requested.merge(&pod.spec.requests, i64::saturating_add);
     }
-    let names = ["cpu", "memory"].into_iter().chain(all.scalar_resources.keys().map(|name| &**name));
-    names.map(|it| (i128::from(used.get(it)) * 1000 / i128::from(all.get(it).max(1)), it)).max().unwrap_or_default()
+    let of_resource = |resource: &'a str| {
+        let thousandths = i128::from(requested.get(resource)) * 1000 / i128::from(allocatable.get(resource).max(1));
+        Utilization { thousandths, resource }
+    };
+    let resources = ["cpu", "memory"].into_iter().chain(allocatable.scalar_resources.keys().map(|name| &**name));
+    resources.map(of_resource).max().unwrap_or_default()
 }
 
-pub fn blame(pod: &Pod, name: &'static str, why: &str) -> Reason {
-    reason(name, format!("the pod {} {why}", pod.key()))
+/// Builds the reason for a pod that keeps its Machine awake. `explanation` completes a sentence about the pod.
+pub fn blocked_by_pod(pod: &Pod, name: &'static str, explanation: &str) -> Reason {
+    reason(name, format!("the pod {} {explanation}", pod.key()))
 }
 
-/// Tells whether a pod that leaves needs room elsewhere.
-pub fn of_pod(pass: &Pass<'_>, pod: &Pod, is_draining: bool) -> Result<bool, Reason> {
-    let resident = pass.facts.drainability.get(&pod.uid);
+/// Tells whether a pod that leaves a drained node needs capacity elsewhere.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Replacement {
+    Needed,
+    NotNeeded,
+}
+
+/// Checks that a pod on the Machine of `context` may be evicted.
+pub fn check_pod(pass: &Pass<'_>, context: &MachineContext<'_>, pod: &Pod) -> Result<Replacement, Reason> {
+    let drainability = pass.facts.drainability.get(&pod.uid);
     if pod.terminating {
-        return Ok(is_draining
-            && !is_expendable(pod)
-            && matches!(resident, Some(Drainability::Movable { is_stateful: true, .. })));
+        // Other controllers have already created the replacement, but a StatefulSet waits until the pod is gone.
+        let is_stateful = matches!(drainability, Some(Drainability::Movable { is_stateful: true, .. }));
+        let awaits_replacement = context.is_draining() && is_stateful && !is_expendable(pod);
+        return Ok(if awaits_replacement { Replacement::Needed } else { Replacement::NotNeeded });
     }
-    if let Some(Drainability::Blocking(name, why)) = resident
-        && (!is_expendable(pod) || *name == "NotSafeToEvict")
+    if let Some(Drainability::Blocking { reason, explanation }) = drainability
+        && (!is_expendable(pod) || *reason == "NotSafeToEvict")
     {
-        return Err(blame(pod, name, why));
+        return Err(blocked_by_pod(pod, reason, explanation));
     }
-    let taint = Taint { key: TO_BE_DELETED.to_owned(), value: String::new(), effect: "NoSchedule".to_owned() };
-    if pod.spec.tolerates_taints(&[taint]) {
-        return Err(blame(pod, "ToleratesDrain", "tolerates the taint of a drain"));
+    // The replacement of such a pod could be scheduled to the same node again.
+    let drain_taint = Taint { key: TO_BE_DELETED.to_owned(), value: String::new(), effect: "NoSchedule".to_owned() };
+    if pod.spec.tolerates_taints(&[drain_taint]) {
+        return Err(blocked_by_pod(pod, "ToleratesDrain", "tolerates the taint of a drain"));
     }
-    let mut budgets = pass.facts.budgets.of(&pod.spec.namespace).filter(|(it, _)| it.matches(Some(&pod.spec.labels)));
+    let mut budgets =
+        pass.facts.budgets.get(&pod.spec.namespace).filter(|budget| budget.selector.matches(Some(&pod.spec.labels)));
     match (budgets.next(), budgets.next()) {
-        (_, Some(_)) => Err(blame(pod, "NotEnoughPdb", "has several disruption budgets")),
-        // A drain uses up budgets itself, and then waits for them.
-        (Some((_, ..=0)), _) if !is_draining => {
-            Err(blame(pod, "NotEnoughPdb", "has a budget that allows no disruption"))
+        (_, Some(_)) => Err(blocked_by_pod(pod, "NotEnoughPdb", "has several disruption budgets")),
+        // A drain in progress exhausts budgets itself, and then waits for them to recover.
+        (Some(budget), None) if budget.disruptions_allowed <= 0 && !context.is_draining() => {
+            Err(blocked_by_pod(pod, "NotEnoughPdb", "has a budget that allows no disruption"))
         }
-        (None, _) if matches!(resident, Some(Drainability::Movable { needs_budget: true, .. })) => {
-            Err(blame(pod, "UnmovableKubeSystemPod", "has no disruption budget"))
+        (None, None) if matches!(drainability, Some(Drainability::Movable { needs_budget: true, .. })) => {
+            Err(blocked_by_pod(pod, "UnmovableKubeSystemPod", "has no disruption budget"))
         }
-        _ => Ok(!is_expendable(pod)),
+        _ if is_expendable(pod) => Ok(Replacement::NotNeeded),
+        _ => Ok(Replacement::Needed),
     }
 }

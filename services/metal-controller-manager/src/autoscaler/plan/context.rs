@@ -1,191 +1,236 @@
-//! One Machine in one pass, and the stages that need no simulation: asleep, and on the way back.
+//! The state of one Machine during one pass of the autoscaler.
+//!
+//! This file also follows the Machines that are asleep or waking, which needs no simulation of pods. The later parts of
+//! the pass then change the state of those Machines that must wake or can be drained.
 
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use metal_api::PowerPolicy;
 use scheduler_framework::cache::Cache;
 use serde_json::Value;
 
 use super::Pass;
-use crate::autoscaler::kinds::{CachedMachine, LastNode, NodeDetails, Pool};
-use crate::fleet::kinds::{PowerPolicy, Reason, reason};
+use crate::autoscaler::kinds::{CachedMachine, NodeDetails, Pool, RecordedNode};
+use crate::fleet::reason::{Reason, reason};
 
-/// Upstream's `--max-node-provision-time`.
+/// The time within which a woken Machine must have a Ready Node. It is upstream's `--max-node-provision-time`.
 const WAKE_TIMEOUT: Duration = Duration::from_secs(900);
-/// For a drain, and again for the shutdown to begin.
+/// The time within which a drain must finish. The same time is then allowed for the shutdown to begin.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(600);
 const WAKE_TIMED_OUT: &str = "WakeTimedOut";
-pub const FAILED: &str = "ScaleDownFailed";
+pub const SCALE_DOWN_FAILED: &str = "ScaleDownFailed";
 
+/// The order of the variants matters: candidates for scale-down and for scale-up are both sorted by it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ScalingState {
+    /// The Machine's pods are being evicted.
     Draining,
+    /// The Machine's pods would fit elsewhere, and it is drained once that has been so for `sleepAfter`.
     Unneeded,
-    /// The autoscaler leaves it as it is.
+    /// The autoscaler leaves the Machine as it is.
     Kept,
+    /// The Machine has been drained, and is off or shutting down.
     Asleep,
     Waking,
-    /// It did not come back in time.
-    Lost,
+    /// The Machine was woken, but has not come back in time.
+    WakeTimedOut,
 }
 
+/// What the current leader remembers about a Machine from one pass to the next.
 pub struct ObservedState {
-    pub stage: ScalingState,
+    pub state: ScalingState,
+    /// The time at which the Machine entered `state`.
     pub since: Instant,
-    /// When the taint of this drain was first seen.
-    pub tainted: Option<Instant>,
-    /// When and why it last failed to go to sleep.
-    pub failure: Option<(Instant, String)>,
-    /// The UID of the pod that last woke it.
+    /// The time at which the taint of the current drain was first seen on the Node.
+    pub tainted_at: Option<Instant>,
+    pub last_failure: Option<ScaleDownFailure>,
+    /// The UID of the pod for which the Machine was last woken.
     pub woken_for: Option<Arc<str>>,
 }
 
+pub struct ScaleDownFailure {
+    pub at: Instant,
+    pub message: String,
+}
+
 pub struct MachineContext<'a> {
-    pub member: &'a Arc<CachedMachine>,
-    /// Only one that autoscales, with its position among the pools.
+    pub machine: &'a Arc<CachedMachine>,
+    /// The Machine's pool and that pool's index in the snapshot. It is `None` unless the pool autoscales.
     pub pool: Option<(usize, &'a Pool)>,
     pub node: Option<&'a NodeDetails>,
-    pub memory: ObservedState,
-    pub why: Reason,
-    /// Set at the end of a drain: the new `lastNode`.
-    pub record: Option<Value>,
+    pub observed: ObservedState,
+    /// The explanation of the state, for `status.autoscaler`.
+    pub reason: Reason,
+    /// The new value of `status.lastNode`. It is set when a drain has finished, and makes the Machine go to sleep.
+    pub new_last_node: Option<Value>,
     now: Instant,
 }
 
 impl<'a> MachineContext<'a> {
-    pub fn new(pass: &Pass<'a>, cache: &Cache, member: &'a Arc<CachedMachine>, memory: Option<ObservedState>) -> Self {
-        let (now, labels) = (pass.fleet.now, member.machine.metadata.labels.as_ref());
-        let pool = pass.fleet.pools.iter().map(|it| &**it).enumerate().find(|(_, it)| it.selector.matches(labels));
-        let mut case = Self {
-            member,
+    /// `observed` is `None` for a Machine that this leader sees for the first time.
+    pub fn new(
+        pass: &Pass<'a>,
+        cache: &Cache,
+        machine: &'a Arc<CachedMachine>,
+        observed: Option<ObservedState>,
+    ) -> Self {
+        let now = pass.snapshot.now;
+        let mut pools = pass.snapshot.pools.iter().map(Arc::as_ref).enumerate();
+        let pool = pools.find(|(_, pool)| pool.selects(&machine.object));
+        let mut context = Self {
+            machine,
             pool: pool.filter(|(_, pool)| pool.sleep_after.is_some()),
-            node: pass.facts.nodes.get(member.name()),
-            memory: memory.unwrap_or(ObservedState {
-                stage: ScalingState::Kept,
+            node: pass.facts.nodes.get(machine.name()),
+            observed: observed.unwrap_or(ObservedState {
+                state: ScalingState::Kept,
                 since: now,
-                tainted: None,
-                failure: None,
+                tainted_at: None,
+                last_failure: None,
                 woken_for: None,
             }),
-            why: reason("", ""),
-            record: None,
+            reason: reason("", ""),
+            new_last_node: None,
             now,
         };
-        match &member.last_node {
-            Some(last) if member.machine.should_sleep => case.follow_sleep(pass, last),
-            Some(last) => case.follow_return(pass, cache, last),
-            None if case.pool.is_none() || !case.is_awake() => case.release(),
+        match &machine.last_node {
+            Some(last_node) if machine.object.should_sleep() => context.follow_sleep(pass, last_node),
+            Some(last_node) => context.follow_wake_up(pass, cache, last_node),
+            None if context.pool.is_none() || !context.is_awake() => context.reset(),
             None => {}
         }
-        case
+        context
     }
 
-    fn follow_sleep(&mut self, pass: &Pass<'_>, last: &LastNode) {
-        let machine = &self.member.machine;
-        let why = self.member.can_wake().err().unwrap_or_else(|| reason("Asleep", "it wakes when a pod needs it"));
-        self.enter(ScalingState::Asleep, why);
-        let has_not_begun = self.node.is_some() && machine.operation().is_none();
+    /// Handles a Machine whose status says that it should sleep, and wakes it if that no longer makes sense.
+    fn follow_sleep(&mut self, pass: &Pass<'_>, last_node: &RecordedNode) {
+        let machine = &self.machine.object;
+        let explanation = match self.machine.check_can_wake() {
+            Ok(()) => asleep_reason(),
+            Err(obstacle) => obstacle,
+        };
+        self.enter(ScalingState::Asleep, explanation);
+        let awaits_shutdown = self.node.is_some() && machine.active_operation().is_none();
         if self.pool.is_none() {
             self.wake("it is in no pool with sleepAfter");
         } else if machine.spec.power == PowerPolicy::On {
             self.wake("spec.power is On");
-        } else if self.node.is_some_and(|node| node.uid != last.uid) {
+        } else if self.node.is_some_and(|node| node.uid != last_node.uid) {
             self.wake("it was started by other means");
-        } else if self.node.is_some_and(|it| it.node.unschedulable || it.is_scale_down_disabled) {
+        } else if self.node.is_some_and(|node| node.node.unschedulable || node.is_scale_down_disabled) {
             self.wake("its Node was cordoned or annotated, which sleep would lose");
-        } else if has_not_begun && pass.has_lasted(self.memory.since, DRAIN_TIMEOUT) {
-            self.fail("its shutdown did not begin".to_owned());
+        } else if awaits_shutdown && pass.has_elapsed(self.observed.since, DRAIN_TIMEOUT) {
+            self.fail_scale_down("its shutdown did not begin".to_owned());
             self.wake("its shutdown did not begin");
         }
     }
 
-    fn follow_return(&mut self, pass: &Pass<'_>, cache: &Cache, last: &LastNode) {
-        let member = self.member;
-        if !member.says(WAKE_TIMED_OUT) && self.stage() != ScalingState::Lost {
-            self.wake(member.status.as_ref().map_or("", |status| &status.message));
+    /// Handles a Machine that has been woken, until its Node is back or [`WAKE_TIMEOUT`] has passed.
+    fn follow_wake_up(&mut self, pass: &Pass<'_>, cache: &Cache, last_node: &RecordedNode) {
+        let machine = self.machine;
+        if !machine.has_reason(WAKE_TIMED_OUT) && self.state() != ScalingState::WakeTimedOut {
+            self.wake(machine.status().map_or("", |status| &status.message));
         }
-        let is_late = self.stage() != ScalingState::Waking || pass.has_lasted(self.memory.since, WAKE_TIMEOUT);
-        let is_whole =
-            |new: &NodeDetails| last.is_matched_by(&new.node, &pass.facts.node_resources(cache, member.name()));
-        // The old Node looks well in the first moments of a shutdown.
-        let is_back = self.is_ready() && !self.needs_restoring() && member.machine.operation().is_none();
-        if is_back && (is_late || self.node.is_some_and(is_whole)) {
-            self.release();
-        } else if is_late {
-            self.enter(
-                ScalingState::Lost,
-                reason(WAKE_TIMED_OUT, "it has no Ready Node 15 minutes after it was woken"),
-            );
+        let has_timed_out = self.state() != ScalingState::Waking || pass.has_elapsed(self.observed.since, WAKE_TIMEOUT);
+        let has_all_resources =
+            |node: &NodeDetails| last_node.is_matched_by(&node.node, &pass.facts.node_resources(cache, machine.name()));
+        // The old Node still looks Ready at the start of its shutdown, so the power operation must have ended too.
+        let is_back = self.is_ready() && !self.needs_restoring() && machine.object.active_operation().is_none();
+        if is_back && (has_timed_out || self.node.is_some_and(has_all_resources)) {
+            self.reset();
+        } else if has_timed_out {
+            let explanation = reason(WAKE_TIMED_OUT, "it has no Ready Node 15 minutes after it was woken");
+            self.enter(ScalingState::WakeTimedOut, explanation);
         }
     }
 
-    pub fn enter(&mut self, stage: ScalingState, why: Reason) {
-        if self.memory.stage != stage {
-            (self.memory.stage, self.memory.since, self.memory.tainted) = (stage, self.now, None);
+    /// Sets the state and its reason. The timers restart only if the state changes.
+    pub fn enter(&mut self, state: ScalingState, reason: Reason) {
+        if self.observed.state != state {
+            self.observed.state = state;
+            self.observed.since = self.now;
+            self.observed.tainted_at = None;
         }
-        self.why = why;
+        self.reason = reason;
     }
 
-    /// A Machine in a pool gets its reason later in the pass.
-    fn release(&mut self) {
+    /// Treats the Machine as an ordinary running one. If it is in a pool, the scale-down replaces this reason later.
+    fn reset(&mut self) {
         self.enter(ScalingState::Kept, reason("NoPool", "it is in no pool with sleepAfter"));
     }
 
-    pub fn wake(&mut self, why: &str) {
-        self.enter(ScalingState::Waking, reason("Waking", why));
+    pub fn wake(&mut self, message: &str) {
+        self.enter(ScalingState::Waking, reason("Waking", message));
     }
 
-    pub fn fail(&mut self, why: String) {
-        self.enter(ScalingState::Kept, reason(FAILED, &why));
-        self.memory.failure = Some((self.now, why));
+    pub fn fail_scale_down(&mut self, message: String) {
+        self.enter(ScalingState::Kept, reason(SCALE_DOWN_FAILED, &message));
+        self.observed.last_failure = Some(ScaleDownFailure { at: self.now, message });
     }
 
-    pub fn stage(&self) -> ScalingState {
-        self.memory.stage
+    pub fn state(&self) -> ScalingState {
+        self.observed.state
     }
 
+    pub fn is_draining(&self) -> bool {
+        self.state() == ScalingState::Draining
+    }
+
+    /// Returns true unless the Machine is asleep or on its way back from sleep.
     pub fn is_awake(&self) -> bool {
-        self.stage() <= ScalingState::Kept
+        matches!(self.state(), ScalingState::Draining | ScalingState::Unneeded | ScalingState::Kept)
     }
 
     pub fn is_ready(&self) -> bool {
-        self.member.is("Ready") && self.node.is_some_and(NodeDetails::is_ready)
+        self.machine.has_condition("Ready") && self.node.is_some_and(NodeDetails::is_ready)
     }
 
-    /// Whether it counts for `minOn` and `maxOn`.
+    /// Returns true if the Machine counts towards its pool's `minOn` and `maxOn`.
     pub fn is_on(&self) -> bool {
-        let machine = &self.member.machine;
-        let runs = self.stage() == ScalingState::Waking || (self.is_awake() && self.node.is_some());
-        runs && !machine.status.control_plane
+        let machine = &self.machine.object;
+        let is_running = self.state() == ScalingState::Waking || (self.is_awake() && self.node.is_some());
+        is_running
+            && !machine.status.fleet.control_plane
             && machine.spec.power != PowerPolicy::Off
-            && machine.status.phase != "Failed"
+            && machine.status.fleet.phase != "Failed"
     }
 
+    /// Returns true if the Machine has a new Node that has not yet been given the recorded labels and taints.
     pub fn needs_restoring(&self) -> bool {
-        self.member
-            .last_node
-            .as_ref()
-            .zip(self.node)
-            .is_some_and(|(last, new)| last.uid != new.uid && !last.is_restored)
+        let (Some(last_node), Some(node)) = (&self.machine.last_node, self.node) else { return false };
+        last_node.uid != node.uid && !last_node.is_restored
     }
 }
 
-/// Counts Machines by the position of their pool.
-pub fn count(
+pub fn asleep_reason() -> Reason {
+    reason("Asleep", "it wakes when a pod needs it")
+}
+
+/// Counts the Machines that match `predicate` in each pool. The result is indexed like the snapshot's pools.
+pub fn count_by_pool(
     pass: &Pass<'_>,
     contexts: &[MachineContext<'_>],
-    counts: impl Fn(&MachineContext<'_>) -> bool,
+    predicate: impl Fn(&MachineContext<'_>) -> bool,
 ) -> Vec<usize> {
-    let mut all = vec![0; pass.fleet.pools.len()];
-    contexts.iter().filter(|case| counts(case)).filter_map(|case| case.pool).for_each(|(pool, _)| all[pool] += 1);
-    all
+    let mut counts = vec![0; pass.snapshot.pools.len()];
+    for context in contexts {
+        if predicate(context)
+            && let Some((pool_index, _)) = context.pool
+        {
+            counts[pool_index] += 1;
+        }
+    }
+    counts
 }
 
-/// The slots of the nodes that take pods now, those without a Machine too.
-pub fn open_slots(pass: &Pass<'_>, contexts: &[MachineContext<'_>], cache: &Cache) -> Vec<usize> {
-    let away = contexts.iter().filter(|case| !matches!(case.stage(), ScalingState::Kept | ScalingState::Unneeded));
-    let away: HashSet<&str> = away.map(|case| case.member.name()).collect();
-    let running = pass.facts.nodes.values().filter(|it| it.is_ready() && !away.contains(&*it.node.name));
-    running.filter_map(|it| cache.slot(&it.node.name)).collect()
+/// Returns the slots in the scheduler's cache of all nodes that accept pods now, including nodes without a Machine.
+pub fn schedulable_slots(pass: &Pass<'_>, contexts: &[MachineContext<'_>], cache: &Cache) -> Vec<usize> {
+    let unavailable: HashSet<&str> = contexts
+        .iter()
+        .filter(|context| !matches!(context.state(), ScalingState::Kept | ScalingState::Unneeded))
+        .map(|context| context.machine.name())
+        .collect();
+    let nodes = pass.facts.nodes.values().filter(|node| node.is_ready() && !unavailable.contains(&*node.node.name));
+    nodes.filter_map(|node| cache.slot(&node.node.name)).collect()
 }

@@ -1,7 +1,9 @@
-//! Decides which machines wake and sleep. Pure, but for the cpu_clock of processor time that it is given.
+//! Decides which Machines wake and which go to sleep. This module performs no I/O, except that it reads the CPU clock
+//! that it is given.
 //!
-//! A pass finds the stage of each machine ([`context`]), places the pending pods ([`scale_up`]), and then moves the pods of
-//! underused machines ([`scale_down`]), all in a [`simulation`] that is taken back. [`write`] says what differs from the API.
+//! One call of [`Planner::plan`] is a *pass*. It finds the state of each Machine ([`context`]), places the pending pods
+//! ([`scale_up`]), and then tries to move the pods off underused Machines ([`scale_down`]). The last two change the
+//! scheduler's cache in a [`simulation`] that is rolled back. Finally, [`mod@write`] computes the patches.
 
 mod blockers;
 mod candidates;
@@ -32,108 +34,116 @@ use search::NodeSearch;
 use simulation::Simulation;
 pub use write::Write;
 
-/// Even a quiet cluster gets a pass, which repeats the Events that are about to expire.
-const LONGEST_REST: Duration = Duration::from_secs(600);
-/// A pod that turns up must not wait for a thousand writes that only explain. Each write leads to another pass.
+/// Even a cluster without changes gets a pass at this interval, which repeats the Events that are about to expire.
+const MAX_PASS_INTERVAL: Duration = Duration::from_secs(600);
+/// Limits the writes per pass that only update a reason or a message, so that a new pending pod never waits for a
+/// thousand of them. Each write causes another pass, which continues with the rest.
 const MAX_ROUTINE_WRITES: usize = 32;
 
+/// The Machines and pools at the start of a pass. Both lists are sorted by name.
 pub struct Snapshot {
-    /// Both are sorted by name.
     pub machines: Vec<Arc<CachedMachine>>,
     pub pools: Vec<Arc<Pool>>,
     pub now: Instant,
+    /// The time of the wall clock, for the timestamps in statuses.
     pub time: Timestamp,
 }
 
 impl Snapshot {
+    /// Returns true if a pool autoscales, or a Machine still has a status from the autoscaler.
     pub fn has_work(&self) -> bool {
-        self.pools.iter().any(|pool| pool.sleep_after.is_some()) || self.machines.iter().any(|it| it.status.is_some())
+        self.pools.iter().any(|pool| pool.sleep_after.is_some())
+            || self.machines.iter().any(|machine| machine.status().is_some())
     }
 }
 
+/// What the autoscaler does for a pending pod.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ScaleUpStatus {
-    /// With the name of the Machine.
-    Wakes(Arc<str>),
-    /// The scheduler should find a running node for it.
-    Fits,
-    /// With the reasons.
-    Waits(Arc<str>),
+    /// The Machine with this name is waking for the pod.
+    Triggered(Arc<str>),
+    /// The scheduler should find a running node for the pod.
+    FitsRunningNode,
+    /// No Machine is woken for the pod. The text explains why.
+    NotTriggered(Arc<str>),
 }
 
 pub struct PendingPod {
     pub pod: Arc<Pod>,
-    pub outlook: ScaleUpStatus,
+    pub status: ScaleUpStatus,
 }
 
 pub struct Plan {
     pub writes: Vec<Write>,
-    /// By node.
+    /// The pods to evict, by the name of their node.
     pub evictions: HashMap<Arc<str>, Vec<Arc<Pod>>>,
-    /// One for each pending pod.
-    pub notices: Vec<PendingPod>,
-    /// The time of the next pass, if nothing changes.
-    pub due: Instant,
+    pub pending_pods: Vec<PendingPod>,
+    /// The time at which the next pass is needed even if nothing changes.
+    pub next_pass: Instant,
 }
 
-/// What one leader remembers. The next begins every wait again, and undoes the drains that it finds.
+/// The state that is kept from one pass to the next. It exists only in memory, so a new leader starts every timeout
+/// again, and undoes the drains that it finds.
 #[derive(Default)]
 pub struct Planner {
     /// By the Machine's UID.
-    memories: HashMap<String, ObservedState>,
-    /// The machine that each pod waits for. Packed anew, the same pods might need one more.
+    observed: HashMap<String, ObservedState>,
+    /// The name of the Machine that each pending pod is waiting for, by the pod's UID. If the pods were packed from
+    /// scratch in each pass, a different packing might wake one more Machine.
     hints: HashMap<Arc<str>, Arc<str>>,
 }
 
+/// The inputs of one pass, and the time at which the next one is needed.
 pub struct Pass<'a> {
-    fleet: &'a Snapshot,
+    snapshot: &'a Snapshot,
     facts: &'a Facts,
-    due: Cell<Instant>,
+    next_pass: Cell<Instant>,
 }
 
 impl Pass<'_> {
-    /// If not, there will be a pass when it has.
-    fn has_lasted(&self, since: Instant, time: Duration) -> bool {
-        let end = since + time;
-        if end > self.fleet.now {
-            self.due.set(self.due.get().min(end));
+    /// Returns true if `duration` has passed since `since`. Otherwise it schedules a pass for the time when it has.
+    fn has_elapsed(&self, since: Instant, duration: Duration) -> bool {
+        let deadline = since + duration;
+        if deadline > self.snapshot.now {
+            self.next_pass.set(self.next_pass.get().min(deadline));
         }
-        end <= self.fleet.now
+        deadline <= self.snapshot.now
     }
 }
 
 impl Planner {
-    pub fn plan(&mut self, fleet: &Snapshot, world: &mut ClusterState, cpu_clock: &dyn Fn() -> Duration) -> Plan {
-        world.cast_shadows(&fleet.machines);
-        let pass = Pass { fleet, facts: &world.facts, due: Cell::new(fleet.now + LONGEST_REST) };
+    /// Makes one pass. `cpu_clock` returns the CPU time of this thread, which limits the work for each namespace.
+    pub fn plan(&mut self, snapshot: &Snapshot, cluster: &mut ClusterState, cpu_clock: &dyn Fn() -> Duration) -> Plan {
+        cluster.sync_recorded_resources(&snapshot.machines);
+        let pass = Pass { snapshot, facts: &cluster.facts, next_pass: Cell::new(snapshot.now + MAX_PASS_INTERVAL) };
         let mut contexts = Vec::new();
-        for member in &fleet.machines {
-            contexts.push(MachineContext::new(
-                &pass,
-                &world.cache,
-                member,
-                self.memories.remove(&member.machine.metadata.uid),
-            ));
+        for machine in &snapshot.machines {
+            let observed = self.observed.remove(&machine.object.metadata.uid);
+            contexts.push(MachineContext::new(&pass, &cluster.cache, machine, observed));
         }
-        let mut notices = Vec::new();
-        // This fails only for arguments.
+        let mut pending_pods = Vec::new();
+        // Creating a profile can only fail for invalid plugin arguments, and there are none.
         if let Ok(profile) = Profile::with_args(DEFAULT_SCHEDULER_NAME, &BTreeMap::new()) {
-            let mut trial = Simulation::new(&mut world.cache);
-            notices =
-                scale_up::wake(&pass, &mut contexts, &mut trial, NodeSearch::new(&profile, cpu_clock), &self.hints);
-            scale_down::find_unneeded(&pass, &mut contexts, &mut trial, NodeSearch::new(&profile, cpu_clock));
-            trial.undo_to(0);
+            let mut simulation = Simulation::new(&mut cluster.cache);
+            let search = NodeSearch::new(&profile, cpu_clock);
+            pending_pods = scale_up::place_pending_pods(&pass, &mut contexts, &mut simulation, search, &self.hints);
+            scale_down::find_unneeded(&pass, &mut contexts, &mut simulation, NodeSearch::new(&profile, cpu_clock));
+            simulation.roll_back_to(0);
         }
-        let hint = |notice: &PendingPod| match &notice.outlook {
-            ScaleUpStatus::Wakes(machine) => Some((Arc::clone(&notice.pod.uid), Arc::clone(machine))),
-            _ => None,
-        };
-        self.hints = notices.iter().filter_map(hint).collect();
-        let evictions = scale_down::drain(&pass, &mut contexts, &world.cache);
-        let all = contexts.iter().filter_map(|case| write::of(fleet, case));
-        let (mut writes, routine): (Vec<_>, Vec<_>) = all.partition(|write| write.is_urgent);
-        writes.extend(routine.into_iter().take(MAX_ROUTINE_WRITES));
-        self.memories = contexts.into_iter().map(|it| (it.member.machine.metadata.uid.clone(), it.memory)).collect();
-        Plan { writes, evictions, notices, due: pass.due.get() }
+        self.hints = HashMap::new();
+        for pending in &pending_pods {
+            if let ScaleUpStatus::Triggered(machine) = &pending.status {
+                self.hints.insert(Arc::clone(&pending.pod.uid), Arc::clone(machine));
+            }
+        }
+        let evictions = scale_down::advance_drains(&pass, &mut contexts, &cluster.cache);
+        let all_writes = contexts.iter().filter_map(|context| write::for_machine(snapshot, context));
+        let (mut writes, routine_writes): (Vec<_>, Vec<_>) = all_writes.partition(|write| write.is_urgent);
+        writes.extend(routine_writes.into_iter().take(MAX_ROUTINE_WRITES));
+        self.observed = contexts
+            .into_iter()
+            .map(|context| (context.machine.object.metadata.uid.clone(), context.observed))
+            .collect();
+        Plan { writes, evictions, pending_pods, next_pass: pass.next_pass.get() }
     }
 }

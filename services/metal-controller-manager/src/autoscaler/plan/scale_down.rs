@@ -1,4 +1,6 @@
-//! Scale-down: finds the machines that can all go together, and drains them a few at a time.
+//! Scale-down: finds a set of Machines whose pods would all fit on the remaining nodes, and drains them a few at a time.
+//!
+//! A *slot* is the index of a node in the scheduler's cache.
 
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
@@ -9,142 +11,188 @@ use scheduler_framework::cache::Cache;
 use scheduler_framework::pod::Pod;
 
 use super::Pass;
-use super::blockers::{self, blame, leaving, utilization};
-use super::context::{DRAIN_TIMEOUT, MachineContext, ScalingState, count, open_slots};
-use super::search::{NodeCapacity, NodeSearch, PlacementError};
+use super::blockers::{self, Replacement, blocked_by_pod, pods_to_drain, utilization};
+use super::context::{DRAIN_TIMEOUT, MachineContext, ScalingState, count_by_pool, schedulable_slots};
+use super::search::{NodeCapacity, NodeSearch, Nodes, PlacementError};
 use super::simulation::Simulation;
-use crate::autoscaler::kinds::{LastNode, TO_BE_DELETED};
-use crate::fleet::kinds::{Reason, reason};
+use crate::autoscaler::kinds::{RecordedNode, TO_BE_DELETED};
+use crate::fleet::reason::{Reason, reason};
 
-/// The scheduler may bind pods until it has seen the taint.
+/// The wait between tainting a Node and evicting its pods. The scheduler may bind pods until it has seen the taint.
 const DELAY_AFTER_TAINT: Duration = Duration::from_secs(2);
-/// A node writes its own labels and slices, and its Machine must stay writable.
-const MAX_RECORD: usize = 256 << 10;
+/// A node controls its own labels and ResourceSlices, and must not be able to make its Machine too large to write.
+const MAX_LAST_NODE_BYTES: usize = 256 << 10;
 
+/// An underused Machine that may be unneeded.
+struct Candidate {
+    context_index: usize,
+    slot: usize,
+}
+
+/// Sets each running Machine of an autoscaled pool to Unneeded if its pods can move, and otherwise to Kept. A Machine
+/// that is already draining continues for as long as its pods can move.
 pub fn find_unneeded(
     pass: &Pass<'_>,
     contexts: &mut [MachineContext<'_>],
-    trial: &mut Simulation<'_>,
+    simulation: &mut Simulation<'_>,
     mut search: NodeSearch<'_>,
 ) {
-    let mut candidates = Vec::new();
-    for (index, case) in contexts.iter_mut().enumerate().filter(|(_, it)| it.is_awake() && it.pool.is_some()) {
-        match blockers::of_machine(pass, case, trial.cache) {
-            Ok(slot) => {
-                // Those that are under way keep their turn, or two machines could spoil each other's waits for ever.
-                let since = (case.stage() != ScalingState::Kept).then_some(case.memory.since);
-                candidates.push(((case.stage(), since, utilization(pass, trial.cache.node_info(slot)).0), index, slot));
-            }
-            Err(why) => case.enter(ScalingState::Kept, why),
-        }
-    }
-    candidates.sort_unstable();
-    let slots = open_slots(pass, contexts, trial.cache).into_iter();
-    let mut hosts = Vec::from_iter(slots.map(|slot| NodeCapacity::new(slot, trial.cache.node_info(slot))));
-    // Pods go first to the nodes that stay anyway, and then to the worst candidates.
-    let turns: HashMap<usize, usize> = candidates.iter().enumerate().map(|(turn, it)| (it.2, turn)).collect();
-    hosts.sort_by_cached_key(|host| turns.get(&host.index).copied().map(Reverse));
-    let mut staying = count(pass, contexts, |case| case.is_on() && case.is_awake() && case.is_ready());
-    let mut receivers = HashSet::new();
-    for (_, index, slot) in candidates {
-        let case = &mut contexts[index];
-        let Some((position, pool)) = case.pool else { continue };
-        let (mark, mut others) = (trial.mark(), hosts.clone());
-        others.retain(|host| host.index != slot);
-        let moved = if staying[position] <= pool.min_on {
+    let candidates = ranked_candidates(pass, contexts, simulation.cache);
+    let mut destinations: Vec<NodeCapacity> = schedulable_slots(pass, contexts, simulation.cache)
+        .into_iter()
+        .map(|slot| NodeCapacity::new(slot, simulation.cache.node_info(slot)))
+        .collect();
+    // Pods move first to the nodes that stay in any case, and then to the candidates that are least likely to go.
+    let ranks: HashMap<usize, usize> =
+        candidates.iter().enumerate().map(|(rank, candidate)| (candidate.slot, rank)).collect();
+    destinations.sort_by_cached_key(|node| ranks.get(&node.index).copied().map(Reverse));
+    let mut remaining_by_pool =
+        count_by_pool(pass, contexts, |context| context.is_on() && context.is_awake() && context.is_ready());
+    let mut receiving_slots = HashSet::new();
+    for Candidate { context_index, slot } in candidates {
+        let context = &mut contexts[context_index];
+        let Some((pool_index, pool)) = context.pool else { continue };
+        let checkpoint = simulation.checkpoint();
+        let mut others = destinations.clone();
+        others.retain(|node| node.index != slot);
+        let moved = if remaining_by_pool[pool_index] <= pool.min_on {
             Err(reason("MinOn", "its pool needs it for minOn"))
-        } else if receivers.contains(&slot) {
+        } else if receiving_slots.contains(&slot) {
             Err(reason("PodsExpected", "it takes the pods of an unneeded machine"))
         } else {
-            move_pods(pass, trial, &mut search, slot, &mut others, case.stage() == ScalingState::Draining)
+            move_pods(pass, context, simulation, &mut search, slot, &mut others)
         };
         match moved {
-            Ok(destinations) => {
-                receivers.extend(destinations);
-                (hosts, staying[position]) = (others, staying[position] - 1);
-                case.enter(
-                    case.stage().min(ScalingState::Unneeded),
-                    reason("Unneeded", "it is drained after sleepAfter"),
-                );
+            Ok(slots) => {
+                receiving_slots.extend(slots);
+                destinations = others;
+                remaining_by_pool[pool_index] -= 1;
+                let state = if context.is_draining() { ScalingState::Draining } else { ScalingState::Unneeded };
+                context.enter(state, reason("Unneeded", "it is drained after sleepAfter"));
             }
-            Err(why) => {
-                trial.undo_to(mark);
-                case.enter(ScalingState::Kept, why);
+            Err(blocker) => {
+                simulation.roll_back_to(checkpoint);
+                context.enter(ScalingState::Kept, blocker);
             }
         }
     }
 }
 
-/// Returns the slots to which they went. The node stays in the cache, as it does for the scheduler during the drain.
+/// Returns the candidates in the order in which they are tried, and sets all other Machines of the pools to Kept.
+///
+/// Machines that are already draining or unneeded keep their place at the front. Otherwise two Machines could keep
+/// resetting each other's `sleepAfter`. The least utilized of the rest come next.
+fn ranked_candidates(pass: &Pass<'_>, contexts: &mut [MachineContext<'_>], cache: &Cache) -> Vec<Candidate> {
+    let mut ranked = Vec::new();
+    for (context_index, context) in contexts.iter_mut().enumerate() {
+        if !context.is_awake() || context.pool.is_none() {
+            continue;
+        }
+        match blockers::check_machine(pass, context, cache) {
+            Ok(slot) => {
+                let since = (context.state() != ScalingState::Kept).then_some(context.observed.since);
+                let rank = (context.state(), since, utilization(pass, cache.node_info(slot)).thousandths);
+                ranked.push((rank, Candidate { context_index, slot }));
+            }
+            Err(blocker) => context.enter(ScalingState::Kept, blocker),
+        }
+    }
+    ranked.sort_by_key(|(rank, _)| *rank);
+    ranked.into_iter().map(|(_, candidate)| candidate).collect()
+}
+
+/// Simulates the drain of the node in `slot`, and returns the slots of the nodes that receive its pods.
+///
+/// The emptied node stays in the cache, because the real scheduler also still sees it during the drain.
 fn move_pods(
     pass: &Pass<'_>,
-    trial: &mut Simulation<'_>,
+    context: &MachineContext<'_>,
+    simulation: &mut Simulation<'_>,
     search: &mut NodeSearch<'_>,
     slot: usize,
-    hosts: &mut [NodeCapacity],
-    is_draining: bool,
+    destinations: &mut [NodeCapacity],
 ) -> Result<Vec<usize>, Reason> {
-    let too_costly = |pod: &Pod| blame(pod, "TooCostly", "is in a namespace whose pods take too long to judge");
-    let mut pods = Vec::from_iter(leaving(pass, trial.cache.node_info(slot)).cloned());
+    let too_costly =
+        |pod: &Pod| blocked_by_pod(pod, "TooCostly", "is in a namespace whose pods take too long to judge");
+    let mut pods: Vec<Arc<Pod>> = pods_to_drain(pass, simulation.cache.node_info(slot)).cloned().collect();
     pods.sort_by_cached_key(|pod| (Reverse(pod.spec.requests.milli_cpu), Arc::clone(&pod.uid)));
-    let mut successors = Vec::new();
+    let mut replacements = Vec::new();
     for pod in &pods {
-        let evict =
-            |_: &NodeSearch<'_>| blockers::of_pod(pass, pod, is_draining).map(|moves| moves.then(|| trial.evict(pod)));
-        successors.extend(search.charge(pod, evict).ok_or_else(|| too_costly(pod))??);
+        let checked = search.within_budget(pod, |_| -> Result<(), Reason> {
+            if blockers::check_pod(pass, context, pod)? == Replacement::Needed {
+                replacements.push(simulation.evict(pod));
+            }
+            Ok(())
+        });
+        let Some(result) = checked else { return Err(too_costly(pod)) };
+        result?;
     }
-    let mut destinations = Vec::new();
-    for pod in &successors {
-        let placed = search.charge(pod, |search| {
-            let position = search.find(trial.cache, pod, hosts, None)?;
-            let slot = hosts[position].index;
-            trial.place(pod, slot);
-            hosts[position] = NodeCapacity::new(slot, trial.cache.node_info(slot));
+    let mut receiving_slots = Vec::new();
+    for pod in &replacements {
+        let placed = search.within_budget(pod, |search| {
+            let position = search.find(simulation.cache, pod, destinations, Nodes::InCache)?;
+            let slot = destinations[position].index;
+            simulation.place(pod, slot);
+            destinations[position] = NodeCapacity::new(slot, simulation.cache.node_info(slot));
             Ok(slot)
         });
         match placed {
-            Some(Ok(slot)) => destinations.push(slot),
-            None | Some(Err(PlacementError::TooCostly)) => return Err(too_costly(pod)),
-            Some(Err(_)) => return Err(blame(pod, "NoPlaceToMovePods", "fits on no other node")),
+            Some(Ok(slot)) => receiving_slots.push(slot),
+            None | Some(Err(PlacementError::OverBudget)) => return Err(too_costly(pod)),
+            Some(Err(_)) => return Err(blocked_by_pod(pod, "NoPlaceToMovePods", "fits on no other node")),
         }
     }
-    Ok(destinations)
+    Ok(receiving_slots)
 }
 
-/// Begins, follows and ends drains. Returns the pods to evict, by node.
-pub fn drain(pass: &Pass<'_>, contexts: &mut [MachineContext<'_>], cache: &Cache) -> HashMap<Arc<str>, Vec<Arc<Pod>>> {
-    let running = count(pass, contexts, |case| case.is_on());
-    // A shutdown that hangs must not hold up the pool for good.
-    let mut going = count(pass, contexts, |case| match case.stage() {
-        ScalingState::Asleep => case.node.is_some() && !pass.has_lasted(case.memory.since, DRAIN_TIMEOUT),
-        stage => stage == ScalingState::Draining,
+/// Starts the drains that are due, and continues or finishes those in progress. Returns the pods to evict, by node.
+pub fn advance_drains(
+    pass: &Pass<'_>,
+    contexts: &mut [MachineContext<'_>],
+    cache: &Cache,
+) -> HashMap<Arc<str>, Vec<Arc<Pod>>> {
+    let running_by_pool = count_by_pool(pass, contexts, |context| context.is_on());
+    let mut leaving_by_pool = count_by_pool(pass, contexts, |context| match context.state() {
+        // A Machine counts until its Node is deleted, but a shutdown that hangs must not hold up the pool forever.
+        ScalingState::Asleep => context.node.is_some() && !pass.has_elapsed(context.observed.since, DRAIN_TIMEOUT),
+        state => state == ScalingState::Draining,
     });
     let mut evictions = HashMap::new();
-    for case in contexts.iter_mut().filter(|case| case.stage() < ScalingState::Kept) {
-        let (Some((position, pool)), Some(node)) = (case.pool, case.node) else { continue };
-        let (name, Some(slot)) = (&node.node.name, cache.slot(&node.node.name)) else { continue };
-        if case.stage() == ScalingState::Unneeded {
-            if !pass.has_lasted(case.memory.since, pool.sleep_after.unwrap_or_default()) {
-                continue;
-            }
-            if going[position] >= (running[position] / 10).max(1) {
-                case.why = reason("Unneeded", "it waits its turn: a tenth of a pool goes at a time");
-                continue;
-            }
-            going[position] += 1;
+    for context in contexts {
+        if !matches!(context.state(), ScalingState::Draining | ScalingState::Unneeded) {
+            continue;
         }
-        case.enter(ScalingState::Draining, reason("Draining", "its pods are being evicted"));
-        let record = LastNode::record(node, &pass.facts.node_resources(cache, name));
-        let pods = Vec::from_iter(leaving(pass, cache.node_info(slot)).cloned());
-        if record.to_string().len() > MAX_RECORD {
-            case.fail("its labels and ResourceSlices are too large for status.lastNode".to_owned());
-        } else if pass.has_lasted(case.memory.since, DRAIN_TIMEOUT) {
-            let left = pods.first().map(|pod| format!("; the pod {} is left", pod.key())).unwrap_or_default();
-            case.fail(format!("it was not drained in ten minutes{left}"));
+        let (Some((pool_index, pool)), Some(node)) = (context.pool, context.node) else { continue };
+        let name = &node.node.name;
+        let Some(slot) = cache.slot(name) else { continue };
+        if context.state() == ScalingState::Unneeded {
+            if !pass.has_elapsed(context.observed.since, pool.sleep_after.unwrap_or_default()) {
+                continue;
+            }
+            if leaving_by_pool[pool_index] >= (running_by_pool[pool_index] / 10).max(1) {
+                context.reason = reason("Unneeded", "it waits its turn: a tenth of a pool goes at a time");
+                continue;
+            }
+            leaving_by_pool[pool_index] += 1;
+        }
+        context.enter(ScalingState::Draining, reason("Draining", "its pods are being evicted"));
+        let last_node = RecordedNode::record(node, &pass.facts.node_resources(cache, name));
+        let pods: Vec<Arc<Pod>> = pods_to_drain(pass, cache.node_info(slot)).cloned().collect();
+        if last_node.to_string().len() > MAX_LAST_NODE_BYTES {
+            context.fail_scale_down("its labels and ResourceSlices are too large for status.lastNode".to_owned());
+        } else if pass.has_elapsed(context.observed.since, DRAIN_TIMEOUT) {
+            let detail = pods.first().map(|pod| format!("; the pod {} is left", pod.key())).unwrap_or_default();
+            context.fail_scale_down(format!("it was not drained in ten minutes{detail}"));
         } else if !node.has_taint(TO_BE_DELETED) {
-            case.memory.tainted = None;
-        } else if pass.has_lasted(*case.memory.tainted.get_or_insert(pass.fleet.now), DELAY_AFTER_TAINT) {
-            case.record = pods.is_empty().then_some(record);
+            context.observed.tainted_at = None;
+        } else {
+            let tainted_at = *context.observed.tainted_at.get_or_insert(pass.snapshot.now);
+            if !pass.has_elapsed(tainted_at, DELAY_AFTER_TAINT) {
+                continue;
+            }
+            if pods.is_empty() {
+                context.new_last_node = Some(last_node);
+            }
             evictions.insert(Arc::clone(name), pods.into_iter().filter(|pod| !pod.terminating).collect());
         }
     }

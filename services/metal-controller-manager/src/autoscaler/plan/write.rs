@@ -1,112 +1,152 @@
-//! Compares the outcome of a pass with a Machine and its Node. Taints follow from the stage, so none is left behind.
+//! Computes the patches that bring a Machine and its Node in line with the state that a pass has decided on.
+//!
+//! The autoscaler's taints are derived from that state in every pass, so an interrupted drain cannot leave one behind.
 
 use std::sync::Arc;
 
+use apimachinery::Map;
 use apimachinery::time::rfc3339;
+use component_helpers::taints::Taint;
 use serde_json::{Value, json};
 
 use super::Snapshot;
-use super::context::{FAILED, MachineContext, ScalingState};
-use crate::autoscaler::kinds::{CANDIDATE, CachedMachine, TO_BE_DELETED};
-use crate::fleet::kinds::{Reason, reason};
+use super::context::{MachineContext, SCALE_DOWN_FAILED, ScalingState, asleep_reason};
+use crate::autoscaler::kinds::{CANDIDATE, CachedMachine, NodeDetails, TO_BE_DELETED};
+use crate::fleet::reason::Event;
 
-/// The value of our taints, which tells them from those of upstream's autoscaler.
-const MARK: &str = "corten";
+/// The value of this autoscaler's taints, which distinguishes them from the taints of upstream's autoscaler.
+const TAINT_VALUE: &str = "corten";
 
-/// Merge patches, in this order, each only if all before it has succeeded and its object has not changed.
+/// The writes for one Machine. They are carried out in the order of the fields, and each one only if the previous ones
+/// have succeeded. Both patches are merge patches that fail if their object has changed.
 pub struct Write {
-    pub member: Arc<CachedMachine>,
-    pub node: Option<Value>,
-    /// The Node must have no pods to drain.
-    pub must_be_empty: bool,
-    pub status: Option<Value>,
-    /// With its type.
-    pub event: Option<(&'static str, Reason)>,
+    pub machine: Arc<CachedMachine>,
+    pub node_patch: Option<Value>,
+    /// If true, the status is only patched if a fresh list shows that the Node has no pods left to drain.
+    pub requires_empty_node: bool,
+    pub status_patch: Option<Value>,
+    pub event: Option<Event>,
+    /// False for a write that can be postponed, because it neither wakes nor drains the Machine.
     pub is_urgent: bool,
 }
 
-pub fn of(fleet: &Snapshot, case: &MachineContext<'_>) -> Option<Write> {
-    let member = case.member;
-    let (is_released, is_paused) = (case.pool.is_none() && case.is_awake(), member.machine.spec.paused);
-    let is_tainted = case.node.is_some_and(|node| node.has_taint(CANDIDATE) || node.has_taint(TO_BE_DELETED));
-    // The status comes before the taints and goes after them, unless the Machine is deleted and made again.
-    let is_marked =
-        |taint: &Value| taint["value"] == MARK && (taint["key"] == CANDIDATE || taint["key"] == TO_BE_DELETED);
-    let is_ours = member.status.is_some() || case.node.is_some_and(|node| node.taints.iter().any(is_marked));
-    if is_released && (!is_ours || (is_paused && is_tainted)) {
+/// Returns `None` if the Machine and its Node are already as they should be.
+pub fn for_machine(snapshot: &Snapshot, context: &MachineContext<'_>) -> Option<Write> {
+    let machine = context.machine;
+    let is_paused = machine.object.spec.paused;
+    // The autoscaler lets go of a running Machine that is in no autoscaled pool, by removing its taints and its status.
+    let is_unmanaged = context.pool.is_none() && context.is_awake();
+    let is_tainted = context.node.is_some_and(|node| node.has_taint(CANDIDATE) || node.has_taint(TO_BE_DELETED));
+    // The status is written before the first taint and removed after the last one, so it normally shows that the taints
+    // are ours. Their value is checked too, because a Machine that is deleted and created again loses its status.
+    let owns_taints = machine.status().is_some() || context.node.is_some_and(has_own_taint);
+    if is_unmanaged && (!owns_taints || (is_paused && is_tainted)) {
         return None;
     }
-    let restores = case.needs_restoring();
-    let sleep = case.stage() == ScalingState::Asleep || case.record.is_some();
-    let why = if case.record.is_some() { reason("Asleep", "it wakes when a pod needs it") } else { case.why.clone() };
-    let is_new = !member.says(why.name) || sleep != member.machine.should_sleep;
+    let needs_restoring = context.needs_restoring();
+    let goes_to_sleep = context.new_last_node.is_some();
+    let sleep = context.state() == ScalingState::Asleep || goes_to_sleep;
+    let reason = if goes_to_sleep { asleep_reason() } else { context.reason.clone() };
+    let has_changed = !machine.has_reason(reason.name) || sleep != machine.object.should_sleep();
     let mut status = Value::Null;
-    if is_released {
+    if is_unmanaged {
         status["autoscaler"] = Value::Null;
-    } else if is_new {
+    } else if has_changed {
         status["autoscaler"] =
-            json!({"sleep": sleep, "since": rfc3339(fleet.time), "reason": why.name, "message": why.message});
-    } else if member.status.as_ref().is_some_and(|old| old.message != why.message) {
-        status["autoscaler"] = json!({"message": why.message});
+            json!({"sleep": sleep, "since": rfc3339(snapshot.time), "reason": reason.name, "message": reason.message});
+    } else if machine.status().is_some_and(|old| old.message != reason.message) {
+        status["autoscaler"] = json!({"message": reason.message});
     }
-    if restores {
+    if needs_restoring {
         status["lastNode"] = json!({"restored": true});
-    } else if case.record.is_some() || (case.is_awake() && member.last_node.is_some()) {
-        status["lastNode"] = case.record.clone().unwrap_or_default();
+    } else if let Some(last_node) = &context.new_last_node {
+        status["lastNode"] = last_node.clone();
+    } else if context.is_awake() && machine.last_node.is_some() {
+        status["lastNode"] = Value::Null;
     }
-    // An empty patch still proves that the Node is as the pass saw it.
-    let must_be_current = is_released || restores || case.record.is_some();
-    let node = (is_ours && (restores || !is_paused)).then(|| node_patch(case, must_be_current)).flatten();
-    let event = is_new.then(|| event(case)).flatten();
-    (node.is_some() || !status.is_null()).then(|| Write {
-        member: Arc::clone(member),
-        node,
-        must_be_empty: case.record.is_some(),
-        status: (!status.is_null()).then_some(status),
-        is_urgent: restores || event.is_some(),
+    let mut node_patch = None;
+    if let Some(node) = context.node
+        && owns_taints
+        && (needs_restoring || !is_paused)
+    {
+        let taints = desired_taints(context, node);
+        // In these three cases the new status relies on the Node. A patch that changes nothing is then sent anyway,
+        // because its resource version proves that the Node is still as this pass saw it.
+        if is_unmanaged || needs_restoring || goes_to_sleep || taints != node.taints {
+            let metadata = json!({"resourceVersion": node.resource_version, "labels": labels_to_add(context, node)});
+            node_patch = Some(json!({"metadata": metadata, "spec": {"taints": taints}}));
+        }
+    }
+    let status_patch = if status.is_null() { None } else { Some(status) };
+    if node_patch.is_none() && status_patch.is_none() {
+        return None;
+    }
+    let event = if has_changed { event_for_new_state(context) } else { None };
+    Some(Write {
+        machine: Arc::clone(machine),
+        node_patch,
+        requires_empty_node: goes_to_sleep,
+        status_patch,
+        is_urgent: needs_restoring || event.is_some(),
         event,
     })
 }
 
-fn node_patch(case: &MachineContext<'_>, even_if_empty: bool) -> Option<Value> {
-    let (node, last) = (case.node?, case.member.last_node.as_ref());
-    let is_shutting_down = last.is_some_and(|last| last.uid == node.uid)
-        && (case.member.machine.should_sleep || case.member.machine.operation().is_some());
-    let wanted = match case.stage() {
-        ScalingState::Unneeded => Some((CANDIDATE, "PreferNoSchedule")),
-        stage => (stage == ScalingState::Draining || is_shutting_down).then_some((TO_BE_DELETED, "NoSchedule")),
-    };
-    let mut taints = node.taints.clone();
-    for key in [CANDIDATE, TO_BE_DELETED] {
-        match wanted.filter(|(wanted, _)| *wanted == key) {
-            None => taints.retain(|taint| taint["key"] != key),
-            Some(_) if node.has_taint(key) => {}
-            Some((_, effect)) => {
-                taints.push(json!({"key": key, "value": MARK, "effect": effect}));
-            }
-        }
-    }
-    let (labels, lost) = last.filter(|_| case.needs_restoring()).map(|it| it.missing_from(node)).unwrap_or_default();
-    taints.extend(lost);
-    (even_if_empty || taints != node.taints)
-        .then(|| json!({"metadata": {"resourceVersion": node.version, "labels": labels}, "spec": {"taints": taints}}))
+fn has_own_taint(node: &NodeDetails) -> bool {
+    let mut taints = node.node.taints.iter();
+    taints.any(|taint| taint.value == TAINT_VALUE && (taint.key == CANDIDATE || taint.key == TO_BE_DELETED))
 }
 
-fn event(case: &MachineContext<'_>) -> Option<(&'static str, Reason)> {
-    let why = &case.why.message;
-    Some(match case.stage() {
-        ScalingState::Draining if case.record.is_some() => {
-            ("Normal", reason("ScaleDown", "node removed by cluster autoscaler"))
+/// Returns the complete list of taints that the Node should have.
+fn desired_taints(context: &MachineContext<'_>, node: &NodeDetails) -> Vec<Value> {
+    let machine = context.machine;
+    // A shutdown cannot be aborted. Even if the Machine is woken again, its old Node must stay tainted until the end.
+    let is_shutting_down = machine.last_node.as_ref().is_some_and(|last_node| last_node.uid == node.uid)
+        && (machine.object.should_sleep() || machine.object.active_operation().is_some());
+    let is_candidate = context.state() == ScalingState::Unneeded;
+    let is_to_be_deleted = !is_candidate && (context.is_draining() || is_shutting_down);
+    let mut taints = node.taints.clone();
+    for (key, effect, is_wanted) in
+        [(CANDIDATE, "PreferNoSchedule", is_candidate), (TO_BE_DELETED, "NoSchedule", is_to_be_deleted)]
+    {
+        if !is_wanted {
+            taints.retain(|taint| Taint::read(taint).key != key);
+        } else if !node.has_taint(key) {
+            taints.push(json!({"key": key, "value": TAINT_VALUE, "effect": effect}));
         }
-        ScalingState::Draining => ("Normal", reason("ScaleDown", "marked the node as toBeDeleted/unschedulable")),
-        ScalingState::Waking => ("Normal", reason("ScaledUpGroup", format!("waking it: {why}"))),
-        ScalingState::Lost => ("Warning", reason("ScaleUpTimedOut", why)),
-        ScalingState::Unneeded if case.member.says("Draining") => {
-            ("Warning", reason(FAILED, "a new leader undid the drain"))
+    }
+    if let Some(last_node) = &machine.last_node
+        && context.needs_restoring()
+    {
+        taints.extend(last_node.missing_taints(node));
+    }
+    taints
+}
+
+/// Returns the labels that a new Node gets back from the Node that its Machine had before it slept.
+fn labels_to_add(context: &MachineContext<'_>, node: &NodeDetails) -> Map {
+    match &context.machine.last_node {
+        Some(last_node) if context.needs_restoring() => last_node.missing_labels(node),
+        _ => Map::new(),
+    }
+}
+
+/// Returns the Event for a Machine whose state has changed. The reasons are those of upstream's autoscaler.
+fn event_for_new_state(context: &MachineContext<'_>) -> Option<Event> {
+    let message = &context.reason.message;
+    let was_draining = context.machine.has_reason("Draining");
+    let event = match context.state() {
+        ScalingState::Draining if context.new_last_node.is_some() => {
+            Event::normal("ScaleDown", "node removed by cluster autoscaler")
         }
-        ScalingState::Kept if case.member.says("Draining") => {
-            ("Warning", reason(FAILED, format!("the drain is undone: {why}")))
+        ScalingState::Draining => Event::normal("ScaleDown", "marked the node as toBeDeleted/unschedulable"),
+        ScalingState::Waking => Event::normal("ScaledUpGroup", format!("waking it: {message}")),
+        ScalingState::WakeTimedOut => Event::warning("ScaleUpTimedOut", message),
+        ScalingState::Unneeded if was_draining => Event::warning(SCALE_DOWN_FAILED, "a new leader undid the drain"),
+        ScalingState::Kept if was_draining => {
+            Event::warning(SCALE_DOWN_FAILED, format!("the drain is undone: {message}"))
         }
         _ => return None,
-    })
+    };
+    Some(event)
 }
