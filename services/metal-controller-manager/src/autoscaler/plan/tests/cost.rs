@@ -1,41 +1,46 @@
+//! Tests that one namespace cannot use up the autoscaler's CPU time, and measures a pass on a large cluster.
+
 use std::cell::Cell;
 
+use daemon::clock::thread_time;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
 use super::*;
-use crate::autoscaler::kinds::LastNode;
+use crate::autoscaler::kinds::RecordedNode;
 use crate::autoscaler::pod_events::PodEventQueue;
-use crate::autoscaler::processor_time;
 
 #[test]
 fn a_costly_namespace_holds_up_only_itself() {
-    let mut cluster = Cluster::new(&["a"]).night();
-    (0..1000).for_each(|it| cluster.pod(&format!("p{it}"), "", &format!("{}", 5 + it), &PLAIN));
+    let mut cluster = Cluster::new(&["a"]).after_scale_down();
+    for number in 0..1000 {
+        cluster.pod(&format!("p{number}"), "", &format!("{}", 5 + number), &PLAIN);
+    }
     cluster.pod("modest", "", "1", &json!({"metadata": {"namespace": "other"}}));
-    let (fleet, time) = (cluster.fleet(), Cell::new(Duration::ZERO));
+    let (snapshot, time) = (cluster.snapshot(), Cell::new(Duration::ZERO));
     let cpu_clock = || time.replace(time.get() + Duration::from_millis(10));
-    let plan = cluster.planner.plan(&fleet, &mut cluster.world, &cpu_clock);
+    let plan = cluster.planner.plan(&snapshot, &mut cluster.state, &cpu_clock);
     assert!(time.get() < Duration::from_secs(1));
-    assert!(outlooks(&plan).starts_with("1 Insufficient cpu; "));
-    assert!(outlooks(&plan).ends_with("it waits for those before it; a"));
+    assert!(pod_statuses(&plan).starts_with("1 Insufficient cpu; "));
+    assert!(pod_statuses(&plan).ends_with("it waits for those before it; a"));
 
-    let mut notices = PodEventQueue::default();
-    let mut told = |seconds| {
-        notices.replace(cluster.after(seconds).notices, cluster.now);
-        Vec::from_iter(std::iter::from_fn(|| notices.pop(cluster.now)).map(|notice| notice.pod.name.to_string()))
+    let mut events = PodEventQueue::default();
+    let mut pods_with_event = |seconds| {
+        events.replace(cluster.after(seconds).pending_pods, cluster.now);
+        Vec::from_iter(std::iter::from_fn(|| events.pop(cluster.now)).map(|pending| pending.pod.name.to_string()))
     };
-    assert!(told(0)[..2].contains(&"modest".to_owned()));
-    assert_eq!([told(1).len(), told(1800).len()], [0, 1001]);
+    assert!(pods_with_event(0)[..2].contains(&"modest".to_owned()));
+    assert_eq!([pods_with_event(1).len(), pods_with_event(1800).len()], [0, 1001]);
 }
 
 /// 1,000 machines of four sizes in three zones, a tenth with GPUs, and five DaemonSets. 300 run 20 pods each.
-fn site() -> Cluster {
+fn large_cluster() -> Cluster {
     let mut cluster = Cluster::new(&[]);
     for index in 0..1000 {
         let (name, cpu) = (format!("m{index}"), 16 << (index % 4));
         cluster.add(&name);
-        let mut labels = Value::from_iter((0..20).map(|it| (format!("feature.node.kubernetes.io/{it}"), "true")));
+        let mut labels =
+            Value::from_iter((0..20).map(|number| (format!("feature.node.kubernetes.io/{number}"), "true")));
         (labels["zone"], labels["rack"]) = ((index % 3).to_string().into(), (index % 25).to_string().into());
         let gpus = if index % 20 == 1 { "4" } else { "0" };
         let size = json!({"cpu": cpu.to_string(), "memory": format!("{}Gi", 4 * cpu), "x/gpu": gpus});
@@ -46,18 +51,18 @@ fn site() -> Cluster {
         }
         if index < 300 {
             let owner = json!({"metadata": {"namespace": format!("n{}", index % 50)}});
-            (0..20).for_each(|it| {
-                cluster.pod(&format!("{name}-{it}"), &name, &format!("{}m", cpu * (20 + index % 30)), &owner)
-            });
+            for number in 0..20 {
+                cluster.pod(&format!("{name}-{number}"), &name, &format!("{}m", cpu * (20 + index % 30)), &owner);
+            }
         } else {
-            let ClusterState { facts, cache, .. } = &cluster.world;
-            let record = LastNode::record(&facts.nodes[&*name], &facts.node_resources(cache, &name));
+            let ClusterState { facts, cache, .. } = &cluster.state;
+            let record = RecordedNode::record(&facts.nodes[&*name], &facts.node_resources(cache, &name));
             cluster.machine(&name, json!({"status": {"autoscaler": {"sleep": true}, "lastNode": record}}));
-            cluster.world.apply(Update::Node(deleted(&name)));
+            cluster.state.apply(Update::Node(deleted(&name)));
         }
     }
     for set in ["a", "b", "c", "d", "e"] {
-        cluster.world.set_daemon(identity(set), serde_json::from_value(requesting(json!({"cpu": "50m"}))).unwrap());
+        cluster.state.set_daemon_set(identity(set), serde_json::from_value(requesting(json!({"cpu": "50m"}))).unwrap());
     }
     cluster
 }
@@ -71,7 +76,7 @@ fn load(cluster: &mut Cluster, replicas: usize, is_hopeless: bool) {
         let requests = requesting(json!({"cpu": format!("{cpu}m"), "memory": format!("{memory}Mi")}));
         let own =
             with(requests, &json!({"metadata": {"namespace": format!("n{}", workload % 50), "labels": {"app": app}}}));
-        for name in (0..replicas).map(|it| format!("{app}-{it}")) {
+        for name in (0..replicas).map(|number| format!("{app}-{number}")) {
             let beside_claims = json!({"metadata": {"namespace": "n"}});
             let patch = match kind {
                 _ if is_hopeless => json!({"spec": {"nodeSelector": {"rack": app}}}),
@@ -99,14 +104,15 @@ fn soak_a_decision_for_a_thousand_machines() {
         ("all distinct, none fits", 1, true),
     ];
     for (name, replicas, is_hopeless) in cases {
-        let mut cluster = site();
+        let mut cluster = large_cluster();
         load(&mut cluster, replicas, is_hopeless);
-        let (fleet, began) = (cluster.fleet(), processor_time());
-        let plan = cluster.planner.plan(&fleet, &mut cluster.world, &processor_time);
-        let cost = processor_time() - began;
+        let (snapshot, began) = (cluster.snapshot(), thread_time());
+        let plan = cluster.planner.plan(&snapshot, &mut cluster.state, &thread_time);
+        let cost = thread_time() - began;
         let woken = plan.writes.iter().filter(|write| write.is_urgent).count();
-        let waiting = plan.notices.iter().filter(|notice| matches!(notice.outlook, ScaleUpStatus::Waits(_))).count();
-        let skipped = outlooks(&plan).matches("too long").count();
+        let waiting =
+            plan.pending_pods.iter().filter(|pending| matches!(pending.status, ScaleUpStatus::NotTriggered(_))).count();
+        let skipped = pod_statuses(&plan).matches("too long").count();
         println!("{name}: {cost:.2?}, {woken} woken, {waiting} pods wait, {skipped} of them not judged");
     }
 }

@@ -1,4 +1,6 @@
-//! A cluster of JSON objects to which the plan's patches are applied.
+//! The fixture for the tests of the autoscaler's plan: a cluster of JSON objects to which the plan's patches are applied.
+//!
+//! Most tests compare `status.autoscaler.reason` of all Machines, in the order of their names, with an expected text.
 
 mod cost;
 mod sleeping;
@@ -18,8 +20,10 @@ use super::{Plan, Planner, ScaleUpStatus, Snapshot};
 use crate::autoscaler::cluster_state::ClusterState;
 
 const HOST: &str = "kubernetes.io/hostname";
+/// The patch that changes nothing.
 const PLAIN: Value = Value::Null;
 
+/// Applies a merge patch.
 fn with(object: Value, patch: &Value) -> Value {
     if patch.is_null() { object } else { merge(object, patch).unwrap() }
 }
@@ -42,7 +46,7 @@ fn requesting(requests: Value) -> Value {
 }
 
 struct Cluster {
-    world: ClusterState,
+    state: ClusterState,
     planner: Planner,
     pool: Value,
     machines: BTreeMap<String, Value>,
@@ -52,17 +56,19 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Each machine has four processors.
+    /// Each machine has four CPUs.
     fn new(names: &[&str]) -> Self {
-        let (world, planner, machines, nodes, events) = Default::default();
+        let (state, planner, machines, nodes, events) = Default::default();
         let pool = json!({"selector": {}, "sleepAfter": "1m"});
-        let mut cluster = Self { world, planner, pool, machines, nodes, now: Instant::now(), events };
-        names.iter().for_each(|name| cluster.add(name));
+        let mut cluster = Self { state, planner, pool, machines, nodes, now: Instant::now(), events };
+        for name in names {
+            cluster.add(name);
+        }
         cluster
     }
 
     fn add(&mut self, name: &str) {
-        let conditions = ["Ready", "Identified", "PowerControl"].map(|it| json!({"type": it, "status": "True"}));
+        let conditions = ["Ready", "Identified", "PowerControl"].map(|kind| json!({"type": kind, "status": "True"}));
         let machine =
             json!({"metadata": {"name": name, "uid": name}, "spec": {}, "status": {"conditions": conditions}});
         self.machines.insert(name.to_owned(), machine);
@@ -78,11 +84,11 @@ impl Cluster {
         let new = json!({"metadata": {"uid": format!("{name} {:?}", self.now), "labels": {HOST: name}},
             "status": {"allocatable": {"cpu": "4", "memory": "16Gi", "pods": "110"}}});
         let node = with(self.nodes.remove(name).unwrap_or(new), &patch);
-        self.world.apply(Update::Node(applied(name, node.clone())));
+        self.state.apply(Update::Node(applied(name, node.clone())));
         self.nodes.insert(name.to_owned(), node);
     }
 
-    /// Without a node, it is unschedulable.
+    /// Adds or replaces a pod. If `node` is empty, the pod is unschedulable.
     fn pod(&mut self, name: &str, node: &str, cpu: &str, patch: &Value) {
         let pod = json!({
             "metadata": {"labels": {"app": "web"}, "ownerReferences": [{"kind": "ReplicaSet", "controller": true}]},
@@ -90,12 +96,13 @@ impl Cluster {
             "status": {"conditions": [{"type": "PodScheduled", "reason": "Unschedulable"}]},
         });
         let pod = with(with(pod, &requesting(json!({"cpu": cpu}))), patch);
-        self.world.apply(Update::Pod(Box::new(applied(name, pod))));
+        self.state.apply(Update::Pod(Box::new(applied(name, pod))));
     }
 
-    fn fleet(&self) -> Snapshot {
-        let machines = self.machines.values().map(|machine| Arc::new(machine.into())).collect();
-        let pools = vec![Arc::new((&json!({"spec": self.pool})).into())];
+    fn snapshot(&self) -> Snapshot {
+        let machines =
+            self.machines.values().map(|machine| Arc::new(serde_json::from_value(machine.clone()).unwrap())).collect();
+        let pools = vec![Arc::new(serde_json::from_value(json!({"spec": self.pool})).unwrap())];
         Snapshot { machines, pools, now: self.now, time: jiff::Timestamp::UNIX_EPOCH }
     }
 
@@ -103,87 +110,97 @@ impl Cluster {
     fn after(&mut self, seconds: u64) -> Plan {
         self.now += Duration::from_secs(seconds);
         for _ in 0..10 {
-            let fleet = self.fleet();
-            let plan = self.planner.plan(&fleet, &mut self.world, &Duration::default);
-            let cache = &self.world.cache;
+            let snapshot = self.snapshot();
+            let plan = self.planner.plan(&snapshot, &mut self.state, &Duration::default);
+            let cache = &self.state.cache;
             let sizes = (cache.nodes().count(), cache.num_assigned_pods());
-            assert_eq!(sizes, (self.nodes.len(), self.world.facts.drainability.len()), "the trial is taken back");
+            assert_eq!(sizes, (self.nodes.len(), self.state.facts.drainability.len()), "the simulation is rolled back");
             if plan.writes.is_empty() {
                 return plan;
             }
             for write in plan.writes {
-                write.node.into_iter().for_each(|patch| self.node(write.member.name(), patch));
-                write.status.into_iter().for_each(|it| self.machine(write.member.name(), json!({"status": it})));
-                self.events.extend(write.event.map(|(_, why)| why.name));
+                if let Some(patch) = write.node_patch {
+                    self.node(write.machine.name(), patch);
+                }
+                if let Some(status) = write.status_patch {
+                    self.machine(write.machine.name(), json!({"status": status}));
+                }
+                if let Some(event) = write.event {
+                    self.events.push(event.reason.name);
+                }
             }
         }
         panic!("the writes do not end: {}", self.reasons());
     }
 
-    /// Waits until all that can sleep do, and have lost their Nodes.
-    fn night(mut self) -> Self {
+    /// Lets time pass until all Machines that can sleep do so, and their Nodes are deleted.
+    fn after_scale_down(mut self) -> Self {
         for _ in 0..=2 * self.machines.len() {
             self.after(60);
-            for (name, _) in self.machines.iter().filter(|(_, it)| it["status"]["autoscaler"]["sleep"] == true) {
+            for (name, _) in
+                self.machines.iter().filter(|(_, machine)| machine["status"]["autoscaler"]["sleep"] == true)
+            {
                 self.nodes.remove(name);
-                self.world.apply(Update::Node(deleted(name)));
+                self.state.apply(Update::Node(deleted(name)));
             }
         }
         self
     }
 
     fn reasons(&self) -> String {
-        let all = self.machines.values().map(|it| it["status"]["autoscaler"]["reason"].as_str().unwrap_or("-"));
+        let all =
+            self.machines.values().map(|machine| machine["status"]["autoscaler"]["reason"].as_str().unwrap_or("-"));
         Vec::from_iter(all).join(" ")
     }
 
     #[track_caller]
     fn expect(&mut self, seconds: u64, reasons: &str) -> Plan {
         let plan = self.after(seconds);
-        assert_eq!(self.reasons(), reasons, "{}", outlooks(&plan));
+        assert_eq!(self.reasons(), reasons, "{}", pod_statuses(&plan));
         plan
     }
 
     fn taints(&self, node: &str) -> Vec<&str> {
-        self.world.facts.nodes[node].node.taints.iter().map(|taint| taint.key.as_str()).collect()
+        self.state.facts.nodes[node].node.taints.iter().map(|taint| taint.key.as_str()).collect()
     }
 
     /// Gives a node one device of the class `gpu`.
     fn slice(&mut self, node: &str) {
         let pool = json!({"name": node, "resourceSliceCount": 1});
         let spec = json!({"driver": "d", "nodeName": node, "pool": pool, "devices": [{"name": "0"}]});
-        self.world.apply(Update::ResourceSlice(applied(node, json!({"spec": spec}))));
-        self.world.apply(Update::DeviceClass(applied("gpu", PLAIN)));
+        self.state.apply(Update::ResourceSlice(applied(node, json!({"spec": spec}))));
+        self.state.apply(Update::DeviceClass(applied("gpu", PLAIN)));
     }
 
-    /// Returns the patch of a pod that uses it.
+    /// Creates a ResourceClaim for one device, and returns the patch that makes a pod use that claim.
     fn device_claim(&mut self, name: &str, status: Value) -> Value {
         let exactly = json!({"deviceClassName": "gpu", "allocationMode": "ExactCount", "count": 1});
         let spec = json!({"devices": {"requests": [{"name": "r", "exactly": exactly}]}});
-        self.world.apply(Update::ResourceClaim(applied(name, json!({"spec": spec, "status": status}))));
+        self.state.apply(Update::ResourceClaim(applied(name, json!({"spec": spec, "status": status}))));
         json!({"spec": {"resourceClaims": [{"name": "c", "resourceClaimName": name}]}})
     }
 
     fn capacity(&mut self, node: &str, size: &str) {
         let class = json!({"provisioner": "d", "volumeBindingMode": "WaitForFirstConsumer"});
-        self.world.apply(Update::StorageClass(applied("local", class)));
-        self.world.apply(Update::CsiDriver(applied("d", json!({"spec": {"storageCapacity": true}}))));
-        let room =
+        self.state.apply(Update::StorageClass(applied("local", class)));
+        self.state.apply(Update::CsiDriver(applied("d", json!({"spec": {"storageCapacity": true}}))));
+        let capacity =
             json!({"storageClassName": "local", "nodeTopology": {"matchLabels": {HOST: node}}, "capacity": size});
-        self.world.apply(Update::StorageCapacity(applied(node, room)));
+        self.state.apply(Update::StorageCapacity(applied(node, capacity)));
     }
 
     fn volume_claim(&mut self, name: &str, size: &str) -> Value {
         let spec = json!({"storageClassName": "local", "resources": {"requests": {"storage": size}}});
-        self.world.apply(Update::PersistentVolumeClaim(applied(name, json!({"spec": spec}))));
+        self.state.apply(Update::PersistentVolumeClaim(applied(name, json!({"spec": spec}))));
         json!({"spec": {"volumes": [{"persistentVolumeClaim": {"claimName": name}}]}})
     }
 }
 
-fn outlooks(plan: &Plan) -> String {
-    let all = plan.notices.iter().map(|notice| match &notice.outlook {
-        ScaleUpStatus::Wakes(text) | ScaleUpStatus::Waits(text) => &**text,
-        ScaleUpStatus::Fits => "fits",
+/// Describes the result for each pending pod: the Machine that wakes for it, `fits`, or the reason that it waits.
+fn pod_statuses(plan: &Plan) -> String {
+    let all = plan.pending_pods.iter().map(|pending| match &pending.status {
+        ScaleUpStatus::Triggered(text) | ScaleUpStatus::NotTriggered(text) => &**text,
+        ScaleUpStatus::FitsRunningNode => "fits",
     });
     Vec::from_iter(all).join("; ")
 }

@@ -1,7 +1,9 @@
+//! Tests of scale-down: what keeps a Machine awake, and how a drain proceeds or is undone.
+
 use super::*;
 use crate::autoscaler::kinds::{CANDIDATE, TO_BE_DELETED};
 
-/// The pod `p` on `a`, and room for it on `b`.
+/// Returns a cluster with the pod `p` on the node `a`, and enough free capacity for that pod on `b`.
 fn pair() -> Cluster {
     let mut cluster = Cluster::new(&["a", "b"]);
     cluster.pod("p", "a", "1", &PLAIN);
@@ -26,7 +28,7 @@ fn annotated(key: &str, value: &str) -> Value {
 
 fn budget(cluster: &mut Cluster, name: &str, allowed: i64) {
     let budget = json!({"spec": {"selector": {}}, "status": {"disruptionsAllowed": allowed}});
-    cluster.world.apply(Update::DisruptionBudget(applied(name, budget)));
+    cluster.state.apply(Update::DisruptionBudget(applied(name, budget)));
 }
 
 #[test]
@@ -65,20 +67,29 @@ fn what_keeps_a_machine_also_undoes_its_drain() {
     let volume: Change = |cluster| {
         let term = json!({"matchExpressions": [{"key": "any", "operator": "In", "values": ["a"]}]});
         let spec = json!({"claimRef": {}, "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}}});
-        cluster.world.apply(Update::PersistentVolume(applied("v", json!({"spec": spec}))));
+        cluster.state.apply(Update::PersistentVolume(applied("v", json!({"spec": spec}))));
     };
     let cases: [(Change, &str); 11] = [
         (volume, "LocalVolume"),
-        (|it| it.node("a", annotated("scale-down-disabled", "true")), "ScaleDownDisabled"),
-        (|it| it.node("a", json!({"spec": {"unschedulable": true}})), "Cordoned"),
-        (|it| it.node("b", json!({"status": {"allocatable": {"cpu": "2"}}})), "NoPlaceToMovePods"),
-        (|it| it.machine("a", json!({"status": {"controlPlane": true}})), "ControlPlane"),
-        (|it| it.machine("a", json!({"status": {"conditions": []}})), "NotReady"),
-        (|it| it.machine("a", json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}})), "CannotWake"),
-        (|it| it.pool["minOn"] = 2.into(), "MinOn"),
-        (|it| it.pod("new", "", "3", &PLAIN), "PodsExpected"),
-        (|it| ["x", "y"].into_iter().for_each(|name| budget(it, name, 1)), "NotEnoughPdb"),
-        (|it| it.planner = Planner::default(), "Unneeded"),
+        (|cluster| cluster.node("a", annotated("scale-down-disabled", "true")), "ScaleDownDisabled"),
+        (|cluster| cluster.node("a", json!({"spec": {"unschedulable": true}})), "Cordoned"),
+        (|cluster| cluster.node("b", json!({"status": {"allocatable": {"cpu": "2"}}})), "NoPlaceToMovePods"),
+        (|cluster| cluster.machine("a", json!({"status": {"controlPlane": true}})), "ControlPlane"),
+        (|cluster| cluster.machine("a", json!({"status": {"conditions": []}})), "NotReady"),
+        (
+            |cluster| cluster.machine("a", json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}})),
+            "CannotWake",
+        ),
+        (|cluster| cluster.pool["minOn"] = 2.into(), "MinOn"),
+        (|cluster| cluster.pod("new", "", "3", &PLAIN), "PodsExpected"),
+        (
+            |cluster| {
+                budget(cluster, "x", 1);
+                budget(cluster, "y", 1);
+            },
+            "NotEnoughPdb",
+        ),
+        (|cluster| cluster.planner = Planner::default(), "Unneeded"),
     ];
     for (change, expected) in cases {
         let mut cluster = draining();
@@ -90,7 +101,7 @@ fn what_keeps_a_machine_also_undoes_its_drain() {
     let mut cluster = draining();
     cluster.pool["sleepAfter"] = Value::Null;
     cluster.expect(0, "- -");
-    assert!(cluster.taints("a").is_empty() && !cluster.fleet().has_work());
+    assert!(cluster.taints("a").is_empty() && !cluster.snapshot().has_work());
 }
 
 #[test]
@@ -112,7 +123,7 @@ fn sleep_follows_the_last_pod_and_the_taint_outlasts_a_shutdown() {
     let mut cluster = draining();
     cluster.pod("p", "a", "1", &json!({"metadata": {"deletionTimestamp": "now"}}));
     assert!(cluster.expect(30, "Draining NotUnderutilized").evictions["a"].is_empty());
-    cluster.world.apply(Update::Pod(Box::new(deleted("p"))));
+    cluster.state.apply(Update::Pod(Box::new(deleted("p"))));
     cluster.expect(0, "Asleep NotUnderutilized");
     let operation = json!({"cause": "Sleep", "step": "ShuttingDown", "since": "", "attempts": 0});
     cluster.machine("a", json!({"status": {"lastOperation": operation}}));
@@ -126,7 +137,7 @@ fn sleep_follows_the_last_pod_and_the_taint_outlasts_a_shutdown() {
 
 #[test]
 fn a_taint_that_is_about_to_go_wakes_nobody() {
-    let mut cluster = Cluster::new(&["a"]).night();
+    let mut cluster = Cluster::new(&["a"]).after_scale_down();
     cluster.add("b");
     cluster.after(0);
     cluster.expect(60, "Asleep Draining");
@@ -138,7 +149,9 @@ fn a_taint_that_is_about_to_go_wakes_nobody() {
 #[test]
 fn a_tenth_goes_at_a_time_and_a_shutdown_that_does_not_begin_is_undone() {
     let mut cluster = Cluster::new(&[]);
-    (0..29).for_each(|it| cluster.add(&format!("m{it}")));
+    for number in 0..29 {
+        cluster.add(&format!("m{number}"));
+    }
     cluster.after(0);
     for (seconds, reason) in [(60, "Draining"), (2, "Asleep"), (599, "Asleep"), (1, "ScaleDownFailed")] {
         cluster.after(seconds);
@@ -147,9 +160,11 @@ fn a_tenth_goes_at_a_time_and_a_shutdown_that_does_not_begin_is_undone() {
 }
 
 #[test]
-fn room_is_promised_only_once() {
+fn capacity_is_promised_only_once() {
     let mut cluster = Cluster::new(&["a", "b", "c"]);
-    ["a", "b", "c"].into_iter().for_each(|node| cluster.pod(node, node, "1500m", &PLAIN));
+    for node in ["a", "b", "c"] {
+        cluster.pod(node, node, "1500m", &PLAIN);
+    }
     cluster.expect(0, "Unneeded NoPlaceToMovePods PodsExpected");
 }
 
@@ -165,7 +180,7 @@ fn a_pod_with_a_device_needs_another() {
     cluster.expect(0, "NoPlaceToMovePods NotUnderutilized");
     cluster.slice("b");
     cluster.expect(0, "Unneeded NotUnderutilized");
-    assert!(cluster.world.cache.devices.claim("n", "c").unwrap().is_allocated());
+    assert!(cluster.state.cache.devices.claim("n", "c").unwrap().is_allocated());
 }
 
 #[test]
@@ -180,7 +195,7 @@ fn a_machine_that_is_made_again_loses_the_taint_of_its_drain() {
 #[test]
 fn a_late_cordon_calls_the_sleep_off() {
     let mut cluster = draining();
-    cluster.world.apply(Update::Pod(Box::new(deleted("p"))));
+    cluster.state.apply(Update::Pod(Box::new(deleted("p"))));
     cluster.expect(30, "Asleep NotUnderutilized");
     cluster.node("a", json!({"spec": {"unschedulable": true}}));
     cluster.expect(0, "Cordoned NotUnderutilized");

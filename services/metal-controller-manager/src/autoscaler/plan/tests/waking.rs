@@ -1,3 +1,5 @@
+//! Tests of scale-up: which Machines wake for which pods, and how a woken Machine gets its Node back.
+
 use super::*;
 
 #[test]
@@ -21,16 +23,18 @@ fn pods_wake_the_smallest_machines_that_fit_and_no_more() {
         cluster.node("big", json!({"status": {"allocatable": {"cpu": "8"}}}));
         let taints = json!([{"key": "gpu", "effect": "NoSchedule"}]);
         cluster.node("gpu", json!({"spec": {"taints": taints}, "status": {"allocatable": {"x/gpu": "1"}}}));
-        let mut cluster = cluster.night();
-        (0..replicas).for_each(|it| cluster.pod(&format!("p{it}"), "", cpu, &patch));
-        assert_eq!(outlooks(&cluster.after(0)), expected, "{patch}");
+        let mut cluster = cluster.after_scale_down();
+        for number in 0..replicas {
+            cluster.pod(&format!("p{number}"), "", cpu, &patch);
+        }
+        assert_eq!(pod_statuses(&cluster.after(0)), expected, "{patch}");
         let states = ["big", "gpu", "small"].map(|name| if expected.contains(name) { "Waking" } else { "Asleep" });
         cluster.expect(60, &states.join(" "));
     }
 }
 
 #[test]
-fn a_refusal_stands_only_for_machines_that_are_alike() {
+fn a_rejection_applies_only_for_machines_that_are_alike() {
     let requiring = |field: &str, key: &str, operator: &str, value: &str| {
         let terms = json!({"nodeSelectorTerms": [{field: [{"key": key, "operator": operator, "values": [value]}]}]});
         json!({"affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": terms}}})
@@ -49,32 +53,34 @@ fn a_refusal_stands_only_for_machines_that_are_alike() {
             cluster.node(name, json!({"metadata": {"labels": {"rack": rack}}}));
         }
         cluster.node("a", json!({"spec": {"taints": [{"key": "gpu", "effect": "NoSchedule"}]}}));
-        let mut cluster = cluster.night();
+        let mut cluster = cluster.after_scale_down();
         cluster.pod("p", "", "1", &json!({"spec": spec}));
-        assert_eq!(outlooks(&cluster.after(0)), expected, "{spec}");
+        assert_eq!(pod_statuses(&cluster.after(0)), expected, "{spec}");
     }
 }
 
 #[test]
-fn daemon_sets_take_their_room_once() {
-    let mut cluster = Cluster::new(&["a", "b"]).night();
+fn daemon_sets_take_their_capacity_once() {
+    let mut cluster = Cluster::new(&["a", "b"]).after_scale_down();
     let spec = json!({"nodeSelector": {HOST: "a"}, "containers": [{"resources": {"limits": {"cpu": "2"}}}]});
-    cluster.world.set_daemon(identity("set"), serde_json::from_value(json!({"spec": spec})).unwrap());
+    cluster.state.set_daemon_set(identity("set"), serde_json::from_value(json!({"spec": spec})).unwrap());
     cluster.pod("p", "", "3", &PLAIN);
     cluster.expect(0, "Asleep Waking");
     cluster.pod("q", "", "2", &PLAIN);
     cluster.expect(0, "Waking Waking");
     let owner = json!({"kind": "DaemonSet", "controller": true, "uid": "set"});
     cluster.pod("daemon", "a", "2", &json!({"metadata": {"ownerReferences": [owner]}}));
-    assert_eq!(outlooks(&cluster.after(0)), "b; a");
+    assert_eq!(pod_statuses(&cluster.after(0)), "b; a");
 }
 
 #[test]
 fn devices_count_while_asleep_and_until_their_driver_is_back() {
     let mut cluster = Cluster::new(&["a", "b", "c"]);
-    ["b", "c"].into_iter().for_each(|node| cluster.slice(node));
-    let mut cluster = cluster.night();
-    cluster.world.apply(Update::ResourceSlice(deleted("b")));
+    for node in ["b", "c"] {
+        cluster.slice(node);
+    }
+    let mut cluster = cluster.after_scale_down();
+    cluster.state.apply(Update::ResourceSlice(deleted("b")));
     let [p, q, r] = ["p", "q", "r"].map(|name| cluster.device_claim(name, PLAIN));
     cluster.pod("p", "", "1", &p);
     cluster.expect(0, "Asleep Waking Asleep");
@@ -84,7 +90,7 @@ fn devices_count_while_asleep_and_until_their_driver_is_back() {
     cluster.expect(0, "Asleep PodsExpected Asleep");
     cluster.pod("q", "", "1", &q);
     cluster.pod("r", "", "1", &r);
-    assert_eq!(outlooks(&cluster.after(0)), "c; fits; 1 cannot allocate all claims");
+    assert_eq!(pod_statuses(&cluster.after(0)), "c; fits; 1 cannot allocate all claims");
 }
 
 #[test]
@@ -92,8 +98,8 @@ fn storage_counts_while_asleep() {
     let mut cluster = Cluster::new(&["a", "b"]);
     cluster.capacity("a", "1Gi");
     cluster.capacity("b", "9Gi");
-    let mut cluster = cluster.night();
-    cluster.world.apply(Update::StorageCapacity(deleted("b")));
+    let mut cluster = cluster.after_scale_down();
+    cluster.state.apply(Update::StorageCapacity(deleted("b")));
     let patch = cluster.volume_claim("data", "5Gi");
     cluster.pod("p", "", "1", &patch);
     cluster.expect(0, "Asleep Waking");
@@ -101,13 +107,15 @@ fn storage_counts_while_asleep() {
 
 #[test]
 fn another_is_tried_when_one_does_not_come() {
-    let mut cluster = Cluster::new(&["a", "b", "c"]).night();
+    let mut cluster = Cluster::new(&["a", "b", "c"]).after_scale_down();
     cluster.pool["maxOn"] = 1.into();
     cluster.machine("a", json!({"status": {"conditions": []}}));
-    ["p", "q"].into_iter().for_each(|name| cluster.pod(name, "", "3", &PLAIN));
+    for name in ["p", "q"] {
+        cluster.pod(name, "", "3", &PLAIN);
+    }
     let plan = cluster.expect(0, "CannotWake Waking Asleep");
-    assert_eq!(outlooks(&plan), "b; 1 machine(s) cannot be woken, 1 max node group size reached");
-    assert_eq!(cluster.expect(899, "CannotWake Waking Asleep").due, cluster.now + Duration::from_secs(1));
+    assert_eq!(pod_statuses(&plan), "b; 1 machine(s) cannot be woken, 1 max node group size reached");
+    assert_eq!(cluster.expect(899, "CannotWake Waking Asleep").next_pass, cluster.now + Duration::from_secs(1));
     cluster.expect(1, "CannotWake WakeTimedOut Waking");
     cluster.planner = Planner::default();
     cluster.expect(1, "CannotWake WakeTimedOut Waking");
@@ -116,10 +124,10 @@ fn another_is_tried_when_one_does_not_come() {
 }
 
 #[test]
-fn a_nominated_pod_wakes_nothing_but_holds_its_room() {
+fn a_nominated_pod_wakes_nothing_but_holds_its_capacity() {
     let mut cluster = Cluster::new(&["a", "b"]);
     cluster.pod("victim", "a", "2", &PLAIN);
-    let mut cluster = cluster.night();
+    let mut cluster = cluster.after_scale_down();
     cluster.pod("p", "", "3", &json!({"status": {"nominatedNodeName": "a"}}));
     cluster.expect(0, "PodsExpected Asleep");
     cluster.pod("q", "", "2", &PLAIN);
@@ -127,7 +135,7 @@ fn a_nominated_pod_wakes_nothing_but_holds_its_room() {
 }
 
 #[test]
-fn sleepers_wake_without_pods() {
+fn sleeping_machines_wake_without_pods() {
     let causes: [fn(&mut Cluster); 4] = [
         |cluster| cluster.pool["minOn"] = 1.into(),
         |cluster| cluster.pool["sleepAfter"] = Value::Null,
@@ -135,7 +143,7 @@ fn sleepers_wake_without_pods() {
         |cluster| cluster.machine("a", json!({"spec": {"power": "On"}})),
     ];
     for (cause, end) in causes.into_iter().zip(["MinOn", "-", "-", "PowerPolicy"]) {
-        let mut cluster = Cluster::new(&["a"]).night();
+        let mut cluster = Cluster::new(&["a"]).after_scale_down();
         cause(&mut cluster);
         cluster.expect(1, "Waking");
         cluster.node("a", PLAIN);
@@ -150,7 +158,7 @@ fn labels_and_taints_come_back_once_even_after_a_start_by_hand() {
     let taints = ["mine", "node.kubernetes.io/disk-pressure"].map(|key| json!({"key": key, "effect": "NoSchedule"}));
     let labels = json!({"team": "x", "rack": "1", "feature.node.kubernetes.io/y": "true"});
     cluster.node("a", json!({"metadata": {"labels": labels}, "spec": {"taints": taints}}));
-    let mut cluster = cluster.night();
+    let mut cluster = cluster.after_scale_down();
     cluster.node("a", json!({"metadata": {"labels": {"rack": "2"}}}));
     cluster.expect(0, "Waking");
     assert_eq!(cluster.nodes["a"]["metadata"]["labels"], json!({HOST: "a", "team": "x", "rack": "2"}));
@@ -163,12 +171,12 @@ fn labels_and_taints_come_back_once_even_after_a_start_by_hand() {
 
 #[test]
 fn a_pod_that_does_not_fit_after_all_causes_no_cycle() {
-    let mut cluster = Cluster::new(&["a"]).night();
+    let mut cluster = Cluster::new(&["a"]).after_scale_down();
     cluster.pod("p", "", "3", &PLAIN);
     cluster.expect(0, "Waking");
     cluster.node("a", json!({"status": {"allocatable": {"cpu": "2"}}}));
     cluster.expect(60, "PodsExpected");
-    cluster.world.apply(Update::Pod(Box::new(deleted("p"))));
+    cluster.state.apply(Update::Pod(Box::new(deleted("p"))));
     cluster.expect(0, "Unneeded");
 }
 
@@ -176,7 +184,7 @@ fn a_pod_that_does_not_fit_after_all_causes_no_cycle() {
 fn a_paused_machine_gets_its_labels_back() {
     let mut cluster = Cluster::new(&["a"]);
     cluster.node("a", json!({"metadata": {"labels": {"team": "x"}}}));
-    let mut cluster = cluster.night();
+    let mut cluster = cluster.after_scale_down();
     cluster.machine("a", json!({"spec": {"paused": true}}));
     cluster.node("a", PLAIN);
     cluster.after(0);
