@@ -2,6 +2,9 @@
 //! Backends do not support v5, which adds a signal to close stdin.
 //!
 //! [`Channels`] maps channels to streams and does no IO.
+//!
+//! A *channel* is one of stdin, stdout, stderr, error (which carries the exit status) and terminal resize. WebSocket
+//! messages name their channel in the first byte, whereas SPDY opens a separate stream for each channel.
 
 use super::spdy::{Decoder, Encoder, Frame};
 use crate::websocket;
@@ -22,6 +25,7 @@ pub const BACKEND_PROTOCOL: &str = "v4.channel.k8s.io";
 
 /// Timeout for sending the final status and the Close frame.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Buffer space in bytes that is reserved before each read from the backend.
 const CHUNK: usize = 32 * 1024;
 
 /// Channel numbers, the first byte of every WebSocket message.
@@ -56,6 +60,7 @@ struct Channel {
     ended: bool,
 }
 
+/// The channels of one session, with the state of their SPDY streams.
 #[derive(Debug)]
 pub struct Channels {
     all: Vec<Channel>,
@@ -63,6 +68,7 @@ pub struct Channels {
     status_received: bool,
 }
 
+/// What has to be sent in response to a frame from the backend.
 #[derive(Debug, PartialEq, Eq)]
 enum Reply {
     Nothing,
@@ -91,12 +97,13 @@ impl Channels {
         Self { all: all.collect(), status_received: false }
     }
 
+    /// Encodes a SYN_STREAM frame for each channel.
     fn opening(&self) -> Vec<Bytes> {
         let mut encoder = Encoder::default();
         self.all.iter().map(|c| encoder.open(c.stream, &[("streamType", c.kind)])).collect()
     }
 
-    /// Data sent before a stream is accepted would be dropped.
+    /// Tells whether the backend has accepted all streams. It would drop data that is sent earlier.
     fn all_accepted(&self) -> bool {
         self.all.iter().all(|c| c.accepted)
     }
@@ -202,6 +209,7 @@ async fn write_all<B: AsyncWrite>(mut backend: WriteHalf<B>, mut queue: mpsc::Re
     }
 }
 
+/// Converts the client's messages to SPDY frames and queues them for the backend, until the client disconnects.
 async fn forward<S>(mut client: S, channels: &Channels, sender: mpsc::Sender<Bytes>)
 where
     S: StreamExt<Item = Result<Message, SocketError>> + Unpin,
@@ -268,6 +276,7 @@ where
     (!channels.status_received).then(|| "the backend closed the connection before the command had ended".to_owned())
 }
 
+/// Closes the WebSocket. An error message in `ending` is first sent to the client as a failure Status.
 async fn close<S: SinkExt<Message> + Unpin>(client: &mut S, ending: Option<String>) {
     if let Some(error) = ending {
         let status = json!({"apiVersion": "v1", "kind": "Status", "metadata": {}, "status": "Failure", "code": 500,

@@ -1,4 +1,5 @@
-//! SPDY tunnelled in binary WebSocket messages, for port-forward (KEP-4006). The payload stays opaque.
+//! Tunnels a port-forward session between a WebSocket client and a SPDY backend (KEP-4006). The client puts its SPDY
+//! byte stream into binary WebSocket messages, so this module only copies bytes and never parses SPDY.
 
 use crate::websocket;
 use bytes::{Bytes, BytesMut};
@@ -12,6 +13,7 @@ pub const PROTOCOL: &str = "SPDY/3.1+portforward.k8s.io";
 /// Stream protocol requested from the backend.
 pub const INNER_PROTOCOL: &str = "portforward.k8s.io";
 
+/// Buffer space in bytes that is reserved before each read from the backend.
 const CHUNK: usize = 32 * 1024;
 
 /// Copies both ways until either side ends.

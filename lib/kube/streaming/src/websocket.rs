@@ -1,4 +1,5 @@
-//! The server side of WebSocket connections (RFC 6455).
+//! Implements the server side of the WebSocket handshake (RFC 6455) for exec, attach and port-forward requests. The
+//! resulting [`Socket`] is handed to [`crate::translate`] or [`crate::tunnel`].
 
 use http::header::{
     CONNECTION, HeaderValue, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_PROTOCOL, SEC_WEBSOCKET_VERSION,

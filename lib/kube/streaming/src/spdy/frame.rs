@@ -1,11 +1,18 @@
-//! SPDY frame encoding and decoding.
+//! Encodes and decodes SPDY/3.1 frames. SPDY multiplexes the streams of an exec or attach session, such as stdin and
+//! stdout, over one connection.
+//!
+//! Every frame starts with an 8-byte header, whose first bit is set for control frames. The first four bytes hold the
+//! version and type of a control frame, or the 31-bit stream ID of a data frame. One byte of flags and a 24-bit payload
+//! length follow.
 
 use super::Error;
 use super::headers::{Headers, Reader, Writer};
 use bytes::{Buf, Bytes, BytesMut};
 
 const VERSION: u16 = 3;
+/// Size of the frame header in bytes.
 const HEAD: usize = 8;
+/// The flag that marks the sender's last frame on a stream.
 const FIN: u8 = 1;
 /// Maximum control frame size in bytes, far above what peers send.
 const CONTROL_LIMIT: usize = 64 * 1024;

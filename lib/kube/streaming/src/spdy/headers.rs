@@ -1,4 +1,6 @@
-//! SPDY header blocks. All blocks in one direction share a zlib stream with a preset dictionary.
+//! Encodes and decodes SPDY header blocks, the lists of names and values that frames such as SYN_STREAM carry. All
+//! blocks in one direction of a connection form a single zlib stream, which uses the preset dictionary of the SPDY
+//! specification. A connection therefore needs one [`Writer`] and one [`Reader`] for its whole lifetime.
 
 use super::Error;
 use flate2::{Decompress, FlushDecompress, Status};
@@ -93,6 +95,7 @@ const ZLIB_HEADER: [u8; 2] = [0x78, 0x20];
 /// The empty block of zlib's Z_SYNC_FLUSH. Go's decompressor needs it to return its output, and otherwise treats the
 /// end of the frame as a truncated stream.
 const FLUSH: [u8; 5] = [0, 0, 0, 0xff, 0xff];
+/// The FDICT bit in the second byte of a zlib header.
 const HAS_DICTIONARY: u8 = 0x20;
 
 fn dictionary() -> Vec<u8> {
@@ -145,6 +148,7 @@ impl Writer {
     }
 }
 
+/// Decompresses the header blocks that a peer sends. Blocks must be read in order, since they refer to earlier ones.
 #[derive(Debug, Default)]
 pub struct Reader {
     inflate: Option<Decompress>,
@@ -211,6 +215,7 @@ fn inflate_block(inflate: &mut Decompress, block: &[u8]) -> Result<Vec<u8>, Erro
     }
 }
 
+/// Parses a decompressed block: the number of headers, followed by length-prefixed names and values.
 fn parse(plain: &[u8]) -> Result<Headers, Error> {
     let mut rest = plain;
     let count = number(&mut rest)?;
