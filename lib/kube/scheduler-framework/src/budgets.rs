@@ -1,4 +1,4 @@
-//! PodDisruptionBudgets, as far as preemption respects them.
+//! Caches PodDisruptionBudgets for preemption, which prefers to delete pods whose budgets still allow a disruption.
 
 use std::collections::{HashMap, HashSet};
 
@@ -23,7 +23,7 @@ impl DisruptionBudget {
             && *self.namespace == *pod.spec.namespace
             && !self.selector.is_empty()
             && self.selector.matches(Some(&pod.spec.labels))
-            // disruptionsAllowed accounts for these already.
+            // Pods in status.disruptedPods have already been subtracted from disruptionsAllowed.
             && !self.disrupted_pods.contains(&pod.name)
     }
 }

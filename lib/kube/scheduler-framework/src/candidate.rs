@@ -1,4 +1,5 @@
-//! Nodes where preemption would make room for a pod.
+//! Defines the result of a preemption search: a node on which a pending pod would fit, and the pods of lower priority
+//! (the *victims*) that must be deleted for that. [`crate::preemption`] computes these candidates.
 
 use std::borrow::Cow;
 use std::sync::Arc;

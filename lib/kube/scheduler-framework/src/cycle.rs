@@ -2,6 +2,9 @@
 //!
 //! As upstream: pre-filter, filter, score, select host. [`find_nodes_that_fit`] stops when it has found enough feasible
 //! nodes; [`select_host`] picks the one with the highest score.
+//!
+//! A node is *feasible* if it passes all filters. Nodes are identified by their *slot*, which is their index in the
+//! [`Cache`]. A pod is *nominated* to a node while it waits for the pods that were preempted there to terminate.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};

@@ -6,6 +6,9 @@
 //! [`NodeInfo::generation`](crate::node::NodeInfo::generation).
 //!
 //! Trial changes that are reverted go through `Cache::simulate`, which preserves the generation.
+//!
+//! Entries are indexed by *slot*, the index of a node in the scheduler cache. A *dry run* is the result of simulating
+//! preemption on one node.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -36,7 +39,7 @@ pub struct EquivalenceCache {
     /// Valid only for one version of the disruption budgets.
     dry_runs: HashMap<usize, Versioned<Arc<DryRun>>>,
     budgets_version: u64,
-    /// Distinct rejections with the plugin that gave them. Nodes share few.
+    /// The distinct rejections, each with the name of its plugin. Most nodes are rejected for the same few reasons.
     statuses: Vec<(&'static str, Status)>,
 }
 

@@ -1,4 +1,4 @@
-//! Errors about fields of the configuration file.
+//! Defines the error for an invalid field in the scheduler's configuration file (KubeSchedulerConfiguration).
 
 /// An invalid field, formatted as `path.to.field: reason`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -4,6 +4,9 @@
 //! It serves both directions. [`DomainCounts`] answers the constraints of the pod being scheduled: how many matching
 //! pods are in each domain. [`ExistingTerms`] answers the affinity terms of assigned pods: in which domains they apply
 //! to the pod being scheduled.
+//!
+//! A *topology domain* is the set of nodes that have the same value for a label, such as one zone. A *slot* is the
+//! index of a node in the scheduler cache.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -56,7 +59,7 @@ impl DomainCounts {
 
     /// Adds numbers of nodes and pods, which may be negative, to the node's domain.
     fn add(&mut self, node: &Node, nodes: isize, pods: i64) {
-        // Each pod then stands for a node, so that a domain goes with its last pod.
+        // If the query ignores empty domains, count one node per pod, so that a domain is removed with its last pod.
         let nodes = if self.query.has_empty_domains { nodes } else { pods.try_into().unwrap_or_default() };
         if (nodes, pods) == (0, 0) {
             return;
@@ -134,11 +137,11 @@ pub struct ExistingTerm {
 #[derive(Debug, Default)]
 pub struct ExistingTerms(HashMap<Box<str>, Terms>);
 
-/// Equal ones are merged.
+/// Affinity terms by kind and term ID, so that equal terms of different pods share one entry.
 type Terms = HashMap<(TermKind, Arc<str>), ExistingTerm>;
 
 impl ExistingTerms {
-    /// Returns those that may select pods of this namespace.
+    /// Returns the terms of one kind that may select pods of this namespace.
     pub fn of_kind(&self, kind: TermKind, namespace: &str) -> impl Iterator<Item = &ExistingTerm> {
         let terms = [self.0.get(namespace), self.0.get("")].into_iter().flatten().flatten();
         terms.filter(move |((k, _), _)| *k == kind).map(|(_, existing)| existing)
@@ -174,7 +177,8 @@ impl ExistingTerms {
     }
 }
 
-/// Where the replicas of each [`Spec`] are, by namespace and address. A new query reads these instead of all pods.
+/// The nodes that run replicas of each [`Spec`], by namespace and by the memory address of the shared spec. A new query
+/// uses this to visit only the relevant nodes instead of all pods.
 #[derive(Debug, Default)]
 struct Placements(HashMap<Box<str>, HashMap<usize, Placement>>);
 
@@ -256,8 +260,8 @@ impl TopologyIndex {
         self.evict();
     }
 
-    /// Returns a query's result for a cluster without pods. Most workloads spread over the same domains, so those of
-    /// another query usually spare the look at every node.
+    /// Returns a query's result for a cluster without pods. Most workloads spread over the same domains, so the domains
+    /// can usually be copied from another query instead of scanning every node.
     fn without_pods(&self, query: &Arc<CountQuery>, nodes: &[NodeInfo]) -> DomainCounts {
         let mut counts = DomainCounts {
             query: Arc::clone(query),

@@ -1,4 +1,5 @@
-//! Nodes with the pods that are assigned to them.
+//! Defines how the scheduler cache represents nodes. [`Node`] is the parsed API object, and [`NodeInfo`] adds the pods
+//! that are assigned to the node and the sums of their requests. Filter and score plugins read both.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! The parts of API objects that scheduling depends on. Parsing skips everything else.
+//! Declares the parts of Kubernetes API objects that the scheduler reads. Informers deserialize watch events into these
+//! types and skip all other fields, which saves memory and CPU time. Fields have the same meaning as in the API.
 
 use client::follow::{PartialMetadata, PartialObject};
 use serde::{Deserialize, Serialize};
@@ -132,7 +133,7 @@ pub struct Volume {
     pub rbd: Option<Value>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub image: Option<Value>,
-    /// These two are only for the autoscaler, which leaves pods with local data alone.
+    /// `emptyDir` and `hostPath` are read only by the autoscaler, which does not evict pods with local data.
     #[serde(skip_serializing)]
     pub empty_dir: Option<Value>,
     #[serde(skip_serializing)]

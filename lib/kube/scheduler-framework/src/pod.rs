@@ -1,4 +1,5 @@
-//! Pods as the scheduler keeps them: the shared [`Spec`] and what differs between replicas.
+//! Defines the scheduler's compact representation of a pod. Fields that all replicas of a workload have in common are
+//! in a shared [`Spec`], while [`Pod`] holds the rest, such as the name and the node.
 
 use std::sync::Arc;
 

@@ -1,6 +1,8 @@
-//! DefaultPreemption: finds a node that a pod would fit on after pods of lower priority are deleted. Pure.
+//! Implements the DefaultPreemption plugin, which finds a node that an unschedulable pod would fit on after pods of
+//! lower priority (the *victims*) are deleted. This module only decides and does no I/O.
 //!
-//! It removes pods from the cache, runs the same filters as the scheduling cycle, and puts the pods back.
+//! A *dry run* removes the victims from one node in the cache, runs the same filters as the scheduling cycle, and puts
+//! the pods back. A *slot* is the index of a node in the cache.
 
 use std::cmp::Reverse;
 use std::sync::Arc;

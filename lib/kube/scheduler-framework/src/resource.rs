@@ -1,4 +1,5 @@
-//! Resource quantities, and how much of them a pod requests.
+//! Computes the CPU, memory and other resources that a pod requests. The scheduler compares these amounts with the
+//! allocatable resources of nodes.
 
 use std::collections::BTreeMap;
 

@@ -161,7 +161,7 @@ impl SpecInterner {
         spec.volumes.retain(|volume| volume_claim(volume).is_some() || is_restricted(volume) || volume.image.is_some());
         let ephemeral: Vec<&str> =
             spec.volumes.iter().filter(|v| v.ephemeral.is_some()).map(|v| v.name.as_ref()).collect();
-        // Serialising plain data cannot fail; if it did, equal digests would be equal failures of equal pods.
+        // Serializing strings and JSON values cannot fail.
         let text = serde_json::to_vec(&(&meta.namespace, &meta.labels, &spec, ephemeral)).unwrap_or_default();
         let digest: [u8; 32] = Sha256::digest(&text).into();
         if let Some(known) = self.known.get(&digest).and_then(Weak::upgrade) {

@@ -1,4 +1,5 @@
-//! The verdict of a plugin on a node.
+//! Defines [`Status`], with which a filter plugin reports why a pod cannot run on a node and whether preempting other
+//! pods could change that.
 
 use std::borrow::Cow;
 

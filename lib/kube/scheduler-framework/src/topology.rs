@@ -2,6 +2,8 @@
 //!
 //! Both need to know how many matching pods there are per topology domain. A [`CountQuery`] describes such a count; the
 //! [topology index](crate::index) keeps it up to date.
+//!
+//! A *topology domain* is the set of nodes that have the same value for the label named by `topologyKey`.
 
 use std::fmt::Write;
 use std::sync::Arc;
@@ -96,7 +98,8 @@ pub struct CountQuery {
     pub topology_key: String,
     pub pods: PodMatcher,
     pub nodes: NodeMatcher,
-    /// Domains without matching pods count too, as for the global minimum. That may take a look at every node.
+    /// Set if domains without matching pods are tracked too, which the global minimum of topology spreading needs.
+    /// Finding those domains may require a scan of all nodes.
     pub has_empty_domains: bool,
 }
 

@@ -39,7 +39,7 @@ pub enum ClaimState {
 pub struct PodVolumeClaims<'a> {
     /// Volumes of the bound claims; `None` if the volume does not exist.
     pub bound: Vec<Option<&'a Volume>>,
-    /// The smallest first.
+    /// The unbound claims, sorted by requested size in ascending order.
     pub delay_binding: Vec<UnboundClaim<'a>>,
 }
 
@@ -106,7 +106,7 @@ pub struct Volumes {
     limits: HashMap<Box<str>, HashMap<Box<str>, Option<i64>>>,
     /// Static bindings that the informers have not confirmed yet, by volume.
     assumed: HashMap<Box<str>, ClaimKey>,
-    /// The same for selected nodes, by claim: all pods of a claim have to go to one node.
+    /// Selected nodes that the informers have not confirmed yet, by claim. All pods of a claim must go to that node.
     assumed_nodes: HashMap<ClaimKey, Box<str>>,
     drivers: HashMap<Box<str>, CsiDriverSpec>,
     capacities: StorageCapacities,

@@ -2,6 +2,9 @@
 //!
 //! A pool defines its counters in some slices and its devices in others. What is left of a counter is never stored: it
 //! follows from the pool's newest generation and from the allocated devices.
+//!
+//! For example, a GPU can publish its memory as a counter, and each possible partition as a device that consumes some
+//! of it. The device search allocates a partition only if enough of the counter remains.
 
 use std::collections::HashMap;
 
@@ -40,7 +43,8 @@ impl Amount {
     }
 }
 
-/// The remainders of counters, by driver, pool, set and name. In all methods, `slice` tells the pool.
+/// The remaining amounts of counters, by driver, pool, counter set and name. In all methods, `slice` is any
+/// ResourceSlice of the pool and serves only to identify that pool.
 #[derive(Debug, Default)]
 pub struct Counters<'a>(HashMap<[&'a str; 4], Quantity>);
 

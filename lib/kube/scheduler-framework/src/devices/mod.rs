@@ -59,7 +59,7 @@ pub struct Allocation {
     pub status: Value,
     /// Exclusively allocated devices; those with admin access are excluded.
     exclusive: Vec<DeviceId>,
-    /// The same for shares of devices, with the capacity that they consume.
+    /// Allocated shares of devices that allow multiple allocations, with the capacity that each share consumes.
     shares: Vec<(DeviceId, ResourceList)>,
 }
 
@@ -286,7 +286,7 @@ impl Devices {
     pub fn reservations(&self, pod: &Pod, node: &Node) -> Option<Vec<Reservation>> {
         let (made, mut extended) = self.extended_claim(pod, node).unzip();
         let mut claims = self.claims_of(pod);
-        // Last, so that it is not created for a pod whose other claims cannot be reserved.
+        // The claim for extended resources comes last, so that it is not created if another claim cannot be reserved.
         claims.extend(&made);
         let unallocated: Vec<_> = claims.iter().copied().filter(|c| self.allocation(c).is_none()).collect();
         let mut allocations = self.allocate(&unallocated, node).ok()?.into_iter();

@@ -1,4 +1,8 @@
-//! Backtracking search for the devices of a pod's claims on one node.
+//! Chooses devices for the ResourceClaims of a pod on one node (dynamic resource allocation), by backtracking search.
+//!
+//! A claim has requests, and each request has one or more alternatives, called *subrequests*. A *share* is a part of
+//! the capacity of a device that allows multiple allocations. *Counters* are resources that the partitions of one
+//! physical device have in common, such as the memory of a GPU.
 
 use apimachinery::tree;
 use component_helpers::devices::is_selected;
@@ -135,7 +139,7 @@ impl ChosenDevice<'_> {
             result["bindingConditions"] = device.binding_conditions.clone().into();
             result["bindingFailureConditions"] = device.binding_failure_conditions.clone().into();
         }
-        // Eviction goes by this copy.
+        // Taint-based eviction reads the tolerations from the allocation result, not from the request.
         let tolerations = tree::items(self.subrequest, &["tolerations"]);
         if !tolerations.is_empty() {
             result["tolerations"] = tolerations.into();
@@ -283,7 +287,7 @@ impl<'a, 'c> Search<'a, 'c> {
         self.takers(index).next().is_some() || self.devices.is_allocated(&self.accessible[index].id())
     }
 
-    /// Tells whether the device, or this share of it, can still be had.
+    /// Tells whether the device, or this share of it, can still be allocated.
     fn is_free(&self, index: usize, share: &ResourceList) -> bool {
         let own = &self.accessible[index];
         if !self.is_in_use(index) {

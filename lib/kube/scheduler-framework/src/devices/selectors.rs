@@ -1,4 +1,5 @@
-//! CEL selectors of devices, compiled once, with cached results per device.
+//! Evaluates the CEL expressions with which DeviceClasses and ResourceClaims select devices (dynamic resource
+//! allocation). Each expression is compiled once, and its result is cached for each version of a device.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Parsing of plugin arguments.
+//! Provides helpers that validate the arguments of scheduler plugins, which come as JSON from `pluginConfig` in the
+//! KubeSchedulerConfiguration.
 
 use apimachinery::tree;
 use serde_json::Value;
