@@ -2,11 +2,10 @@
 //! newly installed by provisioning. The Join RPC uses this to decide who may take the name.
 
 use apimachinery::tree::{bool_at, str_at};
-use client::{Client, Resource};
+use client::Client;
 use jiff::Timestamp;
+use metal_api::MACHINES;
 use serde_json::Value;
-
-pub(crate) const MACHINES: Resource = Resource::new("metal.corten.dev", "v1", "machines", "Machine", false);
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Lifecycle {

@@ -1,86 +1,101 @@
-//! Decides which disk of a server is installed, and whether its data may go. Pure.
+//! Chooses the disk on which a server is installed, and decides whether the data on that disk may be erased. This
+//! module performs no I/O.
+//!
+//! A disk that holds data is only ever chosen by an *erase request*, which is a value of `spec.erase` that names it.
 
 use disk_layout::MIN_DISK_BYTES;
 use machine_api::disk_contents::{BLANK, WITHOUT_DATA};
 use machine_api::v1::Disk;
 use machine_config::DiskSelector;
 
-use super::kinds::{Machine, Reason, reason};
+use super::kinds::{MachineView, Reason, reason};
 use super::server::Server;
 use crate::disks::selects;
 
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Target {
-    Install {
-        device: String,
-        erases: bool,
-    },
-    /// It lacks only a configuration. Without a device, STATE and DATA are mounted already.
-    Installed {
-        device: Option<String>,
-    },
+    /// The image must be written to this disk. `erases` is true if that destroys data.
+    Install { device: String, erases: bool },
+    /// The server is installed, and only lacks its configuration. `device` is `None` if the server has already mounted
+    /// its STATE and DATA partitions.
+    Installed { device: Option<String> },
 }
 
-pub(super) fn choose(machine: &Machine, selector: &DiskSelector, server: &Server) -> Result<Target, Reason> {
-    let Machine { spec, record, .. } = machine;
-    match machine.pending_erase_request() {
-        None if server.has_mounted_data => return Ok(Target::Installed { device: None }),
-        Some(_) if server.has_mounted_data => {
+pub(super) fn choose(machine: &MachineView, selector: &DiskSelector, server: &Server) -> Result<Target, Reason> {
+    let MachineView { spec, status, .. } = machine;
+    let pending_request = machine.pending_erase_request();
+    if server.has_mounted_data {
+        if pending_request.is_some() {
             return Err(reason("DiskHasData", "spec.erase: the server has mounted a Corten disk, and would keep it"));
         }
-        _ => {}
+        return Ok(Target::Installed { device: None });
     }
-    let order = machine.pending_erase_request().or(record.erasing.as_ref());
-    // By another boot, the disk may hold new data.
-    let goes_on = spec.erase == record.erasing && record.erasing_on.as_ref() == Some(&server.fingerprint);
-    let may_erase = machine.pending_erase_request().is_some() || (order.is_some() && goes_on);
-    let mut found: Vec<&Disk> = server.disks.iter().filter(|it| it.size_bytes >= MIN_DISK_BYTES).collect();
-    found.retain(|it| it.kind != "cd");
-    let field = if let Some(order) = order {
-        found.retain(|it| names(order, it));
-        format!("spec.erase ({order})")
+    // An erasure that was interrupted may only continue in the same boot. After a reboot, the disk may hold new data.
+    let continues_erasure = status.erasing.is_some()
+        && spec.erase == status.erasing
+        && status.erasing_on.as_ref() == Some(&server.fingerprint);
+    let may_erase = pending_request.is_some() || continues_erasure;
+    let mut disks: Vec<&Disk> =
+        server.disks.iter().filter(|disk| disk.size_bytes >= MIN_DISK_BYTES && disk.kind != "cd").collect();
+    // `field` names the setting that has selected the disks, for error messages.
+    let field = if let Some(request) = pending_request.or(status.erasing.as_ref()) {
+        disks.retain(|disk| is_named_by(request, disk));
+        format!("spec.erase ({request})")
     } else {
-        found.retain(|it| selects(selector, it.size_bytes, [&it.device, &it.kind, &it.serial, &it.model, &it.wwid]));
-        for is_better in [is_empty, is_prepared, Disk::is_system_disk] {
-            if found.iter().any(|it| is_empty(it) && is_better(it)) {
-                found.retain(|it| is_better(it));
-            }
-        }
+        disks.retain(|disk| {
+            selects(selector, disk.size_bytes, [&disk.device, &disk.kind, &disk.serial, &disk.model, &disk.wwid])
+        });
+        keep_preferred(&mut disks);
         let conditions = selector.to_string();
         format!("install.disk ({})", if conditions.is_empty() { "any" } else { &conditions })
     };
-    let list = Vec::from_iter(found.iter().map(|it| format!("{} ({})", name(it), it.contents))).join(", ");
-    // A boot that takes no configuration is ended only by another installation.
-    let is_written = record.awaits_node && machine.pending_erase_request().is_none() && !server.is_install_only;
-    match found[..] {
+    let descriptions: Vec<String> =
+        disks.iter().map(|disk| format!("{} ({})", identifier(disk), disk.contents)).collect();
+    let list = descriptions.join(", ");
+    // A server that runs the maintenance image accepts no configuration. It is installed again, since that reboots it.
+    let was_installed_earlier = status.awaits_node && pending_request.is_none() && !server.is_install_only;
+    match disks[..] {
         [] => Err(reason("NoDisk", format!("{field} matches no disk that is large enough"))),
-        [disk] if is_prepared(disk) && (disk.is_system_disk() || is_written) => {
+        [disk] if has_only_system(disk) && (disk.is_system_disk() || was_installed_earlier) => {
             Ok(Target::Installed { device: Some(disk.device.clone()) })
         }
-        [disk] if is_empty(disk) || may_erase => {
-            Ok(Target::Install { device: disk.device.clone(), erases: !is_empty(disk) })
+        [disk] if has_no_data(disk) || may_erase => {
+            Ok(Target::Install { device: disk.device.clone(), erases: !has_no_data(disk) })
         }
-        [disk, ..] if is_empty(disk) || may_erase => Err(reason("SeveralDisks", format!("{field} matches {list}"))),
+        [disk, ..] if has_no_data(disk) || may_erase => Err(reason("SeveralDisks", format!("{field} matches {list}"))),
         _ => Err(reason("DiskHasData", format!("only a new spec.erase frees a disk with data: {list}"))),
     }
 }
 
-/// Tests for what a reset or an interrupted installation leaves.
-fn is_prepared(disk: &Disk) -> bool {
+/// Narrows down the disks that match the selector. Disks without data are preferred, among them those that already have
+/// Corten installed, and among those the one from which the server has booted.
+fn keep_preferred(disks: &mut Vec<&Disk>) {
+    for is_preferred in [has_no_data, has_only_system, Disk::is_system_disk] {
+        if disks.iter().any(|disk| has_no_data(disk) && is_preferred(disk)) {
+            disks.retain(|disk| is_preferred(disk));
+        }
+    }
+}
+
+/// Returns true for a disk that has Corten installed but no data, as after a reset or an interrupted provisioning.
+fn has_only_system(disk: &Disk) -> bool {
     disk.contents.split(", ").next() == Some(WITHOUT_DATA)
 }
 
-fn is_empty(disk: &Disk) -> bool {
-    disk.contents == BLANK || is_prepared(disk)
+fn has_no_data(disk: &Disk) -> bool {
+    disk.contents == BLANK || has_only_system(disk)
 }
 
-/// Paths change from boot to boot, so they come last.
-fn name(disk: &Disk) -> &str {
+/// Returns the disk's serial number or else its WWID. The device path is the last resort, since it can change at boot.
+fn identifier(disk: &Disk) -> &str {
     [&disk.serial, &disk.wwid].into_iter().find(|name| !name.is_empty()).unwrap_or(&disk.device)
 }
 
-fn names(order: &str, disk: &Disk) -> bool {
-    let numbered = order.rsplit_once('#').filter(|(_, number)| number.parse::<u64>().is_ok());
-    let wanted = numbered.map_or(order, |(wanted, _)| wanted);
-    !wanted.is_empty() && (wanted == name(disk) || wanted == disk.wwid)
+/// Tests whether an erase request names this disk. A suffix such as `#2` only serves to make a request distinct.
+fn is_named_by(request: &str, disk: &Disk) -> bool {
+    let name = match request.rsplit_once('#') {
+        Some((name, number)) if number.parse::<u64>().is_ok() => name,
+        _ => request,
+    };
+    !name.is_empty() && (name == identifier(disk) || name == disk.wwid)
 }

@@ -1,161 +1,197 @@
-//! What provisioning reads and writes of the objects. metal-controller-manager has their schemas.
+//! The types in which provisioning caches Machines, MachinePools and Nodes, and the [`Reason`] that it records on a
+//! Machine. The first two are computed from the types of [`metal_api`], and keep only what provisioning reads.
 
 use std::net::Ipv4Addr;
 
+use api_types::{ObjectMeta, impl_object};
 use apimachinery::selector::LabelSelector;
-use apimachinery::{Map, meta, tree};
-use client::Resource;
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use client::resource::NODES;
+use metal_api::{MACHINE_POOLS, MACHINES, Machine, MachinePool, MachinePoolSpec, MachineSpec, ProvisioningStatus};
+use serde::Deserialize;
 
-pub(super) use crate::identity::lifecycle::MACHINES;
 use crate::subsystems::services::macs;
 
-pub(super) const POOLS: Resource = Resource::new("metal.corten.dev", "v1", "machinepools", "MachinePool", false);
+/// The most NICs that are read from one Node or one server.
+pub(super) const MAX_NICS: usize = 64;
+/// The length of a MAC address in the form `02:00:00:00:00:01`.
+pub(super) const MAC_LENGTH: usize = 17;
+const MAX_MESSAGE_CHARS: usize = 1000;
 
-#[derive(Debug, Clone, Default, PartialEq)]
-pub(super) struct Machine {
-    pub(super) name: String,
-    pub(super) uid: String,
-    pub(super) labels: Option<Map>,
-    pub(super) spec: Spec,
-    pub(super) record: ProvisioningStatus,
-    /// All cards of its inventory, of which an administrator may have listed only one.
+/// The parts of a Machine on which provisioning bases its decisions.
+///
+/// A Machine that this release cannot decode reads as paused and not accepted, so its server is left alone. It keeps
+/// its MAC addresses, so that server is not discovered again either.
+#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
+#[serde(from = "Machine")]
+pub(super) struct MachineView {
+    /// The metadata without the annotations.
+    pub(super) metadata: ObjectMeta,
+    pub(super) spec: MachineSpec,
+    /// The Machine's `status.provisioning`.
+    pub(super) status: ProvisioningStatus,
+    /// The MAC addresses of all NICs in `status.inventory`. An administrator may have listed only one in the spec.
     pub(super) inventory_macs: Vec<String>,
     pub(super) is_control_plane: bool,
-    /// By the other controllers' account, which reaches back to before network boot was on.
-    pub(super) had_node: bool,
+    /// True if the status that other controllers write shows that the server has had a Node. Unlike `status.had_node`,
+    /// this also covers the time before network boot was enabled.
+    pub(super) others_saw_node: bool,
 }
 
-#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
-#[serde(default)]
-pub(super) struct Spec {
-    pub(super) accepted: bool,
-    pub(super) paused: bool,
-    pub(super) macs: Vec<String>,
-    pub(super) uuid: Option<String>,
-    pub(super) patch: Value,
-    pub(super) erase: Option<String>,
-}
+impl_object!(MachineView, MACHINES);
 
-/// `status.provisioning`.
-#[derive(Debug, Clone, Default, PartialEq, Deserialize, Serialize)]
-#[serde(default, rename_all = "camelCase")]
-pub(super) struct ProvisioningStatus {
-    pub(super) step: ProvisioningStep,
-    pub(super) since: String,
-    pub(super) reason: String,
-    pub(super) message: String,
-    pub(super) address: Option<Ipv4Addr>,
-    pub(super) fingerprint: Option<String>,
-    pub(super) awaits_node: bool,
-    pub(super) had_node: bool,
-    pub(super) erasing: Option<String>,
-    pub(super) erasing_on: Option<String>,
-    #[serde(rename = "spentOrders")]
-    pub(super) used_erase_requests: Vec<String>,
-}
-
-#[derive(Debug, Clone, Copy, Default, PartialEq, Deserialize, Serialize)]
-pub(super) enum ProvisioningStep {
-    #[default]
-    Discovered,
-    Booting,
-    Installing,
-    Joining,
-    Provisioned,
-    Failed,
-}
-
-impl From<&Value> for Machine {
-    fn from(object: &Value) -> Self {
-        let status = &object["status"];
-        let record = status
-            .get("provisioning")
-            .map_or(Some(ProvisioningStatus::default()), |it| ProvisioningStatus::deserialize(it).ok());
-        // Only a later release writes what cannot be read here. Such a Machine is left alone.
-        let unreadable = || (Spec { paused: true, ..Spec::default() }, ProvisioningStatus::default());
-        let (spec, record) = Spec::deserialize(&object["spec"]).ok().zip(record).unwrap_or_else(unreadable);
-        let cards = tree::items(status, &["inventory", "cards"]);
+impl From<Machine> for MachineView {
+    fn from(Machine { mut metadata, spec, status, .. }: Machine) -> Self {
+        metadata.annotations.clear();
         Self {
-            name: meta::name(object).to_owned(),
-            uid: meta::uid(object).to_owned(),
-            labels: meta::labels(object).cloned(),
+            metadata,
             spec,
-            record,
-            inventory_macs: cards.iter().map(|card| tree::str_at(card, &["mac"]).to_owned()).collect(),
-            is_control_plane: status["controlPlane"] == true,
-            had_node: !tree::str_at(status, &["hardware", "architecture"]).is_empty() || status["lastNode"].is_object(),
+            status: status.provisioning.unwrap_or_default(),
+            inventory_macs: status.inventory.unwrap_or_default().nics.into_iter().map(|nic| nic.mac).collect(),
+            is_control_plane: status.fleet.control_plane,
+            others_saw_node: !status.fleet.hardware.architecture.is_empty() || status.last_node.is_some(),
         }
     }
 }
 
-impl Machine {
-    /// Returns `spec.erase` unless it is spent.
+impl MachineView {
+    /// Returns true if both are the same Machine, and differ in nothing that provisioning bases a decision on.
+    pub(super) fn is_equivalent_to(&self, other: &Self) -> bool {
+        let Self { metadata, spec, status, inventory_macs, is_control_plane, others_saw_node } = other;
+        self.metadata.uid == metadata.uid
+            && self.metadata.labels == metadata.labels
+            && self.spec == *spec
+            && self.status == *status
+            && self.inventory_macs == *inventory_macs
+            && self.is_control_plane == *is_control_plane
+            && self.others_saw_node == *others_saw_node
+    }
+
+    /// Returns `spec.erase`, unless that value has been used up.
     pub(super) fn pending_erase_request(&self) -> Option<&String> {
-        self.spec.erase.as_ref().filter(|order| !self.record.used_erase_requests.contains(order))
+        self.status.pending_erase_request(&self.spec)
     }
 
-    /// Also after a failure: the server may have stored the token all the same.
+    pub(super) fn has_had_node(&self) -> bool {
+        self.others_saw_node || self.status.had_node
+    }
+
+    /// Returns true if the Machine's join token must stay valid. That is so even after a failed attempt to send the
+    /// configuration, because the server may have stored the token anyway.
     pub(super) fn needs_token(&self) -> bool {
-        self.spec.accepted && self.record.awaits_node
+        self.spec.accepted && self.status.awaits_node
     }
 
-    /// Tells whether its server may start with Corten's data, if a disk has any. An order counts only until the first
-    /// write, so that a server that prefers the network then gets an image that can be configured.
-    pub(super) fn boots_with_disks(&self) -> bool {
-        let was_configured = self.had_node || self.record.had_node || self.record.awaits_node;
-        // A Machine that was deleted and made again has lost its spent orders, so its server keeps its system.
-        if was_configured { !self.spec.accepted || self.pending_erase_request().is_none() } else { self.spec.accepted }
+    /// Returns true if the server should boot the regular image, which mounts any Corten data on its disks. Otherwise
+    /// it gets the maintenance image, which mounts nothing.
+    ///
+    /// An erase request is used up just before the disk is first written. A server that boots from the network again
+    /// after that gets the regular image, which is the one that can accept a configuration.
+    pub(super) fn boots_regular_image(&self) -> bool {
+        let may_hold_configuration = self.has_had_node() || self.status.awaits_node;
+        if may_hold_configuration {
+            !self.spec.accepted || self.pending_erase_request().is_none()
+        } else {
+            // `spec.erase` is ignored here. A Machine that was deleted and created again has lost its list of used
+            // requests, and an old request must not keep the server from starting its installed system.
+            self.spec.accepted
+        }
     }
 }
 
-#[derive(Debug)]
+#[derive(Debug, Deserialize)]
+#[serde(from = "MachinePool")]
 pub(super) struct Pool {
-    pub(super) name: String,
-    pub(super) selector: LabelSelector,
-    pub(super) spec: Value,
+    pub(super) metadata: ObjectMeta,
+    selector: LabelSelector,
+    pub(super) spec: MachinePoolSpec,
+    /// Set if this release cannot decode the spec. No Machine of the pool is installed then.
+    pub(super) decode_error: Option<String>,
 }
 
-impl From<&Value> for Pool {
-    fn from(object: &Value) -> Self {
-        let spec = object["spec"].clone();
-        let selector = LabelSelector::from_object(&spec["selector"]).unwrap_or_else(|_| LabelSelector::nothing());
-        Self { name: meta::name(object).to_owned(), selector, spec }
+impl_object!(Pool, MACHINE_POOLS);
+
+impl From<MachinePool> for Pool {
+    fn from(MachinePool { metadata, spec, decode_error, .. }: MachinePool) -> Self {
+        let selector = spec.selector.compile().unwrap_or_else(|_| LabelSelector::nothing());
+        Self { metadata, selector, spec, decode_error }
     }
 }
 
-#[derive(Debug, Default, PartialEq)]
+impl Pool {
+    pub(super) fn selects(&self, machine: &MachineView) -> bool {
+        self.selector.matches_by(|key| machine.metadata.label(key))
+    }
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(from = "NodeObject")]
 pub(super) struct Node {
-    pub(super) name: String,
+    /// Has only the name, the UID and the resource version.
+    pub(super) metadata: ObjectMeta,
+    /// The first IPv4 address in the Node's status.
     pub(super) address: Option<Ipv4Addr>,
     pub(super) macs: Vec<String>,
 }
 
-impl From<&Value> for Node {
-    fn from(node: &Value) -> Self {
-        let macs = meta::annotation(node, macs::ANNOTATION).unwrap_or_default().split(',');
-        let addresses = tree::items(node, &["status", "addresses"]);
+impl_object!(Node, NODES);
+
+/// The fields of a Node from which [`Node`] is computed.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct NodeObject {
+    metadata: ObjectMeta,
+    status: NodeStatus,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct NodeStatus {
+    addresses: Vec<NodeAddress>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct NodeAddress {
+    address: String,
+}
+
+impl From<NodeObject> for Node {
+    fn from(NodeObject { metadata, status }: NodeObject) -> Self {
+        let macs = metadata.annotation(macs::ANNOTATION).unwrap_or_default().split(',').take(MAX_NICS);
         Self {
-            name: meta::name(node).to_owned(),
-            address: addresses.iter().find_map(|it| it["address"].as_str()?.parse().ok()),
-            macs: macs.take(64).filter(|mac| mac.len() == 17).map(str::to_owned).collect(),
+            address: status.addresses.iter().find_map(|entry| entry.address.parse().ok()),
+            macs: macs.filter(|mac| mac.len() == MAC_LENGTH).map(str::to_owned).collect(),
+            metadata: ObjectMeta {
+                uid: metadata.uid,
+                resource_version: metadata.resource_version,
+                ..ObjectMeta::named(metadata.name)
+            },
         }
     }
 }
 
-/// The words of a step and of its Event.
+/// The reason and the message for `status.provisioning` and its Event. It also serves as the error of a failed step.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Reason {
+    /// One word in CamelCase.
     pub(super) name: &'static str,
     pub(super) message: String,
 }
 
-/// Cuts the message, which may quote a stranger.
+/// Builds a [`Reason`]. The message is sanitized, because it may quote a server that nobody has authenticated.
 pub(super) fn reason(name: &'static str, message: impl AsRef<str>) -> Reason {
-    Reason { name, message: printable(message.as_ref(), 1000) }
+    Reason { name, message: sanitize(message.as_ref(), MAX_MESSAGE_CHARS) }
 }
 
-pub(super) fn printable(text: &str, length: usize) -> String {
-    text.chars().take(length).map(|c| if c.is_control() { ' ' } else { c }).collect()
+/// Truncates a text, and replaces its control characters with spaces.
+pub(super) fn sanitize(text: &str, max_chars: usize) -> String {
+    text.chars().take(max_chars).map(|c| if c.is_control() { ' ' } else { c }).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_fields_that_are_read_exist() {
+        controller_testing::schemas::assert_fields_exist::<super::Node>();
+    }
 }

@@ -1,162 +1,217 @@
-//! The decisions about one Machine. Pure.
+//! The decisions of provisioning about one Machine: whether its server still needs work, where to look for it, and
+//! which status to record. This module performs no I/O.
+//!
+//! An *erase request* is a value of `spec.erase`. Each value can be used only once, and is then listed in the status.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use apimachinery::time::rfc3339;
 use jiff::Timestamp;
+use metal_api::{ProvisioningStatus, ProvisioningStep};
 use netboot_api::{Client, Progress};
 
 use super::disk::Target;
-use super::kinds::{Machine, Node, Pool, ProvisioningStatus, ProvisioningStep, Reason, reason};
+use super::kinds::{MachineView, Node, Pool, Reason, reason};
 use super::server::Server;
 
-/// Also the life of the token.
+/// The time within which a configured server must register its Node. It is also the lifetime of its join token.
 pub(super) const JOIN_TIMEOUT: Duration = Duration::from_secs(3600);
-/// A server does not list its disks while it writes to one, as it may for an earlier leader.
+/// The longest time that writing to a server's disk may take. The server cannot be probed meanwhile, because it does
+/// not list its disks while it writes to one. It may still be doing that for an earlier leader.
 pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(600);
 pub(super) const ERASE_REFUSED: &str = "EraseRefused";
 const NOT_JOINED: &str = "NotJoined";
+/// The most addresses that one attempt probes.
+const MAX_ADDRESSES: usize = 8;
 
-/// The names of the Machines that have each MAC address.
+/// Maps each MAC address to the names of the Machines that have it in their spec.
 pub(super) type MacOwners = HashMap<String, Vec<String>>;
 
+/// A Machine, together with everything else that provisioning knows about it.
 #[derive(Debug, Clone, Default)]
 pub(super) struct MachineContext {
-    pub(super) machine: Arc<Machine>,
+    pub(super) machine: Arc<MachineView>,
+    /// The Node that has the Machine's name.
     pub(super) node: Option<Arc<Node>>,
+    /// The pools that select the Machine.
     pub(super) pools: Vec<Arc<Pool>>,
-    /// What `netboot` knows of its cards.
-    pub(super) heard: Vec<Client>,
-    pub(super) claims: Arc<MacOwners>,
+    /// What the `netboot` service has seen of the Machine's NICs.
+    pub(super) netboot_clients: Vec<Client>,
+    pub(super) mac_owners: Arc<MacOwners>,
 }
 
 impl MachineContext {
-    /// Returns true if the server is none of provisioning's business.
+    /// Returns true if provisioning must not touch the server: it is in use, or it has been and nobody has asked for it
+    /// to be erased.
     pub(super) fn is_finished(&self) -> bool {
         let machine = &self.machine;
-        let is_ordered = machine.pending_erase_request().is_some() || machine.record.erasing.is_some();
-        self.is_in_use() || ((machine.had_node || machine.record.had_node) && !is_ordered)
+        let is_to_be_erased = machine.pending_erase_request().is_some() || machine.status.erasing.is_some();
+        self.is_in_use() || (machine.has_had_node() && !is_to_be_erased)
     }
 
     fn is_in_use(&self) -> bool {
         self.node.is_some() || self.machine.is_control_plane
     }
 
+    /// Returns true if the server may have received its configuration, and should now boot from its disk.
     fn is_configured(&self) -> bool {
-        let record = &self.machine.record;
-        record.step == ProvisioningStep::Joining
-            || (record.awaits_node && self.machine.pending_erase_request().is_none())
+        let status = &self.machine.status;
+        status.step == ProvisioningStep::Joining
+            || (status.awaits_node && self.machine.pending_erase_request().is_none())
     }
 
-    pub(super) fn may_boot(&self) -> bool {
-        !self.machine.spec.paused && !self.is_finished() && !self.is_configured() && self.identify(None).is_ok()
+    pub(super) fn may_boot_from_network(&self) -> bool {
+        !self.machine.spec.paused && !self.is_finished() && !self.is_configured() && self.verify_identity(None).is_ok()
     }
 
-    /// A server still answers for a moment after an installation that ends with a reboot.
+    /// Returns true if `server` has just been installed and is about to reboot. It still answers for a moment then.
     pub(super) fn awaits_reboot_of(&self, server: &Server) -> bool {
-        let ProvisioningStatus { step, fingerprint, .. } = &self.machine.record;
+        let status = &self.machine.status;
         server.is_install_only
-            && *step == ProvisioningStep::Installing
-            && fingerprint.as_ref() == Some(&server.fingerprint)
+            && status.step == ProvisioningStep::Installing
+            && status.fingerprint.as_ref() == Some(&server.fingerprint)
     }
 
     pub(super) fn needs_attempt(&self, now: Timestamp) -> bool {
         if self.machine.spec.paused {
-            // A pause must not save an order from its refusal.
+            // An erase request for a server that is in use must be rejected even now, or it could take effect later.
             return self.is_in_use() && self.machine.pending_erase_request().is_some();
         }
-        !self.is_finished() || self.finished(now) != self.machine.record
+        !self.is_finished() || self.finished_status(now) != self.machine.status
     }
 
-    /// Lists where to look. The last place comes first, so that a forged DHCP request cannot lead away from it.
+    /// Returns a text that changes whenever something changes that could give the next attempt a different result.
+    ///
+    /// It leaves out the Machine's status. Otherwise recording a failure would start the next attempt without a
+    /// backoff.
+    pub(super) fn external_inputs(&self) -> String {
+        let node = self.node.as_ref().map(|node| (node.address, &node.macs));
+        let pools: BTreeSet<String> =
+            self.pools.iter().map(|pool| format!("{:?}", (&pool.spec, &pool.decode_error))).collect();
+        format!("{:?}", (&self.machine.spec, node, &self.netboot_clients, pools, self.verify_identity(None)))
+    }
+
+    /// Returns the addresses at which to look for the server. The address at which it was last found comes first, so
+    /// that a forged DHCP request cannot divert provisioning from it.
     pub(super) fn addresses(&self) -> Vec<Ipv4Addr> {
-        let last = self.machine.record.address;
-        let others = self.heard.iter().filter_map(|it| it.address).filter(|address| Some(*address) != last);
-        last.into_iter().chain(others).take(8).collect()
+        let last: Option<Ipv4Addr> = self.machine.status.address.as_ref().and_then(|address| address.parse().ok());
+        let requested = self.netboot_clients.iter().filter_map(|client| client.address);
+        last.into_iter().chain(requested.filter(|address| Some(*address) != last)).take(MAX_ADDRESSES).collect()
     }
 
-    /// Checks the Machine's identity, and that of a server with one of its cards.
-    pub(super) fn identify(&self, server: Option<&Server>) -> Result<(), Reason> {
-        let Machine { name, spec, .. } = &*self.machine;
+    /// Checks that the Machine has MAC addresses that no other Machine has. If a server with one of them has been
+    /// found, it also checks that server's other MAC addresses and its UUID.
+    pub(super) fn verify_identity(&self, server: Option<&Server>) -> Result<(), Reason> {
+        let MachineView { metadata, spec, .. } = self.machine.as_ref();
         if spec.macs.is_empty() {
             return Err(reason("NoMACs", "spec.macs is empty, so the server cannot be recognized"));
         }
-        for mac in spec.macs.iter().chain(&server.map(Server::macs).unwrap_or_default()) {
-            if let Some(other) = self.claims.get(mac).into_iter().flatten().filter(|other| *other != name).min() {
+        let server_macs = server.map(Server::macs).unwrap_or_default();
+        for mac in spec.macs.iter().chain(&server_macs) {
+            let owners = self.mac_owners.get(mac).into_iter().flatten();
+            if let Some(other) = owners.filter(|owner| **owner != metadata.name).min() {
                 return Err(reason("MACClash", format!("the Machine {other} has {mac} too")));
             }
         }
-        match server.filter(|server| spec.uuid.is_some() && spec.uuid != server.uuid) {
-            Some(Server { uuid, .. }) => {
-                Err(reason("WrongUUID", format!("spec.uuid: the server has {}", uuid.as_deref().unwrap_or("none"))))
-            }
-            None => Ok(()),
+        if let Some(server) = server
+            && spec.uuid.is_some()
+            && spec.uuid != server.uuid
+        {
+            let found = server.uuid.as_deref().unwrap_or("none");
+            return Err(reason("WrongUUID", format!("spec.uuid: the server has {found}")));
         }
+        Ok(())
     }
 
-    pub(super) fn at(&self, step: ProvisioningStep, why: Reason, now: Timestamp) -> ProvisioningStatus {
-        let old = self.machine.record.clone();
-        let goes_on = step == old.step && !old.since.is_empty();
-        let since = if goes_on { old.since.clone() } else { apimachinery::time::rfc3339(now) };
-        ProvisioningStatus { step, since, reason: why.name.to_owned(), message: why.message, ..old }
+    /// Returns the Machine's status with this step and reason. `since` is kept if the step does not change.
+    pub(super) fn status_at(&self, step: ProvisioningStep, reason: Reason, now: Timestamp) -> ProvisioningStatus {
+        let old = self.machine.status.clone();
+        let since = if step == old.step && !old.since.is_empty() { old.since.clone() } else { rfc3339(now) };
+        ProvisioningStatus { step, since, reason: reason.name.to_owned(), message: reason.message, ..old }
     }
 
-    /// A refused order is spent too, or it would strike when the Node is gone one day, as during sleep.
-    pub(super) fn finished(&self, now: Timestamp) -> ProvisioningStatus {
-        let Machine { spec, record: old, .. } = &*self.machine;
-        let why = match &spec.erase {
-            Some(_) if self.machine.pending_erase_request().is_some() || old.reason == ERASE_REFUSED => reason(
+    /// Returns the status of a Machine for which [`Self::is_finished`] is true.
+    ///
+    /// A pending erase request is rejected and also marked as used. Otherwise it would erase the disk when the Node is
+    /// deleted some day, as happens when the autoscaler puts the server to sleep.
+    pub(super) fn finished_status(&self, now: Timestamp) -> ProvisioningStatus {
+        let machine = &self.machine;
+        let pending_request = machine.pending_erase_request();
+        let explanation = match &machine.spec.erase {
+            Some(_) if pending_request.is_some() || machine.status.reason == ERASE_REFUSED => reason(
                 ERASE_REFUSED,
                 "spec.erase is refused for good: it came for a control plane or a Machine with a Node",
             ),
             Some(_) => reason("Joined", "it has joined, and spec.erase is spent; for a new order, append #2"),
             None => reason("Joined", "it has joined"),
         };
-        let mut record = self.at(ProvisioningStep::Provisioned, why, now);
-        record.used_erase_requests.extend(self.machine.pending_erase_request().cloned());
-        // After a reset it asks for no network boot.
-        let address = self.node.as_ref().and_then(|node| node.address).or(old.address);
-        ProvisioningStatus {
-            address,
+        let mut status = ProvisioningStatus {
             fingerprint: None,
             awaits_node: false,
             had_node: true,
             erasing: None,
             erasing_on: None,
-            ..record
+            ..self.status_at(ProvisioningStep::Provisioned, explanation, now)
+        };
+        if let Some(request) = pending_request {
+            status.used_erase_requests.push(request.clone());
         }
+        // A server that is reset does not boot from the network, so only its Node's address can lead to it later.
+        if let Some(address) = self.node.as_ref().and_then(|node| node.address) {
+            status.address = Some(address.to_string());
+        }
+        status
     }
 
-    pub(super) fn unaccepted(&self, now: Timestamp) -> ProvisioningStatus {
-        self.at(ProvisioningStep::Discovered, reason("NotAccepted", "it waits for spec.accepted"), now)
+    pub(super) fn not_accepted_status(&self, now: Timestamp) -> ProvisioningStatus {
+        self.status_at(ProvisioningStep::Discovered, reason("NotAccepted", "it waits for spec.accepted"), now)
     }
 
-    /// Says what becomes of an accepted Machine that is not in maintenance mode. `miss` is what was found instead.
-    pub(super) fn absent(&self, miss: Option<Reason>, now: Timestamp) -> ProvisioningStatus {
-        let old = &self.machine.record;
-        let age = old.since.parse().map_or(Duration::MAX, |since| now.duration_since(since).unsigned_abs());
-        let and = |text: &str| miss.as_ref().map_or(text.to_owned(), |miss| format!("{text}; {}", miss.message));
-        let boot = match self.heard.iter().max_by_key(|it| (it.progress, it.time)) {
+    /// Returns the status of an accepted Machine whose server was not found in maintenance mode. `probe_error`
+    /// describes what was found instead at the last address.
+    pub(super) fn not_found_status(&self, probe_error: Option<Reason>, now: Timestamp) -> ProvisioningStatus {
+        let old = &self.machine.status;
+        let step_age = old.since.parse().map_or(Duration::MAX, |since| now.duration_since(since).unsigned_abs());
+        if old.step == ProvisioningStep::Installing && step_age < WRITE_TIMEOUT {
+            return old.clone();
+        }
+        let with_probe_error = |name: &'static str, message: &str| match &probe_error {
+            Some(error) => reason(name, format!("{message}; {}", error.message)),
+            None => reason(name, message),
+        };
+        if !self.is_configured() {
+            return self.status_at(ProvisioningStep::Booting, with_probe_error("NotFound", self.boot_progress()), now);
+        }
+        if old.reason == NOT_JOINED || (old.step == ProvisioningStep::Joining && step_age >= JOIN_TIMEOUT) {
+            return self.status_at(
+                ProvisioningStep::Failed,
+                with_probe_error(NOT_JOINED, "no Node came in an hour"),
+                now,
+            );
+        }
+        self.status_at(ProvisioningStep::Joining, with_probe_error("Joining", "it has no Node yet"), now)
+    }
+
+    /// Describes how far the network boot has come, on the NIC that has come furthest.
+    fn boot_progress(&self) -> &str {
+        match self.netboot_clients.iter().max_by_key(|client| (client.progress, client.time)) {
             None => "it has not asked for a network boot",
             Some(Client { error: Some(error), .. }) => error,
             Some(Client { progress: Progress::Asked, .. }) => "it was heard, but not offered the image",
             Some(Client { progress: Progress::Offered, .. }) => "it was offered the image",
             Some(Client { progress: Progress::Loaded, .. }) => "it has loaded the image",
-        };
-        let is_late = old.reason == NOT_JOINED || (old.step == ProvisioningStep::Joining && age >= JOIN_TIMEOUT);
-        match old.step {
-            ProvisioningStep::Installing if age < WRITE_TIMEOUT => old.clone(),
-            _ if !self.is_configured() => self.at(ProvisioningStep::Booting, reason("NotFound", and(boot)), now),
-            _ if is_late => self.at(ProvisioningStep::Failed, reason(NOT_JOINED, and("no Node came in an hour")), now),
-            _ => self.at(ProvisioningStep::Joining, reason("Joining", and("it has no Node yet")), now),
         }
     }
 
-    /// Announces the next write to `server`. A new order is spent here, and bound to this boot of that server.
-    pub(super) fn before(&self, target: &Target, server: &Server, now: Timestamp) -> ProvisioningStatus {
-        let (step, why) = match target {
+    /// Returns the status that must be recorded before `server` is installed or configured.
+    ///
+    /// A pending erase request is marked as used here. From then on it is valid only for the current boot of this
+    /// server, which its certificate's fingerprint identifies.
+    pub(super) fn status_before_writing(&self, target: &Target, server: &Server, now: Timestamp) -> ProvisioningStatus {
+        let (step, explanation) = match target {
             Target::Install { device, erases: false } => {
                 (ProvisioningStep::Installing, reason("Installing", format!("installing on {device}")))
             }
@@ -166,12 +221,14 @@ impl MachineContext {
             ),
             Target::Installed { .. } => (ProvisioningStep::Joining, reason("Joining", "it gets its configuration")),
         };
-        let mut record = ProvisioningStatus { since: apimachinery::time::rfc3339(now), ..self.at(step, why, now) };
-        record.awaits_node = step == ProvisioningStep::Joining;
-        if let Some(order) = self.machine.pending_erase_request() {
-            record.used_erase_requests.push(order.clone());
-            (record.erasing, record.erasing_on) = (Some(order.clone()), Some(server.fingerprint.clone()));
+        let mut status = self.status_at(step, explanation, now);
+        status.since = rfc3339(now);
+        status.awaits_node = step == ProvisioningStep::Joining;
+        if let Some(request) = self.machine.pending_erase_request() {
+            status.used_erase_requests.push(request.clone());
+            status.erasing = Some(request.clone());
+            status.erasing_on = Some(server.fingerprint.clone());
         }
-        record
+        status
     }
 }

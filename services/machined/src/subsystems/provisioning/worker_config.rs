@@ -1,66 +1,92 @@
-//! Derives a worker's configuration from that of a control plane. Pure.
+//! Builds the first machine configuration of a new worker. This module performs no I/O.
+//!
+//! The base is the configuration of this control-plane machine, without its secrets and its hardware-specific settings.
+//! The patch of the Machine's pool is applied to that, and then the Machine's own patch.
 
 use machine_config::{DiskSelector, Document, Problems, Role, is_for_control_planes};
 use serde_json::{Value, json};
 
 use super::disk::Target;
-use super::kinds::{Reason, reason};
+use super::kinds::{Pool, Reason, reason};
 use super::plan::MachineContext;
 
-pub(super) const INVALID: &str = "InvalidConfig";
-/// The fields of `machine` that hold no secret and do not depend on the hardware.
+pub(super) const INVALID_CONFIG: &str = "InvalidConfig";
+/// The fields of the section `machine` that a worker inherits. They hold no secret and do not depend on the hardware.
 const INHERITED: [&str; 3] = ["acceptedCAs", "time", "upgrade"];
 
 pub(super) struct WorkerConfig {
     document: Document,
+    /// Selects the disk to install on.
     pub(super) selector: DiskSelector,
 }
 
 impl WorkerConfig {
+    /// Builds and validates the configuration. `control_plane` is the configuration of this machine.
     pub(super) fn new(control_plane: &Value, context: &MachineContext) -> Result<Self, Reason> {
-        let name = &context.machine.name;
+        let name = &context.machine.metadata.name;
         if context.pools.len() > 1 {
-            let mut names = Vec::from_iter(context.pools.iter().map(|pool| pool.name.as_str()));
+            let mut names = Vec::from_iter(context.pools.iter().map(|pool| pool.metadata.name.as_str()));
             names.sort_unstable();
             return Err(reason("SeveralPools", format!("the pools {} all select it", names.join(", "))));
         }
         let mut document = Document::read("the control plane", &base(control_plane).to_string()).map_err(invalid)?;
         document = patch(document, "metadata.name", &json!({"machine": {"network": {"hostname": name}}}))?;
-        for pool in &context.pools {
-            if let Some(disk) = pool.spec["install"].get("disk") {
-                let install = json!({"machine": {"install": {"diskSelector": disk}}});
-                document = patch(document, &format!("spec.install.disk of the pool {}", pool.name), &install)?;
-            }
-            document = patch(document, &format!("spec.patch of the pool {}", pool.name), &pool.spec["patch"])?;
+        if let Some(pool) = context.pools.first() {
+            document = apply_pool(document, pool)?;
         }
         document = patch(document, "spec.patch", &context.machine.spec.patch)?;
         let config = document.check().map_err(invalid)?;
         let machine = config.machine;
-        let faults = [
-            (config.role != Role::Worker, "machine.type: only workers are provisioned"),
-            (machine.network.hostname.as_ref() != Some(name), "machine.network.hostname: must be the Machine's name"),
-            (machine.token.is_some(), "machine.token: each Machine gets its own"),
-            (machine.install.as_ref().is_some_and(|it| it.wipe), "machine.install.wipe: only spec.erase erases"),
-            (machine.volumes.iter().any(|it| it.wipe), "machine.volumes[].wipe: only spec.erase erases"),
-        ];
-        match faults.into_iter().find(|(applies, _)| *applies) {
-            Some((_, fault)) => Err(reason(INVALID, fault)),
-            None => Ok(Self { document, selector: machine.install.map(|it| it.disk).unwrap_or_default() }),
+        let forbid = |message: &str| Err(reason(INVALID_CONFIG, message));
+        if config.role != Role::Worker {
+            return forbid("machine.type: only workers are provisioned");
         }
+        if machine.network.hostname.as_ref() != Some(name) {
+            return forbid("machine.network.hostname: must be the Machine's name");
+        }
+        if machine.token.is_some() {
+            return forbid("machine.token: each Machine gets its own");
+        }
+        if machine.install.as_ref().is_some_and(|install| install.wipe) {
+            return forbid("machine.install.wipe: only spec.erase erases");
+        }
+        if machine.volumes.iter().any(|volume| volume.wipe) {
+            return forbid("machine.volumes[].wipe: only spec.erase erases");
+        }
+        Ok(Self { document, selector: machine.install.map(|install| install.disk).unwrap_or_default() })
     }
 
-    /// Renders it for the chosen disk. Only a dry run comes before the installation, and so can have `wipe`.
-    pub(super) fn text(self, target: &Target, token: Option<&str>) -> Result<String, Reason> {
+    /// Returns the text of the configuration, with the chosen disk and the join token.
+    ///
+    /// `wipe` can only be set for [`Target::Install`], which is only passed for the dry run before the installation.
+    /// The configuration that the server stores therefore never erases a disk.
+    pub(super) fn render(self, target: &Target, token: Option<&str>) -> Result<String, Reason> {
         let install = match target {
-            Target::Install { device, erases } => json!({"disk": device, "diskSelector": null, "wipe": erases}),
+            Target::Install { device, erases } => {
+                json!({"disk": device, "diskSelector": null, "wipe": erases})
+            }
             Target::Installed { device: Some(device) } => json!({"disk": device, "diskSelector": null}),
             Target::Installed { device: None } => Value::Null,
         };
-        let last = json!({"machine": {"install": install, "token": token}});
-        Ok(patch(self.document, "provisioning", &last)?.text().to_owned())
+        let overrides = json!({"machine": {"install": install, "token": token}});
+        Ok(patch(self.document, "provisioning", &overrides)?.text().to_owned())
     }
 }
 
+fn apply_pool(mut document: Document, pool: &Pool) -> Result<Document, Reason> {
+    let name = &pool.metadata.name;
+    // Without the pool's disk selector and patch, the server might be installed on the wrong disk.
+    if let Some(error) = &pool.decode_error {
+        return Err(reason(INVALID_CONFIG, format!("this release cannot read the pool {name}: {error}")));
+    }
+    if let Some(disk) = pool.spec.install.as_ref().and_then(|install| install.disk.as_ref()) {
+        let install = json!({"machine": {"install": {"diskSelector": disk}}});
+        document = patch(document, &format!("spec.install.disk of the pool {name}"), &install)?;
+    }
+    patch(document, &format!("spec.patch of the pool {name}"), &pool.spec.patch)
+}
+
+/// Returns the parts of a control plane's configuration that every worker gets.
 fn base(control_plane: &Value) -> Value {
     let own = &control_plane["machine"];
     let mut machine = json!({"type": "worker", "ca": {"crt": own["ca"]["crt"]}});
@@ -68,19 +94,23 @@ fn base(control_plane: &Value) -> Value {
         machine[field] = own[field].clone();
     }
     let mut cluster = control_plane["cluster"].clone();
-    prune("cluster", &mut cluster);
+    remove_control_plane_fields("cluster", &mut cluster);
     json!({"version": control_plane["version"], "machine": machine, "cluster": cluster})
 }
 
-fn prune(path: &str, value: &mut Value) {
-    let Some(fields) = value.as_object_mut() else { return };
+/// Recursively removes the fields that only control-plane machines may have. `path` is the dotted path of `value`.
+fn remove_control_plane_fields(path: &str, value: &mut Value) {
+    let Some(fields) = value.as_object_mut() else {
+        return;
+    };
     fields.retain(|name, field| {
         let path = format!("{path}.{name}");
-        prune(&path, field);
+        remove_control_plane_fields(&path, field);
         !is_for_control_planes(&path)
     });
 }
 
+/// Applies a patch, which is either a JSON tree or a string of YAML. `name` identifies the patch in error messages.
 fn patch(document: Document, name: &str, patch: &Value) -> Result<Document, Reason> {
     match patch {
         Value::Null => Ok(document),
@@ -90,5 +120,5 @@ fn patch(document: Document, name: &str, patch: &Value) -> Result<Document, Reas
 }
 
 fn invalid(problems: Problems) -> Reason {
-    reason(INVALID, problems.to_string().replace('\n', "; "))
+    reason(INVALID_CONFIG, problems.to_string().replace('\n', "; "))
 }
