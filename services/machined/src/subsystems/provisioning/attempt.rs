@@ -1,130 +1,166 @@
-//! One attempt to take a Machine as far as it may go. It can be cancelled anywhere, and begun again.
+//! One attempt to bring a Machine as far as it can go: find its server in maintenance mode, install it, and send it its
+//! configuration.
+//!
+//! Each step is recorded in the Machine's status before it is carried out, and that write fails if the Machine has
+//! changed. An attempt can therefore be cancelled at any point and be repeated, even by another leader.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use jiff::Timestamp;
 use machine_config::DiskSelector;
+use metal_api::{ProvisioningStatus, ProvisioningStep};
 
 use super::disk::{self, Target};
-use super::kinds::{ProvisioningStatus, ProvisioningStep, Reason, reason};
+use super::kinds::{Reason, reason};
 use super::plan::MachineContext;
-use super::server::Server;
+use super::server::{Server, UNREACHABLE};
 
-/// The API server and the servers; in the simulation, stand-ins for them. A call that takes a [`Server`] reaches only
-/// that boot of it.
+/// Everything outside that an attempt talks to: the API server and the servers. Tests replace it with a simulation.
+///
+/// A method that takes a [`Server`] fails if that server has rebooted since it was probed.
 pub(super) trait Environment {
     fn now(&self) -> Timestamp;
-    /// Fails if the Machine has changed, or its Node has come or gone. Writes only what differs.
+
+    /// Writes the status, and the inventory of `server`, unless both are unchanged. It always reads the Machine and its
+    /// Node first, and fails if the Machine has changed or the Node has appeared or disappeared.
     async fn record(
         &self,
         context: &MachineContext,
-        record: &ProvisioningStatus,
+        status: &ProvisioningStatus,
         server: Option<&Server>,
     ) -> Result<(), AttemptError>;
-    /// Validates the Machine's configuration, and returns its conditions on the disk.
-    fn selector(&self, context: &MachineContext) -> Result<DiskSelector, Reason>;
+
+    /// Validates the machine configuration that the server would get, and returns its selector for the install disk.
+    fn disk_selector(&self, context: &MachineContext) -> Result<DiskSelector, Reason>;
+
+    /// Reads the hardware of the server at `address`, which must be in maintenance mode.
     async fn probe(&self, address: Ipv4Addr) -> Result<Server, Reason>;
-    /// Sends the configuration without a token.
+
+    /// Lets the server validate its configuration, which is sent without a join token.
     async fn dry_run(&self, context: &MachineContext, server: &Server, target: &Target) -> Result<(), Reason>;
+
+    /// Writes the image to a disk, which erases that disk.
     async fn install(&self, server: &Server, device: &str) -> Result<(), Reason>;
+
+    /// Sends the configuration with a join token.
     async fn configure(&self, context: &MachineContext, server: &Server, target: &Target) -> Result<(), Reason>;
 }
 
 #[derive(Debug, PartialEq)]
 pub(super) enum AttemptError {
-    /// The context is out of date, or the API server cannot tell.
+    /// The context is out of date, or the API server could not confirm that it is current.
     Stale,
+    /// A step has failed. The reason is recorded in the Machine's status.
     Failed(Reason),
 }
 
 impl From<Reason> for AttemptError {
-    fn from(why: Reason) -> Self {
-        Self::Failed(why)
+    fn from(reason: Reason) -> Self {
+        Self::Failed(reason)
     }
 }
 
-pub(super) async fn visit<S: Environment>(site: &S, context: MachineContext) -> Result<(), AttemptError> {
-    let mut visit = Attempt { site, context, server: None };
-    let outcome = visit.advance().await;
-    if let Err(AttemptError::Failed(why)) = &outcome {
-        visit.record(visit.context.at(ProvisioningStep::Failed, why.clone(), site.now())).await?;
+pub(super) async fn run<E: Environment>(environment: &E, context: MachineContext) -> Result<(), AttemptError> {
+    let mut attempt = Attempt { environment, context, server: None };
+    let result = attempt.advance().await;
+    if let Err(AttemptError::Failed(reason)) = &result {
+        let status = attempt.context.status_at(ProvisioningStep::Failed, reason.clone(), environment.now());
+        attempt.record(status).await?;
     }
-    outcome
+    result
 }
 
-struct Attempt<'a, S> {
-    site: &'a S,
+struct Attempt<'a, E> {
+    environment: &'a E,
+    /// Updated with each status that this attempt records.
     context: MachineContext,
+    /// The Machine's server, once it has been found.
     server: Option<Server>,
 }
 
-impl<S: Environment> Attempt<'_, S> {
+impl<E: Environment> Attempt<'_, E> {
     async fn advance(&mut self) -> Result<(), AttemptError> {
-        let site = self.site;
+        let environment = self.environment;
         if self.context.is_finished() {
-            return self.record(self.context.finished(site.now())).await;
+            return self.record(self.context.finished_status(environment.now())).await;
         }
-        let miss = self.find().await;
+        // The server is probed even before it is accepted, so that the administrator can see its inventory.
+        let probe_error = self.find_server().await;
         if !self.context.machine.spec.accepted {
-            return self.record(self.context.unaccepted(site.now())).await;
+            return self.record(self.context.not_accepted_status(environment.now())).await;
         }
-        let Some(server) = self.server.clone().filter(|server| !self.context.awaits_reboot_of(server)) else {
-            let record = self.context.absent(miss, site.now());
-            // That step has the server powered on, which should not be in vain.
-            if record.step == ProvisioningStep::Booting {
-                self.context.identify(None)?;
-                site.selector(&self.context)?;
-            }
-            return self.record(record).await;
-        };
-        self.context.identify(Some(&server))?;
-        let mut target = disk::choose(&self.context.machine, &site.selector(&self.context)?, &server)?;
-        if let (Target::Install { device, .. }, true) = (&target, server.is_install_only) {
-            self.record(self.context.before(&target, &server, site.now())).await?;
-            return Ok(site.install(&server, device).await?);
+        if let Some(server) = self.server.clone()
+            && !self.context.awaits_reboot_of(&server)
+        {
+            return self.install_and_configure(&server).await;
         }
-        // Even without its token, the configuration is not for a Machine that only the cache shows as accepted.
-        site.record(&self.context, &self.context.machine.record, None).await?;
-        site.dry_run(&self.context, &server, &target).await?;
+        let status = self.context.not_found_status(probe_error, environment.now());
+        // The step Booting makes the fleet controller power the server on, which is pointless if it cannot be
+        // installed.
+        if status.step == ProvisioningStep::Booting {
+            self.context.verify_identity(None)?;
+            environment.disk_selector(&self.context)?;
+        }
+        self.record(status).await
+    }
+
+    async fn install_and_configure(&mut self, server: &Server) -> Result<(), AttemptError> {
+        let environment = self.environment;
+        self.context.verify_identity(Some(server))?;
+        let mut target = disk::choose(&self.context.machine, &environment.disk_selector(&self.context)?, server)?;
+        // A server that runs the maintenance image reboots after its installation. A later attempt configures it.
+        if let Target::Install { device, .. } = &target
+            && server.is_install_only
+        {
+            self.record(self.context.status_before_writing(&target, server, environment.now())).await?;
+            return Ok(environment.install(server, device).await?);
+        }
+        // This writes nothing, but confirms that the Machine is really accepted. The cache may be stale, and even
+        // without a token the configuration must not go to any other server.
+        environment.record(&self.context, &self.context.machine.status, None).await?;
+        environment.dry_run(&self.context, server, &target).await?;
         if let Target::Install { device, .. } = &target {
-            self.record(self.context.before(&target, &server, site.now())).await?;
-            site.install(&server, device).await?;
+            self.record(self.context.status_before_writing(&target, server, environment.now())).await?;
+            environment.install(server, device).await?;
             target = Target::Installed { device: Some(device.clone()) };
         }
-        self.record(self.context.before(&target, &server, site.now())).await?;
-        match site.configure(&self.context, &server, &target).await {
-            // Its reboot may have cut off the answer. The next visit finds out.
-            Err(why) if why.name == super::server::UNREACHABLE => Ok(()),
-            outcome => Ok(outcome?),
+        self.record(self.context.status_before_writing(&target, server, environment.now())).await?;
+        match environment.configure(&self.context, server, &target).await {
+            // The server may have rebooted into its configuration before it could answer. The next attempt finds out.
+            Err(error) if error.name == UNREACHABLE => Ok(()),
+            result => Ok(result?),
         }
     }
 
-    /// Looks for a server in maintenance mode with one of the Machine's cards. Returns what else it last found.
-    async fn find(&mut self) -> Option<Reason> {
-        let mut miss = None;
+    /// Looks for a server in maintenance mode that has one of the Machine's MAC addresses, and stores it in
+    /// `self.server`. If there is none, returns what was found at the last address that was tried.
+    async fn find_server(&mut self) -> Option<Reason> {
+        let mut last_error = None;
         for address in self.context.addresses() {
-            match self.site.probe(address).await {
+            match self.environment.probe(address).await {
                 Ok(server) if server.macs().iter().any(|mac| self.context.machine.spec.macs.contains(mac)) => {
                     self.server = Some(server);
                     return None;
                 }
-                Ok(_) => miss = Some(reason("NotFound", format!("another server is at {address}"))),
-                Err(why) => miss = Some(why),
+                Ok(_) => last_error = Some(reason("NotFound", format!("another server is at {address}"))),
+                Err(error) => last_error = Some(error),
             }
         }
-        miss
+        last_error
     }
 
-    async fn record(&mut self, mut record: ProvisioningStatus) -> Result<(), AttemptError> {
+    /// Records a status, together with the address, the fingerprint and the inventory of the server if it was found.
+    async fn record(&mut self, mut status: ProvisioningStatus) -> Result<(), AttemptError> {
         if let Some(server) = &self.server {
-            (record.address, record.fingerprint) = (Some(server.address), Some(server.fingerprint.clone()));
-        } else if record == self.context.machine.record {
+            status.address = Some(server.address.to_string());
+            status.fingerprint = Some(server.fingerprint.clone());
+        } else if status == self.context.machine.status {
             return Ok(());
         }
-        self.site.record(&self.context, &record, self.server.as_ref()).await?;
+        self.environment.record(&self.context, &status, self.server.as_ref()).await?;
         let machine = Arc::make_mut(&mut self.context.machine);
-        machine.record = record;
+        machine.status = status;
         if let Some(server) = &self.server {
             machine.inventory_macs = server.macs();
         }

@@ -1,162 +1,237 @@
-//! The leader's loop. No event tells that a server has booted, so the unfinished ones are asked again and again.
+//! The three controllers that the leader of provisioning runs.
+//!
+//! - `netboot-clients` looks at all Machines. It writes the file that tells the `netboot` service which MAC addresses
+//!   to answer, revokes join tokens that are no longer needed, and tells the other two which servers to poll.
+//! - `provisioning` makes an [`attempt`] for each Machine that is not finished.
+//! - `discovery` creates a Machine for each unknown server that has booted from the network.
+//!
+//! The last two have separate workers, so that a flood of unknown servers cannot delay the installation of a Machine.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
+use std::net::Ipv4Addr;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use apimachinery::field_mask::FieldMask::{self, Keep, Only};
-use apimachinery::field_mask::METADATA;
 use apimachinery::meta;
-use client::resource::NODES;
-use controller::{CachedObject, Informer, InformerParams};
-use daemon::Failure;
-use daemon::backoff::{Backoff, cooldown_after};
+use controller::{Action, All, Controller, Error, Informer, WorkQueue};
+use daemon::backoff::Backoff;
 use daemon::fs::{Events, Watcher, WriteOptions};
+use daemon::{Failure, task};
+use metal_api::MACHINES;
 use netboot_api::{Clients, STATUS_FILE, Status};
-use serde_json::Value;
-use tokio::time::{sleep, timeout};
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+use tokio_util::task::AbortOnDropHandle;
 
-use super::attempt::{AttemptError, Environment as _, visit};
-use super::environment::{CONFIGURE_FAILED, Cluster, INSTALL_FAILED};
-use super::kinds::{MACHINES, POOLS, Reason};
+use super::attempt::{self, AttemptError, Environment as _};
+use super::environment::{CONFIGURE_FAILED, INSTALL_FAILED, RealEnvironment};
+use super::image::{self, MaintenanceImage};
+use super::kinds::{MachineView, Node, Pool, Reason};
 use super::plan::MachineContext;
-use super::schedule::Schedule;
-use super::server::Server;
+use super::poller::{PollTarget, Poller};
 use super::snapshot::{MAX_WAITING, Snapshot};
 use crate::config::LiveProblems;
 use crate::host::files;
 
-static NODE: FieldMask = Only(&[METADATA, ("status", Only(&[("addresses", Keep)]))]);
-const SOON: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(60));
-const STRANGER: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(900));
-/// Each attempt writes the disk again.
-const AFTER_WRITING: Backoff = Backoff::new(Duration::from_secs(15), Duration::from_secs(900));
+const MACHINE_WORKERS: usize = 32;
+const DISCOVERY_WORKERS: usize = 8;
+const DEFAULT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(60));
+const DISCOVERY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(900));
+/// The backoff after a failed installation or configuration. It is long, because each retry writes to the disk again.
+const DISK_WRITE_BACKOFF: Backoff = Backoff::new(Duration::from_secs(15), Duration::from_secs(900));
+/// The longest wait for a new Machine to appear in the cache.
 const CACHE_TIMEOUT: Duration = Duration::from_secs(5);
 
+struct Leader<'a> {
+    environment: &'a Arc<RealEnvironment>,
+    clients_file: &'a Path,
+    is_discovery_enabled: bool,
+    problems: &'a LiveProblems,
+    maintenance_image: MaintenanceImage,
+    machines: Informer<MachineView>,
+    pools: Informer<Pool>,
+    nodes: Informer<Node>,
+    /// Keyed by the Machine's UID.
+    unfinished_machines: Poller<MachineContext>,
+    /// Keyed by the server's MAC address.
+    unknown_servers: Poller<Ipv4Addr>,
+    /// The current content of the clients file.
+    written_clients: Mutex<Option<Clients>>,
+    /// The names of the Machines that were allowed to keep their join tokens when tokens were last revoked.
+    token_holders: Mutex<Option<BTreeSet<String>>>,
+    /// Held while a Machine is created. Otherwise two NICs of one server could each get a Machine, and the limit on
+    /// waiting Machines could be exceeded.
+    creating: tokio::sync::Mutex<()>,
+    /// Reports an error that ends the leadership, so that another control-plane machine can take over.
+    fatal_errors: mpsc::Sender<Failure>,
+}
+
+/// Runs the controllers until the future is dropped, or until the files shared with `netboot` cannot be used.
 pub(super) async fn run(
-    site: &Arc<Cluster>,
+    environment: &Arc<RealEnvironment>,
     clients_file: &Path,
-    discovery: bool,
+    is_discovery_enabled: bool,
     problems: &LiveProblems,
 ) -> Result<Infallible, Failure> {
     let (directory, status_file) = STATUS_FILE.rsplit_once('/').unwrap_or_default();
-    let watcher = Watcher::new(&site.paths.at(directory), Events::Complete)?;
-    let caches = Caches::start(site).await;
-    let [mut machines, mut pools, mut nodes] = caches.0.each_ref().map(Informer::subscribe_from_now);
-    // Strangers have their own places, so that a flood of them delays no Machine.
-    let (mut visits, mut probes) = (Schedule::new(32), Schedule::new(8));
-    let (mut written, mut swept, mut retry) = (None, None, SOON);
-    let maintenance = super::image::without_disks(&site.image).await?;
-    loop {
-        let began = Instant::now();
-        while machines.try_recv().is_ok() || pools.try_recv().is_ok() || nodes.try_recv().is_ok() {}
-        let fleet = caches.read(site);
-        let architecture = arch::NATIVE.oci.to_owned();
-        let with_disks = fleet.with_disks(maintenance.has_lost_signature);
-        let other_images = with_disks.map(|mac| (mac.clone(), site.image.clone())).collect();
-        let clients =
-            Clients { image: maintenance.path.clone(), other_images, architecture, ..fleet.clients(discovery) };
-        let full = format!("discovery rests while {MAX_WAITING} Machines wait: accept or delete some");
-        problems.send_replace(Some(Vec::from_iter((discovery && !clients.discovery).then_some(full))));
-        start_visits(site, &fleet, &mut visits);
-        if clients.discovery {
-            start_probes(site, &fleet, &mut probes);
-        }
-        let discovers = clients.discovery;
-        if written.as_ref() != Some(&clients) {
-            files::replace(clients_file, &serde_json::to_vec(&clients)?, WriteOptions::PUBLIC)?;
-            written = Some(clients);
-        }
-        let rest = sleep(cooldown_after(began.elapsed()));
-        let joining = fleet.joining();
-        if swept.as_ref() != Some(&joining) {
-            swept = site.revoke_tokens(&joining).await.ok().map(|()| joining);
-        }
-        rest.await;
-        tokio::select! {
-            _ = machines.recv() => {}
-            _ = pools.recv() => {}
-            _ = nodes.recv() => {}
-            changed = watcher.entry_changed(status_file) => changed?,
-            () = retry.wait_after(swept.is_some()) => {}
-            _ = visits.next(delays) => {}
-            ended = probes.next(|_| STRANGER), if discovers => {
-                for (mac, found) in ended {
-                    if let Err(error) = caches.discover(site, &mac, found).await {
-                        tracing::info!(mac, "provisioning: no Machine is made: {error}");
-                    }
-                }
-            }
-        }
-    }
-}
-
-fn start_visits(site: &Arc<Cluster>, fleet: &Snapshot, visits: &mut Schedule<Result<(), AttemptError>>) {
-    let now = site.now();
-    // The record is no news, or each failure would bring on the next attempt.
-    let news = |context: &MachineContext| {
-        let pools: BTreeSet<_> = context.pools.iter().map(|pool| pool.spec.to_string()).collect();
-        format!("{:?}", (&context.machine.spec, &context.node, &context.heard, pools, context.identify(None)))
+    let watcher = Watcher::new(&environment.paths.at(directory), Events::Complete)?;
+    let (fatal_errors, mut fatal_error) = mpsc::channel(1);
+    let maintenance_image = image::create_maintenance_image(&environment.image).await?;
+    let leader = Leader {
+        environment,
+        clients_file,
+        is_discovery_enabled,
+        problems,
+        maintenance_image,
+        machines: Informer::<MachineView>::builder(&environment.api).start(),
+        pools: Informer::<Pool>::builder(&environment.api).start(),
+        nodes: Informer::<Node>::builder(&environment.api).start(),
+        unfinished_machines: Poller::new(),
+        unknown_servers: Poller::new(),
+        written_clients: Mutex::default(),
+        token_holders: Mutex::default(),
+        creating: tokio::sync::Mutex::default(),
+        fatal_errors,
     };
-    let open = fleet.contexts.iter().filter(|context| context.needs_attempt(now));
-    visits.start(open.map(|context| (context.machine.uid.clone(), news(context), context.clone())), |context| {
-        let site = site.clone();
-        async move { visit(&*site, context).await }
-    });
-}
-
-fn start_probes(site: &Arc<Cluster>, fleet: &Snapshot, probes: &mut Schedule<Result<Server, Reason>>) {
-    let wanted =
-        fleet.unknown_clients.iter().map(|(mac, address, heard)| (mac.clone(), (heard.time, *address), *address));
-    probes.start(wanted, |address| {
-        let site = site.clone();
-        async move { site.probe(address).await }
-    });
-}
-
-fn delays(outcome: &Result<(), AttemptError>) -> Backoff {
-    match outcome {
-        Err(AttemptError::Failed(Reason { name: INSTALL_FAILED | CONFIGURE_FAILED, .. })) => AFTER_WRITING,
-        _ => SOON,
-    }
-}
-
-/// Machines, MachinePools and Nodes.
-struct Caches([Informer; 3]);
-
-impl Caches {
-    async fn start(site: &Cluster) -> Self {
-        let all = [(MACHINES, None), (POOLS, None), (NODES, Some(&NODE))].map(|(resource, mask)| {
-            Informer::start(site.api.clone(), resource, InformerParams { mask, compact: true, ..Default::default() })
-        });
-        for informer in &all {
-            informer.synced().await;
+    let queue = WorkQueue::new();
+    queue.add(All);
+    let clients_controller = Controller::with_queue("netboot-clients", queue.clone())
+        .backoff(DEFAULT_BACKOFF)
+        .triggered_by(&leader.machines)
+        .triggered_by(&leader.pools)
+        .triggered_by(&leader.nodes);
+    let controllers = async {
+        tokio::join!(
+            clients_controller.run(|_| leader.reconcile()),
+            leader.unfinished_machines.run("provisioning", MACHINE_WORKERS, |_, context| leader.provision(context)),
+            leader.unknown_servers.run("discovery", DISCOVERY_WORKERS, |mac, address| leader.discover(mac, address)),
+        );
+        // The controllers only end if their queues are closed, which never happens.
+        std::future::pending().await
+    };
+    let follow_netboot_status = async {
+        loop {
+            if let Err(error) = watcher.entry_changed(status_file).await {
+                return Failure::from(error);
+            }
+            queue.add(All);
         }
-        Self(all)
+    };
+    tokio::select! {
+        never = controllers => Ok(never),
+        error = follow_netboot_status => Err(error),
+        Some(error) = fatal_error.recv() => Err(error),
     }
+}
 
-    fn read(&self, site: &Cluster) -> Snapshot {
-        let [machines, pools, nodes] = &self.0;
-        // It is missing until `netboot` has started.
-        let text = std::fs::read(site.paths.at(STATUS_FILE)).unwrap_or_default();
+impl Leader<'_> {
+    /// Returns the current content of the caches, together with the clients that `netboot` has seen.
+    ///
+    /// It fails if a cache has had to leave out an object, whose server would otherwise look unknown or unused. That
+    /// takes invalid metadata: a Machine or a pool with an unknown value in its spec or status is still cached.
+    fn snapshot(&self) -> Result<Snapshot, Error> {
+        let unreadable = [self.machines.unreadable(), self.pools.unreadable(), self.nodes.unreadable()].concat();
+        if let Some((object, error)) = unreadable.first() {
+            return Err(Error::Object(format!("cannot read {object}: {error}")));
+        }
+        // The file is on tmpfs. It does not exist until `netboot` has started.
+        let text = std::fs::read(self.environment.paths.at(STATUS_FILE)).unwrap_or_default();
         let status: Status = serde_json::from_slice(&text).unwrap_or_default();
-        Snapshot::new(typed(machines), &typed(pools), &typed(nodes), &status.clients)
+        Ok(Snapshot::new(self.machines.list(), &self.pools.list(), &self.nodes.list(), &status.clients))
     }
 
-    async fn discover(&self, site: &Cluster, mac: &str, found: Result<Server, Reason>) -> Result<(), Failure> {
-        let machine = found.and_then(|server| self.read(site).discover(mac, &server)).map_err(|why| why.message)?;
-        let [machines, ..] = &self.0;
-        let mut changes = machines.subscribe_from_now();
-        site.api.create(MACHINES, None, &machine).await?;
-        // Another card of the same server may be next.
-        let is_missing = || machines.get("", meta::name(&machine)).is_none();
-        let _ = timeout(CACHE_TIMEOUT, async { while is_missing() && changes.recv().await.is_some() {} }).await;
+    async fn reconcile(&self) -> Result<Action, Error> {
+        let snapshot = self.snapshot()?;
+        let clients = self.netboot_clients(&snapshot);
+        let mut problems = Vec::new();
+        if self.is_discovery_enabled && !clients.discovery {
+            problems.push(format!("discovery rests while {MAX_WAITING} Machines wait: accept or delete some"));
+        }
+        self.problems.send_replace(Some(problems));
+        let is_discovering = clients.discovery;
+        if let Err(error) = self.write_clients_file(clients) {
+            // If the channel is full, an earlier error is about to end the leadership.
+            let _ = self.fatal_errors.try_send(error);
+            return Ok(Action::AwaitChange);
+        }
+        self.update_pollers(&snapshot, is_discovering);
+        let token_holders = snapshot.token_holders();
+        let are_tokens_current = self.token_holders.lock().as_ref() == Some(&token_holders);
+        if !are_tokens_current {
+            *self.token_holders.lock() = None;
+            self.environment.revoke_unneeded_tokens(&token_holders).await?;
+            *self.token_holders.lock() = Some(token_holders);
+        }
+        Ok(Action::AwaitChange)
+    }
+
+    /// Returns the content of the clients file. Servers get the maintenance image unless they are listed for the other.
+    fn netboot_clients(&self, snapshot: &Snapshot) -> Clients {
+        let macs = snapshot.macs_for_regular_image(self.maintenance_image.has_lost_signature);
+        Clients {
+            image: self.maintenance_image.path.clone(),
+            other_images: macs.map(|mac| (mac.clone(), self.environment.image.clone())).collect(),
+            architecture: arch::NATIVE.oci.to_owned(),
+            ..snapshot.clients(self.is_discovery_enabled)
+        }
+    }
+
+    /// Replaces the clients file, which is on tmpfs, unless it already has this content.
+    fn write_clients_file(&self, clients: Clients) -> Result<(), Failure> {
+        let mut written = self.written_clients.lock();
+        if written.as_ref() != Some(&clients) {
+            files::replace(self.clients_file, &serde_json::to_vec(&clients)?, WriteOptions::PUBLIC)?;
+            *written = Some(clients);
+        }
         Ok(())
     }
-}
 
-fn typed<T: for<'a> From<&'a Value> + Send + Sync + 'static>(informer: &Informer) -> Vec<Arc<T>> {
-    informer.cached_in("").iter().map(CachedObject::typed).collect()
+    fn update_pollers(&self, snapshot: &Snapshot, is_discovering: bool) {
+        let now = self.environment.now();
+        let unfinished = snapshot.contexts.iter().filter(|context| context.needs_attempt(now));
+        self.unfinished_machines.set_targets(unfinished.map(|context| PollTarget {
+            key: context.machine.metadata.uid.clone(),
+            trigger: context.external_inputs(),
+            input: context.clone(),
+        }));
+        let unknown = if is_discovering { snapshot.unknown_clients.as_slice() } else { &[] };
+        self.unknown_servers.set_targets(unknown.iter().map(|client| PollTarget {
+            key: client.mac.clone(),
+            trigger: (client.last_seen, client.address),
+            input: client.address,
+        }));
+    }
+
+    /// Makes one attempt for a Machine, and returns the backoff for the next one.
+    async fn provision(&self, context: MachineContext) -> Backoff {
+        let environment = Arc::clone(self.environment);
+        // Uploading an image takes much CPU time for TLS, so the attempts do not share the controllers' task.
+        let work = async move { attempt::run(environment.as_ref(), context).await };
+        match AbortOnDropHandle::new(tokio::spawn(task::finite("provisioning attempt", work))).await {
+            Ok(Err(AttemptError::Failed(Reason { name: INSTALL_FAILED | CONFIGURE_FAILED, .. }))) => DISK_WRITE_BACKOFF,
+            _ => DEFAULT_BACKOFF,
+        }
+    }
+
+    /// Tries to create a Machine for an unknown server, and returns the backoff for the next try.
+    async fn discover(&self, mac: String, address: Ipv4Addr) -> Backoff {
+        if let Err(error) = self.create_machine(&mac, address).await {
+            tracing::info!(mac, "provisioning: no Machine is made: {error}");
+        }
+        DISCOVERY_BACKOFF
+    }
+
+    async fn create_machine(&self, mac: &str, address: Ipv4Addr) -> Result<(), Failure> {
+        let server = self.environment.probe(address).await.map_err(|reason| reason.message)?;
+        let _creating = self.creating.lock().await;
+        let machine = self.snapshot()?.new_machine(mac, &server).map_err(|reason| reason.message)?;
+        self.environment.api.create(MACHINES, None, &machine).await?;
+        // The next server's check must see this Machine.
+        let is_cached = self.machines.wait_for("", meta::name(&machine), |cached| cached.is_some());
+        let _ = timeout(CACHE_TIMEOUT, is_cached).await;
+        Ok(())
+    }
 }

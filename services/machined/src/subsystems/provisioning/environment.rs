@@ -1,4 +1,5 @@
-//! The real [`Environment`]: records and tokens in the API server, and calls to servers.
+//! The real [`Environment`] of provisioning. It writes the status of Machines and manages their join tokens through the
+//! API server, and calls the machine API of servers that are in maintenance mode.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -6,128 +7,141 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use apimachinery::meta;
-use client::resource::NODES;
-use client::{Client, Error, EventQueue, EventRecorder, Patch, Resource};
+use api_types::Object as _;
+use client::{Client, Error, EventQueue, EventRecorder};
+use controller::Api;
 use jiff::Timestamp;
 use machine_api::v1::Token;
 use machine_config::DiskSelector;
-use serde_json::{Value, json};
+use metal_api::{Machine, ProvisioningStatus, ProvisioningStep};
+use serde_json::json;
 use tokio::sync::{Mutex, watch};
 
 use super::attempt::{AttemptError, Environment};
 use super::disk::Target;
-use super::kinds::{MACHINES, Machine, ProvisioningStatus, ProvisioningStep, Reason, reason};
+use super::kinds::{MachineView, Node, Reason, reason};
 use super::plan::{ERASE_REFUSED, JOIN_TIMEOUT, MachineContext, WRITE_TIMEOUT};
 use super::server::{Server, call};
-use super::worker_config::{INVALID, WorkerConfig};
+use super::worker_config::{INVALID_CONFIG, WorkerConfig};
 use crate::config::{self, Running};
 use crate::identity::tokens;
 use crate::machine::Paths;
 
 pub(super) const INSTALL_FAILED: &str = "InstallFailed";
 pub(super) const CONFIGURE_FAILED: &str = "ConfigureFailed";
-/// Begins the description of a token, and is followed by the name.
-const TOKEN_FOR: &str = "provisioning of the Machine ";
-const READ_TIMEOUT: Duration = Duration::from_secs(30);
+/// The description of a Machine's join token consists of this text and the Machine's name.
+const TOKEN_DESCRIPTION_PREFIX: &str = "provisioning of the Machine ";
+const PROBE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Conflicts are common, because the other controllers react to each recorded step with a write of their own.
+const MAX_WRITE_ATTEMPTS: usize = 5;
 
-pub(super) struct Cluster {
+pub(super) struct RealEnvironment {
     pub(super) api: Client,
     pub(super) paths: Paths,
+    /// The image that is installed on servers.
     pub(super) image: PathBuf,
     running: watch::Receiver<Arc<Running>>,
     recorder: EventRecorder,
     events: EventQueue,
-    /// Held while tokens change, so that none is deleted just after it was renewed.
-    tokens: Mutex<()>,
+    /// Held while join tokens are changed, so that no token is revoked just after it has been renewed.
+    token_lock: Mutex<()>,
 }
 
-impl Cluster {
+impl RealEnvironment {
     pub(super) fn new(api: Client, paths: Paths, running: watch::Receiver<Arc<Running>>, image: PathBuf) -> Self {
         let recorder = EventRecorder::new(api.clone(), "machined", None);
-        Self { api, paths, image, running, recorder, events: EventQueue::start(), tokens: Mutex::new(()) }
+        Self { api, paths, image, running, recorder, events: EventQueue::start(), token_lock: Mutex::new(()) }
     }
 
-    /// Deletes the tokens of Machines that have joined or gone, or are no longer accepted.
-    pub(super) async fn revoke_tokens(&self, joining: &BTreeSet<String>) -> Result<(), Error> {
-        let _changing = self.tokens.lock().await;
+    /// Deletes the join tokens of Machines that have joined, have been deleted, or are no longer accepted.
+    /// `token_holders` are the names of the Machines that still need theirs, according to the cache.
+    pub(super) async fn revoke_unneeded_tokens(&self, token_holders: &BTreeSet<String>) -> Result<(), Error> {
+        let _guard = self.token_lock.lock().await;
         for token in tokens::list(&self.api).await? {
-            let Some(name) = token.description.strip_prefix(TOKEN_FOR) else { continue };
-            // `joining` is from the cache, which may lag behind a new token.
-            let is_needed = joining.contains(name)
-                || self.get(MACHINES, name).await?.is_some_and(|it| Machine::from(&it).needs_token());
-            if !is_needed {
-                self.delete(&token).await?;
+            let Some(name) = token.description.strip_prefix(TOKEN_DESCRIPTION_PREFIX) else {
+                continue;
+            };
+            if token_holders.contains(name) {
+                continue;
+            }
+            // The token may be newer than the cache, so the Machine is read again.
+            let machine = Api::<MachineView>::new(&self.api).get("", name).await?;
+            if !machine.is_some_and(|machine| machine.needs_token()) {
+                self.delete_token(&token).await?;
             }
         }
         Ok(())
     }
 
-    /// Renews the Machine's token if it has one, since the server may be storing that for an earlier leader.
-    async fn token(&self, name: &str) -> Result<String, Error> {
-        let _changing = self.tokens.lock().await;
-        let description = format!("{TOKEN_FOR}{name}");
-        let old = tokens::list(&self.api).await?.into_iter().find(|token| token.description == description);
-        if let Some(old) = &old {
-            self.delete(old).await?;
-        }
-        let token = old.map_or_else(pki::bootstrap_token, |old| old.token);
+    /// Returns a join token for a Machine. An existing token is renewed rather than replaced, because an earlier leader
+    /// may already have sent it to the server.
+    async fn issue_token(&self, name: &str) -> Result<String, Error> {
+        let _guard = self.token_lock.lock().await;
+        let description = format!("{TOKEN_DESCRIPTION_PREFIX}{name}");
+        let existing = tokens::list(&self.api).await?.into_iter().find(|token| token.description == description);
+        let token = match existing {
+            Some(existing) => {
+                self.delete_token(&existing).await?;
+                existing.token
+            }
+            None => pki::bootstrap_token(),
+        };
         tokens::create(&self.api, &token, Some(JOIN_TIMEOUT), &description).await?;
         Ok(token)
     }
 
-    async fn delete(&self, token: &Token) -> Result<(), Error> {
-        tokens::delete(&self.api, token.token.split('.').next().unwrap_or_default()).await
+    async fn delete_token(&self, token: &Token) -> Result<(), Error> {
+        // A bootstrap token has the form ID.SECRET.
+        let id = token.token.split('.').next().unwrap_or_default();
+        tokens::delete(&self.api, id).await
     }
 
-    async fn get(&self, resource: Resource<'static>, name: &str) -> Result<Option<Value>, Error> {
-        match self.api.get(resource, None, name).await {
-            Err(error) if error.is_not_found() => Ok(None),
-            found => found.map(Some),
-        }
-    }
-
-    /// Returns false if the context is out of date.
-    async fn write(
+    /// Makes one try at [`Environment::record`]. Returns false if the context is out of date.
+    async fn write_status(
         &self,
         context: &MachineContext,
-        record: &ProvisioningStatus,
+        status: &ProvisioningStatus,
         server: Option<&Server>,
     ) -> Result<bool, Error> {
-        let Machine { name, record: old, .. } = &*context.machine;
-        let Some(object) = self.get(MACHINES, name).await? else { return Ok(false) };
-        if Machine::from(&object) != *context.machine
-            || self.get(NODES, name).await?.is_some() != context.node.is_some()
-        {
+        let name = &context.machine.metadata.name;
+        let old = &context.machine.status;
+        let machines = Api::<Machine>::new(&self.api);
+        let Some(current) = machines.get("", name).await? else {
+            return Ok(false);
+        };
+        if !MachineView::from(current.clone()).is_equivalent_to(&context.machine) {
             return Ok(false);
         }
-        let mut status = json!({"provisioning": record});
-        match server.map(Server::inventory).filter(|new| *new != object["status"]["inventory"]) {
-            Some(inventory) => status["inventory"] = inventory,
-            None if record == old => return Ok(true),
-            None => {}
+        let has_node = Api::<Node>::new(&self.api).get("", name).await?.is_some();
+        if has_node != context.node.is_some() {
+            return Ok(false);
         }
-        let patch = json!({"metadata": {"resourceVersion": meta::resource_version(&object)}, "status": status});
-        self.api.patch(MACHINES, None, name, Some("status"), &Patch::Merge(patch)).await?;
-        let is_bad = record.step == ProvisioningStep::Failed || record.reason == ERASE_REFUSED;
-        let joined_by_hand = old.since.is_empty() && record.step == ProvisioningStep::Provisioned;
-        if record.reason != old.reason && (is_bad || !joined_by_hand) {
-            tracing::info!(name, reason = record.reason, "provisioning: {}", record.message);
-            let kind = if is_bad { "Warning" } else { "Normal" };
-            self.events.note(&self.recorder, &object, kind, &record.reason, record.message.clone());
+        // The merge patch keeps the fields that the fleet controller and the autoscaler write.
+        let mut patch = json!({"provisioning": status});
+        let inventory = server.map(Server::inventory);
+        if inventory.is_some() && inventory != current.status.inventory {
+            patch["inventory"] = json!(inventory);
+        } else if status == old {
+            return Ok(true);
+        }
+        machines.patch_status(&current, patch).await?;
+        let is_warning = status.step == ProvisioningStep::Failed || status.reason == ERASE_REFUSED;
+        let has_joined_by_other_means = old.since.is_empty() && status.step == ProvisioningStep::Provisioned;
+        if status.reason != old.reason && (is_warning || !has_joined_by_other_means) {
+            tracing::info!(name, reason = status.reason, "provisioning: {}", status.message);
+            let kind = if is_warning { "Warning" } else { "Normal" };
+            self.events.note(&self.recorder, &current.identity(), kind, &status.reason, status.message.clone());
         }
         Ok(true)
     }
 
-    fn worker(&self, context: &MachineContext) -> Result<WorkerConfig, Reason> {
-        WorkerConfig::new(
-            config::kept(&self.paths).map_err(|error| reason(INVALID, error.to_string()))?.tree(),
-            context,
-        )
+    fn worker_config(&self, context: &MachineContext) -> Result<WorkerConfig, Reason> {
+        let own_config = config::kept(&self.paths).map_err(|error| reason(INVALID_CONFIG, error.to_string()))?;
+        WorkerConfig::new(own_config.tree(), context)
     }
 }
 
-impl Environment for Cluster {
+impl Environment for RealEnvironment {
     fn now(&self) -> Timestamp {
         Timestamp::now()
     }
@@ -135,16 +149,19 @@ impl Environment for Cluster {
     async fn record(
         &self,
         context: &MachineContext,
-        record: &ProvisioningStatus,
+        status: &ProvisioningStatus,
         server: Option<&Server>,
     ) -> Result<(), AttemptError> {
-        // The other writers of the status answer each step with a write of their own.
-        for _ in 0..5 {
-            match self.write(context, record, server).await {
-                Ok(is_current) => return is_current.then_some(()).ok_or(AttemptError::Stale),
+        for _ in 0..MAX_WRITE_ATTEMPTS {
+            match self.write_status(context, status, server).await {
+                Ok(true) => return Ok(()),
+                Ok(false) => break,
                 Err(error) if error.is_conflict() => {}
                 Err(error) => {
-                    tracing::info!(name = context.machine.name, "provisioning: cannot record the step: {error}");
+                    tracing::info!(
+                        name = context.machine.metadata.name,
+                        "provisioning: cannot record the step: {error}"
+                    );
                     break;
                 }
             }
@@ -152,20 +169,20 @@ impl Environment for Cluster {
         Err(AttemptError::Stale)
     }
 
-    fn selector(&self, context: &MachineContext) -> Result<DiskSelector, Reason> {
-        Ok(self.worker(context)?.selector)
+    fn disk_selector(&self, context: &MachineContext) -> Result<DiskSelector, Reason> {
+        Ok(self.worker_config(context)?.selector)
     }
 
     async fn probe(&self, address: Ipv4Addr) -> Result<Server, Reason> {
-        // A worker that cannot join tells the reason only to clients with a certificate.
+        // A configured worker that cannot join tells the reason only to clients that present a certificate.
         let mut tls = pki::unverified_client();
         pki::present(&mut tls, (*self.running.borrow().certificate).clone());
-        call("NotFound", READ_TIMEOUT, Server::probe(address, tls)).await
+        call("NotFound", PROBE_TIMEOUT, Server::probe(address, tls)).await
     }
 
     async fn dry_run(&self, context: &MachineContext, server: &Server, target: &Target) -> Result<(), Reason> {
-        let config = self.worker(context)?.text(target, None)?;
-        call(INVALID, WRITE_TIMEOUT, server.apply(&config, true)).await
+        let config = self.worker_config(context)?.render(target, None)?;
+        call(INVALID_CONFIG, WRITE_TIMEOUT, server.validate_config(&config)).await
     }
 
     async fn install(&self, server: &Server, device: &str) -> Result<(), Reason> {
@@ -173,9 +190,9 @@ impl Environment for Cluster {
     }
 
     async fn configure(&self, context: &MachineContext, server: &Server, target: &Target) -> Result<(), Reason> {
-        let token = self.token(&context.machine.name).await;
+        let token = self.issue_token(&context.machine.metadata.name).await;
         let token = token.map_err(|error| reason(CONFIGURE_FAILED, format!("cannot make a token: {error}")))?;
-        let config = self.worker(context)?.text(target, Some(&token))?;
-        call(CONFIGURE_FAILED, WRITE_TIMEOUT, server.apply(&config, false)).await
+        let config = self.worker_config(context)?.render(target, Some(&token))?;
+        call(CONFIGURE_FAILED, WRITE_TIMEOUT, server.apply_config(&config)).await
     }
 }

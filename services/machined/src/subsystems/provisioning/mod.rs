@@ -1,7 +1,12 @@
-//! Makes workers of the servers that `netboot` has started. One elected control plane does it.
+//! Provisioning: installs the servers that the `netboot` service has booted, and makes them workers of the cluster. The
+//! control-plane machines elect one of them to do this.
 //!
-//! [`controller`] tells `netboot` whom to answer, and has each unfinished Machine visited. A [`attempt`] takes the steps
-//! that [`plan`] allows, through a [`environment`]. All that a new leader needs is in `status.provisioning`.
+//! This file starts and stops the election as the machine configuration changes. The leader runs the [`controller`]s,
+//! which tell `netboot` whom to answer and make an [`attempt`] for each unfinished Machine. An attempt carries out the
+//! steps that [`plan`] allows, through an [`environment`]. Everything that a new leader needs to continue is stored in
+//! each Machine's `status.provisioning`.
+//!
+//! In this file and in [`image`], `Machine` is the machine on which machined runs, not the Kubernetes object.
 
 mod attempt;
 mod controller;
@@ -10,7 +15,7 @@ mod environment;
 mod image;
 mod kinds;
 mod plan;
-mod schedule;
+mod poller;
 mod server;
 mod snapshot;
 #[cfg(test)]
@@ -34,9 +39,10 @@ use crate::host::files;
 use crate::identity::tokens::KUBECONFIG;
 use crate::machine::{Machine, TrialBoot};
 
-/// Also that of the Lease.
+/// The name of the subsystem, and of its Lease.
 pub(super) const NAME: &str = "provisioning";
-/// Twice the usual times: nothing here is urgent, and a change of leader repeats the installations under way.
+/// These are twice the default durations. Nothing here is urgent, and a new leader must repeat the installations that
+/// were in progress.
 const ELECTION: ElectionConfig = ElectionConfig {
     lease_duration: Duration::from_secs(30),
     renew_deadline: Duration::from_secs(20),
@@ -45,7 +51,7 @@ const ELECTION: ElectionConfig = ElectionConfig {
 
 pub(super) async fn run(machine: Arc<Machine>, running: watch::Receiver<Arc<Running>>, mut updates: Subscription) {
     let discovery = |config: &Config| config.cluster.netboot.as_ref().map(|netboot| netboot.discovery);
-    // A leader that was killed has left it.
+    // If machined was killed while it was the leader, the file is still there.
     drop(ClientsFile::of(&machine));
     loop {
         let wanted = discovery(&updates.begin());
@@ -57,7 +63,8 @@ pub(super) async fn run(machine: Arc<Machine>, running: watch::Receiver<Arc<Runn
     }
 }
 
-/// `discovery` is `None` if network boot is off.
+/// Takes part in the election, and retries after errors. `discovery` tells whether unknown servers get a Machine, and
+/// is `None` if network boot is disabled.
 async fn serve(
     machine: &Arc<Machine>,
     running: &watch::Receiver<Arc<Running>>,
@@ -65,24 +72,25 @@ async fn serve(
     problems: &LiveProblems,
 ) -> Infallible {
     let Some(discovery) = discovery else {
-        image::remove(machine);
+        image::remove(machine).await;
         problems.send_replace(Some(Vec::new()));
         return std::future::pending().await;
     };
-    // An image on trial may yet be rolled back.
+    // After an upgrade, the new image is not given to other servers until it can no longer be rolled back.
     if *machine.trial.borrow() != TrialBoot::None {
         problems.send_replace(Some(Vec::new()));
         let _ = machine.trial.subscribe().wait_for(|trial| *trial == TrialBoot::None).await;
     }
     let mut backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(300));
     loop {
-        let Err(error) = campaign(machine, running, discovery, problems).await;
+        let Err(error) = run_for_leader(machine, running, discovery, problems).await;
         problems.send_replace(Some(vec![format!("cluster.machines.netboot: {error}")]));
         tokio::time::sleep(backoff.next_delay()).await;
     }
 }
 
-async fn campaign(
+/// Prepares the image, and then runs the controllers whenever this machine is the leader.
+async fn run_for_leader(
     machine: &Arc<Machine>,
     running: &watch::Receiver<Arc<Running>>,
     discovery: bool,
@@ -90,15 +98,15 @@ async fn campaign(
 ) -> Result<Infallible, Failure> {
     let image = image::provide(machine).await?;
     let api = Client::from_kubeconfig(&machine.paths.at(KUBECONFIG))?;
-    let site = Arc::new(environment::Cluster::new(api, machine.paths.clone(), running.clone(), image));
-    let elector = LeaderElector::new(&site.api, "kube-system", NAME).config(ELECTION);
+    let environment = Arc::new(environment::RealEnvironment::new(api, machine.paths.clone(), running.clone(), image));
+    let elector = LeaderElector::new(&environment.api, "kube-system", NAME).config(ELECTION);
     // The subsystem is stopped by dropping it, so this signal is never triggered.
     let (_trigger, shutdown) = Shutdown::pair();
     loop {
         problems.send_replace(Some(Vec::new()));
         let lead = || async {
             let file = ClientsFile::of(machine);
-            controller::run(&site, &file.0, discovery, problems).await
+            controller::run(&environment, &file.0, discovery, problems).await
         };
         if let Stopped::Finished(failure) = elector.run_once(&shutdown, lead).await {
             return failure;
@@ -106,7 +114,8 @@ async fn campaign(
     }
 }
 
-/// Removes the file when dropped, so that only the leader's `netboot` answers.
+/// The file that tells the local `netboot` whom to answer. It is removed when this value is dropped, so that only the
+/// leader's `netboot` answers.
 struct ClientsFile(PathBuf);
 
 impl ClientsFile {

@@ -1,4 +1,9 @@
-//! A server in maintenance mode, and the calls to it. It is a stranger, so all that it says is bounded.
+//! A client for the machine API of a server in maintenance mode, which is the state of a server that has booted but has
+//! no configuration.
+//!
+//! Nobody has authenticated such a server, so the size of everything that it reports is limited. It has a new
+//! self-signed certificate in each boot. After the first request that certificate is pinned, so all later ones reach
+//! the same boot.
 
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -9,22 +14,27 @@ use disk_layout::MAINTENANCE_ARGUMENT;
 use machine_api::disk_contents::BLANK;
 use machine_api::v1::*;
 use machine_client::Client;
+use metal_api::{Inventory, InventoryDisk, InventoryNic};
 use rustls::ClientConfig;
-use serde_json::{Value, json};
 use tokio_stream::StreamExt as _;
 use tokio_util::io::ReaderStream;
 use tonic::{Code, Status};
 
-use super::kinds::{Reason, printable, reason};
+use super::kinds::{MAC_LENGTH, MAX_NICS, Reason, reason, sanitize};
 use crate::subsystems::services::macs::BMC_LINKS;
 
 pub(super) const UNREACHABLE: &str = "Unreachable";
 const MAX_RESPONSE_BYTES: usize = 128 * 1024;
+/// These two limit the size of `status.inventory`.
+const MAX_DISKS: usize = 128;
+const MAX_STRING_CHARS: usize = 256;
+const UUID_LENGTH: usize = 36;
 
-/// One boot of a server.
+/// What a server has reported during one boot.
 #[derive(Debug, Clone)]
 pub(super) struct Server {
     pub(super) address: Ipv4Addr,
+    /// The fingerprint of the certificate, which identifies this boot.
     pub(super) fingerprint: String,
     pub(super) uuid: Option<String>,
     pub(super) model: String,
@@ -32,14 +42,16 @@ pub(super) struct Server {
     pub(super) memory_bytes: u64,
     pub(super) nics: Vec<Link>,
     pub(super) disks: Vec<Disk>,
-    /// It has mounted STATE and DATA, as after an interrupted configuration.
+    /// True if the server has mounted its STATE and DATA partitions, as it does after an interrupted configuration.
     pub(super) has_mounted_data: bool,
-    /// It has booted with [`MAINTENANCE_ARGUMENT`], and takes a configuration only in its next boot.
+    /// True if the server has booted with [`MAINTENANCE_ARGUMENT`]. It can then be installed, but only accepts a
+    /// configuration after its next boot.
     pub(super) is_install_only: bool,
 }
 
 impl Server {
-    /// `tls` verifies nothing, so it serves only to learn the fingerprint.
+    /// Reads the hardware of the server at `address`. `tls` verifies no certificate, so it is only used for the first
+    /// request, which returns the fingerprint to pin.
     pub(super) async fn probe(address: Ipv4Addr, tls: ClientConfig) -> Result<Self, Failure> {
         let first = open(address, tls).await?.version(VersionRequest {}).await?.into_inner();
         if first.mode() != Mode::Maintenance {
@@ -54,17 +66,20 @@ impl Server {
         let disks = client.disks(DisksRequest {}).await?.into_inner().disks;
         let summary = client.summary(SummaryRequest {}).await?.into_inner();
         let links = client.links(LinksRequest {}).await?.into_inner().links;
-        let is_card = |it: &Link| {
-            it.kind == "ethernet" && it.hardware_address.len() == 17 && !BMC_LINKS.contains(&it.driver.as_str())
+        // A BMC can appear as a USB network interface, whose MAC address may be the same on all servers of a model.
+        let is_nic = |link: &Link| {
+            link.kind == "ethernet"
+                && link.hardware_address.len() == MAC_LENGTH
+                && !BMC_LINKS.contains(&link.driver.as_str())
         };
         Ok(Self {
             address,
             fingerprint: first.fingerprint,
-            uuid: Some(version.uuid.to_ascii_lowercase()).filter(|uuid| uuid.len() == 36),
+            uuid: Some(version.uuid.to_ascii_lowercase()).filter(|uuid| uuid.len() == UUID_LENGTH),
             model: version.model,
             cpus: summary.cpus,
             memory_bytes: summary.memory.unwrap_or_default().total_bytes,
-            nics: links.into_iter().filter(is_card).take(64).collect(),
+            nics: links.into_iter().filter(is_nic).take(MAX_NICS).collect(),
             disks,
             has_mounted_data: summary.data.is_some(),
             is_install_only: version.reason.contains(MAINTENANCE_ARGUMENT),
@@ -72,41 +87,54 @@ impl Server {
     }
 
     pub(super) fn macs(&self) -> Vec<String> {
-        self.nics.iter().map(|card| card.hardware_address.clone()).collect()
+        self.nics.iter().map(|nic| nic.hardware_address.clone()).collect()
     }
 
-    /// Returns `status.inventory`.
-    pub(super) fn inventory(&self) -> Value {
-        let text = |text: &str| printable(text, 256);
-        let card = |it: &Link| {
-            let (name, driver, state) = (text(&it.name), text(&it.driver), text(&it.state));
-            json!({"name": name, "mac": it.hardware_address, "driver": driver, "state": state})
+    /// Returns the value for the Machine's `status.inventory`.
+    pub(super) fn inventory(&self) -> Inventory {
+        let text = |text: &str| sanitize(text, MAX_STRING_CHARS);
+        let bytes = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
+        let nic = |link: &Link| InventoryNic {
+            name: text(&link.name),
+            mac: link.hardware_address.clone(),
+            driver: text(&link.driver),
+            state: text(&link.state),
         };
-        let disk = |it: &Disk| {
-            json!({
-                "device": text(&it.device), "sizeBytes": it.size_bytes, "type": text(&it.kind),
-                "model": text(&it.model), "serial": text(&it.serial), "wwid": text(&it.wwid),
-                "contents": text(&it.contents),
-            })
+        let disk = |disk: &Disk| InventoryDisk {
+            device: text(&disk.device),
+            size_bytes: bytes(disk.size_bytes),
+            kind: text(&disk.kind),
+            model: text(&disk.model),
+            serial: text(&disk.serial),
+            wwid: text(&disk.wwid),
+            contents: text(&disk.contents),
         };
-        json!({
-            "model": text(&self.model), "uuid": text(self.uuid.as_deref().unwrap_or_default()),
-            "processors": self.cpus, "memoryBytes": self.memory_bytes,
-            "cards": Value::from_iter(self.nics.iter().map(card)),
-            "disks": Value::from_iter(self.disks.iter().take(128).map(disk)),
-        })
+        Inventory {
+            model: text(&self.model),
+            uuid: text(self.uuid.as_deref().unwrap_or_default()),
+            cpus: self.cpus.into(),
+            memory_bytes: bytes(self.memory_bytes),
+            nics: self.nics.iter().map(nic).collect(),
+            disks: self.disks.iter().take(MAX_DISKS).map(disk).collect(),
+        }
     }
 
-    /// Avoids a reboot, which would change the certificate before the configuration is sent.
+    /// Uploads the image, and has the server write it to a disk. The server only reboots afterwards if it cannot accept
+    /// a configuration in this boot, because a reboot replaces the pinned certificate.
     pub(super) async fn install(&self, device: &str, image: &Path) -> Result<(), Failure> {
         let disk = self.disks.iter().find(|disk| disk.device == device).ok_or("the disk is gone")?;
         let file = tokio::fs::File::open(image).await.map_err(daemon::fs::with_path(image))?;
-        let image_bytes = Some(file.metadata().await?.len());
-        // The server checks all three, in case that the disk was swapped meanwhile.
-        let [device, serial, wwid] = [&disk.device, &disk.serial, &disk.wwid].map(|text| Some(text.clone()));
-        let (wipe, reboot) = (disk.contents != BLANK, self.is_install_only);
-        let options = Some(InstallOptions { device, serial, wwid, wipe, reboot, image_bytes, ..Default::default() });
-        // After an error in reading, the server refuses the short image.
+        let options = Some(InstallOptions {
+            // The server checks all three identifiers, in case the disk has been swapped since it was probed.
+            device: Some(disk.device.clone()),
+            serial: Some(disk.serial.clone()),
+            wwid: Some(disk.wwid.clone()),
+            wipe: disk.contents != BLANK,
+            reboot: self.is_install_only,
+            image_bytes: Some(file.metadata().await?.len()),
+            ..InstallOptions::default()
+        });
+        // If reading the file fails, the server receives fewer bytes than announced, and rejects the image.
         let chunks = ReaderStream::with_capacity(file, machine_api::CHUNK)
             .map(|chunk| InstallRequest { options: None, image: chunk.unwrap_or_default().to_vec() });
         let requests = tokio_stream::once(InstallRequest { options, image: Vec::new() }).chain(chunks);
@@ -119,15 +147,25 @@ impl Server {
         Err("the installation has ended early".into())
     }
 
-    pub(super) async fn apply(&self, config: &str, dry_run: bool) -> Result<(), Failure> {
-        // Only a machine that runs from its disk can be upgraded.
-        let reboots = !self.disks.is_empty() && !self.disks.iter().any(Disk::is_system_disk);
-        let mode = if reboots { ApplyMode::Reboot } else { ApplyMode::Auto }.into();
-        let request = ApplyConfigRequest { config: config.into(), mode, dry_run, ..ApplyConfigRequest::default() };
-        self.open().await?.apply_config(request).await?;
+    /// Has the server check a configuration without storing it.
+    pub(super) async fn validate_config(&self, config: &str) -> Result<(), Failure> {
+        self.open().await?.apply_config(ApplyConfigRequest { dry_run: true, ..self.config_request(config) }).await?;
         Ok(())
     }
 
+    pub(super) async fn apply_config(&self, config: &str) -> Result<(), Failure> {
+        self.open().await?.apply_config(self.config_request(config)).await?;
+        Ok(())
+    }
+
+    fn config_request(&self, config: &str) -> ApplyConfigRequest {
+        // Only a machine that has booted from its disk can be upgraded, so one that runs from the network must reboot.
+        let must_reboot = !self.disks.is_empty() && !self.disks.iter().any(Disk::is_system_disk);
+        let mode = if must_reboot { ApplyMode::Reboot } else { ApplyMode::Auto };
+        ApplyConfigRequest { config: config.into(), mode: mode.into(), ..ApplyConfigRequest::default() }
+    }
+
+    /// Connects to this boot of the server.
     async fn open(&self) -> Result<Client, machine_client::Error> {
         open(self.address, pki::pinned_client(&self.fingerprint)).await
     }
@@ -137,18 +175,19 @@ async fn open(address: Ipv4Addr, tls: ClientConfig) -> Result<Client, machine_cl
     Ok(machine_client::open(&address.to_string(), tls).await?.max_decoding_message_size(MAX_RESPONSE_BYTES))
 }
 
-/// Gives a call its deadline, and its error the name `refusal` if that is the server's answer.
+/// Runs a request to a server with a timeout. If the server itself rejects the request, the error gets the reason
+/// `rejected`. All other errors get the reason [`UNREACHABLE`].
 pub(super) async fn call<T>(
-    refusal: &'static str,
+    rejected: &'static str,
     timeout: Duration,
     work: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Reason> {
     let outcome = tokio::time::timeout(timeout, work).await.map_err(|_| reason(UNREACHABLE, "it does not answer"))?;
     outcome.map_err(|error| match error.downcast_ref::<Status>() {
         Some(status) => {
-            let is_lost = std::error::Error::source(status).is_some()
+            let is_transport_error = std::error::Error::source(status).is_some()
                 || matches!(status.code(), Code::Aborted | Code::Cancelled | Code::Unavailable | Code::Unknown);
-            reason(if is_lost { UNREACHABLE } else { refusal }, status.message())
+            reason(if is_transport_error { UNREACHABLE } else { rejected }, status.message())
         }
         None => reason(UNREACHABLE, daemon::chain(&*error)),
     })
