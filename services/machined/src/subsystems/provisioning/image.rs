@@ -1,13 +1,18 @@
-//! The copy of the running image on DATA. The ESP is not kept mounted, since upgrades rely on unmounting it.
+//! The two boot images that the `netboot` service offers, which are kept on the DATA partition.
+//!
+//! The *regular image* is a copy of the image that this machine runs. It is copied because the EFI system partition
+//! cannot stay mounted: upgrades rely on unmounting it. The *maintenance image* is the same with one more kernel
+//! argument, which keeps a server from mounting its disks, and thus from starting with its old data.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use daemon::Failure;
 use daemon::fs::with_path;
+use daemon::{Failure, task};
 use disk_layout::MAINTENANCE_ARGUMENT;
 use pe::{CMDLINE, Program};
+use tokio::sync::Mutex;
 
 use crate::disks::slots;
 use crate::host::files;
@@ -17,55 +22,87 @@ const DIRECTORY: &str = "/var/lib/netboot";
 const NO_IMAGE: &str =
     "this machine has no image to serve, because it did not boot from an installed disk through UEFI";
 
-/// Returns the path of the image. A boot from another medium makes do with an earlier copy of the same version.
+/// Held while files in [`DIRECTORY`] are removed or the maintenance image is written. Such work continues on its thread
+/// if its caller is dropped, and must not overlap with that of the next caller.
+static DIRECTORY_LOCK: Mutex<()> = Mutex::const_new(());
+
+/// Runs `work` on a blocking thread, while holding [`DIRECTORY_LOCK`].
+async fn with_directory_locked<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    let guard = DIRECTORY_LOCK.lock().await;
+    task::blocking(move || {
+        let _guard = guard;
+        work()
+    })
+    .await
+}
+
+/// Copies the running image, and returns the path of the copy. If the machine has not booted from its disk, the image
+/// cannot be copied, and an earlier copy of the same version is used.
 pub(super) async fn provide(machine: &Arc<Machine>) -> Result<PathBuf, Failure> {
     let directory = machine.paths.at(DIRECTORY);
     let image = directory.join(format!("corten-{}.efi", crate::upgrade::version(machine)));
-    fs::create_dir_all(&directory).map_err(with_path(&directory))?;
-    let copies = fs::read_dir(&directory).map_err(with_path(&directory))?.flatten().map(|entry| entry.path());
-    copies.filter(|path| *path != image).try_for_each(|path| files::remove(&path))?;
+    let current = image.clone();
+    with_directory_locked(move || remove_other_files(&directory, &current)).await?;
     if slots::spare(machine).await.is_ok() {
         slots::copy_running(machine, image.clone()).await?;
     }
-    if image.exists() { Ok(image) } else { Err(NO_IMAGE.into()) }
+    if tokio::fs::try_exists(&image).await.unwrap_or(false) { Ok(image) } else { Err(NO_IMAGE.into()) }
 }
 
-/// The image that mounts no disk. With the ordinary one, a server starts with its old data.
-pub(super) struct Maintenance {
+/// Creates `directory` if necessary, and removes all files in it except `keep`. Blocks.
+fn remove_other_files(directory: &Path, keep: &Path) -> Result<(), Failure> {
+    fs::create_dir_all(directory).map_err(with_path(directory))?;
+    for entry in fs::read_dir(directory).map_err(with_path(directory))?.flatten() {
+        if entry.path() != keep {
+            files::remove(&entry.path())?;
+        }
+    }
+    Ok(())
+}
+
+pub(super) struct MaintenanceImage {
     pub(super) path: PathBuf,
-    /// Firmware that enforces Secure Boot starts the ordinary image, but not this one.
+    /// True if the regular image is signed. Firmware that enforces Secure Boot then starts that one, but not this one.
     pub(super) has_lost_signature: bool,
 }
 
-pub(super) async fn without_disks(image: &Path) -> Result<Maintenance, Failure> {
-    let (image, path) = (image.to_owned(), image.with_file_name("maintenance.efi"));
-    let write = move || -> Result<Maintenance, Failure> {
-        let changed = in_maintenance(fs::read(&image).map_err(with_path(&image))?);
-        let (file, has_lost_signature) = changed.map_err(|error| format!("{} {error}", image.display()))?;
-        fs::write(&path, file).map_err(with_path(&path))?;
+/// Derives the maintenance image from the regular one, and stores it in the same directory.
+pub(super) async fn create_maintenance_image(regular_image: &Path) -> Result<MaintenanceImage, Failure> {
+    let source = regular_image.to_owned();
+    let path = regular_image.with_file_name("maintenance.efi");
+    with_directory_locked(move || -> Result<MaintenanceImage, Failure> {
+        let regular = fs::read(&source).map_err(with_path(&source))?;
+        let (content, has_lost_signature) =
+            add_maintenance_argument(regular).map_err(|error| format!("{} {error}", source.display()))?;
+        fs::write(&path, content).map_err(with_path(&path))?;
         if has_lost_signature {
             tracing::info!("provisioning: until it is accepted, a server gets an image that Secure Boot refuses");
         }
-        Ok(Maintenance { path, has_lost_signature })
-    };
-    tokio::task::spawn_blocking(write).await?
+        Ok(MaintenanceImage { path, has_lost_signature })
+    })
+    .await
 }
 
-/// Adds the kernel argument, and tells whether that cost a signature. A section cannot grow, so the old one gives up
-/// its name.
-fn in_maintenance(mut file: Vec<u8>) -> Result<(Vec<u8>, bool), pe::Error> {
+/// Adds [`MAINTENANCE_ARGUMENT`] to the kernel command line of a unified kernel image. Returns the new image, and
+/// whether a signature had to be removed.
+///
+/// A section of a PE file cannot grow. The old command line section is therefore renamed, and a new one is appended.
+fn add_maintenance_argument(mut file: Vec<u8>) -> Result<(Vec<u8>, bool), pe::Error> {
     let was_signed = pe::remove_signature(&mut file)?;
     let old = String::from_utf8_lossy(Program::parse(&file)?.section(CMDLINE).ok_or(pe::Error::NotAProgram)?);
     let new = format!("{MAINTENANCE_ARGUMENT} {old}");
-    // The table of sections precedes all contents.
-    let name = file.windows(CMDLINE.len()).position(|it| it == CMDLINE.as_bytes()).ok_or(pe::Error::NotAProgram)?;
-    file[name] = b'_';
+    // The first occurrence of the section's name is in the section table, which precedes the contents of all sections.
+    let name_offset =
+        file.windows(CMDLINE.len()).position(|bytes| bytes == CMDLINE.as_bytes()).ok_or(pe::Error::NotAProgram)?;
+    file[name_offset] = b'_';
     Ok((Program::parse(&file)?.with_section(CMDLINE, new.as_bytes())?, was_signed))
 }
 
-pub(super) fn remove(machine: &Machine) {
-    // Mostly there is none.
-    let _ = fs::remove_dir_all(machine.paths.at(DIRECTORY));
+/// Removes both images.
+pub(super) async fn remove(machine: &Machine) {
+    let directory = machine.paths.at(DIRECTORY);
+    // The directory only exists if network boot has been enabled before, so an error is expected.
+    let _ = with_directory_locked(move || fs::remove_dir_all(directory)).await;
 }
 
 #[cfg(test)]
@@ -75,12 +112,12 @@ mod tests {
     #[test]
     fn only_the_arguments_and_the_signature_change() {
         let mut file = crate::disks::native_program(&[(".text", CMDLINE), (CMDLINE, "quiet")]);
-        let (changed, was_signed) = in_maintenance(file.clone()).unwrap();
+        let (changed, was_signed) = add_maintenance_argument(file.clone()).unwrap();
         assert!(!was_signed);
         let sections = [".text", CMDLINE].map(|name| Program::parse(&changed).unwrap().section(name).unwrap());
         assert_eq!(sections, [CMDLINE, "corten.maintenance quiet"].map(str::as_bytes));
-        // The size of its certificates.
+        // This byte belongs to the size of the certificate table, so the file now looks signed.
         file[236] = 8;
-        assert_eq!(in_maintenance(file), Ok((changed, true)));
+        assert_eq!(add_maintenance_argument(file), Ok((changed, true)));
     }
 }
