@@ -1,3 +1,5 @@
+//! Tests of the decisions of provisioning. The tables give the spec and the status of a Machine in YAML's flow style.
+
 mod simulation;
 mod world;
 
@@ -11,7 +13,7 @@ use machine_config::{DiskSelector, Document};
 use serde_json::{Value, json};
 
 use super::disk::{Target, choose};
-use super::kinds::{Machine, Pool};
+use super::kinds::{MachineView, Pool};
 use super::plan::MachineContext;
 use super::server::Server;
 use super::snapshot::{MAX_WAITING, Snapshot};
@@ -21,15 +23,19 @@ fn yaml(fields: &str) -> Value {
     apimachinery::yaml::parse(format!("---\n{{{fields}}}").as_bytes()).unwrap().0
 }
 
-fn machine(name: &str, spec: &str, status: &str) -> Arc<Machine> {
-    Arc::new(Machine::from(&json!({"metadata": {"name": name}, "spec": yaml(spec), "status": yaml(status)})))
+fn parse<T: serde::de::DeserializeOwned>(object: &Value) -> T {
+    T::deserialize(object).unwrap()
 }
 
-fn fleet(machines: Vec<Arc<Machine>>) -> Snapshot {
+fn machine(name: &str, spec: &str, status: &str) -> Arc<MachineView> {
+    Arc::new(parse(&json!({"metadata": {"name": name}, "spec": yaml(spec), "status": yaml(status)})))
+}
+
+fn snapshot(machines: Vec<Arc<MachineView>>) -> Snapshot {
     Snapshot::new(machines, &[], &[], &BTreeMap::new())
 }
 
-/// `disks` has a `SERIAL=CONTENTS;` for each, and they are named by their numbers.
+/// Builds a server. `disks` is a list of `SERIAL=CONTENTS`, separated by semicolons. Their devices are numbered from 0.
 fn server(macs: &str, disks: &str) -> Server {
     let disk = |(number, (serial, contents)): (usize, (&str, &str))| Disk {
         device: format!("/dev/{number}"),
@@ -53,9 +59,9 @@ fn server(macs: &str, disks: &str) -> Server {
 }
 
 #[test]
-fn data_goes_only_by_a_new_order() {
+fn data_is_only_erased_by_a_new_request() {
     let begun = "spentOrders: [a], erasing: a, erasingOn: now";
-    for (spec, record, serial, disks, expected) in [
+    for (spec, provisioning, serial, disks, expected) in [
         ("", "", "*", "a=ext4;b=blank;tiny=blank", "install /dev/1"),
         ("", "", "*", "a=blank;b=blank", "SeveralDisks"),
         ("", "", "b", "a=blank;b=blank", "install /dev/1"),
@@ -79,14 +85,16 @@ fn data_goes_only_by_a_new_order() {
         ("", begun, "*", "a=ext4", "DiskHasData"),
         ("erase: a", "spentOrders: [a], erasing: a, erasingOn: before", "*", "a=ext4;b=blank", "DiskHasData"),
     ] {
-        let machine = machine("m", spec, &format!("provisioning: {{{record}}}"));
+        let machine = machine("m", spec, &format!("provisioning: {{{provisioning}}}"));
         let selector = DiskSelector { serial: Some(serial.to_owned()), ..DiskSelector::default() };
         let found = match choose(&machine, &selector, &server("a", disks)) {
-            Ok(Target::Install { device, erases }) => format!("{} {device}", if erases { "erase" } else { "install" }),
+            Ok(Target::Install { device, erases }) => {
+                format!("{} {device}", if erases { "erase" } else { "install" })
+            }
             Ok(Target::Installed { device }) => format!("configure {}", device.unwrap_or_default()),
-            Err(why) => why.name.to_owned(),
+            Err(error) => error.name.to_owned(),
         };
-        assert_eq!(found, expected, "{spec} | {record} | {serial} | {disks}");
+        assert_eq!(found, expected, "{spec} | {provisioning} | {serial} | {disks}");
     }
 }
 
@@ -104,8 +112,19 @@ fn only_unfinished_machines_are_answered() {
         ("erase: a", "provisioning: {hadNode: true, spentOrders: [a]}", false),
         ("erase: a", "controlPlane: true", false),
     ] {
-        let clients = fleet(vec![machine("m", &format!("macs: [a], {spec}"), status)]).clients(true);
+        let clients = snapshot(vec![machine("m", &format!("macs: [a], {spec}"), status)]).clients(true);
         assert_eq!(clients.boot.contains("a"), is_answered, "{spec} | {status}");
+    }
+}
+
+#[test]
+fn the_server_of_a_machine_that_cannot_be_decoded_is_neither_discovered_nor_erased() {
+    let status = "provisioning: {step: OfALaterRelease}, inventory: {cards: [{mac: b}]}";
+    let snapshot = snapshot(vec![machine("m", "macs: [a], accepted: true, erase: disk", status)]);
+    assert!(!snapshot.contexts[0].needs_attempt(Timestamp::UNIX_EPOCH));
+    for mac in ["a", "b"] {
+        assert!(snapshot.clients(true).known.contains(mac));
+        assert_eq!(snapshot.new_machine(mac, &server(mac, "")).unwrap_err().name, "MACClash");
     }
 }
 
@@ -119,52 +138,59 @@ fn disks_stay_unmounted_before_acceptance_and_before_erasure() {
         ("accepted: true, erase: a", "lastNode: {}", [0, 1]),
         ("accepted: true, erase: a", "provisioning: {step: Failed, awaitsNode: true}", [0, 1]),
     ] {
-        let fleet = fleet(vec![machine("m", &format!("macs: [a], {spec}"), status)]);
-        assert_eq!([false, true].map(|is_signed| fleet.with_disks(is_signed).count()), expected, "{spec} | {status}");
+        let snapshot = snapshot(vec![machine("m", &format!("macs: [a], {spec}"), status)]);
+        assert_eq!(
+            [false, true].map(|is_signed| snapshot.macs_for_regular_image(is_signed).count()),
+            expected,
+            "{spec} | {status}"
+        );
     }
 }
 
 #[test]
-fn an_order_does_not_lie_in_wait() {
+fn an_erase_request_for_a_node_is_used_up_even_while_paused() {
     let paused = machine("m", "paused: true, erase: a", "");
     let context = MachineContext { machine: paused, node: Some(Arc::default()), ..MachineContext::default() };
     assert!(context.needs_attempt(Timestamp::UNIX_EPOCH));
-    assert_eq!(context.finished(Timestamp::UNIX_EPOCH).used_erase_requests, ["a"]);
+    assert_eq!(context.finished_status(Timestamp::UNIX_EPOCH).used_erase_requests, ["a"]);
 }
 
 #[test]
-fn a_shared_uuid_does_no_harm_but_a_shared_card_does() {
-    for (spec, cards, expected) in [
+fn a_shared_uuid_does_no_harm_but_a_shared_mac_address_does() {
+    for (spec, macs, expected) in [
         ("macs: [a], uuid: u", "a c", ""),
         ("", "a", "NoMACs"),
         ("macs: [a, b]", "a", "MACClash"),
         ("macs: [a]", "a b", "MACClash"),
         ("macs: [a], uuid: v", "a", "WrongUUID"),
     ] {
-        let fleet = fleet(vec![machine("m", spec, ""), machine("other", "macs: [b], uuid: u", "")]);
-        assert_eq!(fleet.contexts[0].identify(Some(&server(cards, ""))).err().map_or("", |why| why.name), expected);
+        let snapshot = snapshot(vec![machine("m", spec, ""), machine("other", "macs: [b], uuid: u", "")]);
+        assert_eq!(
+            snapshot.contexts[0].verify_identity(Some(&server(macs, ""))).err().map_or("", |error| error.name),
+            expected
+        );
     }
 }
 
 #[test]
-fn strangers_are_bounded_and_take_nothing_from_others() {
-    for (others, count, cards, expected) in [
+fn unknown_servers_are_bounded_and_take_nothing_from_others() {
+    for (others, count, macs, expected) in [
         ("macs: [c]", 1, "a b", Ok("macs: [a, b], uuid: u")),
         ("uuid: u", 1, "a", Ok("macs: [a]")),
         ("macs: [b]", 1, "a b", Err("MACClash")),
         ("", 1, "b", Err("NotFound")),
         ("", MAX_WAITING, "a", Err("TooMany")),
     ] {
-        let fleet = fleet(vec![machine("m-0", others, ""); count]);
-        let made = fleet.discover("a", &server(cards, ""));
-        assert_eq!(made.map(|it| it["spec"].clone()).map_err(|why| why.name), expected.map(yaml));
-        assert_eq!(fleet.clients(true).discovery, count == 1);
+        let snapshot = snapshot(vec![machine("m-0", others, ""); count]);
+        let made = snapshot.new_machine("a", &server(macs, ""));
+        assert_eq!(made.map(|machine| machine["spec"].clone()).map_err(|error| error.name), expected.map(yaml));
+        assert_eq!(snapshot.clients(true).discovery, count == 1);
     }
 }
 
 #[test]
-fn an_absent_server_has_its_time() {
-    for (record, seconds, expected) in [
+fn a_server_that_is_not_found_is_awaited_until_its_step_times_out() {
+    for (provisioning, seconds, expected) in [
         ("step: Discovered", 0, "NotFound"),
         ("step: Installing, reason: Erasing", 599, "Erasing"),
         ("step: Installing", 600, "NotFound"),
@@ -173,14 +199,21 @@ fn an_absent_server_has_its_time() {
         ("step: Failed, awaitsNode: true, reason: NotJoined", 0, "NotJoined"),
         ("step: Failed, awaitsNode: true, reason: ConfigureFailed", 0, "Joining"),
     ] {
-        let status = format!("provisioning: {{since: '1970-01-01T00:00:00Z', {record}}}");
+        let status = format!("provisioning: {{since: '1970-01-01T00:00:00Z', {provisioning}}}");
         let context = MachineContext { machine: machine("m", "", &status), ..MachineContext::default() };
-        assert_eq!(context.absent(None, Timestamp::from_second(seconds).unwrap()).reason, expected, "{record}");
+        assert_eq!(
+            context.not_found_status(None, Timestamp::from_second(seconds).unwrap()).reason,
+            expected,
+            "{provisioning}"
+        );
     }
 }
 
 fn worker(control_plane: &Document, pools: &[&str], spec: &str) -> Result<WorkerConfig, super::kinds::Reason> {
-    let pool = |spec: &&str| Arc::new(Pool::from(&json!({"metadata": {"name": "p"}, "spec": yaml(spec)})));
+    let pool = |spec: &&str| {
+        let spec = yaml(&format!("selector: {{}}, {spec}"));
+        Arc::new(parse::<Pool>(&json!({"metadata": {"name": "p"}, "spec": spec})))
+    };
     let context = MachineContext {
         machine: machine("m", spec, ""),
         pools: pools.iter().map(pool).collect(),
@@ -199,7 +232,7 @@ cluster: {dashboard: {oidc: {clientSecret: s}}, machines: {enabled: true, netboo
     let made = worker(&own, &[pool], r#"patch: "machine: {sysctls: {vm.b: null}}""#).unwrap();
     assert_eq!(made.selector.kind.as_deref(), Some("ssd"));
     let token = "ghijkl.0123456789abcdef";
-    let text = made.text(&Target::Installed { device: Some("/dev/a".to_owned()) }, Some(token)).unwrap();
+    let text = made.render(&Target::Installed { device: Some("/dev/a".to_owned()) }, Some(token)).unwrap();
     let made = Document::read("w", &text).unwrap();
     made.check().unwrap();
     assert_eq!(made.redacted().secrets, [token]);
@@ -219,6 +252,7 @@ fn a_bad_patch_is_named() {
         (&["", ""][..], "", "the pools p, p"),
         (&["patch: {machine: {typo: 1}}"], "", "spec.patch of the pool p:1: machine.typo"),
         (&["install: {disk: {size: big}}"], "", "spec.install.disk of the pool p"),
+        (&["install: {disk: {bus: later}}"], "", "cannot read the pool p"),
         (&[], "type: controlplane", "machine.ca.key"),
         (&[], "network: {hostname: other}", "machine.network.hostname"),
         (&[], "token: abcdef.0123456789abcdef", "machine.token"),

@@ -1,4 +1,5 @@
-//! Made servers and their objects. A server does whatever it is told, and the test fails if that does harm.
+//! A simulated [`Environment`] with servers and their Machines. A server does whatever it is told, and the test fails
+//! if that does harm.
 
 use std::cell::{Cell, RefCell};
 use std::net::Ipv4Addr;
@@ -7,19 +8,21 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use machine_api::disk_contents::{BLANK, WITHOUT_DATA};
 use machine_config::DiskSelector;
+use metal_api::ProvisioningStatus;
 
 use super::super::attempt::{AttemptError, Environment};
 use super::super::disk::Target;
-use super::super::kinds::{Machine, ProvisioningStatus, Reason, reason};
+use super::super::kinds::{MachineView, Reason, reason};
 use super::super::plan::MachineContext;
 use super::super::server::{Server, UNREACHABLE};
 
 pub(super) const DATA: &str = "ext4";
 
-/// Its number is its MAC address. All have the same UUID, and disks with the same serial number.
+/// A simulated server. Its index serves as its MAC address and as its Machine's UID. All servers have the same UUID,
+/// and their disks have the same serial number.
 #[derive(Debug, Default)]
 pub(super) struct Host {
-    pub(super) machine: Option<Arc<Machine>>,
+    pub(super) machine: Option<Arc<MachineView>>,
     pub(super) has_node: bool,
     pub(super) address: usize,
     pub(super) boots: u32,
@@ -28,11 +31,11 @@ pub(super) struct Host {
     pub(super) contents: &'static str,
     pub(super) is_configured: bool,
     pub(super) has_token: bool,
-    /// The last tick in which it was accepted.
+    /// The last tick in which its Machine was accepted.
     pub(super) accepted_at: Option<i64>,
-    /// Its owner has given up what is on the disk now.
-    pub(super) is_given_up: bool,
-    /// It has had a Node, and no order since.
+    /// True if the administrator has asked to erase the data that is on the disk now.
+    pub(super) may_be_erased: bool,
+    /// True if the server has had a Node, and no erase request has been made since. It must then not be touched.
     pub(super) is_retired: bool,
     pub(super) erasures: u32,
 }
@@ -44,9 +47,9 @@ pub(super) struct World {
 }
 
 impl World {
-    pub(super) fn at(&self, address: Ipv4Addr) -> Result<Server, Reason> {
+    pub(super) fn server_at(&self, address: Ipv4Addr) -> Result<Server, Reason> {
         let hosts = self.hosts.borrow();
-        let found = hosts.iter().position(|it| it.address == address.to_bits() as usize && it.is_in_maintenance);
+        let found = hosts.iter().position(|host| host.address == address.to_bits() as usize && host.is_in_maintenance);
         let number = found.ok_or_else(|| reason(UNREACHABLE, ""))?;
         let made = super::server(&number.to_string(), &format!("disk={}", hosts[number].contents));
         let Host { boots, is_install_only, .. } = hosts[number];
@@ -56,13 +59,13 @@ impl World {
     /// The call and its answer each take a tick, in which anything can happen.
     async fn call(&self, server: &Server, act: impl FnOnce(&mut Host)) -> Result<(), Reason> {
         futures_util::pending!();
-        if self.at(server.address)?.fingerprint != server.fingerprint {
+        if self.server_at(server.address)?.fingerprint != server.fingerprint {
             return Err(reason(UNREACHABLE, "another fingerprint"));
         }
         {
             let host = &mut self.hosts.borrow_mut()[server.macs()[0].parse::<usize>().unwrap()];
             assert!(host.accepted_at >= Some(self.tick.get() - 1), "not accepted: {host:?}");
-            assert!(!host.is_retired && !host.has_node, "not ordered: {host:?}");
+            assert!(!host.is_retired && !host.has_node, "no erase request: {host:?}");
             act(host);
         }
         futures_util::pending!();
@@ -78,25 +81,25 @@ impl Environment for World {
     async fn record(
         &self,
         context: &MachineContext,
-        record: &ProvisioningStatus,
+        status: &ProvisioningStatus,
         server: Option<&Server>,
     ) -> Result<(), AttemptError> {
         futures_util::pending!();
-        let host = &mut self.hosts.borrow_mut()[context.machine.uid.parse::<usize>().unwrap()];
+        let host = &mut self.hosts.borrow_mut()[context.machine.metadata.uid.parse::<usize>().unwrap()];
         let is_current = host.machine.as_ref() == Some(&context.machine) && host.has_node == context.node.is_some();
         let machine = Arc::make_mut(host.machine.as_mut().filter(|_| is_current).ok_or(AttemptError::Stale)?);
-        machine.record = record.clone();
+        machine.status = status.clone();
         machine.inventory_macs = server.map_or(machine.inventory_macs.clone(), Server::macs);
         Ok(())
     }
 
-    fn selector(&self, _: &MachineContext) -> Result<DiskSelector, Reason> {
+    fn disk_selector(&self, _: &MachineContext) -> Result<DiskSelector, Reason> {
         Ok(DiskSelector::default())
     }
 
     async fn probe(&self, address: Ipv4Addr) -> Result<Server, Reason> {
         futures_util::pending!();
-        self.at(address)
+        self.server_at(address)
     }
 
     async fn dry_run(&self, _: &MachineContext, server: &Server, _: &Target) -> Result<(), Reason> {
@@ -106,10 +109,10 @@ impl Environment for World {
     async fn install(&self, server: &Server, _: &str) -> Result<(), Reason> {
         let write = |host: &mut Host| {
             if ![BLANK, WITHOUT_DATA].contains(&host.contents) {
-                assert!(host.is_given_up, "data is lost: {host:?}");
+                assert!(host.may_be_erased, "data is lost: {host:?}");
                 host.erasures += 1;
             }
-            (host.contents, host.is_given_up) = (WITHOUT_DATA, false);
+            (host.contents, host.may_be_erased) = (WITHOUT_DATA, false);
             host.is_in_maintenance = !host.is_install_only;
         };
         self.call(server, write).await
@@ -117,7 +120,7 @@ impl Environment for World {
 
     async fn configure(&self, context: &MachineContext, server: &Server, _: &Target) -> Result<(), Reason> {
         let store = |host: &mut Host| {
-            assert_eq!(host.machine.as_ref().unwrap().name, context.machine.name);
+            assert_eq!(host.machine.as_ref().unwrap().metadata.name, context.machine.metadata.name);
             assert_eq!(host.contents, WITHOUT_DATA);
             (host.contents, host.is_configured, host.has_token, host.is_in_maintenance) = (DATA, true, true, false);
         };
