@@ -1,8 +1,8 @@
 //! The resources of the API group `metal.corten.dev`: [`Machine`], a physical server, and [`MachinePool`], a group of
 //! servers with common policies.
 //!
-//! Owns the only definition of both kinds, from which their CustomResourceDefinitions are derived. It must never perform
-//! I/O or decide what happens to a server. Start reading at [`Machine`].
+//! Owns the only definition of both kinds, from which their CustomResourceDefinitions are derived. It must never
+//! perform I/O or decide what happens to a server. Start reading at [`Machine`].
 //!
 //! The doc comments of fields are the descriptions that users read in `kubectl explain`.
 

@@ -68,7 +68,8 @@ impl<'de> Deserialize<'de> for MachinePool {
 pub struct MachinePoolSpec {
     /// Selects Machines by their own labels, not by the labels of their Nodes. An empty selector selects all Machines.
     pub selector: LabelSelector,
-    /// A patch for the first machine configuration of each Machine in the pool. It can be a mapping, a list or a string.
+    /// A patch for the first machine configuration of each Machine in the pool. It can be a mapping, a list or a
+    /// string.
     #[serde(default)]
     pub patch: Value,
     /// Configures how the pool's servers are installed after they have booted from the network.

@@ -1,5 +1,5 @@
-//! The cluster as the autoscaler's plan sees it: the scheduler's own cache, on which the scheduler's filters can run, and
-//! the further [`Facts`] that only the autoscaler needs. This module performs no I/O.
+//! The cluster as the autoscaler's plan sees it: the scheduler's own cache, on which the scheduler's filters can run,
+//! and the further [`Facts`] that only the autoscaler needs. This module performs no I/O.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;

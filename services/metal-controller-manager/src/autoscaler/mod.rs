@@ -1,8 +1,9 @@
-//! The cluster autoscaler for bare metal. It wakes the Machines on which pending pods would fit, and drains the Machines
-//! that are not needed so that they can *sleep*, which means that they are powered off and have no Node.
+//! The cluster autoscaler for bare metal. It wakes the Machines on which pending pods would fit, and drains the
+//! Machines that are not needed so that they can *sleep*, which means that they are powered off and have no Node.
 //!
-//! The autoscaler only sets `status.autoscaler.sleep` of a Machine. The controller in [`crate::fleet`] then switches the
-//! server off or on. It must never remove a pod other than by eviction, or put a Machine to sleep that it could not wake.
+//! The autoscaler only sets `status.autoscaler.sleep` of a Machine. The controller in [`crate::fleet`] then switches
+//! the server off or on. It must never remove a pod other than by eviction, or put a Machine to sleep that it could not
+//! wake.
 //!
 //! [`watches`] keep the [`cluster_state`] up to date, [`plan`] decides, and [`api`] writes. [`scaler`] connects them.
 

@@ -1,4 +1,5 @@
-//! The fleet controller's access to the Kubernetes API: the caches that the plan reads, and the writes that it asks for.
+//! The fleet controller's access to the Kubernetes API: the caches that the plan reads, and the writes that it asks
+//! for.
 
 use std::time::Duration;
 
@@ -39,15 +40,17 @@ impl FleetApi {
             events: Events::start(client, crate::NAME),
         };
         tokio::join!(api.machines.synced(), api.pools.synced(), api.nodes.synced());
-        // If the Secrets cannot be listed, the controller still runs, and reports on each Machine that they are missing.
+        // If the Secrets cannot be listed, the controller still runs, and reports on each Machine that they are
+        // missing.
         let _ = timeout(CACHE_TIMEOUT, api.secrets.synced()).await;
         api
     }
 
     /// Returns the current content of the caches. `own_node` is the Node on which this process runs.
     ///
-    /// It fails if a cache has had to leave out an object, because the limits on repairs would then be computed wrongly.
-    /// That takes invalid metadata: a Machine or a pool with an unknown value in its spec or status is still cached.
+    /// It fails if a cache has had to leave out an object, because the limits on repairs would then be computed
+    /// wrongly. That takes invalid metadata: a Machine or a pool with an unknown value in its spec or status is still
+    /// cached.
     pub fn snapshot(&self, own_node: &str) -> Result<Snapshot, controller::Error> {
         let unreadable = [self.machines.unreadable(), self.pools.unreadable(), self.nodes.unreadable()].concat();
         if let Some((object, error)) = unreadable.first() {

@@ -1,7 +1,8 @@
 //! Carries out one [`Job`]: it may send a power command to a server's BMC, and then reads the power state.
 //!
 //! The plan decides from caches, which may be stale. Just before a command, the job therefore checks again that the BMC
-//! belongs to the same server, that the control plane keeps its quorum, and that the Machine and its Node are unchanged.
+//! belongs to the same server, that the control plane keeps its quorum, and that the Machine and its Node are
+//! unchanged.
 
 use std::net::IpAddr;
 use std::time::Duration;

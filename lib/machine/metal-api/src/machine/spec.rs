@@ -26,8 +26,8 @@ pub struct MachineSpec {
     pub uuid: Option<String>,
     /// The baseboard management controller (BMC) that powers the server on and off.
     pub bmc: Option<BmcSpec>,
-    /// The desired power state. Off shuts the server down and keeps it off. On starts it whenever it is found to be off.
-    /// Auto starts it once after Off, and otherwise leaves its power to repairs, installations and the autoscaler.
+    /// The desired power state. Off shuts the server down and keeps it off. On starts it whenever it is found to be
+    /// off. Auto starts it once after Off, and otherwise leaves its power to repairs, installations and the autoscaler.
     #[schemars(extend("x-default" = "Auto"))]
     pub power: PowerPolicy,
     /// Stops all commands to the BMC and all changes to the Node, even in the middle of a repair.

@@ -1,7 +1,7 @@
 //! Writes and parses a Machine's `status.lastNode`, the record of its Node from before it went to sleep.
 //!
-//! A sleeping Machine has no Node. The record tells the autoscaler which pods would fit on the Machine if it were woken.
-//! It also holds the labels and taints that administrators had added, which the next Node gets back.
+//! A sleeping Machine has no Node. The record tells the autoscaler which pods would fit on the Machine if it were
+//! woken. It also holds the labels and taints that administrators had added, which the next Node gets back.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -124,7 +124,8 @@ fn is_temporary(taint: &Value) -> bool {
     TEMPORARY_TAINTS.iter().any(|prefix| key.starts_with(prefix))
 }
 
-/// Serializes the spec of a ResourceSlice without the empty fields of its devices, which would take up most of the space.
+/// Serializes the spec of a ResourceSlice without the empty fields of its devices, which would take up most of the
+/// space.
 fn compact_slice(slice: &SliceSpec) -> Value {
     let empty_values = [Value::Null, json!(false), json!(""), json!([])];
     let mut slice = json!(slice);

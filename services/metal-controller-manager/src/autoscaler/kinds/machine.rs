@@ -17,7 +17,8 @@ use crate::fleet::reason::{Reason, reason};
 pub struct CachedMachine {
     /// The Machine without `status.lastNode`, its inventory and its annotations.
     pub object: Machine,
-    /// The parsed `status.lastNode`. It exists from the decision to sleep until the next Node offers the same resources.
+    /// The parsed `status.lastNode`. It exists from the decision to sleep until the next Node offers the same
+    /// resources.
     pub last_node: Option<RecordedNode>,
 }
 

@@ -21,7 +21,8 @@ const UTILIZATION_THRESHOLD: i128 = 500;
 /// The delay before a failed drain is repeated. It is long, because each attempt disrupts pods.
 const BACKOFF_AFTER_FAILURE: Duration = Duration::from_secs(1800);
 
-/// Checks whether a Machine is a candidate for scale-down. If so, returns the slot of its node in the scheduler's cache.
+/// Checks whether a Machine is a candidate for scale-down. If so, returns the slot of its node in the scheduler's
+/// cache.
 pub fn check_machine(pass: &Pass<'_>, context: &MachineContext<'_>, cache: &Cache) -> Result<usize, Reason> {
     let machine = &context.machine.object;
     let name = context.machine.name();

@@ -1,5 +1,5 @@
-//! The Machines that a scale-up can make available to pending pods: sleeping ones, which can be woken, and draining ones,
-//! whose drain can be cancelled. Each is modelled as the node that it would become.
+//! The Machines that a scale-up can make available to pending pods: sleeping ones, which can be woken, and draining
+//! ones, whose drain can be cancelled. Each is modelled as the node that it would become.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -125,8 +125,8 @@ impl ScaleUpCandidates {
         slots
     }
 
-    /// Chooses the best Machine on which the pod fits, and wakes it or cancels its drain. Returns the slot that its node
-    /// has in the simulation.
+    /// Chooses the best Machine on which the pod fits, and wakes it or cancels its drain. Returns the slot that its
+    /// node has in the simulation.
     pub fn take(
         &mut self,
         pass: &Pass<'_>,

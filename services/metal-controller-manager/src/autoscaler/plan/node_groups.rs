@@ -1,7 +1,8 @@
 //! Groups nodes that look the same to a pod, because they have the same taints and the same values for the labels that
 //! the pod selects by. If a filter on taints or labels rejects one node of a group, the search skips all the others.
 //!
-//! Upstream's autoscaler gets its node groups from the cloud provider. Here they are computed for each set of label keys.
+//! Upstream's autoscaler gets its node groups from the cloud provider. Here they are computed for each set of label
+//! keys.
 
 use std::collections::{BTreeSet, HashMap};
 

@@ -1,4 +1,5 @@
-//! Scale-down: finds a set of Machines whose pods would all fit on the remaining nodes, and drains them a few at a time.
+//! Scale-down: finds a set of Machines whose pods would all fit on the remaining nodes, and drains them a few at a
+//! time.
 //!
 //! A *slot* is the index of a node in the scheduler's cache.
 

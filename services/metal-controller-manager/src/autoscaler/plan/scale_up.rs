@@ -80,8 +80,8 @@ fn are_interchangeable(a: &Pod, b: &Pod) -> bool {
     a.spec.id == b.spec.id && a.spec.volume_claims.is_empty() && a.spec.num_resource_claims == 0
 }
 
-/// Handles a pod that is expendable, that the scheduler has nominated to a node, or that still fits on the upcoming node
-/// in `hinted_slot`. Returns `None` for all other pods.
+/// Handles a pod that is expendable, that the scheduler has nominated to a node, or that still fits on the upcoming
+/// node in `hinted_slot`. Returns `None` for all other pods.
 fn place_without_search(
     simulation: &mut Simulation<'_>,
     search: &mut NodeSearch<'_>,

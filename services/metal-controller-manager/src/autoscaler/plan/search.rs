@@ -130,8 +130,8 @@ impl<'a> NodeSearch<'a> {
         }
     }
 
-    /// Runs `work`, and charges its CPU time to the pod's namespace. Returns `None` without running it if that namespace
-    /// has no budget left.
+    /// Runs `work`, and charges its CPU time to the pod's namespace. Returns `None` without running it if that
+    /// namespace has no budget left.
     pub fn within_budget<T>(&mut self, pod: &Pod, work: impl FnOnce(&Self) -> T) -> Option<T> {
         let spent = self.spent_by_namespace.get(&pod.spec.namespace).copied().unwrap_or_default();
         let remaining = NAMESPACE_BUDGET.checked_sub(spent)?;

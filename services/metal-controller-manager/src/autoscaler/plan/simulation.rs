@@ -1,5 +1,5 @@
-//! Simulates scheduling decisions by changing the scheduler's cache in place, with an undo log. That is much cheaper than
-//! copying the cache for each pass.
+//! Simulates scheduling decisions by changing the scheduler's cache in place, with an undo log. That is much cheaper
+//! than copying the cache for each pass.
 //!
 //! A *slot* is the index of a node in that cache.
 

@@ -1,8 +1,8 @@
 //! The state machine of operations with the cause Install, which make a server boot from the network so that machined
 //! can install it.
 //!
-//! The steps are PoweringOff, PoweringOn, and then Succeeded or Cancelled. PoweringOff happens only if `spec.erase` asks
-//! for the reinstallation of a running server. The operation stays open for as long as machined awaits the boot.
+//! The steps are PoweringOff, PoweringOn, and then Succeeded or Cancelled. PoweringOff happens only if `spec.erase`
+//! asks for the reinstallation of a running server. The operation stays open for as long as machined awaits the boot.
 
 use std::time::Duration;
 

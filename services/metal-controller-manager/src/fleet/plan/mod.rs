@@ -1,8 +1,9 @@
 //! The decisions of the fleet controller: which steps to record, which commands to send to BMCs, and which Nodes to
 //! taint. This module performs no I/O.
 //!
-//! One call of [`plan`] is a *pass*. For each Machine it builds a [`MachineContext`], lets the state machine in [`steps`]
-//! make a [`Decision`], and turns that into at most one [`Write`] and one [`Job`]. Start reading at [`steps`].
+//! One call of [`plan`] is a *pass*. For each Machine it builds a [`MachineContext`], lets the state machine in
+//! [`steps`] make a [`Decision`], and turns that into at most one [`Write`] and one [`Job`]. Start reading at
+//! [`steps`].
 
 mod context;
 mod identity;
@@ -84,8 +85,8 @@ pub enum Write {
 
 /// A request to a BMC: an optional power command, followed by a reading of the power state.
 ///
-/// `identity`, `health` and `quorum` are the facts on which the plan has relied. A power-off is dropped unless all three
-/// still hold just before it is sent.
+/// `identity`, `health` and `quorum` are the facts on which the plan has relied. A power-off is dropped unless all
+/// three still hold just before it is sent.
 #[derive(Debug)]
 pub struct Job {
     pub machine: Arc<Machine>,

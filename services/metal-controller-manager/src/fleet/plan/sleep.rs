@@ -1,8 +1,9 @@
 //! The state machine of operations with the cause Sleep, which power off a server that the autoscaler has drained, and
 //! start it again when the autoscaler needs it.
 //!
-//! The steps are ShuttingDown, Asleep, PoweringOn, and then Succeeded or Failed. If the shutdown hangs, PoweringOff comes
-//! before Asleep. The Node is deleted before Asleep is recorded, so any Node after that is new and has not been drained.
+//! The steps are ShuttingDown, Asleep, PoweringOn, and then Succeeded or Failed. If the shutdown hangs, PoweringOff
+//! comes before Asleep. The Node is deleted before Asleep is recorded, so any Node after that is new and has not been
+//! drained.
 
 use bmc::{Action, Power};
 use metal_api::{Cause, OperationStep, PowerPolicy};
@@ -55,8 +56,8 @@ pub fn advance(context: &MachineContext<'_>, step: OperationStep) -> Result<Deci
     }
 }
 
-/// Handles the steps ShuttingDown and PoweringOff. machined is asked to shut the node down. The BMC is only used if that
-/// has not worked after [`SETTLE_TIME`], and never while the Node has pods that a drain would remove.
+/// Handles the steps ShuttingDown and PoweringOff. machined is asked to shut the node down. The BMC is only used if
+/// that has not worked after [`SETTLE_TIME`], and never while the Node has pods that a drain would remove.
 fn shutting_down(context: &MachineContext<'_>, step: OperationStep, node: &Node) -> Result<Decision, Reason> {
     if !node.is_shutdown_requested {
         return Ok(Decision::RequestShutdown);

@@ -98,8 +98,8 @@ fn idle(context: &MachineContext<'_>) -> Result<Decision, Reason> {
     if sleep::is_wanted(context) && is_ready {
         return sleep::begin(context);
     }
-    // A shutdown request can outlive its operation if the cache of Nodes showed it late. The operation is then reopened,
-    // so that the server is started again after its shutdown.
+    // A shutdown request can outlive its operation if the cache of Nodes showed it late. The operation is then
+    // reopened, so that the server is started again after its shutdown.
     if context.node.is_some_and(|node| node.is_shutdown_requested && (is_ready || node.is_shutting_down))
         && machine.operation_cause() == Some(Cause::Sleep)
     {

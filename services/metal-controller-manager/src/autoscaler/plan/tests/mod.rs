@@ -1,4 +1,5 @@
-//! The fixture for the tests of the autoscaler's plan: a cluster of JSON objects to which the plan's patches are applied.
+//! The fixture for the tests of the autoscaler's plan: a cluster of JSON objects to which the plan's patches are
+//! applied.
 //!
 //! Most tests compare `status.autoscaler.reason` of all Machines, in the order of their names, with an expected text.
 
