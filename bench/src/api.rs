@@ -1,4 +1,7 @@
 //! Runs `apibench` against a local API server with a service account token, as most clients authenticate.
+//!
+//! `apibench` is this repository's load generator for API servers. This module starts the server, and optionally
+//! compares the results with those of upstream's kube-apiserver.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -8,14 +11,14 @@ use anyhow::{Context as _, Result, ensure};
 use client::Resource;
 use serde_json::json;
 
-/// The ServiceAccounts of other namespaces are held to a rate of writes; see `docs/budgets.md`.
+/// Namespace of the client's ServiceAccount. Writes from other namespaces are rate limited; see `docs/budgets.md`.
 const NAMESPACE: &str = "kube-system";
 const ACCOUNTS: Resource = Resource::new("", "v1", "serviceaccounts", "ServiceAccount", true);
 const BINDINGS: Resource =
     Resource::new("rbac.authorization.k8s.io", "v1", "clusterrolebindings", "ClusterRoleBinding", false);
 
-/// Runs `apibench` with `arguments` for `rounds` rounds, alternating with upstream's API server on etcd if `peer` names
-/// its directory.
+/// Runs `apibench` with `arguments`. If `peer` names the directory of upstream's API server, the two servers alternate
+/// for `rounds` rounds, and the median ratios are printed.
 pub async fn run(corten: &Path, peer: Option<&Path>, rounds: usize, arguments: &[String]) -> Result<()> {
     let mut ratios: Vec<(String, Vec<[f64; 2]>)> = Vec::new();
     for _ in 0..rounds {

@@ -1,4 +1,4 @@
-//! Time from power-on to a Ready node on a blank disk, in QEMU without KVM.
+//! Measures the time from power-on until the Node is Ready, for a machine with a blank disk in QEMU without KVM.
 
 use std::fs;
 use std::path::Path;
@@ -18,7 +18,8 @@ use crate::api::median;
 
 const CLUSTER: &str = "bootbench";
 
-/// Boots directly, through UEFI and with the `qemu` program of another checkout, in turn.
+/// In each round, boots once with the kernel loaded directly by QEMU and once through UEFI. If `peer` names the `qemu`
+/// program of another checkout, that is measured too, and the results are relative to it.
 pub fn run(peer: Option<&Path>, rounds: usize) -> Result<()> {
     let uefi = Hardware { boot: Boot::Disk, ..Hardware::default() };
     let artifacts = crate::program::image(&uefi)?;

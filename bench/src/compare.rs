@@ -1,7 +1,7 @@
-//! The processor time and memory that two builds of Corten take for the same work, in alternating rounds, and the time
-//! in which they start pods.
+//! Compares two builds of Corten, a baseline and a candidate. Both do the same work in alternating rounds, while their
+//! CPU time, memory and pod startup latency are measured.
 //!
-//! Only Corten's long-running processes count, and not their start. Clients, containerd and what it runs do not.
+//! A `Stack` is a control plane that runs as local processes.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -27,12 +27,12 @@ use crate::sizes::Sizes;
 const CLUSTER: &str = "compare";
 const APIBENCH: [&str; 3] = ["--objects=3000", "--reads=10000", "--lists=20"];
 const SCHEDULED: Sizes = Sizes { nodes: Some(500), before: Some(100), pods: Some(3000) };
-/// Pods that start at once, and how often.
+/// Pairs of the number of pods that start concurrently and the number of repetitions.
 const WAVES: [(usize, usize); 2] = [(1, 15), (10, 3)];
 
-/// Values by a name that gives their unit.
+/// Measured values, each with a name that includes its unit.
 type Figures = Vec<(String, f64)>;
-/// Does fixed work on new processes.
+/// A function that starts new processes of a build, gives them a fixed amount of work and returns the measurements.
 type Workload = fn(&Runtime, &Build) -> Result<Figures>;
 const WORKLOADS: [(&str, Workload); 3] = [("requests", requests), ("scheduling", schedule), ("pods", pods)];
 
@@ -156,7 +156,7 @@ fn revision(context: &Context) -> Result<f64> {
     Ok(list["metadata"]["resourceVersion"].as_str().unwrap_or_default().parse()?)
 }
 
-/// Processes by name, with their folder in /proc and the processor seconds that they had used at the beginning.
+/// Processes by name, with their directory in /proc and the CPU seconds that they had used at the beginning.
 struct Meter(Vec<(String, PathBuf, f64)>);
 
 impl Meter {
@@ -181,7 +181,7 @@ impl Meter {
         Ok(meter)
     }
 
-    /// Returns the processor time since the beginning and the anonymous memory, of each process and of all.
+    /// Returns the CPU time since the beginning and the anonymous memory, of each process and of all.
     fn read(&self) -> Result<Figures> {
         let mut sums = BTreeMap::new();
         for (name, folder, before) in &self.0 {

@@ -1,4 +1,7 @@
 //! Measures time and memory for scaling large Deployments up and down on hollow nodes.
+//!
+//! Hollow nodes are simulated: they report pods as running without starting containers. The API server, store,
+//! scheduler and controller manager are real local processes.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -64,7 +67,7 @@ pub fn deployment(number: usize, replicas: usize) -> serde_json::Value {
     })
 }
 
-/// Waits until `wanted` replicas exist and are available.
+/// Waits until exactly `expected` replicas exist and all of them are available.
 pub async fn until_available(client: &Client, expected: usize, begun: Instant) -> Result<()> {
     let mut ticks = tokio::time::interval(LOOK);
     loop {

@@ -1,4 +1,5 @@
-//! The scheduler's decisions alone, without API server, store or network.
+//! Benchmarks the scheduling algorithm in this process, without an API server, store or network. A [`Shape`] is a named
+//! workload; its `floor` is upstream's throughput threshold in pods per second, with which the result is compared.
 
 use std::time::Duration;
 

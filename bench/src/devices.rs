@@ -1,5 +1,5 @@
-//! The inventory of a large machine, and device-manager on a made one: its memory, its delay after a hot plug, and its
-//! share of a pod's start.
+//! Benchmarks device support: the time to scan the sysfs of a large machine, and device-manager's memory, its delay
+//! after a hot plug and the time that it adds to a pod's startup. The devices are simulated by a fake sysfs tree.
 
 use std::cell::OnceCell;
 use std::path::Path;
@@ -24,11 +24,11 @@ const TARGET_INVENTORY_MS: f64 = 20.0;
 const TARGET_MEMORY_MB: f64 = 6.0;
 const TARGET_HOT_PLUG_MS: f64 = 100.0;
 const TARGET_ALLOCATION_MS: f64 = 5.0;
-/// With their virtual functions, these cards are 1,000 PCI functions.
+/// Together with their SR-IOV virtual functions, these NICs make 1,000 PCI functions.
 const CARDS: u32 = 8;
 const FUNCTIONS_PER_CARD: usize = 124;
 const SCANS: usize = 21;
-/// Longer than a daemon keeps the code mapped that it needed for its start.
+/// Wait before idle memory is measured. By then a daemon has unmapped the code that it needed only for its startup.
 const SETTLING_TIME: Duration = Duration::from_secs(35);
 const GPUS: u32 = 8;
 const CLASS: &str = "amd-gpu";
@@ -140,7 +140,8 @@ fn hot_plug(lab: &Lab<'_>, rounds: usize) -> Result<()> {
     Ok(())
 }
 
-/// Starts pods of each kind in turn, so that a host whose speed drifts treats all alike.
+/// Starts pods without a device, with an extended resource and with a claim. The kinds alternate, so that variations in
+/// the host's speed affect all of them equally.
 fn pod_starts(lab: &Lab<'_>, rounds: usize) -> Result<()> {
     lab.add_claim("measured", CLASS)?;
     let requests = [Request::Nothing, Request::Resource(RESOURCE, 1), Request::Claim("measured")];
@@ -190,8 +191,8 @@ fn time_in_runtime(lab: &Lab<'_>) -> Result<[f64; 3]> {
     Ok(STARTING.map(|operation| seconds.get(operation).map_or(0.0, |seconds| seconds * 1e3)))
 }
 
-/// Returns the mean of the middle four fifths, and its standard error. The runtime's time varies by far more than an
-/// allocation takes, so a figure means little without its error.
+/// Returns the trimmed mean (without the lowest and highest 10 %) and its standard error. The container runtime's
+/// latency varies by far more than an allocation takes, so the mean says little without its error.
 fn middle_mean(mut values: Vec<f64>) -> (f64, f64) {
     values.sort_by(f64::total_cmp);
     let cut = values.len() / 10;

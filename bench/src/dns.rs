@@ -1,4 +1,5 @@
-//! Measures cluster DNS and CoreDNS in turn, on the same API server and upstream server.
+//! Compares Corten's cluster DNS server with CoreDNS: queries per CPU second, latency and memory. Both servers use the
+//! same API server and the same upstream name server, and are measured alternately.
 
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, UdpSocket};
@@ -24,16 +25,17 @@ use crate::api::median;
 
 /// The numbers of queries that a client sends before it reads the responses.
 const BURSTS: [usize; 2] = [1, 32];
-/// The turns that each server gets for one figure, which is their median. The speed of a host drifts.
+/// Number of measurements per server, of which the median is reported, because the speed of the host varies over time.
 const ROUNDS: usize = 11;
 /// Each workload asks for this many names in turn.
 const NAMES: usize = 100;
+/// Number of distinct names that are queried to fill the cache before memory is measured.
 const FILLING_NAMES: usize = 10_000;
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// The age at which memory is measured, when the allocators have returned what they can.
+/// Process age at which memory is measured. By then the allocators have released unused memory.
 const SETTLING: Duration = Duration::from_secs(32);
 
-/// Title, pattern of the names, and the expected response code.
+/// A title, a name pattern in which `#` stands for a number, and the expected response code (0 is NOERROR, 3 NXDOMAIN).
 type Workload = (&'static str, &'static str, u8);
 
 const WORKLOADS: [Workload; 3] = [
@@ -149,7 +151,7 @@ impl Server {
         Ok(Server { child, port, log })
     }
 
-    /// Returns the answers per second of processor time, and the 99th percentile in microseconds.
+    /// Returns the answers per second of CPU time, and the 99th percentile in microseconds.
     fn measure(&self, (title, pattern, code): Workload, count: usize, burst: usize) -> Result<[f64; 2]> {
         let clock = nix::time::clock_getcpuclockid(Pid::from_raw(self.child.id().try_into()?))?;
         let queries = queries(pattern)?;

@@ -1,4 +1,8 @@
 //! Endurance benchmarks: sustained pod churn and mass node failure.
+//!
+//! Both run a real local control plane with hollow nodes, which report pods as running without starting containers.
+//! [`churn`] checks that memory stays constant, and [`loss`] measures how long it takes to replace the pods of failed
+//! nodes.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -95,6 +99,7 @@ pub async fn churn(corten: &Path, nodes: usize, rate: u32, length: Duration, lif
     flat(&samples)
 }
 
+/// Creates a pod, deletes it after `lifetime`, and counts failed requests in `failed`.
 async fn one(client: Client, name: String, lifetime: Duration, failed: Arc<AtomicUsize>) {
     let container =
         json!({"name": "c", "image": "example.com/c:1", "resources": {"requests": {"cpu": "1m", "memory": "1Mi"}}});
@@ -109,6 +114,7 @@ async fn one(client: Client, name: String, lifetime: Duration, failed: Arc<Atomi
     }
 }
 
+/// Prints a progress line, and clears the startup latencies in `ran` for the next interval.
 fn line(at: Duration, created: usize, waiting: usize, ran: &mut Vec<Duration>, memory: &[(&'static str, [u64; 2])]) {
     ran.sort();
     let part = |percent: usize| ran.get(ran.len() * percent / 100).map_or(0, Duration::as_millis);

@@ -1,4 +1,6 @@
-//! Measures what custom resources, policies and webhooks cost, and compares that with upstream and with the targets.
+//! Measures the cost of the API server's extension mechanisms (custom resources, admission policies and webhooks), and
+//! compares it with upstream's kube-apiserver and with Corten's targets. The *corpus* is the set of
+//! CustomResourceDefinitions that is installed for the memory measurement.
 
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -18,7 +20,7 @@ use tests::api::session::{Server, Session};
 use tests::support::stack::{Stack, Store, anonymous_mib, resident_mib};
 
 const CONNECTIONS: usize = 16;
-/// Custom resources and ConfigMaps are measured in turn this often, and the medians count.
+/// Number of rounds in which custom resources and ConfigMaps are measured alternately. The medians are reported.
 const ROUNDS: usize = 5;
 /// The length of the lists that are measured.
 const LISTED: usize = 1000;
@@ -196,8 +198,8 @@ async fn rate(server: &Server, path: &str, bodies: Vec<Option<Bytes>>) -> Result
     Ok(bodies.len() as f64 / start.elapsed().as_secs_f64())
 }
 
-/// Returns the microseconds that a policy and a webhook add to a request. The host's speed drifts by more than a policy
-/// costs, so every request is compared with the same one to a second server, which has neither.
+/// Returns the microseconds that a policy and a webhook add to a request. The host's speed varies by more than a policy
+/// costs, so each request is compared with the same request to a second server that has neither.
 async fn admission_latencies(programs: &Path, server: &Server, requests: usize) -> Result<(f64, f64)> {
     let (_stack, control) = start(programs).await?;
     first_instance(&control).await?;

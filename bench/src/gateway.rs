@@ -1,7 +1,7 @@
-//! HTTP through the gateway beside Debian's nginx, in requests per second of the proxy's processor time.
+//! Compares the HTTP throughput of Corten's gateway with that of Debian's nginx, in requests per second of the proxy's
+//! CPU time.
 //!
-//! Both have one thread, keep their connections to the backend, set the same headers and write no log.
-//! Clients and backend are in this process, and all share a network namespace of their own.
+//! The namespace is provided by `Lab`, the test network that also runs an API server.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -20,6 +20,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
 const INGRESSES: Resource = Resource::new("networking.k8s.io", "v1", "ingresses", "Ingress", true);
+/// The minimum ratio of the gateway's throughput to nginx's that is aimed for.
 const TARGET: f64 = 1.3;
 const CONNECTIONS: usize = 64;
 const BODY_SIZE: usize = 1024;
@@ -27,7 +28,7 @@ const REQUEST: &[u8] = b"GET /shop/items?page=2 HTTP/1.1\r\nHost: shop.example\r
     Accept: */*\r\nAccept-Encoding: gzip\r\n\r\n";
 
 pub fn run(corten: &Path, rounds: usize, requests: usize) -> Result<()> {
-    // The lab has no route to a mirror.
+    // Download nginx first, because the test network cannot reach a package mirror.
     packages::debian("nginx")?;
     Lab::run(|lab| lab.runtime.block_on(compare(lab, corten, rounds, requests)))
 }
@@ -83,7 +84,7 @@ async fn gateway(lab: &Lab, corten: &Path, listen: SocketAddr) -> Result<Proxy> 
     Ok(gateway)
 }
 
-/// Finds the folder in /proc of a process's thread.
+/// Finds the directory in /proc of a process's thread.
 fn thread(pid: u32, name: &str) -> Result<PathBuf> {
     let mut tasks = std::fs::read_dir(format!("/proc/{pid}/task"))?.flatten().map(|entry| entry.path());
     let is_named = |task: &PathBuf| std::fs::read_to_string(task.join("comm")).is_ok_and(|comm| comm.trim() == name);
@@ -109,7 +110,7 @@ fn nginx(listen: SocketAddr, backend: SocketAddr) -> Result<Nginx> {
     Nginx::start(None, &config)
 }
 
-/// Returns the requests per second of the processor time of `task`, on connections that are warm.
+/// Returns the requests per second of the CPU time of `task`, on connections that are warm.
 async fn measure(address: SocketAddr, task: &Path, requests: usize) -> Result<f64> {
     let seconds = || -> Result<f64> {
         let text = std::fs::read_to_string(task.join("schedstat"))?;
@@ -136,6 +137,7 @@ async fn connect(address: SocketAddr) -> Result<TcpStream> {
     }
 }
 
+/// Sends `requests` requests one after another on a keep-alive connection, and checks each response.
 async fn ask(mut stream: TcpStream, requests: usize) -> Result<TcpStream> {
     let mut response = Vec::with_capacity(4096);
     for _ in 0..requests {
@@ -149,6 +151,7 @@ async fn ask(mut stream: TcpStream, requests: usize) -> Result<TcpStream> {
     Ok(stream)
 }
 
+/// Runs the HTTP backend. Each response body ends in `END`, so that clients need not parse HTTP.
 async fn serve(listener: TcpListener) {
     while let Ok((mut stream, _)) = listener.accept().await {
         let response = format!(

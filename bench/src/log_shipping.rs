@@ -21,8 +21,9 @@ use tests::support::plugin;
 use tests::support::stack::memory_mb;
 
 const CLUSTER: &str = "logbench";
-/// Of ours and of rsyslog's receiver, on the node's loopback interface.
+/// Ports of the receivers for Corten and for rsyslog, in that order, on the node's loopback interface.
 const PORTS: [u16; 2] = [6010, 6011];
+/// Lines are written in this many batches per second, to approximate a steady rate.
 const TICKS_A_SECOND: u64 = 200;
 const LIMIT: Duration = Duration::from_secs(120);
 
@@ -38,7 +39,7 @@ pub struct Options {
     seconds: u64,
 }
 
-/// Killed on drop.
+/// The rsyslog process, which is killed on drop.
 struct Rsyslog(Child);
 
 impl Drop for Rsyslog {
@@ -85,7 +86,7 @@ pub fn run(options: &Options) -> Result<()> {
     })
 }
 
-/// Counts the lines of one connection.
+/// Starts a TCP receiver in the network namespace `network`, and returns the counter of the lines that it receives.
 fn receive(network: &Path, port: u16) -> Result<Arc<AtomicU64>> {
     let listener = linux::netns::run_in(network, || TcpListener::bind(("127.0.0.1", port)))??;
     let count = Arc::new(AtomicU64::new(0));
@@ -101,7 +102,7 @@ fn receive(network: &Path, port: u16) -> Result<Arc<AtomicU64>> {
     Ok(count)
 }
 
-/// Makes the files where the runtime would, and links them into `folder`.
+/// Creates pod log files where the container runtime would, and hard-links them into `folder` for rsyslog.
 fn create_files(context: &Context, folder: &Path, pods: u16) -> Result<Vec<File>> {
     fs::create_dir_all(folder)?;
     let data = context.cluster.folder.join(format!("{}.var", context.node().name));

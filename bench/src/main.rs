@@ -1,4 +1,9 @@
-//! `cargo benchmark`: measurements beside upstream's programs and against targets, one module each.
+//! Implements `cargo benchmark`, which measures Corten's performance and compares it with fixed targets or with other
+//! software. This file parses the command line, and the benchmarks are in the modules below.
+//!
+//! A *peer* is the software that Corten is compared with, such as upstream Kubernetes. A *hollow node* is a simulated
+//! node that reports pods as running without starting containers. A *shape* is a named scheduler workload. A cluster
+//! *in namespaces* runs its nodes in Linux namespaces on this host instead of in virtual machines.
 #![allow(clippy::disallowed_methods, reason = "a tool may block, since it has no health check and no Lease")]
 
 mod api;
@@ -34,7 +39,8 @@ use tests::support::shapes::{SHAPES, Shape};
 
 use crate::sizes::Sizes;
 
-/// The load shares the processors with what it measures, and much of its work is allocation.
+/// The load generator shares the CPUs with the programs that it measures and allocates a lot, so it needs a fast
+/// allocator.
 #[cfg(feature = "jemalloc")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
@@ -300,11 +306,12 @@ fn scheduler_core(sizes: &Sizes, shapes: &[String]) -> Result<()> {
     named(shapes)?.into_iter().try_for_each(|shape| decisions::run(shape, sizes))
 }
 
-/// Runs a scenario that prints figures, on the build that is measured.
+/// Runs an end-to-end scenario that prints measurements, using the build that is being measured.
 fn scenario(name: &str, driver: qemu::DriverName) -> Result<()> {
     tests::e2e::run_on(name, driver, program::image(&qemu::Hardware::default())?)
 }
 
+/// Looks up scheduler workloads by name. An empty list selects all of them.
 fn named(names: &[String]) -> Result<Vec<&'static Shape>> {
     if names.is_empty() {
         return Ok(SHAPES.iter().collect());

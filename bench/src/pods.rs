@@ -20,6 +20,7 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 pub const STARTING: [&str; 3] = ["run_podsandbox", "create_container", "start_container"];
 /// Duration of the idle measurement.
 const REST: Duration = Duration::from_secs(20);
+/// Target for the part of a pod's startup that Corten's components take, excluding the container runtime.
 const OWN_SHARE_MS: f64 = 50.0;
 
 /// Timestamps of a pod's startup stages.
@@ -31,7 +32,7 @@ struct Times {
     running: Option<Instant>,
 }
 
-/// A node, and the pods of this benchmark on it.
+/// The node under test, with a watch on the pods that this benchmark creates.
 pub struct Stage {
     client: Client,
     node: String,
@@ -42,7 +43,7 @@ pub struct Stage {
     alive: HashSet<String>,
 }
 
-/// Measures on the cluster of a kubeconfig.
+/// Runs the benchmark on the cluster that the kubeconfig points to.
 pub async fn run(kubeconfig: &Path, sequential: usize, parallel: usize, counts: &[usize]) -> Result<()> {
     let mut stage = Stage::new(kubeconfig).await?;
     stage.rest(0).await?;
@@ -77,7 +78,7 @@ fn pod(number: usize) -> Value {
 }
 
 impl Stage {
-    /// Takes the first node of a cluster.
+    /// Connects to the cluster and selects its first node.
     pub async fn new(kubeconfig: &Path) -> Result<Stage> {
         let client = Client::from_kubeconfig(kubeconfig).with_context(|| kubeconfig.display().to_string())?;
         let nodes = client.list(NODES, None, &ListParams::default()).await?;
@@ -90,7 +91,7 @@ impl Stage {
         Ok(Stage { node: node.to_owned(), changes, _informer: informer, client, created: 0, alive: HashSet::new() })
     }
 
-    /// Starts pods, and removes them once all run. Returns the time until then.
+    /// Starts `count` pods and deletes them once all are running. Returns the time until all were running.
     pub async fn cycle(&mut self, count: usize) -> Result<Duration> {
         let began = Instant::now();
         self.start(count).await?;
@@ -155,6 +156,7 @@ impl Stage {
         Ok(())
     }
 
+    /// Starts `count` pods concurrently, prints their latencies and deletes them.
     async fn wave(&mut self, title: &str, count: usize) -> Result<()> {
         let before = operations(&self.metrics().await?);
         let rows = self.start(count).await?;
@@ -187,6 +189,7 @@ impl Stage {
     }
 }
 
+/// Records when a pod was first seen bound to a node, and when it was first seen running.
 fn note(seen: &mut HashMap<String, (Option<Instant>, Option<Instant>)>, pod: &Value) {
     let uid = pod["metadata"]["uid"].as_str().unwrap_or_default();
     let entry = seen.entry(uid.to_owned()).or_default();

@@ -1,5 +1,6 @@
-//! The time from the request that changes a NetworkPolicy to the first packet that the change allows, and the memory of
-//! pod-network. One node runs in namespaces; the other pods exist only in the API.
+//! Measures the time from a request that changes a NetworkPolicy to the first packet that the change allows, and the
+//! memory of the pod-network service, which enforces policies. One real node runs in Linux namespaces. The pods of
+//! other nodes exist only as API objects.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
@@ -96,7 +97,7 @@ async fn change_policy(context: &Context, client: &Client, others: usize, change
             anyhow::Ok(())
         };
         timeout(TIMEOUT, closed).await.context("the port stays open")??;
-        // A selector that is new each time, so that a set of all pods has to be filled.
+        // Use a new selector that matches every pod, so that the node has to fill a new set with all pod addresses.
         let everybody = json!({"matchExpressions": [{"key": format!("absent-{change}"), "operator": "DoesNotExist"}]});
         let peers = json!([{"podSelector": everybody}, {"ipBlock": {"cidr": "10.5.0.0/24"}}]);
         let changed = policy("measured", &peers, address(change).port());

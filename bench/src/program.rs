@@ -1,4 +1,5 @@
-//! The build of Corten that a benchmark measures.
+//! Selects and builds the `corten` binary that the benchmarks measure: a release build by default, the development
+//! build with `--dev`, or an existing binary with `--corten`.
 
 use std::path::PathBuf;
 use std::sync::OnceLock;
@@ -19,7 +20,7 @@ pub struct Choice {
 }
 
 impl Choice {
-    /// Makes this the choice of the process. Call it before any benchmark runs.
+    /// Stores the selection for the whole process. Call this before any benchmark runs.
     pub fn install(self) {
         CHOICE.get_or_init(|| self);
     }
@@ -40,7 +41,8 @@ pub fn image(hardware: &Hardware) -> Result<Artifacts> {
     Artifacts::build_named(hardware, "benchmark", corten()?, is_release)
 }
 
-/// For code that is measured inside this program, and so has its profile instead of that of [`corten`].
+/// Warns unless this program is a release build. That matters for benchmarks whose measured code runs in this process
+/// instead of in [`corten`].
 pub fn warn_unless_release(what: &str) -> Result<()> {
     if !std::env::current_exe()?.ends_with("release/bench") {
         eprintln!(

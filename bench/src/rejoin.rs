@@ -1,6 +1,9 @@
-//! The time in which a machine that was off for long is back in its cluster, beside the boot of a lone machine.
+//! Measures how long a machine takes to rejoin its cluster after a power cut, compared with the boot time of a single
+//! control plane machine. It does so for a worker and for a *member*, a control plane machine that runs a store
+//! replica.
 //!
-//! "Long" is until its Node is no longer Ready. By then every peer retries at its slowest.
+//! Each machine stays off until its Node is no longer Ready. By then the other machines have reached their maximum
+//! reconnect backoff, which is the worst case.
 
 use std::time::Instant;
 
@@ -10,6 +13,7 @@ use tests::context::{Context, condition};
 use tests::report::line;
 
 const CLUSTER: &str = "rejoinbench";
+/// Target for how much longer than the boot of a single machine the rejoin may take.
 const TARGET_LATER_SECONDS: f64 = 5.0;
 
 pub fn run(driver: DriverName, rounds: u8) -> Result<()> {
@@ -23,7 +27,8 @@ pub fn run(driver: DriverName, rounds: u8) -> Result<()> {
         })
     };
     let mut boots = Vec::new();
-    // The worker stays off. On a small host, it makes the control plane get as few processors as one of four machines.
+    // The worker stays off. It is configured only so that, on a small host, the control plane machine gets as few CPUs
+    // as it does in the cluster of four machines.
     on_cluster(1, &mut |context| {
         context.cluster.nodes.iter().try_for_each(|node| context.driver().power_off(&context.cluster, node))?;
         time_to_return(context, context.node()).map(|time| boots.push(time))
@@ -39,7 +44,8 @@ pub fn run(driver: DriverName, rounds: u8) -> Result<()> {
     })
 }
 
-/// Takes the endpoint's member and the worker off together, and brings them back in turn.
+/// Powers off the first control plane machine and the worker, and then powers them on one after the other. Returns the
+/// seconds that each took to rejoin, in that order.
 fn cut_and_return(context: &Context) -> Result<[f64; 2]> {
     let [member, other, _, worker] = &context.cluster.nodes[..] else { return Err(anyhow!("not four nodes")) };
     context.cortenctl(&["health", "--wait", "3m"])?;
@@ -53,7 +59,7 @@ fn cut_and_return(context: &Context) -> Result<[f64; 2]> {
     }
     context.use_api_server_of(member)?;
     let of_member = time_to_return(context, member)?;
-    // A machine that is still starting would take this host's processors from the worker.
+    // A machine that is still starting would take this host's CPUs from the worker.
     context.cortenctl_on(member, &["health", "--wait", "3m"])?;
     Ok([of_member, time_to_return(context, worker)?])
 }
@@ -65,7 +71,7 @@ fn time_to_return(context: &Context, node: &Node) -> Result<f64> {
     let since = pki::now();
     context.driver().power_on(&context.cluster, node, &context.artifacts)?;
     context.eventually(&format!("the return of {}", node.name), || {
-        // A lone machine's Node is still Ready from before.
+        // In a cluster with one machine, the Node is still Ready from before the power cut, so check the time too.
         ensure!(reported_ready(context, node)? >= Some(since), "it has not reported Ready");
         Ok(())
     })?;

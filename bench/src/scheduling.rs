@@ -1,4 +1,5 @@
-//! Pods per second from the first create to the last binding, through a real API server, store and scheduler.
+//! Measures scheduling throughput through a real API server, store and scheduler, in pods per second from the first
+//! create to the last binding. A [`Shape`] is a named workload, and a [`Stack`] is a control plane of local processes.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -22,6 +23,7 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 const PRIORITYCLASSES: Resource<'static> =
     Resource::new("scheduling.k8s.io", "v1", "priorityclasses", "PriorityClass", false);
 
+/// The fields of a pod that show whether it is bound to a node.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 struct Placed {

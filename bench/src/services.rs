@@ -1,4 +1,6 @@
-//! kube-proxy at growing numbers of Services: the first packet of a connection, a change of endpoints, and memory.
+//! Benchmarks kube-proxy with growing numbers of Services. It measures the latency of a connection's first packet, the
+//! time until an endpoint change takes effect, and memory. The proxy runs in a `Lab`, a test network made of network
+//! namespaces, and can be compared with upstream's kube-proxy.
 
 use std::io::{BufRead as _, BufReader};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4, TcpStream};
@@ -18,15 +20,17 @@ use tests::support::stack::memory_mb;
 
 const TARGET_CHANGE_MS: f64 = 20.0;
 const TARGET_MEMORY_MB: u64 = 15;
-/// The number of Services up to which those targets hold.
+/// The number of Services up to which the latency and memory targets apply.
 const TARGET_SERVICES: u32 = 5000;
+/// Number of connection attempts over which the median latency of the first packet is taken.
 const PACKETS: u32 = 5000;
-/// Addresses in the interval set of another tool.
+/// Size of an unrelated nftables set, such as a firewall's blocklist. Endpoint changes are measured with and without
+/// it.
 const FOREIGN_ADDRESSES: u32 = 100_000;
-/// The age at which the allocator has returned the pages of the first sync.
+/// Process age at which memory is measured. By then the allocator has released the memory of the initial sync.
 const SETTLED: Duration = Duration::from_secs(33);
 const TIMEOUT: Duration = Duration::from_secs(600);
-/// The wait for a connection, which nobody answers before the first rules are there.
+/// Timeout of one connection attempt. Attempts get no response until the proxy has installed its first rules.
 const PATIENCE: Duration = Duration::from_millis(20);
 /// The Service whose endpoints change.
 const PROBE: Host = Host(CLUSTER_IPS, 2);
@@ -72,7 +76,7 @@ fn cluster_ip(number: u32) -> Ipv4Addr {
     Ipv4Addr::from_bits(Ipv4Addr::new(10, CLUSTER_IPS, 1, 0).to_bits() + number)
 }
 
-/// Creates a Service whose endpoints are routed to the outside, where their packets end.
+/// Creates a Service with three endpoints on another node that does not exist, so that packets to it get no response.
 async fn create(lab: &Lab, number: u32) -> Result<()> {
     let address = |index| Ipv4Addr::from_bits(Ipv4Addr::new(10, 248, 0, 1).to_bits() + 3 * number + index);
     let endpoints = (0..3).map(|index| json!({"addresses": [address(index)], "nodeName": "there"})).collect();
@@ -84,7 +88,8 @@ async fn create(lab: &Lab, number: u32) -> Result<()> {
 fn measure(lab: &Lab, programs: &Path, count: u32, changes: usize) -> Result<()> {
     lab.start_proxy(&crate::program::corten()?, json!({}), &["--cleanup"])?.0.wait()?;
     lab.runtime.block_on(lab.set_endpoints("probe", IPv4, endpoints(&LOCAL_ENDPOINTS[..1], IPv4)))?;
-    // Upstream would otherwise wait a second between changes, and each of them takes it long enough.
+    // A directory means upstream's kube-proxy. By default it waits a second between syncs. Its syncs are slow, so fewer
+    // changes are measured.
     let (config, changes) = if programs.is_dir() {
         (json!({"nftables": {"minSyncPeriod": "1ms"}}), changes.min(20))
     } else {
@@ -107,7 +112,8 @@ fn measure(lab: &Lab, programs: &Path, count: u32, changes: usize) -> Result<()>
     Ok(())
 }
 
-/// Returns the median time of a connect() that does not wait. Within it, the packet crosses the node.
+/// Returns the median duration of a non-blocking connect(). The kernel passes the SYN packet through the node's rules
+/// within that call.
 fn first_packet(count: u32) -> Result<Duration> {
     let mut times = Vec::new();
     for packet in 0..PACKETS {
@@ -154,13 +160,13 @@ fn answer_of_any(hosts: &[Host]) -> Result<Instant> {
                 return Ok(connected);
             }
         }
-        // Leaves the processors to those that are measured.
+        // Leave CPU time to the processes that are being measured.
         std::thread::sleep(Duration::from_micros(250));
     }
     Err(anyhow!("no answer from {hosts:?}"))
 }
 
-/// Replaces another tool's table by one with an interval set of this size.
+/// Replaces the unrelated nftables table `foreign` with one that has an interval set of `size` addresses.
 fn foreign_set(lab: &Lab, size: u32) -> Result<()> {
     let family = nftables::Family::Ip;
     let mut batch = Batch::new(family, "foreign");

@@ -1,4 +1,5 @@
-//! Command-line overrides for the size of a shape.
+//! Defines the command-line flags that override the size of a scheduler benchmark. Each workload (a [`Shape`]) has
+//! default numbers of nodes, of pods that are scheduled beforehand, and of pods whose scheduling is measured.
 
 use clap::Args;
 use tests::support::shapes::Shape;

@@ -1,4 +1,7 @@
-//! Measures `telemetry` beside Debian's Prometheus, which scrapes the same series of one full node at the same time.
+//! Compares the CPU time, memory and disk usage of Corten's `telemetry` service with those of Debian's Prometheus. Both
+//! scrape the same series on one node with the maximum number of pods, at the same time.
+//!
+//! The *history* is the time series database of `telemetry`, and a *page* is one metrics endpoint.
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
@@ -22,11 +25,11 @@ const CLUSTER: &str = "telemetrybench";
 const PROMETHEUS: &str = "127.0.0.1:9090";
 const START_LIMIT: Duration = Duration::from_secs(600);
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// Both have scraped every page twice by then.
+/// Warm-up time, after which both programs have scraped every endpoint twice.
 const WARMING: Duration = Duration::from_secs(65);
-/// Memory is the mean of so many readings, since Go's rises and falls with its collector.
+/// Number of memory samples that are averaged, because the memory of a Go program varies with garbage collection.
 const READINGS: u32 = 60;
-/// The machine's pages in the history: port, path, and the names that it keeps.
+/// The node's endpoints that `telemetry` scrapes: port, path, and a regular expression for the metrics that it keeps.
 const PAGES: &[(u16, &str, &str)] = &[
     (10250, "/metrics/cadvisor", "container_.*"),
     (10250, "/metrics", "kubelet_(volume_stats_|running_|evictions).*"),
@@ -48,7 +51,7 @@ pub struct Options {
     minutes: u16,
 }
 
-/// Killed on drop.
+/// The Prometheus process, which is killed on drop.
 struct Prometheus(Child);
 
 impl Drop for Prometheus {

@@ -1,5 +1,8 @@
-//! Incidents that brought large clusters down, one after another on a full cluster. In none may a healthy node be taken
-//! for lost or a pod be evicted. The latency of an administrator's writes is reported beside the SLO of an API call.
+//! Replays incidents that have brought down large Kubernetes clusters, one after another, on the fully loaded cluster
+//! of the load test. The test fails if a healthy node is marked NotReady or a pod is evicted. It also reports the
+//! latency of an administrator's writes, compared with upstream's SLO for API calls.
+//!
+//! An *agent* is a simulated DaemonSet pod that sends expensive list requests from every node.
 
 use std::cell::Cell;
 use std::sync::atomic::Ordering;
@@ -42,7 +45,8 @@ type Load = for<'a> fn(&'a mut Test) -> LocalBoxFuture<'a, Result<()>>;
 const NO_OUTAGE: Outage = |_, _| async { Ok(()) }.boxed_local();
 const RECOVERY: Load = |test| tokio::time::sleep(length(test)).map(Ok).boxed_local();
 
-/// Numbers are issues of kubernetes/kubernetes. The last leaves nodes dead.
+/// Each incident's name, outage and load. The numbers refer to issues of kubernetes/kubernetes. The last incident must
+/// stay last, because the nodes that it stops are not restarted.
 const INCIDENTS: [(&str, Outage, Load); 7] = [
     ("the API server restarts (#86483)", |test, report| restart_api_server(test, report).boxed_local(), RECOVERY),
     ("an agent on every node keeps listing all nodes", NO_OUTAGE, |test| {
@@ -87,7 +91,7 @@ pub async fn run(test: &mut Test, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-/// Longer than the time after which a silent node is given up.
+/// Returns the duration of an incident, which exceeds the grace period after which a silent node is marked NotReady.
 fn length(test: &Test) -> Duration {
     test.grace.mul_f64(1.2)
 }
@@ -107,7 +111,7 @@ async fn probe(admin: &Client, is_over: &Cell<bool>) -> Result<Vec<f64>> {
     Ok(latencies)
 }
 
-/// Counts the healthy nodes that were taken for lost, and the evicted pods.
+/// Returns the number of healthy nodes that were marked NotReady, and the number of evicted pods.
 async fn harm(test: &Test) -> Result<(usize, usize)> {
     let params = ListParams { field_selector: "reason=NodeNotReady".to_owned(), ..ListParams::default() };
     let events = test.admin.list(EVENTS, Some("default"), &params).await?.items;

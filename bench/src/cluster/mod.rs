@@ -1,5 +1,8 @@
 //! The load test of a large cluster, after upstream's (`clusterloader2/testing/load` in perf-tests): it creates,
 //! rescales, updates and deletes upstream's mix of [`workloads`] on hollow [`node`]s, and restarts the control plane.
+//!
+//! Hollow nodes are simulated in this process and run no containers. The control plane consists of real local
+//! processes, either Corten's or upstream's.
 
 mod incidents;
 mod node;
@@ -34,23 +37,25 @@ const API_FLAGS: [&str; 3] = [
     "--service-cluster-ip-range=10.96.0.0/12",
 ];
 const CONTROLLER_FLAGS: [&str; 2] = ["--allocate-node-cidrs=true", "--cluster-cidr=10.128.0.0/9"];
-/// Corten's clients have no rate limit, so upstream's must not wait for theirs.
+/// Flags that lift the client-side rate limits of upstream's components, since Corten's have none.
 const PEER_FLAGS: [&str; 2] = ["--kube-api-qps=5000", "--kube-api-burst=5000"];
-/// The pace at which nodes join, and how many do so at once when the control plane is slower than that.
+/// The rate at which nodes join.
 const NODES_PER_SECOND: f64 = 50.0;
+/// The maximum number of nodes that may be waiting for their pod CIDR.
 const JOINING: usize = 25;
-/// Workloads that are being written at once, when the control plane is slower than the pace.
+/// The maximum number of workloads that are written concurrently.
 const CONCURRENCY: usize = 16;
-/// Late watches that get their first objects at once, and the time for all of them.
+/// With `--late-watches`, the number of watches that may receive their initial objects at the same time.
 const LATE_WATCHES: u16 = 64;
 const LATE_WATCHES_TIMEOUT: Duration = Duration::from_secs(3600);
 /// How often the test tries to write a workload.
 const ATTEMPTS: usize = 5;
-/// The pods by which the nodes may lag before the test slows down, so that it swamps no slower control plane.
+/// The number of pending pod starts and deletions above which the test pauses, so as not to overload a slow control
+/// plane.
 const BACKLOG: usize = 500;
 /// Phases end by polling, since the test's own watches of all pods and workloads would add to what it measures.
 const LOOK: Duration = Duration::from_millis(500);
-/// The time that a wait may last while no pod starts or ends.
+/// A wait fails after this long without any change in the number of running pods.
 const TIMEOUT: Duration = Duration::from_secs(300);
 
 #[derive(Args)]
@@ -90,14 +95,14 @@ struct Test {
     admin: Client,
     fleet: Arc<Fleet>,
     nodes: usize,
-    /// The processes of each node that runs.
+    /// The tasks of each running node.
     running_nodes: Vec<JoinSet<()>>,
     rate: f64,
     grace: Duration,
     workloads: Vec<Workload>,
 }
 
-/// Runs all phases and reports their latencies. Fails if a healthy node was taken for lost.
+/// Runs all phases and reports their latencies. Fails if the control plane marked a healthy node as NotReady.
 pub async fn run(options: Options) -> Result<()> {
     let programs = options.peer.map_or_else(program::corten, Ok)?;
     let nodes = usize::from(options.nodes);
@@ -234,7 +239,7 @@ impl Test {
         .await
     }
 
-    /// Stops all but the store.
+    /// Kills the scheduler, the controller manager and the API server. The store keeps running.
     fn stop_control_plane(&mut self) -> Result<()> {
         let names = [Component::Scheduler.name(), Component::ControllerManager.name(), "kube-apiserver"];
         tokio::task::block_in_place(|| names.into_iter().try_for_each(|name| self.stack.kill(name)))
@@ -282,8 +287,9 @@ impl Test {
         self.until("the end of all pods", is_empty).await
     }
 
-    /// Acts on each workload, so that the pods which this concerns change at the test's rate. `act` must be
-    /// idempotent: an overloaded server lets requests time out, and that should not end a run of hours.
+    /// Calls `act` for each workload, paced so that pods change at the test's rate. `pods` returns how many pods a call
+    /// affects. `act` must be idempotent because it is retried: a timeout from an overloaded server should not end a
+    /// run that takes hours.
     async fn paced(&self, pods: fn(&Workload) -> usize, act: impl AsyncFn(&Workload) -> Result<()>) -> Result<()> {
         let mut due = tokio::time::Instant::now();
         let mut asked = self.changed_pods();
@@ -332,6 +338,7 @@ impl Test {
         .await
     }
 
+    /// Polls until `holds` returns true. Fails if the number of running pods stays the same for [`TIMEOUT`].
     async fn until(&self, what: &str, holds: impl AsyncFn() -> Result<bool>) -> Result<()> {
         let mut progress = (self.running(), Instant::now());
         // An overloaded server may fail to answer.

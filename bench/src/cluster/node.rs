@@ -1,5 +1,8 @@
-//! A hollow node that loads the control plane like a worker: its watch proxy and its kubelet each have a connection.
-//! The former holds the [`watches`]. The latter registers, renews a Lease, reports its status and runs [`pod`]s.
+//! Simulates a worker node (a *hollow node*) that puts the same load on the control plane as a real one.
+//!
+//! Each node has two connections. One belongs to the *watch proxy*, through which all services of a real node share
+//! their [`watches`]. The other belongs to the kubelet, which registers the Node, renews its Lease, reports its status
+//! and runs [`pod`]s.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::Ipv4Addr;
@@ -25,25 +28,25 @@ use tokio::task::JoinSet;
 use super::pod::Kubelet;
 use super::watches::{self, COLLECTIONS, VIEWS};
 
-/// Those of the kubelet and of the watch proxy. The other services connect only while they write.
+/// Connections per node: one for the kubelet and one for the watch proxy. Other services connect only while they write.
 const CONNECTIONS: usize = 2;
 const STATUS_PERIOD: Duration = Duration::from_secs(300);
 /// The most images that a kubelet reports.
 const IMAGES: usize = 50;
 
-/// What all nodes share, and what they have seen.
+/// Settings and statistics that all hollow nodes share.
 #[derive(Default)]
 pub struct Fleet {
     pub lease_period: Duration,
     pub has_policies: bool,
-    /// With `--late-watches`, the turns in which the watch proxies get their first objects.
+    /// With `--late-watches`, limits how many watches receive their initial objects at the same time.
     pub late_watches: Option<Semaphore>,
-    /// The nodes that have got their pod range.
+    /// The number of nodes that have been assigned a pod CIDR.
     pub joined: AtomicUsize,
     pub running: AtomicUsize,
     /// The pods that were deleted while they ran.
     pub ended: AtomicUsize,
-    /// Of lists and watches, without HTTP and TLS.
+    /// Bytes received from lists and watches, without HTTP and TLS overhead.
     pub received_bytes: AtomicU64,
     pub lists: AtomicU64,
     /// Seconds from each pod's creation until its node's watch showed it running.
@@ -53,7 +56,7 @@ pub struct Fleet {
 }
 
 impl Fleet {
-    /// A kubelet waits at most 7 seconds, with a period of 10.
+    /// Returns the retry backoff. Its limit is 70 % of the Lease period, like a real kubelet's 7 of 10 seconds.
     fn retry(&self) -> Backoff {
         Backoff::new(Duration::from_millis(100), self.lease_period.mul_f64(0.7)).jitter(1.0)
     }
@@ -65,7 +68,7 @@ impl Fleet {
         *message = error.to_string();
     }
 
-    /// Repeats a request until it succeeds, or its object is gone or taken.
+    /// Retries a request until it succeeds. Returns `None` if it fails with NotFound, Conflict or AlreadyExists.
     pub async fn insist<F>(&self, request: impl Fn() -> F) -> Option<Value>
     where
         F: Future<Output = Result<Value, client::Error>>,
@@ -90,7 +93,7 @@ pub fn reserve_descriptors(nodes: usize) -> Result<()> {
     Ok(setrlimit(Resource::RLIMIT_NOFILE, most, most)?)
 }
 
-/// Starts the processes of a node, which live as long as the result.
+/// Starts the tasks of a node. Dropping the returned set stops them.
 pub fn start(stack: &Stack, number: usize, fleet: &Arc<Fleet>) -> Result<JoinSet<()>> {
     let mut tasks = JoinSet::new();
     let node = object(number);
@@ -130,7 +133,7 @@ async fn run_kubelet(client: Client, proxy: Client, node: Value, fleet: Arc<Flee
             }
         };
         fleet.joined.fetch_add(1, Ordering::Relaxed);
-        // Nothing is read from the answers about pods.
+        // The responses to pod requests are not used, so ask for none of their fields.
         let (client, fleet) = (client.with_mask(&FieldMask::Only(&[])), Arc::clone(&fleet));
         let address = node["status"]["addresses"][0]["address"].clone();
         let mounts = Mutex::new(HashMap::new());

@@ -1,4 +1,6 @@
-//! The requests that a kubelet makes for a pod: watches of what it mounts, a token, Events, statuses and its deletion.
+//! Simulates the pod lifecycle on a hollow node of the load test. No containers run, but the API server gets the same
+//! requests as from a real kubelet: watches of mounted ConfigMaps and Secrets, a token request, Events, status updates
+//! and the final deletion.
 
 use std::collections::HashMap;
 use std::net::Ipv4Addr;
@@ -18,6 +20,7 @@ use tokio::task::JoinSet;
 use super::node::Fleet;
 use super::watches::{self, OWN_PODS};
 
+/// The simulated kubelet of one node.
 pub struct Kubelet {
     pub client: Client,
     pub fleet: Arc<Fleet>,
@@ -25,7 +28,7 @@ pub struct Kubelet {
     pub address: Value,
     /// The first address of the node's /24.
     pub pod_network: Ipv4Addr,
-    /// By the path of the watch.
+    /// The active watches of ConfigMaps and Secrets, by request path.
     pub mounts: Mutex<HashMap<String, Weak<Mount>>>,
 }
 
@@ -79,7 +82,7 @@ struct Event {
     object: Pod,
 }
 
-/// A pod that has a task.
+/// The state of a pod for which a `run_pod` task has been started.
 struct Known {
     is_deleted: watch::Sender<bool>,
     was_running: bool,
@@ -111,7 +114,7 @@ impl Kubelet {
             }
         };
         let receive = |lines: &[u8]| {
-            // The last may be an error, which is no pod.
+            // The last event may be an ERROR, whose object is not a pod.
             let events = serde_json::Deserializer::from_slice(lines).into_iter::<Event>().map_while(Result::ok);
             events.for_each(|event| observe(&event.kind, event.object));
         };
@@ -135,7 +138,7 @@ impl Kubelet {
         }
         let now = now_rfc3339();
         let ended = json!({"terminated": {"exitCode": 0, "reason": "Completed", "startedAt": now, "finishedAt": now}});
-        // A Job would take a pod that succeeds for its completion.
+        // Report Failed, because a Job would count a Succeeded pod as a completion.
         self.report(&pod, "Failed", ended, None).await;
         let Metadata { namespace, name, uid, .. } = &pod.metadata;
         let params = DeleteParams { grace_period_seconds: Some(0), uid: Some(uid.clone()), ..DeleteParams::default() };
@@ -215,7 +218,8 @@ impl Kubelet {
         self.fleet.insist(|| self.client.patch(PODS, Some(namespace), name, Some("status"), &patch)).await;
     }
 
-    /// Records Events about each container. One that fails is dropped, as a kubelet's is in the end.
+    /// Records Events about each container. An Event that cannot be written is dropped, as a real kubelet eventually
+    /// does.
     async fn record(&self, pod: &Pod, reasons: &[&str]) {
         let Metadata { namespace, name, uid, .. } = &pod.metadata;
         for container in pod.spec.containers.iter().flatten() {

@@ -1,4 +1,5 @@
-//! The costs of each phase, and upstream's SLOs (`sig-scalability/slos` in kubernetes/community).
+//! Prints the results of the load test: the CPU time and memory of each control plane process in each phase, and the
+//! latencies compared with upstream's SLOs (`sig-scalability/slos` in kubernetes/community).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,9 +13,9 @@ use client::{Client, ListParams};
 
 use super::node::Fleet;
 
-/// What the SLOs are about. It leaves out the wait for a seat.
+/// The histogram on which the SLOs are defined. It excludes the time in the queues of API Priority and Fairness.
 const SLI: &str = "apiserver_request_sli_duration_seconds_bucket{";
-/// What clients see.
+/// The histogram of the full request duration, as clients see it.
 const DURATION: &str = "apiserver_request_duration_seconds_bucket{";
 /// Limits of the 99th percentile, in seconds.
 pub const CALL_SLO: f64 = 1.0;
@@ -25,7 +26,7 @@ const STARTUP_SLO: f64 = 5.0;
 #[derive(Default)]
 struct Costs {
     processor_seconds: f64,
-    /// What the running process had used at the end of the last phase.
+    /// The CPU seconds that the running process had used at the end of the previous phase.
     seen_seconds: f64,
     most_mib: u64,
 }
@@ -68,7 +69,7 @@ impl Report {
         }
     }
 
-    /// Notes that the processes whose names begin with `prefix` are new from now on.
+    /// Records that the processes whose names begin with `prefix` are restarted, so that their CPU time starts at zero.
     pub fn restart(&mut self, prefix: &str) {
         self.since = Instant::now();
         self.processes
@@ -115,7 +116,7 @@ impl Report {
         for (name, Costs { processor_seconds, most_mib, .. }) in &self.processes {
             println!("  {name:<24} {processor_seconds:>8.1} s of processor {most_mib:>6} MiB anonymous");
         }
-        // Those of Nodes are in this namespace. The others are a million.
+        // Events about Nodes are in the default namespace. Listing all namespaces would scan about a million Events.
         let params = ListParams { field_selector: "reason=NodeNotReady".to_owned(), ..ListParams::default() };
         let lost = admin.list(EVENTS, Some("default"), &params).await?.items.len();
         ensure!(lost == 0, "{lost} Events say that a node was not ready");
@@ -129,8 +130,8 @@ pub fn compare_with_slo(latency: f64, slo: f64) -> String {
     format!("SLO of {slo} s {verdict}")
 }
 
-/// Returns the upper bound of the bucket with the 99th percentile, for each series of requests that end by themselves.
-/// Those that `baseline` has counted are left out.
+/// Returns the upper bound of the bucket that contains the 99th percentile, for each series except watches and
+/// non-resource requests. Requests that were already counted in `baseline` are subtracted.
 fn percentiles<'a>(metrics: &'a str, baseline: &str, histogram: &str) -> Vec<(&'a str, f64)> {
     let before: BTreeMap<_, _> = buckets(baseline, histogram).collect();
     let mut by_series: BTreeMap<&str, Vec<(f64, f64)>> = BTreeMap::new();

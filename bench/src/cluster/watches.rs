@@ -1,7 +1,9 @@
-//! What the services of a worker with the default configuration list and watch, and a client that does so cheaply.
+//! Lists the watches that the services of a worker node open with the default configuration, and implements a cheap
+//! watch client with which the load test's hollow (simulated) nodes open the same watches. In paths, `{node}` stands
+//! for the node's name.
 //!
-//! It makes the requests of `controller::Informer`, but parses only what a hollow node acts on. Otherwise the nodes would
-//! take most of the host's processors.
+//! The client sends the same requests as `controller::Informer`, but parses only what a hollow node acts on. Otherwise
+//! the simulated nodes would use most of the host's CPU time.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -17,12 +19,12 @@ use serde_json::json;
 
 use super::node::Fleet;
 
-/// For the kubelet and telemetry.
+/// The node's own pods, which the kubelet and telemetry watch.
 pub const OWN_PODS: &str = "/api/v1/pods?fieldSelector=spec.nodeName%3D{node}";
-/// For pod-network, while any NetworkPolicy exists.
+/// All pods of the cluster, which pod-network watches while any NetworkPolicy exists.
 pub const ALL_PODS: &str = "/apis/network.corten.dev/v1/pods?";
 
-/// What is watched in the view for nodes.
+/// Collections that are watched in the *node view*, in which the API server sends only the fields that nodes need.
 pub const VIEWS: [&str; 3] = [
     // pod-network
     "/api/v1/nodes?",
@@ -32,7 +34,7 @@ pub const VIEWS: [&str; 3] = [
     "/apis/discovery.k8s.io/v1/endpointslices?",
 ];
 
-/// What is watched whole, besides the node's pods and what they mount.
+/// Collections that are watched with all fields, apart from the node's pods and their ConfigMaps and Secrets.
 pub const COLLECTIONS: [&str; 12] = [
     // kubelet, kube-proxy and device-manager
     "/api/v1/nodes?fieldSelector=metadata.name%3D{node}",
@@ -60,8 +62,8 @@ const VERSION: &[u8] = b"\"resourceVersion\":\"";
 const BOOKMARK: &[u8] = b"{\"type\":\"BOOKMARK\"";
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5)).jitter(1.0);
 
-/// Watches a collection, whose path has a query, beginning with its objects. `receive` gets whole events, one on each
-/// line. Never returns.
+/// Watches a collection forever, starting with its existing objects and retrying with backoff. `path` must contain a
+/// `?`. `receive` is called with complete events, one per line.
 pub async fn reflect(client: Client, path: String, fleet: &Fleet, mut receive: impl FnMut(&[u8])) {
     let mut retry = RETRY;
     let mut version = String::new();
@@ -80,7 +82,8 @@ pub async fn reflect(client: Client, path: String, fleet: &Fleet, mut receive: i
     }
 }
 
-/// Like [`reflect`], for events that nothing reads. Under `--late-watches` it first waits for its turn.
+/// Like [`reflect`], but discards the events. With `--late-watches`, it first acquires a semaphore permit, which it
+/// releases once the initial objects have arrived.
 pub async fn reflect_in_turn(client: Client, path: String, fleet: &Fleet) {
     let mut turn = match &fleet.late_watches {
         Some(turns) => turns.acquire().await.ok(),
@@ -89,7 +92,8 @@ pub async fn reflect_in_turn(client: Client, path: String, fleet: &Fleet) {
     reflect(client, path, fleet, |events| drop(turn.take_if(|_| memmem::find(events, BOOKMARK).is_some()))).await;
 }
 
-/// Advances `version` until the watch ends. It is empty until all objects have come, and when it has expired.
+/// Runs one watch request and keeps the latest resource version in `version`. That is empty until all initial objects
+/// have arrived, and is cleared after an error event, such as for an expired version.
 async fn watch(
     client: &Client,
     path: &str,
@@ -130,7 +134,7 @@ fn value_of<'a>(json: &'a [u8], field: &[u8]) -> Option<&'a str> {
     str::from_utf8(&rest[..memchr::memchr(b'"', rest)?]).ok()
 }
 
-/// Defines the kinds of local-storage as far as an empty watch needs them.
+/// Creates minimal CustomResourceDefinitions for the kinds of local-storage, so that nodes can watch them.
 pub async fn define_storage(admin: &Client) -> Result<()> {
     let definitions =
         Resource::new("apiextensions.k8s.io", "v1", "customresourcedefinitions", "CustomResourceDefinition", false);
@@ -152,7 +156,7 @@ pub async fn define_storage(admin: &Client) -> Result<()> {
     Ok(())
 }
 
-/// Lets the watch proxies watch in upstream's control plane, which has no role for them.
+/// Grants list and watch to the nodes' watch proxies. Upstream's control plane has no built-in role for them.
 pub async fn grant_to_node_services(admin: &Client) -> Result<()> {
     let metadata = json!({"name": "node-services"});
     let rule = json!({"apiGroups": ["*"], "resources": ["*"], "verbs": ["list", "watch"]});

@@ -1,4 +1,5 @@
-//! Upstream's mix of objects, with pods of the size that real applications have. Pure.
+//! Generates the objects that the load test creates. The mix of Deployments, StatefulSets and Jobs follows upstream's
+//! ClusterLoader2 load test, and the pod specs are as large as those of real applications. This module does no I/O.
 
 use client::Resource;
 use client::resource::{CONFIGMAPS, DEPLOYMENTS, SECRETS, SERVICES};
@@ -15,7 +16,7 @@ pub struct Kind {
     pub resource: Resource<'static>,
     /// The field of the spec with the number of pods.
     pub size: &'static str,
-    /// The field of the status with the number of those that serve.
+    /// The field of the status with the number of ready pods.
     pub ready: &'static str,
 }
 
@@ -43,13 +44,14 @@ pub struct Workload {
     pub namespace: String,
     pub name: String,
     pub pods: usize,
-    /// From half to one and a half times `pods`.
+    /// The number of pods after the rescale phase, between 50 % and 150 % of `pods`.
     pub rescaled: usize,
     has_service: bool,
 }
 
-/// Returns the workloads of a cluster. As in upstream's test, each kind and size is spread over the whole run, with the
-/// namespaces taking turns. The last namespace has a share if its nodes are fewer.
+/// Returns the workloads for a cluster of this size, in order of creation. As in upstream's test, each kind and size is
+/// spread evenly over the run and over the namespaces. There is one namespace per 100 nodes; if fewer nodes remain for
+/// the last one, it gets proportionally fewer workloads.
 pub fn mix(nodes: usize) -> Vec<Workload> {
     let spaces = nodes.div_ceil(NODES_PER_NAMESPACE);
     let mut all = Vec::new();
@@ -93,7 +95,8 @@ impl Workload {
         Workload { kind: DEPLOYMENT, namespace, name, pods: 1, rescaled: 1, has_service: false }
     }
 
-    /// Returns the workload after what it needs. All have its name.
+    /// Returns the objects to create, all with the workload's name: first any Service, ConfigMap and Secret, and then
+    /// the workload itself.
     pub fn objects(&self) -> Vec<(Resource<'static>, Value)> {
         let name = &self.name;
         let metadata = json!({"name": name, "labels": {"group": "load"}});

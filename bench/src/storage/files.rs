@@ -1,5 +1,6 @@
-//! Snapshots and backups of a volume with one large file of random bytes, which this process writes through the root
-//! directory of the volume's pod.
+//! Measures how long a snapshot stalls writes to a local volume, and how many bytes an incremental backup sends
+//! compared with restic. The volume holds one large file of random bytes, which this process writes through
+//! `/proc/<pid>/root` of the pod that mounts the volume.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -20,7 +21,7 @@ use super::{CLUSTER, IDLE, wait_for_pods, wait_until_gone};
 
 const TARGET_STALL_MILLISECONDS: f64 = 100.0;
 const TARGET_PERCENT_OF_RESTIC: f64 = 5.0;
-/// As in PostgreSQL.
+/// Size of one write in bytes, which is PostgreSQL's page size.
 const PAGE: usize = 8192;
 const MIB: usize = 1 << 20;
 const SNAPSHOTS: usize = 3;

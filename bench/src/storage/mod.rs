@@ -1,4 +1,5 @@
-//! The targets of `local-storage`, each beside its peer, on the worker of a cluster in namespaces whose DATA is XFS.
+//! Benchmarks the `local-storage` service against its performance targets and against alternatives such as emptyDir and
+//! restic. It runs on the worker of a two-node cluster in Linux namespaces, whose DATA partition is formatted with XFS.
 
 mod files;
 mod pgbench;
@@ -16,7 +17,8 @@ use tests::support::{postgres, volumes};
 use tokio::runtime::Runtime;
 
 const CLUSTER: &str = "storagebench";
-/// A snapshot counts in full beside its volume, and a part of the disk is never offered. The file is sparse.
+/// Size of the DATA partition, a sparse file. It must hold a volume, the full size of its snapshot, and the reserve
+/// that local-storage never offers to volumes.
 const DATA_GIB: u64 = 32;
 /// The script of a pod that only holds its volumes.
 const IDLE: &str = "exec sleep infinity";
@@ -79,6 +81,7 @@ pub fn run(runtime: &Runtime, options: &Options) -> Result<()> {
     Ok(())
 }
 
+/// Boots the cluster and cordons the control plane node, so that all pods run on the worker.
 fn boot(context: &Context, s3: Option<&SeaweedFs>) -> Result<()> {
     if let Some(s3) = s3 {
         context.patch_configs(&json!({"cluster": {"storage": {"backups": s3.settings("@yearly", 2)}}}))?;

@@ -1,4 +1,5 @@
-//! pgbench on images beside a directory of the same disk.
+//! Compares PostgreSQL's throughput (pgbench) on local volumes that are backed by ext4 and XFS image files with its
+//! throughput on a plain directory of the same disk.
 
 use anyhow::{Context as _, Result};
 use tests::context::Context;
@@ -7,10 +8,12 @@ use tests::support::{postgres, volumes};
 
 use super::median;
 
+/// Minimum throughput on an image file, in percent of the throughput on the directory.
 const TARGET_PERCENT: f64 = 75.0;
-/// Pods and their classes. The first is the peer.
+/// Pod names with their StorageClasses, where `None` is the default class. The first entry is the baseline.
 const SERVERS: [(&str, Option<&str>); 3] =
     [("directory", Some("local-directory")), ("ext4", None), ("xfs", Some(volumes::XFS))];
+/// pgbench's scale factor. Each unit adds 100,000 rows to the accounts table.
 const SCALE: u32 = 8;
 /// Many short rounds, since the speed of a shared disk drifts.
 const ROUNDS: usize = 7;

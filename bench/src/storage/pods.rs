@@ -1,4 +1,5 @@
-//! What volumes cost a pod at its start, and the service in memory.
+//! Measures how much a new local volume delays the startup of a pod, and how much memory the `local-storage` service
+//! needs with 100 mounted volumes.
 
 use std::time::{Duration, Instant};
 
@@ -31,6 +32,7 @@ pub fn start(runtime: &Runtime, context: &Context) -> Result<()> {
     Ok(())
 }
 
+/// Starts pods with an emptyDir and with a new claim alternately. Returns their startup times in ms, in that order.
 async fn start_in_turn(context: &Context) -> Result<[Vec<f64>; 2]> {
     let client = Client::from_kubeconfig(&context.cluster.kubeconfig())?;
     let informer = Informer::start(client.clone(), PODS, InformerParams::default());
