@@ -1,3 +1,5 @@
+//! Tests which node the scheduling cycle selects for a pod, and the messages when no node fits.
+
 use std::collections::BTreeMap;
 
 use apimachinery::selector::LabelSelector;

@@ -1,3 +1,5 @@
+//! Tests which node and which victims preemption selects.
+
 use std::sync::Arc;
 
 use serde_json::{Value, json};

@@ -1,3 +1,5 @@
+//! Tests how PersistentVolumeClaims restrict scheduling, and how volumes are selected for them.
+
 use std::sync::Arc;
 
 use serde::de::DeserializeOwned;
@@ -178,7 +180,7 @@ fn new_volumes_need_room_if_their_driver_says_so() {
     let class = json!({"provisioner": "example.com/csi", "volumeBindingMode": "WaitForFirstConsumer"});
     cache.volumes.set_class("any", Some(read(class)));
     claim(&mut cache, "new", "any", |_| {});
-    // One spec throughout, so that a cached verdict would show.
+    // The same pod spec is used throughout, so that a stale cached filter result would fail the test.
     let pod = user("p", "new");
     let outcome = |cache: &mut Cache| schedule(cache, &pod, &[]).unwrap_or_else(|error| error.message());
     let offer = |cache: &mut Cache, node: &str, size: &str| {

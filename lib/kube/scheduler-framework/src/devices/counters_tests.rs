@@ -1,4 +1,5 @@
-//! Allocation of devices that share counters: a table, and random histories against a model.
+//! Tests the allocation of devices that share counters, with fixed cases and with random sequences of operations that
+//! are compared with a simple model.
 
 use std::collections::BTreeMap;
 
@@ -44,7 +45,7 @@ fn pool(amounts: &[u32], of_a: &[Value], of_b: &[Value]) -> Cache {
     cache
 }
 
-/// A card of 8 GiB, to be had whole, in halves, or by a quarter on another node.
+/// Builds a GPU with 8 GiB that can be allocated whole or in halves, or as a quarter on another node.
 fn card() -> Cache {
     let of_a = [partition("whole", "whole", &[8]), partition("h0", "half", &[4]), partition("h1", "half", &[4])];
     pool(&[8], &of_a, &[partition("far", "quarter", &[2])])
