@@ -1,3 +1,5 @@
+//! Tests the translation of exec and attach sessions between a WebSocket client and a SPDY backend.
+
 use super::*;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::protocol::Role;
