@@ -15,11 +15,11 @@ use tests::support::stack::Stack;
 
 /// Simulated delay from binding to Running.
 pub const START: Duration = Duration::from_millis(200);
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const TIMEOUT: Duration = Duration::from_secs(900);
 pub const NAMESPACE: &str = "bench";
 /// The allocator gives freed pages back within a few seconds.
-const REST: Duration = Duration::from_secs(5);
+const SETTLING_TIME: Duration = Duration::from_secs(5);
 
 /// Scales `deployments` Deployments to a total of `pods` pods, then to zero.
 pub async fn run(corten: &Path, nodes: usize, pods: usize, deployments: usize) -> Result<()> {
@@ -39,7 +39,7 @@ pub async fn run(corten: &Path, nodes: usize, pods: usize, deployments: usize) -
     until_available(&client, each * deployments, begun).await?;
     println!("  all available after {:.1} s", begun.elapsed().as_secs_f64());
     report(&stack, "with all of them");
-    tokio::time::sleep(REST).await;
+    tokio::time::sleep(SETTLING_TIME).await;
     report(&stack, "and at rest");
     let begun = Instant::now();
     for number in 0..deployments {
@@ -48,7 +48,7 @@ pub async fn run(corten: &Path, nodes: usize, pods: usize, deployments: usize) -
     }
     until_available(&client, 0, begun).await?;
     println!("  none left after {:.1} s", begun.elapsed().as_secs_f64());
-    tokio::time::sleep(REST).await;
+    tokio::time::sleep(SETTLING_TIME).await;
     report(&stack, "afterwards");
     living.abort();
     Ok(())
@@ -69,7 +69,7 @@ pub fn deployment(number: usize, replicas: usize) -> serde_json::Value {
 
 /// Waits until exactly `expected` replicas exist and all of them are available.
 pub async fn until_available(client: &Client, expected: usize, begun: Instant) -> Result<()> {
-    let mut ticks = tokio::time::interval(LOOK);
+    let mut ticks = tokio::time::interval(POLL_INTERVAL);
     loop {
         ticks.tick().await;
         let all = client.list(DEPLOYMENTS, Some(NAMESPACE), &ListParams::default()).await?.items;

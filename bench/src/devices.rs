@@ -25,8 +25,8 @@ const TARGET_MEMORY_MB: f64 = 6.0;
 const TARGET_HOT_PLUG_MS: f64 = 100.0;
 const TARGET_ALLOCATION_MS: f64 = 5.0;
 /// Together with their SR-IOV virtual functions, these NICs make 1,000 PCI functions.
-const CARDS: u32 = 8;
-const FUNCTIONS_PER_CARD: usize = 124;
+const NICS: u32 = 8;
+const FUNCTIONS_PER_NIC: usize = 124;
 const SCANS: usize = 21;
 /// Wait before idle memory is measured. By then a daemon has unmapped the code that it needed only for its startup.
 const SETTLING_TIME: Duration = Duration::from_secs(35);
@@ -73,9 +73,9 @@ fn median(mut values: Vec<f64>) -> f64 {
 fn inventory() -> Result<()> {
     let folder = tempfile::tempdir_in("/dev/shm")?;
     let tree = Tree::new(folder.path())?;
-    for card in 0..CARDS {
-        let names: Vec<String> = (0..FUNCTIONS_PER_CARD).map(|number| format!("ens{card}v{number}")).collect();
-        tree.add_card(&address(card), &format!("ens{card}"), &names.iter().map(String::as_str).collect::<Vec<_>>())?;
+    for nic in 0..NICS {
+        let names: Vec<String> = (0..FUNCTIONS_PER_NIC).map(|number| format!("ens{nic}v{number}")).collect();
+        tree.add_card(&address(nic), &format!("ens{nic}"), &names.iter().map(String::as_str).collect::<Vec<_>>())?;
     }
     let (count, time) = scan(tree.root());
     println!("inventory; medians of {SCANS} scans");

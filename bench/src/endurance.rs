@@ -23,12 +23,12 @@ use tokio::task::JoinSet;
 use crate::controllers::{NAMESPACE, START, deployment, report, until_available};
 
 /// Interval between progress lines.
-const LINE: Duration = Duration::from_secs(10);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum memory growth after warm-up, in MiB per minute.
 const SLOPE_MAX: f64 = 5.0;
 /// Seconds that a pod tolerates an unreachable node.
-const TOLERATED: u64 = 5;
-const LOSS_PATIENCE: Duration = Duration::from_secs(1800);
+const TOLERATION_SECONDS: u64 = 5;
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(1800);
 
 /// Resident and anonymous memory per process, in MiB.
 type Memory = Vec<(&'static str, [u64; 2])>;
@@ -66,18 +66,18 @@ pub async fn churn(corten: &Path, nodes: usize, rate: u32, length: Duration, lif
     let mut created = HashMap::new();
     let mut ran = Vec::new();
     let mut number = 0_usize;
-    let mut turns = tokio::time::interval(Duration::from_secs(1) / rate.max(1));
-    let mut lines = tokio::time::interval(LINE);
+    let mut create_ticks = tokio::time::interval(Duration::from_secs(1) / rate.max(1));
+    let mut lines = tokio::time::interval(PROGRESS_INTERVAL);
     lines.tick().await;
     let begun = Instant::now();
     let mut samples: Vec<(f64, Memory)> = Vec::new();
     while begun.elapsed() < length {
         tokio::select! {
-            _ = turns.tick() => {
+            _ = create_ticks.tick() => {
                 let name = format!("churn-{number}");
                 number += 1;
                 created.insert(name.clone(), Instant::now());
-                tasks.spawn(one(client.clone(), name, lifetime, Arc::clone(&failed)));
+                tasks.spawn(create_and_delete(client.clone(), name, lifetime, Arc::clone(&failed)));
                 while tasks.try_join_next().is_some() {}
             }
             delta = deltas.recv() => if let Some(Delta::Applied(pod)) = delta
@@ -100,7 +100,7 @@ pub async fn churn(corten: &Path, nodes: usize, rate: u32, length: Duration, lif
 }
 
 /// Creates a pod, deletes it after `lifetime`, and counts failed requests in `failed`.
-async fn one(client: Client, name: String, lifetime: Duration, failed: Arc<AtomicUsize>) {
+async fn create_and_delete(client: Client, name: String, lifetime: Duration, failed: Arc<AtomicUsize>) {
     let container =
         json!({"name": "c", "image": "example.com/c:1", "resources": {"requests": {"cpu": "1m", "memory": "1Mi"}}});
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {"app": "churn"}},
@@ -166,7 +166,7 @@ pub async fn loss(corten: &Path, nodes: usize, pods: usize, percent: usize) -> R
     let living = tokio::spawn(hollow::simulate_with_failures(stack.client()?, nodes, START, Arc::clone(&lost)));
     let mut desired = deployment(0, pods);
     let tolerations = ["not-ready", "unreachable"].map(|condition| {
-        json!({"key": format!("node.kubernetes.io/{condition}"), "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": TOLERATED})
+        json!({"key": format!("node.kubernetes.io/{condition}"), "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": TOLERATION_SECONDS})
     });
     desired["spec"]["template"]["spec"]["tolerations"] = json!(tolerations);
     client.create(DEPLOYMENTS, Some(NAMESPACE), &desired).await?;
@@ -180,18 +180,18 @@ pub async fn loss(corten: &Path, nodes: usize, pods: usize, percent: usize) -> R
     println!("{dead} nodes die");
     let (done, ended) = oneshot::channel();
     let watching = tokio::spawn(watch(stack.client()?, dead, pods, begun, done));
-    let outcome = tokio::time::timeout(LOSS_PATIENCE, ended).await;
+    let outcome = tokio::time::timeout(RECOVERY_TIMEOUT, ended).await;
     watching.abort();
     living.abort();
     report(&stack, "after the loss");
-    ensure!(outcome.is_ok(), "the pods were not all available elsewhere after {} s", LOSS_PATIENCE.as_secs());
+    ensure!(outcome.is_ok(), "the pods were not all available elsewhere after {} s", RECOVERY_TIMEOUT.as_secs());
     println!("  all pods run on living nodes after {:.1} s", begun.elapsed().as_secs_f64());
     Ok(())
 }
 
 /// Prints progress, and signals `done` once all failed nodes are tainted and the Deployment has recovered.
 async fn watch(client: Client, dead: usize, pods: usize, begun: Instant, done: oneshot::Sender<()>) {
-    let mut ticks = tokio::time::interval(LINE);
+    let mut ticks = tokio::time::interval(PROGRESS_INTERVAL);
     loop {
         ticks.tick().await;
         let Ok(all) = client.list(NODES, None, &ListParams::default()).await else { continue };

@@ -19,7 +19,7 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 /// CRI operations that start a pod, as opposed to status queries.
 pub const STARTING: [&str; 3] = ["run_podsandbox", "create_container", "start_container"];
 /// Duration of the idle measurement.
-const REST: Duration = Duration::from_secs(20);
+const IDLE_DURATION: Duration = Duration::from_secs(20);
 /// Target for the part of a pod's startup that Corten's components take, excluding the container runtime.
 const OWN_SHARE_MS: f64 = 50.0;
 
@@ -46,7 +46,7 @@ pub struct Stage {
 /// Runs the benchmark on the cluster that the kubeconfig points to.
 pub async fn run(kubeconfig: &Path, sequential: usize, parallel: usize, counts: &[usize]) -> Result<()> {
     let mut stage = Stage::new(kubeconfig).await?;
-    stage.rest(0).await?;
+    stage.measure_idle(0).await?;
     println!(
         "{:<20} {:>8} {:>8} {:>8} {:>8} {:>10} {:>8} {:>8} {:>8}   own share: target {OWN_SHARE_MS}",
         "milliseconds per pod", "total", "p99", "runtime", "API", "scheduler", "kubelet", "of it", "own"
@@ -63,7 +63,7 @@ pub async fn run(kubeconfig: &Path, sequential: usize, parallel: usize, counts: 
     stage.wave(&format!("{parallel} at once"), parallel).await?;
     for count in counts {
         stage.start(*count).await?;
-        stage.rest(*count).await?;
+        stage.measure_idle(*count).await?;
         stage.clear().await?;
     }
     Ok(())
@@ -103,7 +103,7 @@ impl Stage {
     async fn start(&mut self, count: usize) -> Result<Vec<Times>> {
         let numbers: Vec<usize> = (self.created..self.created + count).collect();
         self.created += count;
-        let one = |number: usize| {
+        let create = |number: usize| {
             let client = self.client.clone();
             async move {
                 let requested = Instant::now();
@@ -113,7 +113,7 @@ impl Stage {
             }
         };
         // Read events while requests are in flight, because their arrival time is measured.
-        let creations = try_join_all(numbers.into_iter().map(one));
+        let creations = try_join_all(numbers.into_iter().map(create));
         let mut seen: HashMap<String, (Option<Instant>, Option<Instant>)> = HashMap::new();
         tokio::pin!(creations);
         let mut times: Option<HashMap<String, Times>> = None;
@@ -126,7 +126,7 @@ impl Stage {
             }
             tokio::select! {
                 response = &mut creations, if times.is_none() => times = Some(response?.into_iter().collect()),
-                change = self.changes.recv() => note(&mut seen, change.context("the watch ended")?.object()),
+                change = self.changes.recv() => record_progress(&mut seen, change.context("the watch ended")?.object()),
                 () = tokio::time::sleep_until(deadline) => anyhow::bail!("not every pod runs after {TIMEOUT:?}"),
             }
         }
@@ -169,17 +169,17 @@ impl Stage {
     }
 
     /// Measures the kubelet's idle resource usage.
-    async fn rest(&self, pods: usize) -> Result<()> {
-        tokio::time::sleep(REST).await;
+    async fn measure_idle(&self, pods: usize) -> Result<()> {
+        tokio::time::sleep(IDLE_DURATION).await;
         let figure = |text: &str, name: &str| -> f64 {
             let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
             line.and_then(|value| value.parse().ok()).unwrap_or(f64::NAN)
         };
         let before = self.metrics().await?;
-        tokio::time::sleep(REST).await;
+        tokio::time::sleep(IDLE_DURATION).await;
         let after = self.metrics().await?;
         let cpu = |text: &str| figure(text, "process_cpu_seconds_total");
-        let percent = (cpu(&after) - cpu(&before)) / REST.as_secs_f64() * 100.0;
+        let percent = (cpu(&after) - cpu(&before)) / IDLE_DURATION.as_secs_f64() * 100.0;
         let resident = figure(&after, "process_resident_memory_bytes") / 1e6;
         let target = if pods >= 100 { 45.0 } else { 20.0 };
         println!(
@@ -190,7 +190,7 @@ impl Stage {
 }
 
 /// Records when a pod was first seen bound to a node, and when it was first seen running.
-fn note(seen: &mut HashMap<String, (Option<Instant>, Option<Instant>)>, pod: &Value) {
+fn record_progress(seen: &mut HashMap<String, (Option<Instant>, Option<Instant>)>, pod: &Value) {
     let uid = pod["metadata"]["uid"].as_str().unwrap_or_default();
     let entry = seen.entry(uid.to_owned()).or_default();
     if pod["spec"]["nodeName"].is_string() {
@@ -211,10 +211,11 @@ fn report(title: &str, rows: &[Times], before: &HashMap<String, f64>, after: &Ha
     };
     let starting: HashSet<&str> = STARTING.into();
     let spent = |wanted: bool| {
-        let mine = after.iter().filter(|(operation, _)| starting.contains(operation.as_str()) == wanted);
+        let selected = after.iter().filter(|(operation, _)| starting.contains(operation.as_str()) == wanted);
         // Teardown calls are not part of startup.
-        let mine = mine.filter(|(operation, _)| !operation.starts_with("stop_") && !operation.starts_with("remove_"));
-        mine.map(|(operation, sum)| sum - before.get(operation).unwrap_or(&0.0)).sum::<f64>() * 1000.0 / pods
+        let selected =
+            selected.filter(|(operation, _)| !operation.starts_with("stop_") && !operation.starts_with("remove_"));
+        selected.map(|(operation, sum)| sum - before.get(operation).unwrap_or(&0.0)).sum::<f64>() * 1000.0 / pods
     };
     let mut totals: Vec<f64> =
         rows.iter().filter_map(|t| Some((t.running? - t.requested).as_secs_f64() * 1000.0)).collect();
@@ -224,10 +225,10 @@ fn report(title: &str, rows: &[Times], before: &HashMap<String, f64>, after: &Ha
     let scheduler = mean(&|t| Some(t.bound?.saturating_duration_since(t.answered)));
     let node = mean(&|t| Some(t.running? - t.bound?));
     let runtime = spent(true);
-    let looks = spent(false);
+    let status_queries = spent(false);
     let kubelet = node - runtime;
     println!(
-        "{title:<20} {:>8.1} {p99:>8.1} {runtime:>8.1} {api:>8.1} {scheduler:>10.1} {kubelet:>8.1} {looks:>8.1} {:>8.1}",
+        "{title:<20} {:>8.1} {p99:>8.1} {runtime:>8.1} {api:>8.1} {scheduler:>10.1} {kubelet:>8.1} {status_queries:>8.1} {:>8.1}",
         mean(&|t| Some(t.running? - t.requested)),
         api + scheduler + kubelet
     );

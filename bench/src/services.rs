@@ -31,7 +31,7 @@ const FOREIGN_ADDRESSES: u32 = 100_000;
 const SETTLED: Duration = Duration::from_secs(33);
 const TIMEOUT: Duration = Duration::from_secs(600);
 /// Timeout of one connection attempt. Attempts get no response until the proxy has installed its first rules.
-const PATIENCE: Duration = Duration::from_millis(20);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(20);
 /// The Service whose endpoints change.
 const PROBE: Host = Host(CLUSTER_IPS, 2);
 
@@ -151,7 +151,7 @@ fn change_times(lab: &Lab, changes: usize) -> Result<String> {
 fn answer_of_any(hosts: &[Host]) -> Result<Instant> {
     let start = Instant::now();
     while start.elapsed() < TIMEOUT {
-        if let Ok(stream) = TcpStream::connect_timeout(&SocketAddr::new(PROBE.address(IPv4), 80), PATIENCE) {
+        if let Ok(stream) = TcpStream::connect_timeout(&SocketAddr::new(PROBE.address(IPv4), 80), CONNECT_TIMEOUT) {
             let connected = Instant::now();
             let mut greeting = String::new();
             stream.set_read_timeout(Some(TIMEOUT))?;

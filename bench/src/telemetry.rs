@@ -26,7 +26,7 @@ const PROMETHEUS: &str = "127.0.0.1:9090";
 const START_LIMIT: Duration = Duration::from_secs(600);
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Warm-up time, after which both programs have scraped every endpoint twice.
-const WARMING: Duration = Duration::from_secs(65);
+const WARM_UP: Duration = Duration::from_secs(65);
 /// Number of memory samples that are averaged, because the memory of a Go program varies with garbage collection.
 const READINGS: u32 = 60;
 /// The node's endpoints that `telemetry` scrapes: port, path, and a regular expression for the metrics that it keeps.
@@ -81,7 +81,7 @@ pub fn run(options: &Options) -> Result<()> {
             |pid: &String| fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name == "telemetry\n");
         let pid = plugin::children(&init)?.into_iter().find(is_ours).context("telemetry does not run")?.parse()?;
         let ours = Subject { pid, data: format!("/proc/{init}/root/var/lib/telemetry/history").into() };
-        std::thread::sleep(WARMING);
+        std::thread::sleep(WARM_UP);
         compare([ours, Subject { pid: prometheus.0.id(), data: root.join("data") }], options.minutes)?;
         let socket = UnixStream::connect(format!("/proc/{init}/root/run/corten/telemetry.sock"))?;
         socket.set_read_timeout(Some(TIMEOUT))?;

@@ -54,7 +54,7 @@ const ATTEMPTS: usize = 5;
 /// plane.
 const BACKLOG: usize = 500;
 /// Phases end by polling, since the test's own watches of all pods and workloads would add to what it measures.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A wait fails after this long without any change in the number of running pods.
 const TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -306,7 +306,7 @@ impl Test {
                 for _ in 1..ATTEMPTS {
                     let Err(error) = act(workload).await else { return Ok(()) };
                     println!("trying {}/{} again: {error:#}", workload.namespace, workload.name);
-                    tokio::time::sleep(LOOK).await;
+                    tokio::time::sleep(POLL_INTERVAL).await;
                 }
                 act(workload).await.with_context(|| format!("{}/{}", workload.namespace, workload.name))
             }
@@ -331,7 +331,7 @@ impl Test {
             let mut ready = 0;
             for kind in workloads::KINDS {
                 let all = self.admin.list(kind.resource, None, &ListParams::default()).await?.items;
-                ready += all.iter().filter_map(|one: &Value| one["status"][kind.ready].as_u64()).sum::<u64>();
+                ready += all.iter().filter_map(|workload: &Value| workload["status"][kind.ready].as_u64()).sum::<u64>();
             }
             Ok(ready == pods as u64)
         })
@@ -350,7 +350,7 @@ impl Test {
                 let log = self.stack.log_tail(Component::ControllerManager);
                 bail!("waited in vain for {what}; {} pods run\n{log}", self.running());
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }

@@ -127,7 +127,7 @@ async fn run_kubelet(client: Client, proxy: Client, node: Value, fleet: Arc<Flee
             tokio::time::sleep(retry.next_delay()).await;
             let node = fleet.insist(|| client.get(NODES, None, name)).await.unwrap_or_default();
             if let Some(Ok(first)) =
-                node["spec"]["podCIDR"].as_str().and_then(|it| it.split('/').next()).map(str::parse)
+                node["spec"]["podCIDR"].as_str().and_then(|cidr| cidr.split('/').next()).map(str::parse)
             {
                 break first;
             }

@@ -123,7 +123,7 @@ impl Kubelet {
 
     async fn run_pod(self: Arc<Self>, pod: Pod, address: Ipv4Addr, mut is_deleted: watch::Receiver<bool>) {
         // The sender is dropped with a pod that was removed by force.
-        let mut deleted = std::pin::pin!(async { drop(is_deleted.wait_for(|is| *is).await) });
+        let mut deleted = std::pin::pin!(async { drop(is_deleted.wait_for(|is_set| *is_set).await) });
         let mounts = self.mount(&pod);
         tokio::select! {
             biased;
@@ -179,7 +179,7 @@ impl Kubelet {
         self.report(pod, "Pending", json!({"waiting": {"reason": "ContainerCreating"}}), None).await;
         for mount in mounts {
             // The sender lives as long as the mount.
-            let _ = mount.is_listed.clone().wait_for(|is| *is).await;
+            let _ = mount.is_listed.clone().wait_for(|is_set| *is_set).await;
         }
         let Metadata { namespace, name, uid, .. } = &pod.metadata;
         let bound = json!({"apiVersion": "v1", "kind": "Pod", "name": name, "uid": uid});

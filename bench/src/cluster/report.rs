@@ -75,7 +75,7 @@ impl Report {
         self.processes
             .iter_mut()
             .filter(|(name, _)| name.starts_with(prefix))
-            .for_each(|(_, it)| it.seen_seconds = 0.0);
+            .for_each(|(_, costs)| costs.seen_seconds = 0.0);
     }
 
     /// Leaves the requests so far out of the latencies. The SLOs are not about an outage.
@@ -101,7 +101,7 @@ impl Report {
             ("an API call", Some(call), Some(CALL_SLO)),
             ("with its wait for a seat it", slowest(DURATION, false), None),
             ("a list", slowest(SLI, true), Some(LIST_SLO)),
-            ("a pod's start", startups.get(startups.len() * 99 / 100).map(|it| ("", *it)), Some(STARTUP_SLO)),
+            ("a pod's start", startups.get(startups.len() * 99 / 100).map(|seconds| ("", *seconds)), Some(STARTUP_SLO)),
         ];
         for (what, found, slo) in latencies {
             let Some((series, seconds)) = found else { continue };

@@ -57,9 +57,9 @@ pub fn mix(nodes: usize) -> Vec<Workload> {
     let mut all = Vec::new();
     for (kind, pods, count) in MIX {
         for number in 0..count {
-            let has_room =
+            let has_enough_nodes =
                 |space: &usize| (number + 1) * NODES_PER_NAMESPACE <= count * (nodes - space * NODES_PER_NAMESPACE);
-            for space in (0..spaces).filter(has_room) {
+            for space in (0..spaces).filter(has_enough_nodes) {
                 let percent = 50 + all.len() * 37 % 101;
                 let workload = Workload {
                     kind,
@@ -73,7 +73,7 @@ pub fn mix(nodes: usize) -> Vec<Workload> {
             }
         }
     }
-    all.sort_by(|(one, _), (other, _)| one.total_cmp(other));
+    all.sort_by(|(left, _), (right, _)| left.total_cmp(right));
     all.into_iter().map(|(_, workload)| workload).collect()
 }
 

@@ -22,7 +22,7 @@ const PODS_WITH_VOLUMES: usize = 10;
 const VOLUMES_PER_POD: usize = 10;
 const START_LIMIT: Duration = Duration::from_secs(60);
 /// Time for the last statuses to be written.
-const REST: Duration = Duration::from_secs(10);
+const SETTLING_TIME: Duration = Duration::from_secs(10);
 const DEFAULT: Option<&str> = Some("default");
 
 pub fn start(runtime: &Runtime, context: &Context) -> Result<()> {
@@ -84,7 +84,7 @@ pub fn memory(context: &Context) -> Result<()> {
     }
     volumes::create(context, &objects)?;
     wait_for_pods(context)?;
-    std::thread::sleep(REST);
+    std::thread::sleep(SETTLING_TIME);
     println!("local-storage on the worker has {before:.1} MB of anonymous memory without volumes");
     let what = format!("with {} mounted volumes, MB", PODS_WITH_VOLUMES * VOLUMES_PER_POD);
     line(&what, anonymous_megabytes(context)?, TARGET_ANONYMOUS_MB);
