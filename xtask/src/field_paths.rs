@@ -46,8 +46,7 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     ("Gateway API is not in the table", "certificateRefs controllerName from gatewayClassName listeners to"),
     (
         "Machines and MachinePools are not in the table",
-        "Ready RepairAllowed accepted autoscaler hardware lastNode lastOperation maxOn minOn provisioning \
-         resourceSlices restored sleepAfter",
+        "accepted autoscaler hardware lastNode lastOperation provisioning",
     ),
     ("aggregated discovery documents", "freshness responseKind singularResource"),
     ("ConversionReviews are not in the table", "convertedObjects response result"),
@@ -80,11 +79,7 @@ const LOCAL_EXCEPTIONS: &[(&str, &str, &str)] = &[
         "configuration files of the services",
         "clientConnection clusterCIDR enforceNodeAllocatable failCgroupV1 providers",
     ),
-    (
-        "services/machined/src/subsystems/provisioning",
-        "Machines and MachinePools",
-        "controlPlane install inventory mac patch uuid",
-    ),
+    ("services/machined/src/subsystems/provisioning", "Machines and MachinePools", "inventory uuid"),
     ("services/machined", "OCI manifests and configurations", "Labels digest layers rootfs"),
     ("services/machined", "data of bootstrap tokens and LUKS2 tokens", "blob expiration"),
     ("services/machined", "values for a function that is also called `set`", "0 1"),
