@@ -138,6 +138,9 @@ pub fn plan(snapshot: &Snapshot, observed: &mut HashMap<String, ObservedState>) 
                 routine_jobs.push((read_at, job));
             }
         }
+        if decision == Ok(Decision::AddTaint) {
+            state.taint_sent_at = Some(snapshot.now);
+        }
         if matches!(decision, Ok(Decision::Begin { .. })) {
             limits.exclude_from_quorum(&machine.metadata.name);
         }

@@ -98,6 +98,8 @@ pub struct ObservedState {
     pub(super) shutdown_since: Option<Instant>,
     /// True if the last thing that the kubelet has reported is a graceful shutdown.
     pub(super) has_seen_shutdown: bool,
+    /// The time at which this leader last tried to add the out-of-service taint.
+    pub(super) taint_sent_at: Option<Instant>,
     last_command: Option<SentCommand>,
     /// True if the BMC has acknowledged a ForceOff, and has reported the same identity in every reading since.
     is_forced_off: bool,

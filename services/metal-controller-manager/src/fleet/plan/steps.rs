@@ -28,6 +28,8 @@ use crate::fleet::reason::{Reason, reason};
 
 /// A repair that is needed within this time after the previous operation counts as a further attempt.
 const RETRY_WINDOW: Duration = Duration::from_secs(3600);
+/// The time within which a change of a Node is expected to appear in the cache.
+const MAX_CACHE_LAG: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Decision {
@@ -226,7 +228,15 @@ fn wait_until_overdue(context: &MachineContext<'_>, overdue: Reason) -> Result<D
 fn fenced(context: &MachineContext<'_>) -> Result<Decision, Reason> {
     // The power-off is confirmed once more, because the step may have been recorded by an earlier leader.
     if context.node.is_some_and(|node| node.out_of_service.is_none()) {
-        return ensure_powered_off(context, Decision::AddTaint);
+        let decision = ensure_powered_off(context, Decision::AddTaint)?;
+        // The Node may have the taint although the cache does not show it yet. Its pods are then being moved, and the
+        // server must not be started before they are gone.
+        let sent_at = context.observed.taint_sent_at;
+        let may_be_tainted = sent_at.is_some() && !context.has_elapsed(sent_at, MAX_CACHE_LAG);
+        if may_be_tainted && matches!(decision, Decision::Enter(_)) {
+            return Ok(Decision::Wait);
+        }
+        return Ok(decision);
     }
     let evacuation = context.observed.evacuation();
     if (context.node.is_none() || evacuation == Evacuation::Complete) && !context.wants_off() {

@@ -158,6 +158,19 @@ fn a_fenced_machine_is_kept_off_until_it_is_empty() {
 }
 
 #[test]
+fn a_server_is_not_started_while_the_cache_lacks_its_new_taint() {
+    let mut world = hung(|world| world.servers[WORKER].has_stuck_pod = true);
+    world.machine(WORKER).spec.power = PowerPolicy::Off;
+    until(&mut world, "taint");
+    world.history[WORKER].clear();
+    world.machine(WORKER).spec.power = PowerPolicy::Auto;
+    let taint = world.node(WORKER).out_of_service.take();
+    world.pass();
+    world.node(WORKER).out_of_service = taint;
+    expect(&mut world, WORKER, "", "NotEvacuated");
+}
+
+#[test]
 fn a_server_is_left_off_after_the_last_retry() {
     let mut world = hung(|world| world.servers[WORKER].fault = Some(Fault::Broken));
     let again = "PoweringOn On! PoweringOff ForceOff! Fenced";
