@@ -177,6 +177,11 @@ fn shutting_down(context: &MachineContext<'_>) -> Result<Decision, Reason> {
     if context.bmc_reports(Power::Off) {
         return Ok(Decision::Enter(OperationStep::PoweringOff));
     }
+    // With a stale cache, two control-plane machines can both begin an operation, and then block each other. Cancelling
+    // lets this one count towards the quorum again. Its operation begins anew as soon as the quorum allows.
+    if context.quorum.is_err() && context.bmc_reports(Power::On) && context.has_settled() {
+        return Ok(Decision::Enter(OperationStep::Cancelled));
+    }
     context.may_power_off()?;
     if context.has_elapsed(context.observed.shutdown_since, SETTLE_TIME) {
         return Ok(Decision::Enter(OperationStep::PoweringOff));

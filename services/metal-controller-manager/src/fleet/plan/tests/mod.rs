@@ -206,6 +206,19 @@ fn power_follows_the_spec_within_the_quorum() {
 }
 
 #[test]
+fn two_control_plane_shutdowns_do_not_block_each_other_forever() {
+    let mut world = World::new(8, 3);
+    world.run(1);
+    for index in [1, 2] {
+        let operation = json!({"cause": "Request", "step": "ShuttingDown", "since": "", "attempts": 0});
+        world.machine(index).status.fleet.last_operation = Some(parse(&operation));
+        world.machine(index).spec.power = PowerPolicy::Off;
+    }
+    expect(&mut world, 1, &format!("Cancelled ShuttingDown SoftOff! {FENCED}"), "None");
+    expect(&mut world, 2, "Cancelled", "Quorum");
+}
+
+#[test]
 fn a_machine_that_cannot_be_decoded_is_left_alone_and_not_relied_on_for_the_quorum() {
     let mut world = World::new(8, 3);
     world.run(1);
