@@ -11,7 +11,8 @@ use anyhow::{Context as _, Result, ensure};
 use client::Resource;
 use serde_json::json;
 
-/// Namespace of the client's ServiceAccount. Writes from other namespaces are rate limited; see `docs/budgets.md`.
+/// Namespace of the client's ServiceAccount. ServiceAccounts of other namespaces have a write rate limit; see
+/// `docs/budgets.md`.
 const NAMESPACE: &str = "kube-system";
 const ACCOUNTS: Resource = Resource::new("", "v1", "serviceaccounts", "ServiceAccount", true);
 const BINDINGS: Resource =
@@ -20,6 +21,7 @@ const BINDINGS: Resource =
 /// Runs `apibench` with `arguments`. If `peer` names the directory of upstream's API server, the two servers alternate
 /// for `rounds` rounds, and the median ratios are printed.
 pub async fn run(corten: &Path, peer: Option<&Path>, rounds: usize, arguments: &[String]) -> Result<()> {
+    // For each row of `apibench`: its name, and per round the ratios (Corten to upstream) of rate and of CPU cost.
     let mut ratios: Vec<(String, Vec<[f64; 2]>)> = Vec::new();
     for _ in 0..rounds {
         let ours = measured(&Stack::start_api(corten, &[], &[]).await?, arguments).await?;
@@ -41,14 +43,14 @@ pub async fn run(corten: &Path, peer: Option<&Path>, rounds: usize, arguments: &
     Ok(())
 }
 
-/// Returns the lower median of a column.
+/// Returns the median of a column. With an even number of rows, this is the lower of the two middle values.
 pub fn median(rows: &[[f64; 2]], column: usize) -> f64 {
     let mut values: Vec<f64> = rows.iter().map(|row| row[column]).collect();
     values.sort_by(f64::total_cmp);
     values.get(values.len().saturating_sub(1) / 2).copied().unwrap_or(f64::NAN)
 }
 
-/// Prints the output of `apibench` and returns each row's rate and CPU cost.
+/// Runs `apibench` as a cluster administrator, prints its output and returns each row's name, rate and CPU cost.
 pub async fn measured(stack: &Stack, arguments: &[String]) -> Result<Vec<(String, [f64; 2])>> {
     let client = stack.client()?;
     let account = json!({"metadata": {"name": "bench", "namespace": NAMESPACE}});
@@ -87,6 +89,7 @@ mod tests {
 
     #[test]
     fn medians() {
+        // Sorted, the columns are 1, 2, 3, 9 and 0.1, 0.5, 1, 1. The median of each is its second value.
         let rows = [[3.0, 1.0], [1.0, 1.0], [2.0, 0.5], [9.0, 0.1]];
         assert_eq!((median(&rows, 0), median(&rows, 1), median(&rows[..1], 0)), (2.0, 0.5, 3.0));
     }

@@ -19,22 +19,22 @@ use crate::api::median;
 const CLUSTER: &str = "bootbench";
 
 /// In each round, boots once with the kernel loaded directly by QEMU and once through UEFI. If `peer` names the `qemu`
-/// program of another checkout, that is measured too, and the results are relative to it.
+/// program of another checkout, its boot time is measured too, and the results are fractions of that time.
 pub fn run(peer: Option<&Path>, rounds: usize) -> Result<()> {
     let uefi = Hardware { boot: Boot::Disk, ..Hardware::default() };
     let artifacts = crate::program::image(&uefi)?;
-    let mut seen = Vec::new();
+    let mut results = Vec::new();
     for round in 1..=rounds {
         let direct = boot(&artifacts, &Hardware::default())?.from_power_on;
         let Times { from_power_on, from_kernel } = boot(&artifacts, &uefi)?;
         let theirs = peer.map(boot_peer).transpose()?;
         println!("round {round}: direct {direct:.1} s, UEFI {from_power_on:.1} s ({from_kernel:.1} s from the kernel)");
         theirs.inspect(|seconds| println!("round {round}: peer {seconds:.1} s"));
-        seen.push([direct, from_kernel].map(|seconds| seconds / theirs.unwrap_or(1.0)));
+        results.push([direct, from_kernel].map(|seconds| seconds / theirs.unwrap_or(1.0)));
     }
     let unit = if peer.is_some() { "of the peer's time (target 0.50)" } else { "s" };
-    println!("direct, from power-on:          {:6.2} {unit}", median(&seen, 0));
-    println!("UEFI, from the kernel's start:  {:6.2} {unit}", median(&seen, 1));
+    println!("direct, from power-on:          {:6.2} {unit}", median(&results, 0));
+    println!("UEFI, from the kernel's start:  {:6.2} {unit}", median(&results, 1));
     Ok(())
 }
 
@@ -44,6 +44,7 @@ struct Times {
     from_kernel: f64,
 }
 
+/// Boots a new cluster of one machine, prints a report about it and removes it again.
 fn boot(artifacts: &Artifacts, hardware: &Hardware) -> Result<Times> {
     down::down(CLUSTER)?;
     let cluster = up::configure_with(CLUSTER, DriverName::Qemu, 1, hardware, artifacts)?;
@@ -51,6 +52,7 @@ fn boot(artifacts: &Artifacts, hardware: &Hardware) -> Result<Times> {
     let start = Instant::now();
     let (booted, kernel_start) = thread::scope(|scope| {
         let booting = scope.spawn(|| up::boot(&cluster, artifacts, start).map(|()| start.elapsed()));
+        // The kernel started `uptime` seconds before init's first line appears on the console.
         let kernel_start = Deadline::after(TIMEOUT).until("init's first line", || {
             let uptime = first_uptime(&String::from_utf8_lossy(&fs::read(&console).unwrap_or_default()));
             Ok(uptime.map(|uptime| start.elapsed().as_secs_f64() - uptime))

@@ -60,12 +60,13 @@ struct Build {
 
 pub fn run(runtime: &Runtime, options: &Options) -> Result<()> {
     let builds = builds(options)?;
+    // The values of each figure: first those of the baseline (side 0), then those of the candidate (side 1).
     let mut summary: BTreeMap<String, [Vec<f64>; 2]> = BTreeMap::new();
     for (name, workload) in
         WORKLOADS.into_iter().filter(|(name, _)| options.only.as_ref().is_none_or(|only| only == name))
     {
         for round in 1..=usize::from(options.rounds) {
-            // Neither build always goes first.
+            // Alternate which build runs first, so that the order favors neither.
             for side in [(round + 1) % 2, round % 2] {
                 let build = &builds[side];
                 let title = format!("{name}, round {round}, {}", build.corten.display());
@@ -84,7 +85,7 @@ pub fn run(runtime: &Runtime, options: &Options) -> Result<()> {
     Ok(())
 }
 
-/// Returns the median, and a text that also shows the noise.
+/// Returns the median, and a text with the median, minimum and maximum.
 fn median_and_range(mut values: Vec<f64>) -> (f64, String) {
     values.sort_by(f64::total_cmp);
     let at = |index: usize| values.get(index).copied().unwrap_or(f64::NAN);
@@ -100,7 +101,8 @@ fn builds(options: &Options) -> Result<[Build; 2]> {
     let root_image = existing(&options.baseline_root)?;
     let candidate = existing(&options.candidate)?;
     // The baseline's root image has a development build of init, so the candidate gets one too.
-    let ours = Artifacts::build_named(&Hardware::default(), CLUSTER, candidate.clone(), false)?;
+    let is_release = false;
+    let ours = Artifacts::build_named(&Hardware::default(), CLUSTER, candidate.clone(), is_release)?;
     let mut theirs = ours.clone();
     theirs.image.root_image = root_image;
     theirs.use_cortenctl(cortenctl);
@@ -116,7 +118,7 @@ fn requests(runtime: &Runtime, build: &Build) -> Result<Figures> {
     Ok(meter.read()?.into_iter().chain(costs).collect())
 }
 
-/// Registers hollow nodes, and has plain pods bound to them.
+/// Registers simulated nodes and schedules plain pods onto them.
 fn schedule(runtime: &Runtime, build: &Build) -> Result<Figures> {
     let stack = runtime.block_on(Stack::start(&build.corten))?;
     let meter = Meter::of_stack(&stack)?;
@@ -124,33 +126,34 @@ fn schedule(runtime: &Runtime, build: &Build) -> Result<Figures> {
     meter.read()
 }
 
-/// Starts and removes real pods on a node in namespaces.
+/// Starts and removes real pods on a node that runs in Linux namespaces.
 fn pods(runtime: &Runtime, build: &Build) -> Result<Figures> {
     down::down(CLUSTER)?;
     let cluster = up::configure(CLUSTER, DriverName::Namespace, 1, &build.artifacts)?;
     let mut figures = Figures::new();
     Context { cluster, artifacts: build.artifacts.clone() }.run_and_remove(|context| {
         up::boot(&context.cluster, &context.artifacts, Instant::now())?;
-        // `Context::prepare` passes flags that an earlier cortenctl lacks.
+        // Import the image directly, because `Context::prepare` passes flags that an older cortenctl lacks.
         let mut import = cortenctl(&context.cluster, &context.artifacts.cortenctl());
         output(import.args(["image", "import"]).arg(&context.artifacts.image.test_web))?;
         context.eventually("the ServiceAccount of pods", || context.kubectl("get serviceaccount default").map(drop))?;
         let mut stage = runtime.block_on(Stage::new(&context.cluster.kubeconfig()))?;
-        // The first pod pays for lazy initialization.
+        // Warm up with one pod, whose start includes one-time initialization.
         runtime.block_on(stage.cycle(1))?;
         let meter = Meter::of_node(context)?;
-        let first = revision(context)?;
+        let first_revision = revision(context)?;
         for (count, waves) in WAVES {
             let times = (0..waves).map(|_| Ok(runtime.block_on(stage.cycle(count))?.as_secs_f64() * 1000.0));
             figures.push((format!("ms to start {count} at once"), median_and_range(times.collect::<Result<_>>()?).0));
         }
         figures.extend(meter.read()?);
-        figures.push(("writes to the store".to_owned(), revision(context)? - first));
+        figures.push(("writes to the store".to_owned(), revision(context)? - first_revision));
         Ok(())
     })?;
     Ok(figures)
 }
 
+/// Returns the store's current revision, which increases by one with each write.
 fn revision(context: &Context) -> Result<f64> {
     let list: Value = serde_json::from_str(&context.kubectl("get --raw /api/v1/namespaces")?)?;
     Ok(list["metadata"]["resourceVersion"].as_str().unwrap_or_default().parse()?)
@@ -169,7 +172,7 @@ impl Meter {
         Ok(Self::new(stack.cpu_usage().into_iter().map(process).collect::<Result<Vec<_>>>()?))
     }
 
-    /// Takes the processes of the node that run the program `corten`.
+    /// Measures those processes of the node that run the program `corten`.
     fn of_node(context: &Context) -> Result<Self> {
         let entries = fs::read_dir(format!("/proc/{}/root/proc", init_process(context)?))?;
         let ours = entries.flatten().map(|entry| entry.path()).filter_map(|folder| {
@@ -181,7 +184,7 @@ impl Meter {
         Ok(meter)
     }
 
-    /// Returns the CPU time since the beginning and the anonymous memory, of each process and of all.
+    /// Returns the CPU time since the meter was created and the anonymous memory, per process and in total.
     fn read(&self) -> Result<Figures> {
         let mut sums = BTreeMap::new();
         for (name, folder, before) in &self.0 {

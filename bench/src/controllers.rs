@@ -18,14 +18,15 @@ pub const START: Duration = Duration::from_millis(200);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const TIMEOUT: Duration = Duration::from_secs(900);
 pub const NAMESPACE: &str = "bench";
-/// The allocator gives freed pages back within a few seconds.
+/// The wait before idle memory is measured. The allocator returns freed pages to the kernel within this time.
 const SETTLING_TIME: Duration = Duration::from_secs(5);
 
 /// Scales `deployments` Deployments to a total of `pods` pods, then to zero.
 pub async fn run(corten: &Path, nodes: usize, pods: usize, deployments: usize) -> Result<()> {
     let mut stack = Stack::start_api(corten, &[], &[]).await?;
-    let living = hollow::start_with_controllers(&mut stack, nodes, START).await?;
+    let hollow_nodes = hollow::start_with_controllers(&mut stack, nodes, START).await?;
     let client = stack.client()?;
+    // The label multiplies the namespace's resource limits (see `docs/budgets.md`) by 100.
     let metadata = json!({"name": NAMESPACE, "labels": {(node_services::budget::LABEL): "100"}});
     let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata});
     client.create(NAMESPACES, None, &namespace).await?;
@@ -50,7 +51,7 @@ pub async fn run(corten: &Path, nodes: usize, pods: usize, deployments: usize) -
     println!("  none left after {:.1} s", begun.elapsed().as_secs_f64());
     tokio::time::sleep(SETTLING_TIME).await;
     report(&stack, "afterwards");
-    living.abort();
+    hollow_nodes.abort();
     Ok(())
 }
 
@@ -74,17 +75,19 @@ pub async fn until_available(client: &Client, expected: usize, begun: Instant) -
         ticks.tick().await;
         let all = client.list(DEPLOYMENTS, Some(NAMESPACE), &ListParams::default()).await?.items;
         let sum = |field: &str| all.iter().filter_map(|d| d["status"][field].as_u64()).sum::<u64>();
-        let there = sum("replicas");
+        let existing = sum("replicas");
         let available = sum("availableReplicas");
-        if there == expected as u64 && available == there {
+        if existing == expected as u64 && available == existing {
             return Ok(());
         }
-        ensure!(begun.elapsed() < TIMEOUT, "{there} replicas, {available} available, not {expected}");
+        ensure!(begun.elapsed() < TIMEOUT, "{existing} replicas, {available} available, not {expected}");
     }
 }
 
 pub fn report(stack: &Stack, when: &str) {
-    for ((name, [resident, own]), (_, seconds)) in stack.memory_in_detail().iter().zip(stack.cpu_usage()) {
-        println!("  {when:<18} {name:<24} {resident:>5} MiB resident, {own:>5} MiB anonymous, {seconds:>7.2} s CPU");
+    for ((name, [resident, anonymous]), (_, seconds)) in stack.memory_in_detail().iter().zip(stack.cpu_usage()) {
+        println!(
+            "  {when:<18} {name:<24} {resident:>5} MiB resident, {anonymous:>5} MiB anonymous, {seconds:>7.2} s CPU"
+        );
     }
 }

@@ -9,7 +9,7 @@ use tests::support::shapes::{Shape, node, pod};
 
 use crate::sizes::Sizes;
 
-/// Schedules all pods of a shape and prints the elapsed time.
+/// Schedules all pods of a shape and prints one table row with the throughput, latency and memory.
 pub fn run(shape: &Shape, sizes: &Sizes) -> Result<()> {
     let (nodes, before, measured) = sizes.of(shape);
     let mut simulator = Simulator::default();
@@ -22,15 +22,16 @@ pub fn run(shape: &Shape, sizes: &Sizes) -> Result<()> {
     let total: Duration = result.decisions.iter().sum();
     let mut sorted = result.decisions.clone();
     sorted.sort();
-    let at = |share: usize| sorted.get((sorted.len() * share / 100).min(sorted.len().saturating_sub(1))).copied();
+    let percentile =
+        |percent: usize| sorted.get((sorted.len() * percent / 100).min(sorted.len().saturating_sub(1))).copied();
     let micros = |d: Option<Duration>| d.unwrap_or_default().as_micros();
     #[expect(clippy::cast_precision_loss, reason = "a rate for people")]
     let rate = measured as f64 / total.as_secs_f64();
     println!(
         "{:<38} {nodes:>6} {before:>6} {measured:>7} {rate:>10.0} {:>8} {:>8} {:>8} {:>8.0}x {:>6} {:>9}",
         shape.name,
-        micros(at(50)),
-        micros(at(99)),
+        micros(percentile(50)),
+        micros(percentile(99)),
         result.unschedulable,
         rate / shape.floor.max(1.0),
         tests::support::stack::resident_mib(std::process::id()),

@@ -53,6 +53,7 @@ pub fn run(rounds: usize) -> Result<()> {
     })
 }
 
+/// Returns the PCI address of a simulated device. Each device has its own bus.
 fn address(number: u32) -> String {
     format!("0000:{:02x}:00.0", number + 1)
 }
@@ -105,7 +106,7 @@ fn watch(lab: &Lab<'_>, resource: Resource<'static>) -> Informer {
     })
 }
 
-/// Returns the milliseconds from the start of `cause` until the watch shows an object with the effect.
+/// Calls `cause`, and returns the milliseconds until the watch shows an object for which `has_effect` is true.
 fn time_until(
     lab: &Lab<'_>,
     watched: &Informer,
@@ -113,6 +114,7 @@ fn time_until(
     has_effect: impl Fn(&Value) -> bool,
 ) -> Result<f64> {
     let mut changes = watched.subscribe();
+    // Discard the changes that happened earlier.
     while changes.try_recv().is_ok() {}
     let start = Instant::now();
     cause()?;
@@ -147,7 +149,7 @@ fn pod_starts(lab: &Lab<'_>, rounds: usize) -> Result<()> {
     let requests = [Request::Nothing, Request::Resource(RESOURCE, 1), Request::Claim("measured")];
     let pods = watch(lab, PODS);
     let mut times = requests.map(|_| Vec::new());
-    // The first round pays for lazy initialization.
+    // Round 0 is a warm-up whose times are discarded.
     for round in 0..=rounds {
         for (request, times) in requests.iter().zip(&mut times) {
             let bound = OnceCell::new();
@@ -170,6 +172,8 @@ fn pod_starts(lab: &Lab<'_>, rounds: usize) -> Result<()> {
     }
     let [plain, by_resource, by_claim] = times;
     for (what, times) in [("an extended resource", by_resource), ("a claim", by_claim)] {
+        // `part` is an index into the times of a round: 0 on the node, 1 scheduling, 2 on the node but outside the
+        // container runtime, and 3 to 5 the runtime operations of `STARTING`.
         let added = |part: usize| middle_mean(times.iter().zip(&plain).map(|(a, b)| a[part] - b[part]).collect());
         let [(on_node, error), (scheduling, _), (own, own_error)] = [0, 1, 2].map(added);
         line(&format!("{what} adds to a start, ms"), on_node, TARGET_ALLOCATION_MS);
@@ -199,12 +203,12 @@ fn middle_mean(mut values: Vec<f64>) -> (f64, f64) {
     let middle = &values[cut..values.len() - cut];
     let kept = middle.len() as f64;
     let mean = middle.iter().sum::<f64>() / middle.len() as f64;
-    // The values that were cut off count as the nearest that was kept (Tukey and McLaughlin).
+    // For the error, each trimmed value is replaced by the nearest remaining one (Tukey and McLaughlin).
     let squares = values.iter().map(|value| (value.clamp(middle[0], middle[middle.len() - 1]) - mean).powi(2));
     (mean, squares.sum::<f64>().sqrt() / kept)
 }
 
-/// Makes the kubelet's three calls for a container, without the noise of the runtime.
+/// Times the three device plugin calls that the kubelet makes for a container, without involving the container runtime.
 fn plugin_calls(lab: &Lab<'_>, rounds: usize) -> Result<()> {
     let socket = lab.on_node("/var/lib/kubelet/device-plugins/corten-1.sock")?;
     let preference = api::ContainerPreferredAllocationRequest {

@@ -27,7 +27,7 @@ use crate::api::median;
 const BURSTS: [usize; 2] = [1, 32];
 /// Number of measurements per server, of which the median is reported, because the speed of the host varies over time.
 const ROUNDS: usize = 11;
-/// Each workload asks for this many names in turn.
+/// The number of distinct names that each workload cycles through. It must fit in one byte; see [`load`].
 const NAMES: usize = 100;
 /// Number of distinct names that are queried to fill the cache before memory is measured.
 const FILLING_NAMES: usize = 10_000;
@@ -127,6 +127,7 @@ async fn cluster(services: usize, upstream: &str) -> Result<Stack> {
     let clients = [stack.client()?];
     let config_map = json!({"metadata": {"name": "cluster-dns"}, "data": {"forward": format!(". {upstream}")}});
     clients[0].create(resource::CONFIGMAPS, Some("kube-system"), &config_map).await?;
+    // Even indexes create a Service, and odd indexes create its EndpointSlice.
     create_all(&clients, 2 * services, |at| {
         let number = at / 2;
         let ports = json!([{"name": "http", "port": 80}]);
@@ -166,7 +167,7 @@ impl Server {
         Ok([times.len() as f64 / used.as_secs_f64(), p99.as_secs_f64() * 1e6])
     }
 
-    /// Measures the memory with a full cache, after each kind of query.
+    /// Fills the cache, runs each workload once, and returns the PSS, anonymous memory and RSS in MB.
     fn memory(&self) -> Result<[f64; 3]> {
         for round in 0..FILLING_NAMES / NAMES {
             load(self.port, &queries(&format!("www{round}.example#.org."))?, 0, NAMES, 1)?;
@@ -204,6 +205,8 @@ fn load(port: u16, queries: &[Vec<u8>], code: u8, count: usize, burst: usize) ->
         }
         for _ in 0..burst {
             socket.recv(&mut response)?;
+            // In the DNS header, byte 1 is the low byte of the ID, the low four bits of byte 3 are the response code,
+            // and byte 7 is the low byte of the number of answers.
             times.push(sent[usize::from(response[1]) % NAMES].elapsed());
             let found = response[3] & 0x0f;
             let answers = response[7];

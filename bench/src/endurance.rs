@@ -39,6 +39,7 @@ async fn start(corten: &Path, nodes: usize) -> Result<(Stack, Client)> {
     stack.start_component(Component::ControllerManager)?;
     let client = stack.client()?;
     hollow::register(std::slice::from_ref(&client), nodes).await?;
+    // The label multiplies the namespace's resource limits (see `docs/budgets.md`) by 100.
     let metadata = json!({"name": NAMESPACE, "labels": {(node_services::budget::LABEL): "100"}});
     let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata});
     client.create(NAMESPACES, None, &namespace).await?;
@@ -63,11 +64,13 @@ pub async fn churn(corten: &Path, nodes: usize, rate: u32, length: Duration, lif
         START.as_millis()
     );
     let failed = Arc::new(AtomicUsize::new(0));
+    // The creation times of the pods that are not running yet, by name.
     let mut created = HashMap::new();
-    let mut ran = Vec::new();
+    let mut latencies = Vec::new();
     let mut number = 0_usize;
     let mut create_ticks = tokio::time::interval(Duration::from_secs(1) / rate.max(1));
     let mut lines = tokio::time::interval(PROGRESS_INTERVAL);
+    // Skip the first tick, which completes immediately.
     lines.tick().await;
     let begun = Instant::now();
     let mut samples: Vec<(f64, Memory)> = Vec::new();
@@ -84,11 +87,11 @@ pub async fn churn(corten: &Path, nodes: usize, rate: u32, length: Duration, lif
                 && &*pod.status.phase == "Running"
                 && let Some(since) = created.remove(&*pod.metadata.name)
             {
-                ran.push(since.elapsed());
+                latencies.push(since.elapsed());
             },
             _ = lines.tick() => {
                 let memory = stack.memory_in_detail();
-                line(begun.elapsed(), number, created.len(), &mut ran, &memory);
+                line(begun.elapsed(), number, created.len(), &mut latencies, &memory);
                 samples.push((begun.elapsed().as_secs_f64() / 60.0, memory));
             }
         }
@@ -96,7 +99,7 @@ pub async fn churn(corten: &Path, nodes: usize, rate: u32, length: Duration, lif
     report(&stack, "at the end");
     let failed = failed.load(Ordering::Relaxed);
     ensure!(failed == 0, "{failed} requests failed");
-    flat(&samples)
+    check_memory_is_flat(&samples)
 }
 
 /// Creates a pod, deletes it after `lifetime`, and counts failed requests in `failed`.
@@ -114,29 +117,40 @@ async fn create_and_delete(client: Client, name: String, lifetime: Duration, fai
     }
 }
 
-/// Prints a progress line, and clears the startup latencies in `ran` for the next interval.
-fn line(at: Duration, created: usize, waiting: usize, ran: &mut Vec<Duration>, memory: &[(&'static str, [u64; 2])]) {
-    ran.sort();
-    let part = |percent: usize| ran.get(ran.len() * percent / 100).map_or(0, Duration::as_millis);
+/// Prints a progress line, and clears the startup latencies in `latencies` for the next interval.
+fn line(
+    at: Duration,
+    created: usize,
+    waiting: usize,
+    latencies: &mut Vec<Duration>,
+    memory: &[(&'static str, [u64; 2])],
+) {
+    latencies.sort();
+    let part = |percent: usize| latencies.get(latencies.len() * percent / 100).map_or(0, Duration::as_millis);
     let memory: Vec<String> = memory.iter().map(|(name, [resident, own])| format!("{name} {resident}/{own}")).collect();
     println!(
         "  {:>4} s: {created} made, {waiting} not yet Running; {} ran: p50 {} ms, p99 {} ms; MiB resident/own: {}",
         at.as_secs(),
-        ran.len(),
+        latencies.len(),
         part(50),
         part(99),
         memory.join(", ")
     );
-    ran.clear();
+    latencies.clear();
 }
 
-/// Checks that no process grows in the second half of the run.
-fn flat(samples: &[(f64, Memory)]) -> Result<()> {
+/// Checks that no process grows by more than [`SLOPE_MAX`] in the second half of the run. Each sample has its time in
+/// minutes.
+fn check_memory_is_flat(samples: &[(f64, Memory)]) -> Result<()> {
     let half = &samples[samples.len() / 2..];
     let Some((_, processes)) = half.first() else { return Ok(()) };
     let mut failures = Vec::new();
     for (i, (name, _)) in processes.iter().enumerate() {
-        let points: Vec<(f64, f64)> = half.iter().map(|(at, all)| (*at, all[i].1[1] as f64)).collect();
+        let anonymous_mib = |memory: &Memory| {
+            let (_, [_, anonymous]) = memory[i];
+            anonymous as f64
+        };
+        let points: Vec<(f64, f64)> = half.iter().map(|(minutes, memory)| (*minutes, anonymous_mib(memory))).collect();
         let slope = slope(&points);
         println!("  {name}: {slope:+.1} MiB of anonymous memory per minute");
         if slope > SLOPE_MAX {
@@ -162,8 +176,9 @@ fn slope(points: &[(f64, f64)]) -> f64 {
 /// Fails a percentage of the nodes and waits until a Deployment has recovered on the rest.
 pub async fn loss(corten: &Path, nodes: usize, pods: usize, percent: usize) -> Result<()> {
     let (stack, client) = start(corten, nodes).await?;
+    // The number of nodes that the simulation treats as failed.
     let lost = Arc::new(AtomicUsize::new(0));
-    let living = tokio::spawn(hollow::simulate_with_failures(stack.client()?, nodes, START, Arc::clone(&lost)));
+    let hollow_nodes = tokio::spawn(hollow::simulate_with_failures(stack.client()?, nodes, START, Arc::clone(&lost)));
     let mut desired = deployment(0, pods);
     let tolerations = ["not-ready", "unreachable"].map(|condition| {
         json!({"key": format!("node.kubernetes.io/{condition}"), "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": TOLERATION_SECONDS})
@@ -182,7 +197,7 @@ pub async fn loss(corten: &Path, nodes: usize, pods: usize, percent: usize) -> R
     let watching = tokio::spawn(watch(stack.client()?, dead, pods, begun, done));
     let outcome = tokio::time::timeout(RECOVERY_TIMEOUT, ended).await;
     watching.abort();
-    living.abort();
+    hollow_nodes.abort();
     report(&stack, "after the loss");
     ensure!(outcome.is_ok(), "the pods were not all available elsewhere after {} s", RECOVERY_TIMEOUT.as_secs());
     println!("  all pods run on living nodes after {:.1} s", begun.elapsed().as_secs_f64());
@@ -226,6 +241,14 @@ mod tests {
         assert!((slope(&[(0.0, 1.0), (1.0, 3.0), (2.0, 5.0)]) - 2.0).abs() < 1e-9);
         assert!(slope(&[(0.0, 4.0), (1.0, 4.0)]).abs() < 1e-9);
         assert!(slope(&[(1.0, 4.0)]).abs() < 1e-9);
-        assert!(flat(&[(0.0, vec![("p", [9, 1])]), (1.0, vec![("p", [9, 1])]), (2.0, vec![("p", [9, 21])])]).is_err());
+        // The anonymous memory grows from 1 to 21 MiB in the last minute, which exceeds the limit.
+        assert!(
+            check_memory_is_flat(&[
+                (0.0, vec![("p", [9, 1])]),
+                (1.0, vec![("p", [9, 1])]),
+                (2.0, vec![("p", [9, 21])])
+            ])
+            .is_err()
+        );
     }
 }

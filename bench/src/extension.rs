@@ -24,7 +24,7 @@ const CONNECTIONS: usize = 16;
 const ROUNDS: usize = 5;
 /// The length of the lists that are measured.
 const LISTED: usize = 1000;
-/// Upstream delays every create until a definition is five seconds old.
+/// The wait after a configuration change. Upstream delays creates until their CustomResourceDefinition is 5 s old.
 const SETTLING: std::time::Duration = std::time::Duration::from_secs(6);
 const GROUP: &str = "example.com";
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
@@ -49,8 +49,9 @@ pub struct Options {
 
 /// The results for one server.
 struct Figures {
-    /// Creates, gets and lists per second.
+    /// Creates, gets and lists per second, for custom resources.
     custom: [f64; 3],
+    /// The same rates for ConfigMaps.
     built_in: [f64; 3],
     memory_mib: f64,
     anonymous_mib: f64,
@@ -136,6 +137,7 @@ async fn memory(programs: &Path, instances: usize, crds: Option<&Path>) -> Resul
     tokio::time::sleep(SETTLING).await;
     for (first, definition) in definitions.iter().enumerate() {
         let Some(version) = Version::served(definition).pop() else { continue };
+        // The seed is arbitrary but fixed, so that both servers get the same objects.
         let instance = version.valid_instance(&mut server, &mut Random(25)).await?;
         for number in (first..instances).step_by(definitions.len()) {
             server.expect(Method::POST, &version.collection(), "application/json", &named(&instance, number)).await?;
@@ -145,7 +147,8 @@ async fn memory(programs: &Path, instances: usize, crds: Option<&Path>) -> Resul
     Ok([resident_mib(pid) as f64, anonymous_mib(pid) as f64])
 }
 
-/// Defines widgets in several groups, and returns the median time until the first of them is accepted.
+/// Creates a Widget CustomResourceDefinition in several API groups, and returns the median milliseconds from creating a
+/// definition until the server accepts a Widget.
 async fn first_instance(server: &Server) -> Result<f64> {
     let mut session = server.open().await?;
     let mut times = Vec::new();
@@ -163,8 +166,8 @@ async fn first_instance(server: &Server) -> Result<f64> {
     Ok(median(times))
 }
 
-/// Returns the rates of creates, gets and lists. Each round has a namespace for the objects that it lists, and one for
-/// the others.
+/// Returns the rates of creates, gets and lists. Each round uses two new namespaces: one for the objects that are
+/// listed, and one for those whose creation is measured.
 async fn rates(server: &Server, path: &str, object: &Value, round: usize, requests: usize) -> Result<[f64; 3]> {
     let collection = async |purpose: &str| {
         let name = format!("{}-{purpose}-{round}", object["kind"].as_str().unwrap_or_default().to_lowercase());
@@ -180,7 +183,8 @@ async fn rates(server: &Server, path: &str, object: &Value, round: usize, reques
     Ok([creates, rate(server, &format!("{created}/o0"), vec![None; requests]).await?, lists])
 }
 
-/// Sends requests over several connections: a POST where there is a body, else a GET.
+/// Sends one request per entry of `bodies` over several connections, and returns the requests per second. An entry with
+/// a body is a POST, and `None` is a GET.
 async fn rate(server: &Server, path: &str, bodies: Vec<Option<Bytes>>) -> Result<f64> {
     let sessions = try_join_all((0..CONNECTIONS).map(|_| server.open())).await?;
     let share = async |(first, mut session): (usize, Session)| {
@@ -202,6 +206,7 @@ async fn rate(server: &Server, path: &str, bodies: Vec<Option<Bytes>>) -> Result
 /// costs, so each request is compared with the same request to a second server that has neither.
 async fn admission_latencies(programs: &Path, server: &Server, requests: usize) -> Result<(f64, f64)> {
     let (_stack, control) = start(programs).await?;
+    // This installs the Widget definition on the second server. The measured time is not needed.
     first_instance(&control).await?;
     let webhook = Webhook::start().await?;
     let hook = templates::configuration("hook", json!({}), GROUP, &webhook.url(), &webhook.ca);
@@ -211,8 +216,8 @@ async fn admission_latencies(programs: &Path, server: &Server, requests: usize) 
     Ok((policy - plain, webhook - plain))
 }
 
-/// Returns the median microseconds by which a create takes longer on the first server, while that has these admission
-/// objects. It is a dry run, since the store's latency would drown the result.
+/// Installs the admission `objects` on `server`, and returns the median microseconds by which a create takes longer
+/// there than on `control`. The creates are dry runs, because the latency of the store would hide the difference.
 async fn delay_with([server, control]: [&Server; 2], objects: &[(&str, Value)], requests: usize) -> Result<f64> {
     let mut sessions = [server.open().await?, control.open().await?];
     for (resource, object) in objects {

@@ -1,7 +1,7 @@
 //! Compares the HTTP throughput of Corten's gateway with that of Debian's nginx, in requests per second of the proxy's
 //! CPU time.
 //!
-//! The namespace is provided by `Lab`, the test network that also runs an API server.
+//! Both proxies run in the network namespace of a `Lab`, a test network that also has an API server.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -34,7 +34,7 @@ pub fn run(corten: &Path, rounds: usize, requests: usize) -> Result<()> {
 }
 
 async fn compare(lab: &Lab, corten: &Path, rounds: usize, requests: usize) -> Result<()> {
-    // The gateway refuses endpoints on loopback.
+    // The backend listens on the node's address, because the gateway refuses endpoints on loopback.
     let ip = NODE_ADDRESS.address(Family::IPv4);
     let listener = TcpListener::bind((ip, TARGET_PORT)).await?;
     let backend = listener.local_addr()?;
@@ -73,7 +73,7 @@ async fn gateway(lab: &Lab, corten: &Path, listen: SocketAddr) -> Result<Proxy> 
     let ingress = json!({"apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "metadata": {"name": "shop"},
         "spec": {"ingressClassName": "corten", "rules": [{"host": "shop.example", "http": {"paths": paths}}]}});
     lab.client.create(INGRESSES, NAMESPACE, &ingress).await?;
-    // In a cluster, the leading gateway creates this Service and so chooses the port.
+    // The gateway listens on this Service's target port. In a cluster, the elected gateway leader creates the Service.
     let frontend = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "gateway-ingress"},
         "spec": {"ports": [{"port": 80, "targetPort": listen.port()}]}});
     lab.client.create(SERVICES, Some("kube-system"), &frontend).await?;
@@ -110,9 +110,11 @@ fn nginx(listen: SocketAddr, backend: SocketAddr) -> Result<Nginx> {
     Nginx::start(None, &config)
 }
 
-/// Returns the requests per second of the CPU time of `task`, on connections that are warm.
+/// Returns the requests per second of CPU time. `task` is the /proc directory of the thread or process to measure. Each
+/// connection is warmed up with a few requests first.
 async fn measure(address: SocketAddr, task: &Path, requests: usize) -> Result<f64> {
     let seconds = || -> Result<f64> {
+        // The first field of `schedstat` is the CPU time in nanoseconds.
         let text = std::fs::read_to_string(task.join("schedstat"))?;
         Ok(text.split(' ').next().unwrap_or_default().parse::<f64>()? / 1e9)
     };

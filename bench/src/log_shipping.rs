@@ -1,5 +1,5 @@
-//! Measures the shipping of pods' logs beside Debian's rsyslog, which reads the same files at the same time. Both
-//! send syslog over TCP to a receiver that only counts.
+//! Compares the cost of shipping pod logs with that of Debian's rsyslog, which reads the same files at the same time.
+//! Both send syslog over TCP to a receiver that only counts lines.
 
 use std::fs::{self, File};
 use std::io::{Read as _, Write as _};
@@ -25,6 +25,7 @@ const CLUSTER: &str = "logbench";
 const PORTS: [u16; 2] = [6010, 6011];
 /// Lines are written in this many batches per second, to approximate a steady rate.
 const TICKS_A_SECOND: u64 = 200;
+/// The timeout for all written lines to arrive at both receivers.
 const LIMIT: Duration = Duration::from_secs(120);
 
 #[derive(clap::Args)]
@@ -67,6 +68,7 @@ pub fn run(options: &Options) -> Result<()> {
         let ours = plugin::children(&plugin::init_process(context)?)?.into_iter().find(is_ours);
         let pids = [ours.context("telemetry does not run")?.parse()?, rsyslog.0.id()];
         let mut written = 0;
+        // Writes logs for `seconds`, waits until they arrive, and returns the CPU time of Corten and of rsyslog.
         let mut ship = |seconds| {
             written += write(&files, options.rate, seconds)?;
             context.within(LIMIT, "all lines", || {
@@ -76,6 +78,7 @@ pub fn run(options: &Options) -> Result<()> {
             })?;
             anyhow::Ok([processor_time(pids[0])?, processor_time(pids[1])?])
         };
+        // The first two seconds are a warm-up.
         let (before, after) = (ship(2)?, ship(options.seconds)?);
         let [ours, theirs] = [0, 1].map(|at| (after[at] - before[at]).as_secs_f64() * 1e3 / options.seconds as f64);
         println!("{:<30}{:>10}{:>10}{:>8}   target", "", "ours", "rsyslog", "ratio");
@@ -132,7 +135,8 @@ fn start_rsyslog(root: &Path, network: &Path) -> Result<Rsyslog> {
     command.args(["/usr/sbin/rsyslogd", "-n", "-iNONE", "-f", "/config"]).spawn().map(Rsyslog).context("nsenter")
 }
 
-/// Writes each line by itself, as the runtime does, and returns their number.
+/// Writes `rate` lines per second and returns their total number. Like the container runtime, it makes one write call
+/// per line.
 fn write(files: &[File], rate: u64, seconds: u64) -> Result<u64> {
     let (start, mut written) = (Instant::now(), 0);
     for tick in 1..=seconds * TICKS_A_SECOND {

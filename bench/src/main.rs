@@ -241,7 +241,7 @@ enum Bench {
 fn main() -> Result<()> {
     let Arguments { bench, program } = Arguments::parse();
     program.install();
-    // Some benchmarks use the development build for the servers around the one that they measure.
+    // Build the development binary too. Some benchmarks run their supporting servers from it.
     image::host_binaries(&["corten"])?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     match bench {

@@ -1,8 +1,8 @@
 //! Measures pod startup latency on a real node with the image present, sequentially and concurrently, broken down into
 //! API server, scheduler, kubelet and runtime. Also measures the idle kubelet.
 //!
-//! The first two parts come from responses and watch events, the runtime's from
-//! `kubelet_runtime_operations_duration_seconds`.
+//! The times of the API server and the scheduler are derived from responses and watch events. The container runtime's
+//! time comes from the metric `kubelet_runtime_operations_duration_seconds`.
 
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
@@ -51,7 +51,7 @@ pub async fn run(kubeconfig: &Path, sequential: usize, parallel: usize, counts: 
         "{:<20} {:>8} {:>8} {:>8} {:>8} {:>10} {:>8} {:>8} {:>8}   own share: target {OWN_SHARE_MS}",
         "milliseconds per pod", "total", "p99", "runtime", "API", "scheduler", "kubelet", "of it", "own"
     );
-    // Warm up: the first pod pays for lazy initialization.
+    // Warm up with one pod, whose start includes one-time initialization.
     stage.cycle(1).await?;
     let mut rows = Vec::new();
     let before = operations(&stage.metrics().await?);
@@ -71,7 +71,7 @@ pub async fn run(kubeconfig: &Path, sequential: usize, parallel: usize, counts: 
 
 fn pod(number: usize) -> Value {
     let name = format!("bench-pods-{number}");
-    // This command exits promptly on SIGTERM.
+    // With the argument `caught`, the test program exits promptly on SIGTERM.
     let container = json!({"name": "main", "image": "corten.local/test-web:v1", "args": ["caught"]});
     let spec = json!({"terminationGracePeriodSeconds": 5, "containers": [container]});
     json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {"bench": "pods"}}, "spec": spec})
@@ -114,13 +114,14 @@ impl Stage {
         };
         // Read events while requests are in flight, because their arrival time is measured.
         let creations = try_join_all(numbers.into_iter().map(create));
+        // By pod UID: when the pod was first seen bound, and when it was first seen running.
         let mut seen: HashMap<String, (Option<Instant>, Option<Instant>)> = HashMap::new();
         tokio::pin!(creations);
         let mut times: Option<HashMap<String, Times>> = None;
         let deadline = tokio::time::Instant::now() + TIMEOUT;
         loop {
             if let Some(times) = &times
-                && times.keys().all(|uid| seen.get(uid).is_some_and(|s| s.1.is_some()))
+                && times.keys().all(|uid| seen.get(uid).is_some_and(|(_, running)| running.is_some()))
             {
                 break;
             }
@@ -168,7 +169,7 @@ impl Stage {
         Ok(self.client.get_text(&format!("/api/v1/nodes/{}/proxy/metrics", self.node)).await?)
     }
 
-    /// Measures the kubelet's idle resource usage.
+    /// Lets the kubelet settle for [`IDLE_DURATION`], and then measures its CPU and memory usage for the same duration.
     async fn measure_idle(&self, pods: usize) -> Result<()> {
         tokio::time::sleep(IDLE_DURATION).await;
         let figure = |text: &str, name: &str| -> f64 {
@@ -192,17 +193,18 @@ impl Stage {
 /// Records when a pod was first seen bound to a node, and when it was first seen running.
 fn record_progress(seen: &mut HashMap<String, (Option<Instant>, Option<Instant>)>, pod: &Value) {
     let uid = pod["metadata"]["uid"].as_str().unwrap_or_default();
-    let entry = seen.entry(uid.to_owned()).or_default();
+    let (bound, running) = seen.entry(uid.to_owned()).or_default();
     if pod["spec"]["nodeName"].is_string() {
-        entry.0.get_or_insert_with(Instant::now);
+        bound.get_or_insert_with(Instant::now);
     }
     if pod["status"]["phase"] == "Running" {
-        entry.1.get_or_insert_with(Instant::now);
+        running.get_or_insert_with(Instant::now);
     }
 }
 
-/// Prints one row. The kubelet's share is the time on the node minus the runtime's work, and includes waiting for
-/// status queries. Calls overlap when pods start concurrently.
+/// Prints one row. `before` and `after` are the results of [`operations`] around the pod starts. The kubelet's share is
+/// the time on the node minus the runtime's work, and includes waiting for status queries. The shares are approximate
+/// when pods start concurrently, because their CRI calls overlap.
 fn report(title: &str, rows: &[Times], before: &HashMap<String, f64>, after: &HashMap<String, f64>) {
     #[expect(clippy::cast_precision_loss, reason = "some hundreds of pods")]
     let pods = rows.len().max(1) as f64;
@@ -210,8 +212,9 @@ fn report(title: &str, rows: &[Times], before: &HashMap<String, f64>, after: &Ha
         rows.iter().filter_map(part).map(|d| d.as_secs_f64() * 1000.0).sum::<f64>() / pods
     };
     let starting: HashSet<&str> = STARTING.into();
-    let spent = |wanted: bool| {
-        let selected = after.iter().filter(|(operation, _)| starting.contains(operation.as_str()) == wanted);
+    // Returns the milliseconds per pod in the `STARTING` operations (true) or in status queries (false).
+    let spent = |is_starting: bool| {
+        let selected = after.iter().filter(|(operation, _)| starting.contains(operation.as_str()) == is_starting);
         // Teardown calls are not part of startup.
         let selected =
             selected.filter(|(operation, _)| !operation.starts_with("stop_") && !operation.starts_with("remove_"));

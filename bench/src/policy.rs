@@ -22,7 +22,7 @@ const POLICIES: Resource = Resource::new("networking.k8s.io", "v1", "networkpoli
 const DEFAULT: Option<&str> = Some("default");
 const TARGET_MILLISECONDS: f64 = 50.0;
 const TARGET_MEMORY_MB: f64 = 10.0;
-/// Host ports of the measured pod. Each change opens one and closes the other.
+/// Host ports of the measured pod. Each policy change allows one of these ports and blocks the other.
 const PORTS: [u16; 2] = [7000, 7001];
 /// A port that stays silent for this long counts as closed.
 const SILENCE: Duration = Duration::from_millis(100);
@@ -60,7 +60,7 @@ fn server() -> Value {
         "spec": {"containers": [{"name": "main", "image": "corten.local/test-web:v1", "args": args, "ports": ports}]}})
 }
 
-/// Creates running pods of 50 applications on a Node without a machine.
+/// Creates pod objects for 50 applications and marks them as running, on a Node that exists only in the API.
 async fn add_pods(client: &Client, pods: usize) -> Result<()> {
     client.create(NODES, None, &json!({"metadata": {"name": "far"}})).await?;
     let add = |index: usize| async move {
@@ -83,6 +83,8 @@ fn policy(name: &str, peers: &Value, port: u16) -> Value {
     json!({"metadata": {"name": name}, "spec": {"podSelector": {"matchLabels": {"app": "server"}}, "ingress": [rule]}})
 }
 
+/// Creates `others` additional policies, and then changes the measured policy `changes` times. Returns the time from
+/// each update request until the newly allowed port answers.
 async fn change_policy(context: &Context, client: &Client, others: usize, changes: u16) -> Result<Vec<Duration>> {
     for index in 0..others {
         let peers = json!([{"podSelector": {"matchLabels": {"app": format!("app-{index}")}}}]);
@@ -92,6 +94,7 @@ async fn change_policy(context: &Context, client: &Client, others: usize, change
     let address = |change: u16| SocketAddr::from((context.node().address, PORTS[usize::from(change % 2)]));
     let mut times = Vec::new();
     for change in 0..changes {
+        // Wait until the port is blocked, so that the next answer proves that the change has taken effect.
         let closed = async {
             while timeout(SILENCE, first_answer(socket(context, address(change))?)).await.is_ok() {}
             anyhow::Ok(())
@@ -111,7 +114,7 @@ async fn change_policy(context: &Context, client: &Client, others: usize, change
     Ok(times)
 }
 
-/// Opens a socket on the nodes' network.
+/// Opens a UDP socket to `server` in the network namespace of the LAN that connects the nodes.
 fn socket(context: &Context, server: SocketAddr) -> Result<UdpSocket> {
     let segment = context.cluster.folder.join("segment.ns");
     let socket = linux::netns::run_in(&segment, || std::net::UdpSocket::bind("0.0.0.0:0"))??;

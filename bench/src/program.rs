@@ -35,14 +35,15 @@ pub fn corten() -> Result<PathBuf> {
     }
 }
 
-/// Builds an image around [`corten`], apart from the image that tests use.
+/// Builds an OS image that contains [`corten`]. The image has its own name, so it does not replace the image of the
+/// tests.
 pub fn image(hardware: &Hardware) -> Result<Artifacts> {
     let is_release = matches!(CHOICE.get_or_init(Choice::default), Choice { corten: None, dev: false });
     Artifacts::build_named(hardware, "benchmark", corten()?, is_release)
 }
 
-/// Warns unless this program is a release build. That matters for benchmarks whose measured code runs in this process
-/// instead of in [`corten`].
+/// Warns unless the benchmark program itself is a release build. This matters when the measured code runs in this
+/// process instead of in [`corten`].
 pub fn warn_unless_release(what: &str) -> Result<()> {
     if !std::env::current_exe()?.ends_with("release/bench") {
         eprintln!(

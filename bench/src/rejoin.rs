@@ -18,6 +18,7 @@ const TARGET_LATER_SECONDS: f64 = 5.0;
 
 pub fn run(driver: DriverName, rounds: u8) -> Result<()> {
     let artifacts = crate::program::image(&Hardware::default())?;
+    // Boots a cluster with one worker, calls `measure` once per round, and removes the cluster.
     let on_cluster = |control_planes, measure: &mut dyn FnMut(&Context) -> Result<()>| {
         down::down(CLUSTER)?;
         let cluster = up::configure(CLUSTER, driver, Size { control_planes, workers: 1 }, &artifacts)?;
@@ -78,7 +79,7 @@ fn time_to_return(context: &Context, node: &Node) -> Result<f64> {
     Ok(start.elapsed().as_secs_f64())
 }
 
-/// Returns the time of the last report, if that was Ready.
+/// Returns the Node's last heartbeat in Unix seconds, or `None` if the Node is not Ready.
 fn reported_ready(context: &Context, node: &Node) -> Result<Option<i64>> {
     let node = context.get(&format!("node {} --request-timeout=2s", node.name))?;
     let ready = condition(&node, "Ready").filter(|ready| ready["status"] == "True");

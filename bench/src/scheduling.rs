@@ -43,7 +43,7 @@ impl PartialObject for Placed {
     }
 }
 
-/// Measures a shape on a stack of its own with these programs ([`Stack::start`]), or on the cluster of a kubeconfig.
+/// Measures a shape on the cluster of `kubeconfig`. Without a kubeconfig, it starts a new [`Stack`] from `programs`.
 pub async fn run(shape: &Shape, sizes: &Sizes, kubeconfig: Option<&Path>, programs: &Path) -> Result<()> {
     let stack = match kubeconfig {
         Some(_) => None,
@@ -82,6 +82,7 @@ pub async fn run_on(shape: &Shape, sizes: &Sizes, kubeconfig: Option<&Path>, sta
         tokio::spawn(follow(client()?, PODS, "metadata.namespace=bench", sender, |delta: Delta<Placed>| delta));
     let before_pod = shape.before_pod;
     let measured_pod = shape.pod;
+    // In the shape "Unschedulable", the pods that are created beforehand fit no node and are never bound.
     let bound_before = if shape.name == "Unschedulable" { 0 } else { before };
     let creating =
         create_all(&clients, before, move |n| (PODS, Some("bench"), without_uid(pod("before", n, before_pod))));
@@ -105,7 +106,7 @@ pub async fn run_on(shape: &Shape, sizes: &Sizes, kubeconfig: Option<&Path>, sta
     Ok(())
 }
 
-/// Removes the template's UID, which only the benchmark without a server needs.
+/// Removes the template's UID, because the API server assigns one. Only the in-process benchmark needs a preset UID.
 fn without_uid(mut pod: serde_json::Value) -> serde_json::Value {
     if let Some(metadata) = pod["metadata"].as_object_mut() {
         metadata.remove("uid");
@@ -113,7 +114,7 @@ fn without_uid(mut pod: serde_json::Value) -> serde_json::Value {
     pod
 }
 
-/// Waits until `count` pods of a kind are bound and returns the binding times.
+/// Waits until `count` pods whose names begin with `kind` are bound, and returns the binding times.
 async fn until_bound(deltas: &mut mpsc::Receiver<Delta<Placed>>, kind: &str, count: usize) -> Result<Vec<Instant>> {
     let mut bound = std::collections::HashSet::new();
     let mut times = Vec::new();
@@ -142,7 +143,7 @@ fn report(
     bound: &[Instant],
 ) {
     let rate = measured as f64 / elapsed.as_secs_f64();
-    // Upstream's average: pods that were bound in each second.
+    // Count the pods that were bound in each second, which is how upstream samples throughput.
     let mut seconds = vec![0_usize; usize::try_from(elapsed.as_secs()).unwrap_or(0) + 1];
     if let Some(first) = bound.first() {
         for at in bound {
@@ -160,9 +161,11 @@ fn report(
 
 async fn report_stack(stack: &Stack, before: &[(&'static str, f64)]) -> Result<()> {
     let memory = stack.memory_in_detail();
-    for ((name, [resident, own]), ((_, now), (_, then))) in memory.iter().zip(stack.cpu_usage().iter().zip(before)) {
+    for ((name, [resident, anonymous]), ((_, now), (_, then))) in
+        memory.iter().zip(stack.cpu_usage().iter().zip(before))
+    {
         println!(
-            "  {name:<16} {resident:>6} MiB resident, {own:>6} MiB anonymous, {:>6.2} s CPU during the measurement",
+            "  {name:<16} {resident:>6} MiB resident, {anonymous:>6} MiB anonymous, {:>6.2} s CPU during the measurement",
             now - then
         );
     }
@@ -197,6 +200,7 @@ mod tests {
                 "scheduler_scheduling_attempt_duration_seconds_bucket{{profile=\"default-scheduler\",result=\"scheduled\",le=\"{le}\"}} {count}\n"
             )
         };
+        // The counts are cumulative: of 100 attempts, 90 took at most 1 ms and 99 took at most 2 ms.
         let text = line("0.001", 90) + &line("0.002", 99) + &line("+Inf", 100);
         assert_eq!(quantile(&text, 0.5), Some(0.001));
         assert_eq!(quantile(&text, 0.99), Some(0.002));

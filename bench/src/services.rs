@@ -40,6 +40,7 @@ pub fn run(counts: &[u32], changes: usize, peer: Option<&Path>) -> Result<()> {
     let corten = crate::program::corten()?;
     let proxies = [Some(("corten", corten.as_path())), peer.map(|peer| ("upstream", peer))];
     Lab::run(|lab| {
+        // The label multiplies the namespace's resource limits (see `docs/budgets.md`) by 100.
         let raised = client::Patch::Merge(json!({"metadata": {"labels": {(node_services::budget::LABEL): "100"}}}));
         lab.runtime.block_on(lab.client.patch(client::resource::NAMESPACES, None, "default", None, &raised))?;
         let spec = json!({"clusterIP": PROBE.address(IPv4)});
@@ -118,7 +119,7 @@ fn first_packet(count: u32) -> Result<Duration> {
     let mut times = Vec::new();
     for packet in 0..PACKETS {
         let socket = socket(AddressFamily::Inet, SockType::Stream, SockFlag::SOCK_NONBLOCK, None)?;
-        // A prime stride reaches all parts of the maps.
+        // Stepping by the prime 7919 spreads the connections over all Services.
         let target = SockaddrIn::from(SocketAddrV4::new(cluster_ip(packet * 7919 % count), 80));
         let start = Instant::now();
         let result = connect(socket.as_raw_fd(), &target);
@@ -129,8 +130,8 @@ fn first_packet(count: u32) -> Result<Duration> {
     Ok(times[times.len() / 2])
 }
 
-/// Moves the probe between one endpoint and two others, and formats the median and the 99th percentile of the time
-/// until a connection arrives at the new one.
+/// Switches the [`PROBE`] Service back and forth between two sets of endpoints. Returns the median and the 99th
+/// percentile of the milliseconds until a connection reaches a new endpoint, formatted as table cells.
 fn change_times(lab: &Lab, changes: usize) -> Result<String> {
     let [first, second] = LOCAL_ENDPOINTS;
     let mut times = Vec::new();
@@ -147,7 +148,7 @@ fn change_times(lab: &Lab, changes: usize) -> Result<String> {
     Ok(format!("{:.1} {:>8.1}", times[times.len() / 2], times[times.len() * 99 / 100]))
 }
 
-/// Connects to the probe until one of these endpoints answers, and returns the time of that.
+/// Connects to the [`PROBE`] Service until one of `hosts` answers, and returns the time of that connection.
 fn answer_of_any(hosts: &[Host]) -> Result<Instant> {
     let start = Instant::now();
     while start.elapsed() < TIMEOUT {
@@ -174,6 +175,7 @@ fn foreign_set(lab: &Lab, size: u32) -> Result<()> {
     batch.add_table();
     batch.add_set(&Set { name: "blocked".to_owned(), key: vec![Type::Address(family)], kind: SetKind::Intervals });
     for number in 0..size {
+        // Use every second address, so that no two elements form one interval.
         let address = IpAddr::from(Ipv4Addr::from_bits(Ipv4Addr::new(100, 64, 0, 0).to_bits() + 2 * number));
         batch.add_element("blocked", &Key::new().network(address.into()), None);
     }

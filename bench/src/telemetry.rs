@@ -60,7 +60,7 @@ impl Drop for Prometheus {
     }
 }
 
-/// A process and the directory of its history.
+/// A measured process and the directory of its time series database.
 struct Subject {
     pid: u32,
     data: PathBuf,
@@ -95,7 +95,7 @@ pub fn run(options: &Options) -> Result<()> {
     })
 }
 
-/// Returns the pods once all have their addresses.
+/// Creates the pods that are scraped, and returns them once all are ready.
 fn start_pods(context: &Context, options: &Options) -> Result<Vec<Value>> {
     let line = |number| format!("http_requests_total{{code=\"200\",method=\"GET\",path=\"/api/{number}\"}} {number}\n");
     let page: String = (0..options.series).map(line).collect();
@@ -146,6 +146,8 @@ fn start_prometheus(context: &Context, root: &Path, pods: &[Value]) -> Result<Pr
     command.spawn().map(Prometheus).context("nsenter")
 }
 
+/// Measures for `minutes` and prints the results. Every pair holds the value of `telemetry` first and that of
+/// Prometheus second.
 fn compare(subjects: [Subject; 2], minutes: u16) -> Result<()> {
     let both = |measure: &dyn Fn(&Subject) -> Result<f64>| anyhow::Ok([measure(&subjects[0])?, measure(&subjects[1])?]);
     let processor = |subject: &Subject| {
@@ -153,7 +155,7 @@ fn compare(subjects: [Subject; 2], minutes: u16) -> Result<()> {
         Ok(Duration::from(clock.now()?).as_secs_f64() * 1e3)
     };
     let disk = |subject: &Subject| Ok(size(&subject.data)? as f64 / 1e3);
-    let before = [both(&processor)?, both(&disk)?];
+    let (cpu_before, disk_before) = (both(&processor)?, both(&disk)?);
     let mut memory = [0.0; 2];
     for _ in 0..READINGS {
         std::thread::sleep(Duration::from_secs(60) * minutes.into() / READINGS);
@@ -163,8 +165,8 @@ fn compare(subjects: [Subject; 2], minutes: u16) -> Result<()> {
     let rate = |now: [f64; 2], before: [f64; 2]| [0, 1].map(|at| (now[at] - before[at]) / f64::from(minutes));
     println!("{:<36}{:>10}{:>12}{:>8}   target", "", "ours", "Prometheus", "ratio");
     row("anonymous memory, MB", memory, "at most 0.1");
-    row("processor time, ms a minute", rate(both(&processor)?, before[0]), "at most 0.33");
-    row("growth on disk, kB a minute", rate(both(&disk)?, before[1]), "at most 0.5");
+    row("processor time, ms a minute", rate(both(&processor)?, cpu_before), "at most 0.33");
+    row("growth on disk, kB a minute", rate(both(&disk)?, disk_before), "at most 0.5");
     Ok(())
 }
 
@@ -177,6 +179,7 @@ fn size(path: &Path) -> Result<u64> {
     if metadata.is_dir() { fs::read_dir(path)?.map(|entry| size(&entry?.path())).sum() } else { Ok(metadata.len()) }
 }
 
+/// Requests `/metrics` over `stream` and returns the value of the metric `name`.
 fn gauge(mut stream: impl Read + Write, name: &str) -> Result<f64> {
     stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n")?;
     let page = std::io::read_to_string(stream)?;

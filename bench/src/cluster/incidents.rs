@@ -29,7 +29,7 @@ use super::workloads::{DAEMON_SET, DAEMONSETS, FIRST_NAMESPACE};
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
-/// The ways in which agents list: query, Accept and Accept-Encoding.
+/// The list requests that agents send: the query string, the Accept header and the Accept-Encoding header.
 const REQUESTS: [(&str, &str, &str); 4] = [
     ("", "application/json", "identity"),
     ("limit=500", PROTOBUF, "gzip"),
@@ -37,12 +37,13 @@ const REQUESTS: [(&str, &str, &str); 4] = [
     ("", "application/json;as=Table;g=meta.k8s.io;v=v1", "gzip"),
 ];
 
-/// Causes an outage and ends it. The administrator is measured only afterwards.
+/// The first step of an incident, which causes an outage and ends it. Write latency is not measured during this step.
 type Outage = for<'a> fn(&'a mut Test, &'a mut Report) -> LocalBoxFuture<'a, Result<()>>;
-/// Runs while the administrator is measured.
+/// The second step of an incident, during which the latency of the administrator's writes is measured.
 type Load = for<'a> fn(&'a mut Test) -> LocalBoxFuture<'a, Result<()>>;
 
 const NO_OUTAGE: Outage = |_, _| async { Ok(()) }.boxed_local();
+/// Adds no load and only waits, so that the latency is measured while the cluster recovers from the outage.
 const RECOVERY: Load = |test| tokio::time::sleep(length(test)).map(Ok).boxed_local();
 
 /// Each incident's name, outage and load. The numbers refer to issues of kubernetes/kubernetes. The last incident must
@@ -77,9 +78,9 @@ pub async fn run(test: &mut Test, report: &mut Report) -> Result<()> {
         let ((), mut latencies) = tokio::try_join!(load, probe).context(name)?;
         report.phase(name, &test.stack);
         latencies.sort_by(f64::total_cmp);
-        let slow = latencies[latencies.len() * 99 / 100];
-        let verdict = compare_with_slo(slow, CALL_SLO);
-        println!("  an administrator's write takes {slow:.2} s at the 99th percentile ({verdict})");
+        let p99 = latencies[latencies.len() * 99 / 100];
+        let verdict = compare_with_slo(p99, CALL_SLO);
+        println!("  an administrator's write takes {p99:.2} s at the 99th percentile ({verdict})");
         let harm = harm(test).await.context(name)?;
         println!("  so far, {} healthy nodes were taken for lost, and {} pods were evicted", harm.0, harm.1);
         if harm != earlier_harm {
@@ -96,8 +97,8 @@ fn length(test: &Test) -> Duration {
     test.grace.mul_f64(1.2)
 }
 
-/// Writes at least once and until the incident is over, and returns the latencies in seconds. It waits for the last
-/// write too, so one that hangs is not overlooked.
+/// Patches the DaemonSet at least once and until the incident is over, and returns the latencies in seconds. The last
+/// write is awaited too, so that a write that hangs is not overlooked.
 async fn probe(admin: &Client, is_over: &Cell<bool>) -> Result<Vec<f64>> {
     let mut latencies = Vec::new();
     while latencies.is_empty() || !is_over.get() {
@@ -135,8 +136,8 @@ async fn restart_manager(test: &mut Test, report: &mut Report) -> Result<()> {
     test.start_component(Component::ControllerManager)
 }
 
-/// Lists a resource from every node, as one ServiceAccount, and again until `duration` is over. An agent that is
-/// refused tries again within that time, like client-go.
+/// Runs one agent per node, all with the same ServiceAccount. Each agent repeats its list request until `duration` has
+/// elapsed, or until the incident ends. Like client-go, an agent retries after a response with Retry-After.
 async fn agents(test: &mut Test, plural: &'static str, duration: Duration) -> Result<()> {
     let user = format!("system:serviceaccount:{FIRST_NAMESPACE}:{DAEMON_SET}");
     let tls = test.stack.tls_of(&user, &["system:serviceaccounts"])?;
@@ -158,13 +159,14 @@ async fn agents(test: &mut Test, plural: &'static str, duration: Duration) -> Re
                 }
             }
         };
-        // With many futures, `try_join_all` reports an error only when all before it have ended.
+        // `try_join_all` is not used because, with many futures, it holds back an error until all earlier futures end.
         let agents: FuturesUnordered<_> = REQUESTS.into_iter().cycle().take(nodes).map(agent).collect();
+        // The timeout is not an error: it marks the end of the incident.
         tokio::time::timeout(length, agents.try_collect::<()>()).await.ok().transpose()?;
         println!("the agents got {} lists", served.get());
         anyhow::Ok(())
     };
-    // Real agents do not hold up their kubelets or the administrator, so these get a thread of their own.
+    // The agents get their own thread, so that they do not delay the simulated kubelets or the administrator.
     let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build();
     tokio::task::spawn_blocking(move || runtime()?.block_on(run())).await?
 }
@@ -177,6 +179,7 @@ async fn freeze_store(test: &mut Test) -> Result<()> {
     test.until("a ready API server", async || Ok(test.admin.get(NAMESPACES, None, FIRST_NAMESPACE).await.is_ok())).await
 }
 
+/// Creates a Service with an endpoint on every node, and then adds 10 % more nodes.
 async fn grow_behind_service(test: &mut Test) -> Result<()> {
     let spec = json!({"selector": {"name": DAEMON_SET}, "ports": [{"port": 80, "targetPort": "http"}]});
     test.admin
@@ -187,6 +190,7 @@ async fn grow_behind_service(test: &mut Test) -> Result<()> {
     test.until_available().await
 }
 
+/// Stops a fifth of the nodes by dropping their tasks, and waits until they are no longer Ready.
 async fn lose_nodes(test: &mut Test) -> Result<()> {
     let dead = test.nodes.div_ceil(5);
     test.running_nodes.truncate(test.nodes - dead);

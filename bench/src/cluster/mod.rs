@@ -53,7 +53,7 @@ const ATTEMPTS: usize = 5;
 /// The number of pending pod starts and deletions above which the test pauses, so as not to overload a slow control
 /// plane.
 const BACKLOG: usize = 500;
-/// Phases end by polling, since the test's own watches of all pods and workloads would add to what it measures.
+/// The test polls for the end of a phase, because watching all pods and workloads would add to the measured load.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A wait fails after this long without any change in the number of running pods.
 const TIMEOUT: Duration = Duration::from_secs(300);
@@ -106,11 +106,12 @@ struct Test {
 pub async fn run(options: Options) -> Result<()> {
     let programs = options.peer.map_or_else(program::corten, Ok)?;
     let nodes = usize::from(options.nodes);
-    // The incidents add nodes, and an agent to each.
+    // Reserve 25 % more for the incidents, which add nodes and open a further connection for a DaemonSet pod on each.
     node::reserve_descriptors(if options.incidents { nodes * 5 / 4 } else { nodes })?;
     let stack = Stack::start_api_on(Store::of(&programs), &programs, &API_FLAGS.map(str::to_owned), &[]).await?;
     let admin = stack.client()?;
     watches::define_storage(&admin).await?;
+    // A directory holds upstream's programs, whereas Corten is a single binary.
     if programs.is_dir() {
         watches::grant_to_node_services(&admin).await?;
     }
@@ -118,6 +119,7 @@ pub async fn run(options: Options) -> Result<()> {
     println!("{}: {nodes} nodes, {} workloads", programs.display(), workloads.len());
     let grace = Duration::from_secs(options.grace);
     let fleet = Arc::new(Fleet {
+        // The same ratio as that of the defaults: renewal every 10 s, and a grace period of 50 s.
         lease_period: grace / 5,
         has_policies: options.policies,
         late_watches: options.late_watches.then(|| Semaphore::new(0)),
@@ -179,7 +181,7 @@ impl Test {
         self.stack.start_component_with(component, &flags)
     }
 
-    /// Starts the nodes that do not run yet, and waits until they take pods.
+    /// Starts the nodes that are not running yet, and waits until no node has a taint that would keep pods away.
     async fn join(&mut self) -> Result<()> {
         let mut turns = tokio::time::interval(Duration::from_secs_f64(1.0 / NODES_PER_SECOND));
         for number in self.running_nodes.len()..self.nodes {
@@ -200,7 +202,7 @@ impl Test {
             self.admin.create(NAMESPACES, None, &namespace).await?;
         }
         self.admin.create(DAEMONSETS, Some(workloads::FIRST_NAMESPACE), &workloads::daemon_set(self.nodes, 1)).await?;
-        // Its pods would otherwise come on top of the pace, and count as the progress of others.
+        // Wait for the DaemonSet's pods, or `paced` would count their starts as the progress of the workloads.
         self.until("the DaemonSet's pods", async || Ok(self.running() == self.nodes)).await?;
         let create = async |workload: &Workload| {
             for (resource, object) in workload.objects() {
@@ -245,7 +247,7 @@ impl Test {
         tokio::task::block_in_place(|| names.into_iter().try_for_each(|name| self.stack.kill(name)))
     }
 
-    /// Starts the control plane, and waits until it has bound the pod of a new Deployment.
+    /// Starts the control plane, and waits until the pod of a new Deployment has been bound to a node.
     async fn resume(&mut self) -> Result<()> {
         let begun = Instant::now();
         self.stack.spawn_api()?;
@@ -269,7 +271,7 @@ impl Test {
     }
 
     async fn delete(&self) -> Result<()> {
-        // A Job's pods would stay by default.
+        // By default, deleting a Job would orphan its pods.
         let params = DeleteParams { propagation_policy: Some("Background".to_owned()), ..DeleteParams::default() };
         self.admin.delete(DAEMONSETS, Some(workloads::FIRST_NAMESPACE), workloads::DAEMON_SET, &params).await?;
         let delete = async |workload: &Workload| {
@@ -292,17 +294,17 @@ impl Test {
     /// run that takes hours.
     async fn paced(&self, pods: fn(&Workload) -> usize, act: impl AsyncFn(&Workload) -> Result<()>) -> Result<()> {
         let mut due = tokio::time::Instant::now();
-        let mut asked = self.changed_pods();
+        let mut requested_changes = self.changed_pods();
         let turns = self.workloads.iter().map(|workload| {
-            // Lost time is not made up for, which would exceed the rate.
+            // After a delay, do not catch up, because that would exceed the rate.
             due = due.max(tokio::time::Instant::now());
-            let (at, before) = (due, asked);
-            asked += pods(workload);
+            let (at, earlier_changes) = (due, requested_changes);
+            requested_changes += pods(workload);
             due += Duration::from_secs_f64(pods(workload) as f64 / self.rate);
             let act = &act;
             async move {
                 tokio::time::sleep_until(at).await;
-                self.until("earlier pods", async || Ok(before <= self.changed_pods() + BACKLOG)).await?;
+                self.until("earlier pods", async || Ok(earlier_changes <= self.changed_pods() + BACKLOG)).await?;
                 for _ in 1..ATTEMPTS {
                     let Err(error) = act(workload).await else { return Ok(()) };
                     println!("trying {}/{} again: {error:#}", workload.namespace, workload.name);
@@ -314,7 +316,7 @@ impl Test {
         stream::iter(turns).buffer_unordered(CONCURRENCY).try_collect().await
     }
 
-    /// Counts the starts and the ends of pods so far.
+    /// Returns the number of pod starts and terminations so far. A pod that has ended counts for one of each.
     fn changed_pods(&self) -> usize {
         self.running() + 2 * self.fleet.ended.load(Ordering::Relaxed)
     }
@@ -323,7 +325,8 @@ impl Test {
         self.fleet.running.load(Ordering::Relaxed)
     }
 
-    /// Waits until the nodes run all pods, and then until the workloads say so. Lists are costly, so they come last.
+    /// Waits until the nodes run all pods, and then until the status of the workloads reports them as ready. The status
+    /// is checked last because listing the workloads is expensive.
     async fn until_available(&self) -> Result<()> {
         let pods = self.workloads.iter().map(|workload| workload.pods).sum::<usize>();
         self.until("running pods", async || Ok(self.running() == pods + self.nodes)).await?;
@@ -340,12 +343,12 @@ impl Test {
 
     /// Polls until `holds` returns true. Fails if the number of running pods stays the same for [`TIMEOUT`].
     async fn until(&self, what: &str, holds: impl AsyncFn() -> Result<bool>) -> Result<()> {
-        let mut progress = (self.running(), Instant::now());
-        // An overloaded server may fail to answer.
+        let (mut last_running, mut last_change) = (self.running(), Instant::now());
+        // Keep polling after an error too, because an overloaded server may fail to respond.
         while let outcome @ (Ok(false) | Err(_)) = holds().await {
-            if self.running() != progress.0 {
-                progress = (self.running(), Instant::now());
-            } else if progress.1.elapsed() > TIMEOUT {
+            if self.running() != last_running {
+                (last_running, last_change) = (self.running(), Instant::now());
+            } else if last_change.elapsed() > TIMEOUT {
                 outcome.context(what.to_owned())?;
                 let log = self.stack.log_tail(Component::ControllerManager);
                 bail!("waited in vain for {what}; {} pods run\n{log}", self.running());

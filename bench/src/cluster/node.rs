@@ -38,16 +38,19 @@ const IMAGES: usize = 50;
 #[derive(Default)]
 pub struct Fleet {
     pub lease_period: Duration,
+    /// Whether the nodes watch all pods, as real nodes do while any NetworkPolicy exists.
     pub has_policies: bool,
     /// With `--late-watches`, limits how many watches receive their initial objects at the same time.
     pub late_watches: Option<Semaphore>,
     /// The number of nodes that have been assigned a pod CIDR.
     pub joined: AtomicUsize,
+    /// The number of running pods.
     pub running: AtomicUsize,
-    /// The pods that were deleted while they ran.
+    /// The number of pods that were deleted while they were running.
     pub ended: AtomicUsize,
     /// Bytes received from lists and watches, without HTTP and TLS overhead.
     pub received_bytes: AtomicU64,
+    /// The number of watches that requested all existing objects first.
     pub lists: AtomicU64,
     /// Seconds from each pod's creation until its node's watch showed it running.
     pub startups: Mutex<Vec<f64>>,
@@ -56,11 +59,12 @@ pub struct Fleet {
 }
 
 impl Fleet {
-    /// Returns the retry backoff. Its limit is 70 % of the Lease period, like a real kubelet's 7 of 10 seconds.
+    /// Returns the retry backoff. The maximum delay is 70 % of the Lease period, as in a real kubelet (7 s of 10 s).
     fn retry(&self) -> Backoff {
         Backoff::new(Duration::from_millis(100), self.lease_period.mul_f64(0.7)).jitter(1.0)
     }
 
+    /// Records a failed request in `failures`.
     pub fn failed(&self, error: &client::Error) {
         let mut failures = self.failures.lock();
         let (count, message) = failures.entry(error.status().map_or(0, |status| status.code)).or_default();
@@ -87,6 +91,7 @@ impl Fleet {
 
 /// Raises the limit of open files, which the control plane inherits.
 pub fn reserve_descriptors(nodes: usize) -> Result<()> {
+    // The extra 1000 are headroom for files and for connections other than those of the nodes.
     let needed = (nodes * CONNECTIONS + 1000) as u64;
     let (_, most) = getrlimit(Resource::RLIMIT_NOFILE)?;
     ensure!(needed <= most, "{nodes} nodes need {needed} open files, but `ulimit -Hn` is {most}");
@@ -121,15 +126,15 @@ async fn run_kubelet(client: Client, proxy: Client, node: Value, fleet: Arc<Flee
         }
     };
     let run_pods = async {
-        // A real kubelet learns this from its watch.
+        // Poll until the Node has a pod CIDR. A real kubelet learns its pod CIDR from a watch instead.
         let mut retry = fleet.retry();
         let pod_network = loop {
             tokio::time::sleep(retry.next_delay()).await;
             let node = fleet.insist(|| client.get(NODES, None, name)).await.unwrap_or_default();
-            if let Some(Ok(first)) =
+            if let Some(Ok(network_address)) =
                 node["spec"]["podCIDR"].as_str().and_then(|cidr| cidr.split('/').next()).map(str::parse)
             {
-                break first;
+                break network_address;
             }
         };
         fleet.joined.fetch_add(1, Ordering::Relaxed);
@@ -147,6 +152,7 @@ async fn renew_lease(client: &Client, name: &str, fleet: &Fleet) {
     let mut lease = json!({"metadata": {"name": name}, "spec": {"holderIdentity": name, "leaseDurationSeconds": 40}});
     loop {
         lease["spec"]["renewTime"] = now_rfc3339_micro().into();
+        // The Lease has no UID until it has been created.
         let written = match lease["metadata"]["uid"].is_null() {
             true => fleet.insist(|| client.create(LEASES, namespace, &lease)).await,
             false => fleet.insist(|| client.update(LEASES, namespace, name, &lease)).await,
@@ -155,13 +161,14 @@ async fn renew_lease(client: &Client, name: &str, fleet: &Fleet) {
             lease = written;
             tokio::time::sleep(jitter(fleet.lease_period, 0.04)).await;
         } else if let Some(found) = fleet.insist(|| client.get(LEASES, namespace, name)).await {
-            // The response to an earlier write was lost.
+            // A conflict means that an earlier write succeeded but its response was lost. Continue from the stored
+            // Lease.
             lease = found;
         }
     }
 }
 
-/// Returns a Node of the size that a busy one has.
+/// Returns a Node object that is about as large as that of a busy real node.
 fn object(number: usize) -> Value {
     let mut node = shapes::node(number);
     let name = node["metadata"]["name"].clone();

@@ -32,8 +32,9 @@ pub struct Kubelet {
     pub mounts: Mutex<HashMap<String, Weak<Mount>>>,
 }
 
-/// The watch of a ConfigMap or Secret, which ends with the last pod that mounts it.
+/// The watch of a ConfigMap or Secret. The watch ends when the last pod that mounts the object is gone.
 pub struct Mount {
+    /// Becomes true when the watch has received its first event.
     is_listed: watch::Receiver<bool>,
     _task: JoinSet<()>,
 }
@@ -93,9 +94,11 @@ impl Kubelet {
     pub async fn run(self: Arc<Self>, watch_proxy: Client) {
         let mut known: HashMap<String, Known> = HashMap::new();
         let mut tasks = JoinSet::new();
+        // The host parts of pod addresses in the /24, without the network, gateway and broadcast addresses.
         let mut hosts = (2..255).cycle();
         let mut observe = |kind: &str, pod: Pod| {
             while tasks.try_join_next().is_some() {}
+            // An event without a UID is a bookmark and describes no pod.
             if kind == "DELETED" || pod.metadata.uid.is_empty() {
                 known.remove(&pod.metadata.uid);
                 return;
@@ -104,7 +107,8 @@ impl Kubelet {
             let is_new = !known.contains_key(&pod.metadata.uid);
             let entry = known.entry(pod.metadata.uid.clone()).or_insert_with(fresh);
             entry.is_deleted.send_replace(pod.metadata.deletion_timestamp.is_some());
-            if pod.status.phase == "Running" && !std::mem::replace(&mut entry.was_running, true) {
+            if pod.status.phase == "Running" && !entry.was_running {
+                entry.was_running = true;
                 let created = pod.metadata.creation_timestamp.as_ref().and_then(|text| text.parse().ok());
                 self.fleet.startups.lock().extend(created.map(|at| Timestamp::now().duration_since(at).as_secs_f64()));
             }
@@ -122,7 +126,7 @@ impl Kubelet {
     }
 
     async fn run_pod(self: Arc<Self>, pod: Pod, address: Ipv4Addr, mut is_deleted: watch::Receiver<bool>) {
-        // The sender is dropped with a pod that was removed by force.
+        // A force-deleted pod drops the sender, so an error from `wait_for` also means that the pod was deleted.
         let mut deleted = std::pin::pin!(async { drop(is_deleted.wait_for(|is_set| *is_set).await) });
         let mounts = self.mount(&pod);
         tokio::select! {
@@ -145,6 +149,7 @@ impl Kubelet {
         self.fleet.insist(|| self.client.delete(PODS, Some(namespace), name, &params)).await;
     }
 
+    /// Returns a watch for each ConfigMap and Secret that the pod mounts. Pods on the same node share these watches.
     fn mount(&self, pod: &Pod) -> Vec<Arc<Mount>> {
         let volumes = pod.spec.volumes.as_array().into_iter().flatten();
         let sources = volumes.flat_map(|volume| {
@@ -178,11 +183,12 @@ impl Kubelet {
     async fn start(&self, pod: &Pod, address: Ipv4Addr, mounts: &[Arc<Mount>]) {
         self.report(pod, "Pending", json!({"waiting": {"reason": "ContainerCreating"}}), None).await;
         for mount in mounts {
-            // The sender lives as long as the mount.
+            // This cannot fail, because the sender lives as long as the mount.
             let _ = mount.is_listed.clone().wait_for(|is_set| *is_set).await;
         }
         let Metadata { namespace, name, uid, .. } = &pod.metadata;
         let bound = json!({"apiVersion": "v1", "kind": "Pod", "name": name, "uid": uid});
+        // 3607 seconds is the lifetime that the default service account token volume requests.
         let request = json!({"spec": {"expirationSeconds": 3607, "boundObjectRef": bound}});
         self.fleet
             .insist(|| self.client.create_sub(SERVICEACCOUNTS, Some(namespace), "default", "token", &request))
@@ -190,7 +196,7 @@ impl Kubelet {
         self.report(pod, "Running", json!({"running": {"startedAt": now_rfc3339()}}), Some(address)).await;
     }
 
-    /// Writes a status in which all containers are in one state.
+    /// Patches the pod's status, giving all containers the same `state`.
     async fn report(&self, pod: &Pod, phase: &str, state: Value, address: Option<Ipv4Addr>) {
         let Metadata { namespace, name, uid, .. } = &pod.metadata;
         let (now, is_ready) = (now_rfc3339(), phase == "Running");

@@ -22,7 +22,7 @@ pub const CALL_SLO: f64 = 1.0;
 const LIST_SLO: f64 = 30.0;
 const STARTUP_SLO: f64 = 5.0;
 
-/// The costs of a process so far.
+/// The CPU time and peak memory of a process over all phases so far.
 #[derive(Default)]
 struct Costs {
     processor_seconds: f64,
@@ -35,8 +35,9 @@ pub struct Report {
     fleet: Arc<Fleet>,
     since: Instant,
     processes: BTreeMap<&'static str, Costs>,
+    /// The CPU seconds that this process, which simulates the nodes, had used at the end of the previous phase.
     own_seconds: f64,
-    /// The API server's metrics from before what is measured.
+    /// The API server's metrics at the last reset of the latencies. Their counts are subtracted from later ones.
     baseline: String,
 }
 
@@ -78,7 +79,7 @@ impl Report {
             .for_each(|(_, costs)| costs.seen_seconds = 0.0);
     }
 
-    /// Leaves the requests so far out of the latencies. The SLOs are not about an outage.
+    /// Excludes all earlier requests from the reported latencies, since the SLOs do not apply during an outage.
     pub async fn reset_latencies(&mut self, admin: &Client) -> Result<()> {
         self.baseline = admin.get_text("/metrics").await?;
         self.fleet.startups.lock().clear();
@@ -93,14 +94,17 @@ impl Report {
             let alike = series.filter(|(labels, _)| labels.contains("verb=\"LIST\"") == of_lists);
             alike.max_by(|a, b| a.1.total_cmp(&b.1))
         };
-        let call = slowest(SLI, false).with_context(|| format!("the API server's metrics have no {SLI}"))?;
-        // A creationTimestamp is rounded down to a second, here as in upstream's test.
+        let slowest_call = |histogram| slowest(histogram, false);
+        let slowest_list = |histogram| slowest(histogram, true);
+        let call = slowest_call(SLI).with_context(|| format!("the API server's metrics have no {SLI}"))?;
+        // As in upstream's test, startups appear up to 1 s too long, because creationTimestamp has whole seconds.
         let mut startups = std::mem::take(&mut *self.fleet.startups.lock());
         startups.sort_by(f64::total_cmp);
+        // Each row has a title, the slowest series with its latency, and the SLO if there is one.
         let latencies = [
             ("an API call", Some(call), Some(CALL_SLO)),
-            ("with its wait for a seat it", slowest(DURATION, false), None),
-            ("a list", slowest(SLI, true), Some(LIST_SLO)),
+            ("with its wait for a seat it", slowest_call(DURATION), None),
+            ("a list", slowest_list(SLI), Some(LIST_SLO)),
             ("a pod's start", startups.get(startups.len() * 99 / 100).map(|seconds| ("", *seconds)), Some(STARTUP_SLO)),
         ];
         for (what, found, slo) in latencies {
@@ -111,6 +115,7 @@ impl Report {
         Ok(())
     }
 
+    /// Prints the totals of all phases. Fails if any node was marked NotReady.
     pub async fn finish(self, admin: &Client) -> Result<()> {
         println!("all phases, with the most memory at the end of one:");
         for (name, Costs { processor_seconds, most_mib, .. }) in &self.processes {
@@ -162,12 +167,14 @@ mod tests {
 
     #[test]
     fn the_percentile_is_the_bound_of_its_bucket() {
+        // `counts` are the cumulative counts of the buckets up to 0.05 s, up to 1 s and up to infinity.
         let series = |verb: &str, counts: [u32; 3]| {
             let line = |(bound, count)| format!("{SLI}verb=\"{verb}\",le=\"{bound}\"}} {count}\n");
             ["0.05", "1", "+Inf"].into_iter().zip(counts).map(line).collect::<String>()
         };
         let metrics = [series("GET", [98, 99, 100]), series("LIST", [1, 1, 2]), series("WATCH", [0, 0, 1])].concat();
         assert_eq!(percentiles(&metrics, "", SLI), [("verb=\"GET\"", 1.0), ("verb=\"LIST\"", f64::INFINITY)]);
+        // Subtracting this baseline removes the two slow GET requests.
         assert_eq!(percentiles(&metrics, &series("GET", [0, 1, 2]), SLI)[0].1, 0.05);
     }
 }

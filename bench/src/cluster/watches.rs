@@ -34,7 +34,8 @@ pub const VIEWS: [&str; 3] = [
     "/apis/discovery.k8s.io/v1/endpointslices?",
 ];
 
-/// Collections that are watched with all fields, apart from the node's pods and their ConfigMaps and Secrets.
+/// Collections that are watched with all fields. The comments name the services that need each watch. The watches of
+/// the node's pods and of their ConfigMaps and Secrets are started separately.
 pub const COLLECTIONS: [&str; 12] = [
     // kubelet, kube-proxy and device-manager
     "/api/v1/nodes?fieldSelector=metadata.name%3D{node}",
@@ -92,8 +93,8 @@ pub async fn reflect_in_turn(client: Client, path: String, fleet: &Fleet) {
     reflect(client, path, fleet, |events| drop(turn.take_if(|_| memmem::find(events, BOOKMARK).is_some()))).await;
 }
 
-/// Runs one watch request and keeps the latest resource version in `version`. That is empty until all initial objects
-/// have arrived, and is cleared after an error event, such as for an expired version.
+/// Runs one watch request and keeps the latest resource version in `version`. `version` is empty until all initial
+/// objects have arrived, and is cleared after an error event, such as for an expired version.
 async fn watch(
     client: &Client,
     path: &str,
@@ -107,19 +108,21 @@ async fn watch(
     };
     let path = format!("{path}&watch=true&allowWatchBookmarks=true&{start}");
     let mut chunks = client.get_stream(&path).await?;
+    // A watch that starts without a version receives all objects, so it counts as a list.
     fleet.lists.fetch_add(version.is_empty().into(), Ordering::Relaxed);
     let mut unfinished = Vec::new();
     while let Some(chunk) = chunks.next().await.transpose()? {
         fleet.received_bytes.fetch_add(chunk.len() as u64, Ordering::Relaxed);
         unfinished.extend_from_slice(&chunk);
         let Some(end) = memchr::memrchr(b'\n', &unfinished) else { continue };
-        let last = &unfinished[memchr::memrchr(b'\n', &unfinished[..end]).map_or(0, |before| before + 1)..end];
+        let last_event = &unfinished[memchr::memrchr(b'\n', &unfinished[..end]).map_or(0, |before| before + 1)..end];
         receive(&unfinished[..end]);
-        // Only an error lacks a version.
-        let Some(newest) = value_of(last, VERSION) else {
+        // Only an ERROR event has no resource version.
+        let Some(newest) = value_of(last_event, VERSION) else {
             version.clear();
             return Ok(());
         };
+        // The first bookmark marks the end of the initial objects. The watch cannot be resumed before that point.
         if !version.is_empty() || memmem::find(&unfinished[..end], BOOKMARK).is_some() {
             newest.clone_into(version);
         }

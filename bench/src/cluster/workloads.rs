@@ -27,7 +27,7 @@ const JOB: Kind =
     Kind { resource: Resource::new("batch", "v1", "jobs", "Job", true), size: "parallelism", ready: "ready" };
 pub const KINDS: [Kind; 3] = [DEPLOYMENT, STATEFUL_SET, JOB];
 
-/// The workloads of a full namespace: kind, pods of each, and their number.
+/// The workloads of a namespace for 100 nodes: the kind, the pods per workload, and the number of workloads.
 const MIX: [(Kind, usize, usize); 8] = [
     (DEPLOYMENT, 250, 2),
     (DEPLOYMENT, 30, 23),
@@ -53,23 +53,27 @@ pub struct Workload {
 /// spread evenly over the run and over the namespaces. There is one namespace per 100 nodes; if fewer nodes remain for
 /// the last one, it gets proportionally fewer workloads.
 pub fn mix(nodes: usize) -> Vec<Workload> {
-    let spaces = nodes.div_ceil(NODES_PER_NAMESPACE);
+    let namespace_count = nodes.div_ceil(NODES_PER_NAMESPACE);
     let mut all = Vec::new();
     for (kind, pods, count) in MIX {
         for number in 0..count {
             let has_enough_nodes =
                 |space: &usize| (number + 1) * NODES_PER_NAMESPACE <= count * (nodes - space * NODES_PER_NAMESPACE);
-            for space in (0..spaces).filter(has_enough_nodes) {
+            for space in (0..namespace_count).filter(has_enough_nodes) {
+                // Stepping by 37 modulo the prime 101 yields every percentage from 50 to 150 in a scattered order.
                 let percent = 50 + all.len() * 37 % 101;
                 let workload = Workload {
                     kind,
                     namespace: format!("load-{space}"),
                     name: format!("{}-of-{pods}-{number}", kind.resource.kind.to_lowercase()),
                     pods,
+                    // Adding 50 rounds to the nearest integer.
                     rescaled: (pods * percent + 50) / 100,
                     has_service: kind == STATEFUL_SET || (kind == DEPLOYMENT && number % 2 == 0),
                 };
-                all.push((((number * spaces + space) as f64 + 0.5) / (count * spaces) as f64, workload));
+                // The point in the run, from 0 to 1, at which the workload is created.
+                let position = ((number * namespace_count + space) as f64 + 0.5) / (count * namespace_count) as f64;
+                all.push((position, workload));
             }
         }
     }
@@ -156,13 +160,16 @@ mod tests {
     fn the_mix_at_5000_nodes_is_upstreams() {
         let all = mix(5000);
         let count = |resource| all.iter().filter(|workload| workload.kind.resource == resource).count();
+        // The 50 namespaces each have 323 Deployments, 2 StatefulSets and 3 Jobs.
         assert_eq!(KINDS.map(|kind| count(kind.resource)), [16_150, 100, 150]);
         assert_eq!(all.iter().filter(|workload| workload.has_service).count(), 8200);
         assert_eq!(all.iter().map(|workload| workload.pods).sum::<usize>(), 150_000);
         assert!(
             all.iter().all(|workload| (workload.pods / 2..=workload.pods * 3 / 2 + 1).contains(&workload.rescaled))
         );
+        // The second namespace has only 50 nodes, so it gets half of each row of `MIX`, rounded down.
         assert_eq!(mix(150).iter().filter(|workload| workload.namespace == "load-1").count(), 1 + 11 + 149);
+        // Each tenth of the run creates about a tenth of the pods.
         let pods = |tenth: &[Workload]| tenth.iter().map(|workload| workload.pods).sum::<usize>();
         assert!(all.chunks(all.len() / 10).all(|tenth| (14_500..15_500).contains(&pods(tenth))));
     }

@@ -25,10 +25,11 @@ const TARGET_PERCENT_OF_RESTIC: f64 = 5.0;
 const PAGE: usize = 8192;
 const MIB: usize = 1 << 20;
 const SNAPSHOTS: usize = 3;
-/// The time for which writes are watched before each snapshot.
+/// How long writes are measured before each snapshot, as a baseline.
 const QUIET: Duration = Duration::from_secs(2);
 const BACKUP_MIB: usize = 512;
 
+/// Measures the longest write before and during snapshots of a volume that holds `gibibytes` of data.
 pub fn stall(context: &Context, gibibytes: usize) -> Result<()> {
     let name = format!("{CLUSTER}-stall");
     let mut random = Random(1);
@@ -74,6 +75,7 @@ fn longest_write(file: &File, pages: usize, random: &mut Random, work: impl FnOn
     })
 }
 
+/// Compares the size of a full and of an incremental backup with restic's.
 pub fn backup(context: &Context) -> Result<()> {
     let (_, restic) = image::files_of(&["restic"], &["usr/bin/restic"])?.pop().context("restic")?;
     let restic = || {
@@ -86,6 +88,7 @@ pub fn backup(context: &Context) -> Result<()> {
     let name = format!("{CLUSTER}-backup");
     let mut random = Random(2);
     let (path, file) = filled_volume(context, &name, "1Gi", BACKUP_MIB, &mut random)?;
+    // Makes a backup with each tool, and returns the megabytes that Corten and restic sent.
     let both = || -> Result<[f64; 2]> {
         volumes::cortenctl(context, &format!("backup default/{name}"))?;
         let status = &volumes::local_volume(context, &name)?["status"];
@@ -97,6 +100,7 @@ pub fn backup(context: &Context) -> Result<()> {
     };
     let [ours_first, theirs_first] = both()?;
     let pages = BACKUP_MIB * MIB / PAGE;
+    // Change 1 % of the file: one random page in every hundred.
     for hundred in 0..pages / 100 {
         overwrite(&file, hundred * 100 + random.below(100), &mut random)?;
     }
@@ -108,7 +112,8 @@ pub fn backup(context: &Context) -> Result<()> {
     Ok(())
 }
 
-/// Starts a pod with a new claim of the default class, and writes the file.
+/// Starts a pod with a new claim of the default StorageClass, and writes a file of `mebibytes` random data to its
+/// volume.
 fn filled_volume(
     context: &Context,
     name: &str,

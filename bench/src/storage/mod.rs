@@ -49,8 +49,9 @@ enum Part {
 
 pub fn run(runtime: &Runtime, options: &Options) -> Result<()> {
     let parts = if options.parts.is_empty() { Part::value_variants() } else { &options.parts[..] };
-    let weed = parts.contains(&Part::Backup).then(|| SeaweedFs::program()?.context("backups need micromamba"));
-    let weed = weed.transpose()?;
+    // SeaweedFS is the S3 server that receives the backups.
+    let seaweedfs = parts.contains(&Part::Backup).then(|| SeaweedFs::program()?.context("backups need micromamba"));
+    let seaweedfs = seaweedfs.transpose()?;
     let artifacts = crate::program::image(&Hardware::default())?;
     down::down(CLUSTER)?;
     let mut cluster = up::configure(CLUSTER, DriverName::Namespace, 2, &artifacts)?;
@@ -58,7 +59,7 @@ pub fn run(runtime: &Runtime, options: &Options) -> Result<()> {
     cluster.save()?;
     let mut failed = Vec::new();
     Context { cluster, artifacts }.run_and_remove(|context| {
-        let s3 = weed.as_deref().map(|weed| SeaweedFs::start(context, weed)).transpose()?;
+        let s3 = seaweedfs.as_deref().map(|program| SeaweedFs::start(context, program)).transpose()?;
         boot(context, s3.as_ref()).inspect_err(|_| volumes::explain(context))?;
         for part in parts {
             let outcome = match part {
@@ -84,6 +85,7 @@ pub fn run(runtime: &Runtime, options: &Options) -> Result<()> {
 /// Boots the cluster and cordons the control plane node, so that all pods run on the worker.
 fn boot(context: &Context, s3: Option<&SeaweedFs>) -> Result<()> {
     if let Some(s3) = s3 {
+        // The yearly schedule keeps automatic backups out of the measurement.
         context.patch_configs(&json!({"cluster": {"storage": {"backups": s3.settings("@yearly", 2)}}}))?;
     }
     up::boot(&context.cluster, &context.artifacts, Instant::now())?;
@@ -93,7 +95,8 @@ fn boot(context: &Context, s3: Option<&SeaweedFs>) -> Result<()> {
     volumes::create(context, &[volumes::xfs_class()])
 }
 
-/// Waits until the worker has erased all volumes, which would disturb the next part.
+/// Deletes all pods, claims and snapshots. It then waits until the worker has erased the volumes, because the erasing
+/// would disturb the next part of the benchmark.
 fn clear(context: &Context) -> Result<()> {
     for resource in ["pods", "persistentvolumeclaims"] {
         context.kubectl(&format!("delete --raw /api/v1/namespaces/default/{resource}"))?;

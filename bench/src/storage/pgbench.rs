@@ -15,7 +15,7 @@ const SERVERS: [(&str, Option<&str>); 3] =
     [("directory", Some("local-directory")), ("ext4", None), ("xfs", Some(volumes::XFS))];
 /// pgbench's scale factor. Each unit adds 100,000 rows to the accounts table.
 const SCALE: u32 = 8;
-/// Many short rounds, since the speed of a shared disk drifts.
+/// The benchmark runs many short rounds, because the speed of a shared disk varies over time.
 const ROUNDS: usize = 7;
 const RUN: &str = "pgbench --no-vacuum --client=4 --time=3";
 
@@ -45,6 +45,7 @@ pub fn run(context: &Context) -> Result<()> {
     Ok(())
 }
 
+/// Runs pgbench in the pod and returns the transactions per second.
 fn rate(context: &Context, pod: &str) -> Result<f64> {
     let report = postgres::shell(context, pod, RUN)?;
     let rate = report.lines().find_map(|line| line.strip_prefix("tps = ")?.split(' ').next()?.parse().ok());

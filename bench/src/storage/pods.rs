@@ -21,7 +21,7 @@ const ROUNDS: usize = 15;
 const PODS_WITH_VOLUMES: usize = 10;
 const VOLUMES_PER_POD: usize = 10;
 const START_LIMIT: Duration = Duration::from_secs(60);
-/// Time for the last statuses to be written.
+/// The wait before memory is measured, in which the service finishes its status updates.
 const SETTLING_TIME: Duration = Duration::from_secs(10);
 const DEFAULT: Option<&str> = Some("default");
 
@@ -41,12 +41,13 @@ async fn start_in_turn(context: &Context) -> Result<[Vec<f64>; 2]> {
     let mut times = [Vec::new(), Vec::new()];
     for number in 0..2 * (ROUNDS + 1) {
         let name = format!("start-{number}");
-        let started = time_to_running(&client, &mut changes, &name, number % 2 == 1);
+        let has_claim = number % 2 == 1;
+        let started = time_to_running(&client, &mut changes, &name, has_claim);
         let time =
             tokio::time::timeout(START_LIMIT, started).await.with_context(|| format!("{name} does not run"))??;
-        // The first of each kind pays for lazy initialization.
+        // The first pod of each kind is a warm-up, because its start includes one-time initialization.
         if number >= 2 {
-            times[number % 2].push(time.as_secs_f64() * 1e3);
+            times[usize::from(has_claim)].push(time.as_secs_f64() * 1e3);
         }
     }
     Ok(times)
