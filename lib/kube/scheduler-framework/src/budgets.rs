@@ -36,13 +36,14 @@ pub struct DisruptionBudgets {
 }
 
 impl DisruptionBudgets {
-    /// Number that changes with every update.
+    /// Returns a number that changes with every update.
     pub fn version(&self) -> u64 {
         self.version
     }
 
     /// Adds or updates a budget.
     pub fn set(&mut self, object: &BudgetObject) {
+        // A budget with an invalid selector protects no pod.
         let selector = LabelSelector::from_object(&object.spec.selector).unwrap_or_else(|_| LabelSelector::nothing());
         let budget = DisruptionBudget {
             namespace: object.metadata.namespace.clone(),

@@ -1,8 +1,8 @@
 //! The scheduler cache: nodes with their pods as the informers show them, plus assumed pods and nominations.
 //!
-//! A pod is *assumed* on its node as soon as the node is selected, so that the next decision counts it, until the
-//! informer shows it there or its binding fails. A *nominated* pod has no node yet, but victims were preempted for it
-//! on one.
+//! A pod is *assumed* on a node from the moment the node is selected until the informer shows the pod there or the
+//! binding fails. This lets the next decision count the pod. A *nominated* pod is not bound yet, but other pods were
+//! preempted on a node to make room for it.
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::volumes::Volumes;
 /// State of the cluster that decisions read. One task owns it, so it needs no lock.
 #[derive(Debug, Default)]
 pub struct Cache {
-    /// Nodes by slot. A slot stays the same while a node exists or has pods.
+    /// All nodes. The index of a node is called its *slot*, and stays the same while the node exists or has pods.
     nodes: Vec<NodeInfo>,
     slots: HashMap<Arc<str>, usize>,
     free_slots: Vec<usize>,
@@ -50,7 +50,8 @@ pub struct Cache {
 }
 
 impl Cache {
-    /// Slots of existing nodes in evaluation order: zones take turns, so that a search that stops early sees all zones.
+    /// Returns the slots of existing nodes in evaluation order. The zones alternate, so that a search that stops early
+    /// still sees nodes of every zone.
     pub fn order(&mut self) -> &[usize] {
         if self.order.is_empty() {
             let mut zones: BTreeMap<(&str, &str), VecDeque<(&str, usize)>> = BTreeMap::new();
@@ -74,8 +75,8 @@ impl Cache {
         &self.nodes[slot]
     }
 
-    /// Runs a simulation that adds and removes pods on a node. It must leave the node as it was; the node's generation
-    /// is restored, so that cached results stay valid.
+    /// Runs a simulation that adds and removes pods on a node. The simulation must undo all its changes, because the
+    /// node's generation is restored afterwards to keep cached results valid.
     pub fn simulate<T>(&mut self, slot: usize, simulation: impl FnOnce(&mut Cache) -> T) -> T {
         let generation = self.nodes[slot].generation;
         let version = self.version;
@@ -113,7 +114,8 @@ impl Cache {
         self.claim_users.get(&(namespace.to_owned(), claim.to_owned())).copied().unwrap_or(0)
     }
 
-    /// Version of all state that decisions depend on: the same pod gets the same result while it is unchanged.
+    /// Returns the version of all state that decisions depend on. While the version is unchanged, the same pod gets the
+    /// same result.
     pub fn version(&self) -> u64 {
         self.version + self.volumes.version() + self.devices.version()
     }
@@ -166,6 +168,7 @@ impl Cache {
             self.order.clear();
         }
         self.count_images(old.as_deref(), Some(&node));
+        // If the index depends on what changed, subtract the old node from the index and then add the new node.
         let affects_index = old.as_ref().is_none_or(|old| old.labels != node.labels || old.taints != node.taints);
         if affects_index {
             self.index_node(slot, -1);
@@ -207,6 +210,7 @@ impl Cache {
         }
     }
 
+    /// Adds a node and its pods to the topology index if `sign` is 1, or subtracts them if `sign` is -1.
     fn index_node(&mut self, slot: usize, sign: i64) {
         let namespaces = &self.namespaces;
         self.index.update_node(&self.nodes[slot], sign, &|name| namespaces.get(name).cloned());
@@ -221,7 +225,7 @@ impl Cache {
             && Arc::ptr_eq(&known.spec, &pod.spec)
             && known.terminating == pod.terminating
         {
-            // A status update or a confirmed binding: no count changes.
+            // This is only a status update or a confirmed binding, so the requests and the index stay the same.
             let old = std::mem::replace(known, pod);
             self.bump_generation(slot);
             return Some(old);
@@ -248,7 +252,7 @@ impl Cache {
         self.remove_pod(uid)
     }
 
-    /// Removes a pod from its node, also for a simulation.
+    /// Removes a pod from its node. Simulations call this too.
     pub fn remove_pod(&mut self, uid: &str) -> Option<Arc<Pod>> {
         let slot = self.assigned.remove(uid)?;
         let pod = self.nodes[slot].remove_pod(uid)?;
@@ -269,7 +273,7 @@ impl Cache {
         Some(pod)
     }
 
-    /// Adds a pod to the node that it names, also for a simulation.
+    /// Adds a pod to the node in its `node_name`. Simulations call this too.
     pub fn add_pod(&mut self, pod: Arc<Pod>) {
         let slot = self.slot_for(&pod.node_name);
         self.version += 1;
@@ -296,7 +300,7 @@ impl Cache {
         self.nominated_nodes.get(uid)
     }
 
-    /// Nominates a pod to a node. An empty name only removes its previous nomination.
+    /// Nominates a pod to a node. If `node` is empty, this only removes the pod's previous nomination.
     pub fn nominate(&mut self, pod: &Arc<Pod>, node: &str) {
         self.remove_nomination(&pod.uid);
         if !node.is_empty() {
@@ -326,7 +330,7 @@ impl Cache {
         }
     }
 
-    /// Finds the slot of a node, or gives it one.
+    /// Returns the slot of a node, and allocates a slot if the name is new.
     fn slot_for(&mut self, name: &Arc<str>) -> usize {
         if let Some(slot) = self.slots.get(name) {
             return *slot;
@@ -372,6 +376,7 @@ mod tests {
         cache.set_pod(pod("a"));
         assert!(!cache.is_assumed("p"));
         assert_eq!(cache.nodes().next().unwrap().requested.milli_cpu, 1000);
+        // The informer moves the pod to node b, for which no Node object exists.
         cache.set_pod(pod("b"));
         assert_eq!(cache.nodes().next().unwrap().requested.milli_cpu, 0);
         assert_eq!(cache.nodes().count(), 1, "b is only a name");

@@ -14,7 +14,7 @@ pub struct Candidate {
     pub victims: Vec<Arc<Pod>>,
     /// Number of victims whose deletion violates a PodDisruptionBudget.
     pub pdb_violations: usize,
-    /// Pods of lower priority that were nominated to this node and lose it.
+    /// Pods of lower priority that were nominated to this node (were waiting for room on it) and lose their nomination.
     pub displaced_nominations: Vec<Arc<Pod>>,
 }
 

@@ -1,7 +1,7 @@
-//! The scheduling cycle: selects a node for one pod, or explains why there is none. Pure.
+//! Implements the scheduling cycle, which selects a node for one pod or explains why no node fits. It does no I/O.
 //!
-//! As upstream: pre-filter, filter, score, select host. [`find_nodes_that_fit`] stops when it has found enough feasible
-//! nodes; [`select_host`] picks the one with the highest score.
+//! The steps are upstream's: pre-filter, filter, score and select a host. [`find_nodes_that_fit`] stops when it has
+//! found enough feasible nodes, and [`select_host`] picks the node with the highest score.
 //!
 //! A node is *feasible* if it passes all filters. Nodes are identified by their *slot*, which is their index in the
 //! [`Cache`]. A pod is *nominated* to a node while it waits for the pods that were preempted there to terminate.
@@ -54,7 +54,7 @@ impl FitError {
         format!("{head} {}.", reasons.join(", "))
     }
 
-    /// Adds a number of nodes to a reason.
+    /// Records that `nodes` more nodes were rejected for this reason.
     pub fn add_reason(&mut self, reason: impl Into<Cow<'static, str>>, nodes: usize) {
         if nodes > 0 {
             *self.reasons.entry(reason.into()).or_default() += nodes;
@@ -77,11 +77,12 @@ impl FitError {
     }
 }
 
-/// State that carries over from one pod to the next: the start of the search, so that in a large cluster all nodes are
-/// considered eventually, and the sequence of tie-breaks.
+/// State that carries over from one pod to the next. Each search starts where the previous search stopped, so that all
+/// nodes of a large cluster are considered eventually.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Rotation {
     pub next_start_node_index: usize,
+    /// The state of the pseudo-random sequence that breaks ties.
     count: u64,
 }
 
@@ -89,6 +90,7 @@ impl Rotation {
     /// Picks a pseudo-random number below `limit`. The sequence is the same in every run, which makes tests repeatable.
     pub fn pick(&mut self, limit: usize) -> usize {
         self.count = self.count.wrapping_add(1);
+        // This is a shortened SplitMix64, from which the constants and shifts are taken.
         let mut x = self.count.wrapping_mul(0x9e37_79b9_7f4a_7c15);
         x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         usize::try_from(x ^ (x >> 31)).unwrap_or(0) % limit.max(1)
@@ -122,6 +124,7 @@ impl<'t> Attempt<'t> {
     /// Prepares the topology index and the equivalence cache for this pod.
     pub fn prepare(&self, cache: &mut Cache) {
         cache.ensure_counts(&self.profile.count_queries(self.pod, self.default_constraints));
+        // Results can be cached per node only if every filter that applies to this pod looks at that node alone.
         let is_cacheable = {
             let cycle = self.cycle(cache);
             self.profile.filter_plugins().all(|plugin| plugin.is_node_local() || plugin.filter(&cycle).is_none())
@@ -130,8 +133,8 @@ impl<'t> Attempt<'t> {
         cache.equivalence_cache.begin(is_cacheable.then_some(self.pod.spec.id), nominated_slot);
     }
 
-    /// Runs all filters on one node. If pods of equal or higher priority are nominated to it, the node must fit with
-    /// and without them: they may still go elsewhere, and affinity to them must not be relied on.
+    /// Runs all filters on one node. If pods of equal or higher priority are nominated to the node, the pod must fit
+    /// both with and without those pods. They may still go elsewhere, so they cannot satisfy the pod's affinity.
     ///
     /// # Errors
     /// The first plugin that rejects the node, with its verdict.
@@ -191,6 +194,7 @@ pub fn find_nodes_that_fit(
             return Err(fit_error);
         }
     }
+    // Try the nominated node first, since preemption has made room for the pod there.
     if let Some(nominated) = cache.slot(attempt.pod.nominated_node_name())
         && attempt.run_filters_with_nominated_pods(cache, nominated).is_ok()
     {
@@ -198,11 +202,13 @@ pub fn find_nodes_that_fit(
     }
     let slots = nodes_to_evaluate(attempt, cache, &mut fit_error);
     let enough = num_feasible_nodes_to_find(slots.len(), attempt.profile.percentage_of_nodes_to_score);
+    // Move the equivalence cache out, so that the search can borrow it and the rest of the cache separately.
     let mut results = std::mem::take(&mut cache.equivalence_cache);
     let mut search =
         Search { attempt, results: &mut results, rejected: Vec::new(), resolvable: Vec::new(), feasible: Vec::new() };
     let evaluated = search.run(cache, &slots, rotation.next_start_node_index, enough);
     let Search { rejected, resolvable, feasible, .. } = search;
+    // The start index refers to the list of all nodes, so a search of a subset does not advance it.
     if slots.len() == num_all_nodes {
         rotation.next_start_node_index = (rotation.next_start_node_index + evaluated) % slots.len();
     }
@@ -218,7 +224,7 @@ pub fn find_nodes_that_fit(
 struct Search<'s, 't> {
     attempt: &'s Attempt<'t>,
     results: &'s mut EquivalenceCache,
-    /// Number of rejected nodes by index of the status.
+    /// The number of nodes per rejection, indexed like [`EquivalenceCache::status`].
     rejected: Vec<usize>,
     /// Slots of rejected nodes where preemption may help.
     resolvable: Vec<usize>,
@@ -230,7 +236,8 @@ impl Search<'_, '_> {
     fn run(&mut self, cache: &mut Cache, slots: &[usize], start: usize, enough: usize) -> usize {
         let attempt = self.attempt;
         let mut evaluated = 0;
-        // Filters borrow the cache. Nodes with nominated pods need a simulation, which changes it, so they come after.
+        // Nodes with nominated pods need a simulation that changes the cache. The filters borrow the cache, so these
+        // nodes are collected first and evaluated after the filters are dropped.
         while evaluated < slots.len() && self.feasible.len() < enough {
             let mut with_nominated_pods = Vec::new();
             {
@@ -283,7 +290,7 @@ impl Search<'_, '_> {
     }
 }
 
-/// Lists the slots of all nodes, or of those that the pre-filters leave over.
+/// Returns the slots of all nodes or, if pre-filters name the possible nodes, of the nodes that all of them name.
 fn nodes_to_evaluate(attempt: &Attempt<'_>, cache: &mut Cache, fit_error: &mut FitError) -> Vec<usize> {
     let plugins = attempt.profile.filter_plugins();
     let named: Vec<_> = plugins.filter_map(|p| Some((p.name(), p.pre_filter_nodes(attempt.pod)?))).collect();
@@ -299,8 +306,8 @@ fn nodes_to_evaluate(attempt: &Attempt<'_>, cache: &mut Cache, fit_error: &mut F
     slots
 }
 
-/// Number of feasible nodes after which the search stops. Without a configured percentage it falls from 50 % in small
-/// clusters to 5 % in large ones.
+/// Returns the number of feasible nodes after which the search stops. If `percentage` is 0 (not configured), upstream's
+/// formula applies: 50 %, minus one point per 125 nodes, but at least 5 %.
 fn num_feasible_nodes_to_find(num_nodes: usize, percentage: usize) -> usize {
     let adaptive = 50_usize.saturating_sub(num_nodes / 125).max(5);
     let percentage = if percentage == 0 { adaptive } else { percentage };
@@ -311,8 +318,8 @@ fn num_feasible_nodes_to_find(num_nodes: usize, percentage: usize) -> usize {
     }
 }
 
-/// Selects the feasible node with the highest score; ties are broken at random. `extender_scores` has one entry for
-/// each feasible node, or none.
+/// Selects the feasible node with the highest score; ties are broken at random. `extender_scores` is either empty or
+/// has one entry for each feasible node.
 pub fn select_host(
     attempt: &Attempt<'_>,
     cache: &Cache,
@@ -330,6 +337,7 @@ pub fn select_host(
 /// Computes the weighted sum of all scores for each feasible node.
 pub fn prioritize_nodes(attempt: &Attempt<'_>, cache: &Cache, feasible: &[usize], extender_scores: &[i64]) -> Vec<i64> {
     let mut totals = vec![0_i64; feasible.len()];
+    // A single node wins whatever its score is.
     if feasible.len() < 2 {
         return totals;
     }

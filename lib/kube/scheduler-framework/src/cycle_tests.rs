@@ -18,6 +18,7 @@ fn spread(max_skew: i64, key: &str, when: &str) -> Value {
 #[test]
 fn failure_messages_match_upstream() {
     type Change = fn(&mut Value);
+    // Each row has a change to the only node, which has 2 CPUs, a change to the pod, and the expected message.
     let cases: &[(Change, Change, &str)] = &[
         (|_| {}, |p| request_cpu(p, "3"), "0/1 nodes are available: 1 Insufficient cpu."),
         (
@@ -69,15 +70,16 @@ fn failure_messages_match_upstream() {
 #[test]
 fn host_ports_and_anti_affinity_conflict() {
     let port = |p: &mut Value| p["spec"]["containers"] = json!([{"ports": [{"hostPort": 80}]}]);
-    let away = |p: &mut Value| {
+    let anti_affinity = |p: &mut Value| {
         p["spec"]["affinity"]["podAntiAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"] =
             json!([{"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": {"app": "web"}}}]);
     };
     type Change = fn(&mut Value);
+    // Each row has a change to the pod that is on the node, a change to the incoming pod, and the expected reason.
     let cases: [(Change, Change, &str); 3] = [
         (port, port, "1 node(s) didn't have free ports for the requested pod ports"),
-        (|_| {}, away, "1 node(s) didn't match pod anti-affinity rules"),
-        (away, |_| {}, "1 node(s) didn't satisfy existing pods anti-affinity rules"),
+        (|_| {}, anti_affinity, "1 node(s) didn't match pod anti-affinity rules"),
+        (anti_affinity, |_| {}, "1 node(s) didn't satisfy existing pods anti-affinity rules"),
     ];
     for (assigned, incoming, reason) in cases {
         let mut cache = cluster(&[node("a", "2", |_| {})]);
@@ -91,6 +93,7 @@ fn host_ports_and_anti_affinity_conflict() {
 
 #[test]
 fn affinity_to_itself_does_not_block_the_first_pod() {
+    // Every test pod has the label app=web, so this term matches the pod itself.
     let near = |p: &mut Value| {
         p["spec"]["affinity"]["podAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"] =
             json!([{"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": {"app": "web"}}}]);
@@ -138,6 +141,7 @@ fn hard_constraints_respect_max_skew() {
         let replica =
             pod(&format!("p{number}"), |p| p["spec"]["topologySpreadConstraints"] = spread(1, "zone", "DoNotSchedule"));
         let chosen = schedule(&mut cache, &replica, &[]).unwrap();
+        // The number in a node's name, such as "n2", is its index in `zones`.
         let zone = zones[chosen[1..].parse::<usize>().unwrap()];
         *counts.get_mut(zone).unwrap() += 1;
         assign(&mut cache, &replica, &chosen);
@@ -151,6 +155,7 @@ fn hard_constraints_respect_max_skew() {
 #[test]
 fn scores_decide_between_feasible_nodes() {
     type Change = fn(&mut Value);
+    // Each row has the reason why the node "good" wins, a change to the node "worse", and a change to the pod.
     let cases: &[(&str, Change, Change)] = &[
         ("less allocated", |n| n["status"]["allocatable"]["cpu"] = "1".into(), |p| request_cpu(p, "500m")),
         (
@@ -177,6 +182,7 @@ fn scores_decide_between_feasible_nodes() {
 fn images_of_volumes_attract_a_pod() {
     let has_image = |n: &mut Value| n["status"]["images"] = json!([{"names": ["model:1"], "sizeBytes": 1 << 30}]);
     let pod = pod("p", |p| p["spec"]["volumes"] = json!([{"name": "v", "image": {"reference": "model:1"}}]));
+    // Try both orders, so that the result cannot be due to the order of the nodes.
     for (with, without) in [("a", "b"), ("b", "a")] {
         let mut nodes = [node(with, "4", has_image), node(without, "4", |_| {})];
         nodes.sort_by(|a, b| a.name.cmp(&b.name));

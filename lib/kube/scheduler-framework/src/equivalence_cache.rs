@@ -1,4 +1,4 @@
-//! Equivalence cache: filter results and preemption dry runs of the last scheduled kind of pod.
+//! Caches filter results and preemption dry runs for the most recently scheduled pod spec.
 //!
 //! Replicas share a [`Spec`](crate::spec::Spec), so the next replica gets the same result from every node that is
 //! unchanged. This holds only while all plugins concerned look at nothing but the pod and the node
@@ -44,8 +44,8 @@ pub struct EquivalenceCache {
 }
 
 impl EquivalenceCache {
-    /// Prepares for a pod: clears the cache unless the last pod had the same spec. `None` disables caching, for pods
-    /// whose results depend on more than single nodes.
+    /// Prepares for a pod, and clears the cache unless the previous pod had the same spec. A `spec_id` of `None`
+    /// disables caching, which is needed if the result for one node depends on other nodes.
     pub fn begin(&mut self, spec_id: Option<u64>, nominated_slot: Option<usize>) {
         self.nominated_slot = nominated_slot;
         if spec_id.is_none() || self.spec_id != spec_id {
@@ -65,7 +65,7 @@ impl EquivalenceCache {
         result.filter(|_| *generation == info.generation && self.is_cacheable(slot))
     }
 
-    /// Stores the outcome of the filters and returns it in its short form.
+    /// Stores the outcome of the filters and returns it as a [`FilterResult`].
     pub fn insert(
         &mut self,
         slot: usize,

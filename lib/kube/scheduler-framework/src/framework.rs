@@ -1,4 +1,4 @@
-//! The plugin interface: filter, score and queueing hints, after upstream's scheduling framework.
+//! Defines the plugin interface (filters, scores and queueing hints), modeled on upstream's scheduling framework.
 //!
 //! A plugin prepares its filter and score once per pod as closures, which are then called for each node.
 
@@ -47,6 +47,7 @@ impl Normalize {
     /// Normalizes the scores of all feasible nodes in place.
     pub fn apply(self, scores: &mut [i64]) {
         let max = scores.iter().copied().max().unwrap_or(0);
+        // For topology spreading, a negative score marks an ignored node and must not become the minimum.
         let min = scores.iter().copied().filter(|s| *s >= 0 || self != Normalize::TopologySpread).min().unwrap_or(0);
         for score in scores {
             *score = match self {
@@ -103,7 +104,8 @@ pub enum ClusterEvent {
     AssignedPodDeleted(Arc<Pod>),
     /// A change of a PersistentVolumeClaim, PersistentVolume, StorageClass, CSINode, CSIDriver or CSIStorageCapacity.
     Storage {
-        /// Set if the object is this claim, or a volume that no other claim can get.
+        /// The only claim that the change affects, if there is one: the changed claim, or the claim for which the
+        /// changed volume is reserved.
         claim: Option<ClaimKey>,
     },
     /// Any change of a ResourceSlice, DeviceClass, DeviceTaintRule or ResourceClaim.
@@ -154,8 +156,8 @@ pub trait Plugin: Send + Sync {
         None
     }
 
-    /// Queueing hint (KEP-4247): tells whether an event may make a pod schedulable that this plugin rejected. True is
-    /// upstream's `Queue`, false `QueueSkip`.
+    /// The queueing hint (KEP-4247) for a pod that this plugin rejected: tells whether the event may make the pod
+    /// schedulable. True is upstream's `Queue`, and false is `QueueSkip`.
     fn queueing_hint(&self, pod: &Pod, event: &ClusterEvent, cache: &Cache) -> bool;
 }
 
@@ -165,6 +167,7 @@ mod tests {
 
     #[test]
     fn normalizing() {
+        // Each row has the method, the raw scores of three nodes, and their normalized scores.
         let cases = [
             (Normalize::Max, [0, 5, 10], [0, 50, 100]),
             (Normalize::Max, [0, 0, 0], [0, 0, 0]),

@@ -1,9 +1,9 @@
 //! Topology index: counts of assigned pods per topology domain, updated with every change, so that the cost of a
 //! decision does not grow with the number of pods.
 //!
-//! It serves both directions. [`DomainCounts`] answers the constraints of the pod being scheduled: how many matching
-//! pods are in each domain. [`ExistingTerms`] answers the affinity terms of assigned pods: in which domains they apply
-//! to the pod being scheduled.
+//! The index has two parts. [`DomainCounts`] serves the constraints of the pod being scheduled, by counting the
+//! matching pods in each domain. [`ExistingTerms`] records the affinity terms of assigned pods and the domains in which
+//! each term applies.
 //!
 //! A *topology domain* is the set of nodes that have the same value for a label, such as one zone. A *slot* is the
 //! index of a node in the scheduler cache.
@@ -17,9 +17,11 @@ use crate::selectors::label;
 use crate::spec::Spec;
 use crate::topology::{CountQuery, NamespaceLabels, PodAffinityTerm, PodMatcher};
 
-/// Queries that are kept up to date. The least recently used ones above this are dropped and recounted when needed.
+/// The maximum number of queries that are kept up to date. Beyond this, the least recently used queries are dropped,
+/// and are recounted when they are needed again.
 const MAX_QUERIES: usize = 128;
 
+/// The numbers of nodes and of matching pods in one domain.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Tally {
     nodes: usize,
@@ -133,7 +135,8 @@ pub struct ExistingTerm {
     pods: usize,
 }
 
-/// The affinity terms of all assigned pods, by the only namespace that they select, or else under the empty name.
+/// The affinity terms of all assigned pods. A term that selects exactly one namespace is stored under that namespace,
+/// and all other terms are stored under the empty name.
 #[derive(Debug, Default)]
 pub struct ExistingTerms(HashMap<Box<str>, Terms>);
 
@@ -218,7 +221,11 @@ impl Placements {
             None => self.0.values().collect(),
         };
         let all = namespaces.into_iter().flat_map(HashMap::values);
-        let matching = all.filter(|pod| pods.matches(&pod.spec.namespace, &pod.spec.labels, false, namespace_labels));
+        // Replicas differ in whether they are terminating. Assume that they are not, which can only add nodes.
+        let is_terminating = false;
+        let matching = all.filter(|placed| {
+            pods.matches(&placed.spec.namespace, &placed.spec.labels, is_terminating, namespace_labels)
+        });
         matching.flat_map(|placement| placement.pods_by_slot.keys().copied()).collect()
     }
 }
@@ -240,7 +247,7 @@ impl TopologyIndex {
         self.counts.get(&query.id)
     }
 
-    /// Counts the queries that are not up to date yet.
+    /// Computes the counts of those queries that the index does not maintain yet.
     pub fn ensure(&mut self, queries: &[Arc<CountQuery>], nodes: &[NodeInfo], namespace_labels: NamespaceLabels<'_>) {
         self.clock += 1;
         for query in queries {
@@ -287,7 +294,7 @@ impl TopologyIndex {
         counts
     }
 
-    /// Drops the least recently used counts, but none of the current decision.
+    /// Drops the least recently used counts, except for those that the current decision needs.
     fn evict(&mut self) {
         let excess = self.counts.len().saturating_sub(MAX_QUERIES);
         if excess > 0 {
@@ -332,7 +339,7 @@ impl TopologyIndex {
         }
     }
 
-    /// Drops the counts that depend on labels of namespaces, because some have changed.
+    /// Drops the counts that depend on namespace labels. Call this when the labels of a namespace change.
     pub fn invalidate_namespace_selectors(&mut self) {
         self.counts.retain(|_, counts| match &counts.query.pods {
             PodMatcher::AffinityTerms(terms) => !terms.iter().any(PodAffinityTerm::selects_namespaces),

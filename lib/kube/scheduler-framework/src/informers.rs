@@ -59,7 +59,8 @@ pub enum Update {
 }
 
 impl Update {
-    /// Stores a change of volumes or devices, and ignores any other. Returns true if it may let a pod fit.
+    /// Stores a change of a storage or device object in the cache, and ignores other updates. Returns true if the
+    /// change may make an unschedulable pod fit.
     pub fn store(self, cache: &mut Cache) -> bool {
         let (volumes, devices) = (&mut cache.volumes, &mut cache.devices);
         match self {
@@ -123,14 +124,14 @@ impl Update {
     }
 }
 
-/// Watches DeviceTaintRules. An older API server does not serve them; they are then reported as synced at once, so that
-/// scheduling does not wait for its upgrade.
+/// Watches DeviceTaintRules. If the API server is too old to serve them, they are reported as synced immediately, so
+/// that scheduling does not wait until the API server is upgraded.
 async fn follow_rules(client: Client, sender: mpsc::Sender<Update>) {
     let mut backoff = Backoff::default();
     let served = loop {
         match client.get_raw("/apis/resource.k8s.io/v1").await {
             Ok(served) => break served,
-            // The other watches log the error.
+            // The other watches get the same error and log it.
             Err(_) => tokio::time::sleep(backoff.next_delay()).await,
         }
     };
@@ -140,8 +141,8 @@ async fn follow_rules(client: Client, sender: mpsc::Sender<Update>) {
     follow(client, TAINTRULES, "", sender, Update::TaintRule).await;
 }
 
-/// Starts all watches. Returns the stream, the tasks, which stop when the set is dropped, and the number of resources
-/// whose initial lists are to be awaited. Only default spread constraints need the workloads and Services.
+/// Starts all watches. Returns the stream of updates, the tasks (which stop when the set is dropped), and the number of
+/// initial lists to wait for. `with_workloads` adds Services and workloads, which only default spread constraints need.
 pub fn start(client: &Client, with_workloads: bool) -> (mpsc::Receiver<Update>, JoinSet<()>, usize) {
     let (sender, updates) = mpsc::channel(CHANNEL_CAPACITY);
     let mut tasks = JoinSet::new();
@@ -151,6 +152,7 @@ pub fn start(client: &Client, with_workloads: bool) -> (mpsc::Receiver<Update>, 
         };
     }
     watch! {
+        // Each row has a resource, a field selector, and the constructor of its `Update`.
         NODES, "", Update::Node;
         PODS, NOT_FINISHED, |delta| Update::Pod(Box::new(delta));
         NAMESPACES, "", Update::Namespace;

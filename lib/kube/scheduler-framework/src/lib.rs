@@ -1,8 +1,8 @@
 //! The scheduler's view of a cluster and its decisions, for kube-scheduler and the autoscaler.
 //!
-//! This crate owns the rules by which a pod fits a node. It must never write to the API, and only [`informers`] reads
-//! from it. Start reading at [`cycle`] (one pure decision) and [`preemption`]. [`plugins`] has one file per plugin;
-//! `index` keeps the counts that they need.
+//! This crate owns the rules by which a pod fits a node. It must never write to the API server, and only [`informers`]
+//! reads from the API server. Start reading at [`cycle`], which selects a node for one pod, and at [`preemption`].
+//! [`plugins`] has one file per plugin, and `index` keeps the pod counts that the plugins need.
 
 mod budgets;
 pub mod cache;

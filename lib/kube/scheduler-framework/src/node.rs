@@ -27,7 +27,8 @@ pub struct Node {
     /// Sizes in bytes of the images on the node, by name.
     pub images: HashMap<Box<str>, i64>,
     pub declared_features: Vec<Box<str>>,
-    /// The kubelet is older than 1.36. It would start a pod without the devices of a claim for extended resources.
+    /// Set if the kubelet is older than 1.36. Such a kubelet ignores the ResourceClaim that the scheduler creates for
+    /// extended resources, and would start the pod without its devices.
     pub has_old_kubelet: bool,
 }
 
@@ -63,7 +64,7 @@ impl Node {
 /// A node with aggregated information about its pods; upstream's `NodeInfo`.
 #[derive(Clone, Debug, Default)]
 pub struct NodeInfo {
-    /// Has only a name if the Node object is gone but pods are still assigned to it.
+    /// Only the name is meaningful while `exists` is false, which happens if pods are assigned to a missing Node.
     pub node: Arc<Node>,
     /// Set while the Node object exists.
     pub exists: bool,
@@ -74,7 +75,7 @@ pub struct NodeInfo {
     /// Sum of the pods' requests with defaults for containers that request nothing; only for scores.
     pub non_zero_requested: Resource,
     pub used_ports: Vec<HostPort>,
-    /// Changes with the node, its pods and the pods nominated to it. Never 0, never reused.
+    /// Changes whenever the node, its pods or the pods nominated to it change. It is never 0, and no value is reused.
     pub generation: u64,
 }
 

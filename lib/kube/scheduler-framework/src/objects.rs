@@ -52,8 +52,8 @@ part! {
     PodObject { spec: PodSpec, status: PodStatus, }
 }
 
-/// The parts of PodSpec that are used. Its serialized form identifies the spec (see [`crate::spec`]), so it leaves out
-/// what differs between replicas.
+/// The parts of PodSpec that are used. Pods with the same serialized form share one [`crate::spec::Spec`], so the
+/// fields that differ between replicas are not serialized.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct PodSpec {
@@ -112,8 +112,8 @@ pub struct Port {
     pub protocol: Box<str>,
 }
 
-/// A volume of a pod; kinds that do not affect scheduling have no field. The name is not serialized, since projected
-/// volumes have random ones.
+/// A volume of a pod. Volume types that do not affect scheduling have no field. The name is not serialized, because the
+/// projected service account volume has a random name in each replica.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Volume {
@@ -228,6 +228,7 @@ pub struct SelectingSpec {
 }
 
 part! {
+    /// A PodDisruptionBudget.
     BudgetObject { spec: SelectingSpec, status: BudgetStatus, }
 }
 
@@ -239,6 +240,7 @@ pub struct BudgetStatus {
 }
 
 part! {
+    /// A PersistentVolumeClaim.
     ClaimObject { spec: ClaimSpec, status: ClaimStatus, }
 }
 
@@ -261,6 +263,7 @@ pub struct ClaimStatus {
 }
 
 part! {
+    /// A PersistentVolume.
     VolumeObject { spec: VolumeSpec, status: ClaimStatus, }
 }
 
@@ -294,6 +297,7 @@ pub struct CsiSource {
 }
 
 part! {
+    /// A StorageClass.
     ClassObject {
         provisioner: Box<str>,
         volume_binding_mode: Box<str>,
@@ -351,6 +355,7 @@ part! {
 }
 
 part! {
+    /// A DeviceTaintRule.
     TaintRuleObject { spec: TaintRuleSpec, }
 }
 
@@ -362,7 +367,7 @@ pub struct TaintRuleSpec {
 }
 
 client::partial_metadata! {
-    /// Only DeviceClasses are compared by age, so that [`Meta`] need not keep it for every object.
+    /// The metadata of a DeviceClass. No other kind is compared by age, so [`Meta`] omits the creation timestamp.
     #[derive(Clone)]
     pub struct DeviceClassMeta {
         pub creation_timestamp: Box<str>,
@@ -391,6 +396,7 @@ pub struct DeviceClassSpec {
 }
 
 part! {
+    /// A ResourceSlice.
     SliceObject { spec: SliceSpec, }
 }
 

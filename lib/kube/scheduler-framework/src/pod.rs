@@ -19,7 +19,7 @@ pub struct Pod {
     /// spec.nodeName; empty while the pod has no node.
     pub node_name: Arc<str>,
     pub spec: Arc<Spec>,
-    /// Seconds since 1970; the maximum if the kubelet has not started the pod yet.
+    /// The start time in Unix seconds, or `i64::MAX` if the kubelet has not started the pod yet.
     pub start_time: i64,
     /// Set if the pod has a deletion timestamp.
     pub terminating: bool,
@@ -47,7 +47,7 @@ pub struct Unassigned {
 #[derive(Clone, Debug)]
 pub struct ContainerRequests {
     pub name: Box<str>,
-    /// Set for an init container that is no sidecar.
+    /// Set for an init container that is not a sidecar.
     pub is_init: bool,
     pub requests: Map<String, Value>,
 }
@@ -56,6 +56,7 @@ impl ContainerRequests {
     fn read_all(spec: &PodSpec) -> Vec<ContainerRequests> {
         let init = spec.init_containers.iter().map(|c| (c, &*c.restart_policy != "Always"));
         let all = init.chain(spec.containers.iter().map(|c| (c, false)));
+        // Only the names of extended resources contain a slash.
         if !all.clone().any(|(c, _)| c.resources.requests.keys().any(|name| name.contains('/'))) {
             return Vec::new();
         }
@@ -155,7 +156,7 @@ impl Pod {
         self.unassigned.as_ref().map_or("", |unassigned| &unassigned.nominated_node_name)
     }
 
-    /// Names the pod's PersistentVolumeClaims; the flag marks those of ephemeral volumes.
+    /// Returns the name of each PersistentVolumeClaim of the pod, and whether the claim belongs to an ephemeral volume.
     pub fn volume_claims(&self) -> impl Iterator<Item = (String, bool)> {
         self.spec.volume_claims.iter().map(|claim| match claim {
             VolumeClaim::Named(name) => (name.to_string(), false),
@@ -168,7 +169,7 @@ impl Pod {
         self.unassigned.as_ref().map_or(&[], |unassigned| &unassigned.resource_claims)
     }
 
-    /// Empty once the pod has a node.
+    /// Returns [`Unassigned::container_requests`], which is empty once the pod has a node.
     pub fn container_requests(&self) -> &[ContainerRequests] {
         self.unassigned.as_ref().map_or(&[], |unassigned| &unassigned.container_requests)
     }

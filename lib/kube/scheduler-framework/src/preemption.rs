@@ -15,9 +15,9 @@ use crate::pod::Pod;
 /// Preemption is not possible or does not help.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NoCandidate {
-    /// Text that upstream puts behind "preemption:" in events and conditions.
+    /// Text that upstream puts after "preemption:" in events and conditions.
     pub message: String,
-    /// Set if nodes were searched without success: an earlier nomination of the pod is obsolete.
+    /// Set if the search found no node, which makes an earlier nomination of the pod obsolete.
     pub clear_nomination: bool,
 }
 
@@ -54,6 +54,7 @@ pub fn find_candidate(
             Ok(candidate) => {
                 without_violations += usize::from(candidate.pdb_violations == 0);
                 dry_runs.push(dry_run);
+                // Keep searching until at least one candidate violates no disruption budget.
                 if without_violations > 0 && dry_runs.len() >= enough {
                     break;
                 }
@@ -79,8 +80,8 @@ fn not_eligible(reason: &str) -> NoCandidate {
     NoCandidate { message: format!("not eligible due to {reason}"), clear_nomination: false }
 }
 
-/// Tells whether earlier victims of the pod are still terminating on its nominated node. If that node has become
-/// unresolvable meanwhile, there is no point in waiting for them.
+/// Tells whether earlier victims of the pod are still terminating on its nominated node. Returns false if deleting pods
+/// can no longer make that node fit, because waiting for the victims would then be pointless.
 fn has_terminating_victims(pod: &Pod, cache: &Cache, fit_error: &FitError) -> bool {
     let Some(slot) = cache.slot(pod.nominated_node_name()) else { return false };
     fit_error.resolvable.contains(&slot)
@@ -106,8 +107,9 @@ fn dry_run(attempt: &Attempt<'_>, cache: &mut Cache, slot: usize) -> Arc<DryRun>
     dry_run
 }
 
-/// Finds a minimal set of victims: removes all pods of lower priority, then reprieves as many as still fit beside the
-/// pod, first those that a disruption budget protects, each group by descending importance.
+/// Finds a minimal set of victims. It removes all pods of lower priority, and then puts back as many as still fit
+/// beside the pod. Pods whose deletion would violate a disruption budget are put back first, and within each of the two
+/// groups the more important pods come first.
 fn select_victims_on_node(attempt: &Attempt<'_>, cache: &mut Cache, slot: usize) -> DryRun {
     let priority = attempt.pod.spec.priority;
     let node = Arc::clone(&cache.node_info(slot).node.name);
@@ -135,6 +137,7 @@ fn select_victims_on_node(attempt: &Attempt<'_>, cache: &mut Cache, slot: usize)
             }
         }
     }
+    // Restore the cache.
     candidate.victims.iter().for_each(|pod| cache.add_pod(Arc::clone(pod)));
     candidate.victims.sort_by(|a, b| b.is_more_important_than(a).cmp(&a.is_more_important_than(b)));
     Ok(candidate)
@@ -144,7 +147,7 @@ fn select_victims_on_node(attempt: &Attempt<'_>, cache: &mut Cache, slot: usize)
 /// priority of the most important victim, lowest sum of priorities, fewest victims, latest start of the most important
 /// victims.
 fn select_candidate<'p>(candidates: impl Iterator<Item = &'p Candidate>) -> Option<&'p Candidate> {
-    // The offset makes every summand positive, so that a further victim never lowers the sum.
+    // The offset makes all priorities non-negative, so that an additional victim never lowers the sum.
     let weight = |pod: &Arc<Pod>| i128::from(pod.spec.priority) + i128::from(i32::MAX) + 1;
     candidates.min_by_key(|candidate| {
         let highest = candidate.victims.first().map_or(i64::MIN, |pod| pod.spec.priority);

@@ -39,6 +39,7 @@ fn victims(candidate: &Candidate) -> Vec<&str> {
     candidate.victims.iter().map(|pod| &*pod.name).collect()
 }
 
+/// Adds a PodDisruptionBudget that allows `allowed` disruptions of the pods with this `app` label.
 fn budget(cache: &mut Cache, app: &str, allowed: i64) {
     let budget = json!({"metadata": {"namespace": "n", "name": app}, "status": {"disruptionsAllowed": allowed},
                         "spec": {"selector": {"matchLabels": {"app": app}}}});
@@ -58,11 +59,11 @@ fn selects_fewest_lowest_priority_victims() {
     let cases: &[(&[Assigned], &str, &[&str])] = &[
         (&[("a", 1, "2", 1), ("b", 2, "2", 1)], "2", &["a"]),
         (&[("a", 1, "1", 1), ("b", 2, "1", 1), ("c", 3, "2", 1)], "2", &["b", "a"]),
-        // Of equal priority, the pod that started last.
+        // Among pods of equal priority, the pod that started last is the victim.
         (&[("old", 1, "2", 1), ("new", 1, "2", 9)], "1", &["new"]),
         // Less important pods are deleted even if one more important pod would do.
         (&[("large", 1, "2", 1), ("small", 1, "1", 2), ("tiny", 1, "1", 3)], "2", &["small", "tiny"]),
-        // Pods of equal priority are never victims.
+        // A pod with the same priority as the incoming pod is never a victim.
         (&[("equal", 100, "2", 1), ("low", 0, "2", 1)], "2", &["low"]),
     ];
     for (assigned, requested, expected) in cases {
@@ -78,7 +79,8 @@ fn selects_fewest_lowest_priority_victims() {
 #[test]
 fn the_node_with_least_harm_is_selected() {
     type Assigned = (&'static str, &'static str, i64, &'static str, i64);
-    // Two nodes with two cores each; the incoming pod requests both cores.
+    // There are two nodes with two cores each, and the incoming pod requests both cores. Each row has the deciding
+    // criterion, the assigned pods as (name, node, priority, cpu, started), and the expected node.
     let cases: &[(&str, &[Assigned], &str)] = &[
         ("lower highest victim", &[("a", "n1", 5, "2", 1), ("b", "n2", 3, "2", 1)], "n2"),
         (
@@ -108,7 +110,7 @@ fn disruption_budgets_are_respected_if_possible() {
     let candidate = preempt(&mut cache, &prioritized("p", 100, "2", 0, |_| {})).unwrap();
     assert_eq!((&*candidate.node, victims(&candidate)), ("n2", vec!["free"]), "even though its priority is higher");
 
-    // On one node, pods that the budget protects are reprieved first.
+    // On one node, pods that the budget protects are spared first.
     let mut cache = cluster(&[node("n1", "2", |_| {})]);
     budget(&mut cache, "kept", 1);
     for (name, label) in [("k1", "kept"), ("k2", "kept"), ("f", "free")] {

@@ -32,11 +32,14 @@ pub struct Profile {
     pub plugins: Vec<EnabledPlugin>,
     /// Enables the DefaultPreemption plugin.
     pub preempts: bool,
+    /// Preemption looks for candidates on this percentage of the nodes, but on at least `min_candidate_nodes_absolute`.
     pub min_candidate_nodes_percentage: usize,
     pub min_candidate_nodes_absolute: usize,
     /// Percentage of feasible nodes to find before scoring; 0 adapts to the size of the cluster.
     pub percentage_of_nodes_to_score: usize,
+    /// How long a pod waits for its volumes to be bound.
     pub bind_timeout_seconds: u64,
+    /// How long a pod waits for the binding conditions of its devices.
     pub device_binding_timeout: Duration,
 }
 
@@ -44,7 +47,7 @@ impl Profile {
     /// Creates upstream's default profile with arguments for plugins, by plugin name.
     ///
     /// # Errors
-    /// An argument is unknown or invalid; the text names plugin and field. Never fails without arguments.
+    /// An argument is unknown or invalid. The error names the plugin and the field.
     pub fn with_args(scheduler_name: &str, args: &BTreeMap<String, Value>) -> Result<Profile, FieldError> {
         let enable = |entry: &plugins::Entry| {
             let args = args.get(entry.name).unwrap_or(&Value::Null);

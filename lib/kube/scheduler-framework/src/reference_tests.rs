@@ -1,5 +1,6 @@
-//! Reference model of filters and scores: slow, without index or caches. Decisions about random clusters and pods must
-//! have the same feasible nodes and total scores in both, while pods, nodes and namespaces change in between.
+//! Compares the scheduler with a simple reference model of its filters and scores that has no index and no caches. For
+//! random clusters and pods, both must find the same feasible nodes and total scores, while pods, nodes and namespaces
+//! change between the decisions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -45,10 +46,11 @@ fn array<'a>(value: &'a Value, pointer: &str) -> impl Iterator<Item = &'a Value>
 }
 
 impl Model {
-    fn on<'a>(&'a self, node: &'a str) -> impl Iterator<Item = &'a Value> {
+    fn pods_on<'a>(&'a self, node: &'a str) -> impl Iterator<Item = &'a Value> {
         self.pods.values().filter(move |pod| pod["spec"]["nodeName"] == node)
     }
 
+    /// Tells whether an affinity term of the pod `owner` selects the pod `other`.
     fn matches(&self, term: &Value, owner: &Value, other: &Value) -> bool {
         let namespace = &other["metadata"]["namespace"];
         let listed = array(term, "/namespaces").any(|n| n == namespace);
@@ -68,31 +70,32 @@ impl Model {
         self.nodes.values().filter(move |other| value.is_some() && other["metadata"]["labels"].get(key) == value)
     }
 
+    /// Counts the pods in the domain of `node` for which `counts` is true.
     fn in_domain(&self, node: &Value, key: &str, counts: impl Fn(&Value) -> bool) -> i64 {
-        let pods = self.domain(node, key).flat_map(|n| self.on(n["metadata"]["name"].as_str().unwrap()));
+        let pods = self.domain(node, key).flat_map(|n| self.pods_on(n["metadata"]["name"].as_str().unwrap()));
         i64::try_from(pods.filter(|pod| counts(pod)).count()).unwrap()
     }
 
     fn fits(&self, pod: &Value, node: &Value) -> bool {
         let name = node["metadata"]["name"].as_str().unwrap();
         let cpu = |pod: &Value| pod["spec"]["containers"][0]["resources"]["requests"]["cpu"].as_i64().unwrap_or(0);
-        let used: i64 = self.on(name).map(cpu).sum();
+        let used: i64 = self.pods_on(name).map(cpu).sum();
         let tolerates = |taint: &Value| array(pod, "/spec/tolerations").any(|t| t["key"] == taint["key"]);
         // A pod without a request fits even on an overcommitted node.
         (cpu(pod) == 0 || used + cpu(pod) <= node["status"]["allocatable"]["cpu"].as_i64().unwrap())
             && array(node, "/spec/taints").all(tolerates)
-            && Self::selected(pod, node)
-            && self.near(pod, node)
-            && self.away(pod, node)
-            && self.spreads(pod, node)
+            && Self::matches_node_selector(pod, node)
+            && self.satisfies_affinity(pod, node)
+            && self.satisfies_anti_affinity(pod, node)
+            && self.satisfies_spread(pod, node)
     }
 
-    fn selected(pod: &Value, node: &Value) -> bool {
+    fn matches_node_selector(pod: &Value, node: &Value) -> bool {
         let selector = pod["spec"]["nodeSelector"].as_object();
         selector.into_iter().flatten().all(|(key, value)| node["metadata"]["labels"][key] == *value)
     }
 
-    fn near(&self, pod: &Value, node: &Value) -> bool {
+    fn satisfies_affinity(&self, pod: &Value, node: &Value) -> bool {
         let terms = "/spec/affinity/podAffinity/requiredDuringSchedulingIgnoredDuringExecution";
         let matches_all = |other: &Value| array(pod, terms).all(|term| self.matches(term, pod, other));
         let has_label = |term: &Value| !node["metadata"]["labels"][term["topologyKey"].as_str().unwrap()].is_null();
@@ -100,7 +103,7 @@ impl Model {
             return false;
         }
         let here = |term: &Value| self.in_domain(node, term["topologyKey"].as_str().unwrap(), matches_all) > 0;
-        // Looks in all domains of all terms.
+        // If no pod matches anywhere, a pod that matches its own terms may start the group on any node.
         let matches_anywhere = || {
             self.nodes.values().any(|n| {
                 array(pod, terms).any(|term| self.in_domain(n, term["topologyKey"].as_str().unwrap(), matches_all) > 0)
@@ -109,7 +112,7 @@ impl Model {
         array(pod, terms).all(here) || (!matches_anywhere() && matches_all(pod))
     }
 
-    fn away(&self, pod: &Value, node: &Value) -> bool {
+    fn satisfies_anti_affinity(&self, pod: &Value, node: &Value) -> bool {
         let terms = "/spec/affinity/podAntiAffinity/requiredDuringSchedulingIgnoredDuringExecution";
         let has_match = |term: &Value| {
             self.in_domain(node, term["topologyKey"].as_str().unwrap(), |other| self.matches(term, pod, other)) > 0
@@ -124,13 +127,14 @@ impl Model {
         !array(pod, terms).any(has_match) && !self.pods.values().any(repels)
     }
 
+    /// Tells whether `other` counts towards a spread constraint of `pod`.
     fn counts_for(pod: &Value, constraint: &Value, other: &Value) -> bool {
         other["metadata"]["namespace"] == pod["metadata"]["namespace"]
             && other["metadata"].get("deletionTimestamp").is_none()
             && selects(&constraint["labelSelector"], &other["metadata"]["labels"])
     }
 
-    /// Counts matching pods for all domains of a constraint.
+    /// Counts the matching pods in each domain of a constraint. `hard` tells whether the constraint is DoNotSchedule.
     fn domains(&self, pod: &Value, constraint: &Value, hard: bool) -> BTreeMap<String, i64> {
         let alike = |c: &&Value| (c["whenUnsatisfiable"] == "DoNotSchedule") == hard;
         let keys: Vec<&str> = array(pod, "/spec/topologySpreadConstraints")
@@ -142,19 +146,19 @@ impl Model {
         for (name, node) in &self.nodes {
             let labels = &node["metadata"]["labels"];
             let eligible = keys.iter().all(|key| !labels[*key].is_null())
-                && (constraint["nodeAffinityPolicy"] == "Ignore" || Self::selected(pod, node))
+                && (constraint["nodeAffinityPolicy"] == "Ignore" || Self::matches_node_selector(pod, node))
                 && (constraint["nodeTaintsPolicy"] != "Honor"
                     || array(node, "/spec/taints")
                         .all(|taint| array(pod, "/spec/tolerations").any(|t| t["key"] == taint["key"])));
             if eligible {
-                let found = self.on(name).filter(|other| Self::counts_for(pod, constraint, other)).count();
+                let found = self.pods_on(name).filter(|other| Self::counts_for(pod, constraint, other)).count();
                 *counts.entry(labels[key].as_str().unwrap().to_owned()).or_insert(0) += i64::try_from(found).unwrap();
             }
         }
         counts
     }
 
-    fn spreads(&self, pod: &Value, node: &Value) -> bool {
+    fn satisfies_spread(&self, pod: &Value, node: &Value) -> bool {
         let mut hard =
             array(pod, "/spec/topologySpreadConstraints").filter(|c| c["whenUnsatisfiable"] == "DoNotSchedule");
         hard.all(|constraint| {
@@ -206,7 +210,8 @@ impl Model {
         raw.iter().map(|s| if least == most { 0 } else { (s - least) * 100 / (most - least) }).collect()
     }
 
-    /// Computes the normalized scores of PodTopologySpread.
+    /// Computes the normalized scores of PodTopologySpread with upstream's formula. A raw score of -1 marks a node that
+    /// lacks a topology label.
     fn spread_scores(&self, pod: &Value, feasible: &[&Value]) -> Vec<i64> {
         let soft: Vec<&Value> = array(pod, "/spec/topologySpreadConstraints")
             .filter(|c| c["whenUnsatisfiable"] == "ScheduleAnyway")
@@ -247,7 +252,7 @@ impl Model {
 struct Random(SmallRng);
 
 impl Random {
-    fn one<'a>(&mut self, of: &[&'a str]) -> &'a str {
+    fn one_of<'a>(&mut self, of: &[&'a str]) -> &'a str {
         of[self.0.random_range(0..of.len())]
     }
 
@@ -256,9 +261,9 @@ impl Random {
     }
 
     fn node(&mut self, name: &str) -> Value {
-        let mut labels = json!({"kubernetes.io/hostname": name, "disk": self.one(&["ssd", "hdd"])});
+        let mut labels = json!({"kubernetes.io/hostname": name, "disk": self.one_of(&["ssd", "hdd"])});
         if self.chance(0.8) {
-            labels["zone"] = self.one(&["a", "b", "c"]).into();
+            labels["zone"] = self.one_of(&["a", "b", "c"]).into();
         }
         let taints = if self.chance(0.2) { json!([{"key": "k", "effect": "NoSchedule"}]) } else { json!([]) };
         json!({"metadata": {"name": name, "labels": labels}, "spec": {"taints": taints},
@@ -266,7 +271,7 @@ impl Random {
     }
 
     fn selector(&mut self) -> Value {
-        let app = self.one(&["x", "y"]);
+        let app = self.one_of(&["x", "y"]);
         match self.0.random_range(0..3) {
             0 => json!({"matchLabels": {"app": app}}),
             1 => json!({"matchExpressions": [{"key": "app", "operator": "NotIn", "values": [app]}]}),
@@ -275,11 +280,11 @@ impl Random {
     }
 
     fn term(&mut self) -> Value {
-        let key = self.one(&["zone", "kubernetes.io/hostname"]);
+        let key = self.one_of(&["zone", "kubernetes.io/hostname"]);
         let mut term = json!({"topologyKey": key, "labelSelector": self.selector()});
         match self.0.random_range(0..4) {
-            0 => term["namespaces"] = json!([self.one(&["m", "n"])]),
-            1 => term["namespaceSelector"] = json!({"matchLabels": {"team": self.one(&["red", "blue"])}}),
+            0 => term["namespaces"] = json!([self.one_of(&["m", "n"])]),
+            1 => term["namespaceSelector"] = json!({"matchLabels": {"team": self.one_of(&["red", "blue"])}}),
             2 => term["namespaceSelector"] = json!({}),
             _ => {}
         }
@@ -287,13 +292,13 @@ impl Random {
     }
 
     fn pod(&mut self, name: &str) -> Value {
-        let mut labels = json!({"app": self.one(&["x", "y"])});
+        let mut labels = json!({"app": self.one_of(&["x", "y"])});
         if self.chance(0.3) {
             labels["tier"] = "front".into();
         }
         let mut spec = json!({"containers": [{"resources": {"requests": {"cpu": self.0.random_range(0..3)}}}]});
         if self.chance(0.3) {
-            spec["nodeSelector"] = json!({"disk": self.one(&["ssd", "hdd"])});
+            spec["nodeSelector"] = json!({"disk": self.one_of(&["ssd", "hdd"])});
         }
         if self.chance(0.5) {
             spec["tolerations"] = json!([{"key": "k", "operator": "Exists"}]);
@@ -312,14 +317,14 @@ impl Random {
             let constraints: Vec<Value> = (0..self.0.random_range(1..3)).map(|_| self.constraint()).collect();
             spec["topologySpreadConstraints"] = constraints.into();
         }
-        json!({"metadata": {"name": name, "uid": name, "namespace": self.one(&["m", "n"]), "labels": labels}, "spec": spec})
+        json!({"metadata": {"name": name, "uid": name, "namespace": self.one_of(&["m", "n"]), "labels": labels}, "spec": spec})
     }
 
     fn constraint(&mut self) -> Value {
         let mut constraint = json!({
-            "maxSkew": self.0.random_range(1..3), "topologyKey": self.one(&["zone", "kubernetes.io/hostname"]),
-            "whenUnsatisfiable": self.one(&["DoNotSchedule", "ScheduleAnyway"]), "labelSelector": self.selector(),
-            "nodeAffinityPolicy": self.one(&["Honor", "Ignore"]), "nodeTaintsPolicy": self.one(&["Honor", "Ignore"]),
+            "maxSkew": self.0.random_range(1..3), "topologyKey": self.one_of(&["zone", "kubernetes.io/hostname"]),
+            "whenUnsatisfiable": self.one_of(&["DoNotSchedule", "ScheduleAnyway"]), "labelSelector": self.selector(),
+            "nodeAffinityPolicy": self.one_of(&["Honor", "Ignore"]), "nodeTaintsPolicy": self.one_of(&["Honor", "Ignore"]),
         });
         if constraint["whenUnsatisfiable"] == "DoNotSchedule" && self.chance(0.3) {
             constraint["minDomains"] = self.0.random_range(1..5).into();
@@ -371,7 +376,7 @@ impl Both {
             }
             1 if !pods.is_empty() => {
                 let mut pod = self.model.pods[&any(random, &pods)].clone();
-                pod["metadata"]["labels"]["app"] = random.one(&["x", "y"]).into();
+                pod["metadata"]["labels"]["app"] = random.one_of(&["x", "y"]).into();
                 self.set_pod(pod);
             }
             2 if !pods.is_empty() => {
@@ -396,11 +401,12 @@ impl Both {
                     self.cache.forget_pod(&pod);
                 }
             }
-            5 => self.set_namespace("m", json!({"team": random.one(&["red", "blue"])})),
+            5 => self.set_namespace("m", json!({"team": random.one_of(&["red", "blue"])})),
             _ => {}
         }
     }
 
+    /// Asserts that the scheduler and the model agree about a pod, and returns a feasible node if there is one.
     fn compare(&mut self, object: &Value) -> Option<String> {
         let mut profile = profile();
         // The model has only these two scores.
@@ -420,6 +426,7 @@ impl Both {
         if slots.len() > 1 {
             let affinity = self.model.affinity_scores(object, &fitting);
             let spread = self.model.spread_scores(object, &fitting);
+            // Both plugins have the weight 2 in the default profile.
             let expected: Vec<i64> = affinity.iter().zip(&spread).map(|(a, s)| 2 * a + 2 * s).collect();
             assert_eq!(prioritize_nodes(&attempt, &self.cache, &slots, &[]), expected, "scores for {object:#}");
         }

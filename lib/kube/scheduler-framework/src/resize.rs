@@ -13,7 +13,7 @@ pub fn apply_resizes(spec: &mut PodSpec, status: &PodStatus) {
     if let Some(actual) = status.resources.as_ref().filter(|_| !spec.resources.requests.is_empty()) {
         let requests = &mut spec.resources.requests;
         apply_resize(requests, [&actual.requests, &status.allocated_resources], is_infeasible);
-        // The status also sums up resources that cannot be set at the level of the pod.
+        // The status also has totals of resources that cannot be set at pod level, so remove those again.
         requests.retain(|name, _| name == "cpu" || name == "memory" || name.starts_with("hugepages-"));
     }
     for container in spec.containers.iter_mut().chain(&mut spec.init_containers) {
@@ -35,7 +35,8 @@ fn apply_resize(requests: &mut Map<String, Value>, held: [&Map<String, Value>; 2
     held.into_iter().for_each(|others| raise(requests, others));
 }
 
-/// Raises each quantity to the other one. Equal quantities keep their text, since the text identifies a spec.
+/// Raises each request to the quantity in `others`. An equal quantity keeps its spelling ("1" or "1000m"), because
+/// replicas share a cached spec only if their text is identical.
 fn raise(requests: &mut Map<String, Value>, others: &Map<String, Value>) {
     for (name, value) in others {
         if requests.get(name).and_then(quantity) < quantity(value) {
@@ -51,6 +52,8 @@ mod tests {
 
     #[test]
     fn resizing_pod_counts_the_maximum_of_its_own_requests() {
+        // Each row has the desired, allocated and actual CPUs, the reason of the pending resize, and the millicores
+        // that count.
         for (desired, allocated, actual, reason, expected) in [
             ("3", "1", "1", "Deferred", 3000),
             ("1", "2", "1", "", 2000),
@@ -66,6 +69,7 @@ mod tests {
 
     #[test]
     fn resizing_container_counts_its_maximum() {
+        // Each row has a title, the CPUs in the spec, the container's status, and the millicores that count.
         let cases = [
             ("before the kubelet says anything", "1", json!({}), 1000),
             (

@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 
 use crate::objects::{Container, PodSpec};
 
-/// Requests that scores assume for containers without any, so that such pods are spread as well.
+/// The requests that scoring assumes for containers without requests, so that such pods are spread over nodes too.
 const DEFAULT_MILLI_CPU_REQUEST: i64 = 100;
 const DEFAULT_MEMORY_REQUEST: i64 = 200 * 1024 * 1024;
 
@@ -23,7 +23,7 @@ pub struct Resource {
 }
 
 impl Resource {
-    /// Parses a ResourceList. Invalid quantities count as zero: the API server accepts none.
+    /// Parses a ResourceList. Invalid quantities, which the API server does not accept anyway, count as zero.
     pub fn read(list: &Map<String, Value>) -> Resource {
         let mut resource = Resource::default();
         for (name, value) in list {
@@ -82,8 +82,8 @@ impl Amount for Resource {
     }
 }
 
-/// Computes the effective requests of a pod: the actual ones, and those with defaults for containers that request no
-/// cpu or memory.
+/// Computes the effective requests of a pod twice: first as specified, and then with default requests for containers
+/// that request no CPU or memory.
 ///
 /// Pod-level requests override the containers' aggregate, and the overhead is added.
 pub fn requests(spec: &PodSpec) -> (Resource, Resource) {
@@ -115,7 +115,7 @@ pub fn limits(spec: &PodSpec) -> Resource {
     peak
 }
 
-/// Aggregates the amounts of the containers, except for resources that have one at the level of the pod.
+/// Aggregates the amounts of the containers. An amount in `pod_level` replaces the aggregate for that resource.
 fn of_pod(spec: &PodSpec, read: impl Fn(&Container) -> Resource, pod_level: &Map<String, Value>) -> Resource {
     let init = |container: &Container| InitContainer {
         amount: read(container),
@@ -136,6 +136,7 @@ mod tests {
         let ask = |cpu: &str| json!({"resources": {"requests": {"cpu": cpu}}});
         let sidecar = |cpu: &str| json!({"restartPolicy": "Always", "resources": {"requests": {"cpu": cpu}}});
         let read = |spec: &Value| requests(&serde_json::from_value(spec.clone()).unwrap());
+        // Each row has a pod spec and its request in millicores. A sidecar adds to all containers that start after it.
         let cases = [
             (json!({"containers": [ask("1"), ask("250m")]}), 1250),
             (json!({"containers": [ask("1")], "initContainers": [ask("2")]}), 2000),

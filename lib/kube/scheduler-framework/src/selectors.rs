@@ -47,6 +47,7 @@ pub fn selector_with(
 
 /// Formats a selector as an identifier that is equal for equal selectors.
 pub fn selector_id(selector: &LabelSelector) -> String {
-    // A selector of nothing and one of everything both print as the empty string.
+    // A selector that matches nothing and one that matches everything both print as the empty string, so tell them
+    // apart.
     if selector.requirements().is_none() { "nothing".to_owned() } else { format!("({selector})") }
 }

@@ -51,7 +51,7 @@ impl Simulator {
         Ok(())
     }
 
-    /// Schedules pods one after the other with the default profile. Each stays on its node.
+    /// Schedules pods one after the other with the default profile. Each pod stays on its node for the later decisions.
     ///
     /// # Errors
     /// One of the values is not a Pod.

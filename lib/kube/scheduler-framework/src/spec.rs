@@ -1,5 +1,5 @@
-//! Interned pod specs. Replicas are equal in everything that scheduling depends on, so they share one [`Spec`]: twenty
-//! thousand pods of fifty workloads need fifty of them.
+//! Deduplicates pod specs. Replicas are equal in everything that scheduling depends on, so they share one [`Spec`]. For
+//! example, 20,000 pods of 50 workloads need only 50 specs.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -42,7 +42,7 @@ pub struct Spec {
     pub requests: Resource,
     /// Requests with defaults for containers that request no cpu or memory; only for scores.
     pub non_zero_requests: Resource,
-    /// Only for metrics.
+    /// The resource limits, which are used only for metrics.
     pub limits: Resource,
     pub host_ports: Vec<HostPort>,
     /// The images of containers and of volumes.
@@ -117,7 +117,8 @@ impl Spec {
 }
 
 fn required_features(spec: &PodSpec) -> Vec<&'static str> {
-    // Of the fields in `PodSpec`, only these rules need a feature. Other pods are spared the conversion.
+    // Among the fields of `PodSpec`, only restart policy rules need a node feature, so skip the conversion to JSON for
+    // pods without them.
     if spec.containers.iter().chain(&spec.init_containers).all(|c| c.restart_policy_rules.is_empty()) {
         return Vec::new();
     }
@@ -143,10 +144,11 @@ fn host_ports(spec: &PodSpec) -> Vec<HostPort> {
     ports.filter_map(|port| HostPort::new(&port.host_ip, &port.protocol, port.host_port)).collect()
 }
 
-/// The specs of all known pods, by digest. It does not keep them alive.
+/// The specs of all known pods, by SHA-256 digest. A spec is freed when its last pod is dropped.
 #[derive(Debug, Default)]
 pub struct SpecInterner {
     known: HashMap<[u8; 32], Weak<Spec>>,
+    /// The size of `known` above which the entries of freed specs are removed.
     prune_at: usize,
 }
 
@@ -154,11 +156,14 @@ impl SpecInterner {
     /// Returns the shared form of a pod's spec.
     pub fn intern(&mut self, meta: &Meta, mut spec: PodSpec) -> Arc<Spec> {
         static NEXT_ID: AtomicU64 = AtomicU64::new(1);
+        // Remove the ports and volumes that do not affect scheduling, so that they do not change the digest.
         for container in spec.containers.iter_mut().chain(&mut spec.init_containers) {
             let Container { ports, .. } = container;
             ports.retain(|port| port.host_port > 0);
         }
         spec.volumes.retain(|volume| volume_claim(volume).is_some() || is_restricted(volume) || volume.image.is_some());
+        // Volume names are not serialized, but the names of ephemeral volumes matter because they determine claim
+        // names.
         let ephemeral: Vec<&str> =
             spec.volumes.iter().filter(|v| v.ephemeral.is_some()).map(|v| v.name.as_ref()).collect();
         // Serializing strings and JSON values cannot fail.

@@ -17,7 +17,7 @@ pub enum Code {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Status {
     pub code: Code,
-    /// Texts that users see in events and conditions; they are upstream's.
+    /// The messages that users see in events and conditions, in upstream's wording.
     pub reasons: Vec<Cow<'static, str>>,
 }
 

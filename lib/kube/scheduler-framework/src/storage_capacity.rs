@@ -1,7 +1,7 @@
 //! An index of the free space for new volumes, which CSI drivers publish as CSIStorageCapacity objects.
 //!
-//! As upstream, each claim is checked on its own and nothing is deducted. If the space has run out by the time of
-//! provisioning, the driver rejects the node.
+//! As in upstream, each claim is checked on its own, and scheduled claims are not subtracted from the free space. If
+//! the space has run out by the time of provisioning, the driver rejects the node.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -50,7 +50,8 @@ impl Capacity {
     }
 }
 
-/// All capacities. A local driver has one for each node and class, so a node finds its own without a search.
+/// All CSIStorageCapacity objects. A driver for local storage publishes one per node and class, so they are indexed by
+/// node label to avoid scanning all of them for each node.
 #[derive(Debug, Default)]
 pub struct StorageCapacities {
     all: HashMap<Key, Capacity>,
@@ -124,6 +125,7 @@ mod tests {
         let here = json!({"matchLabels": {"zone": "a"}});
         let several = json!({"matchExpressions": [{"key": "zone", "operator": "In", "values": ["a", "b"]}]});
         let mut capacities = StorageCapacities::default();
+        // Each row has the fields of the only object, and whether a volume of 5 bytes fits on a node in zone a.
         for (fields, expected) in [
             (json!({"nodeTopology": here, "capacity": "5"}), true),
             (json!({"nodeTopology": here, "capacity": "4"}), false),

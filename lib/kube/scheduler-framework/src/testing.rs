@@ -12,6 +12,7 @@ use crate::node::Node;
 use crate::pod::{Pod, from_json};
 use crate::profile::Profile;
 
+/// Builds a node with `cpu` CPUs and 4 GiB of memory, and applies `change` to its JSON.
 pub fn node(name: &str, cpu: &str, change: impl Fn(&mut Value)) -> Arc<Node> {
     let mut node = json!({
         "metadata": {"name": name, "labels": {"kubernetes.io/hostname": name}}, "spec": {},
@@ -21,6 +22,7 @@ pub fn node(name: &str, cpu: &str, change: impl Fn(&mut Value)) -> Arc<Node> {
     Arc::new(Node::read(serde_json::from_value(node).unwrap()))
 }
 
+/// Builds a pod in the namespace `n` with the label `app=web`, and applies `change` to its JSON.
 pub fn pod(name: &str, change: impl Fn(&mut Value)) -> Pod {
     let mut pod = json!({"metadata": {"name": name, "uid": name, "namespace": "n", "labels": {"app": "web"}},
                          "spec": {"containers": [{}]}});

@@ -1,4 +1,5 @@
-//! Constraints of a pod on where other pods run: topology spread constraints and pod (anti-)affinity terms.
+//! Parses the constraints of a pod that depend on where other pods run: topology spread constraints, and pod affinity
+//! and anti-affinity terms.
 //!
 //! Both need to know how many matching pods there are per topology domain. A [`CountQuery`] describes such a count; the
 //! [topology index](crate::index) keeps it up to date.
@@ -115,11 +116,13 @@ impl CountQuery {
 
     /// Counts the pods that match all of the terms.
     pub fn for_terms(terms: Arc<[PodAffinityTerm]>, topology_key: &str) -> CountQuery {
-        CountQuery::new(topology_key.to_owned(), PodMatcher::AffinityTerms(terms), NodeMatcher::default(), false)
+        let has_empty_domains = false;
+        let pods = PodMatcher::AffinityTerms(terms);
+        CountQuery::new(topology_key.to_owned(), pods, NodeMatcher::default(), has_empty_domains)
     }
 }
 
-/// Shortens an identifier, which would otherwise repeat large parts of a pod for each of its terms.
+/// Hashes an identifier. Unhashed identifiers would repeat large parts of a pod spec for each of its terms.
 fn digest(id: &str) -> Arc<str> {
     BASE64_STANDARD.encode(Sha256::digest(id)).into()
 }
@@ -131,7 +134,7 @@ pub struct TopologySpreadConstraint {
     pub topology_key: String,
     /// Set if whenUnsatisfiable is DoNotSchedule; otherwise the constraint only affects scores.
     pub is_hard: bool,
-    /// Number of domains below which the global minimum counts as 0.
+    /// If fewer domains exist, the skew is computed as if the emptiest domain had 0 pods.
     pub min_domains: i64,
     /// Set if the selector matches the pod that has the constraint.
     pub matches_self: bool,
@@ -202,7 +205,7 @@ pub struct PodAffinityTerm {
     namespace_selector: Option<LabelSelector>,
     /// Identifies the term: equal terms of different pods are indexed once.
     pub id: Arc<str>,
-    /// Matching pods per domain.
+    /// The query for the matching pods per domain. It is `None` only in the copy of the term inside that query.
     pub count: Option<Arc<CountQuery>>,
 }
 
@@ -298,6 +301,8 @@ mod tests {
         let terms: Value = (0..200).map(|n| serde_json::json!({"topologyKey": format!("k{n}")})).collect();
         let affinity = serde_json::json!({"requiredDuringSchedulingIgnoredDuringExecution": terms});
         let queries = PodAffinity::read(&affinity, "n", &Labels::default()).all_required;
+        // All 200 queries point to one list of terms, and each ID is a short hash, so memory does not grow
+        // quadratically.
         assert!(matches!(&queries[0].pods, PodMatcher::AffinityTerms(terms) if Arc::strong_count(terms) == 200));
         assert!(queries[0].id.len() < 64 && queries[0].id != queries[1].id);
     }

@@ -155,12 +155,13 @@ fn check_node_affinity(volume: &Volume, node: &Node) -> Result<(), BindingError>
     Err(BindingError::NodeAffinity { volume: volume.object.metadata.name.clone(), node: (&*node.name).into() })
 }
 
+/// Replaces `class` with the value of the legacy storage class annotation, if the object has one.
 fn apply_class_annotation(metadata: &Meta, class: &mut Box<str>) {
     *class = storage::class_name(Some(&metadata.annotations), class).into();
 }
 
 impl Volumes {
-    /// Number that changes with every update.
+    /// Returns a number that changes with every update.
     pub fn version(&self) -> u64 {
         self.version
     }
@@ -281,7 +282,8 @@ impl Volumes {
         if is_delayed && !has_volume { ClaimState::DelayBinding } else { ClaimState::Immediate }
     }
 
-    /// Sorts the claims of a pod by state. [`ClaimState::Immediate`] is treated as delayed: the pre-filter rejects it.
+    /// Groups the claims of a pod by state. Claims in the state [`ClaimState::Immediate`] are grouped with the delayed
+    /// claims, which is harmless because the pre-filter rejects such pods.
     pub fn pod_volume_claims(&self, pod: &Pod) -> PodVolumeClaims<'_> {
         let claims = pod.volume_claims().filter_map(|(name, _)| self.claim(&pod.spec.namespace, &name));
         let (bound, unbound): (Vec<_>, Vec<_>) = claims.partition(|claim| self.claim_state(claim) == ClaimState::Bound);
@@ -302,7 +304,8 @@ impl Volumes {
         UnboundClaim { key, object, bytes, selected_node, matching }
     }
 
-    /// Lists the volumes that satisfy a claim, the smallest first. If some are reserved for it, it gets no other.
+    /// Lists the volumes that satisfy a claim, the smallest first. If any of them are reserved for the claim, only the
+    /// reserved volumes are returned.
     fn matching_volumes(&self, claim: &ClaimObject, key: &ClaimKey, bytes: i64) -> Vec<&Volume> {
         let selector = match &claim.spec.selector {
             Value::Null => LabelSelector::everything(),
@@ -365,7 +368,8 @@ impl Volumes {
     }
 
     /// Returns a utilization in percent for each StorageClass of the claims. If any claim gets an existing volume on
-    /// the node, that is the requested share of those volumes; otherwise it is the requested share of the free space.
+    /// the node, the utilization is the requested share of the existing volumes. Otherwise it is the requested share of
+    /// the free space.
     pub fn utilizations(&self, delay_binding: &[UnboundClaim<'_>], node: &Node) -> Vec<i64> {
         let bindings = self.find_pod_volumes(delay_binding, node).unwrap_or_default().static_bindings;
         let mut classes: BTreeMap<&str, ClassUsage> = BTreeMap::new();
@@ -409,7 +413,8 @@ impl Volumes {
             && (class.allowed_topologies.is_empty() || class.allowed_topologies.iter().any(matches))
     }
 
-    /// Reserves the volumes of static bindings, and ties the other claims to the node, until the informers show that.
+    /// Reserves the volumes of static bindings, and ties the other claims to the node, until the informers confirm
+    /// these decisions.
     pub fn assume(&mut self, pod_volumes: &PodVolumes, node: &str) {
         self.version += 1;
         let is_free = |name: &str| self.volumes.get(name).is_some_and(|volume| volume.object.spec.claim_ref.is_none());
@@ -461,7 +466,8 @@ impl Volumes {
         Ok(all_bound)
     }
 
-    /// Tells whether a claim is bound to a volume that is in the cache. A provisioner may have put it on another node.
+    /// Tells whether a claim is bound to a volume that is in the cache. Fails if the node cannot use the volume, since
+    /// a provisioner may have created it for another node.
     fn is_bound_for(&self, claim: &ClaimObject, node: &Node) -> Result<bool, BindingError> {
         let Some(volume) = self.volume(&claim.spec.volume_name) else { return Ok(false) };
         check_node_affinity(volume, node)?;

@@ -32,6 +32,7 @@ fn storage() -> Cache {
     cache
 }
 
+/// Stores a claim for 5 GiB.
 fn claim(cache: &mut Cache, name: &str, class: &str, change: impl Fn(&mut Value)) {
     let mut claim = json!({
         "metadata": {"namespace": "n", "name": name, "uid": name}, "status": {"phase": "Pending"},
@@ -48,6 +49,7 @@ fn bound_to(volume: &'static str) -> impl Fn(&mut Value) {
     }
 }
 
+/// Stores a volume of the class `local` that only the node `on` can use.
 fn volume(cache: &mut Cache, name: &str, size: &str, on: &str, change: impl Fn(&mut Value)) {
     let terms = json!([{"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": [on]}]}]);
     let mut volume = json!({
@@ -59,6 +61,7 @@ fn volume(cache: &mut Cache, name: &str, size: &str, on: &str, change: impl Fn(&
     cache.volumes.set_volume(read(volume));
 }
 
+/// Builds a pod that mounts the claim.
 fn user(name: &str, claim: &str) -> Pod {
     pod(name, |p| p["spec"]["volumes"] = json!([{"name": "v", "persistentVolumeClaim": {"claimName": claim}}]))
 }
@@ -129,6 +132,8 @@ fn unbound_claims_get_the_smallest_volume_or_a_new_one() {
         PodVolumes { static_bindings: vec![("large".into(), key("second"))], dynamic_provisions: vec![] }
     );
     let n2 = Arc::clone(&cache.node_info(cache.slot("n2").unwrap()).node);
+    // The scheduler's write gave the volume the resource version 7. The binding is complete once the cache shows that
+    // version and the bound claim, and fails if the volume loses its claimRef.
     let written = WrittenVersions { volumes: vec![7], claims: vec![] };
     let held_by = |claim: Value| {
         move |v: &mut Value| (v["metadata"]["resourceVersion"], v["spec"]["claimRef"]) = ("7".into(), claim.clone())
@@ -143,7 +148,7 @@ fn unbound_claims_get_the_smallest_volume_or_a_new_one() {
 }
 
 #[test]
-fn provisioning_is_judged_only_after_the_write_is_seen() {
+fn provisioning_is_checked_only_after_the_write_is_seen() {
     let mut cache = storage();
     let n1 = Arc::clone(&cache.node_info(cache.slot("n1").unwrap()).node);
     let chosen = PodVolumes { static_bindings: vec![], dynamic_provisions: vec![("n".into(), "new".into())] };
@@ -151,6 +156,8 @@ fn provisioning_is_judged_only_after_the_write_is_seen() {
     volume(&mut cache, "here", "5Gi", "n1", |_| {});
     volume(&mut cache, "there", "5Gi", "n2", |_| {});
     let failed = || Err(BindingError::ProvisioningFailed("new".into()));
+    // The scheduler's write gave the claim the resource version 10. Each row has the cached claim's version, its
+    // selected node, its volume, and the expected result.
     for (version, selected, bound, expected) in [
         ("9", None, None, Ok(false)),
         ("10", Some("n1"), None, Ok(false)),
@@ -187,6 +194,7 @@ fn new_volumes_need_room_if_their_driver_says_so() {
         cache.volumes.set_capacity(&read(json!({"metadata": {"name": node}, "storageClassName": "any",
             "nodeTopology": {"matchLabels": {"kubernetes.io/hostname": node}}, "capacity": size})));
     };
+    // Without a CSIDriver that reports capacity, the pod fits on n1 or n2.
     assert!(outcome(&mut cache).starts_with('n'));
     cache.volumes.set_driver("example.com/csi", Some(read(json!({"storageCapacity": true}))));
     assert_eq!(outcome(&mut cache), "0/2 nodes are available: 2 node(s) did not have enough free storage.");
@@ -207,6 +215,7 @@ fn new_volumes_need_room_if_their_driver_says_so() {
 
 #[test]
 fn the_node_with_the_most_free_storage_is_preferred() {
+    // Each row has the storage of n1 and of n2, and the expected node.
     for (sizes, expected) in [(["6Gi", "50Gi"], "n2"), (["50Gi", "6Gi"], "n1")] {
         let mut cache = storage();
         let class = json!({"provisioner": "d", "volumeBindingMode": "WaitForFirstConsumer"});
@@ -232,6 +241,7 @@ fn a_driver_can_keep_pods_from_nodes_that_lack_it() {
     volume(&mut cache, "v", "5Gi", "n1", |v| v["spec"]["csi"] = json!({"driver": "example.com/csi"}));
     claim(&mut cache, "bound", "local", bound_to("v"));
     let missing = "0/2 nodes are available: 2 example.com/csi CSI driver is not installed on the node.";
+    // Each row has `preventPodSchedulingIfMissing`, the drivers on n1, and the expected node or message.
     for (prevents, drivers, expected) in
         [(false, json!([]), "n1"), (true, json!([]), missing), (true, json!([{"name": "example.com/csi"}]), "n1")]
     {

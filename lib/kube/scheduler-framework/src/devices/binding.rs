@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::Devices;
 use crate::volumes::ClaimKey;
 
-/// A reason why a pod will not get its devices; all texts but the last are upstream's.
+/// A reason why a pod will not get its devices. The messages of `Failed` and `Timeout` are the same as upstream's.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DeviceBindingError {
     #[error("device binding failed: claim={claim}, reason={reason}, message={message:?}")]

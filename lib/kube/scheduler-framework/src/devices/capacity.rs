@@ -51,6 +51,7 @@ fn round_up(requested: Quantity, policy: &Value) -> Option<Quantity> {
     let amount = match (min, step.filter(|step| step.sign() > 0)) {
         (Some(min), _) if requested <= min => min,
         (Some(min), Some(step)) => {
+            // Round up to the next value of the form `min + n * step`.
             let missing = (min.value().checked_sub(requested.value())?).rem_euclid(step.value());
             Quantity::from_bytes(requested.value().checked_add(missing)?)
         }
@@ -75,7 +76,7 @@ pub fn covers<'a>(
 pub fn share_id(claim_uid: &str, position: usize) -> String {
     let digest = Sha256::digest(format!("{claim_uid}/{position}"));
     let number = |from: usize, to: usize| digest[from..to].iter().fold(0_u64, |sum, byte| sum << 8 | u64::from(*byte));
-    // The version (8, custom) and the variant of RFC 9562.
+    // As RFC 9562 requires, set the four version bits to 8 (custom) and the two variant bits to binary 10.
     let (version, variant) = (number(6, 8) & 0x0fff | 0x8000, number(8, 10) & 0x3fff | 0x8000);
     format!("{:08x}-{:04x}-{version:04x}-{variant:04x}-{:012x}", number(0, 4), number(4, 6), number(10, 16))
 }
@@ -91,6 +92,8 @@ mod tests {
     fn requests_are_rounded_up_to_what_the_policy_allows() {
         let range = json!({"default": "4", "validRange": {"min": "2", "step": "2", "max": "8"}});
         let values = json!({"default": "1", "validValues": ["1", "5"]});
+        // The device has 10 units of the capacity "m". Each row has the request policy, the requests, and the amount
+        // that is consumed, or `None` if the device cannot satisfy the requests.
         for (policy, requests, expected) in [
             (&Value::Null, json!({}), Some("10")),
             (&Value::Null, json!({"m": "500m"}), Some("500m")),

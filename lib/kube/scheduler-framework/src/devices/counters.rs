@@ -1,7 +1,8 @@
-//! Shared counters (KEP-4815): the partitions of a device draw on its counters, and thus exclude each other.
+//! Implements shared counters (KEP-4815). The partitions of a physical device consume the same counters, which prevents
+//! overlapping partitions from being allocated together.
 //!
-//! A pool defines its counters in some slices and its devices in others. What is left of a counter is never stored: it
-//! follows from the pool's newest generation and from the allocated devices.
+//! A pool defines its counters in some ResourceSlices and its devices in others. The remaining amount of a counter is
+//! not stored, but computed from the pool's newest generation and the allocated devices.
 //!
 //! For example, a GPU can publish its memory as a counter, and each possible partition as a device that consumes some
 //! of it. The device search allocates a partition only if enough of the counter remains.
@@ -49,7 +50,7 @@ impl Amount {
 pub struct Counters<'a>(HashMap<[&'a str; 4], Quantity>);
 
 impl<'a> Counters<'a> {
-    /// Adds counters. Of one that a pool defines twice, the smaller value holds.
+    /// Adds counters. If a pool defines the same counter twice, the smaller value applies.
     pub fn define(&mut self, slice: &'a SliceObject, amounts: &'a [Amount]) {
         for amount in amounts {
             let left = self.0.entry(amount.key(slice)).or_insert(amount.value);

@@ -21,15 +21,18 @@ fn publish(cache: &mut Cache, name: &str, generation: i64, mut spec: Value) {
     cache.devices.set_slice(name, Some(serde_json::from_value(json!({"spec": spec})).unwrap()));
 }
 
+/// Builds the counters `c0`, `c1` and so on, with these amounts in GiB.
 fn counters(amounts: &[u32]) -> Value {
     let one = |(index, amount): (usize, &u32)| (format!("c{index}"), json!({"value": format!("{amount}Gi")}));
     Value::Object(amounts.iter().enumerate().map(one).collect())
 }
 
+/// Builds the spec of a slice that defines the counters.
 fn shared(amounts: &[u32]) -> Value {
     json!({"nodeName": "a", "sharedCounters": [{"name": "card", "counters": counters(amounts)}]})
 }
 
+/// Builds a device that consumes these amounts of the counters.
 fn partition(name: &str, kind: &str, amounts: &[u32]) -> Value {
     json!({"name": name, "attributes": {"kind": {"string": kind}},
            "consumesCounters": [{"counterSet": "card", "counters": counters(amounts)}]})
@@ -51,18 +54,20 @@ fn card() -> Cache {
     pool(&[8], &of_a, &[partition("far", "quarter", &[2])])
 }
 
-/// Requests devices of one kind, or of any if it is empty.
+/// Requests `count` devices of one kind, or of any kind if `kind` is empty.
 fn request(kind: &str, count: usize) -> Value {
     let expression = format!("device.attributes['d'].kind.startsWith('{kind}')");
     exactly(json!({"count": count, "selectors": [{"cel": {"expression": expression}}]}))
 }
 
+/// Adds a claim to which `device` is already allocated. An empty device name takes no device.
 fn hold(cache: &mut Cache, name: &str, device: &str) {
     let results = json!([{"request": "r", "driver": "d", "pool": "p", "device": device}]);
     cache.devices.set_claim(claim(name, request("", 1), json!({"allocation": {"devices": {"results": results}}})));
 }
 
-/// Returns the devices that a pod with these claims gets, in order.
+/// Returns the names of the devices that a pod with these claims gets, separated by spaces, or `None` if it does not
+/// fit.
 fn granted(cache: &mut Cache, claims: &[Value]) -> Option<String> {
     let names: Vec<String> = (0..claims.len()).map(|index| format!("new-{index}")).collect();
     for (name, devices) in names.iter().zip(claims) {
@@ -74,6 +79,8 @@ fn granted(cache: &mut Cache, claims: &[Value]) -> Option<String> {
 #[test]
 fn partitions_exclude_each_other() {
     let all = |admin: bool| exactly(json!({"allocationMode": "All", "adminAccess": admin}));
+    let (all_exclusively, all_as_admin) = (all(false), all(true));
+    // Each row has a title, the device that is already allocated, the pod's claims, and the devices that the pod gets.
     let cases = [
         ("the first that fits", "", vec![request("", 1)], Some("whole")),
         ("backtracking within a claim", "", vec![request("", 2)], Some("h0 h1")),
@@ -84,9 +91,9 @@ fn partitions_exclude_each_other() {
         ("the whole is allocated", "whole", vec![request("", 1)], None),
         ("another node has a part", "far", vec![request("", 1)], Some("h0")),
         ("another node has too much", "far", vec![request("half", 2)], None),
-        ("all do not fit together", "", vec![all(false)], None),
-        ("admin access ignores counters", "whole", vec![all(true)], Some("whole h0 h1")),
-        ("admin access consumes none", "", vec![all(true), request("", 1)], Some("whole h0 h1 whole")),
+        ("all do not fit together", "", vec![all_exclusively], None),
+        ("admin access ignores counters", "whole", vec![all_as_admin.clone()], Some("whole h0 h1")),
+        ("admin access consumes none", "", vec![all_as_admin, request("", 1)], Some("whole h0 h1 whole")),
     ];
     for (case, held, claims, expected) in cases {
         let mut cache = card();
@@ -109,7 +116,8 @@ fn counters_come_from_the_newest_complete_generation() {
 
 #[test]
 fn equal_claims_are_not_tried_in_every_order() {
-    // The first device leaves no room for the last claim. Finding that out must not use up the choices.
+    // Nine claims fit only if none takes the large device, which is tried first. The search must find this out without
+    // exhausting its limit of choices on permutations of the small devices.
     let small = (0..9).map(|index| partition(&format!("s{index}"), "small", &[1]));
     let devices: Vec<Value> = [partition("large", "large", &[2])].into_iter().chain(small).collect();
     let found = granted(&mut pool(&[9], &devices, &[]), &vec![request("", 1); 9]);
@@ -127,6 +135,7 @@ struct Model {
 
 const KINDS: [&str; 2] = ["x", "y"];
 
+/// Returns the devices of a reservation as indexes into `Model::devices`.
 fn indexes(reservation: &Reservation) -> Vec<usize> {
     let results = tree::items(&reservation.allocation.as_ref().unwrap().status, &["devices", "results"]);
     results.iter().map(|result| tree::str_at(result, &["device"]).parse().unwrap()).collect()
@@ -137,6 +146,7 @@ impl Model {
         self.pods.values().flatten().flat_map(indexes).collect()
     }
 
+    /// Tells whether these devices stay within both counters and no device is allocated twice.
     fn is_sound(&self, held: &[usize]) -> bool {
         let used = |counter: usize| held.iter().map(|index| self.devices[*index].1[counter]).sum::<u32>();
         (0..2).all(|counter| used(counter) <= self.limits[counter])

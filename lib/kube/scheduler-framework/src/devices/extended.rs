@@ -31,10 +31,12 @@ struct Request {
 }
 
 impl Devices {
-    /// Finds the class of each `extendedResourceName`: the newest, and among those the first by name.
+    /// Maps each `extendedResourceName` to a class. If several classes have the same one, the newest class wins, and
+    /// then the first by name.
     pub(super) fn index_extended_resources(&mut self) {
         let named = self.classes.iter().filter(|(_, class)| !class.spec.extended_resource_name.is_empty());
         let mut named: Vec<_> = named.collect();
+        // Sort the winner last, because later entries overwrite earlier ones when the map is collected.
         named.sort_by_key(|&(name, class)| (&class.metadata.creation_timestamp, Reverse(name)));
         self.extended =
             named.iter().map(|&(name, class)| (class.spec.extended_resource_name.clone(), name.clone())).collect();
@@ -87,7 +89,7 @@ impl Devices {
         let object = json!({"apiVersion": "resource.k8s.io/v1", "kind": "ResourceClaim", "spec": spec,
             "metadata": {"namespace": namespace, "name": name, "annotations": {EXTENDED_CLAIM: "true"},
                          "ownerReferences": [owner]}});
-        // The pod's uid stands in for that of the claim.
+        // The claim does not exist yet and has no UID, so use the pod's UID instead.
         let metadata =
             Meta { namespace: namespace.into(), name: name.into(), uid: (&*pod.uid).into(), ..Meta::default() };
         let claim =
@@ -103,6 +105,7 @@ impl Devices {
 fn plan<'a>(containers: &'a [ContainerRequests], resource: &str) -> (Vec<Request>, Vec<(&'a str, String)>) {
     let request = |(position, container): (usize, &ContainerRequests)| {
         let count = container.requests.get(resource).and_then(quantity).map(|q| q.value()).filter(|n| *n > 0)?;
+        // The request is named after the position of the resource among the sorted resource names of the container.
         let index = container.requests.keys().filter(|name| name.as_str() < resource).count();
         Some(Request { container: position, name: format!("container-{position}-request-{index}"), count })
     };
@@ -147,7 +150,10 @@ mod tests {
         });
         let (requests, users) = plan(pod.container_requests(), "e.com/x");
         let requests: Vec<String> = requests.iter().map(|own| format!("{}={}", own.name, own.count)).collect();
+        // Each entry is "request name=count". The containers are numbered from 0 (small) to 5 (main). The init
+        // container "large" needs 5 devices and reuses the 2 of "main", so the extra request is for 3.
         assert_eq!(requests, ["container-2-request-1=3", "container-1-request-1=1", "container-5-request-1=2"]);
+        // Each entry is "container:N", where N is the digit in the name of the request that it uses, "container-N-...".
         let users: Vec<String> = users.iter().map(|(name, request)| format!("{name}:{}", &request[10..11])).collect();
         assert_eq!(users.join(" "), "side:1 main:5 small:1 large:5 medium:5 large:2 medium:2");
         assert_eq!(pod.spec.requests.get("e.com/x"), 3 + 1 + 2, "as many as the pod is charged");

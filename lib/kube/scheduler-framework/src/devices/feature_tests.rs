@@ -1,4 +1,4 @@
-//! Taint rules, shares, binding conditions and extended resources on small clusters.
+//! Tests DeviceTaintRules, shared devices, attribute constraints, binding conditions and extended resources.
 
 use serde_json::{Value, json};
 
@@ -7,7 +7,8 @@ use super::*;
 use crate::cache::Cache;
 use crate::testing::{cluster, node, pod, schedule};
 
-/// The node `a`, the class `gpu`, and a pool for all nodes with these devices.
+/// Builds a cache with the node `a`, the class `gpu`, and a pool for all nodes with these devices. The pool has a
+/// counter `slots` with the value 1.
 fn with_devices(devices: &Value) -> Cache {
     let mut cache = cluster(&[node("a", "4", |_| {})]);
     let pool = json!({"name": "p", "resourceSliceCount": 2});
@@ -20,6 +21,7 @@ fn with_devices(devices: &Value) -> Cache {
     cache
 }
 
+/// Returns the names of the devices that a pod with these claims gets on node `a`, separated by spaces.
 fn names(cache: &Cache, claims: &[&str]) -> Option<String> {
     on_a(cache, claims).map(|devices| devices.concat().join(" "))
 }
@@ -29,6 +31,8 @@ fn rules_taint_the_devices_that_they_select() {
     let mut cache = with_devices(&json!([{"name": "x"}, {"name": "y"}]));
     cache.devices.set_claim(claim("plain", exactly(json!({})), json!({})));
     cache.devices.set_claim(claim("bears", exactly(json!({"tolerations": [{"operator": "Exists"}]})), json!({})));
+    // Each row has the rule's device selector and effect, and the device that a claim without tolerations gets. A null
+    // selector selects no device, and an empty selector selects all.
     for (device_selector, effect, expected) in [
         (Value::Null, "NoSchedule", Some("x")),
         (json!({}), "None", Some("x")),
@@ -47,6 +51,8 @@ fn rules_taint_the_devices_that_they_select() {
 
 #[test]
 fn shares_consume_capacity_each_and_counters_once() {
+    // Each claim needs 2 units. "small" is too small, "shared" has room for two claims, and "rival" is unavailable
+    // while "shared" holds the only slot.
     let slot = json!([{"counterSet": "card", "counters": {"slots": {"value": "1"}}}]);
     let mut cache = with_devices(&json!([
         {"name": "small", "capacity": {"m": {"value": "1"}}},
@@ -96,6 +102,7 @@ fn devices_with_binding_conditions_come_last_and_are_awaited() {
     assert_eq!(cache.devices.is_ready_for_binding(key), Err(DeviceBindingError::Deallocated("c".into())));
     cache.devices.assume(&made);
     assert_eq!(cache.devices.is_ready_for_binding(key), Ok(false));
+    // Each row has a condition that the driver reports, and whether the pod can be bound (`None` for a failure).
     for (kind, status, expected) in [("Up", "False", Some(false)), ("Up", "True", Some(true)), ("Bad", "True", None)] {
         let own =
             json!({"driver": "d", "pool": "p", "device": "late", "conditions": [{"type": kind, "status": status}]});
@@ -118,6 +125,7 @@ fn a_class_serves_an_extended_resource_where_no_plugin_does() {
     let one = asking("e.com/x", 1);
     assert_eq!(outcome(&mut cache, &one), "0/1 nodes are available: 1 Insufficient e.com/x.");
     assert_eq!(outcome(&mut cache, &asking("deviceclass.resource.kubernetes.io/gpu", 1)), "a");
+    // The newest class wins, and among equally new classes the first by name.
     for (name, created) in [("a-older", "2025"), ("first", "2026"), ("second", "2026")] {
         let class = json!({"metadata": {"creationTimestamp": created}, "spec": {"extendedResourceName": "e.com/x"}});
         cache.devices.set_class(name, Some(serde_json::from_value(class).unwrap()));
@@ -128,9 +136,11 @@ fn a_class_serves_an_extended_resource_where_no_plugin_does() {
     let made = cache.devices.reservations(&one, &node_a(&cache)).unwrap();
     assert!(made[0].extended.is_some() && made[0].allocation.is_some());
 
+    // Once a device plugin offers the resource on the node, no claim is needed.
     cache.set_node(node("a", "4", |node| node["status"]["allocatable"]["e.com/x"] = "2".into()));
     assert_eq!(cache.devices.reservations(&one, &node_a(&cache)), Some(Vec::new()));
     assert_eq!(outcome(&mut cache, &asking("e.com/x", 3)), "0/1 nodes are available: 1 Insufficient e.com/x.");
+    // A claim that is left over from an earlier attempt blocks the pod.
     cache.devices.set_claim(claim(&made[0].key.1, json!({}), json!({})));
     assert_eq!(outcome(&mut cache, &one), "0/1 nodes are available: cannot schedule extended resource claim.");
 }

@@ -1,5 +1,5 @@
-//! Dynamic resource allocation (resource.k8s.io/v1): devices, who uses them, and which ones a pod's claims would get on
-//! a node. Pure.
+//! Implements dynamic resource allocation (resource.k8s.io/v1). This module tracks devices and their users, and
+//! computes which devices a pod's claims would get on a node. It does no I/O.
 //!
 //! The search follows the structured parameters of KEP-4381. The cost of a decision grows with the pools that a node
 //! can use, not with all devices: slices are indexed by node and by pool, and used devices are counted with every
@@ -86,7 +86,7 @@ pub enum AllocationError {
 /// A ResourceSlice with its devices as values for CEL selectors.
 #[derive(Debug)]
 struct IndexedSlice {
-    /// Number that no other version of any slice has.
+    /// A number that is unique to this version of this slice.
     serial: u64,
     slice: SliceObject,
     cel_values: Vec<Result<cel::Value<'static>, cel::RunError>>,
@@ -103,7 +103,7 @@ pub struct Devices {
     slices_by_node: HashMap<Box<str>, SliceNames>,
     /// Names of slices by generation, for each pool by driver and name.
     pools: HashMap<(Box<str>, Box<str>), BTreeMap<i64, SliceNames>>,
-    /// Numbers of claims by device.
+    /// For each exclusively allocated device, the number of claims that hold it.
     allocated: HashMap<DeviceId, usize>,
     /// The shares that claims have of each device.
     shares: HashMap<DeviceId, Vec<ResourceList>>,
@@ -144,7 +144,7 @@ impl Allocation {
 }
 
 impl Devices {
-    /// Number that changes with every update.
+    /// Returns a number that changes with every update.
     pub fn version(&self) -> u64 {
         self.version
     }
@@ -218,20 +218,20 @@ impl Devices {
         if allocation.is_some() {
             self.drop_assumed(&key);
         }
-        self.count_devices(allocation.as_ref(), true);
+        self.mark_used(allocation.as_ref());
         let old = self.claims.insert(key, ResourceClaim { object, allocation });
-        self.count_devices(old.and_then(|claim| claim.allocation).as_ref(), false);
+        self.mark_released(old.and_then(|claim| claim.allocation).as_ref());
     }
 
     pub fn remove_claim(&mut self, namespace: &str, name: &str) {
         self.version += 1;
         let key = (namespace.into(), name.into());
         let old = self.claims.remove(&key);
-        self.count_devices(old.and_then(|claim| claim.allocation).as_ref(), false);
+        self.mark_released(old.and_then(|claim| claim.allocation).as_ref());
         self.drop_assumed(&key);
     }
 
-    /// Adds the devices of an allocation to the counts of users, or subtracts them.
+    /// Records the devices of an allocation as in use if `add` is true, and releases them otherwise.
     fn count_devices(&mut self, allocation: Option<&Allocation>, add: bool) {
         for id in allocation.into_iter().flat_map(|allocation| &allocation.exclusive) {
             let users = self.allocated.entry(id.clone()).or_default();
@@ -253,9 +253,17 @@ impl Devices {
         }
     }
 
+    fn mark_used(&mut self, allocation: Option<&Allocation>) {
+        self.count_devices(allocation, true);
+    }
+
+    fn mark_released(&mut self, allocation: Option<&Allocation>) {
+        self.count_devices(allocation, false);
+    }
+
     fn drop_assumed(&mut self, key: &ClaimKey) {
         let old = self.assumed.remove(key);
-        self.count_devices(old.as_ref(), false);
+        self.mark_released(old.as_ref());
     }
 
     /// Tells whether a claim has the device or a share of it.
@@ -284,28 +292,28 @@ impl Devices {
 
     /// Returns the updates of a pod's claims for a node. `None` if a claim cannot be allocated there.
     pub fn reservations(&self, pod: &Pod, node: &Node) -> Option<Vec<Reservation>> {
-        let (made, mut extended) = self.extended_claim(pod, node).unzip();
+        let (generated, mut extended) = self.extended_claim(pod, node).unzip();
         let mut claims = self.claims_of(pod);
         // The claim for extended resources comes last, so that it is not created if another claim cannot be reserved.
-        claims.extend(&made);
+        claims.extend(&generated);
         let unallocated: Vec<_> = claims.iter().copied().filter(|c| self.allocation(c).is_none()).collect();
         let mut allocations = self.allocate(&unallocated, node).ok()?.into_iter();
         let reservation = |claim: &ResourceClaim| Reservation {
             key: claim.key(),
             uid: claim.object.metadata.uid.clone(),
             allocation: if self.allocation(claim).is_none() { allocations.next() } else { None },
-            extended: extended.take_if(|_| made.as_ref().is_some_and(|made| std::ptr::eq(made, claim))),
+            extended: extended.take_if(|_| generated.as_ref().is_some_and(|new| std::ptr::eq(new, claim))),
         };
         Some(claims.into_iter().map(reservation).collect())
     }
 
-    /// Counts new allocations as made until the informers confirm them.
+    /// Treats new allocations as in effect until the informers confirm them.
     pub fn assume(&mut self, reservations: &[Reservation]) {
         self.version += 1;
         for reservation in reservations {
             if let Some(allocation) = &reservation.allocation {
                 self.drop_assumed(&reservation.key);
-                self.count_devices(Some(allocation), true);
+                self.mark_used(Some(allocation));
                 self.assumed.insert(reservation.key.clone(), allocation.clone());
             }
         }
@@ -328,7 +336,8 @@ impl Devices {
             return Ok(Vec::new());
         }
         let accessible = self.accessible_devices(node);
-        // Without this, a claim that can never be satisfied would be tried with all choices for the earlier ones.
+        // Check each later claim alone first. Otherwise a claim that can never be satisfied would be retried with every
+        // choice for the earlier claims.
         let is_hopeless = |claim: &&ResourceClaim| {
             matches!(Search::run(self, &[claim], &accessible), Err(AllocationError::Insufficient))
         };
@@ -356,7 +365,8 @@ impl Devices {
         Allocation::read(&status)
     }
 
-    /// Collects the configuration for drivers: that of the device classes first, since the claim's overrides it.
+    /// Collects the configuration for drivers. The entries of the device classes come first, so that the claim's
+    /// entries override them.
     fn configuration(&self, chosen: &[ChosenDevice<'_>], spec: &Value) -> Vec<Value> {
         let mut config = Vec::new();
         let mut requests = HashSet::new();
@@ -377,8 +387,8 @@ impl Devices {
         config
     }
 
-    /// Lists the devices that a node can use, ordered by the names of their slices, but those with binding conditions
-    /// last. Pools count only if all slices of their latest generation are known.
+    /// Lists the devices that a node can use, ordered by the names of their slices. Devices with binding conditions
+    /// come last, because they delay the pod. A pool counts only if all slices of its latest generation are known.
     fn accessible_devices<'a>(&'a self, node: &Node) -> Vec<AccessibleDevice<'a>> {
         let names = |node: &str| self.slices_by_node.get(node).into_iter().flatten();
         let names: BTreeSet<&Box<str>> = names(&node.name).chain(names("")).collect();
@@ -403,8 +413,8 @@ impl Devices {
         self.pools.get(&slice.pool_id())?.last_key_value()
     }
 
-    /// Computes the remainders of the counters that these devices draw on. All allocated devices of a pool count, also
-    /// those that only other nodes can use.
+    /// Computes how much remains of the counters that these devices consume. All allocated devices of a pool count,
+    /// including devices that only other nodes can use.
     fn counters<'a>(&'a self, accessible: &[AccessibleDevice<'a>]) -> Counters<'a> {
         let mut counters = Counters::default();
         let mut seen = HashSet::new();

@@ -18,12 +18,13 @@ use super::{AllocationError, DeviceId, Devices, IndexedSlice, ResourceClaim};
 use crate::node::Node;
 use crate::objects::{Device, SliceObject};
 
-/// Limit of choices for all claims of a pod on one node. With constraints the search is exponential in the worst case.
+/// The maximum number of devices that are tried for all claims of a pod on one node. A limit is needed because
+/// constraints make the search exponential in the worst case.
 const MAX_CHOICES: usize = 10_000;
 /// Maximum number of devices in the allocation of one claim (`AllocationResultsMaxSize`).
 const MAX_RESULTS: u64 = 32;
 
-/// Lists the subrequests that satisfy a request, in order of preference, with the names that results carry.
+/// Lists the subrequests of a request in order of preference, each with the name that allocation results use for it.
 pub fn subrequests(request: &Value) -> Vec<(String, &Value)> {
     let name = tree::str_at(request, &["name"]);
     match request.get("exactly").filter(|exactly| exactly.is_object()) {
@@ -41,7 +42,7 @@ pub struct AccessibleDevice<'a> {
     pub slice: &'a SliceObject,
     pub device: &'a Device,
     pub version: DeviceVersion,
-    /// The device as the variable of selectors; an error if its attributes are invalid.
+    /// The value of the variable `device` in CEL selectors, or an error if the attributes are invalid.
     pub cel_value: &'a Result<cel::Value<'static>, cel::RunError>,
     /// The shared counters that an allocation of the device consumes.
     pub consumption: &'a [Amount],
@@ -94,7 +95,8 @@ impl<'a> AccessibleDevice<'a> {
         attributes.get(qualified).or_else(|| attributes.get(unqualified()?))
     }
 
-    /// Tells whether all taints that prevent an allocation are tolerated, both its own and those of rules.
+    /// Tells whether all taints that prevent an allocation are tolerated: the device's own taints and those that
+    /// DeviceTaintRules add.
     pub fn is_tolerated_by(&self, tolerations: &[Toleration], devices: &Devices) -> bool {
         let id = [&*self.slice.spec.driver, &*self.slice.spec.pool.name, &*self.device.name];
         let of_rules = devices.rules.values().filter(|(selector, _)| is_selected(selector, id));
@@ -232,8 +234,9 @@ impl<'a, 'c> Search<'a, 'c> {
         })
     }
 
-    /// Returns the index at which to start looking. A request that equals the previous one, as with several claims from
-    /// one template, continues behind its devices: swapping devices between the two would change nothing.
+    /// Returns the index of the first device to try. If a request equals the previous request, as with several claims
+    /// from one template, the search continues after the devices of the previous request, because swapping devices
+    /// between the two would change nothing.
     fn first_candidate(&self, request: &DeviceRequest<'_>) -> usize {
         let is_unconstrained = |claim: usize| self.list(claim, "constraints").is_empty();
         let is_alike = |last: &&ChosenDevice<'_>| {
@@ -282,7 +285,7 @@ impl<'a, 'c> Search<'a, 'c> {
         self.chosen.iter().filter(move |chosen| chosen.index == index && !chosen.admin_access)
     }
 
-    /// Tells whether anybody has the device or a share of it, and has thus consumed its counters.
+    /// Tells whether any claim has the device or a share of it, in which case its counters are already consumed.
     fn is_in_use(&self, index: usize) -> bool {
         self.takers(index).next().is_some() || self.devices.is_allocated(&self.accessible[index].id())
     }
@@ -326,14 +329,16 @@ impl<'a, 'c> Search<'a, 'c> {
         for index in start..self.accessible.len() {
             let device = self.accessible[index];
             let Some(share) = capacity::consumption(device.device, &request.capacity) else { continue };
-            // Admin access neither needs a device to be free nor takes it away.
-            if !admin_access && !self.is_free(index, &share) || !self.is_suitable(&device, request) {
+            // Admin access does not need the device to be free, and does not take it away from other claims.
+            let is_available = admin_access || self.is_free(index, &share);
+            if !is_available || !self.is_suitable(&device, request) {
                 continue;
             }
             if self.choices_left == 0 || self.selector_error.is_some() {
                 return false;
             }
             self.choices_left -= 1;
+            // A shared device consumes its counters only once, with its first share.
             let consumption = if admin_access || self.is_in_use(index) { &[] } else { device.consumption };
             self.counters.consume(device.slice, consumption);
             let (name, class) = (request.name.clone(), request.class.clone());
@@ -365,6 +370,7 @@ impl<'a, 'c> Search<'a, 'c> {
             let attribute = distinct.unwrap_or_else(|| tree::str_at(constraint, &["matchAttribute"]));
             let value = last.device.attribute(attribute);
             let mut others = earlier.iter().filter(|c| c.claim == last.claim && c.is_subject_to(constraint));
+            // `matchAttribute` needs equal values on all devices, and `distinctAttribute` needs different values.
             value.is_some() && others.all(|chosen| (chosen.device.attribute(attribute) == value) == distinct.is_none())
         })
     }
@@ -380,6 +386,7 @@ pub fn node_selector(chosen: &[ChosenDevice<'_>], node: &Node) -> Option<Value> 
     let mut term = json!({});
     for selector in chosen.iter().filter_map(|chosen| chosen.device.node_selector) {
         for kind in ["matchExpressions", "matchFields"] {
+            // The API allows only one term in the node selector of a slice or device.
             for requirement in tree::items(&selector["nodeSelectorTerms"][0], &[kind]) {
                 let is_known = term[kind].as_array().is_some_and(|all| all.contains(requirement));
                 match term[kind].as_array_mut() {

@@ -12,14 +12,14 @@ use serde_json::Value;
 use super::search::AccessibleDevice;
 use crate::objects::DeviceClassObject;
 
-/// Number of cached results above which the cache is cleared. Results of changed devices are never used again and pile
-/// up.
+/// The number of cached results above which the cache is cleared. Without a limit, the results for old versions of
+/// devices would accumulate.
 const MAX_RESULTS: usize = 200_000;
 
 /// Identifies one version of a device: serial number of the slice and index in it.
 pub type DeviceVersion = (u64, usize);
 
-/// A selector that does not compile or fails for a device; the text names it and is upstream's.
+/// The error for a selector that does not compile or that fails for a device. The message has upstream's wording.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct SelectorError(String);
@@ -60,6 +60,7 @@ impl SelectorCache {
         if let Some(cached) = cache.get(expression) {
             return Arc::clone(cached);
         }
+        // Each expression counts as one more result, so that expressions without results cannot accumulate either.
         if cache.values().map(|cached| cached.results.lock().len() + 1).sum::<usize>() > MAX_RESULTS {
             cache.clear();
         }

@@ -1,4 +1,4 @@
-//! Allocation of devices on small clusters.
+//! Tests the allocation of devices to ResourceClaims on small clusters.
 
 use std::sync::Arc;
 
@@ -9,6 +9,7 @@ use super::*;
 use crate::cache::Cache;
 use crate::testing::{cluster, node, pod, schedule};
 
+/// Builds a ResourceSlice with three GPUs for the node `name`, and applies `change` to it.
 fn slice(name: &str, change: impl Fn(&mut Value)) -> (String, SliceObject) {
     let mut slice = json!({"metadata": {"name": name}, "spec": {
         "driver": "gpu.example.com", "pool": {"name": name, "generation": 1, "resourceSliceCount": 1}, "nodeName": name,
@@ -31,6 +32,7 @@ pub(super) fn claim(name: &str, devices: Value, status: Value) -> ResourceClaimO
     serde_json::from_value(claim).unwrap()
 }
 
+/// Builds the `spec.devices` of a claim for one GPU. The fields of `change` override those of the request.
 pub(super) fn exactly(change: Value) -> Value {
     let mut exactly = json!({"deviceClassName": "gpu", "allocationMode": "ExactCount", "count": 1});
     for (field, value) in change.as_object().unwrap() {
@@ -47,6 +49,7 @@ fn devices() -> Cache {
     cache
 }
 
+/// Builds a pod that uses these claims.
 pub(super) fn user(claims: &[&str]) -> Pod {
     pod("p", |pod| {
         let entries: Vec<Value> = claims.iter().map(|c| json!({"name": c, "resourceClaimName": c})).collect();
@@ -79,6 +82,7 @@ fn requests_and_constraints() {
     };
     let either = json!({"requests": [{"name": "r", "firstAvailable": [
         {"name": "four", "deviceClassName": "gpu", "count": 4}, {"name": "one", "deviceClassName": "gpu", "count": 1}]}]});
+    // Each row has a title, the claim's requests, and the devices that it gets, or `None` if it cannot be allocated.
     let cases: [(&str, Value, Option<&[&str]>); 9] = [
         ("one", count(1), Some(&["gpu-0"])),
         ("three", count(3), Some(&["gpu-0", "gpu-1", "gpu-2"])),
@@ -123,8 +127,8 @@ fn a_device_is_allocated_to_one_claim() {
     cache.devices.set_claim(claim("c", exactly(json!({"count": 2})), json!({"allocation": status})));
     assert!(cache.devices.assumed.is_empty());
     assert_eq!(on_a(&cache, &["d"]), None);
-    let watching = exactly(json!({"allocationMode": "All", "adminAccess": true}));
-    cache.devices.set_claim(claim("d", watching, json!({})));
+    let admin_request = exactly(json!({"allocationMode": "All", "adminAccess": true}));
+    cache.devices.set_claim(claim("d", admin_request, json!({})));
     assert_eq!(on_a(&cache, &["d"]).unwrap()[0].len(), 3, "admin access ignores allocations");
     cache.devices.remove_claim("n", "c");
     cache.devices.set_claim(claim("d", exactly(json!({"count": 3})), json!({})));
@@ -154,6 +158,7 @@ type Change = fn(&mut Value);
 
 #[test]
 fn accessible_devices() {
+    // Each row has a title, a change to the slice, and the number of devices that node `a` can use without tolerations.
     let cases: [(&str, Change, usize); 8] = [
         ("unchanged", |_| {}, 3),
         ("a pool that is not complete", |s| s["spec"]["pool"]["resourceSliceCount"] = 2.into(), 0),
@@ -214,6 +219,7 @@ fn tolerations_admit_tainted_devices_and_are_copied_to_the_result() {
     let mut cache = devices();
     let taints = json!([{"key": "hot", "value": "very", "effect": "NoExecute"}]);
     set(&mut cache, slice("a", |s| s["spec"]["devices"][0]["taints"] = taints.clone()));
+    // The claim gets the tainted gpu-0 if its toleration matches, and gpu-1 otherwise.
     for (toleration, expected) in [
         (json!({"key": "hot", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 5}), "gpu-0"),
         (json!({"key": "hot", "operator": "Equal", "value": "very"}), "gpu-0"),
@@ -258,6 +264,7 @@ fn claims_that_cannot_be_allocated() {
     });
     let others: Vec<Value> = (0..MAX_RESERVED_FOR).map(|n| json!({"resource": "pods", "uid": n.to_string()})).collect();
     let plain = || exactly(json!({}));
+    // Each row has a pod, the claim that exists, and the reason for the rejection, which is empty if the pod fits.
     let cases = [
         (user(&["c"]), None, "resourceclaim \"c\" not found"),
         (templated, None, "pod \"n/p\": ResourceClaim not created yet"),
@@ -296,6 +303,7 @@ fn cel_selectors() {
     type Expected<'a> = Result<&'a [&'a str], &'a str>;
     let by = |expression: &str| exactly(json!({"selectors": [{"cel": {"expression": expression}}]}));
     let attribute = |key: &str| format!("device.attributes[\"gpu.example.com\"].{key}");
+    // Each row has a title, the claim's selector, the class's selector, and the expected outcome.
     let cases: [(&str, String, &str, Expected<'_>); 8] = [
         ("a value", attribute("model == \"b\""), "true", Ok(&["gpu-2"])),
         ("by its full name", attribute("numa == 1"), "true", Ok(&["gpu-1"])),

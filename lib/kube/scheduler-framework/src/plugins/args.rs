@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::field_error::FieldError;
 
-/// Rejects fields other than the known ones, `apiVersion` and `kind`.
+/// Rejects any field that is not in `known`. `apiVersion` and `kind` are always allowed.
 ///
 /// # Errors
 /// The first unknown field.
@@ -18,10 +18,10 @@ pub fn deny_unknown_fields(args: &Value, known: &[&str]) -> Result<(), FieldErro
     }
 }
 
-/// Reads an integer within a range.
+/// Reads the integer field `name`, or returns `default` if the field is missing.
 ///
 /// # Errors
-/// It is no integer, or out of range.
+/// The value is not an integer or is outside `range`.
 pub fn number(args: &Value, name: &str, default: i64, range: std::ops::RangeInclusive<i64>) -> Result<i64, FieldError> {
     let value = &args[name];
     if value.is_null() {

@@ -1,5 +1,5 @@
-//! NodeResourcesBalancedAllocation: prefers nodes on which the pod brings the utilizations of resources closer
-//! together.
+//! NodeResourcesBalancedAllocation: prefers nodes on which the pod makes the utilization of the resources, such as CPU
+//! and memory, more even.
 
 use serde_json::Value;
 
@@ -26,13 +26,16 @@ impl BalancedAllocation {
     fn score_node(&self, pod: &Pod, info: &NodeInfo) -> i64 {
         let mut with_pod = Utilizations::default();
         let mut without_pod = Utilizations::default();
+        let use_default_requests = false;
         for name in &self.resources {
-            let Some((allocatable, requested)) = allocatable_and_requested(name, false, &pod.spec, info) else {
+            let Some((allocatable, requested)) = allocatable_and_requested(name, use_default_requests, &pod.spec, info)
+            else {
                 continue;
             };
             with_pod.add(requested, allocatable);
             without_pod.add(info.requested.get(name), allocatable);
         }
+        // A balance is between 50 and 100. This maps its change, from -50 to 50, to a score from 50 to 100.
         MAX_NODE_SCORE / 2 + (MAX_NODE_SCORE / 2 + with_pod.balance() - without_pod.balance()) / 2
     }
 }
@@ -96,6 +99,8 @@ mod tests {
     fn the_balance_with_the_pod_is_compared_with_that_without_it() {
         let plugin = BalancedAllocation::from_args(&Value::Null).unwrap();
         let pod = pod("p", |pod| request_cpu(pod, "2"));
+        // The node has 4 CPUs and 4 GiB, and the pod requests 2 CPUs. Each row has the CPU and memory that are already
+        // requested on the node, and the score: 62 for a worse balance, 75 for the same, and 87 for a better one.
         for (milli_cpu, gibibytes, expected) in [(0, 0, 62), (0, 1, 75), (0, 2, 87), (2000, 0, 62)] {
             let requested = Resource { milli_cpu, memory: gibibytes << 30, ..Resource::default() };
             let info = NodeInfo { node: node("n", "4", |_| {}), requested, ..NodeInfo::default() };

@@ -1,5 +1,5 @@
-//! DynamicResources: filters nodes on which the pod's ResourceClaims are allocated or can be, together with the claim
-//! for its extended resources.
+//! DynamicResources: accepts only nodes on which all of the pod's ResourceClaims are allocated or can be allocated.
+//! This includes the claim that the scheduler creates for the pod's extended resources.
 
 use std::time::Duration;
 
@@ -22,6 +22,7 @@ pub struct DynamicResources;
 impl DynamicResources {
     pub fn from_args(args: &Value) -> Result<Self, FieldError> {
         deny_unknown_fields(args, &["filterTimeout", "bindingTimeout"])?;
+        // Accept upstream's default of 10s, so that a configuration that spells out the defaults stays valid.
         if !args["filterTimeout"].is_null() && args["filterTimeout"] != "10s" {
             let reason = "filterTimeout: not supported: the search for devices is limited in steps, not in time";
             return Err(FieldError::new(reason));
@@ -33,7 +34,7 @@ impl DynamicResources {
 /// Reads for how long a pod waits for the binding conditions of its devices.
 ///
 /// # Errors
-/// It is no duration of at least a second.
+/// The value is not a duration of at least one second.
 pub fn binding_timeout(args: &Value) -> Result<Duration, FieldError> {
     let value = &args["bindingTimeout"];
     let timeout = if value.is_null() { Some("10m") } else { value.as_str() };
@@ -114,7 +115,8 @@ impl Plugin for DynamicResources {
     }
 }
 
-/// Checks that the pod may use the claim: it must not be terminating, belong to another pod or have too many users.
+/// Checks that the pod may use the claim. The claim must not be terminating, belong to another pod or have too many
+/// users.
 fn check_claim(pod: &Pod, entry: &PodResourceClaim, claim: &ResourceClaim) -> Result<(), Status> {
     let meta = &claim.object.metadata;
     if meta.deletion_timestamp.is_some() {

@@ -1,4 +1,4 @@
-//! NodeResourcesFit: filters nodes without room for the pod's requests and scores the others by a configurable
+//! NodeResourcesFit: rejects nodes without room for the pod's requests, and scores the other nodes by a configurable
 //! strategy.
 
 use std::sync::Arc;
@@ -79,6 +79,7 @@ impl Fit {
         let mut check = |name: &str, request: i64, allocatable: i64, requested: i64| {
             if request > 0 && request > allocatable - requested {
                 status.reasons.push(format!("Insufficient {name}").into());
+                // Preemption cannot help if the request exceeds even the empty node.
                 if request > allocatable {
                     status.code = Code::UnschedulableAndUnresolvable;
                 }
@@ -89,7 +90,7 @@ impl Fit {
         let storage = requests.ephemeral_storage;
         check("ephemeral-storage", storage, allocatable.ephemeral_storage, requested.ephemeral_storage);
         for (name, request) in requests.scalar_resources.iter().filter(|(name, _)| !self.is_ignored(name)) {
-            // What no device plugin offers here may come from a DeviceClass, which DynamicResources checks.
+            // Skip a resource that the node does not offer but a DeviceClass does. DynamicResources checks those.
             if allocatable.get(name) > 0 || devices.class_of(name).is_none() {
                 check(name, *request, allocatable.get(name), requested.get(name));
             }
@@ -106,8 +107,10 @@ impl Fit {
     fn score_node(&self, pod: &Pod, info: &NodeInfo) -> i64 {
         let mut sum = 0;
         let mut weights = 0;
+        let use_default_requests = true;
         for (name, weight) in &self.resources {
-            let Some((allocatable, requested)) = allocatable_and_requested(name, true, &pod.spec, info) else {
+            let Some((allocatable, requested)) = allocatable_and_requested(name, use_default_requests, &pod.spec, info)
+            else {
                 continue;
             };
             let score = self.strategy.score(allocatable, requested);
@@ -120,6 +123,7 @@ impl Fit {
         }
         match (weights, &self.strategy) {
             (0, _) => 0,
+            // This is `sum / weights` rounded to the nearest integer, as upstream does for this strategy.
             (_, ScoringStrategy::RequestedToCapacityRatio(_)) => (sum * 2 + weights) / (2 * weights),
             _ => sum / weights,
         }
@@ -207,9 +211,11 @@ mod tests {
         let bins = json!({"requestedToCapacityRatio": {"shape": [{"utilization": 0, "score": 0}, {"utilization": 100, "score": 10}]}});
         let cpu = json!({"resources": [{"name": "cpu", "weight": 3}, {"name": "memory", "weight": 1}]});
         let cases = [
+            // The pod requests 25 % of the CPU and 50 % of the memory. Each row has the arguments and the score.
             (json!({}), (75 + 50) / 2),
             (strategy("LeastAllocated", cpu), (3 * 75 + 50) / 4),
             (strategy("MostAllocated", json!({})), (25 + 50) / 2),
+            // The mean of 25 and 50 is rounded up.
             (strategy("RequestedToCapacityRatio", bins), 38),
         ];
         for (args, expected) in cases {

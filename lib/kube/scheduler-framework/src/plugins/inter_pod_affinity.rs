@@ -82,22 +82,23 @@ impl Plugin for InterPodAffinity {
             return None;
         }
         let counts = affinity.all_required.iter().map(|query| cycle.count(query));
-        let near: Vec<_> = affinity.required.iter().zip(counts).collect();
-        let away: Vec<_> = anti_affinity.required.iter().map(|term| (term, counts_of(&cycle, term))).collect();
+        let affinity_terms: Vec<_> = affinity.required.iter().zip(counts).collect();
+        let anti_affinity_terms: Vec<_> =
+            anti_affinity.required.iter().map(|term| (term, counts_of(&cycle, term))).collect();
         // The first pod of a group with affinity to itself finds no match anywhere. It may go to any node that has the
         // topology labels; otherwise the group could never start.
-        let matches_no_pod = near.iter().all(|(_, counts)| counts.is_none_or(|counts| counts.total() == 0));
+        let matches_no_pod = affinity_terms.iter().all(|(_, counts)| counts.is_none_or(|counts| counts.total() == 0));
         let is_first_of_group = matches_no_pod && affinity.required.iter().all(|term| cycle.is_matched_by(term));
         Some(Box::new(move |info| {
             let domain = |topology_key: &str| label(&info.node.labels, topology_key);
-            // None if the node does not have the topology label.
+            // Tells whether the node's domain has a matching pod. Returns `None` if the node lacks the topology label.
             let has_match = |(term, counts): &(&Arc<PodAffinityTerm>, Option<&DomainCounts>)| {
                 domain(&term.topology_key).map(|domain| counts.is_some_and(|counts| counts.pods_in(domain) > 0))
             };
-            if !near.iter().all(|term| has_match(term).is_some_and(|matches| is_first_of_group || matches)) {
+            if !affinity_terms.iter().all(|term| has_match(term).is_some_and(|matches| is_first_of_group || matches)) {
                 return Some(Status::unresolvable("node(s) didn't match pod affinity rules"));
             }
-            if away.iter().any(|term| has_match(term) == Some(true)) {
+            if anti_affinity_terms.iter().any(|term| has_match(term) == Some(true)) {
                 return Some(Status::unschedulable("node(s) didn't match pod anti-affinity rules"));
             }
             let repels = |existing: &&ExistingTerm| {
@@ -110,15 +111,16 @@ impl Plugin for InterPodAffinity {
 
     fn score<'a>(&'a self, cycle: &Cycle<'a>, _: &[&'a NodeInfo]) -> Option<Score<'a>> {
         let spec = &cycle.pod.spec;
-        let near = spec.pod_affinity.preferred.iter().map(|(weight, term)| (*weight, term));
-        let away = spec.pod_anti_affinity.preferred.iter().map(|(weight, term)| (-weight, term));
+        let attracting = spec.pod_affinity.preferred.iter().map(|(weight, term)| (*weight, term));
+        let repelling = spec.pod_anti_affinity.preferred.iter().map(|(weight, term)| (-weight, term));
         let own_term = |(weight, term): (i64, &'a Arc<PodAffinityTerm>)| {
             let domains = DomainValues::MatchingPods(counts_of(cycle, term)?);
             Some(TermScore { topology_key: &term.topology_key, weight, domains })
         };
-        let mut scores: Vec<TermScore<'a>> = near.chain(away).filter_map(own_term).collect();
+        let mut scores: Vec<TermScore<'a>> = attracting.chain(repelling).filter_map(own_term).collect();
         let ignore_existing = self.ignore_preferred_terms_of_existing_pods && scores.is_empty();
         let terms = &cycle.cache.index().terms;
+        // The index already includes the weights of preferred terms, so their factor here is 1.
         for (kind, weight) in [(TermKind::RequiredAffinity, self.hard_pod_affinity_weight), (TermKind::Preferred, 1)] {
             if weight == 0 || ignore_existing {
                 continue;
@@ -145,7 +147,7 @@ impl Plugin for InterPodAffinity {
         match event {
             ClusterEvent::Node { old: Some(old), new } => old.labels != new.labels,
             ClusterEvent::Node { old: None, .. } => true,
-            // Changed labels may match an affinity term now, or an anti-affinity term no longer.
+            // After a label change, the pod may newly match an affinity term or no longer match an anti-affinity term.
             ClusterEvent::AssignedPod { old: Some(_), .. } => true,
             ClusterEvent::AssignedPod { pod: assigned, .. } => matches(&pod.spec.pod_affinity.required, assigned),
             ClusterEvent::AssignedPodDeleted(deleted) => {

@@ -38,6 +38,8 @@ pub struct Entry {
     pub new: fn(&Value) -> Result<Box<dyn Plugin>, FieldError>,
 }
 
+/// Builds an [`Entry`] from a name, a default weight and a plugin. With `from`, the plugin is created by its
+/// `from_args`; otherwise it accepts no arguments.
 macro_rules! entry {
     ($name:literal, $weight:literal, $plugin:expr) => {
         Entry {

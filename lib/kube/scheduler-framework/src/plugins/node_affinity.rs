@@ -28,6 +28,7 @@ impl NodeAffinity {
         let known =
             ["requiredDuringSchedulingIgnoredDuringExecution", "preferredDuringSchedulingIgnoredDuringExecution"];
         deny_unknown_fields(added, &known).map_err(|e| e.within("addedAffinity"))?;
+        // Wrap the affinity in a pod spec, so that the parsers for pods can be reused.
         let affinity = Map::from_iter([("nodeAffinity".to_owned(), added.clone())]);
         let spec = PodSpec { affinity: affinity.into(), ..PodSpec::default() };
         Ok(NodeAffinity {

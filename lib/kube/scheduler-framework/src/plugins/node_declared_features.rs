@@ -1,4 +1,4 @@
-//! NodeDeclaredFeatures: filters nodes whose `status.declaredFeatures` lacks something that the pod needs.
+//! NodeDeclaredFeatures: rejects nodes whose `status.declaredFeatures` lacks something that the pod needs.
 
 use crate::cache::Cache;
 use crate::framework::{ClusterEvent, Cycle, Filter, Plugin};

@@ -1,4 +1,4 @@
-//! NodeName: filters all nodes but the one that spec.nodeName names.
+//! NodeName: rejects every node except the node in `spec.nodeName`.
 
 use crate::cache::Cache;
 use crate::framework::{ClusterEvent, Cycle, Filter, Plugin};

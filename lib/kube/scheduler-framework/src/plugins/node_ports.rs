@@ -1,4 +1,4 @@
-//! NodePorts: filters nodes on which another pod uses one of the pod's host ports.
+//! NodePorts: rejects nodes on which another pod uses one of the pod's host ports.
 
 use component_helpers::host_ports::HostPort;
 

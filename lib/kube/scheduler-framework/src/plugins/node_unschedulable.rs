@@ -1,4 +1,4 @@
-//! NodeUnschedulable: filters cordoned nodes unless the pod tolerates the taint `node.kubernetes.io/unschedulable`.
+//! NodeUnschedulable: rejects cordoned nodes unless the pod tolerates the taint `node.kubernetes.io/unschedulable`.
 
 use component_helpers::taints::Taint;
 

@@ -1,5 +1,5 @@
-//! NodeVolumeLimits: filters nodes where a CSI driver would exceed the number of volumes that it can attach, or is
-//! missing although its CSIDriver has `preventPodSchedulingIfMissing`.
+//! NodeVolumeLimits: rejects nodes on which a CSI driver would exceed the number of volumes that it can attach. It also
+//! rejects nodes that lack a needed driver whose CSIDriver sets `preventPodSchedulingIfMissing`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,10 +1,10 @@
-//! Resource usage as the scores of NodeResourcesFit and NodeResourcesBalancedAllocation see it.
+//! Computes the resource usage on which NodeResourcesFit and NodeResourcesBalancedAllocation base their scores.
 
 use crate::node::NodeInfo;
 use crate::spec::Spec;
 
-/// Returns allocatable and requested amount of a resource, the latter including the pod that is being scheduled.
-/// `non_zero` counts defaults for containers that request no cpu or memory.
+/// Returns the node's allocatable and requested amounts of a resource. The requested amount includes the pod that is
+/// being scheduled. With `non_zero`, containers that request no CPU or memory count with default requests.
 ///
 /// `None` if the resource does not affect the score: the node has none of it, or it is an extended resource that the
 /// pod does not request.

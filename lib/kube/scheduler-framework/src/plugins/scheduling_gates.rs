@@ -1,4 +1,5 @@
-//! SchedulingGates: rejects pods that have scheduling gates. The queue already holds such pods back.
+//! SchedulingGates: rejects pods that have scheduling gates. The scheduling queue normally holds such pods back, so
+//! they do not reach this plugin.
 
 use crate::cache::Cache;
 use crate::framework::{ClusterEvent, Cycle, Plugin};

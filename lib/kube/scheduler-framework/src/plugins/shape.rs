@@ -8,7 +8,7 @@ use crate::field_error::FieldError;
 use crate::framework::MAX_NODE_SCORE;
 use crate::plugins::args::{deny_unknown_fields, number};
 
-/// Interpolates linearly between the points of a shape.
+/// Interpolates linearly between the points of a shape. Outside their range, the score of the nearest point applies.
 pub fn interpolate(shape: &[(i64, i64)], utilization: i64) -> i64 {
     let Some(after) = shape.iter().position(|(at, _)| utilization <= *at) else {
         return shape.last().map_or(0, |(_, score)| *score);

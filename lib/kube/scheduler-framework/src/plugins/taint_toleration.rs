@@ -1,4 +1,4 @@
-//! TaintToleration: filters nodes with untolerated NoSchedule and NoExecute taints, and prefers those with few
+//! TaintToleration: rejects nodes with untolerated NoSchedule or NoExecute taints, and prefers nodes with few
 //! untolerated PreferNoSchedule taints.
 
 use crate::cache::Cache;

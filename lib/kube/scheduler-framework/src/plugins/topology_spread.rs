@@ -1,5 +1,7 @@
-//! PodTopologySpread: keeps the numbers of matching pods per topology domain similar, by the pod's own constraints or
-//! by the defaults for pods of a workload.
+//! PodTopologySpread: spreads matching pods evenly over topology domains, such as zones. It uses the pod's own
+//! constraints, or default constraints if the pod has none and belongs to a workload.
+//!
+//! A *hard* constraint (DoNotSchedule) rejects nodes, and a *soft* constraint (ScheduleAnyway) only affects scores.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -32,7 +34,8 @@ struct DefaultConstraint {
 
 pub struct PodTopologySpread {
     default_constraints: Vec<DefaultConstraint>,
-    /// Ignores nodes without all topology labels. Not set for the system defaults, which must work without zones.
+    /// Whether nodes that lack one of the topology labels are ignored. This is false for the system defaults, which
+    /// must work in clusters without zones.
     require_all_topologies: bool,
 }
 
@@ -56,6 +59,7 @@ impl PodTopologySpread {
             return Err(FieldError::new("defaultConstraints: Invalid value: when .defaultingType is System"));
         }
         let soft = |max_skew, key: &str| DefaultConstraint { max_skew, topology_key: key.to_owned(), is_hard: false };
+        // These are upstream's system defaults: a maximum skew of 3 between nodes and of 5 between zones.
         let default_constraints = vec![soft(3, HOSTNAME), soft(5, ZONE)];
         Ok(PodTopologySpread { default_constraints, require_all_topologies: false })
     }
@@ -83,6 +87,14 @@ fn constraints<'a>(pod: &'a Pod, defaults: &'a [TopologySpreadConstraint]) -> &'
 fn counted_constraints<'a>(cycle: &Cycle<'a>, hard: bool) -> Vec<(&'a TopologySpreadConstraint, &'a DomainCounts)> {
     let constraints = constraints(cycle.pod, cycle.default_constraints).iter();
     constraints.filter(|c| c.is_hard == hard).filter_map(|c| Some((c, cycle.count(&c.count)?))).collect()
+}
+
+fn hard_constraints<'a>(cycle: &Cycle<'a>) -> Vec<(&'a TopologySpreadConstraint, &'a DomainCounts)> {
+    counted_constraints(cycle, true)
+}
+
+fn soft_constraints<'a>(cycle: &Cycle<'a>) -> Vec<(&'a TopologySpreadConstraint, &'a DomainCounts)> {
+    counted_constraints(cycle, false)
 }
 
 impl Plugin for PodTopologySpread {
@@ -121,7 +133,7 @@ impl Plugin for PodTopologySpread {
     }
 
     fn filter<'a>(&'a self, cycle: &Cycle<'a>) -> Option<Filter<'a>> {
-        let constraints = counted_constraints(cycle, true);
+        let constraints = hard_constraints(cycle);
         if constraints.is_empty() {
             return None;
         }
@@ -144,7 +156,7 @@ impl Plugin for PodTopologySpread {
     }
 
     fn score<'a>(&'a self, cycle: &Cycle<'a>, feasible: &[&'a NodeInfo]) -> Option<Score<'a>> {
-        let constraints = counted_constraints(cycle, false);
+        let constraints = soft_constraints(cycle);
         if constraints.is_empty() {
             return None;
         }
@@ -155,6 +167,7 @@ impl Plugin for PodTopologySpread {
         let scored: Vec<&NodeInfo> = feasible.iter().copied().filter(|info| is_scored(info)).collect();
         let weighted = |(constraint, counts)| WeightedConstraint::new(constraint, counts, &scored);
         let constraints: Vec<WeightedConstraint<'a>> = constraints.into_iter().map(weighted).collect();
+        // A negative raw score tells the normalization to ignore the node.
         let of = move |info: &NodeInfo| if is_scored(info) { score_node(&constraints, info) } else { -1 };
         Some(Score { of: Box::new(of), normalize: Normalize::TopologySpread })
     }
@@ -163,6 +176,7 @@ impl Plugin for PodTopologySpread {
         let changes_skew = |other: &Pod| {
             let constraints = &pod.spec.topology_spread_constraints;
             let is_selected = || constraints.iter().filter(|c| c.is_hard).any(|c| c.selects(&other.spec.labels));
+            // Without constraints of its own, the pod uses defaults, which may select any pod of its namespace.
             other.spec.namespace == pod.spec.namespace && (constraints.is_empty() || is_selected())
         };
         match event {
@@ -184,7 +198,8 @@ struct WeightedConstraint<'a> {
 }
 
 impl<'a> WeightedConstraint<'a> {
-    /// Derives the weight from the number of domains: with more of them the counts are smaller.
+    /// Computes upstream's weight, ln(domains + 2). It grows with the number of domains, because each domain then holds
+    /// fewer pods. The 2 keeps the weight positive.
     #[expect(clippy::cast_precision_loss, reason = "numbers of domains, far below 2^52")]
     fn new(constraint: &'a TopologySpreadConstraint, counts: &'a DomainCounts, scored: &[&NodeInfo]) -> Self {
         let num_domains = if constraint.topology_key == HOSTNAME {
@@ -197,6 +212,8 @@ impl<'a> WeightedConstraint<'a> {
     }
 }
 
+/// Computes upstream's raw score, where lower is better. Adding `max_skew - 1` reduces the relative differences between
+/// domains if the constraint tolerates more skew.
 #[expect(clippy::cast_precision_loss, clippy::cast_possible_truncation, reason = "counts of pods, far below 2^52")]
 fn score_node(constraints: &[WeightedConstraint<'_>], info: &NodeInfo) -> i64 {
     let mut score = 0.0;

@@ -1,5 +1,5 @@
-//! VolumeBinding: filters nodes that cannot use the pod's bound volumes or that have no volumes for its unbound claims,
-//! and scores the others by the share of their storage that those claims would take.
+//! VolumeBinding: rejects nodes that cannot use the pod's bound volumes or that have no volumes for its unbound claims.
+//! It scores the other nodes by the share of their storage that the unbound claims would take.
 
 use apimachinery::tree;
 use serde_json::Value;
@@ -18,12 +18,14 @@ use crate::volumes::{ClaimKey, ClaimState, Conflict, PodVolumeClaims};
 pub const NAME: &str = "VolumeBinding";
 
 pub struct VolumeBinding {
+    /// Points of a utilization in percent and its score. By default, a lower utilization scores higher.
     shape: Vec<(i64, i64)>,
 }
 
 impl VolumeBinding {
     pub fn from_args(args: &Value) -> Result<Self, FieldError> {
         deny_unknown_fields(args, &["bindTimeoutSeconds", "shape"])?;
+        // The timeout is only validated here. The scheduler keeps its value in the profile.
         number(args, "bindTimeoutSeconds", 600, 0..=i64::MAX)?;
         let is_default = tree::items(args, &["shape"]).is_empty();
         Ok(VolumeBinding { shape: if is_default { vec![(0, MAX_NODE_SCORE), (100, 0)] } else { read_shape(args)? } })
@@ -33,6 +35,7 @@ impl VolumeBinding {
     fn mean_score(&self, utilizations: &[i64]) -> i64 {
         let sum: i64 = utilizations.iter().map(|percent| interpolate(&self.shape, *percent)).sum();
         let count = i64::try_from(utilizations.len()).unwrap_or(i64::MAX).max(1);
+        // Adding half the divisor rounds to the nearest integer.
         (sum + count / 2) / count
     }
 }
@@ -84,16 +87,17 @@ impl Plugin for VolumeBinding {
         let volumes = &cycle.cache.volumes;
         let PodVolumeClaims { bound, delay_binding } = volumes.pod_volume_claims(cycle.pod);
         Some(Box::new(move |info| {
-            let bound = bound.iter().find_map(|volume| match volume {
+            let bound_reason = bound.iter().find_map(|volume| match volume {
                 None => Some("node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)"),
                 Some(volume) if volume.is_available_on(&info.node) => None,
                 Some(_) => Some("node(s) didn't match PersistentVolume's node affinity"),
             });
-            let unbound = volumes.find_pod_volumes(&delay_binding, &info.node).err().map(|conflict| match conflict {
-                Conflict::NoVolume => "node(s) didn't find available persistent volumes to bind",
-                Conflict::NotEnoughSpace => "node(s) did not have enough free storage",
-            });
-            let reasons: Vec<_> = bound.into_iter().chain(unbound).map(Into::into).collect();
+            let unbound_reason =
+                volumes.find_pod_volumes(&delay_binding, &info.node).err().map(|conflict| match conflict {
+                    Conflict::NoVolume => "node(s) didn't find available persistent volumes to bind",
+                    Conflict::NotEnoughSpace => "node(s) did not have enough free storage",
+                });
+            let reasons: Vec<_> = bound_reason.into_iter().chain(unbound_reason).map(Into::into).collect();
             (!reasons.is_empty()).then_some(Status { code: Code::UnschedulableAndUnresolvable, reasons })
         }))
     }

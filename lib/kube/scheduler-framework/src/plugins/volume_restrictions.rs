@@ -1,4 +1,4 @@
-//! VolumeRestrictions: filters nodes on which another pod uses the same inline disk, and rejects a second pod for a
+//! VolumeRestrictions: rejects nodes on which another pod uses the same inline disk, and rejects a second pod for a
 //! claim with access mode ReadWriteOncePod.
 
 use apimachinery::tree;
@@ -67,6 +67,7 @@ fn is_conflict(a: &Volume, b: &Volume) -> bool {
         }
         _ => false,
     };
+    // The last argument is `can_share_reads`: only an EBS volume cannot be shared even if both mounts are read-only.
     same_disk(&a.gce_persistent_disk, &b.gce_persistent_disk, "pdName", true)
         || same_disk(&a.aws_elastic_block_store, &b.aws_elastic_block_store, "volumeID", false)
         || same_disk(&a.iscsi, &b.iscsi, "iqn", true)
@@ -80,6 +81,7 @@ mod tests {
 
     #[test]
     fn conflicting_disks() {
+        // Each row has two volumes and whether they conflict.
         let cases = [
             (json!({"gcePersistentDisk": {"pdName": "a"}}), json!({"gcePersistentDisk": {"pdName": "a"}}), true),
             (json!({"gcePersistentDisk": {"pdName": "a"}}), json!({"gcePersistentDisk": {"pdName": "b"}}), false),

@@ -1,4 +1,4 @@
-//! VolumeZone: filters nodes outside the zone or region that the labels of the pod's PersistentVolumes name.
+//! VolumeZone: rejects nodes outside the zone or region in the labels of the pod's PersistentVolumes.
 
 use crate::cache::Cache;
 use crate::framework::{ClusterEvent, Cycle, Filter, Plugin};
@@ -28,12 +28,12 @@ impl Plugin for VolumeZone {
             let labels = &volumes.volume(&claim.spec.volume_name)?.object.metadata.labels;
             TOPOLOGY_LABELS.iter().any(|key| labels.contains_key(*key)).then_some(labels)
         };
-        let volumes: Vec<&'a Labels> = cycle.pod.volume_claims().filter_map(topology_labels).collect();
-        if volumes.is_empty() {
+        let volume_labels: Vec<&'a Labels> = cycle.pod.volume_claims().filter_map(topology_labels).collect();
+        if volume_labels.is_empty() {
             return None;
         }
         Some(Box::new(move |info| {
-            let matches = volumes.iter().all(|volume| matches_topology(volume, &info.node.labels));
+            let matches = volume_labels.iter().all(|volume| matches_topology(volume, &info.node.labels));
             (!matches).then(|| Status::unresolvable("node(s) had no available volume zone"))
         }))
     }
