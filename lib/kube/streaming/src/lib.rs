@@ -2,7 +2,8 @@
 //! (KEP-4006). The kubelet does this in front of the container runtime. The API server does it in front of a kubelet
 //! that does not declare WebSocket support.
 //!
-//! This crate owns these protocols, and must never open connections or authorize. Start reading at [`translate`].
+//! This crate implements only these protocols, and must never open connections or authorize requests. Start reading at
+//! [`translate`].
 
 mod spdy;
 pub mod translate;

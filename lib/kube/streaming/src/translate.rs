@@ -1,5 +1,5 @@
 //! Translates exec and attach between a `v5.channel.k8s.io` WebSocket client and a SPDY/3.1 backend (KEP-4006).
-//! Backends do not support v5, which adds a signal to close stdin.
+//! Backends speak v4, which lacks the message with which a v5 client closes stdin.
 //!
 //! [`Channels`] maps channels to streams and does no IO.
 //!
@@ -35,6 +35,7 @@ mod channel {
     pub const STDERR: u8 = 2;
     pub const ERROR: u8 = 3;
     pub const RESIZE: u8 = 4;
+    /// Not a channel: the second byte of such a message names the channel that the client closes.
     pub const CLOSE: u8 = 255;
 }
 
@@ -79,6 +80,7 @@ enum Reply {
 impl Channels {
     /// The streams to open, in the order in which backends expect them.
     pub fn new(streams: StreamOptions) -> Self {
+        // Each row has the channel number, the SPDY stream type, and whether the stream is opened.
         let kinds = [
             (channel::ERROR, "error", true),
             (channel::STDIN, "stdin", streams.stdin),
@@ -87,6 +89,7 @@ impl Channels {
             (channel::RESIZE, "resize", streams.tty),
         ];
         let open = kinds.into_iter().filter(|(_, _, open)| *open);
+        // Streams that a SPDY client opens have odd IDs.
         let all = open.zip((1..).step_by(2)).map(|((number, kind, _), stream)| Channel {
             number,
             kind,
@@ -103,12 +106,12 @@ impl Channels {
         self.all.iter().map(|c| encoder.open(c.stream, &[("streamType", c.kind)])).collect()
     }
 
-    /// Tells whether the backend has accepted all streams. It would drop data that is sent earlier.
+    /// Tells whether the backend has accepted all streams. The backend drops data that is sent before then.
     fn all_accepted(&self) -> bool {
         self.all.iter().all(|c| c.accepted)
     }
 
-    /// Returns true once the status and output streams are closed.
+    /// Returns true once the error, stdout and stderr streams are closed.
     fn complete(&self) -> bool {
         self.all.iter().all(|c| c.ended || matches!(c.number, channel::STDIN | channel::RESIZE))
     }
@@ -122,10 +125,12 @@ impl Channels {
         let (number, data) = message.split_first()?;
         match *number {
             channel::STDIN | channel::RESIZE if !data.is_empty() => {
-                Some(Encoder::data(self.stream_of(*number)?, data, false))
+                let fin = false;
+                Some(Encoder::data(self.stream_of(*number)?, data, fin))
             }
             channel::CLOSE if matches!(data, [channel::STDIN | channel::RESIZE]) => {
-                Some(Encoder::data(self.stream_of(data[0])?, &[], true))
+                let fin = true;
+                Some(Encoder::data(self.stream_of(data[0])?, &[], fin))
             }
             _ => None,
         }
@@ -158,7 +163,7 @@ fn message(number: u8, data: &[u8]) -> Bytes {
     out.into()
 }
 
-/// Sends a Status on the status channel and closes the socket.
+/// Sends a Status on the error channel and closes the socket.
 pub async fn reject(mut client: websocket::Socket, status: &Value) {
     let text = status.to_string();
     let sent = async {
@@ -183,12 +188,13 @@ where
         let _ = sender.send(opening).await;
     }
     let (accepted, may_send) = oneshot::channel();
-    let names = Channels::new(streams);
+    // `deliver` takes `channels`, so the client's direction gets its own copy for looking up stream IDs.
+    let client_channels = Channels::new(streams);
     let pongs = sender.clone();
     let writer = tokio::spawn(task::isolated(write_all(to_backend, queue)));
     let reading = async {
         if may_send.await.is_ok() {
-            forward(from_client, &names, sender).await;
+            forward(from_client, &client_channels, sender).await;
         }
     };
     tokio::select! {
@@ -230,7 +236,8 @@ where
     }
 }
 
-/// Forwards the backend's output. Returns an error message if the connection ended without an exit status.
+/// Forwards the backend's output, and signals `accepted` once the backend has accepted all streams. Returns an error
+/// message if reading fails or the connection ends without an exit status.
 async fn deliver<B, S>(
     mut backend: ReadHalf<B>,
     client: &mut S,

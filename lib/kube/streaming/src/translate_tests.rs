@@ -4,6 +4,7 @@ use super::*;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::protocol::Role;
 
+/// A session whose SPDY streams are 1 (error), 3 (stdin), 5 (stdout) and 7 (stderr).
 const SHELL: StreamOptions = StreamOptions { stdin: true, stdout: true, stderr: true, tty: false };
 
 fn data(stream: u32, fin: bool, text: &'static str) -> Frame {
@@ -22,6 +23,8 @@ fn only_requested_streams_are_opened() {
 #[test]
 fn messages_become_frames() {
     let terminal = Channels::new(StreamOptions { tty: true, ..SHELL });
+    // Each row has a client message and the SPDY frame that it becomes, if any. The first byte is the channel: 0 is
+    // stdin (stream 3), 1 is stdout, 4 is resize (stream 7), and 0xff closes the channel in the second byte.
     let table: [(&[u8], Option<Bytes>); 8] = [
         (b"\x00abc", Some(Encoder::data(3, b"abc", false))),
         (b"\x04{\"Width\":80}", Some(Encoder::data(7, b"{\"Width\":80}", false))),
@@ -35,8 +38,8 @@ fn messages_become_frames() {
     for (message, want) in table {
         assert_eq!(terminal.on_client_message(message), want, "{message:?}");
     }
-    let blind = Channels::new(StreamOptions { stdout: true, ..StreamOptions::default() });
-    assert_eq!(blind.on_client_message(b"\x00abc"), None, "stdin was not requested");
+    let without_stdin = Channels::new(StreamOptions { stdout: true, ..StreamOptions::default() });
+    assert_eq!(without_stdin.on_client_message(b"\x00abc"), None, "stdin was not requested");
 }
 
 #[test]

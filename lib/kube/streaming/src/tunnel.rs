@@ -24,7 +24,7 @@ where
 {
     let (mut to_client, mut from_client) = client.split();
     let (mut from_backend, mut to_backend) = tokio::io::split(backend);
-    let inward = async {
+    let client_to_backend = async {
         while let Some(Ok(message)) = from_client.next().await {
             let data = match message {
                 Message::Binary(data) => data,
@@ -37,7 +37,7 @@ where
             }
         }
     };
-    let outward = async {
+    let backend_to_client = async {
         let mut buffer = BytesMut::new();
         loop {
             buffer.reserve(CHUNK);
@@ -53,8 +53,8 @@ where
         let _ = to_client.send(websocket::close_message()).await;
     };
     tokio::select! {
-        () = inward => {}
-        () = outward => {}
+        () = client_to_backend => {}
+        () = backend_to_client => {}
     }
 }
 

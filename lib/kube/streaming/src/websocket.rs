@@ -42,7 +42,7 @@ pub fn is_requested(headers: &HeaderMap) -> bool {
     has(UPGRADE, "websocket") && has(CONNECTION, "upgrade")
 }
 
-/// The subprotocols a client offers, in its order.
+/// Returns the subprotocols that a client offers, in its order of preference.
 pub fn offered(headers: &HeaderMap) -> impl Iterator<Item = &str> {
     let values = headers.get_all(SEC_WEBSOCKET_PROTOCOL).iter().filter_map(|v| v.to_str().ok());
     values.flat_map(|v| v.split(',')).map(str::trim).filter(|p| !p.is_empty() && !p.starts_with(BEARER_PREFIX))
@@ -56,12 +56,13 @@ pub fn offers(headers: &HeaderMap, protocol: &str) -> bool {
 /// Returns the handshake response and a future that yields the socket once the response has been sent.
 ///
 /// # Errors
-/// The request is no valid handshake.
+/// The request is not a valid handshake.
 pub fn accept<B>(
     request: &mut Request<B>,
     protocol: Option<&str>,
 ) -> Result<(Response<()>, impl Future<Output = Result<Socket, hyper::Error>> + Send + use<B>), HandshakeError> {
     let headers = request.headers();
+    // 13 is the only version that RFC 6455 defines.
     if headers.get(SEC_WEBSOCKET_VERSION).is_none_or(|v| v != "13") {
         return Err(HandshakeError::Version);
     }

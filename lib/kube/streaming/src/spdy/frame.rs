@@ -14,6 +14,8 @@ const VERSION: u16 = 3;
 const HEAD: usize = 8;
 /// The flag that marks the sender's last frame on a stream.
 const FIN: u8 = 1;
+/// Selects the 31 bits of a stream ID.
+const STREAM_ID_MASK: u32 = 0x7fff_ffff;
 /// Maximum control frame size in bytes, far above what peers send.
 const CONTROL_LIMIT: usize = 64 * 1024;
 /// The length field has 24 bits.
@@ -95,7 +97,7 @@ impl Encoder {
             let (chunk, rest) = data.split_at(data.len().min(DATA_LIMIT));
             data = rest;
             let flags = if fin && data.is_empty() { FIN } else { 0 };
-            out.extend_from_slice(&(stream & 0x7fff_ffff).to_be_bytes());
+            out.extend_from_slice(&(stream & STREAM_ID_MASK).to_be_bytes());
             put_length(&mut out, flags, chunk.len());
             out.extend_from_slice(chunk);
             if data.is_empty() {
@@ -107,6 +109,7 @@ impl Encoder {
 
 fn control(kind: u16, body: &[u8]) -> Bytes {
     let mut out = Vec::with_capacity(body.len() + HEAD);
+    // The first bit marks a control frame.
     out.extend_from_slice(&(0x8000 | VERSION).to_be_bytes());
     out.extend_from_slice(&kind.to_be_bytes());
     put_length(&mut out, 0, body.len());
@@ -144,6 +147,7 @@ impl Decoder {
         }
         let Some(head) = self.input.first_chunk::<HEAD>().copied() else { return Ok(None) };
         let length = u32::from_be_bytes([0, head[5], head[6], head[7]]) as usize;
+        // The first bit is clear in a data frame.
         if head[0] & 0x80 == 0 {
             self.input.advance(HEAD);
             let stream = u32::from_be_bytes([head[0], head[1], head[2], head[3]]);
@@ -166,7 +170,7 @@ impl Decoder {
     fn data(&mut self, rest: Rest) -> Option<Frame> {
         let available = self.input.len().min(rest.length);
         let length = rest.length - available;
-        // An empty frame is complete without any payload.
+        // Wait for more input, unless the frame has no payload at all.
         if available == 0 && length > 0 {
             self.rest = Some(rest);
             return None;
@@ -181,18 +185,20 @@ impl Decoder {
             let bytes = body.get(at..).and_then(|b| b.first_chunk::<4>()).ok_or(Error::Short)?;
             Ok(u32::from_be_bytes(*bytes))
         };
-        let stream = || number(0).map(|n| n & 0x7fff_ffff);
+        let stream = || number(0).map(|n| n & STREAM_ID_MASK);
         Ok(match kind {
             kind::SYN_STREAM => {
+                // The headers follow the stream ID (4 bytes), the associated stream ID (4), priority (1) and slot (1).
                 let block = body.get(10..).ok_or(Error::Short)?;
                 Frame::SynStream { stream: stream()?, headers: self.headers.read(block)? }
             }
             kind::SYN_REPLY => {
+                // The headers follow the 4-byte stream ID.
                 let block = body.get(4..).ok_or(Error::Short)?;
                 Frame::SynReply { stream: stream()?, headers: self.headers.read(block)? }
             }
             kind::HEADERS => {
-                // Decompress it anyway: later blocks may refer to it.
+                // The frame is ignored, but its headers must be decompressed because later blocks may refer to them.
                 self.headers.read(body.get(4..).ok_or(Error::Short)?)?;
                 Frame::Other(kind)
             }
@@ -256,12 +262,14 @@ mod tests {
     #[test]
     fn only_last_chunk_carries_fin() {
         let bytes = Encoder::data(5, b"xyz", true);
+        // The first 10 bytes are the 8-byte header and "xy".
         assert_eq!(decode(&bytes, 10), Ok(vec![data(5, "xy", false), data(5, "z", true)]));
     }
 
     #[test]
     fn resets_are_distinguished_from_ignored_frames() {
         let reset = control(kind::RST_STREAM, &[0, 0, 0, 5, 0, 0, 0, 2]);
+        // Types 4 and 9 are SETTINGS and WINDOW_UPDATE.
         let bytes = [reset, control(kind::GOAWAY, &[0; 8]), control(4, &[0; 4]), control(9, &[0; 8])].concat();
         let want = vec![Frame::Reset { stream: 5, status: 2 }, Frame::GoAway, Frame::Other(4), Frame::Other(9)];
         assert_eq!(decode(&bytes, 3), Ok(want));
@@ -269,9 +277,13 @@ mod tests {
 
     #[test]
     fn malformed_input_is_an_error() {
+        // A frame of SPDY version 2.
         assert_eq!(decode(b"\x80\x02\x00\x01\x00\x00\x00\x00", 8), Err(Error::Version(2)));
+        // A control frame with the largest possible length.
         assert_eq!(decode(b"\x80\x03\x00\x01\x00\xff\xff\xff", 8), Err(Error::TooLong(0x00ff_ffff)));
+        // A PING with a body of one byte instead of four.
         assert_eq!(decode(b"\x80\x03\x00\x06\x00\x00\x00\x01\x00", 9), Err(Error::Short));
+        // A SYN_STREAM without a body.
         assert_eq!(decode(b"\x80\x03\x00\x01\x00\x00\x00\x00", 8), Err(Error::Short));
     }
 

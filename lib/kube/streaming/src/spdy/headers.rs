@@ -92,13 +92,14 @@ charset=utf-8charset=iso-8859-1,utf-,*,enq=0.";
 const DICTIONARY_ID: [u8; 4] = [0xe3, 0xc6, 0xa7, 0xc2];
 /// RFC 1950: deflate with a window of 32 KiB, fastest level, a dictionary follows.
 const ZLIB_HEADER: [u8; 2] = [0x78, 0x20];
-/// The empty block of zlib's Z_SYNC_FLUSH. Go's decompressor needs it to return its output, and otherwise treats the
-/// end of the frame as a truncated stream.
+/// The empty block that zlib's Z_SYNC_FLUSH writes. Without this block, Go's decompressor withholds its output and
+/// treats the end of the frame as a truncated stream.
 const FLUSH: [u8; 5] = [0, 0, 0, 0xff, 0xff];
 /// The FDICT bit in the second byte of a zlib header.
 const HAS_DICTIONARY: u8 = 0x20;
 
 fn dictionary() -> Vec<u8> {
+    // The dictionary is 1423 bytes long.
     let mut out = Vec::with_capacity(1423);
     for word in WORDS {
         put(&mut out, word);
@@ -117,6 +118,7 @@ fn put(out: &mut Vec<u8>, text: &str) {
 fn stored(out: &mut Vec<u8>, data: &[u8]) {
     for chunk in data.chunks(usize::from(u16::MAX)) {
         let length = u16::try_from(chunk.len()).unwrap_or(u16::MAX);
+        // The block header (not final, not compressed) is followed by the length and its one's complement.
         out.push(0);
         out.extend_from_slice(&length.to_le_bytes());
         out.extend_from_slice(&(!length).to_le_bytes());
@@ -172,10 +174,13 @@ impl Reader {
 /// Parses the zlib header and returns a decompressor primed with the dictionary.
 fn begin(block: &[u8]) -> Result<(Decompress, &[u8]), Error> {
     let [method, flags, rest @ ..] = block else { return Err(Error::Headers("the zlib header is missing")) };
+    // RFC 1950: method 8 is deflate, and the two header bytes must form a multiple of 31.
     if method & 0x0f != 8 || u16::from_be_bytes([*method, *flags]) % 31 != 0 {
         return Err(Error::Headers("not a zlib stream"));
     }
-    let mut inflate = Decompress::new(false);
+    // The zlib header has been parsed above, so the decompressor sees raw deflate data.
+    let expects_zlib_header = false;
+    let mut inflate = Decompress::new(expects_zlib_header);
     if flags & HAS_DICTIONARY == 0 {
         return Ok((inflate, rest));
     }
@@ -209,6 +214,7 @@ fn inflate_block(inflate: &mut Decompress, block: &[u8]) -> Result<Vec<u8>, Erro
         if status == Status::StreamEnd {
             return Err(Error::Headers("the compressed stream has ended"));
         }
+        // The block is done when no output is pending and no more input can be consumed.
         if produced < chunk.len() && (read == block.len() || consumed == 0) {
             return Ok(out);
         }
@@ -254,7 +260,8 @@ mod tests {
 
     #[test]
     fn decodes_zlib_output_across_frames() {
-        // Python: zlib.compressobj(9, DEFLATED, 15, 8, 0, dictionary), a Z_SYNC_FLUSH after each block.
+        // The blocks were made with Python's zlib.compressobj(9, DEFLATED, 15, 8, 0, dictionary), with a Z_SYNC_FLUSH
+        // after each block.
         let mut reader = Reader::default();
         let first =
             "78f9e3c6a7c202253a703a2b294a4dcc851625aca9a0808614cb45a024cc64610024398b209198094adc8c0600000000ffff";
@@ -279,6 +286,7 @@ mod tests {
 
     #[test]
     fn dictionary_matches_its_checksum() {
+        // Compute Adler-32 as in RFC 1950.
         let mut a = 1u32;
         let mut b = 0u32;
         for byte in dictionary() {
@@ -297,12 +305,18 @@ mod tests {
             out
         };
         for bad in [
+            // The zlib header is missing or incomplete.
             &b""[..],
             b"\x78",
+            // The compression method is not deflate.
             b"\x00\x00",
+            // The dictionary is unknown.
             b"\x78\x3f\x00\x00\x00\x00",
+            // The deflate block is invalid.
             b"\x78\x01\xff\xff\xff",
+            // One header is announced, but none follows.
             &stored_block(&[0, 0, 0, 1]),
+            // The length of a name exceeds the block.
             &stored_block(&[0, 0, 0, 1, 0xff, 0xff, 0xff, 0xff, 1]),
         ] {
             assert!(Reader::default().read(bad).is_err(), "{bad:?}");

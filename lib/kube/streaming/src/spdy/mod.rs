@@ -1,5 +1,6 @@
-//! SPDY/3.1 as exec and attach need it: frames and their compressed headers, without flow control (the peers have none)
-//! and without IO. [`Decoder`] turns bytes into [`Frame`]s, [`Encoder`] frames into bytes.
+//! Implements the parts of SPDY/3.1 that exec and attach need: frames and their compressed headers. There is no flow
+//! control, because Kubernetes peers do not implement it, and no I/O. [`Decoder`] turns bytes into [`Frame`]s, and
+//! [`Encoder`] turns frames into bytes.
 //!
 //! Sources: draft-mbelshe-httpbis-spdy-00 (framing, header dictionary), RFC 1950 and RFC 1951 (compression).
 
