@@ -1,7 +1,7 @@
 //! The resources of the API group `metal.corten.dev`: [`Machine`], a physical server, and [`MachinePool`], a group of
 //! servers with common policies.
 //!
-//! Owns the only definition of both kinds, from which their CustomResourceDefinitions are derived. It must never
+//! This crate defines both kinds, and their CustomResourceDefinitions are derived from its types. The crate must never
 //! perform I/O or decide what happens to a server. Start reading at [`Machine`].
 //!
 //! The doc comments of fields are the descriptions that users read in `kubectl explain`.
@@ -24,13 +24,15 @@ pub use machine::{Machine, MachineStatus};
 pub use pool::{DiskType, InstallDisk, InstallSpec, MachinePool, MachinePoolSpec, MachinePoolStatus, RepairSpec};
 
 pub const GROUP: &str = "metal.corten.dev";
+// The last argument is `false` because neither kind is namespaced.
 pub const MACHINES: Resource = Resource::new(GROUP, "v1", "machines", "Machine", false);
 pub const MACHINE_POOLS: Resource = Resource::new(GROUP, "v1", "machinepools", "MachinePool", false);
 
 /// An object whose spec and status have not been decoded yet.
 ///
 /// Both kinds are decoded in two stages, so that an object which a later release has written stays in the caches of
-/// controllers. Otherwise it would look deleted, and the limits that depend on it would no longer apply.
+/// controllers. Otherwise the object would look deleted, and would no longer count towards safety limits such as the
+/// quorum of the control plane.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct RawObject {

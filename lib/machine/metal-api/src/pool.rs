@@ -20,7 +20,8 @@ pub struct MachinePool {
     #[serde(default)]
     pub status: MachinePoolStatus,
     /// Set if the spec has a value that this release does not understand. The spec then has nothing but its selector,
-    /// and the selected Machines must be neither repaired nor installed. A selector that cannot be decoded selects all.
+    /// and the selected Machines must be neither repaired nor installed. A selector that cannot be decoded selects all
+    /// Machines.
     #[schemars(skip)]
     pub decode_error: Option<String>,
 }
@@ -80,7 +81,7 @@ pub struct MachinePoolSpec {
     pub sleep_after: Option<String>,
     /// The number of workers that stay on even if they have no pods.
     pub min_on: Option<usize>,
-    /// The autoscaler powers on no further workers for pods while this many are on.
+    /// The most workers that may be on before the autoscaler stops powering on more for pending pods.
     pub max_on: Option<usize>,
     /// Enables automatic repair. A server whose Node stays unready is powered off, and is started again once its pods
     /// have moved to other nodes.
@@ -89,7 +90,8 @@ pub struct MachinePoolSpec {
 
 #[derive(Clone, Debug, PartialEq, Deserialize, JsonSchema)]
 pub struct InstallSpec {
-    /// Conditions for the disk to install on, which exactly one blank disk must meet. In strings, * matches anything.
+    /// Conditions that select the disk to install on. Exactly one blank disk must meet them. In strings, * matches
+    /// anything.
     pub disk: Option<InstallDisk>,
 }
 
@@ -131,8 +133,8 @@ pub struct RepairSpec {
     /// reboot takes.
     #[schemars(regex(pattern = DURATION_PATTERN), extend("x-default" = (Self::default().after)))]
     pub after: String,
-    /// No Machine is repaired while more than this many are unhealthy. It is a number, or a percentage of the Machines
-    /// that should be running, which is rounded up.
+    /// No Machine is repaired while more than this many are unhealthy. The value is a number, or a percentage of the
+    /// Machines that should be running. A percentage is rounded up.
     #[schemars(extend("pattern" = "^(100|[1-9]?[0-9])%$", "minimum" = 0))]
     #[schemars(extend("x-default" = (Self::default().max_unhealthy)))]
     pub max_unhealthy: IntOrString,
@@ -152,7 +154,7 @@ impl Default for RepairSpec {
 pub struct MachinePoolStatus {
     /// The number of Machines that the pool selects.
     pub machines: i64,
-    /// The number of those Machines whose Node is not Ready, not counting planned outages.
+    /// The number of selected Machines whose Node is not Ready, not counting planned outages.
     pub unhealthy: i64,
     /// The condition RepairAllowed, which tells whether the pool's Machines may be repaired at present.
     pub conditions: Vec<Condition>,

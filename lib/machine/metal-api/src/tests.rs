@@ -55,6 +55,7 @@ fn a_machine_of_a_later_release_keeps_its_identity_and_allows_no_action() {
     let known = json!({"metadata": {"name": "m", "labels": {"rack": "1"}}, "spec": spec, "status": status});
     let decoded = Machine::deserialize(&known).unwrap();
     assert!(decoded.decode_error.is_none() && decoded.spec.bmc.is_some() && decoded.status.fleet.control_plane);
+    // Each patch sets an enum field to "Later", a value that only a later release knows.
     for patch in [
         json!({"spec": {"power": "Later"}}),
         json!({"status": {"provisioning": {"step": "Later"}}}),
@@ -70,6 +71,7 @@ fn a_machine_of_a_later_release_keeps_its_identity_and_allows_no_action() {
 
 #[test]
 fn a_pool_of_a_later_release_keeps_only_its_selector() {
+    // This release does not know the disk condition `bus`.
     let spec = json!({"selector": {"matchLabels": {"a": "b"}}, "repair": {}, "install": {"disk": {"bus": "later"}}});
     let pool = MachinePool::deserialize(json!({"spec": spec})).unwrap();
     assert!(pool.decode_error.is_some() && pool.spec.repair.is_none());

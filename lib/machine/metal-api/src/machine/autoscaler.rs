@@ -1,6 +1,6 @@
 //! The fields of a Machine's status that the cluster autoscaler writes.
 //!
-//! The autoscaler patches single fields of them, so these types are only read.
+//! The autoscaler builds its patches field by field, so these types do not implement `Serialize`.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,7 @@ pub struct AutoscalerStatus {
 pub struct LastNode {
     /// The UID of the recorded Node.
     pub uid: Option<String>,
-    /// True once the labels and taints have been copied to the next Node.
+    /// True once the labels and taints have been copied to the Node that the server registered after it woke up.
     pub restored: bool,
     /// The labels of the Node.
     pub labels: BTreeMap<String, String>,

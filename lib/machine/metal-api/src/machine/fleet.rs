@@ -44,7 +44,7 @@ pub struct Hardware {
 pub struct PowerStatus {
     /// On, Off, Changing or Unknown.
     pub state: String,
-    /// The time at which the state was read. It is updated when the state changes, and every ten minutes.
+    /// The time at which the state was read. This field is updated when the state changes, and every ten minutes.
     #[schemars(extend("format" = "date-time"))]
     pub read_time: String,
     /// True if the BMC reported Off while the Node stayed Ready. The BMC is then not trusted until it reports On.

@@ -41,7 +41,8 @@ pub struct Machine {
     /// Set if the object has a value that this release does not understand, such as a step that a later release added.
     ///
     /// Such a Machine reads as paused, not accepted, without a BMC and without a request to erase a disk. It keeps its
-    /// MAC addresses, its UUID and its place in the control plane, because those protect other Machines too.
+    /// MAC addresses, its UUID and its `controlPlane` flag, because the checks for duplicate identities and for quorum
+    /// need them when they decide about other Machines.
     #[schemars(skip)]
     pub decode_error: Option<String>,
 }
@@ -95,7 +96,7 @@ impl<'de> Deserialize<'de> for Machine {
     }
 }
 
-/// Returns the spec of a Machine that cannot be decoded. It identifies the server, but allows no action on it.
+/// Returns the spec of a Machine that cannot be decoded. This spec identifies the server, but allows no action.
 fn paused_spec(spec: &Value) -> MachineSpec {
     MachineSpec {
         paused: true,
@@ -105,7 +106,8 @@ fn paused_spec(spec: &Value) -> MachineSpec {
     }
 }
 
-/// Returns those parts of a status that can be decoded.
+/// Returns the parts of a status that can be decoded. `controlPlane` is kept even if the fleet controller's other
+/// fields cannot be decoded.
 fn partial_status(status: &Value) -> MachineStatus {
     let only_role = || FleetStatus { control_plane: status["controlPlane"] == true, ..FleetStatus::default() };
     MachineStatus {
@@ -133,7 +135,8 @@ impl Machine {
         self.status.fleet.last_operation.as_ref().map(|operation| operation.cause)
     }
 
-    /// Returns true during an operation that takes the server down on purpose, rather than to repair it.
+    /// Returns true during an operation that takes the server down on purpose, rather than to repair it. A repair also
+    /// counts as planned once `spec.power` is Off, because the server is then meant to stay off.
     pub fn is_planned_outage(&self) -> bool {
         let wants_off = self.spec.power == PowerPolicy::Off;
         self.active_operation().is_some_and(|operation| operation.cause != Cause::Repair || wants_off)
@@ -168,8 +171,8 @@ impl Machine {
         matches!(self.provisioning_step(), Some(Booting | Installing | Joining))
     }
 
-    /// Returns true if `spec.erase` has a request that is not used up. It is false until provisioning has written a
-    /// status, since only that status tells which requests are used up.
+    /// Returns true if `spec.erase` has a value that has not been used yet. Each value is valid only once. The result
+    /// is false while `status.provisioning` is absent, because the used values are listed there.
     pub fn has_pending_erase_request(&self) -> bool {
         self.status.provisioning.as_ref().is_some_and(|status| status.pending_erase_request(&self.spec).is_some())
     }

@@ -30,9 +30,10 @@ pub struct ProvisioningStatus {
     pub had_node: bool,
     /// The value of spec.erase that is being carried out.
     pub erasing: Option<String>,
-    /// The certificate fingerprint of the only boot of the server during which that request may erase data.
+    /// The fingerprint of the server's certificate when the erasure began. The certificate changes with each boot, and
+    /// the erasure may only continue during the same boot.
     pub erasing_on: Option<String>,
-    /// The values of spec.erase that have been used up.
+    /// The values of spec.erase that have been used up. Each value is valid only once.
     #[serde(rename = "spentOrders")]
     pub used_erase_requests: Vec<String>,
 }
@@ -109,6 +110,6 @@ pub struct InventoryDisk {
     pub serial: String,
     /// The World Wide Identifier of the disk.
     pub wwid: String,
-    /// A summary of the data on the disk, or blank if it has none.
+    /// A summary of the data on the disk, or the word blank if the disk has none.
     pub contents: String,
 }

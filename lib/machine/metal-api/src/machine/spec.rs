@@ -12,9 +12,9 @@ pub struct MachineSpec {
     /// A patch for the server's first machine configuration, which is applied after the patch of its pool. It can be a
     /// mapping, a list or a string.
     pub patch: Value,
-    /// A request to erase one disk and install on it. The value is the disk's serial number or WWID, or its path if it
-    /// has neither. Each value can be used only once, even if it is rejected because the Machine has a Node. To repeat
-    /// a request, append #2, #3 and so on.
+    /// A request to erase one disk and install on it. The value is the disk's serial number or WWID, or its device path
+    /// if the disk has neither. Each value can be used only once, even if it is rejected because the Machine has a
+    /// Node. To repeat a request, append #2, #3 and so on.
     #[schemars(length(min = 1, max = 300))]
     pub erase: Option<String>,
     /// The permanent MAC addresses of the server's NICs, in lower case. If the list is empty, it is filled in from the
@@ -27,7 +27,8 @@ pub struct MachineSpec {
     /// The baseboard management controller (BMC) that powers the server on and off.
     pub bmc: Option<BmcSpec>,
     /// The desired power state. Off shuts the server down and keeps it off. On starts it whenever it is found to be
-    /// off. Auto starts it once after Off, and otherwise leaves its power to repairs, installations and the autoscaler.
+    /// off. Auto lets repairs, installations and the autoscaler control the power. A change from Off to Auto starts the
+    /// server once.
     #[schemars(extend("x-default" = "Auto"))]
     pub power: PowerPolicy,
     /// Stops all commands to the BMC and all changes to the Node, even in the middle of a repair.
@@ -43,8 +44,8 @@ pub struct BmcSpec {
     pub url: String,
     /// A Secret in the namespace corten-machines that has the keys username and password.
     pub secret_ref: Option<SecretRef>,
-    /// The SHA-256 fingerprint of a Redfish BMC's certificate. While it is not set, the condition PowerControl shows
-    /// the fingerprint that the BMC presents.
+    /// The SHA-256 fingerprint of a Redfish BMC's certificate. While this field is not set, the condition PowerControl
+    /// shows the fingerprint that the BMC presents.
     #[serde(default)]
     #[schemars(length(max = 128))]
     pub fingerprint: String,
