@@ -1,5 +1,5 @@
-//! One attempt to bring a Machine as far as it can go: find its server in maintenance mode, install it, and send it its
-//! configuration.
+//! One attempt to provision a Machine: find its server in maintenance mode (booted, but not configured), install the
+//! server, and send the configuration.
 //!
 //! Each step is recorded in the Machine's status before it is carried out, and that write fails if the Machine has
 //! changed. An attempt can therefore be cancelled at any point and be repeated, even by another leader.
@@ -16,7 +16,8 @@ use super::kinds::{Reason, reason};
 use super::plan::MachineContext;
 use super::server::{Server, UNREACHABLE};
 
-/// Everything outside that an attempt talks to: the API server and the servers. Tests replace it with a simulation.
+/// The external systems that an attempt calls: the API server and the physical servers. Tests replace them with a
+/// simulation.
 ///
 /// A method that takes a [`Server`] fails if that server has rebooted since it was probed.
 pub(super) trait Environment {
@@ -96,8 +97,8 @@ impl<E: Environment> Attempt<'_, E> {
             return self.install_and_configure(&server).await;
         }
         let status = self.context.not_found_status(probe_error, environment.now());
-        // The step Booting makes the fleet controller power the server on, which is pointless if it cannot be
-        // installed.
+        // The step Booting makes the fleet controller power the server on, which is pointless if the Machine's identity
+        // or configuration is invalid. Both are therefore checked first.
         if status.step == ProvisioningStep::Booting {
             self.context.verify_identity(None)?;
             environment.disk_selector(&self.context)?;
@@ -109,15 +110,16 @@ impl<E: Environment> Attempt<'_, E> {
         let environment = self.environment;
         self.context.verify_identity(Some(server))?;
         let mut target = disk::choose(&self.context.machine, &environment.disk_selector(&self.context)?, server)?;
-        // A server that runs the maintenance image reboots after its installation. A later attempt configures it.
+        // An install-only server accepts no configuration until it has rebooted, which it does after the installation.
+        // A later attempt configures it.
         if let Target::Install { device, .. } = &target
             && server.is_install_only
         {
             self.record(self.context.status_before_writing(&target, server, environment.now())).await?;
             return Ok(environment.install(server, device).await?);
         }
-        // This writes nothing, but confirms that the Machine is really accepted. The cache may be stale, and even
-        // without a token the configuration must not go to any other server.
+        // Recording the unchanged status writes nothing, but confirms that the cached Machine is current and thus still
+        // accepted. Even without a token, the configuration must only go to an accepted server.
         environment.record(&self.context, &self.context.machine.status, None).await?;
         environment.dry_run(&self.context, server, &target).await?;
         if let Target::Install { device, .. } = &target {
@@ -134,7 +136,7 @@ impl<E: Environment> Attempt<'_, E> {
     }
 
     /// Looks for a server in maintenance mode that has one of the Machine's MAC addresses, and stores it in
-    /// `self.server`. If there is none, returns what was found at the last address that was tried.
+    /// `self.server`. If there is none, returns the error for the last address that was tried.
     async fn find_server(&mut self) -> Option<Reason> {
         let mut last_error = None;
         for address in self.context.addresses() {

@@ -1,11 +1,13 @@
-//! The three controllers that the leader of provisioning runs.
+//! The three controllers that run on the control-plane machine that has been elected to provision servers.
 //!
 //! - `netboot-clients` looks at all Machines. It writes the file that tells the `netboot` service which MAC addresses
-//!   to answer, revokes join tokens that are no longer needed, and tells the other two which servers to poll.
+//!   to answer, revokes join tokens that are no longer needed, and tells the other two controllers which servers to
+//!   poll.
 //! - `provisioning` makes an [`attempt`] for each Machine that is not finished.
 //! - `discovery` creates a Machine for each unknown server that has booted from the network.
 //!
-//! The last two have separate workers, so that a flood of unknown servers cannot delay the installation of a Machine.
+//! `provisioning` and `discovery` have separate workers, so that a flood of unknown servers cannot delay the
+//! installation of a Machine.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -130,8 +132,9 @@ pub(super) async fn run(
 impl Leader<'_> {
     /// Returns the current content of the caches, together with the clients that `netboot` has seen.
     ///
-    /// It fails if a cache has had to leave out an object, whose server would otherwise look unknown or unused. That
-    /// takes invalid metadata: a Machine or a pool with an unknown value in its spec or status is still cached.
+    /// It fails if a cache has had to leave out an object, because the object's server would look unknown or unused.
+    /// Only invalid metadata causes this. A Machine or a pool with an unknown value in its spec or status is still
+    /// cached.
     fn snapshot(&self) -> Result<Snapshot, Error> {
         let unreadable = [self.machines.unreadable(), self.pools.unreadable(), self.nodes.unreadable()].concat();
         if let Some((object, error)) = unreadable.first() {
@@ -147,6 +150,7 @@ impl Leader<'_> {
         let snapshot = self.snapshot()?;
         let clients = self.netboot_clients(&snapshot);
         let mut problems = Vec::new();
+        // The snapshot turns discovery off while too many discovered Machines are waiting to be accepted.
         if self.is_discovery_enabled && !clients.discovery {
             problems.push(format!("discovery rests while {MAX_WAITING} Machines wait: accept or delete some"));
         }
@@ -161,6 +165,7 @@ impl Leader<'_> {
         let token_holders = snapshot.token_holders();
         let are_tokens_current = self.token_holders.lock().as_ref() == Some(&token_holders);
         if !are_tokens_current {
+            // If the revocation fails halfway, `None` makes the next reconciliation repeat it.
             *self.token_holders.lock() = None;
             self.environment.revoke_unneeded_tokens(&token_holders).await?;
             *self.token_holders.lock() = Some(token_holders);
@@ -168,7 +173,8 @@ impl Leader<'_> {
         Ok(Action::AwaitChange)
     }
 
-    /// Returns the content of the clients file. Servers get the maintenance image unless they are listed for the other.
+    /// Returns the content of the clients file. Servers get the maintenance image, which mounts no disk, unless
+    /// `other_images` assigns them the regular image.
     fn netboot_clients(&self, snapshot: &Snapshot) -> Clients {
         let macs = snapshot.macs_for_regular_image(self.maintenance_image.has_lost_signature);
         Clients {
@@ -208,7 +214,7 @@ impl Leader<'_> {
     /// Makes one attempt for a Machine, and returns the backoff for the next one.
     async fn provision(&self, context: MachineContext) -> Backoff {
         let environment = Arc::clone(self.environment);
-        // Uploading an image takes much CPU time for TLS, so the attempts do not share the controllers' task.
+        // Uploading an image takes much CPU time for TLS, so each attempt runs in its own task.
         let work = async move { attempt::run(environment.as_ref(), context).await };
         match AbortOnDropHandle::new(tokio::spawn(task::finite("provisioning attempt", work))).await {
             Ok(Err(AttemptError::Failed(Reason { name: INSTALL_FAILED | CONFIGURE_FAILED, .. }))) => DISK_WRITE_BACKOFF,
@@ -229,7 +235,7 @@ impl Leader<'_> {
         let _creating = self.creating.lock().await;
         let machine = self.snapshot()?.new_machine(mac, &server).map_err(|reason| reason.message)?;
         self.environment.api.create(MACHINES, None, &machine).await?;
-        // The next server's check must see this Machine.
+        // The lock is held until this Machine is cached, so that the next call sees it when checking for duplicates.
         let is_cached = self.machines.wait_for("", meta::name(&machine), |cached| cached.is_some());
         let _ = timeout(CACHE_TIMEOUT, is_cached).await;
         Ok(())

@@ -1,7 +1,8 @@
 //! Chooses the disk on which a server is installed, and decides whether the data on that disk may be erased. This
 //! module performs no I/O.
 //!
-//! A disk that holds data is only ever chosen by an *erase request*, which is a value of `spec.erase` that names it.
+//! A disk that holds data is only ever chosen by an *erase request*, which is a value of `spec.erase` that names the
+//! disk.
 
 use disk_layout::MIN_DISK_BYTES;
 use machine_api::disk_contents::{BLANK, WITHOUT_DATA};
@@ -21,6 +22,8 @@ pub(super) enum Target {
     Installed { device: Option<String> },
 }
 
+/// Returns the disk to install on, or tells that the server is installed already. An erase request takes precedence
+/// over `selector`.
 pub(super) fn choose(machine: &MachineView, selector: &DiskSelector, server: &Server) -> Result<Target, Reason> {
     let MachineView { spec, status, .. } = machine;
     let pending_request = machine.pending_erase_request();
@@ -52,7 +55,8 @@ pub(super) fn choose(machine: &MachineView, selector: &DiskSelector, server: &Se
     let descriptions: Vec<String> =
         disks.iter().map(|disk| format!("{} ({})", identifier(disk), disk.contents)).collect();
     let list = descriptions.join(", ");
-    // A server that runs the maintenance image accepts no configuration. It is installed again, since that reboots it.
+    // An install-only server accepts no configuration in this boot. It is therefore installed again, because the
+    // installation ends with a reboot.
     let was_installed_earlier = status.awaits_node && pending_request.is_none() && !server.is_install_only;
     match disks[..] {
         [] => Err(reason("NoDisk", format!("{field} matches no disk that is large enough"))),
@@ -67,8 +71,8 @@ pub(super) fn choose(machine: &MachineView, selector: &DiskSelector, server: &Se
     }
 }
 
-/// Narrows down the disks that match the selector. Disks without data are preferred, among them those that already have
-/// Corten installed, and among those the one from which the server has booted.
+/// Narrows down the disks that match the selector. Three preferences apply in order: the disk has no data, it already
+/// has Corten installed, and the server has booted from it. A preference is skipped if no disk without data meets it.
 fn keep_preferred(disks: &mut Vec<&Disk>) {
     for is_preferred in [has_no_data, has_only_system, Disk::is_system_disk] {
         if disks.iter().any(|disk| has_no_data(disk) && is_preferred(disk)) {
@@ -79,6 +83,7 @@ fn keep_preferred(disks: &mut Vec<&Disk>) {
 
 /// Returns true for a disk that has Corten installed but no data, as after a reset or an interrupted provisioning.
 fn has_only_system(disk: &Disk) -> bool {
+    // `contents` is a comma-separated list whose first item describes the data.
     disk.contents.split(", ").next() == Some(WITHOUT_DATA)
 }
 

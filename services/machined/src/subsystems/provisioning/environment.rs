@@ -32,7 +32,8 @@ pub(super) const CONFIGURE_FAILED: &str = "ConfigureFailed";
 /// The description of a Machine's join token consists of this text and the Machine's name.
 const TOKEN_DESCRIPTION_PREFIX: &str = "provisioning of the Machine ";
 const PROBE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Conflicts are common, because the other controllers react to each recorded step with a write of their own.
+/// The most tries to write a status. Conflicts are common, because the other controllers react to each recorded step
+/// with a write of their own.
 const MAX_WRITE_ATTEMPTS: usize = 5;
 
 pub(super) struct RealEnvironment {
@@ -54,7 +55,7 @@ impl RealEnvironment {
     }
 
     /// Deletes the join tokens of Machines that have joined, have been deleted, or are no longer accepted.
-    /// `token_holders` are the names of the Machines that still need theirs, according to the cache.
+    /// `token_holders` are the names of the Machines that still need a token, according to the cache.
     pub(super) async fn revoke_unneeded_tokens(&self, token_holders: &BTreeSet<String>) -> Result<(), Error> {
         let _guard = self.token_lock.lock().await;
         for token in tokens::list(&self.api).await? {
@@ -64,7 +65,7 @@ impl RealEnvironment {
             if token_holders.contains(name) {
                 continue;
             }
-            // The token may be newer than the cache, so the Machine is read again.
+            // The token may have been issued after the cache was updated, so the Machine is read from the API server.
             let machine = Api::<MachineView>::new(&self.api).get("", name).await?;
             if !machine.is_some_and(|machine| machine.needs_token()) {
                 self.delete_token(&token).await?;
@@ -126,6 +127,7 @@ impl RealEnvironment {
         }
         machines.patch_status(&current, patch).await?;
         let is_warning = status.step == ProvisioningStep::Failed || status.reason == ERASE_REFUSED;
+        // A Machine whose very first step is Provisioned was not installed by this controller, and needs no Event.
         let has_joined_by_other_means = old.since.is_empty() && status.step == ProvisioningStep::Provisioned;
         if status.reason != old.reason && (is_warning || !has_joined_by_other_means) {
             tracing::info!(name, reason = status.reason, "provisioning: {}", status.message);
@@ -174,7 +176,8 @@ impl Environment for RealEnvironment {
     }
 
     async fn probe(&self, address: Ipv4Addr) -> Result<Server, Reason> {
-        // A configured worker that cannot join tells the reason only to clients that present a certificate.
+        // The server may be a configured worker that fails to join. Such a worker reports the cause only to clients
+        // that present a certificate.
         let mut tls = pki::unverified_client();
         pki::present(&mut tls, (*self.running.borrow().certificate).clone());
         call("NotFound", PROBE_TIMEOUT, Server::probe(address, tls)).await

@@ -2,7 +2,7 @@
 //!
 //! The *regular image* is a copy of the image that this machine runs. It is copied because the EFI system partition
 //! cannot stay mounted: upgrades rely on unmounting it. The *maintenance image* is the same with one more kernel
-//! argument, which keeps a server from mounting its disks, and thus from starting with its old data.
+//! argument, which prevents a server from mounting its disks and starting with its old data.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -22,8 +22,8 @@ const DIRECTORY: &str = "/var/lib/netboot";
 const NO_IMAGE: &str =
     "this machine has no image to serve, because it did not boot from an installed disk through UEFI";
 
-/// Held while files in [`DIRECTORY`] are removed or the maintenance image is written. Such work continues on its thread
-/// if its caller is dropped, and must not overlap with that of the next caller.
+/// Held while files in [`DIRECTORY`] are removed or the maintenance image is written. This blocking work continues even
+/// if the future that started it is dropped, so the lock keeps it from overlapping with later work.
 static DIRECTORY_LOCK: Mutex<()> = Mutex::const_new(());
 
 /// Runs `work` on a blocking thread, while holding [`DIRECTORY_LOCK`].
@@ -43,6 +43,7 @@ pub(super) async fn provide(machine: &Arc<Machine>) -> Result<PathBuf, Failure> 
     let image = directory.join(format!("corten-{}.efi", crate::upgrade::version(machine)));
     let current = image.clone();
     with_directory_locked(move || remove_other_files(&directory, &current)).await?;
+    // The spare boot slot is only known if the machine has booted from its disk.
     if slots::spare(machine).await.is_ok() {
         slots::copy_running(machine, image.clone()).await?;
     }
@@ -62,7 +63,8 @@ fn remove_other_files(directory: &Path, keep: &Path) -> Result<(), Failure> {
 
 pub(super) struct MaintenanceImage {
     pub(super) path: PathBuf,
-    /// True if the regular image is signed. Firmware that enforces Secure Boot then starts that one, but not this one.
+    /// True if the regular image is signed. Firmware that enforces Secure Boot then starts the regular image, but
+    /// refuses the maintenance image.
     pub(super) has_lost_signature: bool,
 }
 
@@ -111,13 +113,15 @@ mod tests {
 
     #[test]
     fn only_the_arguments_and_the_signature_change() {
+        // The section `.text` contains the name of the command line section, and must not be changed by the renaming.
         let mut file = crate::disks::native_program(&[(".text", CMDLINE), (CMDLINE, "quiet")]);
         let (changed, was_signed) = add_maintenance_argument(file.clone()).unwrap();
         assert!(!was_signed);
         let sections = [".text", CMDLINE].map(|name| Program::parse(&changed).unwrap().section(name).unwrap());
         assert_eq!(sections, [CMDLINE, "corten.maintenance quiet"].map(str::as_bytes));
-        // This byte belongs to the size of the certificate table, so the file now looks signed.
-        file[236] = 8;
+        // A nonzero size of the certificate table in the PE header makes the file look signed.
+        const CERTIFICATE_TABLE_SIZE_OFFSET: usize = 236;
+        file[CERTIFICATE_TABLE_SIZE_OFFSET] = 8;
         assert_eq!(add_maintenance_argument(file), Ok((changed, true)));
     }
 }

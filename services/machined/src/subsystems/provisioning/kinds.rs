@@ -1,5 +1,6 @@
 //! The types in which provisioning caches Machines, MachinePools and Nodes, and the [`Reason`] that it records on a
-//! Machine. The first two are computed from the types of [`metal_api`], and keep only what provisioning reads.
+//! Machine. [`MachineView`] and [`Pool`] are computed from the types of [`metal_api`], and keep only what provisioning
+//! reads.
 
 use std::net::Ipv4Addr;
 
@@ -19,8 +20,8 @@ const MAX_MESSAGE_CHARS: usize = 1000;
 
 /// The parts of a Machine on which provisioning bases its decisions.
 ///
-/// A Machine that this release cannot decode reads as paused and not accepted, so its server is left alone. It keeps
-/// its MAC addresses, so that server is not discovered again either.
+/// A Machine that this release cannot decode reads as paused and not accepted, so its server is left alone. The Machine
+/// keeps its MAC addresses, which prevents the server from being discovered again.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(from = "Machine")]
 pub(super) struct MachineView {
@@ -48,6 +49,7 @@ impl From<Machine> for MachineView {
             status: status.provisioning.unwrap_or_default(),
             inventory_macs: status.inventory.unwrap_or_default().nics.into_iter().map(|nic| nic.mac).collect(),
             is_control_plane: status.fleet.control_plane,
+            // The fleet controller copies `hardware` from the Node, so it is empty if there has never been a Node.
             others_saw_node: !status.fleet.hardware.architecture.is_empty() || status.last_node.is_some(),
         }
     }
@@ -75,8 +77,8 @@ impl MachineView {
         self.others_saw_node || self.status.had_node
     }
 
-    /// Returns true if the Machine's join token must stay valid. That is so even after a failed attempt to send the
-    /// configuration, because the server may have stored the token anyway.
+    /// Returns true if the Machine's join token must stay valid. The token is needed even after a failed attempt to
+    /// send the configuration, because the server may have stored the token anyway.
     pub(super) fn needs_token(&self) -> bool {
         self.spec.accepted && self.status.awaits_node
     }
@@ -84,8 +86,9 @@ impl MachineView {
     /// Returns true if the server should boot the regular image, which mounts any Corten data on its disks. Otherwise
     /// it gets the maintenance image, which mounts nothing.
     ///
-    /// An erase request is used up just before the disk is first written. A server that boots from the network again
-    /// after that gets the regular image, which is the one that can accept a configuration.
+    /// A server that is to be erased gets the maintenance image only while its erase request (`spec.erase`) is pending.
+    /// The request is marked as used just before the disk is written, so the next network boot gets the regular image.
+    /// Only the regular image accepts a configuration.
     pub(super) fn boots_regular_image(&self) -> bool {
         let may_hold_configuration = self.has_had_node() || self.status.awaits_node;
         if may_hold_configuration {

@@ -1,10 +1,10 @@
 //! Provisioning: installs the servers that the `netboot` service has booted, and makes them workers of the cluster. The
-//! control-plane machines elect one of them to do this.
+//! control-plane machines elect a leader that does this work.
 //!
 //! This file starts and stops the election as the machine configuration changes. The leader runs the [`controller`]s,
-//! which tell `netboot` whom to answer and make an [`attempt`] for each unfinished Machine. An attempt carries out the
-//! steps that [`plan`] allows, through an [`environment`]. Everything that a new leader needs to continue is stored in
-//! each Machine's `status.provisioning`.
+//! which tell `netboot` which servers to answer, and make an [`attempt`] for each unfinished Machine. An attempt
+//! carries out the steps that [`plan`] allows, through an [`environment`]. Everything that a new leader needs to
+//! continue is stored in each Machine's `status.provisioning`.
 //!
 //! In this file and in [`image`], `Machine` is the machine on which machined runs, not the Kubernetes object.
 
@@ -41,8 +41,8 @@ use crate::machine::{Machine, TrialBoot};
 
 /// The name of the subsystem, and of its Lease.
 pub(super) const NAME: &str = "provisioning";
-/// These are twice the default durations. Nothing here is urgent, and a new leader must repeat the installations that
-/// were in progress.
+/// These are twice the default durations, to make changes of leader rare. Provisioning is not urgent, and a new leader
+/// must repeat the installations that were in progress.
 const ELECTION: ElectionConfig = ElectionConfig {
     lease_duration: Duration::from_secs(30),
     renew_deadline: Duration::from_secs(20),
@@ -50,8 +50,10 @@ const ELECTION: ElectionConfig = ElectionConfig {
 };
 
 pub(super) async fn run(machine: Arc<Machine>, running: watch::Receiver<Arc<Running>>, mut updates: Subscription) {
+    // The only setting that matters here. It is `None` if network boot is disabled, and a change restarts `serve`.
     let discovery = |config: &Config| config.cluster.netboot.as_ref().map(|netboot| netboot.discovery);
-    // If machined was killed while it was the leader, the file is still there.
+    // If machined was killed while it was the leader, its clients file still exists. Dropping a `ClientsFile` removes
+    // it.
     drop(ClientsFile::of(&machine));
     loop {
         let wanted = discovery(&updates.begin());
@@ -76,21 +78,22 @@ async fn serve(
         problems.send_replace(Some(Vec::new()));
         return std::future::pending().await;
     };
-    // After an upgrade, the new image is not given to other servers until it can no longer be rolled back.
+    // After an upgrade, the new image is not given to other servers until the trial boot has ended, because the upgrade
+    // may be rolled back until then.
     if *machine.trial.borrow() != TrialBoot::None {
         problems.send_replace(Some(Vec::new()));
         let _ = machine.trial.subscribe().wait_for(|trial| *trial == TrialBoot::None).await;
     }
     let mut backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(300));
     loop {
-        let Err(error) = run_for_leader(machine, running, discovery, problems).await;
+        let Err(error) = run_election(machine, running, discovery, problems).await;
         problems.send_replace(Some(vec![format!("cluster.machines.netboot: {error}")]));
         tokio::time::sleep(backoff.next_delay()).await;
     }
 }
 
 /// Prepares the image, and then runs the controllers whenever this machine is the leader.
-async fn run_for_leader(
+async fn run_election(
     machine: &Arc<Machine>,
     running: &watch::Receiver<Arc<Running>>,
     discovery: bool,
@@ -114,8 +117,8 @@ async fn run_for_leader(
     }
 }
 
-/// The file that tells the local `netboot` whom to answer. It is removed when this value is dropped, so that only the
-/// leader's `netboot` answers.
+/// The file that tells the local `netboot` which servers to answer. It is removed when this value is dropped, so that
+/// only the leader's `netboot` answers.
 struct ClientsFile(PathBuf);
 
 impl ClientsFile {

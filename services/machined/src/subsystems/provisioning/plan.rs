@@ -20,7 +20,7 @@ use super::server::Server;
 /// The time within which a configured server must register its Node. It is also the lifetime of its join token.
 pub(super) const JOIN_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The longest time that writing to a server's disk may take. The server cannot be probed meanwhile, because it does
-/// not list its disks while it writes to one. It may still be doing that for an earlier leader.
+/// not list its disks while it writes to one. A new leader must allow for a write that its predecessor has started.
 pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(600);
 pub(super) const ERASE_REFUSED: &str = "EraseRefused";
 const NOT_JOINED: &str = "NotJoined";
@@ -44,8 +44,8 @@ pub(super) struct MachineContext {
 }
 
 impl MachineContext {
-    /// Returns true if provisioning must not touch the server: it is in use, or it has been and nobody has asked for it
-    /// to be erased.
+    /// Returns true if provisioning must not touch the server: either it is in use, or it once had a Node and nobody
+    /// has asked to erase it.
     pub(super) fn is_finished(&self) -> bool {
         let machine = &self.machine;
         let is_to_be_erased = machine.pending_erase_request().is_some() || machine.status.erasing.is_some();
@@ -67,7 +67,8 @@ impl MachineContext {
         !self.machine.spec.paused && !self.is_finished() && !self.is_configured() && self.verify_identity(None).is_ok()
     }
 
-    /// Returns true if `server` has just been installed and is about to reboot. It still answers for a moment then.
+    /// Returns true if `server` has just been installed and is about to reboot. Such a server still answers probes for
+    /// a moment.
     pub(super) fn awaits_reboot_of(&self, server: &Server) -> bool {
         let status = &self.machine.status;
         server.is_install_only
@@ -77,13 +78,15 @@ impl MachineContext {
 
     pub(super) fn needs_attempt(&self, now: Timestamp) -> bool {
         if self.machine.spec.paused {
-            // An erase request for a server that is in use must be rejected even now, or it could take effect later.
+            // An erase request for a server that is in use must be rejected even while the Machine is paused. Otherwise
+            // the request could take effect later.
             return self.is_in_use() && self.machine.pending_erase_request().is_some();
         }
         !self.is_finished() || self.finished_status(now) != self.machine.status
     }
 
-    /// Returns a text that changes whenever something changes that could give the next attempt a different result.
+    /// Returns a text that summarizes the inputs of an attempt. If the text changes, the next attempt may have a
+    /// different result.
     ///
     /// It leaves out the Machine's status. Otherwise recording a failure would start the next attempt without a
     /// backoff.
@@ -95,15 +98,15 @@ impl MachineContext {
     }
 
     /// Returns the addresses at which to look for the server. The address at which it was last found comes first, so
-    /// that a forged DHCP request cannot divert provisioning from it.
+    /// that a forged DHCP request cannot divert provisioning to another host.
     pub(super) fn addresses(&self) -> Vec<Ipv4Addr> {
         let last: Option<Ipv4Addr> = self.machine.status.address.as_ref().and_then(|address| address.parse().ok());
         let requested = self.netboot_clients.iter().filter_map(|client| client.address);
         last.into_iter().chain(requested.filter(|address| Some(*address) != last)).take(MAX_ADDRESSES).collect()
     }
 
-    /// Checks that the Machine has MAC addresses that no other Machine has. If a server with one of them has been
-    /// found, it also checks that server's other MAC addresses and its UUID.
+    /// Checks that the Machine has MAC addresses that no other Machine has. If `server` is given, all its MAC addresses
+    /// are checked in the same way, and its UUID must match the spec.
     pub(super) fn verify_identity(&self, server: Option<&Server>) -> Result<(), Reason> {
         let MachineView { metadata, spec, .. } = self.machine.as_ref();
         if spec.macs.is_empty() {
@@ -159,7 +162,8 @@ impl MachineContext {
         if let Some(request) = pending_request {
             status.used_erase_requests.push(request.clone());
         }
-        // A server that is reset does not boot from the network, so only its Node's address can lead to it later.
+        // A server that is reset does not boot from the network, so it can later be found only at the address that its
+        // Node had.
         if let Some(address) = self.node.as_ref().and_then(|node| node.address) {
             status.address = Some(address.to_string());
         }
@@ -175,6 +179,7 @@ impl MachineContext {
     pub(super) fn not_found_status(&self, probe_error: Option<Reason>, now: Timestamp) -> ProvisioningStatus {
         let old = &self.machine.status;
         let step_age = old.since.parse().map_or(Duration::MAX, |since| now.duration_since(since).unsigned_abs());
+        // The server may still be writing to its disk, and cannot be probed until it has finished.
         if old.step == ProvisioningStep::Installing && step_age < WRITE_TIMEOUT {
             return old.clone();
         }
@@ -208,8 +213,8 @@ impl MachineContext {
 
     /// Returns the status that must be recorded before `server` is installed or configured.
     ///
-    /// A pending erase request is marked as used here. From then on it is valid only for the current boot of this
-    /// server, which its certificate's fingerprint identifies.
+    /// A pending erase request is marked as used here. From then on the request is valid only for the current boot of
+    /// this server. The fingerprint of the server's certificate identifies that boot.
     pub(super) fn status_before_writing(&self, target: &Target, server: &Server, now: Timestamp) -> ProvisioningStatus {
         let (step, explanation) = match target {
             Target::Install { device, erases: false } => {

@@ -2,7 +2,8 @@
 //!
 //! An ordinary controller backs off only after failures, and reconciles a key at once after each change of its object.
 //! Provisioning needs different rules. Every attempt is followed by another one after a growing delay, whatever its
-//! result. Only a change of the key's *trigger* cuts the delay short, so the status that an attempt writes does not.
+//! result. The delay ends early only if the key's *trigger* changes, which is a value that the caller chooses. The
+//! status that an attempt writes is not part of the trigger.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher as _, Hash, RandomState};
@@ -114,10 +115,13 @@ mod tests {
             }
         };
         let scenario = async {
+            // Each pair is a key and its trigger.
             set_triggers(&[("a", 0), ("b", 0)]);
             sleep(Duration::from_secs(5)).await;
+            // At second 5, the trigger of `b` changes.
             set_triggers(&[("a", 0), ("b", 1)]);
             sleep(Duration::from_secs(15)).await;
+            // At second 20, `b` is removed.
             set_triggers(&[("a", 0)]);
             sleep(Duration::from_secs(30)).await;
         };
@@ -125,6 +129,8 @@ mod tests {
             () = poller.run("test", 1, attempt) => {}
             () = scenario => {}
         }
+        // Each entry is a key and the second at which its attempt began. An attempt takes one second on the only
+        // worker, and is followed by a delay of 10 seconds, then of 20.
         assert_eq!(*log.lock(), ["a0", "b1", "b5", "a11", "b16", "a32"]);
     }
 }

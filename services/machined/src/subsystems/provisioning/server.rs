@@ -2,8 +2,8 @@
 //! no configuration.
 //!
 //! Nobody has authenticated such a server, so the size of everything that it reports is limited. It has a new
-//! self-signed certificate in each boot. After the first request that certificate is pinned, so all later ones reach
-//! the same boot.
+//! self-signed certificate in each boot. The client pins the certificate after the first request, so later requests
+//! fail if the server has rebooted.
 
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -25,8 +25,9 @@ use crate::subsystems::services::macs::BMC_LINKS;
 
 pub(super) const UNREACHABLE: &str = "Unreachable";
 const MAX_RESPONSE_BYTES: usize = 128 * 1024;
-/// These two limit the size of `status.inventory`.
+/// The most disks that `status.inventory` lists.
 const MAX_DISKS: usize = 128;
+/// The maximum length of each string in `status.inventory`.
 const MAX_STRING_CHARS: usize = 256;
 const UUID_LENGTH: usize = 36;
 
@@ -119,8 +120,8 @@ impl Server {
         }
     }
 
-    /// Uploads the image, and has the server write it to a disk. The server only reboots afterwards if it cannot accept
-    /// a configuration in this boot, because a reboot replaces the pinned certificate.
+    /// Uploads the image, and has the server write it to a disk. A reboot would replace the pinned certificate, so the
+    /// server is only told to reboot if it cannot accept a configuration in this boot.
     pub(super) async fn install(&self, device: &str, image: &Path) -> Result<(), Failure> {
         let disk = self.disks.iter().find(|disk| disk.device == device).ok_or("the disk is gone")?;
         let file = tokio::fs::File::open(image).await.map_err(daemon::fs::with_path(image))?;
@@ -140,6 +141,7 @@ impl Server {
         let requests = tokio_stream::once(InstallRequest { options, image: Vec::new() }).chain(chunks);
         let mut steps = self.open().await?.install(requests).await?.into_inner();
         while let Some(step) = steps.message().await? {
+            // The message that reports success is "installed", optionally followed by "; " and details.
             if step.message.split("; ").next() == Some("installed") {
                 return Ok(());
             }
@@ -159,7 +161,8 @@ impl Server {
     }
 
     fn config_request(&self, config: &str) -> ApplyConfigRequest {
-        // Only a machine that has booted from its disk can be upgraded, so one that runs from the network must reboot.
+        // Only a machine that has booted from its disk can be upgraded, so a server that has booted from the network
+        // must reboot. An empty list of disks leaves the choice to the server.
         let must_reboot = !self.disks.is_empty() && !self.disks.iter().any(Disk::is_system_disk);
         let mode = if must_reboot { ApplyMode::Reboot } else { ApplyMode::Auto };
         ApplyConfigRequest { config: config.into(), mode: mode.into(), ..ApplyConfigRequest::default() }
@@ -175,10 +178,10 @@ async fn open(address: Ipv4Addr, tls: ClientConfig) -> Result<Client, machine_cl
     Ok(machine_client::open(&address.to_string(), tls).await?.max_decoding_message_size(MAX_RESPONSE_BYTES))
 }
 
-/// Runs a request to a server with a timeout. If the server itself rejects the request, the error gets the reason
-/// `rejected`. All other errors get the reason [`UNREACHABLE`].
+/// Runs a request to a server with a timeout. If the server itself rejects the request, the error gets
+/// `rejection_reason`. All other errors get the reason [`UNREACHABLE`].
 pub(super) async fn call<T>(
-    rejected: &'static str,
+    rejection_reason: &'static str,
     timeout: Duration,
     work: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Reason> {
@@ -187,7 +190,7 @@ pub(super) async fn call<T>(
         Some(status) => {
             let is_transport_error = std::error::Error::source(status).is_some()
                 || matches!(status.code(), Code::Aborted | Code::Cancelled | Code::Unavailable | Code::Unknown);
-            reason(if is_transport_error { UNREACHABLE } else { rejected }, status.message())
+            reason(if is_transport_error { UNREACHABLE } else { rejection_reason }, status.message())
         }
         None => reason(UNREACHABLE, daemon::chain(&*error)),
     })

@@ -90,8 +90,8 @@ impl Snapshot {
     /// Returns the MAC addresses that get the regular image. All others get the maintenance image, which mounts no
     /// disk.
     ///
-    /// The maintenance image is never signed. If the regular one is, all accepted Machines get it, even those that are
-    /// to be erased, because firmware with Secure Boot would refuse the other.
+    /// The maintenance image is never signed. If the regular image is signed (`is_signed`), all accepted Machines get
+    /// it, even if they are to be erased, because firmware with Secure Boot would refuse the maintenance image.
     pub(super) fn macs_for_regular_image(&self, is_signed: bool) -> impl Iterator<Item = &String> {
         self.contexts
             .iter()
@@ -114,8 +114,8 @@ impl Snapshot {
 
     /// Builds the Machine for an unknown server, which was found at the address that the NIC `mac` has requested.
     ///
-    /// The Machine gets no MAC address or UUID that another Machine has. Such a conflict would block the other
-    /// Machine's repair, and the unknown server can claim any values.
+    /// The Machine gets no MAC address or UUID that another Machine has. Otherwise an unauthenticated server could
+    /// block another Machine's repair by claiming its identity.
     pub(super) fn new_machine(&self, mac: &str, server: &Server) -> Result<Value, Reason> {
         let macs = server.macs();
         if self.has_too_many_waiting() {

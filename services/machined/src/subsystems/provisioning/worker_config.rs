@@ -1,7 +1,7 @@
 //! Builds the first machine configuration of a new worker. This module performs no I/O.
 //!
 //! The base is the configuration of this control-plane machine, without its secrets and its hardware-specific settings.
-//! The patch of the Machine's pool is applied to that, and then the Machine's own patch.
+//! The patch of the Machine's pool is applied to the base first, followed by the Machine's own patch.
 
 use machine_config::{DiskSelector, Document, Problems, Role, is_for_control_planes};
 use serde_json::{Value, json};
@@ -58,9 +58,10 @@ impl WorkerConfig {
 
     /// Returns the text of the configuration, with the chosen disk and the join token.
     ///
-    /// `wipe` can only be set for [`Target::Install`], which is only passed for the dry run before the installation.
-    /// The configuration that the server stores therefore never erases a disk.
+    /// `wipe` is only set for [`Target::Install`], and callers pass that target only for the dry run before the
+    /// installation. The configuration that the server stores therefore never erases a disk.
     pub(super) fn render(self, target: &Target, token: Option<&str>) -> Result<String, Reason> {
+        // A null in a patch removes the field.
         let install = match target {
             Target::Install { device, erases } => {
                 json!({"disk": device, "diskSelector": null, "wipe": erases})

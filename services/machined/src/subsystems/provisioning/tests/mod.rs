@@ -19,6 +19,7 @@ use super::server::Server;
 use super::snapshot::{MAX_WAITING, Snapshot};
 use super::worker_config::WorkerConfig;
 
+/// Parses the fields of a YAML flow mapping, given without the braces.
 fn yaml(fields: &str) -> Value {
     apimachinery::yaml::parse(format!("---\n{{{fields}}}").as_bytes()).unwrap().0
 }
@@ -35,7 +36,9 @@ fn snapshot(machines: Vec<Arc<MachineView>>) -> Snapshot {
     Snapshot::new(machines, &[], &[], &BTreeMap::new())
 }
 
-/// Builds a server. `disks` is a list of `SERIAL=CONTENTS`, separated by semicolons. Their devices are numbered from 0.
+/// Builds a server. `macs` is separated by spaces. `disks` is a list of `SERIAL=CONTENTS`, separated by semicolons,
+/// whose devices are `/dev/0`, `/dev/1` and so on. A disk with the serial number `tiny` is too small to install on. The
+/// server has the UUID `u` and the fingerprint `now`.
 fn server(macs: &str, disks: &str) -> Server {
     let disk = |(number, (serial, contents)): (usize, (&str, &str))| Disk {
         device: format!("/dev/{number}"),
@@ -60,27 +63,36 @@ fn server(macs: &str, disks: &str) -> Server {
 
 #[test]
 fn data_is_only_erased_by_a_new_request() {
+    // The erasure of disk `a` has begun during the current boot. `spentOrders` lists the used values of `spec.erase`.
     let begun = "spentOrders: [a], erasing: a, erasingOn: now";
+    // `serial` is the pattern of the disk selector. `expected` is an action and its device, or the reason of an error.
     for (spec, provisioning, serial, disks, expected) in [
+        // Without an erase request, exactly one disk without data must match the selector.
         ("", "", "*", "a=ext4;b=blank;tiny=blank", "install /dev/1"),
         ("", "", "*", "a=blank;b=blank", "SeveralDisks"),
         ("", "", "b", "a=blank;b=blank", "install /dev/1"),
         ("", "", "a", "a=ext4;b=blank", "DiskHasData"),
         ("", "", "*", "a=Corten with data", "DiskHasData"),
         ("", "", "c", "a=blank", "NoDisk"),
+        // A disk with Corten is preferred. It is kept if provisioning installed it or the server has booted from it.
         ("", "", "*", "a=blank;b=Corten without data", "install /dev/1"),
         ("", "awaitsNode: true", "*", "a=blank;b=Corten without data", "configure /dev/1"),
         ("", "", "*", "a=blank;b=Corten without data, boot medium", "configure /dev/1"),
+        // A server that has mounted its data can be configured, but not erased.
         ("", "", "*", "a=blank;b=Corten with data, in use", "configure "),
         ("erase: a", "", "*", "a=ext4;b=Corten with data, in use", "DiskHasData"),
+        // An erase request overrides the selector, and must name exactly one disk.
         ("erase: a", "", "b", "a=ext4;b=blank", "erase /dev/0"),
         ("erase: a", "", "*", "a=ext4;a=ext4", "SeveralDisks"),
         ("erase: '*'", "", "*", "a=ext4", "NoDisk"),
         ("erase: '#2'", "", "*", "=ext4", "NoDisk"),
+        // A device path only names a disk that has no serial number.
         ("erase: /dev/0", "", "*", "a=ext4", "NoDisk"),
         ("erase: /dev/0", "", "*", "=ext4", "erase /dev/0"),
+        // A used request needs a suffix to be valid again.
         ("erase: a", "spentOrders: [a]", "*", "a=ext4", "DiskHasData"),
         ("erase: 'a#2'", "spentOrders: [a]", "*", "a=ext4", "erase /dev/0"),
+        // An erasure only continues while the request is still in the spec and the server has not rebooted.
         ("erase: a", begun, "*", "a=ext4", "erase /dev/0"),
         ("", begun, "*", "a=ext4", "DiskHasData"),
         ("erase: a", "spentOrders: [a], erasing: a, erasingOn: before", "*", "a=ext4;b=blank", "DiskHasData"),
@@ -100,6 +112,8 @@ fn data_is_only_erased_by_a_new_request() {
 
 #[test]
 fn only_unfinished_machines_are_answered() {
+    // `is_answered` tells whether the server may boot from the network. An architecture, `lastNode` and `hadNode` each
+    // show that the server has had a Node.
     for (spec, status, is_answered) in [
         ("", "", true),
         ("accepted: true", "hardware: {architecture: ''}", true),
@@ -130,6 +144,8 @@ fn the_server_of_a_machine_that_cannot_be_decoded_is_neither_discovered_nor_eras
 
 #[test]
 fn disks_stay_unmounted_before_acceptance_and_before_erasure() {
+    // `expected` is 1 for the regular image and 0 for the maintenance image, which mounts no disk. The first number
+    // applies if the regular image is unsigned, and the second if it is signed.
     for (spec, status, expected) in [
         ("accepted: false", "", [0, 0]),
         ("accepted: true", "", [1, 1]),
@@ -157,6 +173,7 @@ fn an_erase_request_for_a_node_is_used_up_even_while_paused() {
 
 #[test]
 fn a_shared_uuid_does_no_harm_but_a_shared_mac_address_does() {
+    // `macs` are the addresses that the server reports. `expected` is the reason of the error, or empty for success.
     for (spec, macs, expected) in [
         ("macs: [a], uuid: u", "a c", ""),
         ("", "a", "NoMACs"),
@@ -174,6 +191,8 @@ fn a_shared_uuid_does_no_harm_but_a_shared_mac_address_does() {
 
 #[test]
 fn unknown_servers_are_bounded_and_take_nothing_from_others() {
+    // There are `count` Machines with the spec `others`. The NIC `a` has booted, and the server at its address reports
+    // `macs`. `expected` is the spec of the new Machine, or the reason of the error.
     for (others, count, macs, expected) in [
         ("macs: [c]", 1, "a b", Ok("macs: [a, b], uuid: u")),
         ("uuid: u", 1, "a", Ok("macs: [a]")),
@@ -190,6 +209,8 @@ fn unknown_servers_are_bounded_and_take_nothing_from_others() {
 
 #[test]
 fn a_server_that_is_not_found_is_awaited_until_its_step_times_out() {
+    // `seconds` is the age of the step, and `expected` is the new reason. Installing times out after 600 seconds, and
+    // Joining after 3600.
     for (provisioning, seconds, expected) in [
         ("step: Discovered", 0, "NotFound"),
         ("step: Installing, reason: Erasing", 599, "Erasing"),
@@ -209,6 +230,7 @@ fn a_server_that_is_not_found_is_awaited_until_its_step_times_out() {
     }
 }
 
+/// Builds the configuration of a Machine with the given `spec`. `pools` are the specs of the pools that select it.
 fn worker(control_plane: &Document, pools: &[&str], spec: &str) -> Result<WorkerConfig, super::kinds::Reason> {
     let pool = |spec: &&str| {
         let spec = yaml(&format!("selector: {{}}, {spec}"));
@@ -248,6 +270,7 @@ cluster: {dashboard: {oidc: {clientSecret: s}}, machines: {enabled: true, netboo
 #[test]
 fn a_bad_patch_is_named() {
     let own = Document::read("c", &crate::tests::document().0).unwrap();
+    // The columns are the specs of the pools, the Machine's patch for the section `machine`, and a part of the error.
     for (pools, patch, expected) in [
         (&["", ""][..], "", "the pools p, p"),
         (&["patch: {machine: {typo: 1}}"], "", "spec.patch of the pool p:1: machine.typo"),

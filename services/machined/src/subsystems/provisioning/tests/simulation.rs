@@ -40,6 +40,7 @@ fn soak_provisioning() {
 fn simulate(seed: u64) {
     println!("seed {seed}");
     let random = &mut SmallRng::seed_from_u64(seed);
+    // Every third server starts with data on its disk.
     let host = |address| Host { address, contents: if address % 3 == 0 { DATA } else { BLANK }, ..Host::default() };
     let world = World { hosts: Vec::from_iter((0..HOSTS).map(host)).into(), ..World::default() };
     let mut netboot_clients = BTreeMap::new();
@@ -50,9 +51,11 @@ fn simulate(seed: u64) {
     for tick in 0..TICKS_WITH_FAULTS + TICKS_WITHOUT_FAULTS {
         world.tick.set(tick);
         let has_faults = tick < TICKS_WITH_FAULTS;
+        // While there are faults, the cache is refreshed only in some ticks, so it is often stale.
         if !has_faults || random.random_bool(0.3) {
             snapshot = read(&world, &netboot_clients);
         }
+        // A new leader takes over. Some attempts of earlier leaders keep running.
         if has_faults && random.random_bool(0.1) {
             term += 1;
             attempts.retain(|_, _| random.random_bool(0.3));
@@ -60,6 +63,7 @@ fn simulate(seed: u64) {
         let clients = snapshot.clients(true);
         for number in 0..HOSTS {
             let hosts = &mut *world.hosts.borrow_mut();
+            // Two servers swap their IP addresses.
             if has_faults && random.random_bool(0.02) {
                 let other = random.random_range(0..HOSTS);
                 (hosts[number].address, hosts[other].address) = (hosts[other].address, hosts[number].address);
@@ -68,6 +72,7 @@ fn simulate(seed: u64) {
                 disturb(&mut hosts[number], erase_requests.entry(number).or_default(), random);
             }
             advance(&mut hosts[number], &number.to_string(), &clients, tick);
+            // `netboot` learns the server's current address.
             if !has_faults || random.random_bool(0.2) {
                 let address = Some(Ipv4Addr::from_bits(hosts[number].address as u32));
                 netboot_clients.insert(number.to_string(), Client { address, ..Client::default() });
@@ -78,11 +83,13 @@ fn simulate(seed: u64) {
             let begin = || attempt::run(&world, context.clone()).map(drop).boxed_local();
             attempts.entry((term, context.machine.metadata.uid.clone())).or_insert_with(begin);
         }
+        // Each attempt is polled once per tick, and is removed when it has finished.
         attempts.retain(|_, attempt| attempt.now_or_never().is_none());
     }
     check_outcome(&world.hosts.borrow());
 }
 
+/// Returns a snapshot of the current Machines and Nodes, as a fresh cache would hold them.
 fn read(world: &World, netboot_clients: &BTreeMap<String, Client>) -> Snapshot {
     let hosts = world.hosts.borrow();
     let node = |machine: &Arc<MachineView>| {
@@ -92,6 +99,7 @@ fn read(world: &World, netboot_clients: &BTreeMap<String, Client>) -> Snapshot {
     Snapshot::new(hosts.iter().flat_map(|host| host.machine.clone()).collect(), &[], &nodes, netboot_clients)
 }
 
+/// Simulates the discovery controller, which creates Machines for at most 100 unknown servers per tick.
 fn discover(world: &World, snapshot: &Snapshot) {
     for UnknownClient { mac, address, .. } in
         snapshot.unknown_clients.iter().take(if snapshot.has_too_many_waiting() { 0 } else { 100 })
@@ -104,23 +112,28 @@ fn discover(world: &World, snapshot: &Snapshot) {
     }
 }
 
-/// Plays administrators and power cuts.
+/// Simulates administrators and power cuts. `erase_requests` counts the requests that were made for this server.
 fn disturb(host: &mut Host, erase_requests: &mut u32, random: &mut SmallRng) {
+    // The width of each range in the `match` below is the probability of its event, in percent.
     let event = random.random_range(0..100);
     let Some(machine) = host.machine.as_mut().filter(|_| event < 32).map(Arc::make_mut) else {
         return;
     };
     let is_pending = machine.pending_erase_request().is_some();
     match event {
+        // The administrator accepts the Machine, except for one in a hundred, which is never accepted.
         0..20 => machine.spec.accepted = !machine.metadata.uid.ends_with("00"),
+        // The administrator withdraws the acceptance.
         20..22 if !machine.status.awaits_node && !machine.others_saw_node => machine.spec.accepted = false,
+        // The power fails.
         22..24 => host.is_in_maintenance = false,
+        // The administrator makes a new erase request. It must have no effect on a configured server.
         24..26 if !is_pending => {
             *erase_requests += 1;
             machine.spec.erase = Some(format!("disk#{erase_requests}"));
             (host.may_be_erased, host.is_retired) = (!host.is_configured, host.is_configured);
         }
-        // GitOps goes back to an earlier commit.
+        // A GitOps tool goes back to an earlier commit, which restores an old erase request or removes the request.
         26..30 if !is_pending => {
             machine.spec.erase =
                 Some(random.random_range(0..=*erase_requests)).filter(|n| *n > 0).map(|n| format!("disk#{n}"));
@@ -135,7 +148,7 @@ fn disturb(host: &mut Host, erase_requests: &mut u32, random: &mut SmallRng) {
     }
 }
 
-/// Plays the server's firmware, its operating system and the other controllers for one tick.
+/// Simulates the server's firmware, its operating system and the other controllers for one tick.
 fn advance(host: &mut Host, mac: &str, clients: &Clients, tick: i64) {
     let is_answered = clients.boot.contains(mac) || (clients.discovery && !clients.known.contains(mac));
     let is_installed = ![DATA, BLANK].contains(&host.contents);
@@ -150,11 +163,13 @@ fn advance(host: &mut Host, mac: &str, clients: &Clients, tick: i64) {
         host.accepted_at = Some(tick);
     }
     host.has_token &= machine.needs_token();
+    // A configured server takes up to five ticks to register its Node.
     if host.is_configured && host.has_token && tick % 5 == 0 {
         (host.has_node, Arc::make_mut(machine).others_saw_node) = (true, true);
     }
 }
 
+/// Checks that each accepted server has joined, unless it had to be left alone to protect its data.
 fn check_outcome(hosts: &[Host]) {
     for host in hosts {
         let Some(machine) = host.machine.as_ref().filter(|machine| machine.spec.accepted) else {

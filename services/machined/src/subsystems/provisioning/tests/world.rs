@@ -1,5 +1,5 @@
 //! A simulated [`Environment`] with servers and their Machines. A server does whatever it is told, and the test fails
-//! if that does harm.
+//! if a call destroys data or reaches a server that must be left alone.
 
 use std::cell::{Cell, RefCell};
 use std::net::Ipv4Addr;
@@ -16,6 +16,7 @@ use super::super::kinds::{MachineView, Reason, reason};
 use super::super::plan::MachineContext;
 use super::super::server::{Server, UNREACHABLE};
 
+/// The contents of a disk that holds data.
 pub(super) const DATA: &str = "ext4";
 
 /// A simulated server. Its index serves as its MAC address and as its Machine's UID. All servers have the same UUID,
@@ -24,9 +25,11 @@ pub(super) const DATA: &str = "ext4";
 pub(super) struct Host {
     pub(super) machine: Option<Arc<MachineView>>,
     pub(super) has_node: bool,
+    /// The IPv4 address as a number.
     pub(super) address: usize,
     pub(super) boots: u32,
     pub(super) is_in_maintenance: bool,
+    /// True if the server has booted the maintenance image, which accepts no configuration.
     pub(super) is_install_only: bool,
     pub(super) contents: &'static str,
     pub(super) is_configured: bool,
@@ -43,6 +46,7 @@ pub(super) struct Host {
 #[derive(Default)]
 pub(super) struct World {
     pub(super) hosts: RefCell<Vec<Host>>,
+    /// The simulated time, in minutes.
     pub(super) tick: Cell<i64>,
 }
 
@@ -56,7 +60,8 @@ impl World {
         Ok(Server { address, fingerprint: format!("{number} {boots}"), is_install_only, ..made })
     }
 
-    /// The call and its answer each take a tick, in which anything can happen.
+    /// Simulates a call that applies `act` to a server. The request and the response each take one tick, because the
+    /// simulation polls each attempt once per tick. Faults can occur in between.
     async fn call(&self, server: &Server, act: impl FnOnce(&mut Host)) -> Result<(), Reason> {
         futures_util::pending!();
         if self.server_at(server.address)?.fingerprint != server.fingerprint {
@@ -64,6 +69,7 @@ impl World {
         }
         {
             let host = &mut self.hosts.borrow_mut()[server.macs()[0].parse::<usize>().unwrap()];
+            // The acceptance may have been withdrawn during the one tick that the request took.
             assert!(host.accepted_at >= Some(self.tick.get() - 1), "not accepted: {host:?}");
             assert!(!host.is_retired && !host.has_node, "no erase request: {host:?}");
             act(host);
