@@ -1,5 +1,5 @@
 //! The autoscaler's access to the Kubernetes API: its caches of Machines and MachinePools, the patches that a plan asks
-//! for, and the eviction of pods.
+//! for, and the eviction of pods. A *pass* is one run of the planner over the whole cluster.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -27,9 +27,11 @@ use crate::fleet::wall_clock;
 /// The longest wait for a write to appear in the cache.
 const CACHE_TIMEOUT: Duration = Duration::from_secs(5);
 const CONCURRENT_WRITES: usize = 16;
-/// Nothing signals that a PodDisruptionBudget would now allow a particular eviction, so a rejected one is repeated.
+/// Nothing signals that a PodDisruptionBudget would now allow a particular eviction, so a rejected eviction is retried
+/// at this interval.
 const EVICTION_INTERVAL: Duration = Duration::from_secs(5);
-/// While the autoscaler has no work, it looks at the changes of Machines in batches of this length.
+/// While the autoscaler has no work, it waits this long after a Machine has changed, so that it checks many changes at
+/// once.
 const IDLE_BATCH_TIME: Duration = Duration::from_secs(1);
 
 pub struct AutoscalerApi {
@@ -65,6 +67,7 @@ impl AutoscalerApi {
                 _ = machines.recv() => sleep(IDLE_BATCH_TIME).await,
                 _ = pools.recv() => {}
             }
+            // The next snapshot covers all queued changes, so their notifications are discarded.
             while machines.try_recv().is_ok() {}
         }
     }
@@ -116,7 +119,8 @@ impl AutoscalerApi {
         Ok(true)
     }
 
-    /// Lists the pods of a Node from the API server, because the watch of pods may lag.
+    /// Returns true if only DaemonSet pods and static pods run on a Node. It asks the API server, because the watch of
+    /// pods may lag.
     async fn has_only_daemon_pods(&self, node: &str) -> Result<bool, Error> {
         let field_selector = format!("spec.nodeName={node},status.phase!=Succeeded,status.phase!=Failed");
         let pods = self.client.list(PODS, None, &ListParams { field_selector, ..ListParams::default() }).await?;
@@ -126,7 +130,8 @@ impl AutoscalerApi {
         }))
     }
 
-    /// Tells the owner of a pending pod whether a Machine is woken for it, in the words of upstream's autoscaler.
+    /// Tells the owner of a pending pod whether a Machine is woken for it, with the same Event texts as upstream's
+    /// autoscaler.
     pub fn send_pod_event(&self, pending: &PendingPod) {
         let not_triggered =
             |detail: &str| Event::normal("NotTriggerScaleUp", format!("pod didn't trigger scale-up: {detail}"));
@@ -154,7 +159,7 @@ impl Drains {
         Drains { client: client.clone(), events: events.clone(), tasks: HashMap::new() }
     }
 
-    /// Starts a task for each of these nodes that has none running, and aborts the tasks of all other nodes.
+    /// Starts a task for each node in `evictions` that has no running task, and aborts the tasks of all other nodes.
     pub fn update(&mut self, evictions: HashMap<Arc<str>, Vec<Arc<Pod>>>) {
         self.tasks.retain(|node, task| evictions.contains_key(node) && task.try_join_next().is_none());
         for (node, pods) in evictions {
@@ -176,6 +181,7 @@ async fn evict(client: Client, events: Events, mut pods: Vec<Arc<Pod>>) {
             });
             match client.create_sub(PODS, Some(&pod.spec.namespace), &pod.name, "eviction", &eviction).await {
                 Ok(_) => events.send(&pod.reference(), Event::normal("ScaleDown", "deleting pod for node scale down")),
+                // A conflict means that the UID differs, so the original pod is gone.
                 Err(error) if error.is_not_found() || error.is_conflict() => {}
                 Err(error) => {
                     let message = format!("failed to delete pod for ScaleDown: {error}");

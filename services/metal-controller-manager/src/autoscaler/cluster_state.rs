@@ -1,5 +1,8 @@
 //! The cluster as the autoscaler's plan sees it: the scheduler's own cache, on which the scheduler's filters can run,
-//! and the further [`Facts`] that only the autoscaler needs. This module performs no I/O.
+//! and additional [`Facts`] that only the autoscaler needs. This module performs no I/O.
+//!
+//! A sleeping Machine has no Node, but its `status.lastNode` records the devices and the storage that the Node had.
+//! These *recorded* resources are added to the cache too.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -21,7 +24,7 @@ use super::kinds::{CachedMachine, Drainability, Index, NodeDetails, NodeResource
 /// latest generation of a pool, so this hides any real ResourceSlices, and no device is counted twice.
 const RECORDED_GENERATION: i64 = i64::MAX;
 
-/// Tells how soon a change must lead to a pass.
+/// Tells how soon a change must lead to a pass, which is one run of the planner.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Urgency {
     Routine,
@@ -40,7 +43,7 @@ pub struct ClusterState {
 
 #[derive(Default)]
 pub struct Facts {
-    /// By name.
+    /// The Nodes, by name.
     pub nodes: BTreeMap<Arc<str>, NodeDetails>,
     /// How a drain treats each pod that has a node, by the pod's UID.
     pub drainability: HashMap<Arc<str>, Drainability>,
@@ -57,6 +60,7 @@ pub struct Facts {
     csi_nodes: HashMap<Box<str>, CsiNodeObject>,
 }
 
+/// The parts of a PodDisruptionBudget that the autoscaler reads.
 #[derive(Clone)]
 pub struct Budget {
     pub selector: LabelSelector,
@@ -72,7 +76,7 @@ impl Facts {
         NodeResources { slices, csi_node: self.csi_nodes.get(node), capacities }
     }
 
-    /// Updates the facts about budgets and storage.
+    /// Updates the facts about PodDisruptionBudgets and storage.
     fn apply(&mut self, update: &Update) {
         match update {
             Update::DisruptionBudget(Delta::Applied(object)) => {
@@ -165,12 +169,14 @@ impl ClusterState {
 
     fn set_pod(&mut self, mut object: PodObject) -> Urgency {
         let drainability = Drainability::from(&object);
-        // The pod is read as if it had no node. It then keeps its claims, which a drain needs to place its replacement.
+        // `Pod::read` keeps resource claims (in `unassigned`) only for a pod without a node. A simulated drain needs
+        // them to place the pod's replacement, so the node name is removed here and restored below.
         let node_name = std::mem::take(&mut object.spec.node_name);
         let mut pod = Pod::read(object, &mut self.specs);
         let scheduled_condition = pod.unassigned.as_mut().and_then(|unassigned| unassigned.scheduled_condition.take());
         let was_pending = self.facts.pending.remove(&pod.uid).is_some();
         if !node_name.is_empty() {
+            // Most pods have nothing in `unassigned` that a drain needs, and dropping it saves memory.
             if pod.resource_claims().is_empty() && pod.container_requests().is_empty() {
                 pod.unassigned = None;
             }
@@ -196,6 +202,7 @@ impl ClusterState {
         }
         template.metadata.namespace = daemon_set.namespace;
         template.metadata.uid = daemon_set.uid;
+        // The same pod stands in for the DaemonSet on every node, so its node name is empty.
         let pod = Arc::new(Pod::read(template, &mut self.specs).assigned_to(""));
         self.facts.daemon_pods.set(&pod.uid, vec![pod.spec.namespace.clone()], &pod);
     }
@@ -214,7 +221,8 @@ impl ClusterState {
                 }
                 None => self.add_recorded_resources(machine.name(), last_node),
             }
-            // The real CSINode is cached under the same name, and may have been added or deleted since the last pass.
+            // The recorded volume limits are set in every pass, because adding or deleting the real CSINode overwrites
+            // them.
             self.cache.volumes.set_limits(machine.name(), Some(&last_node.csi_node));
             self.recorded.insert(machine.name().to_owned(), Arc::clone(machine));
         }

@@ -2,8 +2,8 @@
 //! Machines that are not needed so that they can *sleep*, which means that they are powered off and have no Node.
 //!
 //! The autoscaler only sets `status.autoscaler.sleep` of a Machine. The controller in [`crate::fleet`] then switches
-//! the server off or on. It must never remove a pod other than by eviction, or put a Machine to sleep that it could not
-//! wake.
+//! the server off or on. The autoscaler must remove pods only by eviction, and must never put a Machine to sleep that
+//! it could not wake.
 //!
 //! [`watches`] keep the [`cluster_state`] up to date, [`plan`] decides, and [`api`] writes. [`scaler`] connects them.
 
@@ -23,13 +23,13 @@ use tokio::sync::oneshot;
 
 use api::AutoscalerApi;
 
-/// The same size as for the threads of the main runtime. Device selectors are CEL expressions, which nest deeply.
+/// 4 MiB, like the threads of the main runtime. Evaluating the CEL expressions of device selectors needs a deep stack.
 const STACK_SIZE: usize = 4 << 20;
 
 /// Runs the autoscaler until the future is dropped.
 ///
-/// Tenants control how much work the autoscaler has. It therefore gets a thread and a connection of its own, so that it
-/// cannot delay repairs or load balancers.
+/// Tenants can cause a lot of work by creating pods. The autoscaler therefore gets a thread and a connection of its
+/// own, so that it cannot delay repairs or load balancers.
 pub async fn run(kubeconfig: &Path) -> Outcome {
     let client = Client::from_kubeconfig(kubeconfig)?;
     // Dropping the receiver tells the thread to stop.
@@ -46,6 +46,7 @@ pub async fn run(kubeconfig: &Path) -> Outcome {
             Err(error) => drop(error_sender.send(error)),
         }
     })?;
+    // The thread only ends by itself if its runtime cannot be built or it panics.
     Err(error_receiver.await?.into())
 }
 

@@ -1,7 +1,7 @@
 //! Chooses the order in which pending pods get an Event that tells whether a Machine is woken for them.
 //!
-//! There can be thousands of such pods, and Events are sent at a limited rate. A pod only gets one when its status has
-//! changed or its last Event is about to expire. This module performs no I/O.
+//! There can be thousands of such pods, and Events are sent at a limited rate. A pod only gets an Event when its status
+//! has changed or its last Event is about to expire. This module performs no I/O.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -42,6 +42,7 @@ impl PodEventQueue {
                 self.sent.insert(Arc::clone(&pending.pod.uid), event);
             }
             if is_due {
+                // The nth pod of each namespace is in round n. Within a round, pods without a recent Event come first.
                 let round = queued_by_namespace.entry(pending.pod.spec.namespace.clone()).or_default();
                 *round += 1;
                 queue.push(((*round, has_had_event), pending));

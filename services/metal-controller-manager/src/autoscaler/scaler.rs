@@ -1,7 +1,7 @@
 //! The autoscaler's controller. Each pass looks at the whole cluster, because the pending pods are packed together.
 //!
-//! Pods change all the time, so not every change starts a pass. A change that may have to wake a Machine does so at
-//! once, and all others are batched.
+//! Pods change all the time, so not every change starts a pass. An *urgent* change, such as a new unschedulable pod,
+//! starts a pass at once. *Routine* changes are batched.
 
 use std::time::Duration;
 
@@ -88,7 +88,8 @@ impl Scaler<'_> {
         };
         self.state.lock().pod_events.replace(plan.pending_pods, snapshot.now);
         self.has_pod_events.notify_one();
-        // Planning can take seconds. If the leadership has ended meanwhile, this future is dropped here.
+        // Planning can take seconds. Yielding lets the caller drop this future before it writes, if the leadership has
+        // ended meanwhile.
         tokio::task::yield_now().await;
         self.state.lock().drains.update(plan.evictions);
         let all_succeeded = self.api.write_all(plan.writes).await;
@@ -101,7 +102,8 @@ impl Scaler<'_> {
         if next_pass < MAX_RETRY_DELAY {
             self.queue.add_after(All, next_pass);
         }
-        // Unexpected errors have been logged already. The others mean that an object has changed.
+        // Unexpected errors have been logged already. All other failures mean that an object has changed since it was
+        // cached.
         Err(Error::StaleCache)
     }
 
@@ -114,6 +116,7 @@ impl Scaler<'_> {
             let urgency = tokio::select! {
                 change = watches.next() => change.apply_to(&mut self.state.lock().cluster),
                 _ = machines.recv() => Urgency::Routine,
+                // The batched routine changes have waited long enough.
                 () = sleep_until(routine_pass), if has_routine_changes => Urgency::Urgent,
             };
             has_routine_changes = urgency == Urgency::Routine;

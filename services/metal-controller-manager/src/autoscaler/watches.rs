@@ -1,5 +1,5 @@
-//! The watches that feed the autoscaler's [`ClusterState`]: all those of the scheduler, and in addition DaemonSets,
-//! LocalVolumes and LocalSnapshots.
+//! The watches that feed the autoscaler's [`ClusterState`]: all the watches of the scheduler, and also watches of
+//! DaemonSets, LocalVolumes and LocalSnapshots.
 
 use std::collections::HashSet;
 
@@ -14,6 +14,7 @@ use tokio::task::JoinSet;
 
 use super::cluster_state::{ClusterState, Urgency};
 
+// The last argument is `true` because DaemonSets are namespaced.
 const DAEMONSETS: Resource = Resource::new("apps", "v1", "daemonsets", "DaemonSet", true);
 
 /// An object of one of the kinds that the scheduler does not watch.
@@ -53,6 +54,7 @@ impl Change {
                 Some(template) => cluster.set_daemon_set(metadata, *template),
                 None => cluster.facts.local_volumes.set(&metadata.uid, vec![spec.node_name], &metadata.name),
             },
+            // A deletion does not tell the kind of the object, but UIDs are unique across kinds.
             Change::Extra(Delta::Deleted(deleted)) => {
                 cluster.facts.local_volumes.remove(&deleted.uid);
                 cluster.facts.daemon_pods.remove(&deleted.uid);
@@ -73,8 +75,11 @@ pub struct Watches {
 impl Watches {
     /// Starts the watches, and returns once the initial list of each has been applied to `cluster`.
     pub async fn start(client: &Client, cluster: &mut ClusterState) -> Self {
-        let (mut scheduler_updates, mut tasks, resource_count) = informers::start(client, false);
-        // One watch may list twice before another has listed once, so distinct resources are counted.
+        // Only default topology spread constraints need Services and workloads, and the autoscaler applies none.
+        let with_workloads = false;
+        let (mut scheduler_updates, mut tasks, resource_count) = informers::start(client, with_workloads);
+        // A watch that restarts reports again that it is synced. The set holds the variants of `Update`, one for each
+        // resource, so that no watch is counted twice.
         let mut synced = HashSet::new();
         while synced.len() < resource_count
             && let Some(update) = scheduler_updates.recv().await
@@ -88,6 +93,7 @@ impl Watches {
         for resource in [DAEMONSETS].into_iter().chain(storage_api::Kind::ALL.map(storage_api::Kind::resource)) {
             let watch = follow(client.clone(), resource, "", sender.clone(), |delta: Delta<ExtraObject>| delta);
             tasks.spawn(task::lasting(&format!("watch: {}", resource.plural), watch));
+            // `Delta::Synced` does not name its resource, so each watch is synced before the next one starts.
             while let Some(delta) = extra_updates.recv().await
                 && !matches!(delta, Delta::Synced)
             {

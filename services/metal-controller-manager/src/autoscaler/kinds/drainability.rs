@@ -10,6 +10,7 @@ use serde_json::Value;
 const SAFE_TO_EVICT: &str = "cluster-autoscaler.kubernetes.io/safe-to-evict";
 /// This annotation lists the names of local volumes whose loss is acceptable, separated by commas.
 const SAFE_VOLUMES: &str = "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes";
+/// The default of upstream's `--expendable-pods-priority-cutoff`.
 const EXPENDABLE_PRIORITY_CUTOFF: i64 = -10;
 
 /// Returns true for a pod whose priority is so low that it neither wakes a Machine nor keeps one awake.

@@ -1,4 +1,4 @@
-//! Writes and parses a Machine's `status.lastNode`, the record of its Node from before it went to sleep.
+//! Writes and parses a Machine's `status.lastNode`, the record of its Node from before the Machine went to sleep.
 //!
 //! A sleeping Machine has no Node. The record tells the autoscaler which pods would fit on the Machine if it were
 //! woken. It also holds the labels and taints that administrators had added, which the next Node gets back.
@@ -18,8 +18,8 @@ use super::{CANDIDATE, NodeDetails, TO_BE_DELETED};
 /// The prefixes of taints that describe a temporary state of one Node. They are not recorded.
 const TEMPORARY_TAINTS: [&str; 4] =
     ["node.kubernetes.io/", "node.cloudprovider.kubernetes.io/", CANDIDATE, TO_BE_DELETED];
-/// The prefixes of labels that are not restored. Their controllers detect them again, and would never remove a stale
-/// label that they have not set themselves.
+/// The prefixes of labels that are not restored. Controllers set these labels again on the new Node. A restored label
+/// could be stale, and the controllers only remove labels that they have set themselves.
 const DETECTED_LABELS: [&str; 2] = ["feature.node.kubernetes.io/", "runtime.corten.dev/"];
 
 /// The devices and the storage of a node. The objects that describe them are deleted together with the Node.
@@ -87,7 +87,8 @@ impl RecordedNode {
         })
     }
 
-    /// Returns the recorded labels that the new Node lacks. A label that it has registered with another value is kept.
+    /// Returns the recorded labels that the new Node lacks. If the new Node has a label with a different value, the new
+    /// value is kept.
     pub fn missing_labels(&self, new: &NodeDetails) -> Map {
         let mut labels = self.node.labels.clone();
         labels.retain(|key, _| {
@@ -96,7 +97,7 @@ impl RecordedNode {
         labels
     }
 
-    /// Returns the recorded taints for whose key and effect the new Node has no taint.
+    /// Returns the recorded taints that the new Node lacks. Taints are compared by key and effect.
     pub fn missing_taints(&self, new: &NodeDetails) -> Vec<Value> {
         let is_missing = |recorded: &&Value| {
             let recorded = Taint::read(recorded);

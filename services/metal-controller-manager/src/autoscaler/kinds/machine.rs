@@ -1,5 +1,5 @@
 //! Machines and MachinePools as the autoscaler caches them. Both are computed from the types of [`metal_api`] once per
-//! change, so that a pass does not have to parse anything.
+//! change, so that the planner does not have to parse anything.
 
 use std::time::Duration;
 
@@ -60,7 +60,7 @@ impl CachedMachine {
         self.status().is_some_and(|status| status.reason == reason)
     }
 
-    /// Checks that the fleet controller would power the server on if the autoscaler asked for that.
+    /// Checks that the fleet controller would power the server on if the autoscaler requested it.
     pub fn check_can_wake(&self) -> Result<(), Reason> {
         let machine = &self.object;
         if machine.spec.paused {
@@ -75,6 +75,7 @@ impl CachedMachine {
         if machine.provisioning_step() == Some(ProvisioningStep::Failed) {
             return Err(reason("CannotWake", "its provisioning has failed"));
         }
+        // A server that uses Wake-on-LAN has no BMC whose health the condition PowerControl could confirm.
         let required: &[&str] =
             if machine.uses_wake_on_lan() { &["Identified"] } else { &["Identified", "PowerControl"] };
         match required.iter().find(|condition| !self.has_condition(condition)) {

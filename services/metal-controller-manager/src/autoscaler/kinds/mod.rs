@@ -12,7 +12,8 @@ pub use last_node::{NodeResources, RecordedNode};
 pub use machine::{CachedMachine, Pool};
 pub use node::{CANDIDATE, NodeDetails, TO_BE_DELETED};
 
-/// Stores one value for each object under any number of keys, such as the names of nodes or namespaces.
+/// A multimap from keys, such as the names of nodes or namespaces, to values. Each value belongs to one Kubernetes
+/// object, can be listed under several keys, and is replaced or removed by that object's UID.
 pub struct Index<T> {
     /// The inner maps are keyed by the objects' UIDs.
     by_key: BTreeMap<String, BTreeMap<Box<str>, T>>,

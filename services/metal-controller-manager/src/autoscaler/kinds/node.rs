@@ -31,7 +31,7 @@ pub struct NodeDetails {
 
 impl From<NodeObject> for NodeDetails {
     fn from(mut object: NodeObject) -> Self {
-        // The scheduler only uses the list of images to score nodes, and the autoscaler runs only its filters.
+        // The scheduler only uses the list of images to score nodes, but the autoscaler does no scoring.
         object.status.images.clear();
         let scale_down_disabled = object.metadata.annotations.get(SCALE_DOWN_DISABLED);
         Self {
@@ -51,8 +51,8 @@ impl NodeDetails {
         self.node.taints.iter().any(|taint| taint.key == key)
     }
 
-    /// Returns true if the scheduler would consider the Node ready. It looks at the taints, which follow the Node's
-    /// conditions a moment later.
+    /// Returns true if the scheduler would consider the Node ready. The result is based on the taints, which follow the
+    /// Node's conditions a moment later.
     pub fn is_ready(&self) -> bool {
         let mut well_known = self.node.taints.iter().filter_map(|taint| taint.key.split_once("kubernetes.io/"));
         !well_known.any(|(_, state)| UNREADY_TAINTS.contains(&state))

@@ -1,5 +1,5 @@
 //! The checks that keep a Machine from being drained, other than a lack of capacity on the remaining nodes. The reasons
-//! have the same names as in upstream's cluster autoscaler, where that has an equivalent.
+//! have the same names as in upstream's cluster autoscaler, where an equivalent exists.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,8 +21,8 @@ const UTILIZATION_THRESHOLD: i128 = 500;
 /// The delay before a failed drain is repeated. It is long, because each attempt disrupts pods.
 const BACKOFF_AFTER_FAILURE: Duration = Duration::from_secs(1800);
 
-/// Checks whether a Machine is a candidate for scale-down. If so, returns the slot of its node in the scheduler's
-/// cache.
+/// Checks whether a Machine is a candidate for scale-down. If so, returns the slot (the index) of its node in the
+/// scheduler's cache.
 pub fn check_machine(pass: &Pass<'_>, context: &MachineContext<'_>, cache: &Cache) -> Result<usize, Reason> {
     let machine = &context.machine.object;
     let name = context.machine.name();
@@ -56,7 +56,8 @@ pub fn check_machine(pass: &Pass<'_>, context: &MachineContext<'_>, cache: &Cach
     if info.pods.iter().any(|pod| pass.facts.pending.contains_key(&pod.uid)) {
         return Err(reason("PodsExpected", "pending pods need it"));
     }
-    // If the real Node has less capacity than its record said, the same pod would otherwise wake it again and again.
+    // The new Node may have less capacity than `status.lastNode` promised, so that the pod stays pending. If the
+    // Machine went back to sleep, the same pod would wake it again and again.
     if context.observed.woken_for.as_ref().is_some_and(|uid| pass.facts.pending.contains_key(uid)) {
         return Err(reason("PodsExpected", "the pod that woke it is still pending"));
     }
@@ -111,17 +112,18 @@ pub enum Replacement {
 pub fn check_pod(pass: &Pass<'_>, context: &MachineContext<'_>, pod: &Pod) -> Result<Replacement, Reason> {
     let drainability = pass.facts.drainability.get(&pod.uid);
     if pod.terminating {
-        // Other controllers have already created the replacement, but a StatefulSet waits until the pod is gone.
+        // Most controllers replace a pod as soon as it is terminating, but a StatefulSet waits until the pod is gone.
         let is_stateful = matches!(drainability, Some(Drainability::Movable { is_stateful: true, .. }));
         let awaits_replacement = context.is_draining() && is_stateful && !is_expendable(pod);
         return Ok(if awaits_replacement { Replacement::Needed } else { Replacement::NotNeeded });
     }
+    // An expendable (very low priority) pod only blocks a drain if it is annotated as not safe to evict.
     if let Some(Drainability::Blocking { reason, explanation }) = drainability
         && (!is_expendable(pod) || *reason == "NotSafeToEvict")
     {
         return Err(blocked_by_pod(pod, reason, explanation));
     }
-    // The replacement of such a pod could be scheduled to the same node again.
+    // If a pod tolerates the taint of a drain, its replacement could be scheduled to the same node again.
     let drain_taint = Taint { key: TO_BE_DELETED.to_owned(), value: String::new(), effect: "NoSchedule".to_owned() };
     if pod.spec.tolerates_taints(&[drain_taint]) {
         return Err(blocked_by_pod(pod, "ToleratesDrain", "tolerates the taint of a drain"));
@@ -129,8 +131,9 @@ pub fn check_pod(pass: &Pass<'_>, context: &MachineContext<'_>, pod: &Pod) -> Re
     let mut budgets =
         pass.facts.budgets.get(&pod.spec.namespace).filter(|budget| budget.selector.matches(Some(&pod.spec.labels)));
     match (budgets.next(), budgets.next()) {
+        // The eviction API rejects a pod that several PodDisruptionBudgets select.
         (_, Some(_)) => Err(blocked_by_pod(pod, "NotEnoughPdb", "has several disruption budgets")),
-        // A drain in progress exhausts budgets itself, and then waits for them to recover.
+        // An exhausted budget does not stop a drain in progress, because the drain's own evictions use it up.
         (Some(budget), None) if budget.disruptions_allowed <= 0 && !context.is_draining() => {
             Err(blocked_by_pod(pod, "NotEnoughPdb", "has a budget that allows no disruption"))
         }

@@ -1,5 +1,7 @@
 //! The Machines that a scale-up can make available to pending pods: sleeping ones, which can be woken, and draining
 //! ones, whose drain can be cancelled. Each is modelled as the node that it would become.
+//!
+//! `contexts` has one entry for each Machine. A *slot* is the index of a node in the scheduler's cache.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,8 +21,8 @@ use crate::fleet::reason::reason;
 const MAX_DAEMON_SETS_PER_NAMESPACE: usize = 32;
 
 pub struct ScaleUpCandidates {
-    /// The node that each Machine would become, indexed like the contexts. Its field `exists` is true only for a
-    /// draining Machine. For a Machine that is simply running, the entry is empty.
+    /// The node that each Machine would become, indexed like the contexts. [`NodeInfo::exists`] is true only for a
+    /// draining Machine, which still has a real Node. For a Machine that is simply running, the entry is empty.
     nodes: Vec<NodeInfo>,
     /// The Machines that can still be chosen, the best one first.
     available: Vec<NodeCapacity>,
@@ -40,6 +42,7 @@ impl ScaleUpCandidates {
             .collect();
         // Cancelling a drain is fastest, and a Machine that is still shutting down is slowest. Among the others, small
         // Machines without extended resources come first, which leaves the rest for the pods that need them.
+        // `Draining` sorts before `Asleep`, and a sleeping Machine that still has a Node is shutting down.
         indexes.sort_by_cached_key(|&index| {
             let context = &contexts[index];
             let size = &nodes[index].node.allocatable;
@@ -64,7 +67,7 @@ impl ScaleUpCandidates {
         candidates
     }
 
-    /// Makes the sleeping Machines of all pools unavailable that have reached `maxOn`.
+    /// Removes a sleeping Machine from the candidates if its pool has reached `maxOn`.
     fn apply_max_on(&mut self, contexts: &[MachineContext<'_>]) {
         let count_before = self.available.len();
         self.available.retain(|node| {
@@ -77,13 +80,14 @@ impl ScaleUpCandidates {
         }
     }
 
-    /// Adds to each sleeping or waking Machine the DaemonSet pods that it would run, so that their requests count.
+    /// Adds to each sleeping or waking Machine the DaemonSet pods that it would run, so that their requests count. A
+    /// DaemonSet is skipped once its namespace has used up its budget of CPU time.
     pub fn add_daemon_pods(&mut self, pass: &Pass<'_>, search: &mut NodeSearch<'_>) {
         for pod in pass.facts.daemon_pods.take_per_key(MAX_DAEMON_SETS_PER_NAMESPACE) {
             search.within_budget(pod, |search| {
                 let recorded_nodes = self.nodes.iter_mut().filter(|info| !info.exists && !info.node.name.is_empty());
-                for (runs, info) in recorded_nodes.enumerate() {
-                    if search.is_over_budget(runs) {
+                for (iteration, info) in recorded_nodes.enumerate() {
+                    if search.is_over_budget(iteration) {
                         break;
                     }
                     if would_run_daemon_pod(info, pod) {
@@ -118,6 +122,7 @@ impl ScaleUpCandidates {
         let mut slots = BTreeSet::new();
         for (context, info) in contexts.iter().zip(&self.nodes) {
             let is_waking = context.state() == ScalingState::Waking;
+            // A waking Machine is only expected if it has a Node already, or can really be powered on.
             if is_waking && (context.node.is_some() || context.machine.check_can_wake().is_ok()) {
                 slots.insert(add_to_simulation(pass, simulation, info));
             }
@@ -176,7 +181,8 @@ fn future_node(context: &MachineContext<'_>, cache: &Cache) -> Option<NodeInfo> 
     }
     let mut info = cache.node_info(cache.slot(context.machine.name())?).clone();
     info.node = without_drain_taint(&info.node);
-    // The replacements of the evicted pods are among the pending pods, and must be able to take their place.
+    // The replacements of the evicted pods are among the pending pods, and may use the capacity that the terminating
+    // pods still hold.
     let terminating: Vec<Arc<Pod>> = info.pods.iter().filter(|pod| pod.terminating).cloned().collect();
     for pod in terminating {
         info.remove_pod(&pod.uid);
@@ -184,7 +190,8 @@ fn future_node(context: &MachineContext<'_>, cache: &Cache) -> Option<NodeInfo> 
     Some(info)
 }
 
-/// Adds a node to the simulation, with those of its expected DaemonSet pods that do not exist yet. Returns its slot.
+/// Adds a node to the simulation, together with the DaemonSet pods that are expected on it but do not exist yet.
+/// Returns the node's slot.
 fn add_to_simulation(pass: &Pass<'_>, simulation: &mut Simulation<'_>, info: &NodeInfo) -> usize {
     let slot = simulation.set_node(&info.node);
     if info.exists {

@@ -1,7 +1,7 @@
-//! The state of one Machine during one pass of the autoscaler.
+//! The state of one Machine during one pass (one run of the planner) of the autoscaler.
 //!
-//! This file also follows the Machines that are asleep or waking, which needs no simulation of pods. The later parts of
-//! the pass then change the state of those Machines that must wake or can be drained.
+//! [`MachineContext::new`] updates the state of Machines that are asleep or waking, because that needs no simulation of
+//! pods. The scale-up and the scale-down then change the state of the Machines that must wake or can be drained.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -15,7 +15,8 @@ use super::Pass;
 use crate::autoscaler::kinds::{CachedMachine, NodeDetails, Pool, RecordedNode};
 use crate::fleet::reason::{Reason, reason};
 
-/// The time within which a woken Machine must have a Ready Node. It is upstream's `--max-node-provision-time`.
+/// The time within which a woken Machine must have a Ready Node. It is the default of upstream's
+/// `--max-node-provision-time`.
 const WAKE_TIMEOUT: Duration = Duration::from_secs(900);
 /// The time within which a drain must finish. The same time is then allowed for the shutdown to begin.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(600);
@@ -27,7 +28,7 @@ pub const SCALE_DOWN_FAILED: &str = "ScaleDownFailed";
 pub enum ScalingState {
     /// The Machine's pods are being evicted.
     Draining,
-    /// The Machine's pods would fit elsewhere, and it is drained once that has been so for `sleepAfter`.
+    /// The Machine's pods would fit elsewhere, and it is drained once it has been in this state for `sleepAfter`.
     Unneeded,
     /// The autoscaler leaves the Machine as it is.
     Kept,
@@ -103,7 +104,7 @@ impl<'a> MachineContext<'a> {
         context
     }
 
-    /// Handles a Machine whose status says that it should sleep, and wakes it if that no longer makes sense.
+    /// Handles a Machine whose status says that it should sleep, and wakes it if it must not sleep any longer.
     fn follow_sleep(&mut self, pass: &Pass<'_>, last_node: &RecordedNode) {
         let machine = &self.machine.object;
         let explanation = match self.machine.check_can_wake() {
@@ -129,6 +130,7 @@ impl<'a> MachineContext<'a> {
     /// Handles a Machine that has been woken, until its Node is back or [`WAKE_TIMEOUT`] has passed.
     fn follow_wake_up(&mut self, pass: &Pass<'_>, cache: &Cache, last_node: &RecordedNode) {
         let machine = self.machine;
+        // A timeout is also read from the status, so that a new leader does not start to wait again.
         if !machine.has_reason(WAKE_TIMED_OUT) && self.state() != ScalingState::WakeTimedOut {
             self.wake(machine.status().map_or("", |status| &status.message));
         }
@@ -137,6 +139,7 @@ impl<'a> MachineContext<'a> {
             |node: &NodeDetails| last_node.is_matched_by(&node.node, &pass.facts.node_resources(cache, machine.name()));
         // The old Node still looks Ready at the start of its shutdown, so the power operation must have ended too.
         let is_back = self.is_ready() && !self.needs_restoring() && machine.object.active_operation().is_none();
+        // After the timeout, a Node counts as back even if some of its former devices or storage are still missing.
         if is_back && (has_timed_out || self.node.is_some_and(has_all_resources)) {
             self.reset();
         } else if has_timed_out {
@@ -224,7 +227,8 @@ pub fn count_by_pool(
     counts
 }
 
-/// Returns the slots in the scheduler's cache of all nodes that accept pods now, including nodes without a Machine.
+/// Returns the slots (the indexes) in the scheduler's cache of all nodes that accept pods now, including nodes without
+/// a Machine.
 pub fn schedulable_slots(pass: &Pass<'_>, contexts: &[MachineContext<'_>], cache: &Cache) -> Vec<usize> {
     let unavailable: HashSet<&str> = contexts
         .iter()

@@ -2,8 +2,9 @@
 //! that it is given.
 //!
 //! One call of [`Planner::plan`] is a *pass*. It finds the state of each Machine ([`context`]), places the pending pods
-//! ([`scale_up`]), and then tries to move the pods off underused Machines ([`scale_down`]). The last two change the
-//! scheduler's cache in a [`simulation`] that is rolled back. Finally, [`mod@write`] computes the patches.
+//! ([`scale_up`]), and then tries to move the pods off underused Machines ([`scale_down`]). Both scale-up and
+//! scale-down change the scheduler's cache in a [`simulation`], which is rolled back afterwards. Finally, [`mod@write`]
+//! computes the patches.
 
 mod blockers;
 mod candidates;
@@ -36,8 +37,8 @@ pub use write::Write;
 
 /// Even a cluster without changes gets a pass at this interval, which repeats the Events that are about to expire.
 const MAX_PASS_INTERVAL: Duration = Duration::from_secs(600);
-/// Limits the writes per pass that only update a reason or a message, so that a new pending pod never waits for a
-/// thousand of them. Each write causes another pass, which continues with the rest.
+/// Limits the writes per pass that only update a reason or a message, so that a large number of them cannot delay the
+/// scale-up for a new pending pod. Each write causes another pass, which continues with the rest.
 const MAX_ROUTINE_WRITES: usize = 32;
 
 /// The Machines and pools at the start of a pass. Both lists are sorted by name.
@@ -86,14 +87,14 @@ pub struct Plan {
 /// again, and undoes the drains that it finds.
 #[derive(Default)]
 pub struct Planner {
-    /// By the Machine's UID.
+    /// The state of each Machine after the previous pass, by the Machine's UID.
     observed: HashMap<String, ObservedState>,
     /// The name of the Machine that each pending pod is waiting for, by the pod's UID. If the pods were packed from
     /// scratch in each pass, a different packing might wake one more Machine.
     hints: HashMap<Arc<str>, Arc<str>>,
 }
 
-/// The inputs of one pass, and the time at which the next one is needed.
+/// The inputs of one pass, and the time at which the next pass is needed.
 pub struct Pass<'a> {
     snapshot: &'a Snapshot,
     facts: &'a Facts,
@@ -101,7 +102,7 @@ pub struct Pass<'a> {
 }
 
 impl Pass<'_> {
-    /// Returns true if `duration` has passed since `since`. Otherwise it schedules a pass for the time when it has.
+    /// Returns true if `duration` has passed since `since`. Otherwise it schedules a pass for that deadline.
     fn has_elapsed(&self, since: Instant, duration: Duration) -> bool {
         let deadline = since + duration;
         if deadline > self.snapshot.now {
@@ -112,7 +113,8 @@ impl Pass<'_> {
 }
 
 impl Planner {
-    /// Makes one pass. `cpu_clock` returns the CPU time of this thread, which limits the work for each namespace.
+    /// Makes one pass. `cpu_clock` returns the CPU time of this thread, and is used to limit the time that is spent on
+    /// the pods of each namespace.
     pub fn plan(&mut self, snapshot: &Snapshot, cluster: &mut ClusterState, cpu_clock: &dyn Fn() -> Duration) -> Plan {
         cluster.sync_recorded_resources(&snapshot.machines);
         let pass = Pass { snapshot, facts: &cluster.facts, next_pass: Cell::new(snapshot.now + MAX_PASS_INTERVAL) };

@@ -34,7 +34,7 @@ impl NodeGroups {
 #[derive(Default)]
 pub struct Grouping {
     label_keys: BTreeSet<String>,
-    /// A signature is a text with everything that distinguishes the nodes of one group from those of others.
+    /// A node's signature is a text with its taints and its values for `label_keys`. Equal signatures form one group.
     group_by_signature: HashMap<String, usize>,
     group_by_node_index: Vec<Option<usize>>,
 }
@@ -46,6 +46,7 @@ impl Grouping {
             return *group;
         }
         let labels: Vec<_> = node.labels.iter().filter(|(key, _)| self.label_keys.contains(*key)).collect();
+        // If the pod selects nodes by name, each node is a group of its own.
         let name = self.label_keys.contains(NAME_FIELD).then_some(&node.name);
         let signature = format!("{:?}", (name, labels, &node.taints));
         let new_group = self.group_by_signature.len();

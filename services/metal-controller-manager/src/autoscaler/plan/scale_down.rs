@@ -1,7 +1,8 @@
 //! Scale-down: finds a set of Machines whose pods would all fit on the remaining nodes, and drains them a few at a
 //! time.
 //!
-//! A *slot* is the index of a node in the scheduler's cache.
+//! A *slot* is the index of a node in the scheduler's cache. [`NodeSearch`] gives each namespace a *budget* of CPU
+//! time. If a pod cannot be checked within that budget, its Machine stays awake.
 
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
@@ -21,7 +22,8 @@ use crate::fleet::reason::{Reason, reason};
 
 /// The wait between tainting a Node and evicting its pods. The scheduler may bind pods until it has seen the taint.
 const DELAY_AFTER_TAINT: Duration = Duration::from_secs(2);
-/// A node controls its own labels and ResourceSlices, and must not be able to make its Machine too large to write.
+/// The size limit of `status.lastNode`, 256 KiB. A node controls its own labels and ResourceSlices, and must not be
+/// able to make its Machine too large to write.
 const MAX_LAST_NODE_BYTES: usize = 256 << 10;
 
 /// An underused Machine that may be unneeded.
@@ -43,7 +45,8 @@ pub fn find_unneeded(
         .into_iter()
         .map(|slot| NodeCapacity::new(slot, simulation.cache.node_info(slot)))
         .collect();
-    // Pods move first to the nodes that stay in any case, and then to the candidates that are least likely to go.
+    // Pods move first to the nodes that stay in any case, and then to the candidates that are least likely to be
+    // drained. `None` sorts first, and `Reverse` puts the last candidate next.
     let ranks: HashMap<usize, usize> =
         candidates.iter().enumerate().map(|(rank, candidate)| (candidate.slot, rank)).collect();
     destinations.sort_by_cached_key(|node| ranks.get(&node.index).copied().map(Reverse));
@@ -82,7 +85,7 @@ pub fn find_unneeded(
 /// Returns the candidates in the order in which they are tried, and sets all other Machines of the pools to Kept.
 ///
 /// Machines that are already draining or unneeded keep their place at the front. Otherwise two Machines could keep
-/// resetting each other's `sleepAfter`. The least utilized of the rest come next.
+/// resetting each other's `sleepAfter`. The other Machines follow, the least utilized first.
 fn ranked_candidates(pass: &Pass<'_>, contexts: &mut [MachineContext<'_>], cache: &Cache) -> Vec<Candidate> {
     let mut ranked = Vec::new();
     for (context_index, context) in contexts.iter_mut().enumerate() {
@@ -154,7 +157,8 @@ pub fn advance_drains(
 ) -> HashMap<Arc<str>, Vec<Arc<Pod>>> {
     let running_by_pool = count_by_pool(pass, contexts, |context| context.is_on());
     let mut leaving_by_pool = count_by_pool(pass, contexts, |context| match context.state() {
-        // A Machine counts until its Node is deleted, but a shutdown that hangs must not hold up the pool forever.
+        // A Machine counts as leaving until its Node is deleted, but a shutdown that hangs must not hold up the pool
+        // forever.
         ScalingState::Asleep => context.node.is_some() && !pass.has_elapsed(context.observed.since, DRAIN_TIMEOUT),
         state => state == ScalingState::Draining,
     });
@@ -170,6 +174,7 @@ pub fn advance_drains(
             if !pass.has_elapsed(context.observed.since, pool.sleep_after.unwrap_or_default()) {
                 continue;
             }
+            // At most a tenth of a pool, but at least one Machine, is drained or shut down at a time.
             if leaving_by_pool[pool_index] >= (running_by_pool[pool_index] / 10).max(1) {
                 context.reason = reason("Unneeded", "it waits its turn: a tenth of a pool goes at a time");
                 continue;
@@ -185,6 +190,7 @@ pub fn advance_drains(
             let detail = pods.first().map(|pod| format!("; the pod {} is left", pod.key())).unwrap_or_default();
             context.fail_scale_down(format!("it was not drained in ten minutes{detail}"));
         } else if !node.has_taint(TO_BE_DELETED) {
+            // Evictions must wait until the taint has been written and appears in the cache.
             context.observed.tainted_at = None;
         } else {
             let tainted_at = *context.observed.tainted_at.get_or_insert(pass.snapshot.now);
@@ -192,6 +198,7 @@ pub fn advance_drains(
                 continue;
             }
             if pods.is_empty() {
+                // The drain has finished. Recording the Node makes the Machine go to sleep.
                 context.new_last_node = Some(last_node);
             }
             evictions.insert(Arc::clone(name), pods.into_iter().filter(|pod| !pod.terminating).collect());

@@ -1,7 +1,11 @@
-//! Scale-up: simulates the scheduling of all pending pods, and wakes a Machine whenever a pod fits on no node so far.
+//! Scale-up: simulates the scheduling of all pending pods, and wakes a Machine whenever a pod fits on no running or
+//! waking node.
 //!
 //! The pods are packed first-fit, by descending priority and size. A *slot* is the index of a node in the scheduler's
-//! cache, and an *upcoming* node is that of a Machine which is waking.
+//! cache, and an *upcoming* node is the node that a waking Machine will become.
+//!
+//! Some pods are very expensive to place, so [`NodeSearch`] gives each namespace a *budget* of CPU time. Once a
+//! namespace has used up its budget, its remaining pods are skipped in this pass and wake no Machine.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -17,7 +21,8 @@ use super::{Pass, PendingPod, ScaleUpStatus};
 use crate::autoscaler::kinds::is_expendable;
 
 const OVER_BUDGET_MESSAGE: &str = "the pods of its namespace take too long to judge; it waits for those before it";
-/// A message lists each distinct reason, and the errors of a device selector can differ on every Machine.
+/// The length at which a pod's message is truncated. The message lists each distinct reason, and can be very long
+/// because a device selector can fail with a different error on every Machine.
 const MAX_MESSAGE_BYTES: usize = 900;
 
 /// Places all pending pods in the simulation, and returns the result for each.
@@ -30,7 +35,7 @@ pub fn place_pending_pods(
     mut search: NodeSearch<'_>,
     hints: &HashMap<Arc<str>, Arc<str>>,
 ) -> Vec<PendingPod> {
-    // This comes first, because it also wakes Machines for `minOn`.
+    // This must run even without pending pods, because it also wakes Machines in pools that are below `minOn`.
     let mut candidates = ScaleUpCandidates::new(pass, contexts, simulation.cache);
     if pass.facts.pending.is_empty() {
         return Vec::new();
@@ -40,6 +45,7 @@ pub fn place_pending_pods(
     let running_count = slots.len();
     let upcoming = candidates.add_upcoming_nodes(pass, contexts, simulation);
     let mut pods: Vec<&Arc<Pod>> = pass.facts.pending.values().collect();
+    // Pods with identical specs share `spec.id`, so sorting by it makes the replicas of a workload adjacent.
     pods.sort_by_cached_key(|&pod| {
         let spec = &pod.spec;
         (Reverse((spec.priority, spec.requests.milli_cpu, spec.requests.memory)), spec.id, &pod.name)
@@ -75,13 +81,14 @@ pub fn place_pending_pods(
     results
 }
 
-/// Returns true if two pods fit on the same nodes. Pods with claims never count, since each may have different claims.
+/// Returns true if two pods fit on the same nodes. Pods with volume or resource claims are never interchangeable,
+/// because their claims may differ.
 fn are_interchangeable(a: &Pod, b: &Pod) -> bool {
     a.spec.id == b.spec.id && a.spec.volume_claims.is_empty() && a.spec.num_resource_claims == 0
 }
 
-/// Handles a pod that is expendable, that the scheduler has nominated to a node, or that still fits on the upcoming
-/// node in `hinted_slot`. Returns `None` for all other pods.
+/// Handles a pod that is expendable (of very low priority), that the scheduler has nominated to a node, or that still
+/// fits on the upcoming node in `hinted_slot`. Returns `None` for all other pods.
 fn place_without_search(
     simulation: &mut Simulation<'_>,
     search: &mut NodeSearch<'_>,
@@ -120,8 +127,8 @@ struct Packing {
 impl Packing {
     /// Places one pod, and wakes a Machine if necessary.
     ///
-    /// `previous_position` is the node that took the previous replica, and is updated. The nodes before it have just
-    /// rejected an identical pod, so they are tried last.
+    /// `previous_position` is the position in `self.nodes` of the node that took the previous replica, and is updated.
+    /// The nodes before that position have just rejected an identical pod, so they are tried last.
     fn place(
         &mut self,
         pass: &Pass<'_>,

@@ -1,7 +1,7 @@
 //! Finds the first node in a list that the scheduler's filter plugins accept for a pod.
 //!
-//! Tenants can write pods that are very expensive to filter. Each namespace therefore has a budget of CPU time per
-//! search, and its remaining pods are skipped once that is used up.
+//! Tenants can write pods that are very expensive to filter. Each namespace therefore has a budget of CPU time in each
+//! [`NodeSearch`]. Once the budget is used up, the namespace's remaining pods are skipped.
 
 use std::borrow::Cow;
 use std::cell::RefCell;
@@ -20,10 +20,11 @@ use super::node_groups::{GROUP_FILTERS, NodeGroups};
 /// The budget is a time rather than a number of pods, because one pod with many affinity terms or device selectors can
 /// cost as much as thousands of ordinary ones.
 const NAMESPACE_BUDGET: Duration = Duration::from_millis(300);
-/// Reading the CPU clock costs as much as several runs of ordinary filters, so it is not done after each.
+/// Reading the CPU clock costs as much as several runs of ordinary filters, so the clock is only read once in this many
+/// runs.
 const RUNS_PER_CLOCK_READING: usize = 32;
 
-/// The unrequested resources of a node. Most nodes are full, and this shows it without running any filter.
+/// The unrequested resources of a node. They allow the search to skip full nodes without running any filter.
 #[derive(Clone, Copy)]
 pub struct NodeCapacity {
     /// Identifies the node, as described by [`Nodes`].
@@ -55,8 +56,9 @@ impl NodeCapacity {
 pub enum Nodes<'a> {
     /// [`NodeCapacity::index`] is a slot in the scheduler's cache.
     InCache,
-    /// [`NodeCapacity::index`] is an index into this list of Machines that could be woken. They are kept out of the
-    /// cache, where each would count as an empty topology domain and keep pods with spread constraints off all others.
+    /// [`NodeCapacity::index`] is an index into this list of Machines that could be woken. These Machines are kept out
+    /// of the cache. There, each would count as an empty topology domain, and topology spread constraints would then
+    /// reject all other nodes.
     Candidates(&'a [NodeInfo]),
 }
 
@@ -143,12 +145,15 @@ impl<'a> NodeSearch<'a> {
     }
 
     /// Returns true if the current namespace has used up its budget. `runs` counts the iterations of the caller's loop.
-    /// The clock is read after the first one, and then only every [`RUNS_PER_CLOCK_READING`] iterations.
+    /// The clock is read after the first iteration, and then only every [`RUNS_PER_CLOCK_READING`] iterations.
     pub fn is_over_budget(&self, runs: usize) -> bool {
         runs % RUNS_PER_CLOCK_READING == 1 && (self.cpu_clock)() > self.deadline
     }
 
     /// Returns the position in `capacities` of the first node on which the pod fits.
+    ///
+    /// Nodes with the same taints and relevant labels form a group. If one of the [`GROUP_FILTERS`] rejects a node, the
+    /// rest of its group is skipped.
     pub fn find(
         &self,
         cache: &mut Cache,
@@ -197,7 +202,7 @@ impl<'a> NodeSearch<'a> {
                 }
                 let failed_filter = filters.iter().find_map(|(plugin, filter)| Some((plugin, filter(info)?)));
                 let Some((plugin, status)) = failed_filter else { return Ok(position) };
-                // Allocating devices can take long, so for such a pod the clock is read after every node.
+                // Allocating devices can take long, so claims keep `runs` at 1, which always reads the clock.
                 runs = if pod.spec.num_resource_claims > 0 { 1 } else { runs + 1 };
                 if self.is_over_budget(runs) {
                     return Err(PlacementError::OverBudget);

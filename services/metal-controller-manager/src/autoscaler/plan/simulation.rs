@@ -43,6 +43,7 @@ impl<'a> Simulation<'a> {
     pub fn place(&mut self, pod: &Pod, slot: usize) {
         let node = Arc::clone(&self.cache.node_info(slot).node);
         let Cache { volumes, devices, .. } = &mut *self.cache;
+        // `can_serve` is true for a pod whose extended resources a DeviceClass provides.
         if !pod.spec.volume_claims.is_empty() || !pod.resource_claims().is_empty() || devices.can_serve(pod) {
             let chosen_volumes =
                 volumes.find_pod_volumes(&volumes.pod_volume_claims(pod).delay_binding, &node).unwrap_or_default();
@@ -69,6 +70,7 @@ impl<'a> Simulation<'a> {
             .map(|claim| claim.object.clone())
             .collect();
         for claim in exclusive_claims {
+            // A claim without a status is unallocated.
             devices.set_claim(ResourceClaimObject { status: Value::Null, ..claim.clone() });
             self.undo_log.push(Change::ClaimReleased(Box::new(claim)));
         }
@@ -80,7 +82,7 @@ impl<'a> Simulation<'a> {
         Pod { node_name: "".into(), terminating: false, ..pod.clone() }
     }
 
-    /// Returns a position for [`Self::roll_back_to`]. The start of the simulation is 0.
+    /// Returns a position for [`Self::roll_back_to`]. Position 0 is the start of the simulation.
     pub fn checkpoint(&self) -> usize {
         self.undo_log.len()
     }

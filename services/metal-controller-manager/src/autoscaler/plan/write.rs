@@ -34,12 +34,14 @@ pub struct Write {
 pub fn for_machine(snapshot: &Snapshot, context: &MachineContext<'_>) -> Option<Write> {
     let machine = context.machine;
     let is_paused = machine.object.spec.paused;
-    // The autoscaler lets go of a running Machine that is in no autoscaled pool, by removing its taints and its status.
+    // If a running Machine is in no autoscaled pool, the autoscaler removes its own taints and its own status.
     let is_unmanaged = context.pool.is_none() && context.is_awake();
     let is_tainted = context.node.is_some_and(|node| node.has_taint(CANDIDATE) || node.has_taint(TO_BE_DELETED));
-    // The status is written before the first taint and removed after the last one, so it normally shows that the taints
-    // are ours. Their value is checked too, because a Machine that is deleted and created again loses its status.
+    // The status is written before the first taint and removed after the last one, so a status shows that the taints
+    // belong to this autoscaler. The value of the taints is checked too, because a Machine that is deleted and created
+    // again loses its status.
     let owns_taints = machine.status().is_some() || context.node.is_some_and(has_own_taint);
+    // The Node of a paused Machine must not be changed, and the status must stay for as long as the taints do.
     if is_unmanaged && (!owns_taints || (is_paused && is_tainted)) {
         return None;
     }
@@ -70,8 +72,8 @@ pub fn for_machine(snapshot: &Snapshot, context: &MachineContext<'_>) -> Option<
         && (needs_restoring || !is_paused)
     {
         let taints = desired_taints(context, node);
-        // In these three cases the new status relies on the Node. A patch that changes nothing is then sent anyway,
-        // because its resource version proves that the Node is still as this pass saw it.
+        // The first three conditions describe status changes that are only correct if the Node is unchanged. The patch
+        // is then sent even if it changes nothing, because its resource version detects a stale Node.
         if is_unmanaged || needs_restoring || goes_to_sleep || taints != node.taints {
             let metadata = json!({"resourceVersion": node.resource_version, "labels": labels_to_add(context, node)});
             node_patch = Some(json!({"metadata": metadata, "spec": {"taints": taints}}));
@@ -100,7 +102,8 @@ fn has_own_taint(node: &NodeDetails) -> bool {
 /// Returns the complete list of taints that the Node should have.
 fn desired_taints(context: &MachineContext<'_>, node: &NodeDetails) -> Vec<Value> {
     let machine = context.machine;
-    // A shutdown cannot be aborted. Even if the Machine is woken again, its old Node must stay tainted until the end.
+    // A shutdown cannot be aborted. Even if the Machine is woken again, its old Node must stay tainted until the
+    // shutdown has ended.
     let is_shutting_down = machine.last_node.as_ref().is_some_and(|last_node| last_node.uid == node.uid)
         && (machine.object.should_sleep() || machine.object.active_operation().is_some());
     let is_candidate = context.state() == ScalingState::Unneeded;

@@ -13,14 +13,17 @@ use crate::autoscaler::pod_events::PodEventQueue;
 #[test]
 fn a_costly_namespace_holds_up_only_itself() {
     let mut cluster = Cluster::new(&["a"]).after_scale_down();
+    // Each pod has a different size, so each needs its own search. None fits on the Machine's four CPUs.
     for number in 0..1000 {
         cluster.pod(&format!("p{number}"), "", &format!("{}", 5 + number), &PLAIN);
     }
     cluster.pod("modest", "", "1", &json!({"metadata": {"namespace": "other"}}));
     let (snapshot, time) = (cluster.snapshot(), Cell::new(Duration::ZERO));
+    // Each reading advances the clock by 10 ms, so the first namespace soon uses up its budget of CPU time.
     let cpu_clock = || time.replace(time.get() + Duration::from_millis(10));
     let plan = cluster.planner.plan(&snapshot, &mut cluster.state, &cpu_clock);
     assert!(time.get() < Duration::from_secs(1));
+    // The first large pods are checked, the rest are skipped, and `modest` still wakes the Machine `a`.
     assert!(pod_statuses(&plan).starts_with("1 Insufficient cpu; "));
     assert!(pod_statuses(&plan).ends_with("it waits for those before it; a"));
 
@@ -29,11 +32,14 @@ fn a_costly_namespace_holds_up_only_itself() {
         events.replace(cluster.after(seconds).pending_pods, cluster.now);
         Vec::from_iter(std::iter::from_fn(|| events.pop(cluster.now)).map(|pending| pending.pod.name.to_string()))
     };
+    // Namespaces take turns, so `modest` gets one of the first two Events.
     assert!(pods_with_event(0)[..2].contains(&"modest".to_owned()));
+    // No Event is repeated after one second, but all are after half an hour.
     assert_eq!([pods_with_event(1).len(), pods_with_event(1800).len()], [0, 1001]);
 }
 
-/// 1,000 machines of four sizes in three zones, a tenth with GPUs, and five DaemonSets. 300 run 20 pods each.
+/// Builds a cluster with five DaemonSets and 1,000 Machines of four sizes in three zones. A tenth of the Machines have
+/// GPUs, as an extended resource or in a ResourceSlice. The first 300 run 20 pods each, and the others sleep.
 fn large_cluster() -> Cluster {
     let mut cluster = Cluster::new(&[]);
     for index in 0..1000 {
@@ -67,36 +73,39 @@ fn large_cluster() -> Cluster {
     cluster
 }
 
-/// Adds 10,000 pending pods, half of them with a constraint.
+/// Adds 10,000 pending pods in workloads of `replicas` pods, or none if `replicas` exceeds that number. Half of the
+/// workloads have a scheduling constraint. If `is_hopeless` is true, all pods select a rack that does not exist.
 fn load(cluster: &mut Cluster, replicas: usize, is_hopeless: bool) {
     let mut random = StdRng::seed_from_u64(1);
     for workload in 0..10_000 / replicas {
         let (app, kind) = (format!("w{workload}"), random.random_range(0..100));
         let (cpu, memory) = (random.random_range(100..8000), random.random_range(128..24_000));
         let requests = requesting(json!({"cpu": format!("{cpu}m"), "memory": format!("{memory}Mi")}));
-        let own =
+        let base =
             with(requests, &json!({"metadata": {"namespace": format!("n{}", workload % 50), "labels": {"app": app}}}));
         for name in (0..replicas).map(|number| format!("{app}-{number}")) {
-            let beside_claims = json!({"metadata": {"namespace": "n"}});
+            let in_namespace_of_claims = json!({"metadata": {"namespace": "n"}});
+            // The width of each range is the percentage of workloads that have this constraint.
             let patch = match kind {
                 _ if is_hopeless => json!({"spec": {"nodeSelector": {"rack": app}}}),
                 0..10 => apart(&app),
                 10..20 => spread(&app, "zone"),
                 20..35 => json!({"spec": {"nodeSelector": {"rack": (workload % 26).to_string()}}}),
                 35..39 => requesting(json!({"cpu": "2", "x/gpu": "1"})),
-                39 => with(cluster.device_claim(&name, PLAIN), &beside_claims),
-                40..50 => with(cluster.volume_claim(&name, "10Gi"), &beside_claims),
+                39 => with(cluster.device_claim(&name, PLAIN), &in_namespace_of_claims),
+                40..50 => with(cluster.volume_claim(&name, "10Gi"), &in_namespace_of_claims),
                 _ => PLAIN,
             };
-            cluster.pod(&name, "", "1", &with(own.clone(), &patch));
+            cluster.pod(&name, "", "1", &with(base.clone(), &patch));
         }
     }
 }
 
-/// Prints the CPU time of a decision, whose target is one second. Run it with `--release` for figures that count.
+/// Prints the CPU time of one pass, which should stay below one second. Run it with `--release` for meaningful figures.
 #[test]
 #[ignore = "a benchmark"]
 fn soak_a_decision_for_a_thousand_machines() {
+    // The columns are a name, the replicas per workload, and whether the pods fit nowhere.
     let cases = [
         ("no pending pods", 20_000, false),
         ("500 workloads", 20, false),

@@ -29,6 +29,7 @@ fn with(object: Value, patch: &Value) -> Value {
     if patch.is_null() { object } else { merge(object, patch).unwrap() }
 }
 
+/// Builds the watch event for an object in the namespace `n`, whose UID is its name unless `fields` sets one.
 fn applied<T: DeserializeOwned>(name: &str, fields: Value) -> Delta<T> {
     let object = with(json!({"metadata": {"namespace": "n", "name": name, "uid": name}}), &fields);
     Delta::Applied(serde_json::from_value(object).unwrap())
@@ -42,6 +43,7 @@ fn deleted<T>(name: &str) -> Delta<T> {
     Delta::Deleted(identity(name))
 }
 
+/// Returns the patch that gives a pod one container with these resource requests.
 fn requesting(requests: Value) -> Value {
     json!({"spec": {"containers": [{"resources": {"requests": requests}}]}})
 }
@@ -53,11 +55,12 @@ struct Cluster {
     machines: BTreeMap<String, Value>,
     nodes: BTreeMap<String, Value>,
     now: Instant,
+    /// The reasons of the Events that have been sent about Machines.
     events: Vec<&'static str>,
 }
 
 impl Cluster {
-    /// Each machine has four CPUs.
+    /// Creates running Machines with four CPUs each, in one pool whose `sleepAfter` is one minute.
     fn new(names: &[&str]) -> Self {
         let (state, planner, machines, nodes, events) = Default::default();
         let pool = json!({"selector": {}, "sleepAfter": "1m"});
@@ -68,6 +71,7 @@ impl Cluster {
         cluster
     }
 
+    /// Adds a healthy Machine and its Node.
     fn add(&mut self, name: &str) {
         let conditions = ["Ready", "Identified", "PowerControl"].map(|kind| json!({"type": kind, "status": "True"}));
         let machine =
@@ -76,6 +80,7 @@ impl Cluster {
         self.node(name, PLAIN);
     }
 
+    /// Patches a Machine.
     fn machine(&mut self, name: &str, patch: Value) {
         self.machines.insert(name.to_owned(), with(self.machines[name].clone(), &patch));
     }
@@ -107,7 +112,7 @@ impl Cluster {
         Snapshot { machines, pools, now: self.now, time: jiff::Timestamp::UNIX_EPOCH }
     }
 
-    /// Lets time go by, and makes passes until nothing is left to write.
+    /// Advances the clock, and makes passes until nothing is left to write. Fails if ten passes are not enough.
     fn after(&mut self, seconds: u64) -> Plan {
         self.now += Duration::from_secs(seconds);
         for _ in 0..10 {
@@ -136,6 +141,7 @@ impl Cluster {
 
     /// Lets time pass until all Machines that can sleep do so, and their Nodes are deleted.
     fn after_scale_down(mut self) -> Self {
+        // Each Machine needs two rounds: one to start its drain, and one to finish it.
         for _ in 0..=2 * self.machines.len() {
             self.after(60);
             for (name, _) in
@@ -148,12 +154,14 @@ impl Cluster {
         self
     }
 
+    /// Returns the reasons of all Machines, separated by spaces. A Machine without a reason is shown as `-`.
     fn reasons(&self) -> String {
         let all =
             self.machines.values().map(|machine| machine["status"]["autoscaler"]["reason"].as_str().unwrap_or("-"));
         Vec::from_iter(all).join(" ")
     }
 
+    /// Advances the clock by `seconds`, and asserts that [`Self::reasons`] then returns `reasons`.
     #[track_caller]
     fn expect(&mut self, seconds: u64, reasons: &str) -> Plan {
         let plan = self.after(seconds);
@@ -181,6 +189,7 @@ impl Cluster {
         json!({"spec": {"resourceClaims": [{"name": "c", "resourceClaimName": name}]}})
     }
 
+    /// Gives a node this much free storage of the class `local`.
     fn capacity(&mut self, node: &str, size: &str) {
         let class = json!({"provisioner": "d", "volumeBindingMode": "WaitForFirstConsumer"});
         self.state.apply(Update::StorageClass(applied("local", class)));
@@ -190,6 +199,7 @@ impl Cluster {
         self.state.apply(Update::StorageCapacity(applied(node, capacity)));
     }
 
+    /// Creates a PersistentVolumeClaim of the class `local`, and returns the patch that makes a pod use it.
     fn volume_claim(&mut self, name: &str, size: &str) -> Value {
         let spec = json!({"storageClassName": "local", "resources": {"requests": {"storage": size}}});
         self.state.apply(Update::PersistentVolumeClaim(applied(name, json!({"spec": spec}))));
@@ -206,11 +216,13 @@ fn pod_statuses(plan: &Plan) -> String {
     Vec::from_iter(all).join("; ")
 }
 
+/// Returns the patch for an anti-affinity that keeps the pods of `app` on different nodes.
 fn apart(app: &str) -> Value {
     let term = json!({"topologyKey": HOST, "labelSelector": {"matchLabels": {"app": app}}});
     json!({"spec": {"affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}}})
 }
 
+/// Returns the patch that spreads the pods of `app` evenly over the values of the node label `key`.
 fn spread(app: &str, key: &str) -> Value {
     json!({"spec": {"topologySpreadConstraints": [{"maxSkew": 1, "topologyKey": key,
         "whenUnsatisfiable": "DoNotSchedule", "labelSelector": {"matchLabels": {"app": app}}}]}})

@@ -1,4 +1,8 @@
 //! Tests of scale-down: what keeps a Machine awake, and how a drain proceeds or is undone.
+//!
+//! `cluster.expect(seconds, reasons)` advances the clock, and checks the autoscaler's reason for each Machine in the
+//! order of their names (`-` if it has none). `cluster.pod` takes a name, a node (empty for a pending pod), a CPU
+//! request and a patch. By default, a Machine has four CPUs, and is drained after 60 seconds of being unneeded.
 
 use super::*;
 use crate::autoscaler::kinds::{CANDIDATE, TO_BE_DELETED};
@@ -11,6 +15,7 @@ fn pair() -> Cluster {
     cluster
 }
 
+/// Returns [`pair`] at the moment when the eviction of `p` begins, two seconds after `a` was tainted.
 fn draining() -> Cluster {
     let mut cluster = pair();
     cluster.expect(0, "Unneeded NotUnderutilized");
@@ -26,6 +31,7 @@ fn annotated(key: &str, value: &str) -> Value {
     json!({"metadata": {"annotations": {format!("cluster-autoscaler.kubernetes.io/{key}"): value}}})
 }
 
+/// Sets a PodDisruptionBudget that selects all pods and allows this many disruptions.
 fn budget(cluster: &mut Cluster, name: &str, allowed: i64) {
     let budget = json!({"spec": {"selector": {}}, "status": {"disruptionsAllowed": allowed}});
     cluster.state.apply(Update::DisruptionBudget(applied(name, budget)));
@@ -37,6 +43,7 @@ fn pods_that_keep_a_machine() {
     let scratch = json!({"spec": {"volumes": [{"name": "v", "emptyDir": {}}]}});
     let large = requesting(json!({"cpu": "3"}));
     let daemon = json!({"metadata": {"ownerReferences": [{"kind": "DaemonSet", "controller": true}]}});
+    // Each row is a patch for the pod `p`, and the resulting reason of its Machine `a`.
     for (patch, expected) in [
         (annotated("safe-to-evict", "false"), "NotSafeToEvict"),
         (bare.clone(), "NotReplicated"),
@@ -48,9 +55,10 @@ fn pods_that_keep_a_machine() {
         (json!({"metadata": {"namespace": "kube-system"}}), "UnmovableKubeSystemPod"),
         (json!({"spec": {"tolerations": [{"operator": "Exists"}]}}), "ToleratesDrain"),
         (apart("web"), "NoPlaceToMovePods"),
-        // The tainted node would still count as an empty domain.
+        // The drained node would still count as an empty topology domain, so a second pod on `b` is too much skew.
         (spread("web", HOST), "NoPlaceToMovePods"),
         (requesting(json!({"memory": "8Gi"})), "NotUnderutilized"),
+        // DaemonSet pods and pods with a priority below -10 do not count towards the utilization.
         (with(daemon, &large), "Unneeded"),
         (with(json!({"spec": {"priority": -11}}), &large), "Unneeded"),
     ] {
@@ -69,6 +77,7 @@ fn what_keeps_a_machine_also_undoes_its_drain() {
         let spec = json!({"claimRef": {}, "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}}});
         cluster.state.apply(Update::PersistentVolume(applied("v", json!({"spec": spec}))));
     };
+    // Each case is a change during the drain of `a`, and the reason that `a` has afterwards.
     let cases: [(Change, &str); 11] = [
         (volume, "LocalVolume"),
         (|cluster| cluster.node("a", annotated("scale-down-disabled", "true")), "ScaleDownDisabled"),
@@ -89,6 +98,7 @@ fn what_keeps_a_machine_also_undoes_its_drain() {
             },
             "NotEnoughPdb",
         ),
+        // A new planner stands for a new leader, which starts to wait for `sleepAfter` again.
         (|cluster| cluster.planner = Planner::default(), "Unneeded"),
     ];
     for (change, expected) in cases {
@@ -108,6 +118,7 @@ fn what_keeps_a_machine_also_undoes_its_drain() {
 fn a_drain_waits_for_budgets_but_not_for_ever() {
     let mut cluster = draining();
     budget(&mut cluster, "x", 0);
+    // The drain times out after 600 seconds, and is not tried again for 1800 seconds.
     cluster.expect(590, "Draining NotUnderutilized");
     cluster.expect(10, "ScaleDownFailed NotUnderutilized");
     assert!(cluster.taints("a").is_empty());
@@ -127,6 +138,7 @@ fn sleep_follows_the_last_pod_and_the_taint_outlasts_a_shutdown() {
     cluster.expect(0, "Asleep NotUnderutilized");
     let operation = json!({"cause": "Sleep", "step": "ShuttingDown", "since": "", "attempts": 0});
     cluster.machine("a", json!({"status": {"lastOperation": operation}}));
+    // A new pod needs `a` while it is shutting down. Its Node stays tainted until the power operation has ended.
     cluster.pod("new", "", "3", &PLAIN);
     cluster.expect(0, "Waking NotUnderutilized");
     assert_eq!(cluster.taints("a"), [TO_BE_DELETED]);
@@ -136,11 +148,12 @@ fn sleep_follows_the_last_pod_and_the_taint_outlasts_a_shutdown() {
 }
 
 #[test]
-fn a_taint_that_is_about_to_go_wakes_nobody() {
+fn a_drain_taint_that_is_about_to_be_removed_wakes_no_machine() {
     let mut cluster = Cluster::new(&["a"]).after_scale_down();
     cluster.add("b");
     cluster.after(0);
     cluster.expect(60, "Asleep Draining");
+    // A new leader undoes the drain of `b`. The pod fits there once the taint is removed, so `a` stays asleep.
     cluster.planner = Planner::default();
     cluster.pod("p", "", "1", &PLAIN);
     cluster.expect(0, "Asleep PodsExpected");
@@ -153,6 +166,8 @@ fn a_tenth_goes_at_a_time_and_a_shutdown_that_does_not_begin_is_undone() {
         cluster.add(&format!("m{number}"));
     }
     cluster.after(0);
+    // A tenth of 29 rounds down to two Machines. They reach each reason after the given number of further seconds, and
+    // give up when no shutdown has begun within 600 seconds.
     for (seconds, reason) in [(60, "Draining"), (2, "Asleep"), (599, "Asleep"), (1, "ScaleDownFailed")] {
         cluster.after(seconds);
         assert_eq!(cluster.reasons().matches(reason).count(), 2, "{}", cluster.reasons());
@@ -160,16 +175,17 @@ fn a_tenth_goes_at_a_time_and_a_shutdown_that_does_not_begin_is_undone() {
 }
 
 #[test]
-fn capacity_is_promised_only_once() {
+fn free_capacity_is_counted_for_only_one_drain() {
     let mut cluster = Cluster::new(&["a", "b", "c"]);
     for node in ["a", "b", "c"] {
         cluster.pod(node, node, "1500m", &PLAIN);
     }
+    // A node has room for two pods. The pod of `a` moves to `c`, which leaves no room for the pod of `b`.
     cluster.expect(0, "Unneeded NoPlaceToMovePods PodsExpected");
 }
 
 #[test]
-fn a_pod_with_a_device_needs_another() {
+fn a_pod_with_a_device_only_moves_to_a_node_with_a_free_device() {
     let mut cluster = pair();
     cluster.slice("a");
     let own = json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["a"]}]});
@@ -184,8 +200,9 @@ fn a_pod_with_a_device_needs_another() {
 }
 
 #[test]
-fn a_machine_that_is_made_again_loses_the_taint_of_its_drain() {
+fn a_recreated_machine_loses_the_taint_of_its_drain() {
     let mut cluster = draining();
+    // The new Machine has no status from the autoscaler, and is in no pool.
     cluster.pool["selector"] = json!({"matchLabels": {"lost": "label"}});
     cluster.add("a");
     cluster.after(0);

@@ -1,21 +1,31 @@
 //! Tests of scale-up: which Machines wake for which pods, and how a woken Machine gets its Node back.
+//!
+//! `cluster.expect(seconds, reasons)` advances the clock, and checks the autoscaler's reason for each Machine in the
+//! order of their names (`-` if it has none). `cluster.pod` takes a name, a node (empty for a pending pod), a CPU
+//! request and a patch. By default, a Machine has four CPUs, and is drained after 60 seconds of being unneeded.
+//! `pod_statuses` lists, for each pending pod, the Machine that wakes for it, `fits` for a running node, or the reason
+//! that the pod waits.
 
 use super::*;
 
 #[test]
 fn pods_wake_the_smallest_machines_that_fit_and_no_more() {
     let tolerant = json!({"spec": {"tolerations": [{"key": "gpu", "operator": "Exists"}]}});
+    // The columns are the number of pods, the CPU request and the patch of each, and the expected `pod_statuses`. `big`
+    // has eight CPUs, and `gpu` has a taint and one GPU.
     for (replicas, cpu, patch, expected) in [
         (3, "2", PLAIN, "small; small; big"),
         (1, "6", PLAIN, "big"),
         (1, "9", PLAIN, "3 Insufficient cpu"),
         (2, "1", apart("web"), "small; big"),
+        // Sleeping Machines are not topology domains, so one node satisfies the constraint.
         (2, "1", spread("web", HOST), "small; small"),
         (1, "1", json!({"spec": {"nodeSelector": {HOST: "big"}}}), "big"),
         (1, "1", tolerant.clone(), "small"),
         (2, "1", with(tolerant, &requesting(json!({"x/gpu": "1"}))), "gpu; 2 Insufficient x/gpu"),
         (1, "1", json!({"spec": {"priority": -10}}), "small"),
         (1, "1", json!({"spec": {"priority": -11}}), "its priority is below -10"),
+        // Pods that are not marked as unschedulable and DaemonSet pods are ignored.
         (1, "1", json!({"status": null}), ""),
         (1, "1", json!({"metadata": {"ownerReferences": [{"kind": "DaemonSet", "controller": true}]}}), ""),
     ] {
@@ -40,6 +50,7 @@ fn a_rejection_applies_only_for_machines_that_are_alike() {
         json!({"affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": terms}}})
     };
     let nowhere = "3 node(s) didn't match Pod's node affinity/selector, 1 node(s) had untolerated taint(s)";
+    // Each row is a pod's spec and the Machine that wakes for it. `a` is tainted, and only `d` is in rack 2.
     for (spec, expected) in [
         (json!({}), "b"),
         (json!({"nodeSelector": {"rack": "1"}}), "b"),
@@ -62,12 +73,14 @@ fn a_rejection_applies_only_for_machines_that_are_alike() {
 #[test]
 fn daemon_sets_take_their_capacity_once() {
     let mut cluster = Cluster::new(&["a", "b"]).after_scale_down();
+    // The DaemonSet takes two of the four CPUs of `a`, so `p` must wake `b`, while `q` fits on `a`.
     let spec = json!({"nodeSelector": {HOST: "a"}, "containers": [{"resources": {"limits": {"cpu": "2"}}}]});
     cluster.state.set_daemon_set(identity("set"), serde_json::from_value(json!({"spec": spec})).unwrap());
     cluster.pod("p", "", "3", &PLAIN);
     cluster.expect(0, "Asleep Waking");
     cluster.pod("q", "", "2", &PLAIN);
     cluster.expect(0, "Waking Waking");
+    // The real DaemonSet pod replaces the expected one, so `q` still fits.
     let owner = json!({"kind": "DaemonSet", "controller": true, "uid": "set"});
     cluster.pod("daemon", "a", "2", &json!({"metadata": {"ownerReferences": [owner]}}));
     assert_eq!(pod_statuses(&cluster.after(0)), "b; a");
@@ -84,6 +97,7 @@ fn devices_count_while_asleep_and_until_their_driver_is_back() {
     let [p, q, r] = ["p", "q", "r"].map(|name| cluster.device_claim(name, PLAIN));
     cluster.pod("p", "", "1", &p);
     cluster.expect(0, "Asleep Waking Asleep");
+    // The Node is back, but the Machine counts as waking until its ResourceSlice is back too.
     cluster.node("b", PLAIN);
     cluster.expect(60, "Asleep Waking Asleep");
     cluster.slice("b");
@@ -106,7 +120,7 @@ fn storage_counts_while_asleep() {
 }
 
 #[test]
-fn another_is_tried_when_one_does_not_come() {
+fn another_machine_is_woken_when_a_wake_up_times_out() {
     let mut cluster = Cluster::new(&["a", "b", "c"]).after_scale_down();
     cluster.pool["maxOn"] = 1.into();
     cluster.machine("a", json!({"status": {"conditions": []}}));
@@ -115,8 +129,10 @@ fn another_is_tried_when_one_does_not_come() {
     }
     let plan = cluster.expect(0, "CannotWake Waking Asleep");
     assert_eq!(pod_statuses(&plan), "b; 1 machine(s) cannot be woken, 1 max node group size reached");
+    // The wake-up of `b` times out after 900 seconds, and `c` is then woken instead.
     assert_eq!(cluster.expect(899, "CannotWake Waking Asleep").next_pass, cluster.now + Duration::from_secs(1));
     cluster.expect(1, "CannotWake WakeTimedOut Waking");
+    // A new leader learns of the timeout from the status.
     cluster.planner = Planner::default();
     cluster.expect(1, "CannotWake WakeTimedOut Waking");
     cluster.node("b", PLAIN);
@@ -142,12 +158,13 @@ fn sleeping_machines_wake_without_pods() {
         |cluster| cluster.pool["selector"] = json!({"matchLabels": {"other": "pool"}}),
         |cluster| cluster.machine("a", json!({"spec": {"power": "On"}})),
     ];
-    for (cause, end) in causes.into_iter().zip(["MinOn", "-", "-", "PowerPolicy"]) {
+    // For each cause, the second list has the reason that the Machine gets once its Node is back.
+    for (cause, final_reason) in causes.into_iter().zip(["MinOn", "-", "-", "PowerPolicy"]) {
         let mut cluster = Cluster::new(&["a"]).after_scale_down();
         cause(&mut cluster);
         cluster.expect(1, "Waking");
         cluster.node("a", PLAIN);
-        cluster.expect(1, end);
+        cluster.expect(1, final_reason);
         assert!(cluster.machines["a"]["status"]["lastNode"].is_null());
     }
 }
@@ -159,13 +176,16 @@ fn labels_and_taints_come_back_once_even_after_a_start_by_hand() {
     let labels = json!({"team": "x", "rack": "1", "feature.node.kubernetes.io/y": "true"});
     cluster.node("a", json!({"metadata": {"labels": labels}, "spec": {"taints": taints}}));
     let mut cluster = cluster.after_scale_down();
+    // The new Node keeps its own value for `rack`. Detected labels and temporary taints are not restored.
     cluster.node("a", json!({"metadata": {"labels": {"rack": "2"}}}));
     cluster.expect(0, "Waking");
     assert_eq!(cluster.nodes["a"]["metadata"]["labels"], json!({HOST: "a", "team": "x", "rack": "2"}));
     assert_eq!(cluster.taints("a"), ["mine"]);
+    // A restored taint that an administrator removes does not come back.
     cluster.node("a", json!({"spec": {"taints": []}}));
     cluster.after(0);
     assert!(cluster.taints("a").is_empty());
+    // The detected label never returns, so the wake-up only ends with its timeout of 900 seconds.
     cluster.expect(900, "Unneeded");
 }
 
@@ -174,6 +194,7 @@ fn a_pod_that_does_not_fit_after_all_causes_no_cycle() {
     let mut cluster = Cluster::new(&["a"]).after_scale_down();
     cluster.pod("p", "", "3", &PLAIN);
     cluster.expect(0, "Waking");
+    // The new Node is too small for the pod. The Machine stays on, or the pod would wake it again and again.
     cluster.node("a", json!({"status": {"allocatable": {"cpu": "2"}}}));
     cluster.expect(60, "PodsExpected");
     cluster.state.apply(Update::Pod(Box::new(deleted("p"))));
