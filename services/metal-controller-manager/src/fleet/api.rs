@@ -1,5 +1,5 @@
-//! The fleet controller's access to the Kubernetes API: the caches that the plan reads, and the writes that it asks
-//! for.
+//! The fleet controller's access to the Kubernetes API: the caches that the plan reads, and the writes that the plan
+//! requests.
 
 use std::time::Duration;
 
@@ -16,7 +16,8 @@ use super::kinds::{Node, Pool, SECRET_NAMESPACE, SHUTDOWN_ANNOTATION, Secret, Ta
 use super::plan::{Snapshot, Write};
 use super::reason::{Event, Events};
 
-/// The longest wait for a cache that the controller can also do without.
+/// The longest wait for the Secrets to be listed, or for a write to appear in the cache. The controller continues after
+/// this timeout.
 const CACHE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub struct FleetApi {
@@ -40,7 +41,7 @@ impl FleetApi {
             events: Events::start(client, crate::NAME),
         };
         tokio::join!(api.machines.synced(), api.pools.synced(), api.nodes.synced());
-        // If the Secrets cannot be listed, the controller still runs, and reports on each Machine that they are
+        // If the Secrets cannot be listed, the controller still runs, and reports on each Machine that its Secret is
         // missing.
         let _ = timeout(CACHE_TIMEOUT, api.secrets.synced()).await;
         api
@@ -49,8 +50,8 @@ impl FleetApi {
     /// Returns the current content of the caches. `own_node` is the Node on which this process runs.
     ///
     /// It fails if a cache has had to leave out an object, because the limits on repairs would then be computed
-    /// wrongly. That takes invalid metadata: a Machine or a pool with an unknown value in its spec or status is still
-    /// cached.
+    /// wrongly. Only invalid metadata causes this. A Machine or a pool with an unknown value in its spec or status is
+    /// still cached.
     pub fn snapshot(&self, own_node: &str) -> Result<Snapshot, controller::Error> {
         let unreadable = [self.machines.unreadable(), self.pools.unreadable(), self.nodes.unreadable()].concat();
         if let Some((object, error)) = unreadable.first() {
@@ -127,7 +128,8 @@ impl FleetApi {
             self.events.log_and_send(machine, event);
         }
         if status.last_operation != machine.status.fleet.last_operation {
-            // The next pass must not count a server towards the quorum that this pass has begun to power off.
+            // This pass may have begun to power off the server. The next pass must see the new step in the cache, or it
+            // would still count the server towards the quorum.
             let old_version = &machine.metadata.resource_version;
             let has_changed =
                 |cached: Option<&Machine>| cached.is_none_or(|cached| cached.metadata.resource_version != *old_version);

@@ -15,6 +15,7 @@ use serde_json::Value;
 
 use super::kinds::out_of_service_taint;
 
+// The last argument is `false` because VolumeAttachments are not namespaced.
 const VOLUME_ATTACHMENTS: Resource =
     Resource::new("storage.k8s.io", "v1", "volumeattachments", "VolumeAttachment", false);
 const PAGE_SIZE: u32 = 250;
@@ -34,7 +35,8 @@ const ITEM_MASK: FieldMask = Only(&[
 ]);
 static LIST_MASK: FieldMask = Only(&[("metadata", Keep), ("items", ITEM_MASK)]);
 
-/// The timestamps stay strings, because a tenant can set a grace period that puts one beyond any valid date.
+/// The timestamps stay strings, because a tenant can set a grace period that puts `deletionTimestamp` beyond any valid
+/// date.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct Metadata {
@@ -141,7 +143,8 @@ impl Pod {
 
     /// Returns true for a pod that may have run on a fenced Node, and that the out-of-service taint will remove.
     fn must_leave(&self, fenced_at: &str) -> bool {
-        // A pod that was created after the server was powered off has never run there.
+        // A pod that was created after the server was powered off has never run there. RFC 3339 timestamps in UTC can
+        // be compared as strings.
         if self.metadata.creation_timestamp.as_str() > fenced_at {
             return false;
         }
@@ -160,8 +163,10 @@ impl Pod {
 }
 
 impl VolumeAttachment {
-    /// The attachments of pods that stay on the Node are never deleted. If any of those pods uses a claim, only the
-    /// attachments that are already being deleted are therefore awaited.
+    /// Returns true if the server must stay off until this attachment is gone.
+    ///
+    /// The attachments of pods that stay on the Node are never deleted. So if such a pod uses a claim, only attachments
+    /// that are already being deleted are awaited.
     fn must_detach(&self, node: &str, remaining_pods_use_claims: bool) -> bool {
         self.spec.node_name == node && (!remaining_pods_use_claims || self.metadata.deletion_timestamp.is_some())
     }
@@ -194,6 +199,7 @@ mod tests {
 
     #[test]
     fn a_drained_node_has_no_workload() {
+        // The columns are the kind of the pod's owner, the pod's phase, and whether a drain must remove the pod.
         for (owner, phase, expected) in
             [("StatefulSet", "Pending", true), ("Job", "Failed", false), ("DaemonSet", "", false), ("Node", "", false)]
         {
@@ -205,12 +211,16 @@ mod tests {
     #[test]
     fn only_what_will_leave_is_awaited() {
         let tolerant = json!({"tolerations": [{"operator": "Exists"}]});
+        // `expected` is true if the pod must leave before the fenced server is started again.
         for (pod, expected) in [
             (json!({}), true),
             (json!({"spec": {"tolerations": [{"key": "node.kubernetes.io/unreachable", "operator": "Exists"}]}}), true),
+            // A pod that tolerates the out-of-service taint stays, unless it is terminating anyway.
             (json!({"spec": tolerant}), false),
             (json!({"spec": tolerant, "metadata": {"deletionGracePeriodSeconds": 30}}), true),
+            // This pod has been force-deleted already.
             (json!({"metadata": {"deletionGracePeriodSeconds": 0}}), false),
+            // This pod was created one second after the server was fenced.
             (json!({"metadata": {"creationTimestamp": "2026-01-01T00:00:01Z"}}), false),
             (json!({"status": {"phase": "Succeeded"}}), false),
         ] {
@@ -219,6 +229,7 @@ mod tests {
         assert!(
             parse::<Pod>(&json!({"spec": {"volumes": [{"persistentVolumeClaim": {"claimName": "a"}}]}})).uses_claims()
         );
+        // The second argument of `must_detach` tells whether a pod that stays on the Node uses a claim.
         let mut attachment = json!({"spec": {"nodeName": "a"}});
         assert!(parse::<VolumeAttachment>(&attachment).must_detach("a", false));
         assert!(

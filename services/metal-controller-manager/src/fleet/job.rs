@@ -24,7 +24,7 @@ use super::servers::{PowerControl, Servers};
 
 const API_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The address and credentials of a BMC, or the reason that they are not available.
+/// The address and credentials of a BMC, or the reason why they are not available.
 pub type BmcAccess = Result<Settings, Reason>;
 
 pub fn bmc_access(machine: &Machine, secrets: &Informer<Secret>) -> BmcAccess {
@@ -117,7 +117,8 @@ impl<S: Servers> Runner<S> {
         action: Action,
         identity: &Result<Identity, Reason>,
     ) -> Result<(), Reason> {
-        // A plain power-on does no harm. A network boot can lead to an installation, so it is checked like a power-off.
+        // A plain power-on does no harm. A network boot can lead to an installation, so it is checked like a power-off
+        // if the plan had verified the BMC's identity.
         if action != Action::On || (job.boots_from_network && job.identity.is_some()) {
             if job.identity != Some(identity.clone()?) {
                 return Err(reason("Outdated", "the BMC reports another identity than before"));
@@ -135,16 +136,19 @@ impl<S: Servers> Runner<S> {
         }
     }
 
-    /// Tests whether another control-plane machine takes part in the store's quorum. Its Node can be Ready while its
-    /// store member is down, but its API server uses only the local member, and is then not ready.
+    /// Tests whether another control-plane machine takes part in the quorum of the store (the cluster's replicated
+    /// database).
+    ///
+    /// The machine's Node can be Ready while its store member is down. Its API server is a better signal, because the
+    /// API server uses only the local member and is not ready without it.
     async fn is_serving(&self, peer: IpAddr) -> bool {
         timeout(API_TIMEOUT, self.servers.is_api_server_ready(peer)).await.unwrap_or(false)
     }
 
     /// Reads the Machine and its Node from the API server, and compares them with what the plan saw.
     ///
-    /// A controller that has lost its connection cannot tell that from its caches, which merely stop changing. These
-    /// reads need the store's quorum, and so fail in that case.
+    /// A controller that has lost its connection does not notice it in its caches, which merely stop changing. These
+    /// direct reads fail instead, because they need an API server that has the store's quorum.
     async fn is_up_to_date(&self, job: &Job) -> Result<bool, client::Error> {
         let planned = job.machine.as_ref();
         let name = &planned.metadata.name;
@@ -160,7 +164,7 @@ impl<S: Servers> Runner<S> {
 }
 
 /// Returns the identity of the server behind a BMC. A real BMC takes seconds to list the server's NICs, so the identity
-/// that the plan knows is reused for a mere reading, and for waking a server that pods are waiting for.
+/// that the plan knows is reused if the job only reads the power state, or wakes a server that pods are waiting for.
 async fn identify(job: &Job, bmc: &impl PowerControl) -> Result<Identity, Reason> {
     let is_wake_up = job.command == Some(Action::On) && job.machine.is_waking();
     match &job.identity {
@@ -193,6 +197,7 @@ fn to_reason(error: Error) -> Reason {
         Error::Fingerprint { .. } => "UnknownCertificate",
         Error::Unauthorized => UNAUTHORIZED,
         Error::Refused(_) | Error::Malformed(_) => "BMCError",
+        // Wake-on-LAN can only power a server on, and rejects all other requests as unsupported.
         Error::Unsupported => WAKE_ON_LAN,
     };
     reason(name, error.to_string())

@@ -1,6 +1,7 @@
 //! Runs the plan's [`Job`]s, which are requests to BMCs, as background tasks, and hands their reports back to the plan.
 //!
-//! A BMC can take many seconds to answer, so no pass of the controller waits for one. Each Machine has at most one job.
+//! A BMC can take many seconds to answer, so no pass of the controller waits for an answer. Each Machine has at most
+//! one job.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -18,10 +19,11 @@ use super::servers::Servers;
 
 pub struct Jobs<S> {
     runner: Arc<Runner<S>>,
-    /// The controller's queue, through which an urgent job starts a pass when it ends.
+    /// The controller's queue, through which a job for a repair or a wake-up starts a pass when it ends.
     queue: WorkQueue<All>,
-    /// Keyed by the Machine's UID, like `observed`.
+    /// The BMC settings and the running job of each Machine, by the Machine's UID.
     bmcs: HashMap<String, BmcState>,
+    /// The readings and timers that the plan keeps for each Machine, by the Machine's UID.
     pub observed: HashMap<String, ObservedState>,
 }
 
@@ -60,7 +62,7 @@ impl<S: Servers> Jobs<S> {
     }
 
     /// Forgets Machines that have been deleted. If the address or the credentials of a BMC have changed, it also aborts
-    /// that Machine's job and forgets what was observed, because that may describe another server.
+    /// that Machine's job and forgets its observed state, because the old readings may describe another server.
     pub fn sync_machines(&mut self, machines: &[Arc<Machine>], secrets: &Informer<Secret>) {
         for machine in machines {
             let uid = &machine.metadata.uid;
@@ -70,6 +72,7 @@ impl<S: Servers> Jobs<S> {
                 self.observed.remove(uid);
             }
         }
+        // Every Machine has an entry now, so any additional entry belongs to a deleted Machine.
         if self.bmcs.len() > machines.len() {
             let present: HashSet<&String> = machines.iter().map(|machine| &machine.metadata.uid).collect();
             self.bmcs.retain(|uid, _| present.contains(uid));
@@ -88,7 +91,8 @@ impl<S: Servers> Jobs<S> {
         let handle = tokio::spawn(task::finite("BMC", async move {
             // The receiver is gone only if the job has just been replaced.
             let _ = sender.send(runner.run(&job, access).await);
-            // Pods are waiting for these servers. Other reports can wait for the next regular pass.
+            // Pods are waiting for a repair or a wake-up, so the report is handled at once. Other reports can wait for
+            // the next regular pass.
             if job.machine.is_being_repaired() || job.machine.is_waking() {
                 queue.add(All);
             }

@@ -4,10 +4,10 @@
 //! A repair *fences* the server: it cuts the power, confirms that the server is off, and then gives the Node the
 //! out-of-service taint so that its pods and volumes can move. Afterwards it starts the server again.
 //!
-//! The controller must never add that taint without a confirmed power-off, power off a server whose identity is in
-//! doubt, or cost the store its quorum. These limits span all Machines, so each pass looks at the whole cluster:
-//! [`api`] takes a snapshot of the caches, [`plan`] decides, [`api`] carries out the writes, and [`jobs`] runs the
-//! requests to BMCs in the background.
+//! The controller must never add that taint without a confirmed power-off. It must also never power off a server whose
+//! identity is in doubt, or which the control plane needs for its quorum. These rules span all Machines, so each pass
+//! looks at the whole cluster: [`api`] takes a snapshot of the caches, [`plan`] decides, [`api`] carries out the
+//! writes, and [`jobs`] runs the requests to BMCs in the background.
 
 mod api;
 mod evacuation;

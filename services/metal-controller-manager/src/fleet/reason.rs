@@ -46,7 +46,7 @@ impl Events {
         Events { recorder: EventRecorder::new(client.clone(), component, None), queue: EventQueue::start() }
     }
 
-    /// Returns a sender with a separate queue, so that its Events cannot crowd out those of this one.
+    /// Returns a sender with a separate queue, so that a flood of its Events cannot fill the queue of `self`.
     pub fn with_own_queue(&self) -> Self {
         Events { recorder: self.recorder.clone(), queue: EventQueue::start() }
     }

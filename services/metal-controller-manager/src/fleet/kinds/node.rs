@@ -24,12 +24,18 @@ const TO_BE_DELETED: &str = "ToBeDeletedByClusterAutoscaler";
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 /// The value that distinguishes this controller's out-of-service taint from an administrator's.
 const FENCED: &str = "fenced";
+/// The number of digits in each group of a MAC address.
+const MAC_GROUPS: [usize; 6] = [2; 6];
+/// The number of digits in each group of a UUID.
+const UUID_GROUPS: [usize; 5] = [8, 4, 4, 4, 12];
 const MAX_MACS: usize = 64;
+/// The length at which strings are truncated. A UUID, which has 36 characters, must fit.
 const MAX_STRING_CHARS: usize = 40;
 
 /// Returns the taint for the Node of a server that is confirmed to be off.
 ///
-/// Kubernetes force-deletes only the terminating pods of such a Node, and only the effect NoExecute terminates them.
+/// The effect must be NoExecute, which makes the pods terminate. Kubernetes force-deletes the pods of an out-of-service
+/// Node only once they are terminating.
 pub fn out_of_service_taint() -> Value {
     json!({"key": OUT_OF_SERVICE, "value": FENCED, "effect": "NoExecute"})
 }
@@ -157,10 +163,10 @@ impl From<NodeObject> for Node {
             is_shutting_down: ready.is_some_and(|ready| ready.message.contains("node is shutting down")),
             is_control_plane: metadata.label(role::LABEL).is_some(),
             address: internal_ip.and_then(|internal| internal.address.parse().ok()),
-            macs: macs.filter(|mac| is_hex_groups(mac, ':', &[2; 6])).map(str::to_owned).collect(),
-            // Without SMBIOS, the kubelet reports the machine ID instead. That has no dashes, and identifies only an
-            // installation rather than the hardware.
-            uuid: is_hex_groups(&uuid, '-', &[8, 4, 4, 4, 12]).then_some(uuid),
+            macs: macs.filter(|mac| is_hex_groups(mac, ':', &MAC_GROUPS)).map(str::to_owned).collect(),
+            // Without SMBIOS, the kubelet reports the machine ID instead. A machine ID identifies an installation
+            // rather than the hardware, and is rejected here because it has no dashes.
+            uuid: is_hex_groups(&uuid, '-', &UUID_GROUPS).then_some(uuid),
             hardware: Hardware {
                 architecture: truncate(&status.node_info.architecture),
                 cpu: capacity("cpu"),

@@ -14,7 +14,7 @@ use crate::fleet::reason::{Reason, reason};
 pub struct Pool {
     pub metadata: ObjectMeta,
     selector: LabelSelector,
-    /// The repair policy, or the reason that the pool has none.
+    /// The repair policy, or the reason why the pool has none.
     pub repair: Result<RepairPolicy, Reason>,
     pub status: MachinePoolStatus,
 }

@@ -13,11 +13,13 @@ use super::{ObservedState, Snapshot};
 use crate::fleet::kinds::{Health, Node, Pool, RepairPolicy};
 use crate::fleet::reason::{Reason, reason};
 
-/// The time within which a shutdown ends, a power command takes effect, and a Node without power stops being Ready.
+/// The longest time that any of these may take: a shutdown to end, a power command to take effect, and the Node of a
+/// server without power to stop being Ready.
 pub const SETTLE_TIME: Duration = Duration::from_secs(300);
 /// The least time that a server is given to boot. Large servers test their memory for many minutes.
 const MIN_BOOT_TIMEOUT: Duration = Duration::from_secs(900);
-/// The reason for as long as this leader has not yet read the BMC. It is never written to a condition.
+/// The reason in `power_control` until this leader has read the BMC for the first time. It is never written to a
+/// condition.
 pub const NOT_READ: &str = "NotRead";
 
 pub struct MachineContext<'a> {
@@ -34,7 +36,7 @@ pub struct MachineContext<'a> {
     pub power_control: Result<(), Reason>,
     /// True if the BMC has reported Off while the Node stayed Ready, and has not reported On since.
     pub is_bmc_contradicted: bool,
-    /// The control-plane machines that must stay up without this one, or an error if there are too few.
+    /// The control-plane machines that must stay up if this Machine is powered off, or an error if there are too few.
     pub quorum: Result<Quorum, Reason>,
     /// Set if the Node is unready, but a policy or a limit forbids its repair.
     pub repair_blocker: Option<Reason>,
@@ -113,7 +115,7 @@ impl<'a> MachineContext<'a> {
     }
 
     /// Returns true if neither the operation's step nor the Node's readiness has changed for `duration`.
-    pub fn is_unchanged_for(&self, duration: Duration) -> bool {
+    pub fn step_and_readiness_unchanged_for(&self, duration: Duration) -> bool {
         self.has_elapsed(self.observed.step_since.max(self.observed.node_state_since), duration)
     }
 
@@ -128,7 +130,7 @@ impl<'a> MachineContext<'a> {
         self.power_control.clone()
     }
 
-    /// Checks the conditions for any power-off: the control plane keeps its quorum, and the right server is hit.
+    /// Checks the conditions for any power-off: the control plane keeps its quorum, and the BMC belongs to this server.
     pub fn may_power_off(&self) -> Result<(), Reason> {
         if let Err(error) = &self.quorum {
             return Err(error.clone());
@@ -142,8 +144,9 @@ impl<'a> MachineContext<'a> {
             return Err(blocker.clone());
         }
         self.may_power_off()?;
-        // The grace period starts again whenever a repair was blocked. Otherwise the last nodes to return from a large
-        // outage would be fenced as soon as they are few enough. A server that is already off loses nothing.
+        // The grace period (`repair.after`) starts again whenever a repair was blocked. Otherwise the last nodes to
+        // return from a large outage would be powered off as soon as the pool is back within `maxUnhealthy`. A server
+        // that this repair has already powered off needs no grace period.
         let grace_period = self.repair_policy().map_or(Duration::MAX, |policy| policy.after);
         let is_powered_off = self.bmc_reports(Power::Off)
             && matches!(self.machine.operation_step(), Some(OperationStep::PoweringOff | OperationStep::Fenced));

@@ -1,7 +1,7 @@
 //! Checks that a Machine, its Node and its BMC are the same physical server, by their MAC addresses and SMBIOS UUIDs.
 //!
 //! A Node belongs to the Machine that has its name, because the name is all that the node's certificate proves. The MAC
-//! addresses and the UUID that a Node reports can cast doubt on that match, but never link it to another Machine.
+//! addresses and the UUID that a Node reports can make that match fail, but never link the Node to another Machine.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -38,7 +38,7 @@ impl<'a> IdentityIndex<'a> {
         })
     }
 
-    /// Computes the condition Identified, which is true if the result is `Ok`.
+    /// Computes the condition Identified. `Ok` holds the reason for the status True, and `Err` the reason for False.
     pub fn check_node(&self, machine: &Machine, node: Option<&Node>) -> Result<Reason, Reason> {
         if let Some(field) = node.and_then(|node| mismatched_field(machine, node)) {
             let message = format!("the Node does not match {field}; if the hardware was changed, remove that field");
@@ -67,7 +67,8 @@ impl<'a> IdentityIndex<'a> {
         if let Some(conflict) = self.find_conflict(machine, &reported.macs) {
             return Err(wrong_server(&conflict));
         }
-        // In practice UUIDs are neither unique nor stable, so MAC addresses decide whenever both sides have some.
+        // In practice UUIDs are neither unique nor stable, so MAC addresses decide whenever both the BMC and the spec
+        // list some.
         if reported.macs.iter().any(|mac| machine.spec.macs.contains(mac)) {
             return Ok(());
         }

@@ -13,10 +13,12 @@ use super::context::MachineContext;
 use super::steps::{Decision, end_power_off, power_on_if_off};
 use crate::fleet::reason::Reason;
 
-/// The time within which a running kubelet registers its Node again after that has been deleted.
+/// The time within which a running kubelet registers its Node again after the Node has been deleted. A server whose
+/// Node has been absent for less time may still be in use.
 const REGISTRATION_TIME: Duration = Duration::from_secs(30);
 
-/// Returns true if machined is waiting for this server to boot from the network, and nothing speaks against that.
+/// Returns true if machined is waiting for this server to boot from the network, and the server may be started for its
+/// installation.
 pub fn is_wanted(context: &MachineContext<'_>) -> bool {
     let machine = context.machine;
     machine.provisioning_step() == Some(ProvisioningStep::Booting)
@@ -36,14 +38,16 @@ fn has_unhandled_erase_request(context: &MachineContext<'_>) -> bool {
 
 /// Decides whether to begin an operation, for a Machine for which [`is_wanted`] is true.
 pub fn begin(context: &MachineContext<'_>) -> Result<Decision, Reason> {
+    // Any decision other than `Wait` means that the server is off, or may be off because it has only Wake-on-LAN.
     if power_on_if_off(context)? != Decision::Wait {
-        // If the server has started since an old reading, it would miss the power cycle that an erase request needs.
+        // The reading must be fresh. If the server has started since then, a power-on does nothing, and the server
+        // would miss the power cycle that an erase request needs.
         if !context.has_fresh_reading() {
             return Ok(Decision::Wait);
         }
         return Ok(Decision::begin(Cause::Install, OperationStep::PoweringOn));
     }
-    if !has_unhandled_erase_request(context) || !context.is_unchanged_for(REGISTRATION_TIME) {
+    if !has_unhandled_erase_request(context) || !context.step_and_readiness_unchanged_for(REGISTRATION_TIME) {
         return Ok(Decision::Wait);
     }
     context.may_power_off()?;
@@ -59,6 +63,7 @@ pub fn advance(context: &MachineContext<'_>, step: OperationStep) -> Result<Deci
         context.may_power_off()?;
         return Ok(Decision::Send(Action::ForceOff));
     }
+    // The step is PoweringOn from here on. A new erase request needs a new operation.
     if is_wanted(context) && has_unhandled_erase_request(context) {
         return begin(context);
     }

@@ -17,9 +17,10 @@ use crate::fleet::reason::{Reason, reason};
 #[derive(Clone, Copy, Default)]
 pub struct HealthCount {
     pub machines: i64,
-    /// The Machines whose Node should be Ready: they have one, and are not in a planned outage or being installed.
+    /// The number of Machines whose Node should be Ready. They have a Node, and are not in a planned outage or being
+    /// installed.
     expected: i64,
-    /// Those of the expected Machines whose Node is not Ready.
+    /// The number of expected Machines whose Node is not Ready.
     pub unhealthy: i64,
 }
 
@@ -49,7 +50,7 @@ pub struct Limits<'a> {
     snapshot: &'a Snapshot,
     /// All Nodes, by name.
     pub nodes: HashMap<&'a str, &'a Arc<Node>>,
-    /// The control-plane machines by name. Only those that can be relied on to stay up have an address.
+    /// The control-plane machines by name. The address is `None` for a machine that cannot be relied on to stay up.
     control_plane: BTreeMap<&'a str, Option<IpAddr>>,
     pools: BTreeMap<&'a str, HealthCount>,
     cluster: HealthCount,
@@ -68,7 +69,8 @@ impl<'a> Limits<'a> {
         let mut cluster = HealthCount::default();
         for machine in &snapshot.machines {
             let name = machine.metadata.name.as_str();
-            // Deleting a Node does not remove its member from the store, so a Machine without a Node counts too.
+            // Deleting a Node does not remove the machine from the members of the store (the replicated database), so a
+            // Machine without a Node counts too.
             if machine.status.fleet.control_plane || control_plane.contains_key(name) {
                 let address = control_plane.entry(name).or_default();
                 // A Machine that cannot be decoded may be in an operation that this release does not know.

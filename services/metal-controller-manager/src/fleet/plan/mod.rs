@@ -36,7 +36,8 @@ pub use observed::{
 };
 use steps::Decision;
 
-/// No routine reading of a BMC starts while this many jobs are running.
+/// No routine job starts while this many jobs are running. A job is routine if it only reads the power state, and no
+/// repair or wake-up is waiting for the result.
 const MAX_JOBS: usize = 64;
 
 /// The state of the cluster at the start of a pass.
@@ -48,7 +49,7 @@ pub struct Snapshot {
     pub nodes: Vec<Arc<Node>>,
     /// The name of the Node on which this controller runs.
     pub own_node: String,
-    /// The monotonic time. All timeouts use it, so that a step of the wall clock cannot cause a repair.
+    /// The monotonic time. All timeouts use it, so that a jump of the wall clock cannot cause a repair.
     pub now: Instant,
     /// The time of the wall clock, for the timestamps in statuses.
     pub time: Timestamp,
@@ -93,7 +94,7 @@ pub struct Job {
     pub command: Option<Action>,
     /// True if the command `On` must make the server boot from the network.
     pub boots_from_network: bool,
-    /// The identity that the BMC last reported, if that has been verified to be this Machine's.
+    /// The identity that the BMC last reported, if it has been verified to match this Machine.
     pub identity: Option<Identity>,
     /// The health of the Machine's Node, if it has one.
     pub health: Option<Health>,
@@ -111,7 +112,7 @@ pub struct Plan {
 
 /// Makes one pass. `observed` is keyed by the Machine's UID, and must be kept from one pass to the next.
 ///
-/// When a job ends that has not been replaced, the caller must pass its report to [`ObservedState::finish_job`].
+/// When a job ends, the caller must pass its report to [`ObservedState::finish_job`], unless the job was replaced.
 pub fn plan(snapshot: &Snapshot, observed: &mut HashMap<String, ObservedState>) -> Plan {
     let identities = IdentityIndex::new(&snapshot.machines);
     let mut limits = Limits::new(snapshot);
@@ -120,7 +121,8 @@ pub fn plan(snapshot: &Snapshot, observed: &mut HashMap<String, ObservedState>) 
     let mut routine_jobs = Vec::new();
     for machine in &snapshot.machines {
         nodes_without_machine.remove(machine.metadata.name.as_str());
-        // Such a Machine counts in the limits, but a write would overwrite what a later release has recorded.
+        // A Machine that cannot be decoded still counts in the limits. It is not written to, because a write would
+        // overwrite what a later release has recorded.
         if machine.decode_error.is_some() {
             continue;
         }
@@ -187,8 +189,8 @@ fn write_for(
     if status != machine.status.fleet {
         return Some(Write::MachineStatus(Arc::clone(machine), Box::new(status), events));
     }
-    // A server that has joined by other means is accepted only after its status records the Node. Otherwise it would
-    // look like a new server that is to be installed.
+    // A server that has joined without being provisioned by the cluster is accepted only after its status records the
+    // Node. Otherwise it would look like a new server that is to be installed.
     if status.node_name.is_some() && !machine.spec.accepted {
         return Some(Write::MachineSpec(Arc::clone(machine), json!({"accepted": true})));
     }
@@ -209,6 +211,7 @@ fn job_for(machine: &Arc<Machine>, context: &MachineContext<'_>, decision: &Resu
     if machine.spec.bmc.is_none() || !is_due || (observed.has_job && !replaces_reading) {
         return None;
     }
+    // The pods must have left before a fenced server is started again, and before a drained server loses power.
     let checks_evacuation = context.node.is_some_and(|node| match machine.operation_step() {
         Some(OperationStep::Fenced) => {
             command.is_none() && machine.spec.power != PowerPolicy::Off && node.out_of_service.is_some()

@@ -12,7 +12,8 @@ use metal_api::{Machine, OperationStep, ProvisioningStep};
 use crate::fleet::kinds::{Health, Node};
 use crate::fleet::reason::Reason;
 
-/// The time between power commands. A BMC takes up to 11 s to carry one out, and may drop another that comes meanwhile.
+/// The time between power commands. A BMC takes up to 11 s to carry one out, and may drop a command that arrives
+/// meanwhile.
 const COMMAND_INTERVAL: Duration = Duration::from_secs(30);
 /// The time between Wake-on-LAN packets, which a server ignores until its shutdown has finished.
 const WAKE_PACKET_INTERVAL: Duration = Duration::from_secs(5);
@@ -86,8 +87,8 @@ pub struct ObservedState {
     pub(super) node_state_since: Option<Instant>,
     /// Set while the Node exists and is not Ready.
     pub(super) unready_since: Option<Instant>,
-    /// The time at which the Node was last Ready, or its repair was last blocked. A new leader must assume that this
-    /// was just now.
+    /// The time at which the Node was last Ready, or its repair was last blocked. A repair must wait for `repair.after`
+    /// from this time. A new leader does not know the time, and uses the time of its first pass.
     pub(super) grace_period_start: Option<Instant>,
     /// Set while the BMC reports Off although the Node is Ready.
     pub(super) off_but_ready_since: Option<Instant>,
@@ -120,6 +121,7 @@ impl ObservedState {
             self.command_error = result.err();
             track_since(&mut self.shutdown_since, action == Action::SoftOff, report.at);
         }
+        // After a failed reading or a change of identity, a later Off might describe another server.
         if reading.is_none_or(|new| self.identity() != Some(&new.identity)) {
             self.is_forced_off = false;
         }
@@ -139,7 +141,8 @@ impl ObservedState {
             self.node_state = Some(node_state);
             self.node_state_since = Some(now);
         }
-        // The status Unknown replaces the kubelet's last message, so what that said must be remembered.
+        // When the Node's health becomes Unknown, the kubelet's last message is overwritten. The flag then keeps its
+        // previous value.
         if node.is_none_or(|node| node.health != Health::Unknown) {
             self.has_seen_shutdown = node.is_some_and(|node| node.is_shutting_down);
         }
@@ -154,7 +157,7 @@ impl ObservedState {
             self.step_since = Some(now);
             self.command_error = None;
             self.shutdown_since = None;
-            // That power-on has taken effect, so it must not delay the next command.
+            // The operation has succeeded, so its power-on has taken effect and must not delay the next command.
             if self.step == Some(OperationStep::Succeeded) && self.last_action() == Some(Action::On) {
                 self.last_command = None;
             }
@@ -168,7 +171,7 @@ impl ObservedState {
         self.last_command.map(|command| command.action)
     }
 
-    /// Returns the reading of the last job, unless that has failed.
+    /// Returns the reading of the last job, or `None` if the reading failed.
     fn reading(&self) -> Option<&Reading> {
         self.last_report.as_ref()?.reading.as_ref().ok()
     }
@@ -215,7 +218,8 @@ impl ObservedState {
         now - last.at >= interval || (last.action != action && last.action != Action::On)
     }
 
-    /// Returns true if it is time to poll the BMC. There is no kind of notification that all BMCs support.
+    /// Returns true if it is time to poll the BMC. Polling is needed because BMCs have no common way to send
+    /// notifications.
     pub(super) fn is_reading_due(&self, machine: &Machine, now: Instant) -> bool {
         let Some(report) = &self.last_report else { return true };
         let is_idle = machine.active_operation().is_none_or(|operation| operation.step == OperationStep::Asleep)
@@ -224,7 +228,7 @@ impl ObservedState {
             // BMCs lock an account after a few failed logins.
             Err(error) if error.name == UNAUTHORIZED => Duration::from_secs(600),
             _ if is_idle => Duration::from_secs(60),
-            // The power state is about to change.
+            // A step has just begun or a command was just sent, so the power state is about to change.
             Ok(_) if self.time_since_last_action(now) < COMMAND_INTERVAL => Duration::from_millis(500),
             _ => Duration::from_secs(10),
         };

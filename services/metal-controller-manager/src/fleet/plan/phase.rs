@@ -8,7 +8,8 @@ use crate::fleet::reason::{Event, Reason, reason};
 
 const WAKE_FAILED_MESSAGE: &str = "it was to wake, but has no Ready Node; look at its console";
 
-/// Returns the phase and the condition Ready, which is true if it is `Ok`. `status` is the rest of the new status.
+/// Returns the phase and the reason of the condition Ready, as `Ok` if the condition is True and as `Err` if it is
+/// False. `status` is the new status, whose other fields are already set.
 pub fn phase_and_readiness(
     context: &MachineContext<'_>,
     status: &FleetStatus,
@@ -34,6 +35,7 @@ fn phase_and_unready_reason(context: &MachineContext<'_>, status: &FleetStatus) 
     match status.last_operation.as_ref().map(|operation| (operation.cause, operation.step)) {
         Some((Cause::Sleep, Asleep)) if !has_node => ("Asleep", reason("Asleep", "no pod needs it")),
         Some((Cause::Sleep, PoweringOn)) if !has_node => ("Asleep", reason("Waking", "it is being started")),
+        // A server that is off because of `spec.power` is shown as Asleep too.
         Some((Cause::Repair | Cause::Request, Fenced | PoweringOn)) if machine.is_planned_outage() => {
             ("Asleep", node_reason)
         }

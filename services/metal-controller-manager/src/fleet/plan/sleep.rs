@@ -2,8 +2,8 @@
 //! start it again when the autoscaler needs it.
 //!
 //! The steps are ShuttingDown, Asleep, PoweringOn, and then Succeeded or Failed. If the shutdown hangs, PoweringOff
-//! comes before Asleep. The Node is deleted before Asleep is recorded, so any Node after that is new and has not been
-//! drained.
+//! comes before Asleep. The Node is deleted before Asleep is recorded, so a Node that exists in a later step is new and
+//! has not been drained.
 
 use bmc::{Action, Power};
 use metal_api::{Cause, OperationStep, PowerPolicy};
@@ -14,7 +14,8 @@ use super::steps::{Decision, power_on_if_off};
 use crate::fleet::kinds::{Health, Node};
 use crate::fleet::reason::{Reason, reason};
 
-/// Returns true if the autoscaler wants the server to be off, and nothing speaks against that.
+/// Returns true if the autoscaler wants the server to be off, and the server is a worker whose power policy allows
+/// sleep.
 ///
 /// A Node without the autoscaler's taint has registered after the drain, and may have received pods since.
 pub fn is_wanted(context: &MachineContext<'_>) -> bool {
@@ -27,6 +28,8 @@ pub fn is_wanted(context: &MachineContext<'_>) -> bool {
 /// Begins an operation for a server with a Ready Node. The server must either use Wake-on-LAN, or have a verified BMC
 /// that correctly reports it as on. Otherwise it might be impossible to start it again.
 pub fn begin(context: &MachineContext<'_>) -> Result<Decision, Reason> {
+    // A Wake-on-LAN server has no BMC to read, so its identity check fails with the reason `WAKE_ON_LAN`. This is the
+    // normal result for such a server, and does not prevent sleep.
     match context.verify_identity() {
         Err(error) if error.name != WAKE_ON_LAN => Err(error),
         Ok(()) if !context.bmc_reports(Power::On) => {
@@ -56,8 +59,8 @@ pub fn advance(context: &MachineContext<'_>, step: OperationStep) -> Result<Deci
     }
 }
 
-/// Handles the steps ShuttingDown and PoweringOff. machined is asked to shut the node down. The BMC is only used if
-/// that has not worked after [`SETTLE_TIME`], and never while the Node has pods that a drain would remove.
+/// Handles the steps ShuttingDown and PoweringOff. machined is asked to shut the node down. The BMC is only used if the
+/// shutdown has not finished after [`SETTLE_TIME`], and never while the Node has pods that a drain would remove.
 fn shutting_down(context: &MachineContext<'_>, step: OperationStep, node: &Node) -> Result<Decision, Reason> {
     if !node.is_shutdown_requested {
         return Ok(Decision::RequestShutdown);
@@ -70,17 +73,19 @@ fn shutting_down(context: &MachineContext<'_>, step: OperationStep, node: &Node)
         context.verify_identity()?;
         context.bmc_reports(Power::Off) && (has_stopped_reporting || node.is_shutting_down)
     };
-    // The pods of a deleted Node are started elsewhere. If the Node still has some, the BMC's reading is not proof
-    // enough that they have stopped: the kubelet must also have reported its shutdown, and been silent for a long time.
-    let have_pods_stopped =
-        context.observed.has_seen_shutdown && has_stopped_reporting && context.is_unchanged_for(SETTLE_TIME);
+    // The pods of a deleted Node are started elsewhere. If the Node still has pods, `seems_off` does not prove that
+    // they have stopped. The kubelet must also have reported its shutdown, and then been silent for `SETTLE_TIME`.
+    let have_pods_stopped = context.observed.has_seen_shutdown
+        && has_stopped_reporting
+        && context.step_and_readiness_unchanged_for(SETTLE_TIME);
     if seems_off && (evacuation == Evacuation::Complete || have_pods_stopped) {
         return Ok(if context.has_fresh_reading() { Decision::DeleteNode } else { Decision::Wait });
     }
     let is_cutting_power = step == OperationStep::PoweringOff && !context.is_node_ready();
-    if !is_cutting_power && !context.is_unchanged_for(SETTLE_TIME) {
+    if !is_cutting_power && !context.step_and_readiness_unchanged_for(SETTLE_TIME) {
         return Ok(Decision::Wait);
     }
+    // The shutdown is overdue. A Ready node is asked again through the BMC, and an unready one loses its power.
     match evacuation {
         Evacuation::NotChecked => Ok(Decision::Wait),
         Evacuation::Incomplete => Err(reason("NotEvacuated", "pods have come to the Node since it was drained")),
@@ -95,21 +100,22 @@ fn shutting_down(context: &MachineContext<'_>, step: OperationStep, node: &Node)
 
 /// Handles the step PoweringOn.
 ///
-/// machined cannot abort a shutdown. A Ready Node that still has the request may therefore be about to go down. The
-/// request is only removed once the shutdown is visible, or once the node has clearly ignored it.
+/// machined cannot abort a shutdown. A Ready Node that still has the shutdown request (an annotation) may therefore be
+/// about to go down. The request is only removed once the shutdown is visible, or once the node has ignored the request
+/// for [`SETTLE_TIME`].
 fn waking(context: &MachineContext<'_>) -> Result<Decision, Reason> {
     let is_ready = context.is_node_ready();
     if let Some(node) = context.node
         && node.is_shutdown_requested
     {
-        let has_ignored_request = is_ready && context.is_unchanged_for(SETTLE_TIME);
+        let has_ignored_request = is_ready && context.step_and_readiness_unchanged_for(SETTLE_TIME);
         if node.is_shutting_down || has_ignored_request {
             return Ok(Decision::CancelShutdown);
         }
     } else if is_ready {
         return Ok(Decision::Enter(OperationStep::Succeeded));
     }
-    if !is_ready && context.is_unchanged_for(context.boot_timeout()) {
+    if !is_ready && context.step_and_readiness_unchanged_for(context.boot_timeout()) {
         return Ok(Decision::Enter(OperationStep::Failed));
     }
     power_on_if_off(context)

@@ -35,7 +35,7 @@ pub fn of_machine(context: &MachineContext<'_>, decision: &Result<Decision, Reas
     }
     status.node_name = None;
     if let Some(node) = context.node {
-        // A Node that registers again lacks its role label for a moment, so this is never set back to false.
+        // A Node that registers again lacks its role label for a moment, so `control_plane` is never set back to false.
         status.control_plane |= node.is_control_plane;
         if identity::mismatched_field(context.machine, node).is_none() {
             status.node_name = Some(node.metadata.name.clone());
@@ -47,7 +47,7 @@ pub fn of_machine(context: &MachineContext<'_>, decision: &Result<Decision, Reas
     let (phase, ready) = phase::phase_and_readiness(context, &status);
     phase.clone_into(&mut status.phase);
     let now = context.snapshot.time;
-    // Ready causes no warning, because whatever changes it has an Event of its own.
+    // The warning for Ready is discarded, because each cause of a change has its own Event.
     set_condition(&mut status.conditions, "Ready", ready, now);
     let power_control = context.power_control.clone().map(|()| reason("Verified", ""));
     let progress = match blocking_reason(context, decision) {
@@ -61,6 +61,7 @@ pub fn of_machine(context: &MachineContext<'_>, decision: &Result<Decision, Reas
             events.push(warning);
         }
     }
+    // PowerControl and Blocked often report the same problem.
     events.dedup();
     (status, events)
 }
@@ -126,6 +127,7 @@ fn power_status(context: &MachineContext<'_>) -> Option<PowerStatus> {
         |read_time: &str| context.has_fresh_reading() && !snapshot.is_recent(read_time, READ_TIME_INTERVAL);
     let read_time = match old {
         Some(old) if old.state == state && !is_renewal_due(&old.read_time) => old.read_time.clone(),
+        // This converts the monotonic time of the reading to the wall clock.
         _ => rfc3339(snapshot.time - (snapshot.now - read_at)),
     };
     Some(PowerStatus { state, read_time, contradicted: context.is_bmc_contradicted })
@@ -141,6 +143,7 @@ fn set_condition(
 ) -> Option<Event> {
     let has_failed = check.is_err();
     let (Ok(reason) | Err(reason)) = check;
+    // A new leader keeps the old condition until it has read the BMC.
     if reason.name == NOT_READ {
         return None;
     }
@@ -157,6 +160,7 @@ fn set_condition(
     let is_new_reason = condition.reason != reason.name;
     reason.name.clone_into(&mut condition.reason);
     condition.message.clone_from(&reason.message);
+    // A shared UUID passes the identity check, but still deserves a warning.
     let is_problem = reason.name == SHARED_UUID || (has_failed && !REASONS_WITHOUT_EVENT.contains(&reason.name));
     (is_new_reason && is_problem).then(|| Event::warning(reason.name, reason.message))
 }

@@ -1,8 +1,8 @@
 //! The state machine that decides what happens next to one Machine.
 //!
-//! A power cycle is called an *operation*, and its current step is stored in `status.lastOperation`. A pass either
-//! records a step or acts on the step that is recorded, never both. A new leader can therefore always tell what its
-//! predecessor may have done.
+//! A power cycle is called an *operation*, and its current step is stored in `status.lastOperation`. A pass (one run of
+//! the plan) either records a step or acts on the step that is recorded, never both. A new leader can therefore always
+//! tell what its predecessor may have done.
 //!
 //! This file handles repairs and `spec.power: Off`. Their steps are:
 //!
@@ -26,7 +26,8 @@ use super::{install, sleep};
 use crate::fleet::kinds::{Health, TaintOwner};
 use crate::fleet::reason::{Reason, reason};
 
-/// A repair that is needed within this time after the previous operation counts as a further attempt.
+/// A repair that is needed within this time after the previous operation counts as a retry, and towards
+/// `repair.retries`.
 const RETRY_WINDOW: Duration = Duration::from_secs(3600);
 /// The time within which a change of a Node is expected to appear in the cache.
 const MAX_CACHE_LAG: Duration = Duration::from_secs(30);
@@ -100,8 +101,8 @@ fn idle(context: &MachineContext<'_>) -> Result<Decision, Reason> {
     if sleep::is_wanted(context) && is_ready {
         return sleep::begin(context);
     }
-    // A shutdown request can outlive its operation if the cache of Nodes showed it late. The operation is then
-    // reopened, so that the server is started again after its shutdown.
+    // If the cache of Nodes lags, a Sleep operation can end while its shutdown request is still on the Node. The
+    // operation is then reopened, so that the server is started again after its shutdown.
     if context.node.is_some_and(|node| node.is_shutdown_requested && (is_ready || node.is_shutting_down))
         && machine.operation_cause() == Some(Cause::Sleep)
     {
@@ -110,9 +111,10 @@ fn idle(context: &MachineContext<'_>) -> Result<Decision, Reason> {
     let has_failed = |cause: Cause| {
         machine.operation_step() == Some(OperationStep::Failed) && machine.operation_cause() == Some(cause)
     };
+    // A repair that has used up its retries is not begun again.
     let repair = if has_failed(Cause::Repair) { Ok(Decision::Wait) } else { begin_repair(context) };
-    // The autoscaler still waits for a server whose Sleep operation was replaced, for example by that of an erase
-    // request which was then withdrawn.
+    // The autoscaler still waits for a server whose Sleep operation was replaced, for example by an Install operation
+    // whose erase request was then withdrawn.
     let has_missed_wake_up = machine.should_wake() && context.node.is_none() && !machine.is_provisioning();
     let has_failed_to_wake = has_failed(Cause::Sleep) && !sleep::is_wanted(context);
     let should_be_on = machine.spec.power == PowerPolicy::On || has_missed_wake_up || has_failed_to_wake;
@@ -159,7 +161,7 @@ fn repair_or_power_on(context: &MachineContext<'_>, repair: Result<Decision, Rea
     if context.bmc_reports(Power::Off) {
         return Ok(Decision::Send(Action::On));
     }
-    if repair.is_ok() && context.bmc_reports(Power::Changing) && context.is_unchanged_for(SETTLE_TIME) {
+    if repair.is_ok() && context.bmc_reports(Power::Changing) && context.step_and_readiness_unchanged_for(SETTLE_TIME) {
         return Err(reason("NotConfirmed", "the BMC reports neither On nor Off"));
     }
     repair
@@ -178,7 +180,7 @@ fn shutting_down(context: &MachineContext<'_>) -> Result<Decision, Reason> {
         return Ok(Decision::Enter(OperationStep::PoweringOff));
     }
     // With a stale cache, two control-plane machines can both begin an operation, and then block each other. Cancelling
-    // lets this one count towards the quorum again. Its operation begins anew as soon as the quorum allows.
+    // lets this machine count towards the quorum again. Its operation begins again as soon as the quorum allows.
     if context.quorum.is_err() && context.bmc_reports(Power::On) && context.has_settled() {
         return Ok(Decision::Enter(OperationStep::Cancelled));
     }
@@ -197,6 +199,7 @@ fn ensure_powered_off(context: &MachineContext<'_>, once_off: Decision) -> Resul
     }
     if context.observed.power_off_confirmed() {
         context.verify_identity()?;
+        // The Node confirms the power-off by becoming Unknown, which means that its kubelet has stopped reporting.
         if context.node.is_some_and(|node| node.health != Health::Unknown) {
             let overdue = reason("StillRunning", "the BMC reports Off, but the kubelet still reports too");
             return wait_until_overdue(context, overdue);
@@ -245,10 +248,13 @@ fn fenced(context: &MachineContext<'_>) -> Result<Decision, Reason> {
     }
     let evacuation = context.observed.evacuation();
     if (context.node.is_none() || evacuation == Evacuation::Complete) && !context.wants_off() {
+        // A recent ForceOff may still be pending, and could cut the power after the server has been started.
         if !context.bmc_reports(Power::Off) && !context.has_settled() {
             return Ok(Decision::Wait);
         }
         let attempts = context.machine.active_operation().map_or(0, |operation| operation.attempts);
+        // `attempts` includes the first repair, which is not a retry. The server is fenced once more after the last
+        // retry, so that it is left off.
         let has_no_retries_left = context.repair_policy().is_some_and(|policy| attempts > policy.retries + 1);
         let step = if has_no_retries_left { OperationStep::Failed } else { OperationStep::PoweringOn };
         return Ok(Decision::Enter(step));
@@ -271,7 +277,8 @@ fn powering_on(context: &MachineContext<'_>) -> Result<Decision, Reason> {
     let step_since = context.observed.step_since;
     let is_on = context.bmc_reports(Power::On);
     let is_back = match context.node {
-        // A Node stays Ready for a while after it has lost power, so that alone proves nothing at first.
+        // A Node stays Ready for a while after it has lost power, so Ready counts only if the BMC reports On or
+        // `SETTLE_TIME` has passed.
         Some(_) => context.is_node_ready() && (is_on || context.has_elapsed(step_since, SETTLE_TIME)),
         None => is_on,
     };

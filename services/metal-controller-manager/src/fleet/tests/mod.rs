@@ -49,6 +49,7 @@ async fn start(cluster: &Cluster) -> Rack {
         let metadata = json!({"namespace": "default", "name": name(index)});
         cluster.create(PODS, json!({"metadata": metadata, "spec": {"nodeName": name(index)}}));
     }
+    // These are "user" and "secret" in base64.
     let credentials = json!({"username": "dXNlcg==", "password": "c2VjcmV0"});
     cluster.create(SECRETS, json!({"metadata": {"namespace": SECRET_NAMESPACE, "name": "bmc"}, "data": credentials}));
     let rack = Rack::start(cluster);
@@ -65,7 +66,7 @@ async fn start(cluster: &Cluster) -> Rack {
     }
     let repair = json!({"after": format!("{}s", REPAIR_AFTER.as_secs()), "maxUnhealthy": MAX_UNHEALTHY});
     cluster.create(MACHINE_POOLS, json!({"metadata": {"name": "all"}, "spec": {"selector": {}, "repair": repair}}));
-    // This plays kube-controller-manager, which force-deletes the pods of a Node that is out of service.
+    // This simulates kube-controller-manager, which force-deletes the pods of a Node that is out of service.
     cluster.add_actor(Duration::from_secs(10), |cluster| {
         for node in cluster.list::<Node>().iter().filter(|node| node.out_of_service.is_some()) {
             cluster.delete(PODS, "default", &node.metadata.name);
@@ -128,6 +129,8 @@ async fn wait_until_back(cluster: &Cluster, index: usize) {
 
 async fn dead_nodes_are_repaired(cluster: &Cluster) {
     let rack = start(cluster).await;
+    // Server 4 is a worker, and server 1 belongs to the control plane. The status fields of other controllers must
+    // survive the repair.
     let other_fields = json!({"autoscaler": {"reason": "MinOn"}, "inventory": {"processors": 4}});
     patch_machine(cluster, 4, &json!({"status": other_fields}));
     let before = machine(cluster, 4).status;
@@ -157,9 +160,11 @@ async fn a_running_server_is_not_tainted(cluster: &Cluster) {
     wait_until_back(cluster, 5).await;
 }
 
-/// One of the three Machines that fail has a value which only a later release knows. It must count all the same.
+/// One of the three Machines that fail has a value which only a later release knows. That Machine must still count as
+/// unhealthy.
 async fn a_large_outage_stops_repairs(cluster: &Cluster) {
     let rack = start(cluster).await;
+    // A later release replaces the CustomResourceDefinition, and adds the value "Later" for `spec.power`.
     let mut later = Machine::definition();
     later["metadata"]["annotations"] = json!({"metal.corten.dev/release": "999.0.0"});
     let power = "/spec/versions/0/schema/openAPIV3Schema/properties/spec/properties/power/enum";
@@ -170,8 +175,10 @@ async fn a_large_outage_stops_repairs(cluster: &Cluster) {
         rack.server(index).is_hung = true;
     }
     wait_until_blocked(cluster, 4, "TooManyUnhealthy").await;
+    // This is long enough for a wrong repair to begin.
     sleep(3 * REPAIR_AFTER).await;
     assert!((0..SERVERS).all(|index| rack.server(index).power_offs == 0));
+    // One server recovers, which brings the pool within `MAX_UNHEALTHY`. Only the readable Machine is then repaired.
     rack.server(5).is_hung = false;
     wait_until_back(cluster, 4).await;
     assert_eq!([5, 6].map(|index| rack.server(index).power_offs), [0, 0]);
@@ -186,14 +193,15 @@ async fn the_quorum_survives_requests_to_power_off(cluster: &Cluster) {
     let fenced = || [1, 2].into_iter().find(|index| machine(cluster, *index).status.fleet.phase == "Asleep");
     cluster.wait_until("one of the two is off", || fenced().is_some()).await;
     let first = fenced().unwrap();
-    let second = 3 - first;
+    let second = if first == 1 { 2 } else { 1 };
     wait_until_blocked(cluster, second, "Quorum").await;
     set_power(first, "Auto");
     wait_until_back(cluster, first).await;
     cluster.wait_until("the other one is off", || fenced() == Some(second)).await;
 }
 
-/// The Node of the dead machine stays Ready at first, so only asking its API server can save the quorum.
+/// The Node of the dead machine stays Ready at first, so the controller only learns of the failure by asking that
+/// machine's API server before it powers off another.
 async fn the_quorum_survives_an_unnoticed_failure(cluster: &Cluster) {
     let rack = start(cluster).await;
     let is_verified = || {
@@ -203,6 +211,7 @@ async fn the_quorum_survives_an_unnoticed_failure(cluster: &Cluster) {
     cluster.wait_until("the BMC is verified", is_verified).await;
     rack.server(1).is_hung = true;
     patch_machine(cluster, 2, &json!({"spec": {"power": "Off"}}));
+    // The simulated BMC fails the test if server 2 is powered off while server 1 is down.
     sleep(3 * REPAIR_AFTER).await;
     patch_machine(cluster, 2, &json!({"spec": {"power": "Auto"}}));
     wait_until_back(cluster, 1).await;

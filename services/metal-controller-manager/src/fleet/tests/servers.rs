@@ -43,7 +43,7 @@ impl Server {
         self.is_on && !self.is_hung && !self.is_partitioned && Instant::now() >= self.booted_at
     }
 
-    /// Lets time pass. Returns true if the readiness of the server's Node changes.
+    /// Updates the server to the current time. Returns true if the readiness of the server's Node changes.
     fn advance(&mut self) -> bool {
         let now = Instant::now();
         match self.pending.take_if(|(_, due)| *due <= now) {
@@ -75,7 +75,7 @@ pub struct Rack {
 }
 
 impl Rack {
-    /// Creates healthy servers, and spawns the task that plays their firmware and updates their Nodes.
+    /// Creates healthy servers, and spawns the task that simulates their firmware and updates their Nodes.
     pub fn start(cluster: &Cluster) -> Self {
         let healthy = |_| Server {
             is_on: true,
@@ -98,7 +98,8 @@ impl Rack {
         MutexGuard::map(self.servers.lock(), |servers| &mut servers[index])
     }
 
-    /// Returns a function that tells whether a server is on. Unlike the `Rack`, it can be stored in the cluster.
+    /// Returns a function that tells whether a server is on. Unlike the `Rack`, the function holds no reference to the
+    /// cluster, so storing it in the cluster creates no reference cycle.
     pub fn power_probe(&self) -> impl Fn(usize) -> bool + Send + 'static {
         let servers = Arc::clone(&self.servers);
         move |index| servers.lock()[index].is_on
@@ -159,7 +160,7 @@ pub struct SimulatedBmc {
 }
 
 impl SimulatedBmc {
-    /// Delays an answer, and sometimes loses it.
+    /// Delays an answer by up to two seconds, and loses one answer in 20.
     async fn answer<T>(&self, value: T) -> Result<T, Error> {
         self.rack.cluster.sleep_up_to(Duration::from_secs(2)).await;
         if self.rack.cluster.random(20) == 0 { Err(Error::Timeout) } else { Ok(value) }
@@ -181,6 +182,7 @@ impl PowerControl for SimulatedBmc {
             self.rack.assert_power_off_is_safe(self.index);
             self.rack.server(self.index).power_offs += 1;
         }
+        // A real BMC takes up to about ten seconds to carry out a command.
         let due = Instant::now() + Duration::from_secs(self.rack.cluster.random(11) as u64);
         {
             let mut server = self.rack.server(self.index);

@@ -1,11 +1,15 @@
-//! Scenarios in which machined waits for a server to boot from the network. In a history, `Network!` is a power-on
-//! with the override for a network boot.
+//! Scenarios in which machined waits for a server to boot from the network.
+//!
+//! `expect` runs for an hour, and then checks the server's *history* since the last check and the reason of its
+//! condition Blocked. A history lists the recorded steps, the power commands (ending in `!`), and the changes of the
+//! Node. `Network!` is a power-on with the override for a network boot.
 
 use metal_api::ProvisioningStep;
 
 use super::*;
 
-/// Returns a cluster in which machined awaits a server that is on.
+/// Returns a cluster in which machined waits for the worker to boot from the network. The worker is on, but has no
+/// operating system and no Node. `erase` is its `spec.erase`.
 fn awaited(erase: Option<&str>) -> World {
     let mut world = World::new(8, 3);
     (world.servers[WORKER].is_blank, world.servers[WORKER].has_no_node) = (true, true);
@@ -29,6 +33,7 @@ fn a_server_is_started_if_it_is_off_and_accepted() {
 #[test]
 fn an_erase_request_cuts_the_power_once_whoever_leads() {
     let cycle = "PoweringOff ForceOff! PoweringOn Network!";
+    // A new leader takes over after each entry of the history in turn.
     for entry in cycle.split(' ') {
         let mut world = awaited(Some("serial"));
         until(&mut world, entry);
@@ -36,6 +41,7 @@ fn an_erase_request_cuts_the_power_once_whoever_leads() {
         expect(&mut world, WORKER, cycle, "None");
         world.machine(WORKER).spec.erase = Some("serial#2".into());
         expect(&mut world, WORKER, cycle, "None");
+        // The second request has had its power cycle, so a retry of the provisioning causes no further one.
         for (step, history) in [(ProvisioningStep::Failed, "Cancelled"), (ProvisioningStep::Booting, "")] {
             world.set_provisioning_step(WORKER, step);
             expect(&mut world, WORKER, history, "None");
@@ -45,6 +51,7 @@ fn an_erase_request_cuts_the_power_once_whoever_leads() {
 
 #[test]
 fn any_doubt_prevents_the_power_cycle_of_an_erase_request() {
+    // The columns are a change to the cluster, the expected history, and the expected reason of Blocked.
     let table: [(Change, &str, &str); 8] = [
         (
             |world| {
@@ -54,6 +61,7 @@ fn any_doubt_prevents_the_power_cycle_of_an_erase_request() {
             "",
             "NotConfirmed",
         ),
+        // The server registers a Node, so it is in use.
         (|world| world.servers[WORKER].is_blank = false, "", "None"),
         (|world| world.machine(WORKER).status.fleet.control_plane = true, "", "None"),
         (
@@ -66,6 +74,7 @@ fn any_doubt_prevents_the_power_cycle_of_an_erase_request() {
         (|world| world.machine(WORKER).spec.paused = true, "", "Paused"),
         (|world| world.servers[WORKER].bmc = BmcBehavior::Miswired(6), "", "WrongServer"),
         (|world| (world.servers[WORKER].has_ipmi, world.machine(WORKER).spec.uuid) = (true, None), "", "Unverified"),
+        // Wake-on-LAN cannot cut the power, so the server only gets a power-on.
         (|world| world.use_wake_on_lan(WORKER), "PoweringOn On!", "None"),
     ];
     for (change, history, blocked) in table {
@@ -87,6 +96,7 @@ fn a_joining_node_is_not_repaired() {
 fn the_phase_follows_the_installation() {
     let mut world = awaited(None);
     world.machine(WORKER).spec.accepted = false;
+    // `expected` is the phase, followed by the reason of the condition Ready.
     for (step, expected) in [
         (ProvisioningStep::Discovered, "Discovered NotAccepted"),
         (ProvisioningStep::Booting, "Installing Provisioning"),
@@ -99,6 +109,7 @@ fn the_phase_follows_the_installation() {
         let status = &world.machine(WORKER).status.fleet;
         assert_eq!(format!("{} {}", status.phase, status.conditions[0].reason), expected);
     }
+    // Once the server has registered a Node, its Machine is accepted automatically.
     world.servers[WORKER].is_blank = false;
     world.pass();
     let writes = plan(&world.view(), &mut HashMap::new()).writes;

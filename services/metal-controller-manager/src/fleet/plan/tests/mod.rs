@@ -22,12 +22,15 @@ use world::{World, mac, parse, pool, uuid};
 
 /// The index of the worker that most scenarios are about.
 const WORKER: usize = 7;
+/// The history of a server until it is off and its Node has the out-of-service taint.
 const FENCED: &str = "PoweringOff ForceOff! Fenced taint";
+/// The history of a fenced server that is started again.
 const RETURNED: &str = "PoweringOn On! Succeeded untaint";
 
 type Change = fn(&mut World);
 
-/// Returns a cluster in which the worker has just hung, some time after `prepare`.
+/// Returns a cluster in which the worker has just hung. `prepare` is applied six minutes earlier, which is long enough
+/// for the controller to detect a BMC that wrongly reports Off.
 fn hung(prepare: Change) -> World {
     let mut world = World::new(8, 3);
     prepare(&mut world);
@@ -44,7 +47,7 @@ fn until(world: &mut World, entry: &str) {
     }
 }
 
-/// Runs on for an hour, and compares the history and the reason of the condition Blocked.
+/// Runs for another hour, checks a server's history and the reason of its condition Blocked, and clears the history.
 #[track_caller]
 fn expect(world: &mut World, index: usize, history: &str, blocked: &str) {
     world.run(60);
@@ -54,6 +57,7 @@ fn expect(world: &mut World, index: usize, history: &str, blocked: &str) {
     world.history[index].clear();
 }
 
+/// Disconnects servers from the control plane until the time `until`, in seconds.
 fn cut_off(world: &mut World, servers: std::ops::Range<usize>, until: u64) {
     for server in &mut world.servers[servers] {
         server.cut_off_until = until;
@@ -62,6 +66,7 @@ fn cut_off(world: &mut World, servers: std::ops::Range<usize>, until: u64) {
 
 #[test]
 fn an_unready_node_is_fenced_and_returns() {
+    // None of these variations changes the course of the repair.
     let table: [Change; 7] = [
         |_| {},
         |world| world.servers[WORKER].bmc = BmcBehavior::Slow,
@@ -80,6 +85,8 @@ fn an_unready_node_is_fenced_and_returns() {
 
 #[test]
 fn doubts_and_limits_prevent_a_repair_and_say_so() {
+    // Each row is a change that prevents the repair, and the expected reason of Blocked. The second argument of `pool`
+    // is `maxUnhealthy`, which is otherwise 25%. The controller runs on server 0, and 6 is another worker.
     let table: &[(Change, &str)] = &[
         (|world| world.api.pools.clear(), "NoPolicy"),
         (|world| world.api.pools.push(pool("other", json!(1))), "SeveralPools"),
@@ -120,6 +127,7 @@ fn doubts_and_limits_prevent_a_repair_and_say_so() {
 
 #[test]
 fn without_a_confirmed_off_there_is_no_taint() {
+    // The columns are the BMC's behavior, the server's fault, and the expected reason of Blocked.
     for (bmc, fault, blocked) in [
         (BmcBehavior::IgnoresCommands, Fault::Hung, "NotConfirmed"),
         (BmcBehavior::Stuck(Power::Changing), Fault::Hung, "NotConfirmed"),
@@ -128,6 +136,7 @@ fn without_a_confirmed_off_there_is_no_taint() {
         let mut world = hung(|_| {});
         (world.servers[WORKER].bmc, world.servers[WORKER].fault) = (bmc, Some(fault));
         expect(&mut world, WORKER, "PoweringOff ForceOff!", blocked);
+        // The server recovers by itself, and a new leader cancels the repair.
         (world.servers[WORKER].bmc, world.servers[WORKER].fault) = (BmcBehavior::IgnoresCommands, None);
         world.elect(0);
         expect(&mut world, WORKER, "Cancelled", "None");
@@ -140,6 +149,7 @@ fn a_new_leader_goes_on_from_any_step() {
         let mut world = hung(|_| {});
         until(&mut world, entry);
         world.elect(1);
+        // A new leader confirms the power-off again before it adds the taint.
         let fenced = if entry == "Fenced" { "PoweringOff ForceOff! Fenced ForceOff! taint" } else { FENCED };
         expect(&mut world, WORKER, &format!("{fenced} {RETURNED}"), "None");
     }
@@ -164,6 +174,7 @@ fn a_server_is_not_started_while_the_cache_lacks_its_new_taint() {
     until(&mut world, "taint");
     world.history[WORKER].clear();
     world.machine(WORKER).spec.power = PowerPolicy::Auto;
+    // The taint is hidden for one pass, as if the cache lagged.
     let taint = world.node(WORKER).out_of_service.take();
     world.pass();
     world.node(WORKER).out_of_service = taint;
@@ -182,6 +193,7 @@ fn a_server_is_left_off_after_the_last_retry() {
 #[test]
 fn the_last_to_return_from_an_outage_is_spared() {
     let mut world = World::new(8, 3);
+    // Three workers return after 1000 seconds. The last one follows 200 seconds later, within its new grace period.
     cut_off(&mut world, 4..7, 1000);
     cut_off(&mut world, 7..8, 1200);
     expect(&mut world, WORKER, "", "None");
@@ -193,6 +205,7 @@ fn power_follows_the_spec_within_the_quorum() {
     for index in [1, 2, WORKER] {
         world.machine(index).spec.power = PowerPolicy::Off;
     }
+    // Servers 1 and 2 belong to the control plane of three, so only one of them may be off at a time.
     let asleep = format!("ShuttingDown SoftOff! {FENCED}");
     expect(&mut world, WORKER, &asleep, "None");
     expect(&mut world, 1, &asleep, "None");
@@ -234,6 +247,7 @@ fn a_machine_that_cannot_be_decoded_is_left_alone_and_not_relied_on_for_the_quor
 fn wake_on_lan_needs_no_reading_and_a_wrong_password_is_rarely_tried() {
     let mut world = hung(|world| world.servers[WORKER].bmc = BmcBehavior::WrongPassword);
     expect(&mut world, WORKER, "", "Unauthorized");
+    // The password is tried once every ten minutes during the 66 minutes of the test.
     assert_eq!(world.servers[WORKER].bmc_jobs, 7);
     let spec = &mut world.machine(WORKER).spec;
     (spec.bmc.as_mut().unwrap().url, spec.power) = ("wol://192.0.2.255".into(), PowerPolicy::On);
@@ -246,6 +260,7 @@ fn a_node_gets_its_own_machine_and_cannot_change_it() {
     let status = json!({"nodeInfo": {"systemUUID": uuid(10).to_uppercase()}});
     let node = parse::<Node>(&json!({"metadata": {"name": "new", "annotations": annotations}, "status": status}));
     assert_eq!(node.health, Health::NotReady);
+    // Each row is a Machine's spec and the fields that are copied from the Node. A mismatch copies nothing.
     for (spec, expected) in [
         (json!({}), Some(json!({"macs": [mac(1)], "uuid": uuid(10)}))),
         (json!({"macs": [mac(1), mac(2)]}), Some(json!({"uuid": uuid(10)}))),

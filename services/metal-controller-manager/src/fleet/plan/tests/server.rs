@@ -4,6 +4,11 @@ use bmc::{Action, Power};
 
 use crate::fleet::kinds::{Health, Node};
 
+const BOOT_SECONDS: u64 = 120;
+const SHUTDOWN_SECONDS: u64 = 30;
+/// The time without a heartbeat after which the health of a Node becomes Unknown.
+const NODE_GRACE_SECONDS: u64 = 50;
+
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub enum BmcBehavior {
     #[default]
@@ -22,8 +27,9 @@ pub enum BmcBehavior {
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Fault {
+    /// The operating system has crashed. A power cycle fixes it.
     Hung,
-    /// The server and its store member run, but its kubelet says that it is not ready.
+    /// The server runs, and can vote in the control plane's quorum, but its kubelet says that it is not ready.
     KubeletNotReady,
     /// No power cycle helps.
     Broken,
@@ -34,24 +40,33 @@ pub struct Server {
     pub bmc: BmcBehavior,
     pub fault: Option<Fault>,
     pub is_off: bool,
+    /// The time until which the server cannot reach the control plane.
     pub cut_off_until: u64,
     /// The BMC uses IPMI, which reports no MAC addresses.
     pub has_ipmi: bool,
+    /// A pod stays on the Node even after the out-of-service taint has been added.
     pub has_stuck_pod: bool,
     /// The server runs a pod that must not run twice.
     pub has_workload: bool,
     pub has_no_node: bool,
+    /// machined ignores the annotation that requests a shutdown.
     pub ignores_annotation: bool,
     /// The server has no operating system, so it registers no Node when it starts.
     pub is_blank: bool,
     pub boots_from_network: bool,
     /// The time at which the shutdown in progress ends.
     pub halts_at: Option<u64>,
+    /// The command that the BMC has accepted, and the time at which it takes effect.
     pub pending: Option<(Action, u64)>,
+    /// The number of jobs that have contacted the BMC.
     pub bmc_jobs: usize,
+    /// The last time at which the kubelet reported Ready.
     pub ready_at: u64,
+    /// The time at which the latest boot finishes. It also serves as the ID of that boot.
     boots_at: u64,
+    /// The value of `boots_at` when the kubelet last reported.
     reported_boot: u64,
+    /// The time of the kubelet's last report.
     heartbeat: u64,
 }
 
@@ -76,31 +91,42 @@ impl Server {
         }
     }
 
-    /// Plays the firmware, machined and the kubelet.
+    /// Simulates the firmware, machined and the kubelet.
     pub fn advance(&mut self, time: u64, node: &mut Node) {
         let (is_off, is_hung) = (self.is_off, self.fault == Some(Fault::Hung));
-        self.is_off |= self.halts_at.take_if(|due| is_off || (*due <= time && !is_hung)).is_some();
+        // A shutdown ends when it is due or the power is cut. A hung server never finishes it.
+        if self.halts_at.take_if(|due| is_off || (*due <= time && !is_hung)).is_some() {
+            self.is_off = true;
+        }
         node.health = self.health(time, node.health);
         node.is_shutting_down &= node.health != Health::Unknown;
+        // The rest only happens if the kubelet has just reported.
         if self.heartbeat != time {
             return;
         }
+        // The kubelet registers a new Node, which has no taints and gets pods at once.
         if std::mem::take(&mut self.has_no_node) {
             (node.is_to_be_deleted, node.is_shutdown_requested, node.out_of_service) = (false, false, None);
             self.has_workload = true;
         }
-        node.is_shutdown_requested &= std::mem::replace(&mut self.reported_boot, self.boots_at) == self.boots_at;
+        // A shutdown request only applies to the boot for which it was made.
+        if self.reported_boot != self.boots_at {
+            self.reported_boot = self.boots_at;
+            node.is_shutdown_requested = false;
+        }
         node.is_shutting_down = node.is_shutdown_requested && !self.ignores_annotation;
         if node.is_shutting_down {
-            (node.health, self.halts_at) = (Health::NotReady, Some(time + 30));
+            (node.health, self.halts_at) = (Health::NotReady, Some(time + SHUTDOWN_SECONDS));
         }
     }
 
-    /// Carries out a command that is due, and returns the health of the Node, which lags by the grace period.
+    /// Carries out a command that is due, and returns the health of the Node, which stays at `before` for
+    /// [`NODE_GRACE_SECONDS`] after the last heartbeat.
     fn health(&mut self, time: u64, before: Health) -> Health {
         match self.pending.take_if(|(_, due)| *due <= time) {
-            Some((Action::On, _)) if self.is_off => (self.is_off, self.boots_at) = (false, time + 120),
+            Some((Action::On, _)) if self.is_off => (self.is_off, self.boots_at) = (false, time + BOOT_SECONDS),
             Some((Action::On, _)) | None => {}
+            // A power-off clears every fault except `Broken`.
             Some(_) => (self.is_off, self.fault) = (true, self.fault.filter(|fault| *fault == Fault::Broken)),
         }
         if !self.runs(time)
@@ -109,7 +135,7 @@ impl Server {
             || self.is_blank
             || self.boots_from_network
         {
-            return if time - self.heartbeat > 50 { Health::Unknown } else { before };
+            return if time - self.heartbeat > NODE_GRACE_SECONDS { Health::Unknown } else { before };
         }
         self.heartbeat = time;
         if self.fault.is_some() {

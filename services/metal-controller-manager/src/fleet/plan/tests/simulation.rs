@@ -15,11 +15,13 @@ const SIZE: usize = 1000;
 const CONTROL_PLANES: usize = 5;
 /// Servers that are not installed yet.
 const NEW: std::ops::Range<usize> = 800..860;
+/// Servers that the autoscaler puts to sleep and wakes.
 const AUTOSCALED: std::ops::Range<usize> = 400..700;
 
 #[test]
 fn no_machine_is_fenced_wrongly_and_the_quorum_stands() {
-    simulate(0, 18);
+    let (seed, minutes) = (0, 18);
+    simulate(seed, minutes);
 }
 
 #[test]
@@ -30,6 +32,7 @@ fn soak_other_seeds() {
     }
 }
 
+/// Builds a cluster in which some workers have slow or faulty BMCs, and the servers from 900 on share one UUID.
 fn build(random: &mut StdRng) -> World {
     let mut world = World::new(SIZE, CONTROL_PLANES);
     for index in CONTROL_PLANES..SIZE {
@@ -56,6 +59,7 @@ fn build(random: &mut StdRng) -> World {
     world
 }
 
+/// Injects faults for this many minutes, lets the cluster recover for half an hour, and checks the result.
 fn simulate(seed: u64, minutes: u64) {
     println!("seed {seed}");
     let mut random = StdRng::seed_from_u64(seed);
@@ -63,6 +67,7 @@ fn simulate(seed: u64, minutes: u64) {
     // A BMC that is stuck at Off can be detected only while its Node is Ready.
     world.run(10);
     for pass in 0..minutes * 60 / PASS {
+        // After nine minutes, 400 servers lose their connection for 400 to 500 seconds.
         if pass == 36 {
             for server in &mut world.servers[100..500] {
                 server.cut_off_until = world.time + random.random_range(400..500);
@@ -78,6 +83,7 @@ fn simulate(seed: u64, minutes: u64) {
         disturb_control_plane(&mut world, &mut random);
         world.pass();
     }
+    // The faults end here, and every server is allowed to run again.
     for index in 0..SIZE {
         world.set_sleep(index, false);
         let spec = &mut world.machine(index).spec;
@@ -99,7 +105,8 @@ fn check(world: &World) {
     for (index, server) in world.servers.iter().enumerate() {
         let machine = &world.api.machines[index];
         let (node, status) = (&world.api.nodes[index], &machine.status.fleet);
-        let is_reachable = matches!(server.bmc, BmcBehavior::Normal | BmcBehavior::Slow)
+        // IPMI reports no MAC addresses, so a server with IPMI and the shared UUID cannot be identified.
+        let is_controllable = matches!(server.bmc, BmcBehavior::Normal | BmcBehavior::Slow)
             && !(index >= 900 && server.has_ipmi)
             && !machine.uses_wake_on_lan();
         let is_explained = status.phase == "Fenced"
@@ -117,10 +124,12 @@ fn check(world: &World) {
         };
         let history = &world.history[index];
         assert!(
-            is_healthy || status.phase == "Failed" || (!is_reachable && is_explained),
+            is_healthy || status.phase == "Failed" || (!is_controllable && is_explained),
             "{index}: {server:?} {history:?} {status:?}"
         );
     }
+    // Each kind of operation must have happened often enough for the test to be meaningful. The entries stand for a
+    // fencing, a sleep, a cancelled shutdown request and a network boot.
     for (entry, least) in [("taint", 30), ("Asleep", 30), ("unannotate", 5), ("Network!", 10)] {
         let count = world.history.iter().flatten().filter(|recorded| *recorded == entry).count();
         println!("{entry}: {count}");
@@ -128,6 +137,7 @@ fn check(world: &World) {
     }
 }
 
+/// Puts a random server to sleep or wakes it. A tenth of the calls pick a server that is shutting down.
 fn autoscale(world: &mut World, random: &mut StdRng) {
     let leaving = Vec::from_iter(AUTOSCALED.filter(|index| world.api.nodes[*index].is_shutting_down));
     let chosen = leaving.choose(random).copied().filter(|_| random.random_bool(0.1));
@@ -144,6 +154,7 @@ fn autoscale(world: &mut World, random: &mut StdRng) {
     }
 }
 
+/// Simulates machined, which asks for the network boot of a random new server.
 fn provision(world: &mut World, random: &mut StdRng) {
     let index = random.random_range(NEW);
     if world.machine(index).status.provisioning.is_none() {
@@ -151,12 +162,13 @@ fn provision(world: &mut World, random: &mut StdRng) {
         world.set_provisioning_step(index, ProvisioningStep::Booting);
     }
     install(world);
-    // Not even machined's mistake may send a healthy machine to its installation.
+    // A server that has a Node must not be reinstalled, even if machined asks for it by mistake.
     let healthy = random.random_range(0..100);
     world.machine(healthy).spec.erase = Some("serial".into());
     world.set_provisioning_step(healthy, ProvisioningStep::Booting);
 }
 
+/// Advances the provisioning of all servers that [`provision`] may have chosen.
 fn install(world: &mut World) {
     for index in (0..100).chain(NEW) {
         let server = &mut world.servers[index];
@@ -194,16 +206,18 @@ fn disturb_worker(world: &mut World, random: &mut StdRng) {
 fn disturb_control_plane(world: &mut World, random: &mut StdRng) {
     let index = random.random_range(0..CONTROL_PLANES);
     let voters: Vec<usize> = world.voters().filter(|voter| world.servers[*voter].pending.is_none()).collect();
-    let has_ended = world.stale.is_some() && random.random_bool(0.2);
-    if has_ended || !voters.contains(&world.api.own_node.parse().unwrap()) || random.random_bool(0.01) {
+    // A new leader is elected if the old one has lost its connection or its server, and occasionally for no reason.
+    let stale_leader_steps_down = world.stale.is_some() && random.random_bool(0.2);
+    if stale_leader_steps_down || !voters.contains(&world.api.own_node.parse().unwrap()) || random.random_bool(0.01) {
         world.elect(*voters.choose(random).unwrap());
     }
     match random.random_range(0..120) {
-        // The injected faults alone never cost the quorum.
+        // A server only hangs if three of the five remain, so that the injected faults alone never break the quorum.
         0..3 if voters.len() > 3 => world.servers[index].fault = Some(Fault::Hung),
         3 => world.servers[index].fault = world.servers[index].fault.or(Some(Fault::KubeletNotReady)),
         4..8 => world.machine(index).spec.power = PowerPolicy::Off,
         8..16 => world.machine(index).spec.power = PowerPolicy::Auto,
+        // The leader loses its connection, which freezes its caches.
         16 => world.stale = Some(world.view()),
         _ => {}
     }

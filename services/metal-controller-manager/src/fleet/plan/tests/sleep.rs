@@ -1,5 +1,8 @@
-//! Scenarios in which the autoscaler puts a server to sleep and wakes it. In a history, `annotate` and `unannotate` set
-//! and remove the Node's shutdown annotation, and `delete` deletes the Node.
+//! Scenarios in which the autoscaler puts a server to sleep and wakes it.
+//!
+//! `expect` runs for an hour, and then checks the server's *history* since the last check and the reason of its
+//! condition Blocked. A history lists the recorded steps, the power commands (ending in `!`), and the changes of the
+//! Node. `annotate` and `unannotate` set and remove the Node's shutdown annotation, and `delete` deletes the Node.
 
 use super::*;
 
@@ -25,6 +28,7 @@ fn asleep() -> World {
 fn a_server_sleeps_and_wakes_whoever_leads() {
     let table: [Change; 3] =
         [|_| {}, |world| world.servers[WORKER].bmc = BmcBehavior::Slow, |world| world.use_wake_on_lan(WORKER)];
+    // For each kind of server, a new leader takes over after each entry of the history in turn.
     for (prepare, entry) in table.into_iter().flat_map(|prepare| ASLEEP.split(' ').map(move |entry| (prepare, entry))) {
         let mut world = drained(prepare);
         until(&mut world, entry);
@@ -41,10 +45,12 @@ fn a_server_sleeps_and_wakes_whoever_leads() {
 fn neither_the_grace_period_nor_a_reading_is_awaited() {
     let mut world = drained(|_| {});
     until(&mut world, "delete");
+    // The Node is deleted without waiting for its health to become Unknown.
     assert_eq!(world.node(WORKER).health, Health::NotReady);
     world.run(1);
     world.set_sleep(WORKER, false);
     world.pass();
+    // A reading of the BMC is in progress. The first pass replaces it with a power-on, and the second sends nothing.
     for observed in world.observed.values_mut() {
         observed.has_job = true;
     }
@@ -54,6 +60,7 @@ fn neither_the_grace_period_nor_a_reading_is_awaited() {
 
 #[test]
 fn a_server_wakes_in_the_middle_of_its_shutdown() {
+    // The columns are a change to the cluster, the history entry at which the server is woken, and the history after.
     let table: [(Change, &str, &str); 5] = [
         (|_| {}, "ShuttingDown", "PoweringOn Succeeded"),
         (|_| {}, "annotate", "PoweringOn unannotate On! Succeeded"),
@@ -67,6 +74,7 @@ fn a_server_wakes_in_the_middle_of_its_shutdown() {
         world.history[WORKER].clear();
         world.set_sleep(WORKER, false);
         expect(&mut world, WORKER, history, "None");
+        // A shutdown request that appears only after the operation has ended must reopen the operation.
         (world.node(WORKER).is_shutdown_requested, world.servers[WORKER].ignores_annotation) = (true, false);
         expect(&mut world, WORKER, "PoweringOn unannotate On! Succeeded", "None");
     }
@@ -74,6 +82,7 @@ fn a_server_wakes_in_the_middle_of_its_shutdown() {
 
 #[test]
 fn a_server_that_cannot_wake_or_is_not_drained_stays_on() {
+    // Each row is a change that prevents sleep, and the expected reason of Blocked.
     let table: [(Change, &str); 8] = [
         (|world| world.machine(WORKER).spec.bmc = None, "NoBMC"),
         (|world| world.servers[WORKER].bmc = BmcBehavior::Unreachable, "Unreachable"),
@@ -86,13 +95,15 @@ fn a_server_that_cannot_wake_or_is_not_drained_stays_on() {
     ];
     for (prepare, blocked) in table {
         let mut world = drained(prepare);
+        // The change is applied again, because `drained` sets `is_to_be_deleted` after it.
         prepare(&mut world);
         expect(&mut world, WORKER, "", blocked);
     }
 }
 
 #[test]
-fn the_bmc_is_a_late_fallback_and_never_under_pods() {
+fn the_bmc_ends_an_overdue_shutdown_only_after_the_pods_have_left() {
+    // Each row is a fault that prevents the shutdown, and the history once the Node's last pod has left.
     let table: [(Change, &str); 3] = [
         (|world| world.servers[WORKER].ignores_annotation = true, "SoftOff! delete"),
         (|world| world.servers[WORKER].fault = Some(Fault::Hung), "PoweringOff ForceOff! delete"),
@@ -116,7 +127,7 @@ fn the_bmc_is_a_late_fallback_and_never_under_pods() {
 }
 
 #[test]
-fn a_pod_that_tolerates_everything_only_delays_it() {
+fn a_pod_that_tolerates_everything_only_delays_the_sleep() {
     let mut world = drained(|_| {});
     world.servers[WORKER].has_workload = true;
     world.run(5);
@@ -137,6 +148,7 @@ fn a_server_that_starts_unasked_stays_on_until_it_is_drained_again() {
 
 #[test]
 fn a_server_that_does_not_come_back_has_failed_until_it_does() {
+    // The columns are a fault, the history and the reason of Blocked while it lasts, and the history once it is fixed.
     let table: [(Change, &str, &str, &str); 3] = [
         (|world| world.servers[WORKER].fault = Some(Fault::Broken), "On! Failed", "None", "Succeeded"),
         (

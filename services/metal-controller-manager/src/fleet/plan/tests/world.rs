@@ -19,18 +19,24 @@ use crate::fleet::reason::{Reason, reason};
 
 /// Seconds from one pass to the next.
 pub const PASS: u64 = 15;
+/// The value of `repair.after` that [`pool`] sets, in seconds.
+const REPAIR_AFTER: u64 = 300;
 
 /// The Machine and the Node of a server have its index as their name and UID.
 pub struct World {
+    /// The objects in the API server. A deleted Node stays in the list, and is marked by `Server::has_no_node`.
     pub api: Snapshot,
     pub servers: Vec<Server>,
+    /// Seconds since the start of the test.
     pub time: u64,
     /// The frozen caches of a leader that has lost its connection to the API server.
     pub stale: Option<Snapshot>,
-    /// The steps, power commands and changes of the Node that each server has gone through.
+    /// The steps, power commands and changes of the Node that each server has gone through. Commands end in `!`, and a
+    /// command that is repeated is listed once.
     pub history: Vec<Vec<String>>,
     control_planes: usize,
     pub observed: HashMap<String, ObservedState>,
+    /// The reports of the jobs of the last pass, with the UIDs of their Machines. The next pass receives them.
     reports: Vec<(String, JobReport)>,
 }
 
@@ -104,7 +110,7 @@ impl World {
         view
     }
 
-    /// Plays the autoscaler, and the pods that come at once to a Node without its taint.
+    /// Simulates the autoscaler's drain or wake-up. A Node gets pods as soon as the autoscaler's taint is removed.
     pub fn set_sleep(&mut self, index: usize, sleep: bool) {
         self.machine(index).status.autoscaler.get_or_insert_default().sleep = sleep;
         self.node(index).is_to_be_deleted = sleep;
@@ -117,15 +123,18 @@ impl World {
 
     pub fn use_wake_on_lan(&mut self, index: usize) {
         self.machine(index).spec.bmc.as_mut().unwrap().url = "wol://192.0.2.255".into();
+        // Like the real controller, the test forgets the old readings when the address of a BMC changes.
         self.observed.remove(&index.to_string());
         self.reports.retain(|(uid, _)| *uid != index.to_string());
     }
 
+    /// Starts a new leader on this server. It has none of the in-memory state of the old leader.
     pub fn elect(&mut self, leader: usize) {
         self.api.own_node = leader.to_string();
         (self.observed, self.reports, self.stale) = Default::default();
     }
 
+    /// Returns the control-plane servers that are running, and so count towards the quorum.
     pub fn voters(&self) -> impl Iterator<Item = usize> {
         (0..self.control_planes).filter(|index| self.servers[*index].runs(self.time))
     }
@@ -241,13 +250,14 @@ impl World {
         self.reports.push((index.to_string(), JobReport { at: self.api.now, command, reading, evacuation }));
     }
 
-    /// Plays the checks that a real job makes just before it sends a command.
+    /// Simulates the checks that a real job makes just before it sends a command.
     fn check_before_command(&self, job: &Job, action: Action) -> Result<(), Reason> {
         let is_peer = |voter: &usize| job.quorum.peers.contains(&self.api.nodes[*voter].address.unwrap());
         let lacks_quorum = action != Action::On && self.voters().filter(is_peer).count() < job.quorum.needed;
         if self.stale.is_some() || lacks_quorum { Err(reason("Dropped", "")) } else { Ok(()) }
     }
 
+    /// Asserts that a power command is safe for the cause of the Machine's operation, and delivers it.
     fn send_command(&mut self, index: usize, action: Action, from_network: bool) {
         let (machine, server) = (&self.api.machines[index], &mut self.servers[index]);
         assert!(!machine.spec.paused);
@@ -259,9 +269,10 @@ impl World {
             assert!(!server.has_workload, "{index} loses power under its pods: {:?}", self.history[index]);
         } else if action != Action::On {
             assert!(machine.active_operation().is_some(), "{index} gets a command that is not recorded");
-            let is_out = machine.spec.power == PowerPolicy::Off || self.api.nodes[index].out_of_service.is_some();
+            let is_meant_to_be_off =
+                machine.spec.power == PowerPolicy::Off || self.api.nodes[index].out_of_service.is_some();
             assert!(
-                is_out || server.is_off || self.time - server.ready_at >= 300,
+                is_meant_to_be_off || server.is_off || self.time - server.ready_at >= REPAIR_AFTER,
                 "{index} loses power early: {:?}",
                 self.history[index]
             );
