@@ -1,11 +1,11 @@
 //! Serves PersistentVolumeClaims from the disks of the nodes. It is a CSI driver with the usual sidecars built in.
 //!
-//! Owns this node's volumes, snapshots and backups. The [`driver`] manages them on the disks, and [`csi`] offers them
-//! to the kubelet. On the control plane, the elected [`controller`] turns claims into LocalVolumes, and each node's
-//! [`agent`] has its driver carry out the LocalVolumes that name that node.
+//! This service owns this node's volumes, snapshots and backups. The [`driver`] manages them on the disks, and [`csi`]
+//! offers them to the kubelet. On the control plane, the elected [`controller`] turns claims into LocalVolumes, and
+//! each node's [`agent`] tells the driver to create the LocalVolumes that are assigned to its node.
 //!
-//! Must never touch another node's volumes, or erase data unless the control plane requests it. Start reading at
-//! [`controller`], or at [`driver`] for what is on a disk.
+//! The service must never touch another node's volumes, or erase data unless the control plane requests it. Start
+//! reading at [`controller`], or at [`driver`] for what is on a disk.
 
 mod agent;
 mod controller;
@@ -92,6 +92,7 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
         let agent = agent::run(Client::from_kubeconfig(path)?, flags.node_name, Arc::clone(&driver), schedule);
         tasks.spawn(task::lasting("agent", agent));
     }
+    // Both arms return when the shutdown begins.
     match &controller_client {
         Some(client) => task::lasting("leader", controller::lead(client, snapshot_controller, &shutdown)).await,
         None => shutdown.wait().await,

@@ -1,4 +1,4 @@
-//! Refers to the claims and VolumeSnapshots that LocalVolumes and LocalSnapshots serve.
+//! Builds references to the object that a LocalVolume or LocalSnapshot was created for: a claim or a VolumeSnapshot.
 
 use api_types::{Meta, Resource};
 use serde_json::{Value, json};
@@ -8,7 +8,7 @@ pub fn claim_ref(object: &impl Meta) -> ClaimRef {
     ClaimRef { namespace: object.namespace().to_owned(), name: object.name().to_owned(), uid: object.uid().to_owned() }
 }
 
-/// Builds as much of a claim or VolumeSnapshot as an Event about it needs.
+/// Builds a minimal claim or VolumeSnapshot, with only the fields that an Event needs to refer to it.
 pub fn event_subject(resource: Resource<'_>, reference: &ClaimRef) -> Value {
     json!({"apiVersion": resource.api_version(), "kind": resource.kind, "metadata": reference})
 }

@@ -21,7 +21,7 @@ use crate::driver::{self, Access};
 /// A pagination token consists of this prefix and the last ID of the previous page.
 const TOKEN_PREFIX: &str = "after/";
 
-/// Returns the ID for a CSI name. A name can be any text, so one that is no valid ID is hashed.
+/// Returns the ID for a CSI name. CSI allows any text as a name, so a name that is not a valid ID is hashed.
 fn id_of(name: &str) -> String {
     if driver::check_id(name).is_ok() {
         return name.to_owned();
@@ -64,6 +64,7 @@ fn page(mut records: Vec<Record>, max_entries: i32, token: &str) -> Result<(Vec<
         let last = token.strip_prefix(TOKEN_PREFIX).ok_or_else(|| Status::aborted("starting_token is invalid"))?;
         records.retain(|record| record.id.as_str() > last);
     }
+    // In CSI, a maximum of 0 means that there is no limit.
     if max_entries == 0 || records.len() <= max_entries {
         return Ok((records, String::new()));
     }
@@ -123,17 +124,19 @@ impl Controller for Plugin {
         if !requisite.is_empty() && !requisite.iter().any(|topology| self.is_in(topology)) {
             return Err(Status::resource_exhausted(format!("this driver makes volumes only on node {}", self.node)));
         }
-        let check = |record: &Record| accesses.iter().try_for_each(|access| access.check(record));
+        // Reject an unsuitable request before anything is created.
+        let check_accesses = |record: &Record| accesses.iter().try_for_each(|access| access.check(record));
         if self.driver.record(Kind::Volume, &wanted.id).is_none()
             && let Some(predicted) = self.predict_record(&wanted)?
         {
             range.check(predicted.bytes)?;
-            check(&predicted).map_err(|error| Status::invalid_argument(error.to_string()))?;
+            check_accesses(&predicted).map_err(|error| Status::invalid_argument(error.to_string()))?;
         }
+        // If the volume exists already, the driver returns it unchanged, so it has to be compared with the request.
         let mut record = self.driver.create(wanted.clone()).await?;
-        let fits = range.contains(record.bytes) && record.source == wanted.source && check(&record).is_ok();
+        let fits = range.contains(record.bytes) && record.source == wanted.source && check_accesses(&record).is_ok();
         if wanted.source.is_some() {
-            // A copy keeps the format of its source, so a different format is no conflict.
+            // A copy keeps the format of its source, so a different format is not a conflict.
             record.layout.format = wanted.layout.format;
         }
         if !fits || record.layout != wanted.layout {

@@ -44,7 +44,7 @@ impl Plugin {
         Topology { segments: [(TOPOLOGY_KEY.to_owned(), self.node.clone())].into() }
     }
 
-    /// Returns true if this node is part of a topology.
+    /// Returns true if `topology` names this node, or does not restrict the node at all.
     fn is_in(&self, topology: &Topology) -> bool {
         topology.segments.get(TOPOLOGY_KEY).is_none_or(|node| *node == self.node)
     }
@@ -54,16 +54,16 @@ impl Plugin {
 /// the sockets by itself.
 pub async fn serve(driver: Arc<Driver>, node: String, kubelet_root: PathBuf) -> daemon::Outcome {
     let endpoint = kubelet_root.join("plugins").join(DRIVER).join("csi.sock");
-    let listener = listen(&endpoint)?;
+    let csi_listener = listen(&endpoint)?;
     let registration_socket =
         RegistrationSocket(kubelet_root.join("plugins_registry").join(format!("{DRIVER}-reg.sock")));
-    let registry = listen(&registration_socket.0)?;
+    let registration_listener = listen(&registration_socket.0)?;
     let plugin = Arc::new(Plugin { driver, node, endpoint });
     let routes = Routes::new(IdentityServer::from_arc(Arc::clone(&plugin)))
         .add_service(ControllerServer::from_arc(Arc::clone(&plugin)))
         .add_service(NodeServer::from_arc(Arc::clone(&plugin)));
     let registration = Routes::new(RegistrationServer::from_arc(plugin));
-    tokio::try_join!(cri_api::serve(routes, listener), cri_api::serve(registration, registry))?;
+    tokio::try_join!(cri_api::serve(routes, csi_listener), cri_api::serve(registration, registration_listener))?;
     Ok(())
 }
 

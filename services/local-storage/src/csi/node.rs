@@ -105,7 +105,7 @@ impl Node for Plugin {
         let request = request.into_inner();
         let id = required("volume_id", &request.volume_id)?;
         let path = required("volume_path", &request.volume_path)?.into();
-        // The upper limit is ignored, because the controller has checked it when it chose the size.
+        // The range's upper limit is ignored, because the controller checked that limit when it chose the size.
         let bytes = self.driver.grow(id, path, Range::read(request.capacity_range)?.required).await?;
         Ok(Response::new(csi::NodeExpandVolumeResponse { capacity_bytes: bytes.cast_signed() }))
     }
@@ -122,6 +122,7 @@ impl Node for Plugin {
     }
 
     async fn node_get_info(&self, _: Request<csi::NodeGetInfoRequest>) -> Reply<csi::NodeGetInfoResponse> {
+        // A `max_volumes_per_node` of 0 tells Kubernetes that there is no limit.
         let (node_id, accessible_topology) = (self.node.clone(), Some(self.topology()));
         Ok(Response::new(csi::NodeGetInfoResponse { node_id, accessible_topology, max_volumes_per_node: 0 }))
     }

@@ -12,7 +12,7 @@ use tonic::Status;
 use crate::driver::Access;
 
 /// The sidecars add parameters with this prefix, to say what a volume or snapshot is for.
-const RESERVED: &str = "csi.storage.k8s.io/";
+const SIDECAR_PREFIX: &str = "csi.storage.k8s.io/";
 
 pub fn missing(field: &str) -> Status {
     Status::invalid_argument(format!("{field} is required"))
@@ -80,20 +80,23 @@ impl Range {
 
 /// Returns the parameters that come from the class, without those that a sidecar has added.
 pub fn driver_parameters(parameters: &HashMap<String, String>) -> impl Iterator<Item = (&str, &str)> {
-    let is_own = |name: &str| name.strip_prefix(RESERVED).is_none_or(|name| name == "fstype");
-    parameters.iter().map(|(name, value)| (name.as_str(), value.as_str())).filter(move |(name, _)| is_own(name))
+    // `fstype` has the prefix too, but it is set in the class.
+    let is_from_class = |name: &str| name.strip_prefix(SIDECAR_PREFIX).is_none_or(|name| name == "fstype");
+    parameters.iter().map(|(name, value)| (name.as_str(), value.as_str())).filter(move |(name, _)| is_from_class(name))
 }
 
 /// Reads the namespace and name that a sidecar has added to the parameters. `kind` is `pvc` or `volumesnapshot`.
 pub fn claim_ref(parameters: &HashMap<String, String>, kind: &str) -> ClaimRef {
-    let get = |field| parameters.get(&format!("{RESERVED}{kind}/{field}")).cloned().unwrap_or_default();
+    let get = |field| parameters.get(&format!("{SIDECAR_PREFIX}{kind}/{field}")).cloned().unwrap_or_default();
     ClaimRef { namespace: get("namespace"), name: get("name"), uid: String::new() }
 }
 
-/// Returns the layout that serves all `accesses`. The file system that one of them names counts as a parameter.
+/// Returns the layout that serves all `accesses`. A file system type in an access is treated like the class parameter
+/// `fsType`.
 pub fn layout(parameters: &HashMap<String, String>, accesses: &[Access]) -> Result<Layout, Status> {
-    let named = accesses.iter().map(|access| ("fsType", access.fs_type.as_str())).filter(|(_, name)| !name.is_empty());
+    let fs_types =
+        accesses.iter().map(|access| ("fsType", access.fs_type.as_str())).filter(|(_, name)| !name.is_empty());
     let is_block = accesses.iter().any(|access| access.is_block);
-    Layout::parse(named.chain(driver_parameters(parameters)), is_block)
+    Layout::parse(fs_types.chain(driver_parameters(parameters)), is_block)
         .map_err(|error| Status::invalid_argument(error.to_string()))
 }

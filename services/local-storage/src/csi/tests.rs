@@ -21,7 +21,8 @@ use crate::driver::testing::{self, Lab, devices, shell};
 
 const MIB: i64 = 1 << 20;
 
-/// Calls a method with a request that has some fields changed, and returns the response or the code.
+/// Calls a method with a copy of a request in which the given fields are replaced. Returns the response, or the gRPC
+/// status code of the error.
 macro_rules! call {
     ($client:expr, $method:ident, $request:expr $(, $field:ident = $value:expr)*) => {
         async {
@@ -33,7 +34,8 @@ macro_rules! call {
     };
 }
 
-/// Expects a code for each change of a request.
+/// Calls a method once for each row `field = value => code;`, with that field of the request replaced, and asserts that
+/// the call fails with that status code.
 macro_rules! refuses {
     ($client:expr, $method:ident, $request:expr, $($($field:ident = $value:expr),* => $code:expr;)*) => {
         $(
@@ -43,7 +45,8 @@ macro_rules! refuses {
     };
 }
 
-/// Finds the driver as the kubelet does.
+/// Serves the driver as the node `n1`, finds its socket through the registration socket as the kubelet does, and runs
+/// the test with clients of the Controller and Node services.
 fn run(test: impl AsyncFnOnce(&Lab, ControllerClient<Channel>, NodeClient<Channel>)) {
     testing::run(async |lab| {
         let registry = lab.root.join(format!("plugins_registry/{DRIVER}-reg.sock"));
@@ -62,6 +65,7 @@ fn run(test: impl AsyncFnOnce(&Lab, ControllerClient<Channel>, NodeClient<Channe
     });
 }
 
+/// Builds a capability. `fs_type` is `block` for a raw block volume, or empty for any file system.
 fn capability(fs_type: &str, mode: Mode) -> VolumeCapability {
     let access_type = match fs_type {
         "block" => AccessType::Block(BlockVolume {}),
@@ -74,12 +78,13 @@ fn writer(fs_type: &str) -> VolumeCapability {
     capability(fs_type, Mode::SingleNodeMultiWriter)
 }
 
-fn shared() -> VolumeCapability {
+fn multi_node_writer() -> VolumeCapability {
     capability("", Mode::MultiNodeMultiWriter)
 }
 
-fn range(required: i64, limit: i64) -> CapacityRange {
-    CapacityRange { required_bytes: required * MIB, limit_bytes: limit * MIB }
+/// Builds a capacity range. A limit of 0 means that there is no limit.
+fn range(required_mib: i64, limit_mib: i64) -> CapacityRange {
+    CapacityRange { required_bytes: required_mib * MIB, limit_bytes: limit_mib * MIB }
 }
 
 fn pair(name: &str, value: &str) -> HashMap<String, String> {
@@ -114,22 +119,23 @@ fn the_plugin_describes_itself() {
         let plugin = call!(identity, get_plugin_capabilities, GetPluginCapabilitiesRequest {}).await.unwrap();
         let of_controller = call!(controller, controller_get_capabilities, ControllerGetCapabilitiesRequest {}).await;
         let of_node = call!(node, node_get_capabilities, NodeGetCapabilitiesRequest {}).await.unwrap();
-        assert_eq!(
-            [plugin.capabilities.len(), of_controller.unwrap().capabilities.len(), of_node.capabilities.len()],
-            [3, 8, 4]
-        );
+        assert_eq!(plugin.capabilities.len(), 3);
+        assert_eq!(of_controller.unwrap().capabilities.len(), 8);
+        assert_eq!(of_node.capabilities.len(), 4);
         let info = call!(node, node_get_info, NodeGetInfoRequest {}).await.unwrap();
         assert_eq!((info.node_id.as_str(), info.accessible_topology), ("n1", Some(on("n1"))));
 
         let request = GetCapacityRequest::default();
         let space = call!(controller, get_capacity, request, accessible_topology = on("n1")).await.unwrap();
+        // The test's default disk has 14 GiB, of which a part is kept free.
         assert!(space.available_capacity > 10240 * MIB && space.maximum_volume_size == Some(space.available_capacity));
-        for none in [
+        // There is no capacity on another node, on an unknown disk, or for access from several nodes.
+        for response in [
             call!(controller, get_capacity, request, accessible_topology = on("n2")).await,
             call!(controller, get_capacity, request, parameters = pair("disk", "no")).await,
-            call!(controller, get_capacity, request, volume_capabilities = [shared()]).await,
+            call!(controller, get_capacity, request, volume_capabilities = [multi_node_writer()]).await,
         ] {
-            assert_eq!(none.unwrap().available_capacity, 0);
+            assert_eq!(response.unwrap().available_capacity, 0);
         }
     });
 }
@@ -143,13 +149,14 @@ fn volumes_are_created_once_or_refused() {
             name = "" => InvalidArgument;
             volume_capabilities = [] => InvalidArgument;
             volume_capabilities = [VolumeCapability::default()] => InvalidArgument;
-            volume_capabilities = [shared()] => InvalidArgument;
+            volume_capabilities = [multi_node_writer()] => InvalidArgument;
             volume_capabilities = [writer("btrfs")] => InvalidArgument;
             volume_capabilities = [writer(""), writer("block")] => InvalidArgument;
             parameters = pair("replicas", "3") => InvalidArgument;
             mutable_parameters = pair("iops", "3") => InvalidArgument;
             capacity_range = range(-1, 0) => InvalidArgument;
             capacity_range = range(30, 20) => InvalidArgument;
+            // The next three sizes are too small for ext4, too large for any volume, and too large for this disk.
             capacity_range = range(1, 2) => OutOfRange;
             capacity_range = range(1 << 30, 0) => OutOfRange;
             capacity_range = range(1 << 20, 0) => ResourceExhausted;
@@ -173,12 +180,13 @@ fn volumes_are_created_once_or_refused() {
             volume_capabilities = [writer("xfs")] => AlreadyExists;
             parameters = pair("disk", "old") => AlreadyExists;
         );
-        let odd = call!(controller, create_volume, request, name = "../ü b", capacity_range = None).await.unwrap();
+        let oddly_named =
+            call!(controller, create_volume, request, name = "../ü b", capacity_range = None).await.unwrap();
 
         let validate =
             ValidateVolumeCapabilitiesRequest { volume_id: "a".into(), volume_capabilities: vec![writer("")] };
         for (capability, is_valid) in
-            [(writer("ext4"), true), (writer("xfs"), false), (writer("block"), false), (shared(), false)]
+            [(writer("ext4"), true), (writer("xfs"), false), (writer("block"), false), (multi_node_writer(), false)]
         {
             let answer = call!(controller, validate_volume_capabilities, validate, volume_capabilities = [capability])
                 .await
@@ -192,7 +200,7 @@ fn volumes_are_created_once_or_refused() {
         );
         let delete = DeleteVolumeRequest::default();
         assert_eq!(call!(controller, delete_volume, delete).await, Err(InvalidArgument));
-        let ids = ["a", "a", "no", "..", &odd.volume.unwrap().volume_id].map(str::to_owned);
+        let ids = ["a", "a", "no", "..", &oddly_named.volume.unwrap().volume_id].map(str::to_owned);
         let deleted =
             join_all(ids.iter().map(|id| call!(controller, delete_volume, delete, volume_id = id.as_str()))).await;
         assert!(deleted.iter().all(Result::is_ok) && lab.driver.records(storage_api::Kind::Volume).is_empty());
@@ -231,6 +239,7 @@ fn snapshots_outlive_their_volumes_and_lists_have_pages() {
             starting_token = "x" => Code::Aborted;
             max_entries = -1 => InvalidArgument;
         );
+        // Each row has the two filters and the concatenated IDs of the snapshots that match. Empty filters match all.
         for (snapshot_id, volume_id, expected) in [("", "", "st"), ("t", "", "t"), ("", "a", "s"), ("no", "", "")] {
             let list = ListSnapshotsRequest::default();
             let found =
@@ -250,17 +259,20 @@ fn snapshots_outlive_their_volumes_and_lists_have_pages() {
             call!(controller, create_volume, restore).await.unwrap().volume.unwrap().content_source,
             Some(source)
         );
+        // Deleting the snapshot twice is not an error.
         for (id, expected) in [("", Some(InvalidArgument)), ("s", None), ("s", None)] {
             assert_eq!(
                 call!(controller, delete_snapshot, DeleteSnapshotRequest { snapshot_id: id.into() }).await.err(),
                 expected
             );
         }
+        // Repeating the restore succeeds, although its snapshot is gone.
         call!(controller, create_volume, restore).await.unwrap();
         lab.assert_no_leftovers();
     });
 }
 
+/// Valid requests for the four steps of mounting and unmounting one volume.
 struct Calls {
     stage: NodeStageVolumeRequest,
     publish: NodePublishVolumeRequest,
@@ -290,11 +302,12 @@ fn calls(lab: &Lab, id: &str, fs_type: &str) -> Calls {
     }
 }
 
+/// A volume in use has two mounts, one from staging and one from publishing. The block volume `b` has only the latter.
 #[test]
 #[ignore = "needs root, xfsprogs and e2fsprogs"]
 fn node_calls_may_be_repeated_concurrent_or_out_of_order() {
     run(async |lab, controller, node| {
-        for (id, fs_type, kind, other) in
+        for (id, fs_type, kind, wrong_fs_type) in
             [("a", "", "image", "xfs"), ("b", "block", "image", ""), ("c", "", "directory", "block")]
         {
             call!(controller, create_volume, new_volume(id, fs_type), parameters = pair("type", kind)).await.unwrap();
@@ -308,8 +321,8 @@ fn node_calls_may_be_repeated_concurrent_or_out_of_order() {
                 staging_target_path = "" => InvalidArgument;
                 staging_target_path = "relative" => InvalidArgument;
                 volume_capability = None => InvalidArgument;
-                volume_capability = writer(other) => FailedPrecondition;
-                volume_capability = shared() => FailedPrecondition;
+                volume_capability = writer(wrong_fs_type) => FailedPrecondition;
+                volume_capability = multi_node_writer() => FailedPrecondition;
                 staging_target_path = "/proc" => AlreadyExists;
                 volume_id = "no" => NotFound;
             );
@@ -319,14 +332,14 @@ fn node_calls_may_be_repeated_concurrent_or_out_of_order() {
             );
             assert_eq!(mounts(), if id == "b" { "1" } else { "2" });
             assert_eq!(devices(&lab.root.join("var")).len(), usize::from(kind == "image"));
-            let (second, alone) = (text(&lab.target("second")), capability(fs_type, Mode::SingleNodeSingleWriter));
+            let (second, exclusive) = (text(&lab.target("second")), capability(fs_type, Mode::SingleNodeSingleWriter));
             refuses!(node, node_publish_volume, publish,
                 volume_id = "" => InvalidArgument;
                 target_path = "" => InvalidArgument;
                 volume_capability = None => InvalidArgument;
                 staging_target_path = "" => FailedPrecondition;
                 readonly = true => AlreadyExists;
-                target_path = second.as_str(), volume_capability = alone => FailedPrecondition;
+                target_path = second.as_str(), volume_capability = exclusive => FailedPrecondition;
                 volume_id = "no" => NotFound;
             );
             call!(node, node_publish_volume, publish, target_path = second.as_str()).await.unwrap();
@@ -340,7 +353,7 @@ fn node_calls_may_be_repeated_concurrent_or_out_of_order() {
                 volume_id = "" => InvalidArgument;
                 staging_target_path = "" => InvalidArgument;
             );
-            // A volume that is lost must not keep its pod from ending, nor take the mount of another.
+            // Unmounting an unknown volume succeeds so that its pod can end, but leaves other volumes mounted.
             call!(node, node_unpublish_volume, unpublish, volume_id = "no").await.unwrap();
             call!(node, node_unstage_volume, unstage, volume_id = "no").await.unwrap();
             assert_eq!(mounts(), if id == "b" { "1" } else { "2" });
@@ -382,6 +395,7 @@ fn statistics_are_those_of_df_and_follow_an_expansion() {
             refuses!(node, node_expand_volume, grow,
                 volume_id = "" => InvalidArgument;
                 volume_path = "" => InvalidArgument;
+                // The valid size is refused too, because the Controller service has not expanded the image yet.
                 capacity_range = capacity_range => OutOfRange;
                 volume_path = "some/path" => NotFound;
                 volume_id = "no" => NotFound;
@@ -392,6 +406,7 @@ fn statistics_are_those_of_df_and_follow_an_expansion() {
                 volume_path = "some/path" => NotFound;
                 volume_id = "no" => NotFound;
             );
+            // The second round checks that both calls are idempotent.
             for _ in 0..2 {
                 let expanded = call!(controller, controller_expand_volume, expand).await.unwrap();
                 assert_eq!((expanded.capacity_bytes, expanded.node_expansion_required), (600 * MIB, id == "a"));
@@ -399,13 +414,13 @@ fn statistics_are_those_of_df_and_follow_an_expansion() {
             }
             let usage = call!(node, node_get_volume_stats, stats).await.unwrap().usage;
             let found: Vec<String> =
-                usage.iter().map(|one| format!("{} {} {}", one.total, one.used, one.available)).collect();
-            let judge = match id {
+                usage.iter().map(|row| format!("{} {} {}", row.total, row.used, row.available)).collect();
+            let reference_command = match id {
                 "a" => "df -B1 --output=size,used,avail,itotal,iused,iavail pods/a | tail -1 | xargs",
                 _ => "echo $(blockdev --getsize64 pods/b) 0 0",
             };
             assert!(usage[0].total > 500 * MIB);
-            assert_eq!(found.join(" "), shell(&lab.root, judge));
+            assert_eq!(found.join(" "), shell(&lab.root, reference_command));
         }
     });
 }

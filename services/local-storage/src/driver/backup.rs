@@ -18,7 +18,7 @@ use super::error::Error;
 /// The file in a volume's directory in which `volume-backup` keeps its index between backups.
 const INDEX_FILE: &str = "backup-index";
 
-/// Wraps a value whose destructor blocks, such as a [`Draft`], so that async code can drop it.
+/// Lets async code drop a value whose destructor does blocking I/O, such as a [`Draft`] (an unfinished volume).
 struct DropOnBlockingThread<T: Send + 'static>(Option<T>);
 
 impl<T: Send + 'static> Drop for DropOnBlockingThread<T> {
@@ -58,28 +58,32 @@ impl Driver {
         let About { format, bytes } = repository.about(&backup).await?;
         let record = plan(&wanted, Some((&Layout { format, ..Layout::default() }, bytes)))?;
         let start = move |driver: &Arc<Driver>| {
-            let draft = Draft::new(driver, record, 0)?;
+            // The amount of data in the backup is not known in advance.
+            let content_bytes = 0;
+            let draft = Draft::new(driver, record, content_bytes)?;
             Ok((draft.image(), DropOnBlockingThread(Some((draft, guard)))))
         };
-        let (image, mut held) = self.blocking(start).await?;
+        let (image, mut draft_and_guard) = self.blocking(start).await?;
         let restored = repository.restore(&backup, &image).await;
         self.blocking(move |driver| {
-            let (draft, _guard) = held.0.take().ok_or(Error::Closed)?;
+            let (draft, _guard) = draft_and_guard.0.take().ok_or(Error::Closed)?;
             restored?;
             driver.commit(draft)
         })
         .await
     }
 
-    /// Takes a snapshot of a volume, uploads and verifies it, and prunes older backups. [`Record::backup`] keeps the
-    /// outcome, even a failure, and the `request` once it is fulfilled. Only one backup runs at a time.
+    /// Takes a snapshot of a volume, uploads and verifies it, and prunes older backups. Only one backup runs at a time.
+    ///
+    /// The outcome is stored in [`Record::backup`], even if it is a failure. `request` identifies the request for an
+    /// unscheduled backup, and is stored only on success.
     pub async fn back_up(self: &Arc<Self>, id: &str, request: Option<String>) -> Result<BackupStatus, Error> {
         let mut last_attempt = self.last_backup.lock().await;
         let outcome = self.upload(id, &mut last_attempt).await;
-        let noted = outcome.as_ref().map(Clone::clone).map_err(ToString::to_string);
-        let status = self.with_volume(id, move |driver, mut volume| {
+        let outcome_to_store = outcome.as_ref().map(Clone::clone).map_err(ToString::to_string);
+        let store_outcome = self.with_volume(id, move |driver, mut volume| {
             let status = &mut volume.record.backup;
-            match noted {
+            match outcome_to_store {
                 Ok((backup, sent_bytes)) => {
                     let request = request.or(status.request.take());
                     *status = BackupStatus { last: Some(backup), sent_bytes, request, failure: None };
@@ -94,11 +98,11 @@ impl Driver {
             }
             Ok(volume.record.backup)
         });
-        let status = status.await;
+        let status = store_outcome.await;
         let (backup, sent_bytes) = outcome?;
         info!(%backup, sent_bytes, "backed up a volume");
         let (repository, retention) = self.repository()?;
-        // The backup itself has succeeded, and the next one will prune again.
+        // A failure to prune is only logged, because the backup has succeeded and the next backup will prune again.
         if let Err(error) = repository.prune(&backup, retention).await {
             warn!(%backup, "cannot prune older backups: {error}");
         }
@@ -121,6 +125,7 @@ impl Driver {
                 volume: id.clone(),
                 time: next_time(Timestamp::now(), backup.last.iter().map(|last| last.time).chain(attempt)),
             };
+            // The ID does not parse if the volume has no claim, because its namespace and claim name are then empty.
             backup.to_string().parse::<BackupId>().map_err(|_| Error::NoClaim(id.clone()))?;
             let draft = Draft::temporary(driver, &volume)?;
             let about = About { format: layout.format, bytes: *bytes };
@@ -140,7 +145,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_backup_is_named_after_all_earlier_ones() {
+    fn the_time_of_a_backup_is_later_than_all_earlier_times() {
+        // `now` is in milliseconds, and the other times are in seconds. In the last row, the clock has been set back.
         for (now, earlier, expected) in [(10_900, vec![], 10), (10_900, vec![3, 10], 11), (10_000, vec![20], 21)] {
             let earlier = earlier.into_iter().map(|second| Timestamp::from_second(second).unwrap());
             let found = next_time(Timestamp::from_millisecond(now).unwrap(), earlier);

@@ -1,8 +1,9 @@
 //! Computes the space that a disk has available for new volumes and snapshots.
 //!
 //! No running total is kept, because it could be wrong after a crash. Each computation starts from the free space of
-//! the file system, and subtracts what the images have reserved but not yet allocated. The functions of this module
-//! block.
+//! the file system, and subtracts what the images have reserved but not yet allocated. An image is the file that holds
+//! a volume or snapshot, and a draft is a volume or snapshot that is still being created. The functions of this module
+//! do blocking I/O.
 
 #![expect(clippy::disallowed_methods, reason = "the driver runs its steps on blocking threads")]
 
@@ -19,10 +20,13 @@ use super::store::Store;
 use super::{Driver, image};
 
 const MIB: u64 = 1 << 20;
+/// The unit in which `stat` counts the blocks of a file.
+const STAT_BLOCK_BYTES: u64 = 512;
 /// The share of a user volume that is kept free for its file system's own needs, such as the extent trees of images.
 const USER_VOLUME_KEEP_PERCENT: u64 = 1;
 
-/// The limit of the margin that DATA keeps free in addition to the kubelet's eviction threshold.
+/// On the DATA partition, a margin is kept free in addition to the kubelet's eviction threshold. The margin is a third
+/// of that threshold, but at most this size.
 const MAX_MARGIN_BYTES: u64 = 2 << 30;
 
 /// The space that is guaranteed to one image. `bytes` is 0 for a sparse image or a directory.
@@ -73,10 +77,11 @@ struct ImageUsage {
 /// charges a shared block to each file that has it. `disk_free` is what `fstatvfs` reports for a file, which is the
 /// free space of the whole file system.
 fn unreserved_bytes(free: u64, disk_free: u64, images: &[ImageUsage]) -> u64 {
+    // The quota has yet to be charged for the holes. The disk must also have room to replace the shared blocks.
     let holes = images.iter().map(|image| image.reserved.saturating_sub(image.allocated));
-    let unowned =
+    let holes_and_shared =
         images.iter().map(|image| image.reserved.saturating_sub(image.allocated.saturating_sub(image.shared)));
-    free.saturating_sub(holes.sum()).min(disk_free.saturating_sub(unowned.sum()))
+    free.saturating_sub(holes.sum()).min(disk_free.saturating_sub(holes_and_shared.sum()))
 }
 
 fn free_bytes(statistics: &Statvfs) -> u64 {
@@ -94,9 +99,9 @@ pub enum Lifetime {
 /// Says how a measurement finds the blocks that images share.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Accuracy {
-    /// It assumes that all blocks are shared, which is fast.
+    /// Assume that all blocks are shared, which is fast.
     WorstCase,
-    /// It reads the extents of all images.
+    /// Read the extents of all images.
     Exact,
 }
 
@@ -108,6 +113,7 @@ struct Space {
 }
 
 impl Space {
+    /// Returns the space for new volumes, rounded down to whole MiB.
     fn available(&self) -> u64 {
         self.unreserved.saturating_sub(self.keep_free) / MIB * MIB
     }
@@ -120,8 +126,11 @@ impl Driver {
             let state = self.state.lock();
             let records = state.entries.values().map(|entry| &entry.record);
             let path = |record: &Record| store.dir(record.kind, &record.id).join(image::FILE);
-            let made = records.map(|record| Reservation::of(record, Image::At(path(record))));
-            made.chain(state.drafts.values().cloned()).filter(|reservation| reservation.disk == store.name).collect()
+            let committed = records.map(|record| Reservation::of(record, Image::At(path(record))));
+            committed
+                .chain(state.drafts.values().cloned())
+                .filter(|reservation| reservation.disk == store.name)
+                .collect()
         };
         let may_share = store.is_xfs() && reservations.iter().any(|reservation| reservation.is_copy);
         let mut images = Vec::new();
@@ -137,7 +146,7 @@ impl Driver {
                 Image::None => continue,
             };
             let metadata = file.metadata().at(store.base_dir())?;
-            let allocated = metadata.blocks() * 512;
+            let allocated = metadata.blocks() * STAT_BLOCK_BYTES;
             // Snapshots are never written, so their shared blocks never have to be replaced.
             let shared = if reservation.kind == Kind::Snapshot || !may_share {
                 0
@@ -159,7 +168,8 @@ impl Driver {
         let keep_free = if store.name == DATA {
             let threshold =
                 (total / 100 * u64::from(self.settings.keep_free_percent)).max(self.settings.keep_free_bytes);
-            // Without a margin, the next log line would make the kubelet evict pods, which frees no reserved space.
+            // Without a margin, any small write could cross the threshold. The kubelet would then evict pods in vain,
+            // because eviction frees no reserved space.
             threshold + (threshold / 3).min(MAX_MARGIN_BYTES)
         } else {
             total / 100 * USER_VOLUME_KEEP_PERCENT
@@ -181,6 +191,7 @@ impl Driver {
         // A full disk also rejects volumes that reserve nothing.
         let needed = needed.max(MIB);
         let mut available = 0;
+        // The slow, exact measurement is needed only if the worst case does not fit.
         for accuracy in [Accuracy::WorstCase, Accuracy::Exact] {
             let space = self.measure(store, accuracy)?;
             available = if lifetime == Lifetime::Temporary { space.unreserved } else { space.available() };
@@ -201,6 +212,7 @@ mod tests {
         let image = |reserved, allocated, shared| ImageUsage { reserved, allocated, shared };
         // A volume of 100 with 30 written, and its snapshot, on a disk of 1000.
         let with_snapshot = [image(100, 100, 30), image(100, 30, 0)];
+        // With the snapshot, 70 holes and 30 shared blocks are still to be allocated. A quota counts only the holes.
         for (name, free, disk_free, images, expected) in [
             ("reserved", 900, 900, &[image(100, 100, 0)][..], 900),
             ("being made", 1000, 1000, &[image(100, 0, 0)], 900),

@@ -19,15 +19,15 @@ use super::locks::Key;
 use super::volume::Volume;
 use super::{Driver, check_id, fault, image};
 
-/// Computes the record of a new volume or snapshot. `source` is the layout and size of what it is copied from, if
-/// anything. This function is pure.
+/// Computes the record of a new volume or snapshot. `source` is the layout and size of the original, if the new one is
+/// a copy. Nothing is written to disk.
 pub fn plan(wanted: &Record, source: Option<(&Layout, u64)>) -> Result<Record, Error> {
     let (layout, bytes) = match (wanted.kind, source) {
         (Kind::Volume, None) => (wanted.layout.clone(), wanted.layout.format.size_for(wanted.bytes)?),
         (_, Some((Layout { format: Format::Directory, .. }, _))) => return Err(Error::Directory),
         (Kind::Volume, Some(_)) if wanted.layout.format == Format::Directory => return Err(Error::Directory),
         (Kind::Volume, Some((&Layout { format, .. }, needed))) => {
-            // A pod can write anything to a block volume, so the kernel must never mount that as a file system.
+            // A pod can write anything to a block volume, so the kernel must never mount its contents as a file system.
             if format.volume_mode() != wanted.layout.format.volume_mode() {
                 return Err(Error::OtherMode(format.volume_mode()));
             }
@@ -90,22 +90,25 @@ impl Driver {
         .await
     }
 
-    /// Returns true if the copy can share the blocks of its source, which is fast. That needs one XFS for both.
+    /// Returns true if the copy can share the blocks of its source, which is fast. Both must be on the same XFS file
+    /// system.
     fn can_reflink(&self, source: &Record, copy: &Record) -> bool {
         let is_on_same_disk = copy.kind == Kind::Snapshot || copy.layout.disk == source.layout.disk;
         is_on_same_disk && self.is_xfs(&source.layout.disk)
     }
 
-    /// Makes a draft with an empty file system, or with a copy of the source. Blocks.
+    /// Makes a draft with an empty file system, or with a copy of the source. This does blocking I/O.
     fn fill(self: &Arc<Self>, wanted: &Record, source: Option<Key>) -> Result<Draft, Error> {
         let Some((kind, id)) = source else {
-            let draft = Draft::new(self, plan(wanted, None)?, 0)?;
+            let content_bytes = 0;
+            let draft = Draft::new(self, plan(wanted, None)?, content_bytes)?;
             image::make_file_system(&draft.image(), draft.record.layout.format)?;
             return Ok(draft);
         };
         let source = self.volume(kind, &id)?;
         let Record { layout, bytes, .. } = &source.record;
         let record = plan(wanted, Some((layout, *bytes)))?;
+        // A reserved image gets its full size anyway. A sparse copy needs space only for the source's data.
         let content_bytes = if record.layout.is_reserved() { 0 } else { draft::written_bytes(&source)? };
         let draft = Draft::new(self, record, content_bytes)?;
         if kind == Kind::Volume
@@ -133,7 +136,8 @@ impl Driver {
         Ok(record)
     }
 
-    /// Grows the image of a volume to at least `bytes`. Its file system follows in [`Self::grow`] or at staging.
+    /// Grows the image of a volume to at least `bytes`. Its file system is grown later, by [`Self::grow`] or when the
+    /// volume is staged.
     pub async fn expand(self: &Arc<Self>, id: &str, bytes: u64) -> Result<Record, Error> {
         self.with_volume(id, move |driver, mut volume| {
             let bytes = volume.format().size_for(bytes)?;
@@ -172,9 +176,10 @@ impl Driver {
         Ok(())
     }
 
-    /// Erases a volume or snapshot. It is no error if the ID does not exist, unless a disk that might hold it is not
-    /// mounted. A staged volume cannot be deleted.
+    /// Erases a volume or snapshot. It is not an error if the ID does not exist, unless a disk that might hold it is
+    /// not mounted. A staged volume cannot be deleted.
     pub async fn delete(self: &Arc<Self>, kind: Kind, id: &str) -> Result<(), Error> {
+        // Removing a directory tree can take minutes, so the number of concurrent removals is limited.
         let is_directory = self.record(kind, id).is_some_and(|record| record.layout.format == Format::Directory);
         let permit = if is_directory { Some(self.slow_step_permit().await?) } else { None };
         let key = (kind, id.to_owned());
@@ -191,6 +196,7 @@ impl Driver {
     fn erase(&self, volume: &Volume) -> Result<(), Error> {
         let Record { kind, id, layout, .. } = &volume.record;
         let usage = volume.usage()?;
+        // A mount inside the volume's directory also prevents the deletion, which would erase the mounted files.
         if volume.is_staged(&usage) || usage.others.iter().any(|target| target.starts_with(&volume.dir)) {
             return Err(Error::InUse(id.clone()));
         }
@@ -218,6 +224,8 @@ mod tests {
     #[test]
     fn a_copy_keeps_the_file_system_of_its_source() {
         use Format::{Block, Directory, Ext4, Xfs};
+        // The request names the disk `new`. The source, given as format and MiB, is on the disk `old`. The expected
+        // text is "FORMAT MIB DISK" or the start of the error. XFS has a minimum size of 300 MiB.
         for (kind, format, mebibytes, source, expected) in [
             (Kind::Volume, Xfs, 1, None, "xfs 300 new"),
             (Kind::Volume, Ext4, 400, Some((Xfs, 300)), "xfs 400 new"),

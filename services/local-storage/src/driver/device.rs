@@ -1,8 +1,8 @@
 //! Finds, attaches and removes the loop devices of images.
 //!
-//! Loop devices are global to the kernel, which other drivers share, and in tests even other nodes. The driver
+//! Loop devices are global to the kernel, so other drivers can change them, and in tests so can other nodes. The driver
 //! therefore remembers nothing about them: each step looks its device up again, and holds it open while using it. The
-//! functions of this module block.
+//! functions of this module do blocking I/O.
 
 #![expect(clippy::disallowed_methods, reason = "the driver runs its steps on blocking threads")]
 
@@ -24,9 +24,9 @@ const FIRST_NUMBER: u32 = 1024;
 /// The sector size is fixed, because the kernel's default depends on whether the image shares blocks, and a file system
 /// does not survive a change.
 const SECTOR_BYTES: u32 = 4096;
-/// The number of device numbers that are tried when other processes take them first.
+/// How many device numbers to try, since another process may take a free number first.
 const ATTEMPTS: usize = 64;
-/// The time to wait for other processes, such as udev, that have opened a device briefly.
+/// How long to wait for another process, such as udev, to close a device that it has opened briefly.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 const RELEASE_PERIOD: Duration = Duration::from_millis(5);
 
@@ -55,8 +55,9 @@ impl Device {
         let metadata = fs::metadata(image).at(image)?;
         // Comparing paths first avoids opening the devices of other programs. Only the last two components are the same
         // in all mount namespaces.
-        let end: PathBuf = image.components().skip(image.components().count().saturating_sub(2)).collect();
-        let is_candidate = |number: &u32| loopdev::backing_file(*number).is_some_and(|file| file.ends_with(&end));
+        let path_suffix: PathBuf = image.components().skip(image.components().count().saturating_sub(2)).collect();
+        let is_candidate =
+            |number: &u32| loopdev::backing_file(*number).is_some_and(|file| file.ends_with(&path_suffix));
         let mut devices = Vec::new();
         for number in loopdev::numbers().into_iter().filter(|number| *number >= FIRST_NUMBER).filter(is_candidate) {
             if let Some(device) = Device::open(number)?
@@ -68,6 +69,7 @@ impl Device {
         Ok(devices)
     }
 
+    /// Opens a device. Returns `None` if it has been detached or removed meanwhile.
     fn open(number: u32) -> Result<Option<Device>, Error> {
         let path = loopdev::path(number);
         let file = match File::open(&path) {
@@ -135,7 +137,8 @@ impl Device {
             let current_image = loopdev::backing_file(number);
             let is_reused = current_image.is_some() && current_image != image;
             if is_reused || Instant::now() >= deadline {
-                return Ok(current_image != image);
+                let is_detached = current_image != image;
+                return Ok(is_detached);
             }
             std::thread::sleep(RELEASE_PERIOD);
         }

@@ -1,6 +1,6 @@
 //! A draft is a volume or snapshot that is being created in the `work/` directory of its disk. Its space is reserved
 //! from the start. Committing it renames it into place, and dropping it without a commit removes it. The functions of
-//! this module block.
+//! this module do blocking I/O.
 
 #![expect(clippy::disallowed_methods, reason = "the driver runs its steps on blocking threads")]
 
@@ -17,7 +17,7 @@ use super::store::{self, WorkDir};
 use super::volume::{DATA_DIR, Volume};
 use super::{Driver, Entry, MAX_RECORDS, fault, image};
 
-/// Dropping a draft blocks.
+/// An unfinished volume or snapshot. Its destructor does blocking I/O, so async code must not drop it.
 pub struct Draft {
     driver: Arc<Driver>,
     pub record: Record,
@@ -66,6 +66,7 @@ impl Draft {
         }
         // The blocks are allocated under the admission lock. A concurrent measurement could otherwise count both the
         // reservation and the blocks.
+        // A copy is grown only after its data has been copied.
         if !is_copy {
             draft.grow()?;
         }
@@ -84,9 +85,12 @@ impl Draft {
         if layout.format == Format::Directory {
             let data = self.work.path().join(DATA_DIR);
             fs::remove_file(self.image()).and_then(|()| fs::create_dir(&data)).at(&data)?;
+            // A pod may run as any user.
             return fs::set_permissions(&data, Permissions::from_mode(0o777)).at(&data);
         }
-        image::grow(&self.file, *bytes, *kind == Kind::Volume && layout.is_reserved()).at(&self.image())
+        // A snapshot is never written, so its holes need no blocks.
+        let is_reserved = *kind == Kind::Volume && layout.is_reserved();
+        image::grow(&self.file, *bytes, is_reserved).at(&self.image())
     }
 
     /// Makes the draft durable, and moves it to its final place.
@@ -101,7 +105,10 @@ impl Draft {
         fault::point("draft renamed");
         // The volume must not be reported as created before the rename is durable.
         if let Err(error) = daemon::fs::sync_parent(&dir) {
-            self.is_committed = fs::rename(&dir, self.work.path()).is_err();
+            if fs::rename(&dir, self.work.path()).is_err() {
+                // The rename cannot be undone, so the image stays in its final place and `drop` must not truncate it.
+                self.is_committed = true;
+            }
             return Err(error).at(&dir);
         }
         self.is_committed = true;

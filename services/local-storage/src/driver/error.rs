@@ -141,6 +141,7 @@ impl<T, E: Into<io::Error>> At<T> for Result<T, E> {
     }
 }
 
+/// Describes the missing volume or snapshot in the message of [`Error::NotFound`].
 fn missing(kind: Kind, id: &str) -> String {
     match kind {
         Kind::Volume => format!("volume {id}; if it was lost, `cortenctl volumes restore` brings back a backup"),
@@ -148,7 +149,7 @@ fn missing(kind: Kind, id: &str) -> String {
     }
 }
 
-/// Displays a number of bytes as a claim would request them, rounded up to Mi or Gi.
+/// Displays a size in the notation of a claim. It is rounded up to whole Mi, and shown in Gi if that is exact.
 struct Size(u64);
 
 impl fmt::Display for Size {

@@ -1,11 +1,11 @@
-//! Fault injection for crash tests. The driver calls [`point`] between the steps of an operation. That does nothing in
-//! production, and can kill the process in a test.
+//! Fault injection for crash tests. The driver calls [`point`] between the steps of an operation. The call does nothing
+//! in production, but can kill the process in a test.
 
 #[cfg(not(test))]
 pub fn point(_name: &str) {}
 
-/// The environment variable that names a file, which lists the points at which earlier processes were killed. This
-/// process is killed at the first point that is not listed yet.
+/// This environment variable holds the path of a file that lists the points at which earlier processes were killed.
+/// This process is killed at the first point that is not listed yet.
 #[cfg(test)]
 pub const PASSED: &str = "LOCAL_STORAGE_PASSED_FAULTS";
 

@@ -1,5 +1,5 @@
 //! Operations on image files: allocating their blocks, copying them, and running the programs that make and check their
-//! file systems. The functions of this module block.
+//! file systems. The functions of this module do blocking I/O.
 
 #![expect(clippy::disallowed_methods, reason = "the driver runs its steps on blocking threads")]
 
@@ -24,9 +24,11 @@ const FSCK_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The number of bytes that are copied between two checks for cancellation.
 const COPY_BYTES: u64 = 32 << 20;
 
-/// The arguments of mke2fs. Blocks must not be smaller than the loop device's sectors. Discarding would free the
-/// reserved blocks of the image. The default of one inode per 16 KiB is too few for a tree of source code.
+/// The arguments of mke2fs. `-b` makes blocks as large as the loop device's sectors. `-i` doubles the default number of
+/// inodes, which is too low for a tree of source code. `-m 0` sets no blocks aside for root. `nodiscard` keeps the
+/// image's reserved blocks allocated.
 const MKE2FS: &str = "-q -F -t ext4 -b 4096 -i 8192 -m 0 -e remount-ro -E nodiscard,assume_storage_prezeroed=1";
+/// The arguments of mkfs.xfs. `-K` disables discarding, and `-s` matches the loop device's sector size.
 const MKFS_XFS: &str = "-q -K -s size=4096";
 
 /// Calls `visit` for each extent of a file, in order.
@@ -95,7 +97,7 @@ pub fn reflink(from: &File, to: &File) -> io::Result<bool> {
 }
 
 /// Copies into an empty file, by reflink if possible. Once `should_continue` returns false, it stops without an error
-/// and leaves the copy incomplete, so the caller must check for that.
+/// and leaves the copy incomplete, so the caller must check the same condition afterwards.
 pub fn copy(from: &File, to: &File, should_continue: impl Fn() -> bool) -> io::Result<()> {
     if reflink(from, to)? {
         return Ok(());
@@ -118,14 +120,15 @@ pub fn copy(from: &File, to: &File, should_continue: impl Fn() -> bool) -> io::R
     to.set_len(bytes)
 }
 
-/// Copies a range to the same offset with copy_file_range(2), which makes a reflink within one XFS.
+/// Copies a range to the same offset with copy_file_range(2), which makes a reflink if both files are on the same XFS
+/// file system.
 pub fn copy_range(mut from: &File, mut to: &File, range: Range<u64>) -> io::Result<()> {
     from.seek(SeekFrom::Start(range.start))?;
     to.seek(SeekFrom::Start(range.start))?;
     io::copy(&mut from.take(range.end - range.start), &mut to).map(drop)
 }
 
-/// Evicts a file from the page cache, which a loop device with direct I/O would otherwise have to do for each write. A
+/// Evicts a file from the page cache. Otherwise, each direct write of a loop device would first have to evict pages. A
 /// failure is harmless.
 pub fn drop_page_cache(file: &File) {
     let _ = posix_fadvise(file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
@@ -139,10 +142,11 @@ pub fn make_file_system(image: &Path, format: Format) -> Result<(), Error> {
         Format::Block | Format::Directory => return Ok(()),
     };
     let arguments: Vec<&str> = arguments.split(' ').chain(features.iter().copied()).collect();
-    run(program, &arguments, image, MKFS_TIMEOUT, 0)
+    let max_exit_code = 0;
+    run(program, &arguments, image, MKFS_TIMEOUT, max_exit_code)
 }
 
-/// Repairs an ext4 that is not mounted, if the kernel has found errors in it. The kernel replays the journal itself.
+/// Repairs an unmounted ext4 file system, if the kernel has found errors in it. The kernel replays the journal itself.
 pub fn repair_ext4(image: &Path) -> Result<(), Error> {
     /// The highest exit code with which e2fsck reports that it has repaired everything.
     const REPAIRED: i32 = 3;
@@ -153,6 +157,7 @@ pub fn repair_ext4(image: &Path) -> Result<(), Error> {
     run("/usr/sbin/e2fsck", &["-p"], image, FSCK_TIMEOUT, REPAIRED)
 }
 
+/// Runs a program on an image. Exit codes up to `max_exit_code` count as success.
 fn run(
     program: &'static str,
     arguments: &[&str],
@@ -160,13 +165,18 @@ fn run(
     timeout: Duration,
     max_exit_code: i32,
 ) -> Result<(), Error> {
+    const MAX_MESSAGE_WORDS: usize = 80;
     let mut command = Command::new(program);
     command.args(arguments).arg(image);
     let message = match daemon::child::run_blocking(command, timeout) {
         Ok(output) if output.status.code().is_some_and(|code| code <= max_exit_code) => return Ok(()),
         Ok(output) => {
             let text = String::from_utf8_lossy(&[output.stderr, output.stdout].concat()).into_owned();
-            format!("{}: {}", output.status, text.split_whitespace().take(80).collect::<Vec<_>>().join(" "))
+            format!(
+                "{}: {}",
+                output.status,
+                text.split_whitespace().take(MAX_MESSAGE_WORDS).collect::<Vec<_>>().join(" ")
+            )
         }
         Err(error) => error.to_string(),
     };
@@ -181,7 +191,12 @@ pub struct Ext4 {
 
 impl Ext4 {
     pub fn read(device: &File) -> io::Result<Ext4> {
+        const SUPERBLOCK_OFFSET: u64 = 1024;
+        /// The block size is `1024 << LOG_BLOCK_SIZE` bytes, and at most 64 KiB.
+        const MAX_LOG_BLOCK_SIZE: u64 = 6;
+        /// The feature flag that says that the block count has an upper half.
         const INCOMPAT_64BIT: u64 = 0x80;
+        /// The bit of the state that says that the kernel has found errors.
         const ERROR_FS: u64 = 2;
         // The offsets of fields in `struct ext4_super_block`. The state is the upper half of the word at `MAGIC`.
         const BLOCKS_COUNT_LO: usize = 0x4;
@@ -190,10 +205,12 @@ impl Ext4 {
         const FEATURE_INCOMPAT: usize = 0x60;
         const BLOCKS_COUNT_HI: usize = 0x150;
         let mut block = [0; 1024];
-        device.read_exact_at(&mut block, 1024)?;
+        device.read_exact_at(&mut block, SUPERBLOCK_OFFSET)?;
         let field = |at: usize| u64::from(u32::from_le_bytes([block[at], block[at + 1], block[at + 2], block[at + 3]]));
         let high = if field(FEATURE_INCOMPAT) & INCOMPAT_64BIT == 0 { 0 } else { field(BLOCKS_COUNT_HI) };
-        let bytes = (high << 32 | field(BLOCKS_COUNT_LO)).saturating_mul(1024 << field(LOG_BLOCK_SIZE).min(6));
-        Ok(Ext4 { bytes, has_errors: (field(MAGIC) >> 16) & ERROR_FS != 0 })
+        let block_bytes: u64 = 1024 << field(LOG_BLOCK_SIZE).min(MAX_LOG_BLOCK_SIZE);
+        let bytes = (high << 32 | field(BLOCKS_COUNT_LO)).saturating_mul(block_bytes);
+        let state = field(MAGIC) >> 16;
+        Ok(Ext4 { bytes, has_errors: state & ERROR_FS != 0 })
     }
 }

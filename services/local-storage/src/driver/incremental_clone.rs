@@ -1,9 +1,10 @@
-//! Makes a reflink copy of an image while it is still being written, so that the final freeze is short.
+//! Makes a reflink copy of an image while it is still being written, so that the file system in the image has to be
+//! frozen only briefly at the end.
 //!
-//! Cloning a whole file with the FICLONE ioctl takes about 30 µs for each extent and blocks all writes meanwhile, and a
+//! Cloning a whole file with the FICLONE ioctl takes about 30 µs for each extent and stalls all writes meanwhile. A
 //! database creates tens of thousands of extents. The blocks are therefore shared in small steps before the freeze. Any
-//! later write goes to new, unshared blocks. Only those remain to be cloned during the freeze, and finding them takes a
-//! tenth of the time. The functions of this module block.
+//! later write goes to new, unshared blocks. Only the unshared blocks remain to be cloned during the freeze, and
+//! finding them takes a tenth as long as FICLONE. The functions of this module do blocking I/O.
 
 #![expect(clippy::disallowed_methods, reason = "the driver runs its steps on blocking threads")]
 
@@ -17,8 +18,8 @@ use nix::sys::statfs::{XFS_SUPER_MAGIC, fstatfs};
 
 use super::image;
 
-/// A copy in progress. Nothing else may clone the source meanwhile, because its new blocks would then be shared too and
-/// be mistaken for blocks that this copy has already.
+/// A copy in progress. Nothing else may clone the source meanwhile, because the source's new blocks would then be
+/// shared too and be mistaken for blocks that this copy has already.
 pub struct IncrementalClone<'a> {
     from: &'a File,
     to: &'a File,
@@ -39,6 +40,7 @@ impl<'a> IncrementalClone<'a> {
         to.set_len(source.len())?;
         let clone = IncrementalClone { from, to, bytes: source.len(), gaps: Vec::new() };
         let mut offset = 0;
+        // Each call lists a limited number of extents, which makes one small step.
         while let Some(last) = linux::filesystem::extents(from, offset)?.last() {
             clone.share(offset..last.offset + last.length)?;
             offset = last.offset + last.length;

@@ -24,10 +24,10 @@ pub struct Guard {
 }
 
 impl Locks {
-    /// Waits until all keys are free, and then locks them at once. Callers thus cannot deadlock by their order of
-    /// locking.
+    /// Waits until all keys are free, and then locks them at once. Locking them one by one could deadlock.
     pub async fn lock(self: &Arc<Self>, keys: Vec<Key>) -> Guard {
         loop {
+            // The future is created before the check, so that a release right after the check is not missed.
             let released = self.released.notified();
             {
                 let mut held = self.held.lock();

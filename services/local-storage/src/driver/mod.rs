@@ -49,14 +49,14 @@ use volume::{Freezer, Volume};
 
 /// The maximum number of volumes and snapshots on one node.
 const MAX_RECORDS: usize = 2000;
-/// The number of steps that may run at once among those that can take minutes, such as a full copy. The limit keeps
+/// The maximum number of concurrent slow steps. A slow step, such as a full copy, can take minutes. The limit keeps
 /// most of the runtime's blocking threads free for mounts.
 const MAX_SLOW_STEPS: usize = 4;
 
 pub struct Driver {
     node: String,
     settings: Settings,
-    /// One store for each disk. The first is that of DATA.
+    /// The driver's directory on each disk. The first store is on the system disk's DATA partition.
     stores: Vec<Store>,
     state: Mutex<State>,
     locks: Arc<Locks>,
@@ -83,6 +83,7 @@ struct Entry {
 /// Checks that an ID is safe to use as the name of a directory.
 pub fn check_id(id: &str) -> Result<(), Error> {
     let is_valid = id.starts_with(|first: char| first.is_ascii_alphanumeric())
+        // This is also the limit for the name of a Kubernetes object.
         && id.len() <= 253
         && id.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
     if is_valid { Ok(()) } else { Err(Error::InvalidId(id.to_owned())) }
@@ -128,8 +129,8 @@ impl Driver {
         state.entries.values().map(|entry| &entry.record).filter(|record| record.kind == kind).cloned().collect()
     }
 
-    /// Like [`Self::record`], but looks on the disks and says why there is no record. The code is `NotFound` only if no
-    /// disk can hold it.
+    /// Like [`Self::record`], but looks on the disks and says why there is no record. The error is `NotFound` only if
+    /// every disk that might hold the record is mounted.
     pub async fn find(self: &Arc<Self>, kind: Kind, id: &str) -> Result<Record, Error> {
         let id = id.to_owned();
         self.blocking(move |driver| Ok(driver.volume(kind, &id)?.record)).await
@@ -159,7 +160,8 @@ impl Driver {
         self.changes.subscribe()
     }
 
-    /// Durably updates the claim and the seal in a record. A sealed volume cannot be staged or published again.
+    /// Durably updates the fields `claim_ref` and `sealed` of a record. A sealed volume keeps its existing mounts, but
+    /// cannot get new ones.
     pub async fn update(self: &Arc<Self>, kind: Kind, id: &str, claim: &ClaimRef, sealed: bool) -> Result<(), Error> {
         let (id, claim_ref) = (id.to_owned(), claim.clone());
         self.locked(vec![(kind, id.clone())], move |driver| {
@@ -232,7 +234,7 @@ impl Driver {
         self.stores.iter().any(|store| store.name == disk && store.is_xfs())
     }
 
-    /// Returns the store of a disk, provided that the disk is mounted. Blocks.
+    /// Returns the store of a disk, provided that the disk is mounted. This does blocking I/O.
     fn store(&self, disk: &str) -> Result<&Store, Error> {
         let store = self.stores.iter().find(|store| store.name == disk);
         let store = store.ok_or_else(|| Error::NoDisk { node: self.node.clone(), disk: disk.to_owned() })?;
@@ -240,11 +242,13 @@ impl Driver {
         Ok(store)
     }
 
-    /// Checks that a disk is mounted, and loads its records if that has not happened since it was mounted. Blocks.
+    /// Checks that a disk is mounted, and loads its records if that has not happened since it was mounted. This does
+    /// blocking I/O.
     fn refresh(&self, store: &Store) -> Result<(), Error> {
         let mut is_loaded = store.is_loaded.lock();
         if !store.is_mounted()? {
-            if std::mem::take(&mut *is_loaded) {
+            if *is_loaded {
+                *is_loaded = false;
                 self.notify();
             }
             return Err(Error::NotMounted(store.name.clone()));
@@ -254,6 +258,7 @@ impl Driver {
             let mut state = self.state.lock();
             state.entries.retain(|_, entry| entry.record.layout.disk != store.name);
             for entry in entries {
+                // If two disks have the same ID, the record that was loaded first is kept.
                 let kept = &state.entries.entry((entry.record.kind, entry.record.id.clone())).or_insert(entry).record;
                 if kept.layout.disk != store.name {
                     warn!("ignoring {} on disk {}, since disk {} has it too", kept.id, store.name, kept.layout.disk);
@@ -266,7 +271,7 @@ impl Driver {
     }
 
     /// Looks for a record on the mounted disks. A directory whose record cannot be read is an error, because its volume
-    /// must not be created a second time. Blocks.
+    /// must not be created a second time. This does blocking I/O.
     fn existing(&self, kind: Kind, id: &str) -> Result<Option<Record>, Error> {
         let mounted: Vec<&Store> = self.stores.iter().filter(|store| self.refresh(store).is_ok()).collect();
         let record = self.record(kind, id);
@@ -281,7 +286,8 @@ impl Driver {
         Ok(record)
     }
 
-    /// Finds a volume or snapshot. The error is `NotFound` only if every disk that might hold it is mounted. Blocks.
+    /// Finds a volume or snapshot. The error is `NotFound` only if every disk that might hold it is mounted. This does
+    /// blocking I/O.
     fn volume(&self, kind: Kind, id: &str) -> Result<Volume, Error> {
         let known = match self.record(kind, id) {
             Some(record) => Some(record),
@@ -329,6 +335,7 @@ fn recover(store: &Store, record: Record) -> Entry {
             warn!("{error}");
         }
     }
+    // `thaw` also returns whether the volume is staged.
     let is_staged = volume.record.kind == Kind::Volume
         && volume.thaw().unwrap_or_else(|error| {
             warn!("{error}");
@@ -337,7 +344,7 @@ fn recover(store: &Store, record: Record) -> Entry {
     Entry { record: volume.record, is_staged }
 }
 
-/// Tells the loop devices of an image that has grown about its new size, and saves the record.
+/// Updates the loop devices to the image's new size, and saves the record.
 fn finish_expansion(volume: &Volume) -> Result<(), Error> {
     for device in volume.usage()?.devices {
         linux::loopdev::set_capacity(&device.path)?;

@@ -26,9 +26,11 @@ use super::options::Options;
 use super::volume::{DATA_DIR, Usage, Volume};
 use super::{Driver, fault};
 
-/// The number of bytes by which an ext4 may be smaller than its image, because it omits a last block group that is too
-/// small for its own tables.
+/// The number of bytes by which an ext4 file system may be smaller than its image, because ext4 omits a last block
+/// group that is too small for its own tables.
 const EXT4_SLACK_BYTES: u64 = 16 << 20;
+/// The `detach` argument of [`mount::unmount`] for an ordinary unmount, which fails if the mount is busy.
+const NOT_LAZY: bool = false;
 
 /// The way in which a pod wants to use a volume.
 #[derive(Clone, Debug, Default)]
@@ -105,7 +107,7 @@ impl Driver {
     pub async fn unpublish(self: &Arc<Self>, id: &str, target: PathBuf) -> Result<(), Error> {
         self.unmount_with(id, target.clone(), |driver, volume, target| {
             if volume.usage()?.is_at(target) {
-                mount::unmount(target, false)?;
+                mount::unmount(target, NOT_LAZY)?;
                 fault::point("unpublished");
             }
             // If the kubelet has unstaged the volume too early, this was its last mount.
@@ -116,7 +118,8 @@ impl Driver {
         self.blocking(move |_| remove_target(&target)).await
     }
 
-    /// Runs a step that removes a mount. A pod must be able to end even if its volume is lost.
+    /// Runs a step that removes a mount. A pod must be able to end even if its volume is lost, so an unknown volume is
+    /// not an error, and an unreachable volume is simply unmounted from `path`.
     async fn unmount_with(
         self: &Arc<Self>,
         id: &str,
@@ -129,7 +132,7 @@ impl Driver {
             match driver.volume(Kind::Volume, &id) {
                 Ok(volume) => step(driver, &volume, &path),
                 Err(Error::NotFound { .. }) => Ok(()),
-                Err(_) if mount::is_mount_point(&path)? => Ok(mount::unmount(&path, false)?),
+                Err(_) if mount::is_mount_point(&path)? => Ok(mount::unmount(&path, NOT_LAZY)?),
                 Err(_) => Ok(()),
             }
         })
@@ -169,15 +172,15 @@ impl Driver {
             }
             // The oldest mount is the staging mount, which unlike `path` is never read-only.
             if let (Some(device), Some(staged)) = (usage.writable_device(), usage.mounts.first()) {
-                grow_file_system(&volume, device, &staged.target, 0)?;
+                let slack_bytes = 0;
+                grow_file_system(&volume, device, &staged.target, slack_bytes)?;
             }
             Ok(*size)
         })
         .await
     }
 
-    /// Returns the size and usage of a volume. It does not take the volume's lock, so that a slow copy does not delay
-    /// it.
+    /// Returns the size and usage of a volume. The volume's lock is not taken, because a slow copy may hold it.
     pub async fn statistics(self: &Arc<Self>, id: &str, path: PathBuf) -> Result<Statistics, Error> {
         let id = id.to_owned();
         self.blocking(move |driver| {
@@ -199,8 +202,8 @@ fn resolve(path: &Path) -> PathBuf {
     resolved().unwrap_or_else(|| path.to_owned())
 }
 
-/// Returns the usage of a volume, provided that it is mounted at `path`. A staged block volume has no mount, but a CSI
-/// request may name its staging directory.
+/// Returns the loop devices and mounts of a volume, provided that it is mounted at `path`. A staged block volume has no
+/// mount, but a CSI request may name its staging directory.
 fn usage_at(volume: &Volume, path: &Path) -> Result<Usage, Error> {
     let usage = volume.usage()?;
     if usage.is_at(&resolve(path)) || (volume.format() == Format::Block && volume.is_staged(&usage) && path.is_dir()) {
@@ -209,7 +212,8 @@ fn usage_at(volume: &Volume, path: &Path) -> Result<Usage, Error> {
     Err(Error::NotMountedAt { id: volume.record.id.clone(), path: path.to_owned() })
 }
 
-/// Checks that a volume may be mounted at a further path. Sealing a volume does not affect its existing mounts.
+/// Checks that a volume may be mounted at a further path. A sealed volume is being moved or restored, so it gets no new
+/// mounts, but keeps the existing ones.
 fn check_new(volume: &Volume, usage: &Usage, path: &Path) -> Result<(), Error> {
     if volume.record.sealed {
         return Err(Error::Sealed(volume.record.id.clone()));
@@ -248,13 +252,14 @@ fn stage(volume: &Volume, path: &Path, access: &Access) -> Result<(), Error> {
         device.forbid_discard();
     }
     if is_block {
-        // A device with autoclear was unstaged while a process had it open. It vanishes when that process closes it, so
-        // it cannot be used again.
+        // The autoclear flag means that the volume was unstaged while a process had the device open. Such a device
+        // vanishes when the process closes it, so it cannot be reused.
         return if device.status.autoclear { Err(Error::InUse(id.clone())) } else { Ok(()) };
     }
     let mounted = if is_new { volume.mount(&device, path, &options) } else { Ok(()) };
     let prepared = mounted.and_then(|()| prepare(volume, &device, path));
     if prepared.is_err() && is_new {
+        // Undo the staging. The device can be removed only after these handles are closed.
         drop((device, usage));
         if let Err(error) = unstage(volume, path) {
             warn!("{error}");
@@ -267,17 +272,18 @@ fn stage(volume: &Volume, path: &Path, access: &Access) -> Result<(), Error> {
 fn prepare(volume: &Volume, device: &Device, path: &Path) -> Result<(), Error> {
     fault::point("mounted");
     filesystem::thaw(path)?;
-    // Databases refuse to initialize a directory that contains lost+found. A repair creates it again, and it is kept if
-    // it is not empty.
+    // Databases refuse to initialize a directory that contains lost+found. e2fsck recreates lost+found when needed, and
+    // `remove_dir` keeps it if it holds recovered files.
     let _ = fs::remove_dir(path.join("lost+found"));
     let root = fs::metadata(path).at(path)?;
+    // A root directory that is still as mkfs left it is made writable for all, because a pod may run as any user.
     let is_fresh = (root.uid(), root.mode() & 0o7777) == (0, 0o755) && fs::read_dir(path).at(path)?.next().is_none();
     if is_fresh {
         fs::set_permissions(path, Permissions::from_mode(0o777)).at(path)?;
     }
     match grow_file_system(volume, device, path, EXT4_SLACK_BYTES) {
-        // The volume is usable at its old size, and the kubelet will request the expansion again. For a copy it would
-        // not, so there the error counts.
+        // The volume is usable at its old size, and the kubelet will request the expansion again. No expansion is
+        // requested for a copy that is larger than its source, so a copy must fail instead.
         Err(error) if volume.record.source.is_none() => warn!("{error}"),
         grown => grown?,
     }
@@ -319,14 +325,17 @@ fn unstage(volume: &Volume, path: &Path) -> Result<(), Error> {
             let _ = filesystem::thaw(path);
             let _ = File::open(path).map(nix::unistd::syncfs);
         }
-        mount::unmount(path, false)?;
+        mount::unmount(path, NOT_LAZY)?;
         fault::point("unmounted");
     }
+    // Other mounts still need the loop devices.
     if usage.mounts.iter().any(|mount| mount.target != path) {
         return Ok(());
     }
     for device in usage.devices {
-        if !device.release()? && is_block {
+        // Staging can reuse a file system's device that is still open elsewhere, but not the device of a block volume.
+        let is_detached = device.release()?;
+        if !is_detached && is_block {
             return in_use();
         }
     }
@@ -344,7 +353,8 @@ fn publish(volume: &Volume, staging: &Path, target: &Path, access: &Access) -> R
         return if is_read_only == read_only { Ok(()) } else { Err(Error::Occupied(target.to_owned())) };
     }
     check_new(volume, &usage, target)?;
-    // Mount propagation can show the staging mount at several paths, so only the last component is compared.
+    // Exclusive access allows no mount besides the staging mount. Mount propagation can show the staging mount at
+    // several paths, so only the last component is compared.
     if access.is_exclusive && usage.mounts.iter().any(|mount| mount.target.file_name() != staging.file_name()) {
         return Err(Error::InUse(id.clone()));
     }

@@ -8,9 +8,9 @@ use super::error::Error;
 
 /// The flags for access times. They exclude each other, so the last one wins.
 const ATIME: MsFlags = MsFlags::MS_RELATIME.union(MsFlags::MS_NOATIME).union(MsFlags::MS_STRICTATIME);
-/// The flags that affect a whole file system. A directory volume shares its file system with others, and cannot have
-/// them.
-const OF_FILE_SYSTEM: MsFlags = MsFlags::MS_SYNCHRONOUS.union(MsFlags::MS_DIRSYNC).union(MsFlags::MS_LAZYTIME);
+/// The flags that affect a whole file system. A directory volume cannot have these flags, because it shares its file
+/// system with other volumes.
+const FILE_SYSTEM_WIDE: MsFlags = MsFlags::MS_SYNCHRONOUS.union(MsFlags::MS_DIRSYNC).union(MsFlags::MS_LAZYTIME);
 const FLAGS: [(&str, MsFlags); 16] = [
     ("defaults", MsFlags::empty()),
     ("rw", MsFlags::empty()),
@@ -45,9 +45,12 @@ impl Options {
             let flag = FLAGS.iter().find(|(name, _)| *name == option).map(|(_, flag)| *flag);
             match (option, flag) {
                 ("dev" | "suid", _) => return refuse("is not allowed: volumes are always nodev and nosuid"),
-                _ if layout.format == Format::Directory && flag.is_none_or(|flag| flag.intersects(OF_FILE_SYSTEM)) => {
+                _ if layout.format == Format::Directory
+                    && flag.is_none_or(|flag| flag.intersects(FILE_SYSTEM_WIDE)) =>
+                {
                     return refuse("cannot be set for a volume of type: directory");
                 }
+                // Discarding would free the blocks that are reserved for the volume.
                 ("discard", _) if layout.is_reserved() => return refuse("needs a class with sparse: \"true\""),
                 (_, Some(flag)) if flag.intersects(ATIME) => parsed.flags = (parsed.flags - ATIME) | flag,
                 (_, Some(flag)) => parsed.flags |= flag,
@@ -64,6 +67,7 @@ mod tests {
 
     #[test]
     fn options_are_honoured_or_refused_by_name() {
+        // Spaces separate the entries of `mountOptions`. The expected text is "FLAGS;DATA" or the start of the error.
         for (options, format, sparse, expected) in [
             ("", Format::Ext4, false, "MS_NOSUID MS_NODEV;"),
             ("noatime,ro commit=1 relatime", Format::Ext4, false, "MS_RDONLY MS_NOSUID MS_NODEV MS_RELATIME;commit=1"),

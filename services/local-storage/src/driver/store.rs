@@ -2,7 +2,7 @@
 //!
 //! A store has a directory for each volume in `localvolumes/`, and one for each snapshot in `localsnapshots/`. Anything
 //! that is unfinished or half deleted is in `work/` instead. A single rename thus makes a volume appear or vanish, and
-//! `work/` can simply be emptied after a crash. The functions of this module block.
+//! `work/` can simply be emptied after a crash. The functions of this module do blocking I/O.
 
 #![expect(clippy::disallowed_methods, reason = "the driver runs its steps on blocking threads")]
 
@@ -25,7 +25,8 @@ const WORK: &str = "work";
 const MAX_DEPTH: usize = 8;
 
 pub struct Store {
-    /// The name of the disk: DATA, or an entry of `machine.volumes`.
+    /// The name of the disk: [`DATA`] for the system disk's data partition, or the name of a user volume, which is an
+    /// entry of `machine.volumes`.
     pub name: String,
     directory: PathBuf,
     /// True if the driver has loaded the records of the file system that is mounted now.
@@ -47,8 +48,8 @@ impl Store {
         }
     }
 
-    /// Returns an existing directory on the disk, for `statfs`. For a user volume this is its mount point, because the
-    /// disk may serve other purposes and gets no store until its first volume.
+    /// Returns an existing directory on the disk, for `statfs`. For a user volume this is the mount point, because the
+    /// store's directory is created only with the first volume on that disk.
     pub fn base_dir(&self) -> &Path {
         match self.directory.parent() {
             Some(mount_point) if self.name != DATA => mount_point,
@@ -74,8 +75,8 @@ impl Store {
         if self.name == DATA {
             self.create_directories()?;
         }
-        let kind = statfs(self.base_dir()).at(self.base_dir())?.filesystem_type();
-        self.is_xfs.store(kind == XFS_SUPER_MAGIC, Ordering::Relaxed);
+        let file_system = statfs(self.base_dir()).at(self.base_dir())?.filesystem_type();
+        self.is_xfs.store(file_system == XFS_SUPER_MAGIC, Ordering::Relaxed);
         for leftover in list(&self.directory.join(WORK))? {
             // Dropping a `WorkDir` removes the directory.
             drop(WorkDir(leftover));
@@ -138,7 +139,8 @@ impl Store {
     }
 }
 
-/// A directory in `work/`. Dropping this removes the directory, unless it has been renamed. Dropping blocks.
+/// A directory in `work/`. The destructor removes the directory, unless it has been renamed, and thus does blocking
+/// I/O.
 pub struct WorkDir(PathBuf);
 
 impl WorkDir {
@@ -159,8 +161,8 @@ impl Drop for WorkDir {
     }
 }
 
-/// Removes a directory tree. A pod can nest directories deeper than any stack or path allows. Those below [`MAX_DEPTH`]
-/// are therefore renamed to siblings of `top`, and added to `moved` for the caller to remove next.
+/// Removes a directory tree. A pod can nest directories deeper than any stack or path allows. Directories deeper than
+/// [`MAX_DEPTH`] are therefore renamed to siblings of `top`, and added to `moved` for the caller to remove next.
 fn remove(directory: &Path, depth: usize, top: &Path, moved: &mut Vec<PathBuf>) -> io::Result<()> {
     for entry in fs::read_dir(directory)? {
         let entry = entry?;

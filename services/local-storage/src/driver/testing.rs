@@ -1,5 +1,5 @@
-//! Runs tests of the driver on real file systems and loop devices. Each test runs again in a child process with a mount
-//! namespace of its own. These tests need root.
+//! Runs tests of the driver on real file systems and loop devices. Each test executes itself in a child process that
+//! has a private mount namespace. These tests need root.
 
 #![expect(clippy::disallowed_methods, reason = "a test may block")]
 
@@ -16,8 +16,9 @@ use storage_api::{ClaimRef, DATA, Format, Kind, Layout, Record, Settings, Source
 use super::{Access, Driver, Error};
 
 pub const MIB: u64 = 1 << 20;
-/// The name of a second disk, which has ext4 and thus no reflinks. DATA has XFS.
+/// The name of a second disk, which has ext4 and thus no reflinks. The default disk, DATA, has XFS.
 pub const OLD: &str = "old";
+/// The environment variable that passes the test's directory to the child process. It is unset in the parent.
 const ROOT: &str = "LOCAL_STORAGE_TEST_ROOT";
 const TIMEOUT: Duration = Duration::from_secs(180);
 
@@ -34,6 +35,7 @@ pub fn same_test() -> [String; 5] {
     [program.to_str().unwrap(), "--exact", thread.name().unwrap(), "--ignored", "--nocapture"].map(str::to_owned)
 }
 
+/// In the parent process, starts the child and checks its result. In the child, mounts the disks and runs `test`.
 pub fn run(test: impl AsyncFnOnce(&mut Lab)) {
     let Some(root) = std::env::var_os(ROOT).map(PathBuf::from) else {
         let root = tempfile::tempdir().unwrap();
@@ -88,7 +90,8 @@ fn unmount_all(root: &Path) {
         let _ = loopdev::detach(&device);
     }
     for target in &targets {
-        let _ = mount::unmount(target, true);
+        let lazy = true;
+        let _ = mount::unmount(target, lazy);
     }
     super::device::remove_unused();
 }
@@ -103,6 +106,7 @@ pub fn write(path: &Path, content: &[u8]) {
     file.write_all(content).and_then(|()| file.sync_all()).unwrap();
 }
 
+/// Returns true if the file system is frozen, in which case freezing it again fails.
 pub fn is_frozen(path: &Path) -> bool {
     filesystem::freeze(path).and_then(|()| filesystem::thaw(path)).is_err()
 }
@@ -174,11 +178,12 @@ impl Lab {
         self.driver.unstage(id, self.staging(id)).await.unwrap();
     }
 
-    /// Returns a file in a published volume, or its device.
+    /// Returns the path at which tests keep their data in a published volume: a file, or the device of a block volume.
     pub fn content(&self, id: &str) -> PathBuf {
         if self.access(id).is_block { self.target(id) } else { self.target(id).join("file") }
     }
 
+    /// Returns the first four bytes of [`Self::content`]. The tests write words of four letters.
     pub fn read(&self, id: &str) -> String {
         let mut bytes = [0; 4];
         std::io::Read::read_exact(&mut File::open(self.content(id)).unwrap(), &mut bytes).unwrap();
@@ -189,7 +194,7 @@ impl Lab {
         self.driver.disks().await.into_iter().find(|found| found.name == disk).unwrap().available_bytes / MIB
     }
 
-    /// Checks that the disks have nothing but what the driver knows.
+    /// Checks that the disks contain exactly the volumes and snapshots that the driver has records of.
     pub fn assert_no_leftovers(&self) {
         let mut known: Vec<PathBuf> = Kind::ALL
             .iter()

@@ -1,5 +1,5 @@
 //! Inspects the kernel's current view of one volume or snapshot, namely its loop devices and mounts, and takes
-//! consistent copies of it by freezing its file system. The functions of this module block.
+//! consistent copies of it by freezing its file system. The functions of this module do blocking I/O.
 
 #![expect(clippy::disallowed_methods, reason = "the driver runs its steps on blocking threads")]
 
@@ -67,7 +67,7 @@ impl Usage {
 #[derive(Default)]
 pub struct Freezer {
     is_closed: AtomicBool,
-    /// Read-locked while a freeze is being started, so that [`Freezer::close`] can wait for those.
+    /// Read-locked while a freeze is being started, so that [`Freezer::close`] can wait for such freezes.
     starting: RwLock<()>,
 }
 
@@ -92,7 +92,8 @@ impl Freezer {
         let frozen = filesystem::freeze(path);
         drop(starting);
         match frozen {
-            // The hook of a backup tool has frozen the file system for this very snapshot, and will also thaw it.
+            // The file system is frozen already. A backup tool's hook has done that for this snapshot, and will also
+            // thaw it.
             Err(error) if error.is(Errno::EBUSY) => return work(),
             frozen => frozen?,
         }
@@ -151,6 +152,8 @@ impl Volume {
             && identity(&mount.target).is_some_and(|found| Some(found) == identity(&self.dir.join(DATA_DIR)))
     }
 
+    /// Returns true if the volume has a mount or, for a block volume, a loop device.
+    ///
     /// A container may keep the file system active through a copy of a mount, after all mounts in this namespace are
     /// gone. The volume does not count as staged then.
     pub fn is_staged(&self, usage: &Usage) -> bool {
@@ -173,32 +176,34 @@ impl Volume {
         })
     }
 
-    /// Calls `work` with a path at which the file system on `device` is mounted, and mounts it briefly if there is
-    /// none.
+    /// Calls `work` with a path at which the file system on `device` is mounted, mounting it temporarily if no such
+    /// path exists.
     fn with_mount(
         &self,
         usage: &Usage,
         device: &Device,
         work: impl FnOnce(&Path) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        let own = self.dir.join(OWN_MOUNT);
-        // A pod can mount another file system on top of the volume, and freezing that one might stop the whole machine.
-        let number = device.file.metadata().at(&device.path)?.rdev();
-        let is_visible = |mount: &&Mounted| fs::metadata(&mount.target).is_ok_and(|found| found.dev() == number);
-        if let Some(mount) = usage.mounts.iter().filter(|mount| mount.target != own).find(is_visible) {
+        let own_mount = self.dir.join(OWN_MOUNT);
+        // A pod can mount another file system on top of the volume, and freezing the wrong file system might stop the
+        // whole machine. A mount is therefore used only if its path still leads to the volume's device.
+        let device_number = device.file.metadata().at(&device.path)?.rdev();
+        let is_visible = |mount: &&Mounted| fs::metadata(&mount.target).is_ok_and(|found| found.dev() == device_number);
+        if let Some(mount) = usage.mounts.iter().filter(|mount| mount.target != own_mount).find(is_visible) {
             return work(&mount.target);
         }
-        if !usage.is_at(&own) {
-            fs::create_dir_all(&own).at(&own)?;
-            self.mount(device, &own, &Options::parse(&[], &self.record.layout)?)?;
+        if !usage.is_at(&own_mount) {
+            fs::create_dir_all(&own_mount).at(&own_mount)?;
+            self.mount(device, &own_mount, &Options::parse(&[], &self.record.layout)?)?;
         }
-        let result = work(&own);
-        mount::unmount(&own, false)?;
+        let result = work(&own_mount);
+        let lazy = false;
+        mount::unmount(&own_mount, lazy)?;
         result
     }
 
-    /// Thaws the file system, since a freeze outlives the process that made it and even the mount. Returns true if the
-    /// volume is staged.
+    /// Thaws the file system, which stays frozen after a crash of this process and even after an unmount. Returns true
+    /// if the volume is staged.
     pub fn thaw(&self) -> Result<bool, Error> {
         let usage = self.usage()?;
         match usage.writable_device() {
@@ -230,6 +235,7 @@ impl Volume {
                 })?;
             }
             Some(device) => {
+                // A block volume cannot be frozen. While a pod uses it, only an atomic reflink gives a consistent copy.
                 device.file.sync_all().at(&device.path)?;
                 if usage.mounts.is_empty() {
                     copy()?;

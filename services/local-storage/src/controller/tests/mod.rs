@@ -1,7 +1,7 @@
 //! Tests of the whole controller on a simulated cluster, in which caches lag, writes fail and the leader changes.
 //!
-//! [`world`] plays the nodes, the volume binder and the kubelet, and checks after every write that no bound claim has
-//! lost its data.
+//! [`world`] simulates the nodes, the volume binder and the kubelet, and checks after every write that no bound claim
+//! has lost its data.
 
 mod installation;
 mod scale;

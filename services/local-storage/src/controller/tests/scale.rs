@@ -17,14 +17,15 @@ use crate::controller::{SnapshotController, install, persistent_volumes, run};
 /// A time in which the controller finishes its reaction to one change.
 const PAUSE: Duration = Duration::from_secs(6);
 
+/// The number of objects that the controller has read from its caches, and of the API requests that it has sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Work {
     cache_reads: u64,
     requests: usize,
 }
 
-/// Starts the controller without faults, in a cluster with this many bound claims. All their volumes are on the node
-/// `a`, and each namespace has 25 of them, beginning with [`SHOP`].
+/// Starts the controller without faults, in a cluster with `count` bound claims whose volumes are all on the node `a`.
+/// Each namespace has 25 claims, and the first namespace is [`SHOP`].
 async fn start_with_volumes(cluster: &Cluster, count: usize) {
     cluster.set_faults(Faults::NONE);
     create_basic_objects(cluster, "Delete");
@@ -84,8 +85,8 @@ fn work_for_one_claim_among(volumes: usize) -> Work {
 
 #[test]
 fn the_work_for_a_new_claim_is_the_same_among_50_and_5000_volumes() {
-    /// The controller holds a key back after a reconciliation that took much CPU time, which can merge two
-    /// reconciliations of that key into one. A reconciliation reads at most this many objects.
+    /// The controller delays an object's next reconciliation after one that took much CPU time, which can merge two
+    /// reconciliations into one. The counts may thus differ by the cache reads of one reconciliation.
     const READS_OF_ONE_RECONCILIATION: u64 = 4;
     let small = work_for_one_claim_among(50);
     let large = work_for_one_claim_among(5000);
@@ -103,8 +104,9 @@ fn a_heartbeat_of_a_node_reconciles_nothing() {
             cluster.patch(Node::RESOURCE, "", "a", &json!({"status": {"conditions": [ready]}}));
             cluster.settle(PAUSE).await;
         };
-        // The informer itself reads the previous state of the Node.
+        // The Node stays ready, so the only read is that of the informer, which looks up the Node's previous state.
         assert_eq!(measure(cluster, async || report("True").await).await, Work { cache_reads: 1, requests: 0 });
+        // In contrast, a change of readiness reconciles each of the node's 10 volumes.
         assert!(measure(cluster, async || report("Unknown").await).await.cache_reads > 10);
     });
 }

@@ -23,6 +23,7 @@ pub fn previous_definitions() -> [Value; 3] {
         |resource: Resource, yaml: &str| definition(resource, apimachinery::yaml::parse(yaml.as_bytes()).unwrap().0);
     [
         parse(LocalVolume::RESOURCE, PREVIOUS_LOCAL_VOLUME),
+        // A LocalSnapshot has the same schema as a LocalVolume.
         parse(LocalSnapshot::RESOURCE, PREVIOUS_LOCAL_VOLUME),
         parse(StorageNode::RESOURCE, PREVIOUS_STORAGE_NODE),
     ]
@@ -54,25 +55,27 @@ fn snapshot_kinds_have_all_fields_that_the_controller_reads() {
 
 #[test]
 fn the_derived_definitions_are_valid_and_equivalent_to_those_of_the_previous_release() {
-    // A generation has always been a 64-bit integer.
-    let format = r#"schema.openAPIV3Schema.properties.status.properties.observedGeneration.format: null -> "int64""#;
+    // The only expected difference is harmless: the schema now declares that a generation is a 64-bit integer.
+    let added_format =
+        r#"schema.openAPIV3Schema.properties.status.properties.observedGeneration.format: null -> "int64""#;
     let [volume, snapshot, storage_node] = previous_definitions();
-    for (previous, mut derived, expected) in [
-        (volume, LocalVolume::definition(), vec![format]),
-        (snapshot, LocalSnapshot::definition(), vec![format]),
+    for (previous, mut derived, expected_differences) in [
+        (volume, LocalVolume::definition(), vec![added_format]),
+        (snapshot, LocalSnapshot::definition(), vec![added_format]),
         (storage_node, StorageNode::definition(), vec![]),
     ] {
         assert_valid_definition(&derived);
-        // The fixtures have no descriptions, and `differences` ignores only those of the schema.
+        // The fixtures have no descriptions. `differences` ignores descriptions in the schema, but not in columns.
         for column in derived["spec"]["versions"][0]["additionalPrinterColumns"].as_array_mut().unwrap() {
             column.as_object_mut().unwrap().remove("description");
         }
-        assert_eq!(differences(&previous, &derived), expected);
+        assert_eq!(differences(&previous, &derived), expected_differences);
     }
 }
 
 #[test]
 fn no_status_that_a_node_can_write_makes_an_object_unreadable() {
+    // The schema accepts these values, although 1e30 exceeds 64 bits, 2.0 is a float, and `../x` is no backup ID.
     let status = json!({"observedGeneration": 1e30, "bytes": 2.0, "backup": {"last": "../x", "sentBytes": 1e30}});
     let volume = json!({"metadata": {}, "spec": {"nodeName": "a"}, "status": status});
     let volume: LocalVolume = client::nulls::from_value(&volume).unwrap();

@@ -22,6 +22,8 @@ fn is_ready(world: &World, namespace: &str, name: &str) -> bool {
 
 #[test]
 fn a_snapshot_that_is_deleted_at_any_time_leaves_nothing_and_upstreams_controller_is_left_alone() {
+    // The controller under test handles snapshots only if upstream's controller is not running, that is, if upstream's
+    // Lease has expired.
     for (renew_time, is_upstream_running) in
         [("2020-01-01T00:00:00.000000Z", false), ("2200-01-01T00:00:00.000000Z", true)]
     {
@@ -40,19 +42,20 @@ fn a_snapshot_that_is_deleted_at_any_time_leaves_nothing_and_upstreams_controlle
             assert_eq!(is_ready(world, SHOP, "late"), !is_upstream_running);
             assert!(!is_ready(world, OTHER, "late"));
 
+            // The data must be erased even if a user removes the finalizers.
             cluster.patch(VolumeSnapshot::RESOURCE, SHOP, "late", &json!({"metadata": {"finalizers": null}}));
             cluster.delete(VolumeSnapshot::RESOURCE, SHOP, "late");
             cluster.delete(VolumeSnapshot::RESOURCE, OTHER, "late");
             world.delete_claim();
             world.settle().await;
-            let left = [
+            let leftovers = [
                 world.names::<VolumeSnapshot>(),
                 world.names::<VolumeSnapshotContent>(),
                 world.names::<LocalSnapshot>(),
                 world.names::<Claim>(),
                 world.data_of(SHOP),
             ];
-            assert_eq!(left.concat(), [""; 0]);
+            assert_eq!(leftovers.concat(), [""; 0]);
         });
     }
 }
@@ -64,6 +67,7 @@ fn a_deleted_snapshot_is_kept_while_a_claim_of_its_namespace_is_restored_from_it
         world.create_bound_claim(SHOP).await;
         create_snapshot(world, SHOP, "nightly");
         cluster.wait_until("the snapshot is ready", || is_ready(world, SHOP, "nightly")).await;
+        // A full node keeps the restore from finishing.
         world.disks.lock().full_node = "a";
         for namespace in [SHOP, OTHER] {
             let mut copy = claim(namespace, "copy");
@@ -71,6 +75,7 @@ fn a_deleted_snapshot_is_kept_while_a_claim_of_its_namespace_is_restored_from_it
                 json!({"apiGroup": SNAPSHOT_GROUP, "kind": "VolumeSnapshot", "name": "nightly"});
             cluster.create(Claim::RESOURCE, copy);
         }
+        // The two LocalVolumes are the original and the copy in `SHOP`. The namespace `OTHER` has no such snapshot.
         cluster.wait_until("the copy has begun", || cluster.list::<LocalVolume>().len() == 2).await;
         cluster.delete(VolumeSnapshot::RESOURCE, SHOP, "nightly");
         world.settle().await;

@@ -8,12 +8,16 @@ use storage_api::{FINALIZER, LocalVolume};
 use super::world::{BACKUP, CLAIM, CLASS, OTHER, QUIET, SHOP, World, run_scenario};
 use crate::controller::kinds::{Claim, Namespace, Node, PersistentVolume, StorageClass};
 
+/// The source of a replacement that moves the current data instead of restoring a backup.
+const MOVE: Value = Value::Null;
+
+/// Returns true if the LocalVolume is closed to new pods, as it is while it is being replaced.
 fn is_sealed(world: &World, name: &str) -> bool {
     world.cluster.get::<LocalVolume>("", name).unwrap().spec.sealed
 }
 
 #[test]
-fn a_claim_that_is_deleted_at_any_time_leaves_nothing_and_spares_its_namesake() {
+fn deleting_a_claim_at_any_time_leaves_nothing_and_does_not_affect_other_namespaces() {
     run_scenario("Delete", async |world| {
         world.create_claim(OTHER);
         world.create_claim(SHOP);
@@ -52,12 +56,13 @@ fn a_node_without_space_gives_the_claim_back_to_the_scheduler() {
     });
 }
 
+/// A move replaces the claim's LocalVolume with one named `new` on another node. Deleting `new` aborts the move.
 #[test]
 fn a_move_is_made_wholly_or_not_at_all() {
     for is_aborted in [false, true] {
         run_scenario("Delete", async |world| {
             world.create_bound_claim(SHOP).await;
-            world.start_replacement(Value::Null);
+            world.start_replacement(MOVE);
             world.run_for_a_while().await;
             if is_aborted {
                 world.cluster.delete(LocalVolume::RESOURCE, "", "new");
@@ -79,8 +84,10 @@ fn a_restore_keeps_all_fields_of_the_persistent_volume_and_the_data_of_a_node_th
         let old = world.create_bound_claim(SHOP).await;
         let name = world.names::<PersistentVolume>().remove(0);
         let metadata = json!({"labels": {"team": "red"}, "annotations": {"note": "kept"}});
-        let uncached = json!({"metadata": metadata, "spec": {"volumeAttributesClassName": "gold"}});
-        cluster.patch(PersistentVolume::RESOURCE, "", &name, &uncached);
+        // The controller's own type for PersistentVolumes lacks this field of the spec, which must survive
+        // nevertheless.
+        let extra_fields = json!({"metadata": metadata, "spec": {"volumeAttributesClassName": "gold"}});
+        cluster.patch(PersistentVolume::RESOURCE, "", &name, &extra_fields);
         let read_volume = || cluster.read(|objects| objects.get_json(PersistentVolume::RESOURCE, "", &name)).unwrap();
         let before = read_volume();
         cluster.delete(Node::RESOURCE, "", "a");
@@ -93,8 +100,8 @@ fn a_restore_keeps_all_fields_of_the_persistent_volume_and_the_data_of_a_node_th
         let after = read_volume();
         let mut expected_spec = before["spec"].clone();
         expected_spec["csi"]["volumeHandle"] = "new".into();
-        let node = "/nodeAffinity/required/nodeSelectorTerms/0/matchExpressions/0/values/0";
-        *expected_spec.pointer_mut(node).unwrap() = "b".into();
+        let node_name_pointer = "/nodeAffinity/required/nodeSelectorTerms/0/matchExpressions/0/values/0";
+        *expected_spec.pointer_mut(node_name_pointer).unwrap() = "b".into();
         assert_eq!(after["spec"], expected_spec);
         for field in ["labels", "annotations", "finalizers"] {
             assert_eq!(after["metadata"][field], before["metadata"][field]);
@@ -102,6 +109,7 @@ fn a_restore_keeps_all_fields_of_the_persistent_volume_and_the_data_of_a_node_th
 
         world.delete_claim();
         world.settle().await;
+        // The old data stays recorded, because only the missing node `a` can erase it.
         assert_eq!(world.data_of(SHOP), [old.as_str()]);
         assert_eq!(world.names::<LocalVolume>(), [old]);
     });
@@ -111,24 +119,26 @@ fn a_restore_keeps_all_fields_of_the_persistent_volume_and_the_data_of_a_node_th
 fn a_quota_counts_all_that_a_resize_takes() {
     run_scenario("Delete", async |world| {
         let name = world.create_bound_claim(SHOP).await;
+        // The request is raised and then lowered. The volume may have grown to 9Gi in between, and cannot shrink.
         for size in ["9Gi", "2Gi"] {
             let request = json!({"spec": {"resources": {"requests": {"storage": size}}}});
             world.cluster.patch(Claim::RESOURCE, SHOP, CLAIM, &request);
             world.run_for_a_while().await;
         }
         world.settle().await;
-        let taken = world.cluster.get::<LocalVolume>("", &name).unwrap().status.bytes;
-        let counted = world.cluster.get::<Claim>(SHOP, CLAIM).unwrap().status.allocated_resources.bytes();
-        assert!(counted == taken && taken >= 2 << 30, "{counted} for {taken}");
+        let volume_bytes = world.cluster.get::<LocalVolume>("", &name).unwrap().status.bytes;
+        let quota_bytes = world.cluster.get::<Claim>(SHOP, CLAIM).unwrap().status.allocated_resources.bytes();
+        assert!(quota_bytes == volume_bytes && volume_bytes >= 2 << 30, "{quota_bytes} for {volume_bytes}");
     });
 }
 
+/// The claim is deleted either during the move, or after an attempt to abort the move when it has already completed.
 #[test]
 fn retained_data_stays_usable_after_a_move_that_is_given_up_or_aborted_too_late() {
     for is_late in [false, true] {
         run_scenario("Retain", async |world| {
             world.create_bound_claim(SHOP).await;
-            world.start_replacement(Value::Null);
+            world.start_replacement(MOVE);
             if is_late {
                 let is_moved = || world.bound_volume(SHOP).as_deref() == Some("new");
                 world.cluster.wait_until("the volume has moved", is_moved).await;
@@ -171,7 +181,8 @@ fn a_claim_whose_class_is_deleted_during_provisioning_leaves_no_data() {
 fn a_claim_over_its_namespaces_budget_waits_until_a_volume_is_gone() {
     run_scenario("Delete", async |world| {
         let cluster = &world.cluster;
-        // The smallest factor allows five volumes on a node.
+        // A namespace's budget limits its number of volumes on each node. This label scales the budget, and its
+        // smallest value allows five volumes.
         for namespace in [SHOP, OTHER] {
             let labels = json!({"metadata": {"labels": {budget::LABEL: "0.01"}}});
             cluster.patch(Namespace::RESOURCE, "", namespace, &labels);
@@ -198,7 +209,7 @@ fn an_unreadable_local_volume_causes_no_erasure_and_blocks_no_provisioning() {
     run_scenario("Delete", async |world| {
         let cluster = &world.cluster;
         let name = world.create_bound_claim(SHOP).await;
-        // The schema admits any string as the ID of a backup.
+        // The schema accepts any string as the ID of a backup, but the controller cannot parse this one.
         cluster.patch(LocalVolume::RESOURCE, "", &name, &json!({"spec": {"source": {"backup": "invalid"}}}));
         world.delete_claim();
         world.create_claim(OTHER);
@@ -208,12 +219,14 @@ fn an_unreadable_local_volume_causes_no_erasure_and_blocks_no_provisioning() {
         assert_eq!(world.names::<PersistentVolume>().len(), 2);
         assert_eq!(world.data_of(SHOP), [name.as_str()]);
 
-        // The unreadable object might be an unfinished copy of any other volume.
+        // No other volume is erased either, because the unreadable object might be an unfinished copy that needs that
+        // volume as its source.
         let other = world.bound_volume(OTHER).unwrap();
         cluster.delete(Claim::RESOURCE, OTHER, CLAIM);
         world.settle().await;
         assert_eq!(world.data_of(OTHER), [other]);
 
+        // Once the object is readable again, both volumes are erased.
         cluster.patch(LocalVolume::RESOURCE, "", &name, &json!({"spec": {"source": null}}));
         world.settle().await;
         assert!(world.data_of(SHOP).is_empty() && world.data_of(OTHER).is_empty());

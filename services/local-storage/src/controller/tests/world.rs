@@ -1,4 +1,5 @@
-//! Everything around the controller under test: two nodes with their disks, the volume binder and the kubelet.
+//! Simulates everything around the controller under test: two nodes with their disks, the volume binder and the
+//! kubelet.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -16,6 +17,7 @@ use crate::controller::kinds::{
 };
 use crate::controller::{SnapshotController, run};
 
+/// The seeds for the random faults and delays. Each scenario runs once with each seed.
 pub const SEEDS: Range<u64> = 0..4;
 /// The time without changes after which the controller has nothing left to do.
 pub const QUIET: Duration = Duration::from_secs(60);
@@ -26,7 +28,9 @@ pub const OTHER: &str = "other";
 /// The name of the claim in either namespace.
 pub const CLAIM: &str = "data";
 pub const CLASS: &str = "test";
+/// The ID of the backup that every volume reports, in the form `node/namespace/claim/volume/time`.
 pub const BACKUP: &str = "a/shop/data/v/20260101T000000Z";
+/// The longest time that the simulated nodes, binder and kubelet take to react to a change.
 const ACTOR_DELAY: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
@@ -74,6 +78,7 @@ impl World {
         World { cluster: cluster.clone(), disks: Arc::default() }
     }
 
+    /// Starts the simulated components and two replicas of the controller, and then turns the faults on.
     pub async fn start(cluster: &Cluster, reclaim_policy: &str) -> World {
         create_basic_objects(cluster, reclaim_policy);
         let world = World::new(cluster);
@@ -83,7 +88,7 @@ impl World {
         cluster.add_actor(ACTOR_DELAY, move |cluster| run_nodes(cluster, &disks));
         cluster.add_actor(ACTOR_DELAY, run_binder);
         cluster.add_actor(ACTOR_DELAY, run_kubelet);
-        // The installation under faults has tests of its own.
+        // Faults are off during the installation, which has tests of its own.
         cluster.set_faults(Faults::NONE);
         cluster.start_replicas(2, |client| run(client, SnapshotController::Enabled));
         let is_installed =
@@ -117,8 +122,8 @@ impl World {
         self.cluster.read(|objects| local_volume_of(objects, &objects.get(namespace, CLAIM)?))
     }
 
-    /// Does what `cortenctl volumes` does to move or restore the claim: it creates the LocalVolume `new` on the node
-    /// `b`.
+    /// Creates the LocalVolume `new` on the node `b` to replace the claim's volume, as `cortenctl volumes` does.
+    /// `source` names the backup to restore, or is null to move the current data.
     pub fn start_replacement(&self, source: Value) {
         let old_name = self.bound_volume(SHOP).unwrap();
         let mut spec = json!(self.cluster.get::<LocalVolume>("", &old_name).unwrap().spec);
@@ -148,7 +153,7 @@ impl World {
         self.cluster.sleep_up_to(Duration::from_secs(20)).await;
     }
 
-    /// Lets everything run under faults, and then without them until nothing changes any more.
+    /// Lets everything run with faults for 20 seconds, and then without faults until nothing changes any more.
     pub async fn settle(&self) {
         tokio::time::sleep(Duration::from_secs(20)).await;
         self.cluster.settle(QUIET).await;
@@ -184,8 +189,10 @@ fn list_readable<T: Object>(cluster: &Cluster) -> Vec<T> {
     objects.iter().filter_map(|object| client::nulls::from_value(object).ok()).collect()
 }
 
+/// Acts once on a LocalVolume or LocalSnapshot as the agent of its node would, and writes the object's status.
 pub fn run_node<T: LocalData>(cluster: &Cluster, disks: &Mutex<Disks>, local: &T) {
     let spec = local.spec();
+    // The target of a move gets its source only after the old volume has been backed up for the last time.
     let waits_for_final_backup = spec.replaces.is_some() && spec.source.is_none();
     if cluster.get::<Node>("", &spec.node_name).is_none() || waits_for_final_backup {
         return;
@@ -205,7 +212,7 @@ pub fn run_node<T: LocalData>(cluster: &Cluster, disks: &Mutex<Disks>, local: &T
             "backup": {"last": BACKUP, "request": spec.backup_request},
         })
     };
-    // The invariant reads the disks during the write.
+    // The write below runs `assert_bound_claims_have_data`, which needs this lock.
     drop(disks);
     cluster.patch(T::RESOURCE, "", local.name(), &json!({"status": status}));
 }

@@ -20,9 +20,11 @@ struct Server {
     /// A test write-locks this to stall the requests for data. `waiting` is notified when a request stalls.
     gate: RwLock<()>,
     waiting: Notify,
+    /// While this is true, all requests for objects fail with 403.
     refuses: Mutex<bool>,
 }
 
+/// Starts a server with the bucket `b`, and reopens the driver so that it keeps one backup of each volume there.
 async fn with_bucket(lab: &mut Lab) -> &'static Server {
     let server: &Server = Box::leak(Box::default());
     let list = async |Query(query): Query<BTreeMap<String, String>>| {
@@ -49,9 +51,17 @@ async fn with_bucket(lab: &mut Lab) -> &'static Server {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let authority = listener.local_addr().unwrap().to_string();
     tokio::spawn(async { axum::serve(listener, routes).await });
-    let [region, name, prefix, access_key, secret_key] = ["r", "b", "", "a", "s"].map(str::to_owned);
-    let s3 =
-        Bucket { uses_tls: false, authority, region, name, prefix, access_key, secret_key, ca: None, path_style: true };
+    let s3 = Bucket {
+        uses_tls: false,
+        authority,
+        region: "r".to_owned(),
+        name: "b".to_owned(),
+        prefix: String::new(),
+        access_key: "a".to_owned(),
+        secret_key: "s".to_owned(),
+        ca: None,
+        path_style: true,
+    };
     lab.settings.backups = Some(Backups { schedule: String::new(), retention: 1, encryption_key: [1; 32], s3 });
     lab.reopen().await;
     server
@@ -67,10 +77,11 @@ fn a_backup_is_recorded_and_restored_only_in_its_namespace() {
     run(async |lab| {
         lab.create(volume("a", DATA, Format::Ext4, 16)).await;
         assert_fails(lab.driver.back_up("a", None).await, Code::FailedPrecondition, "no bucket");
-        // All of DATA is to be kept free now, which a backup may use.
+        // With all of DATA kept free, new volumes are refused there, but a backup's temporary snapshot is not.
         lab.settings.keep_free_percent = 100;
         let server = with_bucket(lab).await;
         write(&lab.start("a").await.unwrap().join("file"), b"then");
+        // "now" and "later" identify requests for a backup. The status keeps the last request that has succeeded.
         let first = lab.driver.back_up("a", Some("now".into())).await.unwrap();
         write(&lab.content("a"), b"next");
         let second = lab.driver.back_up("a", None).await.unwrap();
@@ -106,6 +117,7 @@ fn a_slow_server_holds_up_nothing_else_and_can_be_given_up() {
         let last = lab.driver.back_up("a", None).await.unwrap().last.unwrap();
         let gate = server.gate.write().await;
         let driver = Arc::clone(&lab.driver);
+        // While a restore is stalled, another volume can be used. The restore is then cancelled by dropping its future.
         tokio::select! {
             ended = driver.create(restored("b", DATA, &last)) => panic!("{ended:?}"),
             () = async {
@@ -113,9 +125,10 @@ fn a_slow_server_holds_up_nothing_else_and_can_be_given_up() {
                 write(&lab.start("a").await.unwrap().join("file"), b"more");
             } => {}
         }
-        // It waits for the lock of the restore, which is dropped last.
+        // This deletion waits for the lock on `b`, which the cancelled restore releases only after its cleanup.
         lab.driver.delete(Kind::Volume, "b").await.unwrap();
         lab.assert_no_leftovers();
+        // While a backup is stalled, its volume can be stopped and deleted.
         let (ended, ()) = tokio::join!(driver.back_up("a", None), async {
             server.waiting.notified().await;
             lab.stop("a").await;

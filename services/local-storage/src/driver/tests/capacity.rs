@@ -4,6 +4,7 @@ use futures_util::future::join_all;
 
 use super::*;
 
+/// Compares two sizes in MiB, with a tolerance for the file system's metadata.
 #[track_caller]
 fn assert_near(found: u64, expected: u64) {
     assert!(found.abs_diff(expected) <= 3, "{found} MiB instead of {expected}");
@@ -34,6 +35,7 @@ fn volumes_and_snapshots_count_in_full_and_once() {
         }
         let disk = &lab.driver.disks().await[0];
         let free: u64 = shell(&lab.root, "df -m --output=avail var | tail -1").parse().unwrap();
+        // By default, 20 % of DATA is kept free: the kubelet's eviction threshold and a margin.
         assert_near(disk.available_bytes / MIB, free - disk.total_bytes / MIB * 20 / 100);
     });
 }
@@ -43,8 +45,9 @@ fn volumes_and_snapshots_count_in_full_and_once() {
 fn concurrent_creations_get_all_the_space_and_no_more() {
     run(async |lab| {
         for disk in [DATA, OLD] {
-            let each = lab.available_mib(disk).await / 5 - 2;
-            let wanted = (0..12).map(|number| volume(&format!("{disk}{number}"), disk, Format::Block, each));
+            // Five volumes of this size fit and leave about 10 MiB, so seven of the twelve must be refused.
+            let each_mib = lab.available_mib(disk).await / 5 - 2;
+            let wanted = (0..12).map(|number| volume(&format!("{disk}{number}"), disk, Format::Block, each_mib));
             let results = join_all(wanted.map(|wanted| lab.driver.create(wanted))).await;
             let (made, refused): (Vec<_>, Vec<_>) = results.into_iter().partition(Result::is_ok);
             assert_eq!(made.len(), 5, "{disk}");
@@ -53,9 +56,9 @@ fn concurrent_creations_get_all_the_space_and_no_more() {
                 .for_each(|result| assert_fails(result, Code::ResourceExhausted, "are needed; request less"));
             let id = &made[0].as_ref().unwrap().id;
             assert_fails(lab.driver.create(snapshot("s", id)).await, Code::ResourceExhausted, "has room for");
-            assert_fails(lab.driver.expand(id, 2 * each * MIB).await, Code::ResourceExhausted, "has room for");
-            // XFS would refuse to allocate the whole range.
-            lab.driver.expand(id, (each + 4) * MIB).await.unwrap();
+            assert_fails(lab.driver.expand(id, 2 * each_mib * MIB).await, Code::ResourceExhausted, "has room for");
+            // A small expansion still fits, because only the new part is allocated. XFS would refuse the whole range.
+            lab.driver.expand(id, (each_mib + 4) * MIB).await.unwrap();
         }
         lab.assert_no_leftovers();
     });
@@ -66,11 +69,13 @@ fn concurrent_creations_get_all_the_space_and_no_more() {
 fn a_full_disk_spares_reserved_volumes_and_lets_them_be_deleted() {
     run(async |lab| {
         for (disk, directory) in [(OLD, "var/mnt/old"), (DATA, "var")] {
+            // A sparse volume may be larger than its disk. This one has 100 GiB.
             let mut sparse = volume("sparse", disk, Format::Block, 100 << 10);
             sparse.layout.sparse = true;
             lab.create(sparse).await;
             lab.create(snapshot("s", "sparse")).await;
             lab.create(volume("a", disk, Format::Ext4, 32)).await;
+            // Fill the disk with ever smaller files.
             let fill = "for size in 1G 64M 4M 256K 4K; do while fallocate -l $size f$((n+=1)); do :; done; done";
             shell(&lab.root.join(directory), fill);
             assert_eq!(lab.available_mib(disk).await, 0);
@@ -92,7 +97,9 @@ fn a_failed_reservation_is_given_back() {
     run(async |lab| {
         let before = lab.available_mib(OLD).await;
         let file = File::create(lab.root.join("var/mnt/old/file")).unwrap();
-        crate::driver::image::grow(&file, 2 << 30, true).unwrap_err();
+        // Reserving 2 GiB fails, because the disk has only 1 GiB.
+        let is_reserved = true;
+        crate::driver::image::grow(&file, 2 << 30, is_reserved).unwrap_err();
         file.sync_all().unwrap();
         assert_near(lab.available_mib(OLD).await, before);
     });
@@ -102,6 +109,7 @@ fn a_failed_reservation_is_given_back() {
 #[ignore = "needs root, xfsprogs and e2fsprogs"]
 fn the_number_of_records_is_bounded() {
     run(async |lab| {
+        // Write one record less than the limit straight to the disk.
         for number in 1..crate::driver::MAX_RECORDS {
             let record = volume(&number.to_string(), DATA, Format::Directory, 1);
             let dir = lab.root.join("var/lib/local-storage/localvolumes").join(&record.id);

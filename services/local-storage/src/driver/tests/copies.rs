@@ -2,6 +2,7 @@
 
 use super::*;
 
+/// Builds the request for a copy. With a size of 0, the copy gets the size of its source.
 fn copy(id: &str, disk: &str, format: Format, mebibytes: u64, source: Source) -> Record {
     Record { source: Some(source), ..volume(id, disk, format, mebibytes) }
 }
@@ -19,7 +20,8 @@ fn a_snapshot_has_what_was_written_and_mounts_beside_its_source() {
         ] {
             lab.create(volume("a", disk, format, mebibytes)).await;
             lab.start("a").await.unwrap();
-            // Neither synced nor closed, which for a device is the same.
+            // The snapshot must include this write, although it is not synced. The file stays open, because closing a
+            // block device would sync it.
             let file = File::options().create(true).write(true).truncate(false).open(lab.content("a")).unwrap();
             file.write_all_at(b"then", 0).unwrap();
             assert_eq!(lab.create(snapshot("s", "a")).await.layout.disk, disk);
@@ -27,8 +29,10 @@ fn a_snapshot_has_what_was_written_and_mounts_beside_its_source() {
             if format == Format::Ext4 {
                 check_file_system(lab, Kind::Snapshot, "s");
             }
-            let taken = lab.dir(Kind::Snapshot, "s").join("image").metadata().unwrap().blocks() * 512;
-            assert!(taken < mebibytes * MIB / 2, "{disk} {format}: {taken}");
+            // A snapshot allocates only the written blocks, whereas a volume allocates its full size. `stat` counts in
+            // units of 512 bytes.
+            let allocated = lab.dir(Kind::Snapshot, "s").join("image").metadata().unwrap().blocks() * 512;
+            assert!(allocated < mebibytes * MIB / 2, "{disk} {format}: {allocated}");
             let other = if disk == DATA { OLD } else { DATA };
             lab.create(copy("b", disk, format, 0, Source::Snapshot("s".into()))).await;
             lab.create(copy("c", other, format, 0, Source::Volume("a".into()))).await;
@@ -58,7 +62,7 @@ fn a_larger_copy_is_grown_when_it_is_staged() {
         );
         lab.start("b").await.unwrap();
         assert!(df(lab, "size", "b") > 800);
-        // mke2fs leaves out the last MiB of this one.
+        // mke2fs leaves the last MiB of a 129 MiB image unused. This shortfall must not make staging fail.
         lab.create(volume("c", DATA, Format::Ext4, 129)).await;
         lab.create(copy("d", DATA, Format::Ext4, 129, Source::Volume("c".into()))).await;
         lab.start("d").await.unwrap();
@@ -74,7 +78,8 @@ fn a_block_volume_in_use_is_copied_only_in_one_instant() {
         assert_fails(lab.driver.create(snapshot("s", "a")).await, Code::FailedPrecondition, "stop the pods");
         lab.assert_no_leftovers();
         lab.stop("a").await;
-        // Reading brings the reserved range into the cache, where SEEK_DATA takes it for data.
+        // Reading brings the reserved range into the cache, where SEEK_DATA would mistake it for data. The snapshot
+        // must stay small nevertheless.
         fs::read(lab.image("a")).unwrap();
         lab.create(snapshot("s", "a")).await;
         let image = lab.dir(Kind::Snapshot, "s").join("image");
@@ -83,6 +88,7 @@ fn a_block_volume_in_use_is_copied_only_in_one_instant() {
     });
 }
 
+/// The hook of a backup tool may freeze a file system before it asks for a snapshot.
 #[test]
 #[ignore = "needs root, xfsprogs and e2fsprogs"]
 fn the_freeze_of_a_hook_is_kept_until_the_volume_or_the_service_stops() {
@@ -107,12 +113,14 @@ fn the_freeze_of_a_hook_is_kept_until_the_volume_or_the_service_stops() {
 fn an_incremental_clone_follows_every_kind_of_change_and_takes_no_blocks() {
     run(async |lab| {
         let var = lab.root.join("var");
+        // Runs xfs_io commands on the file `from`. Each takes an offset and a length: `pwrite -S N` writes the byte N,
+        // `falloc` reserves blocks, `fpunch` punches a hole, and `fzero` zeroes a range.
         let change = |commands: &str| {
             let arguments: String = commands.split(';').map(|command| format!(" -c '{command}'")).collect();
             shell(&var, &format!("xfs_io -fd{arguments} from"));
         };
         change("falloc 0 16m;pwrite -S 1 0 8m");
-        // More extents than one call lists, and blocks that an older copy has too.
+        // Punch 500 holes, so that listing the extents takes several calls, and share the blocks with an older copy.
         shell(&var, "for n in $(seq 0 16 8000); do echo fpunch ${n}k 4k; done | xfs_io from; cp --reflink from old");
         let (from, to) = (File::open(var.join("from")).unwrap(), File::create_new(var.join("to")).unwrap());
         let mut clone = crate::driver::incremental_clone::IncrementalClone::start(&from, &to).unwrap().unwrap();
@@ -122,6 +130,7 @@ fn an_incremental_clone_follows_every_kind_of_change_and_takes_no_blocks() {
         clone.catch_up().unwrap();
         assert_eq!(crate::driver::image::sum(&to, |extent| !extent.is_shared).unwrap() / MIB, 0);
         let expected = fs::read(var.join("from")).unwrap();
+        // A write after the last `catch_up` must not reach the copy.
         change("pwrite -S 7 0 16m");
         clone.finish().unwrap();
         assert!(fs::read(var.join("to")).unwrap() == expected);

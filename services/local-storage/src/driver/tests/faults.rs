@@ -7,11 +7,13 @@ use super::*;
 use crate::driver::fault::PASSED;
 use crate::driver::testing::same_test;
 
+/// The environment variable that tells a child process which step to run.
 const STEP: &str = "LOCAL_STORAGE_TEST_STEP";
+/// The steps, in order. `a` is the volume, `s` is its snapshot, and `b` is a clone of that snapshot.
 const LIFECYCLE: [&str; 9] =
     ["create", "start", "expand", "snapshot", "clone", "stop", "delete s", "delete b", "delete a"];
 
-async fn take(lab: &Lab, step: &str, disk: &str, format: Format) {
+async fn run_step(lab: &Lab, step: &str, disk: &str, format: Format) {
     let driver = &lab.driver;
     match step {
         "create" => drop(lab.create(volume("a", disk, format, 1)).await),
@@ -27,14 +29,16 @@ async fn take(lab: &Lab, step: &str, disk: &str, format: Format) {
     }
 }
 
-/// Runs each step in a child process that is killed at the first fault point it has not passed before, and repeats that
-/// until the step completes.
-fn run_lifecycle_with_kills(disk: &'static str, format: Format, points: usize) {
+/// Runs each step in a child process that is killed at the first fault point it has not passed before, and starts a new
+/// child until the step completes. There must be at least `min_kills` kills in total.
+fn run_lifecycle_with_kills(disk: &'static str, format: Format, min_kills: usize) {
     run(async |lab| {
         if let Ok(step) = std::env::var(STEP) {
-            return take(lab, &step, disk, format).await;
+            return run_step(lab, &step, disk, format).await;
         }
-        let (empty, passed, mut kills) = (lab.available_mib(disk).await, lab.root.join("passed"), 0);
+        let initial_mib = lab.available_mib(disk).await;
+        let passed = lab.root.join("passed");
+        let mut kills = 0;
         for (number, step) in LIFECYCLE.into_iter().enumerate() {
             fs::write(&passed, "").unwrap();
             loop {
@@ -45,9 +49,11 @@ fn run_lifecycle_with_kills(disk: &'static str, format: Format, points: usize) {
                 lab.reopen().await;
                 lab.assert_no_leftovers();
                 assert!(devices(&lab.root.join("var")).len() <= 1);
+                // The image must exist in all steps between its creation and its deletion.
                 assert!(!(1..LIFECYCLE.len() - 1).contains(&number) || lab.image("a").exists());
+                // Reopening the driver must have thawed the file system.
                 assert!(!lab.driver.is_in_use("a") || format == Format::Block || !is_frozen(&lab.staging("a")));
-                if child.status.signal() != Some(9) {
+                if child.status.signal() != Some(nix::libc::SIGKILL) {
                     assert!(child.status.success(), "{child:?}");
                     break;
                 }
@@ -67,8 +73,9 @@ fn run_lifecycle_with_kills(disk: &'static str, format: Format, points: usize) {
                 _ => {}
             }
         }
-        assert!(kills >= points, "only {kills} kills");
-        assert!(lab.driver.records(Kind::Volume).is_empty() && lab.available_mib(disk).await + 3 >= empty);
+        assert!(kills >= min_kills, "only {kills} kills");
+        // All space is free again, except for up to 3 MiB of metadata.
+        assert!(lab.driver.records(Kind::Volume).is_empty() && lab.available_mib(disk).await + 3 >= initial_mib);
     });
 }
 
@@ -108,7 +115,7 @@ fn what_was_acknowledged_survives_a_power_cut() {
         lab.cut_power().await;
         assert_eq!(Kind::ALL.map(|kind| lab.driver.records(kind)), records);
         lab.assert_no_leftovers();
-        // The volumes have not been mounted since, so their copies start with a journal to replay.
+        // The volumes have not been mounted since the power cut, so their copies start with a journal to replay.
         for id in ["ext4", "xfs"] {
             for (source, expected) in [(Source::Volume(id.into()), "next"), (Source::Snapshot(id.into()), "then")] {
                 lab.create(Record { source: Some(source), ..volume("copy", DATA, Format::Ext4, 0) }).await;

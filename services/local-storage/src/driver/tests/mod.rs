@@ -24,16 +24,18 @@ fn assert_fails<T: std::fmt::Debug>(result: Result<T, Error>, code: Code, text: 
     assert!(error.code() == code && error.to_string().contains(text), "{:?}: {error}", error.code());
 }
 
-/// Returns what df says about a path, in MiB.
+/// Returns one column of df for a published volume, in MiB.
 fn df(lab: &Lab, field: &str, id: &str) -> u64 {
     shell(&lab.target(id), &format!("df -m --output={field} . | tail -1")).parse().unwrap()
 }
 
+/// Asserts that fsck finds nothing to repair. A missing lost+found is accepted, because the driver removes it.
 fn check_file_system(lab: &Lab, kind: Kind, id: &str) {
     let dir = lab.dir(kind, id);
     match lab.driver.record(kind, id).unwrap().layout.format {
         Format::Ext4 => {
             let report = shell(&dir, "e2fsck -fn image 2>&1 || true");
+            // With `-n`, e2fsck prints "? no" after each repair that it would make. Pass 5 is its last pass.
             let mut complaints = report.lines().filter(|line| line.contains("? no") || line.contains("journal"));
             let is_clean = complaints.all(|line| line.starts_with("/lost+found not found"));
             assert!(is_clean && report.contains("Pass 5"), "{report}");
@@ -55,17 +57,20 @@ fn an_image_has_a_hard_size_an_empty_root_and_keeps_its_reservation() {
             assert_eq!(shell(&path, "stat -c %a .; ls -A"), "777");
             assert!(shell(&path, "findmnt -no VFS-OPTIONS .").contains("nosuid,nodev"));
             let (size, free) = (df(lab, "size", id), df(lab, "avail", id));
+            // The file system's own structures may take up to 40 % of a small volume.
             assert!(size <= mebibytes && free >= mebibytes * 6 / 10, "{id}: {free} of {size}");
             shell(
                 &path,
                 &format!("if fallocate -l {mebibytes}M big; then exit 1; fi; rm big; sync -f .; fstrim . || true"),
             );
+            // The loop device uses direct I/O and sectors of 4096 bytes.
             let device = devices(&lab.image(id)).pop().unwrap();
             assert_eq!(shell(&path, &format!("losetup -nO DIO,LOG-SEC --raw {}", device.display())), "1 4096");
             assert!(lab.driver.is_in_use(id));
             assert_fails(lab.driver.delete(Kind::Volume, id).await, Code::FailedPrecondition, "in use");
             lab.stop(id).await;
             assert!(devices(&lab.image(id)).is_empty() && !lab.driver.is_in_use(id) && !path.exists());
+            // The whole image is still allocated, despite fstrim. `stat` counts in units of 512 bytes.
             assert!(lab.image(id).metadata().unwrap().blocks() * 512 >= mebibytes * MIB, "{id}");
             check_file_system(lab, Kind::Volume, id);
             assert_eq!(shell(&lab.dir(Kind::Volume, id), "stat -c %a . .. ../.."), "700\n700\n700");
@@ -89,7 +94,8 @@ fn a_volume_grows_while_it_is_in_use() {
                 (Format::Block, Ok(_)) => assert_eq!(shell(&lab.root, "blockdev --getsize64 pods/block"), "629145600"),
                 (_, Ok(_)) => assert!(df(lab, "size", id) > 500),
                 (_, refused) => {
-                    // Root lacks it in some sandboxes. The data must stay in reach.
+                    // In some sandboxes, root lacks CAP_SYS_RESOURCE, which is bit 24 of the capabilities. Growing ext4
+                    // then fails, but the volume must still be mountable.
                     shell(&path, "test $(( 0x$(sed -n 's/CapEff:.//p' /proc/self/status) >> 24 & 1 )) = 0");
                     assert_fails(refused, Code::Internal, "growing ext4 needs CAP_SYS_RESOURCE");
                     lab.stop(id).await;
@@ -130,6 +136,7 @@ fn a_reader_cannot_write() {
 fn a_directory_enforces_nothing_and_says_so() {
     run(async |lab| {
         let before = lab.available_mib(DATA).await;
+        // The sizes of 1 TiB and then 2 TiB far exceed the disk. Only the 16 MiB of `b` are reserved.
         lab.create(volume("a", DATA, Format::Directory, 1 << 20)).await;
         lab.create(volume("b", DATA, Format::Ext4, 16)).await;
         let path = lab.start("a").await.unwrap();
@@ -143,7 +150,7 @@ fn a_directory_enforces_nothing_and_says_so() {
         }
         lab.reopen().await;
         assert_fails(lab.driver.delete(Kind::Volume, "a").await, Code::FailedPrecondition, "in use");
-        // Deeper than a path can say, with a link that must not be followed.
+        // Deletion must handle a tree that is deeper than `PATH_MAX` allows, and must not follow a symbolic link.
         let mut directory = File::open(&path).unwrap().into();
         for _ in 0..3000 {
             use nix::{fcntl, sys::stat};
@@ -161,18 +168,20 @@ fn a_directory_enforces_nothing_and_says_so() {
 
 #[test]
 #[ignore = "needs root, xfsprogs and e2fsprogs"]
-fn a_seal_lasts_and_spares_the_pods_that_run() {
+fn a_sealed_volume_gets_no_new_mounts_even_after_a_restart() {
     run(async |lab| {
         lab.create(volume("a", DATA, Format::Ext4, 16)).await;
         lab.start("a").await.unwrap();
-        lab.driver.update(Kind::Volume, "a", &ClaimRef::default(), true).await.unwrap();
+        let sealed = true;
+        lab.driver.update(Kind::Volume, "a", &ClaimRef::default(), sealed).await.unwrap();
         lab.reopen().await;
         lab.start("a").await.unwrap();
         let second = lab.driver.publish("a", lab.staging("a"), lab.target("b"), Access::default()).await;
         assert_fails(second, Code::FailedPrecondition, "being moved or restored");
         lab.stop("a").await;
         assert_fails(lab.start("a").await, Code::FailedPrecondition, "being moved or restored");
-        lab.driver.update(Kind::Volume, "a", &ClaimRef::default(), false).await.unwrap();
+        let sealed = false;
+        lab.driver.update(Kind::Volume, "a", &ClaimRef::default(), sealed).await.unwrap();
         lab.start("a").await.unwrap();
     });
 }
@@ -199,6 +208,7 @@ fn a_missing_disk_or_record_is_not_taken_for_a_deletion() {
         assert!(!lab.root.join("var/mnt/old/local-storage").exists());
         lab.create(volume("a", OLD, Format::Ext4, 16)).await;
         shell(&lab.root, "mkdir away; mount --move var/mnt/old away");
+        // In the second round, the driver has been restarted and has never seen the disk's records.
         for _ in 0..2 {
             assert!(lab.driver.disks().await[1].failure.as_ref().unwrap().contains("not mounted"));
             assert_fails(lab.driver.delete(Kind::Volume, "a").await, Code::Unavailable, "disk old is not mounted");
@@ -229,7 +239,8 @@ fn an_image_never_gets_a_second_device_for_writing() {
     run(async |lab| {
         lab.create(volume("a", DATA, Format::Xfs, 300)).await;
         write(&lab.start("a").await.unwrap().join("file"), b"kept");
-        // Like a container that has copied the mount, this keeps the file system, and it is left frozen.
+        // This open directory keeps the file system active after the unmount, as a container's copy of the mount would.
+        // The file system is also left frozen.
         let holder = File::open(lab.target("a")).unwrap();
         linux::filesystem::freeze(&lab.target("a")).unwrap();
         shell(&lab.root, "umount -l pods/a staging/a/globalmount");
@@ -264,6 +275,7 @@ fn an_ext4_with_errors_is_repaired_before_it_is_mounted() {
         write(&lab.start("a").await.unwrap().join("file"), b"kept");
         lab.stop("a").await;
         let dir = lab.dir(Kind::Volume, "a");
+        // Corrupt the block bitmap, and set the superblock's state to "has errors".
         shell(&dir, "debugfs -w -R 'freeb 1 4000' image; debugfs -w -R 'ssv state 3' image");
         assert_eq!(shell(&lab.start("a").await.unwrap(), "ls -A"), "file");
         lab.stop("a").await;

@@ -7,8 +7,10 @@ use std::time::{Duration, Instant};
 
 use super::*;
 
+/// The size of one write, which is that of a database page.
 const PAGE: usize = 8192;
 
+/// A buffer with the alignment that direct I/O requires.
 #[repr(align(4096))]
 struct Page([u8; PAGE]);
 
@@ -23,10 +25,11 @@ fn a_large_and_fragmented_volume_is_copied_while_it_is_written() {
             println!("{format}: ready in {:?}", start.elapsed());
             shell(&path, "fallocate -l 8G table");
             let table = File::options().write(true).custom_flags(nix::libc::O_DIRECT).open(path.join("table")).unwrap();
+            // Multiplying by a prime scatters the writes over the file's 2^20 pages, which fragments the image.
             let scatter = |number: u64| table.write_all_at(&Page([1; PAGE]).0, number * 7919 % (1 << 20) * PAGE as u64);
             (0..5000).try_for_each(scatter).and_then(|()| table.sync_all()).unwrap();
             let (source, is_done) = (lab.driver.volume(Kind::Volume, "a").unwrap(), AtomicBool::new(false));
-            let (copy, held) = std::thread::scope(|scope| {
+            let (copy, longest_write) = std::thread::scope(|scope| {
                 let writer = scope.spawn(|| {
                     let numbers = (0..).take_while(|_| !is_done.load(Ordering::Relaxed));
                     let time = |number: u64| {
@@ -39,12 +42,14 @@ fn a_large_and_fragmented_volume_is_copied_while_it_is_written() {
                 is_done.store(true, Ordering::Relaxed);
                 (copy.unwrap(), writer.join().unwrap())
             });
-            println!("{format}: a snapshot held a write for {held:?}");
-            let judge = match format {
+            println!("{format}: a snapshot held a write for {longest_write:?}");
+            // Check the copy's file system. e2fsck exits with 1 after harmless repairs, and XFS needs a mount to replay
+            // its log.
+            let check_command = match format {
                 Format::Ext4 => "e2fsck -fp image || test $? = 1",
                 _ => "mkdir m; mount -o loop,nouuid image m; umount m; xfs_repair -n -f image",
             };
-            shell(copy.image().parent().unwrap(), judge);
+            shell(copy.image().parent().unwrap(), check_command);
             drop((copy, table));
             lab.stop("a").await;
             lab.driver.delete(Kind::Volume, "a").await.unwrap();
