@@ -19,7 +19,7 @@ pub struct About {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Manifest {
     pub(crate) about: About,
-    /// By segment, and then from old to new.
+    /// Sorted by segment. The packs of one segment are sorted from old to new.
     pub(crate) packs: Vec<Pack>,
 }
 
@@ -33,6 +33,7 @@ pub(crate) fn volume_path(id: &BackupId) -> String {
 }
 
 impl Manifest {
+    /// Encodes the volume's size (8 bytes, little endian), its format (1 byte), and then the packs (16 bytes each).
     pub(crate) fn encode(&self) -> Vec<u8> {
         let format = match self.about.format {
             Format::Ext4 => 0,
@@ -47,7 +48,9 @@ impl Manifest {
     pub(crate) fn decode(content: &[u8]) -> Option<Manifest> {
         let (bytes, rest) = content.split_first_chunk()?;
         let (format, rest) = rest.split_first()?;
+        // The format's number is its index in this list, which must agree with `encode`.
         let format = *[Format::Ext4, Format::Xfs, Format::Block, Format::Directory].get(usize::from(*format))?;
+        // Bytes that are left over after the last whole pack make the manifest invalid.
         let (packs, []) = rest.as_chunks() else { return None };
         let about = About { format, bytes: u64::from_le_bytes(*bytes) };
         Some(Manifest { about, packs: packs.iter().copied().map(Pack::decode).collect() })
@@ -63,9 +66,11 @@ mod tests {
         for (format, number) in [(Format::Ext4, 0), (Format::Xfs, 1), (Format::Block, 2), (Format::Directory, 3)] {
             let packs = vec![Pack { segment: 5, run: 6, bytes: 7 }];
             let manifest = Manifest { about: About { format, bytes: 256 }, packs };
+            // The size 256 (8 bytes), the format (1), and the pack's segment (4), run (8) and size (4).
             let content = [0, 1, 0, 0, 0, 0, 0, 0, number, 5, 0, 0, 0, 6, 0, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0];
             assert_eq!(manifest.encode(), content);
             assert_eq!(Manifest::decode(&content), Some(manifest));
+            // The last byte is missing.
             assert_eq!(Manifest::decode(&content[..24]), None);
         }
     }

@@ -10,16 +10,17 @@ pub(crate) const SEGMENT_BYTES: usize = BLOCKS * BLOCK_BYTES;
 /// The size limit of a stored pack. Incompressible data grows a little when it is compressed.
 pub(crate) const MAX_OBJECT_BYTES: usize = SEGMENT_BYTES + (1 << 20);
 
-/// What a pack says about a block.
+/// The state of one block in a pack. It is stored as one byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Entry {
+    /// The pack leaves the block as the older packs have it.
     Absent = 0,
     Data = 1,
-    /// Hides the data of an older pack.
+    /// The block consists of zeros, even if an older pack has data for it.
     Zeros = 2,
 }
 
-/// Identifies a pack among those of one volume.
+/// Identifies one of the packs of a volume.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Pack {
     pub(crate) segment: u32,
@@ -36,7 +37,8 @@ impl Pack {
         format!("packs/{volume_path}{:08x}-{:016x}", self.segment, self.run)
     }
 
-    /// Reads an entry of a listing. Returns `None` for any name that [`Self::name`] does not make.
+    /// Parses an object's name and size from a listing of the bucket. Returns `None` for any name that [`Self::name`]
+    /// would not produce.
     pub(crate) fn from_listing(volume_path: &str, name: &str, bytes: u64) -> Option<Pack> {
         let (segment, run) = name.rsplit_once('/')?.1.split_once('-')?;
         let (segment, run) = (u32::from_str_radix(segment, 16).ok()?, u64::from_str_radix(run, 16).ok()?);
@@ -44,6 +46,7 @@ impl Pack {
         (pack.name(volume_path) == name).then_some(pack)
     }
 
+    /// Encodes `segment` (4 bytes), `run` (8 bytes) and `bytes` (4 bytes) in this order, each in little endian.
     pub(crate) fn encode(self) -> [u8; Self::ENCODED_BYTES] {
         (u128::from(self.segment) | u128::from(self.run) << 32 | u128::from(self.bytes) << 96).to_le_bytes()
     }
@@ -73,7 +76,7 @@ pub(crate) fn encode<'a>(entries: &[Entry], buffer: &'a mut [u8]) -> &'a [u8] {
     &buffer[..end]
 }
 
-/// Lays a pack's content over a segment. Returns `None` if it is malformed.
+/// Overwrites the blocks of `segment` that the pack has an entry for. Returns `None` if `content` is malformed.
 pub(crate) fn apply(content: &[u8], segment: &mut [u8]) -> Option<()> {
     let (entries, data) = content.split_at_checked(BLOCKS)?;
     let mut data = data.chunks_exact(BLOCK_BYTES);

@@ -15,12 +15,13 @@ impl Repository {
     /// no pack is deleted, because it is unknown which packs that backup needs.
     ///
     /// # Errors
-    /// The bucket fails, or does not list `newest`.
+    /// Fails if a request to the bucket fails, or if the bucket does not contain `newest`.
     pub async fn prune(&self, newest: &BackupId, retention: u32) -> Result<(), Error> {
         let volume_path = manifest::volume_path(newest);
         let all = self.backups_in(&volume_path).await?;
         let (expired, kept) = split(&all, newest, retention).ok_or_else(|| Error::NotFound(newest.to_string()))?;
-        // Manifests go first, so that an interruption leaves no backup without its packs.
+        // A manifest lists the packs of a backup. Delete the manifests first, so that an interruption never leaves a
+        // backup whose packs are gone.
         for id in expired {
             self.bucket.delete(&manifest::name(id)).await?;
         }
@@ -46,9 +47,10 @@ impl Repository {
     }
 }
 
-/// Splits the backups of a volume, oldest first, into expired and kept ones. Returns `None` if they lack `newest`.
+/// Splits the backups of a volume, oldest first, into expired and kept ones. Returns `None` if `newest` is absent.
 fn split<'a>(all: &'a [BackupId], newest: &BackupId, retention: u32) -> Option<(&'a [BackupId], &'a [BackupId])> {
     let older = all.iter().position(|id| id.time.as_second() == newest.time.as_second())?;
+    // `older` backups precede `newest`. Of these, `retention - 1` are kept, because `newest` itself counts too.
     Some(all.split_at(older.saturating_sub(retention.saturating_sub(1) as usize)))
 }
 
@@ -59,6 +61,8 @@ mod tests {
 
     #[test]
     fn the_newest_and_later_ones_never_expire() {
+        // Backups are identified by their time in seconds. Each case has the time of `newest`, the retention, and the
+        // expected number of expired backups.
         let all = [10, 20, 30, 40].map(id);
         for (newest, retention, expired) in
             [(40, 2, Some(2)), (40, 9, Some(0)), (40, 0, Some(3)), (30, 2, Some(1)), (10, 1, Some(0)), (35, 1, None)]

@@ -12,7 +12,7 @@ use crate::keys::Keys;
 use crate::manifest::{self, About, Manifest};
 use crate::pack::Pack;
 
-/// Bridges an outage of 15 to 20 seconds, such as a restart of the server.
+/// Enough retries to outlast an outage of 15 to 20 seconds, such as a restart of the S3 server.
 const RETRIES: u32 = 6;
 
 /// The backups in one bucket. All its async methods can safely be cancelled.
@@ -24,7 +24,7 @@ pub struct Repository {
 
 impl Repository {
     /// # Errors
-    /// The bucket's `ca` is invalid.
+    /// Fails if the CA certificate in the bucket's settings is invalid.
     pub fn new(settings: &Backups) -> Result<Self, Error> {
         let bucket = s3::Client::new(&settings.s3, Path::new(SYSTEM_CA_BUNDLE))?.with_retries(RETRIES);
         Ok(Repository { bucket, keys: Arc::new(Keys::new(&settings.encryption_key)) })
@@ -34,7 +34,7 @@ impl Repository {
     /// result, so the request is retried only once.
     ///
     /// # Errors
-    /// The bucket fails.
+    /// Fails if the request to the bucket fails.
     pub async fn list(&self) -> Result<Vec<BackupId>, Error> {
         Repository { bucket: self.bucket.clone().with_retries(1), keys: self.keys.clone() }.backups_in("").await
     }
@@ -42,12 +42,12 @@ impl Repository {
     /// Reads the format and size of the volume in a backup.
     ///
     /// # Errors
-    /// The bucket fails, or the backup is missing, damaged or of another key.
+    /// Fails if the request to the bucket fails, or if the backup is missing, damaged or encrypted with another key.
     pub async fn about(&self, id: &BackupId) -> Result<About, Error> {
         Ok(self.manifest(id).await?.about)
     }
 
-    /// Returns the backups of one volume, or of all if `volume_path` is empty, oldest first.
+    /// Returns the backups of one volume, or of all volumes if `volume_path` is empty, oldest first.
     pub(crate) async fn backups_in(&self, volume_path: &str) -> Result<Vec<BackupId>, Error> {
         let id = |name: &str, _| name.strip_prefix(manifest::PREFIX)?.parse::<BackupId>().ok();
         let mut ids = self.bucket.list(&format!("{}{volume_path}", manifest::PREFIX), id).await?;
@@ -56,7 +56,7 @@ impl Repository {
         Ok(ids)
     }
 
-    /// Returns the packs of a volume, sorted.
+    /// Returns the packs (the objects that hold the data) of a volume, sorted.
     pub(crate) async fn packs_in(&self, volume_path: &str) -> Result<Vec<Pack>, Error> {
         let pack = |name: &str, bytes| Pack::from_listing(volume_path, name, bytes);
         let mut packs = self.bucket.list(&format!("packs/{volume_path}"), pack).await?;
@@ -64,6 +64,7 @@ impl Repository {
         Ok(packs)
     }
 
+    /// Downloads and decrypts the manifest, the object that lists the packs of a backup.
     pub(crate) async fn manifest(&self, id: &BackupId) -> Result<Manifest, Error> {
         let name = manifest::name(id);
         let object = match self.bucket.get(&name, manifest::MAX_OBJECT_BYTES).await {

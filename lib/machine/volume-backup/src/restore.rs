@@ -1,5 +1,5 @@
-//! Restores a backup into an image file. For each 16 MiB segment, it downloads the packs that the backup's manifest
-//! lists, applies them from old to new, and writes the result.
+//! Restores a backup into an image file. For each 16 MiB segment, it downloads the packs (data objects) that the
+//! backup's manifest lists, applies them from old to new, and writes the result.
 
 use std::path::Path;
 
@@ -16,14 +16,17 @@ impl Repository {
     /// Writes a backup into an existing file of zeros, and syncs it. Blocks of zeros are not written.
     ///
     /// # Errors
-    /// The bucket fails; the backup is missing, incomplete, damaged or of another key; or the file is smaller than
-    /// [`Self::about`] says, or cannot be written. The file may then hold a part of the backup.
+    /// Fails if a request to the bucket fails, or if the backup is missing, incomplete, damaged or encrypted with
+    /// another key. Also fails if the file cannot be written, or is smaller than the size from [`Self::about`].
+    /// After an error, the file may hold a part of the backup.
     pub async fn restore(&self, id: &BackupId, image: &Path) -> Result<(), Error> {
         let Manifest { about, packs } = self.manifest(id).await?;
         let (volume_path, path) = (manifest::volume_path(id), image.to_owned());
-        let mut image = spawn_blocking(move || Image::open(&path, true, about.bytes)).await??;
+        let is_writable = true;
+        let mut image = spawn_blocking(move || Image::open(&path, is_writable, about.bytes)).await??;
         for packs in packs.chunk_by(|first, second| first.segment == second.segment) {
             let (number, segment) = (packs[0].segment, self.assemble(&volume_path, packs).await?);
+            // The blocking task takes ownership of the image, and returns it for the next segment.
             image = spawn_blocking(move || image.write(number, &segment).map(|()| image)).await??;
         }
         spawn_blocking(move || image.sync()).await?

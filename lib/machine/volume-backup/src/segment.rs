@@ -10,7 +10,7 @@ use crate::pack::{BLOCKS, Entry, Pack};
 /// The limit on the layers of a segment, which bounds the requests of a restore. With a lower limit, unchanged blocks
 /// would be uploaded again more often.
 pub(crate) const MAX_PACKS: usize = 8;
-/// Stands for the hash of a block of zeros.
+/// The placeholder that is used instead of a real hash for a block of zeros.
 pub(crate) const ZEROS: Hash = [0; HASH_BYTES];
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub(crate) struct Layer {
 pub(crate) struct Segment {
     /// From old to new.
     pub(crate) layers: Vec<Layer>,
-    /// For each block, the newest layer that has an entry for it.
+    /// For each block, the index of the newest layer that has an entry for it.
     pub(crate) owners: Vec<Option<u8>>,
     pub(crate) hashes: Vec<Hash>,
 }
@@ -84,7 +84,7 @@ impl Segment {
 /// Returns the indexes of the layers to keep, in order. The live blocks of all others go into the new pack.
 ///
 /// `live` has the number of live blocks in each layer, and `changed` is the number of changed blocks. A layer is
-/// dropped if its pack is lost, if less than half of it is live, or to stay within [`MAX_PACKS`].
+/// dropped if its pack is lost, if less than half of its entries are live, or to stay within [`MAX_PACKS`].
 fn layers_to_keep(layers: &[Layer], live: &[usize], changed: usize, exists: impl Fn(Pack) -> bool) -> Vec<usize> {
     let (mut kept, replaced): (Vec<usize>, Vec<usize>) = (0..layers.len())
         .partition(|index| exists(layers[*index].pack) && 2 * live[*index] >= layers[*index].entries.into());
@@ -116,10 +116,16 @@ mod tests {
 
     #[test]
     fn packs_are_replaced_if_lost_mostly_dead_or_too_many() {
+        // Each row has the live blocks of each layer (out of 100 entries), the number of changed blocks, and the
+        // indexes of the layers that are kept.
         let table: &[(&[usize], usize, &[usize])] = &[
+            // The last layer is less than half live.
             (&[100, 50, 49], 5, &[0, 1]),
+            // Nothing has changed, so no room for a new layer is needed.
             (&[100, 60, 60, 60, 60, 60, 60, 60], 0, &[0, 1, 2, 3, 4, 5, 6, 7]),
+            // The smallest layer makes room for the new layer.
             (&[100, 90, 60, 90, 90, 90, 90, 90], 5, &[0, 1, 3, 4, 5, 6, 7]),
+            // The new pack grows with each merge, until it has absorbed all small layers.
             (&[900, 60, 60, 60, 60, 60, 60, 60], 5, &[0]),
         ];
         let layers = [Layer { pack: Pack::default(), entries: 100 }; MAX_PACKS];
@@ -129,7 +135,10 @@ mod tests {
         }
     }
 
-    /// Changes 1 % of the blocks for each of many backups, and restores each. Returns the blocks sent after the first.
+    /// Changes 1 % of the blocks before each backup, and checks that each backup can be restored. Returns the number of
+    /// blocks that were uploaded after the first backup.
+    ///
+    /// With `with_faults`, half of the changes write zeros, and the bucket loses 2 % of its packs before each backup.
     fn simulate(backups: u64, with_faults: bool) -> usize {
         let mut random = SmallRng::seed_from_u64(1);
         let mut hashes = vec![[1; HASH_BYTES]; BLOCKS];
@@ -165,6 +174,7 @@ mod tests {
 
     #[test]
     fn hundreds_of_backups_stay_small() {
+        // The share of the segment that each of the 499 incremental backups uploads.
         let percent = simulate(500, false) as f64 * 100.0 / (499 * BLOCKS) as f64;
         assert!(percent < 5.0, "{percent} % on average");
     }

@@ -1,6 +1,10 @@
 //! Tests of backing up, restoring and pruning a volume, with injected faults.
 //!
-//! Debian has no small S3 server, so these tests bring their own. `S3_SERVER=HOST:PORT` runs them against a real one
+//! A volume is divided into 16 MiB *segments*. A *pack* is an object with blocks of one segment, and a *manifest* lists
+//! the packs of a backup. The *index* is a local file that records what has been uploaded. The tests identify each
+//! backup by its time in seconds.
+//!
+//! Debian has no small S3 server, so these tests implement one. `S3_SERVER=HOST:PORT` runs them against a real server
 //! that has a bucket `backups` for the access key `corten` and the secret `corten-secret`, over plain HTTP.
 
 mod server;
@@ -21,7 +25,7 @@ use server::Relay;
 
 const SEGMENT: u64 = SEGMENT_BYTES as u64;
 const BLOCK: u64 = BLOCK_BYTES as u64;
-/// The data at the start of each of a new volume's two segments.
+/// The amount of random data at the start of each of a new volume's two segments.
 const PART: u64 = 256 << 10;
 
 pub(crate) fn id(second: i64) -> BackupId {
@@ -83,7 +87,8 @@ impl Volume {
         self.repository.back_up(id, &about, &self.path("image"), &self.path("index")).await
     }
 
-    /// Backs up, expects about this much to be sent, and checks the result.
+    /// Makes the backup with the time `second`, and checks that it can be restored. The upload must have `expected`
+    /// bytes, plus a small allowance for headers and encryption.
     async fn round_trip(&self, second: i64, expected: u64) {
         let sent = self.back_up(&id(second)).await.unwrap();
         assert!(
@@ -130,20 +135,24 @@ async fn only_changed_data_is_sent() {
     fallocate(&volume.image, FallocateFlags::empty(), PART as i64, 1 << 20).unwrap();
     let first = volume.content();
     volume.round_trip(1, 2 * PART).await;
+    // The restored file is sparse. `blocks` counts in units of 512 bytes.
     assert!(fs::metadata(volume.path("restored")).unwrap().blocks() * 512 < 3 * PART);
     volume.round_trip(2, 0).await;
+    // Change one block twice, and the two blocks around the segment boundary.
     volume.write_random(BLOCK + 7, 1);
     volume.write_random(BLOCK + 8, 16);
     volume.write_random(SEGMENT - BLOCK, 2 * BLOCK);
     volume.round_trip(3, 3 * BLOCK).await;
+    // Neither a block of zeros nor a hole uploads any data.
     volume.image.write_all_at(&[0; BLOCK_BYTES], 0).unwrap();
     let punch = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
     fallocate(&volume.image, punch, SEGMENT as i64, SEGMENT as i64).unwrap();
     volume.round_trip(4, 0).await;
-    // It grows, and no longer ends with a whole block.
+    // The volume grows, and no longer ends with a whole block.
     volume.write_random(3 * SEGMENT, BLOCK + 100);
     volume.round_trip(5, BLOCK + 100).await;
     assert!(volume.restore(1).await.unwrap() == first);
+    // The target file still has the smaller size of backup 1.
     assert!(matches!(volume.repository.restore(&id(5), &volume.path("restored")).await, Err(Error::ShortImage { .. })));
     assert!(matches!(volume.back_up(&id(5)).await, Err(Error::Exists(_))));
     assert!(volume.restore(6).await.unwrap_err().is_not_found());
@@ -178,9 +187,11 @@ async fn a_bad_index_costs_only_an_upload() {
     volume.write_random(0, PART);
     volume.round_trip(2, PART).await;
     volume.repository.prune(&id(2), 1).await.unwrap();
+    // An outdated index refers to a pack that has been pruned.
     fs::write(volume.path("index"), &index).unwrap();
     volume.round_trip(3, PART).await;
     index = fs::read(volume.path("index")).unwrap();
+    // Damage the index, and after the next backup remove it.
     index[5000] ^= 1;
     fs::write(volume.path("index"), &index).unwrap();
     volume.round_trip(4, PART).await;
@@ -193,26 +204,32 @@ async fn damage_in_the_bucket_is_named_and_lost_packs_are_sent_again() {
     let volume = Volume::new().await;
     volume.round_trip(1, 2 * PART).await;
     let packs = volume.packs().await;
+    // Flip one bit of a pack.
     let flip = |object: &mut Vec<u8>| object[1000] ^= 1;
     volume.copy(&packs[0], &packs[0], flip).await;
     assert!(matches!(volume.restore(1).await, Err(Error::Damaged(name)) if name == packs[0]));
+    // Undo the flip, and store the intact pack under the name of another pack.
     volume.copy(&packs[0], &packs[0], flip).await;
     volume.copy(&packs[0], &packs[1], |_| {}).await;
     assert!(matches!(volume.restore(1).await, Err(Error::Damaged(name)) if name == packs[1]));
     volume.repository.bucket.delete(&packs[1]).await.unwrap();
     assert!(matches!(volume.restore(1).await, Err(Error::Lost(name)) if name == packs[1]));
     volume.round_trip(2, PART).await;
+    // A pack with the wrong size counts as lost.
     volume.copy(&packs[0], &packs[0], |object| object.truncate(100)).await;
     volume.round_trip(3, PART).await;
+    // A manifest is valid only under its own name.
     volume.copy(&format!("manifests/{}", id(3)), &format!("manifests/{}", id(4)), |_| {}).await;
     assert!(matches!(volume.restore(4).await, Err(Error::Damaged(_))));
 }
 
 #[tokio::test]
-async fn what_comes_back_changed_is_no_backup() {
+async fn a_backup_fails_if_the_server_corrupts_an_object() {
     let mut volume = Volume::new().await;
     volume.settings.s3.authority = server::serve().await;
     volume.repository = Repository::new(&volume.settings).unwrap();
+    // The test server corrupts every object with `rotten` in its name. The second attempt must not reuse the corrupt
+    // pack of the first. The third backs up an empty volume, so that the manifest is the only object.
     let rotten = BackupId { claim: "rotten".to_owned(), ..id(1) };
     for tree in ["packs/", "packs/", "manifests/"] {
         if tree == "manifests/" {
@@ -236,7 +253,8 @@ async fn pruning_leaves_what_the_kept_backups_of_all_volumes_need() {
         before = volume.content();
     }
     assert_eq!(volume.times().await, [0, 11, 12]);
-    // The first segment has its first pack, a merged one and three new ones; the second and the other volume's, one.
+    // The first segment has five packs: the original, a merged pack and three new packs. The second segment and the two
+    // segments of the other volume have one pack each.
     assert_eq!(volume.packs().await.len(), 5 + 3);
     assert!(volume.repository.prune(&id(13), 1).await.unwrap_err().is_not_found());
     // The clock is set back.
@@ -263,9 +281,11 @@ async fn backups_of_a_former_key_stay_whole_until_they_expire() {
 #[tokio::test]
 async fn a_backup_outlasts_a_short_outage_and_is_resumed_after_a_long_one() {
     let mut volume = Volume::new().await;
+    // The short outage starts in the middle of the first pack, and breaks two connections.
     volume.relay.fail(PART as i64 / 2, 2);
     volume.round_trip(1, 2 * PART).await;
     volume.set_retries(1);
+    // The long outages start after one and a half packs. `fail(0, 0)` ends an outage.
     for second in [2, 3] {
         volume.write_random(0, PART);
         volume.write_random(SEGMENT, PART);
@@ -275,7 +295,7 @@ async fn a_backup_outlasts_a_short_outage_and_is_resumed_after_a_long_one() {
     }
     assert_eq!(volume.times().await, [1]);
     volume.round_trip(4, PART).await;
-    // A prune breaks off at each of its requests in turn.
+    // Interrupt pruning later and later, in steps smaller than a request. Every listed backup must stay restorable.
     volume.set_retries(0);
     for bytes in (0..20_000).step_by(400) {
         volume.relay.fail(bytes, i64::MAX);

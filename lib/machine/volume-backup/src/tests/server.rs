@@ -14,7 +14,7 @@ use md5::{Digest as _, Md5};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
-/// So few that listings have several pages.
+/// The number of keys in a page of a listing. It is small, so that the tests get listings with several pages.
 const PAGE: usize = 3;
 
 type Objects = Arc<Mutex<BTreeMap<String, Bytes>>>;
@@ -90,7 +90,7 @@ impl Relay {
         (relay, address)
     }
 
-    /// Starts an outage after this many more bytes. It ends once it has broken this many connections.
+    /// Starts an outage after `after_bytes` more bytes. The outage ends once it has broken `connections` connections.
     pub(super) fn fail(&self, after_bytes: i64, connections: i64) {
         self.until_outage.store(after_bytes, Ordering::SeqCst);
         self.to_break.store(connections, Ordering::SeqCst);
@@ -103,6 +103,7 @@ impl Relay {
             let mut buffer = vec![0; 16 << 10];
             loop {
                 let bytes = from_client.read(&mut buffer).await?;
+                // `fetch_sub` returns the previous value, so this is true if fewer than `bytes` were still allowed.
                 let is_outage = self.until_outage.fetch_sub(bytes as i64, Ordering::SeqCst) < bytes as i64;
                 if bytes == 0 || (is_outage && self.to_break.fetch_sub(1, Ordering::SeqCst) > 0) {
                     return Ok(());
