@@ -7,7 +7,7 @@ use std::time::Duration;
 #[derive(Clone, PartialEq, Eq)]
 pub struct Config {
     pub asn: u32,
-    /// Not 0.0.0.0, and unique within the AS.
+    /// Must be unique within the autonomous system (AS), and must not be 0.0.0.0.
     pub router_id: Ipv4Addr,
     /// If several peers have the same `remote`, only the first is used.
     pub peers: Vec<Peer>,
@@ -26,9 +26,9 @@ pub struct Peer {
     pub remote: Remote,
     /// The peer's AS number. For iBGP it equals the speaker's.
     pub asn: u32,
-    /// For TCP MD5 (RFC 2385): 1 to 80 bytes.
+    /// The key for TCP MD5 signatures (RFC 2385), of 1 to 80 bytes.
     pub password: Option<String>,
-    /// 3 to 65,535 s, or zero for no keepalives.
+    /// How long a side may stay silent before the session ends: 3 to 65,535 s. Zero disables keepalives and the timer.
     pub hold_time: Duration,
     /// Offers graceful restart: the peer keeps the routes this long after the connection closes. At most 4,095 s.
     pub restart_time: Option<Duration>,
@@ -53,12 +53,12 @@ impl fmt::Display for Remote {
 }
 
 /// The settings of single-hop BFD (RFC 5881). The peer declares us dead after `multiplier` intervals without a packet.
-/// It uses its own interval if that is longer than ours.
+/// The peer uses its own interval instead if ours is shorter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bfd {
-    /// For sending and receiving: 10 ms to 60 s.
+    /// The interval for both sending and receiving, from 10 ms to 60 s.
     pub interval: Duration,
-    /// Not zero.
+    /// Must not be zero.
     pub multiplier: u8,
 }
 
@@ -68,6 +68,6 @@ pub enum Stop {
     /// Closes the connections without a notification, which starts a graceful restart. Peers keep the routes for the
     /// `restart_time`, even if the machine dies meanwhile.
     Restart,
-    /// Withdraws the routes and sends Cease.
+    /// Withdraws the routes and sends a Cease notification.
     Shutdown,
 }

@@ -1,8 +1,10 @@
-//! A BGP speaker that only announces, with BFD. It connects to its peers and does not listen.
+//! A BGP speaker that only announces routes, with Bidirectional Forwarding Detection (BFD) to detect dead peers. It
+//! connects to its peers and does not listen.
 //!
 //! It must never install or keep a route that a peer sends. Start reading at [`Speaker`].
 //!
-//! Port 179 needs no privilege; unnumbered peers need `CAP_NET_RAW`, and BFD needs UDP port 3784.
+//! Connecting to a peer needs no privilege. Unnumbered peers, which are found by their router advertisements, need
+//! `CAP_NET_RAW`. BFD needs UDP port 3784 to be free.
 
 mod bfd;
 mod config;

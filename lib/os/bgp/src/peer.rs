@@ -25,8 +25,8 @@ use crate::socket;
 use crate::status::{Shared, State};
 
 const PORT: u16 = 179;
-/// The backoff is short. A router rejects a rebooted node until the old session has timed out, and it cannot connect to
-/// us once that has happened, because we do not listen.
+/// The backoff is short, because only we can start a new session: we do not listen. A router rejects a rebooted node
+/// until the old session has timed out, and we should reconnect soon afterwards.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_millis(1300));
 /// The timeout for connecting and for finding an unnumbered peer. A router may delay its advertisement by 3.5 s.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
@@ -76,6 +76,8 @@ impl Task {
         }
     }
 
+    /// Connects and reconnects forever. The connection is kept in `slot`, so that the caller can still close it
+    /// properly after cancelling this future.
     async fn keep_connected(&mut self, slot: &mut Option<Connection>) -> Infallible {
         let (mut backoff, mut cause) = (RETRY, None);
         loop {
@@ -93,7 +95,7 @@ impl Task {
     }
 
     /// Records an error in the status. `cause` remembers the last error that ended a session. Routers reject
-    /// connections for a while after such an error, and those follow-up errors must not hide it.
+    /// connections for a while after such an error, and those follow-up errors must not hide the cause.
     fn record_error(&self, error: &Error, cause: &mut Option<String>) {
         let mut status = self.status.lock();
         let mut text = error.to_string();
@@ -128,6 +130,7 @@ impl Task {
         Ok(Connection { stream, local, session, discovery })
     }
 
+    /// Performs the I/O and timers of a connected session until an error ends the session.
     async fn drive(&mut self, connection: &mut Connection) -> Result<Infallible, Error> {
         let Connection { stream, local, session, discovery } = connection;
         let mut links = LinkMonitor::new()?;
@@ -153,6 +156,7 @@ impl Task {
                     Err(_) => session.output.clear(),
                 },
                 Ok(()) = self.table.changed() => session.set_table(self.table.borrow_and_update().clone()),
+                // `None` means that an address has changed, or that netlink messages were lost.
                 link = links.changed() => if link.is_none() {
                     let addresses = Handle::new()?.address_entries().await?;
                     session.set_other_address(other_address(local.ip(), scope, &addresses));
@@ -192,6 +196,7 @@ async fn locate(remote: &Remote) -> Result<(SocketAddr, Option<Discovery>), Erro
     Ok((address, Some(discovery)))
 }
 
+/// Awaits `future`, or waits forever if there is none.
 async fn or_never<F: Future>(future: Option<F>) -> F::Output {
     match future {
         Some(future) => future.await,

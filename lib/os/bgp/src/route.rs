@@ -1,5 +1,5 @@
-//! The routes that the BGP speaker announces. A [`Table`] is immutable and cheap to clone, so all sessions share one,
-//! and each only keeps a reference to the version that it has sent.
+//! The routes that the BGP speaker announces. A [`Table`] is immutable and cheap to clone, so all sessions share the
+//! same table. Each session only keeps a reference to the version that it has last sent.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ pub struct Route {
 
 const COMMUNITIES_MAX: usize = 256;
 
-/// The values are the address family identifiers.
+/// An IP family. The discriminants are the address family identifiers (AFIs) that BGP messages use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Family {
     IPv4 = 1,
@@ -34,12 +34,13 @@ impl Family {
 
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Table {
-    /// Sorted by prefix. Each has an index into `communities`.
+    /// The prefixes, sorted. Each prefix is paired with the index of its list in `communities`.
     v4: Arc<[(Ipv4Net, u32)]>,
     v6: Arc<[(Ipv6Net, u32)]>,
-    /// The distinct lists, sorted.
+    /// The distinct lists of communities, sorted.
     communities: Arc<[Arc<[Community]>]>,
-    /// False while the caller is still collecting its routes after a start. Once it is true, peers are sent End-of-RIB.
+    /// False while the caller is still collecting its routes after a start. Once it is true, peers are sent the
+    /// End-of-RIB marker, which tells them that they have all routes.
     pub is_complete: bool,
 }
 
@@ -51,6 +52,7 @@ impl Table {
         for route in &mut routes {
             route.prefix = route.prefix.trunc();
         }
+        // Keep one route for each prefix. Sorting by communities too makes the choice independent of the input order.
         routes.sort_unstable_by(|a, b| (a.prefix, &a.communities).cmp(&(b.prefix, &b.communities)));
         routes.dedup_by_key(|route| route.prefix);
         let distinct: BTreeSet<_> = routes.iter().map(|route| &route.communities).collect();

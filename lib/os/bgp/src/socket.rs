@@ -10,7 +10,7 @@ use nix::sys::socket::sockopt::SetStruct;
 use socket2::{Domain, Protocol, SockFilter, Socket, TcpKeepalive, Type};
 use tokio::net::{TcpSocket, TcpStream};
 
-/// A packet that arrives with this TTL has passed no router (RFC 5082).
+/// A packet that still has this TTL on arrival was not forwarded by any router (RFC 5082).
 pub const TTL: u32 = 255;
 /// DSCP CS6, which switches drop last.
 const NETWORK_CONTROL: u32 = 0xc0;
@@ -22,6 +22,8 @@ type Md5Key = [u8; 216];
 struct TcpMd5;
 nix::setsockopt_impl!(TcpMd5, libc::IPPROTO_TCP, libc::TCP_MD5SIG, Md5Key, SetStruct<Md5Key>);
 
+/// Builds a `tcp_md5sig`. The address family is at offset 0, followed by the IP address at 4 (`sockaddr_in`) or 8
+/// (`sockaddr_in6`). `tcpm_keylen` is at offset 130, and `tcpm_key` at 136.
 fn md5_key(remote: IpAddr, password: &str) -> io::Result<Md5Key> {
     if !(1..=80).contains(&password.len()) {
         return Err(io::Error::other("the password must have 1 to 80 bytes"));
@@ -67,7 +69,8 @@ pub async fn connect(remote: SocketAddr, password: Option<&str>) -> io::Result<T
         setsockopt(&socket, TcpMd5, &md5_key(remote.ip(), password)?)?;
     }
     socket.set_tcp_nodelay(true)?;
-    // These cover what BGP's hold timer does not: a hold time of zero, and a peer that sends but does not read.
+    // These two timeouts cover what BGP's hold timer does not: a hold time of zero, and a peer that sends but does not
+    // read.
     socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(Duration::from_secs(60)))?;
     socket.set_tcp_user_timeout(Some(Duration::from_secs(480)))?;
     TcpSocket::from_std_stream(socket.into()).connect(remote).await
@@ -76,8 +79,11 @@ pub async fn connect(remote: SocketAddr, password: Option<&str>) -> io::Result<T
 /// Attaches a BPF filter that drops packets whose TTL is not 255. Packets that were routed, such as those from pods,
 /// then cannot fill the socket's buffer.
 pub fn drop_routed_packets(socket: &Socket) -> io::Result<()> {
+    // The offset of the TTL in the IPv4 header, or of the hop limit in the IPv6 header.
     let ttl_offset = if socket.domain()? == Domain::IPV4 { 8 } else { 7 };
     let instruction = |code: u32, skip_if_false: u8, value: u32| SockFilter::new(code as u16, 0, skip_if_false, value);
+    // Load the TTL. If it equals `TTL`, accept the whole packet. Otherwise skip to the last instruction, which drops
+    // it.
     socket.attach_filter(&[
         instruction(libc::BPF_LD | libc::BPF_B | libc::BPF_ABS, 0, (libc::SKF_NET_OFF + ttl_offset) as u32),
         instruction(libc::BPF_JMP | libc::BPF_JEQ, 1, TTL),

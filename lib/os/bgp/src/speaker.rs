@@ -31,7 +31,7 @@ struct Running {
 }
 
 impl Speaker {
-    /// Shuts down the sessions of removed peers, restarts those whose settings have changed, and leaves the others.
+    /// Shuts down the sessions of removed peers, restarts those whose settings have changed, and keeps the rest.
     pub async fn configure(&self, config: &Config) {
         let mut wanted: Vec<Peering> = Vec::new();
         for peer in &config.peers {
@@ -45,8 +45,8 @@ impl Speaker {
     /// Replaces all routes. Pass `is_complete` as false while routes are still being collected after a start. Once it
     /// is true, peers are sent End-of-RIB, and drop the routes that they have kept from before a restart.
     ///
-    /// The next hop is a session's local address. For the other family it is an address of the same link, unless the
-    /// peer takes IPv4 routes with an IPv6 next hop.
+    /// The next hop is the session's local address. Routes of the other IP family use another address of the same
+    /// interface, unless the peer accepts IPv4 routes with an IPv6 next hop.
     pub fn announce(&self, routes: Vec<Route>, is_complete: bool) {
         let table = Table::new(routes, is_complete || self.table.borrow().is_complete);
         if *self.table.borrow() != table {
@@ -64,15 +64,15 @@ impl Speaker {
         self.reconcile(&[], stop_mode).await;
     }
 
-    /// Stops and starts sessions until exactly the `wanted` ones run. Those of removed peers are stopped with
-    /// `for_removed`.
+    /// Stops and starts sessions until exactly the `wanted` sessions run. The sessions of removed peers are stopped in
+    /// the mode `for_removed`. A peer whose settings have changed gets a graceful restart.
     async fn reconcile(&self, wanted: &[Peering], for_removed: Stop) {
-        let position =
+        let wanted_index =
             |session: &Running| wanted.iter().position(|other| other.peer.remote == session.peering.peer.remote);
         let mut running = self.running.lock().await;
         let mut ending = Vec::new();
         for old in running.extract_if(.., |session| !wanted.contains(&session.peering)) {
-            let stop_mode = if position(&old).is_some() { Stop::Restart } else { for_removed };
+            let stop_mode = if wanted_index(&old).is_some() { Stop::Restart } else { for_removed };
             let _ = old.stop.send(stop_mode);
             ending.push(old.task);
         }
@@ -84,7 +84,7 @@ impl Speaker {
                 running.push(self.start(peering.clone()));
             }
         }
-        running.sort_by_key(position);
+        running.sort_by_key(wanted_index);
         *self.statuses.lock() = running.iter().map(|session| session.status.clone()).collect();
     }
 

@@ -20,7 +20,7 @@ pub struct Status {
     pub state: State,
     /// When the session was configured, or last entered or left `Established`.
     pub since: SystemTime,
-    /// The number of routes sent. BGP does not tell whether the peer took them.
+    /// The number of routes sent. BGP does not tell whether the peer accepted them.
     pub advertised: usize,
     /// The reason why some routes are not sent to this peer, if that is the case.
     pub withheld: Option<String>,
@@ -59,6 +59,7 @@ impl Status {
         self.state = state;
     }
 
+    /// Records an error. An error that merely repeats on every attempt to connect is logged only once.
     pub(crate) fn fail(&mut self, error: String) {
         if self.state == State::Established || self.last_error.as_ref().is_none_or(|(_, last)| *last != error) {
             tracing::warn!("BGP peer {}: {error}", self.remote);
@@ -67,7 +68,7 @@ impl Status {
     }
 }
 
-/// `Debug` gives the names of RFC 4271.
+/// The state of a BGP session. The variants are named as in RFC 4271, so their `Debug` output can be shown to users.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
     Idle,
@@ -77,7 +78,7 @@ pub enum State {
     Established,
 }
 
-/// `Debug` gives the names of RFC 5880.
+/// The state of a Bidirectional Forwarding Detection session. The names and numbers are those of RFC 5880.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BfdState {
     AdminDown = 0,

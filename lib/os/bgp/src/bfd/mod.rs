@@ -2,8 +2,8 @@
 //! that a busy async runtime does not make the node look dead.
 //!
 //! When BFD fails, a router drops our routes, even with graceful restart. A session therefore ends by sending the state
-//! `AdminDown`, which does not count as a failure. It also starts by sending that: after a crash, the router's side of
-//! the old session may still be up, and the usual initial state `Down` would make it fail.
+//! `AdminDown`, which does not count as a failure. A session also starts by sending `AdminDown`: after a crash, the
+//! router's side of the old session may still be up, and the usual initial state `Down` would count as a failure there.
 
 mod packet;
 mod session;
@@ -28,8 +28,9 @@ use crate::socket;
 use crate::status::{BfdState, Shared};
 
 const PORT: u16 = 3784;
+/// RFC 5881 requires a source port from this number up to 65535.
 const FIRST_SOURCE_PORT: u16 = 49152;
-/// How long BGP waits for a new BFD session to come up. It cannot wait forever: some routers start BFD only after BGP.
+/// How long BGP waits for a new BFD session to come up. The wait is limited, as some routers start BFD only after BGP.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The handle to a session's thread. Dropping it stops the thread without telling the peer, which then sees a failure.
@@ -51,7 +52,7 @@ struct Report {
 }
 
 impl Monitor {
-    /// Makes sure that `slot` holds a session with `remote`. An existing one is kept unless an address has changed.
+    /// Makes sure that `slot` holds a session with `remote`. An existing session is kept unless an address changed.
     pub async fn ensure(slot: &mut Option<Self>, config: Bfd, remote: SocketAddr, status: &Shared) -> io::Result<()> {
         let addresses = (socket::source_for(remote)?, remote);
         if slot.as_ref().is_some_and(|monitor| monitor.addresses == addresses) {
@@ -63,6 +64,7 @@ impl Monitor {
         let (reporter, reports) = watch::channel(Report { state: BfdState::Down, failures: 0 });
         thread::Builder::new().name("bfd".into()).spawn(task::thread("bfd", move |fault_point| {
             run(config, sockets, reader, |session| {
+                // Gives fault injection a place to make this thread fail.
                 fault_point();
                 status.lock().bfd = Some(session.state);
                 let last = *reporter.borrow();
@@ -77,8 +79,8 @@ impl Monitor {
             status.lock().bfd = Some(BfdState::Down);
         }))?;
         let monitor = slot.insert(Monitor { stop_pipe, reports, addresses });
-        // Wait, so that the router has ended the BFD session of a previous process before BGP connects. Ending it later
-        // would take the new connection down.
+        // Wait, so that the router has ended the BFD session of a previous process before BGP connects. If that session
+        // ended later, the router would close the new BGP connection.
         let _ = tokio::time::timeout(STARTUP_TIMEOUT, monitor.reports.wait_for(|report| report.state == BfdState::Up))
             .await;
         Ok(())
@@ -97,6 +99,7 @@ impl Monitor {
     }
 }
 
+/// Runs a session until `stop_pipe` is written to or closed. Calls `report` after every event.
 fn run(config: Bfd, sockets: Sockets, mut stop_pipe: PipeReader, report: impl Fn(&mut Session)) {
     let mut session = Session::new(config, rand::random_range(1..=u32::MAX), Instant::now());
     sockets.send_repeatedly(session.admin_down());
@@ -138,10 +141,12 @@ impl Sockets {
         let open = || socket::open(Domain::for_address(local), Type::DGRAM, Protocol::UDP);
         let (receiver, sender) = (open()?, open()?);
         socket::drop_routed_packets(&receiver)?;
-        // Sessions share the port. Connected to port 0, each gets what its own peer sends from any port.
+        // All sessions share the port. Connecting to port 0 of the peer makes this socket receive only that peer's
+        // packets, whatever their source port.
         receiver.set_reuse_address(true)?;
         receiver.bind(&at(local, PORT))?;
         receiver.connect(&at(remote, 0))?;
+        // The randomly chosen source port may be in use.
         let mut retries = 100;
         while let Err(error) = sender.bind(&at(local, rand::random_range(FIRST_SOURCE_PORT..=u16::MAX))) {
             if retries == 0 {
@@ -152,7 +157,7 @@ impl Sockets {
         Ok(Sockets { receiver: receiver.into(), sender, remote: at(remote, PORT) })
     }
 
-    /// Reads the waiting packets, but not so many that a flood keeps us from sending.
+    /// Reads up to 256 waiting packets. The limit ensures that a flood of packets cannot keep us from sending.
     fn receive_pending(&self) -> impl Iterator<Item = Packet> {
         let read = |_| {
             let mut buffer = [0; 256];

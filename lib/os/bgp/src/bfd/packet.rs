@@ -8,6 +8,7 @@ use crate::status::BfdState;
 const VERSION: u8 = 1;
 const LENGTH: usize = 24;
 
+// The flag bits in the second byte.
 pub const POLL: u8 = 0x20;
 pub const FINAL: u8 = 0x10;
 const AUTHENTICATION: u8 = 0x04;
@@ -20,15 +21,21 @@ pub struct Packet {
     pub state: BfdState,
     pub flags: u8,
     pub multiplier: u8,
+    /// The ID that the sender has chosen for the session.
     pub my_discriminator: u32,
+    /// The ID that the receiver has chosen, or 0 if the sender does not know that ID yet.
     pub your_discriminator: u32,
+    /// The interval at which the sender would like to send.
     pub desired_tx: Duration,
+    /// The shortest interval at which the sender can receive.
     pub required_rx: Duration,
 }
 
 impl Packet {
     pub fn encode(&self) -> Vec<u8> {
         let micros = |time: Duration| u32::try_from(time.as_micros()).unwrap_or(u32::MAX);
+        // The first byte has the version (3 bits) and the diagnostic (5 bits). The second byte has the state (2 bits)
+        // and the flags (6 bits).
         let head =
             [(VERSION << 5) | self.diagnostic, ((self.state as u8) << 6) | self.flags, self.multiplier, LENGTH as u8];
         // The last word is "Required Min Echo RX Interval". Zero means that we do not support echo packets.

@@ -9,12 +9,12 @@ use crate::status::BfdState::{self, AdminDown, Down, Init, Up};
 
 /// The shortest transmit interval that RFC 5880 allows for a session that is not up.
 const MIN_INTERVAL_WHILE_DOWN: Duration = Duration::from_secs(1);
-/// The fraction of the transmit interval to stay silent after ending the session of a crashed predecessor. BIRD reads
-/// the reason for the end in another thread, and may drop our routes if our `Down` has replaced the `AdminDown` by
-/// then.
+/// How long to stay silent after sending `AdminDown` for the session of a crashed previous process, as a fraction of
+/// the transmit interval. The BIRD router reads the session's last state in another thread. If our `Down` has replaced
+/// the `AdminDown` by then, BIRD may drop our routes.
 const PAUSE_AFTER_ADMIN_DOWN: f64 = 0.25;
 
-// Diagnostics.
+// The diagnostic codes, which tell the peer why the state last changed.
 const NONE: u8 = 0;
 const TIME_EXPIRED: u8 = 1;
 const NEIGHBOUR_DOWN: u8 = 3;
@@ -25,6 +25,7 @@ pub struct Session {
     /// Set when the session was up and one side stopped hearing the other. The caller resets it.
     pub has_failed: bool,
     config: Bfd,
+    /// Our ID for this session. The peer echoes it in `your_discriminator`.
     discriminator: u32,
     diagnostic: u8,
     /// `None` until the peer is heard, and again once its detection time has expired.
@@ -63,7 +64,7 @@ impl Session {
     pub fn receive(&mut self, packet: Packet, now: Instant) -> Option<Packet> {
         if ![0, self.discriminator].contains(&packet.your_discriminator) {
             // The packet belongs to the session of a previous process of ours that has crashed. BIRD ignores our new
-            // session while the old one is up, so answer in the old session's name to end it.
+            // session while the old session is up, so end the old session by answering with its discriminators.
             if self.state != Down || !matches!(packet.state, Init | Up) {
                 return None;
             }
@@ -100,7 +101,7 @@ impl Session {
             return None;
         }
         self.last_sent = now;
-        // The RFC allows this range of jitter with every multiplier.
+        // The RFC requires jitter. Waiting 75 to 90 % of the interval is allowed with every multiplier.
         self.delay_factor = 0.75 + 0.15 * random;
         Some(self.packet(if self.is_polling { POLL } else { 0 }))
     }

@@ -5,7 +5,9 @@ use crate::tests::lab::{new_namespace, on_node};
 use crate::tests::{hex, ip};
 
 const CONFIG: Bfd = Bfd { interval: Duration::from_millis(300), multiplier: 3 };
-/// Up, from 9 to 1; it would send every 100 ms, five of which may be lost, and receive every 400 ms.
+/// A packet with the state `Up`, the diagnostic "detection time expired" and a multiplier of 5, from discriminator 9
+/// (the peer) to 1 (us). The peer wants to send every 100 ms and to receive every 400 ms. We therefore declare it dead
+/// after 5 * 300 ms = 1500 ms of silence.
 const PACKET: &str = "21c00518 00000009 00000001 000186a0 00061a80 00000000";
 
 fn packet(state: BfdState, flags: u8) -> Packet {
@@ -16,6 +18,8 @@ fn packet(state: BfdState, flags: u8) -> Packet {
 fn invalid_packets_are_discarded() {
     assert_eq!(packet(Up, 0).encode(), hex(PACKET));
     assert_eq!(Packet::decode(&hex(PACKET)[..23]), None);
+    // Each case overwrites one byte. In order: version 2, the authentication flag, the multipoint flag, a multiplier of
+    // 0, a length that is too short, a length that is too long, and each of the two discriminators set to 0.
     for (at, value) in [(0, 0x40), (1, 0xc4), (1, 0xc1), (2, 0), (3, 23), (3, 25), (7, 0), (11, 0)] {
         let mut bytes = hex(PACKET);
         bytes[at] = value;
@@ -26,7 +30,8 @@ fn invalid_packets_are_discarded() {
 #[test]
 fn states_follow_the_peer() {
     let now = Instant::now();
-    // What is heard, the state after it, and whether that is a failure: at once, and after a silence.
+    // Each row has the states that the peer sends, our resulting state, and the expected values of `has_failed` before
+    // and after the peer goes silent.
     for (heard, state, failures) in [
         (vec![], Down, [false, false]),
         (vec![Up], Down, [false, false]),
@@ -39,6 +44,7 @@ fn states_follow_the_peer() {
     ] {
         let mut session = Session::new(CONFIG, 1, now);
         heard.iter().for_each(|state| assert_eq!(session.receive(packet(*state, 0), now), None));
+        // A packet for another session changes nothing.
         session.receive(Packet { your_discriminator: 2, ..packet(Down, 0) }, now);
         assert_eq!((session.state, session.has_failed), (state, failures[0]), "{heard:?}");
         let last = session.advance(now + Duration::from_millis(1500), 0.0).unwrap();
@@ -49,10 +55,12 @@ fn states_follow_the_peer() {
 #[test]
 fn a_restart_of_either_side_is_no_failure() {
     let now = Instant::now();
+    // We have restarted with the discriminator 2, and the peer still addresses the old session 1.
     let answer = Session::new(CONFIG, 2, now).receive(packet(Up, 0), now).unwrap();
     assert_eq!((answer.state, answer.my_discriminator, answer.your_discriminator), (AdminDown, 1, 9));
     let mut session = Session::new(CONFIG, 1, now);
     session.receive(packet(Init, 0), now);
+    // The peer has restarted, and no longer knows our discriminator.
     session.receive(Packet { diagnostic: 0, your_discriminator: 0, ..packet(Down, 0) }, now);
     assert_eq!((session.state, session.has_failed), (Down, false));
 }
@@ -72,13 +80,16 @@ fn intervals_are_negotiated() {
     let at = |millis| start + Duration::from_millis(millis);
     let mut session = Session::new(CONFIG, 1, start);
     assert_eq!(session.advance(start, 0.0).unwrap().desired_tx, Duration::from_secs(1));
+    // With the random value 0, the next packet is due after 75 % of the interval.
     assert_eq!(session.deadline(), Some(at(750)));
     assert_eq!(session.receive(packet(Init, POLL), start).unwrap().flags, FINAL);
     let first = session.advance(start, 0.0).unwrap();
     assert_eq!((first.flags, first.desired_tx), (POLL, CONFIG.interval));
     session.receive(packet(Up, FINAL), start);
+    // The interval is now the peer's 400 ms, of which 75 % are 300 ms.
     assert_eq!(session.advance(at(299), 0.0), None);
     assert_eq!(session.advance(at(301), 0.0).unwrap().flags, 0);
+    // Both packets ask us to stop sending, so the only deadline left is the peer's timeout at 400 + 1500 ms.
     for silencer in [packet(Up, DEMAND), Packet { required_rx: Duration::ZERO, ..packet(Up, 0) }] {
         session.receive(silencer, at(400));
         assert_eq!(session.deadline(), Some(at(1900)));
@@ -94,6 +105,7 @@ async fn each_session_hears_only_its_peer_and_only_from_one_hop() {
         let address = |host: u8| SocketAddr::new(ip(&format!("{prefix}{host}")), PORT);
         let sessions = [2, 3].map(|host| (host, Sockets::open(address(1), address(host)).unwrap()));
         for (host, ours) in &sessions {
+            // This packet has the default TTL instead of 255, so it looks routed and must be dropped.
             UdpSocket::bind((address(*host).ip(), 0)).unwrap().send_to(&hex(PACKET), address(1)).unwrap();
             let wanted = Packet { multiplier: *host, ..packet(Up, 0) };
             Sockets::open(address(*host), address(1)).unwrap().send(wanted);
@@ -109,6 +121,7 @@ fn fuzz_packets() {
     fuzzing::check(10_000, &[seed], |input| {
         let mut now = Instant::now();
         let mut session = Session::new(CONFIG, 1, now);
+        // A control packet has 24 bytes.
         for packet in input.chunks(24).filter_map(Packet::decode) {
             assert_eq!(Packet::decode(&packet.encode()), Some(packet));
             session.receive(packet, now);

@@ -10,6 +10,7 @@ pub use notification::Notification;
 pub use open::Open;
 
 const MARKER: [u8; 16] = [0xff; 16];
+/// The header consists of the marker, a two-byte length and a one-byte message type.
 const HEADER_LENGTH: usize = 19;
 pub const LENGTH_MAX: usize = 4096;
 
@@ -19,7 +20,7 @@ const NOTIFICATION: u8 = 3;
 const KEEPALIVE: u8 = 4;
 const ROUTE_REFRESH: u8 = 5;
 
-/// The subsequent address family identifier (SAFI) of unicast routes, the only one that we use.
+/// The subsequent address family identifier (SAFI) of unicast routes, the only kind that we announce.
 const UNICAST: u8 = 1;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -32,7 +33,7 @@ pub enum Message {
     RouteRefresh,
 }
 
-/// Removes the first message from `input` and decodes it. Returns `None` if it has not arrived completely. For a
+/// Removes the first message from `input` and decodes it. Returns `None` if the message is incomplete. For a
 /// malformed message, the error is the notification to send to the peer.
 pub fn take(input: &mut &[u8]) -> Result<Option<Message>, Notification> {
     let Some(&[marker @ .., high, low, kind]) = input.first_chunk::<HEADER_LENGTH>() else { return Ok(None) };
@@ -45,6 +46,7 @@ pub fn take(input: &mut &[u8]) -> Result<Option<Message>, Notification> {
         return Err(bad_length());
     }
     let Some(message) = input.split_off(..length) else { return Ok(None) };
+    // The patterns check the minimum length of each type's body: 10 bytes for OPEN, 4 for UPDATE and ROUTE-REFRESH.
     Ok(Some(match (kind, &message[HEADER_LENGTH..]) {
         (OPEN, body) if body.len() >= 10 => Message::Open(Open::decode(body)?),
         (UPDATE, [_, _, _, _, ..]) => Message::Update,
@@ -62,6 +64,7 @@ pub fn keepalive(output: &mut Vec<u8>) {
     frame(output, KEEPALIVE, &[]);
 }
 
+/// Appends a message of the type `kind` to `output`: the header, followed by `parts` as the body.
 fn frame(output: &mut Vec<u8>, kind: u8, parts: &[&[u8]]) {
     let length = HEADER_LENGTH + parts.iter().map(|part| part.len()).sum::<usize>();
     output.extend(MARKER);

@@ -31,6 +31,7 @@ impl Notification {
         Notification { code, subcode, data: Vec::new() }
     }
 
+    /// Attaches the data field, which usually repeats the offending value.
     pub fn with(self, data: &[u8]) -> Self {
         Notification { data: data.to_vec(), ..self }
     }
@@ -70,7 +71,8 @@ impl fmt::Display for Notification {
             _ => "unknown error",
         };
         write!(f, "{name} ({}/{})", self.code, self.subcode)?;
-        // Append the message from the router's operator (RFC 9003), escaped so that it is safe in logs and terminals.
+        // An administrative shutdown (6/2) or reset (6/4) may carry a length byte and a message from the router's
+        // operator (RFC 9003). Escape the message, so that it is safe in logs and terminals.
         if let (6, 2 | 4, [length @ 1..=255, rest @ ..]) = (self.code, self.subcode, self.data.as_slice())
             && let Some(text) = rest.get(..usize::from(*length))
         {

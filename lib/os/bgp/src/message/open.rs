@@ -6,15 +6,20 @@ use super::{Notification, OPEN, UNICAST, frame, short_asn};
 use crate::route::Family;
 
 const VERSION: u8 = 4;
+/// The type of the optional parameter that holds capabilities.
 const CAPABILITIES: u8 = 2;
 
+// The capability codes.
 const MULTIPROTOCOL: u8 = 1;
 const ROUTE_REFRESH: u8 = 2;
 const EXTENDED_NEXT_HOP: u8 = 5;
 const GRACEFUL_RESTART: u8 = 64;
 const FOUR_BYTE_AS: u8 = 65;
 
+/// An entry of the extended next hop capability: the routes' family, their SAFI and the next hop's family, in two bytes
+/// each.
 const IPV4_OVER_IPV6: [u8; 6] = [0, Family::IPv4 as u8, 0, UNICAST, 0, Family::IPv6 as u8];
+/// The restart time is the low 12 bits of its field. The high 4 bits are the restart flags.
 const RESTART_TIME_MAX: u16 = 0xfff;
 const FORWARDING_PRESERVED: u8 = 0x80;
 
@@ -37,6 +42,7 @@ impl Open {
         let mut capabilities = Vec::new();
         let mut offer = |code: u8, value: &[u8]| capabilities.extend([&[code, value.len() as u8], value].concat());
         for &family in &self.families {
+            // The family in two bytes, a reserved byte, and the subsequent address family identifier (SAFI).
             offer(MULTIPROTOCOL, &[0, family as u8, 0, UNICAST]);
         }
         offer(ROUTE_REFRESH, &[]);
@@ -45,7 +51,7 @@ impl Open {
         }
         if let Some(time) = self.restart_time {
             // Neither restart flag is set. With the Notification flag (N), FRR would keep the routes of a dead node.
-            // The Restart State flag (R) asks the peer not to wait for our End-of-RIB marker. It only serves to avoid a
+            // The Restart State flag (R) asks the peer not to wait for our End-of-RIB marker. R only serves to avoid a
             // deadlock that cannot happen here, because we never wait for the peer's routes.
             let mut value = time.min(RESTART_TIME_MAX).to_be_bytes().to_vec();
             value.extend(self.families.iter().flat_map(|&family| [0, family as u8, UNICAST, FORWARDING_PRESERVED]));
@@ -54,6 +60,7 @@ impl Open {
         if self.four_byte_as {
             offer(FOUR_BYTE_AS, &self.asn.to_be_bytes());
         }
+        // The length of all optional parameters, followed by the type and length of the only parameter.
         let lengths = [capabilities.len() as u8 + 2, CAPABILITIES, capabilities.len() as u8];
         let (asn, hold_time) = (short_asn(self.asn), self.hold_time.to_be_bytes());
         frame(output, OPEN, &[&[VERSION], &asn, &hold_time, &self.router_id.octets(), &lengths, &capabilities]);
@@ -65,6 +72,7 @@ impl Open {
         };
         let capabilities = capabilities(parameters)?;
         let values = |wanted: u8| capabilities.iter().filter(move |(code, _)| *code == wanted).map(|(_, value)| *value);
+        // A peer without any multiprotocol capability supports only IPv4.
         let is_offered = |family: &Family| match values(MULTIPROTOCOL).next() {
             Some(_) => {
                 values(MULTIPROTOCOL).any(|value| matches!(value, [0, afi, _, UNICAST] if *afi == *family as u8))
@@ -89,7 +97,7 @@ impl Open {
 /// Returns the code and value of each capability.
 fn capabilities(input: &[u8]) -> Result<Vec<(u8, &[u8])>, Notification> {
     let (width, mut input) = match input {
-        // The long form of RFC 9072.
+        // In the long form of RFC 9072, a nonzero byte and the marker 255 announce lengths of two bytes.
         [1..=255, 255, rest @ ..] => (2, rest),
         _ => (1, input),
     };
@@ -107,7 +115,7 @@ fn capabilities(input: &[u8]) -> Result<Vec<(u8, &[u8])>, Notification> {
     if input.is_empty() { Ok(found) } else { Err(Notification::MALFORMED_OPEN) }
 }
 
-/// Takes a length of `width` bytes and the value behind it.
+/// Removes a big-endian length field of `width` bytes and the following value from `input`, and returns the value.
 fn take_value<'a>(input: &mut &'a [u8], width: usize) -> Result<&'a [u8], Notification> {
     let length = input.split_off(..width).ok_or(Notification::MALFORMED_OPEN)?;
     let length = length.iter().fold(0, |sum, byte| sum * 256 + usize::from(*byte));

@@ -1,3 +1,9 @@
+//! Tests of the BGP wire format. Messages are written in hex from their type on, and `framed` adds the header.
+//!
+//! `01 04 fde8 005a 0a090001` starts an OPEN with version 4, AS 65000, a hold time of 90 s and the router ID 10.9.0.1.
+//! The length of the optional parameters and the parameters follow. `03` starts a NOTIFICATION, which continues with
+//! the code, the subcode and the data.
+
 use std::iter::{once, repeat_n};
 
 use super::update::{Attributes, Path, announce, withdraw};
@@ -10,15 +16,24 @@ use crate::tests::{framed, ip};
 fn malformed_messages_get_their_notification() {
     let header = |length: u16| [&MARKER[..], &length.to_be_bytes(), &[UPDATE]].concat();
     for (bytes, expected) in [
+        // A wrong marker.
         (vec![0; 19], "03 0101"),
+        // Lengths just outside the allowed range.
         (header(18), "03 0102 0012"),
         (header(4097), "03 0102 1001"),
+        // A KEEPALIVE with a body.
         (framed("04 00"), "03 0102 0014"),
+        // A truncated OPEN.
         (framed("01 04"), "03 0102 0014"),
+        // An unknown message type.
         (framed("09"), "03 0103 09"),
+        // BGP version 3.
         (framed("01 03 fde8 005a 0a090001 00"), "03 0201 0004"),
+        // A parameter that does not hold capabilities.
         (framed("01 04 fde8 005a 0a090001 02 0100"), "03 0204"),
+        // A capability whose value is missing.
         (framed("01 04 fde8 005a 0a090001 04 0202 4104"), "03 0200"),
+        // A four-byte AS number of only one byte.
         (framed("01 04 fde8 005a 0a090001 05 0203 410100"), "03 0200"),
     ] {
         let mut answer = Vec::new();
@@ -30,9 +45,13 @@ fn malformed_messages_get_their_notification() {
 #[test]
 fn capabilities_are_read_in_each_form() {
     for (parameters, asn, families) in [
+        // Without capabilities, IPv4 is implied.
         ("00", 65000, vec![IPv4]),
+        // IPv6 unicast, and an unknown capability.
         ("0a 0208 0104 00020001 9900", 65000, vec![IPv6]),
+        // Two parameters: IPv4 with a SAFI other than unicast, and a four-byte AS number.
         ("10 0206 0104 00010080 0206 4104 00010000", 65536, vec![]),
+        // A four-byte AS number in the long form of RFC 9072.
         ("ff ff 0009 02 0006 4104 00010000", 65536, vec![IPv4]),
     ] {
         let bytes = framed(&format!("01 04 fde8 005a 0a090001 {parameters}"));
@@ -44,6 +63,8 @@ fn capabilities_are_read_in_each_form() {
 #[test]
 fn attributes_suit_the_peer() {
     let external = |asn, four_byte_as| Path::External { asn, four_byte_as };
+    // The expected text has the total length, and then one word for each attribute. A word starts with the flags and
+    // the type: 01 ORIGIN, 02 AS_PATH, 03 NEXT_HOP, 05 LOCAL_PREF, 08 COMMUNITIES, 11 AS4_PATH, 20 large communities.
     for (path, communities, expected) in [
         (Path::Internal, vec![], "0015 40010100 400200 4003040a090002 40050400000064"),
         (external(65536, true), vec![], "0014 40010100 400206020100010000 4003040a090002"),
@@ -57,6 +78,7 @@ fn attributes_suit_the_peer() {
         let mut output = Vec::new();
         let attributes = Attributes { path, next_hop: ip("10.9.0.2"), communities: &communities };
         announce(&mut output, IPv4, &attributes, once("10.128.0.0/9".parse().unwrap()));
+        // An UPDATE without withdrawals. `090a80` is the prefix 10.128.0.0/9.
         assert_eq!(output, framed(&format!("02 0000 {expected} 090a80")), "{expected}");
     }
 }
@@ -65,11 +87,12 @@ fn attributes_suit_the_peer() {
 fn full_messages_are_not_too_long() {
     let communities: Vec<_> = (0..256).map(|n| Large(1, 2, n)).collect();
     let attributes = Attributes { path: Path::Internal, next_hop: ip("fd09::2"), communities: &communities };
-    // A prefix of one byte fills a message to its end.
+    // `::/0` is encoded in a single byte, so it fills a message exactly up to the limit.
     let (mut output, prefixes) = (Vec::new(), repeat_n("::/0".parse().unwrap(), 5000));
     announce(&mut output, IPv6, &attributes, prefixes.clone());
     withdraw(&mut output, IPv6, prefixes);
     let mut rest = output.as_slice();
+    // The announcements need six messages, and the withdrawals need two.
     assert_eq!(std::iter::from_fn(|| take(&mut rest).unwrap()).count(), 6 + 2);
     assert!(rest.is_empty());
 }

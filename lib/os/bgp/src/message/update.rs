@@ -8,6 +8,7 @@ use ipnet::IpNet;
 use super::{LENGTH_MAX, UNICAST, UPDATE, frame, short_asn};
 use crate::route::{Community, Family};
 
+// The flags of a path attribute.
 const OPTIONAL: u8 = 0x80;
 const TRANSITIVE: u8 = 0x40;
 const EXTENDED_LENGTH: u8 = 0x10;
@@ -23,7 +24,9 @@ const MP_UNREACH_NLRI: [u8; 2] = [OPTIONAL, 15];
 const AS4_PATH: [u8; 2] = [OPTIONAL | TRANSITIVE, 17];
 const LARGE_COMMUNITIES: [u8; 2] = [OPTIONAL | TRANSITIVE, 32];
 
+/// The value of `ORIGIN` for routes that originate in our own AS.
 const IGP: u8 = 0;
+/// The type of an ordered segment of an AS path.
 const AS_SEQUENCE: u8 = 2;
 const DEFAULT_PREFERENCE: u32 = 100;
 
@@ -48,6 +51,7 @@ impl Attributes<'_> {
     /// Encodes the path attributes in the order of their types. An IPv6 next hop is left out, because it is sent
     /// together with the prefixes in `MP_REACH_NLRI`.
     fn encode(&self) -> Vec<u8> {
+        // The AS path is one segment with one entry, our own AS number.
         let sequence = |asn: &[u8]| [&[AS_SEQUENCE, 1], asn].concat();
         let mut all = vec![(ORIGIN, vec![IGP])];
         match self.path {
@@ -92,6 +96,7 @@ pub fn announce(
     pack(prefixes, MAX_CONTENT_BYTES - common.len(), |packed| match attributes.next_hop {
         IpAddr::V4(_) => update(output, &[], &common, packed),
         IpAddr::V6(address) => {
+            // The family, the SAFI, the next hop's length, the next hop, a reserved byte, and the prefixes.
             let reach = attribute(MP_REACH_NLRI, &[&[0, family as u8, UNICAST, 16], &address.octets(), &[0], packed]);
             // `MP_REACH_NLRI` must be the first attribute (RFC 7606).
             update(output, &[], &[reach.as_slice(), &common].concat(), &[]);
@@ -103,6 +108,7 @@ pub fn withdraw(output: &mut Vec<u8>, family: Family, prefixes: impl Iterator<It
     pack(prefixes, MAX_CONTENT_BYTES, |packed| withdrawal(output, family, packed));
 }
 
+/// Appends the End-of-RIB marker (RFC 4724), an empty withdrawal that tells the peer that it now has all our routes.
 pub fn end_of_rib(output: &mut Vec<u8>, family: Family) {
     withdrawal(output, family, &[]);
 }
@@ -132,6 +138,7 @@ fn attribute([flags, kind]: [u8; 2], parts: &[&[u8]]) -> Vec<u8> {
 fn pack(prefixes: impl Iterator<Item = IpNet>, max_bytes: usize, mut emit: impl FnMut(&[u8])) {
     let mut packed = Vec::new();
     for prefix in prefixes {
+        // A prefix is encoded as one byte with its length in bits, followed by only the bytes that those bits cover.
         let length = usize::from(prefix.prefix_len().div_ceil(8));
         if packed.len() + 1 + length > max_bytes {
             emit(&packed);

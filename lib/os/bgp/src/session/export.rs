@@ -1,6 +1,5 @@
 //! Tracks which routes of one address family a BGP peer has been sent (its Adj-RIB-Out), and computes the UPDATE
-//! messages that bring it up to date. Also chooses the next hop for the family that the session's own address is not
-//! of.
+//! messages that bring the peer up to date. Also chooses the IPv6 next hop for a session over IPv4, and vice versa.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -24,7 +23,8 @@ impl Export {
         self.next_hop = None;
     }
 
-    /// Writes the difference to `table`. Without a next hop, all routes are withdrawn.
+    /// Appends the UPDATE messages that turn the routes sent so far into those of `table`. Without a next hop, all
+    /// routes are withdrawn.
     pub fn update(
         &mut self,
         output: &mut Vec<u8>,
@@ -58,8 +58,8 @@ impl Export {
 
 /// Chooses an address of the other IP family on the interface that has the address `local`.
 ///
-/// `scope` is the interface index if `local` is link-local, because VLANs share one link-local address. Otherwise it is
-/// 0.
+/// `scope` is the interface index if `local` is link-local, because VLANs share one link-local address. For other
+/// addresses, `scope` is 0.
 pub fn other_address(local: IpAddr, scope: u32, all: &[AddressEntry]) -> Option<IpAddr> {
     let own = all.iter().find(|entry| entry.address.addr() == local && [0, entry.interface].contains(&scope))?;
     let usable = all.iter().filter(|entry| entry.interface == own.interface && entry.global && !entry.tentative);

@@ -29,10 +29,10 @@ pub struct Session {
     theirs: Option<Open>,
     peer_asn: u32,
     local: IpAddr,
-    /// The next hop for the family that `local` does not have.
+    /// The next hop for IPv6 routes if `local` is an IPv4 address, and vice versa.
     other_family_address: Option<IpAddr>,
     table: Table,
-    /// What the peer has been sent, for each family in `theirs.families`.
+    /// What the peer has been sent, for each family. The indexes are those of `theirs.families`.
     exports: [Export; 2],
     /// True if the peer may need UPDATE messages that have not been generated yet.
     is_dirty: bool,
@@ -117,6 +117,7 @@ impl Session {
         if open.router_id.is_unspecified() || (open.asn, open.router_id) == (self.ours.asn, self.ours.router_id) {
             return Err(Error::Sent(Notification::BAD_ROUTER_ID));
         }
+        // RFC 4271 requires a hold time of zero or at least three seconds, and suggests keepalives at a third of it.
         if matches!(open.hold_time, 1 | 2) {
             return Err(Error::Sent(Notification::BAD_HOLD_TIME));
         }
@@ -130,8 +131,8 @@ impl Session {
 
     /// Handles timers and generates pending updates. Returns the time at which to call it again.
     ///
-    /// Updates are generated only when the output is empty. A slow peer therefore costs at most one table's worth of
-    /// messages, and skips the versions of the table that it is too slow for.
+    /// Updates are generated only when the output is empty. The messages for at most one version of the table are
+    /// therefore buffered, and a slow peer skips intermediate versions.
     pub fn advance(&mut self, now: Instant) -> Result<Option<Instant>, Error> {
         if self.expires.is_some_and(|time| time <= now) {
             return Err(Error::Sent(Notification::HOLD_TIMER_EXPIRED));
@@ -148,8 +149,10 @@ impl Session {
         Ok(self.expires.into_iter().chain(self.next_keepalive).min())
     }
 
+    /// Withdraws all routes, and then sends the notification that ends the session.
     pub fn shut_down(&mut self) {
-        self.set_table(Table::new(Vec::new(), true));
+        let is_complete = true;
+        self.set_table(Table::new(Vec::new(), is_complete));
         self.export();
         Notification::SHUTDOWN.encode(&mut self.output);
     }
@@ -176,6 +179,7 @@ impl Session {
         if local_fits { Some(self.local) } else { self.other_family_address }
     }
 
+    /// Updates `status`. The route counts are left unchanged while updates are still pending.
     pub fn report(&self, status: &mut Status) {
         status.enter(self.state);
         let Some(theirs) = &self.theirs else { return };

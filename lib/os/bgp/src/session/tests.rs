@@ -1,11 +1,21 @@
+//! Tests of the BGP state machine. Messages are written in hex and separated by commas, and `framed` adds the headers.
+//! The first byte is the type:
+//!
+//! - `01` OPEN: version, AS number (`fde8` is 65000), hold time, router ID, length of the parameters, parameters.
+//! - `02` UPDATE: length of the withdrawn prefixes, those prefixes, length of the attributes, attributes, announced
+//!   prefixes. The prefix `0801` is 1.0.0.0/8.
+//! - `03` NOTIFICATION: code, subcode, data.
+//! - `04` KEEPALIVE and `05` ROUTE-REFRESH.
+
 use netlink::AddressEntry;
 
 use super::*;
 use crate::route::Community;
 use crate::tests::{framed, ip, peer, routes};
 
-/// From AS 65000, with a hold time of 9 s and no capabilities.
+/// The peer's OPEN, from AS 65000 with a hold time of 9 s and no capabilities, and its KEEPALIVE.
 const HANDSHAKE: &str = "01 04 fde8 0009 0a090001 00, 04";
+/// ORIGIN, an empty AS_PATH, NEXT_HOP 10.9.0.2 and LOCAL_PREF 100.
 const ATTRIBUTES: &str = "40010100 400200 4003040a090002 40050400000064";
 
 fn session(local: &str, now: Instant) -> Session {
@@ -26,6 +36,8 @@ fn sent(session: &mut Session, now: Instant) -> Vec<u8> {
 
 #[test]
 fn open_offers_both_families_and_restart_with_forwarding_but_without_the_n_bit() {
+    // IPv4, IPv6, route refresh, extended next hop, graceful restart (300 s, with the forwarding bit `80` for both
+    // families), and the four-byte AS number. The N bit would be set in the restart time, `012c`.
     let capabilities = "0104 00010001 0104 00020001 0200 0506 000100010002 400a 012c 00010180 00020180 4104 0000fde8";
     let expected = framed(&format!("01 04 fde8 00b4 0a090002 2a 0228 {capabilities}"));
     assert_eq!(session("fd09::2", Instant::now()).output, expected);
@@ -37,6 +49,7 @@ fn bad_handshakes_fail() {
         ("01 04 0007 0009 0a090001 00", "the peer has AS 7, not 65000"),
         ("01 04 fde8 0002 0a090001 00", "unacceptable hold time"),
         ("01 04 fde8 0009 00000000 00", "bad router ID"),
+        // The peer has our own router ID.
         ("01 04 fde8 0009 0a090002 00", "bad router ID"),
         ("04", "unexpected message"),
         ("01 04 fde8 0009 0a090001 00, 02 00000000", "unexpected message"),
@@ -52,11 +65,14 @@ fn bad_handshakes_fail() {
 fn timers_follow_the_shorter_hold_time() {
     let start = Instant::now();
     let at = |seconds| start + Duration::from_secs(seconds);
+    // The handshake times out after 30 s.
     assert!(session("10.9.0.2", start).advance(at(30)).is_err());
+    // A hold time of zero disables all timers.
     let mut timeless = session("10.9.0.2", start);
     timeless.receive(&framed(&HANDSHAKE.replace("0009", "0000")), start).unwrap();
     assert_eq!(timeless.advance(at(1000)).unwrap(), None);
 
+    // With the peer's hold time of 9 s, keepalives are due every 3 s. The UPDATE at 5 s restarts the hold timer.
     let mut session = established(start);
     assert_eq!(session.advance(start).unwrap(), Some(at(3)));
     assert_eq!(sent(&mut session, at(3)), framed("04"));
@@ -71,9 +87,13 @@ fn only_differences_are_sent_and_end_of_rib_once() {
     let mut session = established(now);
     let tagged = format!("02 0000 001c {ATTRIBUTES} c0080400010002 0802");
     for (routes, is_complete, expected) in [
+        // 1.2.3.4/8 is a duplicate of 1.0.0.0/8.
         (routes("2.0.0.0/8 1.0.0.0/8 1.2.3.4/8", &[]), false, format!("02 0000 0015 {ATTRIBUTES} 0801 0802")),
+        // The table becomes complete. The End-of-RIB marker is an empty UPDATE.
         (routes("1.0.0.0/8 2.0.0.0/8", &[]), true, "02 0000 0000".to_owned()),
+        // One route is withdrawn.
         (routes("2.0.0.0/8", &[]), true, "02 0002 0801 0000".to_owned()),
+        // A new community is sent. The IPv6 route is not, because the peer has only enabled IPv4.
         (routes("2.0.0.0/8 fd00::/8", &[Community::Standard(1, 2)]), true, tagged.clone()),
     ] {
         session.set_table(Table::new(routes, is_complete));

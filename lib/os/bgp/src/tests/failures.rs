@@ -1,4 +1,4 @@
-//! Mistakes in the configuration, and dead nodes.
+//! Tests against real routers of how configuration mistakes are reported, and how BFD detects a dead node.
 
 use std::time::Duration;
 
@@ -7,11 +7,12 @@ use super::routers::Router::{self, Bird, Frr};
 use super::{peer, routes};
 use crate::{Bfd, Peer, State};
 
-/// The link keeps its carrier, as with a frozen machine. Both ways, or the router's close could be the first error.
+/// Drops all of the node's packets while the link keeps its carrier, as with a frozen machine. Incoming packets are
+/// dropped too, or the node could see the router close the connection before its own BFD session times out.
 const CUT: &str = "nft 'add table inet cut
     add chain inet cut arriving { type filter hook input priority 0; policy drop; }
     add chain inet cut leaving { type filter hook output priority 0; policy drop; }'";
-const MEND: &str = "nft delete table inet cut";
+const UNDO_CUT: &str = "nft delete table inet cut";
 
 #[tokio::test]
 #[ignore = "needs root and the BGP routers that cargo verify unpacks"]
@@ -23,6 +24,7 @@ async fn mistakes_are_named() {
     lab.on_router(r#"birdc 'disable node "for repairs"'"#).await;
     lab.until_error(r#"before that, received notification: administrative shutdown (6/2): "for repairs""#).await;
     lab.on_router("birdc enable node").await;
+    // Each row has our own AS number, our settings for the peer, and the expected error. The router expects AS 65001.
     for (asn, peer, error) in [
         (65001, Peer { asn: 7, ..right.clone() }, "the peer has AS 65000, not 7"),
         (65001, Peer { password: Some("wrong".into()), ..right.clone() }, "the password is wrong"),
@@ -34,7 +36,7 @@ async fn mistakes_are_named() {
     }
 }
 
-async fn watched(router: Router, multiplier: u8) -> Lab {
+async fn lab_with_bfd(router: Router, multiplier: u8) -> Lab {
     let bfd = Some(Bfd { interval: Duration::from_millis(300), multiplier });
     let mut lab = Lab::new(router, 65001, Peer { bfd, ..peer("10.9.0.1") }).await;
     lab.start_speaker().await;
@@ -45,13 +47,13 @@ async fn watched(router: Router, multiplier: u8) -> Lab {
 #[tokio::test]
 #[ignore = "needs root and the BGP routers that cargo verify unpacks"]
 async fn bfd_ends_a_silent_session_on_both_sides() {
-    let lab = watched(Bird, 15).await;
+    let lab = lab_with_bfd(Bird, 15).await;
     lab.until_routes(1).await;
     lab.until_bfd(true).await;
     on_node(CUT).await;
     lab.until_routes(0).await;
     lab.until_error("BFD down").await;
-    on_node(MEND).await;
+    on_node(UNDO_CUT).await;
     lab.until_routes(1).await;
 }
 
@@ -60,15 +62,16 @@ async fn bfd_ends_a_silent_session_on_both_sides() {
 #[ignore = "needs a quiet host, root and the BGP routers that cargo verify unpacks"]
 async fn soak_bfd_withdraws_the_route_of_a_dead_node() {
     for router in [Frr, Bird] {
-        let lab = watched(router, 3).await;
+        let lab = lab_with_bfd(router, 3).await;
         for _ in 0..5 {
             lab.until_routes(1).await;
             lab.until_bfd(true).await;
+            // The route must stay while the link works.
             assert!(tokio::time::timeout(Duration::from_secs(3), lab.until_routes(0)).await.is_err(), "it flaps");
             on_node(CUT).await;
             tokio::time::timeout(Duration::from_secs(10), lab.until_routes(0)).await.expect("the route stays");
             lab.until_bfd(false).await;
-            on_node(MEND).await;
+            on_node(UNDO_CUT).await;
         }
     }
 }

@@ -15,7 +15,9 @@ use tokio::process::{Child, Command};
 use super::routers::Router;
 use crate::{BfdState, Config, Peer, Speaker, Status};
 
+/// The `/usr` tree with the routers' programs.
 const PROGRAMS: &str = concat!(env!("CARGO_WORKSPACE_DIR"), ".corten/routers/usr");
+/// The directories and files that the routers need in their chroot.
 const DIRECTORIES: &str = "usr dev proc tmp etc/frr etc/pam.d run/bird run/openbgpd var/run/frr var/tmp var/lib/frr";
 const FILES: [(&str, &str); 4] = [
     ("etc/passwd", "root:x:0:0::/:/bin/sh\n_openbgpd:x:1:1::/tmp:/bin/sh\n"),
@@ -29,11 +31,12 @@ pub struct Lab {
     pub config: Config,
     router: Router,
     process: Option<Child>,
+    /// The router's network namespace.
     network: File,
     root: TempDir,
 }
 
-/// Moves this thread to a new network namespace.
+/// Moves this thread to a new network namespace, and returns a handle to the namespace.
 pub fn new_namespace() -> File {
     unshare(CloneFlags::CLONE_NEWNET).expect("this test needs root");
     linux::sysctl::set("net.ipv6.conf.default.accept_dad", "0").unwrap();
@@ -61,6 +64,7 @@ impl Lab {
         let log = File::options().create(true).append(true).open(path("log")).unwrap();
         let mut lab =
             Lab { speaker: Speaker::default(), config, router, process: None, network: new_namespace(), root };
+        // The namespace above is the router's. This second namespace is the node's, and the thread stays in it.
         new_namespace();
         let namespace = lab.namespace();
         on_node(&format!("ip link add up0 address 02:00:00:00:00:02 type veth peer down0 netns {namespace}")).await;
@@ -69,7 +73,7 @@ impl Lab {
             on_node(&format!("{ip} address add 10.9.0.{host}/24 dev {link}")).await;
             on_node(&format!("{ip} address add fd09::{host}/64 dev {link} nodad")).await;
         }
-        // The router ends with its input, even if the test is killed.
+        // The shell exits when its stdin is closed, so the router stops even if the test is killed.
         let mut command = lab.command(&format!("({}) & read line", router.start()));
         lab.process = Some(command.stdin(Stdio::piped()).stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap());
         lab
@@ -79,6 +83,7 @@ impl Lab {
         format!("/proc/{}/fd/{}", std::process::id(), self.network.as_raw_fd())
     }
 
+    /// Returns a command that runs the shell `line` in the router's network namespace and chroot.
     fn command(&self, line: &str) -> Command {
         const ENTER: &str = r#"mount --bind -r "$1" usr && mount --bind /dev dev && chroot . sh -c "$0" 2>&1; exit"#;
         let mut command = Command::new("nsenter");
@@ -92,13 +97,13 @@ impl Lab {
         String::from_utf8(self.command(line).output().await.unwrap().stdout).unwrap()
     }
 
-    /// Replaces the speaker. One that was not stopped crashes.
+    /// Replaces the speaker. If the old speaker was not stopped first, the router sees a crash.
     pub async fn start_speaker(&mut self) {
         self.speaker = Speaker::default();
         self.speaker.configure(&self.config).await;
     }
 
-    /// Returns what the router's kernel forwards to the node, as `PREFIX via ADDRESS`.
+    /// Returns the routes to the node in the router's kernel, as `PREFIX via ADDRESS`.
     pub async fn routes(&self) -> Vec<String> {
         let table = on_node(&format!("nsenter --net={} ip route show table all", self.namespace())).await;
         let route = |line: &str| {
@@ -120,11 +125,12 @@ impl Lab {
         self.until_status(part, |status| status.last_error.as_ref().is_some_and(|(_, text)| text.contains(part))).await;
     }
 
-    /// Waits until both sides agree, if there is BFD.
+    /// Waits until both sides report BFD as up or not up, according to `is_up`. Returns at once if BFD is off.
     pub async fn until_bfd(&self, is_up: bool) {
         let agree = async || {
             let ours = self.speaker.status().iter().any(|status| status.bfd == Some(BfdState::Up));
-            let theirs = self.on_router(self.router.queries()[1]).await.to_lowercase();
+            let [_, show_bfd, _] = self.router.queries();
+            let theirs = self.on_router(show_bfd).await.to_lowercase();
             ours == is_up && theirs.split_whitespace().any(|word| word == "up") == is_up
         };
         if self.config.peers[0].bfd.is_some() {
@@ -132,6 +138,7 @@ impl Lab {
         }
     }
 
+    /// Polls `condition`. After a minute, panics with the state of both sides and the end of the router's log.
     pub async fn until(&self, what: &str, condition: impl AsyncFn() -> bool) {
         let (start, mut ticks) = (Instant::now(), tokio::time::interval(Duration::from_millis(200)));
         while !condition().await {

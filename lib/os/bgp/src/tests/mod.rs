@@ -1,4 +1,4 @@
-//! The speaker against real routers, and what all tests share.
+//! Tests of the speaker against real routers, and the helpers that all tests of this crate share.
 
 mod failures;
 pub mod lab;
@@ -14,8 +14,9 @@ pub fn hex(text: &str) -> Vec<u8> {
     hex::decode(text.replace(' ', "")).unwrap()
 }
 
-/// Puts a header before each message. They are given in hex from their type on, and separated by commas.
+/// Puts a BGP header before each message. The messages are written in hex from their type on, and separated by commas.
 pub fn framed(messages: &str) -> Vec<u8> {
+    // The length includes the 16-byte marker and the 2-byte length field itself.
     let frame = |body: Vec<u8>| [&[0xff; 16][..], &(body.len() as u16 + 18).to_be_bytes(), &body].concat();
     messages.split_terminator(',').map(hex).flat_map(frame).collect()
 }

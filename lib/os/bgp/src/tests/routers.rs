@@ -1,4 +1,5 @@
-//! How each router is configured, started and asked. All have AS 65000 and a route of their own to send.
+//! Configures, starts and queries the real routers that the tests use. Each router has AS 65000, and announces one
+//! route to the speaker.
 
 use crate::{Config, Remote};
 
@@ -63,7 +64,7 @@ allow to any
 ";
 
 impl Router {
-    /// Returns the counterpart of the speaker's first peer.
+    /// Returns the router's configuration file, with a session that matches the speaker's first peer.
     pub fn configuration(self, config: &Config) -> String {
         let peer = &config.peers[0];
         let (node, interface) = match peer.remote {
@@ -71,6 +72,7 @@ impl Router {
             Remote::Link(_) if self == Router::Frr => ("down0", "interface"),
             Remote::Link(_) => ("fe80::ff:fe00:2%down0", ""),
         };
+        // The templates are in the order of the enum's variants.
         let mut text = [FRR, BIRD, OPENBGPD][self as usize].replace("$ASN", &config.asn.to_string());
         text = text.replace("$NODE", node).replace("$INTERFACE", interface);
         if let Some(password) = &peer.password {

@@ -7,13 +7,18 @@ use super::routers::Router::{self, Bird, Frr, OpenBgpd};
 use super::{peer, routes};
 use crate::{Bfd, Community, Peer, Stop};
 
+/// The speaker's AS number for iBGP, which equals the router's.
 const INTERNAL: u32 = 65000;
+/// The speaker's AS number for eBGP. It needs four bytes.
 const EXTERNAL: u32 = 4_200_000_001;
+/// The node's configured addresses, as next hops for IPv4 and IPv6.
 const NUMBERED: [&str; 2] = ["10.9.0.2", "fd09::2"];
+/// The node's link-local address, which an unnumbered peer uses as the next hop for both families.
 const LINK_LOCAL: [&str; 2] = ["fe80::ff:fe00:2"; 2];
 
-/// `next_hops` are those that the router should use for IPv4 and IPv6.
-async fn story(router: Router, asn: u32, remote: &str, next_hops: [&str; 2]) {
+/// Announces, restarts, crashes and shuts down. `next_hops` are the next hops that the router should use for IPv4 and
+/// IPv6. The last argument of `announce` says whether the routes are complete.
+async fn run_life_cycle(router: Router, asn: u32, remote: &str, next_hops: [&str; 2]) {
     // The multiplier is so high that BFD does not fail on an overloaded host.
     let bfd = (router != OpenBgpd).then_some(Bfd { interval: Duration::from_millis(300), multiplier: 250 });
     let mut lab = Lab::new(router, asn, Peer { bfd, password: Some("secret".into()), ..peer(remote) }).await;
@@ -22,7 +27,7 @@ async fn story(router: Router, asn: u32, remote: &str, next_hops: [&str; 2]) {
     lab.speaker.announce(routes("192.0.2.1/32 2001:db8::/60", &communities), true);
     let expected = [format!("192.0.2.1 via {}", next_hops[0]), format!("2001:db8::/60 via {}", next_hops[1])];
     lab.until("the first routes", async || lab.routes().await == expected).await;
-    // FRR replaces its first BFD session, and may reset the connection over that.
+    // FRR replaces its first BFD session, and may reset the connection when it does.
     lab.until_bfd(true).await;
     let has_communities = async || {
         let shown = lab.on_router(router.queries()[0]).await.replace(", ", ":").replace(',', ":");
@@ -42,7 +47,7 @@ async fn story(router: Router, asn: u32, remote: &str, next_hops: [&str; 2]) {
     lab.speaker.announce(routes("192.0.2.2/32", &[]), true);
     lab.until_routes(1).await;
 
-    // So does a crash that is shorter than BFD's detection time.
+    // A crash also keeps the old routes, if it is shorter than BFD's detection time.
     if bfd.is_some() {
         lab.start_speaker().await;
         lab.speaker.announce(routes("192.0.2.3/32", &[]), false);
@@ -50,7 +55,8 @@ async fn story(router: Router, asn: u32, remote: &str, next_hops: [&str; 2]) {
         lab.until_routes(2).await;
     }
 
-    // These fill a message. Thousands of routes would too, but can take a busy kernel a minute.
+    // So many communities fill an UPDATE message. Thousands of routes would too, but a busy kernel can take a minute to
+    // install them.
     let communities: Vec<_> = (0..256).map(|n| Community::Large(1, 2, n)).collect();
     let many = (0..60).map(|n| format!("10.50.0.{n}/32 2001:db8:1::{n}/128"));
     let many: Vec<_> = many.flat_map(|pair| routes(&pair, &communities)).collect();
@@ -65,37 +71,37 @@ async fn story(router: Router, asn: u32, remote: &str, next_hops: [&str; 2]) {
 #[tokio::test]
 #[ignore = "needs root and the BGP routers that cargo verify unpacks"]
 async fn frr_external_over_ipv4() {
-    story(Frr, EXTERNAL, "10.9.0.1", NUMBERED).await;
+    run_life_cycle(Frr, EXTERNAL, "10.9.0.1", NUMBERED).await;
 }
 
 #[tokio::test]
 #[ignore = "needs root and the BGP routers that cargo verify unpacks"]
 async fn frr_unnumbered() {
-    story(Frr, EXTERNAL, "up0", LINK_LOCAL).await;
+    run_life_cycle(Frr, EXTERNAL, "up0", LINK_LOCAL).await;
 }
 
 #[tokio::test]
 #[ignore = "needs root and the BGP routers that cargo verify unpacks"]
 async fn bird_internal_over_ipv6() {
-    story(Bird, INTERNAL, "fd09::1", ["fd09::2"; 2]).await;
+    run_life_cycle(Bird, INTERNAL, "fd09::1", ["fd09::2"; 2]).await;
 }
 
 #[tokio::test]
 #[ignore = "needs root and the BGP routers that cargo verify unpacks"]
 async fn bird_unnumbered() {
-    story(Bird, EXTERNAL, "up0", LINK_LOCAL).await;
+    run_life_cycle(Bird, EXTERNAL, "up0", LINK_LOCAL).await;
 }
 
 #[tokio::test]
 #[ignore = "needs root and the BGP routers that cargo verify unpacks"]
 async fn openbgpd_internal_over_ipv4() {
-    story(OpenBgpd, INTERNAL, "10.9.0.1", NUMBERED).await;
+    run_life_cycle(OpenBgpd, INTERNAL, "10.9.0.1", NUMBERED).await;
 }
 
 #[tokio::test]
 #[ignore = "needs root and the BGP routers that cargo verify unpacks"]
 async fn openbgpd_external_over_ipv6() {
-    story(OpenBgpd, EXTERNAL, "fd09::1", NUMBERED).await;
+    run_life_cycle(OpenBgpd, EXTERNAL, "fd09::1", NUMBERED).await;
 }
 
 #[tokio::test]
@@ -115,10 +121,12 @@ async fn addresses_and_peers_change_at_run_time() {
     on_node("ip address add fd09::3/64 dev up0").await;
     lab.until("the new next hop", async || lab.routes().await.concat().contains("via fd09::3")).await;
 
+    // Adding a peer leaves the existing session alone.
     lab.config.peers.insert(0, peer("missing0"));
     lab.speaker.configure(&lab.config).await;
     lab.until_error("no such link").await;
     assert_eq!(lab.speaker.status()[1], before);
+    // Removing the working peer withdraws its routes.
     lab.config.peers.pop();
     lab.speaker.configure(&lab.config).await;
     lab.until_routes(0).await;
