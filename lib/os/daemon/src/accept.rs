@@ -27,8 +27,8 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Accepts connections until `shutdown`, and runs the handshake and `serve` in one task per connection.
 ///
-/// `config` must verify the client certificates that it asks for. A client without a certificate stays subject to its
-/// [`PreAuthLimits`](crate::socket::PreAuthLimits) until `serve` lifts them.
+/// `config` must verify the client certificates that it asks for. A client without a certificate stays subject to the
+/// limits on unauthenticated connections ([`PreAuthLimits`](crate::socket::PreAuthLimits)) until `serve` lifts them.
 pub async fn tls<S, F>(listener: impl Into<Listener>, config: Arc<rustls::ServerConfig>, shutdown: Shutdown, serve: S)
 where
     S: Fn(Connection, SocketAddr) -> F + Clone + Send + 'static,
@@ -37,7 +37,7 @@ where
     tls_unverified(listener.into(), config, shutdown, move |mut stream, peer| {
         let (socket, session) = stream.get_mut();
         socket.is_peer_verified = true;
-        // rustls does not validate the certificate again when a session is resumed.
+        // rustls does not validate the certificate again when a session is resumed, so enforce the expiry here.
         if let Some(expiry) = chain_expiry(session.peer_certificates().unwrap_or_default()) {
             socket.expire_at(expiry);
             socket.pre_auth_limits().lift();
@@ -47,7 +47,7 @@ where
     .await;
 }
 
-/// Like [`tls`], but does not treat the client's certificate as verified. That is left to `serve`.
+/// Like [`tls`], but does not treat the client's certificate as verified. `serve` has to verify it.
 pub(crate) async fn tls_unverified<S, F>(
     listener: Listener,
     config: Arc<rustls::ServerConfig>,
@@ -68,6 +68,7 @@ pub(crate) async fn tls_unverified<S, F>(
         tokio::spawn(task::isolated(async move {
             match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await {
                 Ok(Ok(stream)) => serve(stream, peer).await,
+                // rustls reports TLS errors as `InvalidData`. Any other kind means that the connection was lost.
                 Ok(Err(error)) if error.kind() != std::io::ErrorKind::InvalidData => {
                     tracing::debug!(%peer, %error, "TLS handshake broken off");
                 }
@@ -103,7 +104,7 @@ where
                     backoff.reset();
                     tokio::spawn(task::isolated(serve(stream)));
                 }
-                // Out of descriptors: wait for connections to end rather than spin.
+                // The process is probably out of file descriptors. Wait for connections to end instead of spinning.
                 Err(error) => {
                     tracing::warn!(%error, "failed to accept");
                     tokio::time::sleep(backoff.next_delay()).await;
@@ -118,7 +119,7 @@ pub fn peer_certificate(stream: &Connection) -> Option<Vec<u8>> {
     peer_chain(stream).first().map(|leaf| leaf.to_vec())
 }
 
-/// All certificates the client sent, its own first; empty unless the handshake has verified them.
+/// Returns the client's certificate chain, leaf first. The result is empty unless the handshake has verified the chain.
 pub fn peer_chain(stream: &Connection) -> Vec<CertificateDer<'static>> {
     let (socket, session) = stream.get_ref();
     if !socket.is_peer_verified {
@@ -147,7 +148,7 @@ mod tests {
     use super::*;
     use crate::tls::{ClientAuth, client_config, client_tls, server_config};
 
-    /// Writes a certificate with its key.
+    /// Writes a certificate and its key to two files, and returns their paths in this order.
     fn write(dir: &Path, name: &str, issued: &Issued) -> [PathBuf; 2] {
         let files = ["crt", "key"].map(|end| dir.join(format!("{name}.{end}")));
         for (file, text) in files.iter().zip([&issued.cert_pem, &issued.key_pem]) {
@@ -189,12 +190,15 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let (_running, shutdown) = Shutdown::pair();
+        // A certificate's name is `a` or `b`. The server replies with the name in the client's certificate.
         let name = |der: &[u8]| pki::peer_identity(der).unwrap().common_name.as_bytes()[0];
         tokio::spawn(tls(listener, config, shutdown, move |mut stream, _| async move {
             let of_client = name(&peer_certificate(&stream).unwrap());
             stream.write_u8(of_client).await.unwrap();
             stream.shutdown().await.unwrap();
         }));
+        // Both sides use the same files. After only the certificate is replaced, they must still use the pair `a`. Once
+        // the key is replaced too, they use the pair `b`.
         for (file, text, expected) in [(&cert, &second.cert_pem, b'a'), (&key, &second.key_pem, b'b')] {
             let temporary = file.with_extension("new");
             std::fs::write(&temporary, text).unwrap();
@@ -228,6 +232,7 @@ mod tests {
             let _ = tokio::io::copy(&mut from, &mut to).await;
         }));
 
+        // The server echoes. The client's certificate is valid for three seconds.
         let begun = Instant::now();
         let [cert, key] = write(dir.path(), "client", &short_lived(&ca, 3));
         let tls = client_config(&authority, Some((&cert, &key))).unwrap();

@@ -46,7 +46,7 @@ impl Backoff {
         self.first.saturating_mul(2_u32.saturating_pow(failures.saturating_sub(1))).min(self.limit)
     }
 
-    /// Sleeps until the next retry if the last attempt failed. If it succeeded, resets the backoff and never completes.
+    /// Sleeps until the next retry if the last attempt failed. After a success, resets the backoff and never completes.
     ///
     /// This is meant as one branch of a `select!` whose other branches wait for events that trigger an attempt anyway.
     pub async fn wait_after(&mut self, succeeded: bool) {
@@ -65,7 +65,7 @@ impl Backoff {
 }
 
 impl Default for Backoff {
-    /// 100 ms to 5 s: recovers quickly from a peer's restart without hammering one that stays down.
+    /// 100 ms to 5 s: recovers quickly from a peer's restart without overloading a peer that stays down.
     fn default() -> Self {
         const { Backoff::new(Duration::from_millis(100), Duration::from_secs(5)) }
     }
@@ -74,6 +74,7 @@ impl Default for Backoff {
 /// Returns how long to pause after recurring work that took `cost`, so that the work uses at most a tenth of the time.
 /// The pause is capped at 5 s.
 pub fn cooldown_after(cost: Duration) -> Duration {
+    // One part of work and nine parts of pause.
     cost.saturating_mul(9).min(Duration::from_secs(5))
 }
 
@@ -126,6 +127,7 @@ mod tests {
             for failures in 1..40 {
                 prop_assert_eq!(backoff.after(failures), exact);
                 let delay = backoff.next_delay();
+                // The extra microsecond allows for floating-point rounding.
                 prop_assert!(exact <= delay && delay <= exact.mul_f64(1.0 + factor) + Duration::from_nanos(1000));
                 exact = (exact * 2).min(limit);
             }

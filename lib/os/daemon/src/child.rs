@@ -1,8 +1,9 @@
 //! Runs child processes with a timeout, and makes sure that they do not outlive the service.
 //!
-//! A child gets `PR_SET_PDEATHSIG`, which kills it when the *thread* that started it exits. The threads of a pool come
-//! and go, so each child is started from a thread of its own, which inherits the caller's namespaces. Only that thread
-//! waits for the child. The caller never does, because a process that is stuck in the kernel ignores even SIGKILL.
+//! A child gets `PR_SET_PDEATHSIG`, which kills it when the *thread* that started it exits. The threads of a pool may
+//! exit at any time, so each child is started from a dedicated thread, which inherits the caller's namespaces. Only
+//! that thread waits for the child. The caller never blocks on it, because a process that is stuck in the kernel
+//! ignores even SIGKILL.
 
 use std::io::{self, ErrorKind, Write as _};
 use std::process::{Child, Command, Output, Stdio};
@@ -25,7 +26,8 @@ pub async fn run(command: Command, input: Vec<u8>, timeout: Duration) -> io::Res
     let (exit_sender, exited) = oneshot::channel();
     start(command, input, move |child| drop(start_sender.send(child)), move |output| drop(exit_sender.send(output)))?;
     let wait = async {
-        // Starting a program reads it from the disk, so this step must not block either.
+        // Starting a program reads it from the disk, so the timeout covers this step too. Dropping `_child` kills the
+        // program.
         let _child = started.await.map_err(io::Error::other)??;
         exited.await.map_err(io::Error::other)?
     };
@@ -69,6 +71,7 @@ fn start(
     let parent = move || match command.spawn() {
         Ok(mut child) => {
             let handle = PidFd::open(child.id().cast_signed()).map(KillOnDrop).map_err(io::Error::other);
+            // Without a pidfd, the caller could not kill the child on a timeout.
             if handle.is_err() {
                 let _ = child.kill();
             }
@@ -107,6 +110,7 @@ mod tests {
     #[expect(clippy::disallowed_methods, reason = "a test may block")]
     async fn a_child_has_input_output_and_a_deadline() {
         assert_eq!(run(Command::new("cat"), b"a".to_vec(), LONG).await.unwrap().stdout, b"a");
+        // `sleep` never reads its input, which is larger than a pipe's buffer. The timeout must work nevertheless.
         let late = run(sleep("60"), vec![0; 1 << 20], Duration::from_millis(10)).await;
         assert_eq!(late.unwrap_err().kind(), ErrorKind::TimedOut);
         assert_eq!(run_blocking(Command::new("/no/program"), LONG).unwrap_err().kind(), ErrorKind::NotFound);
@@ -114,6 +118,8 @@ mod tests {
 
     #[test]
     fn a_child_ends_with_its_handle_and_not_with_the_calling_thread() {
+        // If the handle is dropped, the child gets SIGKILL (9). If it is kept, the child exits normally, although the
+        // thread that called `start` is gone.
         for (seconds, is_kept, signal) in [("60", false, Some(9)), ("0.1", true, None)] {
             let (sender, receiver) = mpsc::channel();
             let (start_sender, started) = mpsc::channel();

@@ -12,12 +12,13 @@ const MAX_SLEEP: Duration = Duration::from_secs(60);
 ///
 /// Unlike [`SystemTime::now`], it also advances when a test skips time on a runtime whose clock is paused.
 pub fn now() -> SystemTime {
+    // tokio's clock is ahead of the real monotonic clock by the time that a test has skipped.
     let skipped = tokio::time::Instant::now().into_std().saturating_duration_since(std::time::Instant::now());
     SystemTime::now() + skipped
 }
 
 /// Sleeps while the wall clock is within `period`. Returns at the end of the period, or within a minute after the clock
-/// was stepped out of it.
+/// was stepped to a time outside the period.
 pub async fn sleep_through(period: Range<impl Into<SystemTime>>) {
     let period = period.start.into()..period.end.into();
     while let Some(delay) = next_sleep(&period, SystemTime::now()) {
@@ -44,6 +45,7 @@ mod tests {
     #[test]
     fn sleeps_are_bounded_and_end_outside_the_period() {
         let at = |seconds| SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
+        // The period lasts from second 100 to 200. Each case has the current time and the expected sleep in seconds.
         for (now, expected) in [(99, None), (100, Some(60)), (195, Some(5)), (200, None), (300, None)] {
             assert_eq!(next_sleep(&(at(100)..at(200)), at(now)), expected.map(Duration::from_secs), "at {now}");
         }

@@ -1,7 +1,7 @@
 //! Shared infrastructure of long-running processes: startup, logging, graceful shutdown, retries, metrics and TLS.
 //!
-//! Owns the process lifecycle from `main` to the exit code. Must never know about Kubernetes, the store or machines.
-//! Start reading at [`main`] and [`Shutdown`], then [`task`], [`tls`], [`accept`], [`web`] and [`backoff`].
+//! This crate handles a process from `main` to its exit code. It must never depend on Kubernetes, the store or
+//! machines. Start reading at [`main`] and [`Shutdown`], then [`task`], [`tls`], [`accept`], [`web`] and [`backoff`].
 
 pub mod accept;
 pub mod backoff;
@@ -32,9 +32,9 @@ pub type Failure = Box<dyn std::error::Error + Send + Sync>;
 /// The result of a whole process.
 pub type Outcome = Result<(), Failure>;
 
-/// The future that a process's `run` returns. A future is compiled in the crate that first boxes or polls it. Boxing it
-/// in its own crate applies that crate's optimization profile and keeps a change in one process from recompiling the
-/// others.
+/// The future that a process's `run` returns. A future is compiled in the crate that first boxes or polls it.
+/// Boxing it in the process's own crate applies that crate's optimization profile, and a change to one process does not
+/// recompile the other processes.
 pub type Running = Pin<Box<dyn Future<Output = Outcome> + Send>>;
 
 /// Runs `process` on a runtime with `threads` workers. SIGTERM and SIGINT trigger its [`Shutdown`].

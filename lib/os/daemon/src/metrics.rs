@@ -154,7 +154,7 @@ impl Page {
         self.process_start_time();
     }
 
-    /// Adds `process_start_time_seconds` alone, which tells a scraper since when the page's counters count.
+    /// Adds `process_start_time_seconds` alone, which tells a scraper when the counters started from zero.
     pub fn process_start_time(&mut self) {
         // `procfs::boot_time_secs` caches its result, but the boot time moves when the wall clock is stepped.
         let Ok(kernel) = KernelStats::current() else { return };
@@ -168,8 +168,8 @@ impl Page {
     }
 }
 
-/// Formats a bucket bound like the Go client, since queries match `le` as a string: with an exponent below 0.0001 and
-/// from a million up.
+/// Formats a bucket bound exactly like the Go client, because queries match the label `le` as a string. Values below
+/// 0.0001 and values of a million or more are written with an exponent.
 pub fn format_bound(value: f64) -> String {
     let scientific = format!("{value:e}");
     let Some((digits, exponent)) = scientific.split_once('e') else { return scientific };
@@ -271,6 +271,7 @@ mod tests {
 
     #[test]
     fn process_metrics_are_read_from_proc() {
+        // Linux reports CPU time in ticks of 10 ms.
         assert_eq!(ticks_to_seconds(1234), 12.34);
         let mut page = Page::default();
         page.process();

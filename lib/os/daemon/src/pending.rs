@@ -14,8 +14,8 @@ pub fn path(service: &str) -> String {
     format!("/run/corten/{service}.pending")
 }
 
-/// Records that a change is pending, unless an older one is. Errors are ignored, because they must not keep the service
-/// from applying its rules.
+/// Records that a change is pending, unless a marker exists already. Errors are ignored, because they must not keep the
+/// service from applying its rules.
 pub fn begin(service: &str) {
     if let Ok(mut file) = File::create_new(path(service)) {
         let _ = file.write_all(linux::clock::since_boot().as_secs().to_string().as_bytes());

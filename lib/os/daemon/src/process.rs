@@ -6,7 +6,7 @@ use std::os::fd::AsFd as _;
 use linux::process::PidFd;
 use tokio::io::Interest;
 
-/// Waits for a process to exit. It need not be a child.
+/// Waits for a process to exit. The process does not have to be a child of this process.
 ///
 /// # Errors
 /// The pidfd cannot be registered with the async runtime.

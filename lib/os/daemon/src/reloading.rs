@@ -14,7 +14,7 @@ use crate::Failure;
 /// [`Reloading::generation`] checks the files at most this often.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A value that is loaded again when one of its files has been replaced. Clones share it.
+/// A value that is loaded again when one of its files has been replaced. Clones share the value.
 ///
 /// If loading fails, for example because the certificate is already new and the key is still old, the previous value
 /// stays in use.
@@ -26,6 +26,7 @@ struct State<T> {
     load: Box<dyn Fn() -> Result<T, Failure> + Send>,
     value: T,
     generation: u64,
+    /// The version of each file at the last attempt to load, or `None` if a file was missing.
     versions: Option<Vec<Version>>,
     checked: Instant,
 }
@@ -42,7 +43,7 @@ impl<T: Clone> Reloading<T> {
     /// Loads the first value; `load` must read no other files than `paths`.
     ///
     /// # Errors
-    /// The error of this first call of `load`. Those of later calls are only logged.
+    /// Fails if this first call of `load` fails. The errors of later calls are only logged.
     pub fn new<E: Into<Failure>>(paths: &[&Path], load: impl Fn() -> Result<T, E> + Send + 'static) -> Result<Self, E> {
         let paths: Vec<PathBuf> = paths.iter().map(PathBuf::from).collect();
         // Read the versions before loading, so that a change in between causes a reload.
@@ -59,7 +60,7 @@ impl<T: Clone> Reloading<T> {
         state.value.clone()
     }
 
-    /// Returns the number of reloads so far. A client compares it to find out when to replace its connections.
+    /// Returns the number of reloads so far. A client replaces its connections when this number changes.
     ///
     /// The result may be up to a second out of date, which makes the call cheap enough for every request.
     pub fn generation(&self) -> u64 {

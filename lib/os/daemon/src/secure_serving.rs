@@ -1,8 +1,8 @@
 //! The HTTPS port of a Kubernetes component, like `SecureServingInfo` in `k8s.io/apiserver`.
 //!
-//! A client certificate is only one of several possible credentials on such a port, so an invalid one does not fail the
-//! handshake. The server verifies it afterwards. If it is invalid, a request can still authenticate with a token, and
-//! otherwise gets the status 401.
+//! A client certificate is only one of several possible credentials on such a port, so an invalid certificate does not
+//! fail the handshake. The server verifies the certificate afterwards. If the certificate is invalid, a request can
+//! still authenticate with a token, and otherwise gets the status 401.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -20,7 +20,7 @@ use crate::tls::{self, ServerOptions, TlsError};
 /// The result of verifying a client's certificate against one CA file. Only a valid certificate is accessible.
 #[derive(Clone, Debug)]
 pub enum ClientCertificate {
-    /// The client sent none, or there is no CA file.
+    /// The client sent no certificate, or there is no CA file.
     Absent,
     /// The client's own certificate in DER. The connection ends when it expires.
     Verified(Arc<[u8]>),
@@ -45,8 +45,8 @@ impl ClientCertificate {
     }
 }
 
-/// A TLS server for HTTP/2 and HTTP/1.1 that verifies each client against `N` CA files, and reloads them when they
-/// change. The API server has two: one for users and one for front proxies.
+/// A TLS server for HTTP/2 and HTTP/1.1 that verifies each client against `N` CA files, and reloads the files when
+/// they change. The API server has two CA files: one for users and one for front proxies.
 pub struct SecureServing<const N: usize> {
     /// Accepts any client certificate, so it must never be used without [`verify_client`].
     config: Arc<rustls::ServerConfig>,
@@ -78,7 +78,8 @@ impl<const N: usize> SecureServing<N> {
         Ok(Self { config: Arc::new(config), client_cas })
     }
 
-    /// Accepts connections until `shutdown`, and runs `serve` in one task for each, with one result for each CA file.
+    /// Accepts connections until `shutdown`, and runs `serve` in one task per connection. `serve` receives the result
+    /// of verifying the client against each CA file.
     ///
     /// A client without a valid certificate stays subject to its [`PreAuthLimits`](crate::socket::PreAuthLimits) until
     /// `serve` lifts them.
@@ -94,7 +95,8 @@ impl<const N: usize> SecureServing<N> {
             if certificates.iter().any(|certificate| certificate.verified().is_some()) {
                 stream.get_ref().0.pre_auth_limits().lift();
             } else {
-                // Every CA file but the issuer's says "unknown authority", so prefer any other error.
+                // A CA file that lacks the issuer only reports "unknown authority", so any other error is more
+                // informative. `false` sorts first, so `min_by_key` prefers such an error.
                 let errors = certificates.iter().filter_map(ClientCertificate::verify_error);
                 if let Some(reason) = errors.min_by_key(|error| **error == VerifyError::UnknownAuthority) {
                     tracing::warn!(%peer, %reason, "client certificate refused");
@@ -107,7 +109,7 @@ impl<const N: usize> SecureServing<N> {
 }
 
 /// Verifies the client's chain, also for a resumed session. The connection is set to fail when the result would change:
-/// when a valid certificate expires, or when one that is not yet valid becomes valid.
+/// when a valid certificate expires, or when a certificate that is not yet valid becomes valid.
 fn verify_client(roots: Option<&Roots>, stream: &mut Connection) -> ClientCertificate {
     let (socket, session) = stream.get_mut();
     let Some((roots, chain @ [leaf, ..])) = roots.zip(session.peer_certificates()) else {
@@ -162,6 +164,7 @@ mod tests {
             stream.write_u8(verdict.verified().is_some().into()).await.unwrap();
             stream.shutdown().await.unwrap();
         }));
+        // The server replies with 1 if it has verified the client, whose certificate is from the CA `own`.
         for (ca, expected) in [(&other, 0), (&own, 1), (&other, 0)] {
             write("clients", ca.cert_pem());
             let connector = tokio_rustls::TlsConnector::from(Arc::clone(&client));

@@ -50,7 +50,7 @@ impl Shutdown {
     /// Waits until shutdown is triggered.
     pub async fn wait(&self) {
         let mut receiver = self.0.clone();
-        // An error means that the trigger was dropped, which also counts.
+        // An error means that the trigger was dropped, which also counts as a shutdown.
         let _ = receiver.wait_for(|ended| *ended).await;
     }
 

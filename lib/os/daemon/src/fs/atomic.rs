@@ -39,7 +39,8 @@ impl WriteOptions {
 /// Only one writer at a time may use a path. If the writer is killed, `<path>.new` remains until the next write.
 ///
 /// # Errors
-/// The file system's error, without the path. The old content stays, unless only the directory's sync has failed.
+/// Returns the file system's error, which does not name the path. The file keeps its old content, unless the error is
+/// from the last step, the sync of the directory.
 pub fn write_atomic(path: &Path, content: &[u8], options: WriteOptions) -> io::Result<()> {
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".new");
@@ -70,7 +71,7 @@ fn parent(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-/// Creates a new file. An existing one is removed first, because it would keep its mode and could be a symbolic link.
+/// Creates a new file. An existing file is removed first, because it would keep its mode and could be a symbolic link.
 fn create(path: &Path, options: WriteOptions) -> io::Result<File> {
     let open = || File::options().write(true).create_new(true).mode(options.mode).open(path);
     match open() {
@@ -84,6 +85,7 @@ fn create(path: &Path, options: WriteOptions) -> io::Result<File> {
 fn create_directories(path: &Path, options: WriteOptions) -> io::Result<()> {
     let missing = path.ancestors().take_while(|directory| !directory.exists()).count();
     DirBuilder::new().recursive(true).mode(options.directory_mode).create(path)?;
+    // Each new directory is durable only once its parent has been synced.
     if options.durable { path.ancestors().take(missing).try_for_each(sync_parent) } else { Ok(()) }
 }
 

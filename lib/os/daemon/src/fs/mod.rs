@@ -1,4 +1,4 @@
-//! Files that other processes or later boots read: atomic replacement, and waiting for changes.
+//! File system helpers: replacing a file atomically, and waiting for a file to change.
 
 mod atomic;
 mod watch;
@@ -20,7 +20,7 @@ pub fn with_path(path: &Path) -> impl Fn(io::Error) -> io::Error {
 /// Removes a file if it exists.
 ///
 /// # Errors
-/// Those of unlink(2), except that the file is missing.
+/// Returns the errors of unlink(2). A missing file is not an error.
 pub fn remove_if_exists(path: &Path) -> io::Result<()> {
     match std::fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),

@@ -33,7 +33,8 @@ impl Events {
     }
 }
 
-/// Watches files or directories, without their subdirectories. To miss no change, create it before reading them.
+/// Watches files or directories, without their subdirectories. To avoid missing a change, create the watcher before
+/// reading the files.
 #[derive(Debug)]
 pub struct Watcher {
     inotify: Inotify,
@@ -54,16 +55,16 @@ impl Watcher {
         Ok(watcher)
     }
 
-    /// Watches a further path. Adding one again has no effect, unless it has been replaced.
+    /// Watches another path. Adding the same path again has no effect, unless the file at that path has been replaced.
     ///
     /// # Errors
-    /// Those of [`Self::new`].
+    /// The same as for [`Self::new`].
     pub fn add(&self, path: &Path) -> io::Result<()> {
         self.inotify.add_watch(path, self.events.mask())?;
         Ok(())
     }
 
-    /// Waits for at least one event since the last call. Cancelling it loses none.
+    /// Waits for at least one event since the last call. No event is lost if the future is cancelled.
     ///
     /// # Errors
     /// The runtime is shutting down.
@@ -76,7 +77,7 @@ impl Watcher {
     /// # Errors
     /// The runtime is shutting down.
     pub async fn entry_changed(&self, name: &str) -> io::Result<()> {
-        // An event without a name can be an overflow of the queue.
+        // An event without a name can report an overflow of the queue, in which the entry's event may have been lost.
         self.wait_for(|event| event.name.as_deref().is_none_or(|entry| entry == OsStr::new(name))).await
     }
 
@@ -106,7 +107,7 @@ pub async fn wait_until_exists(path: &Path) -> io::Result<()> {
     while !path.exists() {
         let directory = nearest();
         let watcher = Watcher::new(directory, Events::Entries)?;
-        // Either may have changed before the watch began.
+        // The path or a nearer directory may have been created before the watch began.
         if !path.exists() && nearest() == directory {
             watcher.changed().await?;
         }
@@ -134,6 +135,7 @@ mod tests {
         let mut file = std::fs::File::create(root.path().join("file")).unwrap();
         file.write_all(b"half").unwrap();
         std::fs::write(root.path().join("other"), "whole").unwrap();
+        // Wait until the event for `other` has arrived. There must be no event for `file` while it is still open.
         timeout(DEADLINE, watcher.readiness.readable()).await.unwrap().unwrap().retain_ready();
         assert!(watcher.entry_changed("file").now_or_never().is_none());
         drop(file);

@@ -1,8 +1,8 @@
 //! Serves HTTP on one accepted connection.
 //!
 //! hyper is generic over the stream, the handler and the body, and each combination compiles all of HTTP/1 and HTTP/2
-//! again. These functions box the three, so that all services share one copy. Only the gateway and the API server have
-//! their own, because they cannot afford the allocations.
+//! again. These functions box all three, so that all services share one copy. Only the gateway and the API server have
+//! their own copies, because they cannot afford the allocations.
 
 use std::convert::Infallible;
 
@@ -62,7 +62,7 @@ pub fn serve(stream: Box<dyn Stream>, handler: Handler) -> BoxFuture<'static, Ou
     serve_until(settings(), stream, handler, std::future::pending().boxed())
 }
 
-/// Like [`serve`], but once `shutdown` completes, it finishes the running requests and closes the connection.
+/// Like [`serve`], but once `shutdown` completes, running requests are finished and the connection is closed.
 pub fn serve_until(
     settings: Settings,
     stream: Box<dyn Stream>,

@@ -68,6 +68,7 @@ pub fn accepts_gzip(request_headers: &HeaderMap) -> bool {
 /// # Errors
 /// The encoder fails.
 pub fn gzip(body: &[u8]) -> std::io::Result<Vec<u8>> {
+    // The initial capacity is a guess at the compressed size.
     let mut encoder = GzEncoder::new(Vec::with_capacity(body.len() / 8), Compression::fast());
     encoder.write_all(body)?;
     encoder.finish()
@@ -108,6 +109,7 @@ async fn accept_connections(listener: TcpListener, handler: AsyncHandler) {
     let mut connections = JoinSet::new();
     loop {
         let (stream, _) = listener.accept().await;
+        // Free the tasks of connections that have ended.
         while connections.try_join_next().is_some() {}
         connections.spawn(task::isolated(serve_connection(stream, handler.clone())));
     }
@@ -122,7 +124,8 @@ pub async fn serve_metrics(address: SocketAddr, page: impl Fn() -> String + Clon
     serve(address, handler).await;
 }
 
-/// Like [`serve_metrics`], for a `page` that blocks. It runs on a blocking thread, for one request at a time.
+/// Like [`serve_metrics`], for a `page` function that blocks. `page` runs on a blocking thread, for one request at a
+/// time.
 pub async fn serve_blocking_metrics(address: SocketAddr, page: impl Fn() -> String + Send + 'static) {
     let page = Arc::new(tokio::sync::Mutex::new(page));
     let handler: AsyncHandler = Arc::new(move |path, headers| {
@@ -144,6 +147,8 @@ async fn serve_connection(stream: Socket, handler: AsyncHandler) {
     let pre_auth_limits = stream.pre_auth_limits();
     let handler = connection::Handler::new(move |request| {
         let response = handler(request.uri().path(), request.headers());
+        // Clients of these ports never authenticate, so the connection's time and bytes stay limited. Ask the client to
+        // reconnect before a limit interrupts a request.
         let is_last = pre_auth_limits.is_half_used();
         async move {
             let mut response = response.await;

@@ -1,8 +1,8 @@
 //! The limits that apply to one connection until its client has authenticated.
 //!
 //! Such a connection is closed after a timeout, may send only a limited number of bytes, and can be evicted from its
-//! listener's pool. The server controls the limits through [`PreAuthLimits`], and the socket applies them through
-//! [`LimitEnforcer`].
+//! listener's pool of unauthenticated connections. The server controls the limits through [`PreAuthLimits`], and the
+//! socket applies them through [`LimitEnforcer`].
 
 use std::io;
 use std::pin::Pin;
@@ -19,8 +19,8 @@ use super::{AbortHandle, aborted};
 /// The time that a client has to authenticate. Upstream's API server allows the same for the headers of a request.
 const TIMEOUT: Duration = Duration::from_secs(32);
 const EXTENDED_TIMEOUT: Duration = Duration::from_secs(600);
-/// Reading pauses after this many bytes. It does not fail, because a large body may follow a token that the server is
-/// still checking.
+/// Reading pauses after this many bytes. The connection is not closed, because a large body may follow a token that the
+/// server is still checking.
 const READ_LIMIT: usize = 128 << 10;
 /// The memory that a request is assumed to take. In HTTP/2, a request of a dozen bytes makes the server keep this much.
 const REQUEST_BYTES: usize = 4 << 10;
@@ -35,6 +35,7 @@ struct State {
     /// The connection's ID in the pool.
     id: u64,
     accepted_at: Instant,
+    /// The pool aborts this handle to evict the connection.
     evicted: AbortHandle,
     received: AtomicUsize,
     is_lifted: AtomicBool,
@@ -156,6 +157,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn connections_time_out_unless_their_limits_are_lifted() {
+        // Each case has what the server does, and the seconds until a read ends. 3600 s is the test's own timeout.
         let cases = [
             (PreAuthLimits::count_request as fn(&PreAuthLimits), 32),
             (PreAuthLimits::extend_timeout, 600),

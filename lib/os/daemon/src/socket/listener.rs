@@ -1,4 +1,4 @@
-//! A TCP listener that limits what unauthenticated clients can cost the server.
+//! A TCP listener that limits the resources that unauthenticated clients can use.
 //!
 //! Every accepted connection starts in a [`PreAuthPool`]. It leaves the pool when the server lifts its limits, when it
 //! is closed, or when it is evicted to make space for others.
@@ -57,21 +57,22 @@ impl From<TcpListener> for Listener {
 
 impl Listener {
     /// Allows four times as many unauthenticated connections. Use it for a port whose clients come in bursts from one
-    /// address, such as that of a load balancer.
+    /// address, for example through a load balancer.
     #[must_use]
     pub fn busy(tcp: TcpListener) -> Self {
         Self::new(tcp, SharedPool::new(4 * POOL_CAPACITY))
     }
 
-    /// Shares one pool with all other listeners made by this function. Use it for ports of which tenants can create any
-    /// number, such as health check node ports.
+    /// Shares one pool with all other listeners made by this function. Use it for ports that tenants can create in
+    /// unlimited numbers, such as health check node ports.
     pub(crate) fn pooled(tcp: TcpListener) -> Self {
         static POOL: LazyLock<Arc<SharedPool>> = LazyLock::new(|| SharedPool::new(POOL_CAPACITY));
         Self::new(tcp, Arc::clone(&POOL))
     }
 
     fn new(tcp: TcpListener, pool: Arc<SharedPool>) -> Self {
-        // While the pool is full, new clients wait in the kernel's accept queue.
+        // While the pool is full, new clients wait in the kernel's accept queue, so make that queue as long as
+        // possible.
         if let Err(error) = listen(&tcp, Backlog::MAXCONN) {
             tracing::warn!(%error, "failed to lengthen the backlog");
         }
@@ -96,6 +97,7 @@ impl Listener {
             let inserted = self.pool.lock().insert(peer.ip(), &evicted, Instant::now());
             match inserted {
                 Ok(id) => return (Socket::new(stream, LimitEnforcer::new(self.pool.clone(), id, evicted)), peer),
+                // The pool is full, and no connection may be evicted before `retry_at`.
                 Err(retry_at) => _ = timeout_at(retry_at, self.pool.slot_freed.notified()).await,
             }
         }

@@ -33,7 +33,7 @@ struct State {
     waker: AtomicWaker,
 }
 
-/// An [`AbortHandle`] for registries: it does not count as a user of the stream.
+/// A weak reference to an [`AbortHandle`], for lists of streams that must notice when a stream is gone.
 #[derive(Debug)]
 pub struct WeakAbortHandle(Weak<State>);
 
@@ -53,11 +53,11 @@ impl AbortHandle {
         if !self.is_aborted() {
             self.0.waker.register(cx.waker());
         }
-        // Check again: it may have been aborted before the waker was registered.
+        // Check again: the stream may have been aborted before the waker was registered.
         if self.is_aborted() { Poll::Ready(()) } else { Poll::Pending }
     }
 
-    /// Makes a handle for a registry.
+    /// Returns a weak reference to this handle.
     pub fn downgrade(&self) -> WeakAbortHandle {
         WeakAbortHandle(Arc::downgrade(&self.0))
     }
@@ -86,8 +86,8 @@ pub struct Socket {
     pub(crate) is_peer_verified: bool,
 }
 
-/// The expiry of the client's certificate. Reads and writes compare the clock; the timer wakes the reader of an idle
-/// connection.
+/// The expiry of the client's certificate. Every read and write compares `at` with the clock. The timer wakes the
+/// reader of an idle connection.
 #[derive(Debug)]
 struct Expiry {
     at: SystemTime,
@@ -117,6 +117,7 @@ impl Socket {
         self.enforcer.limits.clone()
     }
 
+    /// Fails if the connection has exceeded its limits or was aborted, or if the client's certificate has expired.
     fn check(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         self.enforcer.check(cx)?;
         if self.abort.is_aborted() {
@@ -143,6 +144,7 @@ impl AsyncRead for Socket {
         let result =
             if this.enforcer.may_read() { Pin::new(&mut this.stream).poll_read(cx, buffer) } else { Poll::Pending };
         this.enforcer.count_received(buffer.filled().len() - before);
+        // Register for a wake-up on an abort and on the certificate's expiry, so that an idle connection fails too.
         if result.is_pending() {
             if this.abort.poll_aborted(cx).is_ready() {
                 return Poll::Ready(this.check(cx));
@@ -157,7 +159,7 @@ impl AsyncRead for Socket {
     }
 }
 
-/// Writes fail as well: a server that does not read, because requests are queued, could otherwise go on sending.
+/// Writes are checked too. Otherwise, a server that is busy with queued requests and does not read could keep sending.
 impl AsyncWrite for Socket {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.check(cx)?;

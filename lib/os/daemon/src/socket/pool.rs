@@ -1,8 +1,8 @@
 //! Tracks the unauthenticated connections of a listener, and picks one to evict when they exceed the limits.
 //!
 //! A full pool never rejects a new connection, because that could lock the administrator out. Instead it evicts a
-//! connection of the source address that uses the most, so a client that floods the port loses its own connections
-//! first. This module does no I/O and reads no clock.
+//! connection of the source address that uses the most connections or bytes, so a client that floods the port loses its
+//! own connections first. This module does no I/O and reads no clock.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::AbortHandle;
 
-/// The pool's byte limit is this times its capacity. A TLS handshake and one request take about half of it.
+/// The pool's byte limit is this value times its capacity. A TLS handshake and one request take about 8 KiB.
 const BYTES_PER_CONNECTION: usize = 16 << 10;
 /// An address with at most this many connections gets the [`GRACE_PERIOD`]. All services of a node together need fewer.
 const FAIR_SHARE: usize = 16;
@@ -45,10 +45,11 @@ impl PreAuthPool {
         Self { capacity, connections: BTreeMap::new(), last_id: 0, bytes: 0 }
     }
 
-    /// Adds a connection and returns its ID, evicting another one if the pool is full.
+    /// Adds a connection and returns its ID, evicting another connection if the pool is full.
     ///
     /// If the connection to evict is still in its grace period, adds nothing and returns the time at which to retry.
     pub(super) fn insert(&mut self, source: IpAddr, evicted: &AbortHandle, now: Instant) -> Result<u64, Instant> {
+        // With a cost of 1 for each connection, the total cost of an address is its number of connections.
         if self.connections.len() >= self.capacity
             && let Some((id, from_same_address)) = self.eviction_candidate(|_| 1)
         {
@@ -85,8 +86,8 @@ impl PreAuthPool {
         self.remove(id);
     }
 
-    /// Finds the source address with the highest total `cost`, and picks its most costly connection, or the oldest of
-    /// several. Returns the ID of that connection and the total cost of its address.
+    /// Finds the source address with the highest total `cost`, and picks its most costly connection, or the oldest in
+    /// case of a tie. Returns the ID of that connection and the total cost of its address.
     fn eviction_candidate(&self, cost: impl Fn(&Connection) -> usize) -> Option<(u64, usize)> {
         let mut totals = HashMap::<IpAddr, usize>::new();
         for connection in self.connections.values() {
@@ -110,6 +111,7 @@ mod tests {
 
     #[test]
     fn a_flooding_address_loses_only_its_own_connections() {
+        // The flood first exceeds the limit on connections, and in the second round the limit on bytes.
         for bytes in [0, 100 << 10] {
             let mut pool = PreAuthPool::new(64);
             let now = Instant::now();
@@ -128,6 +130,7 @@ mod tests {
     fn many_small_clients_wait_instead_of_evicting_each_other() {
         let mut pool = PreAuthPool::new(64);
         let now = Instant::now();
+        // Eight addresses with eight connections each fill the pool. Each address is within `FAIR_SHARE`.
         let ids: Vec<_> = (0..64).map(|client| insert(&mut pool, client / 8, now).unwrap()).collect();
         assert_eq!(insert(&mut pool, 100, now), Err(now + GRACE_PERIOD));
         pool.remove(ids[63]);

@@ -1,4 +1,4 @@
-//! The wrappers for futures that stay on their thread, as with `spawn_local` and `block_on`, and need not be `Send`.
+//! The supervision wrappers for futures that are not `Send`, as used with `spawn_local` and `block_on`.
 
 use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::sync::atomic::Ordering;
@@ -9,7 +9,7 @@ use futures_util::future::Abortable;
 use super::registry::{self, Entry};
 use super::{GRACE_PERIOD, IS_SUPERVISING, Output, fail};
 
-/// Like [`super::lasting`].
+/// Ends the process if `work` panics or returns, like [`super::lasting`].
 pub fn lasting<F: Future<Output: Output>>(name: &str, work: F) -> impl Future<Output = F::Output> + use<F> {
     let work = finite(name, work);
     let name = name.to_owned();
@@ -18,6 +18,7 @@ pub fn lasting<F: Future<Output: Output>>(name: &str, work: F) -> impl Future<Ou
         if let Some(error) = output.error() {
             fail(&name, &format!("failed: {error}"));
         } else if IS_SUPERVISING.load(Ordering::SeqCst) {
+            // Wait, in case the task's owner is about to abort it, or another task has a failure to report first.
             Box::pin(tokio::time::sleep(GRACE_PERIOD)).await;
             fail(&name, "ended unexpectedly");
         }
@@ -25,12 +26,13 @@ pub fn lasting<F: Future<Output: Output>>(name: &str, work: F) -> impl Future<Ou
     }
 }
 
-/// Like [`super::finite`].
+/// Ends the process if `work` panics, like [`super::finite`].
 pub fn finite<F: Future>(name: &str, work: F) -> impl Future<Output = F::Output> + use<F> {
     let (entry, fault) = Entry::new(name);
     // Without the box, every enclosing future would grow by the size of `work`.
     let mut work = Box::pin(work);
     async move {
+        // Tests inject a fault by aborting `fault`, which is turned into a panic here.
         let work = Abortable::new(&mut work, fault).map(|output| output.unwrap_or_else(|_| registry::inject_fault()));
         AssertUnwindSafe(work).catch_unwind().await.unwrap_or_else(|panic| {
             fail(entry.name(), "panicked");
@@ -39,7 +41,7 @@ pub fn finite<F: Future>(name: &str, work: F) -> impl Future<Output = F::Output>
     }
 }
 
-/// Like [`super::isolated`].
+/// Marks `work` as unsupervised on purpose, like [`super::isolated`].
 pub fn isolated<F: Future>(work: F) -> F {
     work
 }

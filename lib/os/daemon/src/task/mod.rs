@@ -1,4 +1,4 @@
-//! Supervision of tasks: one that fails ends its process, which PID 1 then restarts.
+//! Supervision of tasks: a task that fails ends its process, and PID 1 then restarts the process.
 //!
 //! Tokio catches the panic of a task, so a process would look healthy while a part of it is dead. Everything that a
 //! service spawns is therefore wrapped, as in `tokio::spawn(task::lasting("zone", follow_zone()))`:
@@ -7,7 +7,7 @@
 //! |---|---|---|---|
 //! | [`lasting`] | loops: informers, controllers, listeners | the process ends | the process ends |
 //! | [`finite`] | work with an end, on which the service relies | the process ends | nothing happens |
-//! | [`isolated`] | one request or connection, or work that its caller awaits | only it ends | nothing happens |
+//! | [`isolated`] | one request or connection, or work that its caller awaits | only the task ends | nothing happens |
 //!
 //! Aborting or dropping a task is never a failure. Supervision is off once a shutdown has begun, and in processes that
 //! were not started by [`crate::main`], such as unit tests.
@@ -44,7 +44,7 @@ static IS_SUPERVISING: AtomicBool = AtomicBool::new(false);
 
 /// The output of a lasting task.
 pub trait Output {
-    /// Describes the error, if it is one.
+    /// Returns the error message if this output is an error.
     fn error(&self) -> Option<String> {
         None
     }
@@ -70,7 +70,7 @@ pub fn finite<'a, T: 'a>(name: &str, work: impl Future<Output = T> + Send + 'a) 
     local::finite(name, work.boxed()).boxed()
 }
 
-/// Marks a future as unsupervised on purpose: no client may be able to end the service.
+/// Marks a future as unsupervised on purpose, so that a client who triggers a panic cannot end the service.
 pub fn isolated<'a, T>(work: impl Future<Output = T> + Send + 'a) -> BoxFuture<'a, T> {
     work.boxed()
 }
@@ -120,7 +120,7 @@ pub(crate) fn supervise() {
     tokio::spawn(lasting("task list", registry::answer_signals()));
 }
 
-/// Lets tasks end from now on, because the process is about to exit. SIGTERM and SIGINT do so by themselves.
+/// Stops supervising, because the process is about to exit. This is called automatically on SIGTERM and SIGINT.
 pub fn begin_shutdown() {
     IS_SUPERVISING.store(false, Ordering::SeqCst);
 }

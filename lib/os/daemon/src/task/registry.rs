@@ -1,4 +1,4 @@
-//! The registry of supervised tasks, which lets end-to-end tests list the tasks of a service and make one panic.
+//! The registry of supervised tasks, which lets end-to-end tests list the tasks of a service and make a task panic.
 //!
 //! On SIGURG, the tasks whose name is in [`FAULT_FILE`] panic. If that file does not exist, the service logs the names
 //! of all its tasks instead. This is no security risk: no API can trigger it, and root on the machine could kill the
@@ -16,7 +16,7 @@ pub const FAULT_FILE: &str = "/run/corten/task-fault";
 /// Precedes the names in the log, which are separated by a comma and a space.
 pub const LIST_PREFIX: &str = "supervised tasks: ";
 
-/// Names, and the triggers of injected faults, by the ID of their entry.
+/// The name of each task and the handle that makes it panic, by the ID of the task's [`Entry`].
 type Tasks = BTreeMap<u64, (Arc<str>, AbortHandle)>;
 
 fn tasks() -> MutexGuard<'static, Tasks> {
@@ -24,14 +24,14 @@ fn tasks() -> MutexGuard<'static, Tasks> {
     TASKS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Keeps a task listed until it is dropped.
+/// A task's entry in the registry. Dropping the entry unregisters the task.
 pub(super) struct Entry {
     id: u64,
     name: Arc<str>,
 }
 
 impl Entry {
-    /// Lists a task. The registration is aborted when the task is to panic.
+    /// Registers a task. The returned `AbortRegistration` is aborted when a test wants the task to panic.
     pub fn new(name: &str) -> (Entry, AbortRegistration) {
         static NEXT_ID: AtomicU64 = AtomicU64::new(0);
         let entry = Entry { id: NEXT_ID.fetch_add(1, Ordering::Relaxed), name: name.into() };
@@ -47,12 +47,13 @@ impl Entry {
 
 impl Drop for Entry {
     fn drop(&mut self) {
-        // The entry holds a waker, whose destructor may run arbitrary code. Drop it after the lock is released.
+        // The removed value holds a waker, whose destructor may run arbitrary code. Binding the value to a variable
+        // delays its drop until the lock has been released.
         let _removed = tasks().remove(&self.id);
     }
 }
 
-#[inline(never)] // Tests look for it in the backtrace.
+#[inline(never)] // Tests look for this function in the backtrace.
 pub(super) fn inject_fault() -> ! {
     panic!("fault injected through {FAULT_FILE}");
 }

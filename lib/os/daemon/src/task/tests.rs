@@ -8,7 +8,7 @@ use nix::sys::signal::Signal;
 use super::*;
 use crate::{Outcome, Shutdown};
 
-/// Each case, with the line that must end its process; `None` if it must live on.
+/// The name of each case, and the error that its process must log before it fails. `None` means a successful exit.
 const CASES: [(&str, Option<&str>); 10] = [
     ("lasting panics", Some(r#"task "a" panicked"#)),
     ("lasting returns", Some(r#"task "a" ended unexpectedly"#)),
@@ -58,7 +58,8 @@ async fn service(case: &str, shutdown: Shutdown) -> Outcome {
     Ok(())
 }
 
-/// Runs itself in a process for each case, which it passes as a further filter.
+/// This test runs itself again in a child process for each case. The case's name is passed as an extra argument, which
+/// the test harness takes for a filter that matches nothing.
 #[test]
 fn only_failures_end_the_process() {
     if let Some(case) = std::env::args().find(|argument| CASES.iter().any(|(case, _)| case == argument)) {

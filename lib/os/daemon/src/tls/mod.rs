@@ -1,6 +1,6 @@
 //! rustls configurations from PEM files, with errors that name the file.
 //!
-//! Servers pick up a replaced certificate and key at their next handshake, and so do clients with [`ClientTls`]. A
+//! Servers, and clients that use [`ClientTls`], pick up a replaced certificate and key at their next handshake. A
 //! server reads its client CAs only once.
 
 mod options;
@@ -21,14 +21,14 @@ use crate::Reloading;
 /// The system's bundle of public CA certificates.
 pub const SYSTEM_CA_BUNDLE: &str = "/etc/ssl/certs/ca-certificates.crt";
 
-/// The configuration of a client that may outlive its certificate. Take the current one for each connection.
+/// The configuration of a client that may outlive its certificate. Call `current` for each new connection.
 pub type ClientTls = Reloading<Arc<rustls::ClientConfig>>;
 
 /// A server's policy for client certificates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientAuth {
     None,
-    /// Verifies a certificate if one is presented; an invalid one fails the handshake.
+    /// Verifies a certificate if the client presents one. An invalid certificate fails the handshake.
     Optional,
     /// Rejects clients without a certificate.
     Required,
@@ -119,7 +119,7 @@ pub fn server_config_with(
 }
 
 impl ServerOptions {
-    /// Like [`server_config_with`], within these restrictions.
+    /// Like [`server_config_with`], with the versions, cipher suites and curves that these options allow.
     ///
     /// # Errors
     /// The same as for [`server_config_with`]. Weak cipher suites and versions are left out with a warning.
@@ -207,7 +207,8 @@ pub fn is_trusted(verifier: &dyn ClientCertVerifier, chain: &[CertificateDer<'_>
 /// Reads a file of trusted certificates.
 ///
 /// # Errors
-/// [`TlsError::File`] if it cannot be read or has no well-formed certificate. Damaged ones among others are skipped.
+/// [`TlsError::File`] if the file cannot be read or has no well-formed certificate. As long as one certificate is
+/// well-formed, malformed certificates are skipped.
 pub fn roots(path: &Path) -> Result<Roots, TlsError> {
     Roots::from_pem(&read(path)?).map_err(|e| file_error(path, e))
 }

@@ -10,8 +10,8 @@ use rustls::{ConfigBuilder, ServerConfig, WantsVerifier};
 
 use super::TlsError;
 
-/// Go's names of cipher suites. Those mapped to `None` lack forward secrecy or authenticated encryption: the flag
-/// accepts them, but the server never offers them.
+/// Go's names of cipher suites. The suites that map to `None` lack forward secrecy or authenticated encryption: the
+/// flag accepts them, but the server never offers them.
 const SUITES: &[(&str, Option<Id>)] = &[
     ("TLS_AES_128_GCM_SHA256", Some(Id::TLS13_AES_128_GCM_SHA256)),
     ("TLS_AES_256_GCM_SHA384", Some(Id::TLS13_AES_256_GCM_SHA384)),

@@ -20,7 +20,7 @@ use crate::Failure;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_IDLE_CONNECTIONS: usize = 25;
-/// Firewalls refuse requests that name no agent.
+/// The default `User-Agent`. Some web application firewalls refuse requests without that header.
 const AGENT: &str = concat!("corten/", env!("CARGO_PKG_VERSION"));
 
 pub type Body = UnsyncBoxBody<Bytes, Failure>;
@@ -41,6 +41,7 @@ impl Client {
     pub fn new(mut tls: rustls::ClientConfig) -> Self {
         tls.alpn_protocols = vec![b"http/1.1".to_vec()];
         let mut tcp = HttpConnector::new();
+        // Let the TCP connector accept `https` URLs too. The connector around it adds TLS.
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
         tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
@@ -49,7 +50,7 @@ impl Client {
         Self(super::pool().pool_max_idle_per_host(MAX_IDLE_CONNECTIONS).build(connector))
     }
 
-    /// Makes one exchange, and returns as soon as the response begins.
+    /// Sends one request, and returns as soon as the response's headers have arrived.
     ///
     /// # Errors
     /// The server is unreachable or untrusted, or does not answer in HTTP.
@@ -67,11 +68,11 @@ impl Client {
         }
     }
 
-    /// Like [`Self::send`], but follows redirects and sends a password that is in the URL.
+    /// Like [`Self::send`], but follows redirects and sends `user:password@` from the URL as basic authentication.
     ///
     /// # Errors
-    /// Those of [`Self::send`], an invalid URL, too many redirects, or one that changes the scheme to anything but
-    /// HTTPS. A status such as 404 or 500 is not an error.
+    /// Fails like [`Self::send`], and on an invalid URL, too many redirects, or a redirect that changes the scheme to
+    /// anything but HTTPS. A status such as 404 or 500 is not an error.
     pub async fn follow(&self, request: Request<Bytes>) -> Result<Response<Incoming>, Error> {
         redirect::follow(request, |request| self.send(request.map(body))).await
     }
@@ -79,8 +80,8 @@ impl Client {
     /// Like [`Self::follow`], but returns the whole decoded body of at most `limit` bytes.
     ///
     /// # Errors
-    /// Those of [`Self::follow`], [`Error::TooLarge`] if the body exceeds `limit` before or after decoding, and
-    /// [`Error::Truncated`] or [`Error::Gzip`] if it is damaged.
+    /// Fails like [`Self::follow`]. Also returns [`Error::TooLarge`] if the body exceeds `limit` before or after
+    /// decoding, and [`Error::Truncated`] or [`Error::Gzip`] if the body is damaged.
     pub async fn fetch(&self, request: Request<Bytes>, limit: usize) -> Result<Response<Bytes>, Error> {
         content::fetch(request, limit, |request| self.send(request.map(body))).await
     }

@@ -42,6 +42,7 @@ where
 
 fn gunzip(compressed: &[u8], limit: usize) -> Result<Bytes, Error> {
     let mut plain = Vec::new();
+    // Read one byte more than the limit, to tell a body that is too large from a body that just fits.
     MultiGzDecoder::new(compressed)
         .take((limit as u64).saturating_add(1))
         .read_to_end(&mut plain)

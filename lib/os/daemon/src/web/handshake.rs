@@ -10,12 +10,13 @@ use tokio::task::JoinHandle;
 use super::{Body, Stream};
 use crate::task;
 
-/// The task that drives an HTTP/2 connection, and ends with it. Dropping the handle leaves the task running.
+/// The task that drives an HTTP/2 connection until it closes. Dropping the handle leaves the task running.
 pub type ConnectionTask = JoinHandle<()>;
 
 /// Starts HTTP/1, with support for upgrades, and drives the connection in a task of its own.
 ///
-/// The connection closes when the sender and the last response are dropped. They also report its later errors.
+/// The connection closes when the sender and the last response are dropped. Errors after the handshake are reported
+/// through the sender and the responses.
 pub fn handshake_http1(
     settings: &http1::Builder,
     stream: Box<dyn Stream>,

@@ -1,8 +1,8 @@
-//! The HTTP client for servers outside Corten, such as webhooks and object stores. Those are usually tested only with
-//! Go's client, so this client is as lenient as Go's.
+//! The HTTP client for servers outside Corten, such as webhooks and object stores. Such servers are usually tested only
+//! with Go's client, so this client is as lenient as Go's.
 //!
 //! Most callers need only [`Client`]. A caller that opens connections itself combines [`pool`] or [`handshake_http1`]
-//! with [`LenientEof`] and [`fetch`]. Only connecting has a timeout here; the caller must set one for the whole
+//! with [`LenientEof`] and [`fetch`]. Only connecting has a timeout here; the caller must set a timeout for the whole
 //! request.
 
 mod client;
@@ -20,10 +20,10 @@ pub use content::fetch;
 pub use handshake::{handshake_http1, handshake_http2};
 pub use stream::{LenientEof, Stream};
 
-/// Go limits only the size of a response's head; hyper's default is 100 fields.
+/// The limit on header fields in a response. It is far above hyper's default of 100, because Go limits only their size.
 const MAX_HEADERS: usize = 1000;
 
-/// A failed request. No message holds a URL, since that may have a password or a signature.
+/// A failed request. The messages never include the URL, because a URL may contain a password or a signature.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("tls: failed to verify certificate: {0}")]
@@ -62,7 +62,7 @@ pub fn http2() -> http2::Builder<TokioExecutor> {
     http2::Builder::new(TokioExecutor::new())
 }
 
-/// Prepares a pool of connections like those of [`http1()`].
+/// Prepares a connection pool with the same settings as [`http1()`].
 #[must_use]
 pub fn pool() -> legacy::Builder {
     let mut builder = legacy::Client::builder(TokioExecutor::new());

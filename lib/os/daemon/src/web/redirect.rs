@@ -1,5 +1,5 @@
-//! Redirects as Go's `http.Client` follows them, with two exceptions: HTTPS never leads to HTTP, and credentials do not
-//! reach subdomains or other ports.
+//! Follows redirects like Go's `http.Client`, with two exceptions: a redirect from HTTPS to HTTP is refused, and
+//! credentials are not sent on to subdomains or other ports.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -35,7 +35,8 @@ where
     Err(Error::Redirects(MAX_REQUESTS).into())
 }
 
-/// Removes `user:password@` from the URL, and sends it as basic authentication unless the request has its own.
+/// Removes `user:password@` from the URL, and sends it as basic authentication unless the request already has an
+/// `Authorization` header.
 fn move_credentials_to_header(request: &mut Request<Bytes>) -> Result<(), Error> {
     let authority = request.uri().authority().ok_or(Error::Url)?;
     let Some((user_info, host)) = authority.as_str().rsplit_once('@') else { return Ok(()) };
@@ -51,7 +52,7 @@ fn move_credentials_to_header(request: &mut Request<Bytes>) -> Result<(), Error>
     Ok(())
 }
 
-/// Changes a request into the one that a redirect asks for.
+/// Changes a request into the request that a redirect asks for.
 fn redirect(request: &mut Request<Bytes>, status: u16, location: &str) -> Result<(), Error> {
     let from = Url::parse(&request.uri().to_string()).map_err(|_| Error::Url)?;
     let to = from.join(location).map_err(|_| Error::Url)?;
@@ -64,6 +65,7 @@ fn redirect(request: &mut Request<Bytes>, status: u16, location: &str) -> Result
             request.headers_mut().remove(name);
         }
     }
+    // 301, 302 and 303 turn the request into a GET. 307 and 308 keep the method and the body.
     if status <= 303 && request.method() != Method::HEAD {
         *request.method_mut() = Method::GET;
         request.body_mut().clear();
@@ -80,6 +82,8 @@ mod tests {
 
     #[test]
     fn the_body_follows_the_status_and_the_password_stays_with_its_server() {
+        // The expected text is either the error, or the next request's method, URL, body length and `Authorization`
+        // header (`-` for none). `am86QA==` is `jo:@` in base64.
         for (scheme, status, location, expected) in [
             ("https", 307, "y z#part", "POST https://a.example/d/y%20z 4 Basic am86QA=="),
             ("https", 302, "https://A.example:443/?q", "GET https://a.example/?q 0 Basic am86QA=="),

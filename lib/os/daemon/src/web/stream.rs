@@ -1,4 +1,4 @@
-//! The byte streams below HTTP.
+//! The byte streams that HTTP runs on: a trait for any connection, and a wrapper that tolerates abrupt TLS closes.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
