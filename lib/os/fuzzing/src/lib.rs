@@ -1,7 +1,7 @@
 //! Fuzz targets that are also unit tests.
 //!
-//! Owns the two ways to run a target: on a fixed series of mutations under `cargo test`, and guided by coverage under
-//! `cargo fuzzer`. Must never be linked into the product. Start reading at [`check`].
+//! A target can run in two ways: on a fixed series of mutations under `cargo test`, and guided by coverage under
+//! `cargo fuzzer`. This crate must never be linked into the product. Start reading at [`check`].
 
 #[cfg(fuzzing_libfuzzer)]
 mod libfuzzer;
@@ -45,7 +45,8 @@ fn run(rounds: usize, seeds: &[&[u8]], target: &mut dyn FnMut(&[u8]) -> bool) {
     let mut random = Random(0x5eed);
     for seed in seeds.iter().cycle().take(rounds) {
         let mut input = seed.to_vec();
-        // Most mutations shift bytes, which a binary format rejects at its first length field.
+        // `mutate` usually shifts bytes, which a binary format rejects at its first length field. Half of the rounds
+        // therefore only overwrite bytes in place.
         if random.below(2) == 0 {
             random.overwrite(&mut input);
         } else {

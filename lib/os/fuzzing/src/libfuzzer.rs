@@ -1,4 +1,4 @@
-//! Hands a target to libFuzzer. `.cargo/fuzzer.toml` has the compiler's flags and the fuzzer's.
+//! Hands a target to libFuzzer. `.cargo/fuzzer.toml` has the flags for the compiler and for the fuzzer.
 
 use std::panic::AssertUnwindSafe;
 use std::path::Path;

@@ -1,6 +1,6 @@
 //! Seeded pseudo-random numbers, for reproducible failures.
 
-/// State of a SplitMix64 generator.
+/// A SplitMix64 generator. The constants in [`Self::next_u64`] are those of its reference implementation.
 #[derive(Debug)]
 pub struct Random(pub u64);
 
@@ -32,8 +32,8 @@ impl Random {
         }
     }
 
-    /// Applies one to five mutations: changes a bit or byte, deletes, duplicates or moves a slice, or inserts a token
-    /// that trips parsers. The result is never empty.
+    /// Applies one to five mutations: changes a bit or byte, deletes or duplicates a slice, truncates, or inserts a
+    /// token that parsers often mishandle. The result is never empty.
     pub fn mutate(&mut self, bytes: &mut Vec<u8>) {
         const DICTIONARY: [&[u8]; 15] = [
             b"[[[[[[[[",
