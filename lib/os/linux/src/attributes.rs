@@ -6,7 +6,7 @@ use std::fs::File;
 use std::os::fd::AsRawFd;
 use std::path::Path;
 
-/// The flag of this name in linux/fs.h.
+/// The immutable flag, from linux/fs.h.
 const FS_IMMUTABLE_FL: libc::c_int = 0x10;
 
 /// Clears the immutable flag, which efivarfs sets on every variable that it does not know.

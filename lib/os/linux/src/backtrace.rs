@@ -1,7 +1,8 @@
 //! Backtraces of panics in programs without symbols.
 //!
 //! Symbols would make a program a third larger, and without them the standard library prints only `<unknown>` and
-//! addresses that differ in each process. These backtraces have the addresses of the ELF file, which `addr2line` takes.
+//! addresses that differ in each process. This module prints addresses relative to the ELF file instead, which
+//! `addr2line` can resolve.
 #![allow(unsafe_code)]
 
 use std::collections::BTreeMap;
@@ -34,7 +35,7 @@ pub fn log_on_panic(program: &'static str) {
     }));
 }
 
-/// The time of the last backtrace for each source location. A program has finitely many, so the map is bounded.
+/// The time of the last backtrace for each source location. The number of locations is fixed, so the map is bounded.
 #[derive(Default)]
 struct RateLimiter(BTreeMap<String, Instant>);
 
@@ -48,18 +49,19 @@ impl RateLimiter {
     }
 }
 
-/// Returns the call instructions on this thread's stack, except those in shared libraries.
+/// Returns the ELF addresses of the calls on this thread's stack, leaving out calls in shared libraries.
 fn calls() -> Vec<usize> {
     let mut frames = [std::ptr::null_mut(); MAX_FRAMES];
     // SAFETY: the array has room for that many addresses.
     let count = unsafe { libc::backtrace(frames.as_mut_ptr(), MAX_FRAMES as c_int) };
     let program = program_range();
-    // A return address lies after its call, so it may belong to the next line or even the next function.
+    // A return address lies after its call, so it may belong to the next line or even the next function. Subtracting 1
+    // gives an address within the call instruction.
     let calls = frames.iter().take(count as usize).map(|frame| frame.addr().wrapping_sub(1));
     calls.filter(|call| program.contains(call)).map(|call| call - program.start).collect()
 }
 
-/// Returns the memory from address 0 of the program's ELF file to the end of its last segment.
+/// Returns the address range at which the program is loaded, from its base address to the end of its last segment.
 fn program_range() -> Range<usize> {
     unsafe extern "C" fn first(object: *mut libc::dl_phdr_info, _: usize, range: *mut c_void) -> c_int {
         // SAFETY: the C library passes a valid object with that many segments, and the pointer that it was given below.

@@ -7,6 +7,7 @@ use std::io::{Seek, SeekFrom};
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
+// The ioctl numbers from linux/fs.h.
 const BLKRRPART: libc::Ioctl = 0x125F;
 const BLKDISCARD: libc::Ioctl = 0x1277;
 
@@ -67,7 +68,7 @@ impl Disk {
     }
 }
 
-/// Lists the disks in `sys_block`, which is normally /sys/block, by name.
+/// Lists the disks in `sys_block`, which is normally /sys/block, sorted by name.
 pub fn disks(sys_block: &Path) -> Vec<Disk> {
     let entries = std::fs::read_dir(sys_block).into_iter().flatten().flatten();
     let mut disks: Vec<Disk> = entries.filter_map(|entry| Disk::read(&entry.path())).collect();
@@ -90,7 +91,7 @@ pub fn reread_partitions(disk: &Disk, file: &File) -> Result<()> {
 /// Tells the device that its contents from byte `start` to the end are no longer needed (BLKDISCARD).
 ///
 /// # Errors
-/// The device cannot be opened for writing or cannot discard (EOPNOTSUPP), or `start` is not at a sector (EINVAL).
+/// The device cannot be opened for writing or cannot discard (EOPNOTSUPP), or `start` is not sector-aligned (EINVAL).
 pub fn discard(device: &str, start: u64) -> Result<()> {
     let failed = |error| Error::new("open", device, error);
     let mut file = File::options().write(true).open(device).map_err(failed)?;
@@ -113,7 +114,7 @@ fn device(sysfs: &Path) -> Option<String> {
     Some(format!("/dev/{}", sysfs.file_name()?.to_str()?.replace('!', "/")))
 }
 
-/// Sysfs counts in units of 512 bytes, whatever the sector size.
+/// Returns the size of a disk or partition in bytes. Sysfs counts in units of 512 bytes, whatever the sector size.
 fn size(sysfs: &Path) -> Option<u64> {
     number(sysfs, "size")?.checked_mul(512)
 }

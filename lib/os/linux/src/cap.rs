@@ -40,6 +40,7 @@ pub fn restrict_to(mask: u64) -> std::io::Result<()> {
             return Err(error);
         }
     }
+    // The PID 0 means the calling thread.
     let mut header = Header { version: VERSION_3, pid: 0 };
     let mut own = [Data::default(); 2];
     // SAFETY: header and data have the kernel's version 3 layout (two data blocks) and outlive the call.

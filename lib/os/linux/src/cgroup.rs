@@ -26,7 +26,7 @@ impl Cgroup {
         &self.0
     }
 
-    /// Returns the file to which a process is written to move it into the group.
+    /// Returns the file to which a PID is written to move that process into the group.
     pub fn procs_file(&self) -> PathBuf {
         self.0.join("cgroup.procs")
     }
@@ -39,7 +39,7 @@ impl Cgroup {
         std::fs::create_dir_all(&self.0).map_err(|e| Error::at("mkdir", &self.0, e))
     }
 
-    /// Enables controllers for child groups. Skips those that this group does not have.
+    /// Enables controllers for child groups. Skips controllers that are not available in this group.
     ///
     /// # Errors
     /// ENOENT if the group does not exist, EBUSY if it has processes of its own and is not the root. The controllers

@@ -31,7 +31,7 @@ pub struct Correction {
     pub leap: Option<Leap>,
 }
 
-/// Moves the system clock by this offset at once. The kernel then considers it unsynchronized.
+/// Moves the system clock by this offset at once. The kernel then considers the clock unsynchronized.
 ///
 /// # Errors
 /// EPERM without CAP_SYS_TIME, EINVAL if the new time is out of the kernel's range.
@@ -58,6 +58,7 @@ pub fn discipline(correction: &Correction) -> Result<()> {
             None => libc::STA_PLL,
         };
         timex.offset = correction.offset_nanos;
+        // The loop's time constant is a power of two: the kernel expects a measurement every 2^(constant + 4) seconds.
         timex.constant = i64::from(correction.interval.as_secs().max(1).ilog2().saturating_sub(4));
         timex.maxerror = i64::try_from(correction.error.as_micros()).unwrap_or(i64::MAX);
         timex.esterror = timex.maxerror;
@@ -68,9 +69,9 @@ pub fn discipline(correction: &Correction) -> Result<()> {
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Accuracy {
     pub is_synchronized: bool,
-    /// What remains to be slewed.
+    /// The part of the last correction that the kernel has not applied yet.
     pub offset_seconds: f64,
-    /// Grows between corrections, up to 16 seconds.
+    /// The kernel's bound on the clock's error. It grows between corrections, up to 16 seconds.
     pub max_error_seconds: f64,
 }
 
@@ -80,6 +81,8 @@ pub struct Accuracy {
 /// A seccomp filter forbids the call.
 pub fn accuracy() -> Result<Accuracy> {
     let (state, timex) = adjtimex(|_| {})?;
+    // The offset is in nanoseconds with `STA_NANO`, and otherwise in microseconds. `maxerror` is always in
+    // microseconds.
     let unit = if timex.status & libc::STA_NANO == 0 { 1e6 } else { 1e9 };
     Ok(Accuracy {
         is_synchronized: state != libc::TIME_ERROR,

@@ -105,6 +105,7 @@ impl Request {
     fn new(name: &str) -> Result<Request> {
         // SAFETY: the structure is plain integers and byte arrays, for which all zero bytes are a valid value.
         let mut request: Request = unsafe { std::mem::zeroed() };
+        // The version of the ioctl interface that all current kernels implement.
         request.version = [4, 0, 0];
         request.data_size = size_of::<Request>() as u32;
         request.data_start = std::mem::offset_of!(Request, sector_start) as u32;
@@ -125,7 +126,7 @@ impl Request {
     }
 }
 
-/// Copies `text` into a zeroed field, leaving space for the terminating NUL. `name` is the mapping's, for the error.
+/// Copies `text` into a zeroed field, leaving space for the terminating NUL. `name` names the mapping in an error.
 fn fill(field: &mut [u8], text: &str, name: &str) -> Result<()> {
     if text.len() >= field.len() {
         return Err(Error::new("map", name, Errno::E2BIG));
@@ -142,12 +143,14 @@ mod tests {
     #[test]
     fn a_request_has_the_layout_of_the_kernels_header() {
         let offsets = [offset_of!(Request, dev), offset_of!(Request, sector_start), offset_of!(Request, parameters)];
+        // struct dm_ioctl has 312 bytes, and struct dm_target_spec has 40.
         assert_eq!(offsets, [40, 312, 352]);
+        // Bits 16 to 29 of an ioctl number hold the size of its argument.
         assert_eq!((TABLE_LOAD.1 >> 16) & 0x3FFF, 312);
     }
 
     #[test]
-    fn a_name_without_room_for_its_end_is_refused() {
+    fn a_name_without_room_for_the_nul_is_refused() {
         assert!(Request::new(&"n".repeat(127)).is_ok());
         assert!(Request::new(&"n".repeat(128)).is_err_and(|error| error.is(Errno::E2BIG)));
     }

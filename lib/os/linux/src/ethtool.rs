@@ -57,6 +57,7 @@ pub fn firmware(interface: &str) -> Result<String> {
 /// ENODEV if there is no such interface, EPERM without `CAP_NET_ADMIN`, or an error of the driver.
 pub fn arm_wake_on_lan(interface: &str) -> Result<bool> {
     let mut info = wake_on_lan(interface)?;
+    // Change the settings only if the mode is supported and not yet enabled.
     if info.supported & !info.enabled & WAKE_MAGIC != 0 {
         info.command = ETHTOOL_SWOL;
         info.enabled |= WAKE_MAGIC;
@@ -76,6 +77,8 @@ fn wake_on_lan(interface: &str) -> Result<WolInfo> {
     }
 }
 
+/// Issues the SIOCETHTOOL ioctl. `op` names the command in an error.
+///
 /// # Safety
 /// `data` must begin with a command, and be the whole structure that this command reads and writes.
 unsafe fn ioctl<T>(op: &'static str, interface: &str, data: &mut T) -> Result<()> {
@@ -103,6 +106,7 @@ mod tests {
 
     #[test]
     fn the_kernel_finds_an_interface_by_its_name() {
+        // The loopback interface exists, but has no driver information.
         for (interface, expected) in [("lo", Errno::EOPNOTSUPP), ("absent0", Errno::ENODEV)] {
             assert!(firmware(interface).unwrap_err().is(expected), "{interface}");
         }

@@ -7,6 +7,7 @@ use std::fs::File;
 use std::os::fd::AsRawFd;
 use std::path::Path;
 
+// The ioctl numbers and flags from linux/fs.h, linux/fiemap.h, linux/ext4.h and xfs_fs.h.
 const FIFREEZE: libc::Ioctl = 0xC004_5877;
 const FITHAW: libc::Ioctl = 0xC004_5878;
 const FS_IOC_FIEMAP: libc::Ioctl = 0xC020_660B;
@@ -57,14 +58,14 @@ struct XfsGrowth {
     inode_percent: u32,
 }
 
-/// A range of a file that has blocks, in bytes.
+/// A byte range of a file for which blocks are allocated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Extent {
     pub offset: u64,
     pub length: u64,
     /// The blocks are allocated but not written. They read as zeros, unless the page cache has newer data.
     pub is_unwritten: bool,
-    /// Another file has the same blocks, so that a write needs new ones.
+    /// The blocks are shared with another file, so a write has to allocate new blocks.
     pub is_shared: bool,
 }
 
@@ -131,7 +132,7 @@ pub fn reflink(from: &File, to: &File) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Returns the next extents that end after `offset`, in ascending order and at most 256. An empty list means the end.
+/// Returns up to 256 extents that end after `offset`, in ascending order. An empty list means that there are no more.
 ///
 /// # Errors
 /// EOPNOTSUPP if the file system does not support FIEMAP.

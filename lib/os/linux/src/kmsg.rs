@@ -28,7 +28,8 @@ impl Kmsg {
         OpenOptions::new().write(true).open(path).map(Kmsg).map_err(|e| crate::Error::at("open", path, e))
     }
 
-    /// Writes a line, of which the kernel keeps about 1 KB. Errors are ignored, since there is nowhere to report them.
+    /// Writes a line, cut to 900 characters because the kernel limits a record to about 1 KB. Errors are ignored, since
+    /// there is nowhere to report them.
     pub fn line(&mut self, level: Level, tag: &str, text: &str) {
         let text: String = text.chars().take(900).collect();
         let _ = self.0.write_all(format!("<{}>{tag}: {text}\n", level as u8).as_bytes());

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 const CONTROL: &str = "/dev/loop-control";
 const SYS_BLOCK: &str = "/sys/block";
+// The ioctl numbers and flags from linux/loop.h.
 const LOOP_CLR_FD: libc::Ioctl = 0x4C01;
 const LOOP_GET_STATUS64: libc::Ioctl = 0x4C05;
 const LOOP_SET_CAPACITY: libc::Ioctl = 0x4C07;
@@ -82,11 +83,11 @@ pub struct Status {
 }
 
 /// Attaches `backing` read-only to a free loop device. `direct` bypasses the loop driver's page cache, so that an image
-/// is cached only once. The file system of `backing` must support it.
+/// is cached only once. The file system of `backing` must support direct I/O.
 ///
 /// # Errors
-/// `backing` or /dev/loop-control cannot be opened, or the driver refuses the file. EBUSY if others took the free
-/// device 16 times in a row.
+/// `backing` or /dev/loop-control cannot be opened, or the driver refuses the file. EBUSY if other processes took the
+/// free device 16 times in a row.
 pub fn attach_read_only(backing: &Path, direct: bool) -> Result<LoopDevice> {
     let options = Options { read_only: true, autoclear: true, direct, sector_size: 0 };
     // Another process may take or remove the free device between the two calls.
@@ -134,7 +135,8 @@ pub fn numbers() -> Vec<u32> {
     numbers
 }
 
-/// Returns the path of a device's backing file in the mount namespace that attached it, or `None` if it has none.
+/// Returns the path of a device's backing file in the mount namespace that attached it, or `None` if the device is not
+/// attached.
 pub fn backing_file(number: u32) -> Option<PathBuf> {
     let line = std::fs::read(format!("{SYS_BLOCK}/loop{number}/loop/backing_file")).ok()?;
     Some(OsStr::from_bytes(line.strip_suffix(b"\n")?).into())
@@ -152,7 +154,7 @@ pub fn attached() -> Vec<(PathBuf, PathBuf)> {
 pub fn status(device: &Path) -> Result<Option<Status>> {
     // SAFETY: the structure is plain integers and byte arrays, for which all zero bytes are a valid value.
     let mut info: LoopInfo64 = unsafe { std::mem::zeroed() };
-    let read = open(device, false).and_then(|file| {
+    let read = open(device, READ_ONLY).and_then(|file| {
         // SAFETY: the kernel writes one struct loop_info64 to `info`, which outlives the call.
         Errno::result(unsafe { libc::ioctl(file.as_raw_fd(), LOOP_GET_STATUS64, &raw mut info) })
             .map_err(|e| Error::at("LOOP_GET_STATUS64", device, e))
@@ -169,7 +171,7 @@ pub fn status(device: &Path) -> Result<Option<Status>> {
     }
 }
 
-/// Detaches a device from its backing file. If the device is in use, the kernel does so when it is last closed. It is
+/// Detaches a device from its backing file. If the device is in use, the kernel detaches it on the last close. It is
 /// not an error if the device is not attached.
 ///
 /// # Errors
@@ -198,7 +200,7 @@ pub fn forbid_discard(number: u32) -> Result<()> {
 /// Creates the device with this number.
 ///
 /// # Errors
-/// EEXIST if there is one.
+/// EEXIST if the device exists already.
 pub fn add(number: u32) -> Result<()> {
     control("LOOP_CTL_ADD", LOOP_CTL_ADD, number).map(drop)
 }
@@ -206,7 +208,7 @@ pub fn add(number: u32) -> Result<()> {
 /// Removes the device with this number.
 ///
 /// # Errors
-/// EBUSY if it is attached or open, ENODEV if there is none.
+/// EBUSY if it is attached or open, ENODEV if it does not exist.
 pub fn remove(number: u32) -> Result<()> {
     control("LOOP_CTL_REMOVE", LOOP_CTL_REMOVE, number).map(drop)
 }
@@ -217,7 +219,7 @@ fn is_absent(error: &Error) -> bool {
 
 /// Issues an ioctl on /dev/loop-control, and returns the device number that it yields.
 fn control(name: &'static str, request: libc::Ioctl, number: u32) -> Result<u32> {
-    let control = open(Path::new(CONTROL), true)?;
+    let control = open(Path::new(CONTROL), READ_WRITE)?;
     // SAFETY: the requests of this device take a number by value, or nothing.
     let result = unsafe { libc::ioctl(control.as_raw_fd(), request, libc::c_ulong::from(number)) };
     Errno::result(result).map(i32::cast_unsigned).map_err(|e| Error::new(name, CONTROL, e))
@@ -225,12 +227,16 @@ fn control(name: &'static str, request: libc::Ioctl, number: u32) -> Result<u32>
 
 /// Issues an ioctl without an argument on a loop device.
 fn request(device: &Path, name: &'static str, request: libc::Ioctl) -> Result<()> {
-    let file = open(device, false)?;
+    let file = open(device, READ_ONLY)?;
     // SAFETY: the requests that are passed here take no argument.
     Errno::result(unsafe { libc::ioctl(file.as_raw_fd(), request, 0) })
         .map(drop)
         .map_err(|e| Error::at(name, device, e))
 }
+
+// The values for the `write` argument of `open`.
+const READ_ONLY: bool = false;
+const READ_WRITE: bool = true;
 
 fn open(path: &Path, write: bool) -> Result<File> {
     OpenOptions::new().read(true).write(write).open(path).map_err(|e| Error::at("open", path, e))

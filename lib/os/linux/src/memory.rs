@@ -13,7 +13,7 @@ pub struct Resident {
     pub pss: u64,
     /// Pages that are not shared, which are freed when the process exits.
     pub private: u64,
-    /// Pages without a file behind them, such as heap and stacks. Unlike code, the kernel cannot drop them.
+    /// Pages without a file behind them, such as heap and stacks. The kernel cannot drop and reread these pages.
     pub anonymous: u64,
 }
 
@@ -35,7 +35,7 @@ pub fn resident(pid: i32) -> Result<Resident> {
     Ok(parse_rollup(&text))
 }
 
-/// Parses lines such as `Private_Dirty:   1234 kB`. The first line is the address range.
+/// Parses lines such as `Private_Dirty:   1234 kB`. The first line, which has the address range, is ignored.
 fn parse_rollup(text: &str) -> Resident {
     let sum = |names: &[&str]| -> u64 {
         let lines = text.lines().filter_map(|line| line.split_once(':')).filter(|(name, _)| names.contains(name));

@@ -51,7 +51,8 @@ pub fn bind(from: &Path, to: &Path) -> Result<()> {
         .map_err(|e| Error::at("bind mount", to, e))
 }
 
-/// The flags that belong to one mount and not to its file system, each with its `MOUNT_ATTR_` in linux/mount.h.
+/// The flags that belong to one mount and not to its file system, each with the value of the matching `MOUNT_ATTR_*`
+/// constant in linux/mount.h.
 const ATTRIBUTES: [(MsFlags, u64); 8] = [
     (MsFlags::MS_RDONLY, 0x1),
     (MsFlags::MS_NOSUID, 0x2),
@@ -75,7 +76,8 @@ pub fn bind_with(from: &Path, to: &Path, flags: MsFlags) -> Result<()> {
     const MOUNT_ATTR_ATIME: u64 = 0x70;
     let set = ATTRIBUTES.iter().filter(|(flag, _)| flags.contains(*flag)).fold(0, |all, (_, bit)| all | bit);
     let has_atime = flags.intersects(MsFlags::MS_RELATIME | MsFlags::MS_NOATIME | MsFlags::MS_STRICTATIME);
-    // The layout of struct mount_attr.
+    // struct mount_attr: the attributes to set, the attributes to clear, the propagation, and a user namespace. To
+    // change the atime mode, the kernel requires all atime bits to be cleared.
     let attributes: [u64; 4] = [set, if has_atime { MOUNT_ATTR_ATIME } else { 0 }, 0, 0];
     let cwd = libc::AT_FDCWD;
     let empty = c"".as_ptr();
@@ -91,6 +93,7 @@ pub fn bind_with(from: &Path, to: &Path, flags: MsFlags) -> Result<()> {
             Errno::result(libc::syscall(libc::SYS_move_mount, fd, empty, cwd, to.as_ptr(), MOVE_MOUNT_F_EMPTY_PATH))
         }
     };
+    // Each conversion to a C string adds a level of `Result`.
     let result = from.with_nix_path(|from| to.with_nix_path(|to| bind(from, to))).flatten().flatten();
     result.map(drop).map_err(|e| Error::at("bind mount", to, e))
 }
@@ -123,8 +126,8 @@ pub fn unmount(target: &Path, detach: bool) -> Result<()> {
 }
 
 /// Changes the root from the initramfs to `new_root`. The initramfs has no parent mount, so pivot_root(2) does not
-/// work: the new root is moved over it and entered with chroot(2). It is a regular mount, so later calls of
-/// pivot_root(2), for example by runc, succeed.
+/// work: the new root is moved over the initramfs and entered with chroot(2). The new root is a regular mount, so later
+/// calls of pivot_root(2), for example by runc, succeed.
 ///
 /// # Errors
 /// EINVAL if `new_root` is not a mount point or its parent mount is shared. Earlier steps are not undone.
@@ -146,7 +149,8 @@ pub fn pivot_into(new_root: &Path) -> Result<()> {
     nix::unistd::chdir(new_root).map_err(|e| Error::at("chdir", new_root, e))?;
     // pivot_root(".", ".") stacks the old root under the new one, so no directory is needed for it.
     nix::unistd::pivot_root(".", ".").map_err(|e| Error::at("pivot_root", new_root, e))?;
-    unmount(Path::new("."), true)?;
+    let detach = true;
+    unmount(Path::new("."), detach)?;
     nix::unistd::chdir("/").map_err(|e| Error::new("chdir", "/", e))
 }
 
@@ -182,6 +186,8 @@ pub fn is_mount_point(target: &Path) -> Result<bool> {
 /// Parses one line of mountinfo. It takes bytes, because a pod with mount propagation can add a path that is not UTF-8.
 fn parse_mountinfo(line: &[u8]) -> Option<Mounted> {
     let mut fields = line.split(|byte| *byte == b' ');
+    // A line starts with the mount ID, the parent's ID, the device number, the root and the mount point. After a
+    // variable number of fields come `-`, the file system type and the source.
     let (root, target) = (fields.nth(3)?, fields.next()?);
     fields.find(|field| matches!(field, [b'-']))?;
     Some(Mounted {
@@ -200,6 +206,7 @@ fn unescape(bytes: &[u8]) -> Vec<u8> {
         match leading_escape(&bytes[i..]) {
             Some(byte) => {
                 out.push(byte);
+                // An escape is a backslash and three digits.
                 i += 4;
             }
             None => {

@@ -9,8 +9,8 @@ use std::path::Path;
 
 /// Runs `f` in the network namespace at `path`, on a new thread, and returns its result.
 ///
-/// Namespaces belong to threads, so the caller's threads stay in theirs. Sockets that `f` opens and returns remain in
-/// the namespace at `path`. Mounts, including /sys, remain the caller's.
+/// Only the new thread enters the namespace, so the caller's threads are not affected. Sockets that `f` opens and
+/// returns remain in the namespace at `path`. Mounts, including /sys, remain the caller's.
 ///
 /// # Errors
 /// ENOENT if `path` is missing. From setns(2), EINVAL if it is not a network namespace and EPERM without CAP_SYS_ADMIN.
@@ -42,12 +42,13 @@ pub fn create(path: &Path) -> Result<()> {
     made
 }
 
-/// Removes a namespace that [`create`] made. The kernel frees it with its last process and socket.
+/// Removes a namespace that [`create`] made. The kernel frees the namespace once no process or socket uses it.
 ///
 /// # Errors
 /// ENOENT if `path` is missing. A file with nothing mounted on it is removed too.
 pub fn remove(path: &Path) -> Result<()> {
-    mount::unmount(path, true).or_else(|e| if e.is(Errno::EINVAL) { Ok(()) } else { Err(e) })?;
+    let detach = true;
+    mount::unmount(path, detach).or_else(|e| if e.is(Errno::EINVAL) { Ok(()) } else { Err(e) })?;
     std::fs::remove_file(path).map_err(|e| Error::at("remove", path, e))
 }
 

@@ -1,4 +1,4 @@
-//! Mounts NFS exports without mount.nfs(8), by resolving the server's name and negotiating the version itself.
+//! Mounts NFS exports without mount.nfs(8), so this module resolves the server's name and negotiates the version.
 //!
 //! Nodes have no rpc.statd, which NFSv3 needs for locking, so NFSv3 is rejected without the option `nolock`.
 
@@ -99,6 +99,7 @@ impl Share {
 /// NFSv3 was requested without `nolock`.
 fn attempts(options: &[String], address: IpAddr, own: IpAddr) -> Result<Vec<String>, NfsError> {
     let value = |name: &str| options.iter().find_map(|option| option.strip_prefix(name)?.strip_prefix('='));
+    // The version can be written as `nfsvers=4.1`, `vers=4.1` or `v4.1`.
     let version = value("nfsvers").or(value("vers")).or_else(|| {
         options.iter().find_map(|option| option.strip_prefix('v').filter(|rest| rest.starts_with(['2', '3', '4'])))
     });
@@ -110,6 +111,7 @@ fn attempts(options: &[String], address: IpAddr, own: IpAddr) -> Result<Vec<Stri
         }
         return Ok(vec![given.join(",")]);
     }
+    // An NFSv4 server calls back to this address.
     given.push(format!("clientaddr={own}"));
     let given = given.join(",");
     Ok(match version {
@@ -122,6 +124,7 @@ fn attempts(options: &[String], address: IpAddr, own: IpAddr) -> Result<Vec<Stri
 fn own_address(server: IpAddr) -> std::io::Result<IpAddr> {
     let any = if server.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
     let socket = UdpSocket::bind(any)?;
+    // Connecting a UDP socket sends nothing, but makes the kernel choose the source address.
     socket.connect((server, PORT))?;
     Ok(socket.local_addr()?.ip())
 }

@@ -19,29 +19,37 @@ pub enum FrameFilter {
     Type(u16),
 }
 
-/// A classic BPF program that accepts only neighbour solicitations.
+// The opcodes of classic BPF. The loads take an offset into the frame.
+const LOAD_U16: u16 = 0x28;
+const LOAD_U8: u16 = 0x30;
+const JUMP_IF_EQUAL: u16 = 0x15;
+const RETURN: u16 = 0x06;
+
+/// A classic BPF program that accepts only neighbour solicitations. Each failed comparison skips to the last
+/// instruction, which drops the frame.
 const SOLICITATIONS: [libc::sock_filter; 8] = [
     // The Ethernet type is IPv6,
-    filter(0x28, 0, 0, 12),
-    filter(0x15, 0, 5, 0x86dd),
+    filter(LOAD_U16, 0, 0, 12),
+    filter(JUMP_IF_EQUAL, 0, 5, 0x86dd),
     // the next header is ICMPv6,
-    filter(0x30, 0, 0, 20),
-    filter(0x15, 0, 3, 58),
-    // and the ICMPv6 type is 135.
-    filter(0x30, 0, 0, 54),
-    filter(0x15, 0, 1, 135),
-    // Accept the whole frame, or drop it.
-    filter(0x06, 0, 0, 0x40000),
-    filter(0x06, 0, 0, 0),
+    filter(LOAD_U8, 0, 0, 20),
+    filter(JUMP_IF_EQUAL, 0, 3, 58),
+    // and the ICMPv6 type is 135, a neighbour solicitation.
+    filter(LOAD_U8, 0, 0, 54),
+    filter(JUMP_IF_EQUAL, 0, 1, 135),
+    // The result is the number of bytes to keep: the whole frame, or none.
+    filter(RETURN, 0, 0, 0x40000),
+    filter(RETURN, 0, 0, 0),
 ];
 
+/// Builds an instruction with the operand `k`. A jump skips `jt` instructions if its test is true, and otherwise `jf`.
 const fn filter(code: u16, jt: u8, jf: u8, k: u32) -> libc::sock_filter {
     libc::sock_filter { code, jt, jf, k }
 }
 
 /// Opens a socket on the interface with this index. A read returns one frame, a write sends one, and neither blocks.
 ///
-/// Opening it for neighbour solicitations waits for the kernel's RTNL lock, and so does closing it.
+/// Opening and closing a socket for neighbour solicitations both wait for the kernel's RTNL lock.
 ///
 /// # Errors
 /// EPERM without CAP_NET_RAW, ENODEV if there is no such interface.
@@ -83,8 +91,8 @@ fn bind(socket: &OwnedFd, index: i32, protocol: i32) -> std::io::Result<()> {
     if result < 0 { Err(IoError::last_os_error()) } else { Ok(()) }
 }
 
-/// Receives all multicast frames. Each address has its own group for solicitations, and the interface would drop those
-/// of other machines' addresses.
+/// Receives all multicast frames. Solicitations go to a multicast group that depends on the target address, and the
+/// interface would otherwise drop the solicitations for addresses that it does not have.
 fn enable_allmulti(socket: &OwnedFd, index: i32) -> std::io::Result<()> {
     // SAFETY: packet_mreq is plain numbers, for which zeros are valid.
     let mut request: libc::packet_mreq = unsafe { std::mem::zeroed() };
@@ -116,11 +124,12 @@ mod tests {
     #[ignore = "needs root"]
     fn socket_receives_only_its_protocol() {
         assert!(nix::unistd::geteuid().is_root(), "this test needs root");
-        // The loopback interface, which is the first of every network namespace.
+        // The loopback interface has the index 1 in every network namespace. 0x88b5 is an experimental Ethernet type.
         let [mut arp, mut ndp, mut own] =
             [FrameFilter::Arp, FrameFilter::NeighbourSolicitations, FrameFilter::Type(0x88b5)]
                 .map(|frames| std::fs::File::from(open(1, frames).unwrap()));
         let mut frame = [0; 60];
+        // Bytes 12 and 13 are the Ethernet type, here ARP.
         frame[12..14].copy_from_slice(&[0x08, 0x06]);
         arp.write_all(&frame).expect("the loopback interface is up");
         let mut buffer = [0; 100];
@@ -130,6 +139,7 @@ mod tests {
         frame[12..14].copy_from_slice(&[0x88, 0xb5]);
         own.write_all(&frame).unwrap();
         assert_eq!(own.read(&mut buffer).unwrap(), 60);
+        // Set only the three fields that `SOLICITATIONS` checks.
         let mut solicitation = [0; 86];
         solicitation[12..14].copy_from_slice(&[0x86, 0xdd]);
         (solicitation[20], solicitation[54]) = (58, 135);

@@ -33,7 +33,7 @@ impl PathFd {
         file.map(PathFd).map_err(|e| Error::at("open", path, e))
     }
 
-    /// Opens a path below this directory. Links are followed as long as they stay below it (openat2(2),
+    /// Opens a path below this directory. Links are followed as long as they stay below the directory (openat2(2),
     /// RESOLVE_BENEATH).
     ///
     /// # Errors
@@ -43,10 +43,11 @@ impl PathFd {
         self.resolve(path, OFlag::empty(), ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_MAGICLINKS)
     }
 
-    /// Opens a path below this directory without following links: the last part may be a link and is opened as such.
+    /// Opens a path below this directory without following links: if the last component is a link, the link itself is
+    /// opened.
     ///
     /// # Errors
-    /// ELOOP if any other part is a link, or as for [`PathFd::beneath`].
+    /// ELOOP if any other component is a link, or as for [`PathFd::beneath`].
     pub fn entry(&self, path: &Path) -> Result<PathFd> {
         self.resolve(path, OFlag::O_NOFOLLOW, ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS)
     }
@@ -59,15 +60,16 @@ impl PathFd {
     /// Creates a directory with exactly this mode, or opens the existing one without changing its mode.
     ///
     /// # Errors
-    /// Those of mkdirat(2) except EEXIST, and those of [`PathFd::entry`]. A file or link of this name is not an error:
-    /// it is returned, so the caller must check the type.
+    /// The errors of mkdirat(2) except EEXIST, and the errors of [`PathFd::entry`]. A file or link of this name is not
+    /// an error: it is returned, so the caller must check the type.
     pub fn create_dir(&self, name: &Path, mode: u32) -> Result<PathFd> {
         match mkdirat(&self.0, name, Mode::from_bits_truncate(mode)) {
             Err(Errno::EEXIST) => self.entry(name),
             made => {
                 made.map_err(|e| Error::at("mkdir", name, e))?;
                 let dir = self.entry(name)?;
-                // Undo the umask. The name may refer to another directory by now, but not to one outside this one.
+                // Undo the umask. Another process may have replaced the new directory, but the name cannot lead outside
+                // `self`.
                 if dir.metadata()?.is_dir() {
                     dir.set_mode(mode)?;
                 }
@@ -84,7 +86,7 @@ impl PathFd {
         self.0.metadata().map_err(|e| self.failed("stat", e))
     }
 
-    /// Sets the permission bits. Links have none.
+    /// Sets the permission bits. Symbolic links have no permission bits.
     ///
     /// # Errors
     /// EPERM for another user's file without CAP_FOWNER, EROFS on a read-only mount, ENOENT if /proc is not mounted.
@@ -134,6 +136,7 @@ mod tests {
         symlink("/etc", base.join("out")).unwrap();
         symlink("in", base.join("inner")).unwrap();
         let root = PathFd::open(&base).unwrap();
+        // Each row has a path, and the errors that `beneath` and `entry` return for it.
         for (path, beneath, entry) in [
             ("in/deep", None, None),
             ("inner/deep", None, Some(Errno::ELOOP)),

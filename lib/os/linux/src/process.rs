@@ -41,9 +41,9 @@ pub struct Spawn {
     pub env: Vec<(OsString, OsString)>,
     /// The `cgroup.procs` file of the process's cgroup.
     pub cgroup_procs: Option<PathBuf>,
-    /// Standard output and error; /dev/null if there is none.
+    /// The destination of standard output and standard error. With `None`, both go to /dev/null.
     pub output: Option<OwnedFd>,
-    /// The capabilities to keep, as the kernel's bit mask; `None` keeps all. Implies no_new_privs and
+    /// The capabilities to keep, as the kernel's bit mask; `None` keeps all. A mask also enables no_new_privs and
     /// a seccomp filter against tracing, namespaces, BPF and the like.
     pub capabilities: Option<u64>,
     /// The out-of-memory score adjustment. Ignored without CAP_SYS_RESOURCE.
@@ -88,7 +88,7 @@ impl Spawn {
     ///
     /// # Errors
     /// The program cannot be executed (ENOENT, EACCES), the cgroup cannot be joined, or the confinement is refused. If
-    /// only the pidfd cannot be opened, the process runs nevertheless.
+    /// the error is from opening the pidfd, the process has already started and keeps running.
     pub fn start(mut self) -> Result<Child> {
         let program = self.argv.first().cloned().unwrap_or_default();
         let subject = program.to_string_lossy().into_owned();
@@ -131,6 +131,7 @@ fn prepare(
     oom: i32,
 ) -> std::io::Result<()> {
     if let Some(mut procs) = cgroup {
+        // The PID 0 stands for the process that writes.
         procs.write_all(b"0")?;
     }
     // SAFETY: setsid takes no arguments; sigprocmask and signal get valid pointers and numbers. PID 1 blocks signals
@@ -162,7 +163,7 @@ pub fn end_with_thread(command: &mut Command) {
     let parent = nix::unistd::getpid();
     let ask = move || -> std::io::Result<()> {
         nix::sys::prctl::set_pdeathsig(Signal::SIGKILL)?;
-        // A parent that has ended already sends no signal.
+        // If the parent exited before the call above, the signal would never come, so fail instead.
         if nix::unistd::getppid() == parent { Ok(()) } else { Err(nix::errno::Errno::ESRCH.into()) }
     };
     // SAFETY: between fork and exec, the closure only makes two system calls.
@@ -203,7 +204,7 @@ impl PidFd {
     /// Opens the pidfd of a process by its pid.
     ///
     /// # Errors
-    /// ESRCH from pidfd_open(2) if there is no such process. One that has exited but is not reaped yet still exists.
+    /// ESRCH from pidfd_open(2) if there is no such process. A process that has exited exists until it is reaped.
     pub fn open(pid: i32) -> Result<PidFd> {
         // SAFETY: pidfd_open takes a number and flags.
         let fd = unsafe { libc::syscall(libc::SYS_pidfd_open, pid, 0) };
@@ -260,8 +261,8 @@ fn wait_one(kind: libc::idtype_t, id: libc::id_t, flags: i32) -> Result<Option<E
     Ok(Some(if info.si_code == libc::CLD_EXITED { Exit::Code(status) } else { Exit::Signal(status) }))
 }
 
-/// Reaps children that nobody supervises, since PID 1 inherits all orphans. Returns their number. Children for which
-/// `supervised` is true are left to the owners of their pidfds.
+/// Reaps exited children that nobody supervises, such as the orphans that PID 1 inherits, and returns their number.
+/// Children for which `supervised` is true are left to the owners of their pidfds.
 pub fn reap_orphans(supervised: impl Fn(i32) -> bool) -> usize {
     let mut count = 0;
     loop {
@@ -274,8 +275,8 @@ pub fn reap_orphans(supervised: impl Fn(i32) -> bool) -> usize {
         }
         // SAFETY: as in `wait_one`.
         let pid = unsafe { info.si_pid() };
-        // The kernel always returns the same child first. If it is supervised, its owner reaps it by pidfd in the
-        // caller's next iteration, which then calls this function again.
+        // The kernel keeps returning the same child until that child is reaped, so a supervised child cannot be
+        // skipped. The caller reaps it by pidfd in its next iteration, and then calls this function again.
         if pid == 0 || supervised(pid) {
             return count;
         }
@@ -286,8 +287,8 @@ pub fn reap_orphans(supervised: impl Fn(i32) -> bool) -> usize {
     }
 }
 
-/// Tells whether this process has children, running or exited. All processes descend from PID 1, so there it tells
-/// whether any process is left.
+/// Tells whether this process has children, running or exited. All processes descend from PID 1, so in PID 1 this
+/// tells whether any other process is left.
 pub fn has_children() -> bool {
     wait_one(libc::P_ALL, 0, libc::WNOHANG | libc::WNOWAIT).is_ok()
 }
@@ -303,7 +304,7 @@ pub fn output_pipe() -> Result<(OwnedFd, OwnedFd)> {
     Ok((read, write))
 }
 
-/// Reads the available output. Returns `None` if there is none at the moment, and 0 at the end.
+/// Reads the available output. Returns `None` if there is none at the moment, and 0 at the end of the output.
 ///
 /// # Errors
 /// Those of read(2), such as EBADF for the writing end. EAGAIN and EINTR give `None` instead.

@@ -7,9 +7,10 @@ use std::fs::File;
 use std::os::fd::AsRawFd;
 use std::path::Path;
 
-/// The project of files that belong to none. It is never limited.
+/// The project ID of files that belong to no project. It never has a limit.
 pub const NO_PROJECT: u32 = 0;
 
+// From linux/fs.h and linux/quota.h.
 const FS_IOC_FSGETXATTR: libc::Ioctl = 0x801C_581F_u32 as libc::Ioctl;
 const FS_IOC_FSSETXATTR: libc::Ioctl = 0x401C_5820;
 const FS_XFLAG_PROJINHERIT: u32 = 0x200;
@@ -40,8 +41,8 @@ struct Quota {
     valid: u32,
 }
 
-/// Moves a file or directory into a project. What is created in the directory from now on belongs to it too. A file of
-/// another project cannot be renamed or linked into the directory (EXDEV), unless `project` is [`NO_PROJECT`].
+/// Moves a file or directory into a project. Files that are later created in the directory inherit the project. A file
+/// of another project cannot be renamed or linked into the directory (EXDEV), unless `project` is [`NO_PROJECT`].
 ///
 /// # Errors
 /// The file cannot be opened, its file system has no projects, or the project's quota is exceeded.

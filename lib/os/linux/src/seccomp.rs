@@ -8,7 +8,7 @@ use libc::{BPF_ABS, BPF_JEQ, BPF_JGE, BPF_JMP, BPF_JSET, BPF_LD, BPF_RET, BPF_W,
 const ARCH: u32 = 0xc000_003e;
 #[cfg(target_arch = "aarch64")]
 const ARCH: u32 = 0xc000_00b7;
-/// Calls of x86's x32 ABI have the same [`ARCH`], and numbers from here on.
+/// Calls of x86's x32 ABI have the same [`ARCH`], but their numbers start at this value.
 const X32: u32 = 0x4000_0000;
 
 /// Offsets in `struct seccomp_data`. Both architectures are little-endian, so an argument's low half comes first.
@@ -34,7 +34,7 @@ const DENIED: &[c_long] = &[
     libc::SYS_delete_module,
     libc::SYS_reboot,
     libc::SYS_acct,
-    // Large interfaces that need no capability.
+    // Interfaces with a large attack surface.
     libc::SYS_bpf,
     libc::SYS_perf_event_open,
     libc::SYS_userfaultfd,
@@ -60,13 +60,15 @@ pub fn filter() -> Vec<sock_filter> {
     program.push(load(NUMBER_OFFSET));
     program.extend(fail_if(BPF_JGE, X32, libc::EPERM));
     program.extend(DENIED.iter().flat_map(|call| fail_if(BPF_JEQ, *call as u32, libc::EPERM)));
-    // device-manager enters the network namespaces of pods, which also takes CAP_SYS_ADMIN.
+    // Allow setns only for network namespaces, because device-manager enters those of pods. The kernel still requires
+    // CAP_SYS_ADMIN. Other calls skip the four instructions of this check.
     let allow = step(BPF_RET, libc::SECCOMP_RET_ALLOW, 0, 0);
     program.extend([step(BPF_JMP | BPF_JEQ, libc::SYS_setns as u32, 0, 4), load(SECOND_ARGUMENT_OFFSET)]);
     program.extend([step(BPF_JMP | BPF_JEQ, libc::CLONE_NEWNET.cast_unsigned(), 0, 1), allow, fail(libc::EPERM)]);
-    // A filter cannot see the flags of clone3. Only this error makes the C library use clone instead.
+    // Deny clone3, because a filter cannot see its flags. Only ENOSYS makes the C library use clone instead.
     program.extend(fail_if(BPF_JEQ, libc::SYS_clone3 as u32, libc::ENOSYS));
-    // A new user namespace has all capabilities.
+    // Deny clone with CLONE_NEWUSER, because a process has all capabilities in a new user namespace. Other calls skip
+    // the three instructions of this check.
     program.extend([step(BPF_JMP | BPF_JEQ, libc::SYS_clone as u32, 0, 3), load(FIRST_ARGUMENT_OFFSET)]);
     program.extend(fail_if(BPF_JSET, libc::CLONE_NEWUSER.cast_unsigned(), libc::EPERM));
     program.push(allow);
@@ -95,13 +97,14 @@ mod tests {
         let confined = || {
             crate::cap::no_new_privileges().unwrap();
             install(&filter()).unwrap();
-            // The kernel itself would accept the first, and refuse this combination of flags with EINVAL.
+            // Without the filter, `unshare(0)` would succeed, and `clone` with these flags would fail with EINVAL.
             let user_namespace = c_long::from(libc::CLONE_NEWUSER | libc::CLONE_FS);
             for (call, argument) in [(libc::SYS_unshare, 0), (libc::SYS_clone, user_namespace)] {
                 // SAFETY: neither call has an effect, with or without the filter.
                 let result = unsafe { libc::syscall(call, argument, 0, 0, 0, 0) };
                 assert_eq!(Errno::result(result), Err(Errno::EPERM), "system call {call}");
             }
+            // EBADF shows that the filter let the call through to the kernel.
             for (kind, expected) in
                 [(libc::CLONE_NEWNET, Errno::EBADF), (libc::CLONE_NEWNS, Errno::EPERM), (0, Errno::EPERM)]
             {

@@ -15,14 +15,14 @@ const SG_DXFER_NONE: i32 = -1;
 /// The kernel resets a device that takes longer, so this is generous.
 const TIMEOUT_MS: u32 = 60_000;
 
-/// The bit of NVMe's critical warning that comes and goes with the temperature.
+/// The temperature bit in NVMe's critical warning byte. It is ignored, because it clears when the disk cools down.
 const TEMPERATURE: u8 = 1 << 1;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Health {
     /// The disk expects to fail, has run out of spare blocks or no longer takes writes.
     pub is_failing: bool,
-    /// The part of the rated endurance that is used, which can pass 100. Only NVMe has a standard for it.
+    /// The part of the rated endurance that is used, which can exceed 100. Only NVMe disks report it.
     pub percentage_used: Option<u8>,
 }
 
@@ -61,7 +61,8 @@ struct ScsiCommand {
 
 const _: () = assert!(size_of::<NvmeCommand>() == 72 && size_of::<ScsiCommand>() == 88);
 
-/// Queries a disk. Returns `None` if it is neither NVMe nor ATA, lacks SMART, or is in standby. It is never woken up.
+/// Queries a disk. Returns `None` if it is neither NVMe nor ATA, lacks SMART, or is in standby. A disk in standby is
+/// never woken up.
 ///
 /// # Errors
 /// The device cannot be opened, or the kernel does not pass the command on.
@@ -80,7 +81,8 @@ pub fn health(disk: &Disk) -> Result<Option<Health>> {
 
 fn nvme(file: &File) -> std::io::Result<Option<Health>> {
     let mut log = [0_u8; 512];
-    // Get Log Page for the whole controller: page 2, and its length in words less one.
+    // Opcode 2 is Get Log Page, and the namespace `u32::MAX` means the whole controller. The first word has the log's
+    // length in 4-byte words minus one (127), and the ID of the SMART log (2).
     let mut command = NvmeCommand {
         opcode: 2,
         namespace: u32::MAX,
@@ -93,15 +95,17 @@ fn nvme(file: &File) -> std::io::Result<Option<Health>> {
     // SAFETY: the command is a whole struct nvme_passthru_cmd that points to `length` bytes; both outlive the call.
     match unsafe { libc::ioctl(file.as_raw_fd(), NVME_IOCTL_ADMIN_CMD as _, &raw mut command) } {
         -1 => Err(std::io::Error::last_os_error()),
+        // Byte 0 of the log is the critical warning, and byte 5 is the percentage used.
         0 => Ok(Some(Health { is_failing: log[0] & !TEMPERATURE != 0, percentage_used: Some(log[5]) })),
         _ => Ok(None),
     }
 }
 
 fn ata(file: &File) -> std::io::Result<Option<Health>> {
-    // CHECK POWER MODE: a count below 0x80 means that the disk is in standby.
+    // The command 0xE5 is CHECK POWER MODE. A Count register below 0x80 means that the disk is in standby.
     let Some([0x80..=0xFF, ..]) = ata_command(file, 0xE5, 0, [0, 0])? else { return Ok(None) };
-    // SMART RETURN STATUS gives its signature back, with the bits flipped if a threshold is passed.
+    // The command 0xB0 with the feature 0xDA is SMART RETURN STATUS. A healthy disk returns the signature 4F C2
+    // unchanged, and a disk that has exceeded a threshold returns F4 2C.
     let is_failing = match ata_command(file, 0xB0, 0xDA, [0x4F, 0xC2])? {
         Some([_, 0x4F, 0xC2]) => false,
         Some([_, 0xF4, 0x2C]) => true,
@@ -113,6 +117,8 @@ fn ata(file: &File) -> std::io::Result<Option<Health>> {
 /// Sends a command without data through ATA PASS-THROUGH (16), and returns the [`registers`] of its reply.
 /// `middle` and `high` are the values of the LBA Mid and LBA High registers.
 fn ata_command(file: &File, code: u8, feature: u8, [middle, high]: [u8; 2]) -> std::io::Result<Option<[u8; 3]>> {
+    // 0x85 is the SCSI opcode, 3 is the protocol "non-data", and 0x20 (CK_COND) asks for the registers in the sense
+    // data.
     let block: [u8; 16] = [0x85, 3 << 1, 0x20, 0, feature, 0, 0, 0, 0, 0, middle, 0, high, 0, code, 0];
     let mut sense = [0_u8; 32];
     let mut command = ScsiCommand {
@@ -135,6 +141,8 @@ fn ata_command(file: &File, code: u8, feature: u8, [middle, high]: [u8; 2]) -> s
 /// Extracts the Count, LBA Mid and LBA High registers from sense data in descriptor (0x72) or fixed (0x70) format.
 /// Returns `None` if the error bit of the Status register is set.
 fn registers(sense: &[u8; 32]) -> Option<[u8; 3]> {
+    // The offsets are from the SCSI/ATA Translation standard (SAT). The descriptor type 9 and the additional sense code
+    // 00 1D each indicate that the sense data holds ATA registers.
     let (status, registers) = match sense[0] & 0x7F {
         0x72 if sense[8] == 9 => (sense[21], [sense[13], sense[17], sense[19]]),
         0x70 if sense[12..14] == [0, 0x1D] => (sense[4], [sense[6], sense[10], sense[11]]),
@@ -149,11 +157,14 @@ mod tests {
 
     #[test]
     fn registers_are_found_in_both_formats_of_sense_data() {
+        // The registers are 7, 8 and 9. The status 0x50 means success, and 0x51 has the error bit.
         let descriptor = |status| vec![0x72, 1, 0, 0x1D, 0, 0, 0, 14, 9, 12, 0, 0, 0, 7, 0, 0, 0, 8, 0, 9, 0, status];
         for (mut sense, expected) in [
             (descriptor(0x50), Some([7, 8, 9])),
             (descriptor(0x51), None),
+            // The fixed format, with the "valid" bit set in the first byte.
             (vec![0xF0, 0, 1, 0, 0x50, 0, 7, 10, 0, 0, 8, 9, 0, 0x1D], Some([7, 8, 9])),
+            // The device has rejected the command.
             (vec![0x70, 0, 5, 0, 0, 0, 0, 10, 0, 0, 0, 0, 0x20, 0], None),
             (vec![], None),
         ] {

@@ -33,7 +33,8 @@ pub fn on_new_file(path: &Path, bytes: usize) -> Result<()> {
     }
 }
 
-/// Creates the first page of a swap area: version and last page from byte 1024 on, and the magic at the end.
+/// Creates the first page of a swap area. It has the format's version (1) at byte 1024, the number of the last page at
+/// byte 1028, and the magic string at the end.
 fn header(bytes: usize) -> [u8; PAGE] {
     const MAGIC: &[u8] = b"SWAPSPACE2";
     let last = u32::try_from(bytes / PAGE).unwrap_or(u32::MAX).saturating_sub(1);

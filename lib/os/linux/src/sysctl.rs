@@ -1,4 +1,5 @@
-//! Reads and writes kernel parameters below /proc/sys. Many of those below `net` wait for the kernel's RTNL lock.
+//! Reads and writes kernel parameters below /proc/sys. Accessing those below `net` often waits for the kernel's RTNL
+//! lock.
 
 use crate::{Error, Result};
 use std::path::PathBuf;

@@ -28,7 +28,7 @@ impl Watchdog {
         Ok(Watchdog { file, path: path.to_owned() })
     }
 
-    /// Sets the timeout in whole seconds and returns the one that the hardware has chosen.
+    /// Sets the timeout in whole seconds and returns the timeout that the hardware has chosen.
     ///
     /// # Errors
     /// EINVAL if the timeout is out of the hardware's range, EOPNOTSUPP if the driver cannot change it.
@@ -49,7 +49,8 @@ impl Watchdog {
         self.write(b"\0")
     }
 
-    /// Stops the timer with the "magic close", unless its driver was loaded with `nowayout`.
+    /// Stops the timer by writing `V` before closing the device (the "magic close"). This has no effect if the driver
+    /// was loaded with `nowayout`.
     ///
     /// # Errors
     /// The write has failed, and the timer may keep running. With `nowayout` it keeps running without an error.
