@@ -14,6 +14,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     let web = fs::canonicalize("web")?;
     let lock = fs::read(web.join("package-lock.json"))?;
+    // The file `installed` is a copy of the lock file from the last `npm ci`, which is skipped if nothing has changed.
     if fs::read(out.join("installed")).ok().as_ref() != Some(&lock) {
         for name in ["package.json", "package-lock.json"] {
             fs::copy(web.join(name), out.join(name))?;
@@ -28,6 +29,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         names.push(entry?.file_name().to_string_lossy().into_owned());
     }
     names.sort();
+    // Generate a Rust slice of (name, content) pairs.
     let row = |name| format!("({name:?}, include_bytes!(concat!(env!(\"OUT_DIR\"), \"/assets/\", {name:?}))),\n");
     Ok(fs::write(out.join("assets.rs"), format!("&[{}]", names.iter().map(row).collect::<String>()))?)
 }

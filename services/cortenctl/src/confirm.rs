@@ -24,7 +24,8 @@ pub(crate) fn ask(global: &Global, action: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Like [`ask`], with the name of the context, since host names often repeat from cluster to cluster.
+/// Like [`ask`], but also names the context (the cluster in cortenctl.yaml), since host names often repeat from cluster
+/// to cluster. With `--insecure` there may be no context.
 pub(crate) fn ask_in_cluster(global: &Global, action: &str) -> anyhow::Result<()> {
     if global.insecure { ask(global, action) } else { ask(global, &format!("{action}, in {}", context::name(global)?)) }
 }

@@ -34,13 +34,14 @@ pub(crate) async fn bounded<T>(calls: impl Iterator<Item = impl Future<Output = 
     join_all(calls).await
 }
 
-/// Raises the limit on open files as far as allowed. A connection to every machine can exceed a shell's 256 or 1,024.
+/// Raises the limit on open files as far as allowed. A connection to every machine can exceed a shell's default limit
+/// of 256 or 1,024.
 #[cfg(unix)]
 pub(crate) fn raise_descriptor_limit() {
     use nix::sys::resource::{Resource, getrlimit, setrlimit};
     if let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) {
         let raise = |limit| setrlimit(Resource::RLIMIT_NOFILE, limit, hard);
-        // macOS may refuse more than its OPEN_MAX, whatever the hard limit is.
+        // macOS may refuse more than its OPEN_MAX of 10,240, whatever the hard limit is.
         let _ = raise(hard).or_else(|_| raise(soft.max(10_240)));
     }
 }
@@ -54,7 +55,8 @@ pub(crate) fn install_provider() {
 #[derive(Debug, Clone)]
 pub(crate) struct Credentials {
     pub(crate) tls: ClientConfig,
-    /// Shared, since each machine has a copy of the credentials, and `-n` may name thousands.
+    /// The host name that a machine's certificate must have, by address. The map is shared, since each machine has a
+    /// copy of the credentials and `-n` may name thousands of machines.
     pub(crate) server_names: Arc<BTreeMap<String, String>>,
 }
 
@@ -73,13 +75,13 @@ impl Credentials {
         machine_client::open_as(address, server_name, self.tls.clone()).await
     }
 
-    /// Fails unless the machine's certificate has this host name.
+    /// Connects like [`Self::open`], but fails unless the machine's certificate has this host name.
     pub(crate) async fn open_as(&self, address: &str, hostname: &str) -> Result<Client, machine_client::Error> {
         machine_client::open_as(address, Some(hostname), self.tls.clone()).await
     }
 }
 
-/// Returns true for an address with another port than the machine API's, as a tunnel has.
+/// Returns true if the port in `address` is not the machine API's port, which indicates a tunnel or a forwarded port.
 pub(crate) fn is_forwarded(address: &str) -> bool {
     machine_client::split(address).is_ok_and(|(_, port)| port != machine_api::PORT)
 }
@@ -103,8 +105,8 @@ pub(crate) async fn control_plane_at(global: &Global) -> anyhow::Result<(String,
 }
 
 /// Returns the credentials for `--insecure` and `--fingerprint`, which do not verify the machine against a CA. The
-/// context's client certificate is still presented, since a worker that cannot join requires it. An impostor gains
-/// nothing from that: the signature is valid for one handshake only.
+/// context's client certificate is still presented, because a worker that has failed to join still requires client
+/// authentication. An impostor gains nothing from that: the signature is valid for one handshake only.
 pub(crate) fn insecure(global: &Global) -> anyhow::Result<Credentials> {
     let mut tls = global.fingerprint.as_deref().map_or_else(pki::unverified_client, pki::pinned_client);
     if context::exists(global) {
@@ -145,7 +147,8 @@ pub(crate) fn credentials(context: &Context) -> anyhow::Result<Credentials> {
     Ok(Credentials { tls, server_names: Arc::new(context.server_names.clone()) })
 }
 
-/// Warns in the last third of a certificate's life, but for no more than 30 days.
+/// Returns a warning once less than a third of a certificate's lifetime, and less than 30 days, remain. All times are
+/// in Unix seconds.
 fn expiry_warning(validity: Range<i64>, now: i64) -> Option<String> {
     let remaining = validity.end - now;
     let time = match remaining {
@@ -163,11 +166,12 @@ mod tests {
 
     #[test]
     fn the_end_of_a_certificate_is_announced() {
+        // Each row has the certificate's lifetime in days, its age in seconds, and a part of the expected warning.
         for (days, now, part) in [
             (365, 335 * DAY, None),
             (365, 336 * DAY, Some("expires in 29d")),
             (1, DAY / 2, None),
-            (1, DAY - 5400, Some("expires in 1h30m")),
+            (1, DAY - 90 * 60, Some("expires in 1h30m")),
             (1, DAY + 1, Some("has expired")),
         ] {
             let warning = expiry_warning(0..days * DAY, now);

@@ -20,6 +20,7 @@ struct File {
     contexts: BTreeMap<String, Entry>,
 }
 
+/// One context as it is written in the file, with `ca`, `crt` and `key` in base64.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Entry {
@@ -57,7 +58,7 @@ pub(crate) fn load(global: &Global) -> anyhow::Result<Context> {
     Ok(context)
 }
 
-/// Returns the name of the selected context, which is that of its cluster unless the user has changed it.
+/// Returns the name of the selected context, which is the cluster's name unless the user has changed it.
 pub(crate) fn name(global: &Global) -> anyhow::Result<String> {
     Ok(select(&read(global)?.1, global.context.as_deref())?.0)
 }
@@ -79,12 +80,14 @@ pub(crate) fn renewed(global: &Global, ca: &str, identity: &pki::Issued) -> anyh
     Ok((path.clone(), text.with_context(|| path.display().to_string())?))
 }
 
-/// Replaces only the values, to keep the file's comments and other contexts.
+/// Replaces the CA, certificate and key of the context `name`. The text is edited in place, to keep the file's comments
+/// and other contexts.
 fn with_credentials(mut text: String, name: Option<&str>, ca: &str, new: &pki::Issued) -> anyhow::Result<String> {
     let (name, old) = select(&text, name)?;
     for (field, old, new) in [("ca", old.ca, ca), ("crt", old.crt, &new.cert_pem), ("key", old.key, &new.key_pem)] {
         anyhow::ensure!(text.contains(old.trim()), "contexts.{name}.{field} must be written on one line");
         // Replace only whole values: another context's CA bundle may begin with the same text.
+        // A value ends at the first character that is not base64.
         let is_delimiter = |c: char| !c.is_ascii_alphanumeric() && !"+/=".contains(c);
         let replace = |piece: &str| match piece.strip_prefix(old.trim()) {
             Some(rest) if rest.chars().all(is_delimiter) => format!("{}{rest}", STANDARD.encode(new)),
@@ -150,8 +153,8 @@ pub(crate) fn render(name: &str, endpoints: &[String], ca: &str, identity: &pki:
     render_with(name, &format!("endpoints: {endpoints:?}"), ca, identity)
 }
 
-/// Replaces the list of endpoints, and keeps the rest of the text. Returns `None` unless `old` is there once, in the
-/// form that [`render`] gives it.
+/// Replaces the list of endpoints, and keeps the rest of the text. Returns `None` unless `old` occurs exactly once, in
+/// the form that [`render`] gives it.
 pub(crate) fn with_endpoints(text: &str, old: &[String], new: &[String]) -> Option<String> {
     let line = |endpoints: &[String]| format!("endpoints: {endpoints:?}");
     (text.matches(&line(old)).count() == 1).then(|| text.replace(&line(old), &line(new)))
@@ -173,7 +176,7 @@ mod tests {
     #[test]
     fn renewal_changes_only_the_credentials() {
         let identity = |age: &str| pki::Issued { cert_pem: format!("{age} cert"), key_pem: format!("{age} key") };
-        // Its bundle begins with "old CA".
+        // The CA of this other context is "old CAmore" in base64. It starts like the old CA, but must not be replaced.
         let other = "  other: {ca: b2xkIENBbW9yZQ==, crt: Qw==, key: Sw==}\n";
         let file = |age: &str| format!("# mine\n{}{other}", render("demo", &[], &format!("{age} CA"), &identity(age)));
         assert_eq!(with_credentials(file("old"), None, "new CA", &identity("new")).unwrap(), file("new"));

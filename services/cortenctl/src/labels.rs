@@ -39,13 +39,17 @@ pub(crate) fn with_age(time: &str) -> String {
     }
 }
 
+const MINUTES_PER_DAY: i64 = 24 * 60;
+const TWO_DAYS: i64 = 2 * MINUTES_PER_DAY;
+
 fn age(minutes: i64) -> String {
+    // Each unit is used from two of that unit on, so the text is always a plural.
     match minutes {
         ..0 => "in the future".to_owned(),
         0..2 => "just now".to_owned(),
         2..120 => format!("{minutes} minutes ago"),
-        120..2880 => format!("{} hours ago", minutes / 60),
-        _ => format!("{} days ago", minutes / 1440),
+        120..TWO_DAYS => format!("{} hours ago", minutes / 60),
+        _ => format!("{} days ago", minutes / MINUTES_PER_DAY),
     }
 }
 
@@ -53,7 +57,14 @@ fn age(minutes: i64) -> String {
 mod tests {
     #[test]
     fn an_age_has_a_fitting_unit() {
-        let expected = ["in the future", "just now", "119 minutes ago", "47 hours ago", "2 days ago"];
-        assert_eq!([-1, 1, 119, 2879, 2880].map(super::age), expected);
+        for (minutes, expected) in [
+            (-1, "in the future"),
+            (1, "just now"),
+            (119, "119 minutes ago"),
+            (super::TWO_DAYS - 1, "47 hours ago"),
+            (super::TWO_DAYS, "2 days ago"),
+        ] {
+            assert_eq!(super::age(minutes), expected);
+        }
     }
 }

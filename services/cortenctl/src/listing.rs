@@ -25,10 +25,12 @@ pub(crate) fn show(output: Output, heading: &[&str], results: Results<Rows>) -> 
     outcome
 }
 
+/// Puts the NODE column in front of a heading.
 pub(crate) fn with_node<'a>(heading: &[&'a str]) -> Vec<&'a str> {
     [&["NODE"], heading].concat()
 }
 
+/// Puts the cell of the NODE column in front of a row.
 pub(crate) fn of_node(node: &str, mut row: Vec<String>) -> Vec<String> {
     row.insert(0, node.to_owned());
     row

@@ -1,8 +1,8 @@
 //! Selects the machines on which a command acts, and runs the command's work on each.
 //!
-//! The targets are those given with `-n`, else the nodes in the context, else all machines of the cluster. The last are
-//! discovered by asking an endpoint, which is the address of a control plane. A failure on one machine does not stop
-//! the others: [`Results`] collects the outcomes.
+//! The targets are those given with `-n`, else the nodes in the context, else all machines of the cluster. The
+//! cluster's machines are discovered by asking an endpoint, which is the address of a control plane. A failure on one
+//! machine does not stop the others: [`Results`] collects the outcomes.
 
 use std::collections::BTreeMap;
 
@@ -78,13 +78,14 @@ struct Machine {
     address: String,
     /// The Node name; empty if unknown.
     name: String,
-    /// The endpoint that led to this machine, if this is the machine that answered the discovery.
+    /// The endpoint through which the cluster was discovered. It is set only on the machine that answered there.
     endpoint: Option<String>,
     credentials: Credentials,
     /// The connection that discovery or a confirmation prompt has left open, or the error from opening it.
     client: Option<anyhow::Result<Client>>,
 }
 
+/// Where the list of target machines comes from.
 #[derive(Debug, PartialEq)]
 enum Source<'a> {
     Named(&'a [String]),
@@ -130,6 +131,7 @@ impl Machines {
         Ok(Self::known(given.unwrap_or(&context.endpoints), &credentials, Selection::Explicit))
     }
 
+    /// Selects the machines at `addresses`, without discovery.
     fn known(addresses: &[String], credentials: &Credentials, selection: Selection) -> Self {
         let machine = |address: &String| Machine {
             address: address.clone(),
@@ -172,7 +174,7 @@ impl Machines {
                 found.incomplete = Some(reason);
             }
         }
-        // The endpoint's own Node may not be registered yet.
+        // Add the machine at the endpoint if the list lacks it, as it does before that machine's Node is registered.
         if found.list.iter().all(|machine| machine.client.is_none()) {
             let address = endpoint;
             let credentials = credentials.clone();
@@ -244,7 +246,8 @@ impl Machines {
 
     /// Returns the address and credentials of each machine, for a command that connects again after failures.
     ///
-    /// The endpoint is used only for a single machine. With several, it may be a virtual IP that moves to another one.
+    /// A machine is reached through the endpoint only if it is the only machine. With several machines, the endpoint
+    /// may be a virtual IP that moves between them.
     pub(crate) fn targets(self) -> Vec<(String, Credentials)> {
         let are_several = self.list.len() > 1;
         let target = |machine: Machine| match machine.endpoint {
@@ -272,7 +275,7 @@ impl Machines {
         Results(results)
     }
 
-    /// Runs `work` on many machines at once, so that those that are down do not delay the command one after another.
+    /// Runs `work` on many machines at once, so that the timeouts of unreachable machines do not add up.
     pub(crate) async fn run_concurrently<T>(self, work: impl AsyncFn(&str, Client) -> anyhow::Result<T>) -> Results<T> {
         Results(connect::bounded(self.list.into_iter().map(|machine| machine.run(&work))).await)
     }
@@ -318,6 +321,7 @@ impl Machine {
         let mut name = self.display_name().to_owned();
         let result = async {
             let mut client = self.connect().await?;
+            // If the address is the virtual IP, report the machine that holds it.
             let address = names::own_address(&self.address, &mut client).await;
             name = self.credentials.display_name(&address).to_owned();
             work(&name, client).await
@@ -388,6 +392,7 @@ mod tests {
     #[test]
     fn flags_override_context_and_nodes_override_endpoints() {
         let pem = String::new;
+        // `flags` and `context` are pairs of (nodes, endpoints). `expected` is the `Source` with its addresses.
         for (flags, context, expected) in [
             (("a b", "c"), ("d", "e"), ("named", "a b")),
             (("", "c"), ("d", "e"), ("cluster", "c")),
@@ -458,9 +463,11 @@ mod tests {
                 &credentials,
                 Selection::Explicit,
             );
+            // The listener never completes a TLS handshake, so exactly `CONCURRENCY` connections must arrive.
             let command = async {
                 if keeps_connections {
-                    machines.stream(true, async |_, _| Ok(())).await
+                    let is_endless = true;
+                    machines.stream(is_endless, async |_, _| Ok(())).await
                 } else {
                     machines.run_concurrently(async |_, _| Ok(())).await.outcome()
                 }

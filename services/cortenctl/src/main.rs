@@ -1,8 +1,8 @@
 //! `cortenctl`, the command-line tool with which administrators manage machines that run Corten.
 //!
-//! It talks to each machine's gRPC API, as talosctl does for Talos. It must leave to the machine all decisions that the
-//! machine can make, and must build and run on macOS and Windows too. Start reading at [`Command`]; each subcommand has
-//! a module in `commands/`.
+//! It talks to each machine's gRPC API, as talosctl does for Talos. Whatever a machine can decide itself must be
+//! decided there, not here. The tool must build and run on macOS and Windows too. Start reading at [`Command`]; each
+//! subcommand has a module in `commands/`.
 #![allow(clippy::disallowed_methods, reason = "a tool may block, since it has no health check and no Lease")]
 
 mod commands;
@@ -194,25 +194,30 @@ impl Command {
     }
 }
 
+/// The exit code for an invalid command line, as in clap.
+const USAGE_ERROR: u8 = 2;
+
 fn main() -> ExitCode {
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,
         Err(error) if error.kind() == clap::error::ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
             let _ = error.print();
-            return ExitCode::from(2);
+            return ExitCode::from(USAGE_ERROR);
         }
         Err(error) if error.use_stderr() => {
             // Print only the error itself; the usage text would bury it.
             let text = error.to_string();
             let line = text.lines().next().unwrap_or_default().trim_start_matches("error: ");
+            // clap lists missing arguments on indented lines below the first line.
             let missing: Vec<&str> =
                 text.lines().skip(1).take_while(|line| line.starts_with("  ")).map(str::trim).collect();
             eprintln!(
                 "cortenctl: {line} {}(see --help)",
                 missing.iter().map(|argument| format!("{argument} ")).collect::<String>()
             );
-            return ExitCode::from(2);
+            return ExitCode::from(USAGE_ERROR);
         }
+        // clap reports `--help` and `--version` as errors.
         Err(help) => {
             let _ = help.print();
             return ExitCode::SUCCESS;

@@ -16,13 +16,14 @@ use crate::connect::{self, Client, Credentials, is_forwarded};
 use crate::output::{abridged, one_line};
 use crate::{Global, context};
 
-/// Bounds the check for the virtual IP, so that a machine that is down does not cost a full timeout twice.
+/// The timeout of the check for the virtual IP. It is short, because the command itself will wait again for a machine
+/// that is down.
 const HOLDER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for the other endpoints to list the machines, if the first cannot.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Replaces the host names in `-n` by addresses. The machine's certificate must then have that name. A name that the
-/// cluster does not know is left to DNS.
+/// Replaces the host names in `-n` by addresses. Each name is recorded in `server_names`, so that the machine's
+/// certificate is checked against it. A name that the cluster does not know is left to DNS.
 pub(crate) async fn resolve(global: &mut Global) -> anyhow::Result<()> {
     let is_name = |node: &String| !node.contains(['.', ':']);
     if !global.nodes.iter().any(is_name) || !context::exists(global) {
@@ -30,11 +31,13 @@ pub(crate) async fn resolve(global: &mut Global) -> anyhow::Result<()> {
     }
     let listed = context::load(global)?.server_names.into_iter();
     let mut known: BTreeMap<String, String> = listed.map(|(address, name)| (name, address)).collect();
+    // `hint` is appended to the error for an unknown name.
     let mut hint = String::new();
     // With --insecure the name could not be verified, and another machine may have taken over the address.
     if !global.insecure && global.nodes.iter().any(|node| is_name(node) && !known.contains_key(node)) {
         hint = match addresses_by_name(global).await {
             Ok(found) => {
+                // The names in the context come last, so they take precedence.
                 known = found.into_iter().chain(known).collect();
                 format!("; found {}", abridged(&known.keys().cloned().collect::<Vec<_>>(), ", "))
             }
@@ -104,7 +107,8 @@ pub(crate) async fn addresses_by_name(global: &Global) -> anyhow::Result<BTreeMa
             }
         }
     }
-    // A lone machine may be behind NAT, where only the endpoint reaches it.
+    // Use the endpoint for the machine that has answered if that machine is not listed, or if it is the only one. A
+    // single machine may be behind NAT, where its listed address is unreachable.
     let name = client.version(VersionRequest {}).await?.into_inner().hostname;
     if found.len() == 1 || !found.contains_key(&name) {
         found.insert(name, own_address(&endpoint, &mut client).await);
@@ -112,7 +116,8 @@ pub(crate) async fn addresses_by_name(global: &Global) -> anyhow::Result<BTreeMa
     Ok(found)
 }
 
-/// Returns the machine that `client` is connected to, if `address` is the virtual IP or a name for it.
+/// If `address` is the virtual IP or resolves to it, returns the version response of the machine that holds the IP.
+/// `client` must be connected to `address`.
 async fn virtual_ip_holder(address: &str, client: &mut Client) -> Option<VersionResponse> {
     if is_forwarded(address) {
         return None;

@@ -13,6 +13,7 @@ pub(crate) fn one_line(error: &anyhow::Error) -> String {
             Some(status) => status_text(status),
             None => cause.to_string(),
         };
+        // tonic wraps every connection failure in a "transport error", which tells the user nothing.
         if part == "transport error" || text.contains(&part) {
             continue;
         }
@@ -113,7 +114,7 @@ pub(crate) fn print_objects(output: Output, objects: &Value, for_people: impl Fn
     })
 }
 
-/// Formats rows that arrive one by one. JSON has one object per line, since an array would never end.
+/// Formats an endless stream of rows. JSON has one object per line, since an array could never be closed.
 #[derive(Debug)]
 pub(crate) struct Feed<'a> {
     output: Output,
@@ -193,7 +194,7 @@ fn align(lines: &[Vec<String>], widths: &mut Vec<usize>) -> String {
     text
 }
 
-/// Prints text to a reader that may close the pipe early.
+/// Writes text to standard output. A closed pipe, as with `| head`, is not an error.
 pub(crate) fn text(text: &str) -> anyhow::Result<()> {
     send(text.as_bytes()).map(drop)
 }
@@ -207,7 +208,7 @@ pub(crate) fn send(bytes: &[u8]) -> anyhow::Result<bool> {
     }
 }
 
-/// Copies a log to standard output until either is closed. With a `node`, each line begins with it.
+/// Copies a log to standard output until either is closed. If `node` is given, each line is prefixed with that name.
 pub(crate) async fn copy(mut log: tonic::Streaming<machine_api::v1::Data>, node: Option<&str>) -> anyhow::Result<()> {
     let mut partial = Vec::new();
     while let Some(data) = log.message().await? {
@@ -253,6 +254,7 @@ mod tests {
 
     #[test]
     fn a_feed_prints_its_heading_once_and_stays_readable() {
+        // The second row contains a terminal escape sequence, which a table blanks out and JSON escapes.
         for (format, expected) in [
             (Format::Table, "NAME    RSS\nstore   2.00MB\na [m    0.00MB\n"),
             (Format::Json, "{\"name\":\"store\",\"rssBytes\":2000000}\n{\"name\":\"a\\u001b[m\",\"rssBytes\":0}\n"),
@@ -262,6 +264,7 @@ mod tests {
             assert_eq!(rows.map(|row| feed.format(row.map(str::to_owned).into()).unwrap()).concat(), expected);
         }
         let mut feed = Feed::new(Output { format: Format::Yaml }, &["A"]);
+        // YAML would read an unquoted `on` as a boolean.
         let text = ["on", "1"].map(|cell| feed.format(vec![cell.to_owned()]).unwrap()).concat();
         assert_eq!(apimachinery::yaml::document(&text).unwrap().tree, serde_json::json!([{"a": "on"}, {"a": 1}]));
     }

@@ -26,7 +26,7 @@ pub(crate) struct Progress {
     bar: ProgressBar,
     /// The last status that was printed as a plain line.
     printed: RefCell<String>,
-    /// The elapsed time from which the next plain line of a transfer is due.
+    /// The elapsed time at which the next plain line of a transfer is due.
     due: Cell<Duration>,
 }
 
@@ -52,12 +52,15 @@ impl Progress {
         Self { bar, printed: RefCell::default(), due: Cell::default() }
     }
 
-    /// Says what the work is doing or waiting for. A plain line is printed only if that has changed.
+    /// Says what the work is doing or waiting for. A plain line is printed only if the text has changed.
     pub(crate) fn status(&self, text: &str) {
         let text = text.replace(char::is_control, " ");
         if !BARS.is_hidden() {
             self.bar.set_message(text);
-        } else if self.printed.replace(text.clone()) != text {
+            return;
+        }
+        let previous = self.printed.replace(text.clone());
+        if previous != text {
             eprintln!("{}: {text}", self.bar.prefix());
         }
     }
@@ -119,6 +122,7 @@ mod tests {
     #[test]
     fn an_upload_has_every_byte_once() {
         for length in [0, 1, machine_api::CHUNK, 2 * machine_api::CHUNK + 1] {
+            // The pattern's period, 251, is a prime, so that consecutive chunks differ.
             let image: Arc<[u8]> = (0..length).map(|index| (index % 251) as u8).collect();
             assert!(upload("m", image.clone()).flatten().eq(image.iter().copied()), "{length}");
         }

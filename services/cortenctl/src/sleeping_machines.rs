@@ -11,7 +11,7 @@ use crate::connect::{self, Client};
 use crate::output::abridged;
 use crate::{Global, progress};
 
-/// Short, since the control plane may be down, and the command may be meant to repair it.
+/// How long [`warn`] waits. It is short, since the command may be meant to repair a control plane that is down.
 const WARNING_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Fails if a machine sleeps, or if that cannot be found out.

@@ -11,7 +11,8 @@ const FILES: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/assets.rs"))
 const PAGE: &str = include_str!(concat!(env!("OUT_DIR"), "/index.html"));
 
 /// The page's Content Security Policy. The nonce allows the style sheets that the editor and the terminal create. The
-/// terminal also needs style attributes for its colours, which cannot load anything from another host.
+/// terminal also needs style attributes for its colours. Those are safe, since the policy lets them load nothing from
+/// another host.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self' 'nonce-$nonce'; \
     style-src-attr 'unsafe-inline'; img-src 'self' data:; connect-src 'self'; base-uri 'none'; form-action 'none'; \
     frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'";
@@ -48,7 +49,9 @@ mod tests {
         let size = |is_counted: &dyn Fn(&str) -> bool| -> usize {
             FILES.iter().filter(|(name, _)| is_counted(name)).map(|(_, content)| content.len()).sum()
         };
-        let (first, all) = (PAGE.len() + size(&|name| PAGE.contains(name)), PAGE.len() + size(&|_| true));
+        // The browser first loads the files that the HTML names. The terminal and the editor are loaded on demand.
+        let first = PAGE.len() + size(&|name| PAGE.contains(name));
+        let all = PAGE.len() + size(&|_| true);
         assert!(first <= 120_000 && all <= 350_000, "{first} bytes at first, {all} with terminal and editor");
     }
 }

@@ -31,7 +31,7 @@ use crate::signed_out::SignedOutSessions;
 /// How often the credentials of an active session are checked again.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Turns sealed sessions into active ones.
+/// Turns a sealed (encrypted) session, as the browser sends it, into an [`ActiveSession`].
 pub struct Authenticator {
     pub api_server: SocketAddr,
     pub api_server_ca: Roots,
@@ -39,7 +39,7 @@ pub struct Authenticator {
     pub sealer: Arc<Sealer>,
     pub signed_out: Arc<SignedOutSessions>,
     pub limiter: Arc<TenantLimiter>,
-    /// Notified when machined has stored a revocation.
+    /// Notified when machined, the daemon that serves the machine API, has stored a revocation.
     pub revocations: watch::Sender<()>,
 }
 
@@ -48,7 +48,8 @@ pub struct ActiveSession {
     pub sealed: String,
     pub session: Session,
     pub kubernetes: Arc<Api>,
-    /// `None` without a role of the machine API.
+    /// The TLS settings for the machine API. `None` if the user has signed in with a token, which that API does not
+    /// accept.
     pub machines: Option<ClientConfig>,
     /// Cancelled when the session ends, or when its credentials can no longer be verified.
     pub cancellation: CancellationToken,
@@ -79,6 +80,7 @@ impl Authenticator {
     pub async fn activate(&self, sealed: &str, client_ip: IpAddr) -> Result<ActiveSession, HttpError> {
         let session = self.session(sealed)?;
         let permit = self.limiter.acquire(tenant(&session.id))?;
+        // A session has client certificates if it began with a link from `cortenctl ui`, and a bearer token otherwise.
         let (kubernetes, machines) = match &session.certificates {
             None => (self.with_token(&session.token)?, None),
             Some(link) => {
@@ -128,7 +130,7 @@ async fn follow_revocations(
     check_not_revoked(&tls).await?;
     Ok(async move {
         loop {
-            // Check periodically too: if the disk is full, machined enforces a revocation without writing the file.
+            // Check periodically too. Notifications come from a file, which machined cannot write if the disk is full.
             let _ = tokio::time::timeout(RECHECK_INTERVAL, changes.changed()).await;
             if Box::pin(check_not_revoked(&tls)).await.is_err() {
                 return;

@@ -30,10 +30,12 @@ const RESPONSE_HEADERS: &[&str] = &["content-encoding", "content-type", "retry-a
 const UPGRADE_HEADERS: &[&str] =
     &["connection", "upgrade", "sec-websocket-accept", "sec-websocket-key", "sec-websocket-version"];
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Bounds what is buffered for a tab that has stopped reading. The connection's window is large enough for all its
-/// streams, so a stalled stream does not block the others.
+/// The HTTP/2 flow-control windows. The stream's window limits what is buffered for a browser tab that has stopped
+/// reading. The connection's window is large enough for all streams, so a stalled stream does not block the others.
 const STREAM_WINDOW: u32 = 128 << 10;
 const CONNECTION_WINDOW: u32 = 64 << 20;
+/// The size limit for the response to a SelfSubjectReview.
+const MAX_REVIEW_BYTES: usize = 1 << 20;
 
 /// A client of the API server with the credentials of one user.
 pub struct Api {
@@ -59,6 +61,7 @@ impl Api {
         Ok(Api { address, tls, authorization, connection: Mutex::default() })
     }
 
+    /// Opens a TLS connection to the API server, and offers only `protocol` in ALPN.
     async fn dial(&self, protocol: &[u8]) -> Result<Box<dyn web::Stream>, HttpError> {
         let mut tls = self.tls.clone();
         tls.alpn_protocols = vec![protocol.to_vec()];
@@ -95,7 +98,7 @@ impl Api {
         client_ip: IpAddr,
         body: Body,
     ) -> Result<http::Request<Body>, HttpError> {
-        // The audit log names the browser's address.
+        // `x-forwarded-for` makes the API server's audit log name the browser's address.
         let request =
             http::Request::builder().method(method).uri(target).header("x-forwarded-for", client_ip.to_string());
         let mut request = request.header(USER_AGENT, "corten-dashboard").body(body).map_err(HttpError::invalid)?;
@@ -112,7 +115,7 @@ impl Api {
         let mut request = self.request(http::Method::POST, path, client_ip, web::body(REVIEW))?;
         request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         let (head, body) = self.send(request).await?.into_parts();
-        let upstream: Value = serde_json::from_slice(&reply::read(body, 1 << 20).await?).unwrap_or_default();
+        let upstream: Value = serde_json::from_slice(&reply::read(body, MAX_REVIEW_BYTES).await?).unwrap_or_default();
         match upstream["status"]["userInfo"]["username"].as_str() {
             Some(user) if user != "system:anonymous" => Ok(user.to_owned()),
             _ if head.status.is_server_error() || head.status == StatusCode::TOO_MANY_REQUESTS => {

@@ -9,7 +9,8 @@ use parking_lot::Mutex;
 
 use crate::reply::HttpError;
 
-/// A tab has about ten watches. A watch whose client has stopped reading holds about 200 kB.
+/// The most permits that one tenant may hold. For scale, a browser tab has about ten watches, and a watch whose client
+/// has stopped reading holds about 200 kB.
 const PER_TENANT: usize = 256;
 
 #[derive(Default)]
@@ -54,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tenant_takes_only_its_own() {
+    fn a_tenant_at_its_limit_does_not_affect_others() {
         let limiter = Arc::<TenantLimiter>::default();
         let mut taken: Vec<_> = std::iter::from_fn(|| limiter.acquire("loud").ok()).take(1000).collect();
         assert_eq!(taken.len(), PER_TENANT);

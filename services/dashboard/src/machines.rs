@@ -17,8 +17,8 @@ use tonic::{Code, Status};
 
 use crate::reply::{self, HttpError, Response};
 
-/// The calls that the page may make. None of them issues credentials, so a user cannot obtain any that outlast the
-/// session.
+/// The calls that the page may make. None of them issues credentials, so a user cannot obtain credentials that outlast
+/// the session.
 #[rustfmt::skip]
 const CALLS: &[&str] = &[
     "ApplyConfig", "ClusterAlerts", "ConfigStatus", "Devices", "Disks", "Drain", "EndTrial", "Fleet", "GetConfig",
@@ -49,6 +49,7 @@ pub async fn call(tls: ClientConfig, address: &str, name: &str, body: &[u8]) -> 
     let channel = machine_client::channel(None, address, None, tls).await.map_err(|error| unreachable(&error))?;
     let mut client = tonic::client::Grpc::new(channel);
     client.ready().await.map_err(HttpError::unavailable)?;
+    // On the wire, a unary call is a server stream with one message, so this handles both kinds.
     let response = client.server_streaming(tonic::Request::new(message), path, DynamicCodec(method.output())).await;
     let lines = response.map_err(|status| from_status(&status))?.into_inner().map(|message| {
         let options = SerializeOptions::new().skip_default_fields(false);

@@ -21,6 +21,7 @@ use crate::reply::HttpError;
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Limits concurrent requests to the provider, since unauthenticated clients can cause them.
 const CONCURRENCY: usize = 8;
+const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
 #[derive(Debug, clap::Args)]
 #[group(id = "oidc")]
@@ -86,7 +87,7 @@ impl Provider {
             request.header(ACCEPT, "application/json").body(Bytes::from(body)).map_err(|reason| failed(&reason))?;
         let exchange = async {
             let _permit = self.concurrency.acquire().await;
-            self.client.fetch(request, 1 << 20).await
+            self.client.fetch(request, MAX_RESPONSE_BYTES).await
         };
         let response = tokio::time::timeout(TIMEOUT, exchange).await.map_err(|_| failed(&"no answer in time"))?;
         let response = response.map_err(|reason| failed(&reason))?;
@@ -121,7 +122,8 @@ impl Provider {
         let mut fields = grant.to_vec();
         let methods = metadata["token_endpoint_auth_methods_supported"].as_array();
         match &self.secret {
-            // RFC 6749, section 2.3.1: both parts are encoded as in a form.
+            // HTTP Basic authentication is the default. The ID and the secret are form-encoded first (RFC 6749, section
+            // 2.3.1).
             Some(secret) if methods.is_none_or(|methods| methods.contains(&"client_secret_basic".into())) => {
                 let pair = [&self.client_id, secret].map(|part| byte_serialize(part.as_bytes()).collect::<String>());
                 request = request.header(AUTHORIZATION, format!("Basic {}", STANDARD.encode(pair.join(":"))));

@@ -22,7 +22,9 @@ use tokio::time::{sleep, timeout};
 use crate::session::{Purpose, Sealer};
 use crate::signed_out::{SessionList, SignedOutSessions};
 
+/// The path at which a peer accepts the list of sessions that have signed out.
 pub const ENDED: &str = "/api/peers/ended";
+/// The path at which a peer redeems a sign-in link.
 pub const LINK: &str = "/api/peers/link";
 /// Short, because the list is sent again after a failure.
 const ENDED_TIMEOUT: Duration = Duration::from_secs(3);
@@ -32,6 +34,7 @@ const LINK_TIMEOUT: Duration = Duration::from_secs(10);
 const MIN_SYNC_INTERVAL: Duration = Duration::from_millis(250);
 /// How often the list is sent to a peer that is down or new.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+const MAX_RESPONSE_BYTES: usize = 16 << 10;
 
 /// The other dashboards. `file` lists their addresses.
 pub struct Peers {
@@ -51,7 +54,8 @@ impl Peers {
         text.lines().filter_map(|line| line.parse().ok()).collect()
     }
 
-    /// Asks all peers to redeem a link. It was issued elsewhere if, for example, the virtual IP has moved since.
+    /// Asks all peers to redeem a link that this machine does not know. That happens if, for example, the virtual IP
+    /// has moved since the link was issued.
     pub async fn take_link(&self, code: &str) -> Option<SignIn> {
         let question = &self.sealer.seal(Purpose::LinkWanted, &code.to_owned()).ok()?;
         let mut answers: FuturesUnordered<_> =
@@ -65,7 +69,8 @@ impl Peers {
         None
     }
 
-    /// Saves the list whenever it changes, and sends it to each peer until that peer has acknowledged it.
+    /// Saves the list of signed-out sessions whenever it changes, and sends it to each peer until that peer has
+    /// acknowledged it.
     pub async fn replicate(&self, signed_out: &Arc<SignedOutSessions>) {
         let mut changes = signed_out.list.subscribe();
         let mut up_to_date = BTreeSet::new();
@@ -101,7 +106,7 @@ async fn post(peer: IpAddr, path: &str, message: &str, time_limit: Duration) -> 
         if !response.status().is_success() {
             return None;
         }
-        crate::reply::read(response.into_body(), 16 << 10).await.ok()
+        crate::reply::read(response.into_body(), MAX_RESPONSE_BYTES).await.ok()
     };
     timeout(time_limit, exchange).await.ok()?
 }

@@ -1,5 +1,5 @@
-//! Helpers for HTTP responses and bodies. Errors are sent as a Kubernetes Status, so that the page can handle those of
-//! the dashboard and of the API server alike.
+//! Helpers for HTTP responses and bodies. Errors are sent as a Kubernetes Status, so that the page can handle errors
+//! from the dashboard and from the API server alike.
 
 use std::fmt::Display;
 use std::time::Duration;

@@ -30,9 +30,9 @@ use crate::sign_in::{self, Credentials, Links};
 use crate::signed_out::SessionList;
 use crate::{assets, kubernetes, machines};
 
-/// The port's limits on unauthenticated connections allow no more than this anyway.
+/// The size limit for the body of an unauthenticated request. The listener's [`PreAuthLimits`] allow no more anyway.
 const SIGN_IN_BYTES: usize = 100 << 10;
-/// Enough for the largest call, which has a machine's configuration in base64.
+/// The size limit for a call to the machine API. The largest call carries a machine's configuration in base64.
 const CALL_BYTES: usize = 2 << 20;
 
 pub struct Routes {
@@ -61,7 +61,7 @@ impl BrowserConnection {
     pub fn is_signed_in(&self) -> bool {
         match self.active_session.try_lock() {
             Ok(session) => session.as_ref().is_some_and(|session| !session.cancellation.is_cancelled()),
-            // The lock is held while a session is being checked.
+            // The lock is held while a session is being checked. Count that as signed in, to keep the connection open.
             Err(_) => true,
         }
     }
@@ -152,7 +152,8 @@ impl Routes {
         Ok(reply::typed("text/plain", web::body(answer)))
     }
 
-    /// Returns the connection's active session, and activates `sealed` first if it is another one.
+    /// Returns the active session for `sealed`, the encrypted session that a request carries. The connection caches one
+    /// active session, which is replaced if it is a different session or has been cancelled.
     async fn active_session(&self, browser: &BrowserConnection, sealed: &str) -> Result<Arc<ActiveSession>, HttpError> {
         // Check on every request: the task that cancels an ended session may not have run yet.
         self.authenticator.session(sealed)?;
@@ -164,6 +165,7 @@ impl Routes {
             Some(active_session) => active_session,
             None => Arc::clone(cached.insert(Arc::new(self.authenticator.activate(sealed, browser.address).await?))),
         };
+        // The client is authenticated now, so the limits on anonymous connections no longer apply.
         browser.pre_auth_limits.lift();
         Ok(active_session)
     }
@@ -211,6 +213,7 @@ fn sealed_session<B>(request: &http::Request<B>) -> &str {
 fn check_origin<B>(request: &http::Request<B>) -> Result<(), HttpError> {
     let header = |name: &str| request.headers().get(name).map(|value| value.to_str().unwrap_or("?"));
     let host = request.uri().authority().map(http::uri::Authority::as_str).or(header(HOST.as_str()));
+    // Browsers set these headers themselves. A request that lacks one of them passes that check.
     let is_same_origin = header(ORIGIN.as_str())
         .is_none_or(|origin| host.is_some() && origin.strip_prefix("https://") == host)
         && header("sec-fetch-site").is_none_or(|site| site == "same-origin");

@@ -25,11 +25,12 @@ const HEADERS: &[(&str, &str)] = &[
     ("referrer-policy", "no-referrer"),
     ("x-content-type-options", "nosniff"),
 ];
-/// All tabs of a browser share one connection, and so this limit.
+/// The limit on concurrent requests per connection. All tabs of a browser share one connection.
 const MAX_STREAMS: u32 = 250;
 const SEND_BUFFER: usize = 64 << 10;
-/// A connection that has no session at such a check is shut down gracefully, and dropped after another interval.
-/// Otherwise the time limit on unauthenticated connections could cut it off in the middle of a download.
+/// How often a connection is checked for a session. A connection without one is shut down gracefully, and dropped after
+/// another interval. Otherwise the listener's time limit on unauthenticated connections could cut it off in the middle
+/// of a download.
 const SESSION_CHECK_INTERVAL: Duration = Duration::from_secs(16);
 
 pub async fn serve(listener: TcpListener, tls: Arc<rustls::ServerConfig>, routes: Arc<Routes>, shutdown: Shutdown) {
@@ -55,17 +56,17 @@ async fn connection(stream: accept::Connection, peer: SocketAddr, routes: Arc<Ro
         // A session can contain an ID token with many groups.
         .max_header_list_size(64 << 10)
         .keep_alive_interval(Duration::from_secs(30));
-    let signed_out = async {
+    let session_missing = async {
         sleep(SESSION_CHECK_INTERVAL).await;
         while browser.is_signed_in() {
             sleep(SESSION_CHECK_INTERVAL).await;
         }
     };
-    let signed_out = signed_out.shared();
+    let session_missing = session_missing.shared();
     tokio::select! {
         // An error only means that the browser has gone away.
-        _ = connection::serve_until(builder, Box::new(stream), handler, signed_out.clone().boxed()) => {}
-        () = signed_out.then(|()| sleep(SESSION_CHECK_INTERVAL)) => {}
+        _ = connection::serve_until(builder, Box::new(stream), handler, session_missing.clone().boxed()) => {}
+        () = session_missing.then(|()| sleep(SESSION_CHECK_INTERVAL)) => {}
     }
 }
 

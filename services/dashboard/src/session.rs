@@ -1,8 +1,8 @@
 //! Sessions, and their encryption ("sealing"). The server stores no sessions: the browser keeps the sealed session and
 //! sends it with each request.
 //!
-//! It is sent in a header rather than in a cookie. A browser sends cookies to every port of a host, which includes the
-//! node ports of any tenant.
+//! The session is sent in a header rather than in a cookie. A browser sends cookies to every port of a host, which
+//! includes the node ports of any tenant.
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
 use aws_lc_rs::digest::{SHA256, digest};
@@ -41,6 +41,7 @@ impl Session {
             _ => user,
         };
         let tenant = pki::fingerprint(owner.as_bytes());
+        // The tenant appears in the ID as the first 16 characters of its hash.
         let id = format!("{tenant:.16}-{}", hex::encode(rand::random::<[u8; 8]>()));
         Session { id, expires: pki::now() + SESSION_SECONDS, ..Session::default() }
     }
@@ -112,9 +113,13 @@ mod tests {
         let answer = own.seal(Purpose::LinkFound(b"question"), &session).unwrap();
         assert_eq!(own.open(Purpose::Session, sealed.as_bytes()), Some(session));
         for (sealer, purpose, text) in [
+            // The key is that of another cluster.
             (&other, Purpose::Session, &sealed[..]),
+            // The purpose differs.
             (&own, Purpose::Ended, &sealed),
+            // The response belongs to another request.
             (&own, Purpose::LinkFound(b"another"), &answer),
+            // The text is truncated or empty.
             (&own, Purpose::Session, &sealed[4..]),
             (&own, Purpose::Session, ""),
         ] {

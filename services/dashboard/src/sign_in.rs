@@ -14,6 +14,9 @@ use crate::peers::Peers;
 use crate::reply::HttpError;
 use crate::session::Session;
 
+/// The number of hexadecimal digits in the code of a link.
+const CODE_LENGTH: usize = 32;
+
 /// The body of a request to sign in.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
@@ -31,15 +34,15 @@ pub enum Credentials {
     Renew(String),
 }
 
-/// The directory, on tmpfs, in which machined stores a file for each link. The file's name is the link's code, and its
-/// content is the user's certificates.
+/// The directory, on tmpfs, in which machined (the machine API's daemon) stores a file for each link. The file's name
+/// is the link's code, and its content is the user's certificates.
 pub struct Links(pub PathBuf);
 
 impl Links {
     /// Redeems a link, which works only once: among concurrent callers, only the one that removes the file succeeds.
     pub fn take(&self, code: &str) -> Option<SignIn> {
         // The code comes from an unauthenticated client, and must not name any other file.
-        if code.len() != 32 || !code.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        if code.len() != CODE_LENGTH || !code.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return None;
         }
         let file = self.0.join(code);
@@ -56,6 +59,7 @@ pub async fn by_link(code: &str, links: &Links, peers: &Peers, client_ip: IpAddr
     };
     let link = link.ok_or(HttpError::unauthorized("this link has been used or is too old: run cortenctl ui again"))?;
     tracing::info!("{:?} has signed in with a link, from {client_ip}", link.user);
+    // The prefix keeps users of the machine API apart from Kubernetes users of the same name.
     let session = Session::new(&format!("os:{}", link.user));
     Ok(Session { expires: link.expires, certificates: Some(link), ..session })
 }
@@ -100,6 +104,7 @@ mod tests {
     fn a_link_works_once_in_its_time_and_names_no_other_file() {
         let directory = tempfile::tempdir().unwrap();
         let links = Links(directory.path().into());
+        // The first link is valid, the second has expired, and the code of the third is not hexadecimal.
         for (code, link_expires, works) in
             [("a".repeat(32), i64::MAX, true), ("b".repeat(32), 1, false), ("x".repeat(32), i64::MAX, false)]
         {

@@ -66,7 +66,7 @@ impl SignedOutSessions {
         });
     }
 
-    /// Writes the list to its file, and logs a failure. Blocks.
+    /// Writes the list to its file, and logs a failure. This function blocks the thread.
     #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
     pub fn save(&self) {
         let content = self.list.borrow().encode_to_vec();
@@ -87,9 +87,12 @@ mod tests {
     #[test]
     fn a_tenant_cannot_revive_the_sessions_of_others() {
         let mut all = list([("jane-1".into(), 10), ("jane-2".into(), 5)]);
-        all.merge(list((0..1100).map(|number| (format!("loud-{number}"), 100 + number))), 5);
+        // The numbers are expiry times, so jane-2 has just expired. The tenant "loud" then overfills the list.
+        let now = 5;
+        all.merge(list((0..1100).map(|number| (format!("loud-{number}"), 100 + number))), now);
         let has = |id: &str| all.sessions.contains_key(id);
-        assert_eq!(["jane-1", "jane-2", "loud-0", "loud-1099"].map(has), [true, false, false, true]);
+        assert!(has("jane-1") && !has("jane-2"));
+        assert!(has("loud-1099") && !has("loud-0"));
         assert_eq!(all.sessions.len(), MAX_SESSIONS);
     }
 

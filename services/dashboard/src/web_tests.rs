@@ -14,7 +14,8 @@ fn assert_succeeds(command: &mut Command) {
     assert!(output.status.success(), "{command:?}\n{stdout}{}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// Bundles a file of tests first, since Node.js would look for the libraries beside the sources.
+/// Runs one file of tests. It is bundled first, since Node.js would look for the libraries beside the sources, whereas
+/// they are in `OUT_DIR`.
 fn run_tests(file: &str) {
     let directory = tempfile::tempdir().unwrap();
     let bundle = directory.path().join("bundle.test.mjs");

@@ -56,8 +56,10 @@ pub(crate) async fn run(args: Services, global: &Global) -> anyhow::Result<()> {
     listing::show(args.output, &["SERVICE", "RESULT"], results)
 }
 
+/// Returns a row for each service of one machine, with the columns of [`HEADING`].
 pub(super) async fn rows(mut client: Client) -> anyhow::Result<Rows> {
     let row = |service: Service| {
+        // The machine reports the PID 0 for a service that has no process.
         let pid = if service.pid == 0 { String::new() } else { service.pid.to_string() };
         vec![service.name, service.state, pid, service.restarts.to_string(), service.detail]
     };

@@ -24,8 +24,9 @@ use crate::progress::Progress;
 
 /// The time limit for each file.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// A shorter secret is removed only from the configuration: in logs it would match ordinary words.
+/// Secrets that are shorter than this are removed only from the configuration. In logs they would match ordinary words.
 const MIN_SECRET_BYTES: usize = 8;
+/// The file in the archive that lists what could not be collected.
 const ERRORS: &str = "errors.txt";
 
 #[derive(Debug, clap::Args)]
@@ -114,6 +115,7 @@ async fn collect(bundle: &Bundle, directory: &str, client: &Client) -> anyhow::R
     };
     bundle.add(&path("services.txt"), table(services::HEADING, listed)).await?;
     for service in names {
+        // With `tail_lines: 0`, the machine returns the whole log.
         let log_path = path(&format!("logs/{service}.log"));
         let log = async {
             match read(new_client().logs(LogsRequest { service, follow: false, tail_lines: 0 }).await).await {
@@ -127,7 +129,7 @@ async fn collect(bundle: &Bundle, directory: &str, client: &Client) -> anyhow::R
     Ok(())
 }
 
-/// Returns the reason if the machine is in maintenance mode or locked.
+/// If the machine is in maintenance mode or its disk is locked, returns the reason that it reports.
 async fn why_unconfigured(mut client: Client) -> anyhow::Result<Option<String>> {
     let answer = tokio::time::timeout(TIMEOUT, client.version(VersionRequest {})).await;
     let version = answer.context("the machine does not answer")??.into_inner();
@@ -158,7 +160,8 @@ async fn read(response: Result<Response<Streaming<Data>>, Status>) -> anyhow::Re
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// Finds the URLs on the kernel command line that serve the configuration: anyone who knows one may get its secrets.
+/// Finds the URLs on the kernel command line from which the machine loads its configuration. They count as secrets,
+/// because anyone who knows such a URL may be able to download the configuration. `ds=` is cloud-init's data source.
 fn config_urls(dmesg: &str) -> Vec<String> {
     let sources = dmesg.split_whitespace().filter(|word| word.starts_with("corten.config=") || word.starts_with("ds="));
     sources.filter_map(|word| word[word.find("http")?..].split([';', '"']).next().map(str::to_owned)).collect()
@@ -166,6 +169,7 @@ fn config_urls(dmesg: &str) -> Vec<String> {
 
 /// Finds the values that an error quotes from a rejected configuration or kernel argument, which may be secrets.
 fn quoted(reason: &str) -> Vec<String> {
+    // Every second piece lies between a pair of quotation marks.
     reason.split('"').skip(1).step_by(2).map(str::to_owned).collect()
 }
 
@@ -247,6 +251,7 @@ mod tests {
     #[test]
     fn secrets_and_configuration_urls_are_removed_from_logs() {
         let dmesg = "Command line: corten.config=https://h/c?t=1 ds=nocloud;s=http://seed/m1/;h=n corten.config=/file";
+        // "line" is shorter than `MIN_SECRET_BYTES`, so "Command line" must stay unchanged.
         let secrets = [config_urls(dmesg), vec!["long password".to_owned(), "line".to_owned()]].concat();
         for (text, expected) in [
             (dmesg, "Command line: corten.config=REDACTED ds=nocloud;s=REDACTED;h=n corten.config=/file"),

@@ -26,8 +26,9 @@ pub(super) async fn rows(mut client: Client) -> anyhow::Result<Rows> {
         TimeState::Synchronized => "synchronized",
         TimeState::Observing => "observing",
     };
-    let measured = |text: String| if clock.server.is_empty() { String::new() } else { text };
-    let stratum = measured(clock.stratum.to_string());
-    let offset = measured(format!("{:+.6}s", clock.offset_nanos as f64 / 1e9));
+    // Without an NTP server there is no measurement, so these cells stay empty.
+    let if_measured = |text: String| if clock.server.is_empty() { String::new() } else { text };
+    let stratum = if_measured(clock.stratum.to_string());
+    let offset = if_measured(format!("{:+.6}s", clock.offset_nanos as f64 / 1e9));
     Ok(vec![vec![clock.time, state.to_owned(), clock.server, stratum, offset, clock.error]])
 }

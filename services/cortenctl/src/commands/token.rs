@@ -14,7 +14,7 @@ pub(crate) enum Token {
     /// Create a bootstrap token and print it
     Create {
         /// Time until the token expires, such as 2h30m; 0 means never
-        #[arg(long, default_value = "24h", value_parser = ttl)]
+        #[arg(long, default_value = "24h", value_parser = parse_ttl)]
         ttl: Duration,
         /// Description of the token's purpose
         #[arg(long, default_value = "", hide_default_value = true)]
@@ -33,7 +33,7 @@ pub(crate) enum Token {
     },
 }
 
-fn ttl(text: &str) -> Result<Duration, String> {
+fn parse_ttl(text: &str) -> Result<Duration, String> {
     duration::parse(text).map_err(|error| error.to_string())
 }
 
@@ -41,7 +41,7 @@ pub(crate) async fn run(args: Token, global: &Global) -> anyhow::Result<()> {
     let mut client = connect::control_plane(global).await?;
     match args {
         Token::Create { ttl, description } => {
-            // Round up, since 0 means that the token never expires.
+            // Round up to whole seconds. Otherwise a TTL below one second would become 0, which never expires.
             let ttl_seconds = ttl.as_secs() + u64::from(ttl.subsec_nanos() > 0);
             let response = client.token_create(TokenCreateRequest { ttl_seconds, description }).await?;
             println!("{}", response.into_inner().token);

@@ -37,7 +37,8 @@ pub(crate) async fn run(args: Ui, global: &Global) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Builds the link. The code is in the fragment, which browsers do not send, so no proxy can log it.
+/// Builds the sign-in link from `url` or, by default, from `host`. The one-time code goes into the URL's fragment,
+/// which browsers do not send, so no proxy can log the code.
 fn link(url: Option<String>, host: &str, code: &str) -> String {
     let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
     let url = url.unwrap_or_else(|| format!("https://{host}:{}", web::PORT));

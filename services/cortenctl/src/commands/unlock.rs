@@ -20,6 +20,8 @@ pub(crate) struct Unlock {
 }
 
 pub(crate) async fn run(args: Unlock, global: &Global) -> anyhow::Result<()> {
+    // A locked machine cannot read its certificate from the disk, so it cannot be verified against the cluster's CA.
+    // `--fingerprint` sets `insecure` too.
     ensure!(global.insecure, "unlocking requires the --fingerprint from the machine's console, or --insecure");
     let file = &args.passphrase_file;
     let text = std::fs::read_to_string(file).with_context(|| file.display().to_string())?;

@@ -18,7 +18,8 @@ pub(crate) struct Validate {
 pub(crate) fn run(args: &Validate) -> anyhow::Result<()> {
     let config = documents::load(&args.file, &documents::patches(&args.config_patch)?)?.check()?;
     let arguments = &config.machine.settings.kernel.args;
-    // Not part of loading, since `gen addon` must accept a file whose addon is out of date.
+    // The signed addon is the file that carries the kernel arguments under Secure Boot, and must match them. This check
+    // is not part of loading, since `cortenctl gen addon` must accept a configuration whose addon is out of date.
     if let Some(addon) = &arguments.signed_addon {
         pe::signed_addon(addon, &arguments.command_line())
             .map_err(|error| anyhow::anyhow!("{}: machine.kernel.signedAddon {error}", args.file.display()))?;

@@ -37,7 +37,8 @@ pub(super) async fn rows(mut client: Client) -> anyhow::Result<Rows> {
     let upgrade = client.upgrade_status(UpgradeStatusRequest::default()).await.map(tonic::Response::into_inner).ok();
     let unfinished =
         upgrade.filter(|upgrade| !matches!(upgrade.state(), UpgradeState::Unspecified | UpgradeState::Passed));
-    let mode = mode(version.mode()).to_owned();
+    let mode = mode_name(version.mode()).to_owned();
+    // An upgrade that is in progress or has failed takes the place of the reason for the machine's mode.
     let reason = unfinished.map_or(version.reason, |upgrade| upgrade.message).replace('\n', "; ");
     let secure_boot = version.secure_boot.map_or("unknown", |is_on| if is_on { "on" } else { "off" }).to_owned();
     Ok(vec![vec![
@@ -52,7 +53,7 @@ pub(super) async fn rows(mut client: Client) -> anyhow::Result<Rows> {
     ]])
 }
 
-fn mode(mode: Mode) -> &'static str {
+fn mode_name(mode: Mode) -> &'static str {
     match mode {
         Mode::Unspecified => "unknown",
         Mode::Maintenance => "maintenance",

@@ -72,6 +72,7 @@ pub(crate) struct Restore {
     as_claim: Option<String>,
 }
 
+/// Parses `NAMESPACE/NAME`.
 fn claim(text: &str) -> anyhow::Result<VolumeClaim> {
     match text.split('/').collect::<Vec<_>>()[..] {
         [namespace, name] if !namespace.is_empty() && !name.is_empty() => {
@@ -189,7 +190,8 @@ async fn restore(args: Restore, mut client: Client, global: &Global) -> anyhow::
             let newest = ids
                 .next()
                 .with_context(|| format!("{namespace}/{name} has no backup: see cortenctl volumes backups"))?;
-            // A StatefulSet replaces a deleted claim by an empty one, which is backed up too.
+            // A StatefulSet replaces a deleted claim with an empty one, which is backed up too. The newest backup may
+            // therefore be empty, so point out the last backup of the previous volume.
             if let Some(earlier) = ids.find(|id| id.volume != newest.volume) {
                 eprintln!("cortenctl: the claim has had another volume; for its last data, add --backup {earlier}");
             }
@@ -218,13 +220,15 @@ async fn print_progress(claim: &VolumeClaim, mut progress: Streaming<VolumeProgr
     Ok(())
 }
 
-/// Names the volumes that a reset would erase. A machine that cannot list them must still be able to reset.
+/// Prints the volumes that a reset would erase. Errors are not returned, so that a machine that cannot list its volumes
+/// can still be reset.
 pub(super) async fn warn_of_erasure(machines: Machines) -> Machines {
     let warn = async |node: &str, client: Client| {
         let timed_out = |_| Err(tonic::Status::deadline_exceeded("no answer"));
         match tokio::time::timeout(OPTIONAL_LOOKUP_TIMEOUT, on_disks(client)).await.unwrap_or_else(timed_out) {
             Ok(volumes) => eprint!("{}", printable(&erasure_warning(node, &volumes))),
-            // An older machine has no volumes, and one that refuses this call refuses the reset too.
+            // No warning is needed. A machine that is too old for this call has no volumes, and a machine that refuses
+            // the call will refuse the reset too.
             Err(status) if matches!(status.code(), Code::Unimplemented | Code::FailedPrecondition) => {}
             Err(status) => eprintln!("cortenctl: cannot list the volumes of {node}: {}", one_line(&status.into())),
         }
@@ -264,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reset_names_only_the_volumes_on_data() {
+    fn a_reset_names_only_the_volumes_on_the_data_partition() {
         let volumes = [volume("a", DATA, ""), volume("b", DATA, "2020-01-02T03:04:05Z"), volume("c", "fast", "")];
         let text = erasure_warning("n1", &volumes);
         let size = format_size(1 << 30);

@@ -76,7 +76,7 @@ pub(crate) enum Store {
     /// Transfer leadership to another member; must be sent to the current leader
     MoveLeader {
         /// ID of the new leader, as shown by `members`
-        #[arg(value_parser = id)]
+        #[arg(value_parser = parse_member_id)]
         to: u64,
     },
 }
@@ -87,7 +87,7 @@ pub(crate) enum Alarm {
     Disarm,
 }
 
-fn id(text: &str) -> Result<u64, String> {
+fn parse_member_id(text: &str) -> Result<u64, String> {
     u64::from_str_radix(text, 16).map_err(|_| format!("{text:?} is not a hexadecimal member ID"))
 }
 
@@ -113,6 +113,7 @@ pub(crate) async fn run(args: Store, global: &Global) -> anyhow::Result<()> {
             let mut client = connect::control_plane(global).await?;
             let request = StoreAlarmsRequest { clear: action == Alarm::Disarm };
             let alarms = client.store_alarms(request).await?.into_inner().alarms;
+            // Each alarm is a member ID and the alarm's name, separated by a space.
             let rows: Vec<_> = alarms.iter().map(|alarm| alarm.splitn(2, ' ').map(str::to_owned).collect()).collect();
             output::print(output, &["ID", "ALARM"], &rows)
         }
@@ -171,12 +172,13 @@ async fn status(output: Output, global: &Global) -> anyhow::Result<()> {
     outcome
 }
 
-/// Looks up a member by ID or name, and asks for confirmation. The request names the ID, so it removes exactly the
-/// member that the user has confirmed.
+/// Removes the member whose ID or name is `text`, after asking for confirmation. The request always names the ID, so
+/// the machine removes exactly the member that the user has confirmed.
 async fn remove_member(text: &str, global: &Global) -> anyhow::Result<()> {
     let mut client = connect::control_plane(global).await?;
     let members = client.store_members(StoreRequest {}).await?.into_inner().members;
     let by_id = members.iter().find(|member| format!("{:x}", member.id) == text);
+    // A member that has not started has an empty name, which an empty argument must not match.
     let member = by_id.or_else(|| members.iter().find(|member| !text.is_empty() && member.name == text));
     let member = member.with_context(|| format!("the store has no member {text:?}: see cortenctl store members"))?;
     let id = format!("{:x}", member.id);
@@ -196,8 +198,9 @@ mod tests {
     #[test]
     fn members_are_named_by_their_ids_in_hexadecimal() {
         let row = member_row(StoreMember { id: 0xbeef, learner: true, ..StoreMember::default() });
+        // The first three columns are ID, NAME and VOTES.
         assert_eq!(row[..3], ["beef", "(not started)", "no"]);
-        assert_eq!(id(&row[0]), Ok(0xbeef));
-        assert!(id("m0").is_err());
+        assert_eq!(parse_member_id(&row[0]), Ok(0xbeef));
+        assert!(parse_member_id("m0").is_err());
     }
 }

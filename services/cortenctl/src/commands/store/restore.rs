@@ -19,6 +19,10 @@ use crate::{Global, confirm, labels};
 
 /// How much of a snapshot is searched for its label.
 const HEAD_BYTES: u64 = 64 << 10;
+const TAR_BLOCK_BYTES: u64 = 512;
+const SHA256_BYTES: u64 = 32;
+/// How many chunks are read ahead of the upload.
+const READ_AHEAD_CHUNKS: usize = 4;
 
 pub(super) async fn from_snapshot(file: &Path, force: bool, global: &Global) -> anyhow::Result<()> {
     let name = || file.display().to_string();
@@ -30,7 +34,7 @@ pub(super) async fn from_snapshot(file: &Path, force: bool, global: &Global) -> 
     ensure!(is_archive, "{} is not a snapshot, or is a snapshot of etcd, whose format differs", name());
     let size = source.metadata().await.ok().filter(|metadata| metadata.is_file()).map(|metadata| metadata.len());
     // A snapshot is an archive of whole blocks, followed by its SHA-256.
-    let lacks_checksum = size.is_some_and(|size| size % 512 != 32);
+    let lacks_checksum = size.is_some_and(|size| size % TAR_BLOCK_BYTES != SHA256_BYTES);
     ensure!(!lacks_checksum, "{} ends without a checksum: it is truncated, or not a snapshot", name());
     let label = label_of(&head);
     eprintln!("{}", labels::describe(file, label.as_ref()));
@@ -57,12 +61,14 @@ pub(super) async fn undo(name: Option<&str>, global: &Global) -> anyhow::Result<
     Ok(())
 }
 
+/// Describes a restore for the confirmation prompt.
 fn action(machine: &str, objects: &str) -> String {
     format!(
         "replace all objects by {objects}, stop the pods that are not among them, and found a new store on {machine}"
     )
 }
 
+/// Reads the label from the first bytes of a snapshot.
 fn label_of(head: &[u8]) -> Option<Label> {
     let mut archive = tar::Archive::new(head);
     let first = archive.entries().ok()?.next()?.ok().filter(|first| *first.path_bytes() == *Label::ENTRY.as_bytes())?;
@@ -80,8 +86,10 @@ fn mismatch(snapshot: &ClusterIdentity, cluster: &ClusterIdentity) -> Option<Str
     None
 }
 
-/// Chooses the data to bring back: by name, or else that from before the last restore. A repeated undo without a name
-/// fails, instead of redoing the restore or going further back.
+/// Chooses the data to bring back: the data with this `name`, or by default the data from before the last restore.
+///
+/// An undo also sets the current data aside, under a name that starts with `undone-`. A second undo without a name
+/// fails, because it would otherwise redo the restore.
 fn choose<'a>(set_aside: &'a [StoreBackup], name: Option<&str>) -> anyhow::Result<&'a StoreBackup> {
     const HINT: &str = "`cortenctl store backups` lists the data that can be named";
     match (name, set_aside.last()) {
@@ -95,9 +103,10 @@ fn choose<'a>(set_aside: &'a [StoreBackup], name: Option<&str>) -> anyhow::Resul
     }
 }
 
+/// Uploads a snapshot, and returns the machine's response message.
 async fn send(mut client: Client, mut source: impl AsyncRead + Unpin, size: Option<u64>) -> anyhow::Result<String> {
     let progress = &Progress::transfer("sending the snapshot", size);
-    let (sender, receiver) = mpsc::channel(4);
+    let (sender, receiver) = mpsc::channel(READ_AHEAD_CHUNKS);
     let read_chunks = async move {
         loop {
             let mut bytes = vec![0; machine_api::CHUNK];
@@ -127,6 +136,8 @@ mod tests {
             authority: authority.to_owned(),
             keys: keys.chars().map(String::from).collect(),
         };
+        // Each row has the snapshot's CA, its encryption keys (one letter each), and a part of the expected reason. The
+        // cluster has the CA "own" and the keys b and c. After a CA rotation, a shared key identifies the cluster.
         for (authority, keys, part) in [
             ("own", "", None),
             ("rotated", "ab", None),

@@ -1,5 +1,5 @@
 //! Snapshots of the store (Corten's etcd). `cortenctl store snapshot` takes one now, `store backups` lists those that
-//! the control planes take on a schedule, and `store fetch` downloads one of those.
+//! the control planes take on a schedule, and `store fetch` downloads a scheduled snapshot.
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -56,6 +56,7 @@ pub(super) async fn fetch(name: Option<&str>, file: Option<PathBuf>, global: &Gl
     save(client.store_fetch(backup.clone()).await?.into_inner(), &file).await
 }
 
+/// Lists a machine's scheduled snapshots and the data that restores have set aside. Warns if the list is incomplete.
 async fn backups(client: &mut Client) -> anyhow::Result<StoreBackupsResponse> {
     let found = client.store_backups(StoreBackupsRequest::default()).await?.into_inner();
     for failure in &found.failures {
@@ -82,7 +83,8 @@ async fn download(mut chunks: Streaming<Data>, file: &Path) -> anyhow::Result<()
     let mut out = create_secret(file)?;
     let progress = Progress::transfer("receiving the snapshot", None);
     let mut digest = Sha256::new();
-    // A snapshot ends with the digest of all that precedes it, so the last bytes received are held back from the hash.
+    // A snapshot ends with the SHA-256 of all preceding bytes. The last 32 bytes received so far may be that checksum,
+    // so they stay in `trailer` and are not hashed.
     let mut trailer = Vec::new();
     while let Some(chunk) = chunks.message().await? {
         out.write_all(&chunk.bytes)?;

@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use super::plan::{Rank, Stage};
 use crate::{output, progress};
 
-/// A number of workers, or a share of them, like upstream's `IntOrString`.
+/// A number of workers, or a share of them, like Kubernetes's `IntOrString`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Amount {
     Count(usize),
@@ -26,7 +26,7 @@ impl Amount {
         parsed.ok().filter(is_valid).ok_or_else(|| anyhow!("expected a number, or a share of at most 100%"))
     }
 
-    /// Rounds a share up, as a DaemonSet's `maxUnavailable` does.
+    /// Returns the amount as a number of workers. A percentage is rounded up, as in a DaemonSet's `maxUnavailable`.
     pub(super) fn of(self, workers: usize) -> usize {
         match self {
             Self::Count(count) => count,
@@ -35,7 +35,8 @@ impl Amount {
     }
 }
 
-/// A machine's position in the run. Machines are upgraded in ascending order, and only equal ones share a batch.
+/// A machine's position in the run. Machines are upgraded in ascending order of position, and only machines with equal
+/// positions share a batch.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Position {
     pub(super) rank: Rank,
@@ -109,6 +110,7 @@ pub(super) async fn run<T>(
     for group in steps.chunk_by(|(first, _), (next, _)| first == next) {
         let position = &group[0].0;
         if position.is_downgrade && !position.is_worker() {
+            // A downgrade takes the workers first. A worker that was set aside still has the newer version.
             failures.finish().map_err(|error| error.context("a worker would be newer than the control plane"))?;
         }
         for batch in group.chunks(if position.is_worker() { size } else { 1 }) {
@@ -128,12 +130,15 @@ mod tests {
     #[test]
     fn amounts_are_numbers_or_shares_that_round_up() {
         for (text, expected) in [("3", Some(3)), ("0%", Some(0)), ("10%", Some(5)), ("101%", None), ("-1", None)] {
+            // The cluster has 41 workers, so 10% is 4.1 and is rounded up to 5.
             assert_eq!(Amount::parse(text).ok().map(|amount| amount.of(41)), expected, "{text}");
         }
     }
 
-    /// `c` stands for a control plane, another letter for a worker's zone, and a capital for a machine that fails.
-    /// Returns the batches, and the error.
+    /// Simulates a run. Each letter of `machines` is one machine: `c` is a control plane, and any other letter is a
+    /// worker in the zone of that name. A machine with a capital letter fails.
+    ///
+    /// Returns the batches, separated by spaces, and the run's error message, which is empty on success.
     async fn play(machines: &str, size: usize, allowed: usize, is_downgrade: bool) -> (String, String) {
         let step = |name: char| {
             let zone = name.to_ascii_lowercase();
@@ -151,6 +156,7 @@ mod tests {
         let log = RefCell::new(String::new());
         let perform = async |name: &char| {
             log.borrow_mut().push(*name);
+            // Let all steps of the batch log their letters before the first one logs the separator.
             tokio::time::sleep(std::time::Duration::from_millis(20)).await;
             log.borrow_mut().push(' ');
             if name.is_uppercase() { Err(anyhow!("{name}")) } else { Ok(()) }
@@ -164,11 +170,17 @@ mod tests {
     #[tokio::test]
     async fn batches_stay_in_a_zone_and_stop_after_too_many_failures() {
         for (machines, size, allowed, is_downgrade, batches, error) in [
+            // Control planes go one by one, and zone b does not share a batch with zone a.
             ("ccaaab", 2, 0, false, "c c aa a b", ""),
+            // By default the first failure stops the run.
             ("cAaab", 1, 0, false, "c A", "A"),
+            // An allowed failure is reported at the end.
             ("cAaab", 2, 1, false, "c Aa a b", "machines that were set aside: 1: A"),
+            // The second failure is one too many.
             ("cAaBbb", 2, 1, false, "c Aa Bb", "stopped after 2 machines failed: B; A"),
+            // A control plane is never set aside.
             ("Cca", 2, 9, false, "C", "C"),
+            // The control plane is not downgraded after a worker's downgrade has failed.
             ("Aac", 2, 1, true, "Aa", "a worker would be newer than the control plane"),
         ] {
             let expected = (batches.to_owned(), error.to_owned());

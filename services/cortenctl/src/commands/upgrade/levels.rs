@@ -1,5 +1,6 @@
 //! Kubernetes's version skew rules, for an upgrade that changes the "level", which is the minor version of Kubernetes.
-//! A cluster goes up one level at a time, and no worker may be ahead of a control plane. This module does no I/O.
+//! A cluster goes up one level at a time, apart from the skips that [`Level::reaches`] allows, and no worker may be
+//! ahead of a control plane. This module does no I/O.
 
 use release::Level;
 
@@ -51,7 +52,8 @@ pub(super) fn check(members: &[Member], own: Level) -> Result<(), VersionSkewErr
     check_order(members)
 }
 
-/// Fails if this run puts a worker ahead of a control plane. One that is ahead already does not stop the repair.
+/// Fails if this run would put a worker ahead of a control plane. A worker that is ahead already is no error, so that
+/// the control planes can catch up with it.
 pub(super) fn check_order(members: &[Member]) -> Result<(), VersionSkewError> {
     let (control_planes, workers): (Vec<_>, Vec<_>) = members.iter().partition(|member| member.is_control_plane);
     for worker in workers {
@@ -76,7 +78,8 @@ mod tests {
         format!("1.{minor}").parse().unwrap()
     }
 
-    /// Reads words such as `c35>37`: a control plane or a worker, its level and, if that changes, the next.
+    /// Parses a cluster with one word for each machine. `c35>37` is a control plane that goes from 1.35 to 1.37, and
+    /// `w35` is a worker that stays at 1.35.
     fn members(text: &str) -> Vec<Member> {
         let member = |word: &str| {
             let (now, next) = word[1..].split_once('>').unwrap_or((&word[1..], &word[1..]));
@@ -87,6 +90,8 @@ mod tests {
 
     #[test]
     fn a_cluster_goes_up_by_one_level_with_its_control_planes_first() {
+        // Each row has the cluster, the level of cortenctl, and a part of the expected result. The step from 1.35 to
+        // 1.37 is an allowed skip.
         for (cluster, own, want) in [
             ("c37>38 w37>38", "38", "Ok"),
             ("c35>37 c35>37 w35>37", "37", "Ok"),

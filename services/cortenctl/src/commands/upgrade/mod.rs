@@ -82,7 +82,7 @@ pub(crate) struct Options {
 /// The image to upgrade to: a local file to upload, or a URL or OCI reference that the machines fetch.
 struct Image {
     options: UpgradeOptions,
-    /// Empty if the machines fetch it themselves.
+    /// The content of a local file. Empty if the machines fetch the image themselves.
     bytes: Arc<[u8]>,
 }
 
@@ -109,13 +109,14 @@ impl Image {
     }
 
     /// Returns the image's Kubernetes minor version. `version` and `reported` are Corten's and Kubernetes's versions as
-    /// a machine has read them from the manifest. An older machine does not report the latter.
+    /// a machine has read them from the manifest. `reported` is empty if the machine is too old to report it.
     fn level(&self, version: &str, reported: &str) -> anyhow::Result<Level> {
-        // Prefer the image's own os-release, since an earlier cortenctl leaves the level out of the manifest.
+        // Prefer the image's own os-release: a manifest that an older cortenctl has written lacks this version.
         let os_release = pe::Program::parse(&self.bytes).ok().and_then(|program| program.section(".osrel"));
         match os_release {
             Some(text) => Ok(Release::from_os_release(&String::from_utf8_lossy(text))?.kubernetes),
             None if !reported.is_empty() => Ok(reported.parse()?),
+            // The image is of the same release as this cortenctl, so both have the same Kubernetes version.
             None if version.trim_end_matches(".dirty") == env!("CORTEN_VERSION") => Ok(Level::OWN),
             None => anyhow::bail!(
                 "the machine cannot tell which Kubernetes version {version} has: give the image as a file, or use the \
@@ -150,7 +151,8 @@ pub(crate) async fn upgrade(args: &Upgrade, global: &Global) -> anyhow::Result<(
 }
 
 pub(crate) async fn rollback(options: &Options, global: &Global) -> anyhow::Result<()> {
-    // A rollback swaps the slots, so running it again would undo it on the machines that it has reached.
+    // A rollback swaps the slots, so running it again after an interruption would undo the rollback on the machines
+    // that are done.
     ensure!(
         !options.cluster,
         "to take a whole cluster back, upgrade it to the earlier image, or roll back each machine, workers first"
@@ -163,6 +165,7 @@ async fn run(upgrade: Option<&Upgrade>, options: &Options, global: &Global) -> a
     ensure!(!options.cluster || global.nodes.is_empty(), "--cluster takes all machines; leave out -n");
     let seconds = options.health_timeout.as_secs();
     ensure!(machine_api::TRIAL_SECONDS.contains(&seconds), "--health-timeout must be from 10s to 12h");
+    // Percentages are rounded up, so only `0` and `0%` fail this check.
     ensure!(options.max_unavailable.of(1) > 0, "--max-unavailable must be more than 0");
     let image = upgrade.map(Image::open).transpose()?;
     let image = image.as_ref();
@@ -173,7 +176,8 @@ async fn run(upgrade: Option<&Upgrade>, options: &Options, global: &Global) -> a
     } else {
         machines.require_explicit()?
     };
-    // A context may list its machines but no endpoint. Then no control plane can be asked about sleeping machines.
+    // With `--cluster`, a machine that the autoscaler has powered off is an error, because the run would miss it. If no
+    // control plane can be reached, as when the context has no endpoint, the run goes on without this check.
     if options.cluster
         && let Ok(mut control_plane) = connect::control_plane(global).await
     {
@@ -213,7 +217,7 @@ async fn run(upgrade: Option<&Upgrade>, options: &Options, global: &Global) -> a
     batches::run(&steps, size, &mut failures, perform).await
 }
 
-/// The machines that have passed their checks, in their order.
+/// The machines that have passed their checks, in the order in which they are upgraded.
 struct Checked<'a> {
     steps: Vec<(Position, (Step<'a>, Plan))>,
     /// The most workers in a batch.
@@ -221,8 +225,8 @@ struct Checked<'a> {
     failures: Failures,
 }
 
-/// Checks every machine before the first one is changed. One that fails can be set aside only if the control plane
-/// knows it as a worker.
+/// Checks every machine before the first one is changed. A machine that fails its check can be skipped ("set aside")
+/// only if the control plane knows it as a worker.
 async fn check_all<'a>(
     steps: impl Iterator<Item = Step<'a>>,
     options: &Options,
@@ -264,7 +268,8 @@ async fn check_all<'a>(
     Ok(Checked { steps, size, failures })
 }
 
-/// Checks the whole cluster for a run in which these machines change their level of Kubernetes.
+/// Checks the whole cluster for a run in which the machines in `changes` get another minor version ("level") of
+/// Kubernetes.
 async fn check_levels(changes: &[&Plan], upgrade: Option<&Upgrade>, global: &Global) -> anyhow::Result<()> {
     let survey = Survey::take(global).await;
     let mut members = survey.as_ref().map(|survey| survey.members.clone()).unwrap_or_default();

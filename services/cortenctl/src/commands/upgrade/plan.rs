@@ -8,7 +8,7 @@ use machine_api::v1::UpgradeStatusResponse;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Outage {
     Refused,
-    /// Accepted only if the machine is the only control plane, where the outage is obvious.
+    /// Accepted only if the machine is the only control plane, so that the user must expect an outage.
     OfOnlyMember,
     Accepted,
 }
@@ -21,7 +21,8 @@ pub(super) enum Stage {
     UpgradedWorkers,
 }
 
-/// Sorts machines by stage. The store's leader is the last control plane, so that leadership moves only once.
+/// Sorts machines by stage. Among the control planes, the store's leader comes last, so that leadership moves only
+/// once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Rank {
     pub(super) stage: Stage,
@@ -52,6 +53,7 @@ pub(super) fn check_quorum(machine: &UpgradeStatusResponse, outage: Outage) -> a
     let Some(quorum) = &machine.quorum else { return Ok(()) };
     let voters = quorum.voters as usize;
     let name = &machine.hostname;
+    // The voters that stay up are all except this machine and the members that are down already.
     let remaining = voters.saturating_sub(1 + quorum.down.len());
     if remaining > voters / 2 || outage == Outage::Accepted || (outage == Outage::OfOnlyMember && voters == 1) {
         return Ok(());
@@ -69,6 +71,7 @@ mod tests {
 
     use super::*;
 
+    /// Returns the status of a control plane whose store has `voters` voting members, of which `down` are down.
     fn voter(voters: u32, down: usize, is_leader: bool) -> UpgradeStatusResponse {
         let quorum = Some(Quorum { voters, down: vec!["x".to_owned(); down], is_leader });
         UpgradeStatusResponse { is_control_plane: true, quorum, ..UpgradeStatusResponse::default() }
@@ -79,6 +82,7 @@ mod tests {
         let worker = UpgradeStatusResponse { version: "0.9.0+b".to_owned(), ..UpgradeStatusResponse::default() };
         let follower = voter(3, 0, false);
         let leader = voter(3, 0, true);
+        // Each row has the target version and the expected order. The last two rows downgrade the worker.
         for (next, order) in [
             ("0.10.0", [&follower, &leader, &worker]),
             ("0.9.0", [&follower, &leader, &worker]),

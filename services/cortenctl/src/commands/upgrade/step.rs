@@ -21,7 +21,7 @@ use crate::progress::{self, Progress};
 use crate::{Global, output};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Bounds a call, which hangs if the machine reboots during it.
+/// The timeout of one call. Without it, a call would hang if the machine rebooted before answering.
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long the store and the API server may take to recover after a machine has come back.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -72,8 +72,8 @@ fn say(hostname: &str, text: &str) {
 impl Step<'_> {
     /// Lets the machine check the request without changing anything.
     pub(super) async fn check(&self) -> anyhow::Result<Plan> {
-        // Wait for a trial that an interrupted run has started. A rollback does not wait: if the machine rolled back by
-        // itself meanwhile, the rollback would undo that.
+        // An upgrade waits for the end of a trial that an interrupted run has started. A rollback does not wait: if the
+        // trial failed meanwhile, swapping the slots again would boot the failed system.
         let state = self.status().await?.state();
         if matches!(state, UpgradeState::Rebooting | UpgradeState::Trial) && self.image.is_some() {
             self.wait_for_trial().await?;
@@ -126,6 +126,8 @@ impl Step<'_> {
         self.finish(plan, if has_passed { Ok(()) } else { Err(anyhow::anyhow!("{}", status.message)) }).await
     }
 
+    /// Drains the Node and reboots into the other slot. `sha256` identifies the staged image; it is `None` in a
+    /// rollback.
     async fn reboot(&self, plan: &Plan, sha256: Option<String>) -> anyhow::Result<()> {
         if !self.options.no_drain {
             let timeout_seconds = self.options.drain_timeout.as_secs().try_into().unwrap_or(u32::MAX);
@@ -145,7 +147,7 @@ impl Step<'_> {
         retry(async || plan::check_quorum(&self.status_with_quorum().await?, self.outage)).await
     }
 
-    /// Uncordons the Node, whatever the outcome was.
+    /// Uncordons the Node and returns `outcome`. If both have failed, the error from uncordoning is only printed.
     async fn finish(&self, plan: &Plan, outcome: anyhow::Result<()>) -> anyhow::Result<()> {
         let uncordoned = self.uncordon(plan).await;
         if let (Err(_), Err(error)) = (&outcome, &uncordoned) {
@@ -163,6 +165,7 @@ impl Step<'_> {
             let node = plan.status.hostname.clone();
             Ok(timeout(CALL_TIMEOUT, client.uncordon(UncordonRequest { node })).await??.into_inner().lifted)
         };
+        // The result is true if the call has lifted a cordon.
         if retry(uncordon).await.context("its Node may still be cordoned")? {
             plan.say("uncordoned");
         }
@@ -171,6 +174,7 @@ impl Step<'_> {
 
     /// Follows the machine through its reboots until its trial has ended, and prints each change.
     async fn wait_for_trial(&self) -> anyhow::Result<UpgradeStatusResponse> {
+        // Allow the health timeout twice, once for each of the two boots.
         let deadline = Instant::now() + self.options.health_timeout * 2 + REBOOTS_TIMEOUT;
         let mut last = String::new();
         loop {
@@ -189,6 +193,7 @@ impl Step<'_> {
                     }
                 }
                 Err(error) if Instant::now() > deadline => return Err(error.context("it has not come back")),
+                // The machine does not answer while it reboots.
                 Err(_) => {}
             }
             sleep(POLL_INTERVAL).await;
@@ -222,6 +227,7 @@ impl Step<'_> {
     }
 }
 
+/// Repeats `work` until it succeeds or [`RETRY_TIMEOUT`] has passed.
 async fn retry<T>(work: impl AsyncFn() -> anyhow::Result<T>) -> anyhow::Result<T> {
     let deadline = Instant::now() + RETRY_TIMEOUT;
     loop {

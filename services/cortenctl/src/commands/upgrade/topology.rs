@@ -1,6 +1,6 @@
 //! The roles and zones of machines, as the control plane knows them from their Nodes. An upgrade needs the zones to
-//! keep each batch of workers within one, and the roles to tell whether an unreachable machine is a worker that may be
-//! skipped.
+//! keep each batch of workers within one zone, and the roles to tell whether an unreachable machine is a worker that
+//! may be skipped.
 
 use anyhow::bail;
 use machine_api::v1::ClusterMachine;
@@ -32,6 +32,7 @@ impl Topology {
     /// Returns true if the unreachable machine at `address` is known to be a worker. All Nodes that match must be
     /// workers, since a stale Node may have the address of a control plane.
     pub(super) fn is_worker(&self, address: &str, server_name: Option<&str>) -> bool {
+        // The host of a forwarded port is the end of a tunnel, and says nothing about the machine behind it.
         let host = if connect::is_forwarded(address) { None } else { machine_client::split(address).ok() };
         let host = server_name.or(host.as_ref().map(|(host, _)| host.as_str())).unwrap_or(address);
         let mut found =
@@ -39,7 +40,7 @@ impl Topology {
         found.peek().is_some() && found.all(|machine| machine.is_worker)
     }
 
-    /// Returns the zone of a worker's Node, which is empty without the label.
+    /// Returns the zone of a worker's Node, or an empty string if the Node has no zone label.
     pub(super) fn zone(&self, name: &str) -> anyhow::Result<&str> {
         let reason = match self.0.as_ref().map(|all| all.iter().find(|machine| machine.name == name)) {
             Some(Some(machine)) if machine.is_worker => return Ok(&machine.zone),
@@ -59,10 +60,11 @@ impl Topology {
 mod tests {
     use super::*;
 
+    /// Returns a cluster in which the Node of a former worker, "stale", has the same address as the control plane.
     fn topology() -> Topology {
-        let machine = |(name, last, zone): (&str, u8, &str)| ClusterMachine {
+        let machine = |(name, last_octet, zone): (&str, u8, &str)| ClusterMachine {
             name: name.to_owned(),
-            address: format!("10.0.0.{last}"),
+            address: format!("10.0.0.{last_octet}"),
             answering: false,
             is_worker: name != "control",
             zone: zone.to_owned(),
@@ -77,8 +79,11 @@ mod tests {
             ("10.0.0.2:50000", None, true),
             ("worker", None, true),
             ("127.0.0.1:7", Some("worker"), true),
+            // Port 7 is not the machine API's port, so this is a tunnel to an unknown machine.
             ("10.0.0.2:7", None, false),
+            // The control plane has this address too.
             ("10.0.0.1", None, false),
+            // No Node has this address.
             ("10.0.0.3", None, false),
         ] {
             assert_eq!(topology().is_worker(address, server_name), expected, "{address}");

@@ -22,7 +22,7 @@ use crate::connect::Client;
 const TIMEOUT: Duration = Duration::from_secs(60);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const CREDENTIALS_TTL: Duration = Duration::from_secs(3600);
-/// Every API server's certificate has this name, whatever tunnel leads to it.
+/// The name to verify. Every API server's certificate has it, so verification also works through a tunnel.
 const SERVER_NAME: &str = "kubernetes";
 const PAGE_SIZE: u32 = 500;
 
@@ -32,7 +32,7 @@ pub(super) struct Api {
     pub(super) tls: TlsConnector,
 }
 
-/// Has a control plane issue credentials, which stay in memory.
+/// Asks a control plane for an administrator's kubeconfig, and returns it as TLS settings. Nothing is written to disk.
 pub(super) async fn credentials(mut machine: Client) -> anyhow::Result<TlsConnector> {
     let user = "cortenctl:check-upgrade".to_owned();
     let request = KubeconfigRequest { user, ttl_seconds: CREDENTIALS_TTL.as_secs(), ..for_admin() };
@@ -43,6 +43,7 @@ pub(super) async fn credentials(mut machine: Client) -> anyhow::Result<TlsConnec
     let mut tls =
         pki::Roots::from_pem(&pem(&config["clusters"][0]["cluster"], "certificate-authority-data")?)?.client();
     pki::present(&mut tls, pki::certified_key(&pem(user, "client-certificate-data")?, &pem(user, "client-key-data")?)?);
+    // Without ALPN the server speaks HTTP/1.1, which is all that this client supports.
     tls.alpn_protocols.clear();
     Ok(Arc::new(tls).into())
 }

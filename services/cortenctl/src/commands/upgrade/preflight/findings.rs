@@ -11,6 +11,7 @@ use machine_config::Document;
 use serde_json::Value;
 use telemetry_api::exposition;
 
+/// Whether a finding only produces a warning, or blocks the upgrade.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Effect {
     Warns,
@@ -25,6 +26,7 @@ pub(super) struct Finding {
 }
 
 impl Effect {
+    /// Creates a finding with this effect about `subject`, such as an object or a machine.
     pub(super) fn of(self, subject: &str, text: String) -> Finding {
         Finding { effect: self, subject: subject.to_owned(), text }
     }
@@ -45,18 +47,19 @@ pub(super) fn of_object(resource: &Resource, listed: &Value) -> Vec<Finding> {
     resource.set_defaults(&mut object);
     resource.canonicalize(&mut object);
     let on_update = resource.strategy.validate_update(None, &object, &stored);
-    let stuck = |error| Effect::Blocks.of(&subject, format!("could not be updated: {error}"));
-    let mut found: Vec<Finding> = on_update.iter().map(stuck).collect();
+    let cannot_update = |error| Effect::Blocks.of(&subject, format!("could not be updated: {error}"));
+    let mut found: Vec<Finding> = on_update.iter().map(cannot_update).collect();
 
     let copy = as_new(resource, object);
+    // An invalid pod template blocks the upgrade only if the object will still create pods.
     let makes_pods = match resource.kind() {
-        // A ReplicaSet without replicas is a Deployment's history. Correcting the Deployment would not change it.
+        // A ReplicaSet without replicas is an old revision of a Deployment, which the user cannot correct.
         "ReplicaSet" => copy["spec"]["replicas"] != 0,
         "Job" => !["Complete", "Failed"].iter().any(|end| meta::is_condition_true(listed, end)),
         _ => true,
     };
-    let is_new = |error: &FieldError| on_update.iter().all(|known| known.field != error.field);
-    for error in resource.strategy.validate_create(&copy).into_iter().filter(is_new) {
+    let is_unreported = |error: &FieldError| on_update.iter().all(|known| known.field != error.field);
+    for error in resource.strategy.validate_create(&copy).into_iter().filter(is_unreported) {
         if makes_pods && error.field.contains("template.spec.") {
             found.push(Effect::Blocks.of(&subject, format!("its pods would be refused: {error}")));
         } else {
@@ -74,7 +77,7 @@ pub(super) fn of_object(resource: &Resource, listed: &Value) -> Vec<Finding> {
     found
 }
 
-/// Removes what an object gains only after its creation.
+/// Removes the fields that can be set only after an object's creation, so that it can be validated as a new object.
 fn as_new(resource: &Resource, mut object: Value) -> Value {
     if resource.kind() == "Pod"
         && let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut)
@@ -126,7 +129,8 @@ mod tests {
 
     use super::*;
 
-    fn judge(group: &str, plural: &str, spec: Value, owners: Value) -> Vec<(Effect, String)> {
+    /// Returns the findings for an object of this resource with the given `spec` and owner references.
+    fn findings_for(group: &str, plural: &str, spec: Value, owners: Value) -> Vec<(Effect, String)> {
         let registry = Registry::builtin();
         let resource = registry.lookup(group, "v1", plural).unwrap();
         let metadata = json!({"name": "a", "namespace": "n", "resourceVersion": "1", "ownerReferences": owners});
@@ -135,12 +139,14 @@ mod tests {
         of_object(resource, &object).into_iter().map(|finding| (finding.effect, finding.text)).collect()
     }
 
+    /// Returns a valid pod spec, extended by the fields in `more`.
     fn pod(more: &Value) -> Value {
         let mut spec = json!({"containers": [{"name": "c", "image": "i"}]});
         spec.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
         spec
     }
 
+    /// Returns the spec of a Deployment or a similar workload, whose pods have the fields in `more`.
     fn workload(replicas: u32, more: &Value) -> Value {
         let template = json!({"metadata": {"labels": {"a": "b"}}, "spec": pod(more)});
         json!({"replicas": replicas, "selector": {"matchLabels": {"a": "b"}}, "template": template})
@@ -149,22 +155,23 @@ mod tests {
     #[test]
     fn an_object_blocks_if_it_could_not_be_updated_or_make_pods() {
         use Effect::{Blocks, Warns};
-        let odd = json!({"hostAliases": [{"ip": "010.0.0.1", "hostnames": ["h"]}]});
+        let leading_zero_ip = json!({"hostAliases": [{"ip": "010.0.0.1", "hostnames": ["h"]}]});
         let resize = json!([{"resourceName": "cpu", "restartPolicy": "RestartContainer"}]);
         let init = json!({"initContainers": [{"name": "i", "image": "i", "resizePolicy": resize}]});
         let volume = json!({"volumes": [{"name": "v", "image": {}}]});
         let debugged = json!({"ephemeralContainers": [{"name": "e", "image": "i"}]});
         let policy = json!({"podSelector": {}, "ingress": [{"from": [{"ipBlock": {"cidr": "10.0.0.1/8"}}]}]});
+        // `want` is the effect and a part of the text of an expected finding, or `None` if there must be no finding.
         for (group, plural, spec, want) in [
             ("apps", "deployments", workload(1, &json!({})), None),
             ("", "pods", pod(&debugged), None),
-            ("apps", "deployments", workload(1, &odd), Some((Blocks, "leading 0s"))),
+            ("apps", "deployments", workload(1, &leading_zero_ip), Some((Blocks, "leading 0s"))),
             ("apps", "deployments", workload(1, &init), Some((Blocks, "resizePolicy"))),
             ("apps", "deployments", workload(1, &volume), Some((Blocks, "reference"))),
             ("", "pods", pod(&json!({"workloadRef": {"name": "w"}})), Some((Warns, "workloadRef"))),
             ("networking.k8s.io", "networkpolicies", policy, Some((Warns, "beyond the prefix length"))),
         ] {
-            let found = judge(group, plural, spec, json!([]));
+            let found = findings_for(group, plural, spec, json!([]));
             let is_wanted =
                 |(effect, part)| found.iter().any(|finding| finding.0 == effect && finding.1.contains(part));
             assert!(want.map_or(found.is_empty(), is_wanted), "{plural} {want:?}: {found:?}");
@@ -175,17 +182,18 @@ mod tests {
     fn the_history_of_a_deployment_is_left_out() {
         let owner =
             json!([{"apiVersion": "apps/v1", "kind": "Deployment", "name": "d", "uid": "u", "controller": true}]);
-        let odd = json!({"hostAliases": [{"ip": "010.0.0.1", "hostnames": ["h"]}]});
-        assert_eq!(judge("apps", "replicasets", workload(0, &odd), owner.clone()), []);
-        assert_eq!(judge("apps", "replicasets", workload(1, &odd), owner).len(), 1);
+        let leading_zero_ip = json!({"hostAliases": [{"ip": "010.0.0.1", "hostnames": ["h"]}]});
+        assert_eq!(findings_for("apps", "replicasets", workload(0, &leading_zero_ip), owner.clone()), []);
+        assert_eq!(findings_for("apps", "replicasets", workload(1, &leading_zero_ip), owner).len(), 1);
     }
 
     #[test]
     fn a_finished_job_does_not_block() {
         let registry = Registry::builtin();
         let resource = registry.lookup("batch", "v1", "jobs").unwrap();
-        let odd = json!({"restartPolicy": "Never", "hostAliases": [{"ip": "010.0.0.1", "hostnames": ["h"]}]});
-        let mut spec = workload(1, &odd);
+        let leading_zero_ip =
+            json!({"restartPolicy": "Never", "hostAliases": [{"ip": "010.0.0.1", "hostnames": ["h"]}]});
+        let mut spec = workload(1, &leading_zero_ip);
         spec["manualSelector"] = true.into();
         for (condition, blocks) in [("Suspended", true), ("Complete", false), ("Failed", false)] {
             let mut job = json!({"metadata": {"name": "a", "namespace": "n", "resourceVersion": "1"}, "spec": spec,
@@ -197,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn a_removed_gate_blocks() {
+    fn a_removed_feature_gate_blocks() {
         let text = "machine: {kubelet: {extraArgs: {feature-gates: SidecarContainers=true}}}\nversion: v1alpha1";
         let found = of_config("m", text);
         assert!(

@@ -2,7 +2,7 @@
 //! Kubernetes. `cortenctl upgrade` runs the same checks before it changes the level.
 //!
 //! The machines still run the older level and do not know the new rules. So the checks use the validation code that is
-//! linked into this `cortenctl`, which must be of the new level.
+//! linked into this `cortenctl`, so `cortenctl` must be built for the new level.
 
 mod api;
 mod findings;
@@ -23,7 +23,8 @@ use api::Api;
 use findings::{Effect, Finding};
 
 const API_PORT: u16 = 6443;
-/// Events expire by themselves, and the contents of Secrets should not be downloaded just for a check.
+/// The resources whose objects are not checked. Events expire by themselves, and the contents of Secrets should not be
+/// downloaded just for a check.
 const UNCHECKED: [&str; 2] = ["events", "secrets"];
 
 #[derive(Debug, clap::Args)]
@@ -46,6 +47,7 @@ pub(crate) async fn run(args: &Preflight, global: &Global) -> anyhow::Result<()>
 }
 
 impl Survey {
+    /// Asks every machine for its version and configuration. A machine that cannot be asked becomes a blocking finding.
     pub(super) async fn take(global: &Global) -> anyhow::Result<Self> {
         let cluster = global.without_nodes();
         let machines = Machines::find(&cluster).await?;
@@ -107,7 +109,7 @@ fn not_checked(error: &anyhow::Error) -> String {
 }
 
 /// Checks the objects through the first API server that answers. The request metrics are read from every server, since
-/// each counts only its own.
+/// each server counts only the requests that it has handled.
 async fn check_api(addresses: &[String], global: &Global, found: &mut BTreeSet<Finding>) -> anyhow::Result<()> {
     let machine = connect::control_plane(&global.without_nodes()).await?;
     let tls = api::credentials(machine).await?;
@@ -131,7 +133,8 @@ async fn check_api(addresses: &[String], global: &Global, found: &mut BTreeSet<F
     Ok(())
 }
 
-/// Checks the objects of the built-in groups. Returns the APIs that the server has and this level lacks.
+/// Checks the objects of the built-in groups. Returns the API version and plural of each resource that the server
+/// serves and the new level no longer does.
 async fn check_objects(api: &Api, found: &mut BTreeSet<Finding>) -> anyhow::Result<Vec<(String, String)>> {
     let registry = Registry::with_beta(|_| true);
     let is_builtin = |group: &str| registry.resources().iter().any(|resource| resource.group() == group);
@@ -150,6 +153,7 @@ async fn check_objects(api: &Api, found: &mut BTreeSet<Finding>) -> anyhow::Resu
             let path = format!("{root}/{plural}");
             let Some(resource) = registry.lookup(group, version, plural) else {
                 removed.push((api_version.to_owned(), plural.to_owned()));
+                // If the resource remains in another API version, its objects are checked through that version.
                 if !registry.is_builtin(group, plural) {
                     let report_removed = |object: &_| {
                         let subject = format!("{} {}", tree::str_at(entry, &["kind"]), meta::key(object));
@@ -159,7 +163,7 @@ async fn check_objects(api: &Api, found: &mut BTreeSet<Finding>) -> anyhow::Resu
                 }
                 continue;
             };
-            // The preferred version comes first, and the others show the same objects.
+            // List each resource only once, in the preferred version, which discovery names first.
             if !resource.is_virtual() && !UNCHECKED.contains(&plural) && listed.insert(resource.group_resource()) {
                 api.for_each_object(&path, |object| found.extend(findings::of_object(resource, object))).await?;
             }
