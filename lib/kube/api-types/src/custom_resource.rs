@@ -1,11 +1,11 @@
 //! Derives the CustomResourceDefinition (CRD) of one of Corten's own kinds from its Rust type.
 //!
 //! The schema comes from `#[derive(JsonSchema)]`, and the doc comments become the descriptions that `kubectl explain`
-//! shows. They should therefore name fields as they appear in YAML, and contain no rustdoc links.
+//! shows. The doc comments should therefore name fields as they appear in YAML, and contain no rustdoc links.
 //!
 //! | in Rust | in the schema |
 //! |---|---|
-//! | a field that is no `Option` and has no `#[serde(default)]` | `required` |
+//! | a field that is not an `Option` and has no `#[serde(default)]` | `required` |
 //! | `#[schemars(length(max = 64))]`, `range(min = 1)`, `regex(pattern = "…")` | the same constraints |
 //! | `#[schemars(extend("x-default" = 2))]` | `default: 2`, which the API server fills in |
 //! | `#[schemars(extend("KEYWORD" = …))]` | any other keyword, such as `x-kubernetes-validations` |
@@ -13,14 +13,15 @@
 //! | an enum whose variants hold data | an object with exactly one property |
 //! | `serde_json::Value` or `serde_json::Map` | `x-kubernetes-preserve-unknown-fields` |
 //!
-//! `#[serde(default)]` sets no default in the schema. Otherwise the API server would store every empty field.
+//! `#[serde(default)]` deliberately sets no default in the schema, because the API server would then store every empty
+//! field.
 
 use schemars::JsonSchema;
 use serde_json::{Value, json};
 
 use crate::{Object, Resource, schema};
 
-/// A kind that Corten adds to the Kubernetes API. If the type has a field `status`, that becomes a subresource.
+/// A kind that Corten adds to the Kubernetes API. If the type has a field `status`, the field becomes a subresource.
 pub trait CustomResource: Object + JsonSchema {
     /// The columns of `kubectl get`, after the name.
     const PRINTER_COLUMNS: &'static [PrinterColumn];
@@ -115,6 +116,7 @@ impl PrinterColumn {
             column["description"] = description.into();
         }
         if self.is_wide {
+            // kubectl shows columns with a priority above 0 only with `-o wide`.
             column["priority"] = 1.into();
         }
         column

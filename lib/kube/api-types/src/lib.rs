@@ -1,10 +1,10 @@
 //! Typed Kubernetes objects, and the CustomResourceDefinitions that are derived from them.
 //!
-//! Owns the parts that all kinds share: [`ObjectMeta`], the trait [`Object`], and small types such as [`Condition`]. It
-//! must never perform I/O or define a kind. Start reading at [`Object`], then [`CustomResource`].
+//! This crate owns the parts that all kinds share: [`ObjectMeta`], the trait [`Object`], and small types such as
+//! [`Condition`]. It must never perform I/O or define a kind. Start reading at [`Object`], then [`CustomResource`].
 //!
-//! A controller declares a struct with only those fields of a built-in kind that it reads, so that its cache stays
-//! small. Each of Corten's own kinds is declared once and in full, in the crate of its API group.
+//! A controller declares a struct with only the fields of a built-in kind that the controller reads, so that the cache
+//! stays small. Each of Corten's own kinds is declared once and in full, in the crate of its API group.
 
 mod condition;
 pub mod custom_resource;

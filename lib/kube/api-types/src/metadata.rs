@@ -8,8 +8,7 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 
 /// The metadata that controllers read and write. As in Go, an empty string stands for a field that is not set.
-///
-/// It leaves out `managedFields`, which is often larger than the rest of the object.
+/// This struct leaves out `managedFields`, which is often larger than the rest of the object.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ObjectMeta {

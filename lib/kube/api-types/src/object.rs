@@ -8,8 +8,8 @@ use crate::{ObjectMeta, OwnerReference, Resource};
 
 /// A Rust type for the objects of one resource. Implement it with [`crate::impl_object`].
 ///
-/// The type may leave out any field. It should accept every value that the API server accepts for the fields that it
-/// has, because an informer cannot cache an object that fails to deserialize.
+/// The type may leave out any field. Each field that it does declare should accept every value that the API server
+/// accepts, because an informer cannot cache an object that fails to deserialize.
 pub trait Object: DeserializeOwned + Send + Sync + 'static {
     const RESOURCE: Resource<'static>;
 

@@ -30,7 +30,7 @@ pub(crate) fn structural<T: JsonSchema>() -> Value {
 
 /// Converts the schema of one value, and those of everything that it contains.
 fn convert(schema: &mut Value) {
-    // The schema `true` allows any value.
+    // The boolean schema `true` allows any value, and so does the empty schema that replaces it.
     if !schema.is_object() {
         *schema = Value::Object(Map::new());
     }
@@ -38,12 +38,14 @@ fn convert(schema: &mut Value) {
     remove_null(schema);
     merge_variants(schema);
     tidy_keywords(schema);
+    // The API server prunes undeclared fields, so a map of arbitrary values must be marked to keep them.
     if schema.get("additionalProperties") == Some(&Value::Bool(true)) {
         schema.insert(PRESERVE_UNKNOWN_FIELDS.to_owned(), true.into());
     }
     if schema.get("additionalProperties").is_some_and(Value::is_boolean) {
         schema.remove("additionalProperties");
     }
+    // A structural schema may omit `type` only for an int-or-string or a value whose unknown fields are preserved.
     if !schema.contains_key("type") && !schema.contains_key("x-kubernetes-int-or-string") {
         schema.insert(PRESERVE_UNKNOWN_FIELDS.to_owned(), true.into());
     }
@@ -116,6 +118,7 @@ fn merge_variants(schema: &mut Map) {
 /// Adjusts the keywords that mean something else to the API server than to `schemars`.
 fn tidy_keywords(schema: &mut Map) {
     schema.remove("title");
+    // `schemars` derives `default` from `#[serde(default)]`. Only an explicit `x-default` should reach the API server.
     schema.remove("default");
     if let Some(default) = schema.remove("x-default") {
         schema.insert("default".to_owned(), default);
@@ -124,7 +127,8 @@ fn tidy_keywords(schema: &mut Map) {
     if schema.get("format").and_then(Value::as_str).is_some_and(|format| format.starts_with("uint")) {
         schema.remove("format");
     }
-    // A doc comment is wrapped for the source code. Only its paragraphs are kept.
+    // A doc comment is wrapped for the source code. Its lines are joined, and only the breaks between paragraphs are
+    // kept.
     if let Some(Value::String(description)) = schema.get_mut("description") {
         let paragraphs: Vec<String> = description.split("\n\n").map(|text| text.replace('\n', " ")).collect();
         *description = paragraphs.join("\n\n");
@@ -196,6 +200,7 @@ mod tests {
         Snapshot(String),
     }
 
+    // The doc comments of the types above are test input: they become the descriptions.
     #[test]
     fn rust_types_become_a_structural_schema() {
         let expected = json!({
