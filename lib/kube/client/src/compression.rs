@@ -12,11 +12,13 @@ use zstd::zstd_safe::DCtx;
 
 /// A resource with fewer bytes of JSON in total is not compressed.
 pub const THRESHOLD: u64 = 8 << 20;
-/// The object sizes that are compressed. A smaller object gains little, and a larger one is sent without a copy.
+/// The object sizes that are compressed. A smaller object gains little, and a larger one is left as it is so that it
+/// can be sent without copying.
 const SIZES: RangeInclusive<usize> = 1 << 10..=32 << 10;
 const DICTIONARY_SIZE: usize = 64 << 10;
 /// Consecutive objects often belong to one workload, so only every 16th object is sampled for the dictionary.
 const SAMPLE_INTERVAL: usize = 16;
+/// zstd's fastest regular compression level.
 const LEVEL: i32 = 1;
 
 /// The JSON of an object, as a zstd frame.
@@ -75,6 +77,7 @@ impl Compressor {
         Some(Compressed { frame, dictionary: dictionary.clone(), len: json.len().try_into().ok()? })
     }
 
+    /// Samples an object, and builds the dictionary once the sample is large enough.
     fn learn(&mut self, json: &[u8]) {
         self.seen += 1;
         if self.seen.is_multiple_of(SAMPLE_INTERVAL) {
@@ -94,6 +97,7 @@ mod tests {
 
     #[test]
     fn only_a_large_resource_is_compressed_and_reads_the_same() {
+        // All objects share about 4 KB of random digits, which shrink to under 200 bytes only with a dictionary.
         let common: Vec<u128> = (0..100).map(|_| rand::random()).collect();
         for (total, is_compressed) in [(THRESHOLD - 1, false), (THRESHOLD, true)] {
             let mut compressor = Compressor::default();

@@ -36,8 +36,8 @@ const STREAMS_MAX: usize = 500;
 
 /// The HTTP/2 flow-control window of a stream: the bytes that may be buffered for one reader.
 const STREAM_WINDOW: u32 = 512 << 10;
-/// The flow-control window of a connection. It covers all streams, so that an unread stream cannot block the others.
-/// hyper's adaptive window would give a single stream the whole connection's window.
+/// The flow-control window of a connection. It exceeds the sum of all stream windows, so that an unread stream cannot
+/// block the others. hyper's adaptive window would give a single stream the whole connection's window.
 const CONNECTION_WINDOW: u32 = 2 * STREAMS_MAX as u32 * STREAM_WINDOW;
 
 /// A server and the credentials for it.
@@ -48,9 +48,10 @@ pub(crate) struct Connection {
     authorization: RwLock<Option<HeaderValue>>,
     user_agent: HeaderValue,
     http: RwLock<Arc<Pool>>,
-    /// The pool shared by all token clients derived from this one. They differ only in a request header.
+    /// The pool shared by all results of [`Connection::with_token`], which differ only in the `Authorization` header.
     token_pool: OnceLock<Arc<Pool>>,
-    /// The kubeconfig file, which is reloaded when it changes, and the generation of it that `http` was built from.
+    /// The kubeconfig file, which is reloaded when it changes, and the file's generation (a count of reloads) from
+    /// which `http` was built.
     file: Option<(Reloading<Access>, AtomicU64)>,
 }
 
@@ -99,12 +100,12 @@ impl Connection {
         Ok(Connection { file: Some((file, AtomicU64::new(0))), ..first })
     }
 
-    /// Returns the pool for a new request. A renewed certificate gets a new one, since the server ends the old
+    /// Returns the pool for a new request. A renewed certificate gets a new pool, because the server closes the old
     /// connections when their certificate expires.
     fn pool(&self) -> Arc<Pool> {
-        if let Some((file, used)) = &self.file {
+        if let Some((file, used_generation)) = &self.file {
             let generation = file.generation();
-            if used.fetch_max(generation, Ordering::Relaxed) < generation {
+            if used_generation.fetch_max(generation, Ordering::Relaxed) < generation {
                 match Pool::new(&file.current()) {
                     Ok(fresh) => *self.http.write() = fresh,
                     Err(error) => tracing::warn!(%error, "keeping the previous client certificate"),
@@ -149,7 +150,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Sends a request and waits for the response headers. The response's extensions reserve its stream.
+    /// Sends a request and waits for the response headers. The response's extensions hold a clone of the connection's
+    /// `Arc`, so the stream counts as open until the response is dropped.
     pub async fn send(
         &self,
         method: Method,
@@ -182,8 +184,8 @@ impl Connection {
     }
 }
 
-/// Starts a request. An `async fn` is compiled in each crate that awaits it, so this call would otherwise bring a copy
-/// of hyper's client into every service.
+/// Starts a request. An `async fn` is compiled in each crate that awaits it, so without this plain function, `send`
+/// would bring a copy of hyper's client into every service.
 fn start(http: &Http, request: Request<Full<Bytes>>) -> ResponseFuture {
     http.request(request)
 }
@@ -203,7 +205,8 @@ fn http(access: &Access) -> Result<Http, Error> {
         .wrap_connector(connector)
         .map_future(async |dial| tokio::time::timeout(CONNECT_TIMEOUT, dial).await?);
     Ok(HttpClient::builder(TokioExecutor::new())
-        // Otherwise each waiting request dials, in case the server turns out to speak HTTP/1. A node has dozens.
+        // Otherwise each waiting request would open its own connection, in case the server speaks only HTTP/1. A node
+        // has dozens of such requests.
         .http2_only(true)
         .pool_timer(TokioTimer::new())
         // hyper's pool considers a connection idle while only watches use it, and would then open another connection
@@ -269,7 +272,8 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn waiting_requests_share_one_attempt_to_connect_which_ends() {
+    async fn waiting_requests_share_one_connection_attempt_that_times_out() {
+        // This server accepts TCP connections but never answers the TLS handshake.
         let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let server = format!("https://{}", silent.local_addr().unwrap());
         let ca = pki::Ca::generate("ca").unwrap().cert_pem().into();
@@ -277,6 +281,7 @@ mod tests {
         let mut requests: FuturesUnordered<_> = (0..20).map(|_| connection.send(Method::GET, "/", "", None)).collect();
         let _open = tokio::select! { dial = silent.accept() => dial, _ = requests.next() => panic!("too early") };
         assert!(tokio::time::timeout(Duration::from_millis(100), silent.accept()).await.is_err(), "a second dial");
+        // A paused clock jumps ahead to the connect timeout.
         tokio::time::pause();
         assert!(matches!(requests.next().await, Some(Err(Error::Connection { .. }))));
     }
@@ -292,6 +297,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let server = format!("https://{}", listener.local_addr().unwrap());
         let (_running, shutdown) = daemon::Shutdown::pair();
+        // The server answers with an endless body, and with the client's source port, which identifies the connection.
         tokio::spawn(daemon::accept::tls(listener, tls, shutdown, async |stream, peer| {
             stream.get_ref().0.pre_auth_limits().lift();
             let endless = || StreamBody::new(stream::pending::<Result<Frame<Bytes>, Infallible>>());

@@ -49,6 +49,7 @@ impl Error {
         }
     }
 
+    /// Matches the status by its reason, or by its HTTP code if the server gave no reason.
     fn has(&self, code: u16, reason: &str) -> bool {
         self.status().is_some_and(|s| s.reason == reason || (s.reason.is_empty() && s.code == code))
     }

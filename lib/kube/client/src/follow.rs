@@ -28,7 +28,7 @@ pub struct Identity {
     pub resource_version: Box<str>,
 }
 
-/// A subset of `metadata`: [`Identity`], or a struct of [`crate::partial_metadata`].
+/// A subset of `metadata`: [`Identity`], or a struct declared with [`crate::partial_metadata`].
 pub trait PartialMetadata {
     fn identity(&self) -> Identity;
 
@@ -98,8 +98,9 @@ pub enum Delta<T> {
     Synced,
 }
 
-/// Lists and watches until the receiver is dropped. `wrap` lets several resources share one channel, whose bound
-/// provides back-pressure. A resource that the server does not serve counts as empty.
+/// Lists and watches until the receiver is dropped. `wrap` converts each delta into the channel's message type, so that
+/// several resources can share one channel. A full channel pauses the watch. A resource that the server does not serve
+/// counts as empty.
 pub async fn follow<T: PartialObject, M: Send>(
     client: Client,
     resource: Resource<'static>,
@@ -124,7 +125,8 @@ struct Follower<T, M> {
 #[derive(Debug, Default)]
 struct Known(HashSet<Record>);
 
-/// `namespace/name/uid` in one allocation, since there is one for every object. The UID is not part of the key.
+/// `namespace/name/uid` in one allocation, since there is a record for every object. Equality and hashing ignore the
+/// UID.
 #[derive(Debug)]
 struct Record(Box<str>);
 
@@ -133,7 +135,7 @@ impl Record {
         Record([&*id.namespace, &id.name, &id.uid].join("/").into())
     }
 
-    /// Splits it into the key and the UID. Neither a namespace nor a name can contain a slash.
+    /// Splits the record into `[namespace, name]` and the UID. Neither a namespace nor a name can contain a slash.
     fn parts(&self) -> ([&str; 2], &str) {
         let mut parts = self.0.splitn(3, '/');
         let [namespace, name, uid] = [(); 3].map(|()| parts.next().unwrap_or_default());
@@ -161,7 +163,8 @@ impl Hash for Record {
 }
 
 impl Known {
-    /// Records an object. If it replaces one with the same name and another UID, returns the replaced one.
+    /// Records an object. If an earlier object had the same name but another UID, returns the identity of that earlier
+    /// object.
     fn applied(&mut self, id: Identity) -> Option<Identity> {
         let old = self.0.replace(Record::new(&id))?;
         let (_, uid) = old.parts();
@@ -191,6 +194,7 @@ impl<T: PartialObject, M: Send> Sink for Follower<T, M> {
 
     async fn page(&mut self, items: Vec<T>) {
         for item in items {
+            // Restore the old record first, so that `applied` can detect a changed UID.
             self.known.0.extend(self.unlisted.remove(&item.identity()));
             self.applied(item).await;
         }
@@ -242,8 +246,10 @@ mod tests {
         let mut known = Known::default();
         assert_eq!(known.applied(id("1")), None);
         assert_eq!(known.applied(id("1")), None);
+        // The new UID contains the record's separator, which must survive.
         assert_eq!(known.applied(id("2/3")), Some(id("1")));
         assert_eq!(known.applied(Identity { namespace: "n".into(), ..id("4") }), None);
+        // Removal matches by namespace and name, whatever the UID.
         assert_eq!(known.remove(&id("")).map(|record| record.identity()), Some(id("2/3")));
     }
 }

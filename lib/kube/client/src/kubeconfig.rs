@@ -23,6 +23,7 @@ pub enum KubeconfigError {
 pub(crate) struct Access {
     pub server: String,
     pub ca: Vec<u8>,
+    /// The client certificate and its private key.
     pub certificate: Option<(Vec<u8>, Vec<u8>)>,
     pub token: Option<String>,
 }
@@ -85,10 +86,10 @@ struct User {
 /// Reads the current context of a kubeconfig.
 pub(crate) fn load(path: &Path) -> Result<Access, KubeconfigError> {
     let text = read(path)?;
-    let content = |reason: String| KubeconfigError::Content { path: path.to_owned(), reason };
-    let text = String::from_utf8(text).map_err(|e| content(e.to_string()))?;
-    let config: Kubeconfig = config_file::parse_lenient(&text).map_err(content)?;
-    let missing = |description: &str, name: &str| content(format!("{description} {name:?} is not defined"));
+    let invalid = |reason: String| KubeconfigError::Content { path: path.to_owned(), reason };
+    let text = String::from_utf8(text).map_err(|e| invalid(e.to_string()))?;
+    let config: Kubeconfig = config_file::parse_lenient(&text).map_err(invalid)?;
+    let missing = |description: &str, name: &str| invalid(format!("{description} {name:?} is not defined"));
     let context = config
         .contexts
         .into_iter()
@@ -105,7 +106,7 @@ pub(crate) fn load(path: &Path) -> Result<Access, KubeconfigError> {
         config.users.into_iter().find(|u| u.name == context.user).ok_or_else(|| missing("user", &context.user))?.user;
     let pem = |field: &str, data: Option<String>, file: Option<PathBuf>| inline_or_file(path, field, data, file);
     let ca = pem("certificate-authority", cluster.certificate_authority_data, cluster.certificate_authority)?
-        .ok_or_else(|| content("certificate-authority is missing".to_owned()))?;
+        .ok_or_else(|| invalid("certificate-authority is missing".to_owned()))?;
     let certificate = pem("client-certificate", user.client_certificate_data, user.client_certificate)?;
     let key = pem("client-key", user.client_key_data, user.client_key)?;
     Ok(Access { server: cluster.server, ca, certificate: certificate.zip(key), token: user.token })
@@ -146,6 +147,7 @@ mod tests {
 
     #[test]
     fn reads_the_current_context_with_inline_data() {
+        // `Q0E=`, `Q1JU` and `S0VZ` are the base64 encodings of `CA`, `CRT` and `KEY`.
         let access = load_text(
             "inline",
             "apiVersion: v1\nkind: Config\ncurrent-context: x\ncontexts:\n- name: x\n  context: {cluster: c, user: u}\n\

@@ -21,7 +21,7 @@ struct LabelOffsets {
 }
 
 impl Labels {
-    /// Leaves out values that are not strings, as selectors do.
+    /// Packs a JSON map, which iterates in key order. Leaves out values that are not strings, as selectors do.
     pub fn new(map: Option<&Map<String, Value>>) -> Self {
         let mut text = String::new();
         let pairs = map.into_iter().flatten().filter_map(|(key, value)| Some((key.as_str(), value.as_str()?)));
@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn selectors_see_what_they_see_in_the_map() {
+    fn selectors_match_packed_labels_like_the_json_map() {
         let objects = [
             json!(null),
             json!({}),

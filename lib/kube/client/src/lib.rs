@@ -1,8 +1,8 @@
-//! The client side of the Kubernetes API: requests, watches and Events, and the reviews by which a component guards its
-//! own port.
+//! The client side of the Kubernetes API: requests, watches and Events, and the TokenReviews and SubjectAccessReviews
+//! with which a component protects its own HTTPS port.
 //!
-//! Owns how Corten's processes talk to any API server, ours or upstream's. It must never contain controller logic or
-//! connect to anything but the HTTPS server in its kubeconfig and the node's [`watch_proxy`]. Start reading at
+//! This crate owns how Corten's processes talk to any API server, ours or upstream's. It must never contain controller
+//! logic or connect to anything but the HTTPS server in its kubeconfig and the node's [`watch_proxy`]. Start reading at
 //! [`Client`], then [`list_watch`] and [`resource`]. Caches, work queues and leader election are in the crate
 //! `controller`.
 //!

@@ -6,10 +6,11 @@
 //!    └────────────────────────────────────────┘
 //! ```
 //!
-//! The list is the beginning of the watch (watch-list, KEP-3157), unless the server cannot do that.
+//! If the server supports it, the list is streamed as the first events of the watch (a watch-list, KEP-3157).
 //!
-//! The server closes every watch after a few minutes. It is resumed from the last resource version, after a pause if it
-//! delivered nothing, so that a server that closes watches immediately does not cause a hot loop.
+//! The server closes every watch after a few minutes. The loop then resumes from the last resource version. If the
+//! watch delivered nothing, the loop pauses first, so that a server that closes watches immediately does not cause a
+//! hot loop.
 
 use std::future::Future;
 use std::time::{Duration, Instant};
@@ -35,11 +36,12 @@ const ABSENT_RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration:
 const HEALTHY_WATCH_DURATION: Duration = Duration::from_secs(5);
 /// Pause after a watch that closed normally without events.
 const EMPTY_WATCH_PAUSE: Duration = Duration::from_millis(100);
-/// Time for a watch-list to begin. Priority and fairness may queue it for 15 seconds.
+/// Time for a watch-list to begin. API Priority and Fairness may queue the request for 15 seconds.
 const WATCH_LIST_TIMEOUT: Duration = Duration::from_secs(30);
-/// A watch-list that is silent for this long may have a server that does not know how to end it.
+/// A watch-list that is silent for this long is abandoned, since the server may never send the bookmark that ends the
+/// initial events.
 const INITIAL_EVENT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The longest Retry-After that is followed, since an aggregated server may ask for any.
+/// The longest Retry-After that is honored, since an aggregated API server may ask for any delay.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(60);
 
 trait Events<T>: Stream<Item = Result<WatchEvent<T>, Error>> + Send + Unpin {}
@@ -69,7 +71,7 @@ impl Selection {
 
 /// The consumer of list pages and watch events.
 ///
-/// An informer and [`crate::follow`] are easier to use, but keep something of every object.
+/// An informer or [`crate::follow`] is easier to use than this trait, but keeps some data in memory for every object.
 pub trait Sink: Send {
     /// The type into which objects are deserialized.
     type Object: Send;
@@ -116,7 +118,7 @@ pub async fn run<S: Sink>(client: &Client, resource: Resource<'_>, selection: &S
     }
 }
 
-/// Waits at least as long as the server has asked.
+/// Returns the next backoff delay, or the server's Retry-After if that is longer.
 fn delay_after(error: &Error, retry: &mut Backoff) -> Duration {
     let asked = error.retry_after().map(|after| jitter(after.min(MAX_RETRY_AFTER), JITTER / 2.0));
     retry.next_delay().max(asked.unwrap_or_default())
@@ -131,18 +133,18 @@ async fn list_then_watch<S: Sink>(
 ) -> Result<(), Error> {
     let namespace = selection.namespace.as_deref();
     // A successful list does not reset the backoff, because its version can expire before the watch starts.
-    let (mut version, mut open) = match watch_list(client, resource, selection, sink).await? {
+    let (mut version, mut open_watch) = match watch_list(client, resource, selection, sink).await? {
         Some((version, events)) => (version, Some(events)),
         None => (list(client, resource, selection, sink).await?, None),
     };
     loop {
         let before = version.clone();
         let started = Instant::now();
-        let ended = match open.take() {
+        let ended = match open_watch.take() {
             Some(events) => watch(events, sink, &mut version).await,
             None => {
-                match client.watch_as(resource, namespace, &selection.watch_from(&version), false, sink.decoder()).await
-                {
+                let (params, send_initial_events) = (selection.watch_from(&version), false);
+                match client.watch_as(resource, namespace, &params, send_initial_events, sink.decoder()).await {
                     Ok(events) => watch(events, sink, &mut version).await,
                     Err(error) => Err(error),
                 }
@@ -156,6 +158,7 @@ async fn list_then_watch<S: Sink>(
         }
         let pause = match ended {
             Err(error) if error.is_gone() => return Err(error),
+            // The watch made progress, so resume at once, however it ended.
             _ if version != before => {
                 retry.reset();
                 continue;
@@ -170,37 +173,45 @@ async fn list_then_watch<S: Sink>(
     }
 }
 
-/// Reads the initial events of a watch, and returns their version and the rest. `None` if a list may do better.
+/// Reads the initial events of a watch, and returns their resource version and the still open stream. Returns `None` if
+/// the caller should fall back to a plain list.
 async fn watch_list<S: Sink>(
     client: &Client,
     resource: Resource<'_>,
     selection: &Selection,
     sink: &mut S,
 ) -> Result<Option<(String, impl Events<S::Object> + use<S>)>, Error> {
-    // A list would add to the load of a busy server, and find an absent one just as absent.
-    let give_up = |error: Error| match &error {
+    // Falling back is pointless if the server is unreachable, lacks the resource (404) or is overloaded (429, 503).
+    let fail_or_fall_back = |error: Error| match &error {
         Error::Connection { .. } => Err(error),
         Error::Api(status) if matches!(status.code, 404 | 429 | 503) => Err(error),
         _ => Ok(None),
     };
     let params = selection.watch_from("");
-    let opening = client.watch_as::<S::Object>(resource, selection.namespace.as_deref(), &params, true, sink.decoder());
+    let send_initial_events = true;
+    let opening = client.watch_as::<S::Object>(
+        resource,
+        selection.namespace.as_deref(),
+        &params,
+        send_initial_events,
+        sink.decoder(),
+    );
     let mut events = match timeout(WATCH_LIST_TIMEOUT, opening).await {
         Ok(Ok(events)) => events,
-        Ok(Err(error)) => return give_up(error),
+        Ok(Err(error)) => return fail_or_fall_back(error),
         Err(_) => return Ok(None),
     };
     sink.begin();
     loop {
         match timeout(INITIAL_EVENT_TIMEOUT, events.next()).await {
             Ok(Some(Ok(WatchEvent { kind: WatchKind::Added, object }))) => sink.page(vec![object]).await,
-            // No server sends one before the last of the initial events.
+            // The first bookmark marks the end of the initial events.
             Ok(Some(Ok(WatchEvent { kind: WatchKind::Bookmark, object }))) => {
                 let version = S::version(&object).to_owned();
                 sink.end().await;
                 return Ok(Some((version, events)));
             }
-            Ok(Some(Err(error))) => return give_up(error),
+            Ok(Some(Err(error))) => return fail_or_fall_back(error),
             _ => return Ok(None),
         }
     }

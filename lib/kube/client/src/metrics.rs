@@ -16,7 +16,7 @@ const REQUEST_BUCKETS: [f64; 12] = [0.005, 0.025, 0.1, 0.25, 0.5, 1.0, 2.0, 4.0,
 static REQUESTS: Mutex<BTreeMap<(String, String), Requests>> = Mutex::new(BTreeMap::new());
 
 struct Requests {
-    /// `None` stands for requests without a response.
+    /// The number of requests by status code. `None` stands for requests without a response.
     codes: BTreeMap<Option<StatusCode>, u64>,
     durations: Histogram,
 }
@@ -35,8 +35,8 @@ pub fn finish(page: Page) -> String {
     finish_with_build(page, &[])
 }
 
-/// Like [`finish`], with more labels for `kubernetes_build_info`. The commit is not known here, since each commit would
-/// then rebuild every component.
+/// Like [`finish`], with more labels for `kubernetes_build_info`. The caller supplies the Git commit, because embedding
+/// it in this crate would rebuild every component after each commit.
 pub fn finish_with_build(mut page: Page, build: &[(&str, &str)]) -> String {
     let mut numbers = GIT_VERSION.trim_start_matches('v').split('.');
     let (major, minor) = (numbers.next().unwrap_or_default(), numbers.next().unwrap_or_default());
@@ -66,6 +66,7 @@ fn requests(page: &mut Page) {
 }
 
 /// The results of a component's health checks, for `/metrics/slis`. As upstream, a check appears after its first run.
+/// The key is the check's name and the endpoint.
 #[derive(Debug, Default)]
 pub struct HealthChecks(Mutex<BTreeMap<(String, String), Results>>);
 

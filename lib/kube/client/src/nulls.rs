@@ -14,9 +14,9 @@ use serde::{Deserialize, forward_to_deserialize_any};
 /// The text is not JSON, or does not fit `T`.
 pub fn from_slice<'de, T: Deserialize<'de>>(text: &'de [u8]) -> Result<T, serde_json::Error> {
     let mut source = serde_json::Deserializer::from_slice(text);
-    let read = read(&mut source)?;
+    let value = read(&mut source)?;
     source.end()?;
-    Ok(read)
+    Ok(value)
 }
 
 /// Like [`from_slice`], for a JSON tree.
@@ -31,7 +31,7 @@ fn read<'de, T: Deserialize<'de>, D: Deserializer<'de>>(source: D) -> Result<T, 
     T::deserialize(Nulls(source))
 }
 
-/// An adapter for deserializers, accessors and seeds that applies the rule recursively.
+/// An adapter for deserializers, accessors and seeds that replaces null at every level of nesting.
 struct Nulls<T>(T);
 
 /// The value that replaces null.
@@ -48,6 +48,7 @@ enum ZeroValue {
 /// A visitor adapter that substitutes the zero value.
 struct NullVisitor<V>(V, ZeroValue);
 
+/// Implements `Deserializer` methods. Each row names a [`ZeroValue`] and the methods for which it replaces null.
 macro_rules! zero_values {
     ($($zero:ident: $($method:ident)*;)*) => {$($(
         fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
@@ -237,14 +238,15 @@ mod tests {
             "more": null, "inner": null, "unknown": null,
         });
         assert_eq!(read::<Node, _>(&nulls).unwrap(), Node::default());
-        let below = json!({"drivers": [nulls, null], "inner": {"drivers": null}, "labels": {"a": null}});
+        let nested = json!({"drivers": [nulls, null], "inner": {"drivers": null}, "labels": {"a": null}});
         let want = Node {
             drivers: vec![Node::default(), Node::default()],
             inner: Some(Box::default()),
             labels: BTreeMap::from([("a".to_owned(), String::new())]),
             ..Node::default()
         };
-        assert_eq!(from_slice::<Node>(below.to_string().as_bytes()).unwrap(), want);
+        assert_eq!(from_slice::<Node>(nested.to_string().as_bytes()).unwrap(), want);
+        // An enum has no zero value, so null remains an error.
         assert!(from_slice::<Node>(br#"{"mode": null}"#).is_err(), "an enum begins as nothing");
     }
 

@@ -1,4 +1,4 @@
-//! One method per API verb, on dynamic objects.
+//! One method per API verb, on untyped JSON objects.
 
 use std::fmt;
 use std::path::Path;
@@ -27,6 +27,7 @@ use crate::{kubeconfig, watch_proxy};
 /// Timeout of all requests except watches. It exceeds the server's own timeout of 60 s.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(65);
 const JSON: &str = "application/json";
+/// The `Accept` header of [`Client::with_node_view`]. Plain JSON is the fallback.
 const NODE_VIEW: &str = "application/json;g=network.corten.dev;v=v1;as=NodeView, application/json";
 
 /// A handle to one API server that is cheap to clone. Requests that the server rejects fail with [`Error::Api`].
@@ -34,10 +35,10 @@ const NODE_VIEW: &str = "application/json;g=network.corten.dev;v=v1;as=NodeView,
 #[derive(Clone)]
 pub struct Client {
     backend: Backend,
-    /// What it accepts as JSON.
+    /// The `Accept` header of requests for JSON: [`JSON`] or [`NODE_VIEW`].
     json: &'static str,
     uses_watch_proxy: bool,
-    /// What it decodes of a response.
+    /// The fields of a response that are decoded.
     mask: &'static FieldMask,
     resumptions: Option<Arc<Resumptions>>,
 }
@@ -62,8 +63,8 @@ impl Client {
         Client::with_backend(Backend::Custom(transport))
     }
 
-    /// Creates a client for the current context of a kubeconfig. Connects on first use, and again when the file is
-    /// replaced by one with a renewed certificate.
+    /// Creates a client for the current context of a kubeconfig. Connects on first use, and reconnects when the
+    /// certificate in the file is renewed.
     ///
     /// # Errors
     /// The file is unreadable or its credentials are invalid.
@@ -71,8 +72,8 @@ impl Client {
         Ok(Client::new(Connection::from_kubeconfig(path)?))
     }
 
-    /// Creates a client for the server with this URL instead of the one that the kubeconfig names. It keeps the
-    /// certificate that the file holds now.
+    /// Creates a client for the server with this URL instead of the one that the kubeconfig names. The client does not
+    /// reload the certificate when the file changes.
     ///
     /// # Errors
     /// The file is unreadable or its credentials are invalid.
@@ -89,8 +90,9 @@ impl Client {
         Ok(Client { mask: self.mask, ..Client::new(self.backend.https()?.with_token(token)?) })
     }
 
-    /// Derives a client whose lists and watches of Nodes, Services and EndpointSlices need have only what it takes to
-    /// reach them, and may skip states. Upstream's API server and our earlier ones send whole objects all the same.
+    /// Derives a client whose lists and watches of Nodes, Services and EndpointSlices ask for only the fields that are
+    /// needed to route traffic. Such a watch may skip intermediate states. Upstream's API server and earlier versions
+    /// of Corten's ignore this and send whole objects.
     pub fn with_node_view(&self) -> Client {
         Client { json: NODE_VIEW, ..self.clone() }
     }
@@ -100,7 +102,8 @@ impl Client {
         Client { uses_watch_proxy: matches!(self.backend, Backend::Https(_)), ..self.clone() }
     }
 
-    /// Derives a client that, with its clones, resumes watches one at a time. It is for what runs on every node.
+    /// Derives a client that, with its clones, resumes watches one at a time. Services that run on every node use this
+    /// to avoid overloading an API server that has just restarted.
     pub fn with_serial_resumption(&self) -> Client {
         Client { resumptions: Some(Arc::default()), ..self.clone() }
     }
@@ -242,7 +245,7 @@ impl Client {
     ///
     /// # Errors
     /// [`Error::is_not_found`] if the object is gone, [`Error::is_conflict`] if the patch names a stale
-    /// resourceVersion. Status 422 if it does not apply or the result is invalid.
+    /// resourceVersion. Status 422 if the patch does not apply or the result is invalid.
     pub async fn patch(
         &self,
         resource: Resource<'_>,
@@ -297,7 +300,15 @@ impl Client {
         namespace: Option<&str>,
         params: &WatchParams,
     ) -> Result<impl Stream<Item = Result<WatchEvent, Error>> + Send + Unpin + use<>, Error> {
-        self.watch_as::<Value>(resource, namespace, params, false, Arc::new(|json| FieldMask::Keep.decode(json))).await
+        let send_initial_events = false;
+        self.watch_as::<Value>(
+            resource,
+            namespace,
+            params,
+            send_initial_events,
+            Arc::new(|json| FieldMask::Keep.decode(json)),
+        )
+        .await
     }
 
     /// Like [`Client::watch`], but with the caller's decoding. With `send_initial_events`, the existing
@@ -371,7 +382,7 @@ impl Client {
         let request = format!("GET {path}");
         let failed =
             move |error: daemon::Failure| Error::Response { request: request.clone(), reason: error.to_string() };
-        // The response is kept whole, since its extensions reserve the stream.
+        // The response is kept whole, because its extensions count the HTTP/2 stream as in use.
         Ok(self.send(Method::GET, path, JSON, None).await?.into_data_stream().map_err(failed).boxed())
     }
 
@@ -431,7 +442,7 @@ async fn successful(response: Response<Body>, method: &Method, path: &str) -> Re
     let mut status: Status = serde_json::from_slice(&bytes)
         .unwrap_or_else(|_| Status { message: String::from_utf8_lossy(&bytes).trim().to_owned(), ..Status::default() });
     status.code = code.as_u16();
-    // Priority and fairness refuses with plain text, so only the header says it.
+    // API Priority and Fairness rejects requests with a plain-text body, so the delay is only in the header.
     if let Some(seconds) = retry_after.filter(|_| status.details.is_null()) {
         status.details = serde_json::json!({"retryAfterSeconds": seconds});
     }
@@ -453,7 +464,7 @@ fn list_path(resource: Resource<'_>, namespace: Option<&str>, params: &ListParam
     resource.path(namespace, None, None) + &query
 }
 
-/// Checks the shape, because an aggregated API server may send any JSON.
+/// Takes `items` if it is an array of objects. The check is needed because an aggregated API server may send any JSON.
 fn take_items(list: &mut Value) -> Option<Vec<Value>> {
     let Value::Array(items) = list.get_mut("items")?.take() else { return None };
     items.iter().all(Value::is_object).then_some(items)
@@ -463,7 +474,7 @@ fn take_items(list: &mut Value) -> Option<Vec<Value>> {
 #[derive(Deserialize)]
 struct Page<'a> {
     metadata: PageMeta,
-    /// It may be null, but not missing: a Status must not pass for an empty list.
+    /// This field may be null but not missing, so that a Status is not mistaken for an empty list.
     #[serde(borrow, deserialize_with = "Option::deserialize")]
     items: Option<Vec<&'a RawValue>>,
 }

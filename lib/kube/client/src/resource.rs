@@ -2,6 +2,8 @@
 
 pub use api_types::Resource;
 
+/// Returns a resource of the core API group. Here and in `Resource::new`, the last argument is true if the resource is
+/// namespaced.
 const fn core(plural: &'static str, kind: &'static str, namespaced: bool) -> Resource<'static> {
     Resource::new("", "v1", plural, kind, namespaced)
 }

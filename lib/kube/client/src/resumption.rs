@@ -1,7 +1,7 @@
 //! Serializes the requests with which a node resumes its watches. Upstream has no counterpart.
 //!
 //! When an API server restarts, each of thousands of nodes has dozens of watches to resume. If they all reconnected at
-//! once and kept retrying while the server starts, rejecting them would keep it so busy that Lease renewals are
+//! once and kept retrying while the server starts, the server would be so busy rejecting them that Lease renewals are
 //! delayed.
 
 use std::collections::HashMap;
@@ -22,7 +22,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 pub(crate) struct Resumptions {
     /// A lock for each resource, by its plural name.
     resources: parking_lot::Mutex<HashMap<String, Arc<Mutex<()>>>>,
-    /// The lock for all resources. It holds whether the last request found the server unreachable or busy.
+    /// The lock for all resources. Its value says whether the last request found the server unreachable or busy.
     was_busy: Mutex<bool>,
 }
 
@@ -34,8 +34,8 @@ impl Resumptions {
         path: &str,
         request: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
-        let has = |start| path.split(['?', '&']).any(|parameter| parameter.starts_with(start));
-        if !has("watch=true") || !has("resourceVersion=") {
+        let has_parameter = |start| path.split(['?', '&']).any(|parameter| parameter.starts_with(start));
+        if !has_parameter("watch=true") || !has_parameter("resourceVersion=") {
             return request.await;
         }
         let plural = path.split('?').next().and_then(|path| path.rsplit('/').next()).unwrap_or_default();
@@ -43,6 +43,7 @@ impl Resumptions {
         let _resource_guard = resource.lock().await;
         let mut was_busy = self.was_busy.lock().await;
         let outcome = request.await;
+        // An error without a status means that no usable response arrived.
         let is_busy =
             outcome.as_ref().is_err_and(|error| error.status().is_none_or(|status| matches!(status.code, 429 | 503)));
         let previous_was_busy = std::mem::replace(&mut *was_busy, is_busy);
@@ -67,7 +68,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_resumed_watches_take_turns_and_a_busy_server_gets_a_pause() {
-        let (resumed, answer) = ("/pods?watch=true&resourceVersion=7", Duration::from_secs(10));
+        let (resumed, response_time) = ("/pods?watch=true&resourceVersion=7", Duration::from_secs(10));
+        // Two equal requests are made at once. Columns: the path, the response code, and the seconds until the second
+        // request is sent (10 for the first response, plus 1 for the pause).
         let cases = [
             (resumed, 200, 10),
             (resumed, 403, 10),
@@ -77,24 +80,26 @@ mod tests {
             ("/pods?resourceVersion=7", 503, 0),
         ];
         for (path, code, expected) in cases {
-            let (resumptions, begun, second) = (Resumptions::default(), Instant::now(), std::cell::Cell::new(0));
+            let (resumptions, begun, last_sent_at) = (Resumptions::default(), Instant::now(), std::cell::Cell::new(0));
             let request = async || {
-                second.set(begun.elapsed().as_secs());
-                sleep(answer).await;
+                last_sent_at.set(begun.elapsed().as_secs());
+                sleep(response_time).await;
                 if code == 200 { Ok(()) } else { Err(Error::Api(Box::new(Status { code, ..Status::default() }))) }
             };
             join_all([(); 2].map(|()| resumptions.send(path, request()))).await;
-            assert_eq!(second.get(), expected, "{path} with {code}");
+            assert_eq!(last_sent_at.get(), expected, "{path} with {code}");
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn one_busy_resource_holds_up_no_other_but_two_do() {
+        // Columns: the resources that answer 429, and whether the watches of other resources are delayed.
         for (busy, is_held_up) in [(&["secrets"][..], false), (&["secrets", "pods"], true)] {
             let (resumptions, begun) = (Resumptions::default(), Instant::now());
             let resume = async |plural: &str| {
                 let error = Error::Api(Box::new(Status { code: 429, ..Status::default() }));
                 let request = async {
+                    // Yield, so that the other requests queue up behind this one.
                     sleep(Duration::from_millis(1)).await;
                     if busy.contains(&plural) { Err(error) } else { Ok(()) }
                 };

@@ -1,4 +1,4 @@
-//! The way by which a [`crate::Client`] reaches its API server.
+//! How a [`crate::Client`] reaches its API server.
 //!
 //! Services use HTTPS. Tests can supply a [`Transport`] that answers within the process, so that a controller runs
 //! unchanged on a simulated cluster and clock.
@@ -17,7 +17,7 @@ use hyper::body::Incoming;
 use crate::connection::Connection;
 use crate::error::Error;
 
-/// The body of a response. That of a watch arrives piece by piece.
+/// The body of a response. The body of a watch arrives piece by piece.
 pub type Body = UnsyncBoxBody<Bytes, Failure>;
 
 /// Answers the requests of a client that was made by [`crate::Client::with_transport`].

@@ -13,10 +13,11 @@ use crate::error::{Error, Status};
 use crate::params::{WatchEvent, WatchKind};
 use crate::transport::Body;
 
-/// Far above the size of any valid event. It bounds the memory that a broken server can consume.
+/// The maximum length of a line. It is far above the size of any valid event, and bounds the memory that a broken
+/// server can consume.
 pub const LINE_LIMIT_BYTES: usize = 16 << 20;
 
-/// Turns the JSON of one object into what its reader keeps.
+/// Turns the JSON of one object into the caller's representation.
 pub type Decode<T> = Arc<dyn Fn(&[u8]) -> serde_json::Result<T> + Send + Sync>;
 
 #[derive(Deserialize)]
@@ -30,7 +31,7 @@ struct Line<'a> {
 struct State<T> {
     path: String,
     decode: Decode<T>,
-    /// Kept whole, since its extensions reserve the stream.
+    /// The whole response is kept, because its extensions count the HTTP/2 stream as in use.
     response: Response<Body>,
     buffer: BytesMut,
     ended: bool,
@@ -55,6 +56,7 @@ pub(crate) fn events<T: Send>(
 
 impl<T> State<T> {
     async fn next(&mut self) -> Option<Result<WatchEvent<T>, Error>> {
+        // The number of buffered bytes that are known to contain no newline.
         let mut scanned = 0;
         loop {
             if let Some(end) = memchr::memchr(b'\n', &self.buffer[scanned..]) {
@@ -120,6 +122,7 @@ fn parse<T>(line: &[u8], decode: &dyn Fn(&[u8]) -> serde_json::Result<T>) -> Res
         };
         Ok(WatchEvent { kind, object: decode(object).map_err(malformed)? })
     };
+    // Try the fast path first. Errors, and lines with any other layout, go through the full JSON parser.
     if let Some(Ok(event)) = split(line).map(|(kind, object)| event(kind, object)) {
         return Ok(event);
     }
@@ -127,7 +130,8 @@ fn parse<T>(line: &[u8], decode: &dyn Fn(&[u8]) -> serde_json::Result<T>) -> Res
     event(line.kind.as_bytes(), line.object.get().as_bytes())
 }
 
-/// Finds the type and the object in a line as API servers write it, which spares a pass over the object.
+/// Finds the type and the object in a line of the exact form `{"type":"…","object":…}`, which API servers write. This
+/// avoids parsing the object twice.
 fn split(line: &[u8]) -> Option<(&[u8], &[u8])> {
     let rest = line.strip_prefix(br#"{"type":""#)?.strip_suffix(b"}")?;
     let (kind, rest) = rest.split_at(memchr::memchr(b'"', rest)?);
@@ -148,6 +152,7 @@ mod tests {
     fn lines_become_events_and_errors_become_statuses() {
         let event = parse(br#"{"type":"DELETED","object":{"metadata":{"name":"a"}}}"#);
         assert!(matches!(event, Ok(WatchEvent { kind: WatchKind::Deleted, .. })));
+        // These lines do not fit the fast path.
         for line in [&br#"{"object": {}, "type": "ADDED"}"#[..], br#"{"type":"ADDED","object":{},"more":{}}"#] {
             assert!(matches!(parse(line), Ok(WatchEvent { kind: WatchKind::Added, .. })));
         }

@@ -21,7 +21,7 @@ pub const UNREACHABLE: StatusCode = StatusCode::BAD_GATEWAY;
 const BUFFER_BYTES: usize = 16 << 10;
 
 /// Requests a watch. Returns `None` if there is no proxy or the proxy is not authorized; the caller must then ask the
-/// API server directly. Other error responses are returned, because the API server would give the same.
+/// API server directly. Other error responses are returned, because the API server would respond in the same way.
 pub(crate) async fn send(path: &str, accept: &str) -> Option<Response<Incoming>> {
     let started = Instant::now();
     let stream = UnixStream::connect(SOCKET).await.ok()?;

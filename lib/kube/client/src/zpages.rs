@@ -1,5 +1,5 @@
-//! `/statusz` (KEP-4827) and `/flagz` (KEP-4828) of every component: text for people, or an object of
-//! config.k8s.io/v1beta1 for a client that names its kind in the Accept header.
+//! `/statusz` (KEP-4827) and `/flagz` (KEP-4828) of every component. The response is text for people, or a
+//! config.k8s.io/v1beta1 object if the Accept header names the object's kind.
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
@@ -64,6 +64,7 @@ impl Process {
         Self { name, started: Timestamp::now(), flags }
     }
 
+    /// Responds with `lines` as text, or with `object` as JSON or YAML, depending on the Accept header.
     fn respond(&self, request: &HeaderMap, kind: &str, mut object: Value, lines: &[(&str, String)]) -> HttpResponse {
         object["apiVersion"] = "config.k8s.io/v1beta1".into();
         object["kind"] = kind.into();
@@ -79,7 +80,7 @@ impl Process {
                 let lines: Vec<_> = lines.iter().map(|(name, value)| format!("{name}: {value}\n")).collect();
                 format!("\n{} {}\n{WARNING}\n\n{}", self.name, kind.to_lowercase(), lines.concat())
             }
-            // JSON is YAML too.
+            // If serialization fails, JSON is sent instead, which is also valid YAML.
             "application/yaml" => serde_saphyr::to_string(&object).unwrap_or_else(|_| object.to_string()),
             _ => format!("{object}\n"),
         };

@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 const CACHE_SIZE: usize = 1024;
 
+/// Maps each key to its value and the time at which the value expires.
 #[derive(Debug)]
 pub(super) struct TtlCache<K, V>(HashMap<K, (V, Instant)>);
 

@@ -41,7 +41,7 @@ pub enum Attributes {
 pub struct DelegatedAuth {
     client: Client,
     ttls: CacheTtls,
-    /// Keyed by digest, so that tokens are not retained.
+    /// The user of each token, or `None` for a rejected token. The key is a digest, so that tokens are not retained.
     users: Mutex<TtlCache<[u8; 32], Option<User>>>,
     decisions: Mutex<TtlCache<(User, Attributes), bool>>,
 }
@@ -66,10 +66,10 @@ impl DelegatedAuth {
         }
     }
 
-    /// Returns the user that a token authenticates, `None` if it is invalid.
+    /// Returns the user that a token authenticates, or `None` if the token is invalid.
     ///
     /// # Errors
-    /// The API server is unreachable or refuses the review. That is not cached.
+    /// The API server is unreachable or refuses the review. Errors are not cached.
     pub async fn review_token(&self, token: &str) -> Result<Option<User>, Error> {
         let digest: [u8; 32] = Sha256::digest(token).into();
         let cached = self.users.lock().get(&digest, Instant::now());
@@ -84,10 +84,10 @@ impl DelegatedAuth {
         Ok(user)
     }
 
-    /// Returns true if the action is allowed. The group `system:masters` needs no API server for that.
+    /// Returns true if the action is allowed. Members of `system:masters` are allowed without asking the API server.
     ///
     /// # Errors
-    /// The API server is unreachable or refuses the review. That is not cached.
+    /// The API server is unreachable or refuses the review. Errors are not cached.
     pub async fn authorize(&self, user: &User, attributes: Attributes) -> Result<bool, Error> {
         if user.groups.iter().any(|group| group == "system:masters") {
             return Ok(true);

@@ -1,5 +1,5 @@
-//! The HTTPS port of the scheduler and the controller manager: `/healthz`, `/livez` and `/readyz` for everybody,
-//! `/statusz`, `/flagz`, `/metrics` and the pages below it for users that the API server authorizes.
+//! The HTTPS port of the scheduler and the controller manager. Anyone may read `/healthz`, `/livez` and `/readyz`. Only
+//! users that the API server authorizes may read `/statusz`, `/flagz`, `/metrics` and `/metrics/*`.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
@@ -21,8 +21,9 @@ use crate::metrics::HealthChecks;
 use crate::requests::Client;
 use crate::zpages;
 
-/// Upstream's default for all three caches.
+/// How long authentication and authorization results are cached. This is upstream's default.
 const TTL: Duration = Duration::from_secs(10);
+/// The pages that require authorization.
 const PAGES: [&str; 5] = ["/flagz", "/statusz", "/metrics", "/metrics/slis", "/metrics/resources"];
 
 /// The state that a component shows on its port.
@@ -64,6 +65,7 @@ pub enum BindError {
 /// A bound HTTPS port that is not being served yet.
 pub struct Server {
     listener: TcpListener,
+    /// The `1` is the number of CA bundles against which a client certificate is checked.
     tls: SecureServing<1>,
 }
 

@@ -45,8 +45,9 @@ impl User {
 
     /// Adds the group of all authenticated users, like upstream's `AuthenticatedGroupAdder`.
     fn authenticated(mut self) -> Self {
-        let is_settled = self.groups.iter().any(|group| group == AUTHENTICATED || group == UNAUTHENTICATED);
-        if !is_settled && self.name != ANONYMOUS {
+        let has_authentication_group =
+            self.groups.iter().any(|group| group == AUTHENTICATED || group == UNAUTHENTICATED);
+        if !has_authentication_group && self.name != ANONYMOUS {
             self.groups.push(AUTHENTICATED.into());
         }
         self

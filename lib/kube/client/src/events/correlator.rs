@@ -1,4 +1,5 @@
-//! Deduplicates, aggregates and rate-limits events, like client-go's EventCorrelator and with its defaults. Pure.
+//! Deduplicates, aggregates and rate-limits events, like client-go's EventCorrelator and with its defaults. This module
+//! performs no I/O.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, Hash, RandomState};
@@ -11,7 +12,8 @@ const CACHE_SIZE: usize = 4096;
 /// the previous one.
 const AGGREGATE_MAX_EVENTS: usize = 10;
 const AGGREGATE_INTERVAL: SignedDuration = SignedDuration::from_mins(10);
-/// Size of each object's token bucket, which gains one token per [`REFILL`].
+/// The spam filter is a token bucket for each object. This is the size of the bucket, which gains one token per
+/// [`REFILL`].
 const BURST: u32 = 25;
 const REFILL: SignedDuration = SignedDuration::from_mins(5);
 
@@ -59,7 +61,9 @@ struct Aggregate {
 /// The spam filter's state for one object.
 #[derive(Clone, Copy, Debug)]
 struct TokenBucket {
+    /// The number of tokens that remain.
     left: u32,
+    /// The time of the last refill.
     since: Timestamp,
 }
 
@@ -78,6 +82,7 @@ impl Correlator {
         self.take_token(self.hasher.hash_one(object), now).then_some(series)
     }
 
+    /// Remembers a message's hash, and returns true if `key` (an object and reason) has had too many distinct messages.
     fn should_aggregate(&mut self, key: u64, message: u64, now: Timestamp) -> bool {
         let known = self.similar.get(key).filter(|similar| now.duration_since(similar.last) <= AGGREGATE_INTERVAL);
         let mut similar = known.unwrap_or_default();
@@ -105,8 +110,8 @@ impl Correlator {
     }
 }
 
-/// An approximate LRU cache of two generations, keyed by hash. It keeps the latest [`CACHE_SIZE`] entries at most and
-/// half as many at least.
+/// An approximate LRU cache of two generations, keyed by hash. When `young` is full, it replaces `old`. The cache
+/// therefore keeps between half of [`CACHE_SIZE`] and [`CACHE_SIZE`] of the latest entries.
 #[derive(Debug)]
 struct LruCache<T> {
     young: HashMap<u64, T>,
@@ -139,6 +144,7 @@ mod tests {
     const EVENT: Occurrence<'static> =
         Occurrence { object: "a", field_path: "", kind: "Warning", reason: "Unhealthy", message: "no" };
 
+    /// Returns the time `seconds` after an arbitrary start.
     fn at(seconds: i64) -> Timestamp {
         Timestamp::from_second(1_800_000_000 + seconds).unwrap()
     }
@@ -164,6 +170,7 @@ mod tests {
     #[test]
     fn similar_events_are_aggregated() {
         let mut correlator = Correlator::default();
+        // Returns whether the event is combined with others, and the count of its series.
         let mut emit = |message: &str, seconds| {
             let series = correlator.correlate(&Occurrence { message, ..EVENT }, at(seconds)).unwrap();
             (series.combined, series.count)
@@ -171,9 +178,11 @@ mod tests {
         for n in 0..9 {
             assert_eq!(emit(&n.to_string(), n), (false, 1), "message {n}");
         }
+        // Aggregation begins with the tenth distinct message.
         assert_eq!(emit("9", 9), (true, 1));
         assert_eq!(emit("10", 10), (true, 2));
         assert_eq!(emit("10", 11), (false, 1), "a repeated message does not count as new");
+        // A gap of exactly `AGGREGATE_INTERVAL` (600 s) continues the aggregate, and a longer gap ends it.
         assert_eq!(emit("11", 11 + 600), (true, 3));
         assert_eq!(emit("12", 12 + 1200), (false, 1), "after a pause");
     }
@@ -181,7 +190,9 @@ mod tests {
     #[test]
     fn events_are_rate_limited_per_object() {
         let mut correlator = Correlator::default();
+        // Emits 100 events at once, and returns how many pass the spam filter.
         let mut emit = |seconds| (0..100).filter(|_| correlator.correlate(&EVENT, at(seconds)).is_some()).count();
+        // The burst passes, then nothing until the first refill at 300 s. A day later, the bucket is full again.
         assert_eq!([0, 299, 301, 86_400].map(&mut emit), [25, 0, 1, 25]);
         let last = correlator.correlate(&EVENT, at(86_400 + 300)).unwrap();
         assert_eq!(last.count, 401, "suppressed events are counted");
@@ -191,6 +202,7 @@ mod tests {
     #[test]
     fn cache_keeps_most_recently_used_events() {
         let mut recent = LruCache::default();
+        // Key 7 is used all the time, so it must survive along with the latest keys.
         for key in 0..10_000 {
             recent.put(7, 7);
             recent.put(key, key);

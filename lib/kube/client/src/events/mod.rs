@@ -67,7 +67,8 @@ impl EventQueue {
         EventQueue((0..WORKERS).map(queue).collect())
     }
 
-    /// Enqueues an event about `object`. Reads only the identifying fields and an optional top-level `fieldPath`.
+    /// Enqueues an event about `object`. `kind` is `Normal` or `Warning`. Reads only the identifying fields and an
+    /// optional top-level `fieldPath`.
     pub fn note(&self, recorder: &EventRecorder, object: &Value, kind: &'static str, reason: &str, message: String) {
         let mut hasher = DefaultHasher::new();
         object["metadata"]["name"].as_str().hash(&mut hasher);
@@ -118,6 +119,7 @@ impl EventRecorder {
     /// Creates a recorder. `component` and `node_name` become the source of its events.
     pub fn new(client: Client, component: &str, node_name: Option<&str>) -> Self {
         EventRecorder {
+            // The responses are not used, so none of their fields are decoded.
             client: client.with_mask(&FieldMask::Only(&[])),
             component: component.to_owned(),
             host: node_name.unwrap_or_default().to_owned(),
@@ -163,6 +165,7 @@ impl EventRecorder {
 
     async fn write(&self, event: &Event, series: &Series) -> Result<(), Error> {
         let object = self.build(event, series);
+        // A repeated event updates the Event that its first occurrence created.
         if series.count > 1 {
             let fields = ["count", "lastTimestamp", "message"].map(|field| (field.to_owned(), object[field].clone()));
             let patch = Patch::Merge(Value::Object(fields.into_iter().collect()));
