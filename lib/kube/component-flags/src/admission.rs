@@ -17,7 +17,8 @@ pub enum State {
     /// The name is accepted but has no effect: upstream's plugin does nothing, duplicates a required plugin, or guards
     /// an API that Corten does not serve.
     NoMeaning,
-    /// Corten lacks the plugin, so enabling it is an error. The text follows the plugin's name in the error message.
+    /// Corten lacks the plugin, so enabling it is an error. The string is appended to the plugin's name in the error
+    /// message.
     Refused(&'static str),
 }
 

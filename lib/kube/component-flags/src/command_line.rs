@@ -1,7 +1,8 @@
 //! Parses a component's command line with the syntax of Go programs, and checks each flag against the flag table.
 //!
 //! A flag is *followed* if Corten's component acts on it. Followed flags are normalized to `--name=value` and passed on
-//! to the component's own argument parser. The others are dropped, with a warning where that matters, or are an error.
+//! to the component's own argument parser. Any other flag in the table is ignored, ignored with a warning, or rejected,
+//! as the table specifies.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +32,8 @@ struct Occurrences {
 }
 
 impl CommandLine {
-    /// Reads the arguments, of which the first names the program, and logs a warning for each that is not followed.
+    /// Reads the arguments, of which the first names the program, and logs a warning for each flag that the table marks
+    /// `NotFollowed`.
     ///
     /// # Errors
     /// A flag is refused, or its value is missing or malformed.
@@ -81,17 +83,19 @@ impl CommandLine {
         if let Some(flag) = setting.flag {
             self.flags.insert(flag, text.clone());
         }
+        // A flag that has a field in the configuration file overrides that field. Other flags stay arguments.
         match (setting.field, setting.kind) {
             (Some(path), _) => self.fields.push((path, value)),
             (None, Kind::Repeated) => self.args.extend(texts.iter().map(|text| format!("{name}={text}"))),
-            // An empty list or choice leaves the default.
+            // An empty list or choice is not passed on, so that the component uses its default.
             (None, kind) if text.is_empty() && kind != Kind::Text => {}
             (None, _) => self.args.push(format!("{name}={text}")),
         }
         Ok(())
     }
 
-    /// Replaces the fields that flags override, in a result of [`Component::followed_fields`].
+    /// Overwrites the fields of `document` that were also given as flags. `document` is the configuration file as
+    /// returned by [`Component::followed_fields`].
     pub fn override_fields(&self, document: &mut Value) {
         for (path, value) in &self.fields {
             let mut field = &mut *document;

@@ -1,14 +1,15 @@
 //! Looks up and validates the flags and configuration fields of one component, such as the kubelet.
 //!
-//! Each flag or field has a row ([`Setting`]) in the tables under `table/`. To *judge* a value is to validate it and to
-//! return a [`Verdict`], which says whether the component *follows* the setting, that is, acts on it.
+//! Each flag or field has a row ([`Setting`]) in the tables under `table/`. The `judge_*` methods validate a value and
+//! return a [`Verdict`], which says whether the component *follows* (acts on) the setting.
 
 use serde_json::{Map, Value};
 
 use crate::error::{Error, SettingError};
 use crate::setting::{Group, Setting, Support, Verdict};
 
-/// A Kubernetes component, or the store, with the tables of its flags and configuration fields.
+/// A Kubernetes component or the store (Corten's replacement for etcd), with the tables of its flags and configuration
+/// fields.
 #[derive(Debug, Clone, Copy)]
 pub struct Component {
     /// The name of Corten's program.
@@ -36,7 +37,7 @@ impl Component {
         self.settings().find(|(_, setting)| setting.flag == Some(&name))
     }
 
-    /// Judges a flag with the values of all its occurrences.
+    /// Validates a flag, given the values of all its occurrences.
     ///
     /// # Errors
     /// The flag is unknown or refused, or a value is malformed.
@@ -46,12 +47,13 @@ impl Component {
         setting.judge(support, &setting.kind.parse(values)?)
     }
 
-    /// Judges the field at a path such as `authorization.mode`. Returns `None` for a mapping whose fields have their
+    /// Validates the field at a path such as `authorization.mode`. Returns `None` for a mapping whose fields have their
     /// own rows.
     ///
     /// # Errors
     /// The field is unknown or refused, or has the wrong type.
     pub fn judge_field(self, path: &str, value: &Value) -> Result<Option<Verdict>, Error> {
+        // As in Go, a null field is the same as an absent field.
         if value.is_null() {
             return Ok(Some(Verdict::Needless));
         }
@@ -59,6 +61,7 @@ impl Component {
         let is_section = || known().any(|field| field.strip_prefix(path).is_some_and(|rest| rest.starts_with('.')));
         match self.settings().find(|(_, setting)| setting.field == Some(path)) {
             Some((support, setting)) => {
+                // The type matters only for values that are passed on to the component.
                 if matches!(support, Support::Works | Support::Managed(_)) {
                     setting.kind.check(value)?;
                 }
@@ -78,7 +81,8 @@ impl Component {
         self.followed_below("", document)
     }
 
-    /// Filters one mapping of the file recursively. `prefix` is its path with a trailing dot, or empty at the top.
+    /// Filters one mapping of the file recursively. `prefix` is the mapping's path with a trailing dot, or empty at the
+    /// top.
     fn followed_below(self, prefix: &str, section: &Value) -> Result<Value, SettingError> {
         let mut followed = Map::new();
         for (name, value) in section.as_object().into_iter().flatten() {

@@ -23,6 +23,7 @@ impl Error {
     pub(crate) fn unknown(noun: String, name: &str, known: impl Iterator<Item = &'static str>) -> Self {
         const MAX_EDITS: usize = 3;
         let nearest = known.map(|known| (strsim::levenshtein(name, known), known)).min();
+        // A short name allows fewer edits, because almost any other short name would be close to it.
         let similar = nearest.filter(|(edits, _)| *edits <= MAX_EDITS.min(name.len() / 2)).map(|(_, known)| known);
         Error::Unknown { noun, similar }
     }

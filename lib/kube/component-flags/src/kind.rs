@@ -14,7 +14,7 @@ use crate::error::Error;
 /// The type of a setting's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// The flag alone means true.
+    /// A flag without a value means true.
     Bool,
     Int,
     Float,
@@ -24,10 +24,11 @@ pub enum Kind {
     OneOf(&'static [&'static str]),
     /// Text for a flag that may be given several times.
     Repeated,
-    /// Items with commas between them.
+    /// Comma-separated items.
     List,
+    /// Comma-separated items, each of which must be one of the given values.
     ListOf(&'static [&'static str]),
-    /// Whole numbers with commas between them.
+    /// Comma-separated integers.
     Ints,
     /// Pairs such as `cpu=1,memory=1Gi`.
     Map,
@@ -87,7 +88,7 @@ impl Kind {
         if !has_right_type {
             return Err(Error::Expected(expected));
         }
-        // The flag parser checks the content, such as the syntax of a duration.
+        // Convert the value to flag text, so that the flag parser checks its content, such as a duration's syntax.
         self.parse(&[self.format(value)])?;
         Ok(())
     }
@@ -154,6 +155,7 @@ fn integer(text: &str) -> Option<i64> {
     let text = text.replace('_', "").to_ascii_lowercase();
     let (sign, number) = text.split_at(usize::from(text.starts_with(['-', '+'])));
     let mut bases = [("0x", 16), ("0o", 8), ("0b", 2), ("0", 8), ("", 10)].into_iter();
+    // A prefix counts only if a digit follows. A lone `0` is therefore decimal, and `0x-1` is invalid.
     let digits_after = |prefix| number.strip_prefix(prefix).filter(|rest| rest.starts_with(char::is_alphanumeric));
     let (digits, base) = bases.find_map(|(prefix, base)| Some((digits_after(prefix)?, base)))?;
     i64::from_str_radix(&format!("{sign}{digits}"), base).ok()

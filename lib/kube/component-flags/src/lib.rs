@@ -1,12 +1,13 @@
 //! A table of the flags of kube-apiserver, kube-controller-manager, kube-scheduler, the kubelet, kube-proxy and etcd,
-//! of the kubelet's configuration fields, and of the admission plugins. Each row states Corten's [`Support`] for it.
+//! of the kubelet's configuration fields, and of the admission plugins. Each row states Corten's [`Support`] for one
+//! setting.
 //!
 //! This crate owns that table and Go's flag syntax. The machine configuration is validated against the table offline,
-//! and each component filters its command line through it. A setting is *followed* if the component acts on it. The
-//! crate must never drop a setting that matters without a warning.
+//! and each component filters its command line through the table. A setting is *followed* if the component acts on it.
+//! The crate must never silently drop a setting that would change behaviour.
 //!
-//! Start reading at `setting.rs`, then `table/`. To follow another flag, move its row to the group `Works` and add it
-//! to the component's parser; `cargo api flags` compares the two, and the table with upstream's `--help`.
+//! Start reading at `setting.rs`, then `table/`. To support another flag, move its row to the group `Works` and add the
+//! flag to the component's parser. `cargo api flags` compares the table with that parser and with upstream's `--help`.
 
 pub mod admission;
 mod command_line;

@@ -1,4 +1,5 @@
-//! One row of the flag table ([`Setting`]), Corten's [`Support`] for it, and the [`Verdict`] on a value given for it.
+//! The types of the flag table. A [`Setting`] is one row, [`Support`] says how Corten treats the row, and a [`Verdict`]
+//! is the result of validating a value.
 //!
 //! A setting is *followed* if Corten's component acts on it, as opposed to accepting and ignoring it.
 
@@ -7,7 +8,7 @@ use serde_json::Value;
 use crate::error::Error;
 use crate::kind::Kind;
 
-/// How Corten treats a setting. Each text gives the reason, or names what to use instead.
+/// How Corten treats a setting. Each string gives the reason, or names what to use instead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Support {
     Works,
@@ -42,7 +43,7 @@ pub enum Verdict {
     Followed,
     /// The component follows the setting, but a machine configuration must not contain it.
     Managed(&'static str),
-    /// The setting is dropped without a warning, because that changes nothing.
+    /// The setting is dropped without a warning, because it would have no effect.
     Needless,
     /// The setting is dropped with a warning that gives this reason.
     NotFollowed(&'static str),
@@ -97,6 +98,7 @@ impl Setting {
         });
         match support {
             Support::Works => Ok(Verdict::Followed),
+            // A machine configuration may repeat the value that Corten sets anyway.
             Support::Managed(_) if is_built_in => Ok(Verdict::Followed),
             Support::Managed(advice) => Ok(Verdict::Managed(advice)),
             Support::NoMeaning(_) => Ok(Verdict::Needless),

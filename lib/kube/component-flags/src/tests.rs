@@ -21,6 +21,7 @@ fn no_flag_or_field_has_two_rows() {
 
 #[test]
 fn command_lines_are_read_as_in_go() {
+    // Columns: the component, its command line, and the normalized arguments. Ignored flags are dropped.
     for (component, given, expected) in [
         (API_SERVER, "--anonymous-auth=False --profiling -v 2", "--anonymous-auth=false"),
         (API_SERVER, "--help --anonymous_auth", "--anonymous-auth=true --help"),
@@ -43,6 +44,8 @@ fn command_lines_are_read_as_in_go() {
 
 #[test]
 fn verdicts_depend_on_the_value() {
+    // The last column is the start of the error message, or the verdict: `Followed` (passed on), `Needless` (dropped
+    // silently), `NotFollowed` (dropped with a warning) or `Managed` (only Corten may set it).
     for (component, name, value, expected) in [
         (API_SERVER, "profiling", "false", "Needless"),
         (API_SERVER, "profiling", "nein", "expected true or false"),
@@ -88,6 +91,7 @@ fn flags_replace_the_fields_that_are_followed() {
     let flags = "--kube-reserved=cpu=1 --kube-reserved=memory=1Gi --eviction-hard= --eviction-soft=pid.available<5% \
                  --anonymous-auth=f --reserved-memory=0:memory=1Gi;1:memory=2Gi --registry-qps=9";
     read(KUBELET, flags).unwrap().override_fields(&mut fields);
+    // `syncFrequency`, `logging` and `--registry-qps` are ignored. `--kube-reserved` replaces the file's whole map.
     let expected = json!({
         "authentication": {"anonymous": {"enabled": false}},
         "evictionHard": {},

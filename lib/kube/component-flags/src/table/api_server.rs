@@ -1,7 +1,13 @@
 //! Flags of kube-apiserver.
 //!
-//! Each group pairs a level of support in Corten with the settings that it applies to. `unless` lists the values that
-//! match what Corten does anyway, and so cause neither a warning nor an error. See `setting.rs` for the types.
+//! Each group starts with how Corten treats the group's settings, and a reason or advice for the user:
+//!
+//! - `Works`: The component acts on the setting.
+//! - `NoMeaning`: The setting is ignored silently, because Corten lacks the mechanism that it tunes.
+//! - `NotFollowed`: The setting is ignored with a warning.
+//! - `Refused`: The setting is an error.
+//!
+//! `unless` lists the values that match what Corten does anyway, and so cause neither a warning nor an error.
 
 use crate::kind::Kind::{
     Bool, DisabledPlugins, Duration, EnabledPlugins, Float, Int, Ip, List, ListOf, Map, OneOf, Repeated, RuntimeConfig,

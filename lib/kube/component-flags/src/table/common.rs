@@ -1,7 +1,14 @@
 //! The rows of the flag table that several Kubernetes components share.
 //!
-//! Each group pairs Corten's [`Support`] with the flags that it applies to. `unless` lists the values that match
-//! Corten's behaviour anyway, and so cause neither a warning nor an error.
+//! Each group starts with how Corten treats the group's settings, and a reason or advice for the user:
+//!
+//! - `Works`: The component acts on the setting.
+//! - `Managed`: Corten sets the value itself, so the machine configuration must not.
+//! - `NoMeaning`: The setting is ignored silently, because Corten lacks the mechanism that it tunes.
+//! - `NotFollowed`: The setting is ignored with a warning.
+//! - `Refused`: The setting is an error.
+//!
+//! `unless` lists the values that match what Corten does anyway, and so cause neither a warning nor an error.
 
 use apimachinery::level;
 
@@ -12,7 +19,7 @@ use crate::setting::{Group, Support, flag};
 pub(super) const TLS_VERSIONS: &[&str] = &["VersionTLS10", "VersionTLS11", "VersionTLS12", "VersionTLS13"];
 pub(super) const REMOVED: Support = Refused("Kubernetes has removed it; delete it");
 
-/// Flags of all five components.
+/// Flags of the API server, the controller manager, the scheduler, the kubelet and the proxy.
 pub(crate) const KUBERNETES: &[Group] = &[
     (Works, &[flag("feature-gates", FeatureGates)]),
     (

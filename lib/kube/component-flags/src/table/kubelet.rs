@@ -1,7 +1,15 @@
 //! Flags of the kubelet, and the fields of KubeletConfiguration (`kubelet.config.k8s.io/v1beta1`).
 //!
-//! Each group pairs a level of support in Corten with the settings that it applies to. `unless` lists the values that
-//! match what Corten does anyway, and so cause neither a warning nor an error. See `setting.rs` for the types.
+//! Each group starts with how Corten treats the group's settings, and a reason or advice for the user:
+//!
+//! - `Works`: The component acts on the setting.
+//! - `Managed`: Corten sets the value itself, so the machine configuration must not.
+//! - `NoMeaning`: The setting is ignored silently, because Corten lacks the mechanism that it tunes.
+//! - `NotFollowed`: The setting is ignored with a warning.
+//! - `Refused`: The setting is an error.
+//!
+//! `unless` lists the values that match what Corten does anyway, and so cause neither a warning nor an error.
+//! `sets` names the configuration field that a flag overrides. `REMOVED` refuses flags that upstream has removed.
 
 use super::common::{REMOVED, TLS_VERSIONS};
 use crate::kind::Kind::{

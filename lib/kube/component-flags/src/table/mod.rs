@@ -1,4 +1,4 @@
-//! The flag tables of all components. Each table groups its settings by Corten's support for them and the reason.
+//! The flag tables of all components. Each table groups its settings by how Corten treats them and why.
 //!
 //! An unsupported setting is an error, not just a warning, if ignoring it could grant access or lose data.
 
@@ -20,6 +20,7 @@ pub const SCHEDULER: Component =
     Component::new("kube-scheduler", &[KUBERNETES, SERVING, CLIENT, CONTROLLER, scheduler::SETTINGS]);
 pub const KUBELET: Component = Component::new("kubelet", &[KUBERNETES, kubelet::SETTINGS]);
 pub const PROXY: Component = Component::new("kube-proxy", &[KUBERNETES, CLIENT, proxy::SETTINGS]);
+/// Corten's replacement for etcd.
 pub const STORE: Component =
     Component { optional_prefix: "experimental-", ..Component::new("store", &[store::SETTINGS]) };
 

@@ -1,7 +1,14 @@
-//! Flags of kube-proxy. The proxy has its own table of the fields of KubeProxyConfiguration.
+//! Flags of kube-proxy. The fields of KubeProxyConfiguration are not listed here, but in the proxy's own crate.
 //!
-//! Each group pairs a level of support in Corten with the settings that it applies to. `unless` lists the values that
-//! match what Corten does anyway, and so cause neither a warning nor an error. See `setting.rs` for the types.
+//! Each group starts with how Corten treats the group's settings, and a reason or advice for the user:
+//!
+//! - `Works`: The component acts on the setting.
+//! - `Managed`: Corten sets the value itself, so the machine configuration must not.
+//! - `NoMeaning`: The setting is ignored silently, because Corten lacks the mechanism that it tunes.
+//! - `NotFollowed`: The setting is ignored with a warning.
+//! - `Refused`: The setting is an error.
+//!
+//! `unless` lists the values that match what Corten does anyway, and so cause neither a warning nor an error.
 
 use crate::kind::Kind::{Bool, Duration, Int, Ip, List, OneOf, Text};
 use crate::setting::Support::{Managed, NoMeaning, NotFollowed, Refused, Works};

@@ -1,7 +1,12 @@
 //! Flags of kube-scheduler.
 //!
-//! Each group pairs a level of support in Corten with the settings that it applies to. `unless` lists the values that
-//! match what Corten does anyway, and so cause neither a warning nor an error. See `setting.rs` for the types.
+//! Each group starts with how Corten treats the group's settings, and a reason or advice for the user:
+//!
+//! - `Managed`: Corten sets the value itself, so the machine configuration must not.
+//! - `NotFollowed`: The setting is ignored with a warning.
+//! - `Refused`: The setting is an error.
+//!
+//! `unless` lists the values that match what Corten does anyway, and so cause neither a warning nor an error.
 
 use crate::kind::Kind::{Duration, Text};
 use crate::setting::Support::{Managed, NotFollowed, Refused};
