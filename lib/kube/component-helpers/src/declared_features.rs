@@ -22,6 +22,7 @@ pub fn required_for_scheduling(pod_spec: &Value) -> Vec<&'static str> {
 pub fn required_for_update(old_spec: &Value, new_spec: &Value) -> Vec<&'static str> {
     let resources = |owner: &Value| ["requests", "limits"].map(|which| resource_list(at(owner, &["resources", which])));
     let mut init_containers = items(old_spec, &["initContainers"]).iter().zip(items(new_spec, &["initContainers"]));
+    // Sidecars (`restartPolicy: Always`) can be resized without the feature.
     let resizes_init_container =
         init_containers.any(|(old, new)| old["restartPolicy"] != "Always" && resources(old) != resources(new));
     let mut features = Vec::new();
@@ -34,8 +35,9 @@ pub fn required_for_update(old_spec: &Value, new_spec: &Value) -> Vec<&'static s
     features
 }
 
-/// Returns whether a kubelet with a version such as `v1.35.0` is too old to declare features. Any features in its Node
-/// are then stale: a newer kubelet wrote them before a rollback, and the old one does not know the field.
+/// Returns whether a kubelet with a version such as `v1.35.0` is too old to declare features, which began in v1.36. Any
+/// features in its Node are then stale: a newer kubelet wrote them before a rollback, and the old kubelet does not know
+/// the field.
 pub fn predates_declared_features(kubelet_version: &str) -> bool {
     kubelet_version.split('.').nth(1).and_then(|minor| minor.parse::<u32>().ok()).is_some_and(|minor| minor < 36)
 }
@@ -70,6 +72,7 @@ mod tests {
             json!({"resources": pod, "containers": [{"resources": main}],
                 "initContainers": [{"resources": init}, {"restartPolicy": "Always", "resources": sidecar}]})
         };
+        // The amounts are the new CPU limits of `[pod, init container, sidecar, main container]`. All were 1 before.
         for (amounts, want) in [
             (["1000m", "1000m", "2", "2"], &[][..]),
             (["2", "1", "1", "1"], &[POD_LEVEL_RESIZE]),

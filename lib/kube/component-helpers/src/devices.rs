@@ -15,9 +15,10 @@ pub fn is_selected(selector: &Value, device: [&str; 3]) -> bool {
 }
 
 /// Returns the name of the ResourceClaim for a pod's extended resources. The name looks like upstream's generated one,
-/// but its suffix comes from the pod's UID. A pod therefore never gets two such claims, and quota can recognize a
-/// forged one.
+/// but its suffix comes from the pod's UID. A pod therefore never gets two such claims, and quota admission can
+/// recognize a forged claim by its name.
 pub fn extended_claim_name(pod_name: &str, pod_uid: &str) -> String {
+    // As with `generateName`, a base of at most 58 characters and a suffix of 5 give a name of at most 63.
     let base: String = pod_name.chars().chain("-extended-resources-".chars()).take(58).collect();
     base + pod_uid.get(pod_uid.len().saturating_sub(5)..).unwrap_or_default()
 }

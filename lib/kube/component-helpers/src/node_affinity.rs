@@ -58,12 +58,12 @@ fn requirement(expression: &Value) -> Option<Requirement> {
     Requirement::new(tree::str_at(expression, &["key"]), operator, values).ok()
 }
 
-/// An entry of `matchFields`. A label [`Requirement`] cannot hold it, because a node's name can be longer than a
-/// label's value.
+/// An entry of `matchFields`. A label [`Requirement`] cannot represent such an entry, because a node's name can be
+/// longer than a label's value.
 #[derive(Clone, Debug)]
 struct NameRequirement {
     name: String,
-    /// Set for the operator `In`, clear for `NotIn`.
+    /// True for the operator `In`, false for `NotIn`.
     is_in: bool,
 }
 
@@ -96,7 +96,7 @@ impl NodeSelector {
     }
 }
 
-/// All that a pod requires of a node's name and labels.
+/// A pod's `nodeSelector` and required node affinity, which must both match a node.
 #[derive(Clone, Debug)]
 pub struct RequiredNodeAffinity {
     labels: LabelSelector,
@@ -157,8 +157,11 @@ mod tests {
             (json!({"matchExpressions": [{"key": "cores", "operator": "Odd"}]}), false),
             (json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["n1"]}]}), true),
             (json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["n2"]}]}), false),
+            // A node name may exceed the 63 characters of a label value.
             (json!({"matchFields": [{"key": "metadata.name", "operator": "NotIn", "values": ["n".repeat(64)]}]}), true),
+            // Invalid, because `NotIn` needs at least one value.
             (json!({"matchExpressions": [{"key": "zone", "operator": "NotIn", "values": []}]}), false),
+            // Invalid, because `-1` is not a valid label value.
             (json!({"matchExpressions": [{"key": "cores", "operator": "Gt", "values": ["-1"]}]}), false),
         ];
         for (term, expected) in cases {
@@ -170,6 +173,7 @@ mod tests {
     fn the_node_selector_and_one_term_must_match() {
         let labels = Map::from_iter([("zone".to_owned(), json!("a"))]);
         let zoned = json!({"matchExpressions": [{"key": "zone", "operator": "Exists"}]});
+        // Columns: the zone in the pod's `nodeSelector`, its required affinity, and whether a node in zone `a` matches.
         for (zone, required, expected) in [
             ("a", Value::Null, true),
             ("a", json!({}), false),

@@ -7,7 +7,7 @@ use crate::resource::quantity;
 
 const RESOURCES: [&str; 2] = ["cpu", "memory"];
 
-/// Determines a pod's cgroup, OOM score and quota scope.
+/// The QoS class, which determines a pod's cgroup, OOM score and quota scope.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum QosClass {
     Guaranteed,
@@ -19,7 +19,7 @@ impl QosClass {
     /// Classifies a pod by its ResourceRequirements, of type `R`. `request_and_limit` returns the request and the limit
     /// for a resource name, in any unit.
     ///
-    /// If pod-level resources are set, those of the init containers and main containers are ignored.
+    /// If pod-level resources are set, the resources of the init containers and main containers are ignored.
     pub fn compute<'a, R>(
         pod_level: Option<&'a R>,
         containers: impl Iterator<Item = &'a R>,
@@ -35,6 +35,7 @@ impl QosClass {
         for resources in considered {
             for name in RESOURCES {
                 let [request, limit] = request_and_limit(resources, name);
+                // `None` compares below every `Some`, so `> Some(0)` means "set and positive".
                 has_any |= request.max(limit) > Some(0);
                 // An unset request defaults to its limit.
                 is_guaranteed &= limit > Some(0) && request.or(limit) == limit;

@@ -30,15 +30,15 @@ pub fn is_native_resource(name: &str) -> bool {
     !name.contains('/') || name.contains("kubernetes.io/")
 }
 
-/// Returns true for a name such as `example.com/gpu`, which must stay valid with a quota's prefix; upstream's
-/// `IsExtendedResourceName`.
+/// Returns true for a name such as `example.com/gpu`, like upstream's `IsExtendedResourceName`. The name must stay
+/// valid with a quota's prefix `requests.`; `qualified_name` returns the validation errors.
 pub fn is_extended_resource(name: &str) -> bool {
     !is_native_resource(name)
         && !name.starts_with("requests.")
         && qualified_name(&format!("requests.{name}")).is_empty()
 }
 
-/// An amount of one or several resources, in the form that a component computes with. The default value is zero.
+/// An amount of one or several resources, in whichever representation a component uses. The default value is zero.
 pub trait Amount: Default {
     fn add(&mut self, other: &Self);
 
@@ -74,7 +74,7 @@ impl Amount for ResourceList {
 
 pub struct InitContainer<A> {
     pub amount: A,
-    /// Set for `restartPolicy: Always`.
+    /// True for `restartPolicy: Always`.
     pub is_sidecar: bool,
 }
 
@@ -85,13 +85,13 @@ pub fn aggregate<A: Amount>(
     containers: impl Iterator<Item = A>,
 ) -> A {
     let mut sidecars = A::default();
-    let mut starting = A::default();
+    let mut init_peak = A::default();
     for InitContainer { mut amount, is_sidecar } in init_containers {
         if is_sidecar {
             sidecars.add(&amount);
         } else {
             amount.add(&sidecars);
-            starting.raise_to(&amount);
+            init_peak.raise_to(&amount);
         }
     }
     let mut total = A::default();
@@ -99,7 +99,7 @@ pub fn aggregate<A: Amount>(
         total.add(&amount);
     }
     total.add(&sidecars);
-    total.raise_to(&starting);
+    total.raise_to(&init_peak);
     total
 }
 
@@ -134,14 +134,15 @@ mod tests {
 
     #[test]
     fn init_containers_count_if_they_need_more() {
-        let c = |cpu: &str| json!({"resources": {"requests": {"cpu": cpu}}});
-        let mut sidecar = c("100m");
+        let container = |cpu: &str| json!({"resources": {"requests": {"cpu": cpu}}});
+        let mut sidecar = container("100m");
         sidecar["restartPolicy"] = json!("Always");
+        // Columns: the containers, the init containers, the pod's overhead, and the total CPU request.
         let table = [
-            (json!([c("1"), c("500m")]), json!([]), Value::Null, "1500m"),
-            (json!([c("1")]), json!([c("3")]), Value::Null, "3"),
-            (json!([c("1")]), json!([sidecar, c("3")]), Value::Null, "3100m"),
-            (json!([c("1")]), json!([sidecar]), json!({"cpu": "50m"}), "1150m"),
+            (json!([container("1"), container("500m")]), json!([]), Value::Null, "1500m"),
+            (json!([container("1")]), json!([container("3")]), Value::Null, "3"),
+            (json!([container("1")]), json!([sidecar, container("3")]), Value::Null, "3100m"),
+            (json!([container("1")]), json!([sidecar]), json!({"cpu": "50m"}), "1150m"),
         ];
         for (containers, init, overhead, want) in table {
             let pod = json!({"spec": {"containers": containers, "initContainers": init, "overhead": overhead}});

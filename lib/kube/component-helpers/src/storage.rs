@@ -7,9 +7,10 @@ use serde_json::{Value, json};
 
 use crate::node_affinity::NodeSelector;
 
-/// The predecessor of `spec.storageClassName`. It still overrides that field, even if it is empty.
+/// The predecessor of `spec.storageClassName`. The annotation still overrides that field, even if the annotation is
+/// empty.
 pub const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
-/// Annotation of claims whose binding is complete. Their phase follows in a later write.
+/// Annotation of claims whose binding is complete. The claim's phase becomes `Bound` in a later write.
 pub const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
 
 /// Returns the StorageClass of a claim or volume with these annotations and this `spec.storageClassName`.
@@ -22,7 +23,7 @@ pub fn class_of(object: &Value) -> &str {
     class_name(meta::annotations(object), tree::str_at(object, &["spec", "storageClassName"]))
 }
 
-/// Returns false if the claim is to get the default class. An empty name opts out of that.
+/// Returns true if the claim names a class, and so does not get the default class. An empty name counts too.
 pub fn has_class(claim: &Value) -> bool {
     tree::has(&claim["spec"], "storageClassName") || meta::annotation(claim, CLASS_ANNOTATION).is_some()
 }
@@ -49,7 +50,7 @@ pub fn attributes_classes(object: &Value) -> [&str; 3] {
 }
 
 /// Reads a volume's `spec.nodeAffinity`; `None` if every node can use the volume. Upstream's `CheckNodeAffinity` sees
-/// only a node's labels, so `matchFields` always holds.
+/// only a node's labels, so `matchFields` is ignored, and a term with only `matchFields` matches every node.
 pub fn node_affinity(affinity: &Value) -> Option<NodeSelector> {
     let required = tree::at(affinity, &["required"])?;
     let mut terms = Vec::new();
@@ -84,6 +85,7 @@ mod tests {
 
     #[test]
     fn the_annotation_overrides_the_field() {
+        // `None` means unset. An expected `None` means that the claim gets the default class.
         for (annotation, field, expected) in [
             (None, None, None),
             (None, Some(""), Some("")),

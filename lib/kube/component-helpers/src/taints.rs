@@ -29,6 +29,7 @@ impl Taint {
 #[derive(Clone, Debug)]
 pub struct Toleration {
     key: String,
+    /// True for the operator `Exists`, which matches any value.
     exists: bool,
     value: String,
     effect: String,
@@ -44,7 +45,7 @@ impl Toleration {
         }
     }
 
-    /// An empty key matches all keys, an empty effect all effects; upstream's `ToleratesTaint`.
+    /// An empty key matches all keys, and an empty effect matches all effects, as in upstream's `ToleratesTaint`.
     #[inline]
     pub fn tolerates(&self, taint: &Taint) -> bool {
         (self.effect.is_empty() || self.effect == taint.effect)
@@ -60,7 +61,7 @@ pub fn tolerates_taints(tolerations: &[Toleration], taints: &[Taint]) -> bool {
     taints.iter().filter(|taint| taint.prevents_scheduling()).all(is_tolerated)
 }
 
-/// Matches a Toleration and a Taint in JSON, for callers that do it once.
+/// Matches a Toleration and a Taint in JSON, for callers that gain nothing from keeping the parsed form.
 pub fn tolerates(toleration: &Value, taint: &Value) -> bool {
     Toleration::read(toleration).tolerates(&Taint::read(taint))
 }

@@ -1,4 +1,4 @@
-//! Quota evaluators, with which admission charges an object and the controller counts it again; upstream's
+//! Computes the ResourceQuota usage of objects, for both quota admission and the quota controller, like upstream's
 //! `pkg/quota/v1/evaluator/core`.
 
 mod scopes;

@@ -39,7 +39,7 @@ fn matches_scope(resource: &str, object: &Value, scope: &str, operator: &str, va
     }
 }
 
-/// Evaluates a scope selector requirement against the non-empty names.
+/// Evaluates a scope selector requirement against an object's class names. An empty name means "not set".
 fn matches_requirement(names: &[&str], operator: &str, values: &[Value]) -> bool {
     let mut names = names.iter().filter(|name| !name.is_empty()).peekable();
     let is_among = |name: &&str| values.iter().any(|value| value == *name);

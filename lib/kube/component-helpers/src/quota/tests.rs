@@ -3,7 +3,8 @@ use serde_json::{Value, json};
 
 use super::*;
 
-/// Formats the usage without `count/`, and checks that each name leads the controller back to this resource.
+/// Formats an object's usage as `name=amount` pairs, without zero amounts and `count/` entries. Also checks that
+/// `counted_resource` maps each name back to this resource.
 fn usage(group: &str, plural: &str, object: &Value) -> String {
     let usage = object_usage(group, plural, object, Timestamp::UNIX_EPOCH);
     for name in usage.keys() {
@@ -27,6 +28,8 @@ fn usage_reflects_requests() {
     let ports = json!([{"port": 1}, {"port": 2, "nodePort": 30000}]);
     let claim = json!({"spec": {"storageClassName": "fast", "resources": {"requests": {"storage": "1Gi"}}}});
     let cases = [
+        // The request peaks at 100m (sidecar) + 800m (init container). The limit and `example.com/x` peak while both
+        // containers and the sidecar run.
         ("pods", pod, "cpu=900m limits.cpu=3 pods=1 requests.cpu=900m requests.example.com/x=6"),
         ("pods", finished, ""),
         (
@@ -68,6 +71,7 @@ fn claims_use_devices_of_their_classes() {
             {"name": "x", "deviceClassName": "gpu", "allocationMode": "ExactCount", "count": 4},
             {"name": "y", "deviceClassName": "gpu", "allocationMode": "ExactCount", "count": 1},
             {"name": "z", "deviceClassName": "fpga", "allocationMode": "ExactCount", "count": 1}]}]}}});
+    // `gpu` is 2 plus the larger alternative (4). Mode `All` counts as 32, the maximum for one claim.
     let expected = "fpga.deviceclass.resource.k8s.io/devices=1 gpu.deviceclass.resource.k8s.io/devices=6 \
                     nic.deviceclass.resource.k8s.io/devices=32";
     assert_eq!(usage("resource.k8s.io", "resourceclaims", &claim), expected);
@@ -75,14 +79,15 @@ fn claims_use_devices_of_their_classes() {
 
 #[test]
 fn scopes_match_pods() {
-    let ending = json!({"spec": {"activeDeadlineSeconds": 5, "containers": []}});
-    let busy =
+    let best_effort_with_deadline = json!({"spec": {"activeDeadlineSeconds": 5, "containers": []}});
+    let burstable_high_priority =
         json!({"spec": {"priorityClassName": "high", "containers": [{"resources": {"requests": {"cpu": "1"}}}]}});
     let select = |operator: &str, values: Value| {
         json!({"spec": {"scopeSelector": {"matchExpressions": [
             {"scopeName": "PriorityClass", "operator": operator, "values": values}]}}})
     };
     let scope = |name: &str| json!({"spec": {"scopes": [name]}});
+    // Columns: the quota, whether it matches the best-effort pod, and whether it matches the burstable pod.
     let cases = [
         (scope("Terminating"), true, false),
         (scope("NotTerminating"), false, true),
@@ -93,9 +98,13 @@ fn scopes_match_pods() {
         (select("Exists", json!([])), false, true),
         (json!({}), true, true),
     ];
-    for (quota, first, second) in cases {
+    for (quota, matches_best_effort, matches_burstable) in cases {
         let of = |pod: &Value| in_scope(&quota, "", "pods", pod);
-        assert_eq!((of(&ending), of(&busy)), (first, second), "{quota}");
+        assert_eq!(
+            (of(&best_effort_with_deadline), of(&burstable_high_priority)),
+            (matches_best_effort, matches_burstable),
+            "{quota}"
+        );
     }
 }
 
@@ -109,6 +118,7 @@ fn scopes_match_claims() {
     let gold = json!({"spec": {"volumeAttributesClassName": "gold"}});
     let mut changing = gold.clone();
     changing["status"]["currentVolumeAttributesClassName"] = "silver".into();
+    // The booleans say whether the quota matches the claims `[none, gold, changing]`.
     for (quota, expected) in [
         (quota("In", json!(["gold"])), [false, true, true]),
         (quota("In", json!(["silver"])), [false, false, true]),
@@ -141,7 +151,10 @@ fn a_reverted_expansion_counts_as_allocated() {
 fn claims_use_the_extended_resources_of_their_classes() {
     let class = json!({"metadata": {"name": "gpu"}, "spec": {"extendedResourceName": "e.com/gpu"}});
     let implicit = "deviceclass.resource.kubernetes.io/gpu";
+    // The name that the scheduler gives to the claim of pod `p` with UID `u`.
     let own = "p-extended-resources-u";
+    // The claim has 2 devices. Columns: its name, the resource that the pod requests, the pod's phase, and the claim's
+    // usage of `[implicit, e.com/gpu]`. Usage that is already charged to the claim's own unfinished pod is subtracted.
     for (name, requested, phase, expected) in [
         (own, "e.com/gpu", "Pending", [2, 0]),
         (own, implicit, "Pending", [0, 2]),

@@ -22,7 +22,7 @@ const DEVICE_CLASS_SUFFIX: &str = "deviceclass.resource.k8s.io/devices";
 const MAX_DEVICES: i64 = 32;
 
 /// Returns the group and plural of the objects that count towards a name in `spec.hard`. Some valid names count
-/// nothing, such as `limits.example.com/gpu`. Upstream asks each evaluator's `MatchingResources`.
+/// nothing, such as `limits.example.com/gpu`. Upstream's counterpart is each evaluator's `MatchingResources`.
 pub fn counted_resource(name: &str) -> Option<(&str, &str)> {
     if let Some(counted) = name.strip_prefix("count/") {
         let (plural, group) = counted.split_once('.').unwrap_or((counted, ""));
@@ -37,7 +37,7 @@ pub fn counted_resource(name: &str) -> Option<(&str, &str)> {
     }
 }
 
-/// Returns the object's usage by the names of `spec.hard`, whatever its scopes.
+/// Returns the object's usage by the names of `spec.hard`. The caller checks the quota's scopes.
 pub fn object_usage(group: &str, plural: &str, object: &Value, now: Timestamp) -> ResourceList {
     let one = Quantity::from_value(1);
     let count = if group.is_empty() { format!("count/{plural}") } else { format!("count/{plural}.{group}") };
@@ -80,7 +80,7 @@ fn has_ended(pod: &Value, now: Timestamp) -> bool {
 fn add_pod_usage(used: &mut ResourceList, pod: &Value) {
     let [requests, limits] = ["requests", "limits"].map(|which| {
         let mut amounts = pod_totals(pod, which);
-        // A pod that shrinks holds its old amounts until the kubelet has applied the new ones, which may be never.
+        // A pod that shrinks holds its old amounts until the kubelet applies the resize, which may never happen.
         for (name, held) in resource_list(at(pod, &["status", "resources", which])) {
             amounts.entry(name).and_modify(|amount| *amount = held.max(*amount));
         }
@@ -92,7 +92,8 @@ fn add_pod_usage(used: &mut ResourceList, pod: &Value) {
     }
 }
 
-/// Huge pages and extended resources cannot be overcommitted, so only their requests count.
+/// Returns true if pods count towards this name in `spec.hard`. Huge pages and extended resources cannot be
+/// overcommitted, so only their requests count.
 fn is_pod_resource(name: &str) -> bool {
     let is_compute = |name: &str| matches!(name, "cpu" | "memory" | "ephemeral-storage");
     let is_standard = |name: &str| is_compute(name) || name.starts_with("hugepages-");
@@ -128,13 +129,13 @@ pub fn extended_usage<'a>(
             used.add(&ResourceList::from([(format!("requests.{name}"), *count)]));
         }
     }
-    let is_made_for = |pod: &&Value| {
+    let is_scheduler_claim_of = |pod: &&Value| {
         let named = pod["status"]["extendedResourceClaimStatus"]["resourceClaimName"].as_str().map(str::to_owned);
         meta::annotation(claim, EXTENDED_CLAIM) == Some("true")
             && meta::is_controlled_by(claim, pod)
             && meta::name(claim) == named.unwrap_or_else(|| extended_claim_name(meta::name(pod), meta::uid(pod)))
     };
-    if let Some(pod) = owner.filter(is_made_for) {
+    if let Some(pod) = owner.filter(is_scheduler_claim_of) {
         for (name, charged) in object_usage("", "pods", pod, now) {
             used.entry(name).and_modify(|amount| *amount = amount.sub(charged).max(Quantity::ZERO));
         }
@@ -147,6 +148,7 @@ fn add_service_usage(used: &mut ResourceList, svc: &Value) {
     let (node_ports, balancers) = match str_at(svc, &["spec", "type"]) {
         "NodePort" => (ports, 0),
         "LoadBalancer" => {
+            // Without automatic allocation, only the ports with an explicit `nodePort` count.
             let allocates = at(svc, &["spec", "allocateLoadBalancerNodePorts"]).is_none_or(|v| v == true);
             let given =
                 items(svc, &["spec", "ports"]).iter().filter(|p| int_at(p, &["nodePort"]).unwrap_or(0) != 0).count();
