@@ -1,7 +1,7 @@
 //! The simulated cluster as a scenario sees it.
 //!
-//! A scenario plays everyone except the controller under test: users, nodes and other controllers. Its own reads and
-//! writes take effect at once and suffer no faults.
+//! A scenario is the body of a test. It acts as everyone except the controller under test: users, nodes and other
+//! controllers. The scenario's own reads and writes take effect at once and suffer no faults.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -82,8 +82,8 @@ impl Cluster {
         sleep(max.mul_f64(self.random(1000) as f64 / 1000.0)).await;
     }
 
-    /// Calls `check` after every later write. It should panic if the state is one that must never exist. It must not
-    /// use the `Cluster`, which is locked at that time.
+    /// Calls `check` after every later write. `check` should panic if an invariant is violated. It must not use the
+    /// `Cluster`, which is locked at that time.
     pub fn add_invariant(&self, check: impl FnMut(&Objects) + Send + 'static) {
         self.server.invariants.lock().push(Box::new(check));
     }
@@ -116,8 +116,8 @@ impl Cluster {
         }
     }
 
-    /// Suspends the faults, and waits until no object other than Leases and Events has changed for `quiet`. That should
-    /// exceed the longest backoff of the controller, and the 30 s that a change of the leader can take.
+    /// Suspends the faults, and waits until no object other than Leases and Events has changed for `quiet`. `quiet`
+    /// should exceed the longest backoff of the controller, and the 30 s that a change of the leader can take.
     ///
     /// # Panics
     /// If objects still change after an hour of simulated time, which means that the controller never converges.
@@ -131,7 +131,7 @@ impl Cluster {
         self.set_faults(faults);
     }
 
-    /// Reads several objects at one instant, or reads them as JSON.
+    /// Calls `read` with the locked state, to read several objects consistently or to read objects as JSON.
     pub fn read<R>(&self, read: impl FnOnce(&Objects) -> R) -> R {
         read(&self.server.objects.lock())
     }

@@ -46,7 +46,8 @@ impl Faults {
     };
 }
 
-/// The number of faults of each kind that have been injected. Those of leader election and Events are not counted.
+/// The number of faults of each kind that have been injected. Failures of reads and of requests for Leases and Events
+/// are not counted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FaultCounts {
     pub expired_watches: usize,
@@ -118,7 +119,7 @@ impl Injector {
         self.random.below(100) < percent
     }
 
-    /// Returns a delay up to `max`. Three of four are a hundred times shorter, so that events overtake each other.
+    /// Returns a delay up to `max`. Three of four delays are divided by 100, so that fast messages overtake slow ones.
     fn delay(&mut self, max: Duration) -> Duration {
         let delay = max.mul_f64(self.random.below(1000) as f64 / 1000.0);
         if self.happens(75) { delay / 100 } else { delay }

@@ -47,6 +47,7 @@ impl Replica {
         let until_crash = async {
             loop {
                 link.disrupted().await;
+                // Pick one of three disruptions: a crash (0), a graceful restart (1) or a network partition (2).
                 match self.server.random(3) {
                     0 => return,
                     1 => restart.trigger(),
@@ -64,7 +65,7 @@ impl Replica {
             }
             () = until_crash => {}
         }
-        // Tasks that the process has spawned, such as the one that would release the Lease, end with it.
+        // Disconnect the tasks that outlive the simulated process, such as the task that would release the Lease.
         link.set_connected(false);
     }
 
@@ -75,7 +76,7 @@ impl Replica {
     }
 }
 
-/// Notes the end of a leadership when the leader's work is dropped.
+/// Clears `has_leader` when the leader's work is dropped.
 struct Term<'a>(&'a AtomicBool);
 
 impl Drop for Term<'_> {

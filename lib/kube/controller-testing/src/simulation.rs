@@ -23,7 +23,7 @@ thread_local! {
 /// `tokio::time::Instant` and `daemon::clock::now`, and must not use threads or sockets.
 ///
 /// # Panics
-/// If the scenario or any task panics. The seed is the last one that the test has printed.
+/// If the scenario or any task panics. The failing seed is the last seed in the test's output.
 pub fn simulate(seeds: Range<u64>, scenario: impl AsyncFn(&Cluster)) {
     record_panics();
     for seed in seeds {

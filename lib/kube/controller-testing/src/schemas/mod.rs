@@ -38,6 +38,7 @@ fn find_unknown_fields<T: Object>(path: &mut Vec<&'static str>, mut shape: Shape
     while let Shape::List(element) | Shape::Map(element) = shape {
         shape = element.shape();
     }
+    // These shapes do not list their fields, so there is nothing to compare with.
     if matches!(shape, Shape::Any(_) | Shape::Object(_)) {
         return;
     }
@@ -60,6 +61,7 @@ pub fn assert_valid_definition(definition: &Value) {
     let resource = registry.lookup(crds.group, crds.version, crds.plural).expect("the resource is built in");
     let mut definition = definition.clone();
     resource.set_defaults(&mut definition);
+    // The API server fills in `storedVersions` before it validates a new definition.
     definition["status"]["storedVersions"] = vec![definition["spec"]["versions"][0]["name"].clone()].into();
     let mut problems: Vec<String> =
         resource.strategy.validate_create(&definition).iter().map(ToString::to_string).collect();
@@ -73,7 +75,7 @@ pub fn assert_valid_definition(definition: &Value) {
 }
 
 /// Lists the differences between the first versions of two CustomResourceDefinitions, other than in descriptions. A
-/// test compares the list with the changes that are meant, such as `schema.openAPIV3Schema.properties.x: null -> …`.
+/// test compares the list with the intended changes, such as `schema.openAPIV3Schema.properties.x: null -> …`.
 pub fn differences(old: &Value, new: &Value) -> Vec<String> {
     let mut found = Vec::new();
     compare("", &old["spec"]["versions"][0], &new["spec"]["versions"][0], &mut found);

@@ -1,7 +1,8 @@
 //! Finds the JSON field names of a Rust type by asking serde to deserialize it.
 //!
-//! A derived `Deserialize` passes the names of a struct's fields to the deserializer. [`Probe`] leads the type along
-//! one path of field names, records the names that it is given at the end, and then gives up with an error.
+//! A derived `Deserialize` passes the names of a struct's fields to the deserializer. [`Probe`] is a deserializer that
+//! descends along one path of field names and records the fields of the struct at the end of the path. It then returns
+//! an error, because no value is needed.
 
 use std::cell::Cell;
 use std::iter::once;

@@ -90,7 +90,7 @@ impl ApiRequest {
             Some(other) => panic!("the simulated API server does not serve the subresource {other}"),
         };
         let object = match self.method {
-            // A list is never split into pages, which a server is free to decide.
+            // Lists are never paginated. The API allows a server to ignore `limit`.
             Method::GET if key.name.is_empty() => {
                 let metadata = json!({"resourceVersion": objects.revision().to_string()});
                 return Ok(json!({"metadata": metadata, "items": self.selected(objects)}));

@@ -14,7 +14,7 @@ static BUILT_IN: LazyLock<Registry> = LazyLock::new(Registry::builtin);
 pub(super) struct Kind {
     pub api_version: String,
     pub kind: String,
-    /// Only the subresource `status` can write the status.
+    /// True if the kind has the subresource `status`, which is then the only way to write the status.
     pub has_status: bool,
     pub tracks_generation: bool,
     rules: Rules,

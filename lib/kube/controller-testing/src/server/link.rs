@@ -47,13 +47,14 @@ impl Link {
         self.is_connected.load(Ordering::Relaxed)
     }
 
-    /// Waits until a write over this link has been chosen as the moment at which its process is to fail.
+    /// Waits until the fault injector decides, during a write, that the process on this link should fail.
     pub async fn disrupted(&self) {
         self.disruption.notified().await;
     }
 
     /// Delivers a request and its reply. Returns `None` if the reply is lost.
     async fn exchange(self, request: ApiRequest) -> Option<Response<Body>> {
+        // Background requests are those for Leases and Events. Like reads, they are only delayed or failed.
         let is_background = request.key.is_background();
         let faults = if request.method == Method::GET || is_background {
             self.server.injector.lock().for_background_request()
@@ -97,7 +98,7 @@ impl Transport for Link {
                 sleep(MIN_LATENCY).await;
                 return Err(connection_error("the network is unreachable"));
             }
-            // A task of its own lets the request take effect even if its sender stops waiting.
+            // A separate task lets the request take effect even if its sender stops waiting.
             let exchange = tokio::spawn(task::isolated(link.exchange(ApiRequest::parse(&request))));
             exchange.await.ok().flatten().ok_or_else(|| connection_error("the reply was lost"))
         })

@@ -48,7 +48,8 @@ impl Server {
         self.requests.load(Ordering::Relaxed)
     }
 
-    /// Runs one operation on the objects. If it has changed any, checks the invariants and signals the change.
+    /// Runs one operation on the objects. If the operation has changed an object other than a Lease or an Event, checks
+    /// the invariants and signals the change.
     pub fn write<R>(&self, operation: impl FnOnce(&mut Objects) -> R) -> R {
         let mut objects = self.objects.lock();
         let changes_before = objects.foreground_changes();

@@ -38,16 +38,17 @@ impl ObjectKey {
         }
     }
 
-    /// Returns true for Leases and Events, which change all the time and are no sign of a controller's progress.
+    /// Returns true for Leases and Events, which change all the time and do not indicate a controller's progress.
     pub fn is_background(&self) -> bool {
         self.plural == LEASES.plural || self.plural == EVENTS.plural
     }
 
-    /// Returns the name of the resource, which is also that of its CustomResourceDefinition.
+    /// Returns the name of the resource, which is also the name of its CustomResourceDefinition.
     fn resource(&self) -> String {
         format!("{}.{}", self.plural, self.group)
     }
 
+    /// Returns the object's key in [`Collection::objects`].
     fn in_collection(&self) -> (String, String) {
         (self.namespace.clone(), self.name.clone())
     }
@@ -56,10 +57,10 @@ impl ObjectKey {
 /// The part of an object that a write may change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Part {
-    /// All but the status, if the kind has that subresource.
+    /// The whole object, except for the status if the kind has a status subresource.
     Main,
     Status,
-    /// Both, which only a scenario can do.
+    /// The object including its status. Only the test itself can write both at once, not an API client.
     Everything,
 }
 
@@ -151,6 +152,7 @@ impl Objects {
             return Err(ApiError::new(409, "AlreadyExists", format!("{} {:?} already exists", key.plural, key.name)));
         }
         if kind.has_status && part == Part::Main {
+            // Copying from null removes the status.
             copy_field(&mut new, &Value::Null, "status");
         }
         let mut assigned = json!({"uid": format!("uid-{}", self.revision + 1), "creationTimestamp": now()});
@@ -245,6 +247,7 @@ impl Objects {
         if key.plural == CUSTOMRESOURCEDEFINITIONS.plural
             && let Some((plural, group)) = key.name.split_once('.')
         {
+            // Only the group and the plural identify a collection, so the other arguments are placeholders.
             let resource = Resource::new(group, "", plural, "", false);
             for object in self.list_json(resource) {
                 self.remove(&ObjectKey::new(resource, object.namespace(), object.name()));

@@ -1,4 +1,4 @@
-//! Serves a watch from the log of a collection. Its events are in order, but each may be late.
+//! Serves a watch from the log of a collection. Events arrive in order, but each may be delayed.
 
 use std::collections::VecDeque;
 
@@ -27,8 +27,10 @@ struct Watch {
 /// Begins a watch, and returns the body of its response.
 pub(super) fn start(link: Link, request: ApiRequest) -> Result<Body, ApiError> {
     let mut objects = link.server.objects.lock();
+    // Fail with 404 if the resource is not served.
     objects.kind(&request.key)?;
     let mut pending = VecDeque::new();
+    // A watch without a resource version, or with version 0, starts with an ADDED event for each existing object.
     let revision = match request.parameter("resourceVersion").parse::<u64>() {
         Ok(revision) if revision > 0 => revision,
         _ => {

@@ -1,4 +1,4 @@
-//! The installer of CustomResourceDefinitions: upgrades, rollbacks, and definitions of other people.
+//! The installer of CustomResourceDefinitions: upgrades, rollbacks, and definitions that someone else installed.
 
 use controller::CrdInstaller;
 use controller::crd::MANAGED_BY;
@@ -8,7 +8,7 @@ use super::*;
 
 const NAME: &str = "widgets.example.com";
 const MANAGER: &str = "widget-manager";
-/// An installer with this group of its own installs Widgets on behalf of another project.
+/// A group other than the Widgets' `GROUP`. An installer that owns this group treats Widgets as another project's CRD.
 const OTHER_GROUP: &str = "other.example.org";
 
 /// Returns the definition of Widgets with one more field in the spec.
@@ -32,6 +32,7 @@ async fn install(cluster: &Cluster, group: &'static str, release: &'static str, 
     let installer = CrdInstaller::new(&cluster.client(), MANAGER, group).release(release);
     let definitions = [definition];
     let waiting = async {
+        // Give the installer time to run under faults, because `settle` suspends them.
         tokio::time::sleep(Duration::from_secs(20)).await;
         cluster.settle(QUIET).await;
     };
@@ -61,8 +62,10 @@ fn an_upgrade_adds_fields_and_a_rollback_keeps_them() {
 
 #[test]
 fn definitions_from_before_the_installer_are_upgraded() {
-    let marks = [json!({"labels": {MANAGED_BY: MANAGER}}), json!({"annotations": {"example.com/release": "0.2.0"}})];
-    for marks in marks {
+    // Earlier builds marked a CRD with either the label or the release annotation.
+    let legacy_marks =
+        [json!({"labels": {MANAGED_BY: MANAGER}}), json!({"annotations": {"example.com/release": "0.2.0"}})];
+    for marks in legacy_marks {
         simulate(0..1, async |cluster| {
             cluster.create(CUSTOMRESOURCEDEFINITIONS, Widget::definition());
             cluster.patch(CUSTOMRESOURCEDEFINITIONS, "", NAME, &json!({"metadata": marks}));

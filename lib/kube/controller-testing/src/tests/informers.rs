@@ -12,6 +12,7 @@ fn a_cache_and_its_index_catch_up_after_lag_and_expired_watches() {
         let widgets = Informer::<Widget>::builder(&cluster.client())
             .index(|widget| vec![format!("{:?}", widget.spec.color)])
             .start();
+        // Randomly delete, recolor or create one of 8 Widgets.
         for _ in 0..60 {
             let name = cluster.random(8).to_string();
             let color = ["Red", "Green"][cluster.random(2)];
@@ -36,6 +37,7 @@ fn a_cache_and_its_index_catch_up_after_lag_and_expired_watches() {
 fn an_object_from_a_later_release_is_reported_and_holds_up_no_other() {
     simulate(0..1, async |cluster| {
         cluster.set_faults(Faults::NONE);
+        // A later release has added the color Blue, which this release's `Color` cannot deserialize.
         let mut later = Widget::definition();
         let color = "/spec/versions/0/schema/openAPIV3Schema/properties/spec/properties/color";
         later.pointer_mut(color).unwrap()["enum"] = json!(["Red", "Green", "Blue"]);

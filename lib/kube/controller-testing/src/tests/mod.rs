@@ -17,6 +17,7 @@ use serde_json::json;
 
 use crate::{Cluster, FaultCounts, Faults, schemas, simulate};
 
+/// The simulated time without changes after which the cluster counts as settled.
 const QUIET: Duration = Duration::from_secs(60);
 const GROUP: &str = "example.com";
 
@@ -40,6 +41,7 @@ enum Color {
     Green,
 }
 
+// The last argument makes Widgets namespaced.
 impl_object!(Widget, Resource::new(GROUP, "v1", "widgets", "Widget", true));
 
 impl CustomResource for Widget {
@@ -75,6 +77,7 @@ async fn create_dependents(client: Client, name_for: fn(&Widget) -> String) {
     Controller::for_objects("dependents", &widgets).owns::<Widget, _>(&config_maps).workers(2).run(reconcile).await;
 }
 
+/// Checks that each Widget gets exactly one ConfigMap, and that a deleted ConfigMap is created again.
 async fn dependents_scenario(cluster: &Cluster, name_for: fn(&Widget) -> String) {
     const WIDGETS: usize = 20;
     cluster.create(CUSTOMRESOURCEDEFINITIONS, Widget::definition());
@@ -111,6 +114,7 @@ fn unique_name(widget: &Widget) -> String {
     format!("{}-{}", widget.name(), ATTEMPTS.fetch_add(1, std::sync::atomic::Ordering::Relaxed))
 }
 
+/// With unique names, a retry on a stale cache creates a second ConfigMap, which violates the invariant.
 #[test]
 #[should_panic(expected = "a task has panicked")]
 fn a_controller_that_trusts_its_cache_is_caught() {
@@ -128,6 +132,7 @@ fn a_write_that_meets_a_newer_object_is_refused() {
         let fresh = api.patch(&stale, json!({"spec": {"color": "Green"}})).await.unwrap();
         assert!(api.patch(&stale, json!({"spec": {"color": "Red"}})).await.unwrap_err().is_conflict());
         assert!(api.delete(&stale).await.unwrap_err().is_conflict());
+        // The second delete succeeds too, although the object is already gone.
         api.delete(&fresh).await.unwrap();
         api.delete(&fresh).await.unwrap();
         assert!(api.get("ns", "a").await.unwrap().is_none());
