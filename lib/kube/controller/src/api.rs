@@ -1,7 +1,7 @@
 //! Typed requests for the objects of one resource.
 //!
-//! There is no `update`. A typed object lacks the fields that its reader does not need, and those that a later release
-//! has added, so sending it back would erase them. Changes are patches instead.
+//! There is no `update`. A typed object omits the fields that the controller does not need and the fields that a later
+//! release has added. Sending the object back would erase those fields. Changes are patches instead.
 
 use std::marker::PhantomData;
 
@@ -63,7 +63,7 @@ impl<T: Object> Api<T> {
         self.send_patch(object, Some("status"), json!({"status": status})).await
     }
 
-    /// Deletes an object, provided that it has not changed since it was read. It is no error if it is gone already.
+    /// Deletes an object, provided that it has not changed since it was read. Succeeds if the object is already gone.
     ///
     /// # Errors
     /// [`Error::is_conflict`] if the object has changed, or has been replaced by another of the same name.

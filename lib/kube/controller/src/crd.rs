@@ -4,7 +4,7 @@
 //! the software, and must never be replaced by an older one while several releases run side by side.
 //!
 //! The installer marks each CRD that it writes with a label and three annotations, from which [`CrdInstaller::decide`]
-//! tells later whether it may write the CRD again.
+//! later determines whether the CRD may be overwritten.
 
 use api_types::{ObjectMeta, impl_object};
 use apimachinery::meta;
@@ -21,11 +21,13 @@ use crate::{Action, Api, Controller, Error, Informer, WorkQueue};
 
 /// The label that names the component that manages an object.
 pub const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
-/// The annotation with the release that last wrote the CRD. Like the next two, its key begins with the API group.
+/// The annotation with the release that last wrote the CRD. The full key of each annotation is `GROUP/NAME`, where
+/// `GROUP` is the installer's API group.
 const RELEASE: &str = "release";
 /// The annotation with the SHA-256 of the definition that was last written.
 const DIGEST: &str = "digest";
-/// The annotation with the `metadata.generation` after that write. A higher one means that someone changed the spec.
+/// The annotation with the `metadata.generation` after that write. A higher generation means that someone changed the
+/// spec.
 const GENERATION: &str = "generation";
 
 /// The metadata of a CustomResourceDefinition, which is all that the installer reads.
@@ -41,7 +43,7 @@ impl_object!(CustomResourceDefinition, CUSTOMRESOURCEDEFINITIONS);
 enum Decision {
     UpToDate,
     Update,
-    /// It is left alone, for this reason.
+    /// The CRD is left alone, for this reason.
     Leave(&'static str),
 }
 
@@ -58,13 +60,13 @@ pub struct CrdInstaller {
 impl CrdInstaller {
     /// Creates an installer for the component `manager`, whose own API group is `group`.
     ///
-    /// It may also install CRDs of other groups, for projects whose users expect them. Unlike those of `group`, such a
-    /// CRD belongs to the administrator as soon as someone else changes its spec.
+    /// The installer may also install the CRDs of other projects, which have other groups. It stops managing such a CRD
+    /// as soon as someone else changes the spec. Changes to a CRD of `group` are reverted instead.
     pub fn new(client: &Client, manager: &'static str, group: &'static str) -> Self {
         CrdInstaller { client: client.clone(), manager, group, release: env!("CARGO_PKG_VERSION") }
     }
 
-    /// Acts for another release than this build's, as tests of upgrades do. `release` is a semantic version.
+    /// Overrides the release of this build, for upgrade tests. `release` is a semantic version.
     #[must_use]
     pub fn release(mut self, release: &'static str) -> Self {
         self.release = release;
@@ -109,7 +111,10 @@ impl CrdInstaller {
         let digest = hex::encode(Sha256::digest(definition.to_string()));
         let api = Api::<CustomResourceDefinition>::new(&self.client);
         let Some(found) = api.get("", name).await? else {
-            self.client.create(CUSTOMRESOURCEDEFINITIONS, None, &self.marked(definition, &digest, 1)).await?;
+            let first_generation = 1;
+            self.client
+                .create(CUSTOMRESOURCEDEFINITIONS, None, &self.marked(definition, &digest, first_generation))
+                .await?;
             info!(name, "created CustomResourceDefinition");
             return Ok(());
         };
@@ -130,7 +135,7 @@ impl CrdInstaller {
         Ok(())
     }
 
-    /// Decides about an installed CRD. `digest` is that of the definition which this release wants.
+    /// Decides whether to update an installed CRD. `digest` is the SHA-256 of this release's definition.
     fn decide(&self, crd: &ObjectMeta, digest: &str) -> Decision {
         let written_by = self.annotation(crd, RELEASE).and_then(|release| Version::parse(release).ok());
         let this_release = Version::parse(self.release).ok();
@@ -160,7 +165,8 @@ impl CrdInstaller {
         marked
     }
 
-    /// A CRD without the annotation was only ever created by us, which gave it the generation 1.
+    /// Returns the generation after the installer's last write. A CRD without the annotation comes from an earlier
+    /// build that created CRDs but never updated them, so that generation is 1.
     fn recorded_generation(&self, crd: &ObjectMeta) -> i64 {
         self.annotation(crd, GENERATION).and_then(|generation| generation.parse().ok()).unwrap_or(1)
     }

@@ -5,8 +5,8 @@ use std::hash::Hash;
 
 use api_types::Meta;
 
-/// What a work queue can hold. The text of a key appears in logs, and the part before its first slash names the tenant
-/// whose share of the workers it uses.
+/// What a work queue can hold. The text of a key appears in logs, and the part before the first slash is its namespace.
+/// The queue shares the workers fairly between namespaces.
 pub trait Key: Clone + Eq + Hash + Display + Send + Sync + 'static {}
 
 impl<K: Clone + Eq + Hash + Display + Send + Sync + 'static> Key for K {}

@@ -10,8 +10,9 @@
 //! | [`CrdInstaller`] | creates, upgrades and re-creates CustomResourceDefinitions |
 //! | [`metrics`] | the standard metrics of all of the above |
 //!
-//! Owns the loops that all controllers share. It must never know the resources that they manage. Start reading at the
-//! example below, then at [`Controller`]. The crate `controller-testing` runs controllers under faults.
+//! This crate owns the loops that all controllers share. It must never depend on the specific resources that
+//! controllers manage. Start reading at the example below, then at [`Controller`]. The crate `controller-testing` runs
+//! controllers under faults.
 //!
 //! The `kube` crate is not used, because its queue is not fair to tenants and its caches hold whole objects.
 //!

@@ -18,7 +18,7 @@ use crate::{Key, WorkQueue};
 /// The name of each family that [`write`] adds to a page begins with one of these.
 pub const NAME_PREFIXES: &[&str] = &["controller_runtime_", "corten_informer_", "leader_election_", "workqueue_"];
 
-/// The controllers by name. An entry is dead once its controller has stopped.
+/// The controllers by name. The weak reference expires when its controller stops.
 static CONTROLLERS: Mutex<BTreeMap<&'static str, Weak<Counters>>> = Mutex::new(BTreeMap::new());
 /// Whether this process holds a Lease, by the name of the Lease.
 static LEASES: Mutex<BTreeMap<String, bool>> = Mutex::new(BTreeMap::new());
@@ -80,13 +80,13 @@ pub(crate) fn count_read() {
     THREAD_READS.set(THREAD_READS.get() + 1);
 }
 
-/// Counts one object of a compact cache that had to be decoded from its text.
+/// Counts one cached object that was stored as JSON text and had to be decoded.
 pub(crate) fn count_decoding() {
     DECODINGS.fetch_add(1, Ordering::Relaxed);
 }
 
-/// Returns the number of cached objects that the calling thread has read. Tests that share a process can use it where
-/// they would otherwise scrape `corten_informer_reads_total`.
+/// Returns the number of cached objects that the calling thread has read. Tests use this instead of
+/// `corten_informer_reads_total`, which also counts the reads of other tests in the process.
 pub fn reads_on_this_thread() -> u64 {
     THREAD_READS.get()
 }

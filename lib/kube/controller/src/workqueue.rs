@@ -1,7 +1,7 @@
 //! A work queue like client-go's: it deduplicates keys, and gives a key to one worker at a time.
 //!
-//! Unlike client-go's, it is fair to tenants. Each namespace has a lane of its own, and workers take keys from the
-//! lanes in round-robin order, so that the backlog of one namespace does not delay the others.
+//! Unlike client-go's, it is fair to tenants. Each namespace has its own FIFO queue (a *lane*), and workers take keys
+//! from the lanes in round-robin order, so that the backlog of one namespace does not delay the others.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::fmt;
@@ -29,7 +29,8 @@ struct Inner<K> {
 
 struct State<K> {
     ready: RoundRobin<K>,
-    /// Keys in `ready`, plus keys that must run again once their worker is done, and when they were added.
+    /// The keys that need work, each with the time at which it was added. These are the keys in `ready`, plus the keys
+    /// that must run again once their worker is done.
     dirty: HashMap<K, Instant>,
     /// The dirty keys that are queued only in the low-priority lane. When such a key is promoted to its namespace's
     /// lane, a stale entry stays behind, which `pop_ready` skips.
@@ -149,6 +150,7 @@ impl<K: Clone + Eq + Hash + fmt::Display + Send + 'static> WorkQueue<K> {
             closed: false,
             adds: 0,
             retries: 0,
+            // client-go's buckets: ten powers of 10, from 10 ns to 10 s.
             waited: Histogram::exponential(1e-8, 10.0, 10),
             worked: Histogram::exponential(1e-8, 10.0, 10),
         };
@@ -158,6 +160,7 @@ impl<K: Clone + Eq + Hash + fmt::Display + Send + 'static> WorkQueue<K> {
     /// Adds a key unless it is already queued. A key that is being processed is requeued afterwards.
     pub fn add(&self, key: K) {
         let mut state = self.0.state.lock();
+        // A key that waits in the low-priority lane is promoted to its namespace's lane.
         if state.low_priority.remove(&key) || state.mark_dirty(&key) {
             state.ready.push_back(key);
             drop(state);
@@ -177,7 +180,7 @@ impl<K: Clone + Eq + Hash + fmt::Display + Send + 'static> WorkQueue<K> {
         }
     }
 
-    /// Adds a key after a delay, unless the returned handle is aborted before.
+    /// Adds a key after a delay, unless the returned handle is aborted first.
     pub fn add_after(&self, key: K, delay: Duration) -> AbortHandle {
         self.0.state.lock().retries += 1;
         let queue = self.clone();
@@ -223,6 +226,7 @@ impl<K: Clone + Eq + Hash + fmt::Display + Send + 'static> WorkQueue<K> {
                     }
                     return Some(key);
                 }
+                // Each worker that sees the closed queue wakes the next, so that all of them stop.
                 if state.closed {
                     self.0.wake.notify_one();
                     return None;
@@ -339,6 +343,7 @@ mod tests {
         tokio::time::advance(Duration::from_secs(1)).await;
         let metrics = queue.metrics();
         assert_eq!((metrics.adds, metrics.depth), (3, 1));
+        // `a` has been running for 3 s and `b` for 1 s.
         assert_eq!(
             (metrics.unfinished_work, metrics.longest_running_processor),
             (Duration::from_secs(4), Duration::from_secs(3))

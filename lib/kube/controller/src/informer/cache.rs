@@ -1,6 +1,6 @@
 //! The content of an informer: its objects, their indexes, and the subscribers that are told of each change.
 //!
-//! This module performs no I/O. The reflector calls it with what it receives from the API server.
+//! This module performs no I/O. The reflector, which lists and watches the API server, passes each change to the cache.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -140,7 +140,7 @@ impl<T: Meta> Cache<T> {
 
     /// Replaces the content with that of a new list, and publishes the differences.
     pub fn replace(&mut self, listed: Cache<T>) {
-        // The subscribers stay with the old cache until the end, so that both can be read while they are notified.
+        // The subscribers stay with the old cache until the end, so that `self` can be borrowed while `old` publishes.
         let mut old = std::mem::replace(self, listed);
         let mut vanished = Vec::new();
         for (namespace, name, cached) in old.entries() {
@@ -194,6 +194,7 @@ impl<T: Meta> Cache<T> {
     fn publish_applied(&mut self, old: Option<Arc<T>>, new: &Arc<T>) {
         let version = new.resource_version();
         let old = match old {
+            // A new list also returns the unchanged objects, which subscribers need not hear about.
             Some(old) if old.resource_version() == version && !version.is_empty() => return,
             // An object that was recreated between two lists is reported as a deletion and an addition.
             Some(old) if old.uid() != new.uid() => {
@@ -225,12 +226,14 @@ mod tests {
         json!({"metadata": {"namespace": "n", "name": name, "resourceVersion": version, "ownerReferences": [{"uid": owner}]}})
     }
 
+    /// Returns a cache that is indexed by resource version. A compact cache stores its objects as JSON text.
     fn cache(compact: bool) -> Cache<Value> {
         let index: IndexFunc = |object| vec![object.resource_version().to_owned()];
         Cache::new(Some(index), compact.then(Arc::default))
     }
 
-    fn listed(cache: &mut Cache<Value>, items: Vec<Value>) {
+    /// Replaces the cache's content with a new list.
+    fn relist(cache: &mut Cache<Value>, items: Vec<Value>) {
         let mut listed = cache.emptied();
         for item in items {
             listed.apply(Arc::new(item));
@@ -242,12 +245,12 @@ mod tests {
     fn a_relist_publishes_only_differences_and_keeps_the_indexes() {
         for compact in [false, true] {
             let mut cache = cache(compact);
-            listed(&mut cache, vec![object("a", "1", "x"), object("b", "2", "x")]);
+            relist(&mut cache, vec![object("a", "1", "x"), object("b", "2", "x")]);
             let mut changes = cache.subscribe_from_now();
-            listed(&mut cache, vec![object("b", "2", "x"), object("c", "3", "y")]);
+            relist(&mut cache, vec![object("b", "2", "x"), object("c", "3", "y")]);
             assert!(matches!(changes.try_recv(), Ok(Change::Deleted(o)) if o["metadata"]["name"] == "a"));
-            let came = changes.try_recv();
-            assert!(matches!(came, Ok(Change::Applied { old: None, new }) if *new == object("c", "3", "y")));
+            let added = changes.try_recv();
+            assert!(matches!(added, Ok(Change::Applied { old: None, new }) if *new == object("c", "3", "y")));
             assert!(changes.try_recv().is_err());
             assert_eq!(["x", "y"].map(|uid| cache.by_owner.count(uid)), [1, 1]);
             assert_eq!(["1", "2", "3"].map(|key| cache.by_index.count(key)), [0, 1, 1]);
@@ -270,8 +273,8 @@ mod tests {
             assert!(matches!(seen, Ok(Change::Applied { old: Some(old), .. }) if old == with_uid("1", "first")));
             cache.apply(with_uid("4", "second"));
             assert!(matches!(changes.try_recv(), Ok(Change::Deleted(o)) if o["metadata"]["uid"] == "first"));
-            let came = changes.try_recv();
-            assert!(matches!(came, Ok(Change::Applied { old: None, new }) if new["metadata"]["uid"] == "second"));
+            let added = changes.try_recv();
+            assert!(matches!(added, Ok(Change::Applied { old: None, new }) if new["metadata"]["uid"] == "second"));
             assert_eq!(cache.by_owner.count("x"), 1);
             assert_eq!(cache.by_index.0.len(), 1, "earlier keys are gone");
         }
@@ -279,7 +282,8 @@ mod tests {
 
     #[test]
     fn deleting_unknown_object_emits_no_event() {
-        let mut cache = cache(false);
+        let compact = false;
+        let mut cache = cache(compact);
         let mut changes = cache.subscribe_from_now();
         cache.remove(Arc::new(object("a", "1", "x")));
         assert!(changes.try_recv().is_err());

@@ -1,7 +1,7 @@
 //! The representation of an object in an informer's cache.
 //!
 //! Normally the cache holds the decoded object. A compact cache holds JSON text instead, which is about a tenth of the
-//! size of a JSON tree, and decodes it when it is read.
+//! size of a JSON tree, and decodes the text on each read.
 
 use std::any::Any;
 use std::borrow::Cow;
@@ -22,7 +22,7 @@ use crate::metrics;
 
 /// The limit on the recently decoded objects of a compact cache, measured by the size of their text.
 const RECENT_BYTES: usize = 512 << 10;
-/// The time for which a compact cache keeps those objects.
+/// The time for which a compact cache keeps recently decoded objects.
 const RECENT_DURATION: Duration = Duration::from_secs(3);
 
 /// An object in an informer's cache. It is immutable and cheap to clone.
@@ -63,7 +63,7 @@ pub(crate) struct TextStorage<T> {
 }
 
 struct Recent<T> {
-    /// The oldest comes first. Each has the size of its text with it.
+    /// Each object with the length of its text, oldest first.
     objects: VecDeque<(Arc<T>, usize)>,
     total_bytes: usize,
 }
@@ -147,8 +147,8 @@ impl<T> CachedObject<T> {
 }
 
 impl CachedObject<Value> {
-    /// Returns the object as a struct that is computed from its tree. An object that is stored as text also keeps the
-    /// first struct that is asked for, so that one is computed once however often it is read.
+    /// Returns the object as a struct that is computed from its tree. If the object is stored as text, the result is
+    /// cached for the first type `S` that is requested. Other types are computed on every call.
     pub fn typed<S: for<'a> From<&'a Value> + Send + Sync + 'static>(&self) -> Arc<S> {
         let compute = || Arc::new(S::from(&self.object()));
         let Form::Text(text) = &self.0 else { return compute() };
@@ -214,10 +214,12 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_tree_is_shared_until_others_displace_it_or_its_time_is_over() {
         let recent: Arc<TextStorage<Value>> = Arc::default();
+        // Caches a JSON string of the given length.
         let cache = |bytes: usize| CachedObject::new(&Arc::new(json!("x".repeat(bytes))), Some(&recent));
         let cached = cache(1);
         let tree = Arc::downgrade(&cached.object());
         assert!(Weak::ptr_eq(&tree, &Arc::downgrade(&cached.object())));
+        // A large object evicts the first tree from the recently decoded objects.
         cache(RECENT_BYTES);
         assert_eq!(tree.strong_count(), 0);
         let tree = Arc::downgrade(&cached.object());
@@ -230,6 +232,7 @@ mod tests {
     fn a_large_resource_is_compressed_and_counted_while_it_lasts() {
         let texts: Arc<TextStorage<Value>> = Arc::default();
         let object = |number: usize| Arc::new(json!({"common": "x".repeat(4000), "number": number}));
+        // Compression starts after 8 MiB (about 2,100 objects) and about 270 more for the dictionary's sample.
         let all: Vec<_> = (0..3000).map(|number| CachedObject::new(&object(number), Some(&texts))).collect();
         assert!(matches!(&all[2700].0, Form::Text(text) if matches!(text.json, Json::Compressed(_))));
         assert_eq!(all[2700].object(), object(2700));

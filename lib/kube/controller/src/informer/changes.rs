@@ -45,8 +45,8 @@ impl<T> Clone for Change<T> {
 
 /// An entry in a subscriber's queue.
 pub(super) enum Notification<T> {
-    /// An object that is new to the subscriber. A whole compact cache can be queued at once, so the object is decoded
-    /// only when it is received.
+    /// An object that is new to the subscriber. A whole cache can be queued at once, so an object that is stored as
+    /// text is decoded only when the subscriber receives it.
     Listed(CachedObject<T>),
     Changed(Change<T>),
 }

@@ -51,7 +51,7 @@ impl<T> fmt::Debug for Informer<T> {
 }
 
 impl<T: Meta> Informer<T> {
-    /// Waits until the cache holds the initial list. That takes as long as the resource is not served.
+    /// Waits until the cache holds the initial list. Keeps waiting while the API server does not serve the resource.
     pub async fn synced(&self) {
         let mut synced = self.synced.clone();
         let _ = synced.wait_for(|is_synced| *is_synced).await;
@@ -68,7 +68,8 @@ impl<T: Meta> Informer<T> {
         cached.map(|cached| cached.object())
     }
 
-    /// Iterates over a snapshot of all objects. Those of a compact cache are decoded one at a time.
+    /// Iterates over a snapshot of all objects. Objects that are stored as text (see [`InformerParams::compact`]) are
+    /// decoded one at a time.
     pub fn iter(&self) -> impl Iterator<Item = Arc<T>> + use<T> {
         let snapshot: Vec<CachedObject<T>> = self.cache.read().all().cloned().collect();
         snapshot.into_iter().map(|cached| cached.object())
@@ -124,8 +125,8 @@ impl<T: Meta> Informer<T> {
 
     /// Returns the objects that exist but do not fit `T`, each with the error of its deserialization.
     ///
-    /// This happens if a later release has stored a value that this one does not know. All other methods treat such an
-    /// object as absent, so check this list before you destroy anything because an object is missing.
+    /// This happens if a later release has stored a value that this release does not know. All other methods treat such
+    /// an object as absent, so check this list before you destroy anything because an object is missing.
     pub fn unreadable(&self) -> Vec<(ObjectRef, String)> {
         self.cache.read().unreadable.iter().map(|(object, error)| (object.clone(), error.clone())).collect()
     }

@@ -17,7 +17,7 @@ use crate::ObjectRef;
 
 /// The result of deserializing one object.
 ///
-/// An object that does not fit `T` must not fail the watch, or a single one would freeze the cache for all others.
+/// An object that does not fit `T` must not fail the watch, or a single bad object would stop all updates of the cache.
 pub(super) enum Decoded<T> {
     Object(T),
     /// Bookmarks usually arrive in this form too, since they have nothing but a resource version.
@@ -30,7 +30,7 @@ pub(super) enum Decoded<T> {
 /// Describes how an informer turns the JSON of the API server into the objects that it caches.
 pub(super) struct Codec<T> {
     pub decode: Decode<Decoded<T>>,
-    /// Completes an item of a list, which lacks the `apiVersion` and `kind` that it would have in a watch event.
+    /// Adds `apiVersion` and `kind` to a list item. The API server sends these fields only in watch events.
     pub complete_list_item: fn(&mut T, Resource<'_>),
 }
 

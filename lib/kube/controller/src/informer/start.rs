@@ -87,6 +87,7 @@ impl<T: Meta> InformerBuilder<T> {
             Reflector { resource, codec, trim, cache: Arc::clone(&cache), listed, synced: synced_sender };
         let name = format!("informer: {}", resource.plural);
         let task = tokio::spawn(task::lasting(&name, async move {
+            // A compact cache periodically frees its recently decoded objects.
             let expiring = async {
                 match &text_storage {
                     Some(storage) => storage.expire().await,
@@ -111,8 +112,8 @@ pub struct InformerParams {
     pub label_selector: String,
     /// A field selector in query syntax.
     pub field_selector: String,
-    /// The fields to decode, by default all but `managedFields`. A mask costs less than `trim`. An object that lacks
-    /// other fields must never be sent back in an update.
+    /// The fields to decode, by default all but `managedFields`. A mask is cheaper than `trim`. If the mask drops any
+    /// other field, the object must never be sent back in an update.
     pub mask: Option<&'static FieldMask>,
     /// Removes unused fields from each object to save memory. A trimmed object must never be sent back in an update.
     pub trim: Option<fn(&mut Value)>,

@@ -1,7 +1,8 @@
 //! The default `holderIdentity` of this process.
 //!
-//! It is the same after a restart where possible, so that a restarted leader need not wait for its own Lease to expire.
-//! A lock file ensures that only one process on the machine uses that identity; any other gets a random one.
+//! The identity stays the same after a restart where possible, so that a restarted leader need not wait for its own
+//! Lease to expire. A lock file ensures that only one process on the machine uses that identity; any other process gets
+//! a random identity.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

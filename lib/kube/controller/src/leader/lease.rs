@@ -1,6 +1,7 @@
 //! One candidate's requests for a Lease: acquiring, renewing and releasing it, in the format of client-go.
 //!
-//! [`decide`] is the pure rule. Its inputs are the Lease and the time for which this process has seen it unchanged.
+//! [`decide`] determines, without I/O, whether the candidate may take the Lease. Its inputs are the Lease and the time
+//! for which this process has seen the Lease unchanged.
 
 use std::time::Duration;
 
@@ -28,7 +29,7 @@ enum Decision {
     Wait,
 }
 
-/// Respects another holder until its record has been unchanged for the lease duration. As in client-go, only the local
+/// Waits for another holder until the Lease has been unchanged for the lease duration. As in client-go, only the local
 /// clock is used, so clock skew does not matter.
 fn decide(lease: Option<&Value>, identity: &str, unchanged_for: Duration) -> Decision {
     let holder = lease.and_then(|lease| lease["spec"]["holderIdentity"].as_str()).unwrap_or_default();
@@ -98,7 +99,8 @@ impl Candidate {
         }
     }
 
-    /// Repeats an attempt after errors. That includes conflicts, after which only a fresh read tells who leads.
+    /// Retries until an attempt has no error, and returns whether we hold the Lease. Conflicts are retried too, because
+    /// only a fresh read shows who leads. A repeated error is logged once.
     async fn attempt_until_answered(&mut self) -> bool {
         let mut backoff = RETRY;
         let mut reported = String::new();
@@ -183,6 +185,7 @@ mod tests {
     #[test]
     fn a_lease_is_taken_when_free_ours_or_stale() {
         let held = json!({"spec": {"holderIdentity": "other", "leaseDurationSeconds": 15}});
+        // Columns: the Lease, the seconds for which it has been unchanged, and the decision.
         let cases = [
             (None, 0, Decision::Acquire),
             (Some(json!({"spec": {"holderIdentity": ""}})), 0, Decision::Acquire),

@@ -1,7 +1,8 @@
 //! Leader election through a `coordination.k8s.io/v1` Lease, compatible with that of client-go.
 //!
 //! Each replica of a component runs a [`LeaderElector`], and only the one that holds the Lease does the work. As in
-//! client-go, this is no fence: a request of a former leader can still arrive, so writes need preconditions.
+//! client-go, this does not provide fencing: a request from a former leader can still arrive, so writes need
+//! preconditions.
 
 mod identity;
 mod lease;
@@ -80,10 +81,11 @@ impl LeaderElector {
         self
     }
 
-    /// Starts the work each time that this process becomes the leader, and drops it when the Lease is lost.
+    /// Starts the work each time that this process becomes the leader, and drops the work's future when the Lease is
+    /// lost.
     ///
-    /// Returns the output of the work if that ends by itself, or `None` at shutdown. In both cases the Lease has been
-    /// released. If the future is dropped instead, the Lease is released in the background.
+    /// Returns the output of the work if the work ends by itself, or `None` at shutdown. In both cases the Lease has
+    /// been released. If the future is dropped instead, the Lease is released in the background.
     pub async fn run<F: Future>(&self, shutdown: &Shutdown, mut start_work: impl FnMut() -> F) -> Option<F::Output> {
         loop {
             match self.run_once(shutdown, &mut start_work).await {
@@ -94,8 +96,8 @@ impl LeaderElector {
         }
     }
 
-    /// Like [`LeaderElector::run`], but also returns when the Lease is lost. It is for components that exit then, as
-    /// upstream's do, because their work has spawned tasks that dropping it would not stop.
+    /// Like [`LeaderElector::run`], but also returns when the Lease is lost. Use it if the work spawns tasks that would
+    /// outlive the dropped future. The component must then exit, as upstream's components do.
     pub async fn run_once<F: Future>(&self, shutdown: &Shutdown, start_work: impl FnOnce() -> F) -> Stopped<F::Output> {
         let Some(mut leadership) = self.acquire(shutdown).await else { return Stopped::Shutdown };
         let stopped = tokio::select! {
@@ -115,6 +117,7 @@ impl LeaderElector {
     async fn acquire(&self, shutdown: &Shutdown) -> Option<Leadership> {
         let identity = self.identity.clone().unwrap_or_else(|| identity::of_this_process(&self.name));
         let mut candidate = Candidate::new(&self.client, &self.namespace, &self.name, &identity, self.config);
+        // Report "not the leader" while waiting.
         metrics::set_leader(&self.name, false);
         tokio::select! {
             biased;

@@ -27,9 +27,9 @@ const DEFAULT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration
 /// What to do with a key after it has been reconciled successfully.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Reconcile it when an event source reports it again.
+    /// Reconcile the key when an event source reports it again.
     AwaitChange,
-    /// Also reconcile it after this delay. Use this for deadlines, and for state that no event reports.
+    /// Also reconcile the key after this delay. Use this for deadlines, and for state that no event reports.
     Requeue(Duration),
 }
 
@@ -37,7 +37,7 @@ pub enum Action {
 ///
 /// - A key is never reconciled by two workers at once. Events that arrive meanwhile cause one more call.
 /// - A key whose reconciliation fails is retried with exponential backoff, or earlier if an event reports it.
-/// - After a reconciliation that took much CPU time, the key waits nine times as long before the next one, so that a
+/// - After a CPU-intensive reconciliation, the key waits for nine times that CPU time (the *cooldown*), so that a
 ///   busy object cannot take more than a tenth of a CPU.
 /// - Workers start once the caches of all watched informers are synced.
 /// - Sources and workers share the task that awaits [`Controller::run`]. They may borrow from the caller, and they all
@@ -121,15 +121,16 @@ impl<'a, K: Key> Controller<'a, K> {
         self
     }
 
-    /// Reconciles a key again at once, however much CPU time it has taken. It is for keys that no tenant can keep busy,
-    /// and whose latency matters.
+    /// Disables the cooldown after a CPU-intensive reconciliation. Use this only if latency matters and no tenant can
+    /// make the keys change constantly.
     pub fn without_cooldown(mut self) -> Self {
         self.has_cooldown = false;
         self
     }
 
-    /// Reconciles the keys that `keys_of` returns for each object that is added, changed or deleted. For an update it
-    /// is called with both states, so that a key to which the object no longer refers is reconciled too.
+    /// Reconciles the keys that `keys_of` returns for each object that is added, changed or deleted. For an update,
+    /// `keys_of` is called with the old and the new state, so that a key to which the object no longer refers is
+    /// reconciled too.
     pub fn watches<T: Meta, I: IntoIterator<Item = K>>(
         self,
         informer: &Informer<T>,
@@ -202,6 +203,7 @@ impl<'a, K: Key> Controller<'a, K> {
         let Controller { name, queue, workers, backoff, has_cooldown, sources, caches } = self;
         let receiving = async {
             join_all(sources).await;
+            // The workers keep running even after all sources have ended.
             pending().await
         };
         let working = async {

@@ -1,4 +1,4 @@
-//! Tests of the workers and their timers. Those with informers are in the crate `controller-testing`.
+//! Tests of the workers and their timers. Tests with informers are in the crate `controller-testing`.
 
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
@@ -10,10 +10,12 @@ use tokio::time::{Instant, timeout};
 
 use super::*;
 
+/// Key 0 awaits another task, while the reconciliations of all other keys return at once. Workers must yield between
+/// keys, so that key 0 finishes long before the backlog is drained.
 #[tokio::test]
-async fn a_sync_that_waits_ends_before_a_backlog_of_idle_ones() {
+async fn a_backlog_of_instant_reconciliations_does_not_starve_a_waiting_one() {
     const BACKLOG: u32 = 1000;
-    let (queue, idle, overtaken_by) = (WorkQueue::new(), AtomicU32::new(0), AtomicU32::new(BACKLOG));
+    let (queue, finished, overtaken_by) = (WorkQueue::new(), AtomicU32::new(0), AtomicU32::new(BACKLOG));
     for key in 0..=BACKLOG {
         queue.add(key);
     }
@@ -21,9 +23,9 @@ async fn a_sync_that_waits_ends_before_a_backlog_of_idle_ones() {
     let sync = async |key| {
         if key == 0 {
             tokio::spawn(async {}).await.unwrap();
-            overtaken_by.store(idle.load(Relaxed), Relaxed);
+            overtaken_by.store(finished.load(Relaxed), Relaxed);
         }
-        idle.fetch_add(1, Relaxed);
+        finished.fetch_add(1, Relaxed);
         Ok(Action::AwaitChange)
     };
     Controller::with_queue("backlog", queue).workers(2).run(sync).await;
@@ -34,6 +36,7 @@ async fn a_sync_that_waits_ends_before_a_backlog_of_idle_ones() {
 async fn changes_of_a_costly_key_are_synced_together() {
     let (queue, syncs) = (WorkQueue::new(), AtomicU32::new(0));
     let sync = async |_: &str| {
+        // Burn enough CPU time to trigger the cooldown, the pause after an expensive reconciliation.
         let end = thread_time() + Duration::from_millis(20);
         while thread_time() < end {}
         syncs.fetch_add(1, Relaxed);
@@ -44,12 +47,14 @@ async fn changes_of_a_costly_key_are_synced_together() {
             queue.add("large");
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
+        // Wait until even the longest possible cooldown has passed twice.
         tokio::time::sleep(2 * cooldown_after(Duration::MAX)).await;
         queue.close();
     };
     tokio::join!(Controller::with_queue("test", queue.clone()).run(sync), changes);
     assert_eq!(syncs.load(Relaxed), 2, "the first change at once, and all others after the cooldown");
 }
+
 /// Reconciles one key with these results in turn, and returns the seconds at which it was reconciled. `None` is a
 /// failure. Further events for the key arrive at the seconds in `events`.
 async fn attempts(results: &[Option<Action>], events: &[u64]) -> Vec<u64> {
@@ -105,6 +110,7 @@ async fn metrics_have_upstreams_names_and_end_with_the_controller() {
     };
     Controller::with_queue("example", queue).run(reconcile).await;
     let page = page.into_inner();
+    // The page is rendered during `b`: the duplicate `a` was not counted, `a` is done, and `c` is still queued.
     for expected in [
         r#"workqueue_adds_total{name="example"} 3"#,
         r#"workqueue_depth{name="example"} 1"#,

@@ -15,7 +15,7 @@ use crate::metrics::{ControllerMetrics, ReconcileResult};
 use crate::{Error, Key, WorkQueue};
 
 /// After a reconciliation that took this much CPU time, its key is held back for a while. Reconciling a large DaemonSet
-/// reads all its pods, so without that pause each change of one pod would cost as much as all of them.
+/// reads all its pods, so without that pause every change of a single pod would read all the pods again.
 const COSTLY: Duration = Duration::from_millis(2);
 
 /// A reconcile function whose type has been erased.
