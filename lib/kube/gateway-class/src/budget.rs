@@ -12,7 +12,8 @@ pub use node_services::budget::{REASON, exceeded};
 use serde_json::Value;
 
 const DEFAULT_BYTES: usize = 32 << 20;
-/// The kinds that have a budget, each with a divisor: objects of the kind may use the namespace's budget divided by it.
+/// The kinds that have a budget, each with a divisor: objects of the kind may use the namespace's budget divided by
+/// that number.
 const KINDS: [(&str, usize); 6] =
     [("Ingress", 1), ("Gateway", 1), ("HTTPRoute", 1), ("GRPCRoute", 4), ("TLSRoute", 4), ("ReferenceGrant", 4)];
 /// The cost of a Gateway's listener. It is high because each listener also occupies one of the 4,000 node ports.
@@ -73,6 +74,7 @@ pub fn weigh(object: &Value) -> usize {
     parts - discount + entries * ENTRY_BYTES + listeners * LISTENER_BYTES
 }
 
+/// Estimates the bytes of a decoded JSON value.
 fn size(value: &Value) -> usize {
     // Even the smallest map allocates a whole B-tree node, and a string is parsed and copied several times.
     const NODE: usize = 640;

@@ -2,8 +2,8 @@
 //! namespace with the oldest claim (see `owners.rs`).
 //!
 //! The creation time of an Ingress is not enough, because a host can be added to an old Ingress. The API server
-//! therefore maintains an annotation of the form `TIME NAME=TIME…`. Its first time applies to all names that are not
-//! listed.
+//! therefore maintains an annotation of the form `DEFAULT_TIME NAME=TIME NAME=TIME …`. The default time applies to all
+//! names that are not listed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,9 +17,9 @@ pub const ANNOTATION: &str = "corten.dev/hosts-claimed";
 /// The claim time of a manifest that was never stored. It sorts after every timestamp.
 const NEVER: &str = "never";
 
-/// Lists the hosts of rules, their aliases, and the names that redirect to them. A wildcard keeps its star.
+/// Lists the hosts of rules, their aliases, and the names that redirect to them. A wildcard keeps its `*`.
 ///
-/// A host under `tls` is no claim, since many namespaces may list the same wildcard certificate.
+/// A host under `tls` is not a claim, since many namespaces may list the same wildcard certificate.
 pub fn names(ingress: &Value) -> BTreeSet<String> {
     let annotation = |name| meta::annotation(ingress, &format!("{NGINX_PREFIX}{name}")).unwrap_or_default().trim();
     let rules = tree::items(ingress, &["spec", "rules"]).iter().map(|rule| tree::str_at(rule, &["host"]));
@@ -70,8 +70,9 @@ pub(crate) fn times(ingress: &Value) -> BTreeMap<String, &str> {
 /// Builds the value of [`ANNOTATION`] for an Ingress that is written at `now`, an RFC 3339 time in UTC. Returns `None`
 /// if the Ingress claims no name.
 ///
-/// A name keeps its time from the `old` version. If a name is added, the earliest claims among `others`, the other
-/// Ingresses of the namespace, are inherited, so that a new Ingress can replace an old one without losing the host.
+/// A name keeps its time from the `old` version. If a name is added, each name also inherits any earlier claim time
+/// from `others`, the namespace's other Ingresses. A new Ingress can thus replace an old Ingress without losing the
+/// host.
 pub fn record(new: &Value, old: Option<&Value>, others: impl Iterator<Item = Value>, now: &str) -> Option<String> {
     let now = now.trim_end_matches('Z');
     let kept = old.map(times).unwrap_or_default();
@@ -109,6 +110,8 @@ mod tests {
 
     #[test]
     fn a_claim_is_as_old_as_the_namespaces_use_of_the_name() {
+        // Times are single digits: Ingresses are created at `1Z`, and it is now `9Z`. Columns: the new Ingress's hosts,
+        // its old version, another Ingress in the namespace, and the resulting annotation.
         for (hosts, old, other, expected) in [
             ("", None, None, None),
             ("a b", None, None, Some("9Z")),
@@ -116,6 +119,7 @@ mod tests {
             ("b", Some(ingress("a b", Some("2Z b=3Z"))), None, Some("3Z")),
             ("a b", None, Some(ingress("b c", Some("4Z"))), Some("4Z a=9Z")),
         ] {
+            // The client sends its own annotation with an earlier time, which must be ignored.
             let forged = ingress(hosts, Some("0Z"));
             assert_eq!(record(&forged, old.as_ref(), other.into_iter(), "9Z").as_deref(), expected, "{hosts}");
         }

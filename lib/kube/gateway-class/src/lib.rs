@@ -1,5 +1,6 @@
 //! The rules on which `gateway` and `kube-apiserver` must agree: which Ingresses the gateway serves, the objects that
-//! they refer to, the namespace that a host name belongs to, and what one namespace may cost.
+//! they refer to, the namespace that a host name belongs to, and how much of the gateway's memory one namespace may
+//! use.
 //!
 //! This crate must never do I/O. Start reading at [`our_class`].
 
@@ -26,8 +27,8 @@ pub fn named_class(ingress: &Value) -> Option<&str> {
     ingress["spec"]["ingressClassName"].as_str().or(meta::annotation(ingress, "kubernetes.io/ingress.class"))
 }
 
-/// Returns the class of an Ingress if it is [`CLASS`], or one among `classes` that names our controller. An Ingress
-/// without a class has the default one.
+/// Returns the class of an Ingress if the gateway serves that class: either [`CLASS`], or an IngressClass in `classes`
+/// whose controller is [`CONTROLLER`]. An Ingress without a class uses the default IngressClass.
 pub fn our_class<'a>(ingress: &Value, classes: impl IntoIterator<Item = &'a Value>) -> Option<&'a str> {
     let name = named_class(ingress);
     let is_selected = |class: &Value| match name {

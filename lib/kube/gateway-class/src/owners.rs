@@ -1,7 +1,7 @@
 //! Decides which namespace owns each host name, so that one tenant cannot take over another's traffic.
 //!
-//! The owner is the namespace that an administrator has assigned the name to, or else the one whose Ingress claimed the
-//! name first. Annotations can allow other namespaces to use the name too.
+//! The owner is the namespace that an administrator has assigned the name to, or else the namespace whose Ingress
+//! claimed the name first. Annotations can allow other namespaces to use the name too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,11 +11,11 @@ use serde_json::Value;
 
 use crate::claims::{self, list_items};
 
-/// On an Ingress of the owner: the namespaces that may use its names too, or `*`.
+/// An annotation on the owner's Ingress. It lists the namespaces that may also use the Ingress's host names, or is `*`.
 const SHARE: &str = "corten.dev/share-hosts-with";
-/// On a Namespace: the names that belong to it, regardless of earlier claims.
+/// An annotation on a Namespace. It lists the host names that belong to the namespace, regardless of earlier claims.
 const OWNED: &str = "corten.dev/owned-hosts";
-/// On a Namespace: the names of others that it may use, or `*`.
+/// An annotation on a Namespace. It lists the host names of other owners that the namespace may use, or is `*`.
 const ALLOWED: &str = "corten.dev/allowed-hosts";
 
 type Names = BTreeSet<String>;
@@ -35,7 +35,8 @@ pub struct Owners {
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Claim {
-    /// Empty for a name that an administrator has assigned with [`OWNED`], so that it sorts first.
+    /// The time of the claim. It is empty for a name that an administrator has assigned with [`OWNED`], so that it
+    /// sorts first.
     since: String,
     namespace: String,
 }
@@ -111,7 +112,7 @@ fn to_key(name: &str) -> String {
     name.trim_start_matches('*').to_ascii_lowercase()
 }
 
-/// Yields the keys of a name and of its wildcard.
+/// Yields the keys of a name and of its wildcard, such as `a.example.com` and `.example.com`.
 fn keys(host: &str) -> impl Iterator<Item = &str> {
     std::iter::once(host).chain(host.find('.').map(|dot| &host[dot..]))
 }

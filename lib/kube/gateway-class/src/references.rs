@@ -6,8 +6,8 @@ use serde_json::Value;
 /// The prefix of ingress-nginx's annotations.
 pub const NGINX_PREFIX: &str = "nginx.ingress.kubernetes.io/";
 
-/// A type of object that an Ingress can refer to. Tokens and pull secrets have other types, so the gateway cannot read
-/// them.
+/// A type of object that an Ingress can refer to. Service account tokens and image pull secrets have other Secret
+/// types, so the gateway cannot read them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Referent {
     TlsSecret,
@@ -42,8 +42,8 @@ impl Referent {
         };
         let mut values =
             annotations.iter().filter_map(|key| meta::annotation(ingress, &format!("{NGINX_PREFIX}{key}")));
-        let is_served = tree::items(ingress, &["spec", "tls"]).iter().any(|tls| tls["secretName"] == name);
-        (self == Self::TlsSecret && is_served) || values.any(|value| local_name(ingress, value) == Some(name))
+        let is_in_spec_tls = tree::items(ingress, &["spec", "tls"]).iter().any(|tls| tls["secretName"] == name);
+        (self == Self::TlsSecret && is_in_spec_tls) || values.any(|value| local_name(ingress, value) == Some(name))
     }
 }
 
