@@ -22,7 +22,7 @@ pub use pattern::{Overloaded, Pattern, PatternError, Patterns};
 pub use plan::{Action, HOST_CLAIMED, Host, Ingress, Location, Matcher, Plan};
 pub use template::{Part, Template};
 
-/// The class whose Ingresses get ingress-nginx's defaults without asking for them.
+/// The class whose Ingresses get ingress-nginx's defaults even if they have no annotations.
 pub const NGINX_CLASS: &str = "nginx";
 
 /// A problem that makes the gateway serve an Ingress differently from how it is written.

@@ -15,11 +15,13 @@ pub enum Support {
     Ignored,
     /// Unsupported, and the Ingress fails closed.
     FailsClosed,
-    /// The host's other Ingresses of the class `nginx` fail closed too, since ingress-nginx applies it to them.
+    /// Unsupported, and the host's other Ingresses of the class `nginx` fail closed too, because ingress-nginx applies
+    /// the annotation to the whole host.
     HostFailsClosed,
 }
 
-/// The annotations of ingress-nginx. In all lists, `NAME*` is a prefix and `NAME=VALUE` holds for that value only.
+/// The annotations of ingress-nginx. In all lists of this file, `NAME*` matches every name with that prefix, and
+/// `NAME=VALUE` matches only if the annotation has that value.
 const NGINX: [(Support, &str); 4] = [
     (
         Support::Strict,
@@ -174,6 +176,7 @@ mod tests {
     #[test]
     fn the_guide_names_every_annotation_that_is_followed() {
         let guide = include_str!("../../../../docs/ingress-nginx.md");
+        // The first two rows, `Strict` and `Lenient`, are the supported annotations.
         for name in NGINX[..2].iter().flat_map(|(_, names)| names.split_ascii_whitespace()) {
             assert!(guide.contains(&format!("`{name}`")), "{name}");
         }

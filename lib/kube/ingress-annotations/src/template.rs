@@ -1,7 +1,7 @@
 //! Parses annotation values that contain nginx variables, such as `https://$host/login?rd=$escaped_request_uri`. The
 //! gateway expands the resulting [`Template`] for each request.
 
-/// The maximum number of parts in one template. Each may expand to most of a request's head.
+/// The maximum number of parts in one template. The limit matters because each part may expand to a whole header.
 const MAX_PARTS: usize = 32;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,12 +16,13 @@ pub enum Part {
     Scheme,
     /// The host in lower case, without a port.
     Host,
-    /// The path and the query as they came.
+    /// The path and the query as the client sent them.
     RequestUri,
     EscapedRequestUri,
     /// The normalized path, without the query.
     Uri,
     Args,
+    /// `?` if the request has a query, and otherwise empty.
     IsArgs,
     RequestMethod,
     RemoteAddr,
@@ -31,7 +32,7 @@ pub enum Part {
 }
 
 impl Template {
-    /// Reads `$NAME` and `${NAME}`. Returns `None` for a variable that we lack, a control character or too many parts.
+    /// Reads `$NAME` and `${NAME}`. Returns `None` for an unsupported variable, a control character or too many parts.
     pub fn parse(text: &str) -> Option<Template> {
         let literal = |text: &str| (!text.is_empty()).then(|| Part::Text(text.to_owned()));
         let mut pieces = text.split('$');

@@ -50,7 +50,7 @@ impl Access {
 #[derive(Debug)]
 pub struct BasicAuth {
     pub secret: String,
-    /// True if the Secret has a key for each user, rather than a file of htpasswd under `auth`.
+    /// True if the Secret has a key for each user, rather than an htpasswd file under the key `auth`.
     pub is_map: bool,
     /// The value of `WWW-Authenticate`.
     pub challenge: HeaderValue,
@@ -64,6 +64,7 @@ impl BasicAuth {
             (false, true) => reader.reject("auth-type", "set together with auth-secret"),
             (true, true) => {}
         }
+        // The result is not needed. The call reports any other type as invalid.
         reader.choice("auth-type", &["basic"]);
         let challenge = reader.parse("auth-realm", "one line", |realm| format!("Basic realm={realm:?}").parse().ok());
         Some(BasicAuth {
@@ -128,6 +129,7 @@ struct AuthUrl {
 
 fn split_url(url: &str) -> Option<AuthUrl> {
     let (scheme, rest) = url.split_once("://").filter(|(scheme, _)| matches!(*scheme, "http" | "https"))?;
+    // `$request_uri` expands to a path, so it ends the authority as a slash does.
     let end = rest.find(['/', '?']).into_iter().chain(rest.find("$request_uri")).min();
     let (authority, target) = rest.split_at(end.unwrap_or(rest.len()));
     let authority: Authority = authority.parse().ok()?;
@@ -143,7 +145,7 @@ fn split_url(url: &str) -> Option<AuthUrl> {
     Some(AuthUrl { is_tls, host, port, target: Template::parse(&format!("{slash}{target}"))? })
 }
 
-/// Adds the return URL to the URL of a login page, unless it has one (`buildAuthSignURL`).
+/// Adds the return URL to the URL of a login page, unless that URL already has `parameter` (`buildAuthSignURL`).
 fn signin(url: &str, parameter: &str) -> Option<Template> {
     if url.split(['?', '&']).any(|pair| pair.split_once('=').is_some_and(|(name, _)| name == parameter)) {
         return Template::parse(url);

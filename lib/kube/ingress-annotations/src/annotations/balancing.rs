@@ -39,6 +39,7 @@ impl Canary {
             header: header.map(|name| (name, HeaderRule::read(reader))),
             cookie: reader.text("canary-by-cookie").map(str::to_owned),
             weight: reader.number("canary-weight").unwrap_or(0),
+            // As in ingress-nginx, the total is at least 100.
             weight_total: reader.number("canary-weight-total").unwrap_or(0).max(100),
             is_sticky: reader.choice("affinity-canary-behavior", &["sticky", "legacy"]) != Some("legacy"),
         })

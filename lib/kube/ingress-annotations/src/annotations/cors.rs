@@ -4,6 +4,7 @@ use http::{HeaderMap, HeaderValue, header};
 
 use super::reader::Reader;
 
+// These three constants are ingress-nginx's defaults.
 const METHODS: &str = "GET, PUT, POST, DELETE, PATCH, OPTIONS";
 const HEADERS: &str =
     "DNT,Keep-Alive,User-Agent,X-Requested-With,If-Modified-Since,Cache-Control,Content-Type,Range,Authorization";
@@ -42,7 +43,8 @@ impl Cors {
         Some(Cors { origins: origins.filter(|origins| origins.iter().all(|origin| origin != "*")), headers })
     }
 
-    /// Returns `Access-Control-Allow-Origin` for a request's `Origin`, if that is allowed (`buildCorsOriginRegex`).
+    /// Returns `Access-Control-Allow-Origin` for a request's `Origin`, or `None` if the origin is not allowed. This
+    /// mirrors ingress-nginx's `buildCorsOriginRegex`.
     pub fn allow_origin(&self, origin: Option<&HeaderValue>) -> Option<HeaderValue> {
         let Some(origins) = &self.origins else { return Some(HeaderValue::from_static("*")) };
         let text = origin?.to_str().ok()?.to_ascii_lowercase();

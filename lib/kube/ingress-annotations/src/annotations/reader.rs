@@ -18,9 +18,9 @@ use crate::pattern::{Pattern, Patterns};
 use crate::table::{Support, support};
 use crate::template::Template;
 
-/// What the message about an invalid [`Template`] says is expected.
+/// The description of a valid [`Template`], for the message about an invalid one.
 pub const WITH_VARIABLES: &str = "a valid text with only the variables of nginx that are supported";
-/// The maximum length of an object or host name. Every path of the Ingress keeps a copy.
+/// The maximum length of an object or host name. The limit matters because every path of the Ingress keeps a copy.
 pub const MAX_NAME_BYTES: usize = 253;
 
 pub struct Reader<'a> {
@@ -39,7 +39,8 @@ impl<'a> Reader<'a> {
             Reader { ingress, patterns, unread: BTreeMap::new(), findings: BTreeSet::new(), closes_host: None };
         for (key, value) in ingress["metadata"]["annotations"].as_object().into_iter().flatten() {
             let value = value.as_str().unwrap_or_default().trim();
-            // Charts leave unused annotations empty. An empty allowlist, however, must not admit everybody.
+            // Helm charts leave unused annotations empty, so those are skipped. An empty allowlist is kept and later
+            // rejected, because skipping it would admit everybody.
             if value.is_empty() && !key.ends_with("whitelist-source-range") && !key.ends_with("allowlist-source-range")
             {
                 continue;

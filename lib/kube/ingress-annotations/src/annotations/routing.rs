@@ -5,7 +5,7 @@ use http::StatusCode;
 use super::reader::{Reader, WITH_VARIABLES};
 use crate::template::Template;
 
-/// The maximum number of aliases of one host. Each duplicates all its routes.
+/// The maximum number of aliases of one host. Each alias duplicates all of the host's routes.
 pub(crate) const MAX_ALIASES: usize = 100;
 
 #[derive(Debug)]
@@ -13,7 +13,7 @@ pub struct Routing {
     pub rewrite_target: Option<Template>,
     pub x_forwarded_prefix: Option<Template>,
     pub upstream_vhost: Option<Template>,
-    /// The start of a backend's `Location`, and its replacement.
+    /// A prefix of the `Location` header in a backend's response, and the text that replaces the prefix.
     pub proxy_redirect: Option<(Template, Template)>,
     /// The name of the Service that stands in for a backend without endpoints.
     pub default_backend: Option<String>,
@@ -80,6 +80,7 @@ impl Routing {
 }
 
 fn proxy_redirect(reader: &mut Reader<'_>) -> Option<(Template, Template)> {
+    // nginx's keywords (`default`, `off`) and regular expressions (`~…`) are not supported.
     let start = |text: &str| if text.contains('/') && !text.starts_with('~') { Template::parse(text) } else { None };
     let to = reader.template("proxy-redirect-to")?;
     Some((reader.parse("proxy-redirect-from", "the start of a URL", start)?, to))

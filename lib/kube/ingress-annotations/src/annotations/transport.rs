@@ -41,12 +41,14 @@ impl Transport {
             seconds.or(has_nginx_class.then_some(default)).map(|seconds| Duration::from_secs(seconds.into()))
         };
         Transport {
+            // The defaults are 1 MiB and the timeouts below, in seconds. A size of 0 means no limit.
             max_body_size: body_size.or(has_nginx_class.then_some(1 << 20)).filter(|size| *size > 0),
             connect_timeout: timeout("proxy-connect-timeout", 5),
             read_timeout: timeout("proxy-read-timeout", 60),
             send_timeout: timeout("proxy-send-timeout", 60),
             buffers_requests: switch(reader, "proxy-request-buffering").unwrap_or(has_nginx_class),
             is_http2: protocol.starts_with("GRPC"),
+            // HTTPS and GRPCS use TLS.
             tls: protocol.ends_with('S').then(|| ProxySsl::read(reader)),
             ssl_passthrough: reader.flag("ssl-passthrough") == Some(true),
         }
@@ -75,6 +77,7 @@ fn switch(reader: &mut Reader<'_>, name: &str) -> Option<bool> {
 /// Parses an nginx size such as `512k` or `8m` into bytes.
 fn size(text: &str) -> Option<u64> {
     let (digits, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
+    // A unit's position is its power of 1024, which is 2^10.
     let power = ["", "k", "m", "g"].iter().position(|known| known.eq_ignore_ascii_case(unit))?;
     digits.parse::<u64>().ok()?.checked_mul(1 << (10 * power))
 }

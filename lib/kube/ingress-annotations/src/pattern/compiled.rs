@@ -23,15 +23,17 @@ const MAX_NFA_BYTES: usize = 64 << 10;
 const MAX_DFA_BYTES: usize = 16 << 10;
 /// The maximum number of capture groups. A search keeps their positions for every state.
 const MAX_GROUPS: usize = 64;
-/// The maximum number of steps (NFA states times input bytes) of one search, and an upper bound for the time of a step.
+/// The maximum number of steps (NFA states times input bytes) of one search, which bounds its duration.
 const MAX_STEPS: usize = 4 << 20;
+/// An upper bound for the duration of one step.
 const STEP_NANOS: u64 = 50;
 
 /// A compiled regular expression whose searches are charged to its namespace.
 #[derive(Debug)]
 pub struct Pattern {
     regex: Regex,
-    /// Scratch space for searches. The pool inside `regex` would keep one per thread, which would exceed the budget.
+    /// Scratch space for searches. The pool inside `regex` would keep a cache per thread, which would exceed the
+    /// budget.
     cache: Mutex<Option<Box<Cache>>>,
     states: usize,
     throttle: Arc<Throttle>,
@@ -54,7 +56,11 @@ impl Pattern {
 
     /// Estimates the pattern's memory in bytes, including the search caches.
     fn size(&self) -> usize {
-        self.regex.memory_usage() + MAX_DFA_BYTES + self.states * (self.regex.captures_len() + 1) * 32
+        // A search tracks two sets of states, with an 8-byte start and end for each capture group.
+        const BYTES_PER_STATE_AND_GROUP: usize = 32;
+        self.regex.memory_usage()
+            + MAX_DFA_BYTES
+            + self.states * (self.regex.captures_len() + 1) * BYTES_PER_STATE_AND_GROUP
     }
 
     /// Returns the worst-case number of steps for searching `text`.
@@ -124,7 +130,8 @@ struct State {
 }
 
 impl Patterns {
-    /// Starts a rebuild of the routing table: resets the budgets, and evicts expressions that the last one did not use.
+    /// Starts a rebuild of the routing table: resets the budgets, and evicts expressions that the last rebuild did not
+    /// use.
     pub fn renew(&mut self, budgets: &Budgets) {
         let state = self.0.get_mut();
         state.compiled.end_round();
@@ -151,6 +158,7 @@ impl Patterns {
         }
         let throttle = throttles.get_or_make(namespace.to_owned(), Arc::default);
         let pattern = compiled.get_or_make(key, || Pattern::new(text, throttle).map(Arc::new));
+        // A failed compilation is charged as the largest NFA. An excess fails the next new expression, not this one.
         meter.charge(namespace, pattern.as_deref().map_or(MAX_NFA_BYTES, Pattern::size));
         pattern.ok_or(PatternError::Unsupported)
     }
@@ -166,6 +174,7 @@ mod tests {
         let first = Arc::downgrade(&patterns.compile("a", "x+").unwrap());
         patterns.renew(&Budgets::default());
         assert!(Arc::ptr_eq(&patterns.compile("a", "x+").unwrap(), &first.upgrade().unwrap()));
+        // The second call ends a rebuild that did not use the expression.
         for _ in 0..2 {
             patterns.renew(&Budgets::default());
         }

@@ -7,12 +7,13 @@ mod throttle;
 pub use compiled::{Pattern, PatternError, Patterns};
 pub use throttle::Overloaded;
 
-/// The characters that make a path a pattern. A dot has a meaning too, but is common in plain paths.
+/// The characters that make a path a pattern. The dot is a metacharacter too, but is left out because it is common in
+/// plain paths.
 pub const METACHARACTERS: [char; 11] = ['(', ')', '[', '{', '*', '+', '?', '^', '$', '|', '\\'];
 
 /// Returns the literal prefix of every match of a regular expression or a glob.
 pub fn literal_prefix(pattern: &str) -> &str {
-    // Kong marks a regular expression with a tilde.
+    // The Kong Ingress controller marks a regular expression with the prefix `/~`.
     let pattern = pattern.strip_prefix("/~").unwrap_or(pattern);
     if has_outer_alternative(pattern) {
         return "";

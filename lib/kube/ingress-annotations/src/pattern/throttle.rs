@@ -37,6 +37,7 @@ mod tests {
         let start = Instant::now();
         let search = Duration::from_millis(1);
         let admitted = (0..1000).map(|step| start + search * step).filter(|now| throttle.has_capacity(*now));
+        // Of 1,000 searches of 1 ms in one second, the burst admits 50 and the share admits 250.
         assert_eq!(admitted.inspect(|now| throttle.charge(*now, search)).count(), 300);
     }
 }

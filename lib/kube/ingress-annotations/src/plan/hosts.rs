@@ -25,6 +25,7 @@ impl<'a> Plan<'a> {
             entries.into_iter().partition(|entry| self.ingresses[entry.ingress].annotations.canary.is_some());
         let owners = self.owners(name, &entries);
         let canaries = self.canaries(name, canaries, &owners);
+        // The host's Ingresses, without canaries.
         let members = || {
             ingresses
                 .iter()
@@ -79,9 +80,9 @@ impl<'a> Plan<'a> {
         if ingress.is_closed {
             return Action::Close;
         }
-        let is_affected = annotations.has_nginx_class && !entry.path.starts_with(ACME_CHALLENGE_PATH);
+        let is_subject_to_restriction = annotations.has_nginx_class && !entry.path.starts_with(ACME_CHALLENGE_PATH);
         let auth_uses_host = annotations.access.external.as_ref().is_some_and(|auth| auth.host.is_none());
-        let fault = if is_affected && let Some(restriction) = restriction {
+        let fault = if is_subject_to_restriction && let Some(restriction) = restriction {
             format!("{restriction} is not supported and may restrict the whole host {host:?}")
         } else if auth_uses_host && (host.is_empty() || host.starts_with('*')) {
             // The client could choose the authentication server with its Host header.
@@ -96,7 +97,7 @@ impl<'a> Plan<'a> {
         Action::Close
     }
 
-    /// Returns the first entry for each path, which owns it, and reports later entries as conflicts.
+    /// Returns the owner of each path, which is its first entry, and reports later entries as conflicts.
     fn owners(&mut self, host: &str, entries: &[Entry<'a>]) -> ByPath<'a> {
         let mut owners = ByPath::new();
         for entry in entries {
@@ -110,7 +111,7 @@ impl<'a> Plan<'a> {
         owners
     }
 
-    /// Finds the canary of each path (`mergeAlternativeBackends`), and reports those that get no requests.
+    /// Finds the canary of each path (`mergeAlternativeBackends`), and reports the canaries that get no requests.
     fn canaries(&mut self, host: &str, mut entries: Vec<Entry<'a>>, owners: &ByPath<'a>) -> ByPath<'a> {
         entries.retain(|entry| {
             let is_restricted = |entry: &Entry<'_>| self.ingresses[entry.ingress].annotations.access.is_restricted();
@@ -127,8 +128,8 @@ impl<'a> Plan<'a> {
         self.owners(host, &entries)
     }
 
-    /// Adds aliases and the hosts that only redirect from or to `www` (`BuildRedirects`). Neither replaces a rule's
-    /// host.
+    /// Adds aliases and the hosts that only redirect from or to `www` (`BuildRedirects`). A name that a rule already
+    /// uses as its host is never replaced.
     pub(super) fn add_aliases(&mut self) {
         let mut taken: BTreeSet<String> = self.hosts.keys().cloned().collect();
         for (index, ingress) in self.ingresses.iter_mut().enumerate() {
@@ -138,6 +139,7 @@ impl<'a> Plan<'a> {
             }
             let namespace = meta::namespace(ingress.object);
             let is_admitted = |name: &str| self.owners.admits(name, namespace);
+            // Aliases apply only to the host of the Ingress's first rule.
             let first = ingress.hosts().next().filter(|name| is_admitted(name));
             for alias in routing.aliases.iter().filter(|alias| is_admitted(alias)) {
                 let Some(host) = first.and_then(|name| self.hosts.get_mut(name)) else { break };

@@ -17,7 +17,7 @@ use crate::{Effect, Finding};
 
 /// The maximum number of regular expressions in one Ingress.
 const MAX_PATTERNS: usize = 256;
-/// The maximum number of steps for comparing one namespace's unrestricted patterns with restricted paths.
+/// The maximum work, in regex search steps, for comparing one namespace's unguarded patterns with guarded paths.
 const MAX_ORDER_STEPS: usize = 10_000_000;
 
 /// A test of a request's decoded path.
@@ -38,7 +38,9 @@ pub enum Matcher {
 pub(super) enum Precedence {
     /// By the length of the path as it is written, then by its text.
     Length(usize, String),
+    /// An exact match beats all prefixes and patterns.
     Exact,
+    /// For locations that always come first, such as the `app-root` redirect.
     First,
 }
 
@@ -69,8 +71,8 @@ impl<'a> Ingress<'a> {
         let path = entry.path;
         let bare = path.trim_end_matches('/');
         let with_slash = format!("{bare}/");
-        // In any class, a restricted path must match all that it matches in ingress-nginx, or an unrestricted path
-        // would get the remaining requests.
+        // Whatever its class, a guarded path must match every request that it would match in ingress-nginx. Otherwise
+        // an unguarded path would get the remaining requests.
         let is_guarded = self.is_guarded();
         let is_like_nginx = self.annotations.has_nginx_class || is_guarded;
         let is_guarded_pattern = is_guarded && path.contains(pattern::METACHARACTERS);
@@ -84,7 +86,8 @@ impl<'a> Ingress<'a> {
         let is_prefix = entry.path_type == Some("Prefix");
         let is_exact = entry.path_type == Some("Exact");
         let mut locations = Vec::new();
-        // Outside the class nginx, a restriction only adds locations, so the path keeps its precedence.
+        // Add the standard Exact or Prefix location. In other classes than nginx, every path gets one, so that guarding
+        // a path only adds locations and does not change its precedence.
         if !self.annotations.has_nginx_class || (!is_regex && (is_exact || is_prefix)) {
             locations.push(if is_exact {
                 entry.location(Matcher::Exact(path.to_owned()), Precedence::Exact, action.clone())
@@ -96,12 +99,14 @@ impl<'a> Ingress<'a> {
             locations.push(self.regex_location(entry, path, action.clone()));
         }
         if is_regex {
+            // ingress-nginx also creates a location for a Prefix path with a trailing slash.
             if is_prefix && with_slash != path {
                 locations.push(self.regex_location(entry, &with_slash, action));
             }
         } else if is_like_nginx && !is_exact && !is_prefix {
+            // In ingress-nginx, an ImplementationSpecific path is a plain string prefix.
             if with_slash == path && !bare.is_empty() {
-                // nginx redirects to the path with the trailing slash, unless another location matches it without.
+                // nginx redirects to the path with the trailing slash, unless another location matches the bare path.
                 let redirect = Redirect::new(StatusCode::MOVED_PERMANENTLY, "$scheme://$http_host$uri/$is_args$args");
                 let action = match redirect {
                     Some(redirect) if !self.is_closed => Action::Redirect(redirect),
@@ -115,7 +120,8 @@ impl<'a> Ingress<'a> {
         locations
     }
 
-    /// Makes a location that matches `text` as a case-insensitive regular expression, or fails closed if it cannot.
+    /// Makes a location that matches `text` as a case-insensitive regular expression, or that fails closed if the
+    /// expression cannot be compiled.
     fn regex_location(&mut self, entry: Entry<'a>, text: &str, action: Action<'a>) -> Location<'a> {
         if !text.contains(pattern::METACHARACTERS) && !text.contains('.') {
             return entry.location(Matcher::CaselessStart(text.to_owned()), Precedence::of(text), action);
@@ -142,7 +148,8 @@ impl<'a> Ingress<'a> {
 
 impl Plan<'_> {
     /// Sorts the locations of a host by precedence. An unguarded pattern is moved behind any guarded path that it would
-    /// shadow. Once the pattern's namespace has used up [`MAX_ORDER_STEPS`], it is moved behind all guarded paths.
+    /// shadow. Once the pattern's namespace has used up [`MAX_ORDER_STEPS`], the pattern is moved behind all guarded
+    /// paths.
     pub(super) fn order(&mut self, host: &str, locations: &mut [Location<'_>]) {
         locations.sort_by(|a, b| b.precedence.cmp(&a.precedence));
         // The guarded paths with their literal prefixes, lowest precedence first.
@@ -159,10 +166,12 @@ impl Plan<'_> {
             let steps = self.steps.entry(meta::namespace(ingress.object)).or_default();
             let mut shorter = guarded.iter().take_while(|(path, _)| path.len() <= location.path.len());
             let shadowed = shorter.find(|(_, prefix)| {
+                // Only a guarded path that extends the pattern's literal prefix (and is longer than `/`) is searched.
                 let is_below = prefix.len() > pattern_prefix.len().max(1)
                     && prefix
                         .get(..pattern_prefix.len())
                         .is_some_and(|common| common.eq_ignore_ascii_case(pattern_prefix));
+                // Without a search, the string comparison counts as one step plus one for every 16 bytes.
                 *steps += if is_below { regex.steps(prefix.as_bytes()) } else { 1 + pattern_prefix.len() / 16 };
                 *steps > MAX_ORDER_STEPS || (is_below && regex.is_match_unthrottled(prefix.as_bytes()))
             });

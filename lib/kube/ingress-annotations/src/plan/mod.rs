@@ -28,7 +28,7 @@ use crate::{Effect, Finding, NGINX_CLASS};
 pub const HOST_CLAIMED: &str = "HostAlreadyClaimed";
 /// The maximum number of paths, and of TLS hosts, in one Ingress.
 const MAX_ENTRIES: usize = 1000;
-/// The path of ACME's HTTP-01 challenges (RFC 8555, 8.3), which come without TLS and credentials.
+/// The path of ACME's HTTP-01 challenges (RFC 8555, 8.3), which are requested without TLS or credentials.
 const ACME_CHALLENGE_PATH: &str = "/.well-known/acme-challenge";
 
 #[derive(Debug)]
@@ -38,7 +38,7 @@ pub struct Plan<'a> {
     /// The hosts by name or wildcard. The empty name stands for any host.
     pub hosts: BTreeMap<String, Host<'a>>,
     owners: &'a Owners,
-    /// The steps that [`Plan::order`] has taken for each namespace.
+    /// The regex search steps that [`Plan::order`] has spent on each namespace, which it limits.
     steps: BTreeMap<&'a str, usize>,
 }
 
@@ -84,6 +84,7 @@ pub struct Location<'a> {
 impl Location<'_> {
     /// Returns whether the location serves ACME challenges, which are exempt from authentication and HTTPS redirects.
     pub fn is_acme_challenge(&self) -> bool {
+        // With an alternation, a regular expression could match other paths and exempt them too.
         self.path.starts_with(ACME_CHALLENGE_PATH) && !self.path.contains('|')
     }
 
@@ -99,7 +100,7 @@ impl Location<'_> {
 
 #[derive(Clone, Debug)]
 pub enum Action<'a> {
-    /// Leads to an `IngressBackend`, and for some requests to that of a canary Ingress.
+    /// Forwards to an `IngressBackend`. Some requests go to `canary`: the index of a canary Ingress, and its backend.
     Forward {
         backend: &'a Value,
         canary: Option<(usize, &'a Value)>,
@@ -211,7 +212,7 @@ impl<'a> Ingress<'a> {
     /// Adds a finding for each host of the Ingress that belongs to another namespace.
     fn report_lost_hosts(&mut self, owners: &Owners) {
         let listed = tree::items(self.object, &["spec", "tls"]).iter().flat_map(|tls| tree::items(tls, &["hosts"]));
-        // A wildcard's certificate still serves the names of its own namespace.
+        // Wildcards under `tls` are no conflict, because the certificate still serves the namespace's own names.
         let listed = listed.filter_map(Value::as_str).filter(|host| !host.starts_with('*')).take(MAX_ENTRIES);
         for host in claims::names(self.object).iter().map(String::as_str).chain(listed) {
             if let Some(fault) = owners.ownership_conflict(host, meta::namespace(self.object)) {

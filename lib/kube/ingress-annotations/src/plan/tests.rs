@@ -14,12 +14,14 @@ fn ingress(annotations: &[(&str, &str)]) -> Value {
     json!({"metadata": {"annotations": annotations}, "spec": {"rules": [{"host": "a.test"}]}})
 }
 
+/// Returns the comma-separated list `{start}0,{start}1,…` with `count` items.
 fn names(start: &str, count: usize) -> String {
     (0..count).map(|number| format!("{start}{number}")).collect::<Vec<_>>().join(",")
 }
 
 #[test]
 fn the_ingresses_of_a_host_share_its_limit_of_aliases() {
+    // The second Ingress exceeds the limit of 100. The third repeats the first one's aliases, which adds nothing.
     let ingresses = ["a", "b", "a"].map(|start| ingress(&[("server-alias", names(start, 60).as_str())]));
     let plan = plan(&ingresses);
     assert_eq!(plan.hosts["a.test"].aliases.len(), 100);
@@ -27,7 +29,7 @@ fn the_ingresses_of_a_host_share_its_limit_of_aliases() {
 }
 
 #[test]
-fn too_many_headers_of_an_identity_close_the_ingress() {
+fn too_many_auth_response_headers_close_the_ingress() {
     for (count, is_closed) in [(64, false), (65, true)] {
         let object = ingress(&[("auth-url", "http://b.test"), ("auth-response-headers", names("x", count).as_str())]);
         assert_eq!(plan(&[object]).ingresses[0].is_closed, is_closed);
@@ -36,6 +38,8 @@ fn too_many_headers_of_an_identity_close_the_ingress() {
 
 #[test]
 fn patterns_that_are_too_many_to_compare_go_after_the_restricted_paths() {
+    // 200 patterns meet 1,000 restricted paths. Patterns below `/open` cannot match those paths and need no search.
+    // Patterns below `/` are searched against each path, which exceeds `MAX_ORDER_STEPS`.
     for (start, is_over_budget) in [("/open", false), ("/", true)] {
         let mut ingresses = [ingress(&[("use-regex", "true")]), ingress(&[("denylist-source-range", "192.0.2.1")])];
         let paths = [names(&format!("{start}(first|second)/[a-z]+/page"), 200), names("/restricted/area", 1000)];
