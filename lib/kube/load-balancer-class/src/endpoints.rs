@@ -19,6 +19,7 @@ pub struct EndpointSlice {
     endpoints: Vec<Endpoint>,
 }
 
+// The last argument says that the resource is namespaced.
 impl_object!(EndpointSlice, Resource::new("discovery.k8s.io", "v1", "endpointslices", "EndpointSlice", true));
 
 #[derive(Debug, Default, Deserialize)]

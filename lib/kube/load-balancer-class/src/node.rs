@@ -17,6 +17,7 @@ pub struct Node {
     status: NodeStatus,
 }
 
+// The last argument says that the resource is not namespaced.
 impl_object!(Node, Resource::new("", "v1", "nodes", "Node", false));
 
 #[derive(Debug, Default, Deserialize)]
@@ -52,7 +53,8 @@ impl Node {
         self.metadata.labels.contains_key(EXCLUDE_LABEL)
     }
 
-    /// Returns the InternalIPs. No machine may announce one, since that would divert all traffic of this Node.
+    /// Returns the InternalIPs. No machine may announce such an address for a Service, since that would divert all
+    /// traffic of this Node.
     ///
     /// ExternalIPs are left out, because they need not be on any interface of the Node.
     pub fn internal_ips(&self) -> Vec<IpAddr> {

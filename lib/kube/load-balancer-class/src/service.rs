@@ -1,5 +1,5 @@
 //! The fields of a Service that the load balancer reads, and the two status conditions through which the allocator
-//! tells the announcers about its addresses.
+//! tells the announcers (the ARP/NDP responder and the BGP speaker) about the Service's addresses.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use api_types::{Condition, ObjectMeta, Resource, impl_object};
 use serde::Deserialize;
 
-/// The `spec.loadBalancerClass` of the built-in load balancer. It also serves Services without a class.
+/// The `spec.loadBalancerClass` of the built-in load balancer. The load balancer also serves Services without a class.
 const CLASS: &str = "corten.dev/l2";
 /// The condition type that marks a Service's addresses as allocated from a pool.
 pub const ASSIGNED_CONDITION: &str = "corten.dev/Assigned";
@@ -24,6 +24,7 @@ pub struct Service {
     status: ServiceStatus,
 }
 
+// The last argument says that the resource is namespaced.
 impl_object!(Service, Resource::new("", "v1", "services", "Service", true));
 
 #[derive(Clone, Debug, Default, Deserialize)]
