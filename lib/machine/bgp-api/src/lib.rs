@@ -18,7 +18,7 @@ pub const STATUS_SOCKET: &str = "/run/corten/bgp-speaker.sock";
 pub struct Settings {
     pub asn: u32,
     pub peers: Vec<Peer>,
-    /// Also announces the pod ranges of this node.
+    /// True if the speaker also announces this node's pod CIDRs.
     pub pod_ranges: bool,
 }
 
@@ -38,7 +38,8 @@ pub enum Remote {
     Link(String),
 }
 
-/// Returns the two numbers of a community (RFC 1997), or the three of a large one (RFC 8092).
+/// Parses a BGP community into its two 16-bit numbers (RFC 1997), or a large community into its three 32-bit numbers
+/// (RFC 8092).
 #[must_use]
 pub fn community(text: &str) -> Option<Vec<u32>> {
     let text = match text {
@@ -87,6 +88,6 @@ pub struct Route {
     /// A Service as `NAMESPACE/NAME`, or `pods`.
     pub source: String,
     pub communities: Vec<String>,
-    /// Why this machine does not announce it.
+    /// Why this machine does not announce the route.
     pub withheld: Option<String>,
 }
