@@ -21,7 +21,7 @@ pub struct Address {
     pub(crate) protocol: Protocol,
     /// Host and port.
     pub(crate) authority: String,
-    /// The path of the Redfish system. Empty if the BMC's only system is meant.
+    /// The path of the Redfish system. Empty selects the BMC's only system.
     pub(crate) path: String,
 }
 
@@ -33,7 +33,7 @@ impl Address {
     }
 
     pub(crate) async fn connect_udp(&self) -> Result<UdpSocket, Error> {
-        // Many BMCs have an IPv6 address, but serve IPMI only on IPv4.
+        // Many BMCs have an IPv6 address, but serve IPMI only on IPv4, so prefer an IPv4 address.
         let peer = lookup_host(&self.authority).await?.min_by_key(std::net::SocketAddr::is_ipv6);
         let peer = peer.ok_or_else(|| Error::Unreachable("its name has no address".to_owned()))?;
         let socket = UdpSocket::bind(if peer.is_ipv6() { "[::]:0" } else { "0.0.0.0:0" }).await?;

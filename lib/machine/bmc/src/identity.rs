@@ -3,12 +3,14 @@
 
 use uuid::Uuid;
 
-/// The values that firmware reports if the manufacturer has set no UUID. The last one is AMI's.
+/// The values that firmware reports if the manufacturer has set no UUID. The last value is the default of AMI's
+/// firmware.
 const PLACEHOLDERS: [u128; 3] = [0, u128::MAX, 0x0300_0200_0400_0500_0006_0007_0008_0009];
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Identity {
-    /// The system's one UUID in lower case, in each byte order that BMCs use. Empty if it has none or a placeholder.
+    /// The system's UUID in lower case, once in each byte order that BMCs use. Empty if the UUID is missing or a
+    /// placeholder.
     pub uuids: Vec<String>,
     /// The MAC addresses of the server's NICs, in lower case with colons. Redfish may list only some, and IPMI lists
     /// none.

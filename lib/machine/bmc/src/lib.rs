@@ -1,7 +1,8 @@
-//! The power of a server, through its baseboard management controller (BMC): Redfish, IPMI 2.0 and Wake-on-LAN.
+//! Controls the power of a server through its baseboard management controller (BMC): Redfish, IPMI 2.0 and Wake-on-LAN.
 //!
-//! Owns the three protocols and the vendors' deviations from them. Must never know of Kubernetes, send a password to a
-//! server whose certificate is not the pinned one, or report `Off` unless a BMC said so. Start reading at [`Bmc`].
+//! This crate owns the three protocols and the vendors' deviations from them. It must never depend on Kubernetes, send
+//! a password to a server whose certificate is not the pinned one, or report `Off` unless a BMC said so. Start reading
+//! at [`Bmc`].
 
 mod address;
 mod identity;
@@ -19,7 +20,7 @@ pub use address::Address;
 use address::Protocol;
 pub use identity::Identity;
 
-/// How often a command is retried after the BMC has refused it.
+/// How many times a command is retried after the BMC has refused it.
 const RETRIES: usize = 3;
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(4));
 
@@ -44,8 +45,8 @@ pub enum Power {
     Changing,
 }
 
-/// A power command. There is none for a restart, because vendors disagree on what that means. Instead, power off, wait
-/// for [`Power::Off`], and power on.
+/// A power command. There is no restart command, because vendors disagree on what a restart means. Instead, power off,
+/// wait for [`Power::Off`], and power on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     On,
@@ -117,7 +118,7 @@ impl Bmc {
     /// Reads the server's power state.
     ///
     /// # Errors
-    /// The BMC does not tell the state. Wake-on-LAN never does.
+    /// The BMC does not report the state. With Wake-on-LAN, this always fails.
     pub async fn power(&self) -> Result<Power, Error> {
         match &self.driver {
             Driver::Redfish(redfish) => self.with_timeout(redfish.power()).await,
@@ -142,7 +143,7 @@ impl Bmc {
     /// never, so poll [`Self::power`].
     ///
     /// # Errors
-    /// The BMC did not acknowledge the command. It may have received it nevertheless.
+    /// The BMC did not acknowledge the command. The command may still take effect.
     pub async fn set_power(&self, action: Action) -> Result<(), Error> {
         let wanted = if action == Action::On { Power::On } else { Power::Off };
         self.with_timeout(retry_while_refused(|| async move {
@@ -158,7 +159,7 @@ impl Bmc {
     /// Makes the next start a network boot with UEFI. Call it while the server is off, and before each such start.
     ///
     /// # Errors
-    /// The BMC has not taken the override.
+    /// The BMC did not accept the boot override.
     pub async fn boot_from_network(&self) -> Result<(), Error> {
         match &self.driver {
             Driver::Redfish(redfish) => self.with_timeout(retry_while_refused(|| redfish.boot_from_network())).await,
@@ -186,7 +187,8 @@ impl Bmc {
     }
 }
 
-/// Retries a command with backoff. BMCs refuse commands for a while after a power change, and during the self-test.
+/// Retries a command with backoff. BMCs refuse commands for a while after a power change, and during the server's
+/// power-on self-test.
 async fn retry_while_refused<F: Future<Output = Result<(), Error>>>(attempt: impl Fn() -> F) -> Result<(), Error> {
     let mut backoff = BACKOFF;
     for _ in 0..RETRIES {

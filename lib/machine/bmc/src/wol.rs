@@ -1,5 +1,5 @@
-//! The Wake-on-LAN driver. It broadcasts a "magic packet" for each MAC address. There is no reply, so it can neither
-//! read the power state nor confirm anything.
+//! The Wake-on-LAN driver. It broadcasts a "magic packet" for each MAC address. There is no reply, so the driver can
+//! neither read the power state nor confirm anything.
 
 use crate::{Address, Error, identity};
 
@@ -19,6 +19,7 @@ impl Wol {
 
     pub async fn wake(&self) -> Result<(), Error> {
         for mac in &self.macs {
+            // A magic packet has six bytes of 0xff, followed by the MAC address 16 times.
             // Use a new socket for each packet. Otherwise an ICMP error about one packet would fail the next send.
             self.address.connect_udp().await?.send(&[vec![0xff; 6], mac.repeat(16)].concat()).await?;
         }

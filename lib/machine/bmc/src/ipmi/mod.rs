@@ -36,12 +36,14 @@ impl Ipmi {
 
     pub async fn power(&self) -> Result<Power, Error> {
         match Session::open(self).await?.call(Command::GET_CHASSIS_STATUS, &[]).await?.success()?[..] {
+            // The status has at least three bytes. Bit 0 of the first byte is set while the power is on.
             [state, _, _, ..] => Ok(if state & 1 == 1 { Power::On } else { Power::Off }),
             _ => Err(Error::Malformed("has no chassis status")),
         }
     }
 
     pub async fn set_power(&self, action: Action) -> Result<(), Error> {
+        // The values of the Chassis Control command (section 28.3).
         let control = match action {
             Action::ForceOff => 0,
             Action::On => 1,
@@ -56,7 +58,8 @@ impl Ipmi {
         session.call(Command::SET_SYSTEM_BOOT_OPTIONS, &KEEP_BOOT_FLAGS).await?;
         let response = session.call(Command::SET_SYSTEM_BOOT_OPTIONS, &NETWORK_BOOT_FLAGS).await?;
         match response.code {
-            // These codes are specific to each command. `success` would report them as a lack of privileges.
+            // For this command, these codes mean that the option is unsupported, locked or read-only. `success` would
+            // report 0x80 and 0x81 as a lack of privileges.
             0x80..=0x82 => Err(Error::Refused("its boot flags cannot be set".to_owned())),
             _ => response.success().map(drop),
         }

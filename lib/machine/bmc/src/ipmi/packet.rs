@@ -11,6 +11,7 @@ use crate::Error;
 
 /// The RMCP header that starts every datagram: version 6, no acknowledgement, class IPMI.
 pub const RMCP: &[u8] = &[6, 0, 0xff, 7];
+/// The authentication type that marks a datagram as RMCP+.
 const RMCP_PLUS: u8 = 6;
 /// The payload type of a message that is encrypted and authenticated.
 const SEALED: u8 = 0xc0;
@@ -34,6 +35,8 @@ impl Command {
     pub const SET_SESSION_PRIVILEGE_LEVEL: Self = Self { network_function: 6, number: 0x3b };
     pub const CLOSE_SESSION: Self = Self { network_function: 6, number: 0x3c };
 
+    /// Encodes a request. The network function and the sequence number are shifted, because the low two bits of their
+    /// bytes hold a logical unit number, which is always 0 here.
     pub fn request(self, sequence: u8, data: &[u8]) -> Vec<u8> {
         let checksum = |bytes: &[u8]| [bytes.iter().fold(0_u8, |sum, byte| sum.wrapping_sub(*byte))];
         let (head, rest) = ([BMC, self.network_function << 2], [&[CONSOLE, sequence << 2, self.number], data].concat());
@@ -44,6 +47,7 @@ impl Command {
     /// checksums are not verified, because the datagram's HMAC already covers it.
     pub fn response(self, sequence: u8, message: &[u8]) -> Option<Response> {
         let [_, function, _, _, their_sequence, command, code, data @ .., _] = message else { return None };
+        // The network function of a response is that of the request plus one.
         let is_ours =
             (function >> 2, their_sequence >> 2, *command) == (self.network_function + 1, sequence, self.number);
         is_ours.then(|| Response { code: *code, data: data.to_vec() })
@@ -57,6 +61,7 @@ pub struct Response {
 }
 
 impl Response {
+    /// Returns the data, or the error for the completion code (section 5.2).
     pub fn success(self) -> Result<Vec<u8>, Error> {
         let meaning = match self.code {
             0 => return Ok(self.data),
@@ -72,6 +77,7 @@ impl Response {
 
 /// Frames a message outside a session, in the format of IPMI 1.5.
 pub fn sessionless(message: &[u8]) -> Vec<u8> {
+    // The authentication type (1 byte), the sequence number (4) and the session ID (4) are all zero.
     [RMCP, &[0; 9], &[message.len() as u8], message].concat()
 }
 
@@ -84,6 +90,7 @@ pub fn frame(kind: u8, session: [u8; 4], sequence: u32, payload: &[u8]) -> Vec<u
 /// Returns the payload of a datagram of this type.
 pub fn payload(kind: u8, datagram: &[u8]) -> Option<&[u8]> {
     let rest = datagram.strip_prefix(RMCP)?.strip_prefix(&[RMCP_PLUS, kind])?;
+    // Skip the session ID and the sequence number, of 4 bytes each.
     let (length, rest) = rest.get(8..)?.split_first_chunk()?;
     rest.get(..usize::from(u16::from_le_bytes(*length)))
 }
@@ -96,8 +103,8 @@ pub struct Keys {
 }
 
 impl Keys {
-    /// Derives the keys from the session integrity key (section 13.32). The constants are 20 bytes long even with
-    /// SHA-256.
+    /// Derives the keys from the session integrity key (section 13.32). The specification defines the inputs `[1; 20]`
+    /// and `[2; 20]`, which are 20 bytes long even with SHA-256.
     pub fn new(session_key: &hmac::Key, auth_code_length: usize) -> Self {
         let integrity = hmac::Key::new(session_key.algorithm(), hmac::sign(session_key, &[1; 20]).as_ref());
         Self { integrity, confidentiality: hmac::sign(session_key, &[2; 20]), auth_code_length }
@@ -105,6 +112,7 @@ impl Keys {
 
     /// Encrypts a message, and frames and signs it as a datagram.
     pub fn seal(&self, session: [u8; 4], sequence: u32, message: &[u8]) -> Option<Vec<u8>> {
+        // Pad to whole AES blocks of 16 bytes with 1, 2, 3, …, followed by one byte with the padding's length.
         let padding = 15 - (message.len() % 16) as u8;
         let mut text: Vec<u8> = message.iter().copied().chain(1..=padding).chain([padding]).collect();
         let iv: [u8; 16] = rand::random();
@@ -143,6 +151,7 @@ impl Keys {
 mod tests {
     use super::*;
 
+    /// A response to Get Chassis Status with sequence number 2 (8 >> 2), completion code 0, and a status of "off".
     const OFF: &[u8] = &[CONSOLE, 4, 0x7b, BMC, 8, 1, 0, 0, 0, 0, 0xd7];
 
     #[test]
@@ -162,7 +171,7 @@ mod tests {
         fuzzing::check(10_000, &[&sealed], |input| {
             assert_eq!(keys.unseal(input).as_deref(), (input == sealed).then_some(OFF));
             Command::GET_CHASSIS_STATUS.response(2, input);
-            // The BMC itself can sign anything.
+            // A hostile BMC has the keys, so also test arbitrary input with a valid signature.
             input.starts_with(RMCP) && keys.unseal(&keys.sign(input.to_vec())).is_some()
         });
     }

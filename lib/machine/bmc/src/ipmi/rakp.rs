@@ -15,6 +15,8 @@ pub const OPERATOR: u8 = 3;
 /// The requested role: operator, with the bit that makes the BMC look the user up by name alone.
 const ROLE: u8 = 0x10 | OPERATOR;
 const INVALID_INTEGRITY_CHECK: u8 = 0x0f;
+/// The number of the encryption algorithm in an Open Session message.
+const AES_CBC_128: u8 = 1;
 const TRUNCATED: Error = Error::Malformed("is cut short");
 
 /// A cipher suite. Both suites that we support encrypt with AES-128-CBC.
@@ -32,7 +34,9 @@ pub static SUITE_3: Suite =
 
 impl Suite {
     pub fn open_session_request(self, console_id: [u8; 4]) -> Vec<u8> {
-        let algorithms = [(0, self.authentication), (1, self.integrity), (2, 1)];
+        // Three records of 8 bytes propose the algorithms for authentication (0), integrity (1) and encryption (2).
+        // Each record has its kind at byte 0, its length at byte 3 and the algorithm at byte 4.
+        let algorithms = [(0, self.authentication), (1, self.integrity), (2, AES_CBC_128)];
         let algorithms = algorithms.map(|(kind, algorithm)| [kind, 0, 0, 8, algorithm, 0, 0, 0]);
         [&[OPERATOR, 0, 0][..], &console_id, algorithms.as_flattened()].concat()
     }
@@ -41,8 +45,10 @@ impl Suite {
     /// wrong.
     pub fn parse_open_session_response(self, response: &[u8]) -> Result<[u8; 4], Error> {
         let (id, rest) = body(response)?.split_first_chunk().ok_or(TRUNCATED)?;
+        // The same three records follow as in the request. The algorithm is in the low six bits of each record's byte
+        // 4.
         let chosen = [4, 12, 20].map(|at| rest.get(at).map(|algorithm| algorithm & 0x3f));
-        if chosen != [Some(self.authentication), Some(self.integrity), Some(1)] {
+        if chosen != [Some(self.authentication), Some(self.integrity), Some(AES_CBC_128)] {
             return Err(Error::Malformed("names a cipher suite that was not offered"));
         }
         Ok(*id)
@@ -53,7 +59,9 @@ impl Suite {
 fn body(response: &[u8]) -> Result<&[u8], Error> {
     let status = *response.first().ok_or(TRUNCATED)?;
     let meaning = match status {
+        // Skip the status, two more bytes, and our session ID of 4 bytes.
         0 => return response.get(7..).ok_or(TRUNCATED),
+        // An invalid role, an unauthorized role, an unknown user, or a wrong password.
         0x09 | 0x0a | 0x0d | INVALID_INTEGRITY_CHECK => return Err(Error::Unauthorized),
         0x01 | 0x0b => "it has no free session",
         0x04..=0x07 | 0x10 | 0x11 => "it takes neither cipher suite 17 nor 3",
@@ -80,20 +88,22 @@ pub struct VerifiedBmc {
 }
 
 impl Handshake<'_> {
+    /// Builds RAKP 1. The zero bytes are reserved.
     pub fn rakp1(&self) -> Vec<u8> {
         [&[0; 3][..], &self.bmc_id, &self.nonce, &[ROLE, 0, 0, self.username.len() as u8], self.username].concat()
     }
 
     /// Verifies RAKP 2. There is no status code for a wrong password: it only makes the HMAC of this message differ.
     pub fn rakp2(&self, response: &[u8]) -> Result<VerifiedBmc, Error> {
-        let (nonce, rest) = body(response)?.split_at_checked(16).ok_or(TRUNCATED)?;
+        // The body has the BMC's nonce and GUID, of 16 bytes each, and then the HMAC.
+        let (bmc_nonce, rest) = body(response)?.split_at_checked(16).ok_or(TRUNCATED)?;
         let (guid, code) = rest.split_at_checked(16).ok_or(TRUNCATED)?;
         let user = [&[ROLE, self.username.len() as u8], self.username].concat();
         let key = hmac::Key::new(*self.suite.hmac, self.password);
-        let signed = [&self.console_id[..], &self.bmc_id, &self.nonce, nonce, guid, &user].concat();
+        let signed = [&self.console_id[..], &self.bmc_id, &self.nonce, bmc_nonce, guid, &user].concat();
         hmac::verify(&key, &signed, code).map_err(|_| Error::Unauthorized)?;
-        let proof = hmac::sign(&key, &[nonce, &self.console_id, &user].concat());
-        let session_key = hmac::sign(&key, &[&self.nonce, nonce, &user].concat());
+        let proof = hmac::sign(&key, &[bmc_nonce, &self.console_id, &user].concat());
+        let session_key = hmac::sign(&key, &[&self.nonce, bmc_nonce, &user].concat());
         let session_key = hmac::Key::new(*self.suite.hmac, session_key.as_ref());
         let expected = hmac::sign(&session_key, &[&self.nonce[..], &self.bmc_id, guid].concat());
         Ok(VerifiedBmc {
@@ -127,6 +137,9 @@ mod tests {
     fn fuzz_handshake() {
         let (suite, id) = (SUITE_17, [0; 4]);
         let handshake = Handshake { suite, username: b"u", password: b"p", console_id: id, bmc_id: id, nonce: [0; 16] };
+        // Build a valid response for each step, with zeros for all IDs, nonces and the GUID (56 signed bytes). Each
+        // response starts with a header of 7 bytes, followed in RAKP 2 by nonce and GUID (39 in all), and in the Open
+        // Session response by the BMC's ID (11 in all).
         let code = hmac::sign(&hmac::Key::new(*suite.hmac, b"p"), &[&[0; 56][..], &[ROLE, 1, b'u']].concat());
         let rakp2 = [&[0; 39], code.as_ref()].concat();
         let rakp4 = [vec![0; 7], handshake.rakp2(&rakp2).unwrap().expected].concat();

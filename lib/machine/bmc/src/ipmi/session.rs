@@ -1,6 +1,7 @@
 //! An IPMI 2.0 session over UDP. It retransmits lost datagrams, and ignores duplicated and forged ones.
 //!
-//! Nothing here gives up on its own; the caller sets the overall timeout. [`super::rakp`] explains the handshake.
+//! Requests are retried indefinitely, so the caller must set an overall timeout. [`super::rakp`] explains the
+//! handshake.
 
 use std::time::Duration;
 
@@ -99,6 +100,7 @@ impl Transport {
     }
 }
 
+/// Frames a handshake message, which starts with its tag. There is no session yet, so its ID and sequence number are 0.
 fn tagged(kind: u8, tag: u32, payload: &[u8]) -> Vec<u8> {
     packet::frame(kind, [0; 4], 0, &[&[tag as u8], payload].concat())
 }
@@ -109,6 +111,7 @@ pub struct Session {
     transport: Transport,
     keys: Keys,
     bmc_id: [u8; 4],
+    /// The number of commands sent, which is also the sequence number of the last IPMI message.
     commands: u8,
 }
 
@@ -131,6 +134,7 @@ impl Session {
                 keys => break keys?,
             }
         };
+        // From here on, `sent` counts session sequence numbers, which start at 1.
         transport.sent = 0;
         let mut session = Self { transport, keys, bmc_id: handshake.bmc_id, commands: 0 };
         session.call(Command::SET_SESSION_PRIVILEGE_LEVEL, &[OPERATOR]).await?.success()?;

@@ -20,7 +20,8 @@ const WANTED: [(&str, &str); 3] = [(TARGET, "Pxe"), (ENABLED, "Once"), (MODE, "U
 pub async fn from_network(connection: &Connection<'_>, system: &Value) -> Result<(), Error> {
     let path = resource::link(system).ok_or(Error::Malformed("has no @odata.id"))?;
     let outcome = set(connection, path).await;
-    // If the system itself rejects the change, try its settings resource. AMI has one without always linking to it.
+    // If the system itself rejects the change, try its settings resource. AMI's firmware has that resource at `…/SD`,
+    // but does not always link to it.
     let unlinked = format!("{}/SD", path.trim_end_matches('/'));
     let settings = resource::link(&system["@Redfish.Settings"]["SettingsObject"]).unwrap_or(&unlinked);
     match outcome {

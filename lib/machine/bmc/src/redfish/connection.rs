@@ -24,13 +24,13 @@ pub struct Connection<'a> {
 pub struct Response {
     pub status: StatusCode,
     pub etag: Option<String>,
-    /// Null unless it is JSON.
+    /// Null if the body is not JSON.
     pub body: Value,
 }
 
 impl Response {
-    /// Turns an error status into an error. The body is no indication: HPE's iLO reports success in an object named
-    /// `error`.
+    /// Turns an error status into an error. The body cannot be used to detect errors, because HPE's iLO reports success
+    /// in an object named `error`.
     pub fn success(self) -> Result<Self, Error> {
         match self.status {
             status if status.is_success() => Ok(self),
@@ -68,8 +68,8 @@ impl<'a> Connection<'a> {
         self.exchange(Request::builder(), path, Bytes::new()).await
     }
 
-    /// Sends a request that changes something. It is first sent without `If-Match`. While the BMC answers 412 or 428,
-    /// it is repeated with each form of `etag` that some vendor requires.
+    /// Sends a request that changes something. The first attempt has no `If-Match`. While the BMC answers 412 or 428,
+    /// the request is repeated with each form of `etag` that some vendor requires.
     pub async fn write(&self, method: Method, path: &str, body: &Value, etag: Option<&str>) -> Result<(), Error> {
         let head = || Request::builder().method(method.clone()).header(CONTENT_TYPE, JSON);
         let mut response = self.exchange(head(), path, body.to_string().into()).await?;

@@ -1,7 +1,7 @@
 //! The Redfish driver (DMTF DSP0266).
 //!
-//! It uses Basic authentication instead of Redfish sessions. A BMC allows only a few sessions, and those left open by a
-//! crash would use them up.
+//! The driver uses Basic authentication instead of Redfish sessions. A BMC allows only a few sessions, and those left
+//! open by a crash would use them up.
 
 mod boot;
 mod connection;
@@ -42,7 +42,8 @@ impl Redfish {
     }
 
     pub async fn power(&self) -> Result<Power, Error> {
-        resource::power(&self.system().await?.1.body)
+        let (_, system) = self.system().await?;
+        resource::power(&system.body)
     }
 
     pub async fn set_power(&self, action: Action) -> Result<(), Error> {

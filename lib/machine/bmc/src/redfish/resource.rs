@@ -5,6 +5,7 @@ use serde_json::Value;
 
 use crate::{Action, Error, Power, identity};
 
+/// The maximum number of characters that are kept of a BMC's error message.
 const MESSAGE_MAX: usize = 200;
 
 /// Returns the path of a resource, or of the resource that a link refers to.
@@ -45,13 +46,13 @@ pub fn reset(system: &Value, action: Action) -> Result<(&str, &'static str), Err
         Action::On if allows("ForceOn") && !allows("On") => "ForceOn",
         Action::On => "On",
         Action::ForceOff => "ForceOff",
-        // PushPowerButton is no substitute: it starts a machine that has just gone off.
+        // PushPowerButton is not used as a fallback, because it would start a machine that has just powered off.
         Action::SoftOff => "GracefulShutdown",
     };
     Ok((reset["target"].as_str().ok_or(Error::Malformed("has no action ComputerSystem.Reset"))?, kind))
 }
 
-/// Returns the values of `If-Match` to try, in order. No single one works with every vendor.
+/// Returns the values of `If-Match` to try, in order. No single value works with every vendor.
 pub fn preconditions(etag: Option<&str>) -> Vec<&str> {
     let Some(etag) = etag else { return vec!["*"] };
     match etag.strip_prefix("W/") {
@@ -92,6 +93,7 @@ mod tests {
         fuzzing::check(10_000, &seeds, |input| {
             let Ok(value) = serde_json::from_slice::<Value>(input) else { return false };
             let _ = (only_system(&value), power(&value), reset(&value, Action::On), uuids(&value));
+            // Six pairs of digits and five colons make 17 characters.
             assert!(macs(&value).all(|mac| mac.len() == 17));
             assert!(!error_message(http::StatusCode::CONFLICT, &value).contains(char::is_control));
             true

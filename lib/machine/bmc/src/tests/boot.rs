@@ -10,13 +10,16 @@ use super::*;
 const SETTINGS: &str = "/elsewhere/Settings";
 const UNLINKED: &str = "/redfish/v1/Systems/1/SD";
 const PROPERTIES: [&str; 3] = ["BootSourceOverrideTarget", "BootSourceOverrideEnabled", "BootSourceOverrideMode"];
+/// The values of [`PROPERTIES`] on a server without a boot override.
 const FRESH: &str = "None Disabled UEFI";
 const BAD: &str = "400 Bad Request";
 
-/// A PATCH, with its values of [`PROPERTIES`], and the number of those before it.
+/// A PATCH request that the fake BMC has received.
 struct Patch<'a> {
+    /// The target (index 0), enabled (1) and mode (2), or `None` for a property that the request omits.
     values: [Option<&'a str>; 3],
     if_match: Option<&'a str>,
+    /// The number of earlier PATCH requests.
     number: usize,
 }
 
@@ -48,7 +51,7 @@ async fn set(writable_path: &'static str, before: &str, quirk: Quirk) -> Result<
         for (old, new) in stored.iter_mut().zip(patch.values) {
             *old = new.unwrap_or(old).to_owned();
         }
-        // As iLO words it.
+        // HPE's iLO reports success inside an object named `error`.
         Some(("200 OK", json!({"error": {"@Message.ExtendedInfo": [{"MessageId": "Base.1.4.Success"}]}})))
     });
     bmc(&fake.settings).boot_from_network().await?;
@@ -57,6 +60,7 @@ async fn set(writable_path: &'static str, before: &str, quirk: Quirk) -> Result<
 
 #[tokio::test]
 async fn each_vendor_boots_from_the_network_once() {
+    // Columns: the quirk's description, the properties before the request, and the quirk.
     let table: &[(&str, &str, Quirk)] = &[
         ("set to Legacy", "Hdd Continuous Legacy", |_| None),
         ("Supermicro must be told each time", "Pxe Disabled UEFI", |_| None),
@@ -70,6 +74,7 @@ async fn each_vendor_boots_from_the_network_once() {
             patch.values[2] = patch.values[0].and(Some("Legacy")).or(patch.values[2]);
             None
         }),
+        // This BMC rejects all four subsets of the first attempt, so only the retry succeeds.
         ("not during the self-test", FRESH, |patch| (patch.number < 4).then_some(BAD)),
         ("AMI takes only *", FRESH, |patch| (patch.if_match != Some("*")).then_some("412 Failed")),
         ("iLO takes only its ETag", FRESH, |patch| (patch.if_match != Some("W/\"1\"")).then_some("412 Failed")),
@@ -86,6 +91,7 @@ async fn each_vendor_boots_from_the_network_once() {
 
 #[tokio::test]
 async fn an_override_that_is_not_kept_is_an_error() {
+    // Each BMC reports success, but silently drops one of the properties.
     let (target, enabled, mode) = tokio::join!(
         set(SYSTEM, FRESH, |patch| patch.values[0].take().and(None)),
         set(SYSTEM, FRESH, |patch| patch.values[1].take().and(None)),

@@ -20,7 +20,7 @@ pub struct Request {
     pub body: Value,
 }
 
-/// The status, perhaps with lines of headers, and the body.
+/// The HTTP status, optionally followed by header lines, and the body.
 pub type Reply = (&'static str, Value);
 
 pub struct Fake {

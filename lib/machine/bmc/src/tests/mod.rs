@@ -23,7 +23,8 @@ fn bmc(settings: &Settings) -> Bmc {
     Bmc::new(settings, DEADLINE).unwrap()
 }
 
-/// Returns a certificate for no name with its key, and its fingerprint.
+/// Returns a self-signed certificate with its key as PEM, and the certificate's fingerprint. Like the certificate of a
+/// real BMC, it is not valid for any host name.
 fn certificate() -> (String, String) {
     let request = pki::IssueRequest { common_name: "bmc".into(), valid_for_days: 1, ..Default::default() };
     let issued = pki::self_signed(&request).unwrap();
@@ -74,6 +75,7 @@ fn a_uuid_is_found_in_each_byte_order_and_a_placeholder_in_none() {
     for sent in [UUID, "33221100554477668899aabbccddeeff", "ffeeddccbbaa99887766554433221100"] {
         assert!(read(sent).contains(&UUID.to_owned()), "{sent}");
     }
+    // The last_mac_byte value is AMI's placeholder in SMBIOS byte order.
     for sent in ["0".repeat(32), "f".repeat(32), "00020003000400050006000700080009".to_owned()] {
         assert!(read(&sent).is_empty(), "{sent}");
     }
@@ -85,11 +87,12 @@ async fn wake_on_lan_wakes_each_nic_and_confirms_nothing() {
     let url = format!("wol://{}", nics.local_addr().unwrap());
     let bmc = bmc(&Settings { url, macs: vec![MAC.into(), "52-54-00-AB-CD-01".into()], ..Settings::default() });
     bmc.set_power(Action::On).await.unwrap();
-    for last in [0xef, 1] {
+    for last_mac_byte in [0xef, 1] {
+        // A magic packet has six bytes of 0xff, followed by the MAC address 16 times.
         let mut packet = [0; 102];
         tokio::time::timeout(DEADLINE, nics.recv(&mut packet)).await.unwrap().unwrap();
         assert_eq!(packet[..6], [0xff; 6]);
-        assert!(packet[6..].chunks(6).all(|mac| mac == [0x52, 0x54, 0, 0xab, 0xcd, last]));
+        assert!(packet[6..].chunks(6).all(|mac| mac == [0x52, 0x54, 0, 0xab, 0xcd, last_mac_byte]));
     }
     assert_eq!(bmc.power().await, Err(Error::Unsupported));
     assert_eq!(bmc.boot_from_network().await, Err(Error::Unsupported));

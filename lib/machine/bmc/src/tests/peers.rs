@@ -9,11 +9,24 @@ use std::time::Instant;
 
 use super::*;
 
-/// `cargo verify` fills it.
+/// The directory into which `cargo verify` unpacks the emulators.
 const PEERS: &str = concat!(env!("CARGO_WORKSPACE_DIR"), ".corten/cache/bmcs");
-/// Below the ephemeral ports. Each peer has a loopback address of its own.
+/// A port below the ephemeral range. All emulators can use it, because each has its own loopback address.
 const PORT: u16 = 6230;
 
+// Byte offsets in the RMCP+ datagrams that open a session.
+const PAYLOAD_TYPE_AT: usize = 5;
+const STATUS_AT: usize = 17;
+const OFFERED_ALGORITHM_AT: usize = 28;
+const CHOSEN_ALGORITHM_AT: usize = 32;
+// Payload types.
+const OPEN_SESSION_REQUEST: u8 = 0x10;
+const OPEN_SESSION_RESPONSE: u8 = 0x11;
+// The authentication algorithm of each cipher suite.
+const SUITE_17_ALGORITHM: u8 = 3;
+const SUITE_3_ALGORITHM: u8 = 1;
+
+/// A running BMC emulator.
 struct Peer {
     process: Child,
     folder: tempfile::TempDir,
@@ -43,7 +56,7 @@ impl Peer {
         orders
     }
 
-    /// Polls, since a BMC has no events.
+    /// Polls until the server has the power state `wanted`.
     async fn reaches(&mut self, bmc: &Bmc, wanted: Power) {
         let (start, mut ticks) = (Instant::now(), tokio::time::interval(Duration::from_millis(250)));
         loop {
@@ -57,7 +70,7 @@ impl Peer {
         }
     }
 
-    /// Runs every operation, and returns the MACs.
+    /// Runs every operation, and returns the MAC addresses. Powers on and off once for each action in `offs`.
     async fn exercise(&mut self, settings: &Settings, offs: &[Action]) -> Vec<String> {
         let unauthorized = bmc(&Settings { password: "wrong".into(), ..settings.clone() });
         let bmc = bmc(settings);
@@ -73,7 +86,9 @@ impl Peer {
         identity.macs
     }
 
-    /// Relays IPMI, and doubles every answer. Returns its settings, and the authentication algorithms offered.
+    /// Starts a UDP relay to the emulator that drops the responses for which `loses` is true, and duplicates all
+    /// others. Returns the settings to connect through the relay, and the authentication algorithms that the client
+    /// offers.
     async fn relay(&self, mut loses: impl FnMut(&[u8]) -> bool + Send + 'static) -> (Settings, mpsc::Receiver<u8>) {
         let front = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let back = UdpSocket::bind("127.0.0.2:0").await.unwrap();
@@ -86,8 +101,8 @@ impl Peer {
             loop {
                 tokio::select! {
                     Ok(length) = front.recv(&mut request) => {
-                        if request[5] == 0x10 {
-                            let _ = log.send(request[28]);
+                        if request[PAYLOAD_TYPE_AT] == OPEN_SESSION_REQUEST {
+                            let _ = log.send(request[OFFERED_ALGORITHM_AT]);
                         }
                         let _ = back.send(&request[..length]).await;
                     }
@@ -115,7 +130,7 @@ async fn sushy_tools() {
     let (pem, fingerprint) = certificate();
     let mut peer = Peer::start("sushy", &pem);
     let root = Settings { fingerprint, ..settings(&format!("redfish://{}", peer.address)) };
-    // It redirects a system's name to its UUID.
+    // sushy-tools redirects a system's name to its UUID.
     let system = Settings { url: format!("{}/redfish/v1/Systems/one", root.url), ..root.clone() };
     assert_eq!(peer.exercise(&system, &[Action::ForceOff]).await, [MAC]);
     assert_eq!(bmc(&root).set_power(Action::SoftOff).await, Ok(()));
@@ -126,12 +141,17 @@ async fn sushy_tools() {
 async fn pyghmi() {
     let mut peer = Peer::start("pyghmi", "");
     peer.exercise(&settings(&format!("ipmi://{}", peer.address)), &[Action::ForceOff, Action::SoftOff]).await;
-    // No emulator gives the UEFI bit back, or lets the flags lapse.
+    // No emulator reports the UEFI bit or expires the boot flags, so check the raw bytes of both boot options:
+    // `KEEP_BOOT_FLAGS` and `NETWORK_BOOT_FLAGS`.
     assert_eq!(peer.orders(), ["03 08", "05 a0 04 00 00 00", "network"]);
-    // Without suite 3, which it has too.
-    let (settings, offers) = peer.relay(|answer| answer[5] == 0x11 && answer[32] == 1).await;
+    // pyghmi supports suite 3 too. Drop the responses that accept it, to prove that suite 17 is used.
+    let (settings, offers) = peer
+        .relay(|answer| {
+            answer[PAYLOAD_TYPE_AT] == OPEN_SESSION_RESPONSE && answer[CHOSEN_ALGORITHM_AT] == SUITE_3_ALGORITHM
+        })
+        .await;
     assert_eq!(bmc(&settings).power().await, Ok(Power::Off));
-    assert_eq!(offers.try_recv(), Ok(3));
+    assert_eq!(offers.try_recv(), Ok(SUITE_17_ALGORITHM));
 }
 
 #[tokio::test]
@@ -143,7 +163,7 @@ async fn ipmi_sim() {
     assert_eq!(peer.orders(), ["boot pxe", "power 1", "power 0", "power 1", "shutdown 1"]);
     let unauthorized = bmc(&Settings { username: "nobody".into(), ..settings.clone() });
     assert_eq!(unauthorized.power().await, Err(Error::Unauthorized));
-    // More than its 63 sessions, so each must have been closed.
+    // `ipmi_sim` allows 63 sessions, so 70 calls succeed only if each session is closed.
     for _ in 0..70 {
         bmc(&settings).identity().await.unwrap();
     }
@@ -155,9 +175,13 @@ async fn ipmi_sim_with_lost_answers() {
     let mut peer = Peer::start("ipmi_sim", "");
     peer.reaches(&bmc(&settings(&format!("ipmi://{}", peer.address))), Power::Off).await;
     let mut kinds = std::collections::BTreeSet::new();
-    // Every refusal of suite 17, and the first answer of each type.
-    let (settings, offers) =
-        peer.relay(move |answer| (answer[5] == 0x11 && answer[17] != 0) || kinds.insert(answer[5])).await;
+    // Drop every refusal of suite 17, and the first response of each payload type.
+    let (settings, offers) = peer
+        .relay(move |answer| {
+            (answer[PAYLOAD_TYPE_AT] == OPEN_SESSION_RESPONSE && answer[STATUS_AT] != 0)
+                || kinds.insert(answer[PAYLOAD_TYPE_AT])
+        })
+        .await;
     assert_eq!(bmc(&settings).power().await, Ok(Power::Off));
-    assert_eq!((offers.try_recv(), offers.try_iter().last()), (Ok(3), Some(1)));
+    assert_eq!((offers.try_recv(), offers.try_iter().last()), (Ok(SUITE_17_ALGORITHM), Some(SUITE_3_ALGORITHM)));
 }

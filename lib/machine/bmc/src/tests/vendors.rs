@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use super::fake::{Fake, RESET, Reply, SYSTEM, SYSTEMS, collection, system};
 use super::*;
 
+/// Starts a fake BMC in the given power state that answers requests for `path` with `reply`.
 fn answering(power: &str, path: &'static str, reply: Reply) -> Fake {
     Fake::start(system(power), move |request| (request.path == path).then(|| reply.clone()))
 }
@@ -19,6 +20,7 @@ async fn nothing_is_sent_before_the_pin_matches() {
     }
     let as_openssl_prints = Vec::from_iter((0..32).map(|at| seen[2 * at..][..2].to_uppercase())).join(":");
     assert_eq!(pinned(as_openssl_prints).power().await, Ok(Power::On));
+    // Only the last call got through. It reads the collection of systems and then the system.
     assert_eq!(fake.requests.try_iter().count(), 2);
 }
 
@@ -31,7 +33,7 @@ async fn a_copy_of_the_certificate_without_its_key_gets_nothing() {
 }
 
 #[tokio::test]
-async fn only_off_is_off() {
+async fn only_the_power_state_off_counts_as_off() {
     let changing = Some(Power::Changing);
     let cases = [("Off", Some(Power::Off)), ("PoweringOff", changing), ("Paused", Some(Power::On)), ("Unknown", None)];
     for (state, power) in cases {
@@ -40,8 +42,9 @@ async fn only_off_is_off() {
 }
 
 #[tokio::test]
-async fn some_failures_are_successes() {
+async fn error_replies_count_as_success_if_the_power_state_is_reached() {
     let success = json!({"error": {"@Message.ExtendedInfo": [{"MessageId": "Base.1.4.Success"}]}});
+    // iLO is HPE's BMC, and iDRAC is Dell's. iLO wraps even a success in an object named `error`.
     for (quirk, power, action, reply, reset_type) in [
         ("iLO's success", "On", Action::SoftOff, ("200 OK", success), "GracefulShutdown"),
         ("iLO when off", "Off", Action::ForceOff, ("400 Bad Request", Value::Null), "ForceOff"),
@@ -64,6 +67,7 @@ async fn idrac_10_is_asked_again_just_after_a_power_off() {
 #[tokio::test]
 async fn a_persistent_error_has_a_short_message() {
     let fake = answering("PoweringOff", RESET, ("409 Conflict", json!({"error": {"message": "no\n".repeat(500)}})));
+    // Control characters are removed, and the message is cut to 200 characters.
     let expected = Error::Refused(format!("409 Conflict: {}", "no".repeat(100)));
     assert_eq!(bmc(&fake.settings).set_power(Action::ForceOff).await, Err(expected));
     assert_eq!(fake.reset_types().len(), 1 + RETRIES);
@@ -78,6 +82,7 @@ async fn a_wrong_password_is_tried_once() {
 
 #[tokio::test]
 async fn each_vendor_gets_the_precondition_that_it_wants() {
+    // The values of `If-Match` are in the order in which the client tries them.
     for (tries, wanted) in (1..).zip([None, Some("W/\"1\""), Some("\"1\""), Some("*")]) {
         let fake = Fake::start(system("On"), move |request| {
             let status = if request.if_match.is_some() { "412 Failed" } else { "428 Required" };
@@ -104,6 +109,7 @@ async fn unusable_answers_are_errors() {
         (SYSTEMS, ("200 OK", collection(&[SYSTEM, "/2"])), "url: the BMC has several systems"),
         (SYSTEMS, ("200 OK", paged), "several systems"),
         (SYSTEMS, ("200 OK", json!({"Members": null})), "lists no system"),
+        // Appended to the BMC's address, this link would send the request to another host.
         (SYSTEMS, ("200 OK", collection(&["@127.0.0.2/"])), "invalid link"),
         (SYSTEM, ("200 OK", json!("x".repeat(300_000))), "too large"),
         (SYSTEM, ("200 OK", json!([])), "no action"),
@@ -119,12 +125,13 @@ async fn unusable_answers_are_errors() {
 async fn an_identity_has_what_the_bmc_tells() {
     let bare = Fake::start(json!({"UUID": ""}), |_| None);
     assert_eq!(bmc(&bare.settings).identity().await, Ok(Identity::default()));
+    // Columns: the reply for the collection of NICs, and the MAC addresses found (`None` is an error).
     for (nics, macs) in [
         (("404 Not Found", Value::Null), Some("")),
         (("200 OK", json!({"Members": null})), Some("")),
         (("200 OK", collection(&["/gone", "/card"])), Some(MAC)),
         (("200 OK", collection(&["/card"; 1000])), Some(MAC)),
-        // Taken for an empty list, a passing failure could hide that this is another machine.
+        // If a transient failure counted as an empty list, it could hide that this is the wrong machine.
         (("503 Busy", Value::Null), None),
     ] {
         let system = json!({"UUID": UUID.to_uppercase(), "EthernetInterfaces": {"@odata.id": "/cards"}});
@@ -136,6 +143,7 @@ async fn an_identity_has_what_the_bmc_tells() {
         let identity = bmc(&fake.settings).identity().await.ok();
         assert!(identity.iter().all(|identity| identity.uuids[0] == UUID));
         assert_eq!(identity.map(|identity| identity.macs.concat()).as_deref(), macs);
+        // At most 32 NICs are read, even if the BMC lists 1,000.
         assert!(fake.requests.try_iter().count() < 40);
     }
 }
